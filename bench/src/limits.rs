@@ -6,7 +6,7 @@ use std::time::Duration;
 pub const START_WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// Timeout for a server to load its data.
-pub const LOADED_WITHIN_MAX: Duration = Duration::from_secs(300);
+pub const LOAD_WAIT_MAX: Duration = Duration::from_secs(300);
 
 /// Timeout for three empty nodes to form a cluster.
 pub const JOIN_WAIT_MAX: Duration = Duration::from_secs(60);

@@ -10,10 +10,10 @@ pub(crate) fn parse(addresses: &str) -> Result<Vec<ConnectionInfo>, Error> {
     if infos.is_empty() { Err(invalid("no address given")) } else { Ok(infos) }
 }
 
-fn invalid(why: &str) -> Error {
+fn invalid(reason: &str) -> Error {
     let expected = "expected HOST, HOST:PORT, redis://HOST:PORT or \
                     redis://USER:PASSWORD@HOST:PORT (rediss:// for TLS)";
-    Error::Setup(format!("invalid cache address: {why}; {expected}").into())
+    Error::Setup(format!("invalid cache address: {reason}; {expected}").into())
 }
 
 /// Splits at commas, except inside a password: there an `@` follows before the next address.
@@ -36,8 +36,8 @@ fn parse_one(address: &str) -> Result<ConnectionInfo, Error> {
     let scheme = if has_scheme { "" } else { "redis://" };
     format!("{scheme}{address}").into_connection_info().map_err(|error| {
         // Strip the credentials, because the error may be logged.
-        let shown = address.rsplit('@').next().unwrap_or_default();
-        invalid(&format!("`{shown}`: {error}"))
+        let redacted = address.rsplit('@').next().unwrap_or_default();
+        invalid(&format!("`{redacted}`: {error}"))
     })
 }
 

@@ -100,19 +100,19 @@ impl Cache {
 
     /// An in-process cache for application tests. It needs no server.
     pub fn in_memory() -> Self {
-        Self::with(Store::Memory(Memory::default()), None, Settings::default())
+        Self::from_parts(Store::Memory(Memory::default()), None, Settings::default())
     }
 
     fn open(address: &str, settings: Settings) -> Result<Self, Error> {
         let pool = Pool::new(address, &settings)?;
         let near = (settings.near_bytes > 0).then(|| {
             let near = Arc::new(NearCache::new(settings.near_bytes));
-            (Arc::clone(&near), pool.for_near(near))
+            (Arc::clone(&near), pool.for_near_cache(near))
         });
-        Ok(Self::with(Store::Pool(pool), near, settings))
+        Ok(Self::from_parts(Store::Pool(pool), near, settings))
     }
 
-    fn with(store: Store, near: Option<(Arc<NearCache>, Pool)>, settings: Settings) -> Self {
+    fn from_parts(store: Store, near: Option<(Arc<NearCache>, Pool)>, settings: Settings) -> Self {
         let (flights, stats) = (Flights::default(), Mutex::default());
         Self(Arc::new(Inner { store, near, flights, stats, settings }))
     }
@@ -130,7 +130,7 @@ impl Cache {
         *self.0.stats.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn count(&self, mutate: impl FnOnce(&mut Stats)) {
+    fn update_stats(&self, mutate: impl FnOnce(&mut Stats)) {
         mutate(&mut self.0.stats.lock().unwrap_or_else(PoisonError::into_inner));
     }
 
@@ -194,7 +194,7 @@ impl Cache {
         }
         let mut values: Vec<Option<T>> = (0..reads.len()).map(|_| None).collect();
         while let Some(read) = reads.join_next().await {
-            let (at, entry) = read.map_err(stopped)?;
+            let (at, entry) = read.map_err(shutdown_error)?;
             values[at] = entry?.map_or(Ok(None), |entry| entry.get())?;
         }
         Ok(values)
@@ -212,7 +212,7 @@ impl Cache {
             writes.spawn(async move { cache.write(&key, entry, ttl).await });
         }
         while let Some(written) = writes.join_next().await {
-            written.map_err(stopped)??;
+            written.map_err(shutdown_error)??;
         }
         Ok(())
     }
@@ -376,7 +376,7 @@ impl Cache {
                 _ => break None,
             }
         };
-        self.count(|stats| stats.loads += 1);
+        self.update_stats(|stats| stats.loads += 1);
         let entry =
             load().await.map_err(Error::source).and_then(|value| Entry::new(value.as_ref()));
         match (entry, replaced) {
@@ -416,7 +416,7 @@ impl Cache {
         let entry = match self.0.store.run(cmd("GET").arg(&key)).await {
             Ok(Value::BulkString(found)) if self.decode(&key, &found).as_ref() == Some(&*old) => {
                 // If the source fails, keep the lock until it expires, to avoid an immediate retry.
-                self.count(|stats| stats.loads += 1);
+                self.update_stats(|stats| stats.loads += 1);
                 let value = load().await.map_err(Error::source).inspect_err(|error| {
                     tracing::warn!(key, %error, "refresh failed; serving the cached value");
                 })?;
@@ -434,7 +434,7 @@ impl Cache {
         if let Some((near, _)) = &self.0.near
             && let Some(entry) = near.get(key, Instant::now())
         {
-            self.count(|stats| {
+            self.update_stats(|stats| {
                 stats.hits += 1;
                 stats.near_hits += 1;
             });
@@ -444,7 +444,7 @@ impl Cache {
             return Ok(Some(entry));
         }
         let found = self.read_remote(key).await;
-        self.count(|stats| match &found {
+        self.update_stats(|stats| match &found {
             Ok(Some(_)) => stats.hits += 1,
             Ok(None) => stats.misses += 1,
             Err(_) => stats.failures += 1,
@@ -528,7 +528,7 @@ impl fmt::Debug for Cache {
     }
 }
 
-fn stopped(_: JoinError) -> Error {
+fn shutdown_error(_: JoinError) -> Error {
     Error::Setup("the runtime is shutting down".into())
 }
 

@@ -112,25 +112,25 @@ impl NearCache {
 
 impl Entries {
     fn put(&mut self, key: &str, state: EntryState) {
-        self.bytes += cost(key, &state);
+        self.bytes += entry_bytes(key, &state);
         if let Some((key, old)) = self.by_key.push(key.to_owned(), state) {
-            self.bytes -= cost(&key, &old);
+            self.bytes -= entry_bytes(&key, &old);
         }
         while self.bytes > self.bytes_max
             && let Some((key, state)) = self.by_key.pop_lru()
         {
-            self.bytes -= cost(&key, &state);
+            self.bytes -= entry_bytes(&key, &state);
         }
     }
 
     fn remove(&mut self, key: &str) {
         if let Some(state) = self.by_key.pop(key) {
-            self.bytes -= cost(key, &state);
+            self.bytes -= entry_bytes(key, &state);
         }
     }
 }
 
-fn cost(key: &str, state: &EntryState) -> usize {
+fn entry_bytes(key: &str, state: &EntryState) -> usize {
     let value = match state {
         EntryState::Cached { entry, .. } => entry.value.as_ref().map_or(0, Vec::len),
         EntryState::Pending(_) => 0,
@@ -188,7 +188,8 @@ mod tests {
             let token = near.begin_read(&key);
             near.finish_read(&key, token, &entry(i), now);
             let entries = near.lock();
-            let sum: usize = entries.by_key.iter().map(|(key, state)| cost(key, state)).sum();
+            let sum: usize =
+                entries.by_key.iter().map(|(key, state)| entry_bytes(key, state)).sum();
             assert_eq!(entries.bytes, sum);
             assert!(sum <= 10_000);
         }

@@ -97,7 +97,7 @@ impl Pool {
     }
 
     /// A single-connection pool to the same cache, for the near cache's tracked reads.
-    pub(crate) fn for_near(&self, near: Arc<NearCache>) -> Self {
+    pub(crate) fn for_near_cache(&self, near: Arc<NearCache>) -> Self {
         Self {
             seeds: self.seeds.clone(),
             discovered: Arc::clone(&self.discovered),

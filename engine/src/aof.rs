@@ -61,7 +61,7 @@ impl FileHeader {
     /// Decodes the header at the start of `bytes`; `None` if it is truncated or corrupt.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let bytes: &[u8; Self::LEN] = bytes.first_chunk()?;
-        let header = Self { run_id: word(&bytes[8..]), first_frame: word(&bytes[16..]) };
+        let header = Self { run_id: read_u64(&bytes[8..]), first_frame: read_u64(&bytes[16..]) };
         (header.encode() == *bytes).then_some(header)
     }
 }
@@ -166,7 +166,7 @@ impl<'a> FrameRead<'a> {
         let Some(header) = bytes.first_chunk::<FRAME_HEADER_LEN>() else {
             return Self::Incomplete(FRAME_HEADER_LEN);
         };
-        let records_len = word(&header[8..]);
+        let records_len = read_u64(&header[8..]);
         if header[..4] != FRAME_MAGIC || records_len > FRAME_BYTES_MAX as u64 {
             return Self::Invalid;
         }
@@ -178,8 +178,8 @@ impl<'a> FrameRead<'a> {
         }
         let records = &frame[FRAME_HEADER_LEN..FRAME_HEADER_LEN + records_len];
         Self::Frame(Frame {
-            number: word(&header[16..]),
-            synced: word(&header[24..]),
+            number: read_u64(&header[16..]),
+            synced: read_u64(&header[24..]),
             records,
             len,
         })
@@ -193,7 +193,7 @@ pub fn was_synced(run_id: u64, number: u64, rest: &[u8]) -> bool {
     let is_plausible = |at: &usize| {
         let header = rest[*at..].first_chunk::<FRAME_HEADER_LEN>();
         header.is_some_and(|header| {
-            let (later, synced) = (word(&header[16..]), word(&header[24..]));
+            let (later, synced) = (read_u64(&header[16..]), read_u64(&header[24..]));
             let frames_max = (rest.len() / FRAME_HEADER_LEN) as u64;
             (number..later).contains(&synced) && later - number <= frames_max
         })
@@ -209,7 +209,7 @@ pub fn was_synced(run_id: u64, number: u64, rest: &[u8]) -> bool {
 pub fn find(run_id: u64, numbers: RangeInclusive<u64>, rest: &[u8]) -> Option<(usize, u64)> {
     (0..rest.len()).step_by(FRAME_ALIGNMENT).find_map(|at| {
         let header = rest[at..].first_chunk::<FRAME_HEADER_LEN>()?;
-        let is_plausible = header[..4] == FRAME_MAGIC && numbers.contains(&word(&header[16..]));
+        let is_plausible = header[..4] == FRAME_MAGIC && numbers.contains(&read_u64(&header[16..]));
         match is_plausible.then(|| FrameRead::read(run_id, &rest[at..]))? {
             FrameRead::Frame(frame) => Some((at, frame.number)),
             FrameRead::Incomplete(_) | FrameRead::Invalid => None,
@@ -221,7 +221,7 @@ fn checksum(run_id: u64, bytes: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&run_id.to_le_bytes()), bytes)
 }
 
-fn word(bytes: &[u8]) -> u64 {
+fn read_u64(bytes: &[u8]) -> u64 {
     bytes.first_chunk().map_or(0, |word| u64::from_le_bytes(*word))
 }
 

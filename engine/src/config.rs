@@ -54,8 +54,8 @@ pub struct Config {
 impl Config {
     /// The segment length that suits a memory limit: 1/128 of it, within bounds.
     pub fn segment_len_for(memory_bytes_max: u64) -> usize {
-        let wanted = (memory_bytes_max / SEGMENT_COUNT_TARGET).max(1);
-        let floor = 1_u64 << wanted.ilog2();
+        let target_len = (memory_bytes_max / SEGMENT_COUNT_TARGET).max(1);
+        let floor = 1_u64 << target_len.ilog2();
         floor.clamp(SEGMENT_LEN_BYTES_MIN as u64, SEGMENT_LEN_BYTES_MAX as u64) as usize
     }
 

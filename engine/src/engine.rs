@@ -172,7 +172,7 @@ impl<E: Effects> Engine<E> {
             self.policy.set(policy);
             self.pool = Pool::default();
             self.segments.set_per_queue_free_lists(self.policy.walks_queues());
-            self.age_walk = Some(AgeWalk::resetting());
+            self.age_walk = Some(AgeWalk::for_reset());
         }
     }
 
@@ -286,7 +286,7 @@ impl<E: Effects> Engine<E> {
     /// Counters since the start or the last reset, with current totals.
     pub fn stats(&self) -> Stats {
         let mut longest_step = self.counters.longest_step;
-        longest_step.raise(self.index.footprint.longest);
+        longest_step.record_max(self.index.footprint.longest_step);
         let totals = self.segments.totals();
         let (compressed, decompression) =
             (&self.compression.totals, &self.compression.decompression);
@@ -318,6 +318,6 @@ impl<E: Effects> Engine<E> {
         self.reuse_tracker.reset();
         self.compression.decompression.count.set(0);
         self.compression.decompression.took_ns.set(0);
-        self.index.footprint.longest = Work::default();
+        self.index.footprint.longest_step = Work::default();
     }
 }

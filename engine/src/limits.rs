@@ -57,7 +57,7 @@ pub const SEGMENT_SHARE: usize = 8;
 /// 1/N of a segment is kept free, so that a write waits for at most one bounded step.
 pub const RESERVE_SHARE: usize = 4;
 /// The longest value must leave enough memory for this many segments.
-pub const OTHERS_SEGMENTS_MIN: u64 = 4;
+pub const REMAINING_SEGMENTS_MIN: u64 = 4;
 /// Free segments that stay resident for reuse.
 pub const FREE_RESIDENT_SEGMENTS_MAX: usize = 2;
 /// Segments that may be in use beyond the limit, because they are not fully charged: two unsealed
@@ -130,9 +130,9 @@ pub const WHEEL_STALE_MAX: u64 = 4096;
 /// Accesses are counted in intervals of this length: 30 seconds, half the window.
 pub const HOT_INTERVAL_MS: u64 = 30_000;
 /// Number of samples after which the average distance between samples doubles.
-pub const HOT_STAGE_MAX: u32 = 128;
+pub const HOT_SAMPLES_PER_STAGE_MAX: u32 = 128;
 /// Largest average distance between two sampled accesses, a power of two.
-pub const HOT_DISTANCE_MAX: u32 = 128;
+pub const HOT_SAMPLE_DISTANCE_MAX: u32 = 128;
 /// Longest key that is stored with the hot keys. A longer one is reported only while it exists.
 pub const HOT_NAME_BYTES_MAX: usize = 256;
 /// A key is hot if it gets at least one in this many accesses.

@@ -9,7 +9,7 @@ use crate::eviction::Policy;
 use crate::stats::Progress;
 
 /// Items evicted per step after the item limit was lowered.
-const ITEM_STEP: usize = 8;
+const EVICTIONS_PER_STEP: usize = 8;
 /// New huge pages are disabled while they could push resident memory 1/N above the limit.
 const REFILL_SHARE: u64 = 32;
 
@@ -20,7 +20,7 @@ impl<E: Effects> Engine<E> {
         self.segments.now_ms = now_ms;
         self.check_big_keys(now_ms);
         self.maintain_reuse_tracker(now_ms);
-        self.fit_idle_memory();
+        self.bound_idle_memory();
         self.victim.is_stuck = false;
         let mut more = true;
         for _ in 0..steps_max {
@@ -55,8 +55,8 @@ impl<E: Effects> Engine<E> {
             || (self.is_over_limit() && self.evict_step(now_ms))
             || self.defragment_step()
             || (self.is_below_reserve() && self.evict_step(now_ms))
-            || (self.is_over_limit() && self.reclaim_last())
-            || self.item_step(now_ms)
+            || (self.is_over_limit() && self.reclaim_last_resort())
+            || self.item_limit_step(now_ms)
             || self.compact_step(now_ms)
             || self.sweep_step()
             || self.sweep_fields_step()
@@ -70,7 +70,7 @@ impl<E: Effects> Engine<E> {
     }
 
     /// Bounds memory that is resident but not accounted, relative to the limit.
-    fn fit_idle_memory(&mut self) {
+    fn bound_idle_memory(&mut self) {
         let limit = self.limits.memory_bytes_max + self.effects.spare_bytes();
         self.segments.fit_to_limit(limit);
         let released = self.segments.released_bytes() + self.index.footprint.released_bytes();
@@ -99,10 +99,10 @@ impl<E: Effects> Engine<E> {
     }
 
     /// Evicts items in excess of a lowered item limit.
-    fn item_step(&mut self, now_ms: u64) -> bool {
+    fn item_limit_step(&mut self, now_ms: u64) -> bool {
         let Some(items_max) = self.limits.items_max else { return false };
         let before = self.index.items();
-        for _ in 0..ITEM_STEP {
+        for _ in 0..EVICTIONS_PER_STEP {
             if self.index.items() <= items_max || !self.evict_one(now_ms) {
                 break;
             }
@@ -112,7 +112,7 @@ impl<E: Effects> Engine<E> {
 
     /// Frees the ghost queue's memory when it is not in use.
     fn ghost_step(&mut self) -> bool {
-        let wanted = self.policy.kind == Policy::S3Fifo && self.index.items() > 0;
-        !wanted && self.policy.ghost.free_step()
+        let is_needed = self.policy.kind == Policy::S3Fifo && self.index.items() > 0;
+        !is_needed && self.policy.ghost.free_step()
     }
 }

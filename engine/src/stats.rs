@@ -15,7 +15,7 @@ pub struct Work {
 
 impl Work {
     /// Raises each field to at least that of `step`.
-    pub(crate) fn raise(&mut self, step: Self) {
+    pub(crate) fn record_max(&mut self, step: Self) {
         self.items = self.items.max(step.items);
         self.bytes = self.bytes.max(step.bytes);
         self.tables = self.tables.max(step.tables);

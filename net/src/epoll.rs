@@ -206,25 +206,25 @@ impl EpollDriver {
     /// Updates a connection's epoll interest set if it has changed.
     fn update_interest(&mut self, hub: &mut Hub, conn: ConnId) {
         let Some(connection) = hub.connections.get_mut(conn) else { return };
-        let wanted = interest_of(connection);
+        let interest = interest_of(connection);
         let registered = EventFlags::from_bits_retain(connection.interest);
-        if wanted == registered {
+        if interest == registered {
             return;
         }
         let index = (conn.index() as u64) << 32;
         let data = EventData::new_u64(CONNECTION | index | u64::from(conn.generation()));
         let socket = connection.socket.as_ref().expect("open until finished").as_fd();
-        let result = if wanted.is_empty() {
+        let result = if interest.is_empty() {
             epoll::delete(&self.epoll, socket)
         } else if registered.is_empty() {
-            epoll::add(&self.epoll, socket, data, wanted)
+            epoll::add(&self.epoll, socket, data, interest)
         } else {
-            epoll::modify(&self.epoll, socket, data, wanted)
+            epoll::modify(&self.epoll, socket, data, interest)
         };
-        connection.interest = wanted.bits();
+        connection.interest = interest.bits();
         // The kernel is out of memory or watches, so this connection can no longer be served.
         if let Err(error) = result
-            && !wanted.is_empty()
+            && !interest.is_empty()
         {
             connection.interest = 0;
             self.fail(hub, conn, error);
@@ -279,8 +279,10 @@ impl EpollDriver {
         let mut budget = RECEIVE_BYTES_PER_TURN_MAX;
         while budget > 0 && self.receive_left > 0 {
             let Some(connection) = hub.connections.get(conn) else { return };
-            let wanted = connection.wants_receive && connection.phase == Phase::Open;
-            let Some(socket) = connection.socket.as_ref().filter(|_| wanted) else { return };
+            let should_receive = connection.wants_receive && connection.phase == Phase::Open;
+            let Some(socket) = connection.socket.as_ref().filter(|_| should_receive) else {
+                return;
+            };
             let filled = self.writer.fill(|free| {
                 retry(|| recv(socket, &mut *free, RecvFlags::empty()))
                     .map(|(count, _)| count)

@@ -288,8 +288,8 @@ impl Hub {
         let memory = output.memory_bytes();
         self.output_bytes = self.output_bytes + memory - output.accounted_bytes;
         output.accounted_bytes = memory;
-        let low = output.unsent_bytes() <= self.limits.output_low_water_bytes;
-        if !low {
+        let is_below_low_water = output.unsent_bytes() <= self.limits.output_low_water_bytes;
+        if !is_below_low_water {
             connection.notify_sent = true;
         } else if connection.notify_sent {
             connection.notify_sent = false;

@@ -124,13 +124,13 @@ impl Output {
     /// is in flight.
     pub(crate) fn stage(&mut self, bytes_max: usize) -> Staged<'_> {
         if self.sent < self.in_flight.len() {
-            return Staged::Bytes(up_to(bytes_max, &self.in_flight[self.sent..]));
+            return Staged::Bytes(truncated(bytes_max, &self.in_flight[self.sent..]));
         }
         if self.tls.is_some() {
             self.encrypt();
             return match self.in_flight.is_empty() {
                 true => Staged::Nothing,
-                false => Staged::Bytes(up_to(bytes_max, &self.in_flight)),
+                false => Staged::Bytes(truncated(bytes_max, &self.in_flight)),
             };
         }
         if let Some(pieces) = &self.pieces {
@@ -142,7 +142,7 @@ impl Output {
         self.in_flight.clear();
         self.sent = 0;
         mem::swap(&mut self.queued, &mut self.in_flight);
-        Staged::Bytes(up_to(bytes_max, &self.in_flight))
+        Staged::Bytes(truncated(bytes_max, &self.in_flight))
     }
 
     /// Encrypts the next output into `in_flight`, which has been fully sent.
@@ -187,14 +187,14 @@ impl Output {
         while count > 0 {
             let front = pieces.queue.front().expect("sent no more than was staged");
             let left = front.bytes().len() - pieces.front_sent;
-            let taken = left.min(count);
+            let consumed = left.min(count);
             match front {
-                Piece::Copied(_) => pieces.copied_bytes -= taken,
-                Piece::Shared(_) => pieces.shared_bytes -= taken,
+                Piece::Copied(_) => pieces.copied_bytes -= consumed,
+                Piece::Shared(_) => pieces.shared_bytes -= consumed,
             }
-            count -= taken;
-            pieces.front_sent += taken;
-            if taken == left {
+            count -= consumed;
+            pieces.front_sent += consumed;
+            if consumed == left {
                 if let Some(Piece::Copied(sent)) = pieces.queue.pop_front() {
                     pieces.capacity_bytes -= sent.capacity();
                 }
@@ -268,7 +268,7 @@ fn recycle(buffer: &mut Vec<u8>) {
     }
 }
 
-fn up_to(bytes_max: usize, bytes: &[u8]) -> &[u8] {
+fn truncated(bytes_max: usize, bytes: &[u8]) -> &[u8] {
     &bytes[..bytes.len().min(bytes_max)]
 }
 

@@ -28,10 +28,10 @@ pub(crate) fn prepare(socket: impl AsFd) -> io::Result<()> {
 /// descriptor instead of waiting.
 pub(crate) fn set_nonblocking(socket: impl AsFd, nonblocking: bool) -> io::Result<bool> {
     let flags = fcntl_getfl(&socket)?;
-    let mut wanted = flags;
-    wanted.set(OFlags::NONBLOCK, nonblocking);
-    if wanted != flags {
-        fcntl_setfl(&socket, wanted)?;
+    let mut new_flags = flags;
+    new_flags.set(OFlags::NONBLOCK, nonblocking);
+    if new_flags != flags {
+        fcntl_setfl(&socket, new_flags)?;
     }
     Ok(flags.contains(OFlags::NONBLOCK))
 }

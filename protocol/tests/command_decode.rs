@@ -59,8 +59,8 @@ fn sets() {
     let condition = SetCondition::IfVersion(1 << 62);
     let versioned = Set { condition, reply: SetReply::Version, client_flags: u32::MAX, ..SET };
     check("set k v ifversion 4611686018427387904 withversion flags 4294967295", versioned);
-    check("SETEX k 9 v", Set { expiry: Expiry::Ex(9), reply: SetReply::Timed, ..SET });
-    check("PSETEX k 9 v", Set { expiry: Expiry::Px(9), reply: SetReply::Timed, ..SET });
+    check("SETEX k 9 v", Set { expiry: Expiry::Ex(9), reply: SetReply::SetExStatus, ..SET });
+    check("PSETEX k 9 v", Set { expiry: Expiry::Px(9), reply: SetReply::SetExStatus, ..SET });
     check("SETNX k v", Set { condition: SetCondition::Nx, reply: SetReply::Count, ..SET });
     check("GETSET k v", Set { reply: old, ..SET });
 }

@@ -95,10 +95,10 @@ impl Circle {
         if self.is_empty() {
             return Err(RingError::Empty);
         }
-        let wanted = count.min(self.len());
-        let mut owners = Vec::with_capacity(wanted);
+        let owner_count = count.min(self.len());
+        let mut owners = Vec::with_capacity(owner_count);
         let mut walk = self.walk(point);
-        while owners.len() < wanted {
+        while owners.len() < owner_count {
             match walk.next() {
                 Some(node) if !owners.contains(&node) => owners.push(node),
                 Some(_) => {}

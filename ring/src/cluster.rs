@@ -207,7 +207,7 @@ impl Cluster {
                 state.is_down = is_down;
                 if state.is_replaced {
                     state.is_replaced = false;
-                    self.place();
+                    self.update_placement();
                 }
                 true
             }
@@ -215,7 +215,9 @@ impl Cluster {
                 let state = self
                     .current_state_mut(member)
                     .filter(|state| state.is_down && !state.is_replaced);
-                state.map(|state| state.is_replaced = true).is_some_and(|()| self.place())
+                state
+                    .map(|state| state.is_replaced = true)
+                    .is_some_and(|()| self.update_placement())
             }
             Change::Yield { member, is_yielding } => {
                 let state =
@@ -224,15 +226,17 @@ impl Cluster {
             }
             Change::Leave(node) => {
                 let state = self.nodes.get_mut(&node).filter(|state| !state.is_leaving);
-                state.map(|state| state.is_leaving = true).is_some_and(|()| self.place())
+                state.map(|state| state.is_leaving = true).is_some_and(|()| self.update_placement())
             }
             Change::Stay(node) => {
                 let state = self.nodes.get_mut(&node).filter(|state| state.is_leaving);
-                state.map(|state| state.is_leaving = false).is_some_and(|()| self.place())
+                state
+                    .map(|state| state.is_leaving = false)
+                    .is_some_and(|()| self.update_placement())
             }
             Change::Forget(node) => {
                 self.clear_cores(node);
-                self.nodes.remove(&node).is_some_and(|_| self.place())
+                self.nodes.remove(&node).is_some_and(|_| self.update_placement())
             }
             Change::Groups(proposals) => {
                 let mut changed = Vec::new();
@@ -276,8 +280,8 @@ impl Cluster {
 
     /// The replicas of a group, excluding those whose node has restarted since.
     pub fn holders(&self, group: u16) -> impl Iterator<Item = Member> + '_ {
-        let copies = self.groups[usize::from(group)].configuration.copies.iter();
-        copies.copied().filter(|&replica| self.is_member(replica))
+        let replicas = self.groups[usize::from(group)].configuration.copies.iter();
+        replicas.copied().filter(|&replica| self.is_member(replica))
     }
 
     /// The member that has this replica's data now: the replica itself, or the next incarnation of
@@ -330,9 +334,9 @@ impl Cluster {
     /// A node that ran standalone has seen revision 1 and epoch 1 of every group. The cluster
     /// starts from there, so that the node accepts later configurations and keeps its data.
     fn begin(&mut self, id: u128, layout: Layout) -> bool {
-        let Layout { copies, virtual_nodes } = layout;
-        let valid =
-            (1..=COPIES_MAX).contains(&copies) && (1..=VIRTUAL_NODES_MAX).contains(&virtual_nodes);
+        let Layout { copies: replication_factor, virtual_nodes } = layout;
+        let valid = (1..=COPIES_MAX).contains(&replication_factor)
+            && (1..=VIRTUAL_NODES_MAX).contains(&virtual_nodes);
         if self.id != 0 || id == 0 || !valid {
             return false;
         }
@@ -340,27 +344,28 @@ impl Cluster {
         let mut group = Group::default();
         (group.configuration.revision, group.configuration.epoch) = (1, 1);
         self.groups = vec![group; GROUP_COUNT];
-        self.place()
+        self.update_placement()
     }
 
     /// A new incarnation may have lost its data. The replicas of the old one count as lost, and
     /// stay in the configurations until they are replaced.
     fn join(&mut self, info: NodeInfo) -> bool {
         let Member { node, incarnation } = info.member;
-        let known = self.nodes.get(&node);
-        let is_old = known.is_some_and(|known| known.info.member.incarnation >= incarnation);
-        let is_full = known.is_none() && self.nodes.len() == NODES_MAX;
+        let existing = self.nodes.get(&node);
+        let is_old =
+            existing.is_some_and(|existing| existing.info.member.incarnation >= incarnation);
+        let is_full = existing.is_none() && self.nodes.len() == NODES_MAX;
         if is_old || is_full || !(1..=CORES_MAX).contains(&usize::from(info.cores)) {
             return false;
         }
-        let is_leaving = known.is_some_and(|known| known.is_leaving);
+        let is_leaving = existing.is_some_and(|existing| existing.is_leaving);
         self.clear_cores(node);
         let (is_down, is_replaced, is_yielding) = (false, false, false);
         let state = NodeState { info, is_down, is_replaced, is_leaving, is_yielding };
         self.nodes.insert(node, state);
         // A durable node still has its groups.
         self.assign_cores(&(0..GROUP_COUNT as u16).collect::<Vec<_>>());
-        self.place()
+        self.update_placement()
     }
 
     fn current_state_mut(&mut self, member: Member) -> Option<&mut NodeState> {
@@ -368,14 +373,14 @@ impl Cluster {
     }
 
     /// Recomputes the placement over the nodes that are staying. If there are none, nothing moves.
-    fn place(&mut self) -> bool {
+    fn update_placement(&mut self) -> bool {
         let staying = self.nodes.values().filter(|state| !state.is_leaving && !state.is_replaced);
         let staying: Vec<&NodeInfo> = staying.map(|state| &state.info).collect();
         let zones: BTreeSet<&String> =
             staying.iter().filter_map(|info| info.zone.as_ref()).collect();
         let zone = |info: &NodeInfo| {
-            let wanted = info.zone.as_ref()?;
-            zones.iter().position(|&zone| zone == wanted).map(|index| index as u16)
+            let zone_name = info.zone.as_ref()?;
+            zones.iter().position(|&zone| zone == zone_name).map(|index| index as u16)
         };
         let members = staying.iter().map(|info| (info.member.node, zone(info)));
         let is_new = self.groups.iter().all(|group| group.configuration.copies.is_empty());
@@ -399,11 +404,11 @@ impl Cluster {
         for &group in changed {
             let configuration = &self.groups[usize::from(group)].configuration;
             let learner = configuration.learner.map(|learner| learner.member);
-            let holders = configuration.copies.iter().copied().chain(learner);
-            let holders: Vec<NodeId> =
-                holders.filter_map(|member| Some(self.heir(member)?.node)).collect();
-            self.groups[usize::from(group)].cores.retain(|(node, _)| holders.contains(node));
-            for node in holders {
+            let members = configuration.copies.iter().copied().chain(learner);
+            let members: Vec<NodeId> =
+                members.filter_map(|member| Some(self.heir(member)?.node)).collect();
+            self.groups[usize::from(group)].cores.retain(|(node, _)| members.contains(node));
+            for node in members {
                 if self.groups[usize::from(group)].core(node).is_none() {
                     let info = &self.nodes[&node].info;
                     let core = match info.is_durable {

@@ -144,22 +144,23 @@ impl Planner {
     /// that cannot succeed.
     fn elect(&mut self, now_ms: u64, view: &GroupView, lost: &mut Vec<u16>) -> Option<Proposal> {
         let &GroupView { group, configuration, .. } = view;
-        let Configuration { revision, ref copies, wanted, .. } = *configuration;
+        let Configuration { revision, copies: ref replicas, wanted: designated, .. } =
+            *configuration;
         let surviving: Vec<Member> =
-            copies.iter().copied().filter(|&replica| !view.is_lost(replica)).collect();
+            replicas.iter().copied().filter(|&replica| !view.is_lost(replica)).collect();
         if surviving.len() >= configuration.reports_needed() {
-            let wanted = wanted?;
+            let designated = designated?;
             let since = self.sealed_since_ms.entry(group).or_insert((revision, now_ms));
             if since.0 != revision {
                 *since = (revision, now_ms);
             }
-            let is_late = !view.is_up(wanted) || now_ms >= since.1 + SEALED_MS_MAX;
+            let is_late = !view.is_up(designated) || now_ms >= since.1 + SEALED_MS_MAX;
             return is_late.then_some(Proposal::Seal { revision });
         }
         // Last resort, also used after a full cluster restart. Wait for every replica that may
         // still return with its data.
         let mut reports = Vec::new();
-        for successor in copies.iter().filter_map(|&replica| view.successor(replica)) {
+        for successor in replicas.iter().filter_map(|&replica| view.successor(replica)) {
             let position = configuration.reported(successor).filter(|_| view.is_up(successor))?;
             if position > Version::default() {
                 reports.push((position, view.targets.first() == Some(&successor), successor));
@@ -169,15 +170,16 @@ impl Planner {
         // Two replicas may be earlier incarnations of the same node.
         reports.dedup();
         let is_complete = reports.len() >= configuration.reports_needed();
-        let copies: Vec<Member> = reports.into_iter().rev().map(|(.., replica)| replica).collect();
-        let copies = if copies.is_empty() { view.live_targets() } else { copies };
-        if copies.is_empty() {
+        let replicas: Vec<Member> =
+            reports.into_iter().rev().map(|(.., replica)| replica).collect();
+        let replicas = if replicas.is_empty() { view.live_targets() } else { replicas };
+        if replicas.is_empty() {
             return None;
         }
         if !is_complete {
             lost.push(group);
         }
-        Some(Proposal::Appoint { revision, copies })
+        Some(Proposal::Appoint { revision, copies: replicas })
     }
 }
 
@@ -236,13 +238,13 @@ impl<'a> GroupView<'a> {
     }
 
     fn initial_proposal(&self) -> Option<Proposal> {
-        let (revision, copies) = (self.configuration.revision, self.live_targets());
-        (!copies.is_empty()).then_some(Proposal::Appoint { revision, copies })
+        let (revision, replicas) = (self.configuration.revision, self.live_targets());
+        (!replicas.is_empty()).then_some(Proposal::Appoint { revision, copies: replicas })
     }
 
     /// The next step of a group that has a primary.
     fn next_proposal(&self, primary: Member, limiter: &mut MigrationLimiter) -> Option<Proposal> {
-        let Configuration { revision, wanted, learner, .. } = *self.configuration;
+        let Configuration { revision, wanted: designated, learner, .. } = *self.configuration;
         // With this many replicas permanently lost there is no quorum, even if the primary is
         // alive.
         let surviving =
@@ -250,7 +252,7 @@ impl<'a> GroupView<'a> {
         if !self.is_up(primary) || surviving < self.configuration.reports_needed() {
             // Cancel a pending handover first. Otherwise replicas would mistake the seal for one
             // that the primary proposed, and would not wait for its lease to expire.
-            return Some(match wanted {
+            return Some(match designated {
                 Some(_) => Proposal::Move { revision, to: primary },
                 None => Proposal::Seal { revision },
             });
@@ -259,13 +261,13 @@ impl<'a> GroupView<'a> {
         let yields = !self.may_be_primary(primary);
         // A move would restart the learner's synchronisation, so it waits for the learner.
         if desired_primary != primary
-            && wanted != Some(desired_primary)
+            && designated != Some(desired_primary)
             && (yields || learner.is_none())
         {
-            let admitted = yields || wanted.is_some() || limiter.admit_move(primary.node);
+            let admitted = yields || designated.is_some() || limiter.admit_move(primary.node);
             return admitted.then_some(Proposal::Move { revision, to: desired_primary });
         }
-        if wanted.is_some() {
+        if designated.is_some() {
             return (desired_primary == primary)
                 .then_some(Proposal::Move { revision, to: primary });
         }
@@ -286,24 +288,24 @@ impl<'a> GroupView<'a> {
             self.configuration.copies.contains(&replica) && self.may_be_primary(replica)
         };
         let first = self.targets.first().copied().filter(eligible);
-        let stays = Some(primary).filter(eligible);
+        let current = Some(primary).filter(eligible);
         let target = || self.targets.iter().copied().find(eligible);
-        let any = || self.configuration.copies.iter().copied().find(eligible);
-        first.or(stays).or_else(target).or_else(any).unwrap_or(primary)
+        let any_replica = || self.configuration.copies.iter().copied().find(eligible);
+        first.or(current).or_else(target).or_else(any_replica).unwrap_or(primary)
     }
 
     /// The next change to the replica set.
     fn learner(&self, primary: Member) -> Option<Learner> {
-        let copies = &self.configuration.copies;
-        let is_replica = |target: &Member| copies.contains(target);
+        let replicas = &self.configuration.copies;
+        let is_replica = |target: &Member| replicas.contains(target);
         let surplus = || {
             let surplus = |replica: &Member| *replica != primary && !self.targets.contains(replica);
-            copies.iter().copied().filter(surplus)
+            replicas.iter().copied().filter(surplus)
         };
         let lost = surplus().find(|&replica| self.is_lost(replica));
         let missing = self.targets.iter().copied().find(|&to| !is_replica(&to) && self.is_up(to));
         if let Some(member) = missing {
-            let is_full = copies.len() >= self.targets.len();
+            let is_full = replicas.len() >= self.targets.len();
             let replaces = lost.or_else(|| surplus().next().filter(|_| is_full));
             return Some(Learner { member, replaces });
         }
@@ -384,13 +386,15 @@ impl Progress {
         let mut progress = Progress::default();
         for group in 0..GROUP_COUNT as u16 {
             let GroupView { configuration, targets, .. } = GroupView::new(cluster, group);
-            let Configuration { primary, ref copies, learner, wanted, .. } = *configuration;
-            let is_complete = copies.len() == targets.len()
-                && targets.iter().all(|target| copies.contains(target));
+            let Configuration {
+                primary, copies: ref replicas, learner, wanted: designated, ..
+            } = *configuration;
+            let is_complete = replicas.len() == targets.len()
+                && targets.iter().all(|target| replicas.contains(target));
             let is_placed = is_complete && primary.is_some() && primary == targets.first().copied();
             progress.misplaced += usize::from(!is_placed);
             progress.learning += usize::from(learner.is_some());
-            progress.moving += usize::from(wanted.is_some());
+            progress.moving += usize::from(designated.is_some());
             progress.sealed += usize::from(primary.is_none());
         }
         progress

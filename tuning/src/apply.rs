@@ -20,15 +20,15 @@ pub fn apply(
     dry_run: bool,
 ) -> Result<Vec<Outcome>, String> {
     let tree = Tree::new(root);
-    let wanted: Vec<&Setting> = wanted(findings).collect();
+    let settings: Vec<&Setting> = settings_to_change(findings).collect();
     if dry_run {
-        let planned = wanted.into_iter().map(|setting| outcome(setting, Disposition::Planned));
+        let planned = settings.into_iter().map(|setting| outcome(setting, Disposition::Planned));
         return Ok(planned.collect());
     }
-    set(&tree, state, &wanted, &mut |setting| knob::write(&tree, &setting.path, &setting.wanted))
+    set(&tree, state, &settings, &mut |setting| knob::write(&tree, &setting.path, &setting.wanted))
 }
 
-fn wanted(findings: &[Finding]) -> impl Iterator<Item = &Setting> {
+fn settings_to_change(findings: &[Finding]) -> impl Iterator<Item = &Setting> {
     let failing = findings.iter().filter(|finding| finding.verdict >= Verdict::Advice);
     failing
         .flat_map(|finding| &finding.settings)
@@ -42,15 +42,15 @@ fn outcome(setting: &Setting, done: Disposition) -> Outcome {
 fn set(
     tree: &Tree,
     state: &Path,
-    wanted: &[&Setting],
+    settings: &[&Setting],
     write: &mut dyn FnMut(&Setting) -> io::Result<()>,
 ) -> Result<Vec<Outcome>, String> {
-    if wanted.is_empty() {
+    if settings.is_empty() {
         return Ok(Vec::new());
     }
-    let known = Record::load(state)?.filter(|record| !record.is_stale(tree));
-    let mut record = known.unwrap_or_else(|| Record::empty(tree));
-    for setting in wanted {
+    let existing = Record::load(state)?.filter(|record| !record.is_stale(tree));
+    let mut record = existing.unwrap_or_else(|| Record::empty(tree));
+    for setting in settings {
         record.add_change(
             &setting.path,
             setting.found.as_deref().unwrap_or_default(),
@@ -59,7 +59,7 @@ fn set(
     }
     record.save(state)?;
     let mut outcomes = Vec::new();
-    for setting in wanted {
+    for setting in settings {
         outcomes.push(match write(setting) {
             Ok(()) => outcome(setting, Disposition::Set),
             Err(error) => {
@@ -122,17 +122,18 @@ mod tests {
     /// Applies the settings, and simulates a crash after `writes` of them.
     fn crash(root: &Path, state: &Path, writes: usize) {
         let tree = Tree::new(root);
-        let settings = SETTINGS.map(|(path, _, wanted)| Setting::new(&tree, path, wanted));
-        let wanted: Vec<&Setting> =
+        let settings =
+            SETTINGS.map(|(path, _, recommended)| Setting::new(&tree, path, recommended));
+        let recommended: Vec<&Setting> =
             settings.iter().filter(|setting| setting.needs_change()).collect();
         let mut left = writes;
         let crashed = catch_unwind(AssertUnwindSafe(|| {
-            set(&tree, state, &wanted, &mut |setting| {
+            set(&tree, state, &recommended, &mut |setting| {
                 left = left.checked_sub(1).expect("simulated crash");
                 knob::write(&tree, &setting.path, &setting.wanted)
             })
         }));
-        assert_eq!(crashed.is_err(), writes < wanted.len());
+        assert_eq!(crashed.is_err(), writes < recommended.len());
     }
 
     #[test]
@@ -157,12 +158,14 @@ mod tests {
         let root = fake();
         let state = root.path().join("tune.json");
         let tree = Tree::new(root.path());
-        let settings = SETTINGS.map(|(path, _, wanted)| Setting::new(&tree, path, wanted));
-        let wanted: Vec<&Setting> = settings.iter().collect();
-        let outcomes = set(&tree, &state, &wanted, &mut |setting| match setting.path.as_str() {
-            "proc/sys/vm/swappiness" => Err(io::Error::from(io::ErrorKind::ReadOnlyFilesystem)),
-            path => knob::write(&tree, path, &setting.wanted),
-        });
+        let settings =
+            SETTINGS.map(|(path, _, recommended)| Setting::new(&tree, path, recommended));
+        let recommended: Vec<&Setting> = settings.iter().collect();
+        let outcomes =
+            set(&tree, &state, &recommended, &mut |setting| match setting.path.as_str() {
+                "proc/sys/vm/swappiness" => Err(io::Error::from(io::ErrorKind::ReadOnlyFilesystem)),
+                path => knob::write(&tree, path, &setting.wanted),
+            });
         let failed = outcomes.expect("a record").iter().filter(|one| one.is_failed()).count();
         let record = Record::load(&state).expect("a record").expect("a record");
         assert_eq!((failed, record.changes.len()), (1, 3));

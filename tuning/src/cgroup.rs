@@ -67,8 +67,9 @@ impl Cgroup {
     }
 
     fn read_v1(&mut self, tree: &Tree, controllers: &str, path: &str) {
-        let has = |name| controllers.split(',').any(|controller| controller == name);
-        let Some(name) = ["cpu", "memory", "cpuset"].into_iter().find(|&name| has(name)) else {
+        let has_controller = |name| controllers.split(',').any(|controller| controller == name);
+        let Some(name) = ["cpu", "memory", "cpuset"].into_iter().find(|&name| has_controller(name))
+        else {
             return;
         };
         let mounts = [format!("{MOUNT}/{controllers}"), format!("{MOUNT}/{name}")];
@@ -85,13 +86,13 @@ impl Cgroup {
     }
 
     fn bound_quota(&mut self, milli: Option<u64>) {
-        self.cpu_quota_milli = tighter(self.cpu_quota_milli, milli);
+        self.cpu_quota_milli = min_limit(self.cpu_quota_milli, milli);
     }
 
     fn bound_memory(&mut self, bytes: Option<u64>) {
         // Version 1 writes "no limit" as the largest number of whole pages.
         let bytes = bytes.filter(|&bytes| bytes < 1 << 62);
-        self.memory_bytes_max = tighter(self.memory_bytes_max, bytes);
+        self.memory_bytes_max = min_limit(self.memory_bytes_max, bytes);
     }
 
     /// A cgroup's effective CPUs already reflect its ancestors, so the sets are not intersected.
@@ -103,7 +104,7 @@ impl Cgroup {
     }
 }
 
-fn tighter(current: Option<u64>, found: Option<u64>) -> Option<u64> {
+fn min_limit(current: Option<u64>, found: Option<u64>) -> Option<u64> {
     current.into_iter().chain(found).min()
 }
 

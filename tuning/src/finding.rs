@@ -35,11 +35,11 @@ pub struct Setting {
 
 impl Setting {
     /// The current setting at `path`, which should be `recommended`.
-    pub(crate) fn new(tree: &Tree, path: &str, wanted: &str) -> Setting {
+    pub(crate) fn new(tree: &Tree, path: &str, recommended: &str) -> Setting {
         Setting {
             path: path.to_owned(),
             found: knob::read(tree, path),
-            wanted: wanted.to_owned(),
+            wanted: recommended.to_owned(),
             safe: knob::is_writable(path),
         }
     }
@@ -79,7 +79,7 @@ pub struct Finding {
 pub(crate) struct Assessment {
     pub(crate) verdict: Verdict,
     pub(crate) found: String,
-    pub(crate) wanted: Option<String>,
+    pub(crate) recommended: Option<String>,
     pub(crate) fix: Option<String>,
     pub(crate) settings: Vec<Setting>,
     pub(crate) unit: Vec<String>,
@@ -91,7 +91,7 @@ impl Assessment {
         Assessment {
             verdict,
             found,
-            wanted: None,
+            recommended: None,
             fix: None,
             settings: Vec::new(),
             unit: Vec::new(),
@@ -115,8 +115,8 @@ impl Assessment {
     }
 
     /// Replaces the recommended state from the table.
-    pub(crate) fn wanted(mut self, wanted: impl Into<String>) -> Assessment {
-        self.wanted = Some(wanted.into());
+    pub(crate) fn recommended(mut self, recommended: impl Into<String>) -> Assessment {
+        self.recommended = Some(recommended.into());
         self
     }
 

@@ -32,7 +32,7 @@ impl Host {
     /// Reads the host of this process, with the affinity mask of the calling thread. Call this
     /// before the thread is pinned.
     #[must_use]
-    pub fn read_here() -> Host {
+    pub fn read_current() -> Host {
         let mask = sched_getaffinity(None).ok();
         let mask = mask.map(|mask| (0..CPUS_MAX).filter(|&cpu| mask.is_set(cpu)).collect());
         Host::read(Path::new("/"), mask)

@@ -27,12 +27,15 @@ const WRITABLE: [&str; 12] = [
 pub(crate) fn is_writable(path: &str) -> bool {
     let fits = |pattern: &str| {
         let same = path.split('/').count() == pattern.split('/').count();
-        same && path.split('/').zip(pattern.split('/')).all(|(name, wanted)| is_like(name, wanted))
+        same && path
+            .split('/')
+            .zip(pattern.split('/'))
+            .all(|(name, wanted)| matches_pattern(name, wanted))
     };
     WRITABLE.iter().any(|pattern| fits(pattern))
 }
 
-fn is_like(name: &str, pattern: &str) -> bool {
+fn matches_pattern(name: &str, pattern: &str) -> bool {
     match pattern.strip_suffix('*') {
         Some(stem) => name.starts_with(stem) && name.len() > stem.len() && !name.starts_with('.'),
         None => name == pattern,
@@ -67,10 +70,10 @@ pub(crate) fn write(tree: &Tree, path: &str, value: &str) -> io::Result<()> {
     }
     tree.write(path, value)?;
     match read(tree, path) {
-        Some(shown) if shown == canonical(path, value) => Ok(()),
-        shown => {
-            let shown = shown.unwrap_or_else(|| "nothing".to_owned());
-            Err(io::Error::other(format!("the kernel accepted the write but reports {shown}")))
+        Some(read_back) if read_back == canonical(path, value) => Ok(()),
+        read_back => {
+            let read_back = read_back.unwrap_or_else(|| "nothing".to_owned());
+            Err(io::Error::other(format!("the kernel accepted the write but reports {read_back}")))
         }
     }
 }

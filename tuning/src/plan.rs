@@ -73,8 +73,8 @@ pub fn plan_shards(
 ) -> Result<Plan, PlanError> {
     let allowed = host.allowed();
     let pool = match &cores {
-        None => in_order(host, &allowed),
-        Some(cores) => in_order(host, &checked(cores, &allowed)?),
+        None => physical_cores_first(host, &allowed),
+        Some(cores) => physical_cores_first(host, &validate_cores(cores, &allowed)?),
     };
     let mut notes = Vec::new();
     let count = match shards {
@@ -105,7 +105,7 @@ pub fn plan_shards(
     Ok(Plan { shard_cpus, control_cpu, shared: spare.is_none(), pinned, notes })
 }
 
-fn checked(cores: &CpuSet, allowed: &CpuSet) -> Result<CpuSet, PlanError> {
+fn validate_cores(cores: &CpuSet, allowed: &CpuSet) -> Result<CpuSet, PlanError> {
     let refused = cores.difference(allowed);
     match (cores.is_empty(), refused.is_empty()) {
         (true, _) => Err(PlanError::NoCores),
@@ -116,7 +116,7 @@ fn checked(cores: &CpuSet, allowed: &CpuSet) -> Result<CpuSet, PlanError> {
 
 /// The CPUs of `set`: first one for each physical core, then their siblings, each in ascending
 /// order.
-fn in_order(host: &Host, set: &CpuSet) -> Vec<usize> {
+fn physical_cores_first(host: &Host, set: &CpuSet) -> Vec<usize> {
     let rank = |cpu: usize| {
         let siblings = host.topology.siblings(cpu).intersection(set);
         siblings.iter().take_while(|&sibling| sibling < cpu).count()

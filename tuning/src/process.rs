@@ -9,18 +9,18 @@ use crate::limits::CPUS_MAX;
 
 /// Raises the file descriptor limit to `target`, or as far as the host permits. Returns the new
 /// limit. Fails if the kernel rejects even the process's own hard limit.
-pub fn raise_nofile(wanted: u64) -> io::Result<u64> {
+pub fn raise_nofile(target: u64) -> io::Result<u64> {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
-    let Some(current) = current.filter(|&current| current < wanted) else {
+    let Some(current) = current.filter(|&current| current < target) else {
         return Ok(current.unwrap_or(u64::MAX));
     };
-    let within = maximum.is_none_or(|maximum| wanted <= maximum);
-    let hard = if within { maximum } else { Some(wanted) };
-    let whole = Rlimit { current: Some(wanted), maximum: hard };
-    if setrlimit(Resource::Nofile, whole).is_ok() {
-        return Ok(wanted);
+    let is_within_hard_limit = maximum.is_none_or(|maximum| target <= maximum);
+    let hard = if is_within_hard_limit { maximum } else { Some(target) };
+    let full_limit = Rlimit { current: Some(target), maximum: hard };
+    if setrlimit(Resource::Nofile, full_limit).is_ok() {
+        return Ok(target);
     }
-    let reachable = maximum.unwrap_or(current).min(wanted).max(current);
+    let reachable = maximum.unwrap_or(current).min(target).max(current);
     setrlimit(Resource::Nofile, Rlimit { current: Some(reachable), maximum })?;
     Ok(reachable)
 }
@@ -71,10 +71,10 @@ mod tests {
     fn nofile_is_raised_and_never_lowered() {
         let before = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
         assert_eq!(raise_nofile(1).expect("a lower limit is a no-op"), before);
-        let wanted = before.saturating_add(1);
-        let actual = raise_nofile(wanted).expect("raising within the hard limit succeeds");
-        println!("{before} descriptors raised to {actual}, wanted {wanted}");
-        assert!((before..=wanted).contains(&actual));
+        let target = before.saturating_add(1);
+        let actual = raise_nofile(target).expect("raising within the hard limit succeeds");
+        println!("{before} descriptors raised to {actual}, wanted {target}");
+        assert!((before..=target).contains(&actual));
         assert_eq!(getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX), actual);
         let maximum = getrlimit(Resource::Nofile).maximum;
         let lowered = Rlimit { current: Some(actual - 1), maximum };

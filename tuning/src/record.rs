@@ -126,25 +126,25 @@ impl Record {
         &mut self,
         path: &str,
         current: &str,
-        wanted: &str,
+        recommended: &str,
     ) -> Result<(), String> {
         let is_full = self.changes.len() == CHANGES_MAX;
-        let known = self.changes.iter_mut().find(|change| change.path == path);
-        match known {
+        let existing = self.changes.iter_mut().find(|change| change.path == path);
+        match existing {
             // Another program has changed it since, so undo must restore that value.
             Some(change) if !change.written.iter().any(|written| written == current) => {
                 change.previous = current.to_owned();
-                change.written = vec![wanted.to_owned()];
+                change.written = vec![recommended.to_owned()];
             }
-            Some(change) if change.written.iter().any(|written| written == wanted) => {}
-            Some(change) => change.written.push(wanted.to_owned()),
+            Some(change) if change.written.iter().any(|written| written == recommended) => {}
+            Some(change) => change.written.push(recommended.to_owned()),
             None if is_full => {
                 return Err(format!("more than {CHANGES_MAX} settings were changed: undo first"));
             }
             None => self.changes.push(Change {
                 path: path.to_owned(),
                 previous: current.to_owned(),
-                written: vec![wanted.to_owned()],
+                written: vec![recommended.to_owned()],
             }),
         }
         Ok(())

@@ -51,20 +51,23 @@ fn mark(verdict: Verdict, colour: bool) -> String {
 }
 
 fn push_row(text: &mut String, finding: &Finding, colour: bool, explain: bool) {
-    let wanted_width = COLUMNS_MAX - INDENT - NAME_WIDTH - FOUND_WIDTH;
+    let recommended_width = COLUMNS_MAX - INDENT - NAME_WIDTH - FOUND_WIDTH;
     let found = wrap(&sanitise(&finding.found), FOUND_WIDTH - 2);
-    let wanted = match finding.verdict {
+    let recommended = match finding.verdict {
         Verdict::Good if !explain => Vec::new(),
-        _ => wrap(&format!("wanted: {}", finding.wanted), wanted_width),
+        _ => wrap(&format!("wanted: {}", finding.wanted), recommended_width),
     };
-    for line in 0..found.len().max(wanted.len()) {
+    for line in 0..found.len().max(recommended.len()) {
         let cell = |cells: &[String]| cells.get(line).cloned().unwrap_or_default();
         let (mark, name) = match line {
             0 => (mark(finding.verdict, colour), finding.check),
             _ => (" ".repeat(6), ""),
         };
-        let row =
-            format!("  {mark}  {name:NAME_WIDTH$}{:FOUND_WIDTH$}{}", cell(&found), cell(&wanted));
+        let row = format!(
+            "  {mark}  {name:NAME_WIDTH$}{:FOUND_WIDTH$}{}",
+            cell(&found),
+            cell(&recommended)
+        );
         text.push_str(row.trim_end());
         text.push('\n');
     }

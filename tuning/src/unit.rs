@@ -37,7 +37,7 @@ const NODE: &str = include_str!("../../deploy/systemd/velodrome.service");
 /// Where to copy the binary if the unit's sandbox would hide it, as it does home and temporary
 /// directories.
 const BINARY_COPY: &str = "/usr/local/bin/velodrome";
-const HIDDEN: [&str; 5] = ["/home", "/root", "/run/user", "/tmp", "/var/tmp"];
+const SANDBOX_HIDDEN_DIRS: [&str; 5] = ["/home", "/root", "/run/user", "/tmp", "/var/tmp"];
 const TUNE: &str = include_str!("../../deploy/systemd/velodrome-tune.service");
 const CONFIGURATION: &str = include_str!("../../deploy/systemd/velodrome.toml");
 
@@ -46,7 +46,7 @@ const CONFIGURATION: &str = include_str!("../../deploy/systemd/velodrome.toml");
 #[must_use]
 pub fn systemd_files(findings: &[Finding], binary: &str) -> Vec<(&'static str, String)> {
     let mut node = node_unit(findings);
-    let is_hidden = HIDDEN.iter().any(|dir| Path::new(binary).starts_with(dir));
+    let is_hidden = SANDBOX_HIDDEN_DIRS.iter().any(|dir| Path::new(binary).starts_with(dir));
     if is_hidden {
         let hint = "The service's sandbox hides the binary's directory. Copy it now and after each upgrade";
         node.insert_str(0, &format!("# {hint}:\n# sudo install '{binary}' {BINARY_COPY}\n"));

@@ -190,7 +190,7 @@ fn settings_and_limits() {
 
 #[test]
 fn reads_the_real_host() {
-    let host = Host::read_here();
+    let host = Host::read_current();
     println!("{host}\n{host:?}");
     let allowed = host.allowed();
     assert!(!allowed.is_empty());

@@ -91,8 +91,8 @@ impl Cluster {
         ensure!(self.rounds > 0, "--rounds must be at least 1");
         let (core, two_cores) =
             (&[self.cores.server_core][..], [self.cores.server_core, self.cores.load_core]);
-        let start = |name: &str, program: &Path, cores: &[usize], flags: &[String]| {
-            Server::start(name, Kind::Velodrome, program, cores, flags)
+        let start = |name: &str, binary: &Path, cores: &[usize], flags: &[String]| {
+            Server::start(name, Kind::Velodrome, binary, cores, flags)
         };
         let standalone = &start("standalone", &self.velodrome, core, &[])?;
         let [one, two, three] = &start_three(&self.velodrome, [self.cores.server_core; 3], &[])?;
@@ -105,7 +105,7 @@ impl Cluster {
         let all_keys = shuffled_keys(3 * self.keys);
         let mut ownership = Ownership::new([one, two], all_keys.clone())?;
         let [keys_of_one, keys_of_two] =
-            &ownership.keys.each_ref().map(|keys| only_requested(keys));
+            &ownership.keys.each_ref().map(|keys| retain_requested(keys));
         self.preload(one, keys_of_one)?;
         self.preload(two, keys_of_two)?;
         self.preload(standalone, keys_of_one)?;
@@ -121,7 +121,7 @@ impl Cluster {
         let port_per_core = ["--port-per-core".to_owned()];
         let two_shards = &start("two shards", &self.velodrome, &two_cores, &port_per_core)?;
         let other = self.against.as_ref();
-        let other = other.map(|program| start("other build", program, core, &[]));
+        let other = other.map(|binary| start("other build", binary, core, &[]));
         let other = other.transpose()?;
         for server in [three, standalone, two_shards].into_iter().chain(&other) {
             self.preload(server, &all_keys)?;
@@ -179,8 +179,12 @@ impl Cluster {
             for row in &mut rows {
                 let measured = ownership.measure_while_stable(|keys| row.measure(keys, round % 2));
                 let result = measured.with_context(|| row.names.join(" vs "))?;
-                let (name, [it, baseline]) = (row.names[0], result);
-                eprintln!("round {} of {}, {name}: {it:.0}, {baseline:.0}", round + 1, self.rounds);
+                let (name, [subject, baseline]) = (row.names[0], result);
+                eprintln!(
+                    "round {} of {}, {name}: {subject:.0}, {baseline:.0}",
+                    round + 1,
+                    self.rounds
+                );
                 row.rounds.push(result);
             }
         }
@@ -194,7 +198,7 @@ impl Cluster {
     /// for the last node, which is standalone.
     fn idle(&self, nodes: [&Server; 4]) -> Result<[[Cell; 8]; 2]> {
         eprintln!("measuring idle nodes for {} s", self.idle);
-        let cpu_ns = || nodes.iter().map(|node| spent_ns(&[node])).collect::<Result<Vec<_>>>();
+        let cpu_ns = || nodes.iter().map(|node| total_cpu_ns(&[node])).collect::<Result<Vec<_>>>();
         let (before, started) = (cpu_ns()?, Instant::now());
         while started.elapsed().as_secs_f64() < self.idle {
             signals::check()?;
@@ -315,23 +319,24 @@ impl<'a> Row<'a> {
     fn cells(&self) -> [Cell; 8] {
         let [name, baseline] = self.names.map(Cell::from);
         let unit = if self.by_latency { "p50 µs" } else { "ns/op" };
-        let [it, other] = [0, 1].map(|side| median(self.rounds.iter().map(|round| round[side])));
-        let ratios = self.rounds.iter().map(|[it, other]| it / other);
+        let [subject, other] =
+            [0, 1].map(|side| median(self.rounds.iter().map(|round| round[side])));
+        let ratios = self.rounds.iter().map(|[subject, other]| subject / other);
         let [ratio, range, goal] = ratio_cells(ratios, self.goal);
-        [name, baseline, unit.into(), it.into(), other.into(), ratio, range, goal]
+        [name, baseline, unit.into(), subject.into(), other.into(), ratio, range, goal]
     }
 }
 
 impl Side<'_> {
     /// CPU time per request in nanoseconds, or the median latency in microseconds.
     fn measure(&self, by_latency: bool) -> Result<f64> {
-        let (before_ns, mut completed, mut p50_us) = (spent_ns(&self.nodes)?, 0, 0.0);
+        let (before_ns, mut completed, mut p50_us) = (total_cpu_ns(&self.nodes)?, 0, 0.0);
         for (target, plan) in &self.loads {
             let outcome = measure_checked(plan, target, None)?;
             completed += outcome.completed;
             p50_us = outcome.metrics.p50_us;
         }
-        let spent_ns = spent_ns(&self.nodes)? - before_ns;
+        let spent_ns = total_cpu_ns(&self.nodes)? - before_ns;
         Ok(if by_latency { p50_us } else { spent_ns as f64 / completed as f64 })
     }
 }
@@ -346,20 +351,20 @@ fn shuffled_keys(count: u64) -> Arc<Trace> {
 }
 
 /// Drops the keys that are never requested, so that preloading does not write them.
-fn only_requested(all: &Trace) -> Arc<Trace> {
+fn retain_requested(all: &Trace) -> Arc<Trace> {
     let keys: Vec<_> = all.requests.iter().map(|it| all.keys[*it as usize].clone()).collect();
     Arc::new(Trace { requests: (0..keys.len() as u32).collect(), keys, sizes: Vec::new() })
 }
 
 /// A row for a single measurement, which has no range.
-fn single_row([name, baseline]: [&str; 2], unit: &str, [it, other]: [f64; 2]) -> [Cell; 8] {
-    let metrics = [it, other, it / other].map(Cell::from);
-    let [it, other, ratio] = metrics;
-    [name.into(), baseline.into(), unit.into(), it, other, ratio, "".into(), f64::NAN.into()]
+fn single_row([name, baseline]: [&str; 2], unit: &str, [subject, other]: [f64; 2]) -> [Cell; 8] {
+    let metrics = [subject, other, subject / other].map(Cell::from);
+    let [subject, other, ratio] = metrics;
+    [name.into(), baseline.into(), unit.into(), subject, other, ratio, "".into(), f64::NAN.into()]
 }
 
 /// Total CPU time of these nodes so far.
-fn spent_ns(nodes: &[&Server]) -> Result<u64> {
+fn total_cpu_ns(nodes: &[&Server]) -> Result<u64> {
     nodes.iter().map(|node| cpu_ns(node.pid())).sum::<Option<u64>>().context("a node has exited")
 }
 

@@ -59,7 +59,7 @@ pub(super) fn endpoints(node: &Server) -> Result<Vec<Endpoint>> {
 
 /// Starts three nodes and waits until every group is fully replicated. Writes to the first node's
 /// keys are acknowledged at consistency ONE, all others at QUORUM.
-pub(super) fn start_three(program: &Path, cores: [usize; 3], more: &[&str]) -> Result<[Server; 3]> {
+pub(super) fn start_three(binary: &Path, cores: [usize; 3], more: &[&str]) -> Result<[Server; 3]> {
     // All ports must be known before the first node starts. The kernel chooses them.
     let ports: Vec<TcpListener> =
         (0..3).map(|_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0))).collect::<Result<_, _>>()?;
@@ -76,7 +76,7 @@ pub(super) fn start_three(program: &Path, cores: [usize; 3], more: &[&str]) -> R
             "--cluster-port=0".to_owned(),
         ];
         flags.extend(more.iter().map(|flag| (*flag).to_owned()));
-        Server::start(name, Kind::Velodrome, program, &[cores[index]], &flags)
+        Server::start(name, Kind::Velodrome, binary, &[cores[index]], &flags)
     };
     let nodes = [start(0, "one", "one")?, start(1, "two", "quorum")?, start(2, "three", "quorum")?];
     nodes.iter().try_for_each(await_convergence)?;

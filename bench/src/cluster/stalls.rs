@@ -34,11 +34,11 @@ pub(super) struct WriteStalls {
 /// Writes continuously to three nodes while a fourth joins, receives its share of the keys that
 /// `preload` wrote, and leaves. Two nodes share each core.
 pub(super) fn measure(
-    program: &Path,
+    binary: &Path,
     cores: [usize; 2],
     preload: impl FnOnce(&Server) -> Result<()>,
 ) -> Result<WriteStalls> {
-    let three = start_three(program, [cores[0], cores[1], cores[0]], &[])?;
+    let three = start_three(binary, [cores[0], cores[1], cores[0]], &[])?;
     preload(&three[0])?;
     let steady = stall_during(&three, || {
         std::thread::sleep(Duration::from_secs(2));
@@ -46,7 +46,7 @@ pub(super) fn measure(
     })?;
     let mut fourth = None;
     let join = stall_during(&three, || {
-        fourth = Some(start_fourth(program, cores[1], &three[0])?);
+        fourth = Some(start_fourth(binary, cores[1], &three[0])?);
         await_node_count(&three[0], 4)
     })?;
     let leave = stall_during(&three, || {
@@ -60,7 +60,7 @@ fn status(node: &Server) -> Result<Value> {
     Ok(serde_json::from_str(&query(node.address(), &[b"CLUSTER", b"STATUS"])?)?)
 }
 
-fn start_fourth(program: &Path, core: usize, member: &Server) -> Result<Server> {
+fn start_fourth(binary: &Path, core: usize, member: &Server) -> Result<Server> {
     let status = status(member)?;
     let peer = status["nodes"][0]["peer_address"]
         .as_str()
@@ -72,7 +72,7 @@ fn start_fourth(program: &Path, core: usize, member: &Server) -> Result<Server> 
         format!("--join={peer}"),
         "--cluster-port=0".to_owned(),
     ];
-    Server::start("four", Kind::Velodrome, program, &[core], &flags)
+    Server::start("four", Kind::Velodrome, binary, &[core], &flags)
 }
 
 /// Waits until the cluster has this many nodes and rebalancing has finished.

@@ -133,8 +133,8 @@ impl Collections {
         let start = |name, kind, program| {
             Server::start(name, kind, program, &[self.cores.server_core], &[])
         };
-        let own = start("velodrome", Kind::Velodrome, &self.velodrome)?;
-        Ok([own, start("peer", self.peer, Path::new(self.peer.program()))?])
+        let velodrome = start("velodrome", Kind::Velodrome, &self.velodrome)?;
+        Ok([velodrome, start("peer", self.peer, Path::new(self.peer.program()))?])
     }
 
     fn preload(&self, server: &Server) -> Result<()> {

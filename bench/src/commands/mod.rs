@@ -97,8 +97,8 @@ impl Commands {
         let start = |name, kind, program| {
             Server::start(name, kind, program, &[self.cores.server_core], &[])
         };
-        let own = start("velodrome", Kind::Velodrome, &self.velodrome)?;
-        let servers = [own, start("peer", self.peer, Path::new(self.peer.program()))?];
+        let velodrome = start("velodrome", Kind::Velodrome, &self.velodrome)?;
+        let servers = [velodrome, start("peer", self.peer, Path::new(self.peer.program()))?];
         let mut core = CpuSet::new();
         core.set(self.cores.load_core);
         sched_setaffinity(None, &core).context("cannot run on --load-core")?;

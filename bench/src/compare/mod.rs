@@ -186,10 +186,11 @@ impl Compare {
     /// If a server fails to start, sends a wrong reply or loses keys.
     pub fn run(&self) -> Result<()> {
         let mut loads = if self.tls { tls_loads(self.scale) } else { loads(self.scale) };
-        let has = |name: &str, words: &String| format!("{name} ").contains(&format!("{words} "));
+        let contains_words =
+            |name: &str, words: &String| format!("{name} ").contains(&format!("{words} "));
         loads.retain(|load| {
             let is_selected =
-                self.only.is_empty() || self.only.iter().any(|it| has(&load.name, it));
+                self.only.is_empty() || self.only.iter().any(|it| contains_words(&load.name, it));
             is_selected && !(self.redis_benchmark && load.name.starts_with("ZIPF"))
         });
         ensure!(
@@ -224,21 +225,22 @@ impl Compare {
             false if self.memcached.is_some() => vec![Kind::Memcached],
             false => self.peers.clone(),
         };
-        let own = self.velodrome.iter().enumerate();
-        let own = own.map(|(at, program)| (format!("build {}", at + 1), program.clone()));
-        let mut own: Vec<(String, PathBuf)> = own.collect();
-        if own.len() == 1 {
-            own[0].0 = "velodrome".to_owned();
+        let builds = self.velodrome.iter().enumerate();
+        let builds = builds.map(|(at, program)| (format!("build {}", at + 1), program.clone()));
+        let mut builds: Vec<(String, PathBuf)> = builds.collect();
+        if builds.len() == 1 {
+            builds[0].0 = "velodrome".to_owned();
         }
         if self.two_shards {
-            own = ["two shards", "one shard"].map(|it| (it.to_owned(), own[0].1.clone())).into();
+            builds =
+                ["two shards", "one shard"].map(|it| (it.to_owned(), builds[0].1.clone())).into();
         }
-        let own = own.into_iter().map(|(name, program)| (Kind::Velodrome, name, program));
+        let builds = builds.into_iter().map(|(name, program)| (Kind::Velodrome, name, program));
         let peers = peers
             .into_iter()
             .map(|kind| (kind, format!("{kind:?}").to_lowercase(), kind.program().into()));
         let mut servers = Vec::new();
-        for (kind, name, program) in own.chain(peers) {
+        for (kind, name, program) in builds.chain(peers) {
             let flags = if kind == Kind::Velodrome { &self.velodrome_arg[..] } else { &[] };
             let has_two = self.two_shards && servers.is_empty();
             let cores = [self.cores.server_core, self.cores.load_core];
@@ -285,11 +287,16 @@ impl Compare {
                         results[server_index] =
                             self.measure(&row.load, &servers[server_index].1)?;
                     }
-                    let shown = servers.iter().zip(&results);
-                    let shown = shown
+                    let summary = servers.iter().zip(&results);
+                    let summary = summary
                         .map(|(it, results)| format!("{} {:.0}k/s", it.1.name, results.k_per_s));
-                    let shown = shown.collect::<Vec<_>>().join(", ");
-                    eprintln!("round {} of {}, {}: {shown}", round + 1, self.rounds, row.load.name);
+                    let summary = summary.collect::<Vec<_>>().join(", ");
+                    eprintln!(
+                        "round {} of {}, {}: {summary}",
+                        round + 1,
+                        self.rounds,
+                        row.load.name
+                    );
                     row.rounds.push(results);
                 }
             }
@@ -318,14 +325,14 @@ impl Compare {
             for (_, server) in self.servers(load, tls)? {
                 let mut tried: Vec<(u64, Metrics)> = Vec::new();
                 let highest = max_rate::search(|rate| {
-                    let (metrics, passes) = best(load, &server, rate, p99_us)?;
+                    let (metrics, passes) = best_of_tries(load, &server, rate, p99_us)?;
                     let (name, p99) = (&server.name, metrics.p99_us);
                     eprintln!("{}, {name} at {rate}/s: p99 {p99:.0} µs", load.name);
                     tried.push((rate, metrics));
                     Ok(passes)
                 })?;
                 let at = tried.iter().find(|(rate, _)| *rate == highest);
-                let cells = at.map_or_else(Metrics::unknown, |(_, metrics)| metrics.cells());
+                let cells = at.map_or_else(Metrics::empty_cells, |(_, metrics)| metrics.cells());
                 let names = [load.name.as_str().into(), server.name.as_str().into()];
                 table.row(names.into_iter().chain(cells));
                 tried.sort_by_key(|(rate, _)| *rate);
@@ -342,7 +349,7 @@ impl Compare {
 
 /// Returns the first measurement that sent every request with a p99 below `p99_us`, and `true`. If
 /// none did, returns the one with the lowest p99, and `false`.
-fn best(load: &Load, server: &Server, rate: u64, p99_us: f64) -> Result<(Metrics, bool)> {
+fn best_of_tries(load: &Load, server: &Server, rate: u64, p99_us: f64) -> Result<(Metrics, bool)> {
     let mut best = Metrics { p99_us: f64::MAX, ..Metrics::default() };
     for _ in 0..TRIES {
         let outcome = measure(load, server, Some(rate))?;

@@ -66,13 +66,13 @@ impl Density {
         let title = format!("Overhead per item in bytes, after {} turnovers", self.turnovers);
         let columns = ["value", "items", "TTL", "fresh", "after churn"];
         let mut table = Table::new(&title, columns);
-        let own = std::env::current_exe()?;
+        let executable = std::env::current_exe()?;
         for size in &self.size {
             for items in ITEMS.map(|items| (items as f64 * self.scale) as u64) {
                 for (flag, has_ttl) in [(None, "no"), (Some("--dated"), "yes")] {
                     signals::check()?;
                     let (items, turnovers) = (items.to_string(), self.turnovers.to_string());
-                    let mut command = Command::new(&own);
+                    let mut command = Command::new(&executable);
                     command.args(["weigh", size, &items, &turnovers]).args(flag);
                     let output = command.stderr(Stdio::inherit()).output()?;
                     ensure!(

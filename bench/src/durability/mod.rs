@@ -13,7 +13,7 @@ use clap::Args;
 use tempfile::TempDir;
 
 use crate::compare::median;
-use crate::limits::LOADED_WITHIN_MAX;
+use crate::limits::LOAD_WAIT_MAX;
 use crate::load::{Outcome, Plan, Stage, Target, run};
 use crate::report::{Cell, Output, Record, Table};
 use crate::server::process::cpu_ns_of;
@@ -152,7 +152,7 @@ impl Durability {
                 let server = self.start(kind, MODES[1], data_dir.path())?;
                 while query(server.address(), &[b"PING"]).is_err() {
                     signals::check()?;
-                    ensure!(started.elapsed() < LOADED_WITHIN_MAX, "timed out loading the AOF");
+                    ensure!(started.elapsed() < LOAD_WAIT_MAX, "timed out loading the AOF");
                     thread::sleep(POLL_INTERVAL);
                 }
                 times.push(started.elapsed().as_secs_f64());

@@ -66,9 +66,9 @@ impl Tally {
 
     /// Counts `count` requests that failed.
     #[cold]
-    pub(super) fn fail(&mut self, count: u64, why: String) {
+    pub(super) fn fail(&mut self, count: u64, reason: String) {
         self.failed += count;
-        self.first_error.get_or_insert(why);
+        self.first_error.get_or_insert(reason);
     }
 
     /// Adds the counts of another thread or another second.
@@ -90,7 +90,7 @@ impl Tally {
     }
 
     /// The metrics of each command that got at least one reply, by name.
-    pub(super) fn of_commands(&self, seconds: f64) -> Vec<(&'static str, Metrics)> {
+    pub(super) fn by_command(&self, seconds: f64) -> Vec<(&'static str, Metrics)> {
         let metrics = |command: Command| {
             let latencies = self.latencies[command as usize].as_deref()?;
             Some((command.name(), Metrics::new(latencies, seconds)))
@@ -149,7 +149,7 @@ impl Metrics {
     }
 
     /// Cells for a missing measurement.
-    pub fn unknown() -> [Cell; 10] {
+    pub fn empty_cells() -> [Cell; 10] {
         Metrics::COLUMNS.map(|_| Cell::from(f64::NAN))
     }
 
@@ -186,7 +186,7 @@ mod tests {
         assert_eq!((one.completed, one.failed, one.first_error.as_deref()), (100, 2, Some("odd")));
         assert_eq!((metrics.k_per_s, metrics.miss_percent, metrics.cores), (0.05, 10.0, 0.5));
         assert!((metrics.p50_us - 50.0).abs() < 0.2 && (metrics.max_us - 5000.0).abs() < 5.0);
-        assert_eq!(one.of_commands(1.0).len(), 2);
+        assert_eq!(one.by_command(1.0).len(), 2);
     }
 
     #[test]

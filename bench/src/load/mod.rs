@@ -268,9 +268,9 @@ fn over_time(name: &str, seconds: &[Metrics]) -> Vec<Plot> {
 pub fn raise_fd_limit(connections: u64) {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
     let found = getrlimit(Resource::Nofile);
-    let wanted = (connections + 256).min(found.maximum.unwrap_or(u64::MAX));
-    if found.current.is_some_and(|current| current < wanted) {
-        let _ = setrlimit(Resource::Nofile, Rlimit { current: Some(wanted), ..found });
+    let needed = (connections + 256).min(found.maximum.unwrap_or(u64::MAX));
+    if found.current.is_some_and(|current| current < needed) {
+        let _ = setrlimit(Resource::Nofile, Rlimit { current: Some(needed), ..found });
     }
 }
 

@@ -72,19 +72,19 @@ impl<'a> Requests<'a> {
                 protocol.encode(&Request::Incr(key), out);
             }
             Command::Mget | Command::Mset => {
-                let mut parts = Vec::new();
+                let mut args = Vec::new();
                 for number in workload.multi_keys(spec.key) {
                     workload.write_key(number, key);
-                    parts.push(key.clone());
+                    args.push(key.clone());
                     if spec.command == Command::Mset {
                         write_value(number, spec.value_len, value);
-                        parts.push(value.clone());
+                        args.push(value.clone());
                     }
                 }
-                let parts: Vec<&[u8]> = parts.iter().map(Vec::as_slice).collect();
+                let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
                 let request = match spec.command {
-                    Command::Mget => Request::Mget(&parts),
-                    _ => Request::Mset(&parts),
+                    Command::Mget => Request::Mget(&args),
+                    _ => Request::Mset(&args),
                 };
                 protocol.encode(&request, out);
             }

@@ -48,14 +48,14 @@ pub struct Outcome {
 }
 
 /// Merges the threads' per-second tallies. A second is pending until every thread has reported it.
-struct Seconds {
+struct TimeSeries {
     pending: VecDeque<(usize, Tally)>,
     total: Tally,
     series: Vec<Metrics>,
     cpu_ns: Option<u64>,
 }
 
-impl Seconds {
+impl TimeSeries {
     /// Adds one thread's counts for one second. Each thread reports its seconds in order, so they
     /// are also completed in order.
     fn add(&mut self, second: usize, tally: &Tally, threads: usize, pid: Option<u32>) -> bool {
@@ -107,7 +107,7 @@ pub fn run(
         ready.wait();
         let (started_ns, before_ns) = (mono_ns(), target.pid.and_then(cpu_ns));
         let (pending, total, series) = (VecDeque::new(), Tally::default(), Vec::new());
-        let mut seconds = Seconds { pending, total, series, cpu_ns: before_ns };
+        let mut seconds = TimeSeries { pending, total, series, cpu_ns: before_ns };
         while !workers.iter().all(|worker| worker.is_finished()) {
             match receiver.recv_timeout(POLL_INTERVAL) {
                 Ok((second, tally)) => {
@@ -139,7 +139,7 @@ pub fn run(
         let busy_ns = results.iter().map(|result| result.busy_ns).max().unwrap_or(0);
         Ok(Outcome {
             metrics: total.metrics(took_s, cost),
-            commands: total.of_commands(took_s),
+            commands: total.by_command(took_s),
             seconds: seconds.series,
             completed: total.completed,
             failed: total.failed,
@@ -158,7 +158,7 @@ mod tests {
     #[test]
     fn a_second_completes_once_every_thread_has_reported_it() {
         let (pending, total, series) = (VecDeque::new(), Tally::default(), Vec::new());
-        let mut seconds = Seconds { pending, total, series, cpu_ns: None };
+        let mut seconds = TimeSeries { pending, total, series, cpu_ns: None };
         let mut tally = Tally::default();
         (0..1000).for_each(|_| tally.record(Command::Get, 1000));
         let reports = [(0, false), (1, false), (0, true), (1, true)];

@@ -328,7 +328,7 @@ impl<'a> Worker<'a> {
     }
 
     /// Drops a lost connection and counts its in-flight requests as failed.
-    fn connection_lost(&mut self, index: usize, why: String) {
+    fn connection_lost(&mut self, index: usize, reason: String) {
         let fresh = Connection::new(self.target.protocol);
         let connection_lost = std::mem::replace(&mut self.connections[index], fresh);
         match connection_lost.is_open {
@@ -337,7 +337,7 @@ impl<'a> Worker<'a> {
         }
         let unanswered = connection_lost.in_flight.len() as u64;
         self.outstanding -= unanswered;
-        self.tally.fail(unanswered.max(1), why);
+        self.tally.fail(unanswered.max(1), reason);
         if self.plan.reconnect {
             let pause_ns = RECONNECT_PAUSE.as_nanos() as u64;
             self.driver.set_timer(mono_ns() + pause_ns, index as u64);
@@ -452,7 +452,7 @@ impl<'a> Worker<'a> {
     #[inline]
     fn received(&mut self, index: usize, bytes: &[u8]) {
         let mut rest = std::mem::take(&mut self.connections[index].rest);
-        let taken = if rest.is_empty() {
+        let result = if rest.is_empty() {
             self.handle_replies(index, bytes).map(|used| rest.extend_from_slice(&bytes[used..]))
         } else {
             rest.extend_from_slice(bytes);
@@ -460,7 +460,7 @@ impl<'a> Worker<'a> {
         };
         let connection = &mut self.connections[index];
         connection.rest = rest;
-        if let Err(first_error) = taken {
+        if let Err(first_error) = result {
             self.driver.abort(connection.id.expect("a connection that received data has an id"));
             return self.connection_lost(index, first_error);
         }
@@ -499,14 +499,14 @@ impl<'a> Worker<'a> {
 }
 
 fn describe_failure(request: InFlight, reply: &Reply<'_>) -> String {
-    let shown: String = match reply {
+    let description: String = match reply {
         Reply::Value(value) => {
             format!("{} bytes of an unexpected value; --preload rewrites every key", value.len())
         }
         Reply::Error(bytes) => bytes[..bytes.len().min(80)].escape_ascii().to_string(),
         other => format!("{other:?}").chars().take(160).collect(),
     };
-    format!("{} of key {} returned {shown}", request.command.name(), request.key)
+    format!("{} of key {} returned {description}", request.command.name(), request.key)
 }
 
 /// Thread `number`'s share of `total`.

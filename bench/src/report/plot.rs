@@ -98,8 +98,8 @@ impl Plot {
             .light_line_style(TRANSPARENT)
             .x_desc(&self.x)
             .y_desc(&self.y)
-            .x_label_formatter(&|value| short(*value))
-            .y_label_formatter(&|value| short(*value))
+            .x_label_formatter(&|value| format_compact(*value))
+            .y_label_formatter(&|value| format_compact(*value))
             .draw()?;
         let lines = self.lines.iter().zip(COLOURS.iter().cycle());
         for ((line, colour), y) in lines.zip((44..).step_by(20)) {
@@ -114,7 +114,7 @@ impl Plot {
     }
 }
 
-fn short(value: f64) -> String {
+fn format_compact(value: f64) -> String {
     match value {
         1e6.. => format!("{}M", value / 1e6),
         1e4.. => format!("{}k", value / 1e3),

@@ -28,11 +28,11 @@ pub(super) fn compare(name: &str, objects: &Objects, capacity: Capacity) -> Resu
         Capacity::Bytes(bytes) => (true, format!("{} MiB", bytes >> 20)),
     };
     let weight = |object| if by_bytes { objects.bytes(object) + overhead } else { 1 };
-    let all: u64 = (0..objects.count()).map(weight).sum();
+    let total_weight: u64 = (0..objects.count()).map(weight).sum();
     let title = format!("{name}: hit ratio estimated by a cache of {size} over {RUNS} runs, %");
     let mut table = Table::new(&title, ["size, % of all", "exact", "mean", "largest error"]);
     for share in FRACTIONS {
-        let size = all as f64 * share;
+        let size = total_weight as f64 * share;
         let mut lru = exact::exact("lru", size as u64).context("LRU can be simulated")?;
         let actual = 100.0 - objects.replay(|it| lru.access(it.into(), weight(it)))?.objects;
         let estimated = estimates.iter().map(|estimate| {

@@ -83,14 +83,16 @@ struct MissRatios {
 }
 
 fn policy(name: &str) -> Result<Policy, String> {
-    let known = || Policy::ALL.map(Policy::name).join(", ");
-    Policy::from_name(name).ok_or_else(|| format!("`{name}` is not one of {}", known()))
+    let valid_names = || Policy::ALL.map(Policy::name).join(", ");
+    Policy::from_name(name).ok_or_else(|| format!("`{name}` is not one of {}", valid_names()))
 }
 
 impl Objects {
     fn new(trace: Trace, sizes: Option<&RangeInclusive<u32>>) -> Objects {
         let value_lens = match sizes {
-            Some(sizes) => (0..trace.keys.len() as u64).map(|it| drawn_len(sizes, it)).collect(),
+            Some(sizes) => {
+                (0..trace.keys.len() as u64).map(|it| random_value_len(sizes, it)).collect()
+            }
             None => trace.sizes.iter().map(|size| (*size).max(1)).collect(),
         };
         Objects { trace, value_lens }
@@ -135,7 +137,7 @@ impl Objects {
 }
 
 /// The length of an object's value: log-uniform, and the same in every run.
-fn drawn_len(sizes: &RangeInclusive<u32>, object: u64) -> u32 {
+fn random_value_len(sizes: &RangeInclusive<u32>, object: u64) -> u32 {
     let (min, max) = (f64::from(*sizes.start()), f64::from(*sizes.end()));
     let drawn: f64 = SmallRng::seed_from_u64(object).random();
     (min * (max / min).powf(drawn)) as u32
@@ -182,10 +184,11 @@ impl Replay {
         let mut lines: Vec<Line> =
             names.iter().map(|name| Line { name: name.clone(), points: Vec::new() }).collect();
         for &size in sizes {
-            let shown = if by_bytes { size as f64 / f64::from(1 << 20) } else { size as f64 };
-            let miss_ratios = self.at(objects, capacity(size))?;
+            let display_size =
+                if by_bytes { size as f64 / f64::from(1 << 20) } else { size as f64 };
+            let miss_ratios = self.miss_ratios_at(objects, capacity(size))?;
             let row = |of: fn(&MissRatios) -> f64| {
-                [shown]
+                [display_size]
                     .into_iter()
                     .chain(miss_ratios.iter().map(of))
                     .map(Cell::from)
@@ -196,7 +199,7 @@ impl Replay {
             lines
                 .iter_mut()
                 .zip(&miss_ratios)
-                .for_each(|(line, it)| line.points.push((shown, it.objects)));
+                .for_each(|(line, it)| line.points.push((display_size, it.objects)));
         }
         // The lines of a policy and its exact simulation would cover each other.
         lines.retain(|line| !line.name.starts_with("exact"));
@@ -207,16 +210,16 @@ impl Replay {
 
     /// The columns: every policy, followed by its exact simulation.
     fn columns(&self) -> Vec<String> {
-        let of = |policy: &Policy| {
+        let columns_of = |policy: &Policy| {
             let has_exact = self.exact && exact::exact(policy.name(), 1).is_some();
-            let own = policy.name().to_owned();
-            [own].into_iter().chain(has_exact.then(|| format!("exact {}", policy.name())))
+            let policy_name = policy.name().to_owned();
+            [policy_name].into_iter().chain(has_exact.then(|| format!("exact {}", policy.name())))
         };
-        self.policies.iter().flat_map(of).collect()
+        self.policies.iter().flat_map(columns_of).collect()
     }
 
     /// The miss ratios at one capacity, one per column.
-    fn at(&self, objects: &Objects, capacity: Capacity) -> Result<Vec<MissRatios>> {
+    fn miss_ratios_at(&self, objects: &Objects, capacity: Capacity) -> Result<Vec<MissRatios>> {
         let mut found = Vec::new();
         for policy in &self.policies {
             let mut engines =
@@ -258,7 +261,10 @@ mod tests {
             replay: Replay,
         }
         let flags = format!("trace FILE --exact --policies lru {flags}");
-        Flags::parse_from(flags.split_ascii_whitespace()).replay.at(objects, capacity).unwrap()
+        Flags::parse_from(flags.split_ascii_whitespace())
+            .replay
+            .miss_ratios_at(objects, capacity)
+            .unwrap()
     }
 
     #[test]
@@ -281,7 +287,8 @@ mod tests {
 
     #[test]
     fn value_sizes_are_log_uniform() {
-        let lens: Vec<u32> = (0..40_000).map(|object| drawn_len(&(64..=4096), object)).collect();
+        let lens: Vec<u32> =
+            (0..40_000).map(|object| random_value_len(&(64..=4096), object)).collect();
         for octave in 6..12 {
             let count = lens.iter().filter(|len| len.ilog2() == octave).count();
             assert!((6200..7200).contains(&count), "{octave}: {count} of 40000 / 6");

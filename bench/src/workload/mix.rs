@@ -24,9 +24,9 @@ impl Mix {
     /// Parses `get=90,set=10` or `get,set`.
     pub fn parse(text: &str) -> Result<Mix, String> {
         let invalid = || {
-            let known = Command::ALL.map(Command::name).join(", ");
+            let valid_names = Command::ALL.map(Command::name).join(", ");
             format!(
-                "`{text}` is not a comma-separated list of COMMAND=WEIGHT; commands are {known}"
+                "`{text}` is not a comma-separated list of COMMAND=WEIGHT; commands are {valid_names}"
             )
         };
         let weight = |part: &str| {

@@ -125,9 +125,9 @@ impl Collection {
     /// Like `memory`, but recomputed by visiting all pages.
     #[doc(hidden)]
     #[must_use]
-    pub fn memory_counted(&self) -> u64 {
-        let below = |tree: &Tree| tree.root.sizes().1;
-        BASE_BYTES + below(&self.tree) + self.scores.as_ref().map_or(0, below)
+    pub fn recount_memory(&self) -> u64 {
+        let tree_memory = |tree: &Tree| tree.root.sizes().1;
+        BASE_BYTES + tree_memory(&self.tree) + self.scores.as_ref().map_or(0, tree_memory)
     }
 
     /// The most that edits of this length can add to the memory.
@@ -138,10 +138,10 @@ impl Collection {
 
     /// Frees about `bytes` of a collection that has no readers left. Returns the number of bytes
     /// freed; 0 when nothing is left.
-    pub fn shed(&mut self, bytes: usize) -> usize {
-        match self.tree.shed(bytes) {
-            0 => self.scores.as_mut().map_or(0, |scores| scores.shed(bytes)),
-            shed => shed,
+    pub fn free_step(&mut self, bytes: usize) -> usize {
+        match self.tree.free_step(bytes) {
+            0 => self.scores.as_mut().map_or(0, |scores| scores.free_step(bytes)),
+            freed => freed,
         }
     }
 
@@ -268,13 +268,14 @@ impl Collection {
         while left > 0 {
             let (found, seek) = self.tree.root.page(self.config(), Seek::Rank(rank));
             let Seek::Rank(first) = seek else { return };
-            let here = Rows { layout: self.kind.into(), rest: found.rows }.skip(first as usize);
-            let here = here.take(left as usize);
+            let page_rows =
+                Rows { layout: self.kind.into(), rest: found.rows }.skip(first as usize);
+            let page_rows = page_rows.take(left as usize);
             let (count, names) = match &self.scores {
-                None => (here.count(), Vec::new()),
+                None => (page_rows.count(), Vec::new()),
                 Some(_) => {
                     let names: Vec<(Vec<u8>, f64)> =
-                        here.map(|row| (row.name.to_vec(), row.score)).collect();
+                        page_rows.map(|row| (row.name.to_vec(), row.score)).collect();
                     (names.len(), names)
                 }
             };

@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use crate::defragment::{ARC_HEADER_LEN, Allocation, Relocator, relocate, size_class};
 use crate::intset;
-use crate::row::{Layout, Row, Rows, SCORES_ROW_LEN, is_same};
-use crate::tree::{Order, PAGE_LEN_MAX, TreeConfig, compare, hash_in};
+use crate::row::{Layout, Row, Rows, SCORES_ROW_LEN, names_equal};
+use crate::tree::{Order, PAGE_LEN_MAX, TreeConfig, compare, stored_hash};
 
 /// A page shorter than 1/N of the maximum is merged with its neighbour.
 const MERGE_SHARE: usize = 4;
@@ -50,16 +50,16 @@ pub(crate) enum Side {
 
 impl Page {
     pub(crate) fn of(rows: &[u8]) -> Self {
-        Self::of_parts(&[rows])
+        Self::concat(&[rows])
     }
 
-    fn of_parts(parts: &[&[u8]]) -> Self {
-        let len = parts.iter().map(|part| part.len()).sum();
+    fn concat(slices: &[&[u8]]) -> Self {
+        let len = slices.iter().map(|slice| slice.len()).sum();
         let mut buffer: Arc<[u8]> = core::iter::repeat_n(0, capacity_for(len)).collect();
         let (bytes, mut used) = (Arc::make_mut(&mut buffer), 0);
-        for part in parts {
-            bytes[used..used + part.len()].copy_from_slice(part);
-            used += part.len();
+        for slice in slices {
+            bytes[used..used + slice.len()].copy_from_slice(slice);
+            used += slice.len();
         }
         Self { used, buffer }
     }
@@ -83,21 +83,24 @@ impl Page {
     }
 
     /// Replaces a byte range of the encoded rows.
-    fn splice(&mut self, part: Range<usize>, with: &[u8]) {
+    fn splice(&mut self, span: Range<usize>, replacement: &[u8]) {
         let used = self.used;
-        let (end, len) = (part.start + with.len(), used - part.len() + with.len());
-        let wanted = capacity_for(len);
+        let (end, len) = (span.start + replacement.len(), used - span.len() + replacement.len());
+        let capacity = capacity_for(len);
         if let Some(buffer) = Arc::get_mut(&mut self.buffer)
             && len <= buffer.len()
-            && buffer.len() <= 2 * wanted
+            && buffer.len() <= 2 * capacity
         {
-            if end != part.end {
-                buffer.copy_within(part.end..used, end);
+            if end != span.end {
+                buffer.copy_within(span.end..used, end);
             }
-            buffer[part.start..end].copy_from_slice(with);
+            buffer[span.start..end].copy_from_slice(replacement);
         } else {
-            *self =
-                Self::of_parts(&[&self.buffer[..part.start], with, &self.buffer[part.end..used]]);
+            *self = Self::concat(&[
+                &self.buffer[..span.start],
+                replacement,
+                &self.buffer[span.end..used],
+            ]);
         }
         self.used = len;
     }
@@ -107,18 +110,18 @@ impl Page {
     pub(crate) fn change(&mut self, config: TreeConfig, op: &PageOp<'_>) -> (i64, Side) {
         let layout = config.layout;
         let mut row = Vec::new();
-        let (part, rows) = match op {
+        let (span, rows) = match op {
             PageOp::Put(new) => {
                 new.push(layout, &mut row);
                 match position_for(config, self.rows(), new) {
-                    (part, true) => (part, 0),
-                    (part, false) => (part, 1),
+                    (span, true) => (span, 0),
+                    (span, false) => (span, 1),
                 }
             }
             PageOp::Replace(old, new) => {
                 new.push(layout, &mut row);
-                let Some(part) = find(layout, self.rows(), old) else { return (0, Side::Middle) };
-                (part, 0)
+                let Some(span) = find(layout, self.rows(), old) else { return (0, Side::Middle) };
+                (span, 0)
             }
             PageOp::Insert(at, new) => {
                 new.push(layout, &mut row);
@@ -126,21 +129,21 @@ impl Page {
                 (at..at, 1)
             }
             PageOp::Remove(old) => match find(layout, self.rows(), old) {
-                Some(part) => (part, -1),
+                Some(span) => (span, -1),
                 None => return (0, Side::Middle),
             },
             PageOp::Cut(from, until) => {
-                let part =
+                let span =
                     offset_of(layout, self.rows(), *from)..offset_of(layout, self.rows(), *until);
-                (part, *from as i64 - *until as i64)
+                (span, *from as i64 - *until as i64)
             }
         };
         let side = match () {
-            () if part.end == self.used => Side::End,
-            () if part.start == 0 => Side::Start,
+            () if span.end == self.used => Side::End,
+            () if span.start == 0 => Side::Start,
             () => Side::Middle,
         };
-        self.splice(part, &row);
+        self.splice(span, &row);
         (rows, side)
     }
 
@@ -151,7 +154,7 @@ impl Page {
 
     /// Appends the rows of the next page, if they fit with capacity to spare. Returns whether they
     /// did.
-    pub(crate) fn absorb(&mut self, next: &Self) -> bool {
+    pub(crate) fn try_merge(&mut self, next: &Self) -> bool {
         let fits = self.used + next.used <= PAGE_LEN_MAX / 4 * 3;
         if fits {
             self.splice(self.used..self.used, next.rows());
@@ -174,7 +177,7 @@ pub(crate) fn pages_of(config: TreeConfig, bytes: &[u8], side: Side) -> Vec<(Pag
     if is_hashed {
         rows.sort_by_key(|(hash, _)| *hash);
     }
-    let wanted = match side {
+    let target_len = match side {
         _ if bytes.len() <= len_max => len_max,
         _ if is_hashed => bytes.len().div_ceil(bytes.len().div_ceil(len_max / 4 * 3)),
         Side::Middle if bytes.len() <= 2 * len_max => bytes.len() / 2,
@@ -184,24 +187,29 @@ pub(crate) fn pages_of(config: TreeConfig, bytes: &[u8], side: Side) -> Vec<(Pag
     if from_end {
         rows.reverse();
     }
-    let mut parts: Vec<(Vec<&[u8]>, usize)> = Vec::new();
+    let mut pages: Vec<(Vec<&[u8]>, usize)> = Vec::new();
     let mut last = None;
     for (hash, row) in rows {
-        match parts.last_mut() {
+        match pages.last_mut() {
             // Rows with the same hash stay together, because a lookup searches only one page.
-            Some((part, len)) if *len + row.len() <= wanted || is_hashed && last == Some(hash) => {
-                part.push(row);
+            Some((page_rows, len))
+                if *len + row.len() <= target_len || is_hashed && last == Some(hash) =>
+            {
+                page_rows.push(row);
                 *len += row.len();
             }
-            _ => parts.push((vec![row], row.len())),
+            _ => pages.push((vec![row], row.len())),
         }
         last = Some(hash);
     }
     if from_end {
-        parts.reverse();
-        parts.iter_mut().for_each(|(part, _)| part.reverse());
+        pages.reverse();
+        pages.iter_mut().for_each(|(page_rows, _)| page_rows.reverse());
     }
-    parts.into_iter().map(|(part, _)| (Page::of(&part.concat()), part.len() as u64)).collect()
+    pages
+        .into_iter()
+        .map(|(page_rows, _)| (Page::of(&page_rows.concat()), page_rows.len() as u64))
+        .collect()
 }
 
 /// The capacity of a page for `len` bytes, rounded up to fill the allocator's size class.
@@ -216,22 +224,22 @@ fn position_for(config: TreeConfig, rows: &[u8], new: &Row<'_>) -> (Range<usize>
         (Order::Name | Order::Score, layout) => {
             let is_from = |other: &Row<'_>| compare(config.order, other, new).is_ge();
             match seek(layout, rows, is_from) {
-                Some((old, part)) if layout == Layout::Pairs && old.name == new.name => {
-                    (part, true)
+                Some((old, span)) if layout == Layout::Pairs && old.name == new.name => {
+                    (span, true)
                 }
-                Some((_, part)) => (part.start..part.start, false),
+                Some((_, span)) => (span.start..span.start, false),
                 None => (end, false),
             }
         }
         (_, Layout::Scores) => (end, false),
         (_, layout) if config.is_intset && intset::is_integer(new.name) => {
             match seek(layout, rows, |other| intset::compare(other.name, new.name).is_ge()) {
-                Some((old, part)) if old.name == new.name => (part, true),
-                Some((_, part)) => (part.start..part.start, false),
+                Some((old, span)) if old.name == new.name => (span, true),
+                Some((_, span)) => (span.start..span.start, false),
                 None => (end, false),
             }
         }
-        (_, layout) => find(layout, rows, new).map_or((end, false), |part| (part, true)),
+        (_, layout) => find(layout, rows, new).map_or((end, false), |span| (span, true)),
     }
 }
 
@@ -249,13 +257,13 @@ pub(crate) fn count_before(config: TreeConfig, bytes: &[u8], row: &Row<'_>) -> u
 /// The byte range of the row that matches `row`: by name in a set or a hash, otherwise by name and
 /// score.
 pub(crate) fn find(layout: Layout, bytes: &[u8], row: &Row<'_>) -> Option<Range<usize>> {
-    let is_named = |other: &Row<'_>| is_same(other.name, row.name);
+    let is_named = |other: &Row<'_>| names_equal(other.name, row.name);
     let found = match layout {
         Layout::Named | Layout::Pairs => seek(layout, bytes, is_named),
         Layout::Scored => seek(layout, bytes, |it| it.score == row.score && is_named(it)),
-        Layout::Scores => scores_of(hash_in(row), bytes).find(|(it, _)| it.score == row.score),
+        Layout::Scores => scores_of(stored_hash(row), bytes).find(|(it, _)| it.score == row.score),
     };
-    found.map(|(_, part)| part)
+    found.map(|(_, span)| span)
 }
 
 /// The index rows with this hash. They have a fixed length, which makes the search faster than for
@@ -272,13 +280,13 @@ pub(crate) fn scores_of(hash: u32, bytes: &[u8]) -> impl Iterator<Item = (Row<'_
 fn seek<'a>(
     layout: Layout,
     bytes: &'a [u8],
-    mut is_wanted: impl FnMut(&Row<'a>) -> bool,
+    mut is_match: impl FnMut(&Row<'a>) -> bool,
 ) -> Option<(Row<'a>, Range<usize>)> {
     let mut rows = Rows { layout, rest: prefetched(bytes) };
     loop {
         let at = bytes.len() - rows.rest.len();
         let row = rows.next()?;
-        if is_wanted(&row) {
+        if is_match(&row) {
             return Some((row, at..bytes.len() - rows.rest.len()));
         }
     }

@@ -47,7 +47,7 @@ impl Kind {
     /// Whether an item with this type tag is a collection.
     #[inline(always)]
     #[must_use]
-    pub fn is_any(tag: u8) -> bool {
+    pub fn is_collection_tag(tag: u8) -> bool {
         tag.wrapping_sub(Self::Hash as u8) <= Self::Stream as u8 - Self::Hash as u8
     }
 
@@ -203,7 +203,7 @@ fn take_long_or_expiring(bytes: &[u8]) -> Option<(f64, usize, &[u8])> {
 /// Whether two names are equal. Names of equal length usually differ at the end, so that is
 /// compared first.
 #[inline(always)]
-pub(crate) fn is_same(one: &[u8], other: &[u8]) -> bool {
+pub(crate) fn names_equal(one: &[u8], other: &[u8]) -> bool {
     one.len() == other.len() && one.last_chunk::<4>() == other.last_chunk() && one == other
 }
 

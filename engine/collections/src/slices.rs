@@ -71,8 +71,8 @@ impl Builder {
         let tree = if in_index { &mut self.index } else { &mut self.rows };
         tree.push(rows);
         if !in_index {
-            self.compact.take_if(|known| known.len() + rows.len() > COMPACT_PAGE_LEN_MAX);
-            self.compact.iter_mut().for_each(|known| known.extend_from_slice(rows));
+            self.compact.take_if(|buffer| buffer.len() + rows.len() > COMPACT_PAGE_LEN_MAX);
+            self.compact.iter_mut().for_each(|buffer| buffer.extend_from_slice(rows));
         }
     }
 

@@ -47,7 +47,7 @@ impl TreeConfig {
     #[inline]
     pub(crate) fn hash_of(self, row: &Row<'_>) -> u32 {
         match (self.order, self.layout) {
-            (Order::Hash, Layout::Scores) => hash_in(row),
+            (Order::Hash, Layout::Scores) => stored_hash(row),
             (Order::Hash, _) => hash(self.seed, row.name),
             _ => 0,
         }
@@ -67,7 +67,7 @@ impl TreeConfig {
             Order::Score => {
                 let (mut start, len) = ([0; 8], row.name.len().min(8));
                 start[..len].copy_from_slice(&row.name[..len]);
-                (ordered(row.score), u64::from_be_bytes(start))
+                (score_sort_key(row.score), u64::from_be_bytes(start))
             }
             Order::Name => {
                 let (mut start, len) = ([0; 16], row.name.len().min(16));
@@ -93,14 +93,14 @@ pub(crate) fn compare(order: Order, one: &Row<'_>, other: &Row<'_>) -> Ordering 
 }
 
 /// Maps a score to an integer with the same ordering.
-pub(crate) fn ordered(score: f64) -> u64 {
+pub(crate) fn score_sort_key(score: f64) -> u64 {
     // Adding 0.0 normalises -0.0, so that both zeroes have the same bits.
     let bits = (score + 0.0).to_bits();
     if bits >> 63 == 0 { bits | 1 << 63 } else { !bits }
 }
 
 /// The hash stored in an index row.
-pub(crate) fn hash_in(row: &Row<'_>) -> u32 {
+pub(crate) fn stored_hash(row: &Row<'_>) -> u32 {
     row.name.first_chunk().map_or(0, |hash| u32::from_le_bytes(*hash))
 }
 
@@ -176,7 +176,11 @@ impl Tree {
             let mut read = Rows { layout: config.layout, rest: rows };
             let count = read.by_ref().count() as u64;
             let page = Page::of(&rows[..rows.len() - read.rest.len()]);
-            return Self::below(Child { separator: (0, 0), rows: count, node: Node::Page(page) });
+            return Self::with_root(Child {
+                separator: (0, 0),
+                rows: count,
+                node: Node::Page(page),
+            });
         }
         let pages = pages_of(config, rows, Side::End).into_iter();
         let mut children: Vec<Child> = pages.map(|page| Child::of(config, page)).collect();
@@ -186,10 +190,10 @@ impl Tree {
         while children.len() > 1 {
             children = Child::branches(children, CHILDREN_MAX);
         }
-        Self::below(children.remove(0))
+        Self::with_root(children.remove(0))
     }
 
-    fn below(root: Child) -> Self {
+    fn with_root(root: Child) -> Self {
         let (bytes, memory) = root.sizes();
         Self { root, bytes, memory }
     }
@@ -197,11 +201,11 @@ impl Tree {
     /// Applies `op` to the page that `seek` selects. Returns the change in the number of rows.
     pub(crate) fn change(&mut self, config: TreeConfig, seek: Seek<'_>, op: PageOp<'_>) -> i64 {
         let mut delta = Delta::default();
-        let more = self.root.change(config, seek, op, &mut delta);
-        if !more.is_empty() {
-            delta.memory += own_memory(&more);
+        let new_siblings = self.root.change(config, seek, op, &mut delta);
+        if !new_siblings.is_empty() {
+            delta.memory += own_memory(&new_siblings);
             let mut children = vec![self.root.clone()];
-            children.extend(more);
+            children.extend(new_siblings);
             while children.len() > 1 {
                 children = Child::branches(children, CHILDREN_MAX);
                 delta.memory += own_memory(&children);
@@ -222,15 +226,15 @@ impl Tree {
 
     /// Frees about `bytes` from the end of the tree, except for shared nodes. Returns the number of
     /// bytes freed; 0 when nothing is left.
-    pub(crate) fn shed(&mut self, bytes: usize) -> usize {
-        let mut shed = 0;
-        while shed < bytes && self.memory > 0 {
+    pub(crate) fn free_step(&mut self, bytes: usize) -> usize {
+        let mut total_freed = 0;
+        while total_freed < bytes && self.memory > 0 {
             let freed =
                 self.root.pop().map_or(self.memory, |memory| self.memory.min(memory as u64));
             self.memory -= freed;
-            shed += freed as usize;
+            total_freed += freed as usize;
         }
-        shed
+        total_freed
     }
 }
 
@@ -249,9 +253,9 @@ impl Child {
         let (mut branches, mut children) = (Vec::new(), children.into_iter().peekable());
         while let Some(first) = children.peek() {
             let separator = first.separator;
-            let part: Vec<Self> = children.by_ref().take(count_max).collect();
-            let rows = part.iter().map(|child| child.rows).sum();
-            branches.push(Self { separator, rows, node: Node::Branch(Arc::new(part)) });
+            let group: Vec<Self> = children.by_ref().take(count_max).collect();
+            let rows = group.iter().map(|child| child.rows).sum();
+            branches.push(Self { separator, rows, node: Node::Branch(Arc::new(group)) });
         }
         branches
     }
@@ -301,12 +305,12 @@ impl Child {
 
     /// Length of all rows, and the memory that they take.
     pub(crate) fn sizes(&self) -> (u64, u64) {
-        let own = self.own_memory() as u64;
+        let own_bytes = self.own_memory() as u64;
         match &self.node {
-            Node::Page(page) => (page.rows().len() as u64, own),
+            Node::Page(page) => (page.rows().len() as u64, own_bytes),
             Node::Branch(children) => {
                 let below = children.iter().map(Self::sizes);
-                below.fold((0, own), |sum, (bytes, memory)| (sum.0 + bytes, sum.1 + memory))
+                below.fold((0, own_bytes), |sum, (bytes, memory)| (sum.0 + bytes, sum.1 + memory))
             }
         }
     }
@@ -367,7 +371,7 @@ impl Child {
     /// Selects the child that contains the target, among `children` with `rows` rows in total.
     /// Returns its index and the target relative to it.
     #[inline]
-    fn choose<'a>(
+    fn choose_child<'a>(
         config: TreeConfig,
         rows: u64,
         children: &[Self],
@@ -442,7 +446,7 @@ impl Child {
             match &at.node {
                 Node::Page(page) => return page.rows(),
                 Node::Branch(children) => {
-                    let (chosen, rest) = Self::choose(config, at.rows, children, seek);
+                    let (chosen, rest) = Self::choose_child(config, at.rows, children, seek);
                     (at, seek) = (&children[chosen], rest);
                 }
             }
@@ -461,7 +465,7 @@ impl Child {
             match &at.node {
                 Node::Page(page) => return (FoundPage { rows: page.rows(), before, next }, seek),
                 Node::Branch(children) => {
-                    let (chosen, rest) = Self::choose(config, at.rows, children, seek);
+                    let (chosen, rest) = Self::choose_child(config, at.rows, children, seek);
                     before += children[..chosen].iter().map(|child| child.rows).sum::<u64>();
                     let after = children.get(chosen + 1).map(|child| child.separator.0 as u32);
                     (at, seek, next) = (&children[chosen], rest, after.or(next));
@@ -480,27 +484,27 @@ impl Child {
         delta: &mut Delta,
     ) -> Vec<Self> {
         let memory = self.own_memory() as i64;
-        let more = match &mut self.node {
+        let new_siblings = match &mut self.node {
             Node::Page(page) => {
                 let bytes = page.rows().len() as i64;
                 let (rows, side) = page.change(config, &with_page_rank(seek, op, self.rows));
                 (delta.rows, delta.side) = (rows, Some(side));
                 delta.bytes += page.rows().len() as i64 - bytes;
-                let mut more = Vec::new();
+                let mut new_siblings = Vec::new();
                 if page.rows().len() > config.page_len_max {
                     let mut pages = pages_of(config, page.rows(), side);
                     *page = pages.remove(0).0;
-                    more = pages.into_iter().map(|page| Self::of(config, page)).collect();
+                    new_siblings = pages.into_iter().map(|page| Self::of(config, page)).collect();
                 }
-                more
+                new_siblings
             }
             Node::Branch(children) => {
-                let (chosen, seek) = Self::choose(config, self.rows, children, seek);
+                let (chosen, seek) = Self::choose_child(config, self.rows, children, seek);
                 let children = Arc::make_mut(children);
-                let more = children[chosen].change(config, seek, op, delta);
-                if !more.is_empty() {
-                    delta.memory += own_memory(&more);
-                    children.splice(chosen + 1..chosen + 1, more);
+                let new_siblings = children[chosen].change(config, seek, op, delta);
+                if !new_siblings.is_empty() {
+                    delta.memory += own_memory(&new_siblings);
+                    children.splice(chosen + 1..chosen + 1, new_siblings);
                 }
                 Self::rebalance(children, chosen, delta);
                 if children.len() > CHILDREN_MAX {
@@ -518,9 +522,9 @@ impl Child {
             }
         };
         self.rows = self.rows.saturating_add_signed(delta.rows);
-        self.rows -= more.iter().map(|child| child.rows).sum::<u64>();
+        self.rows -= new_siblings.iter().map(|child| child.rows).sum::<u64>();
         delta.memory += self.own_memory() as i64 - memory;
-        more
+        new_siblings
     }
 
     /// Removes an empty child, or merges a small one with its neighbour.
@@ -541,9 +545,9 @@ impl Child {
         }
         let left = at.saturating_sub(1);
         let [one, next] = &mut children[left..left + 2] else { return };
-        let own = (one.own_memory() + next.own_memory()) as i64;
+        let own_bytes = (one.own_memory() + next.own_memory()) as i64;
         let joined = match (&mut one.node, &next.node) {
-            (Node::Page(page), Node::Page(next)) => page.absorb(next),
+            (Node::Page(page), Node::Page(next)) => page.try_merge(next),
             (Node::Branch(below), Node::Branch(next)) => {
                 let fits = below.len() + next.len() <= CHILDREN_MAX / 4 * 3;
                 if fits {
@@ -555,7 +559,7 @@ impl Child {
         };
         if joined {
             one.rows += next.rows;
-            delta.memory += one.own_memory() as i64 - own;
+            delta.memory += one.own_memory() as i64 - own_bytes;
             children.remove(left + 1);
         }
     }

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use crate::collection::{HAS_EXPIRY, encoding, scores_config, tree_config};
 use crate::page::{count_before, find, scores_of};
-use crate::row::{Kind, Layout, Row, Rows, is_same};
-use crate::tree::{Child, FoundPage, Order, Seek, TreeConfig, hash, hash_in, ordered};
+use crate::row::{Kind, Layout, Row, Rows, names_equal};
+use crate::tree::{Child, FoundPage, Order, Seek, TreeConfig, hash, score_sort_key, stored_hash};
 
 /// A borrowed, read-only view of a collection.
 #[derive(Clone, Copy, Debug)]
@@ -112,7 +112,7 @@ impl<'a> View<'a> {
         };
         let found = scores.page(view.scores_config(), Seek::Rank(0)).0;
         let due = Rows { layout: Layout::Scores, rest: found.rows }.take_while(is_due).take(count);
-        let mut due: Vec<(u32, f64)> = due.map(|row| (hash_in(&row), row.score)).collect();
+        let mut due: Vec<(u32, f64)> = due.map(|row| (stored_hash(&row), row.score)).collect();
         // Two fields may have the same hash and expiry time, and are found together.
         due.dedup();
         let named = |(hash, expiry): (u32, f64)| {
@@ -146,11 +146,11 @@ impl<'a> View<'a> {
     /// Number of rows.
     #[must_use]
     pub fn len(&self) -> u64 {
-        let all = match self.storage {
+        let total = match self.storage {
             Storage::Flat(rows) => self.read(rows).count() as u64,
             Storage::Tree(root) => root.rows,
         };
-        all.saturating_sub(self.hidden())
+        total.saturating_sub(self.hidden())
     }
 
     /// Whether it has no rows.
@@ -184,7 +184,7 @@ impl<'a> View<'a> {
             return self
                 .pages()
                 .flat_map(|rows| self.read(rows))
-                .find(|row| is_same(row.name, name));
+                .find(|row| names_equal(row.name, name));
         };
         let hash = hash(self.config.seed, name);
         // Other members may have the same hash.
@@ -307,7 +307,7 @@ impl<'a> View<'a> {
             let after = pages_from(scores, config, next, 1, |row| {
                 (config.hash_of(&row) >= next).then(|| {
                     rows += 1;
-                    runs.entry(ordered(row.score)).or_insert_with(|| {
+                    runs.entry(score_sort_key(row.score)).or_insert_with(|| {
                         let start = self.rank(row.score, b"");
                         let end = match row.score.next_up() {
                             above if above > row.score => self.rank(above, b""),

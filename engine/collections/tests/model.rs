@@ -180,7 +180,7 @@ fn collections_match_the_model() {
             if flat.len() > 4 * FLAT_LEN_MAX {
                 let transferred = transferred(&collection, rng.random_range(0..20_000));
                 compare(kind, &transferred.view(), &model, &mut rng);
-                assert_eq!(transferred.memory(), transferred.memory_counted());
+                assert_eq!(transferred.memory(), transferred.recount_memory());
                 assert_eq!(transferred.flat_len(), flat.len());
                 // The transferred collection must behave like the original from here on.
                 collection = transferred;
@@ -205,11 +205,11 @@ fn memory_is_counted_and_freed_in_steps() {
             change(kind, 8_001, &mut rng, &mut model, &mut edits);
             collection.apply(edits.as_bytes());
         }
-        assert_eq!(collection.memory(), collection.memory_counted());
+        assert_eq!(collection.memory(), collection.recount_memory());
         assert!(collection.flat_len() > 20 * FLAT_LEN_MAX);
         let (before, mut freed) = (collection.memory(), 0);
         loop {
-            let step = collection.shed(10_000);
+            let step = collection.free_step(10_000);
             freed += step as u64;
             assert!(step < 20_000 && freed <= before);
             if step == 0 {

@@ -11,7 +11,7 @@ fn put(collection: &mut Collection, row: Row<'_>) {
     let mut edits = Edits::new(collection.kind());
     edits.put(&row);
     collection.apply(edits.as_bytes());
-    assert_eq!(collection.memory(), collection.memory_counted());
+    assert_eq!(collection.memory(), collection.recount_memory());
 }
 
 fn names(view: View<'_>) -> Vec<Vec<u8>> {

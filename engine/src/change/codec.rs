@@ -85,9 +85,9 @@ impl Header {
 }
 
 fn take<const LEN: usize>(bytes: &mut &[u8]) -> Option<[u8; LEN]> {
-    let (taken, rest) = bytes.split_first_chunk()?;
+    let (head, rest) = bytes.split_first_chunk()?;
     *bytes = rest;
-    Some(*taken)
+    Some(*head)
 }
 
 /// Appends a length-prefixed key. Every key that the engine accepts has a length that fits in two

@@ -94,8 +94,8 @@ impl<E: Effects> Engine<E> {
         {
             next = Some(position(slot, store, 0) + u64::from(FRAGMENTS));
             let Some(tree) = self.index.tree(store, slot) else { continue };
-            let more = collect(tree, fragments.start, CORRECTED_ITEMS_MAX, &mut entries);
-            next = more.map(|fragment| position(slot, store, fragment)).or(next);
+            let next_fragment = collect(tree, fragments.start, CORRECTED_ITEMS_MAX, &mut entries);
+            next = next_fragment.map(|fragment| position(slot, store, fragment)).or(next);
             for entry in &entries {
                 let hash = KeyHash { slot, store, fragment: entry.fragment() };
                 self.correct(hash, entry.address(), now_ms);
@@ -103,7 +103,7 @@ impl<E: Effects> Engine<E> {
             break;
         }
         let work = Work { items: entries.len(), ..Work::default() };
-        self.counters.longest_step.raise(work);
+        self.counters.longest_step.record_max(work);
         match next {
             Some(_) => self.loaded.from = next,
             None => self.loaded.begin(),

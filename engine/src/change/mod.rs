@@ -192,8 +192,8 @@ impl<E: Effects> Engine<E> {
             self.compression.totals.add(self.segments.record(at));
         }
         if let Some(number) = number {
-            self.large.moved(number, at);
-            self.big_keys.written(hash, shape.len() + item.value.mapped_len());
+            self.large.set_record_address(number, at);
+            self.big_keys.on_write(hash, shape.len() + item.value.mapped_len());
         }
     }
 
@@ -204,12 +204,12 @@ impl<E: Effects> Engine<E> {
         let queue = self.queue_for_write(hash, found, len);
         let at = self.segments.allocate(queue, len);
         self.counters.written_bytes += len as u64;
-        self.big_keys.written(hash, len);
+        self.big_keys.on_write(hash, len);
         match found {
             None => self.index.insert(hash, at),
             Some(old) => {
                 self.index.replace(hash, old, at);
-                self.segments.kill(old);
+                self.segments.free_record(old);
             }
         }
         at
@@ -260,7 +260,7 @@ impl<E: Effects> Engine<E> {
             let tag = self.segments.record(at).meta().tag;
             self.segments.copy_changed(at, to, version, scheduled_expiry, tag);
             self.counters.written_bytes += longer.len() as u64;
-            self.moved(hash, at, to);
+            self.update_references(hash, at, to);
         }
         self.index.count_ttl(hash, previous.is_some(), scheduled_expiry.is_some());
         if !self.compression.queue.is_idle() {
@@ -311,16 +311,16 @@ impl<E: Effects> Engine<E> {
         let to = self.segments.allocate(queue, longer.len());
         self.segments.copy_changed(at, to, version, scheduled_expiry, tag);
         self.counters.written_bytes += longer.len() as u64;
-        self.moved(hash, at, to);
+        self.update_references(hash, at, to);
     }
 
     /// Updates everything that points to a record copied from `old` to `to`.
-    pub(crate) fn moved(&mut self, hash: KeyHash, old: Address, to: Address) {
+    pub(crate) fn update_references(&mut self, hash: KeyHash, old: Address, to: Address) {
         if let Some(number) = self.segments.record(to).large_number() {
-            self.large.moved(number, to);
+            self.large.set_record_address(number, to);
         }
         self.index.replace(hash, old, to);
-        self.segments.kill(old);
+        self.segments.free_record(old);
     }
 
     /// Removes the item at `at`.
@@ -333,7 +333,7 @@ impl<E: Effects> Engine<E> {
         source_version: Option<Version>,
     ) -> Version {
         let version = self.unlink(hash, at, cause, source_version);
-        self.segments.kill(at);
+        self.segments.free_record(at);
         version
     }
 
@@ -384,7 +384,7 @@ impl<E: Effects> Engine<E> {
         if !self.segments.record(at).shape().is_plain() {
             self.release_value(at);
         }
-        self.segments.abandon(at);
+        self.segments.abandon_record(at);
     }
 
     /// Removes all keys of a slot.
@@ -399,7 +399,7 @@ impl<E: Effects> Engine<E> {
     pub(crate) fn flush_db(&mut self, db: u8) {
         let store = self.hasher.store(db);
         let Some(directory) = self.index.directory(store) else { return };
-        self.reuse_tracker.flushed(store);
+        self.reuse_tracker.on_flush(store);
         if self.policy.has_replica_slots {
             let primary_slots: Vec<u16> = directory.slots(0).collect();
             return primary_slots.into_iter().for_each(|slot| self.flush_slot(db, slot, None));
@@ -409,7 +409,7 @@ impl<E: Effects> Engine<E> {
             self.effects.emit(&Effect { slot, db, version, change: Change::Flushed });
         }
         self.index.retire_store(store, self.segments.serial());
-        self.big_keys.flushed(store);
+        self.big_keys.on_flush(store);
     }
 
     /// Swaps the keys of two databases. No item is touched, so each keeps its version.

@@ -180,15 +180,15 @@ impl<E: Effects> Engine<E> {
     /// Those of `set`.
     pub fn apply(&mut self, effect: &Effect<'_>, now_ms: u64) -> Result<(), EngineError> {
         let (db, slot, version) = (effect.db, effect.slot, effect.version);
-        let of = |bytes| self.hasher.key(db, (self.slot_of)(bytes), bytes);
+        let hash_key = |bytes| self.hasher.key(db, (self.slot_of)(bytes), bytes);
         match effect.change {
             Change::Written { key, value, expires_at_ms, client_flags, tag } => {
-                let key = of(key);
+                let key = hash_key(key);
                 let item = Item { value, version, expires_at_ms, client_flags, tag };
                 self.import(&key, &item, now_ms)?;
             }
             Change::Edited { key, before, tag, edits } => {
-                let key = of(key);
+                let key = hash_key(key);
                 let found = self.find(&key);
                 if let Some(at) = found.filter(|at| self.segments.record(*at).version() == before)
                     && let Some(kind) = Kind::of(tag)
@@ -199,13 +199,13 @@ impl<E: Effects> Engine<E> {
                 }
             }
             Change::ExpirySet { key, expires_at_ms } => {
-                let key = of(key);
+                let key = hash_key(key);
                 if let Some(at) = self.find_older(&key, version) {
                     self.set_expiry_found(&key, at, expires_at_ms, Some(version), now_ms)?;
                 }
             }
             Change::Removed { key, cause } => {
-                let key = of(key);
+                let key = hash_key(key);
                 if let Some(at) = self.find_older(&key, version) {
                     self.remove(key.hash(), at, cause, Some(version));
                     self.enforce_limit(now_ms);

@@ -11,7 +11,7 @@ const EPOCH_START_WALL_MS: u64 = 1_577_836_800_000;
 const PER_MS_BITS: u32 = 22;
 /// After a failover, the new primary skips this many versions (four billion writes) past the last
 /// one it knows.
-const TAKEOVER_GAP: u64 = 1 << 32;
+const FAILOVER_GAP: u64 = 1 << 32;
 
 /// `epoch:20 | seq:44`, counted per slot and stored with every item.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -31,37 +31,37 @@ impl Version {
 pub(crate) struct SlotVersions {
     start: Version,
     /// How far each slot is above `start`. Slots that never changed stay zero, in untouched memory.
-    above: Vec<u64>,
+    offsets: Vec<u64>,
 }
 
 impl SlotVersions {
     pub(crate) fn new(start: Version) -> Self {
-        Self { start, above: vec![0; SLOT_COUNT] }
+        Self { start, offsets: vec![0; SLOT_COUNT] }
     }
 
     /// The version of the slot's last change.
     pub(crate) fn current(&self, slot: u16) -> Version {
-        Version(self.start.0 + self.above[slot as usize])
+        Version(self.start.0 + self.offsets[slot as usize])
     }
 
     /// Raises a slot's version above any that a previous primary may have assigned to unreplicated
     /// writes.
     pub(crate) fn bump(&mut self, slot: u16, wall_ms: u64) {
-        let known = Version(self.current(slot).0.saturating_add(TAKEOVER_GAP));
-        self.advance(slot, Some(known.max(Version::at_start(wall_ms))));
+        let past_gap = Version(self.current(slot).0.saturating_add(FAILOVER_GAP));
+        self.advance(slot, Some(past_gap.max(Version::at_start(wall_ms))));
     }
 
     /// Sets and returns the version of the slot's next change: `source_version`, or else the last
     /// one plus one.
     #[inline]
     pub(crate) fn advance(&mut self, slot: u16, source_version: Option<Version>) -> Version {
-        let above = &mut self.above[slot as usize];
+        let offsets = &mut self.offsets[slot as usize];
         if let Some(version) = source_version {
-            *above = (*above).max(version.0.saturating_sub(self.start.0));
+            *offsets = (*offsets).max(version.0.saturating_sub(self.start.0));
             return version;
         }
-        *above += 1;
-        Version(self.start.0 + *above)
+        *offsets += 1;
+        Version(self.start.0 + *offsets)
     }
 }
 

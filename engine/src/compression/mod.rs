@@ -47,7 +47,7 @@ impl Default for Compression {
 }
 
 impl Compression {
-    fn longer_than(self) -> usize {
+    fn effective_threshold(self) -> usize {
         if self.codec == Codec::None { usize::MAX } else { self.threshold_bytes }
     }
 }
@@ -56,7 +56,7 @@ impl Compression {
 pub(crate) struct CompressionState {
     settings: Compression,
     /// Only values longer than this may be compressed. Without a codec, none are.
-    pub(crate) longer_than: usize,
+    pub(crate) effective_threshold: usize,
     /// Contexts whose memory is already accounted.
     contexts: Contexts,
     compressor: Compressor,
@@ -97,7 +97,7 @@ impl CompressionState {
     pub(crate) fn new(settings: Compression, clock_ns: fn() -> u64) -> Self {
         Self {
             settings,
-            longer_than: settings.longer_than(),
+            effective_threshold: settings.effective_threshold(),
             contexts: Contexts::default(),
             compressor: Compressor::default(),
             scratch: Vec::new(),
@@ -188,7 +188,7 @@ impl<E: Effects> Engine<E> {
     /// queued for the worker stay uncompressed.
     pub fn set_compression(&mut self, compression: Compression) {
         let state = &mut self.compression;
-        state.longer_than = compression.longer_than();
+        state.effective_threshold = compression.effective_threshold();
         if compression != state.settings {
             state.drop_compressor();
             if state.totals.items == 0 {
@@ -206,8 +206,10 @@ impl<E: Effects> Engine<E> {
     fn reserve_contexts(&mut self, contexts: Contexts, now_ms: u64) -> bool {
         let codec = self.compression.settings.codec;
         let bytes = contexts.bytes_max(codec);
-        let more = bytes.saturating_sub(self.large.codec_bytes());
-        if more > 0 && (bytes > self.codec_budget() || !self.reserve_overhead(more, now_ms)) {
+        let extra_bytes = bytes.saturating_sub(self.large.codec_bytes());
+        if extra_bytes > 0
+            && (bytes > self.codec_budget() || !self.reserve_overhead(extra_bytes, now_ms))
+        {
             return false;
         }
         if contexts.compressor && !self.compression.contexts.compressor {
@@ -278,7 +280,9 @@ impl<E: Effects> Engine<E> {
     ) -> Result<Version, EngineError> {
         let (codec, contexts) = (self.compression.settings.codec, self.compression.contexts);
         let (hash, len) = (item.key.hash(), item.value.bytes().len());
-        if len <= self.compression.longer_than || matches!(item.value, Source::Collection(_)) {
+        if len <= self.compression.effective_threshold
+            || matches!(item.value, Source::Collection(_))
+        {
             return self.put_as_is(item, source_version, now_ms);
         }
         let mut on_shard = len <= codec.shard_len_max();
@@ -339,7 +343,7 @@ impl<E: Effects> Engine<E> {
     #[cold]
     #[inline(never)]
     pub(crate) fn queue_compression(&mut self, hash: KeyHash, len: usize, version: Version) {
-        if len <= self.compression.longer_than {
+        if len <= self.compression.effective_threshold {
             return;
         }
         let fits = len <= self.compression.settings.codec.raw_len_max();

@@ -81,8 +81,8 @@ impl CompressionQueue {
     #[cold]
     #[inline(never)]
     pub(crate) fn expiry_changed(&mut self, before: Candidate, version: Version) {
-        let all = self.waiting.iter_mut().chain(self.in_flight.iter_mut().map(|(_, of)| of));
-        all.filter(|it| **it == before).for_each(|it| it.version = version);
+        let candidates = self.waiting.iter_mut().chain(self.in_flight.iter_mut().map(|(_, of)| of));
+        candidates.filter(|it| **it == before).for_each(|it| it.version = version);
     }
 
     /// Empties the queue.

@@ -25,7 +25,7 @@ pub(crate) struct AgeWalk {
 
 impl AgeWalk {
     /// A walk that resets the access fields.
-    pub(crate) fn resetting() -> Self {
+    pub(crate) fn for_reset() -> Self {
         Self { resets_access: true, ..Self::default() }
     }
 }
@@ -62,7 +62,7 @@ impl<E: Effects> Engine<E> {
                 self.segments.record_mut(at).set_access(access);
             }
         }
-        self.counters.longest_step.raise(work);
+        self.counters.longest_step.record_max(work);
         self.age_walk = Some(walk);
         true
     }

@@ -74,8 +74,8 @@ impl<E: Effects> Engine<E> {
     /// Keeps the remaining items of the segment being evacuated once a segment's worth of memory is
     /// free. Their out-of-line values may be most of the dataset.
     fn stop_evicting_if_enough(&mut self) {
-        let enough = self.reserve_bytes() + self.segments.segment_len() as u64;
-        let is_enough = self.headroom() + self.effects.spare_bytes() >= enough;
+        let headroom_min = self.reserve_bytes() + self.segments.segment_len() as u64;
+        let is_enough = self.headroom() + self.effects.spare_bytes() >= headroom_min;
         if let Some((_, rule)) = &mut self.victim.evacuating
             && (is_enough && self.large.count() > 0 || self.victim.is_deferred)
         {

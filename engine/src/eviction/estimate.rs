@@ -48,7 +48,7 @@ impl<E: Effects> Engine<E> {
             });
         }
         self.rng = rng;
-        self.counters.longest_step.raise(Work { items: found.len(), ..Work::default() });
+        self.counters.longest_step.record_max(Work { items: found.len(), ..Work::default() });
         found.sort_unstable_by_key(|it| (it.score, Reverse(it.idle_ms)));
         found.get(found.len() / CUTOFF_SHARE).copied()
     }

@@ -48,10 +48,10 @@ struct Candidate {
 pub(crate) struct Pool(Vec<Candidate>);
 
 impl Pool {
-    fn consider(&mut self, candidate: Candidate) {
-        self.0.retain(|known| known.at != candidate.at);
-        let after = self.0.partition_point(|known| known.score >= candidate.score);
-        self.0.insert(after, candidate);
+    fn add_candidate(&mut self, candidate: Candidate) {
+        self.0.retain(|other| other.at != candidate.at);
+        let index = self.0.partition_point(|other| other.score >= candidate.score);
+        self.0.insert(index, candidate);
         if self.0.len() > EVICTION_POOL_MAX {
             self.0.remove(0);
         }
@@ -75,7 +75,7 @@ impl<E: Effects> Engine<E> {
     }
 
     /// Whether there are few enough items to compare all of them.
-    pub(super) fn is_small(&self) -> bool {
+    pub(super) fn is_small_dataset(&self) -> bool {
         self.index.primary_items() <= EXACT_ITEMS_MAX
     }
 
@@ -85,10 +85,11 @@ impl<E: Effects> Engine<E> {
         let record_bytes = self.segments.totals().live_bytes;
         let are_few = record_bytes < COARSE_SEGMENTS_MAX * self.segments.segment_len() as u64;
         self.large.count() > 0
-            && (are_few || self.are_most_large() && self.large.stored_bytes() > record_bytes)
+            && (are_few
+                || self.is_mostly_large_values() && self.large.stored_bytes() > record_bytes)
     }
 
-    fn are_most_large(&self) -> bool {
+    fn is_mostly_large_values(&self) -> bool {
         2 * self.large.count() as u64 >= self.index.items()
     }
 
@@ -98,22 +99,24 @@ impl<E: Effects> Engine<E> {
         let dead_min = self.segments.segment_len() / COARSE_DEAD_SHARE;
         let is_wasteful = self.segments.totals().dead_bytes() >= dead_min as u64;
         is_wasteful && (self.compact_most_dead(dead_min) || self.compact_unsealed(dead_min))
-            || !self.is_small() && !self.are_most_large() && self.evict_cold_large(now_ms)
+            || !self.is_small_dataset()
+                && !self.is_mostly_large_values()
+                && self.evict_cold_large(now_ms)
             || self.evict_one(now_ms)
     }
 
     /// Evicts about `bytes` bytes of items in one bounded step, because one of their replicas is
     /// low on memory. Returns the number of bytes evicted.
     pub fn evict_bytes(&mut self, bytes: u64, now_ms: u64) -> u64 {
-        let (before, mut found) = (self.stored_bytes(), 0);
+        let (before, mut evicted_bytes) = (self.stored_bytes(), 0);
         for _ in 0..EVICTIONS_FOR_REPLICA_MAX {
-            if found >= bytes || !self.evict_one(now_ms) {
+            if evicted_bytes >= bytes || !self.evict_one(now_ms) {
                 break;
             }
-            found = before.saturating_sub(self.stored_bytes());
+            evicted_bytes = before.saturating_sub(self.stored_bytes());
         }
         self.enforce_limit(now_ms);
-        found
+        evicted_bytes
     }
 
     /// Evicts the lowest-scored item, or one of the lowest. Returns whether there was one.
@@ -124,7 +127,8 @@ impl<E: Effects> Engine<E> {
         if !self.can_evict_any() {
             return false;
         }
-        let victim = if self.is_small() { self.lowest_scored() } else { self.sampled() };
+        let victim =
+            if self.is_small_dataset() { self.lowest_scored() } else { self.lowest_sampled() };
         let Some(at) = victim else { return false };
         self.evict(self.hash_at(at), at, now_ms);
         true
@@ -140,7 +144,7 @@ impl<E: Effects> Engine<E> {
     /// The lowest-scored item of a small dataset. Ties are broken at random.
     fn lowest_scored(&mut self) -> Option<Address> {
         let (mut work, mut rng) = (Work::default(), self.rng.clone());
-        let (mut lowest_scored, mut equals) = (None, 0);
+        let (mut lowest_scored, mut ties) = (None, 0);
         self.index.for_each(|_, at| {
             work.items += 1;
             let record = self.segments.record(at);
@@ -149,23 +153,23 @@ impl<E: Effects> Engine<E> {
             }
             let score = self.policy.score(record);
             let order = lowest_scored.map_or(Ordering::Less, |(lowest, _)| score.cmp(&lowest));
-            equals = match order {
+            ties = match order {
                 Ordering::Less => 1,
-                Ordering::Equal => equals + 1,
+                Ordering::Equal => ties + 1,
                 Ordering::Greater => return,
             };
-            if rng.random_range(0..equals) == 0 {
+            if rng.random_range(0..ties) == 0 {
                 lowest_scored = Some((score, at));
             }
         });
         self.rng = rng;
-        self.counters.longest_step.raise(work);
+        self.counters.longest_step.record_max(work);
         lowest_scored.map(|(_, at)| at)
     }
 
     /// One of the lowest-scored items, from new and earlier samples.
-    fn sampled(&mut self) -> Option<Address> {
-        self.consider(|index, rng, visit| {
+    fn lowest_sampled(&mut self) -> Option<Address> {
+        self.sample_into_pool(|index, rng, visit| {
             for _ in 0..2 {
                 index.sample(rng, EVICTION_SAMPLES / 2, &mut *visit);
             }
@@ -176,7 +180,7 @@ impl<E: Effects> Engine<E> {
                 break;
             }
             // Items with a TTL may be rare, so look only in slots that have some.
-            self.consider(|index, rng, visit| {
+            self.sample_into_pool(|index, rng, visit| {
                 index.sample_with_ttl(rng, STEP_ITEMS_MAX / 2, visit)
             });
             found = self.take_candidate();
@@ -185,7 +189,7 @@ impl<E: Effects> Engine<E> {
     }
 
     /// Adds the items visited by `sample` to the pool, if they may be evicted.
-    fn consider(
+    fn sample_into_pool(
         &mut self,
         sample: impl FnOnce(&Index, &mut SmallRng, &mut dyn FnMut(KeyHash, Address)),
     ) {
@@ -194,10 +198,10 @@ impl<E: Effects> Engine<E> {
             work.items += 1;
             let record = self.segments.record(at);
             if self.policy.can_evict(record) {
-                self.pool.consider(Candidate { hash, at, score: self.policy.score(record) });
+                self.pool.add_candidate(Candidate { hash, at, score: self.policy.score(record) });
             }
         });
-        self.counters.longest_step.raise(work);
+        self.counters.longest_step.record_max(work);
     }
 
     /// The lowest-scored candidate that has not changed since it was sampled.
@@ -221,7 +225,7 @@ impl<E: Effects> Engine<E> {
         }
         let mut work = Work::default();
         let cutoff = self.cutoff(&mut work);
-        self.counters.longest_step.raise(work);
+        self.counters.longest_step.record_max(work);
         cutoff > 0 && self.evict_large(cutoff - 1, |_| true, now_ms)
     }
 
@@ -269,7 +273,7 @@ mod tests {
         let mut pool = Pool::default();
         for i in 0..200_u64 {
             let hash = KeyHash::default();
-            pool.consider(Candidate { hash, at: Address(i), score: i * 37 % 200 });
+            pool.add_candidate(Candidate { hash, at: Address(i), score: i * 37 % 200 });
         }
         let taken: Vec<_> = core::iter::from_fn(|| pool.0.pop()).map(|it| it.score).collect();
         assert_eq!(taken, (0..EVICTION_POOL_MAX as u64).collect::<Vec<_>>());

@@ -55,7 +55,7 @@ const BEFORE_EVICTION_DEAD_SHARE: usize = 64;
 const BEFORE_REJECTION_DEAD_SHARE: usize = 256;
 /// Entries removed from the table of large values per freeing step, so that the table shrinks
 /// faster than it empties.
-const SHORTENINGS_PER_STEP: usize = 4;
+const TABLE_SHRINK_ENTRIES_PER_STEP: usize = 4;
 
 /// The memory that a write needs.
 #[derive(Clone, Copy, Debug)]
@@ -64,7 +64,7 @@ struct Reservation {
     /// Bytes needed out of line.
     mapped_len: u64,
     /// Bytes that must stay free for the survivors of a segment being evacuated.
-    kept: u64,
+    survivor_reserve: u64,
 }
 
 impl<E: Effects> Engine<E> {
@@ -98,7 +98,11 @@ impl<E: Effects> Engine<E> {
             self.reject_if_over_limit(needed)?;
             self.reject_if_never_fits(mapped_len)?;
             self.reclaim_for(
-                &Reservation { record_len, mapped_len, kept: self.evacuation_reserve_bytes() },
+                &Reservation {
+                    record_len,
+                    mapped_len,
+                    survivor_reserve: self.evacuation_reserve_bytes(),
+                },
                 now_ms,
             )?;
         }
@@ -109,7 +113,11 @@ impl<E: Effects> Engine<E> {
             return Ok(());
         }
         self.open_segment(
-            &Reservation { record_len, mapped_len, kept: self.evacuation_reserve_bytes() },
+            &Reservation {
+                record_len,
+                mapped_len,
+                survivor_reserve: self.evacuation_reserve_bytes(),
+            },
             now_ms,
         )
     }
@@ -126,23 +134,24 @@ impl<E: Effects> Engine<E> {
             return Ok(());
         }
         self.reject_if_over_limit(bytes)?;
-        let (record_len, kept) = (RECORD_ALIGN, self.evacuation_reserve_bytes());
-        self.policy.growing = self.segments.record(at).large_number();
-        let result = self.reclaim_for(&Reservation { record_len, mapped_len: bytes, kept }, now_ms);
-        self.policy.growing = None;
+        let (record_len, survivor_reserve) = (RECORD_ALIGN, self.evacuation_reserve_bytes());
+        self.policy.growing_collection = self.segments.record(at).large_number();
+        let result = self
+            .reclaim_for(&Reservation { record_len, mapped_len: bytes, survivor_reserve }, now_ms);
+        self.policy.growing_collection = None;
         result
     }
 
     /// Whether nothing is left to evict but the collection for which memory is being freed.
     #[inline]
-    fn is_only_growing_left(&self) -> bool {
-        self.policy.growing.is_some() && self.index.primary_items() <= 1
+    fn only_growing_collection_left(&self) -> bool {
+        self.policy.growing_collection.is_some() && self.index.primary_items() <= 1
     }
 
     /// Estimates the lowest memory limit that avoids evicting a busy collection (a large one
     /// modified in the last few seconds). `None` if there is no such collection.
     #[inline]
-    pub fn limit_for_busy(&self, now_ms: u64) -> Option<u64> {
+    pub fn limit_for_busy_collections(&self, now_ms: u64) -> Option<u64> {
         let busy_bytes = self.large.busy_bytes(now_ms);
         if busy_bytes == 0 {
             return None;
@@ -169,8 +178,8 @@ impl<E: Effects> Engine<E> {
         record_len: usize,
         now_ms: u64,
     ) -> Result<(), EngineError> {
-        let kept = self.evacuation_reserve_bytes().min(self.survivors_bytes());
-        let reservation = Reservation { record_len, mapped_len: 0, kept };
+        let survivor_reserve = self.evacuation_reserve_bytes().min(self.survivors_bytes());
+        let reservation = Reservation { record_len, mapped_len: 0, survivor_reserve };
         let needed = record_len as u64;
         if self.headroom() < self.reserve_bytes() + needed && !self.try_grow_limit(needed) {
             self.reclaim_for(&reservation, now_ms)?;
@@ -241,14 +250,14 @@ impl<E: Effects> Engine<E> {
 
     #[inline(never)]
     fn grow_limit(&mut self, needed: u64) -> bool {
-        let wanted = self.accounted_bytes() + self.reserve_bytes() + needed;
+        let required_limit = self.accounted_bytes() + self.reserve_bytes() + needed;
         let limit = self.limits.memory_bytes_max;
-        if let Some(shortfall) = wanted.checked_sub(limit) {
-            let most = self.address_space_bytes.saturating_sub(limit);
-            self.limits.memory_bytes_max += self.effects.take_spare(shortfall, most);
+        if let Some(shortfall) = required_limit.checked_sub(limit) {
+            let growth_max = self.address_space_bytes.saturating_sub(limit);
+            self.limits.memory_bytes_max += self.effects.take_spare(shortfall, growth_max);
             self.ceiling = self.ceiling.max(self.limits.memory_bytes_max);
         }
-        wanted <= self.limits.memory_bytes_max
+        required_limit <= self.limits.memory_bytes_max
     }
 
     /// Frees memory for a value of `value_len` bytes ahead of its write, in up to `steps_max`
@@ -429,13 +438,17 @@ impl<E: Effects> Engine<E> {
     /// Whether `mapped_len` out-of-line bytes fit, together with a record of any length.
     fn fits_out_of_line(&self, mapped_len: u64) -> bool {
         let record_len = self.segments.segment_len();
-        self.fits(&Reservation { record_len, mapped_len, kept: self.evacuation_reserve_bytes() })
+        self.fits(&Reservation {
+            record_len,
+            mapped_len,
+            survivor_reserve: self.evacuation_reserve_bytes(),
+        })
     }
 
     #[inline]
     fn fits(&self, reservation: &Reservation) -> bool {
         let mut growth =
-            self.index.footprint.growth_max + reservation.kept + reservation.mapped_len;
+            self.index.footprint.growth_max + reservation.survivor_reserve + reservation.mapped_len;
         if self.segments.reusable(Queue::New, reservation.record_len).is_none() {
             growth += reservation.record_len as u64;
             if !self.segments.has_space(Queue::New, reservation.record_len) {
@@ -487,8 +500,8 @@ impl<E: Effects> Engine<E> {
     #[inline]
     pub(crate) fn reserve_bytes(&self) -> u64 {
         let segment_len = self.segments.segment_len();
-        let whole = if self.policy.can_evict_all() { 0 } else { segment_len };
-        (whole + segment_len / RESERVE_SHARE) as u64 + self.index.footprint.growth_max
+        let evacuation_len = if self.policy.can_evict_all() { 0 } else { segment_len };
+        (evacuation_len + segment_len / RESERVE_SHARE) as u64 + self.index.footprint.growth_max
     }
 
     /// Bytes that writes leave free for the survivors of a segment being evacuated: a whole segment
@@ -520,14 +533,14 @@ impl<E: Effects> Engine<E> {
         if !self.policy.can_evict_all() {
             return self.reclaim_with_protected(now_ms);
         }
-        if self.is_only_growing_left() {
+        if self.only_growing_collection_left() {
             return self.compact_any();
         }
         if !self.policy.walks_queues() {
             let segment_len = self.segments.segment_len() as u64;
             let evicted = if self.are_segments_coarse() {
                 self.reclaim_by_item(now_ms)
-            } else if self.is_small() {
+            } else if self.is_small_dataset() {
                 // Evict the lowest-scored item first, and compact its segment later.
                 let is_wasteful = self.segments.totals().dead_bytes() > 2 * segment_len;
                 is_wasteful && self.compact_most_dead(1) || self.evict_one(now_ms)
@@ -554,18 +567,18 @@ impl<E: Effects> Engine<E> {
             return true;
         }
         self.can_evict_any()
-            && (!self.is_small() && !self.are_segments_coarse() && self.choose_victim()
+            && (!self.is_small_dataset() && !self.are_segments_coarse() && self.choose_victim()
                 || self.compact_most_dead(segment_len / BEFORE_EVICTION_DEAD_SHARE)
                 || self.evict_one(now_ms))
     }
 
-    /// `reclaim_step`, then `reclaim_last`. Returns whether either found anything to do.
+    /// `reclaim_step`, then `reclaim_last_resort`. Returns whether either found anything to do.
     fn reclaim_any(&mut self, now_ms: u64) -> bool {
-        self.reclaim_step(now_ms) || self.reclaim_last()
+        self.reclaim_step(now_ms) || self.reclaim_last_resort()
     }
 
     /// The last resort before a write is rejected because all remaining items are protected.
-    pub(crate) fn reclaim_last(&mut self) -> bool {
+    pub(crate) fn reclaim_last_resort(&mut self) -> bool {
         !self.policy.can_evict_all() && self.compact_any()
     }
 
@@ -601,29 +614,29 @@ impl<E: Effects> Engine<E> {
             if !shape.is_plain() {
                 self.release_value(at);
             }
-            self.segments.kill(at);
+            self.segments.free_record(at);
         }
-        self.counters.longest_step.raise(work);
+        self.counters.longest_step.record_max(work);
     }
 
     /// Frees retired large values in one bounded step. Returns the number of bytes.
     pub(crate) fn free_large_step(&mut self) -> usize {
         let bytes = self.large.free_step();
-        for _ in 0..SHORTENINGS_PER_STEP {
-            if let Some((old, new, at)) = self.large.shorten_table() {
+        for _ in 0..TABLE_SHRINK_ENTRIES_PER_STEP {
+            if let Some((old, new, at)) = self.large.shrink_table() {
                 self.segments.record_mut(at).set_large_number(new);
-                self.policy.growing =
-                    self.policy.growing.map(|it| if it == old { new } else { it });
+                self.policy.growing_collection =
+                    self.policy.growing_collection.map(|it| if it == old { new } else { it });
             }
         }
-        self.counters.longest_step.raise(Work { bytes, ..Work::default() });
+        self.counters.longest_step.record_max(Work { bytes, ..Work::default() });
         bytes
     }
 
     /// Releases idle segments in one bounded step. Returns the number of bytes.
     pub(crate) fn release_step(&mut self) -> usize {
         let bytes = self.segments.release_step();
-        self.counters.longest_step.raise(Work { bytes, ..Work::default() });
+        self.counters.longest_step.record_max(Work { bytes, ..Work::default() });
         bytes
     }
 }

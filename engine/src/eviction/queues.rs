@@ -77,7 +77,7 @@ impl<E: Effects> Engine<E> {
         score: u64,
         len: usize,
     ) -> Option<Queue> {
-        let wanted = match self.policy.kind.order() {
+        let preferred = match self.policy.kind.order() {
             Order::Recency if self.policy.can_evict_all() => {
                 let segments = self.limits.memory_bytes_max / self.segments.segment_len() as u64;
                 let classes = (segments / SEGMENTS_PER_CLASS).clamp(1, CLASSES_MAX);
@@ -87,8 +87,8 @@ impl<E: Effects> Engine<E> {
             Order::Queues => source_queue,
             _ => Queue::Survivors,
         };
-        if self.ensure_space(wanted, len, 0) {
-            return Some(wanted);
+        if self.ensure_space(preferred, len, 0) {
+            return Some(preferred);
         }
         let fits = self.accounted_bytes() + len as u64 <= self.allowed_bytes();
         let mut others = Queue::ALL.into_iter().rev().filter(|_| fits);
@@ -98,30 +98,30 @@ impl<E: Effects> Engine<E> {
     /// Whether `len` bytes fit in `queue`. Opens another segment if that leaves `margin` bytes
     /// free.
     pub(super) fn ensure_space(&mut self, queue: Queue, len: usize, margin: u64) -> bool {
-        let after = self.accounted_bytes() + len as u64 + margin;
+        let accounted_after = self.accounted_bytes() + len as u64 + margin;
         if self.segments.has_space(queue, len) {
-            return after <= self.allowed_bytes();
+            return accounted_after <= self.allowed_bytes();
         }
         let Some(tail) = self.segments.open_cost(queue) else { return false };
-        after + tail as u64 <= self.allowed_bytes() && self.segments.open_next(queue)
+        accounted_after + tail as u64 <= self.allowed_bytes() && self.segments.open_next(queue)
     }
 
     /// Adds an evicted item to the ghost queue, which tracks about as many items as are stored.
     #[inline(never)]
     pub(super) fn add_to_ghost(&mut self, hash: KeyHash, len: u64) {
         let (may_grow, items) = (self.has_margin(), self.index.items());
-        let (weight, all) = match self.limits.items_max {
+        let (weight, total_weight) = match self.limits.items_max {
             Some(_) => (1, items),
             None => (len, self.segments.totals().live_bytes),
         };
-        let [key_count, window] = [items, all].map(s3fifo::ghost_share);
+        let [key_count, window] = [items, total_weight].map(s3fifo::ghost_share);
         self.policy.ghost.insert(hash, weight, key_count, window, may_grow);
     }
 
     /// The first live record of the queue that is due, or of the next one if that queue is empty.
     pub(super) fn next_in_queue_order(&mut self, work: &mut Work) -> Option<Address> {
         let mut queues = Queue::ALL;
-        queues.sort_by_key(|queue| self.due(*queue));
+        queues.sort_by_key(|queue| self.eviction_rank(*queue));
         queues.into_iter().find_map(|queue| {
             let head = self.segments.oldest_of(queue)?;
             let evacuating = self.segments.segment(head).state == State::Evacuating;
@@ -130,7 +130,7 @@ impl<E: Effects> Engine<E> {
     }
 
     /// The sort key of a queue: the lowest is evicted from first.
-    fn due(&self, queue: Queue) -> (bool, u64) {
+    fn eviction_rank(&self, queue: Queue) -> (bool, u64) {
         let Some(head) = self.segments.oldest_of(queue) else { return (true, u64::MAX) };
         let segment = self.segments.segment(head);
         match self.policy.kind.order() {

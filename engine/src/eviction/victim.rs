@@ -20,7 +20,7 @@ use crate::stats::Work;
 /// A segment of which 1/N is dead is compacted before items of another one are evicted.
 const COMPACT_SHARE: usize = 4;
 /// The least recently used segment must free at least 1/N of its size.
-const DUE_SHARE: usize = 8;
+const LRU_RECLAIM_SHARE: usize = 8;
 /// A segment chosen by sampling must free at least 1/N of its size.
 const SAMPLED_SHARE: usize = 4;
 /// Items are evicted with their segment if their score is in the lowest 1/N of a sample.
@@ -67,7 +67,7 @@ struct ReclaimEstimate {
     /// Scores of a sample of its evictable live records.
     scores: Vec<u64>,
     /// Number of live records sampled.
-    seen: usize,
+    sample_count: usize,
 }
 
 impl<E: Effects> Engine<E> {
@@ -81,7 +81,7 @@ impl<E: Effects> Engine<E> {
         }
         let can_evict_all = self.policy.can_evict_all();
         match self.policy.kind.order() {
-            Order::Recency if can_evict_all => self.choose_due(),
+            Order::Recency if can_evict_all => self.choose_lru(),
             Order::Random if can_evict_all => {
                 let number = candidates[self.rng.random_range(0..candidates.len())];
                 self.evacuate(number, SurvivalRule::EvictUpTo(u64::MAX))
@@ -94,7 +94,7 @@ impl<E: Effects> Engine<E> {
     ///
     /// On a recorded trace, the miss ratio is then 0.008 above that of exact LRU; choosing the
     /// segment that frees the most memory makes it 0.017.
-    fn choose_due(&mut self) -> bool {
+    fn choose_lru(&mut self) -> bool {
         let heads = Queue::ALL.into_iter().filter_map(|queue| self.segments.oldest_of(queue));
         let is_eligible = |number: &u32| {
             let segment = self.segments.segment(*number);
@@ -111,9 +111,9 @@ impl<E: Effects> Engine<E> {
         }
         let mut work = Work::default();
         let mut estimate = self.estimate(number, DUE_SAMPLES_MAX, &mut work);
-        self.counters.longest_step.raise(work);
+        self.counters.longest_step.record_max(work);
         self.policy.lru.set_horizon(segment.mean_access_tick());
-        let cutoff = estimate.cutoff_for(segment.newest, DUE_SHARE);
+        let cutoff = estimate.cutoff_for(segment.newest, LRU_RECLAIM_SHARE);
         self.evacuate(number, SurvivalRule::EvictUpTo(cutoff))
     }
 
@@ -131,22 +131,24 @@ impl<E: Effects> Engine<E> {
         });
         let others = shortlist.split_off(shortlist.len().min(VICTIM_SHORTLIST_MAX / 2));
         for _ in 1..VICTIM_SHORTLIST_MAX / 2 {
-            let any = (!others.is_empty()).then(|| self.rng.random_range(0..others.len()));
-            shortlist.extend(any.map(|at| others[at]));
+            let random_index = (!others.is_empty()).then(|| self.rng.random_range(0..others.len()));
+            shortlist.extend(random_index.map(|at| others[at]));
         }
         shortlist.push(most_dead);
         let estimates = shortlist.into_iter();
-        let estimates = estimates.map(|it| self.estimate(it, VICTIM_SAMPLES_MAX, &mut work));
+        let estimates =
+            estimates.map(|sample| self.estimate(sample, VICTIM_SAMPLES_MAX, &mut work));
         // With replica slots, a segment that is mostly evictable qualifies regardless of scores.
         let (can_evict_all, has_replica_slots) =
             (self.policy.can_evict_all(), self.policy.has_replica_slots);
-        let worthwhile = |it: &ReclaimEstimate| {
+        let worthwhile = |sample: &ReclaimEstimate| {
             can_evict_all
-                || it.reclaimed(cutoff) * SAMPLED_SHARE >= it.used
-                || has_replica_slots && it.reclaimed(u64::MAX) * 2 >= it.used
+                || sample.reclaimable_bytes(cutoff) * SAMPLED_SHARE >= sample.used
+                || has_replica_slots && sample.reclaimable_bytes(u64::MAX) * 2 >= sample.used
         };
-        let best = estimates.filter(worthwhile).max_by_key(|estimate| estimate.reclaimed(cutoff));
-        self.counters.longest_step.raise(work);
+        let best =
+            estimates.filter(worthwhile).max_by_key(|estimate| estimate.reclaimable_bytes(cutoff));
+        self.counters.longest_step.record_max(work);
         let Some(mut best) = best else { return false };
         let cutoff = best.cutoff_for(cutoff, SAMPLED_SHARE);
         self.evacuate(best.number, SurvivalRule::EvictUpTo(cutoff))
@@ -246,34 +248,35 @@ impl<E: Effects> Engine<E> {
 
     fn estimate(&self, number: u32, samples_max: usize, work: &mut Work) -> ReclaimEstimate {
         let segment = self.segments.segment(number);
-        let (mut scores, mut seen) = (Vec::with_capacity(samples_max), 0);
+        let (mut scores, mut sample_count) = (Vec::with_capacity(samples_max), 0);
         for (_, record) in self.segments.records(number, segment.front as usize).take(samples_max) {
             work.items += 1;
             if !record.shape().is_dead() {
-                seen += 1;
+                sample_count += 1;
                 scores.extend(self.can_evict(record).then(|| self.policy.score(record)));
             }
         }
         let used = (segment.used - segment.front) as usize;
-        ReclaimEstimate { number, used, live: segment.live as usize, scores, seen }
+        ReclaimEstimate { number, used, live: segment.live as usize, scores, sample_count }
     }
 }
 
 impl ReclaimEstimate {
     /// Bytes freed if items with a score of at most `cutoff` are evicted.
-    fn reclaimed(&self, cutoff: u64) -> usize {
+    fn reclaimable_bytes(&self, cutoff: u64) -> usize {
         let evicted = self.scores.iter().filter(|score| **score <= cutoff).count();
-        self.used - self.live + (self.live * evicted).checked_div(self.seen).unwrap_or(0)
+        self.used - self.live + (self.live * evicted).checked_div(self.sample_count).unwrap_or(0)
     }
 
     /// Raises `cutoff` until at least 1/`share` of the segment is freed.
     fn cutoff_for(&mut self, cutoff: u64, share: usize) -> u64 {
-        let wanted = self.used / share;
-        if self.reclaimed(cutoff) >= wanted || self.scores.is_empty() {
+        let target_bytes = self.used / share;
+        if self.reclaimable_bytes(cutoff) >= target_bytes || self.scores.is_empty() {
             return cutoff;
         }
         let dead = self.used - self.live;
-        let count = (wanted.saturating_sub(dead) * self.seen).div_ceil(self.live.max(1));
+        let count =
+            (target_bytes.saturating_sub(dead) * self.sample_count).div_ceil(self.live.max(1));
         self.scores.sort_unstable();
         cutoff.max(self.scores[count.clamp(1, self.scores.len()) - 1])
     }
@@ -286,10 +289,10 @@ mod tests {
     #[test]
     fn the_cutoff_rises_until_enough_is_freed() {
         let estimate = |live, scores: &[u64]| {
-            let (scores, seen) = (scores.to_vec(), scores.len());
-            ReclaimEstimate { number: 1, used: 1000, live, scores, seen }
+            let (scores, sample_count) = (scores.to_vec(), scores.len());
+            ReclaimEstimate { number: 1, used: 1000, live, scores, sample_count }
         };
-        assert_eq!(estimate(900, &[99, 98, 97, 9]).reclaimed(25), 325);
+        assert_eq!(estimate(900, &[99, 98, 97, 9]).reclaimable_bytes(25), 325);
         assert_eq!(estimate(900, &[8, 9, 9, 99]).cutoff_for(25, 4), 25);
         assert_eq!(estimate(1000, &[94, 92, 93, 91]).cutoff_for(25, 4), 91);
         assert_eq!(estimate(1000, &[94, 92, 93, 91]).cutoff_for(25, 2), 92);

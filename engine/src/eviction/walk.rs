@@ -50,17 +50,17 @@ impl<E: Effects> Engine<E> {
     pub(crate) fn walk(&mut self, scan_bytes: usize, now_ms: u64) -> bool {
         let (mut work, mut scanned) = (Work::default(), 0);
         let mut is_retiring = self.large.is_retiring();
-        while scanned < scan_bytes && is_within_step(&work) && !is_retiring {
+        while scanned < scan_bytes && is_within_step_budget(&work) && !is_retiring {
             let Some((at, rule)) = self.next_to_walk(&mut work) else { break };
             let shape = self.segments.record(at).shape();
             scanned += shape.len();
-            if self.walk_past(at, shape, rule, &mut work, now_ms) == WalkOutcome::Blocked {
+            if self.evacuate_record(at, shape, rule, &mut work, now_ms) == WalkOutcome::Blocked {
                 self.abort_evacuation();
                 break;
             }
             is_retiring = !shape.is_plain() && self.large.is_retiring();
         }
-        self.counters.longest_step.raise(work);
+        self.counters.longest_step.record_max(work);
         work.items > 0
     }
 
@@ -68,13 +68,14 @@ impl<E: Effects> Engine<E> {
     pub(super) fn evict_in_queue_order(&mut self, now_ms: u64) -> bool {
         for _ in 0..STEPS_PER_EVICTION_MAX {
             let (mut work, mut outcome) = (Work::default(), None);
-            while is_within_step(&work) && outcome != Some(WalkOutcome::Removed) {
+            while is_within_step_budget(&work) && outcome != Some(WalkOutcome::Removed) {
                 let Some(at) = self.next_in_queue_order(&mut work) else { break };
                 let shape = self.segments.record(at).shape();
-                outcome = Some(self.walk_past(at, shape, SurvivalRule::ByUses, &mut work, now_ms));
+                outcome =
+                    Some(self.evacuate_record(at, shape, SurvivalRule::ByUses, &mut work, now_ms));
             }
-            self.counters.longest_step.raise(work);
-            if outcome == Some(WalkOutcome::Removed) || is_within_step(&work) {
+            self.counters.longest_step.record_max(work);
+            if outcome == Some(WalkOutcome::Removed) || is_within_step_budget(&work) {
                 return outcome == Some(WalkOutcome::Removed);
             }
         }
@@ -85,8 +86,8 @@ impl<E: Effects> Engine<E> {
     #[inline(always)]
     fn next_to_walk(&mut self, work: &mut Work) -> Option<(Address, SurvivalRule)> {
         let Some((number, rule)) = self.victim.evacuating else {
-            let in_turn = self.policy.walks_queues() && !self.is_only_growing_left();
-            return in_turn
+            let is_queue_order = self.policy.walks_queues() && !self.only_growing_collection_left();
+            return is_queue_order
                 .then(|| self.next_in_queue_order(work))?
                 .map(|at| (at, SurvivalRule::ByUses));
         };
@@ -101,7 +102,7 @@ impl<E: Effects> Engine<E> {
 
     /// Evicts, copies or discards the live record at the front of its segment.
     #[inline(always)]
-    fn walk_past(
+    fn evacuate_record(
         &mut self,
         at: Address,
         shape: Shape,
@@ -142,7 +143,7 @@ impl<E: Effects> Engine<E> {
             self.segments.set_front(number, offset);
             return WalkOutcome::Blocked;
         }
-        if self.policy.growing.is_some() && self.requeue_growing(at, hash, queue) {
+        if self.policy.growing_collection.is_some() && self.requeue_growing(at, hash, queue) {
             work.bytes += len;
             return WalkOutcome::Copied;
         }
@@ -184,7 +185,7 @@ impl<E: Effects> Engine<E> {
         let to = self.segments.append(queue, len);
         self.segments.copy(at, to, len);
         self.segments.record_mut(to).set_access(access);
-        self.moved(hash, at, to);
+        self.update_references(hash, at, to);
         self.counters.copied_bytes += len as u64;
         true
     }
@@ -207,7 +208,7 @@ impl<E: Effects> Engine<E> {
         }
         let to = self.segments.append(queue, len);
         self.segments.copy(at, to, len);
-        self.moved(hash, at, to);
+        self.update_references(hash, at, to);
         true
     }
 
@@ -219,6 +220,6 @@ impl<E: Effects> Engine<E> {
     }
 }
 
-fn is_within_step(work: &Work) -> bool {
+fn is_within_step_budget(work: &Work) -> bool {
     work.items < STEP_ITEMS_MAX && work.bytes < STEP_BYTES_MAX
 }

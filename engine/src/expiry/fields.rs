@@ -38,9 +38,9 @@ type Hint = (u64, KeyHash);
 pub(crate) struct FieldHints {
     hints: BTreeSet<Hint>,
     /// Number of hints after the last sweep.
-    kept: usize,
+    len_after_sweep: usize,
     /// Position of the current sweep.
-    swept: Option<Hint>,
+    sweep_cursor: Option<Hint>,
 }
 
 impl FieldHints {
@@ -156,7 +156,11 @@ impl<E: Effects> Engine<E> {
                 self.field_hints.hints.insert((next_ms, hash));
             }
         }
-        self.counters.longest_step.raise(Work { entries: hints, items: fields, ..Work::default() });
+        self.counters.longest_step.record_max(Work {
+            entries: hints,
+            items: fields,
+            ..Work::default()
+        });
         hints > 0
     }
 
@@ -179,11 +183,11 @@ impl<E: Effects> Engine<E> {
     /// Sweeps a few stale hints once their number has doubled since the last sweep. Returns whether
     /// it did anything.
     pub(crate) fn sweep_fields_step(&mut self) -> bool {
-        let FieldHints { hints, kept, swept } = &self.field_hints;
-        if swept.is_none() && hints.len() <= 2 * kept + WHEEL_STALE_MAX as usize {
+        let FieldHints { hints, len_after_sweep, sweep_cursor } = &self.field_hints;
+        if sweep_cursor.is_none() && hints.len() <= 2 * len_after_sweep + WHEEL_STALE_MAX as usize {
             return false;
         }
-        let from = swept.map_or(Unbounded, Excluded);
+        let from = sweep_cursor.map_or(Unbounded, Excluded);
         let next: Vec<Hint> =
             hints.range((from, Unbounded)).take(STEP_ITEMS_MAX).copied().collect();
         for hint in &next {
@@ -194,10 +198,10 @@ impl<E: Effects> Engine<E> {
                 hints.extend(next_ms.map(|next_ms| (next_ms, hint.1)));
             }
         }
-        self.counters.longest_step.raise(Work { items: next.len(), ..Work::default() });
-        self.field_hints.swept = next.last().copied();
+        self.counters.longest_step.record_max(Work { items: next.len(), ..Work::default() });
+        self.field_hints.sweep_cursor = next.last().copied();
         if next.is_empty() {
-            self.field_hints.kept = self.field_hints.hints.len();
+            self.field_hints.len_after_sweep = self.field_hints.hints.len();
         }
         true
     }

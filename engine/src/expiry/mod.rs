@@ -60,7 +60,7 @@ impl<E: Effects> Engine<E> {
         for (hash, at, mark) in candidates {
             self.check_expiry(hash, at, mark, now_ms);
         }
-        self.counters.longest_step.raise(work);
+        self.counters.longest_step.record_max(work);
         handled > 0
     }
 
@@ -88,8 +88,8 @@ impl<E: Effects> Engine<E> {
     /// Drops stale wheel entries once there are half as many of them as live ones. Returns whether
     /// it did anything.
     pub(crate) fn sweep_step(&mut self) -> bool {
-        let wanted = self.index.ttl_items();
-        if self.wheel.entries() <= wanted + wanted / 2 + WHEEL_STALE_MAX {
+        let ttl_items = self.index.ttl_items();
+        if self.wheel.entries() <= ttl_items + ttl_items / 2 + WHEEL_STALE_MAX {
             return false;
         }
         let (index, segments) = (&self.index, &mut self.segments);
@@ -103,7 +103,7 @@ impl<E: Effects> Engine<E> {
             });
             kept
         });
-        self.counters.longest_step.raise(Work { items: entries, entries, ..Work::default() });
+        self.counters.longest_step.record_max(Work { items: entries, entries, ..Work::default() });
         true
     }
 }

@@ -75,7 +75,7 @@ pub(crate) struct ReuseTracker {
     uses_left: u32,
     round_ends_ms: u64,
     /// The engine's hits and misses when `reads` was last brought up to date.
-    counted: (u64, u64),
+    last_hits_and_misses: (u64, u64),
     /// All reads while tracking was not paused, sampled or not.
     reads: Reads,
     stack: Stack,
@@ -94,18 +94,18 @@ impl ReuseTracker {
     /// Clears all read counts, along with the engine's counters.
     pub(crate) fn reset(&mut self) {
         self.decay(0.0);
-        (self.counted, self.round_ends_ms) = ((0, 0), 0);
+        (self.last_hits_and_misses, self.round_ends_ms) = ((0, 0), 0);
     }
 
     /// Drops the keys of a flushed store.
-    pub(crate) fn flushed(&mut self, store: u8) {
+    pub(crate) fn on_flush(&mut self, store: u8) {
         self.stack.retain(|hash| hash.store != store);
         self.round_ends_ms = 0;
     }
 
     fn count_reads(&mut self, counters: &Stats) {
         let (hits, misses) =
-            core::mem::replace(&mut self.counted, (counters.hits, counters.misses));
+            core::mem::replace(&mut self.last_hits_and_misses, (counters.hits, counters.misses));
         if self.threshold > 0 {
             self.reads.add(true, (counters.hits - hits) as f32);
             self.reads.add(false, (counters.misses - misses) as f32);
@@ -192,7 +192,7 @@ impl<E: Effects> Engine<E> {
         if self.reuse_tracker.is_sampled(hash.fragment) {
             self.track_sampled(hash, key, true, now_ms);
         }
-        let Some(weight) = self.hot_keys.due() else { return };
+        let Some(weight) = self.hot_keys.sample_weight() else { return };
         // Sample by access here: sampling by key would miss a prefix with a few hot keys.
         if self.reuse_tracker.threshold > 0 {
             let is_hit = self.find_live_by_hash(hash, now_ms).is_some();

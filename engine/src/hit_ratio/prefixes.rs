@@ -72,7 +72,7 @@ impl Prefixes {
             sizes[usize::from(number)] = sizes[usize::from(number)].plus(size);
         }
         let prefixes = self.0.iter().zip(sizes).map(|((name, reads), size)| {
-            let Size { items, bytes } = size.times(stack.weight());
+            let Size { items, bytes } = size.scaled(stack.weight());
             let name = String::from_utf8_lossy(name).into_owned();
             Prefix { name, items, bytes, reads: reads.all(), hits: reads.hits }
         });

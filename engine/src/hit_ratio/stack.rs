@@ -78,7 +78,7 @@ impl Stack {
 
     /// The size of a cache that would contain all keys.
     pub(super) fn total(&self) -> Size {
-        self.blocks.iter().copied().fold(Size::default(), Size::plus).times(self.weight())
+        self.blocks.iter().copied().fold(Size::default(), Size::plus).scaled(self.weight())
     }
 
     /// The smallest cache that would still contain this key; `None` if, as far as the stack knows,
@@ -90,7 +90,7 @@ impl Stack {
         let in_block = self.entries[at..].iter().take(BLOCK_LEN - at % BLOCK_LEN).skip(1);
         let blocks = self.blocks[at / BLOCK_LEN + 1..].iter().copied();
         let others = in_block.map(Entry::size).chain(blocks).fold(Size::default(), Size::plus);
-        Some(others.times(self.weight()).plus(self.entries[at].size()))
+        Some(others.scaled(self.weight()).plus(self.entries[at].size()))
     }
 
     /// Makes this the most recently used key. `prefix` is called only for a new key.
@@ -221,7 +221,7 @@ impl Size {
         Size { items: self.items + other.items, bytes: self.bytes + other.bytes }
     }
 
-    pub(super) fn times(self, factor: f32) -> Size {
+    pub(super) fn scaled(self, factor: f32) -> Size {
         let [items, bytes] = [self.items, self.bytes].map(|it| (it as f32 * factor) as u64);
         Size { items, bytes }
     }

@@ -217,8 +217,8 @@ impl Arena {
         }
         let (line, size) = (self.line_of(&buckets), size_for(buckets.count));
         self.allocated -= buckets.count;
-        if self.last_of(size) == Some(line) {
-            self.shorten(size);
+        if self.last_block(size) == Some(line) {
+            self.pop_block(size);
         } else {
             self.open_gap(size, line);
         }
@@ -257,7 +257,7 @@ impl Arena {
     }
 
     /// The first line of the last block of a size class. It may be a gap.
-    fn last_of(&self, size: usize) -> Option<u32> {
+    fn last_block(&self, size: usize) -> Option<u32> {
         let SizeClass { chunks, used, .. } = &self.sizes[size];
         Some(chunks.last()? * CHUNK_LINES + used - lines_of(size))
     }
@@ -295,7 +295,7 @@ impl Arena {
     }
 
     /// Removes the last block of a size class, which must not be in use.
-    fn shorten(&mut self, size: usize) {
+    fn pop_block(&mut self, size: usize) {
         let lines = lines_of(size);
         let SizeClass { chunks, used, .. } = &mut self.sizes[size];
         let number = *chunks.last().expect("a block has a chunk");
@@ -357,11 +357,11 @@ impl Arena {
     pub(super) fn next_to_move(&mut self, gaps: &mut usize) -> Option<Entry> {
         while *gaps > 0 && self.is_wasteful() {
             let size = self.sizes_with_gaps.trailing_zeros() as usize;
-            let last = self.last_of(size).expect("a gap is in a chunk");
+            let last = self.last_block(size).expect("a gap is in a chunk");
             if self.is_gap(last) {
                 *gaps -= 1;
                 self.close_gap(size, last);
-                self.shorten(size);
+                self.pop_block(size);
                 continue;
             }
             let entry = |line: u32| {
@@ -381,7 +381,7 @@ impl Arena {
     pub(super) fn fill(&mut self, buckets: &mut Buckets) -> usize {
         let size = size_for(buckets.count);
         let gap = self.sizes[size].gap;
-        if gap == NONE || self.last_of(size) != Some(self.line_of(buckets)) {
+        if gap == NONE || self.last_block(size) != Some(self.line_of(buckets)) {
             return 0;
         }
         self.close_gap(size, gap);
@@ -390,7 +390,7 @@ impl Arena {
         // and the target belongs to no block, so they do not overlap.
         unsafe { buckets.at.copy_to_nonoverlapping(target, buckets.len()) };
         buckets.at = target;
-        self.shorten(size);
+        self.pop_block(size);
         size_of_val(&**buckets)
     }
 
@@ -509,8 +509,8 @@ mod tests {
             let mut blocks: Vec<(u64, Buckets)> = Vec::new();
             for name in 0..30_000 {
                 // Alternate between many and few blocks, and between long and short ones.
-                let wanted = [20, 900, 300][name as usize / 3000 % 3];
-                if rng.random_range(0..2 * wanted) >= blocks.len() {
+                let target_count = [20, 900, 300][name as usize / 3000 % 3];
+                if rng.random_range(0..2 * target_count) >= blocks.len() {
                     let longest = [8, 60, 200][name as usize / 1000 % 3];
                     let block = named(&mut arena, rng.random_range(1..longest), name);
                     blocks.push((name, block));

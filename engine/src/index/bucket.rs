@@ -94,7 +94,7 @@ impl Bucket {
             __m128i, _mm_and_si128, _mm_castps_si128, _mm_castsi128_ps, _mm_cmpeq_epi32,
             _mm_loadu_si128, _mm_movemask_epi8, _mm_packs_epi32, _mm_set1_epi32, _mm_shuffle_ps,
         };
-        let wanted = _mm_set1_epi32(fragment as i32);
+        let needle = _mm_set1_epi32(fragment as i32);
         let mask = _mm_set1_epi32(FRAGMENT_MASK as i32);
         let two = |at: usize| {
             let entries: *const [Entry] = &raw const self.0[at..at + 2];
@@ -103,7 +103,7 @@ impl Bucket {
         };
         let four = |at: usize| {
             let low_halves = _mm_shuffle_ps::<0b10_00_10_00>(two(at), two(at + 2));
-            _mm_cmpeq_epi32(_mm_and_si128(_mm_castps_si128(low_halves), mask), wanted)
+            _mm_cmpeq_epi32(_mm_and_si128(_mm_castps_si128(low_halves), mask), needle)
         };
         let eight = _mm_movemask_epi8(_mm_packs_epi32(four(0), four(4)));
         Matches(eight as u32 & Matches::ALL)
@@ -121,10 +121,10 @@ impl Bucket {
     /// Number of entries; the bucket must not be full.
     #[inline]
     fn len(&self) -> usize {
-        let taken = |cell: usize| self.0[cell] != Entry::NONE;
-        let half = 4 * usize::from(taken(3));
-        let quarter = half + 2 * usize::from(taken(half + 1));
-        quarter + usize::from(taken(quarter))
+        let is_occupied = |cell: usize| self.0[cell] != Entry::NONE;
+        let half = 4 * usize::from(is_occupied(3));
+        let quarter = half + 2 * usize::from(is_occupied(half + 1));
+        quarter + usize::from(is_occupied(quarter))
     }
 
     /// Adds an entry; the bucket must not be full.

@@ -21,7 +21,7 @@ use crate::stats::Work;
 
 /// A trimming pass begins when removals from underfilled tables exceed 1/N of all items plus the
 /// number of tables.
-const LOOSENED_SHARE: u64 = 32;
+const TRIM_TRIGGER_SHARE: u64 = 32;
 /// Bits of a position below the store: those of the slot and the fragment.
 const STORE_SHIFT: u32 = SLOT_COUNT.ilog2() + FRAGMENT_BITS;
 
@@ -30,7 +30,7 @@ impl<E: Effects> Engine<E> {
     /// there was anything to do.
     #[inline]
     pub(crate) fn compact_index_step(&mut self) -> bool {
-        if self.index.is_loose() {
+        if self.index.needs_trim() {
             self.index.trim_step();
             return true;
         }
@@ -51,7 +51,7 @@ impl<E: Effects> Engine<E> {
         if work.tables == 0 {
             work.bytes = self.index.footprint.arena.release_step();
         }
-        self.counters.longest_step.raise(work);
+        self.counters.longest_step.record_max(work);
         true
     }
 }
@@ -69,8 +69,8 @@ pub(super) struct Trimming {
 impl Trimming {
     /// Whether a pass is under way or should begin.
     #[inline]
-    pub(super) fn is_due(&self, loosened: u64, items: u64) -> bool {
-        self.at != 0 || loosened > items / LOOSENED_SHARE + self.previous_checks
+    pub(super) fn is_due(&self, underfilled_removals: u64, items: u64) -> bool {
+        self.at != 0 || underfilled_removals > items / TRIM_TRIGGER_SHARE + self.previous_checks
     }
 
     /// Checks a few tables and shrinks at most one.
@@ -80,7 +80,7 @@ impl Trimming {
         footprint: &mut Footprint,
     ) {
         if self.at == 0 {
-            footprint.loosened = 0;
+            footprint.underfilled_removals = 0;
         }
         for _ in 0..TRIM_CHECKS_MAX {
             let store = self.at >> STORE_SHIFT;
@@ -119,7 +119,7 @@ mod tests {
 
     /// Databases 0 and 15, each with a slot of one table and a slot of many. Two thirds of the
     /// items are removed again, so that some tables are underfilled.
-    fn loosened(footprint: &mut Footprint) -> [Option<Box<Directory>>; DATABASES_MAX] {
+    fn underfilled_stores(footprint: &mut Footprint) -> [Option<Box<Directory>>; DATABASES_MAX] {
         let mut dbs = [const { None }; DATABASES_MAX];
         for db in [0, DATABASES_MAX - 1] {
             let mut directory = Directory::new([0; SLOT_COUNT / 64], footprint);
@@ -139,9 +139,9 @@ mod tests {
         footprint: &mut Footprint,
     ) -> usize {
         for steps in 1.. {
-            footprint.longest = Work::default();
+            footprint.longest_step = Work::default();
             trimming.step(dbs, footprint);
-            assert!(footprint.longest.tables <= 2, "a step shrinks one");
+            assert!(footprint.longest_step.tables <= 2, "a step shrinks one");
             if trimming.at == 0 {
                 return steps;
             }
@@ -152,14 +152,17 @@ mod tests {
     #[test]
     fn a_pass_leaves_no_underfilled_table() {
         let mut footprint = Footprint::reserve(16 << 20).expect("reserves");
-        let mut dbs = loosened(&mut footprint);
+        let mut dbs = underfilled_stores(&mut footprint);
         let (mut trimming, before) = (Trimming::default(), footprint.arena.allocated_bytes());
-        let loosened = footprint.loosened;
-        assert!(loosened > 0 && trimming.is_due(loosened, 31 * loosened));
+        let underfilled_removals = footprint.underfilled_removals;
+        assert!(
+            underfilled_removals > 0
+                && trimming.is_due(underfilled_removals, 31 * underfilled_removals)
+        );
         let steps = pass(&mut trimming, &mut dbs, &mut footprint);
         let trimmed = footprint.arena.allocated_bytes();
         assert!(trimmed < before * 9 / 10 && steps > 100, "{before} bytes, {trimmed}, {steps}");
-        assert!(!trimming.is_due(footprint.loosened, 0), "nothing was removed since");
+        assert!(!trimming.is_due(footprint.underfilled_removals, 0), "nothing was removed since");
         assert!(
             pass(&mut trimming, &mut dbs, &mut footprint) < 20,
             "no underfilled table was left"

@@ -278,16 +278,17 @@ impl Directory {
     ) {
         let Some(tree) = self.tree(slot) else { return };
         let (table, _) = tree.leaf(rng.random_range(0..1 << FRAGMENT_BITS));
-        let all = table.spread();
-        if all == 0 {
+        let cell_count = table.sampling_cells();
+        if cell_count == 0 {
             return;
         }
         // Start at an occupied cell. Continuing from a free cell would favour the first entry of
         // each bucket, because entries fill buckets from the front.
-        let mut draw = || rng.random_range(0..all);
-        let taken = (0..SAMPLE_DRAWS_MAX).map(|_| draw()).find(|cell| table.get(*cell).is_some());
-        let start = taken.unwrap_or_else(draw);
-        let entries = (start..all).chain(0..start).filter_map(|cell| table.get(cell));
+        let mut draw = || rng.random_range(0..cell_count);
+        let occupied =
+            (0..SAMPLE_DRAWS_MAX).map(|_| draw()).find(|cell| table.get(*cell).is_some());
+        let start = occupied.unwrap_or_else(draw);
+        let entries = (start..cell_count).chain(0..start).filter_map(|cell| table.get(cell));
         entries.take(count).for_each(visit);
     }
 

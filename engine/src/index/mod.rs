@@ -180,8 +180,8 @@ impl Index {
 
     /// Whether there are tables to trim.
     #[inline]
-    fn is_loose(&self) -> bool {
-        self.trimming.is_due(self.footprint.loosened, self.items)
+    fn needs_trim(&self) -> bool {
+        self.trimming.is_due(self.footprint.underfilled_removals, self.items)
     }
 
     /// Checks a few tables and shrinks at most one.
@@ -405,7 +405,7 @@ mod tests {
     /// Shrinks tables and moves them into gaps. Maintenance does the same, but finds a table's hash
     /// through the record.
     fn compact(index: &mut Index, hash: impl Fn(u64) -> KeyHash) {
-        while index.is_loose() {
+        while index.needs_trim() {
             index.trim_step();
         }
         let mut holes = usize::MAX;
@@ -466,9 +466,9 @@ mod tests {
     fn an_item_takes_eleven_bytes_at_most() {
         let mut index = Index::reserve(256 << 20).expect("reserves");
         let mut count = 0;
-        for wanted in [3_700_000, 5_000_000, 7_000_000] {
-            (count..wanted).for_each(|i| index.insert(random_hash(i), Address(i)));
-            count = wanted;
+        for target_count in [3_700_000, 5_000_000, 7_000_000] {
+            (count..target_count).for_each(|i| index.insert(random_hash(i), Address(i)));
+            count = target_count;
             compact(&mut index, random_hash);
             let each = index.footprint.bytes() as f64 / count as f64;
             println!("{count} items: {each:.2} bytes each");

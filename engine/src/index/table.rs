@@ -33,10 +33,10 @@ const TRIM_SLACK: usize = 16;
 const SHRINK_SLACK: usize = 4;
 const SHRINKS_AT_ONCE_BUCKETS_MAX: usize = 8;
 /// Low bits of a fragment that do not affect the position of its entry.
-pub(crate) const HOME_IGNORES_BITS: u32 = 2;
+pub(crate) const HOME_IGNORED_BITS: u32 = 2;
 
 /// The next smaller number of buckets that fills a block.
-fn smaller(buckets: usize) -> usize {
+fn next_smaller_size(buckets: usize) -> usize {
     if buckets <= 8 {
         buckets.saturating_sub(1)
     } else {
@@ -47,7 +47,7 @@ fn smaller(buckets: usize) -> usize {
 /// Number of entries at which a table of `buckets` buckets is full. It is always below the number
 /// of cells.
 #[inline]
-fn full(buckets: usize) -> usize {
+fn max_entries(buckets: usize) -> usize {
     buckets * FULL_LOAD / 4
 }
 
@@ -76,9 +76,9 @@ pub(crate) enum Capacity {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Removed {
     /// It is not worth shrinking.
-    Plain,
+    RightSized,
     /// It can be trimmed.
-    Loose,
+    Underfilled,
     /// It was rebuilt with fewer buckets, or has none left.
     Shrunk,
 }
@@ -122,7 +122,7 @@ impl Table {
     /// Number of cells over which the entries are spread. In a single bucket, they are all at the
     /// front.
     #[inline]
-    pub(crate) fn spread(&self) -> usize {
+    pub(crate) fn sampling_cells(&self) -> usize {
         if self.buckets.len() <= 1 { self.len() } else { self.cells() }
     }
 
@@ -137,13 +137,13 @@ impl Table {
     /// upper half of the product is scaled to the number of buckets.
     #[inline]
     fn home(&self, fragment: u32) -> usize {
-        let mixed = (fragment >> HOME_IGNORES_BITS).wrapping_mul(0x9e37_79b1);
+        let mixed = (fragment >> HOME_IGNORED_BITS).wrapping_mul(0x9e37_79b1);
         ((u64::from(mixed) * self.buckets.len() as u64) >> 32) as usize
     }
 
     /// The next bucket, wrapping around at the end.
     #[inline]
-    fn after(&self, bucket: usize) -> usize {
+    fn next_bucket(&self, bucket: usize) -> usize {
         if bucket + 1 == self.buckets.len() { 0 } else { bucket + 1 }
     }
 
@@ -155,10 +155,10 @@ impl Table {
         fragment: u32,
         mut is_match: impl FnMut(Entry) -> bool,
     ) -> Option<(Entry, usize, usize)> {
-        let (mut at, mut wanted) = (self.home(fragment), fragment);
+        let (mut at, mut needle) = (self.home(fragment), fragment);
         loop {
             let bucket = self.buckets.get(at)?;
-            for cell in bucket.matches(wanted) {
+            for cell in bucket.matches(needle) {
                 if let Some(entry) = bucket.get(cell)
                     && is_match(entry)
                 {
@@ -169,7 +169,7 @@ impl Table {
             if !bucket.is_full() {
                 return None;
             }
-            (at, wanted) = self.next_probe(at, wanted);
+            (at, needle) = self.next_probe(at, needle);
         }
     }
 
@@ -177,8 +177,8 @@ impl Table {
     /// needed; preparing it would cost every search a dozen instructions.
     #[cold]
     #[inline(never)]
-    fn next_probe(&self, at: usize, wanted: u32) -> (usize, u32) {
-        (self.after(at), wanted)
+    fn next_probe(&self, at: usize, needle: u32) -> (usize, u32) {
+        (self.next_bucket(at), needle)
     }
 
     /// The address with this `fragment` that satisfies `is_match`.
@@ -205,7 +205,7 @@ impl Table {
     /// Ensures capacity for one more entry. `unbounded` lets the table grow beyond its maximum.
     #[inline]
     pub(crate) fn reserve_one(&mut self, unbounded: bool, arena: &mut Arena) -> Capacity {
-        if self.len() < full(self.buckets.len()) {
+        if self.len() < max_entries(self.buckets.len()) {
             return Capacity::Ready;
         }
         self.grow(unbounded, arena)
@@ -213,21 +213,21 @@ impl Table {
 
     #[cold]
     fn grow(&mut self, unbounded: bool, arena: &mut Arena) -> Capacity {
-        let wanted = block_for(self.buckets.len() + 1);
-        if wanted > TABLE_BUCKETS_MAX && !unbounded {
+        let bucket_count = block_for(self.buckets.len() + 1);
+        if bucket_count > TABLE_BUCKETS_MAX && !unbounded {
             return Capacity::Full;
         }
-        self.rebuild(wanted, arena);
+        self.rebuild(bucket_count, arena);
         Capacity::Rebuilt
     }
 
     /// Adds an entry, which must not exist yet. The caller must have called `reserve_one`.
     #[inline]
     pub(crate) fn insert(&mut self, entry: Entry) {
-        debug_assert!(self.len() < full(self.buckets.len()));
+        debug_assert!(self.len() < max_entries(self.buckets.len()));
         let mut at = self.home(entry.fragment());
         while self.buckets[at].is_full() {
-            at = self.after(at);
+            at = self.next_bucket(at);
         }
         self.buckets[at].push(entry);
         self.buckets.entries += 1;
@@ -251,11 +251,11 @@ impl Table {
             return Some(Removed::Shrunk);
         }
         if !self.fits_smaller(TRIM_SLACK) {
-            return Some(Removed::Plain);
+            return Some(Removed::RightSized);
         }
         let small = self.buckets.len() <= SHRINKS_AT_ONCE_BUCKETS_MAX;
         if !small && !self.fits_smaller(SHRINK_SLACK) {
-            return Some(Removed::Loose);
+            return Some(Removed::Underfilled);
         }
         self.shrink(arena);
         Some(Removed::Shrunk)
@@ -263,19 +263,19 @@ impl Table {
 
     /// Shrinks the table if it is underfilled. Returns whether it was.
     pub(crate) fn trim(&mut self, arena: &mut Arena) -> bool {
-        let is_loose = self.fits_smaller(TRIM_SLACK);
-        if is_loose {
+        let is_underfilled = self.fits_smaller(TRIM_SLACK);
+        if is_underfilled {
             self.shrink(arena);
         }
-        is_loose
+        is_underfilled
     }
 
     /// Whether the entries would fit the next smaller size and still leave one cell in `slack`
     /// free.
     #[inline]
     fn fits_smaller(&self, slack: usize) -> bool {
-        let fewer = full(smaller(self.buckets.len()));
-        self.len() + fewer / slack < fewer
+        let smaller_capacity = max_entries(next_smaller_size(self.buckets.len()));
+        self.len() + smaller_capacity / slack < smaller_capacity
     }
 
     /// Shrinks to the smallest size that leaves some cells free.
@@ -293,7 +293,7 @@ impl Table {
             if !was_full {
                 return;
             }
-            let Some(next) = self.overflowed(bucket) else { return };
+            let Some(next) = self.find_overflowed(bucket) else { return };
             let entry = self.buckets[next.0].get(next.1).expect("the cell is occupied");
             self.buckets[bucket].push(entry);
             (bucket, cell) = next;
@@ -302,8 +302,8 @@ impl Table {
 
     /// Finds an entry after the bucket `freed` whose home is that bucket or an earlier one. The
     /// search ends with the run of full buckets.
-    fn overflowed(&self, freed: usize) -> Option<(usize, usize)> {
-        let mut at = self.after(freed);
+    fn find_overflowed(&self, freed: usize) -> Option<(usize, usize)> {
+        let mut at = self.next_bucket(freed);
         let mut distance = 1;
         while at != freed {
             let bucket = &self.buckets[at];
@@ -319,7 +319,7 @@ impl Table {
             if !bucket.is_full() {
                 return None;
             }
-            at = self.after(at);
+            at = self.next_bucket(at);
             distance += 1;
         }
         None
@@ -345,7 +345,7 @@ impl Table {
         entries.for_each(|entry| {
             let mut at = table.home(entry.fragment());
             while usize::from(lens[at]) == BUCKET_CELLS {
-                at = table.after(at);
+                at = table.next_bucket(at);
             }
             table.buckets[at].set(usize::from(lens[at]), entry);
             lens[at] += 1;
@@ -389,12 +389,15 @@ mod tests {
         let mut size = 0;
         for _ in 0..25 {
             let next = block_for(size + 1);
-            assert_eq!((Some(next), smaller(next)), (expected.next(), size));
+            assert_eq!((Some(next), next_smaller_size(next)), (expected.next(), size));
             size = next;
         }
-        for len in 1..=full(TABLE_BUCKETS_MAX) {
+        for len in 1..=max_entries(TABLE_BUCKETS_MAX) {
             let buckets = Table::with_capacity(len, arena).buckets.len();
-            assert!(full(buckets) >= len && full(smaller(buckets)) < len, "{len}: {buckets}");
+            assert!(
+                max_entries(buckets) >= len && max_entries(next_smaller_size(buckets)) < len,
+                "{len}: {buckets}"
+            );
         }
     }
 
@@ -420,7 +423,7 @@ mod tests {
         fill(&mut table, 0..700, arena);
         let cells = table.cells();
         for i in 700..200_000 {
-            assert_eq!(table.remove(entry(i - 700), arena), Some(Removed::Plain));
+            assert_eq!(table.remove(entry(i - 700), arena), Some(Removed::RightSized));
             fill(&mut table, i..i + 1, arena);
             assert_eq!((table.len(), table.cells()), (700, cells));
         }
@@ -466,7 +469,7 @@ mod tests {
         fill(&mut table, 0..700, arena);
         for i in 0..700 {
             assert!(table.remove(entry(i), arena).is_some());
-            let fewer = full(smaller(table.cells() / BUCKET_CELLS));
+            let fewer = max_entries(next_smaller_size(table.cells() / BUCKET_CELLS));
             assert!(table.len() + fewer / SHRINK_SLACK >= fewer, "{i}");
         }
         assert_eq!((table.cells(), table.bytes()), (0, 0));
@@ -488,12 +491,12 @@ mod tests {
     fn check(table: &Table, model: &BTreeSet<(u32, u64)>) {
         let actual = table.iter().map(|entry| (entry.fragment(), entry.address().0));
         assert!(actual.collect::<BTreeSet<_>>() == *model && table.len() == model.len());
-        assert!(table.len() <= full(table.buckets.len()));
+        assert!(table.len() <= max_entries(table.buckets.len()));
         for (cell, entry) in (0..table.cells()).filter_map(|at| Some((at, table.get(at)?))) {
             let mut at = table.home(entry.fragment());
             while at != cell / BUCKET_CELLS {
                 assert!(table.buckets[at].is_full(), "{entry:?} is out of reach");
-                at = table.after(at);
+                at = table.next_bucket(at);
             }
             assert!(cell % BUCKET_CELLS == 0 || table.get(cell - 1).is_some(), "a gap");
         }
@@ -502,13 +505,13 @@ mod tests {
     /// Compares a table with a set over random changes around `target_len` entries, with fragments
     /// from
     /// `draw`.
-    fn agrees(seed: u64, wanted: usize, draw: impl Fn(&mut SmallRng) -> u32) {
-        println!("seed {seed}, {wanted} entries");
+    fn agrees(seed: u64, target_len: usize, draw: impl Fn(&mut SmallRng) -> u32) {
+        println!("seed {seed}, {target_len} entries");
         let arena = &mut arena();
         let (mut rng, mut table) = (SmallRng::seed_from_u64(seed), Table::new());
         let (mut model, mut order) = (BTreeSet::new(), Vec::new());
         for number in 0..6000 {
-            let grows = rng.random_range(0..2 * wanted) >= model.len();
+            let grows = rng.random_range(0..2 * target_len) >= model.len();
             if grows && table.reserve_one(false, arena) != Capacity::Full {
                 let fragment = draw(&mut rng);
                 table.insert(Entry::new(Address(number), fragment));
@@ -541,19 +544,19 @@ mod tests {
     #[test]
     fn a_table_matches_a_set_for_any_fragment_distribution() {
         let any = |rng: &mut SmallRng| rng.random_range(0..1 << FRAGMENT_BITS);
-        for (seed, wanted) in [3, 7, 14, 29, 57, 200, 460, 920].into_iter().enumerate() {
+        for (seed, target_len) in [3, 7, 14, 29, 57, 200, 460, 920].into_iter().enumerate() {
             let seed = seed as u64;
-            agrees(seed, wanted, any);
-            agrees(seed + 100, wanted, |rng| 0x0abc_0000 | (any(rng) & 0xffff));
-            agrees(seed + 200, wanted, |rng| (any(rng) & 0x1f) << 9);
-            agrees(seed + 300, wanted, |rng| {
+            agrees(seed, target_len, any);
+            agrees(seed + 100, target_len, |rng| 0x0abc_0000 | (any(rng) & 0xffff));
+            agrees(seed + 200, target_len, |rng| (any(rng) & 0x1f) << 9);
+            agrees(seed + 300, target_len, |rng| {
                 [0, (1 << FRAGMENT_BITS) - 1, 5][rng.random_range(0..3)]
             });
             // All homes are in the last tenth of the table, so that searches wrap around its end.
-            agrees(seed + 400, wanted, |rng| {
+            agrees(seed + 400, target_len, |rng| {
                 loop {
                     let fragment = any(rng);
-                    let mixed = (fragment >> HOME_IGNORES_BITS).wrapping_mul(0x9e37_79b1);
+                    let mixed = (fragment >> HOME_IGNORED_BITS).wrapping_mul(0x9e37_79b1);
                     if mixed > u32::MAX / 10 * 9 {
                         break fragment;
                     }

@@ -2,14 +2,14 @@
 //!
 //! A slot starts with one table. When a table is full and has the maximum size, it becomes a branch
 //! of sixteen tables, selected by the next four bits of the fragment. So the leaves cover ascending
-//! ranges of fragments. Fragments that differ only in the lowest `HOME_IGNORES_BITS` bits are
+//! ranges of fragments. Fragments that differ only in the lowest `HOME_IGNORED_BITS` bits are
 //! always in the same leaf.
 
 use std::io;
 
 use crate::index::arena::Arena;
 use crate::index::bucket::{BUCKET_CELLS, Entry};
-use crate::index::table::{Capacity, HOME_IGNORES_BITS, Removed, Table};
+use crate::index::table::{Capacity, HOME_IGNORED_BITS, Removed, Table};
 use crate::limits::{
     BRANCH_FANOUT, FRAGMENT_BITS, INDEX_GROWTH_BYTES_MAX, SMALL_GROWTH_BYTES_MAX,
     SMALL_TABLE_BUCKETS_MAX,
@@ -31,9 +31,9 @@ pub(crate) struct Footprint {
     /// The most bytes that one change can add to the index and the wheel.
     pub(crate) growth_max: u64,
     /// The most work done by one split, merge or rebuild.
-    pub(crate) longest: Work,
+    pub(crate) longest_step: Work,
     /// Removals from underfilled tables since the last trimming pass began.
-    pub(super) loosened: u64,
+    pub(super) underfilled_removals: u64,
 }
 
 impl Footprint {
@@ -43,8 +43,8 @@ impl Footprint {
             arena: Arena::reserve(bytes_max)?,
             fixed_bytes: 0,
             growth_max: SMALL_GROWTH_BYTES_MAX,
-            longest: Work::default(),
-            loosened: 0,
+            longest_step: Work::default(),
+            underfilled_removals: 0,
         })
     }
 
@@ -65,14 +65,14 @@ impl Footprint {
     }
 
     /// Records that a table has grown.
-    fn grew(&mut self, table: &Table) {
+    fn record_growth(&mut self, table: &Table) {
         if table.cells() > SMALL_TABLE_BUCKETS_MAX * BUCKET_CELLS {
             self.growth_max = INDEX_GROWTH_BYTES_MAX;
         }
     }
 
-    fn rebuilt(&mut self, tables: usize, entries: usize) {
-        self.longest.raise(Work { tables, entries, ..Work::default() });
+    fn record_rebuild(&mut self, tables: usize, entries: usize) {
+        self.longest_step.record_max(Work { tables, entries, ..Work::default() });
     }
 }
 
@@ -138,12 +138,12 @@ impl Tree {
         let (mut tree, mut shift) = (self, FRAGMENT_BITS);
         loop {
             if let Self::Table(table) = tree {
-                let unbounded = shift < BRANCH_BITS + HOME_IGNORES_BITS;
+                let unbounded = shift < BRANCH_BITS + HOME_IGNORED_BITS;
                 match table.reserve_one(unbounded, &mut footprint.arena) {
                     Capacity::Ready => return table.insert(entry),
                     Capacity::Rebuilt => {
-                        footprint.rebuilt(2, table.len());
-                        footprint.grew(table);
+                        footprint.record_rebuild(2, table.len());
+                        footprint.record_growth(table);
                         return table.insert(entry);
                     }
                     Capacity::Full => tree.split(shift - BRANCH_BITS, footprint),
@@ -172,7 +172,7 @@ impl Tree {
                 child.insert(entry);
             }
         }
-        footprint.rebuilt(BRANCH_FANOUT + 1, table.len());
+        footprint.record_rebuild(BRANCH_FANOUT + 1, table.len());
         table.free(&mut footprint.arena);
         footprint.fixed_bytes += size_of_val(&*children);
         *self = Self::Branch(children);
@@ -182,25 +182,25 @@ impl Tree {
     pub(crate) fn remove(&mut self, entry: Entry, footprint: &mut Footprint) -> bool {
         match self.leaf_mut(entry.fragment()).remove(entry, &mut footprint.arena) {
             None => return false,
-            Some(Removed::Plain) => {}
-            Some(Removed::Loose) => footprint.loosened += 1,
-            Some(Removed::Shrunk) => self.shrank(entry.fragment(), footprint),
+            Some(Removed::RightSized) => {}
+            Some(Removed::Underfilled) => footprint.underfilled_removals += 1,
+            Some(Removed::Shrunk) => self.on_leaf_shrunk(entry.fragment(), footprint),
         }
         true
     }
 
     /// Shrinks the leaf for `fragment` if it is underfilled. Returns whether it was.
     pub(crate) fn trim(&mut self, fragment: u32, footprint: &mut Footprint) -> bool {
-        let is_loose = self.leaf_mut(fragment).trim(&mut footprint.arena);
-        if is_loose {
-            self.shrank(fragment, footprint);
+        let is_underfilled = self.leaf_mut(fragment).trim(&mut footprint.arena);
+        if is_underfilled {
+            self.on_leaf_shrunk(fragment, footprint);
         }
-        is_loose
+        is_underfilled
     }
 
     /// Handles a leaf that was rebuilt with fewer buckets.
-    fn shrank(&mut self, fragment: u32, footprint: &mut Footprint) {
-        footprint.rebuilt(2, self.leaf(fragment).0.len());
+    fn on_leaf_shrunk(&mut self, fragment: u32, footprint: &mut Footprint) {
+        footprint.record_rebuild(2, self.leaf(fragment).0.len());
         self.merge_above(fragment, FRAGMENT_BITS, footprint);
     }
 
@@ -230,7 +230,7 @@ impl Tree {
                 table.iter().for_each(|entry| merged.insert(entry));
             }
         }
-        footprint.rebuilt(BRANCH_FANOUT + 1, len);
+        footprint.record_rebuild(BRANCH_FANOUT + 1, len);
         self.free(footprint);
         *self = Self::Table(merged);
         true
@@ -300,7 +300,7 @@ mod tests {
         let weight = footprint.fixed_bytes + footprint.arena.allocated_bytes();
         assert_eq!(weight, memory_of(&tree));
         assert!(weight < 12 * count as usize, "{weight}");
-        assert!(footprint.longest.entries <= TABLE_CELLS_MAX);
+        assert!(footprint.longest_step.entries <= TABLE_CELLS_MAX);
         for i in 0..count {
             assert_eq!(tree.find(entry(i).fragment(), |at| at.0 == i), Some(Address(i)));
         }

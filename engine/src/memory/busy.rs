@@ -15,13 +15,13 @@ impl BusyMark {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Busy {
+pub(super) struct BusyBytes {
     period: u32,
     /// Memory of the collections that were last changed in `period`, and in the one before it.
     bytes: [u64; 2],
 }
 
-impl Busy {
+impl BusyBytes {
     /// Counts a collection that was changed now.
     #[inline]
     pub(super) fn add(&mut self, bytes: u64, now_ms: u64) -> BusyMark {
@@ -64,7 +64,7 @@ mod tests {
 
     #[test]
     fn a_large_collection_is_busy_until_the_end_of_the_next_period() {
-        let (mut busy, size) = (Busy::default(), BUSY_COLLECTION_BYTES_MIN);
+        let (mut busy, size) = (BusyBytes::default(), BUSY_COLLECTION_BYTES_MIN);
         busy.add(size - 1, 0);
         let mut first = busy.add(size, 0);
         let mut second = busy.add(2 * size, BUSY_PERIOD_MS);

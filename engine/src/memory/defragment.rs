@@ -96,7 +96,7 @@ impl<E: Effects> Engine<E> {
         state.peak_bytes = state.peak_bytes.max(heap_bytes);
         let is_due = if let Some(pass) = &mut state.pass {
             let is_over = pass.step(&mut self.large);
-            self.counters.longest_step.raise(pass.work);
+            self.counters.longest_step.record_max(pass.work);
             if is_over {
                 state.end_pass();
             }

@@ -15,7 +15,7 @@ use velodrome_collections::Collection;
 
 use crate::error::EngineError;
 use crate::limits::STEP_BYTES_MAX;
-use crate::memory::busy::{Busy, BusyMark};
+use crate::memory::busy::{BusyBytes, BusyMark};
 use crate::memory::defragment::Defragmenter;
 use crate::memory::mapping::{Mapping, page_len};
 use crate::memory::segments::Address;
@@ -95,12 +95,12 @@ impl LargeValue {
     /// Appends as much of `bytes` as fits. Returns the number of bytes appended.
     fn fill(&mut self, bytes: &[u8]) -> usize {
         let (from, capacity) = (self.written, self.mapping.len() - self.written);
-        let taken = bytes.len().min(capacity);
+        let count = bytes.len().min(capacity);
         // One system call instead of a page fault for each page.
-        self.mapping.populate(from..from + taken);
-        self.mapping.bytes_mut()[from..from + taken].copy_from_slice(&bytes[..taken]);
-        self.written += taken;
-        taken
+        self.mapping.populate(from..from + count);
+        self.mapping.bytes_mut()[from..from + count].copy_from_slice(&bytes[..count]);
+        self.written += count;
+        count
     }
 
     pub(crate) fn bytes_mut(&mut self) -> &mut [u8] {
@@ -112,8 +112,8 @@ impl LargeValue {
     /// Extends the value to `len` bytes with zeroes. A full mapping grows by an eighth.
     pub(crate) fn grow(&mut self, len: usize) -> Result<(), EngineError> {
         if self.start + len > self.mapping.len() {
-            let wanted = grown_mapping_len(self.start + len);
-            self.mapping.resize(wanted).map_err(|_| out_of_memory(wanted))?;
+            let mapping_len = grown_mapping_len(self.start + len);
+            self.mapping.resize(mapping_len).map_err(|_| out_of_memory(mapping_len))?;
         }
         let end = self.start + self.len;
         if self.written > end {
@@ -256,7 +256,7 @@ struct Entry {
 pub(crate) struct LargeValues {
     stored: Vec<Entry>,
     free: BTreeSet<u32>,
-    busy: Busy,
+    busy: BusyBytes,
     pub(super) defragmenter: Option<Box<Defragmenter>>,
     /// The part of `bytes` used by collections, stored or retired.
     collection_bytes: u64,
@@ -386,7 +386,7 @@ impl LargeValues {
     /// Removes the last entry of a table that is more than half empty, so that sampling stays
     /// efficient and the table shrinks with its contents. If that renumbers a value, returns its
     /// old and new number and the address of its record.
-    pub(crate) fn shorten_table(&mut self) -> Option<(u32, u32, Address)> {
+    pub(crate) fn shrink_table(&mut self) -> Option<(u32, u32, Address)> {
         if self.stored.len() <= SAMPLE_ENTRIES_MAX.max(2 * self.count()) {
             return None;
         }
@@ -404,7 +404,7 @@ impl LargeValues {
     }
 
     /// Records the new address of a value's record.
-    pub(crate) fn moved(&mut self, number: u32, at: Address) {
+    pub(crate) fn set_record_address(&mut self, number: u32, at: Address) {
         self.stored[number as usize].at = at;
     }
 
@@ -491,7 +491,7 @@ impl LargeValues {
     /// Frees retired memory in one bounded step. Returns the number of bytes.
     pub(crate) fn free_step(&mut self) -> usize {
         if let Some(collection) = self.retired_collections.front_mut() {
-            let mut freed = Arc::make_mut(collection).shed(STEP_BYTES_MAX);
+            let mut freed = Arc::make_mut(collection).free_step(STEP_BYTES_MAX);
             if freed == 0 {
                 freed = collection.memory() as usize;
                 self.retired_collections.pop_front();

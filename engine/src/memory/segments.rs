@@ -133,8 +133,8 @@ impl Segment {
 #[derive(Debug, Default)]
 pub(crate) struct Totals {
     /// Bytes and number of live records, by queue.
-    live_of: [u64; QUEUES],
-    items_of: [u64; QUEUES],
+    live_bytes_by_queue: [u64; QUEUES],
+    items_by_queue: [u64; QUEUES],
     pub(crate) live_bytes: u64,
     /// Bytes filled, excluding the scanned fronts.
     used_bytes: u64,
@@ -155,20 +155,20 @@ impl Totals {
 
     /// Bytes and number of a queue's live records.
     pub(crate) fn live_in(&self, queue: Queue) -> (u64, u64) {
-        (self.live_of[queue as usize], self.items_of[queue as usize])
+        (self.live_bytes_by_queue[queue as usize], self.items_by_queue[queue as usize])
     }
 
     #[inline(always)]
     fn add_record(&mut self, queue: Queue, len: usize) {
-        self.live_of[queue as usize] += len as u64;
-        self.items_of[queue as usize] += 1;
+        self.live_bytes_by_queue[queue as usize] += len as u64;
+        self.items_by_queue[queue as usize] += 1;
         self.live_bytes += len as u64;
     }
 
     #[inline(always)]
     fn remove_record(&mut self, queue: Queue, len: usize) {
-        self.live_of[queue as usize] -= len as u64;
-        self.items_of[queue as usize] -= 1;
+        self.live_bytes_by_queue[queue as usize] -= len as u64;
+        self.items_by_queue[queue as usize] -= 1;
         self.live_bytes -= len as u64;
     }
 }
@@ -269,7 +269,7 @@ impl Segments {
     /// The segment of an address, and the offset within it in bytes.
     #[inline]
     pub(crate) fn locate(&self, at: Address) -> (u32, usize) {
-        let byte = byte_of(at);
+        let byte = byte_offset(at);
         ((byte >> self.len_bits) as u32, byte & (self.segment_len() - 1))
     }
 
@@ -284,18 +284,18 @@ impl Segments {
 
     #[inline]
     pub(crate) fn record(&self, at: Address) -> Record<'_> {
-        Record::new(&self.mapping.bytes()[byte_of(at)..])
+        Record::new(&self.mapping.bytes()[byte_offset(at)..])
     }
 
     #[inline]
     pub(crate) fn record_mut(&mut self, at: Address) -> RecordMut<'_> {
-        RecordMut { bytes: &mut self.mapping.bytes_mut()[byte_of(at)..] }
+        RecordMut { bytes: &mut self.mapping.bytes_mut()[byte_offset(at)..] }
     }
 
     /// The byte at `offset` from the start of a record, for prefetching.
     #[inline]
     pub(crate) fn byte(&self, at: Address, offset: usize) -> Option<&u8> {
-        self.mapping.bytes().get(byte_of(at) + offset)
+        self.mapping.bytes().get(byte_offset(at) + offset)
     }
 
     /// Prefetches the beginning of a record.
@@ -336,9 +336,9 @@ impl Segments {
     /// Bytes that become charged when the queue opens a segment: the unused tail of the one that
     /// this seals. `None` if the address range is exhausted.
     pub(crate) fn open_cost(&self, queue: Queue) -> Option<usize> {
-        let more = (self.segments.len() + 1) << self.len_bits <= self.mapping.len();
-        let any = more || self.in_use() < self.segments.len();
-        any.then(|| self.spare[queue as usize].map_or(0, |spare| self.space_in(Some(spare))))
+        let can_grow = (self.segments.len() + 1) << self.len_bits <= self.mapping.len();
+        let has_free = can_grow || self.in_use() < self.segments.len();
+        has_free.then(|| self.spare[queue as usize].map_or(0, |spare| self.space_in(Some(spare))))
     }
 
     /// Opens a free segment for the queue. The open one becomes the spare, and the old spare is
@@ -501,7 +501,7 @@ impl Segments {
         let next = Link::decode(dead.link());
         self.prefetch(next.at);
         self.free_records.set_top(queue, len, next);
-        let segment = &mut self.segments[byte_of(at) >> self.len_bits];
+        let segment = &mut self.segments[byte_offset(at) >> self.len_bits];
         segment.live += len as u32;
         self.totals.add_record(segment.queue, len);
         at
@@ -514,7 +514,7 @@ impl Segments {
 
     /// Copies a record unchanged.
     pub(crate) fn copy(&mut self, from: Address, to: Address, len: usize) {
-        let (from, to) = (byte_of(from), byte_of(to));
+        let (from, to) = (byte_offset(from), byte_offset(to));
         self.mapping.bytes_mut().copy_within(from..from + len, to);
     }
 
@@ -529,11 +529,11 @@ impl Segments {
         tag: u8,
     ) {
         let bytes = self.mapping.bytes_mut();
-        copy_changed(bytes, (byte_of(from), byte_of(to)), version, scheduled_expiry, tag);
+        copy_changed(bytes, (byte_offset(from), byte_offset(to)), version, scheduled_expiry, tag);
     }
 
     /// Marks a record as dead and puts it on its free list.
-    pub(crate) fn kill(&mut self, at: Address) {
+    pub(crate) fn free_record(&mut self, at: Address) {
         let (number, len) = (self.locate(at).0, self.record(at).shape().len());
         self.mark_dead(at, number, len);
         let Segment { serial, state, queue, front, .. } = *self.segment(number);
@@ -553,7 +553,7 @@ impl Segments {
     /// Marks a record as dead without allowing reuse, because a retired table may still point to
     /// it.
     #[inline(always)]
-    pub(crate) fn abandon(&mut self, at: Address) {
+    pub(crate) fn abandon_record(&mut self, at: Address) {
         self.mark_dead(at, self.locate(at).0, self.record(at).shape().len());
     }
 
@@ -686,7 +686,7 @@ impl Segments {
 }
 
 #[inline]
-fn byte_of(at: Address) -> usize {
+fn byte_offset(at: Address) -> usize {
     at.0 as usize * RECORD_ALIGN
 }
 
@@ -719,12 +719,12 @@ mod tests {
         assert_eq!(full, 7);
         for (i, at) in addresses.iter().enumerate() {
             assert_eq!(segments.record(*at).value(), &[i as u8; 4000]);
-            segments.kill(*at);
+            segments.free_record(*at);
         }
         assert_eq!((segments.in_use(), segments.totals().live_bytes), (1, 0));
         for round in 0..50 {
             let at = append(&mut segments, b"k", &[round; 7000]);
-            segments.kill(at);
+            segments.free_record(at);
         }
         assert_eq!((segments.in_use(), segments.count()), (1, 7));
     }
@@ -735,8 +735,8 @@ mod tests {
         let at: Vec<_> = (0..30_u8).map(|i| append(&mut segments, &[i], &[i; 2015])).collect();
         let len = segments.record(at[0]).shape().len();
         assert_eq!((len, segments.in_use()), (2032, 1));
-        [3, 4, 5].into_iter().for_each(|i: usize| segments.kill(at[i]));
-        segments.abandon(at[6]);
+        [3, 4, 5].into_iter().for_each(|i: usize| segments.free_record(at[i]));
+        segments.abandon_record(at[6]);
         let dead = segments.totals().dead_bytes();
         assert_eq!(segments.allocate(Queue::New, len), Address(30 * 1016), "nothing is reused");
         segments.set_reuse(true);
@@ -761,14 +761,14 @@ mod tests {
         let at: Vec<_> = (0..64_u8).map(|i| append(&mut segments, &[i], &[i; 2015])).collect();
         let (first, len) = (segments.locate(at[0]).0, segments.record(at[0]).shape().len());
         segments.set_reuse(true);
-        segments.kill(at[40]);
-        segments.kill(at[1]);
+        segments.free_record(at[40]);
+        segments.free_record(at[1]);
         assert_eq!(segments.reusable(Queue::New, len), Some(at[1]));
         assert_eq!(segments.seal_spare(Queue::New), Some(first));
         segments.start_evacuation(first);
         assert_eq!(segments.reusable(Queue::New, len), None);
         let rest: Vec<_> = at.iter().filter(|it| segments.locate(**it).0 == first).collect();
-        rest.into_iter().filter(|it| **it != at[1]).for_each(|it| segments.kill(*it));
+        rest.into_iter().filter(|it| **it != at[1]).for_each(|it| segments.free_record(*it));
         segments.stop_evacuation(first);
         assert_eq!(segments.reusable(Queue::New, len), None);
         segments.set_reuse(false);
@@ -776,7 +776,7 @@ mod tests {
         segments.set_reuse(true);
         assert_ne!(segments.segment(first).state, State::Free);
         assert_eq!(segments.reusable(Queue::New, len), None, "the segment has a new serial");
-        segments.kill(at[41]);
+        segments.free_record(at[41]);
         assert_eq!(segments.allocate(Queue::New, len), at[41]);
     }
 
@@ -786,9 +786,9 @@ mod tests {
         let at: Vec<_> = (0..9_u8).map(|i| append(&mut segments, &[i], &[i; 2015])).collect();
         let len = segments.record(at[0]).shape().len();
         segments.set_reuse(true);
-        segments.kill(at[7]);
+        segments.free_record(at[7]);
         segments.set_front(0, len);
-        segments.kill(at[0]);
+        segments.free_record(at[0]);
         assert_eq!(segments.allocate(Queue::New, len), at[7]);
     }
 
@@ -806,13 +806,13 @@ mod tests {
         assert_eq!(segments.totals().charged_bytes(), (LEN + 4 * len) as u64);
         segments.start_evacuation(0);
         segments.set_front(0, len);
-        segments.kill(at[0]);
+        segments.free_record(at[0]);
         assert_eq!(segments.totals().charged_bytes(), (LEN + 3 * len) as u64);
         segments.stop_evacuation(0);
         assert_eq!((segments.segment(0).dead(), segments.totals().dead_bytes()), (0, 0));
         segments.set_reuse(true);
         assert_eq!(segments.reusable(Queue::New, len), None, "the front is never reused");
-        at[1..].iter().for_each(|at| segments.kill(*at));
+        at[1..].iter().for_each(|at| segments.free_record(*at));
         assert_eq!((segments.totals().charged_bytes(), segments.in_use()), (4 * len as u64, 2));
     }
 
@@ -830,7 +830,7 @@ mod tests {
     fn idle_segments_are_released_incrementally() {
         let mut segments = Segments::reserve(2 * STEP_BYTES_MAX, 64 << 20).expect("reserves");
         let at: Vec<_> = (0..40).map(|_| append(&mut segments, b"k", &[1; 120_000])).collect();
-        at[..38].iter().for_each(|at| segments.kill(*at));
+        at[..38].iter().for_each(|at| segments.free_record(*at));
         let mut steps = 0;
         while segments.is_releasing() {
             assert_eq!(segments.release_step(), STEP_BYTES_MAX);
@@ -849,11 +849,11 @@ mod tests {
         let first = append(&mut segments, b"k", &[1; 60_000]);
         for _ in 0..1000 {
             let at = append(&mut segments, b"k", &[1; 60_000]);
-            segments.kill(at);
+            segments.free_record(at);
         }
         assert_eq!(segments.oldest_of(Queue::New), Some(segments.locate(first).0));
         assert!(segments.queues[0].len() < 20, "{:?}", segments.queues[0]);
-        segments.kill(first);
+        segments.free_record(first);
         let oldest = segments.oldest_of(Queue::New).expect("one is open");
         assert_eq!(segments.segment(oldest).state, State::Open);
     }

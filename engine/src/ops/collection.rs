@@ -152,7 +152,7 @@ impl<E: Effects> Engine<E> {
         let item = NewItem { key, found, value, meta };
         let stored = match edit.adds {
             true => self.store(item, edit.source_version, now_ms).map(|_| ()),
-            false => self.store_shorter(item, edit.source_version, now_ms),
+            false => self.store_shrunk(item, edit.source_version, now_ms),
         };
         self.scratch = flat;
         stored
@@ -160,7 +160,7 @@ impl<E: Effects> Engine<E> {
 
     /// Writes an item that has shrunk. The old record is about to be freed, so the new one may use
     /// the reserve. This lets clients remove elements while memory is full.
-    fn store_shorter(
+    fn store_shrunk(
         &mut self,
         mut item: NewItem<'_>,
         source_version: Option<Version>,
@@ -209,7 +209,7 @@ impl<E: Effects> Engine<E> {
         self.segments.record_mut(at).set_version(version);
         let memory = self.large.get(number).memory();
         if memory != memory_before {
-            self.big_keys.written(key.hash(), shape.len() + memory as usize);
+            self.big_keys.on_write(key.hash(), shape.len() + memory as usize);
         }
         let (tag, edits) = (edit.kind.tag(), edit.bytes);
         let change = Change::Edited { key: key.bytes, before, tag, edits };

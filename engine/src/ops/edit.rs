@@ -139,9 +139,9 @@ impl<E: Effects> Engine<E> {
         // pinned.
         let shared = Arc::strong_count(&value) > 2;
         let grows = shared || len > value.capacity();
-        let wanted = if grows { grown_mapping_len(len + mapping_slack_max()) } else { 0 };
+        let mapping_len = if grows { grown_mapping_len(len + mapping_slack_max()) } else { 0 };
         let shape = Shape::new(key.store, (key.bytes.len(), LARGE_NUMBER_LEN), &meta);
-        self.reserve(shape.len(), wanted as u64, now_ms)?;
+        self.reserve(shape.len(), mapping_len as u64, now_ms)?;
         let found = self.find(key);
         let number = found.and_then(|at| self.segments.record(at).large_number());
         if let Some(number) = number

@@ -14,7 +14,7 @@ use crate::engine::Engine;
 use crate::error::EngineError;
 use crate::key::Key;
 use crate::limits::{
-    COLLECTION_LEN_BYTES_MAX, INDEX_GROWTH_BYTES_MAX, KEY_LEN_BYTES_MAX, OTHERS_SEGMENTS_MIN,
+    COLLECTION_LEN_BYTES_MAX, INDEX_GROWTH_BYTES_MAX, KEY_LEN_BYTES_MAX, REMAINING_SEGMENTS_MIN,
     SEGMENT_LEN_BYTES_MIN, SEGMENT_SHARE,
 };
 use crate::memory::{
@@ -110,7 +110,7 @@ impl<E: Effects> Engine<E> {
         let (key_len, len) = (key.bytes.len(), write.value.len());
         let is_long = key_len > SHORT_LEN_MAX || len > SHORT_LEN_MAX;
         if is_long
-            || len > self.compression.longer_than
+            || len > self.compression.effective_threshold
             || self.reuse_tracker.is_sampled(key.fragment)
         {
             return self.set_long(key, write, now_ms);
@@ -267,7 +267,7 @@ impl<E: Effects> Engine<E> {
         len: usize,
         tag: u8,
     ) -> Result<(), EngineError> {
-        if !Kind::is_any(tag) {
+        if !Kind::is_collection_tag(tag) {
             return self.check(key_len, len);
         }
         if len > COLLECTION_LEN_BYTES_MAX {
@@ -287,14 +287,14 @@ impl<E: Effects> Engine<E> {
 
     /// The maximum out-of-line size of one item.
     fn out_of_line_len_max(&self) -> usize {
-        let all = self.limits.memory_bytes_max + self.effects.spare_bytes();
-        self.value_budget(all).saturating_sub(mapping_slack_max() as u64) as usize
+        let memory_bytes = self.limits.memory_bytes_max + self.effects.spare_bytes();
+        self.value_budget(memory_bytes).saturating_sub(mapping_slack_max() as u64) as usize
     }
 
     /// How much of a memory limit a single value can use.
     pub(crate) fn value_budget(&self, memory_bytes: u64) -> u64 {
-        let others = OTHERS_SEGMENTS_MIN * self.segments.segment_len() as u64;
-        memory_bytes.saturating_sub(others + 2 * INDEX_GROWTH_BYTES_MAX)
+        let reserved_bytes = REMAINING_SEGMENTS_MIN * self.segments.segment_len() as u64;
+        memory_bytes.saturating_sub(reserved_bytes + 2 * INDEX_GROWTH_BYTES_MAX)
     }
 
     /// The longest value that is stored inline. Longer ones should be received as a

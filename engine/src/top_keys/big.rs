@@ -34,20 +34,20 @@ pub(crate) struct BigKeys {
 impl BigKeys {
     /// Records that an item of `bytes` was written.
     #[inline]
-    pub(crate) fn written(&mut self, hash: KeyHash, bytes: usize) {
+    pub(crate) fn on_write(&mut self, hash: KeyHash, bytes: usize) {
         if bytes > self.floor && bytes > self.floors[set_of(hash)] as usize {
-            self.keep(hash, bytes);
+            self.insert(hash, bytes);
         }
     }
 
     #[cold]
     #[inline(never)]
-    fn keep(&mut self, hash: KeyHash, bytes: usize) {
+    fn insert(&mut self, hash: KeyHash, bytes: usize) {
         let number = set_of(hash);
         let set = &mut self.sets[number];
-        let known = set.iter().position(|it| it.bytes > 0 && it.hash == hash);
+        let existing = set.iter().position(|it| it.bytes > 0 && it.hash == hash);
         let least = (0..WAYS).min_by_key(|way| set[*way].bytes).unwrap_or(0);
-        set[known.unwrap_or(least)] = Entry { hash, bytes: to_u32(bytes) };
+        set[existing.unwrap_or(least)] = Entry { hash, bytes: to_u32(bytes) };
         self.update_floors(number);
     }
 
@@ -59,10 +59,10 @@ impl BigKeys {
     }
 
     /// Drops the items of a flushed store.
-    pub(crate) fn flushed(&mut self, store: u8) {
+    pub(crate) fn on_flush(&mut self, store: u8) {
         for number in 0..SETS {
-            let gone = self.sets[number].iter_mut().filter(|it| it.hash.store == store);
-            gone.for_each(|it| it.bytes = 0);
+            let stale = self.sets[number].iter_mut().filter(|it| it.hash.store == store);
+            stale.for_each(|it| it.bytes = 0);
             self.update_floors(number);
         }
     }
@@ -110,7 +110,7 @@ mod tests {
     fn the_biggest_of_many_are_listed() {
         let mut big = BigKeys::default();
         let size = |number: u32| number.wrapping_mul(2_654_435_761) % 100_000;
-        (0..100_000).for_each(|number| big.written(hash(number), 1 + size(number) as usize));
+        (0..100_000).for_each(|number| big.on_write(hash(number), 1 + size(number) as usize));
         let mut by_size: Vec<u32> = (0..100_000).collect();
         by_size.sort_unstable_by_key(|number| size(*number));
         let found: Vec<KeyHash> = big.hashes().collect();
@@ -121,7 +121,7 @@ mod tests {
     #[test]
     fn removed_and_shrunk_items_are_displaced() {
         let mut big = BigKeys::default();
-        (0..10_000).for_each(|number| big.written(hash(number), 1000));
+        (0..10_000).for_each(|number| big.on_write(hash(number), 1000));
         let before: Vec<KeyHash> = big.hashes().collect();
         let shrunk = &before[64..];
         for _ in 0..SETS * WAYS {
@@ -129,7 +129,7 @@ mod tests {
             big.correct(if shrunk.contains(&hash) { 10 } else { 0 });
         }
         assert!(big.hashes().eq(shrunk.iter().copied()));
-        (20_000..30_000).for_each(|number| big.written(hash(number), 500));
+        (20_000..30_000).for_each(|number| big.on_write(hash(number), 500));
         let after: Vec<KeyHash> = big.hashes().collect();
         assert_eq!(after.len(), SETS * WAYS);
         assert!(before.iter().all(|hash| !after.contains(hash)), "they were displaced");

@@ -11,8 +11,8 @@
 //! reported for a key never exceeds its sampled accesses.
 //!
 //! Accesses are sampled at random distances, so that no request pattern can hide a key. In each
-//! interval, all of the first `HOT_STAGE_MAX` accesses are sampled, then half of them, and so on
-//! down to one in `HOT_DISTANCE_MAX` on average. With `n` accesses in total, a key with one percent
+//! interval, all of the first `HOT_SAMPLES_PER_STAGE_MAX` accesses are sampled, then half of them, and so on
+//! down to one in `HOT_SAMPLE_DISTANCE_MAX` on average. With `n` accesses in total, a key with one percent
 //! of them is counted with a standard error of √(12800 / n), which is 11 % for a million. With
 //! little traffic, most accesses are counted.
 
@@ -20,7 +20,8 @@ use std::collections::BTreeMap;
 
 use crate::key::{Key, KeyHash};
 use crate::limits::{
-    HOT_DISTANCE_MAX, HOT_INTERVAL_MS, HOT_NAME_BYTES_MAX, HOT_SHARE_MIN, HOT_STAGE_MAX,
+    HOT_INTERVAL_MS, HOT_NAME_BYTES_MAX, HOT_SAMPLE_DISTANCE_MAX, HOT_SAMPLES_PER_STAGE_MAX,
+    HOT_SHARE_MIN,
 };
 
 /// Intervals of the window: two complete half minutes and the current, incomplete one.
@@ -33,10 +34,11 @@ const WAYS: usize = 8;
 /// Keys sampled once per interval do not reach `HOT_SHARE_MIN` anyway.
 const LATE_NAME_WEIGHT: u32 = 8;
 
-// Before samples reach this weight, an interval has taken `HOT_STAGE_MAX` samples of each lower
+// Before samples reach this weight, an interval has taken `HOT_SAMPLES_PER_STAGE_MAX` samples of each lower
 // weight.
 const _: () = assert!(
-    HOT_STAGE_MAX as u64 * (LATE_NAME_WEIGHT as u64 - 1) > LATE_NAME_WEIGHT as u64 * HOT_SHARE_MIN
+    HOT_SAMPLES_PER_STAGE_MAX as u64 * (LATE_NAME_WEIGHT as u64 - 1)
+        > LATE_NAME_WEIGHT as u64 * HOT_SHARE_MIN
 );
 
 /// The hottest keys of one shard.
@@ -129,7 +131,7 @@ impl Sketches {
     }
 
     /// The weight of the last access, if it must be sampled.
-    pub(crate) fn due(&self) -> Option<u32> {
+    pub(crate) fn sample_weight(&self) -> Option<u32> {
         (self.countdown == 0).then_some(self.weight)
     }
 
@@ -143,7 +145,8 @@ impl Sketches {
         interval.accesses += u64::from(self.distance);
         interval.samples += 1;
         interval.count(hash, key, self.weight);
-        let stage = (interval.samples / HOT_STAGE_MAX).min(HOT_DISTANCE_MAX.ilog2());
+        let stage =
+            (interval.samples / HOT_SAMPLES_PER_STAGE_MAX).min(HOT_SAMPLE_DISTANCE_MAX.ilog2());
         self.weight = 1 << stage;
         // A distance from 1 to twice the average. Uses the upper bits, since the low ones of this
         // generator are poor.
@@ -203,16 +206,16 @@ impl Interval {
         let first = (hash.fragment ^ u32::from(hash.slot)) as usize % SETS * WAYS;
         self.counters.resize_with(SETS * WAYS, Counter::default);
         let set = &mut self.counters[first..first + WAYS];
-        let known = set.iter().position(|it| it.hash == hash && it.count > 0);
+        let existing = set.iter().position(|it| it.hash == hash && it.count > 0);
         let least = |set: &[Counter]| (0..WAYS).min_by_key(|way| set[*way].count).unwrap_or(0);
-        let way = known.unwrap_or_else(|| least(set));
+        let way = existing.unwrap_or_else(|| least(set));
         let counter = &mut set[way];
-        if known.is_none() {
+        if existing.is_none() {
             (counter.hash, counter.error) = (hash, counter.count);
             counter.name.clear();
         }
         counter.count += u64::from(weight);
-        let named = known.is_some() || weight < LATE_NAME_WEIGHT;
+        let named = existing.is_some() || weight < LATE_NAME_WEIGHT;
         if named && counter.name.is_empty() && key.len() <= HOT_NAME_BYTES_MAX {
             counter.name.extend_from_slice(key);
         }

@@ -156,7 +156,7 @@ fn defragmentation_moves_collections_and_changes_neither_rows_nor_accounting() {
             let item = engine.peek(&key(engine.hasher(), 0, &name), START_MS).expect("exists");
             let ValueRef::Collection(collection) = item.value else { panic!("is large") };
             addresses.extend(collection.view().rows().map(|row| row.name.as_ptr().addr()));
-            memory += collection.memory_counted();
+            memory += collection.recount_memory();
         }
         (addresses, memory)
     };
@@ -173,11 +173,14 @@ fn defragmentation_moves_collections_and_changes_neither_rows_nor_accounting() {
 fn a_renamed_and_deleted_busy_collection_is_fully_unaccounted() {
     let mut engine = engine(Policy::Lru);
     (0..20).for_each(|at| add(&mut engine, b"old", Kind::List, 100 * at..100 * (at + 1)).unwrap());
-    assert!(engine.limit_for_busy(START_MS).is_some());
+    assert!(engine.limit_for_busy_collections(START_MS).is_some());
     let [old, new] = [b"old", b"new"].map(|name| key(engine.hasher(), 0, name));
     assert_eq!(engine.rename(&old, &new, START_MS), Ok(true));
     assert_eq!(len(&engine, b"new"), 2000);
     assert!(engine.delete(&new, START_MS));
     run_maintenance(&mut engine);
-    assert_eq!((engine.stats().large_bytes, engine.limit_for_busy(START_MS)), (0, None));
+    assert_eq!(
+        (engine.stats().large_bytes, engine.limit_for_busy_collections(START_MS)),
+        (0, None)
+    );
 }

@@ -159,8 +159,8 @@ impl UringDriver {
     /// Starts to receive, unless a receive is already armed, or the connection is paused or ended.
     fn arm_receive(&mut self, hub: &mut Hub, conn: ConnId) {
         let Some(connection) = hub.connections.get_mut(conn) else { return };
-        let wanted = connection.wants_receive && connection.phase == Phase::Open;
-        if !wanted || connection.receiving || connection.peer_closed {
+        let should_receive = connection.wants_receive && connection.phase == Phase::Open;
+        if !should_receive || connection.receiving || connection.peer_closed {
             return;
         }
         let fd = raw_fd(connection).expect("the socket is open");
@@ -206,8 +206,8 @@ impl UringDriver {
         let Some(ring) = target.ring() else {
             return target.signal();
         };
-        let known = self.targets.iter().position(|known| known.same_target(target));
-        let index = known.unwrap_or_else(|| {
+        let existing = self.targets.iter().position(|existing| existing.same_target(target));
+        let index = existing.unwrap_or_else(|| {
             self.targets.push(target.clone());
             self.targets.len() - 1
         });
@@ -394,8 +394,8 @@ impl UringDriver {
                 self.starved.push(conn);
             }
             libc::ECANCELED | libc::EINTR | libc::EAGAIN => self.arm_receive(hub, conn),
-            error if error > 0 => self.peer_gone(hub, conn, CloseReason::Failed(error)),
-            0 => self.peer_gone(hub, conn, CloseReason::End),
+            error if error > 0 => self.on_peer_closed(hub, conn, CloseReason::Failed(error)),
+            0 => self.on_peer_closed(hub, conn, CloseReason::End),
             _ if connection.throttled && io_uring::cqueue::sock_nonempty(completion.flags) => {
                 self.throttled.push(conn);
             }
@@ -421,15 +421,15 @@ impl UringDriver {
             error => {
                 connection.output.discard_all();
                 hub.update_backlog(conn);
-                return self.peer_gone(hub, conn, CloseReason::Failed(error));
+                return self.on_peer_closed(hub, conn, CloseReason::Failed(error));
             }
         }
-        self.send_rest(hub, conn, full);
+        self.send_remaining(hub, conn, full);
     }
 
     /// Continues with queued output, or ends a connection that was only flushing.
     #[inline]
-    fn send_rest(&mut self, hub: &mut Hub, conn: ConnId, full: bool) {
+    fn send_remaining(&mut self, hub: &mut Hub, conn: ConnId, full: bool) {
         let Some(connection) = hub.connections.get(conn) else { return };
         let is_bulk = connection.output.unsent_bytes() > SEND_SMALL_BYTES_MAX;
         if is_bulk && !full {
@@ -443,7 +443,7 @@ impl UringDriver {
         }
     }
 
-    fn peer_gone(&mut self, hub: &mut Hub, conn: ConnId, reason: CloseReason) {
+    fn on_peer_closed(&mut self, hub: &mut Hub, conn: ConnId, reason: CloseReason) {
         if hub.peer_closed(conn, reason) {
             self.end(hub, conn, false);
         }

@@ -68,10 +68,10 @@ impl Token {
     }
 
     #[inline]
-    pub(crate) fn unpack(packed: u64) -> Token {
-        let index = (packed >> 32) as u32 & 0xff_ffff;
-        let low = packed as u32;
-        match packed >> 56 {
+    pub(crate) fn unpack(user_data: u64) -> Token {
+        let index = (user_data >> 32) as u32 & 0xff_ffff;
+        let low = user_data as u32;
+        match user_data >> 56 {
             1 => Token::Receive(ConnId::new(low, index)),
             2 => Token::Send(ConnId::new(low, index)),
             3 => Token::Connect(ConnId::new(low, index)),

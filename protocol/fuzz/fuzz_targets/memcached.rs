@@ -7,7 +7,7 @@
 
 use libfuzzer_sys::fuzz_target;
 use velodrome_protocol::command::{Command, MemcachedCommand};
-use velodrome_protocol::memcached::{Facts, Outcome, RequestParser};
+use velodrome_protocol::memcached::{Failure, ItemInfo, RequestParser};
 use velodrome_protocol::resp::{ArgBuf, Parsed, RequestLimits};
 
 /// The number of leading input bytes that set the fragment lengths.
@@ -39,7 +39,7 @@ fn feed(stream: &[u8], limits: &RequestLimits, cuts: &[u8]) -> Outcomes {
             Parsed::Command { consumed } => {
                 let request = args.args(bytes);
                 let words = request.iter().map(<[u8]>::to_vec).collect();
-                requests.push((words, answers(&Command::decode(request).ok())));
+                requests.push((words, replies(&Command::decode(request).ok())));
                 at += consumed;
                 parser = parser.framing().into();
             }
@@ -49,19 +49,19 @@ fn feed(stream: &[u8], limits: &RequestLimits, cuts: &[u8]) -> Outcomes {
                 let len = cuts.next().map_or(stream.len(), |cut| usize::from(*cut).max(1));
                 arrived = stream.len().min(arrived + len);
             }
-            Parsed::Refused(error) => return (requests, Some(error.to_string())),
+            Parsed::Invalid(error) => return (requests, Some(error.to_string())),
         }
         assert!(at <= arrived);
     }
 }
 
 /// Encodes a hit and a miss for a single-key request.
-fn answers(command: &Option<Command<'_>>) -> Vec<u8> {
+fn replies(command: &Option<Command<'_>>) -> Vec<u8> {
     let mut out = Vec::new();
-    if let Some(Command::Memcached(MemcachedCommand::Ask(ask))) = command {
-        let facts = Facts { value_len: 5, ..Facts::default() };
-        ask.done(&facts, &mut out, |out| out.extend_from_slice(b"value"));
-        ask.failed(Outcome::Missing, &mut out);
+    if let Some(Command::Memcached(MemcachedCommand::Key(request))) = command {
+        let item = ItemInfo { value_len: 5, ..ItemInfo::default() };
+        request.encode_success(&item, &mut out, |out| out.extend_from_slice(b"value"));
+        request.encode_failure(Failure::Missing, &mut out);
     }
     out
 }

@@ -50,7 +50,7 @@ fn feed(stream: &[u8], limits: &RequestLimits, cuts: &[u8]) -> Outcome {
                 let len = cuts.next().map_or(stream.len(), |cut| usize::from(*cut).max(1));
                 arrived = stream.len().min(arrived + len);
             }
-            Parsed::Refused(error) => return (requests, at, Some(error.to_string())),
+            Parsed::Invalid(error) => return (requests, at, Some(error.to_string())),
         }
         assert!(at <= arrived);
     }

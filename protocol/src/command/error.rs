@@ -39,7 +39,7 @@ const QUOTE_LEN_MAX_BYTES: usize = 128;
 
 impl CommandError {
     /// Replaces the first `{}` in `text` with a client's argument, truncated as in Redis.
-    pub(super) fn quoting(text: &str, argument: &[u8]) -> Self {
+    pub(super) fn with_argument(text: &str, argument: &[u8]) -> Self {
         let text = text.replacen("{}", &quoted(argument, QUOTE_LEN_MAX_BYTES), 1);
         Self::Formatted(text.trim_matches(['\r', '\n']).into())
     }
@@ -67,13 +67,13 @@ impl CommandError {
             rest.push_str("' ");
         }
         let text = format!("ERR unknown command '{{}}', with args beginning with: {rest}");
-        Self::quoting(&text, name)
+        Self::with_argument(&text, name)
     }
 
     /// The error for an unknown subcommand of `container`.
     pub(super) fn unknown_subcommand(container: &str, argument: &[u8]) -> Self {
         let help = container.to_ascii_uppercase();
-        Self::quoting(&format!("ERR unknown subcommand '{{}}'. Try {help} HELP."), argument)
+        Self::with_argument(&format!("ERR unknown subcommand '{{}}'. Try {help} HELP."), argument)
     }
 }
 

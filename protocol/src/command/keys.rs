@@ -247,12 +247,12 @@ fn flags_of(
         _ if !flags.contains(&"variable_flags") => return flags,
         _ => {}
     }
-    let has = |options: &[&str]| {
+    let has_option = |options: &[&str]| {
         request.iter().skip(3).any(|token| options.iter().any(|it| is(token, it)))
     };
     match spec.name {
-        "set" if has(&["GET"]) => &["RW", "access", "update"],
-        "set" if has(&["IFEQ", "IFNE", "IFDEQ", "IFDNE", "IFVERSION"]) => &["RW", "update"],
+        "set" if has_option(&["GET"]) => &["RW", "access", "update"],
+        "set" if has_option(&["IFEQ", "IFNE", "IFDEQ", "IFDNE", "IFVERSION"]) => &["RW", "update"],
         "set" => &["OW", "update"],
         "delex" if request.len() == 2 => &["RM", "delete"],
         "delex" => &["RW", "delete"],

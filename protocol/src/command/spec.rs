@@ -86,12 +86,12 @@ impl Spec {
         subcommands: &'static [Self],
     ) -> Self {
         Self::new(name, -2, Flags::NONE, |_| Err(CommandError::Syntax))
-            .about(since, summary)
+            .doc(since, summary)
             .complexity("Depends on the subcommand")
             .subcommands(subcommands)
     }
 
-    pub(super) const fn about(mut self, since: &'static str, summary: &'static str) -> Self {
+    pub(super) const fn doc(mut self, since: &'static str, summary: &'static str) -> Self {
         self.since = since;
         self.summary = summary;
         self
@@ -151,7 +151,7 @@ impl Spec {
 
     /// Fills in what follows from the entry's position in the table: ID, group and default ACL
     /// categories.
-    pub(super) const fn numbered(
+    pub(super) const fn with_table_position(
         mut self,
         id: usize,
         group: &'static str,

@@ -70,7 +70,7 @@ fn double_quoted(line: &[u8], mut at: usize, out: &mut Vec<u8>) -> Result<usize,
     loop {
         match line[at..] {
             [] => return Err(Unbalanced),
-            [b'"', ..] => return closed(line, at),
+            [b'"', ..] => return after_closing_quote(line, at),
             [b'\\', b'x', high, low, ..] if high.is_ascii_hexdigit() && low.is_ascii_hexdigit() => {
                 out.push(hex(high) << 4 | hex(low));
                 at += 4;
@@ -100,7 +100,7 @@ fn single_quoted(line: &[u8], mut at: usize, out: &mut Vec<u8>) -> Result<usize,
     loop {
         match line[at..] {
             [] => return Err(Unbalanced),
-            [b'\'', ..] => return closed(line, at),
+            [b'\'', ..] => return after_closing_quote(line, at),
             [b'\\', b'\'', ..] => {
                 out.push(b'\'');
                 at += 2;
@@ -113,7 +113,7 @@ fn single_quoted(line: &[u8], mut at: usize, out: &mut Vec<u8>) -> Result<usize,
     }
 }
 
-fn closed(line: &[u8], quote_at: usize) -> Result<usize, Unbalanced> {
+fn after_closing_quote(line: &[u8], quote_at: usize) -> Result<usize, Unbalanced> {
     match line.get(quote_at + 1) {
         Some(byte) if !is_space(*byte) => Err(Unbalanced),
         _ => Ok(quote_at + 1),

@@ -95,12 +95,12 @@ impl Configuration {
     pub fn apply(&mut self, proposal: Proposal) -> bool {
         let served = self.primary.is_some();
         match proposal {
-            Proposal::Appoint { revision, copies }
-                if revision == self.revision && !copies.is_empty() =>
+            Proposal::Appoint { revision, copies: replicas }
+                if revision == self.revision && !replicas.is_empty() =>
             {
                 self.epoch += 1;
-                self.primary = copies.first().copied();
-                (self.copies, self.learner, self.wanted) = (copies, None, None);
+                self.primary = replicas.first().copied();
+                (self.copies, self.learner, self.wanted) = (replicas, None, None);
             }
             Proposal::Seal { revision } if revision == self.revision => {
                 if !served {
@@ -110,13 +110,15 @@ impl Configuration {
                 self.primary = None;
                 self.reports.clear();
             }
-            Proposal::Report { epoch, copy, position } if epoch == self.epoch && !served => {
-                let known = self.reports.iter().any(|&(member, _)| member == copy);
-                let is_eligible = |&other: &Member| copy == other || copy.follows(other);
+            Proposal::Report { epoch, copy: reporter, position }
+                if epoch == self.epoch && !served =>
+            {
+                let known = self.reports.iter().any(|&(member, _)| member == reporter);
+                let is_eligible = |&other: &Member| reporter == other || reporter.follows(other);
                 if known || !self.copies.iter().any(is_eligible) {
                     return false;
                 }
-                self.reports.push((copy, position));
+                self.reports.push((reporter, position));
                 self.primary = self.most_advanced();
                 if self.primary.is_none() {
                     return false;
@@ -133,8 +135,8 @@ impl Configuration {
                 }
             }
             Proposal::Admit { revision } if revision == self.revision && served => {
-                let Some(copies) = self.next_copies() else { return false };
-                (self.copies, self.learner) = (copies, None);
+                let Some(replicas) = self.next_copies() else { return false };
+                (self.copies, self.learner) = (replicas, None);
             }
             Proposal::Move { revision, to } if revision == self.revision && served => {
                 let useful = self.copies.contains(&to) && self.primary != Some(to);

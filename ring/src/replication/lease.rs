@@ -88,8 +88,8 @@ impl Leases {
         let seals = if planted(Fault::OutdatedPromise) { 0 } else { promise.seals };
         let received = self.received_from(grantor);
         received.pending = Some((seals, until_ms));
-        let known = self.seals;
-        self.received_from(grantor).activate(known);
+        let known_seals = self.seals;
+        self.received_from(grantor).activate(known_seals);
     }
 
     /// Treats the lease of `grantor` as unlimited. It runs the previous release, which grants no
@@ -120,8 +120,8 @@ impl Leases {
 }
 
 impl ReceivedLease {
-    fn activate(&mut self, known: u64) {
-        if let Some((_, until_ms)) = self.pending.take_if(|(seals, _)| *seals <= known) {
+    fn activate(&mut self, known_seals: u64) {
+        if let Some((_, until_ms)) = self.pending.take_if(|(seals, _)| *seals <= known_seals) {
             self.until_ms = self.until_ms.max(until_ms);
         }
     }

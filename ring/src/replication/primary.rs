@@ -140,16 +140,17 @@ impl<E: Clone + Weight> Primary<E> {
     /// Adopts a later configuration of the same epoch. This resolves every admission that was
     /// proposed for an earlier revision.
     pub(super) fn configure(&mut self, configuration: &Configuration) {
-        let known = std::mem::replace(&mut self.configuration, configuration.clone());
+        let previous = std::mem::replace(&mut self.configuration, configuration.clone());
         self.next_replicas = None;
         (self.drained_by_ms, self.drain_retry_ms, self.is_stepping_down) = (0, 0, false);
         let learner = configuration.new_member();
         let others =
             || configuration.copies.iter().copied().chain(learner).filter(|&to| to != self.me);
         // The learner may have been removed, and have cleared its store, in a skipped revision.
-        let skipped = configuration.revision != known.revision + 1 || known.new_member() != learner;
-        let begins = |to| Some(to) == learner && skipped && !planted(Fault::SkippedRevision);
-        self.peers.retain(|peer| others().any(|to| to == peer.to) && !begins(peer.to));
+        let skipped =
+            configuration.revision != previous.revision + 1 || previous.new_member() != learner;
+        let is_restarted = |to| Some(to) == learner && skipped && !planted(Fault::SkippedRevision);
+        self.peers.retain(|peer| others().any(|to| to == peer.to) && !is_restarted(peer.to));
         for to in others() {
             if self.peers.iter().all(|peer| peer.to != to) {
                 let revision = if Some(to) == learner { configuration.revision } else { 0 };
@@ -285,11 +286,18 @@ impl<E: Clone + Weight> Primary<E> {
     /// lease to honour.
     pub(super) fn leased_until_ms(&self, promised: impl Fn(Member) -> u64) -> u64 {
         let until_ms = |peer: &Peer| peer.acked.map_or(0, |_| promised(peer.to));
-        let lasts = |ms: u64| self.is_level_met(Level::Quorum, |peer| until_ms(peer) >= ms);
-        match lasts(u64::MAX) {
+        let has_quorum_until =
+            |ms: u64| self.is_level_met(Level::Quorum, |peer| until_ms(peer) >= ms);
+        match has_quorum_until(u64::MAX) {
             _ if self.is_stepping_down => 0,
             true => u64::MAX,
-            false => self.peers.iter().map(until_ms).filter(|ms| lasts(*ms)).max().unwrap_or(0),
+            false => self
+                .peers
+                .iter()
+                .map(until_ms)
+                .filter(|ms| has_quorum_until(*ms))
+                .max()
+                .unwrap_or(0),
         }
     }
 
@@ -315,12 +323,12 @@ impl<E: Clone + Weight> Primary<E> {
     /// Whether all peers are in sync, no request is waiting and no reconfiguration is pending.
     pub(super) fn is_idle(&self) -> bool {
         let (last, barrier) = (Some(self.backlog.last()), self.barrier);
-        let follows =
+        let is_in_sync =
             |peer: &Peer| (peer.acked, peer.barrier) == (last, barrier) && peer.range.is_none();
         self.waiting.is_empty()
             && self.configuration.learner.is_none()
             && self.configuration.wanted.is_none()
-            && self.peers.iter().all(follows)
+            && self.peers.iter().all(is_in_sync)
     }
 
     /// Whether a peer has unsent effects or a range request, or a handover is pending.
@@ -393,9 +401,9 @@ impl<E: Clone + Weight> Primary<E> {
                 }
                 for (version, effect) in &effects {
                     if effect.bytes() >= LONG_EFFECT_BYTES {
-                        let takes_ms = (effect.bytes() / BYTES_PER_MS_MIN) as u64;
-                        peer.large.push_back((version.seq(), takes_ms));
-                        peer.resend_ms += takes_ms;
+                        let transfer_ms = (effect.bytes() / BYTES_PER_MS_MIN) as u64;
+                        peer.large.push_back((version.seq(), transfer_ms));
+                        peer.resend_ms += transfer_ms;
                     }
                 }
                 // A peer that needs effects no longer in the backlog must request a full
@@ -434,8 +442,8 @@ impl<E: Clone + Weight> Primary<E> {
         }
         let mut waiting = std::mem::take(&mut self.waiting);
         waiting.retain(|&Waiter { ticket, level, seq, barrier, until_ms }| {
-            let has = |peer: &Peer| peer.acked >= Some(seq) && peer.barrier >= barrier;
-            let outcome = if self.is_level_met(level, has) {
+            let has_acked = |peer: &Peer| peer.acked >= Some(seq) && peer.barrier >= barrier;
+            let outcome = if self.is_level_met(level, has_acked) {
                 Outcome::Confirmed
             } else if now_ms >= until_ms {
                 Outcome::Uncertain
@@ -450,10 +458,10 @@ impl<E: Clone + Weight> Primary<E> {
 
     /// Proposes to end the epoch once the designated primary has caught up.
     fn propose_move(&mut self, now_ms: u64, heartbeat: bool, actions: &mut Vec<Action<E>>) {
-        let Some(wanted) = self.configuration.wanted.filter(|_| !self.has_uncommitted) else {
+        let Some(designated) = self.configuration.wanted.filter(|_| !self.has_uncommitted) else {
             return;
         };
-        let Some(acked) = self.acked(wanted) else { return };
+        let Some(acked) = self.acked(designated) else { return };
         let lag = self.backlog.last() - acked;
         if now_ms >= self.drain_retry_ms && lag <= APPEND_EFFECTS_MAX as u64 {
             self.drained_by_ms = now_ms + DRAIN_MS_MAX;
@@ -510,7 +518,7 @@ impl<E: Clone + Weight> Primary<E> {
     /// admission may have been committed, they must satisfy it in both the old and the new replica
     /// set (joint consensus).
     fn is_level_met(&self, level: Level, counts: impl Fn(&Peer) -> bool) -> bool {
-        let among = |replicas: &[Member], others: usize| match level {
+        let is_met_in = |replicas: &[Member], others: usize| match level {
             Level::One => true,
             Level::Quorum => 1 + others >= majority(replicas.len()),
             Level::All => 1 + others >= replicas.len(),
@@ -522,13 +530,14 @@ impl<E: Clone + Weight> Primary<E> {
         let new =
             |next: &[Member]| counted().filter(|it| next.contains(&it.to) || any_counts).count();
         let next = self.next_replicas.as_ref().filter(|_| !planted(Fault::SingleMajority));
-        among(&self.configuration.copies, old) && next.is_none_or(|next| among(next, new(next)))
+        is_met_in(&self.configuration.copies, old)
+            && next.is_none_or(|next| is_met_in(next, new(next)))
     }
 }
 
 impl Peer {
     /// The extra time that the peer may take to acknowledge.
     fn slack_ms(&self) -> u64 {
-        self.large.iter().map(|(_, takes_ms)| takes_ms).sum()
+        self.large.iter().map(|(_, transfer_ms)| transfer_ms).sum()
     }
 }

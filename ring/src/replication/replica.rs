@@ -28,7 +28,7 @@ pub struct Replica<E> {
     /// The report is withheld until this time, when the previous primary's lease expires.
     report_from_ms: u64,
     /// The report matters only if too few replicas survive, so it is repeated at the idle rate.
-    is_spare: bool,
+    is_backup_report: bool,
     role: Role<E>,
 }
 
@@ -59,7 +59,7 @@ impl<E: Clone + Weight> Replica<E> {
             followed: None,
             report: None,
             report_from_ms: 0,
-            is_spare: false,
+            is_backup_report: false,
             role,
         }
     }
@@ -138,7 +138,7 @@ impl<E: Clone + Weight> Replica<E> {
             self.report_from_ms = self.report_from_ms.max(kept_until_ms);
             let (epoch, follower) = (configuration.epoch, self.me);
             self.report = Some(Proposal::Report { epoch, copy: follower, position });
-            self.is_spare = !is_replica;
+            self.is_backup_report = !is_replica;
             self.heartbeat_ms = None;
         } else if configuration.primary == Some(self.me) && configuration.epoch == self.promised {
             match &mut self.role {
@@ -328,7 +328,7 @@ impl<E: Clone + Weight> Replica<E> {
     pub fn is_quiet(&self) -> bool {
         match &self.role {
             Role::Follower(..) => {
-                self.report.is_none() || self.is_spare && self.heartbeat_ms.is_some()
+                self.report.is_none() || self.is_backup_report && self.heartbeat_ms.is_some()
             }
             Role::Primary(primary) => self.heartbeat_ms.is_some() && primary.is_idle(),
         }

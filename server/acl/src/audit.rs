@@ -96,9 +96,9 @@ impl DenialLog {
             out.bulk_str("entry-id");
             out.integer(entry.id as i64);
             out.bulk_str("timestamp-created");
-            out.integer(ctx.wall_of(entry.created_ms) as i64);
+            out.integer(ctx.to_wall_ms(entry.created_ms) as i64);
             out.bulk_str("timestamp-last-updated");
-            out.integer(ctx.wall_of(entry.updated_ms) as i64);
+            out.integer(ctx.to_wall_ms(entry.updated_ms) as i64);
         }
     }
 

@@ -209,7 +209,7 @@ impl Users {
     /// # Errors
     /// Describes what is invalid. The list is then partially modified and must be discarded.
     pub fn edit(&mut self, edit: &Edit, file: &str) -> Result<SimpleReply, String> {
-        let mut done = SimpleReply::Ok;
+        let mut reply = SimpleReply::Ok;
         match edit {
             Edit::Set { name, rules } => self.set(name, rules.iter().map(String::as_str))?,
             Edit::Delete { names } if names.iter().any(|name| name == DEFAULT) => {
@@ -217,7 +217,7 @@ impl Users {
             }
             Edit::Delete { names } => {
                 let deleted = names.iter().filter_map(|name| self.users.remove(name.as_str()));
-                done = SimpleReply::Count(deleted.count() as i64);
+                reply = SimpleReply::Count(deleted.count() as i64);
             }
             Edit::Load => self.replace(file)?,
             Edit::Save => {}
@@ -228,7 +228,7 @@ impl Users {
                 "The limit is {USERS_MAX} users and {USERS_BYTES_MAX} bytes of rules: delete some"
             ));
         }
-        Ok(done)
+        Ok(reply)
     }
 
     /// Creates a user, or changes one by these rules.
@@ -285,7 +285,7 @@ impl LatestUsers {
 
     /// The current users.
     pub fn get(&self) -> Arc<Users> {
-        self.locked().clone()
+        self.lock().clone()
     }
 
     /// Applies an edit on a standalone node.
@@ -294,11 +294,11 @@ impl LatestUsers {
             return self.save();
         }
         let file = self.read_file_for(edit)?;
-        let mut latest = self.locked();
+        let mut latest = self.lock();
         let mut users = Users::clone(&latest);
-        let done = users.edit(edit, &file)?;
+        let reply = users.edit(edit, &file)?;
         self.put(&mut latest, users);
-        Ok(done)
+        Ok(reply)
     }
 
     /// The content of the ACL file, if the edit needs it.
@@ -314,21 +314,25 @@ impl LatestUsers {
     pub fn save(&self) -> Result<SimpleReply, String> {
         let path = self.file.as_deref().ok_or(NO_FILE)?;
         let text: String = self.get().iter().map(|user| format!("{user}\n")).collect();
-        let written = || {
-            let next = path.with_extension("new");
-            let mut file =
-                File::options().write(true).create(true).truncate(true).mode(0o600).open(&next)?;
+        let write_file = || {
+            let temporary_path = path.with_extension("new");
+            let mut file = File::options()
+                .write(true)
+                .create(true)
+                .truncate(true)
+                .mode(0o600)
+                .open(&temporary_path)?;
             file.write_all(text.as_bytes())?;
             file.sync_all()?;
-            std::fs::rename(&next, path)?;
+            std::fs::rename(&temporary_path, path)?;
             io::Result::Ok(SimpleReply::Ok)
         };
-        written().map_err(|error| format!("{}: {error}", path.display()))
+        write_file().map_err(|error| format!("{}: {error}", path.display()))
     }
 
     /// CONFIG SET requirepass.
     pub fn set_password(&self, password: Option<&str>) {
-        let mut latest = self.locked();
+        let mut latest = self.lock();
         let mut users = Users::clone(&latest);
         users.set_password(password);
         self.put(&mut latest, users);
@@ -336,7 +340,7 @@ impl LatestUsers {
 
     /// Installs the cluster's user list, once it has one.
     pub fn apply_cluster_list(&self, list: &UserList) {
-        let mut latest = self.locked();
+        let mut latest = self.lock();
         if list.revision != 0 && list.revision != latest.revision {
             let users = Users::from_cluster(list);
             if !latest.is_cluster_wide()
@@ -362,7 +366,7 @@ impl LatestUsers {
         *latest = Arc::new(users);
     }
 
-    fn locked(&self) -> MutexGuard<'_, Arc<Users>> {
+    fn lock(&self) -> MutexGuard<'_, Arc<Users>> {
         self.users.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -23,7 +23,7 @@ node is unreachable.";
 )]
 pub(crate) struct Cluster {
     #[command(subcommand)]
-    task: Action,
+    action: Action,
     #[command(flatten)]
     node: NodeOptions,
     /// Print JSON
@@ -60,8 +60,8 @@ pub(crate) fn run(cluster: &Cluster) -> ExitCode {
 
 /// Returns the output, and whether to exit with success.
 fn execute(cluster: &Cluster) -> Result<(String, bool), Failure> {
-    let Cluster { task, node, json } = cluster;
-    let args = match task {
+    let Cluster { action, node, json } = cluster;
+    let args = match action {
         Action::Status | Action::RestartCheck => vec!["CLUSTER", "STATUS"],
         Action::Locate { key } => vec!["CLUSTER", "LOCATE", key],
         Action::Failover { node } => vec!["CLUSTER", "FAILOVER", node],
@@ -71,7 +71,7 @@ fn execute(cluster: &Cluster) -> Result<(String, bool), Failure> {
         Action::Forget { node } => vec!["CLUSTER", "FORGET", node],
     };
     let reply = node.open()?.call(&args)?;
-    if let Action::RestartCheck = task {
+    if let Action::RestartCheck = action {
         let restart_blocker = restart_blocker(&serde_json::from_str(&reply)?);
         let is_ok = restart_blocker.is_none();
         let text = restart_blocker.map_or("Any node may be restarted now.".to_owned(), |reason| {
@@ -79,7 +79,7 @@ fn execute(cluster: &Cluster) -> Result<(String, bool), Failure> {
         });
         return Ok((text + "\n", is_ok));
     }
-    let text = match task {
+    let text = match action {
         Action::Status if !json => status(&serde_json::from_str(&reply)?),
         Action::Locate { .. } if !json => location(&serde_json::from_str(&reply)?),
         Action::Status | Action::Locate { .. } => format!("{reply}\n"),
@@ -124,7 +124,7 @@ fn status(status: &Status) -> String {
             node.state.clone(),
             node.cores.to_string(),
             percent(node.primaries),
-            percent(node.copies),
+            percent(node.replicas),
             node.client_address.clone(),
             or_dash(&node.peer_address),
             or_dash(node.zone.as_deref().unwrap_or_default()),
@@ -160,7 +160,7 @@ fn location(location: &Location) -> String {
         location.primary.as_ref().is_some_and(|primary| primary.node == replica.node)
     };
     let mut rows = vec![["node", "role", "state", "clients", "core"].map(str::to_owned)];
-    for replica in &location.copies {
+    for replica in &location.replicas {
         rows.push([
             replica.node.clone(),
             if is_primary(replica) { "primary" } else { "replica" }.to_owned(),

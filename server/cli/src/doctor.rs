@@ -61,11 +61,11 @@ enum Severity {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 struct Finding {
     #[serde(rename = "harm")]
-    harm: Severity,
+    severity: Severity,
     #[serde(rename = "what")]
-    what: String,
+    problem: String,
     #[serde(rename = "cure")]
-    cure: String,
+    fix: String,
 }
 
 pub(crate) fn run(doctor: &Doctor) -> ExitCode {
@@ -81,20 +81,20 @@ fn run_checks(node: &NodeOptions) -> Result<(Vec<Finding>, Vec<&'static str>), F
     let node_info = NodeInfo::query(&mut connection)?;
     let mut findings = diagnose(&node_info);
     if connection.is_local {
-        findings.extend(host()?);
+        findings.extend(host_findings()?);
     }
-    findings.sort_by_key(|finding| finding.harm);
+    findings.sort_by_key(|finding| finding.severity);
     Ok((findings, node_info.denied))
 }
 
 /// Returns the important tuning findings for this host.
-fn host() -> Result<Vec<Finding>, Failure> {
+fn host_findings() -> Result<Vec<Finding>, Failure> {
     let findings = tune::local_findings().map_err(|text| Failure { code: EXIT_USAGE, text })?;
     let important = findings.into_iter().filter(|finding| finding.verdict == Verdict::Important);
     let output = important.map(|finding| {
         let tuning::Finding { check, found, wanted, why: reason, fix, .. } = finding;
-        let what = format!("This host: {check} is {found}, recommended is {wanted}: {reason}.");
-        Finding { harm: Severity::Serious, what, cure: fix }
+        let problem = format!("This host: {check} is {found}, recommended is {wanted}: {reason}.");
+        Finding { severity: Severity::Serious, problem, fix }
     });
     Ok(output.collect())
 }
@@ -197,9 +197,9 @@ fn diagnose(node_info: &NodeInfo) -> Vec<Finding> {
         certificate,
         memory_full,
         clients,
-        exposed,
+        exposed_without_password,
         misplaced,
-        fallback,
+        driver_fallback,
         hit_ratio,
         slow,
         queueing,
@@ -210,8 +210,8 @@ fn diagnose(node_info: &NodeInfo) -> Vec<Finding> {
     findings
 }
 
-fn finding(harm: Severity, what: impl Into<String>, fix_hint: impl Into<String>) -> Finding {
-    Finding { harm, what: what.into(), cure: fix_hint.into() }
+fn finding(severity: Severity, problem: impl Into<String>, fix_hint: impl Into<String>) -> Finding {
+    Finding { severity, problem: problem.into(), fix: fix_hint.into() }
 }
 
 fn not_joined(node_info: &NodeInfo) -> Option<Finding> {
@@ -250,12 +250,16 @@ fn certificate(node_info: &NodeInfo) -> Option<Finding> {
     let expires_s: u64 = node_info.info.get("tls_certificate_expires")?.parse().ok()?;
     let now_s = node_info.info_number("server_time_usec") / 1_000_000;
     let days = expires_s.saturating_sub(now_s) / 86_400;
-    let (harm, what) = match expires_s > now_s {
+    let (severity, problem) = match expires_s > now_s {
         true if days >= CERTIFICATE_DAYS_MIN => return None,
         true => (Severity::Serious, format!("The TLS certificate expires in {days} days.")),
         false => (Severity::Severe, "The TLS certificate has expired: clients reject it.".into()),
     };
-    Some(finding(harm, what, "Replace the certificate files: the node reloads them automatically."))
+    Some(finding(
+        severity,
+        problem,
+        "Replace the certificate files: the node reloads them automatically.",
+    ))
 }
 
 fn memory_full(node_info: &NodeInfo) -> Option<Finding> {
@@ -292,7 +296,7 @@ fn clients(node_info: &NodeInfo) -> Option<Finding> {
     })
 }
 
-fn exposed(node_info: &NodeInfo) -> Option<Finding> {
+fn exposed_without_password(node_info: &NodeInfo) -> Option<Finding> {
     let addresses = node_info.setting("bind").split([' ', ',']).filter(|word| !word.is_empty());
     let is_open = |address: &str| !address.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
     let open: Vec<&str> = addresses.filter(|address| is_open(address)).collect();
@@ -320,7 +324,7 @@ fn misplaced(node_info: &NodeInfo) -> Option<Finding> {
     ))
 }
 
-fn fallback(node_info: &NodeInfo) -> Option<Finding> {
+fn driver_fallback(node_info: &NodeInfo) -> Option<Finding> {
     let reason = node_info.info.get("multiplexing_fallback")?;
     Some(finding(
         Severity::Serious,
@@ -402,16 +406,16 @@ fn json(findings: &[Finding], denied: &[&str]) -> String {
 fn report(findings: &[Finding], denied: &[&str]) -> String {
     let has_colour = has_colour();
     let mut text = String::new();
-    for Finding { harm, what, cure: fix_hint } in findings {
-        let (word, colour) = match harm {
+    for Finding { severity, problem, fix: fix_hint } in findings {
+        let (word, colour) = match severity {
             Severity::Severe => ("SEVERE", 31),
             Severity::Serious => ("serious", 33),
             Severity::Slight => ("slight", 2),
         };
         let word = format!("{word:INDENT$}");
         text.push_str(&if has_colour { format!("\x1b[{colour}m{word}\x1b[0m") } else { word });
-        let what = tuning::wrap(what, WIDTH - INDENT).join(&format!("\n{:INDENT$}", ""));
-        text.push_str(&format!("{what}\n"));
+        let problem = tuning::wrap(problem, WIDTH - INDENT).join(&format!("\n{:INDENT$}", ""));
+        text.push_str(&format!("{problem}\n"));
         if !fix_hint.is_empty() {
             // Not wrapped: the user may want to paste it into a shell.
             text.push_str(&format!("{:INDENT$}-> {fix_hint}\n", ""));
@@ -468,7 +472,7 @@ mod tests {
             let found = diagnose(&node_info(info, settings));
             match expected {
                 "" => assert_eq!(found, []),
-                part => assert!(found.len() == 1 && found[0].what.contains(part), "{found:?}"),
+                part => assert!(found.len() == 1 && found[0].problem.contains(part), "{found:?}"),
             }
         }
     }
@@ -491,8 +495,8 @@ mod tests {
             command("info", 9000, 9000),
         ];
         let found = diagnose(&node_info);
-        assert!(found.len() == 2 && found[0].what.ends_with("KEYS."), "{found:?}");
-        assert!(found[1].what.starts_with("GET has a p99 latency of 7 ms"), "{found:?}");
+        assert!(found.len() == 2 && found[0].problem.ends_with("KEYS."), "{found:?}");
+        assert!(found[1].problem.starts_with("GET has a p99 latency of 7 ms"), "{found:?}");
     }
 
     #[test]

@@ -199,20 +199,20 @@ impl TreeLevel {
     ) -> Result<Self, RequestError> {
         let args = ["KEYTREE", "PREFIX", prefix, "SEPARATOR", separator, "COUNT", KEYTREE_COUNT];
         connection.call_with(&args, |reply| {
-            let [folders, keys, more, rest] = reply.items() else { return None };
+            let [prefixes, keys, more, rest] = reply.items() else { return None };
             let mut omitted = KeyTotals::of(more.items())?;
             omitted.add(&KeyTotals::of(rest.items())?);
             let (prefix, separator) = (prefix.to_owned(), separator.to_owned());
-            Some(Self { prefix, separator, folders: named(folders)?, keys: named(keys)?, omitted })
+            Some(Self { prefix, separator, folders: named(prefixes)?, keys: named(keys)?, omitted })
         })
     }
 
     /// Formats the largest entries as a table.
     fn table(&self, count: usize, bars: bool) -> String {
         let mut all: Vec<TreeEntry> = self.keys.clone();
-        all.extend(self.folders.iter().map(|folder| TreeEntry {
-            name: format!("{}{}", folder.name, self.separator),
-            sum: folder.sum.clone(),
+        all.extend(self.folders.iter().map(|group| TreeEntry {
+            name: format!("{}{}", group.name, self.separator),
+            sum: group.sum.clone(),
         }));
         all.sort_by_key(|named| Reverse(named.sum.bytes));
         let mut total = self.omitted.clone();

@@ -117,12 +117,12 @@ fn start(local: &Local, log_dir: &Path, nodes: &mut Nodes) -> Result<(), String>
     let peers = free_ports(local.port.checked_add(7946 - 6379).unwrap_or(7946), count)?;
     let (http, memcached) = (free_ports(8080, count)?, free_ports(11211, count)?);
     let all_peers: Vec<String> = peers.iter().map(|port| format!("127.0.0.1:{port}")).collect();
-    let cpus: Vec<usize> = Host::read_here().allowed().iter().collect();
+    let cpus: Vec<usize> = Host::read_current().allowed().iter().collect();
     for index in 0..count {
         let name = format!("node-{}", index + 1);
-        let log = log_dir.join(format!("{name}.log"));
-        let failed = |error| format!("{}: {error}", log.display());
-        let output = File::create(&log).map_err(failed)?;
+        let log_path = log_dir.join(format!("{name}.log"));
+        let failed = |error| format!("{}: {error}", log_path.display());
+        let output = File::create(&log_path).map_err(failed)?;
         let errors = output.try_clone().map_err(failed)?;
         let mut command = Command::new(&program);
         // Flags override environment variables, so the user's flags take precedence.
@@ -145,7 +145,7 @@ fn start(local: &Local, log_dir: &Path, nodes: &mut Nodes) -> Result<(), String>
         let process = command.process_group(0).spawn();
         let process = process.map_err(|error| format!("{}: {error}", program.display()))?;
         let (port, http) = (clients[index], http[index]);
-        nodes.0.push(Node { name, port, http, log_path: log, process: Some(process) });
+        nodes.0.push(Node { name, port, http, log_path, process: Some(process) });
     }
     Ok(())
 }
@@ -214,8 +214,8 @@ impl Nodes {
             let status = node.process.as_mut().and_then(|process| process.try_wait().ok()?);
             if let Some(status) = status {
                 node.process = None;
-                let log = fs::read_to_string(&node.log_path).unwrap_or_default();
-                let lines: Vec<&str> = log.lines().collect();
+                let server_log = fs::read_to_string(&node.log_path).unwrap_or_default();
+                let lines: Vec<&str> = server_log.lines().collect();
                 let last = &lines[lines.len().saturating_sub(LOG_LINES_SHOWN)..];
                 let (name, path) = (&node.name, node.log_path.display());
                 messages.push(format!("{name} exited ({status}):\n{}\n{path}", last.join("\n")));

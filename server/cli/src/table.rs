@@ -26,8 +26,8 @@ pub(crate) fn table<const N: usize>(rows: &[[String; N]], numbers: usize) -> Str
 
 /// Whether to colour standard output.
 pub(crate) fn has_colour() -> bool {
-    let plain = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
-    io::stdout().is_terminal() && !plain
+    let no_color = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
+    io::stdout().is_terminal() && !no_color
 }
 
 /// Draws a bar for a fraction from 0 to 1.

@@ -29,7 +29,7 @@ Exit codes: 0 on success, 1 if an important check or a change fails, 2 if the ar
 )]
 pub(crate) struct Tune {
     #[command(subcommand)]
-    task: Action,
+    action: Action,
 }
 
 #[derive(Subcommand)]
@@ -103,12 +103,12 @@ impl Change {
 }
 
 pub(crate) fn run(tune: &Tune) -> ExitCode {
-    finish_with_status("tune", execute(&tune.task).map_err(Failure::from))
+    finish_with_status("tune", execute(&tune.action).map_err(Failure::from))
 }
 
 /// Returns the output, and whether to exit with success.
-fn execute(task: &Action) -> Result<(String, bool), String> {
-    match task {
+fn execute(action: &Action) -> Result<(String, bool), String> {
+    match action {
         Action::Check { view, explain } => Ok(check(view, *explain, &findings(&view.at)?)),
         Action::Apply { change } => {
             let (root, state) = (&change.view.at.root, change.state());

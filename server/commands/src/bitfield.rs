@@ -79,7 +79,7 @@ impl Overlay<'_> {
             BitAction::Set(number, overflow) => (i128::from(number as u64), overflow),
             BitAction::IncrBy(delta, overflow) => (old + i128::from(delta), overflow),
         };
-        let new = fit(new, field, overflow)?;
+        let new = apply_overflow(new, field, overflow)?;
         self.write(field, new);
         Some(if matches!(field.action, BitAction::Set(..)) { old } else { new } as i64)
     }
@@ -126,7 +126,7 @@ impl Overlay<'_> {
 }
 
 /// Fits a number into its field; `None` if the overflow rule forbids the write.
-fn fit(number: i128, field: &BitField, overflow: Overflow) -> Option<i128> {
+fn apply_overflow(number: i128, field: &BitField, overflow: Overflow) -> Option<i128> {
     let (min, max) = match field.signed {
         true => (-(1 << (field.width - 1)), (1 << (field.width - 1)) - 1),
         false => (0, (1 << field.width) - 1),

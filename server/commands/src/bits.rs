@@ -124,7 +124,7 @@ pub(crate) fn find(
     let whole = BitRange { start: 0, end: None, unit: BitUnit::Byte };
     let bits = bits_of(range.unwrap_or(whole), bytes.len(), clamp_range);
     let open = range.is_none_or(|range| range.end.is_none());
-    out.integer(match first(&bytes, bits.clone(), on) {
+    out.integer(match first_bit(&bytes, bits.clone(), on) {
         Some(at) => at as i64,
         None if !on && open && !bits.is_empty() => bits.end as i64,
         None => -1,
@@ -132,7 +132,7 @@ pub(crate) fn find(
 }
 
 /// Finds the first bit in a range that is set (`on`) or clear.
-fn first(bytes: &[u8], bits: Range<usize>, on: bool) -> Option<usize> {
+fn first_bit(bytes: &[u8], bits: Range<usize>, on: bool) -> Option<usize> {
     /// Bytes compared at once while skipping.
     const STRIDE: usize = 64;
     let none = if on { 0 } else { 0xff };
@@ -164,7 +164,7 @@ pub(crate) fn bit_op(
     let mut result = BitOpResult::new(op);
     for source in bit_sources(op, keys) {
         match read(engine, &hash_key(engine, db, source), ctx) {
-            Some(item) if Kind::is_any(item.tag) => return collections::wrong_type(out),
+            Some(item) if Kind::is_collection_tag(item.tag) => return collections::wrong_type(out),
             Some(item) => result.add(&item.value.as_bytes()),
             None => result.add(b""),
         }
@@ -312,8 +312,8 @@ mod tests {
             for end in (start..=1600).step_by(13) {
                 let found = (start..end).find(|at| set(at));
                 assert_eq!(ones(&bytes, start..end), (start..end).filter(set).count() as u64);
-                assert_eq!(first(&bytes, start..end, true), found);
-                assert_eq!(first(&inverted, start..end, false), found);
+                assert_eq!(first_bit(&bytes, start..end, true), found);
+                assert_eq!(first_bit(&inverted, start..end, false), found);
             }
         }
     }

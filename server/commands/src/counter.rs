@@ -37,7 +37,7 @@ fn write_increment_error(
     out: &mut Encoder<'_>,
 ) {
     match engine.peek(key, ctx.now_ms) {
-        Some(item) if Kind::is_any(item.tag) => collections::wrong_type(out),
+        Some(item) if Kind::is_collection_tag(item.tag) => collections::wrong_type(out),
         _ => write_engine_error(engine, error, out),
     }
 }

@@ -74,7 +74,7 @@ pub(crate) fn ttl(
     let Some(item) = engine.peek(key, ctx.now_ms) else { return out.integer(-2) };
     let Some(expires_at_ms) = item.expires_at_ms else { return out.integer(-1) };
     let ms = match absolute {
-        true => ctx.wall_of(expires_at_ms.get()) as i64,
+        true => ctx.to_wall_ms(expires_at_ms.get()) as i64,
         false => expires_at_ms.get().saturating_sub(ctx.now_ms) as i64,
     };
     out.integer(match unit {

@@ -63,7 +63,7 @@ pub(crate) fn get(
     out: &mut Encoder<'_>,
 ) -> Option<ZeroCopyValue> {
     match read(engine, key, ctx) {
-        Some(item) if Kind::is_any(item.tag) => {
+        Some(item) if Kind::is_collection_tag(item.tag) => {
             collections::wrong_type(out);
             None
         }
@@ -82,7 +82,7 @@ pub(crate) fn get_if_string(
     ctx: &ExecContext,
     out: &mut Encoder<'_>,
 ) -> Option<ZeroCopyValue> {
-    match read(engine, key, ctx).filter(|item| !Kind::is_any(item.tag)) {
+    match read(engine, key, ctx).filter(|item| !Kind::is_collection_tag(item.tag)) {
         Some(item) => value(item.value, out),
         None => {
             out.null();

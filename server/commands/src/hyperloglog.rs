@@ -88,8 +88,8 @@ impl Registers {
         if fits {
             for run in self.values.chunk_by(|one, other| one == other) {
                 let run_len_max = if run[0] == 0 { REGISTERS } else { 4 };
-                for part in run.chunks(run_len_max) {
-                    let count = part.len() - 1;
+                for chunk in run.chunks(run_len_max) {
+                    let count = chunk.len() - 1;
                     match run[0] {
                         0 if count < 64 => bytes.push(count as u8),
                         0 => bytes.extend((count as u16 | 0x4000).to_be_bytes()),
@@ -226,7 +226,9 @@ fn load(
 ) -> Result<(Registers, bool), &'static str> {
     match read(engine, key, ctx) {
         None => Ok((Registers::new(), false)),
-        Some(item) if velodrome_collections::Kind::is_any(item.tag) => Err(collections::WRONG_TYPE),
+        Some(item) if velodrome_collections::Kind::is_collection_tag(item.tag) => {
+            Err(collections::WRONG_TYPE)
+        }
         Some(item) => Ok((Registers::read(&item.value.as_bytes())?, true)),
     }
 }
@@ -279,17 +281,17 @@ pub(crate) fn merge(
     ctx: &ExecContext,
     out: &mut Encoder<'_>,
 ) {
-    let mut all = Registers::new();
+    let mut merged = Registers::new();
     for (name, _) in KeyCounts::of(keys.iter().map(|(key, _)| key)).distinct() {
         match load(engine, &hash_key(engine, db, name), ctx) {
-            Ok((registers, _)) => all.merge(&registers),
+            Ok((registers, _)) => merged.merge(&registers),
             Err(text) => return out.error(text),
         }
     }
     if !stores {
-        return out.integer(all.count());
+        return out.integer(merged.count());
     }
-    match store(engine, &hash_key(engine, db, keys.key(0)), &all.write(), ctx) {
+    match store(engine, &hash_key(engine, db, keys.key(0)), &merged.write(), ctx) {
         Ok(()) => out.ok(),
         Err(error) => write_engine_error(engine, &error, out),
     }
@@ -303,14 +305,14 @@ pub fn hyperloglog_fetched(
     ctx: &ExecContext,
     out: &mut Encoder<'_>,
 ) -> Option<ItemTransfer> {
-    let mut all = Registers::new();
+    let mut merged = Registers::new();
     for item in fetched.iter().flatten() {
         let read = match item.is_collection() {
             true => Err(collections::WRONG_TYPE),
             false => Registers::read(item.value()),
         };
         match read {
-            Ok(registers) => all.merge(&registers),
+            Ok(registers) => merged.merge(&registers),
             Err(text) => {
                 out.error(text);
                 return None;
@@ -318,12 +320,14 @@ pub fn hyperloglog_fetched(
         }
     }
     if !stores {
-        out.integer(all.count());
+        out.integer(merged.count());
         return None;
     }
     let target = fetched.into_iter().next().flatten();
     Some(
-        target.unwrap_or_else(|| ItemTransfer::new_string(Vec::new(), ctx)).with_value(all.write()),
+        target
+            .unwrap_or_else(|| ItemTransfer::new_string(Vec::new(), ctx))
+            .with_value(merged.write()),
     )
 }
 

@@ -12,9 +12,9 @@ pub struct KeyCounts<'a> {
 impl<'a> KeyCounts<'a> {
     /// Counts these keys.
     pub fn of(keys: impl Iterator<Item = &'a [u8]>) -> Self {
-        let (mut distinct, mut known) = (Vec::new(), HashMap::new());
+        let (mut distinct, mut index_by_key) = (Vec::new(), HashMap::new());
         let index_of = |key| {
-            let at = *known.entry(key).or_insert(distinct.len());
+            let at = *index_by_key.entry(key).or_insert(distinct.len());
             if at == distinct.len() {
                 distinct.push((key, 0));
             }

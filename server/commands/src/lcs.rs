@@ -36,7 +36,7 @@ pub(crate) fn run(
     let mut value = |bytes: &[u8]| {
         let key = engine.hasher().key(db, velodrome_ring::slot(bytes), bytes);
         let item = read(engine, &key, ctx);
-        if item.is_some_and(|item| Kind::is_any(item.tag)) {
+        if item.is_some_and(|item| Kind::is_collection_tag(item.tag)) {
             return Err(WRONG_TYPE);
         }
         // A value that is too long is rejected, so it is not decompressed.

@@ -147,7 +147,7 @@ fn on_key_cold(
     out: &mut Encoder<'_>,
 ) -> Option<ZeroCopyValue> {
     if needs_string(command)
-        && engine.peek(key, ctx.now_ms).is_some_and(|item| Kind::is_any(item.tag))
+        && engine.peek(key, ctx.now_ms).is_some_and(|item| Kind::is_collection_tag(item.tag))
     {
         collections::wrong_type(out);
         return None;
@@ -184,7 +184,7 @@ fn on_key_cold(
         Command::Restore { restore, .. } => dump::restore(engine, key, restore, ctx, out),
         Command::Type { .. } => object::type_name(engine, key, ctx, out),
         Command::Object(command) => object::object(engine, command, key, ctx, out),
-        Command::Memory(MemoryCommand::Usage { .. }) => object::usage(engine, key, ctx, out),
+        Command::Memory(MemoryCommand::Usage { .. }) => object::memory_usage(engine, key, ctx, out),
         Command::Move { db, .. } => transfer::move_to(engine, key, *db, ctx, out),
         Command::GetBit { offset, .. } => bits::get(engine, key, *offset, ctx, out),
         Command::SetBit { offset, on, .. } => bits::set(engine, key, *offset, *on, ctx, out),
@@ -258,12 +258,12 @@ impl ExecContext {
     /// The wall-clock time that clients see, as Unix time in milliseconds.
     #[inline]
     pub fn wall_ms(&self) -> u64 {
-        self.wall_of(self.now_ms)
+        self.to_wall_ms(self.now_ms)
     }
 
     /// Converts a time on the node's clock to wall-clock time.
     #[inline]
-    pub fn wall_of(&self, at_ms: u64) -> u64 {
+    pub fn to_wall_ms(&self, at_ms: u64) -> u64 {
         at_ms.saturating_add_signed(self.wall_offset_ms)
     }
 

@@ -90,7 +90,7 @@ pub fn is_placeholder(tag: u8, value: &[u8]) -> bool {
 
 /// Whether memcached clients see an item. Collections are hidden from them.
 fn is_visible(tag: u8) -> bool {
-    !Kind::is_any(tag)
+    !Kind::is_collection_tag(tag)
 }
 
 #[inline]
@@ -201,10 +201,10 @@ fn get_with_side_effects(
             return Ok(None);
         };
         let item_expiry = item_expiry(expiry, ctx);
-        let stub = Write { expiry: item_expiry, tag: WIN_SENT, ..Write::plain(b"") };
+        let placeholder = Write { expiry: item_expiry, tag: WIN_SENT, ..Write::plain(b"") };
         let info = ItemInfo {
             won: true,
-            ..info_after_write(engine.set(key, stub, now_ms)?, item_expiry, now_ms)
+            ..info_after_write(engine.set(key, placeholder, now_ms)?, item_expiry, now_ms)
         };
         request.encode_success(&info, out.bytes(), |_| {});
         return Ok(None);
@@ -216,8 +216,8 @@ fn get_with_side_effects(
         engine.set_expiry(key, new_expiry_ms, now_ms)?;
     }
     let expires_at_ms = new_expiry_ms.unwrap_or(expires_at_ms);
-    let expires_within = |renew_s: i64| {
-        let soon_ms = now_ms.saturating_add_signed(renew_s.saturating_mul(1000));
+    let expires_within = |recache_s: i64| {
+        let soon_ms = now_ms.saturating_add_signed(recache_s.saturating_mul(1000));
         expires_at_ms.is_some_and(|expires_at_ms| expires_at_ms.get() < soon_ms)
     };
     let needs_recache = tag & STALE != 0 || options.recache_s.is_some_and(expires_within);
@@ -425,15 +425,15 @@ fn remove(
         return Ok(None);
     }
     if changes {
-        let keeps = !delete.remove_value;
-        let value = if keeps { item.value.as_bytes().into_owned() } else { Vec::new() };
+        let keeps_value = !delete.remove_value;
+        let value = if keeps_value { item.value.as_bytes().into_owned() } else { Vec::new() };
         let write = Write {
             expiry: match delete.expiry {
                 Some(expiry) => item_expiry(expiry, ctx),
-                None if keeps => ExpiryUpdate::Keep,
+                None if keeps_value => ExpiryUpdate::Keep,
                 None => ExpiryUpdate::Never,
             },
-            client_flags: if keeps { item.client_flags } else { 0 },
+            client_flags: if keeps_value { item.client_flags } else { 0 },
             tag: if delete.invalidate { STALE } else { 0 },
             ..Write::plain(&value)
         };

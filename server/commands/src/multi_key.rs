@@ -61,7 +61,7 @@ pub fn on_keys(
         Command::Lcs { keys, lcs } => lcs::run(engine, keys, lcs, db, ctx, out),
         Command::Merge(merge) => merges::run(engine, merge, db, ctx, out),
         Command::ListMove { keys, from, to, .. } => {
-            moves::element(engine, keys, (*from, *to), db, ctx, out);
+            moves::list_move(engine, keys, (*from, *to), db, ctx, out);
         }
         Command::SetMove { keys, member } => {
             moves::member(engine, keys, member, db, ctx, out);
@@ -98,7 +98,7 @@ fn get(
     }
     out.array(keys.len());
     for_each_key(engine, keys, db, |engine, key, _| match read(engine, key, ctx) {
-        Some(item) if !Kind::is_any(item.tag) => write_copied(item.value, out),
+        Some(item) if !Kind::is_collection_tag(item.tag) => write_copied(item.value, out),
         _ => out.null(),
     });
 }
@@ -119,7 +119,9 @@ pub fn value_lengths(
 ) -> (usize, usize) {
     let (mut decompressed, mut all) = (0, 0);
     for_each_key(engine, keys, db, |engine, key, _| {
-        if let Some(item) = engine.peek(key, now_ms).filter(|item| !Kind::is_any(item.tag)) {
+        if let Some(item) =
+            engine.peek(key, now_ms).filter(|item| !Kind::is_collection_tag(item.tag))
+        {
             let len = item.value.len();
             all += len;
             decompressed += if matches!(item.value, ValueRef::Compressed(_)) { len } else { 0 };
@@ -151,9 +153,9 @@ fn set_ex(
     out: &mut Encoder<'_>,
 ) {
     let Some(item_expiry) = item_expiry(expiry, ctx) else { return invalid_expire("msetex", out) };
-    if let Some(wanted) = required_existing(pairs, condition) {
+    if let Some(required) = required_existing(pairs, condition) {
         let exists = |engine: &mut Engine<_>, key: &Key<'_>| engine.peek(key, ctx.now_ms).is_some();
-        if count(engine, pairs, db, exists) != wanted {
+        if count(engine, pairs, db, exists) != required {
             return out.integer(0);
         }
     }

@@ -104,7 +104,7 @@ fn encoding(item: &Item<'_>) -> &'static str {
     }
 }
 
-pub(crate) fn usage(
+pub(crate) fn memory_usage(
     engine: &mut Engine<impl CommandEffects>,
     key: &Key<'_>,
     ctx: &ExecContext,

@@ -26,8 +26,8 @@ pub(crate) fn set(
 ) -> Option<ZeroCopyValue> {
     let Some(item_expiry) = item_expiry(set.expiry, ctx) else {
         let command = match (set.reply, set.expiry) {
-            (SetReply::Timed, Expiry::Ex(_)) => "setex",
-            (SetReply::Timed, _) => "psetex",
+            (SetReply::SetExStatus, Expiry::Ex(_)) => "setex",
+            (SetReply::SetExStatus, _) => "psetex",
             _ => "set",
         };
         invalid_expire(command, out);
@@ -94,15 +94,15 @@ fn compare(
     ctx: &ExecContext,
 ) -> Option<Condition> {
     let item = engine.peek(key, ctx.now_ms);
-    if item.is_some_and(|item| Kind::is_any(item.tag)) {
+    if item.is_some_and(|item| Kind::is_collection_tag(item.tag)) {
         return None;
     }
-    let is_met = meets(item, comparison)?;
+    let is_met = meets_condition(item, comparison)?;
     Some(if is_met == item.is_some() { Condition::Present } else { Condition::Absent })
 }
 
 /// Whether an item meets a condition; `None` if its type has no value to compare.
-fn meets(item: Option<Item<'_>>, condition: SetCondition<'_>) -> Option<bool> {
+fn meets_condition(item: Option<Item<'_>>, condition: SetCondition<'_>) -> Option<bool> {
     use SetCondition::{Always, IfDigest, IfEq, IfNe, IfNotDigest, IfVersion, Nx, Xx};
     let Some(item) = item else {
         return Some(matches!(condition, Always | Nx | IfNe(_) | IfNotDigest(_)));
@@ -111,7 +111,7 @@ fn meets(item: Option<Item<'_>>, condition: SetCondition<'_>) -> Option<bool> {
         Always | Xx => true,
         Nx => false,
         IfVersion(version) => item.version == Version(version),
-        _ if Kind::is_any(item.tag) => return None,
+        _ if Kind::is_collection_tag(item.tag) => return None,
         IfEq(value) => item.value.equals(value),
         IfNe(value) => !item.value.equals(value),
         IfDigest(digest) => xxh3_64(&item.value.as_bytes()) == digest,
@@ -154,7 +154,7 @@ fn set_returning_old(
     out: &mut Encoder<'_>,
 ) -> Option<ZeroCopyValue> {
     let item = read(engine, key, ctx);
-    if item.is_some_and(|item| Kind::is_any(item.tag)) {
+    if item.is_some_and(|item| Kind::is_collection_tag(item.tag)) {
         collections::wrong_type(out);
         return None;
     }
@@ -184,7 +184,7 @@ pub(crate) fn delete_if(
     ctx: &ExecContext,
     out: &mut Encoder<'_>,
 ) {
-    match meets(engine.peek(key, ctx.now_ms), condition) {
+    match meets_condition(engine.peek(key, ctx.now_ms), condition) {
         Some(met) => out.integer((met && engine.delete(key, ctx.now_ms)).into()),
         None => collections::wrong_type(out),
     }

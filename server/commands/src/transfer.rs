@@ -112,8 +112,8 @@ impl ItemTransfer {
     pub(crate) fn members(item: Option<&Self>, or_sorted: bool, seed: u64) -> Option<Collection> {
         let Some(item) = item else { return Some(Collection::read(Kind::Set, seed, b"")) };
         let kind = item.kind()?;
-        let fits = kind == Kind::Set || or_sorted && kind == Kind::Sorted;
-        fits.then(|| item.to_collection(seed)).flatten()
+        let is_accepted = kind == Kind::Set || or_sorted && kind == Kind::Sorted;
+        is_accepted.then(|| item.to_collection(seed)).flatten()
     }
 
     /// The item as a collection, if it is one.
@@ -206,7 +206,7 @@ pub(crate) fn hash_key<'a>(
 pub(crate) fn rename(
     engine: &mut Engine<impl CommandEffects>,
     keys: &Keys<'_>,
-    if_none: bool,
+    only_if_absent: bool,
     db: u8,
     ctx: &ExecContext,
     out: &mut Encoder<'_>,
@@ -215,13 +215,13 @@ pub(crate) fn rename(
     let same = from.bytes == to.bytes;
     let renamed = if engine.peek(&from, ctx.now_ms).is_none() {
         Ok(false)
-    } else if if_none && engine.peek(&to, ctx.now_ms).is_some() {
+    } else if only_if_absent && engine.peek(&to, ctx.now_ms).is_some() {
         return out.integer(0);
     } else {
         if same { Ok(true) } else { engine.rename(&from, &to, ctx.now_ms) }
     };
     match renamed {
-        Ok(true) if if_none => out.integer(1),
+        Ok(true) if only_if_absent => out.integer(1),
         Ok(true) => out.ok(),
         Ok(false) => out.error(NO_KEY),
         Err(error) => write_engine_error(engine, &error, out),

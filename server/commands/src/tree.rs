@@ -151,8 +151,8 @@ impl Directories {
     }
 
     fn add(&mut self, name: &[u8], stats: &KeyStats) {
-        if let Some(known) = self.first.get_mut(name) {
-            return known.add(stats);
+        if let Some(existing) = self.first.get_mut(name) {
+            return existing.add(stats);
         }
         let is_full = self.first.len() >= self.count_max;
         if is_full && self.first.last_key_value().is_some_and(|(last, _)| **last < *name) {

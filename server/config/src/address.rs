@@ -57,8 +57,8 @@ pub(crate) fn parse_cores(text: &str) -> Result<String, String> {
 /// Checks the name of a node or a zone: letters, digits, `.`, `_` and `-`.
 pub(crate) fn parse_name(text: &str) -> Result<String, String> {
     let id = text.trim();
-    let plain = id.bytes().all(|b| b.is_ascii_alphanumeric() || b"._-".contains(&b));
-    if plain && (1..=NODE_ID_LEN_MAX).contains(&id.len()) {
+    let has_valid_chars = id.bytes().all(|b| b.is_ascii_alphanumeric() || b"._-".contains(&b));
+    if has_valid_chars && (1..=NODE_ID_LEN_MAX).contains(&id.len()) {
         return Ok(id.into());
     }
     Err(format!("'{text}' is not a name: expected 1 to {NODE_ID_LEN_MAX} of A-Z a-z 0-9 . _ -"))

@@ -48,8 +48,8 @@ pub(crate) async fn join_or_create(
     local: &Arc<LocalNode>,
     found: Option<(Owner, RaftLog)>,
 ) -> Result<RaftContext, String> {
-    let may_create = local.setup.join.is_empty();
-    let addresses = if may_create { &local.setup.peers } else { &local.setup.join };
+    let may_create = local.config.join.is_empty();
+    let addresses = if may_create { &local.config.peers } else { &local.config.join };
     let addresses: Vec<String> =
         addresses.iter().map(|address| strip_scheme(address).to_owned()).collect();
     if let Some((owner, raft_log)) = found
@@ -202,7 +202,7 @@ async fn join(
     };
     let raft_log = create_raft_log(local, cluster, raft_id)?;
     local
-        .setup
+        .config
         .data_dir
         .iter()
         .for_each(|directory| _ = fs::remove_file(directory.join(LEFT_MARKER)));
@@ -212,7 +212,7 @@ async fn join(
 
 /// Records that this node has left its cluster, so that it stays out if a supervisor restarts it.
 pub(crate) fn write_left_marker(local: &LocalNode) {
-    if let Some(directory) = &local.setup.data_dir
+    if let Some(directory) = &local.config.data_dir
         && let Err(error) = fs::write(directory.join(LEFT_MARKER), "")
     {
         tracing::warn!(%error, "could not write cluster.left: this node will rejoin if restarted");
@@ -222,7 +222,7 @@ pub(crate) fn write_left_marker(local: &LocalNode) {
 /// Whether this node has a data directory without the `LEFT_MARKER` file. Without a data directory
 /// this is unknown.
 fn is_new(local: &LocalNode) -> bool {
-    local.setup.data_dir.as_ref().is_some_and(|directory| !directory.join(LEFT_MARKER).exists())
+    local.config.data_dir.as_ref().is_some_and(|directory| !directory.join(LEFT_MARKER).exists())
 }
 
 /// Creates a cluster with this node as its only member.
@@ -246,13 +246,13 @@ async fn create_cluster(
     let elected =
         context.raft.wait(Some(JOIN_TIMEOUT)).current_leader(FOUNDER, "cluster creation").await;
     elected.map_err(|error| failed(std::io::Error::other(error.to_string())))?;
-    let begin_change = Change::Begin { id: cluster, layout: local.setup.layout };
+    let begin_change = Change::Begin { id: cluster, layout: local.config.layout };
     context.write(begin_change.into()).await.map_err(failed)?;
     let join = Proposal { change: Change::Join(info), raft_id: Some(FOUNDER) };
     context.member.incarnation = context.write(join).await.map_err(failed)?;
-    let users = Change::Users(local.setup.users.get().to_cluster());
+    let users = Change::Users(local.config.users.get().to_cluster());
     context.write(users.into()).await.map_err(failed)?;
-    for change in local.setup.scripts.get().lessons() {
+    for change in local.config.scripts.get().lessons() {
         context.write(Change::Teach(change).into()).await.map_err(failed)?;
     }
     tracing::info!("created a new cluster");
@@ -262,12 +262,12 @@ async fn create_cluster(
 /// Creates an empty Raft log, persisted in the data directory if there is one.
 fn create_raft_log(local: &LocalNode, cluster: u128, raft_id: u64) -> Result<RaftLog, String> {
     let owner = Owner { node: local.node(), cluster, raft_id };
-    RaftLog::create(owner, local.setup.data_dir.as_deref())
+    RaftLog::create(owner, local.config.data_dir.as_deref())
         .map_err(|error| data_dir_error(local, &error))
 }
 
 fn data_dir_error(local: &LocalNode, error: &std::io::Error) -> String {
-    let directory = local.setup.data_dir.as_deref().unwrap_or(Path::new("")).display();
+    let directory = local.config.data_dir.as_deref().unwrap_or(Path::new("")).display();
     format!("the data directory {directory} cannot be used: {error}")
 }
 
@@ -279,7 +279,7 @@ async fn start_raft(
     member: Member,
     raft_log: RaftLog,
 ) -> Result<RaftContext, String> {
-    let machine = StateMachine::new(local.setup.layout, raft_log.clone());
+    let machine = StateMachine::new(local.config.layout, raft_log.clone());
     let machine =
         machine.map_err(|error| format!("the cluster's state cannot be read: {error}"))?;
     local.set_cluster_id(cluster);
@@ -292,7 +292,7 @@ async fn start_raft(
 /// # Errors
 /// Returns a message that tells the operator what to change.
 pub(crate) fn load(local: &LocalNode) -> Result<Option<(Owner, RaftLog)>, String> {
-    let Some(directory) = local.setup.data_dir.as_deref() else { return Ok(None) };
+    let Some(directory) = local.config.data_dir.as_deref() else { return Ok(None) };
     let recovered =
         RaftLog::load(local.node(), directory).map_err(|error| data_dir_error(local, &error))?;
     local.set_cluster_id(recovered.as_ref().map_or(0, |(owner, _)| owner.cluster));
@@ -326,7 +326,7 @@ async fn resume(
             member = rejoin(local, raft_id) => {
                 return Ok(Some(RaftContext { member: member?, ..context }));
             }
-            action = recovery::needed(local, &context) => action,
+            action = recovery::wait_until_needed(local, &context) => action,
             reason = &mut discover => return Err(reason),
         };
         match action {

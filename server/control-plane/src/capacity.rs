@@ -16,11 +16,11 @@ pub struct NodeMemory {
 /// they are not, the migration stalls without losing data.
 pub(crate) fn check_leave(
     cluster: &Cluster,
-    leaver: NodeId,
+    leaving_node: NodeId,
     memory_of: impl Fn(NodeId) -> Option<NodeMemory>,
 ) -> Result<(), String> {
     let groups = || 0..GROUP_COUNT as u16;
-    let has_replica = |node, group| cluster.holders(group).any(|holder| holder.node == node);
+    let has_replica = |node, group| cluster.holders(group).any(|member| member.node == node);
     let known: Vec<_> =
         cluster.nodes.keys().filter_map(|it| Some((*it, memory_of(*it)?))).collect();
     let replicas: usize =
@@ -28,7 +28,7 @@ pub(crate) fn check_leave(
     let unevictable_bytes: u64 = known.iter().map(|(_, memory)| memory.unevictable_bytes).sum();
     let group_bytes = unevictable_bytes / replicas.max(1) as u64;
     let mut after = cluster.clone();
-    after.apply(Change::Leave(leaver));
+    after.apply(Change::Leave(leaving_node));
     for (node, NodeMemory { unevictable_bytes, usable_bytes }) in known {
         let gains =
             |it: &u16| after.placement.group_owners(*it).contains(&node) && !has_replica(node, *it);

@@ -45,7 +45,7 @@ pub(crate) async fn respond(local: &LocalNode, revision: u64) -> Response {
         return Response::Failed("this node has not applied that revision yet".to_owned());
     }
     let cluster = context.machine.cluster();
-    local.setup.users.apply_cluster_list(&cluster.users);
-    local.setup.scripts.sync_from(&cluster.programs);
+    local.config.users.apply_cluster_list(&cluster.users);
+    local.config.scripts.sync_from(&cluster.programs);
     Response::Done
 }

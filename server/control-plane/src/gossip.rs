@@ -79,7 +79,7 @@ struct Gossip {
 /// Runs gossip for as long as this node is a cluster member.
 pub(crate) async fn run(local: Arc<LocalNode>, context: RaftContext, socket: Arc<UdpSocket>) {
     let config = foca::Config {
-        probe_period: local.setup.probe_interval,
+        probe_period: local.config.probe_interval,
         probe_rtt: PROBE_TIMEOUT,
         suspect_to_down_after: SUSPICION_TIMEOUT,
         max_packet_size: NonZeroUsize::new(MESSAGE_BYTES_MAX).expect("it is not zero"),
@@ -128,12 +128,13 @@ impl Gossip {
         if members == self.members {
             return;
         }
-        let gone = self.members.iter().filter(|member| !cluster.nodes.contains_key(&member.node));
-        let gone = gone.map(|&member| foca::Member::down(member.into()));
+        let removed =
+            self.members.iter().filter(|member| !cluster.nodes.contains_key(&member.node));
+        let removed = removed.map(|&member| foca::Member::down(member.into()));
         let own = self.local.node();
         let others = members.iter().filter(|member| member.node != own);
         let present = others.map(|&member| foca::Member::alive(member.into()));
-        let updates: Vec<_> = gone.chain(present).collect();
+        let updates: Vec<_> = removed.chain(present).collect();
         log_error(self.foca.apply_many(updates.into_iter(), false, &mut self.runtime));
         self.members = members;
     }

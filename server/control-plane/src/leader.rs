@@ -150,8 +150,8 @@ async fn maintain_groups(local: &Arc<LocalNode>, context: &RaftContext) {
     let mut changes = context.machine.changes();
     let mut term = Term {
         since: Instant::now(),
-        planner: Planner::new(context.nodes_expected, local.setup.replace_after_ms),
-        settled: None,
+        planner: Planner::new(context.nodes_expected, local.config.replace_after_ms),
+        settled_revision: None,
     };
     loop {
         tick(local, context, &mut term).await;
@@ -168,7 +168,7 @@ struct Term {
     since: Instant,
     planner: Planner,
     /// The cluster revision for which the planner had nothing left to do.
-    settled: Option<u64>,
+    settled_revision: Option<u64>,
 }
 
 async fn tick(local: &Arc<LocalNode>, context: &RaftContext, term: &mut Term) {
@@ -178,7 +178,7 @@ async fn tick(local: &Arc<LocalNode>, context: &RaftContext, term: &mut Term) {
     }
     let cluster = context.machine.cluster();
     let mut changes = health_changes(local, &cluster, term.since);
-    if term.settled != Some(cluster.revision) {
+    if term.settled_revision != Some(cluster.revision) {
         let plan = term.planner.plan(term.since.elapsed().as_millis() as u64, &cluster);
         if !plan.lost.is_empty() {
             let groups = plan.lost.len();
@@ -188,7 +188,7 @@ async fn tick(local: &Arc<LocalNode>, context: &RaftContext, term: &mut Term) {
         let is_settled = plan.changes.is_empty()
             && cluster.nodes.values().all(|node| !node.is_down && !node.is_yielding)
             && Progress::of(&cluster) == Progress::default();
-        term.settled = is_settled.then_some(cluster.revision);
+        term.settled_revision = is_settled.then_some(cluster.revision);
         changes.extend(plan.changes);
     }
     for change in changes {
@@ -269,10 +269,10 @@ fn next_step(
     if chosen != voters {
         return Some((ChangeMembers::ReplaceAllVoters(chosen), true));
     }
-    let gone = membership.nodes().map(|(&raft_id, _)| raft_id);
-    let gone: BTreeSet<u64> =
-        gone.filter(|id| !desired.contains_key(id) && !voters.contains(id)).collect();
-    (!gone.is_empty()).then_some((ChangeMembers::RemoveNodes(gone), true))
+    let removed = membership.nodes().map(|(&raft_id, _)| raft_id);
+    let removed: BTreeSet<u64> =
+        removed.filter(|id| !desired.contains_key(id) && !voters.contains(id)).collect();
+    (!removed.is_empty()).then_some((ChangeMembers::RemoveNodes(removed), true))
 }
 
 /// Chooses an odd number of voters, since an even number tolerates no more failures. Live nodes are

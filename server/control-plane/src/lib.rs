@@ -183,7 +183,7 @@ impl ControlHandle {
 
     /// Runs an administrative operation. `on_done` is called with the result on the control thread;
     /// an error states the fix.
-    pub fn operate(
+    pub fn submit_operation(
         &self,
         operation: Operation,
         on_done: impl FnOnce(Result<SimpleReply, String>) + Send + 'static,
@@ -229,7 +229,7 @@ impl Control {
     }
 
     /// Starts joining the cluster. Call once the shards have loaded their data.
-    pub fn enter(&self) {
+    pub fn start_joining(&self) {
         self.local.is_loaded.notify_one();
     }
 
@@ -406,7 +406,7 @@ async fn serve(
     let mut links = Links::new(local.clone(), context.clone());
     let mut changes = context.machine.changes();
     changes.mark_changed();
-    let recovery = recovery::needed(local, context);
+    let recovery = recovery::wait_until_needed(local, context);
     tokio::pin!(recovery);
     let mut is_leaving = false;
     loop {
@@ -428,8 +428,8 @@ async fn serve(
                     None if is_leaving => return Exit::Left,
                     None => {}
                 }
-                local.setup.users.apply_cluster_list(&cluster.users);
-                local.setup.scripts.sync_from(&cluster.programs);
+                local.config.users.apply_cluster_list(&cluster.users);
+                local.config.scripts.sync_from(&cluster.programs);
                 for shard in 0..local.shards.count() {
                     local.shards.notify(shard, ControlEvent::Cluster { cluster: cluster.clone(), me: context.member });
                 }
@@ -479,7 +479,7 @@ async fn hand_over(local: &Arc<LocalNode>) {
         }
     }
     // With a data directory, the node votes again after a restart.
-    if local.setup.data_dir.is_none() {
+    if local.config.data_dir.is_none() {
         local.send_to_leader(LeaderCommand::Retire { raft_id: context.raft_id }, false).await;
     }
 }

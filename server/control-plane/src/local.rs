@@ -27,7 +27,7 @@ use crate::features::Features;
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) struct LocalNode {
-    pub(crate) setup: ControlConfig,
+    pub(crate) config: ControlConfig,
     pub(crate) secret: Vec<u8>,
     pub(crate) process: Process,
     pub(crate) shards: Arc<dyn Shards>,
@@ -99,7 +99,7 @@ pub(crate) struct RaftContext {
 
 impl LocalNode {
     pub(crate) fn new(
-        setup: ControlConfig,
+        config: ControlConfig,
         info: NodeInfo,
         shards: Arc<dyn Shards>,
         requests: mpsc::Sender<ControlRequest>,
@@ -107,8 +107,8 @@ impl LocalNode {
         let random = getrandom::u64()
             .map_err(|error| format!("the system random number generator failed: {error}"))?;
         Ok(LocalNode {
-            secret: setup.secret.clone().unwrap_or_default(),
-            setup,
+            secret: config.secret.clone().unwrap_or_default(),
+            config,
             process: Process { started_wall_ms: wall_ms(), random },
             shards,
             info,
@@ -144,11 +144,11 @@ impl LocalNode {
         let mut info = self.info.clone();
         let Discovered { own_name, own_ip, .. } = &*lock(&self.discovered);
         let listens =
-            |ip: &IpAddr| self.setup.listen.iter().any(|it| it == ip || it.is_unspecified());
+            |ip: &IpAddr| self.config.listen.iter().any(|it| it == ip || it.is_unspecified());
         let port = info.peer_address.rsplit(':').next().and_then(|port| port.parse().ok());
         if let Some((ip, port)) = own_ip.filter(listens).zip(port) {
             info.peer_address = SocketAddr::new(ip, port).to_string();
-            if self.setup.is_host_guessed {
+            if self.config.is_host_guessed {
                 info.client_host = ip.to_string();
             }
         }
@@ -160,28 +160,31 @@ impl LocalNode {
 
     /// Records which node responded at `address`, and the source address of that connection.
     pub(crate) fn record_discovery(&self, address: &str, other: &Hello, own_ip: IpAddr) {
-        let mut known = lock(&self.discovered);
-        known.nodes.insert(address.to_owned(), other.node);
+        let mut discovered = lock(&self.discovered);
+        discovered.nodes.insert(address.to_owned(), other.node);
         if other.process != self.process {
             // Prefer a non-loopback address.
-            if known.own_ip.is_none_or(|ip| ip.is_loopback()) {
-                known.own_ip = Some(own_ip);
+            if discovered.own_ip.is_none_or(|ip| ip.is_loopback()) {
+                discovered.own_ip = Some(own_ip);
             }
-        } else if is_name(address) {
-            known.own_name = Some(address.to_owned());
+        } else if is_hostname(address) {
+            discovered.own_name = Some(address.to_owned());
         }
     }
 
     /// Candidate addresses for a node that is no longer at `address`: those in `--peers` and
     /// `--join` that are not known to belong to other nodes.
     pub(crate) fn other_addresses(&self, node: NodeId, address: &str) -> Vec<String> {
-        let known = lock(&self.discovered);
-        let may_be = |other: &&String| {
+        let discovered = lock(&self.discovered);
+        let may_belong_to_node = |other: &&String| {
             *other != address
-                && known.nodes.get(*other).is_none_or(|other_node| *other_node == node)
+                && discovered.nodes.get(*other).is_none_or(|other_node| *other_node == node)
         };
-        let named = self.setup.peers.iter().chain(&self.setup.join);
-        named.map(|address| strip_scheme(address).to_owned()).filter(|it| may_be(&it)).collect()
+        let configured = self.config.peers.iter().chain(&self.config.join);
+        configured
+            .map(|address| strip_scheme(address).to_owned())
+            .filter(|it| may_belong_to_node(&it))
+            .collect()
     }
 
     /// The peer addresses of members that may be able to relay to `node`.
@@ -368,7 +371,9 @@ impl LocalNode {
     ) -> Response {
         let failed = |reason: &str| Response::Failed(reason.to_owned());
         let Some(context) = self.context() else { return failed("this node has not joined yet") };
-        let Some((leader, at)) = context.leader() else { return failed("no leader at the moment") };
+        let Some((leader, leader_node)) = context.leader() else {
+            return failed("no leader at the moment");
+        };
         if leader == context.raft_id {
             return super::leader::execute(self, &context, command).await;
         }
@@ -376,7 +381,7 @@ impl LocalNode {
             return failed("the leader has just changed");
         }
         let request = Request::ToLeader { command, forwarded: true };
-        let peer = self.peer(at.node, &at.address);
+        let peer = self.peer(leader_node.node, &leader_node.address);
         let mut metrics = context.raft.server_metrics();
         tokio::select! {
             response = peer.call(request) => response.unwrap_or_else(|error| {
@@ -419,7 +424,7 @@ pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 /// Whether an address has a host name that other machines can resolve, rather than an IP address or
 /// `localhost`.
-fn is_name(address: &str) -> bool {
+fn is_hostname(address: &str) -> bool {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     let is_ip = host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
     !is_ip && !host.eq_ignore_ascii_case("localhost")
@@ -432,6 +437,6 @@ pub(crate) fn wall_ms() -> u64 {
 
 /// Strips the URL scheme and trailing slashes from an address.
 pub(crate) fn strip_scheme(address: &str) -> &str {
-    let strip_scheme = address.strip_prefix("http://").or(address.strip_prefix("https://"));
-    strip_scheme.unwrap_or(address).trim_end_matches('/')
+    let stripped = address.strip_prefix("http://").or(address.strip_prefix("https://"));
+    stripped.unwrap_or(address).trim_end_matches('/')
 }

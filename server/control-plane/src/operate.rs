@@ -46,7 +46,7 @@ pub(crate) async fn run(
             )
         }
         Operation::Failover { node } => {
-            let node = find(&cluster, &node)?;
+            let node = find_node(&cluster, &node)?;
             let (member, name) = (node.info.member, &node.info.name);
             if !can_hand_over(&cluster, member) {
                 return Err(format!(
@@ -57,20 +57,21 @@ pub(crate) async fn run(
             format!("node {name} hands over its primaries, and gets them back after a minute")
         }
         Operation::Leave { node, dry_run } => {
-            let node = find(&cluster, &node)?;
+            let node = find_node(&cluster, &node)?;
             if cluster.nodes.values().filter(|state| !state.is_leaving).count() < 2 {
                 return Err("this is the last node of the cluster: just stop it".to_owned());
             }
-            let (leaver, memory_of) = (node.info.member.node, |it| local.shards.memory_of(it));
+            let (leaving_node, memory_of) =
+                (node.info.member.node, |it| local.shards.memory_of(it));
             if memory_of(local.node()).is_some() {
                 // The other nodes' latest metrics may miss up to a second of writes.
                 tokio::time::sleep(metrics::PERIOD + metrics::PERIOD / 4).await;
-                capacity::check_leave(&cluster, leaver, memory_of)?;
+                capacity::check_leave(&cluster, leaving_node, memory_of)?;
             }
             if dry_run {
                 return Ok(SimpleReply::Text(leave_plan(&cluster, node)));
             }
-            local.commit(vec![Change::Leave(leaver)]).await?;
+            local.commit(vec![Change::Leave(leaving_node)]).await?;
             format!("node {} migrates its groups away and then leaves", node.info.name)
         }
         Operation::Stay { node } if context.machine.has_left(NodeId::of_name(&node)) => {
@@ -78,7 +79,7 @@ pub(crate) async fn run(
             format!("node {node} may rejoin: start it if it is not running")
         }
         Operation::Stay { node } => {
-            let node = find(&cluster, &node)?;
+            let node = find_node(&cluster, &node)?;
             if !node.is_leaving {
                 return Err(format!("node {} is not leaving", node.info.name));
             }
@@ -86,7 +87,7 @@ pub(crate) async fn run(
             format!("node {} stays, and gets its groups back", node.info.name)
         }
         Operation::Forget { node } => {
-            let state = find(&cluster, &node)?;
+            let state = find_node(&cluster, &node)?;
             let (node, name) = (state.info.member.node, &state.info.name);
             if !state.is_down && !local.health(node).1 {
                 return Err(format!("node {name} is running: let it leave, or stop it first"));
@@ -108,18 +109,18 @@ pub(crate) async fn run(
 }
 
 /// Fails unless every member is known to support `feature`.
-fn require(
+fn require_feature(
     local: &LocalNode,
     context: &RaftContext,
     feature: Features,
-    what: &str,
+    description: &str,
 ) -> Result<(), String> {
     let cluster = context.machine.cluster();
     let is_supported =
         local.all_support(cluster.nodes.values().map(|node| node.info.member), feature);
     is_supported.then_some(()).ok_or_else(|| {
         format!(
-            "some nodes do not support {what} yet: upgrade them, and wait until all nodes are \
+            "some nodes do not support {description} yet: upgrade them, and wait until all nodes are \
              connected"
         )
     })
@@ -131,23 +132,23 @@ async fn change_users(
     context: &RaftContext,
     edit: Edit,
 ) -> Result<SimpleReply, String> {
-    let store = local.setup.users.clone();
+    let store = local.config.users.clone();
     if edit == Edit::Save {
         let saved = tokio::task::spawn_blocking(move || store.save()).await;
         return saved.map_err(|error| error.to_string())?;
     }
-    let (reader, wanted) = (store.clone(), edit.clone());
-    let file = tokio::task::spawn_blocking(move || reader.read_file_for(&wanted)).await;
+    let (reader, owned_edit) = (store.clone(), edit.clone());
+    let file = tokio::task::spawn_blocking(move || reader.read_file_for(&owned_edit)).await;
     let file = file.map_err(|error| error.to_string())??;
     let mut changes = context.machine.changes();
     for _ in 0..USERS_TRIES_MAX {
         store.apply_cluster_list(&context.machine.cluster().users);
         let mut users = Users::clone(&store.get());
-        let done = users.edit(&edit, &file)?;
+        let reply = users.edit(&edit, &file)?;
         // A node that does not support the rule would revoke all of the user's permissions.
         let has_rates = |users: &Users| users.iter().any(|user| user.rate.is_some());
         if has_rates(&users) && !has_rates(&store.get()) {
-            require(local, context, Features::RATE_LIMITS, "the rule rate=")?;
+            require_feature(local, context, Features::RATE_LIMITS, "the rule rate=")?;
         }
         let list = users.to_cluster();
         local.commit(vec![Change::Users(list.clone())]).await?;
@@ -160,7 +161,7 @@ async fn change_users(
         if context.machine.cluster().users == list {
             store.apply_cluster_list(&list);
             catch_up::wait_for_others(local, context).await;
-            return Ok(done);
+            return Ok(reply);
         }
     }
     Err("too many concurrent changes to the users on other nodes: try again".to_owned())
@@ -185,14 +186,14 @@ async fn change_scripts(
     let cluster = context.machine.cluster();
     if !cluster.programs.know(&change) {
         cluster.programs.clone().learn(change.clone())?;
-        require(local, context, Features::SCRIPTS, "functions")?;
+        require_feature(local, context, Features::SCRIPTS, "functions")?;
         local.commit(vec![Change::Teach(change.clone())]).await?;
         let applied = changes.wait_for(|_| context.machine.cluster().programs.know(&change));
         if !matches!(timeout(APPLY_TIMEOUT, applied).await, Ok(Ok(_))) {
             return Err(NOT_APPLIED.to_owned());
         }
     }
-    local.setup.scripts.sync_from(&context.machine.cluster().programs);
+    local.config.scripts.sync_from(&context.machine.cluster().programs);
     catch_up::wait_for_others(local, context).await;
     Ok(())
 }
@@ -209,7 +210,7 @@ pub(crate) fn can_hand_over(cluster: &Cluster, member: Member) -> bool {
     })
 }
 
-fn find<'a>(cluster: &'a Cluster, query: &str) -> Result<&'a NodeState, String> {
+fn find_node<'a>(cluster: &'a Cluster, query: &str) -> Result<&'a NodeState, String> {
     let is_match =
         |node: &&NodeState| node.info.name == query || node.info.member.node.to_string() == query;
     cluster.nodes.values().find(is_match).ok_or_else(|| {

@@ -92,7 +92,7 @@ pub(crate) async fn authenticate(
     purpose: Purpose,
 ) -> Result<(PeerStream, Hello), HandshakeError> {
     configure_socket(&stream)?;
-    let mut stream = peers::connect(stream, local.setup.certificates.as_deref()).await?;
+    let mut stream = peers::connect(stream, local.config.certificates.as_deref()).await?;
     let other = handshake::initiate(&mut stream, &local.secret, &local.hello(purpose)).await?;
     Ok((stream, other))
 }

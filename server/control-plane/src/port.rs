@@ -58,7 +58,7 @@ async fn handle_connection(local: Arc<LocalNode>, stream: TcpStream, permit: Own
     let own = local.hello(Purpose::Control);
     let handshake = async {
         configure_socket(&stream)?;
-        let mut stream = peers::accept(stream, local.setup.certificates.as_deref()).await?;
+        let mut stream = peers::accept(stream, local.config.certificates.as_deref()).await?;
         let authorise = |other: &Hello| authorise(&local, other);
         let other = handshake::reply(&mut stream, &local.secret, &own, authorise).await?;
         Ok::<_, HandshakeError>((stream, other))

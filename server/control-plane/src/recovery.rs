@@ -51,7 +51,10 @@ enum PeerState {
 }
 
 /// Returns once this node needs recovery.
-pub(crate) async fn needed(local: &Arc<LocalNode>, context: &RaftContext) -> RecoveryAction {
+pub(crate) async fn wait_until_needed(
+    local: &Arc<LocalNode>,
+    context: &RaftContext,
+) -> RecoveryAction {
     let mut metrics = context.raft.metrics();
     loop {
         // Raft stops on a fatal error, and nothing else monitors it.
@@ -77,7 +80,7 @@ async fn diagnose(local: &Arc<LocalNode>, context: &RaftContext) -> Option<Recov
         .collect();
     // The smaller node id wins ties.
     let own = (context.raft_log.last(), Reverse(local.node()));
-    let (mut lost, mut is_first, mut all_reachable) = (BTreeSet::new(), true, true);
+    let (mut lost, mut is_most_up_to_date, mut all_reachable) = (BTreeSet::new(), true, true);
     for (raft_id, node) in others {
         match query_peer(local, context, &node).await {
             PeerState::NoState => _ = lost.insert(raft_id),
@@ -85,14 +88,15 @@ async fn diagnose(local: &Arc<LocalNode>, context: &RaftContext) -> Option<Recov
                 return (!knows_requester).then_some(RecoveryAction::Rejoin);
             }
             PeerState::Member { last_log, .. } => {
-                is_first &= own > (last_log, Reverse(node.node));
+                is_most_up_to_date &= own > (last_log, Reverse(node.node));
             }
             PeerState::Unreachable if local.is_abandoned(node.node) => _ = lost.insert(raft_id),
             PeerState::Unreachable => all_reachable = false,
         }
     }
-    let continues = is_first && all_reachable && is_quorum_lost(&membership, &lost);
-    continues.then_some(RecoveryAction::ForceQuorum)
+    let can_force_quorum =
+        is_most_up_to_date && all_reachable && is_quorum_lost(&membership, &lost);
+    can_force_quorum.then_some(RecoveryAction::ForceQuorum)
 }
 
 /// Whether the remaining voters can never elect a leader.

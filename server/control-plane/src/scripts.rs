@@ -19,7 +19,7 @@ const FILE: &str = "functions.snapshot";
 /// The current function libraries and scripts, shared by all threads.
 #[derive(Debug, Default)]
 pub struct ScriptStore {
-    programs: Mutex<Arc<Programs>>,
+    scripts: Mutex<Arc<Programs>>,
     /// Incremented by each change.
     version: AtomicU64,
     file: Option<PathBuf>,
@@ -37,7 +37,7 @@ impl ScriptStore {
             return Ok(Self::default());
         };
         let shown = file.display();
-        let programs = match std::fs::read(&file) {
+        let scripts = match std::fs::read(&file) {
             Ok(content) => {
                 journal::records(&content).and_then(|mut records| records.pop()).ok_or_else(
                     || format!("{shown} is damaged: remove it, and load the functions again"),
@@ -46,8 +46,8 @@ impl ScriptStore {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Programs::default(),
             Err(error) => return Err(format!("{shown}: {error}")),
         };
-        let programs = Mutex::new(programs.into());
-        Ok(Self { programs, version: AtomicU64::new(1), file: Some(file), ..Self::default() })
+        let scripts = Mutex::new(scripts.into());
+        Ok(Self { scripts, version: AtomicU64::new(1), file: Some(file), ..Self::default() })
     }
 
     /// The current version, for cheap change detection.
@@ -58,7 +58,7 @@ impl ScriptStore {
 
     /// A snapshot of the current contents.
     pub fn get(&self) -> Arc<Programs> {
-        self.programs.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.scripts.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Applies a change on a standalone node, and persists it if there is a data directory.
@@ -67,32 +67,32 @@ impl ScriptStore {
     /// Returns the message for the client. Nothing has changed in that case.
     pub fn apply(&self, change: Lesson) -> Result<(), String> {
         let _writer = self.writer.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut programs = Programs::clone(&self.get());
-        programs.learn(change)?;
+        let mut scripts = Programs::clone(&self.get());
+        scripts.learn(change)?;
         if let Some(path) = &self.file {
-            save(path, &programs).map_err(|error| format!("{}: {error}", path.display()))?;
+            save(path, &scripts).map_err(|error| format!("{}: {error}", path.display()))?;
         }
-        self.put(programs);
+        self.put(scripts);
         Ok(())
     }
 
     /// Adopts the cluster's functions and scripts.
-    pub fn sync_from(&self, programs: &Programs) {
-        if *self.get() != *programs {
-            self.put(programs.clone());
+    pub fn sync_from(&self, scripts: &Programs) {
+        if *self.get() != *scripts {
+            self.put(scripts.clone());
         }
     }
 
-    fn put(&self, programs: Programs) {
-        *self.programs.lock().unwrap_or_else(PoisonError::into_inner) = programs.into();
+    fn put(&self, scripts: Programs) {
+        *self.scripts.lock().unwrap_or_else(PoisonError::into_inner) = scripts.into();
         self.version.fetch_add(1, Ordering::Release);
     }
 }
 
 /// Replaces the file atomically.
-fn save(path: &Path, programs: &Programs) -> io::Result<()> {
+fn save(path: &Path, scripts: &Programs) -> io::Result<()> {
     let mut content = Vec::new();
-    journal::frame(&mut content, programs);
+    journal::frame(&mut content, scripts);
     let next = path.with_extension("new");
     let mut file = File::create(&next)?;
     file.write_all(&content)?;

@@ -63,7 +63,7 @@ pub struct NodeStatus {
     pub primaries: usize,
     /// Groups that it has a replica of, including primaries.
     #[serde(rename = "copies")]
-    pub copies: usize,
+    pub replicas: usize,
     /// Groups that it is synchronising as a learner.
     pub learning: usize,
 }
@@ -81,7 +81,7 @@ pub struct Location {
     pub primary: Option<ReplicaLocation>,
     /// All replicas, including the primary.
     #[serde(rename = "copies")]
-    pub copies: Vec<ReplicaLocation>,
+    pub replicas: Vec<ReplicaLocation>,
 }
 
 /// A node that has a replica of a key.
@@ -149,7 +149,7 @@ pub fn status(cluster: &Cluster, me: NodeId, raft: &RaftStatus) -> String {
             is_leader: raft.leader == Some(member.node),
             is_voter: raft.voters.contains(&member.node),
             primaries: count(&|group| group.primary == Some(member)),
-            copies: count(&|group| group.copies.contains(&member)),
+            replicas: count(&|group| group.copies.contains(&member)),
             learning: count(&|group| group.new_member() == Some(member)),
         }
     });
@@ -189,7 +189,7 @@ pub fn locate(cluster: &Cluster, key: &[u8]) -> String {
         slot,
         group: group_of(slot),
         primary: group.configuration.primary.and_then(|member| location_of(member.node)),
-        copies: group
+        replicas: group
             .configuration
             .copies
             .iter()
@@ -199,9 +199,9 @@ pub fn locate(cluster: &Cluster, key: &[u8]) -> String {
 }
 
 /// Describes which nodes would receive the groups of `leaver`.
-pub fn leave_plan(cluster: &Cluster, leaver: &NodeState) -> String {
+pub fn leave_plan(cluster: &Cluster, leaving_node: &NodeState) -> String {
     let mut after = cluster.clone();
-    after.apply(Change::Leave(leaver.info.member.node));
+    after.apply(Change::Leave(leaving_node.info.member.node));
     let percent = |groups: usize| format!("{:.1} %", groups as f64 * 100.0 / GROUP_COUNT as f64);
     let gains = cluster.nodes.values().filter_map(|state| {
         let node = state.info.member.node;
@@ -224,7 +224,7 @@ pub fn leave_plan(cluster: &Cluster, leaver: &NodeState) -> String {
     });
     let gains: Vec<String> = gains.collect();
     match gains.is_empty() {
-        true => format!("no data would move if node {} left", leaver.info.name),
+        true => format!("no data would move if node {} left", leaving_node.info.name),
         false => gains.join("\n"),
     }
 }

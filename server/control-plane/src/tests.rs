@@ -169,7 +169,7 @@ impl Node {
         let shards = Arc::new(MockShards { node, ..MockShards::default() });
         let control = start(setup, shards.clone()).expect("the peer port is free");
         assert!(shards.handle.set(control.handle()).is_ok(), "it is set once");
-        control.enter();
+        control.start_joining();
         Node { name: name.to_owned(), port, control: Some(control), shards, users, scripts }
     }
 
@@ -305,7 +305,7 @@ impl Node {
     fn operate(&self, operation: Operation) -> Result<SimpleReply, String> {
         let (sender, response) = channel();
         let handle = self.shards.handle.get().expect("it runs");
-        handle.operate(operation, move |outcome| _ = sender.send(outcome));
+        handle.submit_operation(operation, move |outcome| _ = sender.send(outcome));
         response.recv_timeout(DEADLINE).expect("a response")
     }
 
@@ -553,28 +553,28 @@ fn a_node_leaves() {
     let is_complete =
         |cluster: &Cluster| is_served_by(cluster, 4) && is_fully_replicated(cluster, 3);
     fourth.wait_cluster("cluster of four", is_complete);
-    let leaver = nodes.remove(1);
-    let stays = fourth.operate(Operation::Stay { node: leaver.name.clone() });
+    let leaving_node = nodes.remove(1);
+    let stays = fourth.operate(Operation::Stay { node: leaving_node.name.clone() });
     assert!(stays.unwrap_err().contains("not leaving"));
-    let leave = |dry_run| Operation::Leave { node: leaver.name.clone(), dry_run };
+    let leave = |dry_run| Operation::Leave { node: leaving_node.name.clone(), dry_run };
     let Ok(SimpleReply::Text(text)) = fourth.operate(leave(true)) else { panic!("it may leave") };
     assert!(text.contains("node d gets"), "{text}");
     fourth.operate(leave(false)).expect("it may leave");
-    leaver.wait("end", |observed| observed.exit.clone()?.ok());
+    leaving_node.wait("end", |observed| observed.exit.clone()?.ok());
     let rest = |cluster: &Cluster| is_served_by(cluster, 3) && is_fully_replicated(cluster, 3);
     fourth.wait_cluster("cluster of three", rest);
     // A supervisor restarts it, but it has not been readmitted yet.
-    let name = leaver.name.clone();
-    drop(leaver);
-    let leaver = Node::start(&name, 0, |setup| setup.join = vec![fourth.address()]);
+    let name = leaving_node.name.clone();
+    drop(leaving_node);
+    let leaving_node = Node::start(&name, 0, |setup| setup.join = vec![fourth.address()]);
     std::thread::sleep(Duration::from_millis(600));
-    assert!(lock(&leaver.shards.observed).cluster.is_none());
+    assert!(lock(&leaving_node.shards.observed).cluster.is_none());
     let started = Instant::now();
     while let Err(reason) = fourth.operate(Operation::Stay { node: name.clone() }) {
         // The node that left may have been the leader.
         assert!(started.elapsed() < DEADLINE, "{reason}");
     }
-    leaver.wait_cluster("cluster of four", is_complete);
+    leaving_node.wait_cluster("cluster of four", is_complete);
 }
 
 /// Three nodes that persist their Raft logs in these directories.

@@ -10,7 +10,7 @@ use velodrome_access::users::LatestUsers;
 use velodrome_config::Config;
 use velodrome_metrics::gauges::Gauges;
 use velodrome_monitoring::prometheus::Identity;
-use velodrome_monitoring::sample::Reading;
+use velodrome_monitoring::sample::MetricsReading;
 use velodrome_ring::NodeId;
 use velodrome_ring::cluster::Cluster;
 use velodrome_tls::Certificates;
@@ -74,7 +74,7 @@ pub trait Backend: Send + Sync {
     }
 
     /// The metrics of all shards as last published.
-    fn reading(&self, at_ms: u64) -> Reading {
-        Reading::take(self.gauges(), self.memory_bytes_max(), at_ms)
+    fn reading(&self, at_ms: u64) -> MetricsReading {
+        MetricsReading::take(self.gauges(), self.memory_bytes_max(), at_ms)
     }
 }

@@ -154,11 +154,11 @@ fn compact(json: &str) -> String {
 pub(crate) fn json_of(bytes: &[u8], flags: u32) -> AnyJson {
     let written = std::str::from_utf8(bytes).ok().filter(|_| flags == IS_JSON);
     let written = written.and_then(|text| RawValue::from_string(text.to_owned()).ok());
-    written.map_or_else(|| plain(bytes, flags).into(), AnyJson)
+    written.map_or_else(|| json_of_string(bytes, flags).into(), AnyJson)
 }
 
 /// Converts a value that was not stored as JSON.
-fn plain(bytes: &[u8], flags: u32) -> Json {
+fn json_of_string(bytes: &[u8], flags: u32) -> Json {
     match std::str::from_utf8(bytes) {
         Ok(text) if flags != IS_TEXT && is_integer(text) => {
             text.parse().map_or(Json::Null, |number: i64| number.into())
@@ -169,9 +169,9 @@ fn plain(bytes: &[u8], flags: u32) -> Json {
 }
 
 /// Converts a collection to JSON. `parts` contains its elements, or alternating names and values.
-pub(crate) fn json_of_collection(parts: &[Value<'_>], flags: u32) -> AnyJson {
-    let json = |value: &Value<'_>| plain(value.as_bytes().unwrap_or_default(), 0);
-    let pairs = parts.chunks_exact(2);
+pub(crate) fn json_of_collection(elements: &[Value<'_>], flags: u32) -> AnyJson {
+    let json = |value: &Value<'_>| json_of_string(value.as_bytes().unwrap_or_default(), 0);
+    let pairs = elements.chunks_exact(2);
     match kind_of_flags(flags) {
         Kind::Hash => {
             let name = |value: &Value<'_>| {
@@ -179,7 +179,7 @@ pub(crate) fn json_of_collection(parts: &[Value<'_>], flags: u32) -> AnyJson {
             };
             Json::Object(pairs.map(|pair| (name(&pair[0]), json(&pair[1]))).collect())
         }
-        Kind::List | Kind::Set => Json::Array(parts.iter().map(json).collect()),
+        Kind::List | Kind::Set => Json::Array(elements.iter().map(json).collect()),
         Kind::Sorted => {
             let member = |pair: &[Value<'_>]| {
                 serde_json::json!({ "member": json(&pair[0]), "score": number(json(&pair[1])) })
@@ -191,7 +191,7 @@ pub(crate) fn json_of_collection(parts: &[Value<'_>], flags: u32) -> AnyJson {
             let entry = |pair: &[Value<'_>]| {
                 let (id, fields) = entry_of(&bytes(&pair[0]), &bytes(&pair[1]))?;
                 let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-                let fields = fields.chunks_exact(2).map(|it| (text(&it[0]), plain(&it[1], 0)));
+                let fields = fields.chunks_exact(2).map(|it| (text(&it[0]), json_of_string(&it[1], 0)));
                 Some(serde_json::json!({ "id": id, "fields": Json::Object(fields.collect()) }))
             };
             Json::Array(pairs.filter_map(entry).collect())
@@ -259,8 +259,8 @@ pub(crate) fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Problem> {
 /// struct.
 fn read<T: DeserializeOwned>(bytes: &[u8], begin: u8) -> Result<T, Problem> {
     if bytes.trim_ascii_start().first() != Some(&begin) {
-        let what = if begin == b'{' { "object" } else { "array" };
-        return Err(Problem::bad_request(format!("The body must be a JSON {what}")));
+        let expected_type = if begin == b'{' { "object" } else { "array" };
+        return Err(Problem::bad_request(format!("The body must be a JSON {expected_type}")));
     }
     check_names::<T>(bytes)?;
     let mut json = serde_json::Deserializer::from_slice(bytes);

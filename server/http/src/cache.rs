@@ -37,7 +37,7 @@ pub(crate) fn routes() -> OpenApiRouter<AppState> {
 
 /// The key that a request addresses.
 pub(crate) struct KeyRequest {
-    pub(crate) web: AppState,
+    pub(crate) app: AppState,
     pub(crate) key: String,
     /// The requested consistency level.
     pub(crate) level: Option<Consistency>,
@@ -46,10 +46,10 @@ pub(crate) struct KeyRequest {
 impl FromRequestParts<AppState> for KeyRequest {
     type Rejection = Problem;
 
-    async fn from_request_parts(parts: &mut Parts, web: &AppState) -> Result<Self, Problem> {
-        let PathParams(key) = PathParams::from_request_parts(parts, web).await?;
-        let ConsistencyHeader(level) = ConsistencyHeader::from_request_parts(parts, web).await?;
-        Ok(Self { web: web.clone(), key, level })
+    async fn from_request_parts(parts: &mut Parts, app: &AppState) -> Result<Self, Problem> {
+        let PathParams(key) = PathParams::from_request_parts(parts, app).await?;
+        let ConsistencyHeader(level) = ConsistencyHeader::from_request_parts(parts, app).await?;
+        Ok(Self { app: app.clone(), key, level })
     }
 }
 
@@ -57,7 +57,7 @@ impl KeyRequest {
     /// Runs a command on the key. `rest` contains the arguments after the key.
     async fn call(&self, command: &[u8], rest: &[&[u8]]) -> Result<Reply, Problem> {
         let args = [&[command, self.key.as_bytes()], rest].concat();
-        self.web.gateway.call_at(self.level, &args).await
+        self.app.gateway.call_with_consistency(self.level, &args).await
     }
 
     /// Reads the item.
@@ -84,7 +84,7 @@ pub(crate) struct Routing {
 
 impl Routing {
     fn of(entry: &KeyRequest) -> Self {
-        Self { node_url: cluster::url_of_primary(&entry.web, entry.key.as_bytes()) }
+        Self { node_url: cluster::url_of_primary(&entry.app, entry.key.as_bytes()) }
     }
 }
 
@@ -240,7 +240,7 @@ async fn store(
     request: Request,
 ) -> Result<Response, Problem> {
     let (headers, method) = (request.headers().clone(), request.method().clone());
-    let bytes = body::bytes(request, &entry.web).await?;
+    let bytes = body::bytes(request, &entry.app).await?;
     let (stored, ttl_ms) = if body::is_raw(&headers) {
         (StoredValue::raw(bytes), None)
     } else {
@@ -263,7 +263,7 @@ async fn store(
 
 impl SetResponse {
     fn of(entry: KeyRequest, ttl_ms: i64, version: String) -> Self {
-        let ttl_ms = match (ttl_ms, entry.web.backend.config().default_ttl_ms) {
+        let ttl_ms = match (ttl_ms, entry.app.backend.config().default_ttl_ms) {
             (0, 0) => -1,
             (0, default_ms) => default_ms as i64,
             _ => ttl_ms,
@@ -377,7 +377,7 @@ impl KeyRequest {
             batch.add(&[b"EXISTS", key]);
         }
         batch.add(&args);
-        let replies = self.web.gateway.run(batch).await?;
+        let replies = self.app.gateway.run(batch).await?;
         if let (Some(existed), Some(first)) = (existed, replies.first()) {
             *existed = first.value() == Value::Integer(1);
         }
@@ -447,7 +447,7 @@ struct Incremented {
     responses((status = 200, body = Incremented),
         (status = 400, body = Problem, description = "The value is not an integer")))]
 async fn incr(entry: KeyRequest, request: Request) -> Result<Json<Incremented>, Problem> {
-    let body = body::bytes(request, &entry.web).await?;
+    let body = body::bytes(request, &entry.app).await?;
     let delta = if body.is_empty() { None } else { body::parse::<Increment>(&body)?.delta };
     let delta = delta.unwrap_or(1).to_string();
     let reply = entry.call(b"INCRBY", &[delta.as_bytes()]).await;
@@ -610,7 +610,7 @@ struct Pair {
 #[utoipa::path(get, path = "/set", tag = "Older routes", params(Pair),
     responses((status = 200, body = LegacySuccess), (status = 400, body = Problem)))]
 async fn set_by_query(
-    State(web): State<AppState>,
+    State(app): State<AppState>,
     QueryParams(Pair { key, value, ttl, ttl_ms }): QueryParams<Pair>,
     ConsistencyHeader(level): ConsistencyHeader,
     headers: HeaderMap,
@@ -618,7 +618,7 @@ async fn set_by_query(
     reject_unverifiable_get(&Method::GET, &headers)?;
     // Stored without flags, so integers read back as numbers, as when a Redis client writes them.
     let stored = StoredValue::raw(value.into());
-    set(&KeyRequest { web, key, level }, &stored, requested_ttl_ms(ttl, ttl_ms)?, &headers).await
+    set(&KeyRequest { app, key, level }, &stored, requested_ttl_ms(ttl, ttl_ms)?, &headers).await
 }
 
 #[derive(Deserialize, ToSchema)]
@@ -637,13 +637,13 @@ struct JsonPair {
 #[utoipa::path(post, path = "/set", tag = "Older routes", request_body = JsonPair,
     responses((status = 200, body = LegacySuccess), (status = 400, body = Problem)))]
 async fn set_by_body(
-    State(web): State<AppState>,
+    State(app): State<AppState>,
     ConsistencyHeader(level): ConsistencyHeader,
     headers: HeaderMap,
     JsonBody(JsonPair { key, value, ttl, ttl_ms }): JsonBody<JsonPair>,
 ) -> Result<Response, Problem> {
     let stored = StoredValue::from_json(&value);
-    set(&KeyRequest { web, key, level }, &stored, requested_ttl_ms(ttl, ttl_ms)?, &headers).await
+    set(&KeyRequest { app, key, level }, &stored, requested_ttl_ms(ttl, ttl_ms)?, &headers).await
 }
 
 async fn set(
@@ -675,12 +675,12 @@ struct LegacyGetResponse {
 #[utoipa::path(get, path = "/get", tag = "Older routes", params(KeyParameter),
     responses((status = 200, body = LegacyGetResponse), (status = 404, body = Problem)))]
 async fn get_by_query(
-    State(web): State<AppState>,
+    State(app): State<AppState>,
     QueryParams(KeyParameter { key }): QueryParams<KeyParameter>,
     ConsistencyHeader(level): ConsistencyHeader,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
-    let found = KeyRequest { web, key, level }.find().await?;
+    let found = KeyRequest { app, key, level }.find().await?;
     if body::prefers(&headers, "text/plain") {
         return Ok(String::from_utf8_lossy(&found.stored.bytes).into_owned().into_response());
     }

@@ -63,8 +63,8 @@ struct UsageShare {
 
 /// Lists this node's Redis and memcached client connections.
 #[utoipa::path(get, path = "/clients", tag = "Node", responses((status = 200, body = Clients)))]
-async fn clients(State(web): State<AppState>) -> Result<Json<Clients>, Problem> {
-    let lines = web.gateway.call_text(&[b"CLIENT", b"LIST"]).await?;
+async fn clients(State(app): State<AppState>) -> Result<Json<Clients>, Problem> {
+    let lines = app.gateway.call_text(&[b"CLIENT", b"LIST"]).await?;
     let clients = lines.lines().map(|line| {
         let fields: HashMap<&str, &str> =
             line.split(' ').filter_map(|field| field.split_once('=')).collect();
@@ -117,26 +117,29 @@ struct Throttle {
 #[utoipa::path(patch, path = "/clients/{id}", tag = "Node", params(("id" = u64, Path)),
     request_body = Throttle, responses((status = 204), (status = 404, body = Problem)))]
 async fn throttle(
-    State(web): State<AppState>,
+    State(app): State<AppState>,
     PathParams(id): PathParams<u64>,
     JsonBody(throttle): JsonBody<Throttle>,
 ) -> Result<StatusCode, Problem> {
     let (id, rate) = (id.to_string(), throttle.commands_per_s_max.to_string());
-    found(&id, &web.gateway.call(&[b"CLIENT", b"THROTTLE", id.as_bytes(), rate.as_bytes()]).await?)
+    status_of_reply(
+        &id,
+        &app.gateway.call(&[b"CLIENT", b"THROTTLE", id.as_bytes(), rate.as_bytes()]).await?,
+    )
 }
 
 /// Closes a connection.
 #[utoipa::path(delete, path = "/clients/{id}", tag = "Node", params(("id" = u64, Path)),
     responses((status = 204), (status = 404, body = Problem)))]
 async fn disconnect(
-    State(web): State<AppState>,
+    State(app): State<AppState>,
     PathParams(id): PathParams<u64>,
 ) -> Result<StatusCode, Problem> {
     let id = id.to_string();
-    found(&id, &web.gateway.call(&[b"CLIENT", b"KILL", b"ID", id.as_bytes()]).await?)
+    status_of_reply(&id, &app.gateway.call(&[b"CLIENT", b"KILL", b"ID", id.as_bytes()]).await?)
 }
 
-fn found(id: &str, reply: &Reply) -> Result<StatusCode, Problem> {
+fn status_of_reply(id: &str, reply: &Reply) -> Result<StatusCode, Problem> {
     match reply.value() {
         Value::Integer(1..) => Ok(StatusCode::NO_CONTENT),
         _ => Err(Problem::new(StatusCode::NOT_FOUND, format!("There is no client {id}"))),

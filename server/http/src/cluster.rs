@@ -43,31 +43,31 @@ pub(crate) fn metrics_routes() -> OpenApiRouter<AppState> {
 }
 
 /// A node's base URL for HTTP clients.
-pub(crate) fn url_of(web: &AppState, node: &NodeInfo) -> String {
+pub(crate) fn url_of(app: &AppState, node: &NodeInfo) -> String {
     // Nodes do not advertise whether they are HTTPS-only, so assume that all are configured like this
     // one.
-    let scheme = if web.config.has_only_https() { "https" } else { "http" };
+    let scheme = if app.config.has_only_https() { "https" } else { "http" };
     format!("{scheme}://{}:{}", node.client_host, node.http_port)
 }
 
-fn url_of_name(web: &AppState, cluster: &Cluster, name: &str) -> String {
+fn url_of_name(app: &AppState, cluster: &Cluster, name: &str) -> String {
     let node = cluster.nodes.values().find(|node| node.info.name == name);
-    node.map_or_else(String::new, |node| url_of(web, &node.info))
+    node.map_or_else(String::new, |node| url_of(app, &node.info))
 }
 
 /// The names of the nodes that are down.
-pub(crate) fn down(web: &AppState) -> Vec<String> {
-    let cluster = web.backend.cluster(&web.config);
-    let down = cluster.nodes.values().filter(|node| node.is_down);
-    down.map(|node| node.info.name.clone()).collect()
+pub(crate) fn down_nodes(app: &AppState) -> Vec<String> {
+    let cluster = app.backend.cluster(&app.config);
+    let down_nodes = cluster.nodes.values().filter(|node| node.is_down);
+    down_nodes.map(|node| node.info.name.clone()).collect()
 }
 
 /// The URL of a key's primary; empty during a failover.
-pub(crate) fn url_of_primary(web: &AppState, key: &[u8]) -> String {
-    let cluster = web.backend.cluster(&web.config);
+pub(crate) fn url_of_primary(app: &AppState, key: &[u8]) -> String {
+    let cluster = app.backend.cluster(&app.config);
     let primary = cluster.primary(velodrome_ring::slot(key));
     let node = primary.and_then(|primary| cluster.nodes.get(&primary.node));
-    node.map_or_else(String::new, |node| url_of(web, &node.info))
+    node.map_or_else(String::new, |node| url_of(app, &node.info))
 }
 
 /// The node's client addresses. A disabled port is 0.
@@ -91,10 +91,10 @@ struct Addresses {
 /// Returns the addresses at which clients connect to this node.
 #[utoipa::path(get, path = "/addresses", tag = "Node", responses((status = 200, body = Addresses)))]
 async fn addresses(
-    State(web): State<AppState>,
+    State(app): State<AppState>,
     Extension(user): Extension<Arc<User>>,
 ) -> Json<Addresses> {
-    let config = &web.config;
+    let config = &app.config;
     let announced = config.announce.as_ref();
     Json(Addresses {
         host: announced.map(|address| address.host.clone()),
@@ -103,14 +103,14 @@ async fn addresses(
         needs_certificate: config.tls.client_certificates() == ClientCertificates::Yes,
         unix_socket: config.unix_socket.as_ref().map(|path| path.display().to_string()),
         memcached_port: config.memcached_port,
-        user: web.backend.users().get().anonymous_user().is_none().then(|| user.name.to_string()),
+        user: app.backend.users().get().anonymous_user().is_none().then(|| user.name.to_string()),
     })
 }
 
 #[derive(Serialize, ToSchema)]
 struct Overview {
     #[serde(rename = "copies")]
-    copies: ReplicaCounts,
+    replica_counts: ReplicaCounts,
     nodes: Vec<NodeOverview>,
 }
 
@@ -121,7 +121,7 @@ struct Overview {
 struct ReplicaCounts {
     /// The replication factor (`--replicas`).
     #[serde(rename = "wanted")]
-    wanted: usize,
+    replication_factor: usize,
     /// The lowest replica count of any key.
     fewest: usize,
     /// The fraction of slots (0 to 1) that have that lowest count.
@@ -138,7 +138,7 @@ impl ReplicaCounts {
         let fewest = counts.clone().min().unwrap_or(0);
         let groups = counts.filter(|count| *count == fewest).count();
         let share_with_fewest = groups as f64 / cluster.groups.len().max(1) as f64;
-        Self { wanted: cluster.layout.copies, fewest, share_with_fewest }
+        Self { replication_factor: cluster.layout.copies, fewest, share_with_fewest }
     }
 }
 
@@ -157,20 +157,20 @@ struct NodeOverview {
 /// Returns replica counts and each node's latest sample, without contacting other nodes.
 #[utoipa::path(get, path = "/cluster/overview", tag = "Cluster",
     responses((status = 200, body = Overview)))]
-async fn overview(State(web): State<AppState>) -> Json<Overview> {
-    let cluster = web.backend.cluster(&web.config);
+async fn overview(State(app): State<AppState>) -> Json<Overview> {
+    let cluster = app.backend.cluster(&app.config);
     let nodes = cluster.nodes.iter().map(|(id, node)| NodeOverview {
         name: node.info.name.clone(),
-        url: (node.info.http_port != 0).then(|| url_of(&web, &node.info)),
+        url: (node.info.http_port != 0).then(|| url_of(&app, &node.info)),
         is_down: node.is_down,
-        latest: web.observer.latest_of(*id),
+        latest: app.observer.latest_of(*id),
     });
-    Json(Overview { copies: ReplicaCounts::of(&cluster), nodes: nodes.collect() })
+    Json(Overview { replica_counts: ReplicaCounts::of(&cluster), nodes: nodes.collect() })
 }
 
 #[derive(Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-#[schema(as = Located)]
+#[schema(as = LocatedKey)]
 struct KeyLocation {
     key: String,
     slot: u16,
@@ -183,7 +183,7 @@ struct KeyLocation {
     all_nodes: Vec<String>,
     primary: Option<Replica>,
     #[serde(rename = "copies")]
-    copies: Vec<Replica>,
+    replicas: Vec<Replica>,
 }
 
 #[derive(Serialize, ToSchema)]
@@ -207,21 +207,21 @@ impl From<ReplicaLocation> for Replica {
     params(("key" = String, Path, description = "Percent-encoded")),
     responses((status = 200, body = KeyLocation)))]
 async fn locate(
-    State(web): State<AppState>,
+    State(app): State<AppState>,
     PathParams(key): PathParams,
 ) -> Result<Json<KeyLocation>, Problem> {
-    let text = web.gateway.call_text(&[b"CLUSTER", b"LOCATE", key.as_bytes()]).await?;
+    let text = app.gateway.call_text(&[b"CLUSTER", b"LOCATE", key.as_bytes()]).await?;
     let location: Location = parse_reply(&text)?;
-    let cluster = web.backend.cluster(&web.config);
-    let urls = location.copies.iter().map(|replica| url_of_name(&web, &cluster, &replica.node));
+    let cluster = app.backend.cluster(&app.config);
+    let urls = location.replicas.iter().map(|replica| url_of_name(&app, &cluster, &replica.node));
     Ok(Json(KeyLocation {
-        node_url: url_of_primary(&web, key.as_bytes()),
+        node_url: url_of_primary(&app, key.as_bytes()),
         all_nodes: urls.collect(),
         slot: location.slot,
         group: location.group,
         point: ring_position(slot_point(location.slot)),
         primary: location.primary.map(Replica::from),
-        copies: location.copies.into_iter().map(Replica::from).collect(),
+        replicas: location.replicas.into_iter().map(Replica::from).collect(),
         key,
     }))
 }
@@ -276,17 +276,17 @@ struct Member {
 /// Lists the nodes and their health.
 #[utoipa::path(get, path = "/cluster/info", tag = "Cluster",
     responses((status = 200, body = ClusterInfo)))]
-async fn info(State(web): State<AppState>) -> Result<Json<ClusterInfo>, Problem> {
-    let stats = stats_of_all(&web).await?;
+async fn info(State(app): State<AppState>) -> Result<Json<ClusterInfo>, Problem> {
+    let stats = stats_of_all(&app).await?;
     let uptimes: HashMap<String, u64> = (stats.nodes.into_iter())
-        .filter_map(|node| Some((node.name, node.figures?.uptime_ms / 1000)))
+        .filter_map(|node| Some((node.name, node.counters?.uptime_ms / 1000)))
         .collect();
-    let (cluster, now_ms) = (web.backend.cluster(&web.config), web.clock.now_ms());
+    let (cluster, now_ms) = (app.backend.cluster(&app.config), app.clock.now_ms());
     let nodes = cluster.nodes.values().map(|node| {
         let uptime = uptimes.get(&node.info.name).copied();
         let healthy = !node.is_down;
         Member {
-            url: url_of(&web, &node.info),
+            url: url_of(&app, &node.info),
             healthy,
             node_id: node.info.name.clone(),
             uptime,
@@ -298,12 +298,12 @@ async fn info(State(web): State<AppState>) -> Result<Json<ClusterInfo>, Problem>
     let active = cluster.nodes.values().filter(|node| !node.is_down);
     Ok(Json(ClusterInfo {
         coordinator: Coordinator {
-            port: web.config.announced_http_port(),
-            uptime: now_ms.saturating_sub(web.backend.identity().started_ms) / 1000,
+            port: app.config.announced_http_port(),
+            uptime: now_ms.saturating_sub(app.backend.identity().started_ms) / 1000,
         },
         ring: Ring {
             virtual_nodes: cluster.layout.virtual_nodes,
-            active_nodes: active.map(|node| url_of(&web, &node.info)).collect(),
+            active_nodes: active.map(|node| url_of(&app, &node.info)).collect(),
         },
         nodes: nodes.collect(),
     }))
@@ -312,8 +312,8 @@ async fn info(State(web): State<AppState>) -> Result<Json<ClusterInfo>, Problem>
 /// Gossip probes a node directly, indirectly, and once more before declaring it down.
 const FAILURES_UNTIL_DOWN: u32 = 3;
 
-pub(crate) async fn stats_of_all(web: &AppState) -> Result<ClusterStats, Problem> {
-    parse_reply(&web.gateway.call_text(&[b"CLUSTER", b"STATS"]).await?)
+pub(crate) async fn stats_of_all(app: &AppState) -> Result<ClusterStats, Problem> {
+    parse_reply(&app.gateway.call_text(&[b"CLUSTER", b"STATS"]).await?)
 }
 
 #[derive(Serialize, ToSchema)]
@@ -344,11 +344,11 @@ struct NodeTotals {
     node_url: String,
     /// Whether the node was reachable. If not, its counters are 0.
     #[serde(rename = "answers")]
-    answers: bool,
+    is_reachable: bool,
     /// 0 to 1; `null` without reads.
     hit_rate: Option<f64>,
     #[serde(flatten)]
-    figures: StatsCounters,
+    counters: StatsCounters,
 }
 
 /// The hit ratio; `None` if there were no reads.
@@ -360,21 +360,21 @@ pub(crate) fn hit_rate(hits: u64, misses: u64) -> Option<f64> {
 /// Returns statistics aggregated over all nodes.
 #[utoipa::path(get, path = "/cluster/stats", tag = "Cluster",
     responses((status = 200, body = ClusterTotals)))]
-async fn stats(State(web): State<AppState>) -> Result<Json<ClusterTotals>, Problem> {
-    let cluster = web.backend.cluster(&web.config);
-    let nodes = stats_of_all(&web).await?.nodes.into_iter().map(|node| {
-        let counters = node.figures.unwrap_or_default();
+async fn stats(State(app): State<AppState>) -> Result<Json<ClusterTotals>, Problem> {
+    let cluster = app.backend.cluster(&app.config);
+    let nodes = stats_of_all(&app).await?.nodes.into_iter().map(|node| {
+        let counters = node.counters.unwrap_or_default();
         NodeTotals {
-            node_url: url_of_name(&web, &cluster, &node.name),
+            node_url: url_of_name(&app, &cluster, &node.name),
             node_id: node.name,
-            answers: node.answers,
+            is_reachable: node.is_reachable,
             hit_rate: hit_rate(counters.hits, counters.misses),
-            figures: counters,
+            counters,
         }
     });
     let nodes: Vec<NodeTotals> = nodes.collect();
     let sum =
-        |counter: fn(&StatsCounters) -> u64| nodes.iter().map(|node| counter(&node.figures)).sum();
+        |counter: fn(&StatsCounters) -> u64| nodes.iter().map(|node| counter(&node.counters)).sum();
     let (hits, misses, bytes): (u64, u64, u64) =
         (sum(|it| it.hits), sum(|it| it.misses), sum(|it| it.memory_bytes));
     Ok(Json(ClusterTotals {
@@ -412,15 +412,15 @@ struct NodeState {
     primaries: usize,
     /// The number of groups of which it has a replica, including as primary.
     #[serde(rename = "copies")]
-    copies: usize,
+    replicas: usize,
     /// The number of groups that it is still synchronising as a new replica.
     learning: usize,
 }
 
 impl NodeState {
-    fn of(web: &AppState, node: NodeStatus, cluster: &Cluster) -> Self {
+    fn of(app: &AppState, node: NodeStatus, cluster: &Cluster) -> Self {
         Self {
-            url: url_of_name(web, cluster, &node.name),
+            url: url_of_name(app, cluster, &node.name),
             name: node.name,
             id: node.id,
             state: node.state,
@@ -431,7 +431,7 @@ impl NodeState {
             is_leader: node.is_leader,
             is_voter: node.is_voter,
             primaries: node.primaries,
-            copies: node.copies,
+            replicas: node.replicas,
             learning: node.learning,
         }
     }
@@ -449,17 +449,17 @@ struct ClusterStatus {
 /// Returns the Raft leader and the state of each node.
 #[utoipa::path(get, path = "/cluster/status", tag = "Cluster",
     responses((status = 200, body = ClusterStatus)))]
-async fn status(State(web): State<AppState>) -> Result<Json<ClusterStatus>, Problem> {
-    let Status { leader, term, nodes, this_node, .. } = status_of(&web).await?;
+async fn status(State(app): State<AppState>) -> Result<Json<ClusterStatus>, Problem> {
+    let Status { leader, term, nodes, this_node, .. } = status_of(&app).await?;
     // A single node is its own leader without an election.
     let leader = if nodes.len() == 1 { Some(this_node) } else { leader };
-    let cluster = web.backend.cluster(&web.config);
-    let nodes = nodes.into_iter().map(|node| NodeState::of(&web, node, &cluster)).collect();
+    let cluster = app.backend.cluster(&app.config);
+    let nodes = nodes.into_iter().map(|node| NodeState::of(&app, node, &cluster)).collect();
     Ok(Json(ClusterStatus { leader, term, nodes, timestamp: wall_ms() }))
 }
 
-pub(crate) async fn status_of(web: &AppState) -> Result<Status, Problem> {
-    parse_reply(&web.gateway.call_text(&[b"CLUSTER", b"STATUS"]).await?)
+pub(crate) async fn status_of(app: &AppState) -> Result<Status, Problem> {
+    parse_reply(&app.gateway.call_text(&[b"CLUSTER", b"STATUS"]).await?)
 }
 
 #[derive(Serialize, ToSchema)]
@@ -477,7 +477,7 @@ struct Topology {
     unserved: usize,
     misplaced: usize,
     #[serde(rename = "copies")]
-    copies: ReplicaCounts,
+    replica_counts: ReplicaCounts,
     nodes: Vec<NodeState>,
     /// Points on the ring, 0 to 1, each with the index of its node.
     ring: Vec<(f64, usize)>,
@@ -492,9 +492,9 @@ struct Topology {
 /// Returns the consistent-hashing ring and the placement of all groups.
 #[utoipa::path(get, path = "/cluster/topology", tag = "Cluster",
     responses((status = 200, body = Topology)))]
-async fn topology(State(web): State<AppState>) -> Result<Json<Topology>, Problem> {
-    let status = status_of(&web).await?;
-    let cluster = web.backend.cluster(&web.config);
+async fn topology(State(app): State<AppState>) -> Result<Json<Topology>, Problem> {
+    let status = status_of(&app).await?;
+    let cluster = app.backend.cluster(&app.config);
     let index: HashMap<NodeId, usize> = (cluster.nodes.values())
         .filter_map(|node| {
             let at = status.nodes.iter().position(|known| known.name == node.info.name)?;
@@ -506,15 +506,15 @@ async fn topology(State(web): State<AppState>) -> Result<Json<Topology>, Problem
         primary.map_or(-1, |at| *at as i32)
     });
     let replicas = cluster.groups.iter().map(|group| {
-        let copies = group.configuration.copies.iter();
-        copies.filter_map(|replica| index.get(&replica.node).copied()).collect()
+        let members = group.configuration.copies.iter();
+        members.filter_map(|replica| index.get(&replica.node).copied()).collect()
     });
     let cores = cluster.groups.iter().map(|group| {
         let primary = group.configuration.primary;
         primary.and_then(|primary| group.core(primary.node)).unwrap_or(0)
     });
     Ok(Json(Topology {
-        clustered: web.config.is_clustered(),
+        clustered: app.config.is_clustered(),
         leader: status.leader,
         term: status.term,
         this_node: status.this_node,
@@ -525,8 +525,8 @@ async fn topology(State(web): State<AppState>) -> Result<Json<Topology>, Problem
         copying: status.groups_copying,
         unserved: status.groups_unserved,
         misplaced: status.groups_misplaced,
-        copies: ReplicaCounts::of(&cluster),
-        nodes: status.nodes.into_iter().map(|node| NodeState::of(&web, node, &cluster)).collect(),
+        replica_counts: ReplicaCounts::of(&cluster),
+        nodes: status.nodes.into_iter().map(|node| NodeState::of(&app, node, &cluster)).collect(),
         ring: ring(&cluster, &index),
         owners: owners.collect(),
         replicas: replicas.collect(),
@@ -597,23 +597,23 @@ struct NodeAdded {
     responses((status = 200, body = NodeAdded), (status = 400, body = Problem),
         (status = 501, body = Problem, description = "Explains how to start the node so that it joins")))]
 async fn add_node(
-    State(web): State<AppState>,
+    State(app): State<AppState>,
     Extension(user): Extension<Arc<User>>,
     JsonBody(target): JsonBody<NodeUrl>,
 ) -> Result<Json<NodeAdded>, Problem> {
-    let cluster = web.backend.cluster(&web.config);
-    let (url, node) = target.find(&cluster, web.backend.id())?;
+    let cluster = app.backend.cluster(&app.config);
+    let (url, node) = target.find(&cluster, app.backend.id())?;
     if let Some(node) = node {
         let status = if node.is_down { "unhealthy" } else { "healthy" };
         return Ok(Json(NodeAdded { message: "Node added successfully", status }));
     }
     let own_address =
-        cluster.nodes.get(&web.backend.id()).map(|node| node.info.peer_address.clone());
+        cluster.nodes.get(&app.backend.id()).map(|node| node.info.peer_address.clone());
     let own_address = own_address.filter(|address| !address.is_empty());
     let local_peer = parse_peers(&format!("http://{url}")).ok().and_then(|mut found| found.pop());
     let local_peer = local_peer.filter(|node| node.http_port.is_some());
     // Readmit the node if it has left the cluster.
-    if web.gateway.call_text(&[b"CLUSTER", b"STAY", url.as_bytes()]).await.is_ok() {
+    if app.gateway.call_text(&[b"CLUSTER", b"STAY", url.as_bytes()]).await.is_ok() {
         return Ok(Json(NodeAdded { message: "Node added successfully", status: "joining" }));
     }
     let mut reason = "Nodes join on their own".to_owned();
@@ -624,7 +624,7 @@ async fn add_node(
             let text = format!("'{}' has no permission to run CLUSTER JOIN", user.name);
             return Err(Problem::new(StatusCode::FORBIDDEN, text));
         }
-        match invitation::invite(&web.config, &node).await {
+        match invitation::invite(&app.config, &node).await {
             Ok(()) => {
                 let (message, status) = ("Node added successfully", "joining");
                 return Ok(Json(NodeAdded { message, status }));
@@ -654,18 +654,18 @@ struct NodeRemoved {
     responses((status = 200, body = NodeRemoved), (status = 400, body = Problem),
         (status = 404, body = Problem)))]
 async fn remove_node(
-    State(web): State<AppState>,
+    State(app): State<AppState>,
     JsonBody(target): JsonBody<NodeUrl>,
 ) -> Result<Json<NodeRemoved>, Problem> {
-    let cluster = web.backend.cluster(&web.config);
-    let (url, node) = target.find(&cluster, web.backend.id())?;
+    let cluster = app.backend.cluster(&app.config);
+    let (url, node) = target.find(&cluster, app.backend.id())?;
     let Some(node) = node else {
         let text = format!("There is no node {url}");
         return Err(Problem::new(StatusCode::NOT_FOUND, text));
     };
     let operation: &[u8] = if node.is_down { b"FORGET" } else { b"LEAVE" };
     let args = [b"CLUSTER", operation, node.info.name.as_bytes()];
-    let message = web.gateway.call_text(&args).await?;
+    let message = app.gateway.call_text(&args).await?;
     Ok(Json(NodeRemoved { message, remaining_nodes: cluster.nodes.len() - 1 }))
 }
 
@@ -686,13 +686,13 @@ struct HealthResult {
 /// Checks that every node is reachable.
 #[utoipa::path(post, path = "/admin/health-check", tag = "Cluster",
     responses((status = 200, body = HealthCheckResponse)))]
-async fn check_health(State(web): State<AppState>) -> Result<Json<HealthCheckResponse>, Problem> {
-    let stats = tokio::time::timeout(Duration::from_secs(5), stats_of_all(&web)).await;
+async fn check_health(State(app): State<AppState>) -> Result<Json<HealthCheckResponse>, Problem> {
+    let stats = tokio::time::timeout(Duration::from_secs(5), stats_of_all(&app)).await;
     let reachable = stats.map_err(|_| Problem::timed_out())??.nodes;
-    let cluster = web.backend.cluster(&web.config);
+    let cluster = app.backend.cluster(&app.config);
     let results = cluster.nodes.values().map(|node| HealthResult {
-        node_url: url_of(&web, &node.info),
-        healthy: reachable.iter().any(|known| known.name == node.info.name && known.answers),
+        node_url: url_of(&app, &node.info),
+        healthy: reachable.iter().any(|known| known.name == node.info.name && known.is_reachable),
     });
     Ok(Json(HealthCheckResponse { message: "Health check completed", results: results.collect() }))
 }
@@ -710,7 +710,7 @@ struct OperationResponse {
     responses((status = 200, body = OperationResponse), (status = 400, body = Problem),
         (status = 404, body = Problem)))]
 async fn operate(
-    State(web): State<AppState>,
+    State(app): State<AppState>,
     PathParams((name, operation)): PathParams<(String, String)>,
 ) -> Result<Json<OperationResponse>, Problem> {
     if !["failover", "leave", "stay", "forget"].contains(&&*operation) {
@@ -719,5 +719,5 @@ async fn operate(
         return Err(Problem::new(StatusCode::NOT_FOUND, text));
     }
     let args = [b"CLUSTER", operation.as_bytes(), name.as_bytes()];
-    Ok(Json(OperationResponse { message: web.gateway.call_text(&args).await? }))
+    Ok(Json(OperationResponse { message: app.gateway.call_text(&args).await? }))
 }

@@ -106,10 +106,10 @@ struct Execution {
     responses((status = 200, body = CommandResponse), (status = 400, body = Problem),
         (status = 403, body = Problem)))]
 async fn command(
-    State(web): State<AppState>,
+    State(app): State<AppState>,
     JsonBody(Request { args, db }): JsonBody<Request>,
 ) -> Result<Json<CommandResponse>, Problem> {
-    let (db, databases) = (db.unwrap_or(0), web.config.databases);
+    let (db, databases) = (db.unwrap_or(0), app.config.databases);
     if db >= databases {
         return Err(Problem::bad_request(format!(
             "There is no database {db}: there are {databases}"
@@ -125,7 +125,7 @@ async fn command(
     add(&mut batch, &args)?;
     batch.add(&[b"CLIENT", b"COST", b"GET"]);
     batch.add(&[b"CLIENT", b"INFO"]);
-    let replies = web.gateway.run(batch).await?;
+    let replies = app.gateway.run(batch).await?;
     let [reply, cost, client] = &replies[..] else { return Err(Problem::bad_reply()) };
     let cost = cost.value();
     let runs = cost.items().iter().map(Value::items).map(|run| Execution {
@@ -135,9 +135,9 @@ async fn command(
         executed_us: microseconds(run.get(3)),
     });
     let ran_on: Vec<Execution> = runs.collect();
-    let received_by = (web.backend.identity().name, core_of(&text(Some(&client.value()))));
+    let received_by = (app.backend.identity().name, core_of(&text(Some(&client.value()))));
     let hops = ran_on.iter().filter(|run| (&*run.node, run.core) != received_by).count();
-    Ok(Json(CommandResponse { reply: typed(&reply.value()), ran_on, hops }))
+    Ok(Json(CommandResponse { reply: to_typed_json(&reply.value()), ran_on, hops }))
 }
 
 /// Rounds microseconds to one decimal, the precision of the measurement.
@@ -155,10 +155,13 @@ fn core_of(client: &str) -> u64 {
 }
 
 /// Converts a reply to JSON, tagged with its RESP type.
-fn typed(value: &Value<'_>) -> JsonValue {
-    let all = |values: &[Value<'_>]| values.iter().map(typed).collect::<Vec<_>>();
+fn to_typed_json(value: &Value<'_>) -> JsonValue {
+    let all = |values: &[Value<'_>]| values.iter().map(to_typed_json).collect::<Vec<_>>();
     let entries = |pairs: &[(Value<'_>, Value<'_>)]| {
-        pairs.iter().map(|(key, value)| json!([typed(key), typed(value)])).collect::<Vec<_>>()
+        pairs
+            .iter()
+            .map(|(key, value)| json!([to_typed_json(key), to_typed_json(value)]))
+            .collect::<Vec<_>>()
     };
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     match value {
@@ -185,7 +188,7 @@ fn typed(value: &Value<'_>) -> JsonValue {
         }
         Value::Set(values) => json!({ "type": "set", "items": all(values) }),
         Value::Map(pairs) => json!({ "type": "map", "entries": entries(pairs) }),
-        Value::Attributed { value, .. } => typed(value),
+        Value::Attributed { value, .. } => to_typed_json(value),
     }
 }
 
@@ -206,7 +209,7 @@ struct BinaryReplies {
 #[utoipa::path(post, path = "/commands/base64", tag = "Commands", request_body = BinaryCommands,
     responses((status = 200, body = BinaryReplies), (status = 400, body = Problem)))]
 async fn binary(
-    State(web): State<AppState>,
+    State(app): State<AppState>,
     JsonBody(BinaryCommands { commands }): JsonBody<BinaryCommands>,
 ) -> Result<Json<BinaryReplies>, Problem> {
     if commands.len() > COMMANDS_MAX {
@@ -222,7 +225,7 @@ async fn binary(
         let args: Result<Vec<_>, _> = args.iter().map(|it| BASE64_STANDARD.decode(it)).collect();
         add(&mut batch, &args.map_err(not_base64)?)?;
     }
-    let replies = web.gateway.run(batch).await?;
+    let replies = app.gateway.run(batch).await?;
     let replies = replies.iter().map(|reply| in_base64(&reply.value())).collect();
     Ok(Json(BinaryReplies { replies }))
 }

@@ -60,7 +60,7 @@ pub(crate) struct Batch {
     /// Whether a command may change the connection's state, so that it needs a RESET.
     needs_reset: bool,
     /// The byte offset of the caller's first command.
-    begin: usize,
+    setup_end: usize,
     /// The commands to record in the audit log.
     audited: Vec<&'static Spec>,
 }
@@ -118,7 +118,7 @@ impl Batch {
         assert_eq!(self.count, self.skipped.0, "setup commands must come first");
         self.add_stateful(args);
         self.skipped.0 += 1;
-        self.begin = self.bytes.len();
+        self.setup_end = self.bytes.len();
     }
 
     /// Runs the caller's commands, but not the setup commands, with this user's permissions.
@@ -128,7 +128,7 @@ impl Batch {
 
     /// Inserts a state-changing setup command just before the caller's commands.
     fn insert_setup(&mut self, args: &[&[u8]]) {
-        let commands = self.bytes.split_off(self.begin);
+        let commands = self.bytes.split_off(self.setup_end);
         encode_command(&mut self.bytes, args);
         self.bytes.extend(commands);
         (self.count, self.skipped.0, self.needs_reset) = (self.count + 1, self.skipped.0 + 1, true);
@@ -171,8 +171,8 @@ impl Reply {
     }
 
     /// Returns `part`, which must be a slice of this reply, without copying it.
-    pub(crate) fn share(&self, part: &[u8]) -> Bytes {
-        self.0.slice_ref(part)
+    pub(crate) fn share(&self, slice: &[u8]) -> Bytes {
+        self.0.slice_ref(slice)
     }
 }
 
@@ -201,11 +201,11 @@ impl Gateway {
 
     /// Runs a command. An error reply becomes a problem.
     pub(crate) async fn call(&self, args: &[&[u8]]) -> Result<Reply, Problem> {
-        self.call_at(None, args).await
+        self.call_with_consistency(None, args).await
     }
 
     /// Runs a command at this consistency level.
-    pub(crate) async fn call_at(
+    pub(crate) async fn call_with_consistency(
         &self,
         level: Option<Consistency>,
         args: &[&[u8]],
@@ -236,7 +236,7 @@ impl Gateway {
         // SELECT goes first: setup commands may select another database, and the user may lack
         // permission to run it.
         if let Ok(db @ 1..) = DATABASE.try_with(|db| *db) {
-            batch.begin = 0;
+            batch.setup_end = 0;
             batch.insert_setup(&[b"SELECT", db.to_string().as_bytes()]);
         }
         batch.reset();

@@ -94,7 +94,7 @@ impl RequestId {
 /// The outermost middleware: assigns the request ID, applies the rate limit, renders problems, and
 /// counts and logs the request.
 pub(crate) async fn wrap_request(
-    State(web): State<AppState>,
+    State(app): State<AppState>,
     mut request: Request,
     next: Next,
 ) -> Response {
@@ -103,7 +103,7 @@ pub(crate) async fn wrap_request(
     let (method, path) = (request.method().clone(), request.uri().path().to_owned());
     let peer = address(request.extensions());
     request.extensions_mut().insert(id.clone());
-    let mut response = match web.rate_limits.check(peer) {
+    let mut response = match app.rate_limits.check(peer) {
         Ok(()) => next.run(request).await,
         Err(problem) => problem.into_response(),
     };
@@ -128,7 +128,7 @@ pub(crate) async fn wrap_request(
         headers.insert(REQUEST_ID, id);
     }
     let (status, took_us) = (response.status().as_u16(), started.elapsed().as_micros() as u64);
-    web.http_counters.count(response.status().is_server_error(), took_us);
+    app.http_counters.count(response.status().is_server_error(), took_us);
     // A 503 from the readiness probe is normal during startup.
     if response.status().is_server_error() && path != "/ready" {
         tracing::warn!(id = id.0, %peer, %method, path, status, took_us, detail, "HTTP request failed");
@@ -158,13 +158,13 @@ fn address(extensions: &Extensions) -> IpAddr {
 /// Authenticates the request and stores the user in its extensions. The shards enforce command
 /// permissions.
 pub(crate) async fn require_user(
-    State(web): State<AppState>,
+    State(app): State<AppState>,
     mut request: Request,
     next: Next,
 ) -> Result<Response, Problem> {
     let peer = address(request.extensions());
-    let user = authenticate(&web, request.headers(), peer)?;
-    let db = database(request.uri().query().unwrap_or_default(), web.config.databases)?;
+    let user = authenticate(&app, request.headers(), peer)?;
+    let db = database(request.uri().query().unwrap_or_default(), app.config.databases)?;
     request.extensions_mut().insert(user.clone());
     Ok(DATABASE.scope(db, CALLER.scope((user, peer), next.run(request))).await)
 }
@@ -199,21 +199,21 @@ pub(crate) fn may_read_metrics(user: &Arc<User>) -> bool {
 }
 
 /// Authenticates a request by session cookie, by key, or as the anonymous user.
-fn authenticate(web: &AppState, headers: &HeaderMap, peer: IpAddr) -> Result<Arc<User>, Problem> {
+fn authenticate(app: &AppState, headers: &HeaderMap, peer: IpAddr) -> Result<Arc<User>, Problem> {
     let forbidden = |text: &str| Err(Problem::new(StatusCode::FORBIDDEN, text));
-    if is_cross_site(headers, &web.config.cors_origins) {
+    if is_cross_site(headers, &app.config.cors_origins) {
         return forbidden("Cross-site request rejected: allow its origin with --cors-origins");
     }
-    let users = web.backend.users().get();
+    let users = app.backend.users().get();
     // If CORS allows any origin, cross-site requests must not be able to use the session cookie.
-    let is_own = !allows_all(&web.config.cors_origins) || !is_cross_site(headers, &[]);
+    let is_own = !allows_all(&app.config.cors_origins) || !is_cross_site(headers, &[]);
     let session = session_token(headers).filter(|_| is_own);
     let session =
-        session.and_then(|token| web.sessions.authenticate(token, &users, Instant::now()));
+        session.and_then(|token| app.sessions.authenticate(token, &users, Instant::now()));
     // The session takes precedence: a browser may also send credentials meant for a proxy.
     let known = match (session, key(headers)) {
         (Some(user), _) => Ok(user),
-        (None, Some(key)) => verify_credentials(web, &key, peer),
+        (None, Some(key)) => verify_credentials(app, &key, peer),
         (None, None) => {
             let text = "Authentication required: send `Authorization: Bearer KEY`";
             Err(Problem::new(StatusCode::UNAUTHORIZED, text))
@@ -221,7 +221,7 @@ fn authenticate(web: &AppState, headers: &HeaderMap, peer: IpAddr) -> Result<Arc
     };
     let Some(anonymous) = users.anonymous_user().filter(|_| known.is_err()) else { return known };
     let host = header_text(headers, header::HOST).unwrap_or_default();
-    if !is_local_name(host, &web.config.cors_origins) {
+    if !is_local_name(host, &app.config.cors_origins) {
         return forbidden(
             "This host name is rejected without a password, to prevent DNS rebinding: use \
              localhost or the IP address, or set --requirepass",
@@ -233,19 +233,19 @@ fn authenticate(web: &AppState, headers: &HeaderMap, peer: IpAddr) -> Result<Arc
 /// Returns the user for an API key or password. Passwords, unlike API keys, can be guessed, so after
 /// too many failures from an address they are rejected unchecked until the next minute.
 pub(crate) fn verify_credentials(
-    web: &AppState,
+    app: &AppState,
     credentials: &str,
     peer: IpAddr,
 ) -> Result<Arc<User>, Problem> {
     let is_password = !access::is_key(credentials);
     let mut failed_attempts =
-        web.rate_limits.failed_attempts.lock().unwrap_or_else(PoisonError::into_inner);
+        app.rate_limits.failed_attempts.lock().unwrap_or_else(PoisonError::into_inner);
     let attempts = failed_attempts.entry(peer).or_default();
     if is_password && *attempts >= FAILED_ATTEMPTS_PER_MINUTE {
         let text = "Too many failed authentication attempts: try again in a minute";
         return Err(Problem::new(StatusCode::TOO_MANY_REQUESTS, text).retry_after(60));
     }
-    web.backend.users().get().authenticate_http(credentials).cloned().ok_or_else(|| {
+    app.backend.users().get().authenticate_http(credentials).cloned().ok_or_else(|| {
         *attempts += u32::from(is_password);
         Problem::new(StatusCode::UNAUTHORIZED, "The API key or password is not valid")
     })

@@ -23,8 +23,8 @@ const RESPONSE_BYTES_MAX: u64 = 64 << 10;
 
 /// Invites the nodes on this host that `--peers` lists by URL. Runs for as long as this node does,
 /// because a peer that restarts comes back standalone.
-pub(crate) async fn invite_local_peers(web: AppState) {
-    let config = &web.config;
+pub(crate) async fn invite_local_peers(app: AppState) {
+    let config = &app.config;
     let is_local_peer =
         |peer: &&Address| peer.http_port.is_some_and(|port| port != config.http_port);
     let local_peers: Vec<&Address> = config.peers.iter().filter(is_local_peer).collect();
@@ -45,7 +45,7 @@ pub(crate) async fn invite_local_peers(web: AppState) {
         }
         // A cluster forms only once all its nodes are running. Until then, let each keep serving
         // standalone.
-        if all_running || web.backend.is_member() {
+        if all_running || app.backend.is_member() {
             for node in standalone {
                 if let Err(reason) = invite(config, node).await
                     && warned.insert(node.to_string())

@@ -113,7 +113,7 @@ struct Listing {
 #[utoipa::path(get, path = "/keys", tag = "Keys", params(ListQuery, KeyEncoding),
     responses((status = 200, body = Listing)))]
 async fn keys(
-    State(web): State<AppState>,
+    State(app): State<AppState>,
     QueryParams(query): QueryParams<ListQuery>,
     QueryParams(encoding): QueryParams<KeyEncoding>,
 ) -> Result<Json<Listing>, Problem> {
@@ -122,8 +122,8 @@ async fn keys(
     let limit = check_limit(query.limit.unwrap_or(KEYS_MAX))?;
     let mut keys = Vec::new();
     let continues = query.cursor.as_ref().is_some_and(|cursor| !["", "0"].contains(&&**cursor));
-    let cursor = scan(&web, &glob, query.cursor, limit, &mut keys).await?;
-    let cluster = web.backend.cluster(&web.config);
+    let cursor = scan(&app, &glob, query.cursor, limit, &mut keys).await?;
+    let cluster = app.backend.cluster(&app.config);
     let mut per_node = BTreeMap::new();
     for key in &keys {
         let primary = cluster.primary(velodrome_ring::slot(key));
@@ -135,7 +135,7 @@ async fn keys(
     let mut total_count = keys.len() as u64;
     if glob == b"*" && (cursor.is_some() || continues) {
         // The user may lack permission to run DBSIZE.
-        let all = web.gateway.call(&[b"DBSIZE"]).await.map(|all| integer(Some(&all.value())));
+        let all = app.gateway.call(&[b"DBSIZE"]).await.map(|all| integer(Some(&all.value())));
         total_count = all.unwrap_or(0).max(total_count);
     }
     Ok(Json(Listing { pattern, total_count, per_node, keys, cursor }))
@@ -143,7 +143,7 @@ async fn keys(
 
 /// Scans until it has `limit` keys or reaches the step limit. Returns the cursor to continue from.
 async fn scan(
-    web: &AppState,
+    app: &AppState,
     pattern: &[u8],
     cursor: Option<String>,
     limit: usize,
@@ -158,10 +158,10 @@ async fn scan(
         let count = step.to_string();
         let args: [&[u8]; 6] =
             [b"SCAN", cursor.as_bytes(), b"MATCH", pattern, b"COUNT", count.as_bytes()];
-        let reply = web.gateway.call(&args).await?;
+        let reply = app.gateway.call(&args).await?;
         let value = reply.value();
-        let Value::Array(parts) = &value else { return Err(Problem::bad_reply()) };
-        let [next, Value::Array(keys)] = &parts[..] else { return Err(Problem::bad_reply()) };
+        let Value::Array(fields) = &value else { return Err(Problem::bad_reply()) };
+        let [next, Value::Array(keys)] = &fields[..] else { return Err(Problem::bad_reply()) };
         // A cursor cannot point inside a page, so retry with a smaller COUNT if the page exceeds the
         // limit.
         if keys.len() > limit - found.len() && step > 1 {
@@ -197,7 +197,7 @@ struct Tree {
     prefix: String,
     separator: String,
     #[serde(rename = "folders")]
-    folders: Vec<PrefixGroup>,
+    prefixes: Vec<PrefixGroup>,
     /// Keys with no further separator after the prefix.
     keys: Vec<Leaf>,
     /// The number of groups and keys omitted because the list was truncated.
@@ -230,7 +230,7 @@ struct Leaf {
 #[utoipa::path(get, path = "/keys/tree", tag = "Keys", params(TreeQuery, KeyEncoding),
     responses((status = 200, body = Tree)))]
 async fn tree(
-    State(web): State<AppState>,
+    State(app): State<AppState>,
     QueryParams(query): QueryParams<TreeQuery>,
     QueryParams(encoding): QueryParams<KeyEncoding>,
 ) -> Result<Json<Tree>, Problem> {
@@ -242,20 +242,20 @@ async fn tree(
         true => vec![0; LONGER_THAN_KEYS],
         false => encoding.decode("separator", &separator)?,
     };
-    let reply = web.gateway.call(&[b"KEYTREE", b"PREFIX", &start, b"SEPARATOR", &end]).await?;
+    let reply = app.gateway.call(&[b"KEYTREE", b"PREFIX", &start, b"SEPARATOR", &end]).await?;
     let value = reply.value();
-    let [folders, keys, folders_left_out, keys_left_out] = value.items() else {
+    let [prefixes, keys, omitted_prefixes, omitted_keys] = value.items() else {
         return Err(Problem::bad_reply());
     };
-    let folders = folders.items().iter().map(|folder| PrefixGroup::of(folder, encoding)).collect();
+    let prefixes = prefixes.items().iter().map(|group| PrefixGroup::of(group, encoding)).collect();
     let keys = keys.items().iter().map(|key| {
         let PrefixGroup { name, bytes, next_expiry_ms: ttl_ms, .. } =
             PrefixGroup::of(key, encoding);
         Leaf { name, bytes, ttl_ms }
     });
-    let omitted = [folders_left_out, keys_left_out].map(|sum| integer(sum.items().first()));
+    let omitted = [omitted_prefixes, omitted_keys].map(|sum| integer(sum.items().first()));
     let (keys, omitted) = (keys.collect(), omitted.iter().sum());
-    Ok(Json(Tree { prefix, separator, folders, keys, omitted }))
+    Ok(Json(Tree { prefix, separator, prefixes, keys, omitted }))
 }
 
 impl PrefixGroup {
@@ -295,10 +295,10 @@ struct KeyMetadata {
     params(("key" = String, Path, description = "Percent-encoded")),
     responses((status = 200, body = KeyMetadata), (status = 404, body = Problem)))]
 async fn about(
-    State(web): State<AppState>,
+    State(app): State<AppState>,
     PathParams(key): PathParams,
 ) -> Result<Json<KeyMetadata>, Problem> {
-    describe(&web, key, KeyEncoding::default()).await
+    describe(&app, key, KeyEncoding::default()).await
 }
 
 #[derive(Deserialize, IntoParams)]
@@ -312,15 +312,15 @@ struct AnyKey {
 #[utoipa::path(get, path = "/keys/about", tag = "Keys", params(AnyKey, KeyEncoding),
     responses((status = 200, body = KeyMetadata), (status = 404, body = Problem)))]
 async fn about_any(
-    State(web): State<AppState>,
+    State(app): State<AppState>,
     QueryParams(AnyKey { key }): QueryParams<AnyKey>,
     QueryParams(encoding): QueryParams<KeyEncoding>,
 ) -> Result<Json<KeyMetadata>, Problem> {
-    describe(&web, key, encoding).await
+    describe(&app, key, encoding).await
 }
 
 async fn describe(
-    web: &AppState,
+    app: &AppState,
     key: String,
     encoding: KeyEncoding,
 ) -> Result<Json<KeyMetadata>, Problem> {
@@ -335,7 +335,7 @@ async fn describe(
     batch.add(&[b"OBJECT", b"IDLETIME", name]);
     batch.add(&[b"OBJECT", b"ENCODING", name]);
     batch.add(&[b"OBJECT", b"VERSION", name]);
-    let replies = web.gateway.run(batch).await?;
+    let replies = app.gateway.run(batch).await?;
     // Check only the first two: the others fail for collections or under some eviction policies.
     for reply in replies.iter().take(2) {
         reply.checked().map_err(|problem| problem.with_key(&key))?;
@@ -384,14 +384,14 @@ struct Values {
 #[utoipa::path(post, path = "/mget", tag = "Keys", request_body = Names,
     responses((status = 200, body = Values), (status = 400, body = Problem)))]
 async fn mget(
-    State(web): State<AppState>,
+    State(app): State<AppState>,
     ConsistencyHeader(level): ConsistencyHeader,
     JsonBody(Names { keys }): JsonBody<Names>,
 ) -> Result<Json<Values>, Problem> {
     check_key_count(keys.len())?;
     let mut batch = Batch::with_consistency(level);
     keys.iter().for_each(|key| batch.add(&[b"GETITEM", key.as_bytes()]));
-    let replies = web.gateway.run(batch).await?;
+    let replies = app.gateway.run(batch).await?;
     let mut values = BTreeMap::new();
     for (key, reply) in keys.into_iter().zip(&replies) {
         reply.checked().map_err(|problem| problem.with_key(&key))?;
@@ -437,7 +437,7 @@ struct Message {
 #[utoipa::path(post, path = "/mset", tag = "Keys", request_body = Entries,
     responses((status = 200, body = Message), (status = 400, body = Problem)))]
 async fn mset(
-    State(web): State<AppState>,
+    State(app): State<AppState>,
     ConsistencyHeader(level): ConsistencyHeader,
     JsonBody(Entries { entries, ttl, ttl_ms }): JsonBody<Entries>,
 ) -> Result<Json<Message>, Problem> {
@@ -445,7 +445,7 @@ async fn mset(
     let ttl_ms = Some(requested_ttl_ms(ttl, ttl_ms)?.unwrap_or(0));
     let message = format!("{} values set successfully", entries.len());
     for (key, value) in entries {
-        let entry = KeyRequest { web: web.clone(), key, level };
+        let entry = KeyRequest { app: app.clone(), key, level };
         entry.write(&StoredValue::from_json(&value), ttl_ms, Condition::Always, None).await?;
     }
     Ok(Json(Message { message }))
@@ -478,7 +478,7 @@ struct Deleted {
 #[utoipa::path(post, path = "/keys/delete", tag = "Keys", params(KeyEncoding), request_body = Deletion,
     responses((status = 200, body = Deleted), (status = 400, body = Problem)))]
 async fn delete(
-    State(web): State<AppState>,
+    State(app): State<AppState>,
     QueryParams(encoding): QueryParams<KeyEncoding>,
     JsonBody(request): JsonBody<Deletion>,
 ) -> Result<Json<Deleted>, Problem> {
@@ -487,7 +487,7 @@ async fn delete(
     }
     let mut keys = Vec::new();
     let glob = encoding.decode("pattern", &request.pattern)?;
-    let cursor = scan(&web, &glob, request.cursor, DELETED_MAX, &mut keys).await?;
+    let cursor = scan(&app, &glob, request.cursor, DELETED_MAX, &mut keys).await?;
     let (mut bytes, mut deleted) = (0, 0);
     for chunk in keys.chunks(KEYS_MAX) {
         let mut batch = Batch::default();
@@ -495,7 +495,7 @@ async fn delete(
         if !request.dry_run {
             chunk.iter().for_each(|key| batch.add(&[b"UNLINK", key]));
         }
-        for (at, reply) in web.gateway.run(batch).await?.iter().enumerate() {
+        for (at, reply) in app.gateway.run(batch).await?.iter().enumerate() {
             let number = integer(Some(&reply.checked()?));
             match at < chunk.len() {
                 true => bytes += number,
@@ -541,19 +541,19 @@ struct Count {
 #[utoipa::path(get, path = "/hot-keys", tag = "Keys", params(Count, KeyEncoding),
     responses((status = 200, body = HotKeys)))]
 async fn hot_keys(
-    State(web): State<AppState>,
+    State(app): State<AppState>,
     QueryParams(Count { count }): QueryParams<Count>,
     QueryParams(encoding): QueryParams<KeyEncoding>,
 ) -> Result<Json<HotKeys>, Problem> {
-    let keys = hot_keys_of(&ranking(&web, b"HOTKEYS", count).await?, encoding);
+    let keys = hot_keys_of(&ranking(&app, b"HOTKEYS", count).await?, encoding);
     let first = keys.first().filter(|first| first.share > 0.0);
     let accesses = first.map_or(0, |first| (first.accesses as f64 / first.share).round() as u64);
     Ok(Json(HotKeys { window_ms: HOT_KEYS_WINDOW_MS, accesses, keys }))
 }
 
 /// Returns up to `count` (default 10) keys that each receive more than 1 % of all accesses.
-pub(crate) async fn hottest(web: &AppState, count: Option<usize>) -> Result<Vec<HotKey>, Problem> {
-    Ok(hot_keys_of(&ranking(web, b"HOTKEYS", count).await?, KeyEncoding::default()))
+pub(crate) async fn hottest(app: &AppState, count: Option<usize>) -> Result<Vec<HotKey>, Problem> {
+    Ok(hot_keys_of(&ranking(app, b"HOTKEYS", count).await?, KeyEncoding::default()))
 }
 
 fn hot_keys_of(reply: &Reply, encoding: KeyEncoding) -> Vec<HotKey> {
@@ -571,11 +571,11 @@ fn hot_keys_of(reply: &Reply, encoding: KeyEncoding) -> Vec<HotKey> {
 #[utoipa::path(get, path = "/big-keys", tag = "Keys", params(Count, KeyEncoding),
     responses((status = 200, body = BigKeys)))]
 async fn big_keys(
-    State(web): State<AppState>,
+    State(app): State<AppState>,
     QueryParams(Count { count }): QueryParams<Count>,
     QueryParams(encoding): QueryParams<KeyEncoding>,
 ) -> Result<Json<BigKeys>, Problem> {
-    let reply = ranking(&web, b"BIGKEYS", count).await?;
+    let reply = ranking(&app, b"BIGKEYS", count).await?;
     let value = reply.value();
     let keys = value.items().iter().map(|row| BigKey {
         key: encoding.encode_value(row.field("key")),
@@ -585,18 +585,18 @@ async fn big_keys(
     Ok(Json(BigKeys { keys: keys.collect() }))
 }
 
-async fn ranking(web: &AppState, command: &[u8], count: Option<usize>) -> Result<Reply, Problem> {
+async fn ranking(app: &AppState, command: &[u8], count: Option<usize>) -> Result<Reply, Problem> {
     let count = check_limit(count.unwrap_or(10))?.to_string();
-    web.gateway.call(&[command, b"COUNT", count.as_bytes()]).await
+    app.gateway.call(&[command, b"COUNT", count.as_bytes()]).await
 }
 
 /// Deletes all keys in all databases on all nodes.
 #[utoipa::path(post, path = "/flush", tag = "Keys", responses((status = 200, body = Flushed)))]
-async fn flush(State(web): State<AppState>) -> Result<Json<Flushed>, Problem> {
-    web.gateway.call(&[b"FLUSHALL"]).await?;
-    let cluster = web.backend.cluster(&web.config);
+async fn flush(State(app): State<AppState>) -> Result<Json<Flushed>, Problem> {
+    app.gateway.call(&[b"FLUSHALL"]).await?;
+    let cluster = app.backend.cluster(&app.config);
     let results = cluster.nodes.values().map(|node| FlushedNode {
-        node_url: cluster::url_of(&web, &node.info),
+        node_url: cluster::url_of(&app, &node.info),
         success: !node.is_down,
     });
     Ok(Json(Flushed { message: "Cache flushed successfully", results: results.collect() }))

@@ -126,7 +126,7 @@ pub fn start(
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(failed)?;
     let (stop, stopping) = watch::channel(false);
-    let web = AppState(Arc::new(Shared {
+    let app = AppState(Arc::new(Shared {
         gateway: Gateway::new(backend.clone()),
         backend,
         clock,
@@ -139,7 +139,7 @@ pub fn start(
     }));
     let body = move || {
         init_thread();
-        run(&runtime, &web, sockets);
+        run(&runtime, &app, sockets);
     };
     let thread = std::thread::Builder::new().name("http".to_owned()).spawn(body).map_err(failed)?;
     Ok(Http { stop, thread })
@@ -156,12 +156,12 @@ impl Http {
     }
 }
 
-fn run(runtime: &Runtime, web: &AppState, sockets: Vec<(OwnedFd, bool)>) {
+fn run(runtime: &Runtime, app: &AppState, sockets: Vec<(OwnedFd, bool)>) {
     runtime.block_on(async {
         let listener = |(socket, is_encrypted): (OwnedFd, bool)| {
             let socket = std::net::TcpListener::from(socket);
             socket.set_nonblocking(true)?;
-            let certificates = is_encrypted.then(|| web.backend.certificates().clone());
+            let certificates = is_encrypted.then(|| app.backend.certificates().clone());
             Ok(listener::Listener { socket: TcpListener::from_std(socket)?, certificates })
         };
         let listeners: io::Result<Vec<_>> = sockets.into_iter().map(listener).collect();
@@ -169,9 +169,9 @@ fn run(runtime: &Runtime, web: &AppState, sockets: Vec<(OwnedFd, bool)>) {
             Ok(listeners) => listeners,
             Err(error) => return tracing::error!(%error, "cannot serve the HTTP port"),
         };
-        let observing = tokio::spawn(observer::observe(web.clone()));
-        let inviting = tokio::spawn(invitation::invite_local_peers(web.clone()));
-        listener::serve(listeners, router(web), web.stop.clone()).await;
+        let observing = tokio::spawn(observer::observe(app.clone()));
+        let inviting = tokio::spawn(invitation::invite_local_peers(app.clone()));
+        listener::serve(listeners, router(app), app.stop.clone()).await;
         observing.abort();
         inviting.abort();
     });
@@ -184,15 +184,15 @@ async fn stopped(mut stop: watch::Receiver<bool>) {
 }
 
 /// Builds the router with all routes and their documentation.
-fn router(web: &AppState) -> Router {
-    let (api, description) = api(web);
+fn router(app: &AppState) -> Router {
+    let (api, description) = api(app);
     api.merge(pages::routes())
         .merge(docs::routes(description))
         .fallback(pages::not_found)
         .method_not_allowed_fallback(pages::method_not_allowed)
-        .layer(option_layer(cors(&web.config.cors_origins)))
-        .layer(from_fn_with_state(web.clone(), guard::wrap_request))
-        .with_state(web.clone())
+        .layer(option_layer(cors(&app.config.cors_origins)))
+        .layer(from_fn_with_state(app.clone(), guard::wrap_request))
+        .with_state(app.clone())
 }
 
 /// Builds the CORS layer for these origins.
@@ -220,7 +220,7 @@ fn cors(origins: &[String]) -> Option<CorsLayer> {
     Some(layer)
 }
 
-fn api(web: &AppState) -> (Router<AppState>, OpenApi) {
+fn api(app: &AppState) -> (Router<AppState>, OpenApi) {
     // Metrics and history compress well. The layer skips event streams.
     let gzip = CompressionLayer::new().quality(CompressionLevel::Fastest);
     // These routes bypass the shards' ACL checks, so they need a check of their own.
@@ -239,10 +239,10 @@ fn api(web: &AppState) -> (Router<AppState>, OpenApi) {
         .merge(snapshots::routes())
         .merge(console::routes())
         .merge(upstash::routes())
-        .route_layer(from_fn_with_state(web.clone(), guard::require_user));
+        .route_layer(from_fn_with_state(app.clone(), guard::require_user));
     // Unauthenticated routes get a small body limit.
     let public_routes =
         node::public_routes().layer(DefaultBodyLimit::max(UNAUTHENTICATED_BODY_MAX));
-    let limit = DefaultBodyLimit::max(web.config.http_body_max as usize);
+    let limit = DefaultBodyLimit::max(app.config.http_body_max as usize);
     authenticated.merge(public_routes).layer(limit).split_for_parts()
 }

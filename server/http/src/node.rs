@@ -70,13 +70,13 @@ struct Health {
 /// is `degraded` instead of `healthy`. Requires no authentication.
 #[utoipa::path(get, path = "/health", tag = "Node",
     responses((status = 200, body = Health), (status = 503, body = Problem)))]
-async fn health(State(web): State<AppState>) -> Result<Json<Health>, Problem> {
-    if !web.gateway.all_shards_respond().await {
+async fn health(State(app): State<AppState>) -> Result<Json<Health>, Problem> {
+    if !app.gateway.all_shards_respond().await {
         return Err(unavailable(
             "A shard is unresponsive: check the server log and restart the node",
         ));
     }
-    let health = Health::now(&web, "healthy");
+    let health = Health::now(&app, "healthy");
     let is_degraded = health.healthy_nodes < health.total_nodes;
     Ok(Json(Health { status: if is_degraded { "degraded" } else { "healthy" }, ..health }))
 }
@@ -85,14 +85,14 @@ async fn health(State(web): State<AppState>) -> Result<Json<Health>, Problem> {
 /// all keys can be served. Requires no authentication.
 #[utoipa::path(get, path = "/ready", tag = "Node",
     responses((status = 200, body = Health), (status = 503, body = Problem)))]
-async fn ready(State(web): State<AppState>) -> Result<Json<Health>, Problem> {
-    if web.backend.is_loading() {
+async fn ready(State(app): State<AppState>) -> Result<Json<Health>, Problem> {
+    if app.backend.is_loading() {
         return Err(unavailable("The node is loading its data"));
     }
-    if !web.backend.is_ready(&web.config) {
+    if !app.backend.is_ready(&app.config) {
         return Err(unavailable("The node is joining its cluster or synchronising its replicas"));
     }
-    let cluster = web.backend.cluster(&web.config);
+    let cluster = app.backend.cluster(&app.config);
     let is_served = |primary: Option<Member>| {
         let node = primary.and_then(|primary| cluster.nodes.get(&primary.node));
         node.is_some_and(|node| !node.is_down)
@@ -100,7 +100,7 @@ async fn ready(State(web): State<AppState>) -> Result<Json<Health>, Problem> {
     if !cluster.groups.iter().all(|group| is_served(group.configuration.primary)) {
         return Err(unavailable("Some keys cannot be served: their primary is down"));
     }
-    Ok(Json(Health::now(&web, "ready")))
+    Ok(Json(Health::now(&app, "ready")))
 }
 
 fn unavailable(text: &str) -> Problem {
@@ -108,15 +108,15 @@ fn unavailable(text: &str) -> Problem {
 }
 
 impl Health {
-    fn now(web: &AppState, status: &'static str) -> Self {
-        let now_ms = web.clock.now_ms();
-        let cluster = web.backend.cluster(&web.config);
+    fn now(app: &AppState, status: &'static str) -> Self {
+        let now_ms = app.clock.now_ms();
+        let cluster = app.backend.cluster(&app.config);
         Self {
             total_nodes: cluster.nodes.len(),
             healthy_nodes: cluster.nodes.values().filter(|node| !node.is_down).count(),
             status,
-            node_id: web.backend.identity().name.to_owned(),
-            uptime: now_ms.saturating_sub(web.backend.identity().started_ms) / 1000,
+            node_id: app.backend.identity().name.to_owned(),
+            uptime: now_ms.saturating_sub(app.backend.identity().started_ms) / 1000,
             timestamp: wall_ms(),
         }
     }
@@ -133,23 +133,23 @@ struct Login {
 #[utoipa::path(post, path = "/session", tag = "Node", request_body = Login,
     responses((status = 204), (status = 401, body = Problem)))]
 async fn begin_session(
-    State(web): State<AppState>,
+    State(app): State<AppState>,
     ClientIp(peer): ClientIp,
     extensions: Extensions,
     JsonBody(Login { key }): JsonBody<Login>,
 ) -> Result<Response, Problem> {
-    let user = guard::verify_credentials(&web, &key, peer)?;
+    let user = guard::verify_credentials(&app, &key, peer)?;
     let token = new_secret(SECRET_DIGITS)
         .map_err(|error| Problem::new(StatusCode::INTERNAL_SERVER_ERROR, error))?;
     let cookie = guard::cookie(&extensions, &token);
-    web.sessions.begin(token, user, Instant::now());
+    app.sessions.begin(token, user, Instant::now());
     cookie_response(&cookie)
 }
 
 /// Ends a browser session.
 #[utoipa::path(delete, path = "/session", tag = "Node", responses((status = 204)))]
-async fn end_session(State(web): State<AppState>, request: Request) -> Result<Response, Problem> {
-    guard::session_token(request.headers()).iter().for_each(|token| web.sessions.end(token));
+async fn end_session(State(app): State<AppState>, request: Request) -> Result<Response, Problem> {
+    guard::session_token(request.headers()).iter().for_each(|token| app.sessions.end(token));
     cookie_response(&guard::cookie(request.extensions(), ""))
 }
 
@@ -185,25 +185,25 @@ struct Node {
 /// Describes the node and the caller's role.
 #[utoipa::path(get, path = "/node", tag = "Node",
     responses((status = 200, body = Node), (status = 401, body = Problem)))]
-async fn node(State(web): State<AppState>, Extension(user): Extension<Arc<User>>) -> Json<Node> {
-    let Identity { driver, driver_fallback_reason: note, .. } = web.backend.identity();
+async fn node(State(app): State<AppState>, Extension(user): Extension<Arc<User>>) -> Json<Node> {
+    let Identity { driver, driver_fallback_reason: fallback_reason, .. } = app.backend.identity();
     let mut sum = Snapshot::default();
-    web.backend.gauges().iter().for_each(|gauges| sum.add(&gauges.snapshot()));
-    let databases = usize::from(web.config.databases);
+    app.backend.gauges().iter().for_each(|gauges| sum.add(&gauges.snapshot()));
+    let databases = usize::from(app.config.databases);
     Json(Node {
-        name: web.backend.identity().name.to_owned(),
+        name: app.backend.identity().name.to_owned(),
         version: env!("CARGO_PKG_VERSION"),
-        uptime_ms: web.clock.now_ms().saturating_sub(web.backend.identity().started_ms),
+        uptime_ms: app.clock.now_ms().saturating_sub(app.backend.identity().started_ms),
         driver: driver.to_owned(),
-        driver_note: (!note.is_empty()).then(|| note.to_owned()),
-        cores: web.backend.shard_count(),
-        clustered: web.config.is_clustered(),
-        resp_port: web.config.resp_port,
-        eviction_policy: web.backend.config().eviction.name(),
+        driver_note: (!fallback_reason.is_empty()).then(|| fallback_reason.to_owned()),
+        cores: app.backend.shard_count(),
+        clustered: app.config.is_clustered(),
+        resp_port: app.config.resp_port,
+        eviction_policy: app.backend.config().eviction.name(),
         role: Role::of(&user),
-        needs_key: web.backend.users().get().anonymous_user().is_none(),
+        needs_key: app.backend.users().get().anonymous_user().is_none(),
         database_items: sum.keys.iter().take(databases).copied().collect(),
-        nodes_down: cluster::down(&web),
+        nodes_down: cluster::down_nodes(&app),
     })
 }
 
@@ -230,15 +230,15 @@ struct Info {
 
 /// Describes the node's configuration.
 #[utoipa::path(get, path = "/info", tag = "Node", responses((status = 200, body = Info)))]
-async fn info(State(web): State<AppState>) -> Json<Info> {
-    let config = web.backend.config();
-    let limit = web.backend.memory_bytes_max();
+async fn info(State(app): State<AppState>) -> Json<Info> {
+    let config = app.backend.config();
+    let limit = app.backend.memory_bytes_max();
     Json(Info {
-        node_id: web.backend.identity().name.to_owned(),
+        node_id: app.backend.identity().name.to_owned(),
         version: env!("CARGO_PKG_VERSION"),
         port: config.announced_http_port(),
-        uptime: web.clock.now_ms().saturating_sub(web.backend.identity().started_ms) / 1000,
-        cores: web.backend.shard_count(),
+        uptime: app.clock.now_ms().saturating_sub(app.backend.identity().started_ms) / 1000,
+        cores: app.backend.shard_count(),
         max_size: config.max_items,
         max_memory_bytes: limit,
         default_ttl: config.default_ttl_ms.div_ceil(1000),
@@ -262,7 +262,7 @@ struct Stats {
     #[serde(rename = "memoryMB")]
     memory_mb: String,
     #[serde(flatten)]
-    figures: StatsCounters,
+    counters: StatsCounters,
     /// Seconds.
     uptime: u64,
     /// Unix time in milliseconds.
@@ -271,20 +271,20 @@ struct Stats {
 
 /// Returns the node's statistics since startup.
 #[utoipa::path(get, path = "/stats", tag = "Node", responses((status = 200, body = Stats)))]
-async fn stats(State(web): State<AppState>) -> Result<Json<Stats>, Problem> {
-    let all = cluster::stats_of_all(&web).await?.nodes;
-    let own = all.into_iter().find(|node| node.name == web.backend.identity().name);
-    let counters = own.and_then(|node| node.figures).unwrap_or_default();
+async fn stats(State(app): State<AppState>) -> Result<Json<Stats>, Problem> {
+    let all = cluster::stats_of_all(&app).await?.nodes;
+    let own = all.into_iter().find(|node| node.name == app.backend.identity().name);
+    let counters = own.and_then(|node| node.counters).unwrap_or_default();
     let hit_rate = cluster::hit_rate(counters.hits, counters.misses).unwrap_or(0.0);
     Ok(Json(Stats {
-        node_id: web.backend.identity().name.to_owned(),
+        node_id: app.backend.identity().name.to_owned(),
         size: counters.items,
-        max_size: web.backend.config().max_items,
+        max_size: app.backend.config().max_items,
         hit_rate: format!("{:.2}%", hit_rate * 100.0),
         memory_mb: format!("{:.2}", counters.memory_bytes as f64 / f64::from(1 << 20)),
         uptime: counters.uptime_ms / 1000,
         timestamp: wall_ms(),
-        figures: counters,
+        counters,
     }))
 }
 
@@ -307,8 +307,8 @@ struct SlowCommand {
 
 /// Returns the slow log.
 #[utoipa::path(get, path = "/slow-log", tag = "Node", responses((status = 200, body = SlowLog)))]
-async fn slow_log(State(web): State<AppState>) -> Result<Json<SlowLog>, Problem> {
-    let reply = web.gateway.call(&[b"SLOWLOG", b"GET", b"-1"]).await?;
+async fn slow_log(State(app): State<AppState>) -> Result<Json<SlowLog>, Problem> {
+    let reply = app.gateway.call(&[b"SLOWLOG", b"GET", b"-1"]).await?;
     let value = reply.value();
     let entries = value.items().iter().map(|entry| {
         let fields = entry.items();
@@ -335,9 +335,9 @@ struct Latencies {
 
 /// Returns latency percentiles for each command, with and without queueing time.
 #[utoipa::path(get, path = "/latency", tag = "Node", responses((status = 200, body = Latencies)))]
-async fn latency(State(web): State<AppState>) -> Json<Latencies> {
+async fn latency(State(app): State<AppState>) -> Json<Latencies> {
     Json(Latencies {
-        commands: by_command(web.backend.gauges()).map(CommandLatency::from).collect(),
+        commands: by_command(app.backend.gauges()).map(CommandLatency::from).collect(),
     })
 }
 
@@ -370,8 +370,8 @@ struct Segment {
 
 /// Returns the memory layout: every segment of every shard.
 #[utoipa::path(get, path = "/memory/map", tag = "Node", responses((status = 200, body = MemoryMap)))]
-async fn memory_map(State(web): State<AppState>) -> Result<Json<MemoryMap>, Problem> {
-    let reply = web.gateway.call(&[b"MEMORY", b"MAP"]).await?;
+async fn memory_map(State(app): State<AppState>) -> Result<Json<MemoryMap>, Problem> {
+    let reply = app.gateway.call(&[b"MEMORY", b"MAP"]).await?;
     let value = reply.value();
     let cores = value.items().iter().map(|core| cluster::parse_reply(&text(Some(core))));
     Ok(Json(MemoryMap { cores: cores.collect::<Result<_, _>>()? }))
@@ -379,12 +379,12 @@ async fn memory_map(State(web): State<AppState>) -> Result<Json<MemoryMap>, Prob
 
 /// Returns the predicted hit ratio at other memory limits, and memory and hits by key prefix.
 #[utoipa::path(get, path = "/memory/sizes", tag = "Node", responses((status = 200, body = SizingReport)))]
-async fn memory_sizes(State(web): State<AppState>) -> Result<Json<SizingReport>, Problem> {
-    sizes(&web).await.map(Json)
+async fn memory_sizes(State(app): State<AppState>) -> Result<Json<SizingReport>, Problem> {
+    sizes(&app).await.map(Json)
 }
 
-pub(crate) async fn sizes(web: &AppState) -> Result<SizingReport, Problem> {
-    let reply = web.gateway.call(&[b"MEMORY", b"FORECAST"]).await?;
+pub(crate) async fn sizes(app: &AppState) -> Result<SizingReport, Problem> {
+    let reply = app.gateway.call(&[b"MEMORY", b"FORECAST"]).await?;
     SizingReport::from_reply(&reply.value()).ok_or_else(Problem::bad_reply)
 }
 
@@ -407,14 +407,14 @@ struct Setting {
 
 /// Lists all settings.
 #[utoipa::path(get, path = "/settings", tag = "Node", responses((status = 200, body = Settings)))]
-async fn show_settings(State(web): State<AppState>) -> Result<Json<Settings>, Problem> {
-    let reply = web.gateway.call(&[b"CONFIG", b"GET", b"*"]).await?;
+async fn show_settings(State(app): State<AppState>) -> Result<Json<Settings>, Problem> {
+    let reply = app.gateway.call(&[b"CONFIG", b"GET", b"*"]).await?;
     let value = reply.value();
     let live: HashMap<String, String> = (value.items().chunks_exact(2))
         .map(|pair| (text(Some(&pair[0])), text(Some(&pair[1]))))
         .collect();
     let at_start: HashMap<_, _> =
-        redis_names::get(&web.config, &mut |_| true).into_iter().collect();
+        redis_names::get(&app.config, &mut |_| true).into_iter().collect();
     let unset = velodrome_config::Config::default();
     let settings = settings::all().map(|(group, setting)| {
         let redis_name = redis_names::mutable_name(setting.name);
@@ -424,7 +424,7 @@ async fn show_settings(State(web): State<AppState>) -> Result<Json<Settings>, Pr
         let changed = redis_name.and_then(|name| {
             live.get(name).filter(|value| Some(*value) != at_start.get(name)).cloned()
         });
-        let value = changed.unwrap_or_else(|| (setting.show)(&web.config));
+        let value = changed.unwrap_or_else(|| (setting.show)(&app.config));
         Setting {
             name: setting.name,
             value: if hidden && !value.is_empty() { "(hidden)".to_owned() } else { value },
@@ -443,7 +443,7 @@ async fn show_settings(State(web): State<AppState>) -> Result<Json<Settings>, Pr
         example = json!({"alert-p99-ms": "10"})),
     responses((status = 200, body = Settings), (status = 400, body = Problem)))]
 async fn change_settings(
-    web: State<AppState>,
+    app: State<AppState>,
     JsonBody(changes): JsonBody<BTreeMap<String, serde_json::Value>>,
 ) -> Result<Json<Settings>, Problem> {
     let mut args: Vec<Vec<u8>> = vec![b"CONFIG".to_vec(), b"SET".to_vec()];
@@ -460,7 +460,7 @@ async fn change_settings(
     }
     if args.len() > 2 {
         let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
-        web.gateway.call(&args).await?;
+        app.gateway.call(&args).await?;
     }
-    show_settings(web).await
+    show_settings(app).await
 }

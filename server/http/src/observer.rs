@@ -24,7 +24,7 @@ use velodrome_monitoring::history::History;
 use velodrome_monitoring::minute::Minute;
 use velodrome_monitoring::prometheus;
 use velodrome_monitoring::prometheus::{PersistenceState, Scrape};
-use velodrome_monitoring::sample::{Reading, Sample};
+use velodrome_monitoring::sample::{MetricsReading, Sample};
 use velodrome_monitoring::totals::Totals;
 use velodrome_process::usage::Process;
 use velodrome_ring::NodeId;
@@ -79,56 +79,56 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 /// Samples the node once a second until it shuts down.
-pub(crate) async fn observe(web: AppState) {
+pub(crate) async fn observe(app: AppState) {
     let mut clock = tokio::time::interval(INTERVAL);
     clock.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut minute = 0;
-    let mut before = web.backend.reading(web.clock.now_ms());
+    let mut before = app.backend.reading(app.clock.now_ms());
     loop {
         clock.tick().await;
-        let now = web.backend.reading(web.clock.now_ms());
+        let now = app.backend.reading(app.clock.now_ms());
         let sample = Sample::between(&before, &now);
-        evaluate_alerts(&web, &sample);
-        web.observer.broadcast("sample", &sample);
-        locked(&web.observer.history).push(&sample);
-        update_cluster_totals(&web, &now);
+        evaluate_alerts(&app, &sample);
+        app.observer.broadcast("sample", &sample);
+        locked(&app.observer.history).push(&sample);
+        update_cluster_totals(&app, &now);
         before = now;
-        web.gateway.close_idle();
-        if web.clock.now_ms() / 60_000 != minute {
-            minute = web.clock.now_ms() / 60_000;
-            web.rate_limits.start_new_minute();
+        app.gateway.close_idle();
+        if app.clock.now_ms() / 60_000 != minute {
+            minute = app.clock.now_ms() / 60_000;
+            app.rate_limits.start_new_minute();
         }
     }
 }
 
 /// Merges the other nodes' reports with this node's reading into the cluster totals.
-fn update_cluster_totals(web: &AppState, own: &Reading) {
-    let others = web.backend.take_reports().into_iter();
+fn update_cluster_totals(app: &AppState, own: &MetricsReading) {
+    let others = app.backend.take_reports().into_iter();
     let others =
         others.filter_map(|(node, json)| Some((node, serde_json::from_slice(&json).ok()?)));
-    let mut totals = locked(&web.observer.totals);
-    totals.update(own.at_ms, others.chain([(web.backend.id(), own.summed())]));
-    if web.config.is_clustered() {
-        let cluster = web.backend.cluster(&web.config);
+    let mut totals = locked(&app.observer.totals);
+    totals.update(own.at_ms, others.chain([(app.backend.id(), own.summed())]));
+    if app.config.is_clustered() {
+        let cluster = app.backend.cluster(&app.config);
         cluster
             .nodes
             .iter()
             .filter(|(_, node)| node.is_down)
             .for_each(|(id, _)| totals.forget(*id));
         let sample = totals.cluster_sample(own.at_ms);
-        web.observer.broadcast("cluster", &sample);
-        locked(&web.observer.cluster_history).push(&sample);
+        app.observer.broadcast("cluster", &sample);
+        locked(&app.observer.cluster_history).push(&sample);
     }
 }
 
 /// Evaluates the alerts, then logs and broadcasts any transitions.
-fn evaluate_alerts(web: &AppState, sample: &Sample) {
-    let mut alerts = locked(&web.observer.alerts);
+fn evaluate_alerts(app: &AppState, sample: &Sample) {
+    let mut alerts = locked(&app.observer.alerts);
     let changes = alerts.evaluate(
         sample.at_ms,
         sample,
-        &cluster_health(web),
-        &web.backend.config().alert_thresholds(),
+        &cluster_health(app),
+        &app.backend.config().alert_thresholds(),
     );
     for change in &changes {
         match change {
@@ -139,18 +139,18 @@ fn evaluate_alerts(web: &AppState, sample: &Sample) {
         }
     }
     if !changes.is_empty() {
-        web.observer.broadcast("alerts", &alerts.active().collect::<Vec<_>>());
+        app.observer.broadcast("alerts", &alerts.active().collect::<Vec<_>>());
     }
 }
 
-fn cluster_health(web: &AppState) -> ClusterHealth {
-    if !web.config.is_clustered() {
+fn cluster_health(app: &AppState) -> ClusterHealth {
+    if !app.config.is_clustered() {
         return ClusterHealth { nodes: 1, ..ClusterHealth::default() };
     }
-    let cluster = web.backend.cluster(&web.config);
+    let cluster = app.backend.cluster(&app.config);
     ClusterHealth {
         nodes: cluster.nodes.len(),
-        down: cluster::down(web),
+        down: cluster::down_nodes(app),
         misplaced: Progress::of(&cluster).misplaced,
     }
 }
@@ -178,10 +178,10 @@ impl Observer {
     responses((status = 200, description = "Server-sent events", content_type = "text/event-stream"),
         (status = 503, body = Problem)))]
 async fn live(
-    State(web): State<AppState>,
+    State(app): State<AppState>,
     Extension(user): Extension<Arc<User>>,
 ) -> Result<Sse<impl Stream<Item = Result<Event, Infallible>>>, Problem> {
-    let observer = &web.observer;
+    let observer = &app.observer;
     if observer.events.receiver_count() >= SUBSCRIBERS_MAX {
         let text = format!("This node already has {SUBSCRIBERS_MAX} live subscribers: close one");
         return Err(Problem::new(StatusCode::SERVICE_UNAVAILABLE, text).retry_after(10));
@@ -190,10 +190,10 @@ async fn live(
     let events = BroadcastStream::new(observer.events.subscribe()).filter_map(Result::ok);
     let active: Vec<Alert> = locked(&observer.alerts).active().cloned().collect();
     let first = tokio_stream::iter(Event::default().event("alerts").json_data(active).ok());
-    let stop = Box::pin(stopped(web.stop.clone()));
+    let stop = Box::pin(stopped(app.stop.clone()));
     // End the stream if the user's permission is revoked.
     let is_authorised = move |_: &_| {
-        web.backend.users().get().revalidate(&user).is_some_and(guard::may_read_metrics)
+        app.backend.users().get().revalidate(&user).is_some_and(guard::may_read_metrics)
     };
     let events = first.chain(events).take_while(is_authorised).map(Ok);
     Ok(Sse::new(futures_util::StreamExt::take_until(events, stop)).keep_alive(KeepAlive::default()))
@@ -207,10 +207,10 @@ struct Scope {
 }
 
 impl Scope {
-    fn history<'a>(&self, web: &'a AppState) -> MutexGuard<'a, History> {
-        match self.cluster == Some(true) && web.config.is_clustered() {
-            true => locked(&web.observer.cluster_history),
-            false => locked(&web.observer.history),
+    fn history<'a>(&self, app: &'a AppState) -> MutexGuard<'a, History> {
+        match self.cluster == Some(true) && app.config.is_clustered() {
+            true => locked(&app.observer.cluster_history),
+            false => locked(&app.observer.history),
         }
     }
 }
@@ -226,10 +226,10 @@ struct RecentSamples {
 #[utoipa::path(get, path = "/history", tag = "Metrics", params(Scope),
     responses((status = 200, body = RecentSamples), (status = 400, body = Problem)))]
 async fn history(
-    State(web): State<AppState>,
+    State(app): State<AppState>,
     QueryParams(scope): QueryParams<Scope>,
 ) -> Json<RecentSamples> {
-    Json(RecentSamples { samples: scope.history(&web).samples() })
+    Json(RecentSamples { samples: scope.history(&app).samples() })
 }
 
 #[derive(Serialize, ToSchema)]
@@ -241,8 +241,8 @@ struct Day {
 /// Returns per-minute metrics of the node or the cluster for the last 24 hours.
 #[utoipa::path(get, path = "/history/day", tag = "Metrics", params(Scope),
     responses((status = 200, body = Day), (status = 400, body = Problem)))]
-async fn day(State(web): State<AppState>, QueryParams(scope): QueryParams<Scope>) -> Json<Day> {
-    Json(Day { minutes: scope.history(&web).minutes() })
+async fn day(State(app): State<AppState>, QueryParams(scope): QueryParams<Scope>) -> Json<Day> {
+    Json(Day { minutes: scope.history(&app).minutes() })
 }
 
 #[derive(Serialize, ToSchema)]
@@ -254,8 +254,8 @@ struct AllAlerts {
 
 /// Lists firing and recently resolved alerts.
 #[utoipa::path(get, path = "/alerts", tag = "Metrics", responses((status = 200, body = AllAlerts)))]
-async fn alerts(State(web): State<AppState>) -> Json<AllAlerts> {
-    let alerts = locked(&web.observer.alerts);
+async fn alerts(State(app): State<AppState>) -> Json<AllAlerts> {
+    let alerts = locked(&app.observer.alerts);
     let (active, recent) = (alerts.active().cloned(), alerts.recent().cloned());
     Json(AllAlerts { active: active.collect(), recent: recent.collect() })
 }
@@ -263,46 +263,46 @@ async fn alerts(State(web): State<AppState>) -> Json<AllAlerts> {
 /// Returns all metrics in the Prometheus text format.
 #[utoipa::path(get, path = "/metrics", tag = "Metrics",
     responses((status = 200, body = String, content_type = "text/plain")))]
-async fn metrics(State(web): State<AppState>) -> Response {
-    let text = scrape(&web, prometheus::text).await;
+async fn metrics(State(app): State<AppState>) -> Response {
+    let text = scrape(&app, prometheus::text).await;
     ([(header::CONTENT_TYPE, prometheus::CONTENT_TYPE)], text).into_response()
 }
 
 /// Returns the Prometheus metrics as JSON.
 #[utoipa::path(get, path = "/metrics/json", tag = "Metrics",
     responses((status = 200, body = serde_json::Value)))]
-async fn metrics_as_json(State(web): State<AppState>) -> Json<serde_json::Value> {
-    Json(scrape(&web, prometheus::json).await)
+async fn metrics_as_json(State(app): State<AppState>) -> Json<serde_json::Value> {
+    Json(scrape(&app, prometheus::json).await)
 }
 
-async fn scrape<T>(web: &AppState, render: fn(&Scrape<'_>) -> T) -> T {
+async fn scrape<T>(app: &AppState, render: fn(&Scrape<'_>) -> T) -> T {
     // These two need the shards. If they time out, still export the other metrics.
-    let hot_keys = tokio::time::timeout(INTERVAL, keyspace::hottest(web, None)).await;
+    let hot_keys = tokio::time::timeout(INTERVAL, keyspace::hottest(app, None)).await;
     let hot_keys = hot_keys.ok().and_then(Result::ok).unwrap_or_default();
-    let sizes = tokio::time::timeout(INTERVAL, node::sizes(web)).await;
+    let sizes = tokio::time::timeout(INTERVAL, node::sizes(app)).await;
     let sizes = sizes.ok().and_then(Result::ok).unwrap_or_default();
-    let directory = web.config.data_dir.clone().filter(|_| web.backend.has_snapshots());
+    let directory = app.config.data_dir.clone().filter(|_| app.backend.has_snapshots());
     let state = tokio::task::spawn_blocking(move || directory.map(|it| saved::state(&it)));
     let (saved_at, aof_bytes) = match state.await {
         Ok(Some(Ok((saved_at, aof_bytes)))) => (saved_at, Some(aof_bytes)),
         _ => (None, None),
     };
-    let has_aof = web.backend.is_aof_enabled();
+    let has_aof = app.backend.is_aof_enabled();
     let saved = PersistenceState {
         snapshot_at_s: saved_at.and_then(|at| Some(at.duration_since(UNIX_EPOCH).ok()?.as_secs())),
         aof_bytes: aof_bytes.filter(|_| has_aof),
     };
     render(&Scrape {
-        identity: web.backend.identity(),
-        gauges: web.backend.gauges(),
-        certificate_expires_s: web.backend.certificates().expires_s(),
-        config: &web.backend.config(),
-        reading: &web.backend.reading(web.clock.now_ms()),
-        cluster: &cluster_health(web),
+        identity: app.backend.identity(),
+        gauges: app.backend.gauges(),
+        certificate_expires_s: app.backend.certificates().expires_s(),
+        config: &app.backend.config(),
+        reading: &app.backend.reading(app.clock.now_ms()),
+        cluster: &cluster_health(app),
         process: &Process::read(),
         hot_keys: &hot_keys,
         sizes: &sizes,
-        http_counters: &web.http_counters,
+        http_counters: &app.http_counters,
         persistence: saved,
     })
 }

@@ -78,15 +78,15 @@ impl Snapshot {
 }
 
 /// The data directory; `None` if persistence is disabled.
-fn data_directory(web: &AppState) -> Option<PathBuf> {
-    web.config.data_dir.clone().filter(|_| web.backend.has_snapshots())
+fn data_directory(app: &AppState) -> Option<PathBuf> {
+    app.config.data_dir.clone().filter(|_| app.backend.has_snapshots())
 }
 
-async fn directory(web: &AppState) -> Result<PathBuf, Problem> {
-    match data_directory(web) {
+async fn directory(app: &AppState) -> Result<PathBuf, Problem> {
+    match data_directory(app) {
         Some(directory) => Ok(directory),
         None => {
-            let port = web.config.http_port.to_string();
+            let port = app.config.http_port.to_string();
             on_disk(move || fallback_directory(&port)).await
         }
     }
@@ -160,7 +160,7 @@ struct SavedTo {
 #[utoipa::path(method(get, post), path = "/save", tag = "Older routes", params(Snapshot),
     responses((status = 200, body = SavedTo), (status = 400, body = Problem)))]
 async fn save(
-    State(web): State<AppState>,
+    State(app): State<AppState>,
     Extension(user): Extension<Arc<User>>,
     QueryParams(snapshot): QueryParams<Snapshot>,
     method: Method,
@@ -169,17 +169,17 @@ async fn save(
     reject_unverifiable_get(&method, &headers)?;
     snapshot.check()?;
     check_permission(&user)?;
-    let path = match (data_directory(&web), snapshot.file) {
+    let path = match (data_directory(&app), snapshot.file) {
         (Some(directory), file) => {
-            web.gateway.call(&[b"SAVE"]).await?;
+            app.gateway.call(&[b"SAVE"]).await?;
             match file {
                 Some(file) => Some(on_disk(move || saved::save_as(&directory, &file)).await?),
                 None => None,
             }
         }
         (None, file) => {
-            let directory = directory(&web).await?;
-            Some(write_all(&web, &directory, file.as_deref().unwrap_or(DEFAULT_NAME)).await?)
+            let directory = directory(&app).await?;
+            Some(write_all(&app, &directory, file.as_deref().unwrap_or(DEFAULT_NAME)).await?)
         }
     };
     if prefers(&headers, "text/plain") {
@@ -190,7 +190,7 @@ async fn save(
 }
 
 /// Reads all items as a client would and writes them to a snapshot. Returns its path.
-async fn write_all(web: &AppState, directory: &Path, name: &str) -> Result<PathBuf, Problem> {
+async fn write_all(app: &AppState, directory: &Path, name: &str) -> Result<PathBuf, Problem> {
     let mut random = [0; 8];
     getrandom::fill(&mut random).map_err(|_| Problem::bad_reply())?;
     let run = u64::from_le_bytes(random);
@@ -206,13 +206,13 @@ async fn write_all(web: &AppState, directory: &Path, name: &str) -> Result<PathB
     .await?;
     let written = async {
         let mut writer = FrameWriter { run, next: 1, records: Vec::new() };
-        for db in 0..web.config.databases {
+        for db in 0..app.config.databases {
             let mut cursor = Some("0".to_owned());
             while let Some(from) = cursor {
-                let (next, mut pending) = keys_from(web, db, &from).await?;
+                let (next, mut pending) = keys_from(app, db, &from).await?;
                 cursor = next;
                 while let Some(keys) = pending.pop() {
-                    match read_items(web, db, &keys, &mut writer.records).await {
+                    match read_items(app, db, &keys, &mut writer.records).await {
                         // The replies exceeded the batch size limit: retry in halves.
                         Err(problem) if problem.status == 507 && keys.len() > 1 => {
                             pending.extend(keys.chunks(keys.len().div_ceil(2)).map(<[_]>::to_vec));
@@ -272,14 +272,14 @@ type Keys = Vec<Vec<u8>>;
 
 /// Scans one page of a database. Returns the next cursor and the keys in batches.
 async fn keys_from(
-    web: &AppState,
+    app: &AppState,
     db: u8,
     cursor: &str,
 ) -> Result<(Option<String>, Vec<Keys>), Problem> {
     let mut batch = Batch::default();
     batch.add_setup(&[b"SELECT", db.to_string().as_bytes()]);
     batch.add(&[b"SCAN", cursor.as_bytes(), b"COUNT", b"1000"]);
-    let replies = web.gateway.run(batch).await?;
+    let replies = app.gateway.run(batch).await?;
     let page = replies.first().ok_or_else(Problem::bad_reply)?.checked()?;
     let [next, keys] = page.items() else { return Err(Problem::bad_reply()) };
     let next = text(Some(next));
@@ -294,7 +294,7 @@ fn bytes_of<'a>(value: &'a Value<'_>) -> &'a [u8] {
 
 /// Appends the items of these keys to `records`.
 async fn read_items(
-    web: &AppState,
+    app: &AppState,
     db: u8,
     keys: &[Vec<u8>],
     records: &mut Vec<u8>,
@@ -304,8 +304,8 @@ async fn read_items(
     // Saving a key must not count as an access for eviction.
     batch.add_setup(&[b"CLIENT", b"NO-TOUCH", b"ON"]);
     keys.iter().for_each(|key| batch.add(&[b"GETITEM", key]));
-    let (now_ms, replies) = (wall_ms(), web.gateway.run(batch).await?);
-    let mut expiry_times = field_expiry_times(web, db, keys, &replies).await?;
+    let (now_ms, replies) = (wall_ms(), app.gateway.run(batch).await?);
+    let mut expiry_times = field_expiry_times(app, db, keys, &replies).await?;
     for (key, reply) in keys.iter().zip(replies) {
         // Skip keys that expired or were deleted after the scan.
         let Value::Array(fields) = reply.checked()? else { continue };
@@ -314,9 +314,9 @@ async fn read_items(
         };
         let kind = matches!(value, Value::Array(_)).then(|| kind_of_flags(*flags as u32));
         let rows = match (value, kind) {
-            (Value::Array(parts), Some(kind)) => {
+            (Value::Array(elements), Some(kind)) => {
                 let mut expiry_times = expiry_times.remove(key).unwrap_or_default().into_iter();
-                let rows = rows_of(parts, kind).map(|row| match expiry_times.next() {
+                let rows = rows_of(elements, kind).map(|row| match expiry_times.next() {
                     Some(expires_at_ms) => Row::with_expiry(row.name, row.value, expires_at_ms),
                     None => row,
                 });
@@ -339,7 +339,7 @@ async fn read_items(
 
 /// Queries the field expiry times of the hashes that GETITEM flags as having any; 0 means no expiry.
 async fn field_expiry_times(
-    web: &AppState,
+    app: &AppState,
     db: u8,
     keys: &[Vec<u8>],
     items: &[Reply],
@@ -348,11 +348,11 @@ async fn field_expiry_times(
     batch.add_setup(&[b"SELECT", db.to_string().as_bytes()]);
     for (key, item) in keys.iter().zip(items) {
         let Value::Array(fields) = item.checked()? else { continue };
-        if let [_, _, Value::Integer(flags), Value::Array(parts)] = &fields[..]
+        if let [_, _, Value::Integer(flags), Value::Array(elements)] = &fields[..]
             && *flags == i64::from(EXPIRING_HASH_FLAGS)
         {
-            let count = (parts.len() / 2).to_string();
-            let names = parts.chunks_exact(2).map(|field| bytes_of(&field[0]));
+            let count = (elements.len() / 2).to_string();
+            let names = elements.chunks_exact(2).map(|field| bytes_of(&field[0]));
             let args = [b"HPEXPIRETIME", &key[..], b"FIELDS", count.as_bytes()].into_iter();
             batch.add(&args.chain(names).collect::<Vec<_>>());
             queried.push(key.clone());
@@ -367,17 +367,17 @@ async fn field_expiry_times(
         Value::Integer(expires_at_ms) => u64::try_from(*expires_at_ms).unwrap_or(0),
         _ => 0,
     };
-    let replies = web.gateway.run(batch).await?.into_iter();
+    let replies = app.gateway.run(batch).await?.into_iter();
     let expiries =
         replies.map(|reply| Ok(reply.checked()?.items().iter().map(expiry_of).collect()));
     queried.into_iter().zip(expiries).map(|(key, expiries)| Ok((key, expiries?))).collect()
 }
 
 /// The rows of a collection in the reply to GETITEM.
-fn rows_of<'a>(parts: &'a [Value<'_>], kind: Kind) -> impl Iterator<Item = Row<'a>> {
+fn rows_of<'a>(elements: &'a [Value<'_>], kind: Kind) -> impl Iterator<Item = Row<'a>> {
     let has_pairs = matches!(kind, Kind::Hash | Kind::Sorted | Kind::Stream);
-    parts.chunks_exact(if has_pairs { 2 } else { 1 }).map(move |part| {
-        let (name, second) = (bytes_of(&part[0]), part.get(1).map_or(&b""[..], bytes_of));
+    elements.chunks_exact(if has_pairs { 2 } else { 1 }).map(move |element| {
+        let (name, second) = (bytes_of(&element[0]), element.get(1).map_or(&b""[..], bytes_of));
         match kind {
             Kind::Sorted => Row::scored(name, parse_f64(second).unwrap_or(0.0)),
             _ => Row { name, value: second, score: 0.0 },
@@ -418,7 +418,7 @@ fn open(directory: &Path, name: Option<&str>, now_ms: u64) -> io::Result<Opened>
     responses((status = 200, body = LegacySuccess), (status = 400, body = Problem),
         (status = 404, body = Problem), (status = 422, body = Problem)))]
 async fn load(
-    State(web): State<AppState>,
+    State(app): State<AppState>,
     Extension(user): Extension<Arc<User>>,
     QueryParams(snapshot): QueryParams<Snapshot>,
     method: Method,
@@ -427,9 +427,9 @@ async fn load(
     reject_unverifiable_get(&method, &headers)?;
     snapshot.check()?;
     check_permission(&user)?;
-    let (directory, now_ms) = (directory(&web).await?, wall_ms());
+    let (directory, now_ms) = (directory(&app).await?, wall_ms());
     let dir = saved::saved_dir(&directory);
-    let file = match data_directory(&web) {
+    let file = match data_directory(&app) {
         Some(_) => snapshot.file,
         None => snapshot.file.or_else(|| Some(DEFAULT_NAME.to_owned())),
     };
@@ -442,13 +442,13 @@ async fn load(
         _ => problem,
     })?;
     let count = match opened {
-        Opened::Native(items) => load_native(&web, items).await?,
-        Opened::Json(items) => load_json(&web, &items).await?,
+        Opened::Native(items) => load_native(&app, items).await?,
+        Opened::Json(items) => load_json(&app, &items).await?,
     };
     Ok(LegacySuccess::respond(&headers, format!("{count} keys loaded").into(), "OK"))
 }
 
-async fn load_native(web: &AppState, mut items: SnapshotReader) -> Result<usize, Problem> {
+async fn load_native(app: &AppState, mut items: SnapshotReader) -> Result<usize, Problem> {
     let mut count = 0;
     while let Some((records, rest)) = on_disk(move || items.read()).await? {
         items = rest;
@@ -463,12 +463,12 @@ async fn load_native(web: &AppState, mut items: SnapshotReader) -> Result<usize,
             }
             count += usize::from(restore(&effect.change, wall_ms(), &mut batch));
         }
-        run(web, batch).await?;
+        run(app, batch).await?;
     }
     Ok(count)
 }
 
-async fn load_json(web: &AppState, items: &[JsonItem]) -> Result<usize, Problem> {
+async fn load_json(app: &AppState, items: &[JsonItem]) -> Result<usize, Problem> {
     let mut count = 0;
     for chunk in items.chunks(KEYS_PER_BATCH) {
         let mut batch = Batch::default();
@@ -483,14 +483,14 @@ async fn load_json(web: &AppState, items: &[JsonItem]) -> Result<usize, Problem>
             };
             count += usize::from(restore(&change, wall_ms(), &mut batch));
         }
-        run(web, batch).await?;
+        run(app, batch).await?;
     }
     Ok(count)
 }
 
 /// Runs a batch and fails on the first error reply.
-async fn run(web: &AppState, batch: Batch) -> Result<(), Problem> {
-    let replies = web.gateway.run(batch).await?;
+async fn run(app: &AppState, batch: Batch) -> Result<(), Problem> {
+    let replies = app.gateway.run(batch).await?;
     replies.iter().try_for_each(|reply| reply.checked().map(drop))
 }
 
@@ -528,14 +528,14 @@ fn restore(change: &Change<'_>, now_ms: u64, batch: &mut Batch) -> bool {
 #[utoipa::path(post, path = "/snapshot", tag = "Older routes",
     responses((status = 200, body = LegacySuccess), (status = 400, body = Problem),
         (status = 501, body = Problem, description = "There is no data directory")))]
-async fn snapshot(State(web): State<AppState>, headers: HeaderMap) -> Result<Response, Problem> {
-    if data_directory(&web).is_none() {
+async fn snapshot(State(app): State<AppState>, headers: HeaderMap) -> Result<Response, Problem> {
+    if data_directory(&app).is_none() {
         return Err(Problem::not_implemented(
             "Persistence is disabled on this node: use /save, or start it with --data-dir (in \
              a cluster, also with --appendonly)",
         ));
     }
-    web.gateway.call(&[b"BGSAVE"]).await?;
+    app.gateway.call(&[b"BGSAVE"]).await?;
     Ok(LegacySuccess::respond(&headers, "Snapshot started".into(), "Snapshot started"))
 }
 
@@ -552,8 +552,8 @@ struct Saved {
 /// Lists the latest snapshot and all named snapshots.
 #[utoipa::path(get, path = "/snapshots", tag = "Older routes",
     responses((status = 200, body = [Saved])))]
-async fn snapshots(State(web): State<AppState>) -> Result<Json<Vec<Saved>>, Problem> {
-    let directory = directory(&web).await?;
+async fn snapshots(State(app): State<AppState>) -> Result<Json<Vec<Saved>>, Problem> {
+    let directory = directory(&app).await?;
     let saved = on_disk(move || saved::list(&directory)).await?.into_iter().map(|found| Saved {
         file: found.name,
         bytes: found.bytes,

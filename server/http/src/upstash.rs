@@ -31,12 +31,12 @@ pub(crate) fn routes() -> OpenApiRouter<AppState> {
         example = json!(["SET", "visits", 41])),
     responses((status = 200, body = JsonValue), (status = 400, body = Problem)))]
 async fn command(
-    State(web): State<AppState>,
+    State(app): State<AppState>,
     headers: HeaderMap,
     JsonArray(args): JsonArray<AnyJson>,
 ) -> Result<Json<JsonValue>, Problem> {
     let batch = batch_of(vec![args])?;
-    let replies = web.gateway.run(batch).await?;
+    let replies = app.gateway.run(batch).await?;
     match replies.first().map_or(Value::Null, Reply::value) {
         Value::Error(error) => Err(Problem::bad_request(String::from_utf8_lossy(error))),
         value => Ok(Json(outcome(&value, wants_base64(&headers)))),
@@ -49,12 +49,12 @@ async fn command(
         example = json!([["INCR", "visits"], ["EXPIRE", "visits", 3600]])),
     responses((status = 200, body = Vec<JsonValue>), (status = 400, body = Problem)))]
 async fn pipeline(
-    State(web): State<AppState>,
+    State(app): State<AppState>,
     headers: HeaderMap,
     JsonArray(commands): JsonArray<Vec<AnyJson>>,
 ) -> Result<Json<Vec<JsonValue>>, Problem> {
     let batch = batch_of(commands)?;
-    let (replies, base64) = (web.gateway.run(batch).await?, wants_base64(&headers));
+    let (replies, base64) = (app.gateway.run(batch).await?, wants_base64(&headers));
     Ok(Json(replies.iter().map(|reply| outcome(&reply.value(), base64)).collect()))
 }
 
@@ -64,14 +64,14 @@ async fn pipeline(
         example = json!([["INCR", "visits"], ["EXPIRE", "visits", 3600]])),
     responses((status = 200, body = Vec<JsonValue>), (status = 400, body = Problem)))]
 async fn transaction(
-    State(web): State<AppState>,
+    State(app): State<AppState>,
     headers: HeaderMap,
     JsonArray(mut commands): JsonArray<Vec<AnyJson>>,
 ) -> Result<Json<Vec<JsonValue>>, Problem> {
     commands.insert(0, vec![json!("MULTI").into()]);
     commands.push(vec![json!("EXEC").into()]);
     let batch = batch_of(commands)?;
-    let (replies, base64) = (web.gateway.run(batch).await?, wants_base64(&headers));
+    let (replies, base64) = (app.gateway.run(batch).await?, wants_base64(&headers));
     let executed = replies.last().map_or(Value::Null, Reply::value);
     if let Value::Error(_) = executed {
         // The first error is more informative than EXECABORT.
@@ -106,11 +106,11 @@ fn outcome(reply: &Value<'_>, base64: bool) -> JsonValue {
         Value::Error(error) => json!({ "error": String::from_utf8_lossy(error) }),
         // The Upstash client does not decode a top-level OK, but does decode every string in a list.
         Value::Simple(b"OK") | Value::Bulk(b"OK") => json!({ "result": "OK" }),
-        other => json!({ "result": plain(other, base64) }),
+        other => json!({ "result": to_plain_json(other, base64) }),
     }
 }
 
-fn plain(value: &Value<'_>, base64: bool) -> JsonValue {
+fn to_plain_json(value: &Value<'_>, base64: bool) -> JsonValue {
     let text = |bytes: &[u8]| match base64 {
         true => BASE64_STANDARD.encode(bytes).into(),
         false => String::from_utf8_lossy(bytes).into(),
@@ -118,7 +118,7 @@ fn plain(value: &Value<'_>, base64: bool) -> JsonValue {
     match value {
         Value::Integer(number) => (*number).into(),
         Value::Array(values) | Value::Set(values) => {
-            values.iter().map(|value| plain(value, base64)).collect()
+            values.iter().map(|value| to_plain_json(value, base64)).collect()
         }
         // An error nested in the result of a script or transaction.
         Value::Error(error) => text(error),

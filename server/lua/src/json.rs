@@ -188,7 +188,7 @@ impl Writer<'_, '_> {
 
     fn number(&mut self, number: f64) -> Result<()> {
         let text = match number.is_finite() {
-            true => significant(number, self.settings.digits),
+            true => format_significant(number, self.settings.digits),
             false if self.settings.encodes_invalid_numbers => number.to_string().to_lowercase(),
             false => return serialise_error(" number: must not be NaN or Inf"),
         };
@@ -227,7 +227,7 @@ fn write_string(lua: &Stack<'_>, text: &[u8], out: &mut Buffer<'_>) -> Result<()
 }
 
 /// Formats a number with `digits` significant digits, like C's `%g`.
-fn significant(number: f64, digits: usize) -> String {
+fn format_significant(number: f64, digits: usize) -> String {
     let whole = number as i64;
     if whole != 0 && whole as f64 == number && whole.unsigned_abs() < 10_u64.pow(digits as u32) {
         return whole.to_string();
@@ -284,10 +284,10 @@ impl Reader<'_, '_> {
             Some(b'0'..=b'9' | b'-') => "T_NUMBER",
             Some(_) => "invalid token",
         };
-        self.failed(&format!("Expected {what} but found {found}"), self.at)
+        self.error_at(&format!("Expected {what} but found {found}"), self.at)
     }
 
-    fn failed<T>(&self, what: &str, at: usize) -> Result<T> {
+    fn error_at<T>(&self, what: &str, at: usize) -> Result<T> {
         Err(Error::Message(format!("{what} at character {}", at + 1)))
     }
 
@@ -297,7 +297,7 @@ impl Reader<'_, '_> {
             Some(b'"') => self.string(),
             Some(b'{' | b'[') if self.depth_left == 0 => {
                 let depth = self.lua.context().json.get().decode_depth_max + 1;
-                self.failed(&format!("Found too many nested data structures ({depth})"), self.at)
+                self.error_at(&format!("Found too many nested data structures ({depth})"), self.at)
             }
             Some(opening @ (b'{' | b'[')) => {
                 self.at += 1;
@@ -330,11 +330,12 @@ impl Reader<'_, '_> {
 
     fn number(&mut self) -> Result<()> {
         let rest = &self.text[self.at..];
-        let is_part = |byte: &u8| matches!(byte, b'0'..=b'9' | b'+' | b'-' | b'.' | b'e' | b'E');
-        let len = rest.iter().take_while(|byte| is_part(byte)).count();
+        let is_number_byte =
+            |byte: &u8| matches!(byte, b'0'..=b'9' | b'+' | b'-' | b'.' | b'e' | b'E');
+        let len = rest.iter().take_while(|byte| is_number_byte(byte)).count();
         let number = std::str::from_utf8(&rest[..len]).ok().and_then(|text| text.parse().ok());
         let Some(number) = number else {
-            return self.failed("Expected value but found invalid number", self.at);
+            return self.error_at("Expected value but found invalid number", self.at);
         };
         self.at += len;
         self.lua.push_number(number);
@@ -402,7 +403,7 @@ impl Reader<'_, '_> {
             let character = self.escaped()?;
             unescaped.extend(self.lua, character.encode_utf8(&mut [0; 4]).as_bytes())?;
         }
-        self.failed("Expected value but found unexpected end of string", start)
+        self.error_at("Expected value but found unexpected end of string", start)
     }
 
     /// Parses the escape sequence after a backslash.
@@ -419,15 +420,17 @@ impl Reader<'_, '_> {
             Some(byte @ (b'"' | b'\\' | b'/')) => Ok(byte.into()),
             Some(b'u') => match self.code_point() {
                 Some(character) => Ok(character),
-                None => self.failed("Expected value but found invalid unicode escape code", start),
+                None => {
+                    self.error_at("Expected value but found invalid unicode escape code", start)
+                }
             },
-            _ => self.failed("Expected value but found invalid escape code", start),
+            _ => self.error_at("Expected value but found invalid escape code", start),
         }
     }
 
     /// Parses the digits of `\uXXXX`, and the second escape of a surrogate pair.
     fn code_point(&mut self) -> Option<char> {
-        let high = self.unit()?;
+        let high = self.utf16_unit()?;
         if !(0xd800..0xdc00).contains(&high) {
             return char::from_u32(high);
         }
@@ -435,11 +438,11 @@ impl Reader<'_, '_> {
             return None;
         }
         self.at += 2;
-        let low = self.unit()?.checked_sub(0xdc00).filter(|low| *low < 0x400)?;
+        let low = self.utf16_unit()?.checked_sub(0xdc00).filter(|low| *low < 0x400)?;
         char::from_u32(0x10000 + ((high - 0xd800) << 10) + low)
     }
 
-    fn unit(&mut self) -> Option<u32> {
+    fn utf16_unit(&mut self) -> Option<u32> {
         let digits = self.text.get(self.at..self.at + 4)?;
         self.at += 4;
         let mut digits = digits.iter().map(|digit| char::from(*digit).to_digit(16));
@@ -449,7 +452,7 @@ impl Reader<'_, '_> {
 
 #[cfg(test)]
 mod tests {
-    use super::significant;
+    use super::format_significant;
 
     #[test]
     fn numbers_have_fourteen_digits() {
@@ -465,7 +468,7 @@ mod tests {
             (1e300, "1e+300"),
             (99_999_999_999_999.9, "1e+14"),
         ] {
-            assert_eq!(significant(number, 14), text);
+            assert_eq!(format_significant(number, 14), text);
         }
     }
 }

@@ -154,9 +154,9 @@ fn name_and_body(text: &[u8]) -> Result<(String, &[u8]), String> {
     }
     let mut name = None;
     for option in options.split_whitespace() {
-        let given = option.strip_prefix("name=");
-        let given = given.ok_or_else(|| format!("ERR Invalid metadata value given: {option}"))?;
-        if name.replace(given.trim_matches(['"', '\''])).is_some() {
+        let value = option.strip_prefix("name=");
+        let value = value.ok_or_else(|| format!("ERR Invalid metadata value given: {option}"))?;
+        if name.replace(value.trim_matches(['"', '\''])).is_some() {
             return Err("ERR Invalid metadata value, name argument was given multiple times".into());
         }
     }

@@ -131,7 +131,7 @@ fn expand(
         match capture {
             Capture::Text(text) => result.extend(lua, &subject[text])?,
             Capture::Position(at) => result.extend(lua, (at + 1).to_string().as_bytes())?,
-            Capture::Open(_) => return Err(unfinished()),
+            Capture::Open(_) => return Err(unfinished_capture()),
         }
     }
     result.extend(lua, template)
@@ -228,12 +228,12 @@ fn push_captures(lua: &mut Stack<'_>, subject: &[u8], captures: &[Capture]) -> R
         match capture {
             Capture::Text(text) => lua.push_bytes(&subject[text.clone()])?,
             Capture::Position(at) => lua.push_number((at + 1) as f64),
-            Capture::Open(_) => return Err(unfinished()),
+            Capture::Open(_) => return Err(unfinished_capture()),
         }
     }
     Ok(captures.len() as i32)
 }
 
-fn unfinished() -> Error {
+fn unfinished_capture() -> Error {
     Error::message("unfinished capture")
 }

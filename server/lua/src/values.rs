@@ -17,8 +17,8 @@ pub(crate) const MEMORY_LIMIT: &str =
 /// an error.
 pub(crate) fn encode_reply(lua: &mut Stack<'_>, out: &mut Encoder<'_>) {
     let start = out.written_len();
-    let mut encode_reply = ReplyWriter { lua, start, budget: Budget::new(), out: &mut *out };
-    if let Err(error) = encode_reply.value(DEPTH_MAX) {
+    let mut writer = ReplyWriter { lua, start, budget: Budget::new(), out: &mut *out };
+    if let Err(error) = writer.value(DEPTH_MAX) {
         out.bytes().truncate(start);
         let text = if let Error::Message(text) = &error { text } else { MEMORY_LIMIT };
         out.error(&format!("ERR {text}"));
@@ -67,7 +67,7 @@ impl ReplyWriter<'_, '_, '_> {
         self.lua.ensure_slots(8)?;
         for name in ["err", "ok", "double", "map", "set", "big_number", "verbatim_string"] {
             self.lua.push_field(table, name);
-            if self.lua.is_true(-1) && self.typed(name, table + 1, depth_left)? {
+            if self.lua.is_true(-1) && self.typed_table(name, table + 1, depth_left)? {
                 return Ok(());
             }
             self.lua.pop(1);
@@ -93,7 +93,7 @@ impl ReplyWriter<'_, '_, '_> {
 
     /// Encodes a table with a type field such as `err` or `map`. Returns false if the field's value
     /// has the wrong type.
-    fn typed(&mut self, name: &str, field: i32, depth_left: usize) -> Result<bool> {
+    fn typed_table(&mut self, name: &str, field: i32, depth_left: usize) -> Result<bool> {
         let (lua, out) = (&mut *self.lua, &mut *self.out);
         match (name, lua.value(field)) {
             ("err", Value::String(text)) => {

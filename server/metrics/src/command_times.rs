@@ -120,9 +120,9 @@ impl CommandTimes {
     /// Adapts the sampling period to the number of commands since the last tick.
     pub fn tick(&mut self) {
         let calls = self.latencies.executed.calls();
-        let wanted = counter_delta(self.calls_at_last_tick, calls) / TIMED_PER_TICK;
+        let target_period = counter_delta(self.calls_at_last_tick, calls) / TIMED_PER_TICK;
         let longest = PERIODS[PERIODS.len() - 1];
-        let fits = |period: &u32| u64::from(*period) >= wanted;
+        let fits = |period: &u32| u64::from(*period) >= target_period;
         let period = PERIODS.into_iter().find(fits).unwrap_or(longest);
         self.calls_at_last_tick = calls;
         if period != self.period {

@@ -308,10 +308,10 @@ impl Condition {
 mod tests {
     use super::*;
     use crate::sample::Latency;
-    use crate::sample::Reading;
+    use crate::sample::MetricsReading;
 
     fn quiet() -> Sample {
-        let reading = Reading { at_ms: 0, memory_max_bytes: 1_000, shards: Vec::new() };
+        let reading = MetricsReading { at_ms: 0, memory_max_bytes: 1_000, shards: Vec::new() };
         Sample::between(&reading, &reading)
     }
 

@@ -19,10 +19,10 @@ pub struct NodeStats {
     pub id: String,
     /// Whether the node was reachable. If not, its counters are omitted.
     #[serde(rename = "answers")]
-    pub answers: bool,
+    pub is_reachable: bool,
     /// The node's counters.
     #[serde(flatten)]
-    pub figures: Option<StatsCounters>,
+    pub counters: Option<StatsCounters>,
 }
 
 /// The counters of one shard, or their sum over a node's shards.

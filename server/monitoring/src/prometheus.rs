@@ -25,7 +25,7 @@ use velodrome_protocol::command::flags;
 
 use crate::alerts::ClusterHealth;
 use crate::by_command::{CommandStats, called_or_rejected};
-use crate::sample::Reading;
+use crate::sample::MetricsReading;
 use crate::sizes::SizingReport;
 
 /// The content type of the text exposition format.
@@ -59,7 +59,7 @@ pub struct Scrape<'a> {
     /// The current settings.
     pub config: &'a Config,
     /// The current metrics of all shards.
-    pub reading: &'a Reading,
+    pub reading: &'a MetricsReading,
     /// The cluster as this node sees it.
     pub cluster: &'a ClusterHealth,
     /// The process's resource usage.
@@ -807,7 +807,7 @@ mod tests {
             gauges: &gauges,
             certificate_expires_s: None,
             config: &Config { metrics_redis_names: redis_names, ..Config::default() },
-            reading: &Reading::take(&gauges, 0, 61_000),
+            reading: &MetricsReading::take(&gauges, 0, 61_000),
             cluster: &ClusterHealth { nodes: 3, down: vec!["b".into()], misplaced: 2 },
             process: &Process::read(),
             hot_keys: &[hot],

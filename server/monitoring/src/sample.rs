@@ -13,7 +13,7 @@ pub const IDLE_PUBLISH_MS: u64 = 200;
 
 /// The published metrics of all shards at one point in time.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Reading {
+pub struct MetricsReading {
     /// Unix time in milliseconds.
     pub at_ms: u64,
     /// The node's memory limit for data.
@@ -22,7 +22,7 @@ pub struct Reading {
     pub shards: Vec<Snapshot>,
 }
 
-impl Reading {
+impl MetricsReading {
     /// Reads the gauges without blocking or waking any shard.
     pub fn take(gauges: &[CachePadded<Gauges>], memory_max_bytes: u64, at_ms: u64) -> Self {
         Self {
@@ -134,12 +134,12 @@ pub struct Sample {
 
 impl Sample {
     /// Computes the sample between two readings of the same node.
-    pub fn between(before: &Reading, now: &Reading) -> Self {
+    pub fn between(before: &MetricsReading, now: &MetricsReading) -> Self {
         Self::from_nodes(now.at_ms, &[(before, now)])
     }
 
     /// Computes the combined sample of several nodes from two readings of each.
-    pub(crate) fn from_nodes(at_ms: u64, readings: &[(&Reading, &Reading)]) -> Self {
+    pub(crate) fn from_nodes(at_ms: u64, readings: &[(&MetricsReading, &MetricsReading)]) -> Self {
         let mut deltas = Vec::new();
         for (before, now) in readings {
             let read_ms = now.at_ms.saturating_sub(before.at_ms);
@@ -180,7 +180,7 @@ impl Sample {
                 ops: deltas.iter().map(|it| it.per_s(|it| it.commands).round() as u64).collect(),
                 connections: deltas.iter().map(|it| it.now.sessions).collect(),
                 queued_us: deltas.iter().map(ShardDelta::queued_us).collect(),
-                crossing: deltas.iter().map(ShardDelta::crossing).collect(),
+                crossing: deltas.iter().map(ShardDelta::cross_shard_share).collect(),
                 items: deltas.iter().map(|it| it.now.items).collect(),
                 memory_bytes: deltas.iter().map(|it| it.now.accounted_bytes).collect(),
             },
@@ -216,7 +216,7 @@ impl ShardDelta<'_> {
         rounded(self.increase(|it| it.queued_us) / calls as f64, 10.0)
     }
 
-    fn crossing(&self) -> f32 {
+    fn cross_shard_share(&self) -> f32 {
         let commands = self.increase(|it| it.commands).max(1.0);
         rounded((self.increase(|it| it.crossed) / commands).min(1.0), 1000.0)
     }
@@ -240,8 +240,8 @@ fn rounded(value: f64, steps: f64) -> f32 {
 mod tests {
     use super::*;
 
-    fn reading(at_ms: u64, shards: Vec<Snapshot>) -> Reading {
-        Reading { at_ms, memory_max_bytes: 1 << 30, shards }
+    fn reading(at_ms: u64, shards: Vec<Snapshot>) -> MetricsReading {
+        MetricsReading { at_ms, memory_max_bytes: 1 << 30, shards }
     }
 
     fn shard(published_ms: u64, commands: u64) -> Snapshot {

@@ -25,7 +25,7 @@ pub struct ShardCurves {
     pub limit_bytes: u64,
     /// The shard's hit-ratio curves.
     #[serde(rename = "forecast")]
-    pub forecast: HitRatioCurves,
+    pub curves: HitRatioCurves,
 }
 
 /// The predicted hit ratio of this node at other cache sizes.
@@ -100,7 +100,7 @@ impl SizingReport {
         let replies = reply.items().iter().map(|it| serde_json::from_slice(it.as_bytes()?).ok());
         let replies: Vec<ShardCurves> = replies.collect::<Option<_>>()?;
         let limit_bytes = replies.first()?.limit_bytes;
-        let shards: Vec<HitRatioCurves> = replies.into_iter().map(|reply| reply.forecast).collect();
+        let shards: Vec<HitRatioCurves> = replies.into_iter().map(|reply| reply.curves).collect();
         Some(Self::of(&shards, limit_bytes))
     }
 

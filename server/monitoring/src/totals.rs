@@ -1,6 +1,6 @@
 //! Cluster-wide metrics, aggregated from the reports that each node sends once a second.
 //!
-//! A report is a [`Reading`] in JSON, so that releases can add and remove metrics. It carries counters
+//! A report is a [`MetricsReading`] in JSON, so that releases can add and remove metrics. It carries counters
 //! rather than rates, so a lost report loses no requests, and histograms rather than percentiles, which
 //! cannot be merged.
 
@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use velodrome_ring::NodeId;
 
-use crate::sample::{Cores, Reading, Sample};
+use crate::sample::{Cores, MetricsReading, Sample};
 
 /// How long a report stays valid if the next one is late.
 const REPORT_AGE_MS_MAX: u64 = 3_500;
@@ -20,15 +20,19 @@ pub struct Totals(BTreeMap<NodeId, Reports>);
 /// The last two reports of a node.
 #[derive(Debug)]
 struct Reports {
-    before: Reading,
-    latest: Reading,
+    before: MetricsReading,
+    latest: MetricsReading,
     /// By the local clock. The timestamps in readings use the sender's clock.
     arrived_ms: u64,
 }
 
 impl Totals {
     /// Records new reports and drops the nodes whose reports are stale.
-    pub fn update(&mut self, now_ms: u64, reports: impl IntoIterator<Item = (NodeId, Reading)>) {
+    pub fn update(
+        &mut self,
+        now_ms: u64,
+        reports: impl IntoIterator<Item = (NodeId, MetricsReading)>,
+    ) {
         for (node, latest) in reports {
             let before = self.0.remove(&node).map(|reports| reports.latest);
             let before = before.filter(|before| before.at_ms < latest.at_ms);
@@ -67,12 +71,15 @@ mod tests {
 
     /// A report from a two-shard node. Each shard has executed `commands` commands with a latency of
     /// `us`.
-    fn report(node: u64, at_ms: u64, commands: u64, us: u64) -> (NodeId, Reading) {
+    fn report(node: u64, at_ms: u64, commands: u64, us: u64) -> (NodeId, MetricsReading) {
         let mut shard =
             Snapshot { published_ms: at_ms, commands, items: 30, ..Snapshot::default() };
         shard.keys[0] = 10;
         shard.total.add(us, commands);
-        (NodeId(node), Reading { at_ms, memory_max_bytes: 100, shards: vec![shard; 2] }.summed())
+        (
+            NodeId(node),
+            MetricsReading { at_ms, memory_max_bytes: 100, shards: vec![shard; 2] }.summed(),
+        )
     }
 
     #[test]
@@ -102,6 +109,6 @@ mod tests {
     #[test]
     fn reports_from_other_releases_are_parsed() {
         let json = r#"{"at_ms":1,"memory_max_bytes":2,"shards":[{"hits":3,"new":4}]}"#;
-        assert_eq!(serde_json::from_str::<Reading>(json).unwrap().shards[0].hits, 3);
+        assert_eq!(serde_json::from_str::<MetricsReading>(json).unwrap().shards[0].hits, 3);
     }
 }

@@ -38,17 +38,17 @@ pub fn check(
 ) -> Result<(), String> {
     let max = shards.saturating_mul(ADDRESS_SPACE_BYTES_MAX);
     if memory_bytes > max {
-        let (wanted, max) = (memory_bytes >> 30, max >> 30);
+        let (requested_gib, max) = (memory_bytes >> 30, max >> 30);
         return Err(format!(
-            "--max-memory: {wanted} GiB is more than the node's shards ({shards}) can address: \
+            "--max-memory: {requested_gib} GiB is more than the node's shards ({shards}) can address: \
              expected at most {max}gb"
         ));
     }
     // The shards would detect this too, but their threads might lack the memory to report it.
     if let Some(allowed) = getrlimit(Resource::As).current.filter(|it| memory_bytes > *it) {
-        let (wanted, allowed) = (memory_bytes >> 20, allowed >> 20);
+        let (requested_gib, allowed) = (memory_bytes >> 20, allowed >> 20);
         return Err(format!(
-            "--max-memory: {wanted} MiB exceeds this process's virtual memory limit of {allowed} \
+            "--max-memory: {requested_gib} MiB exceeds this process's virtual memory limit of {allowed} \
              MiB: lower it, or raise ulimit -v"
         ));
     }
@@ -70,9 +70,9 @@ pub fn check(
 /// # Errors
 /// Returns the number of available descriptors if it is too low.
 pub fn raise_descriptors(clients: usize) -> Result<(), u64> {
-    let wanted = clients as u64 + RESERVED_DESCRIPTORS;
-    let descriptors = tuning::raise_nofile(wanted).unwrap_or(0);
-    if descriptors < wanted { Err(descriptors) } else { Ok(()) }
+    let needed_descriptors = clients as u64 + RESERVED_DESCRIPTORS;
+    let descriptors = tuning::raise_nofile(needed_descriptors).unwrap_or(0);
+    if descriptors < needed_descriptors { Err(descriptors) } else { Ok(()) }
 }
 
 #[cfg(test)]
@@ -81,7 +81,7 @@ mod tests {
 
     #[test]
     fn default_memory_is_addressable_by_the_shards() {
-        let mut host = Host::read_here();
+        let mut host = Host::read_current();
         for bytes in [8_u64 << 30, 512 << 30, 8 << 40] {
             host.memory_bytes = Some(bytes);
             let quota = memory_default(&host, &Config::default(), 2) / 2;
@@ -91,7 +91,7 @@ mod tests {
 
     #[test]
     fn data_and_buffers_fit_into_a_small_container() {
-        let mut host = Host::read_here();
+        let mut host = Host::read_current();
         host.memory_bytes = Some(16 << 30);
         for usable_memory in [64_u64 << 20, 128 << 20, 256 << 20, 512 << 20, 2 << 30] {
             host.cgroup.memory_bytes_max = Some(usable_memory);

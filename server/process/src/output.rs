@@ -104,8 +104,8 @@ fn write_all(to: &mut (impl Write + AsFd), mut bytes: &[u8]) {
 /// Writes a final message to standard error, and gives up if that is not being read.
 pub(super) fn write_final_error(text: &str) {
     let mut to = io::stderr();
-    for part in text.as_bytes().chunks(PIPE_BYTES) {
-        if !is_ready(&to, Some(OUTPUT_END_MAX)) || to.write_all(part).is_err() {
+    for chunk in text.as_bytes().chunks(PIPE_BYTES) {
+        if !is_ready(&to, Some(OUTPUT_END_MAX)) || to.write_all(chunk).is_err() {
             return;
         }
     }

@@ -19,7 +19,7 @@ use crate::tracking;
 ///
 /// # Panics
 /// If the sub-command concerns every shard.
-pub(crate) fn on_connection(
+pub(crate) fn run_on_connection(
     shard: &Shard,
     session: &mut Session,
     command: &ClientCommand<'_>,
@@ -99,7 +99,7 @@ fn reply_mode(session: &mut Session, mode: Mode, out: &mut Encoder<'_>) {
 ///
 /// # Panics
 /// If the sub-command concerns only the calling connection.
-pub(crate) fn on_every_shard(
+pub(crate) fn run_on_every_shard(
     shard: &mut Shard,
     caller: &Caller,
     command: &ClientCommand<'_>,
@@ -114,7 +114,7 @@ pub(crate) fn on_every_shard(
             }
             out.bulk_str(&text);
         }
-        ClientCommand::Kill(filter) => match filter.user.filter(|user| !exists(shard, user)) {
+        ClientCommand::Kill(filter) => match filter.user.filter(|user| !user_exists(shard, user)) {
             Some(user) => {
                 out.error(&format!("ERR No such user '{}'", String::from_utf8_lossy(user)));
             }
@@ -122,8 +122,8 @@ pub(crate) fn on_every_shard(
                 matches_kill(filter, session, caller.client, now_ms)
             }),
         },
-        ClientCommand::Unblock { id, with_error: is_refused } => {
-            out.integer(shard.unblock(*id, *is_refused).into());
+        ClientCommand::Unblock { id, with_error } => {
+            out.integer(shard.unblock(*id, *with_error).into());
         }
         ClientCommand::Throttle { id, per_s } => {
             let mut sessions = shard.sessions.by_conn.iter_mut().flatten();
@@ -186,7 +186,7 @@ fn kill(
     out.integer(killed);
 }
 
-fn exists(shard: &Shard, user: &[u8]) -> bool {
+fn user_exists(shard: &Shard, user: &[u8]) -> bool {
     std::str::from_utf8(user).is_ok_and(|user| shard.access.users.get(user).is_some())
 }
 

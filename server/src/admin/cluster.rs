@@ -262,8 +262,8 @@ pub(crate) fn moved(shard: &Shard, session: &Session, slot: u16) -> Option<Strin
 }
 
 /// Writes the reply to CLUSTER STATS from the replies of all shards of all nodes.
-pub(crate) fn cluster_stats(shard: &Shard, parts: &[Encoded<'_>], out: &mut Encoder<'_>) {
-    let reported = parts.iter().map(|part| part.bulk());
+pub(crate) fn cluster_stats(shard: &Shard, shard_replies: &[Encoded<'_>], out: &mut Encoder<'_>) {
+    let reported = shard_replies.iter().map(|reply| reply.bulk());
     out.bulk_str(&of_cluster(&cluster_and_self(shard).0, reported));
 }
 
@@ -394,7 +394,7 @@ fn join(shard: &Shard, nodes: &[u8]) -> Result<(), String> {
     }
     let nodes = String::from_utf8_lossy(nodes).into_owned();
     let peers = parse_peers(&nodes).map_err(|reason| format!("ERR {reason}"))?;
-    let config = Config { peers: peers, join: Vec::new(), ..shard.config.clone() };
+    let config = Config { peers, join: Vec::new(), ..shard.config.clone() };
     if let Some(reason) = rules::violations(&config).into_iter().next() {
         return Err(format!("ERR {reason}"));
     }

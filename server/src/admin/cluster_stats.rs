@@ -21,7 +21,7 @@ pub(crate) fn of_shard(shard: &mut Shard) -> String {
         let ids = names.iter().filter_map(|name| find(name.as_bytes())).map(|spec| spec.id);
         ids.map(|id| shard.metrics.calls.called[usize::from(id)]).sum()
     };
-    let metrics = StatsCounters {
+    let counters = StatsCounters {
         uptime_ms: shard.ctx.now_ms.saturating_sub(node_state.started_ms),
         items: published.keys.iter().sum(),
         memory_bytes: published.accounted_bytes,
@@ -36,23 +36,26 @@ pub(crate) fn of_shard(shard: &mut Shard) -> String {
         connections: published.sessions,
     };
     let (name, id) = (node_state.name.clone(), node_state.node.to_string());
-    json(&NodeStats { name, id, answers: true, figures: Some(metrics) })
+    json(&NodeStats { name, id, is_reachable: true, counters: Some(counters) })
 }
 
 /// Sums the shards' metrics by node, and also lists the nodes that did not reply.
-pub(crate) fn of_cluster<'a>(cluster: &Cluster, parts: impl Iterator<Item = &'a [u8]>) -> String {
+pub(crate) fn of_cluster<'a>(
+    cluster: &Cluster,
+    shard_replies: impl Iterator<Item = &'a [u8]>,
+) -> String {
     let unreachable = cluster.nodes.values().map(|state| {
         let (name, id) = (state.info.name.clone(), state.info.member.node.to_string());
-        NodeStats { name, id, answers: false, figures: None }
+        NodeStats { name, id, is_reachable: false, counters: None }
     });
     let mut nodes: BTreeMap<String, NodeStats> =
         unreachable.map(|node| (node.id.clone(), node)).collect();
-    for part in parts.filter_map(|part| serde_json::from_slice::<NodeStats>(part).ok()) {
-        let NodeStats { name, id, figures: metrics, .. } = part;
-        let unknown = || NodeStats { name, id: id.clone(), answers: true, figures: None };
+    for reply in shard_replies.filter_map(|reply| serde_json::from_slice::<NodeStats>(reply).ok()) {
+        let NodeStats { name, id, counters, .. } = reply;
+        let unknown = || NodeStats { name, id: id.clone(), is_reachable: true, counters: None };
         let node = nodes.entry(id.clone()).or_insert_with(unknown);
-        node.answers = true;
-        node.figures.get_or_insert_default().add(&metrics.unwrap_or_default());
+        node.is_reachable = true;
+        node.counters.get_or_insert_default().add(&counters.unwrap_or_default());
     }
     let mut nodes: Vec<NodeStats> = nodes.into_values().collect();
     nodes.sort_by(|one, other| one.name.cmp(&other.name));
@@ -94,14 +97,14 @@ mod tests {
             }));
         }
         let part = |number: u64, hits: u64| {
-            let metrics = StatsCounters {
+            let counters = StatsCounters {
                 hits,
                 uptime_ms: 5,
                 memory_max_bytes: 9,
                 ..StatsCounters::default()
             };
             let (name, id) = (format!("n{number}"), NodeId(number).to_string());
-            json(&NodeStats { name, id, answers: true, figures: Some(metrics) })
+            json(&NodeStats { name, id, is_reachable: true, counters: Some(counters) })
         };
         // Node 3 has just joined and is not in this node's cluster state yet.
         let parts = [part(1, 10), part(3, 7), part(1, 20)];
@@ -111,10 +114,10 @@ mod tests {
             "{reply}"
         );
         let reply: ClusterStats = serde_json::from_str(&reply).expect("JSON");
-        let metrics = reply.nodes.iter().map(|node| {
-            let metrics = node.figures.as_ref();
-            metrics.map(|metrics| (metrics.hits, metrics.uptime_ms, metrics.memory_max_bytes))
+        let counters = reply.nodes.iter().map(|node| {
+            let counters = node.counters.as_ref();
+            counters.map(|counters| (counters.hits, counters.uptime_ms, counters.memory_max_bytes))
         });
-        assert_eq!(metrics.collect::<Vec<_>>(), [Some((30, 5, 9)), None, Some((7, 5, 9))]);
+        assert_eq!(counters.collect::<Vec<_>>(), [Some((30, 5, 9)), None, Some((7, 5, 9))]);
     }
 }

@@ -31,9 +31,9 @@ pub(super) fn function(shard: &mut Shard, command: &FunctionCommand<'_>, out: &m
                 Err("ERR In a cluster, functions can only be changed outside a transaction"
                     .to_owned())
             }
-            Ok((change, done)) => match shard.node_state.script_store.apply(change) {
+            Ok((change, reply)) => match shard.node_state.script_store.apply(change) {
                 Ok(()) => {
-                    done.write(out);
+                    reply.write(out);
                     Ok(())
                 }
                 Err(reason) => Err(format!("ERR {reason}")),
@@ -61,15 +61,15 @@ pub(crate) fn change_of(
         }
         _ => return None,
     };
-    let changes = matches!(
+    let is_mutation = matches!(
         command,
         FunctionCommand::Load { .. }
             | FunctionCommand::Delete { .. }
             | FunctionCommand::Flush
             | FunctionCommand::Restore { .. }
     );
-    changes.then(|| {
-        let (change, done) = script_change_of(shard, command)?;
+    is_mutation.then(|| {
+        let (change, reply) = script_change_of(shard, command)?;
         // Cluster-aware clients send the command to every node, so the cluster accepts a repeated
         // change. For other clients, conflicts are checked here.
         let is_plain =
@@ -78,7 +78,7 @@ pub(crate) fn change_of(
             let mut store = Programs::clone(&shard.node_state.script_store.get());
             store.learn(change.clone()).map_err(|reason| format!("ERR {reason}"))?;
         }
-        Ok(Operation::ChangeScripts(change, done))
+        Ok(Operation::ChangeScripts(change, reply))
     })
 }
 
@@ -87,9 +87,9 @@ pub(crate) fn change_of(
 pub(super) fn persist_script(shard: &mut Shard, caller: &Caller, sha1: &str, text: &[u8]) {
     // Only the client's node does this, so that it cannot be reordered after the client's SCRIPT
     // FLUSH.
-    let is_first =
+    let is_first_shard =
         shard.routes.local_shards().first() == Some(&shard.id) && is_local_client(caller.client);
-    if is_first && !shard.node_state.script_store.get().scripts.contains_key(sha1) {
+    if is_first_shard && !shard.node_state.script_store.get().scripts.contains_key(sha1) {
         let change = Lesson::Keep { sha1: sha1.to_owned(), text: text.to_vec() };
         shard.operations.push((None, Operation::ChangeScripts(change, SimpleReply::Ok)));
     }
@@ -106,14 +106,14 @@ fn script_change_of(
             Ok((change, SimpleReply::Text(names.join(""))))
         }
         FunctionCommand::Restore { payload, policy } => {
-            let texts = parse_functions(payload).ok_or(CORRUPT_PAYLOAD)?;
-            let texts: Vec<&[u8]> = texts.iter().map(|text| &text[..]).collect();
+            let sources = parse_functions(payload).ok_or(CORRUPT_PAYLOAD)?;
+            let sources: Vec<&[u8]> = sources.iter().map(|text| &text[..]).collect();
             let before = match policy {
                 RestorePolicy::Append => Before::Stay,
                 RestorePolicy::Replace => Before::Replaced,
                 RestorePolicy::Flush => Before::Go,
             };
-            let (change, names) = load(shard, &texts, before)?;
+            let (change, names) = load(shard, &sources, before)?;
             let existing = &shard.node_state.script_store.get().libraries;
             let checks_locally = before == Before::Stay && !shard.config.is_clustered();
             match names.iter().find(|name| checks_locally && existing.contains_key(*name)) {
@@ -133,12 +133,12 @@ fn script_change_of(
 /// Validates libraries, and returns the change that loads them along with their names.
 fn load(
     shard: &mut Shard,
-    texts: &[&[u8]],
+    sources: &[&[u8]],
     before: Before,
 ) -> Result<(Lesson, Vec<String>), String> {
-    let added = shard.scripts.validate_libraries(texts, &shard.node_state)?;
+    let added = shard.scripts.validate_libraries(sources, &shard.node_state)?;
     let names: Vec<String> = added.iter().map(|library| library.name.clone()).collect();
-    let libraries = names.iter().cloned().zip(texts.iter().map(|text| text.to_vec())).collect();
+    let libraries = names.iter().cloned().zip(sources.iter().map(|text| text.to_vec())).collect();
     let functions = shard.scripts.functions(&shard.node_state)?;
     // A duplicate library name is reported by the script store or the cluster instead.
     let is_new = |name| !functions.loaded().libraries.contains_key(name);
@@ -157,11 +157,11 @@ fn list(
     out: &mut Encoder<'_>,
 ) -> Result<(), String> {
     let functions = shard.scripts.functions(&shard.node_state)?;
-    let is_wanted = |name: &str| {
+    let is_selected = |name: &str| {
         pattern.is_none_or(|pattern| glob::matches_ignore_case(pattern, name.as_bytes()))
     };
     let libraries: Vec<_> =
-        functions.libraries().iter().filter(|library| is_wanted(&library.name)).collect();
+        functions.libraries().iter().filter(|library| is_selected(&library.name)).collect();
     out.array(libraries.len());
     for library in libraries {
         out.map(3 + usize::from(with_code));

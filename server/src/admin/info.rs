@@ -44,7 +44,7 @@ const SECTIONS: [Section; 16] = [
 pub(crate) fn info(
     shard: &Shard,
     requested: &[Vec<u8>],
-    parts: &[Encoded<'_>],
+    shard_replies: &[Encoded<'_>],
     out: &mut Encoder<'_>,
 ) {
     let shards: Vec<Snapshot> =
@@ -52,7 +52,7 @@ pub(crate) fn info(
     let mut sum = Snapshot::default();
     shards.iter().for_each(|snapshot| sum.add(snapshot));
     let (mut turns, mut errors, mut names) = (turn_times::empty(), BTreeMap::new(), Vec::new());
-    for text in parts.iter().map(|part| part.text()).filter(|text| !text.is_empty()) {
+    for text in shard_replies.iter().map(|reply| reply.text()).filter(|text| !text.is_empty()) {
         let (own_turns, rest) = text.split_once('\n').unwrap_or((text, ""));
         let (own_names, own_errors) = rest.split_once('\n').unwrap_or((rest, ""));
         turn_times::merge(&mut turns, own_turns);

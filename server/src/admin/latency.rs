@@ -50,8 +50,8 @@ pub(crate) fn latency(shard: &mut Shard, command: &LatencyCommand<'_>, out: &mut
 /// LATENCY HISTOGRAM of the named commands, or of all if none is named. All shards must have
 /// published their metrics.
 pub(crate) fn histograms(shard: &Shard, names: &[Vec<u8>], out: &mut Encoder<'_>) {
-    let wanted = |spec| names.is_empty() || names.iter().any(|name| names_command(name, spec));
-    let commands = by_command(&shard.node_state.gauges).filter(|command| wanted(command.spec));
+    let is_selected = |spec| names.is_empty() || names.iter().any(|name| names_command(name, spec));
+    let commands = by_command(&shard.node_state.gauges).filter(|command| is_selected(command.spec));
     let commands: Vec<CommandStats> = commands.collect();
     out.map(commands.len());
     for CommandStats { spec, calls, executed, .. } in commands {

@@ -20,7 +20,7 @@ use crate::shard::Shard;
 const MEMCACHED_VERSION: &str = "1.6.45";
 
 /// Runs a command that does not involve other shards.
-pub(crate) fn on_connection(
+pub(crate) fn run_on_connection(
     shard: &mut Shard,
     session: &mut Session,
     command: &MemcachedCommand<'_>,
@@ -81,7 +81,7 @@ pub(crate) fn stats(
     shard: &Shard,
     form: ReplyFormat,
     group: &[u8],
-    parts: &[Encoded<'_>],
+    shard_replies: &[Encoded<'_>],
     out: &mut Vec<u8>,
 ) {
     if group == b"reset" {
@@ -89,7 +89,7 @@ pub(crate) fn stats(
     }
     let (mut sum, mut counts) = (Snapshot::default(), MemcachedStats::default());
     shard.node_state.gauges.iter().for_each(|gauges| sum.add(&gauges.snapshot()));
-    parts.iter().for_each(|part| counts.add_text(part.text()));
+    shard_replies.iter().for_each(|reply| counts.add_text(reply.text()));
     let mut stat = |name: &str, value: &dyn Display| {
         form.stat(Some((name, &value.to_string())), out);
     };

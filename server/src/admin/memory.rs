@@ -29,11 +29,11 @@ pub(crate) fn memory(shard: &mut Shard, command: MemoryCommand<'_>, out: &mut En
         MemoryCommand::Stats => stats(shard, out),
         MemoryCommand::Map => out.bulk_str(&map(shard)),
         MemoryCommand::Forecast => {
-            let part = ShardCurves {
+            let curves = ShardCurves {
                 limit_bytes: limits(shard).0,
-                forecast: shard.engine.hit_ratio_curves(),
+                curves: shard.engine.hit_ratio_curves(),
             };
-            out.bulk_str(&serde_json::to_string(&part).expect("numbers are JSON"));
+            out.bulk_str(&serde_json::to_string(&curves).expect("numbers are JSON"));
         }
         MemoryCommand::Doctor => {
             let (limit, limit_clients) = limits(shard);

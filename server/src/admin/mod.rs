@@ -62,7 +62,7 @@ const NO_CLUSTER: &str = "ERR This instance has cluster support disabled";
 ///
 /// # Panics
 /// If the command's route is neither `Route::Connection` nor that of a script.
-pub(crate) fn connection(
+pub(crate) fn run_on_connection(
     shard: &mut Shard,
     session: &mut Session,
     command: &Command<'_>,
@@ -96,7 +96,7 @@ pub(crate) fn connection(
         Command::Auth { user, password } => hello::auth(shard, session, *user, password, out),
         Command::Select { db } => select(shard, session, *db, out),
         Command::Client(ClientCommand::Tracking(options)) => shard.track(session, options, out),
-        Command::Client(command) => client::on_connection(shard, session, command, out),
+        Command::Client(command) => client::run_on_connection(shard, session, command, out),
         Command::Subscribe { topic, names } => shard.subscribe(session, *topic, *names, out),
         Command::Unsubscribe { topic, names } => shard.unsubscribe(session, *topic, *names, out),
         Command::Script(ScriptCommand::Flush { .. }) => {
@@ -107,7 +107,7 @@ pub(crate) fn connection(
             out.ok();
         }
         Command::Function(command) => functions::function(shard, command, out),
-        Command::Monitor if session.scattering => {
+        Command::Monitor if session.in_multi_shard_command => {
             out.error("ERR MONITOR isn't allowed for DENY BLOCKING client");
         }
         // Redis does not reply to a client that is already monitoring.
@@ -132,9 +132,9 @@ pub(crate) fn connection(
         Command::Cluster(command) => cluster::cluster(shard, session, command, out),
         Command::Sentinel(command) => sentinel::sentinel(shard, session, *command, out),
         Command::Memcached(command) => {
-            return memcached::on_connection(shard, session, command, out);
+            return memcached::run_on_connection(shard, session, command, out);
         }
-        _ => node(shard, command, out),
+        _ => run_on_node(shard, command, out),
     }
     After::Nothing
 }
@@ -145,7 +145,7 @@ pub(crate) fn run_for_script(shard: &Shard, command: &Command<'_>, out: &mut Enc
         Command::Ping { message: None } => out.simple("PONG"),
         Command::Ping { message: Some(message) } | Command::Echo { message } => out.bulk(message),
         Command::Time | Command::LastSave | Command::Role | Command::Command(_) => {
-            node(shard, command, out);
+            run_on_node(shard, command, out);
         }
         Command::Config(ConfigCommand::Help)
         | Command::Object(ObjectCommand::Help)
@@ -154,7 +154,7 @@ pub(crate) fn run_for_script(shard: &Shard, command: &Command<'_>, out: &mut Enc
         | Command::PubSub(PubSubCommand::Help)
         | Command::Slowlog(SlowlogCommand::Help)
         | Command::Latency(LatencyCommand::Help)
-        | Command::StreamHelp { .. } => node(shard, command, out),
+        | Command::StreamHelp { .. } => run_on_node(shard, command, out),
         Command::Acl(AclCommand::Help) => container_help(b"acl", out),
         Command::Client(ClientCommand::Help) => container_help(b"client", out),
         Command::Function(FunctionCommand::Help) => container_help(b"function", out),
@@ -172,7 +172,7 @@ pub(crate) fn run_for_script(shard: &Shard, command: &Command<'_>, out: &mut Enc
 }
 
 /// Runs commands whose reply does not depend on the connection.
-fn node(shard: &Shard, command: &Command<'_>, out: &mut Encoder<'_>) {
+fn run_on_node(shard: &Shard, command: &Command<'_>, out: &mut Encoder<'_>) {
     match command {
         Command::Time => {
             let (s, ms) = (shard.ctx.wall_ms() / 1000, shard.ctx.wall_ms() % 1000);
@@ -193,7 +193,7 @@ fn node(shard: &Shard, command: &Command<'_>, out: &mut Encoder<'_>) {
         Command::LastSave => {
             let snapshots = shard.node_state.snapshots.as_deref();
             let saved_ms = snapshots.map_or(0, |it| it.last.wall_ms.load(Ordering::Relaxed));
-            let started_ms = shard.ctx.wall_of(shard.node_state.started_ms);
+            let started_ms = shard.ctx.to_wall_ms(shard.node_state.started_ms);
             out.integer(if saved_ms > 0 { saved_ms } else { started_ms } as i64 / 1000);
         }
         Command::Role => {
@@ -240,11 +240,11 @@ fn save(shard: &Shard, command: &Command<'_>, out: &mut Encoder<'_>) {
             "ERR There is no directory for snapshots: start the node with --data-dir"
         });
     };
-    let rewrites = *command == Command::BgRewriteAof;
+    let is_aof_rewrite = *command == Command::BgRewriteAof;
     match snapshots.request() {
-        Ok(()) if rewrites => out.simple("Background append only file rewriting started"),
+        Ok(()) if is_aof_rewrite => out.simple("Background append only file rewriting started"),
         Ok(()) => out.simple("Background saving started"),
-        Err(_) if rewrites => {
+        Err(_) if is_aof_rewrite => {
             out.error("ERR Background append only file rewriting already in progress");
         }
         Err(_) => out.error(SAVE_IN_PROGRESS),
@@ -292,7 +292,7 @@ fn container_help(name: &[u8], out: &mut Encoder<'_>) {
 ///
 /// # Panics
 /// If the command is of another kind.
-pub(crate) fn on_every_shard(
+pub(crate) fn run_on_every_shard(
     shard: &mut Shard,
     caller: &Caller,
     command: &Command<'_>,
@@ -323,7 +323,7 @@ pub(crate) fn on_every_shard(
         }
         Command::Memory(command) => memory(shard, *command, out),
         Command::Cluster(ClusterCommand::Stats) => out.bulk_str(&cluster_stats::of_shard(shard)),
-        Command::Client(command) => client::on_every_shard(shard, caller, command, out),
+        Command::Client(command) => client::run_on_every_shard(shard, caller, command, out),
         Command::Config(ConfigCommand::Set { pairs }) => settings::set(shard, *pairs, out),
         Command::Config(ConfigCommand::ResetStat) => settings::reset_stats(shard, out),
         Command::Script(ScriptCommand::Load { script }) => {
@@ -352,7 +352,7 @@ pub(crate) fn on_every_shard(
         }
         Command::SwapDb { dbs } => {
             swap_databases(shard, *dbs, out);
-            shard.node_state.snapshots.iter().for_each(|snapshots| snapshots.swapped());
+            shard.node_state.snapshots.iter().for_each(|snapshots| snapshots.invalidate());
         }
         Command::Acl(AclCommand::ResetLog) => {
             shard.access.denials.reset();

@@ -167,7 +167,7 @@ pub(crate) fn persistence(text: &mut String, context: &InfoContext<'_>) {
     let save_status = status(snapshots.is_some_and(Snapshots::has_failed));
     heading(text, "Persistence");
     let (loading, started_ms) =
-        (&context.node_state.loading, context.ctx.wall_of(context.node_state.started_ms));
+        (&context.node_state.loading, context.ctx.to_wall_ms(context.node_state.started_ms));
     field(text, "loading", u8::from(context.node_state.is_loading()));
     if context.node_state.is_loading() {
         field(text, "loading_start_time", started_ms / 1000);
@@ -190,7 +190,7 @@ pub(crate) fn persistence(text: &mut String, context: &InfoContext<'_>) {
     field(text, "aof_last_rewrite_time_sec", if aof.is_some() { took_s } else { -1 });
     field(text, "aof_current_rewrite_time_sec", -1);
     field(text, "aof_last_bgrewrite_status", save_status);
-    field(text, "aof_last_write_status", status(aof.is_some_and(Aof::is_stuck)));
+    field(text, "aof_last_write_status", status(aof.is_some_and(Aof::is_unwritable)));
     if let Some(aof) = aof {
         field(text, "aof_written_bytes", aof.written_bytes());
         field(text, "aof_buffer_length", aof.waiting_bytes());

@@ -65,8 +65,8 @@ pub(crate) fn set(shard: &mut Shard, pairs: Keys<'_>, out: &mut Encoder<'_>) {
 /// Applies a configuration completely or not at all.
 fn apply(shard: &mut Shard, config: Config) -> Result<(), String> {
     let before = &shard.config;
-    let (clients, new_items) = (config.maxclients, config.max_items != before.max_items);
-    let new_memory = config.max_memory != before.max_memory;
+    let (clients, max_items_changed) = (config.maxclients, config.max_items != before.max_items);
+    let max_memory_changed = config.max_memory != before.max_memory;
     if clients != before.maxclients
         && let Err(descriptors) = capacity::raise_descriptors(clients)
     {
@@ -90,21 +90,21 @@ fn apply(shard: &mut Shard, config: Config) -> Result<(), String> {
     shard.node_state.certificates.configure(&config).map_err(|reason| {
         format!("ERR CONFIG SET failed (possibly related to argument 'tls-cert-file') - {reason}")
     })?;
-    let memory_bytes = match new_memory {
+    let memory_bytes = match max_memory_changed {
         true => memory_bytes_max(shard, &config),
         false => shard.node_state.memory_bytes_max.load(Ordering::Relaxed),
     };
     let mut limits = *shard.engine.limits();
     limits.value_len_max = config.value_len_max;
-    let mut suspect = "proto-max-bulk-len";
-    if new_items {
-        (limits.items_max, suspect) = (shard.item_quota(config.max_items), "max-items");
+    let mut setting_name = "proto-max-bulk-len";
+    if max_items_changed {
+        (limits.items_max, setting_name) = (shard.item_quota(config.max_items), "max-items");
     }
-    if new_memory {
-        (limits.memory_bytes_max, suspect) = (shard.memory_quota(memory_bytes), "maxmemory");
+    if max_memory_changed {
+        (limits.memory_bytes_max, setting_name) = (shard.memory_quota(memory_bytes), "maxmemory");
     }
     shard.engine.set_limits(limits).map_err(|error| {
-        format!("ERR CONFIG SET failed (possibly related to argument '{suspect}') - {error}")
+        format!("ERR CONFIG SET failed (possibly related to argument '{setting_name}') - {error}")
     })?;
     shard.engine.set_policy(config.eviction);
     shard.engine.set_compression(config.compression());
@@ -115,14 +115,14 @@ fn apply(shard: &mut Shard, config: Config) -> Result<(), String> {
         logging::set_level(config.log_level);
     }
     shard.turn_log(config.appendonly);
-    shard.aof.iter().for_each(|aof| aof.set_sync(config.appendfsync));
+    shard.aof.iter().for_each(|aof| aof.set_fsync_policy(config.appendfsync));
     shard.engine.effects_mut().events.classes = config.keyspace_events;
     shard.engine.effects_mut().refresh_listeners();
     shard.metrics.command_times.set_slow_threshold(config.slowlog_slower_than_us);
     shard.node_state.set_config(&config);
     shard.config = config;
-    let memory = new_memory.then_some(memory_bytes);
-    let items = new_items.then_some(shard.config.max_items);
+    let memory = max_memory_changed.then_some(memory_bytes);
+    let items = max_items_changed.then_some(shard.config.max_items);
     shard.limits_changed(memory, items);
     shard.restrict();
     Ok(())
@@ -134,7 +134,7 @@ fn memory_bytes_max(shard: &Shard, config: &Config) -> u64 {
         shard.node_state.machine_memory_bytes.min(shard.node_state.usable_memory_bytes);
     match config.max_memory {
         MemoryLimit::Auto | MemoryLimit::Bytes(0) => {
-            let host = velodrome_tuning::Host::read_here();
+            let host = velodrome_tuning::Host::read_current();
             let shards = shard.node_state.shard_count() as u64;
             config.memory_bytes_max(machine_bytes, capacity::memory_default(&host, config, shards))
         }

@@ -56,22 +56,22 @@ pub(crate) struct Aof {
     /// Whether the append-only log is enabled.
     is_on: AtomicBool,
     /// Incremented by each shard when logging is enabled at run time. All shards do so together.
-    begun: AtomicU64,
+    enable_count: AtomicU64,
     /// The `FsyncPolicy`.
-    sync: AtomicU8,
+    fsync_policy: AtomicU8,
     /// Bytes that were handed over and are not in the file yet.
     waiting_bytes: AtomicU64,
     /// A shard has a large buffer that it cannot hand over.
     is_backlogged: AtomicBool,
     /// When the oldest unsynced change was written; 0 if there is none.
     unsynced_since_ns: AtomicU64,
-    is_full: AtomicBool,
+    is_disk_full: AtomicBool,
     /// How many times all shards have enabled logging, as processed by the thread.
     eras: AtomicU64,
     /// The number of gaps: times when logging was disabled, or the disk may have lost changes.
     gaps: AtomicU64,
     /// How many of these gaps are covered by a snapshot.
-    filled: AtomicU64,
+    covered_gaps: AtomicU64,
     /// The thread has exited after an error.
     has_ended: AtomicBool,
     /// The number of the next frame.
@@ -108,7 +108,7 @@ pub(crate) struct MultiShardTransaction {
 struct ShardQueue {
     buffers: ArrayQueue<Buffer>,
     /// How many buffers were handed over.
-    handed: AtomicU64,
+    submitted: AtomicU64,
     /// Empty buffers returned for reuse.
     free_buffers: ArrayQueue<Vec<u8>>,
     /// How many buffers have been synced.
@@ -116,10 +116,14 @@ struct ShardQueue {
 }
 
 impl Aof {
-    pub(crate) fn new(shards: usize, sync: FsyncPolicy, mailboxes: Arc<Mailboxes>) -> Arc<Self> {
+    pub(crate) fn new(
+        shards: usize,
+        fsync_policy: FsyncPolicy,
+        mailboxes: Arc<Mailboxes>,
+    ) -> Arc<Self> {
         let queue = || ShardQueue {
             buffers: ArrayQueue::new(AOF_BUFFERS_WAITING_MAX),
-            handed: AtomicU64::new(0),
+            submitted: AtomicU64::new(0),
             free_buffers: ArrayQueue::new(AOF_BUFFERS_WAITING_MAX),
             durable: AtomicU64::new(0),
         };
@@ -127,15 +131,15 @@ impl Aof {
             queues: (0..shards).map(|_| CachePadded::new(queue())).collect(),
             mailboxes,
             is_on: AtomicBool::new(false),
-            begun: AtomicU64::new(0),
-            sync: AtomicU8::new(sync as u8),
+            enable_count: AtomicU64::new(0),
+            fsync_policy: AtomicU8::new(fsync_policy as u8),
             waiting_bytes: AtomicU64::new(0),
             is_backlogged: AtomicBool::new(false),
             unsynced_since_ns: AtomicU64::new(0),
-            is_full: AtomicBool::new(false),
+            is_disk_full: AtomicBool::new(false),
             eras: AtomicU64::new(0),
             gaps: AtomicU64::new(0),
-            filled: AtomicU64::new(0),
+            covered_gaps: AtomicU64::new(0),
             has_ended: AtomicBool::new(false),
             next_frame: AtomicU64::new(1),
             synced_frame: AtomicU64::new(0),
@@ -157,8 +161,8 @@ impl Aof {
         let mut worker = AofThread::new(Arc::clone(self), writer);
         let thread = std::thread::Builder::new().name("aof".into());
         let handle = thread.spawn(move || worker.run())?;
-        let known = self.thread.set(handle.thread().clone());
-        assert!(known.is_ok(), "the thread starts once");
+        let stored = self.thread.set(handle.thread().clone());
+        assert!(stored.is_ok(), "the thread starts once");
         *self.handle.lock().unwrap_or_else(PoisonError::into_inner) = Some(handle);
         Ok(())
     }
@@ -168,12 +172,12 @@ impl Aof {
         self.stopping.store(true, Ordering::SeqCst);
         self.thread.get().into_iter().for_each(Thread::unpark);
         let handle = self.handle.lock().unwrap_or_else(PoisonError::into_inner).take();
-        let ended = handle.map_or(Ok(Ok(())), JoinHandle::join);
-        ended.unwrap_or_else(|_| Err(io::Error::other("the append-only log thread panicked")))
+        let result = handle.map_or(Ok(Ok(())), JoinHandle::join);
+        result.unwrap_or_else(|_| Err(io::Error::other("the append-only log thread panicked")))
     }
 
     /// Takes a shard's changes and leaves an empty buffer. Returns false if the queue is full.
-    pub(crate) fn hand_over(
+    pub(crate) fn submit(
         &self,
         shard: u16,
         records: &mut Records,
@@ -194,7 +198,7 @@ impl Aof {
         let buffer =
             Buffer { records: std::mem::take(records), transactions: std::mem::take(transactions) };
         assert!(queue.buffers.push(buffer).is_ok(), "only this shard fills the queue");
-        queue.handed.fetch_add(1, Ordering::Relaxed);
+        queue.submitted.fetch_add(1, Ordering::Relaxed);
         *records = queue.free_buffers.pop().unwrap_or_default().into();
         self.waiting_bytes.fetch_add(len, Ordering::Relaxed);
         self.wake();
@@ -238,13 +242,13 @@ impl Aof {
 
     /// Records that a shard has enabled logging at run time.
     pub(crate) fn record_enabled(&self) {
-        self.begun.fetch_add(1, Ordering::SeqCst);
+        self.enable_count.fetch_add(1, Ordering::SeqCst);
         self.request_sync();
     }
 
     /// How many buffers a shard has handed over.
-    pub(crate) fn handed(&self, shard: u16) -> u64 {
-        self.queues[usize::from(shard)].handed.load(Ordering::Relaxed)
+    pub(crate) fn submitted(&self, shard: u16) -> u64 {
+        self.queues[usize::from(shard)].submitted.load(Ordering::Relaxed)
     }
 
     /// How many of a shard's buffers have been synced.
@@ -252,35 +256,35 @@ impl Aof {
         self.queues[usize::from(shard)].durable.load(Ordering::Acquire)
     }
 
-    pub(crate) fn sync(&self) -> FsyncPolicy {
-        let sync = self.sync.load(Ordering::Relaxed);
+    pub(crate) fn fsync_policy(&self) -> FsyncPolicy {
+        let fsync_policy = self.fsync_policy.load(Ordering::Relaxed);
         let all = [FsyncPolicy::Always, FsyncPolicy::EverySec, FsyncPolicy::No];
-        all.into_iter().find(|choice| *choice as u8 == sync).unwrap_or(FsyncPolicy::Always)
+        all.into_iter().find(|choice| *choice as u8 == fsync_policy).unwrap_or(FsyncPolicy::Always)
     }
 
-    pub(crate) fn set_sync(&self, sync: FsyncPolicy) {
-        self.sync.store(sync as u8, Ordering::Relaxed);
+    pub(crate) fn set_fsync_policy(&self, fsync_policy: FsyncPolicy) {
+        self.fsync_policy.store(fsync_policy as u8, Ordering::Relaxed);
     }
 
     /// The current backpressure on writes.
     pub(crate) fn backpressure(&self, now_ns: u64) -> Backpressure {
-        if self.is_stuck() {
+        if self.is_unwritable() {
             return Backpressure::Reject;
         }
         let since_ns = self.unsynced_since_ns.load(Ordering::Relaxed);
         let lag_ns = if since_ns == 0 { 0 } else { now_ns.saturating_sub(since_ns) };
-        let lags = self.sync() == FsyncPolicy::EverySec
+        let is_lagging = self.fsync_policy() == FsyncPolicy::EverySec
             && lag_ns > (SYNC_EVERY + SYNC_LAG_MAX).as_nanos() as u64;
         let is_backlogged = self.is_backlogged.load(Ordering::Relaxed);
-        match lags || is_backlogged || self.waiting_bytes() > AOF_WAITING_BYTES_MAX {
+        match is_lagging || is_backlogged || self.waiting_bytes() > AOF_WAITING_BYTES_MAX {
             true => Backpressure::Delay,
             false => Backpressure::Admit,
         }
     }
 
     /// Whether the disk is full or has failed.
-    pub(crate) fn is_stuck(&self) -> bool {
-        self.is_full.load(Ordering::Relaxed) || self.has_ended.load(Ordering::Relaxed)
+    pub(crate) fn is_unwritable(&self) -> bool {
+        self.is_disk_full.load(Ordering::Relaxed) || self.has_ended.load(Ordering::Relaxed)
     }
 
     /// Wakes the shards, whose replies may be waiting for an fsync.
@@ -296,18 +300,18 @@ impl Aof {
 
     /// Whether a snapshot must replace the append-only log.
     pub(crate) fn has_gap(&self) -> bool {
-        self.filled.load(Ordering::SeqCst) < self.gaps()
+        self.covered_gaps.load(Ordering::SeqCst) < self.gaps()
     }
 
     /// Whether replaying the append-only log would not restore all data.
     pub(crate) fn is_incomplete(&self) -> bool {
         let handled = self.eras.load(Ordering::SeqCst) * self.queues.len() as u64;
-        self.begun.load(Ordering::SeqCst) > handled || self.has_gap()
+        self.enable_count.load(Ordering::SeqCst) > handled || self.has_gap()
     }
 
     /// Records that a snapshot covers this many gaps.
-    pub(crate) fn fill(&self, gaps: u64) {
-        self.filled.store(gaps, Ordering::SeqCst);
+    pub(crate) fn cover_gaps(&self, gaps: u64) {
+        self.covered_gaps.store(gaps, Ordering::SeqCst);
     }
 
     /// Bytes written since the start.
@@ -328,7 +332,7 @@ impl Aof {
 
 /// What the thread has to do next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Next {
+pub(crate) enum NextStep {
     /// Continue immediately.
     Continue,
     /// Continue after this delay.
@@ -342,7 +346,7 @@ pub(crate) struct AofThread<D: Disk> {
     aof: Arc<Aof>,
     writer: Writer<D>,
     /// Unwritten buffers by shard, oldest first.
-    waiting: Vec<VecDeque<Buffer>>,
+    pending: Vec<VecDeque<Buffer>>,
     /// What goes into the next frame.
     batch: Vec<(usize, Vec<u8>)>,
     /// How many buffers of each shard are in the file.
@@ -355,9 +359,9 @@ pub(crate) struct AofThread<D: Disk> {
 impl<D: Disk> AofThread<D> {
     pub(crate) fn new(aof: Arc<Aof>, writer: Writer<D>) -> Self {
         let written = vec![0; aof.queues.len()];
-        aof.next_frame.store(writer.next(), Ordering::Release);
-        let waiting = written.iter().map(|_| VecDeque::new()).collect();
-        Self { aof, writer, waiting, batch: Vec::new(), written, synced_ns: 0, eras: 0 }
+        aof.next_frame.store(writer.next_frame(), Ordering::Release);
+        let pending = written.iter().map(|_| VecDeque::new()).collect();
+        Self { aof, writer, pending, batch: Vec::new(), written, synced_ns: 0, eras: 0 }
     }
 
     fn run(&mut self) -> io::Result<()> {
@@ -371,7 +375,7 @@ impl<D: Disk> AofThread<D> {
                     signals::request_stop();
                     return Err(error);
                 }
-                Ok(Next::Continue) => {}
+                Ok(NextStep::Continue) => {}
                 Ok(_) if stopping && self.aof.is_idle() && self.batch.is_empty() => {
                     return self.end();
                 }
@@ -379,8 +383,8 @@ impl<D: Disk> AofThread<D> {
                 Ok(_) if stopping && !self.batch.is_empty() => {
                     return Err(io::ErrorKind::StorageFull.into());
                 }
-                Ok(Next::Pause(time)) if !stopping => park_timeout(time),
-                Ok(Next::Sleep(time)) if !stopping => self.sleep(time),
+                Ok(NextStep::Pause(time)) if !stopping => park_timeout(time),
+                Ok(NextStep::Sleep(time)) if !stopping => self.sleep(time),
                 Ok(_) => {}
             }
         }
@@ -410,13 +414,13 @@ impl<D: Disk> AofThread<D> {
 
     /// Performs one round of work. Fails if changes that were acknowledged as durable may be lost,
     /// or if the disk fails again before a snapshot has replaced the append-only log.
-    pub(crate) fn work(&mut self, now_ns: u64) -> io::Result<Next> {
+    pub(crate) fn work(&mut self, now_ns: u64) -> io::Result<NextStep> {
         match self.write(now_ns) {
-            Err(error) if self.aof.sync() != FsyncPolicy::Always && !self.aof.has_gap() => {
+            Err(error) if self.aof.fsync_policy() != FsyncPolicy::Always && !self.aof.has_gap() => {
                 self.aof.gaps.fetch_add(1, Ordering::SeqCst);
                 tracing::error!(%error, "the disk may have lost changes: replacing the append-only log with a snapshot");
                 self.writer.start_new_file();
-                Ok(Next::Continue)
+                Ok(NextStep::Continue)
             }
             outcome => outcome,
         }
@@ -425,14 +429,15 @@ impl<D: Disk> AofThread<D> {
     /// Leaves a gap for the time in which logging was disabled. Once all shards are logging, a
     /// snapshot covers it.
     fn begin_era(&mut self) {
-        let (begun, shards) = (self.aof.begun.load(Ordering::SeqCst), self.written.len() as u64);
-        if self.eras < begun.div_ceil(shards) {
+        let (enable_count, shards) =
+            (self.aof.enable_count.load(Ordering::SeqCst), self.written.len() as u64);
+        if self.eras < enable_count.div_ceil(shards) {
             self.eras += 1;
             self.writer.begin_era();
-            self.aof.next_frame.store(self.writer.next(), Ordering::Release);
+            self.aof.next_frame.store(self.writer.next_frame(), Ordering::Release);
             self.aof.gaps.fetch_add(1, Ordering::SeqCst);
         }
-        if self.aof.eras.load(Ordering::SeqCst) < begun / shards {
+        if self.aof.eras.load(Ordering::SeqCst) < enable_count / shards {
             self.aof.gaps.fetch_add(1, Ordering::SeqCst);
             self.aof.eras.fetch_add(1, Ordering::SeqCst);
         }
@@ -440,32 +445,32 @@ impl<D: Disk> AofThread<D> {
 
     /// Writes the waiting changes as one frame, and syncs if that is due. An error means that
     /// changes may be lost.
-    fn write(&mut self, now_ns: u64) -> io::Result<Next> {
+    fn write(&mut self, now_ns: u64) -> io::Result<NextStep> {
         if self.batch.is_empty() {
             self.begin_era();
         }
-        let sync = self.aof.sync();
+        let fsync_policy = self.aof.fsync_policy();
         let is_requested = self.aof.is_sync_requested.swap(false, Ordering::SeqCst);
-        let more = self.batch.is_empty() && self.gather();
+        let more = self.batch.is_empty() && self.collect_batch();
         let wrote = !self.batch.is_empty();
         if wrote {
-            match self.append_batch(sync == FsyncPolicy::Always) {
+            match self.append_batch(fsync_policy == FsyncPolicy::Always) {
                 Ok(()) => self.finish_batch(now_ns),
                 Err(WriteError::DiskFull) => {
-                    if !self.aof.is_full.swap(true, Ordering::Relaxed) {
+                    if !self.aof.is_disk_full.swap(true, Ordering::Relaxed) {
                         tracing::error!(
                             "no space left for the append-only log: rejecting writes until space is freed"
                         );
                         self.aof.wake_shards();
                     }
-                    return Ok(Next::Pause(DISK_FULL_RETRY));
+                    return Ok(NextStep::Pause(DISK_FULL_RETRY));
                 }
                 Err(error) => return Err(into_io_error(error)),
             }
         }
         let every_ns = SYNC_EVERY.as_nanos() as u64;
         let left_ns = (self.synced_ns + every_ns).saturating_sub(now_ns);
-        let is_due = match sync {
+        let is_due = match fsync_policy {
             FsyncPolicy::Always => true,
             FsyncPolicy::EverySec => left_ns == 0,
             FsyncPolicy::No => false,
@@ -475,12 +480,12 @@ impl<D: Disk> AofThread<D> {
             self.synced_ns = now_ns;
         }
         Ok(match wrote {
-            true if sync == FsyncPolicy::Always || more => Next::Continue,
-            true => Next::Pause(AOF_BATCH_DELAY),
-            false if sync == FsyncPolicy::EverySec && self.writer.is_unsynced() => {
-                Next::Sleep(Some(Duration::from_nanos(left_ns)))
+            true if fsync_policy == FsyncPolicy::Always || more => NextStep::Continue,
+            true => NextStep::Pause(AOF_BATCH_DELAY),
+            false if fsync_policy == FsyncPolicy::EverySec && self.writer.is_unsynced() => {
+                NextStep::Sleep(Some(Duration::from_nanos(left_ns)))
             }
-            false => Next::Sleep(None),
+            false => NextStep::Sleep(None),
         })
     }
 
@@ -504,16 +509,16 @@ impl<D: Disk> AofThread<D> {
 
     /// Takes the shards' buffers round-robin, so that no shard starves. Returns whether there is
     /// enough for another frame.
-    fn gather(&mut self) -> bool {
+    fn collect_batch(&mut self) -> bool {
         let mut bytes = 0;
         self.aof.is_backlogged.store(false, Ordering::Relaxed);
         loop {
             let before = bytes;
-            for (queue, waiting) in self.aof.queues.iter().zip(&mut self.waiting) {
+            for (queue, pending) in self.aof.queues.iter().zip(&mut self.pending) {
                 if let Some(buffer) = queue.buffers.pop() {
                     // The + 1 makes an empty buffer count as progress.
                     bytes += buffer.records.len() + 1;
-                    waiting.push_back(buffer);
+                    pending.push_back(buffer);
                 }
             }
             if bytes == before || bytes >= FRAME_BYTES_TARGET {
@@ -521,7 +526,7 @@ impl<D: Disk> AofThread<D> {
             }
         }
         for (shard, count) in self.writable_counts().into_iter().enumerate() {
-            for Buffer { records, .. } in self.waiting[shard].drain(..count) {
+            for Buffer { records, .. } in self.pending[shard].drain(..count) {
                 let expected = records.len();
                 let records = records.into_bytes();
                 // `waiting_bytes` was based on an estimate.
@@ -537,24 +542,27 @@ impl<D: Disk> AofThread<D> {
     /// one frame, so it waits until all its shards have handed it over, and later changes wait
     /// behind it.
     fn writable_counts(&self) -> Vec<usize> {
-        let mut counts: Vec<usize> = self.waiting.iter().map(VecDeque::len).collect();
+        let mut counts: Vec<usize> = self.pending.iter().map(VecDeque::len).collect();
         // When stopping, the shards have exited and nothing more will arrive.
         while !self.aof.stopping.load(Ordering::SeqCst) {
-            let mut found: HashMap<TransactionId, u16> = HashMap::new();
+            let mut shards_seen: HashMap<TransactionId, u16> = HashMap::new();
             let all = self
-                .waiting
+                .pending
                 .iter()
                 .zip(&counts)
-                .flat_map(|(waiting, count)| waiting.range(..*count));
+                .flat_map(|(pending, count)| pending.range(..*count));
             for entry in all.flat_map(|buffer| &buffer.transactions) {
-                *found.entry(entry.transaction).or_default() += 1;
+                *shards_seen.entry(entry.transaction).or_default() += 1;
             }
             let is_incomplete = |buffer: &Buffer| {
-                buffer.transactions.iter().any(|entry| found[&entry.transaction] < entry.shards)
+                buffer
+                    .transactions
+                    .iter()
+                    .any(|entry| shards_seen[&entry.transaction] < entry.shards)
             };
             let mut is_stable = true;
-            for (waiting, count) in self.waiting.iter().zip(&mut counts) {
-                if let Some(first) = waiting.range(..*count).position(is_incomplete) {
+            for (pending, count) in self.pending.iter().zip(&mut counts) {
+                if let Some(first) = pending.range(..*count).position(is_incomplete) {
                     (*count, is_stable) = (first, false);
                 }
             }
@@ -577,13 +585,13 @@ impl<D: Disk> AofThread<D> {
                 let _ = self.aof.queues[shard].free_buffers.push(records);
             }
         }
-        self.aof.next_frame.store(self.writer.next(), Ordering::Release);
+        self.aof.next_frame.store(self.writer.next_frame(), Ordering::Release);
         self.aof.waiting_bytes.fetch_sub(bytes, Ordering::Relaxed);
         self.aof.written_bytes.fetch_add(bytes, Ordering::Relaxed);
         if self.aof.unsynced_since_ns.load(Ordering::Relaxed) == 0 {
             self.aof.unsynced_since_ns.store(now_ns, Ordering::Relaxed);
         }
-        if self.aof.is_full.swap(false, Ordering::Relaxed) {
+        if self.aof.is_disk_full.swap(false, Ordering::Relaxed) {
             tracing::info!("the append-only log has disk space again: accepting writes");
         }
     }
@@ -599,7 +607,7 @@ impl<D: Disk> AofThread<D> {
             let durable = &self.aof.queues[shard].durable;
             if durable.load(Ordering::Relaxed) < *written {
                 durable.store(*written, Ordering::Release);
-                if self.aof.sync() == FsyncPolicy::Always
+                if self.aof.fsync_policy() == FsyncPolicy::Always
                     && let Some(waker) = self.aof.mailboxes.waker(shard as u16)
                 {
                     waker.wake();

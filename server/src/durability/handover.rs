@@ -18,7 +18,7 @@ pub(crate) const AOF_WRITE_ERROR: &str =
 pub(crate) struct AofHandle {
     pub(crate) aof: Arc<Aof>,
     /// How many buffers were handed over.
-    pub(crate) handed: u64,
+    pub(crate) submitted: u64,
     /// How many bytes of the current buffer have been counted.
     pub(crate) counted_bytes: usize,
     /// Since when the buffer has been waiting for a transaction to end.
@@ -56,7 +56,7 @@ pub(crate) struct SnapshotCursor {
 impl AofHandle {
     pub(crate) fn new(aof: Arc<Aof>, shard: u16) -> Self {
         Self {
-            handed: aof.handed(shard),
+            submitted: aof.submitted(shard),
             aof,
             counted_bytes: 0,
             waits_since_ms: None,
@@ -65,7 +65,7 @@ impl AofHandle {
     }
 
     /// Sets the fsync policy.
-    pub(crate) fn set_sync(&self, sync: FsyncPolicy) {
-        self.aof.set_sync(sync);
+    pub(crate) fn set_fsync_policy(&self, sync: FsyncPolicy) {
+        self.aof.set_fsync_policy(sync);
     }
 }

@@ -66,7 +66,7 @@ pub(crate) struct Snapshots {
     /// A `ShutdownMode`.
     shutdown_mode: AtomicU8,
     /// The SAVE or NOSAVE argument of SHUTDOWN.
-    pub(crate) saves_at_end: OnceLock<bool>,
+    pub(crate) save_on_shutdown: OnceLock<bool>,
     /// Clients waiting for the snapshot to finish, with their shards.
     waiting: Mutex<Vec<(u16, Ticket)>>,
     pub(crate) last: LastSnapshot,
@@ -110,7 +110,7 @@ pub(crate) struct ItemChunk {
 
 /// The error that a snapshot is already in progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct IsRunning;
+pub(crate) struct AlreadyRunning;
 
 impl Snapshots {
     pub(crate) fn new(
@@ -129,7 +129,7 @@ impl Snapshots {
             is_invalidated: AtomicBool::new(false),
             has_failed: AtomicBool::new(false),
             shutdown_mode: AtomicU8::new(ShutdownMode::Running as u8),
-            saves_at_end: OnceLock::new(),
+            save_on_shutdown: OnceLock::new(),
             waiting: Mutex::default(),
             last: LastSnapshot::default(),
             thread: OnceLock::new(),
@@ -156,8 +156,8 @@ impl Snapshots {
         let handle = thread.spawn(move || {
             SnapshotThread::new(shared, open(), next_frame).run(&*host, old_bytes, growth_min)
         })?;
-        let known = self.thread.set(handle.thread().clone());
-        assert!(known.is_ok(), "the thread starts once");
+        let stored = self.thread.set(handle.thread().clone());
+        assert!(stored.is_ok(), "the thread starts once");
         *self.handle.lock().unwrap_or_else(PoisonError::into_inner) = Some(handle);
         Ok(())
     }
@@ -165,17 +165,17 @@ impl Snapshots {
     /// Stops the thread. It writes a final snapshot if SHUTDOWN or the `--save` rules require one,
     /// or if the append-only log is incomplete. The shards must still be running.
     pub(crate) fn stop(&self, host: &dyn SnapshotHost) -> Result<(), String> {
-        let by_rule = match self.aof() {
+        let by_default = match self.aof() {
             Some(aof) => aof.is_incomplete(),
             None => !host.config().save.0.is_empty(),
         };
-        let save = self.saves_at_end.get().copied().unwrap_or(by_rule);
+        let save = self.save_on_shutdown.get().copied().unwrap_or(by_default);
         let shutdown_mode = if save { ShutdownMode::Save } else { ShutdownMode::NoSave };
         self.shutdown_mode.store(shutdown_mode as u8, Ordering::SeqCst);
         self.thread.get().into_iter().for_each(Thread::unpark);
         let handle = self.handle.lock().unwrap_or_else(PoisonError::into_inner).take();
-        let ended = handle.map_or(Ok(Ok(())), JoinHandle::join);
-        ended.unwrap_or_else(|_| Err("the snapshot thread panicked".into()))
+        let result = handle.map_or(Ok(Ok(())), JoinHandle::join);
+        result.unwrap_or_else(|_| Err("the snapshot thread panicked".into()))
     }
 
     /// The append-only log, if it is enabled.
@@ -194,19 +194,23 @@ impl Snapshots {
     }
 
     /// Requests a snapshot.
-    pub(crate) fn request(&self) -> Result<(), IsRunning> {
+    pub(crate) fn request(&self) -> Result<(), AlreadyRunning> {
         if self.is_running() || self.is_requested.swap(true, Ordering::SeqCst) {
-            return Err(IsRunning);
+            return Err(AlreadyRunning);
         }
         self.thread.get().into_iter().for_each(Thread::unpark);
         Ok(())
     }
 
     /// Requests a snapshot, and a reply to `ticket` on this shard when it is done.
-    pub(crate) fn request_with_reply(&self, shard: u16, ticket: Ticket) -> Result<(), IsRunning> {
+    pub(crate) fn request_with_reply(
+        &self,
+        shard: u16,
+        ticket: Ticket,
+    ) -> Result<(), AlreadyRunning> {
         let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
         if waiting.len() >= SAVES_WAITING_MAX {
-            return Err(IsRunning);
+            return Err(AlreadyRunning);
         }
         self.request()?;
         waiting.push((shard, ticket));
@@ -223,7 +227,7 @@ impl Snapshots {
     }
 
     /// Invalidates the current snapshot, because SWAPDB has run on a shard.
-    pub(crate) fn swapped(&self) {
+    pub(crate) fn invalidate(&self) {
         self.is_invalidated.store(true, Ordering::SeqCst);
     }
 
@@ -245,7 +249,7 @@ impl Snapshots {
     }
 
     /// Queues a chunk of a shard's items.
-    pub(crate) fn hand_over(&self, shard: u16, chunk: ItemChunk) {
+    pub(crate) fn submit(&self, shard: u16, chunk: ItemChunk) {
         let pushed = self.queues[usize::from(shard)].push(chunk);
         assert!(pushed.is_ok(), "the shard checked for capacity");
         self.thread.get().into_iter().for_each(Thread::unpark);
@@ -274,7 +278,7 @@ impl Snapshots {
     }
 
     /// Reports the outcome to the waiting clients.
-    fn ended(&self, outcome: Result<(), String>) {
+    fn report_outcome(&self, outcome: Result<(), String>) {
         self.has_failed.store(outcome.is_err(), Ordering::Relaxed);
         let waiting = {
             // Requests from now on wait for the next snapshot.
@@ -306,13 +310,13 @@ pub(crate) struct SnapshotThread<D: Disk> {
 /// The snapshot that is being written.
 struct InProgress<F> {
     file: F,
-    run: u64,
+    run_id: u64,
     /// The snapshot covers all append-only log frames before this one.
-    first: u64,
+    first_frame: u64,
     /// The number of its own next frame.
-    next: u64,
+    next_frame: u64,
     offset: u64,
-    synced: u64,
+    synced_offset: u64,
     frame: Vec<u8>,
     /// How many gaps in the append-only log it covers.
     gaps: u64,
@@ -343,8 +347,8 @@ impl<D: Disk> SnapshotThread<D> {
         growth_min: u64,
     ) -> Result<(), String> {
         let mut is_final = false;
-        let (mut began, mut failed) = ((Instant::now(), 0, 0), None::<Instant>);
-        let mut saved = Instant::now();
+        let (mut began, mut failed_at) = ((Instant::now(), 0, 0), None::<Instant>);
+        let mut saved_at = Instant::now();
         loop {
             let shared = Arc::clone(&self.shared);
             let shutdown_mode = shared.shutdown_mode.load(Ordering::SeqCst);
@@ -360,10 +364,10 @@ impl<D: Disk> SnapshotThread<D> {
             }
             let aof_bytes =
                 old_aof_bytes + shared.aof.as_ref().map_or(0, |aof| aof.written_bytes());
-            let backs_off = failed.is_some_and(|at| at.elapsed() < SAVE_RETRY);
+            let backs_off = failed_at.is_some_and(|at| at.elapsed() < SAVE_RETRY);
             let is_due = || {
                 !backs_off
-                    && (shared.is_due(host, saved.elapsed().as_secs())
+                    && (shared.is_due(host, saved_at.elapsed().as_secs())
                         || shared.must_replace_aof(aof_bytes, growth_min))
             };
             let mut step = Ok(());
@@ -371,7 +375,7 @@ impl<D: Disk> SnapshotThread<D> {
                 || !self.is_busy() && (shared.is_requested.load(Ordering::SeqCst) || is_due())
             {
                 began = (Instant::now(), host.changes(), aof_bytes);
-                step = random().and_then(|run| self.begin(run));
+                step = random_run_id().and_then(|run| self.begin(run));
             }
             match step.and_then(|()| self.work()) {
                 Ok(Step::Progressed) => {}
@@ -384,13 +388,13 @@ impl<D: Disk> SnapshotThread<D> {
                     shared.last.changes.store(changes, Ordering::Relaxed);
                     shared.last.aof_bytes.store(aof_bytes, Ordering::Relaxed);
                     shared.last.wall_ms.store(wall_ms(), Ordering::Relaxed);
-                    (saved, failed) = (Instant::now(), None);
+                    (saved_at, failed_at) = (Instant::now(), None);
                     tracing::info!(
                         took_ms,
                         bytes = shared.last.bytes.load(Ordering::Relaxed),
                         "snapshot written"
                     );
-                    shared.ended(Ok(()));
+                    shared.report_outcome(Ok(()));
                     if is_final {
                         return Ok(());
                     }
@@ -398,8 +402,8 @@ impl<D: Disk> SnapshotThread<D> {
                 Err(error) => {
                     tracing::error!(%error, "cannot write a snapshot; keeping the previous one");
                     self.abandon();
-                    failed = Some(Instant::now());
-                    shared.ended(Err(error.to_string()));
+                    failed_at = Some(Instant::now());
+                    shared.report_outcome(Err(error.to_string()));
                     if is_final {
                         return Err(error.to_string());
                     }
@@ -409,7 +413,7 @@ impl<D: Disk> SnapshotThread<D> {
     }
 
     /// Begins a snapshot and wakes the shards to write their items. `run` must be random.
-    pub(crate) fn begin(&mut self, run: u64) -> io::Result<()> {
+    pub(crate) fn begin(&mut self, run_id: u64) -> io::Result<()> {
         self.shared.is_running.store(true, Ordering::SeqCst);
         self.shared.is_requested.store(false, Ordering::SeqCst);
         self.shared.is_invalidated.store(false, Ordering::SeqCst);
@@ -417,12 +421,21 @@ impl<D: Disk> SnapshotThread<D> {
         let gaps = self.shared.aof.as_ref().map_or(0, |aof| aof.gaps());
         let first = self.shared.aof.as_ref().map_or(self.next_frame, |aof| aof.next_frame());
         let file = self.disk.create(&file_name(first, NEW))?;
-        let header = FileHeader { run_id: run, first_frame: first }.encode();
+        let header = FileHeader { run_id, first_frame: first }.encode();
         self.disk.write(&file, 0, &header)?;
         let (offset, frame, ends) =
             (header.len() as u64, Vec::new(), vec![None; self.shared.queues.len()]);
-        self.current =
-            Some(InProgress { file, run, first, next: 1, offset, synced: 0, frame, gaps, ends });
+        self.current = Some(InProgress {
+            file,
+            run_id,
+            first_frame: first,
+            next_frame: 1,
+            offset,
+            synced_offset: 0,
+            frame,
+            gaps,
+            ends,
+        });
         self.shared.current_id.fetch_add(1, Ordering::Release);
         self.shared.wake_shards();
         Ok(())
@@ -455,13 +468,13 @@ impl<D: Disk> SnapshotThread<D> {
             return Ok(Step::Progressed);
         }
         let ends = current.ends.iter().enumerate();
-        let (mut all, mut durable) = (true, true);
+        let (mut all_ended, mut durable) = (true, true);
         for (shard, end) in ends {
             let aof = shared.aof().zip(*end);
-            all &= end.is_some();
+            all_ended &= end.is_some();
             durable &= aof.is_none_or(|(aof, end)| aof.durable(shard as u16) >= end);
         }
-        if !all {
+        if !all_ended {
             return Ok(Step::Waiting);
         }
         if !durable {
@@ -474,7 +487,7 @@ impl<D: Disk> SnapshotThread<D> {
             shared.aof().into_iter().for_each(|aof| aof.request_sync());
             return Ok(Step::Waiting);
         }
-        let needed = shared.aof().map_or(0, |aof| aof.synced_frame());
+        let synced_frame = shared.aof().map_or(0, |aof| aof.synced_frame());
         // After a new gap, the append-only log does not continue this snapshot.
         let has_gap = shared.aof.as_ref().is_some_and(|aof| aof.gaps() != current.gaps);
         if has_gap || shared.is_invalidated.load(Ordering::SeqCst) {
@@ -482,7 +495,7 @@ impl<D: Disk> SnapshotThread<D> {
             self.abandon();
             return Ok(Step::Progressed);
         }
-        self.publish(needed)?;
+        self.publish(synced_frame)?;
         Ok(Step::Published)
     }
 
@@ -494,12 +507,12 @@ impl<D: Disk> SnapshotThread<D> {
         current.frame.truncate(FRAME_HEADER_LEN);
         current.write_frame(disk, needed)?;
         disk.sync(&current.file)?;
-        let (first, gaps) = (current.first, current.gaps);
+        let (first, gaps) = (current.first_frame, current.gaps);
         disk.rename(&file_name(first, NEW), &file_name(first, SNAPSHOT))?;
         disk.sync_dir()?;
         self.shared.last.bytes.store(current.offset, Ordering::Relaxed);
         self.current = None;
-        self.shared.aof.iter().for_each(|aof| aof.fill(gaps));
+        self.shared.aof.iter().for_each(|aof| aof.cover_gaps(gaps));
         let names = disk.names()?;
         let older = |kind| names.iter().filter_map(move |name| first_frame_of(name, kind));
         let mut aof_files: Vec<u64> = older(AOF).collect();
@@ -527,7 +540,7 @@ impl<D: Disk> SnapshotThread<D> {
     pub(crate) fn abandon(&mut self) {
         self.shared.current_id.fetch_add(1, Ordering::Release);
         if let Some(current) = self.current.take()
-            && let Err(error) = self.disk.remove(&file_name(current.first, NEW))
+            && let Err(error) = self.disk.remove(&file_name(current.first_frame, NEW))
         {
             tracing::warn!(%error, "cannot remove an unfinished snapshot; the next start will remove it");
         }
@@ -535,21 +548,21 @@ impl<D: Disk> SnapshotThread<D> {
 }
 
 impl<F> InProgress<F> {
-    fn write_frame<D: Disk<File = F>>(&mut self, disk: &D, needed: u64) -> io::Result<()> {
-        aof::seal(&mut self.frame, self.run, self.next, needed);
+    fn write_frame<D: Disk<File = F>>(&mut self, disk: &D, synced_frame: u64) -> io::Result<()> {
+        aof::seal(&mut self.frame, self.run_id, self.next_frame, synced_frame);
         disk.write(&self.file, self.offset, &self.frame)?;
         self.offset += self.frame.len() as u64;
-        self.next += 1;
+        self.next_frame += 1;
         // Sync incrementally, so that the append-only log's fsyncs never wait for much data.
-        if self.offset - self.synced >= SNAPSHOT_UNSYNCED_BYTES_MAX {
+        if self.offset - self.synced_offset >= SNAPSHOT_UNSYNCED_BYTES_MAX {
             disk.sync(&self.file)?;
-            self.synced = self.offset;
+            self.synced_offset = self.offset;
         }
         Ok(())
     }
 }
 
-fn random() -> io::Result<u64> {
+fn random_run_id() -> io::Result<u64> {
     let mut bytes = [0; 8];
     getrandom::fill(&mut bytes).map_err(io::Error::other)?;
     Ok(u64::from_le_bytes(bytes))

@@ -71,7 +71,7 @@ impl Mailboxes {
 
     /// Whether `to` is falling behind on the batches from `from`. If both directions are backed up,
     /// neither shard counts as lagging, or each would wait for the other.
-    pub(crate) fn lags(&self, from: u16, to: u16) -> bool {
+    pub(crate) fn is_lagging(&self, from: u16, to: u16) -> bool {
         let is_backed_up = |from, to| self.queue(from, to).len() >= LAGGING_BATCHES_MIN;
         is_backed_up(from, to) && !is_backed_up(to, from)
     }

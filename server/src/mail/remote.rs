@@ -103,12 +103,14 @@ impl MessageBatch {
         for entry in &mut self.entries {
             let BatchEntry::Message(message) = entry else { continue };
             match &mut **message {
-                Message::Fetched { item: Some(carried), .. } => carried.shift_expiry(offset_ms),
+                Message::Fetched { item: Some(item_transfer), .. } => {
+                    item_transfer.shift_expiry(offset_ms)
+                }
                 Message::Lock(LockRequest { batch: Some(batch), .. })
                 | Message::Run { batch, .. } => {
                     for op in &mut batch.ops {
-                        if let OpKind::Put(carried) = &mut op.kind {
-                            carried.shift_expiry(offset_ms);
+                        if let OpKind::Put(item_transfer) = &mut op.kind {
+                            item_transfer.shift_expiry(offset_ms);
                         }
                     }
                 }
@@ -122,10 +124,11 @@ impl MessageBatch {
 /// receiver's addresses. Returns whether the message is valid.
 fn validate_message(message: &mut Message, from: u16, to: u16) -> bool {
     match message {
-        Message::Lock(enter) => {
-            enter.transaction.shard = from;
-            enter.watcher = enter.watcher.map(|watcher| remote_client_id(watcher, from));
-            enter.batch.as_mut().is_none_or(|batch| validate_transaction_batch(batch, from))
+        Message::Lock(lock_request) => {
+            lock_request.transaction.shard = from;
+            lock_request.watcher =
+                lock_request.watcher.map(|watcher| remote_client_id(watcher, from));
+            lock_request.batch.as_mut().is_none_or(|batch| validate_transaction_batch(batch, from))
         }
         Message::Run { transaction, batch, .. } => {
             transaction.shard = from;
@@ -144,9 +147,9 @@ fn validate_message(message: &mut Message, from: u16, to: u16) -> bool {
             true
         }
         Message::Invalidate(all) => {
-            for stale in all {
+            for invalidation in all {
                 if let Invalidation::Read { client: id, .. }
-                | Invalidation::Prefixed { by: id, .. } = stale
+                | Invalidation::Prefixed { by: id, .. } = invalidation
                 {
                     *id &= (1 << CLIENT_BITS) - 1;
                 }
@@ -165,9 +168,9 @@ fn validate_message(message: &mut Message, from: u16, to: u16) -> bool {
 }
 
 fn validate_transaction_batch(batch: &mut TransactionBatch, from: u16) -> bool {
-    let TransactionBatch { args, ops: pieces, .. } = batch;
+    let TransactionBatch { args, ops, .. } = batch;
     args.is_valid()
-        && pieces.iter_mut().all(|op| {
+        && ops.iter_mut().all(|op| {
             let Some(args) = args.try_get(op.request.args) else { return false };
             let slot = match op.kind {
                 OpKind::Run => Spec::of(args).ok().and_then(|spec| slot_of(spec, args)),

@@ -184,7 +184,7 @@ impl Routes {
 
     /// A clone in which these slots have other addresses.
     #[cfg(test)]
-    pub(crate) fn with(&self, slots: impl Iterator<Item = (u16, u16)>) -> Self {
+    pub(crate) fn with_slots(&self, slots: impl Iterator<Item = (u16, u16)>) -> Self {
         let mut next = self.clone();
         slots.for_each(|(slot, address)| next.addresses[usize::from(slot)] = address);
         next

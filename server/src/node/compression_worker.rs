@@ -106,14 +106,14 @@ impl CompressionWorker {
         }
         let mut compressor = Compressor::default();
         while !self.stopping.load(Ordering::Acquire) {
-            if !self.work(&mut compressor) {
+            if !self.compress_one(&mut compressor) {
                 self.idle(&mut compressor);
             }
         }
     }
 
     /// Compresses one value; returns false if there is no job.
-    pub(crate) fn work(&self, compressor: &mut Compressor) -> bool {
+    pub(crate) fn compress_one(&self, compressor: &mut Compressor) -> bool {
         let Some((shard, job)) = self.jobs.pop() else { return false };
         let done = job.run(compressor, thread_cpu_ns);
         let _ = self.results[usize::from(shard)].push(done);

@@ -42,7 +42,7 @@ const HTTP: PortSetting =
 /// setting, the next free port is used and written to `config`.
 pub(crate) fn bind(
     config: &mut Config,
-    may_move: &dyn Fn(&str) -> bool,
+    may_change_port: &dyn Fn(&str) -> bool,
     shards: usize,
 ) -> Result<Listeners, String> {
     let fixed =
@@ -62,7 +62,7 @@ pub(crate) fn bind(
             bind_with_fallback(
                 config,
                 &port_setting,
-                may_move(port_setting.setting),
+                may_change_port(port_setting.setting),
                 &mut retry_ms,
                 ports,
             )
@@ -122,18 +122,18 @@ type Ports<'a> = &'a dyn Fn(&Config) -> Vec<Port>;
 fn bind_with_fallback(
     config: &mut Config,
     port_setting: &PortSetting,
-    may_move: bool,
+    may_change_port: bool,
     retry_ms: &mut u64,
     ports: Ports<'_>,
 ) -> Result<Vec<Listener>, String> {
-    let wanted = *(port_setting.port)(config);
+    let configured_port = *(port_setting.port)(config);
     for _ in 0..PORTS_TRIED_MAX {
         let bound = listen_within(config, &ports(config), *retry_ms);
         let port = (port_setting.port)(config);
-        if !may_move || !matches!(bound, Err(BindError::AddressInUse(_))) {
-            if *port != wanted {
+        if !may_change_port || !matches!(bound, Err(BindError::AddressInUse(_))) {
+            if *port != configured_port {
                 tracing::warn!(
-                    "port {wanted} is in use: --{} is {port} instead",
+                    "port {configured_port} is in use: --{} is {port} instead",
                     port_setting.setting
                 );
             }
@@ -147,7 +147,7 @@ fn bind_with_fallback(
     }
     let setting = port_setting.setting;
     Err(format!(
-        "the {PORTS_TRIED_MAX} ports starting at {wanted} are in use: choose one with --{setting}"
+        "the {PORTS_TRIED_MAX} ports starting at {configured_port} are in use: choose one with --{setting}"
     ))
 }
 

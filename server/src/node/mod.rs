@@ -30,7 +30,7 @@ use velodrome_control::{self as control, Control, ControlConfig, ControlHandle};
 use velodrome_engine::Policy;
 use velodrome_engine::{KeyHasher, SLOT_COUNT};
 use velodrome_http::Http;
-use velodrome_monitoring::sample::Reading;
+use velodrome_monitoring::sample::MetricsReading;
 use velodrome_net::{Driver, DriverConfig, DriverKind, Limits};
 use velodrome_process::clock::Clock;
 use velodrome_process::failure::{Failure, UNUSABLE};
@@ -113,10 +113,11 @@ impl Node {
     /// # Errors
     /// Returns one line for the operator: what is wrong and what to do.
     pub fn start(loaded: Loaded) -> Result<Self, Failure> {
-        let may_move = |setting: &str| loaded.origin(setting) == Some(&ConfigOrigin::Default);
+        let may_change_port =
+            |setting: &str| loaded.origin(setting) == Some(&ConfigOrigin::Default);
         let mut config = loaded.config.clone();
         let mut signals = StopSignals::install().map_err(|error| format!("signals: {error}"))?;
-        let host = Host::read_here();
+        let host = Host::read_current();
         // If transparent huge pages are always on, the allocator works better without requesting
         // its own.
         if host.kernel.huge_pages == Some(tuning::HugePages::Madvise)
@@ -127,7 +128,7 @@ impl Node {
         let data_dir = config.data_dir.as_deref().map(DataDir::open).transpose()?;
         let plan = plan(&config, &host)?;
         listeners::drop_unavailable(&mut config.bind);
-        let listeners = listeners::bind(&mut config, &may_move, plan.shard_cpus.len())?;
+        let listeners = listeners::bind(&mut config, &may_change_port, plan.shard_cpus.len())?;
         let mut shard_params = shard_params(config, loaded.file, &host, &plan)?;
         let control = match shard_params.config.is_clustered() {
             true => Some(start_control(&shard_params)?),
@@ -179,12 +180,12 @@ impl Node {
             start_persistence(&shard_params.node_state, data_dir, &recovered)?;
             let items: u64 =
                 shard_params.node_state.gauges.iter().map(|gauges| gauges.snapshot().items).sum();
-            let Recovered { snapshot_bytes, aof_bytes: log_bytes, .. } = recovered;
-            tracing::info!(items, snapshot_bytes, aof_bytes = log_bytes, "the data is loaded");
+            let Recovered { snapshot_bytes, aof_bytes, .. } = recovered;
+            tracing::info!(items, snapshot_bytes, aof_bytes = aof_bytes, "the data is loaded");
         }
         loading.in_progress.store(false, Ordering::Release);
         threads.iter().for_each(|thread| thread.thread().unpark());
-        control.iter().for_each(Control::enter);
+        control.iter().for_each(Control::start_joining);
         announce(&shard_params, &plan);
         let certificates = &shard_params.node_state.certificates;
         let certificates = certificates
@@ -235,18 +236,19 @@ impl Node {
             std::thread::sleep(LINGER);
         }
         let snapshots = self.node_state.snapshots.as_ref();
-        let saved = snapshots.map_or(Ok(()), |snapshots| snapshots.stop(&*self.node_state));
+        let snapshot_result =
+            snapshots.map_or(Ok(()), |snapshots| snapshots.stop(&*self.node_state));
         tracing::info!(signal, "stopping: closing open connections after their last replies");
         self.mailboxes.stop();
         let failed = self.threads.into_iter().filter_map(|thread| thread.join().err()).count();
         self.compression.stop();
-        let logged = self.node_state.aof.as_ref().map_or(Ok(()), |aof| aof.stop());
+        let aof_result = self.node_state.aof.as_ref().map_or(Ok(()), |aof| aof.stop());
         self.control.into_iter().for_each(Control::stop);
         remove_socket(self.unix_socket.as_deref());
         if failed > 0 {
             return Err(format!("{failed} shards failed; see the log above").into());
         }
-        saved.and(logged.map_err(|error| error.to_string())).map_err(|error| {
+        snapshot_result.and(aof_result.map_err(|error| error.to_string())).map_err(|error| {
             let text =
                 format!("the latest changes may not be on the disk: {error}; check the disk");
             Failure::new(UNUSABLE, text)
@@ -290,8 +292,8 @@ fn start_persistence(
     recovered: &Recovered,
 ) -> Result<(), String> {
     if let Some(aof) = &node_state.aof {
-        let run = Random::generate()?.secrets()[0];
-        let writer = Writer::new(data_dir.clone(), run, recovered.next, AOF_FILE_BYTES_MAX);
+        let run_id = Random::generate()?.secrets()[0];
+        let writer = Writer::new(data_dir.clone(), run_id, recovered.next, AOF_FILE_BYTES_MAX);
         aof.start(writer)
             .map_err(|error| format!("cannot start the append-only log thread: {error}"))?;
     }
@@ -368,13 +370,13 @@ impl control::Shards for ShardNotifier {
 }
 
 /// The memory that the node needs under this policy; `None` if all keys may be evicted.
-fn memory_demand(reading: &Reading, policy: Policy) -> Option<NodeMemory> {
+fn memory_demand(reading: &MetricsReading, policy: Policy) -> Option<NodeMemory> {
     let sum = *reading.summed().shards.first().filter(|_| policy.can_reject_writes())?;
     let evictable = if policy == Policy::NoEviction { 0 } else { sum.expires.iter().sum() };
-    let kept_share = 1.0 - evictable as f64 / sum.items.max(1) as f64;
+    let unevictable_share = 1.0 - evictable as f64 / sum.items.max(1) as f64;
     let used_bytes = sum.accounted_bytes.saturating_sub(sum.dead_bytes);
     Some(NodeMemory {
-        unevictable_bytes: (used_bytes as f64 * kept_share) as u64,
+        unevictable_bytes: (used_bytes as f64 * unevictable_share) as u64,
         usable_bytes: reading.memory_max_bytes - reading.memory_max_bytes / REPLICA_HEADROOM_SHARE,
     })
 }
@@ -438,9 +440,9 @@ fn start_control(shard_params: &ShardParams) -> Result<Control, String> {
     };
     // On these ports, an IPv6 wildcard socket also accepts IPv4.
     let all = [Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into()];
-    let is_everywhere = all.iter().all(|ip| config.bind.contains(ip));
-    let listen = if is_everywhere { vec![all[1]] } else { config.bind.clone() };
-    let setup = ControlConfig {
+    let binds_all_addresses = all.iter().all(|ip| config.bind.contains(ip));
+    let listen = if binds_all_addresses { vec![all[1]] } else { config.bind.clone() };
+    let control_config = ControlConfig {
         info,
         listen,
         is_host_guessed: announced.is_none() && config.bind.iter().any(|ip| ip.is_unspecified()),
@@ -461,7 +463,7 @@ fn start_control(shard_params: &ShardParams) -> Result<Control, String> {
         node_state: node_state.clone(),
         clock: shard_params.clock,
     };
-    control::start(setup, Arc::new(notifier))
+    control::start(control_config, Arc::new(notifier))
 }
 
 /// This machine's host name.
@@ -476,24 +478,25 @@ fn plan(config: &Config, host: &Host) -> Result<Plan, String> {
     let cores = cores.map_err(|error| format!("--cores: {error}"))?;
     let plan = tuning::plan_shards(host, cores.clone(), config.shards);
     let mut plan = plan.map_err(|error| error.to_string())?;
-    let wanted = plan.shard_cpus.len() as u64;
-    let shards_max = config.max_items.map_or(wanted, |items| (items / ITEMS_PER_SHARD_MIN).max(1));
-    if shards_max < wanted {
+    let requested_shards = plan.shard_cpus.len() as u64;
+    let shards_max =
+        config.max_items.map_or(requested_shards, |items| (items / ITEMS_PER_SHARD_MIN).max(1));
+    if shards_max < requested_shards {
         plan.notes.push(format!(
-            "{shards_max} instead of {wanted} shards: --max-items leaves fewer than \
+            "{shards_max} instead of {requested_shards} shards: --max-items leaves fewer than \
              {ITEMS_PER_SHARD_MIN} items to each"
         ));
         plan.shard_cpus.truncate(shards_max as usize);
     }
     // A small container may run on a machine with many cores.
-    let wanted = plan.shard_cpus.len() as u64;
-    let default = capacity::memory_default(host, config, wanted);
+    let requested_shards = plan.shard_cpus.len() as u64;
+    let default = capacity::memory_default(host, config, requested_shards);
     let memory_bytes =
         config.memory_bytes_max(capacity::usable_memory(host).unwrap_or(default), default);
     let shards_max = (memory_bytes / MEMORY_PER_SHARD_MIN).max(1);
-    if config.shards.is_none() && shards_max < wanted {
+    if config.shards.is_none() && shards_max < requested_shards {
         plan.notes.push(format!(
-            "{shards_max} instead of {wanted} shards: each needs {} MiB of --max-memory",
+            "{shards_max} instead of {requested_shards} shards: each needs {} MiB of --max-memory",
             MEMORY_PER_SHARD_MIN >> 20
         ));
         plan.shard_cpus.truncate(shards_max as usize);
@@ -594,8 +597,8 @@ fn start_shard(
     listeners: Vec<Listener>,
     replay_rx: Option<Receiver<ReplayEvent>>,
 ) -> Result<(JoinHandle<()>, Ready), String> {
-    let (report, ready) = channel();
-    let body = move || run_shard(id, cpu, shard_params, listeners, replay_rx, &report);
+    let (ready_tx, ready) = channel();
+    let body = move || run_shard(id, cpu, shard_params, listeners, replay_rx, &ready_tx);
     let thread = std::thread::Builder::new().name(format!("shard-{id}")).spawn(body);
     Ok((thread.map_err(|error| format!("a shard's thread could not be started: {error}"))?, ready))
 }
@@ -615,7 +618,7 @@ fn run_shard(
     shard_params: ShardParams,
     listeners: Vec<Listener>,
     replay_rx: Option<Receiver<ReplayEvent>>,
-    report: &Sender<Result<(), Failure>>,
+    ready_tx: &Sender<Result<(), Failure>>,
 ) {
     pin(cpu, "a shard's thread");
     let (turn, outcome) = match build(id, &shard_params, listeners, replay_rx) {
@@ -623,7 +626,7 @@ fn run_shard(
         Err(error) => (None, Err(error)),
     };
     // If another shard has failed to start, the receiver is already gone.
-    let _ = report.send(outcome);
+    let _ = ready_tx.send(outcome);
     let Some(turn) = turn else { return };
     if let Err(error) = turn.run() {
         tracing::error!(%error, shard = id, "a shard's event loop failed");
@@ -712,8 +715,8 @@ fn load(
     turn.shard.publish();
     let engine = &mut turn.shard.engine;
     if !config.is_clustered() {
-        if let Some(logged) = &mut engine.effects_mut().aof_records {
-            positions::push_standalone(&positions, logged.bytes_mut());
+        if let Some(records) = &mut engine.effects_mut().aof_records {
+            positions::push_standalone(&positions, records.bytes_mut());
         }
     } else if !positions.values().any(LoggedPosition::is_of_cluster) && engine.stats().items > 0 {
         let text = "--data-dir has the data of a standalone node. Choose an empty directory for \

@@ -119,16 +119,16 @@ impl Replay {
         // Shards balance their quotas only after loading. Until then one may need more than its
         // share.
         let limits = *engine.limits();
-        let wider = |limit: u64| limit.saturating_add(limit / 4);
+        let widen = |limit: u64| limit.saturating_add(limit / 4);
         // The shard has already released the memory that it does not need, so start from its fair
         // share.
         let share = limits.memory_bytes_max.max(engine.effects().memory.fair_share_bytes);
         let memory_bytes_max = limits.memory_bytes_max + share / 4;
-        let items_max = limits.items_max.map(wider);
+        let items_max = limits.items_max.map(widen);
         // If the engine cannot address more, its share must suffice.
         let _ = engine.set_limits(Limits { memory_bytes_max, items_max, ..limits });
         let consumers = engine.effects_mut();
-        (consumers.records, consumers.is_replaying) = (has_aof, true);
+        (consumers.is_recording, consumers.is_replaying) = (has_aof, true);
         consumers.aof_records = has_aof.then(Records::default);
         let limits = [limits, *engine.limits()];
         let generation = engine.effects().memory.generation;
@@ -180,7 +180,7 @@ impl Replay {
             let keys = batch.iter().filter_map(|effect| written_key(effect, engine.hasher()));
             engine.prefetch(keys.collect::<Vec<_>>().iter());
             for effect in batch {
-                engine.load(effect, now_ms).map_err(|error| too_small(&error))?;
+                engine.load(effect, now_ms).map_err(|error| limits_exceeded(&error))?;
             }
         }
         engine.maintain(now_ms, 1);
@@ -214,11 +214,11 @@ impl Replay {
             );
         }
         engine.effects_mut().is_replaying = false;
-        let ([before, wider], mut limits) = (self.limits, *engine.limits());
+        let ([before, widened], mut limits) = (self.limits, *engine.limits());
         if engine.effects().memory.generation == self.generation {
-            limits.memory_bytes_max -= wider.memory_bytes_max - before.memory_bytes_max;
+            limits.memory_bytes_max -= widened.memory_bytes_max - before.memory_bytes_max;
         }
-        if limits.items_max == wider.items_max {
+        if limits.items_max == widened.items_max {
             limits.items_max = before.items_max;
         }
         engine.set_limits(limits).map_err(|error| error.to_string())?;
@@ -227,11 +227,11 @@ impl Replay {
 }
 
 fn has_live_items(engine: &Engine, now_ms: u64) -> bool {
-    let (mut from, mut is_any) = (Some(0), false);
-    while let Some(at) = from.filter(|_| !is_any) {
-        from = engine.export_range(0..SLOT_COUNT as u16, at, 1, now_ms, &mut |_, _| is_any = true);
+    let (mut from, mut found) = (Some(0), false);
+    while let Some(at) = from.filter(|_| !found) {
+        from = engine.export_range(0..SLOT_COUNT as u16, at, 1, now_ms, &mut |_, _| found = true);
     }
-    is_any
+    found
 }
 
 /// Logs the evictions made during replay, so that those items do not reappear at the next start.
@@ -267,7 +267,7 @@ fn for_replay(effect: Effect<'_>) -> Effect<'_> {
     }
 }
 
-fn too_small(error: &EngineError) -> Failure {
+fn limits_exceeded(error: &EngineError) -> Failure {
     Failure::new(
         TOO_SMALL,
         format!(

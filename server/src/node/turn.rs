@@ -67,7 +67,7 @@ pub(crate) struct Turn<W> {
     tick_set: bool,
     tick_due: bool,
     due_set_ms: u64,
-    maintain_at_once: bool,
+    has_pending_maintenance: bool,
     stop_at_ns: Option<u64>,
     /// The node is stopping, and this shard has no more clients.
     is_drained: bool,
@@ -101,17 +101,17 @@ impl Turn<Driver> {
 
     /// Runs turns until the node stops.
     pub(crate) fn run(mut self) -> io::Result<()> {
-        while let Some(time) = self.loading_grace_left() {
+        while let Some(timeout) = self.loading_grace_left() {
             // `Node::start` wakes this thread when all shards have loaded.
-            std::thread::park_timeout(time);
+            std::thread::park_timeout(timeout);
         }
         self.shard.metrics.turn_times.start(thread_cpu_ns());
         while !self.stopped() {
             let spins = !self.has_work()
                 && self.shard.awaits_siblings()
                 && self.spin.should_continue(mono_ns());
-            let at_once = spins || self.has_work();
-            self.wire.poll(if at_once { Wait::Now } else { Wait::Until(self.stop_at_ns) })?;
+            let poll_now = spins || self.has_work();
+            self.wire.poll(if poll_now { Wait::Now } else { Wait::Until(self.stop_at_ns) })?;
             self.turn();
         }
         while !self.shard.hand_over() && self.shard.aof_backpressure != Backpressure::Reject {
@@ -148,7 +148,7 @@ impl<W: Wire> Turn<W> {
             tick_set: false,
             tick_due: false,
             due_set_ms: u64::MAX,
-            maintain_at_once: false,
+            has_pending_maintenance: false,
             stop_at_ns: None,
             is_drained: false,
         }
@@ -180,7 +180,7 @@ impl<W: Wire> Turn<W> {
     /// Whether there is work that needs no event to continue.
     pub(crate) fn has_work(&self) -> bool {
         self.shard.has_work()
-            || self.maintain_at_once
+            || self.has_pending_maintenance
             || !self.sender.is_flushed()
             || self.mailboxes.has_pending(self.shard.id)
     }
@@ -192,7 +192,7 @@ impl<W: Wire> Turn<W> {
             self.check_wall_clock(began_ns);
         }
         if let Some((to, until_ns)) = self.shard.mail.lagging
-            && (began_ns >= until_ns || !self.mailboxes.lags(self.shard.id, to))
+            && (began_ns >= until_ns || !self.mailboxes.is_lagging(self.shard.id, to))
         {
             self.shard.mail.lagging = None;
         }
@@ -372,7 +372,7 @@ impl<W: Wire> Turn<W> {
         // Submit these before any reply is sent, so that the client's next operation is ordered
         // after them.
         for (ticket, operation) in std::mem::take(&mut self.shard.operations) {
-            self.operate(ticket, operation);
+            self.submit_operation(ticket, operation);
         }
         let Self { shard, mailboxes, sender, wire, .. } = self;
         let mut large_to = None;
@@ -403,7 +403,7 @@ impl<W: Wire> Turn<W> {
 
     /// Submits an administrative operation to the control thread or, on a standalone node, as a
     /// blocking task, since it may write to disk.
-    fn operate(&self, ticket: Option<Ticket>, operation: Operation) {
+    fn submit_operation(&self, ticket: Option<Ticket>, operation: Operation) {
         let (shard, mailboxes) = (self.shard.id, self.mailboxes.clone());
         let is_flush = matches!(operation, Operation::ChangeScripts(Lesson::Forget, _));
         let flushed = is_flush.then(|| self.shard.node_state.clone());
@@ -421,7 +421,7 @@ impl<W: Wire> Turn<W> {
             notify(outcome);
         };
         if let Some(control) = &self.control {
-            return control.operate(operation, on_done);
+            return control.submit_operation(operation, on_done);
         }
         let node_state = self.shard.node_state.clone();
         let task = move || match operation {
@@ -460,13 +460,13 @@ impl<W: Wire> Turn<W> {
     fn run_maintenance(&mut self) {
         self.shard.end_pause();
         let (more, next_due_ms) = self.shard.maintain(&self.wire);
-        let items_in_ms = self.shard.write_items(&self.wire);
-        self.maintain_at_once =
-            more | self.compression.exchange(&mut self.shard) | (items_in_ms == Some(0));
+        let snapshot_in_ms = self.shard.write_items(&self.wire);
+        self.has_pending_maintenance =
+            more | self.compression.exchange(&mut self.shard) | (snapshot_in_ms == Some(0));
         let now_ms = self.shard.ctx.now_ms;
-        let items_due_ms = items_in_ms.filter(|in_ms| *in_ms > 0).map(|in_ms| now_ms + in_ms);
+        let snapshot_due_ms = snapshot_in_ms.filter(|in_ms| *in_ms > 0).map(|in_ms| now_ms + in_ms);
         let waits_due_ms = self.shard.wait_due_ms();
-        let next_due_ms = next_due_ms.into_iter().chain(items_due_ms).chain(waits_due_ms).min();
+        let next_due_ms = next_due_ms.into_iter().chain(snapshot_due_ms).chain(waits_due_ms).min();
         if let Some(due_ms) = next_due_ms.filter(|due_ms| *due_ms < self.due_set_ms) {
             self.due_set_ms = due_ms;
             let in_ms = due_ms.saturating_sub(now_ms);
@@ -482,7 +482,7 @@ impl<W: Wire> Turn<W> {
             if let (Some(save), Some(snapshots)) = (shutdown.save, &self.shard.node_state.snapshots)
             {
                 // The first client decides.
-                let _ = snapshots.saves_at_end.set(save);
+                let _ = snapshots.save_on_shutdown.set(save);
             }
             signals::request_stop();
         }

@@ -86,17 +86,17 @@ impl Events {
             Some(Command::MSetEx { expiry, .. }) => !without.contains(expiry),
             _ => false,
         };
-        let written =
-            match command {
-                Some(Command::SortedSet {
-                    command: SortedSetCommand::Add { rules, .. }, ..
-                }) if rules.increments => "zincr",
-                Some(Command::MultiPop { sorted: false, end: End::First, .. }) => "lpop",
-                Some(Command::MultiPop { sorted: false, .. }) => "rpop",
-                Some(Command::MultiPop { end: End::First, .. }) => "zpopmin",
-                Some(Command::MultiPop { .. }) => "zpopmax",
-                _ => written,
-            };
+        let written = match command {
+            Some(Command::SortedSet {
+                command: SortedSetCommand::Add { options: rules, .. },
+                ..
+            }) if rules.increments => "zincr",
+            Some(Command::MultiPop { sorted: false, end: End::First, .. }) => "lpop",
+            Some(Command::MultiPop { sorted: false, .. }) => "rpop",
+            Some(Command::MultiPop { end: End::First, .. }) => "zpopmin",
+            Some(Command::MultiPop { .. }) => "zpopmax",
+            _ => written,
+        };
         self.names = Names { written, removed, sets_ttl };
     }
 

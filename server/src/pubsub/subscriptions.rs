@@ -33,7 +33,7 @@ impl Topics {
     }
 
     /// How many channels, patterns and shard channels there are.
-    pub(crate) fn lens(&self) -> [usize; 3] {
+    pub(crate) fn counts(&self) -> [usize; 3] {
         self.0.each_ref().map(HashSet::len)
     }
 
@@ -48,7 +48,7 @@ impl Topics {
 
     /// The count in a SUBSCRIBE reply. Channels and patterns are counted together.
     pub(crate) fn count(&self, topic: Topic) -> usize {
-        let [channels, patterns, shard_channels] = self.lens();
+        let [channels, patterns, shard_channels] = self.counts();
         if topic == Topic::ShardChannel { shard_channels } else { channels + patterns }
     }
 
@@ -157,19 +157,22 @@ pub(crate) fn write_shard_reply(
 }
 
 /// The distinct names on all shards, for PUBSUB CHANNELS and NUMPAT.
-pub(crate) fn distinct_names<'a>(parts: &[Encoded<'a>]) -> HashSet<&'a [u8]> {
-    parts.iter().flat_map(|part| part.elements()).map(Encoded::bulk).collect()
+pub(crate) fn distinct_names<'a>(shard_replies: &[Encoded<'a>]) -> HashSet<&'a [u8]> {
+    shard_replies.iter().flat_map(|reply| reply.elements()).map(Encoded::bulk).collect()
 }
 
 /// Sums the shards' replies to PUBSUB NUMSUB, each of which lists the same channels.
-pub(crate) fn sum_subscribers(parts: &[Encoded<'_>], out: &mut Encoder<'_>) {
-    let mut parts: Vec<_> = parts.iter().map(|part| part.elements()).collect();
-    let len = parts.first().map_or(0, |part| part.count);
+pub(crate) fn sum_subscribers(shard_replies: &[Encoded<'_>], out: &mut Encoder<'_>) {
+    let mut shard_replies: Vec<_> = shard_replies.iter().map(|reply| reply.elements()).collect();
+    let len = shard_replies.first().map_or(0, |reply| reply.count);
     out.array(len);
     for _ in 0..len / 2 {
-        let names = parts.iter_mut().map(|part| part.next().map_or(&b""[..], Encoded::bulk));
+        let names =
+            shard_replies.iter_mut().map(|reply| reply.next().map_or(&b""[..], Encoded::bulk));
         out.bulk(names.collect::<Vec<_>>()[0]);
-        out.integer(parts.iter_mut().filter_map(Iterator::next).map(Encoded::integer).sum());
+        out.integer(
+            shard_replies.iter_mut().filter_map(Iterator::next).map(Encoded::integer).sum(),
+        );
     }
 }
 

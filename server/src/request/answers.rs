@@ -287,7 +287,7 @@ impl Shard {
 
     /// Whether answers to writes wait for the log.
     pub(crate) fn awaits_log(&self) -> bool {
-        self.aof.as_ref().is_some_and(|end| end.aof.sync() == FsyncPolicy::Always)
+        self.aof.as_ref().is_some_and(|end| end.aof.fsync_policy() == FsyncPolicy::Always)
     }
 
     /// Counts what the command that has just run has changed. A turn ends early if that is a lot: a few
@@ -316,14 +316,14 @@ impl Shard {
         if let Some(end) = &mut self.aof {
             // An empty buffer is handed over only if a transaction ends in it on several shards.
             let is_next = end.counted_bytes > 0 || self.transactions.stage == Stage::EndsTogether;
-            self.awaiting_fsync.replies.push_back((end.handed + u64::from(is_next), number));
+            self.awaiting_fsync.replies.push_back((end.submitted + u64::from(is_next), number));
         }
     }
 
     /// How many buffers answers need not wait for. After CONFIG SET they may wait for none.
     fn durable_buffers(&self) -> u64 {
         match &self.aof {
-            Some(end) if end.aof.sync() == FsyncPolicy::Always => end.aof.durable(self.id),
+            Some(end) if end.aof.fsync_policy() == FsyncPolicy::Always => end.aof.durable(self.id),
             _ => u64::MAX,
         }
     }
@@ -331,7 +331,7 @@ impl Shard {
     /// Whether nobody knows if what answers wait for will ever be durable.
     fn waits_in_vain(&self) -> bool {
         !self.awaiting_fsync.replies.is_empty()
-            && self.aof.as_ref().is_some_and(|end| end.aof.is_stuck())
+            && self.aof.as_ref().is_some_and(|end| end.aof.is_unwritable())
     }
 
     /// Whether answers can be sent that have waited.

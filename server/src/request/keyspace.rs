@@ -55,7 +55,7 @@ impl Shard {
             return;
         }
         let place = session.replies.reserve(session.reply_mode != ReplyMode::On, self.id, false);
-        (session.scattering, session.has_scattered) = (true, true);
+        (session.in_multi_shard_command, session.last_was_multi_shard) = (true, true);
         self.metrics.cross_shard_commands += 1;
         self.attempt(KeyspaceCommand {
             conn: session.conn,

@@ -22,7 +22,7 @@ use crate::session::output::{flush_replies, push, reply, reply_with_tail};
 use crate::session::wire::Wire;
 use crate::session::{Postponed, ReplyMode, Session};
 use crate::shard::Shard;
-use crate::shard::input::Located;
+use crate::shard::input::LocatedKey;
 
 impl Shard {
     /// Runs one request. `spec` is its row in the command table, `key` its key if it has one.
@@ -32,7 +32,7 @@ impl Shard {
         session: &mut Session,
         spec: Option<&'static Spec>,
         args: Args<'_>,
-        key: Option<&Located<'_>>,
+        key: Option<&LocatedKey<'_>>,
         wire: &mut impl Wire,
     ) -> bool {
         let plain = (session.is_unrestricted || session.may_run(spec, args))
@@ -46,7 +46,7 @@ impl Shard {
                 self.metrics.calls.count(spec);
                 match key {
                     // The shard that has the key decodes the request.
-                    Some(Located { slot, core, local_key: None, .. }) if spec.routes_by_key => {
+                    Some(LocatedKey { slot, core, local_key: None, .. }) if spec.routes_by_key => {
                         self.send_request(session, *core, *slot, spec, args);
                     }
                     _ => self.decode_and_run(session, spec, args, key, wire),
@@ -76,7 +76,7 @@ impl Shard {
         session: &mut Session,
         spec: &'static Spec,
         args: Args<'_>,
-        key: Option<&Located<'_>>,
+        key: Option<&LocatedKey<'_>>,
         wire: &mut impl Wire,
     ) {
         // Matched by reference: moving the command would read back what was just written, which
@@ -157,7 +157,7 @@ impl Shard {
         // Monitors see EXEC after the commands that it runs.
         if self.sessions.monitor_buffer.is_enabled
             && !runs_later
-            && !(session.scattering && spec.name == "exec")
+            && !(session.in_multi_shard_command && spec.name == "exec")
         {
             self.show(session, spec, args);
         }
@@ -303,7 +303,7 @@ impl Shard {
         let mut bytes = std::mem::take(&mut self.scratch);
         bytes.clear();
         let mut out = velodrome_protocol::resp::Encoder::new(&mut bytes, session.proto);
-        let after = admin::connection(self, session, command, &mut out);
+        let after = admin::run_on_connection(self, session, command, &mut out);
         if let Some(spec) = session.last_command {
             self.metrics.calls.record_reply(spec, &bytes);
         }
@@ -411,7 +411,7 @@ impl Shard {
         spec: &'static Spec,
         command: &Command<'_>,
         args: Args<'_>,
-        located: &Located<'_>,
+        located: &LocatedKey<'_>,
         wire: &mut impl Wire,
     ) {
         let Some(key) = located.local_key.as_ref().filter(|_| self.may_run_now(session)) else {

@@ -36,7 +36,7 @@ impl Shard {
     /// Starts a client's SCAN.
     pub(super) fn begin_scan(&mut self, session: &mut Session, scan: &Scan<'_>, args: Args<'_>) {
         let place = session.replies.reserve(session.reply_mode != ReplyMode::On, self.id, false);
-        session.scattering = true;
+        session.in_multi_shard_command = true;
         let scanning = Scanning {
             caller: session.caller(),
             args: ArgumentBuffer::of(args),

@@ -54,7 +54,7 @@ impl Shard {
         work: Scattered,
         place: u32,
     ) {
-        (session.scattering, session.has_scattered) = (true, true);
+        (session.in_multi_shard_command, session.last_was_multi_shard) = (true, true);
         let work = self
             .refusal_of_work(&work)
             .map_or(work, |text| Scattered::known(encoded(session.proto, |out| out.error(&text))));
@@ -478,7 +478,7 @@ impl Shard {
         let Some(mut session) = self.take_session(gather.conn) else { return };
         let command = Command::decode(args).expect("only decoded commands are queued");
         let mut out = Encoder::new(&mut gather.reply.bytes, gather.proto);
-        let after = admin::connection(self, &mut session, &command, &mut out);
+        let after = admin::run_on_connection(self, &mut session, &command, &mut out);
         session.closing |= after == After::Close;
         // HELLO may have changed it.
         gather.proto = session.proto;
@@ -519,7 +519,7 @@ impl Shard {
         if let Some(exec) = work.exec.filter(|_| self.sessions.monitor_buffer.is_enabled) {
             self.show_exec(&session, &exec.queued, exec.db);
         }
-        session.scattering = false;
+        session.in_multi_shard_command = false;
         self.end_gathering(&mut session, wire);
         if let Some(spec) = session.last_command {
             self.metrics.calls.record_reply(spec, &reply.bytes);

@@ -40,7 +40,7 @@ impl Shard {
                 let mut parcel = std::mem::take(&mut self.mail.outbox[usize::from(from)]);
                 let start = parcel.reply_bytes.len();
                 let mut out = Encoder::new(&mut parcel.reply_bytes, caller.proto);
-                admin::on_every_shard(self, &caller, command, &mut out);
+                admin::run_on_every_shard(self, &caller, command, &mut out);
                 let written = std::mem::replace(&mut self.mail.outbox[usize::from(from)], parcel);
                 assert!(written.is_empty(), "an answer must not create other parcels");
                 self.finish(from, request, None, start, None);

@@ -61,7 +61,7 @@ impl Shard {
             shards: Vec::new(),
             error: None,
         }));
-        session.scattering = true;
+        session.in_multi_shard_command = true;
         self.try_to_end_wait(session);
     }
 
@@ -299,7 +299,7 @@ impl Shard {
         let Some(mut session) = self.take_session(conn) else { return };
         if let Some(blocked) = session.blocked.take_if(|blocked| blocked.is_parked) {
             self.forget_wait(session.id, &blocked);
-            session.scattering = false;
+            session.in_multi_shard_command = false;
             session.replies.fill(blocked.reply_index, over(&session, &blocked));
             flush_replies(&mut session, wire);
         }

@@ -31,7 +31,7 @@ pub(crate) fn write_line(text: &mut String, session: &Session, core: u16, now_ms
     let resp = session.proto.number();
     let redirect = redirect(session);
     let [channels, patterns, shard_channels] =
-        session.topics.as_ref().map_or([0; 3], |topics| topics.lens());
+        session.topics.as_ref().map_or([0; 3], |topics| topics.counts());
     // Writing to a string cannot fail.
     let _ = writeln!(
         text,

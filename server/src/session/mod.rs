@@ -201,9 +201,9 @@ pub(crate) struct Session {
     /// The blocking command in progress.
     pub(crate) blocked: Option<Box<Blocked>>,
     /// A multi-shard command is in progress. The next command runs only after its reply.
-    pub(crate) scattering: bool,
+    pub(crate) in_multi_shard_command: bool,
     /// The last command was multi-shard, so the next one probably is too.
-    pub(crate) has_scattered: bool,
+    pub(crate) last_was_multi_shard: bool,
     /// The peer does not read its replies.
     pub(crate) output_stalled: bool,
     /// The warning about its unread replies has been logged.
@@ -272,8 +272,8 @@ impl Session {
             scope: Scope::Cluster,
             reply_mode: ReplyMode::On,
             blocked: None,
-            scattering: false,
-            has_scattered: false,
+            in_multi_shard_command: false,
+            last_was_multi_shard: false,
             output_stalled: false,
             warned_unread: false,
             is_monitor: false,
@@ -344,8 +344,8 @@ impl Session {
     }
 
     /// Whether its next command must wait.
-    pub(crate) fn stalled(&self) -> bool {
-        self.scattering
+    pub(crate) fn is_stalled(&self) -> bool {
+        self.in_multi_shard_command
             || self.output_stalled
             || self.is_delayed
             || self.postponed != Postponed::None && !self.replies.is_empty()
@@ -363,9 +363,9 @@ impl Session {
     /// Whether the client is in the middle of a request or transaction, and has sent nothing for
     /// too long although the shard is reading from it.
     pub(crate) fn is_stuck_mid_request(&self, now_ms: u64) -> bool {
-        let waits_for_us = self.paused || self.in_backlog || self.stalled();
-        let owes = !self.pending.is_empty() || self.queued.is_some();
-        !waits_for_us && owes && now_ms >= self.active_ms + STUCK_MS_MIN
+        let waits_for_server = self.paused || self.in_backlog || self.is_stalled();
+        let is_mid_request = !self.pending.is_empty() || self.queued.is_some();
+        !waits_for_server && is_mid_request && now_ms >= self.active_ms + STUCK_MS_MIN
     }
 
     /// Whether only subscription commands are allowed, because a RESP2 client could not distinguish

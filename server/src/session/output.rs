@@ -30,10 +30,10 @@ pub(crate) fn reply_with_tail(
     wire: &mut impl Wire,
     write: impl FnOnce(&mut Encoder<'_>) -> Option<ZeroCopyValue>,
 ) {
-    let (proto, is_wanted) = (session.proto, session.reply_mode == ReplyMode::On);
+    let (proto, is_enabled) = (session.proto, session.reply_mode == ReplyMode::On);
     let is_direct = session.replies.is_empty();
     let mut discarded = Vec::new();
-    let out = match is_wanted {
+    let out = match is_enabled {
         true if is_direct => wire.output(session.conn),
         true => Some(session.replies.buffer()),
         false => Some(&mut discarded),
@@ -43,7 +43,7 @@ pub(crate) fn reply_with_tail(
     // `write` has a single call site, because it inlines a command's entire implementation.
     let tail = write(&mut Encoder::new(out, proto));
     match tail {
-        _ if !is_wanted => {}
+        _ if !is_enabled => {}
         tail if !is_direct => session.replies.push(start, tail),
         Some(tail) => insert_large_value(session.conn, wire, tail),
         None => {}
@@ -111,7 +111,7 @@ pub(crate) fn flush_replies(session: &mut Session, wire: &mut impl Wire) {
         session.postponed = Postponed::None;
     }
     cork_while_waiting(session, wire);
-    if session.closing && session.replies.is_empty() && !session.scattering {
+    if session.closing && session.replies.is_empty() && !session.in_multi_shard_command {
         wire.close(session.conn);
     }
 }

@@ -30,7 +30,7 @@ pub(crate) struct LargeRequestBuffer {
     request: LargeRequest,
     trailing: Vec<u8>,
     /// The buffer has been grown beyond what the value needs.
-    widened: bool,
+    has_grown: bool,
 }
 
 /// Extra capacity for short arguments after the value. If they fit, the value need not be moved.
@@ -141,7 +141,7 @@ impl Received {
     ///
     /// # Errors
     /// `OutOfMemory` if the system has no address space left.
-    pub(crate) fn await_more(
+    pub(crate) fn prepare_for_more(
         &mut self,
         argument: Option<Range<usize>>,
         inline_len_max: usize,
@@ -157,7 +157,7 @@ impl Received {
                     *self = Self::Large(Box::new(LargeRequestBuffer {
                         request,
                         trailing,
-                        widened: false,
+                        has_grown: false,
                     }));
                 }
                 Ok(false)
@@ -191,9 +191,9 @@ impl LargeRequestBuffer {
             return Ok(false);
         }
         let len = self.request.as_bytes().len();
-        let more = if self.widened { self.trailing.len() } else { TRAILING_ARGS_BYTES };
+        let more = if self.has_grown { self.trailing.len() } else { TRAILING_ARGS_BYTES };
         self.request.reserve((len + more).max(argument.map_or(0, |it| it.end)))?;
-        self.widened = true;
+        self.has_grown = true;
         let taken = self.request.extend(&self.trailing);
         self.trailing.drain(..taken);
         Ok(true)
@@ -221,7 +221,7 @@ mod tests {
         for (first, step, value_len) in [(10, 700, 20_000), (500, 9000, 1001), (3000, 60_000, 9)] {
             let mut received = Received::Chunk(Chunk::copied(&bytes[..first]));
             received = received.into_rest(0).0;
-            received.await_more(Some(5..5 + value_len), INLINE_LEN_MAX).expect("memory");
+            received.prepare_for_more(Some(5..5 + value_len), INLINE_LEN_MAX).expect("memory");
             assert_eq!(received.large_request().is_some(), value_len > INLINE_LEN_MAX);
             for part in bytes[first..].chunks(step) {
                 received.append(part);
@@ -230,7 +230,7 @@ mod tests {
             assert_eq!(received.len(), bytes.len());
             for _ in 0..2 {
                 let hidden = received.has_trailing();
-                let moved = received.await_more(None, INLINE_LEN_MAX).expect("memory");
+                let moved = received.prepare_for_more(None, INLINE_LEN_MAX).expect("memory");
                 assert_eq!((moved, all(&received) == bytes), (hidden, true));
             }
             assert!(!received.has_trailing());
@@ -244,7 +244,7 @@ mod tests {
     fn trailing_bytes_follow_a_large_request() {
         let bytes = numbered(10_000);
         let mut received = Received::Buffered { bytes: bytes[..50].to_vec(), start: 0 };
-        assert!(!received.await_more(Some(20..5000), INLINE_LEN_MAX).expect("memory"));
+        assert!(!received.prepare_for_more(Some(20..5000), INLINE_LEN_MAX).expect("memory"));
         received.append(&bytes[50..]);
         let contiguous = received.as_slice().len();
         assert!((5002..10_000).contains(&contiguous), "{contiguous}");

@@ -41,9 +41,8 @@ impl ReadyReply {
         let mut bytes = self.bytes.split_off(start);
         let first = self.values.partition_point(|(end, _)| *end <= start);
         // Back to front, so that the remaining offsets stay valid.
-        for (end, ZeroCopyValue { value, trailing_len: after }) in self.values.drain(first..).rev()
-        {
-            let at = end - start - usize::from(after);
+        for (end, ZeroCopyValue { value, trailing_len }) in self.values.drain(first..).rev() {
+            let at = end - start - usize::from(trailing_len);
             bytes.splice(at..at, value.iter().copied());
         }
         bytes

@@ -24,44 +24,44 @@ impl Shard {
         if is_on {
             aof.record_enabled();
             let consumers = self.engine.effects_mut();
-            (consumers.records, consumers.aof_records) = (true, Some(Records::default()));
+            (consumers.is_recording, consumers.aof_records) = (true, Some(Records::default()));
             self.aof = Some(AofHandle::new(aof, self.id));
             return self.replication.mark_positions_unlogged();
         }
         self.hand_over();
         let consumers = self.engine.effects_mut();
-        (consumers.records, consumers.aof_records) = (consumers.replicates, None);
+        (consumers.is_recording, consumers.aof_records) = (consumers.replicates, None);
         self.aof = None;
     }
 
     /// Determines whether writes may run in this turn.
     pub(crate) fn keep_pace(&mut self, now_ns: u64) {
-        let is_last =
+        let is_final_snapshot =
             self.node_state.snapshots.as_ref().is_some_and(|snapshots| snapshots.is_final());
-        let pace = match &self.aof {
-            _ if is_last => Backpressure::Delay,
+        let backpressure = match &self.aof {
+            _ if is_final_snapshot => Backpressure::Delay,
             Some(handle) => handle.aof.backpressure(now_ns),
             None => Backpressure::Admit,
         };
-        if std::mem::replace(&mut self.aof_backpressure, pace) == Backpressure::Delay
-            && pace != Backpressure::Delay
+        if std::mem::replace(&mut self.aof_backpressure, backpressure) == Backpressure::Delay
+            && backpressure != Backpressure::Delay
         {
             self.resume_held();
         }
     }
 
     /// Sends a replica's acknowledgement to its primary once the changes are durable.
-    pub(crate) fn confirm_when_durable(&mut self, to: Member, mail: GroupMessage) {
+    pub(crate) fn confirm_when_durable(&mut self, to: Member, ack: GroupMessage) {
         let buffer = self.logged_buffers();
         match &self.aof {
             // If too many are queued, drop it: the primary retransmits.
             Some(handle) if handle.aof.durable(self.id) < buffer => {
-                let confirmations = &mut self.awaiting_fsync.acks;
-                if confirmations.len() < ACKS_WAITING_MAX {
-                    confirmations.push_back((buffer, to, mail));
+                let acks = &mut self.awaiting_fsync.acks;
+                if acks.len() < ACKS_WAITING_MAX {
+                    acks.push_back((buffer, to, ack));
                 }
             }
-            _ => self.send_copies(to, mail.0, mail.1),
+            _ => self.send_copies(to, ack.0, ack.1),
         }
     }
 
@@ -84,12 +84,12 @@ impl Shard {
         };
         handle.turns_waited = if in_transaction { handle.turns_waited + 1 } else { 0 };
         // A few turns may take long if the machine is busy.
-        let waits = in_transaction
+        let should_wait = in_transaction
             && (1..FRAME_BYTES_TARGET).contains(&bytes)
             && (now_ms
                 <= *handle.waits_since_ms.get_or_insert(now_ms) + AOF_TRANSACTION_WAIT_MS_MAX
                 || handle.turns_waited <= AOF_TRANSACTION_WAIT_TURNS);
-        if !waits {
+        if !should_wait {
             self.hand_over();
         }
     }
@@ -98,7 +98,7 @@ impl Shard {
     pub(crate) fn logged_buffers(&self) -> u64 {
         let has_more =
             self.engine.effects().aof_records.as_ref().is_some_and(|records| !records.is_empty());
-        self.aof.as_ref().map_or(0, |handle| handle.handed + u64::from(has_more))
+        self.aof.as_ref().map_or(0, |handle| handle.submitted + u64::from(has_more))
     }
 
     /// Returns whether the append-only log has accepted all changes.
@@ -111,20 +111,20 @@ impl Shard {
             self.follow();
             self.log_standings();
         }
-        let (mut empty, shares) = (Records::default(), &mut self.awaiting_fsync.transactions);
+        let (mut empty, transactions) = (Records::default(), &mut self.awaiting_fsync.transactions);
         let records = self.engine.effects_mut().aof_records.as_mut().unwrap_or(&mut empty);
-        if records.is_empty() && shares.is_empty() {
+        if records.is_empty() && transactions.is_empty() {
             return true;
         }
         let Some(aof) = &self.node_state.aof else { return true };
         let len = records.len();
-        let taken = aof.hand_over(self.id, records, shares);
-        if let Some(handle) = self.aof.as_mut().filter(|_| taken) {
+        let is_accepted = aof.submit(self.id, records, transactions);
+        if let Some(handle) = self.aof.as_mut().filter(|_| is_accepted) {
             self.snapshot_cursor.owed_bytes += len as i64;
-            handle.handed += 1;
+            handle.submitted += 1;
             (handle.counted_bytes, handle.waits_since_ms) = (0, None);
         }
-        taken
+        is_accepted
     }
 
     fn push_standing(&self, group: u16, is_mixed: bool, records: &mut Vec<u8>) {

@@ -27,7 +27,7 @@ pub(crate) struct Consumers {
     /// [`Consumers::refresh_listeners`].
     has_listeners: bool,
     /// Whether changes are recorded, for the append-only log or for replicas.
-    pub(crate) records: bool,
+    pub(crate) is_recording: bool,
     /// Changes not yet handed to the append-only log; `None` if that is disabled.
     pub(crate) aof_records: Option<Records>,
     /// Wall time minus node time. The append-only log and snapshots store expiry times as wall
@@ -58,7 +58,7 @@ impl Effects for Consumers {
         if !self.watch.is_empty() {
             notify_watchers(&mut self.watch, effect);
         }
-        if self.records {
+        if self.is_recording {
             self.record(effect);
         }
         if self.has_listeners {
@@ -89,8 +89,8 @@ impl Effects for Consumers {
         self.memory.spare_bytes()
     }
 
-    fn take_spare(&mut self, wanted_bytes: u64, bytes_max: u64) -> u64 {
-        self.memory.take(wanted_bytes, bytes_max)
+    fn take_spare(&mut self, requested_bytes: u64, bytes_max: u64) -> u64 {
+        self.memory.take(requested_bytes, bytes_max)
     }
 }
 

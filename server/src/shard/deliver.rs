@@ -43,10 +43,10 @@ impl Shard {
     /// Processes a batch's entries; returns false if some are left for another turn.
     fn deliver_some(&mut self, from: u16, batch: &mut MessageBatch, wire: &mut impl Wire) -> bool {
         // Moving quota does not count as work, or two full shards would keep each other awake.
-        self.served_other_shard |= batch.entries.iter().any(|item| !item.is_quota());
+        self.served_other_shard |= batch.entries.iter().any(|entry| !entry.is_quota());
         self.metrics.command_times.since_ns = batch.queued_ns;
-        while let Some(item) = batch.entries.front() {
-            match item {
+        while let Some(entry) = batch.entries.front() {
+            match entry {
                 BatchEntry::Requests(_) => {
                     if !self.run_requests(from, batch, wire) {
                         return false;
@@ -61,14 +61,15 @@ impl Shard {
                         self.answered(from, conn, batch, wire);
                     }
                 }
-                BatchEntry::Message(note)
-                    if self.budget.is_exhausted() && matches!(**note, Message::Publish { .. }) =>
+                BatchEntry::Message(message)
+                    if self.budget.is_exhausted()
+                        && matches!(**message, Message::Publish { .. }) =>
                 {
                     return false;
                 }
                 BatchEntry::SingleReply { .. } | BatchEntry::Message(_) => {
                     match batch.entries.pop_front() {
-                        Some(BatchEntry::Message(note)) => self.note(from, *note, wire),
+                        Some(BatchEntry::Message(message)) => self.note(from, *message, wire),
                         Some(BatchEntry::SingleReply { ticket, end, tail })
                             if let Some((transaction, parts)) = ticket.parts() =>
                         {
@@ -87,8 +88,8 @@ impl Shard {
     /// Prefetches and runs a batch of requests from another shard. Returns false if they must wait
     /// for a later turn.
     fn run_requests(&mut self, from: u16, batch: &mut MessageBatch, wire: &mut impl Wire) -> bool {
-        let lags = self.mail.lagging.is_some_and(|(shard, _)| shard == from);
-        if lags
+        let is_lagging = self.mail.lagging.is_some_and(|(shard, _)| shard == from);
+        if is_lagging
             || self.budget.is_exhausted()
             || batch.next_large().is_some_and(|args| !self.has_room_for(args))
         {
@@ -97,13 +98,13 @@ impl Shard {
         let mut runs = std::mem::take(&mut self.batch_buffers.runs);
         runs.clear();
         batch.take_requests(COMMANDS_PER_BATCH_MAX, &mut runs);
-        let full = self.run_taken(from, batch, &runs, wire);
+        let is_full_batch = self.run_taken(from, batch, &runs, wire);
         self.batch_buffers.runs = runs;
         while let Some(large_request) = batch.take_attached() {
             self.node_state.cross_shard_bytes.sub(from, large_request.memory_bytes());
             self.engine.release_large(large_request);
         }
-        if full {
+        if is_full_batch {
             self.budget.check_time(wire.now_ns());
         }
         true
@@ -128,12 +129,12 @@ impl Shard {
             }));
         }
         self.engine.prefetch(keys.iter().flatten());
-        let (mut located, mut first_left) = (keys.iter(), None);
+        let (mut remaining_keys, mut first_unexecuted) = (keys.iter(), None);
         'runs: for (run, range) in runs {
             self.metrics.command_times.begin_run(batch.queued_ns, run.caller.cost_client());
             // One value for all requests: building one per request would stall on the stores.
             let mut request = Request::for_run(run);
-            for (at, key) in range.clone().zip(&mut located) {
+            for (at, key) in range.clone().zip(&mut remaining_keys) {
                 let forwarded = &batch.requests[at];
                 request.reuse_for(run.conn, forwarded);
                 let large_request = batch.attached(at);
@@ -146,17 +147,17 @@ impl Shard {
                     self.engine.end_offer();
                 }
                 if self.budget.output_exhausted() {
-                    first_left = Some(at + 1);
+                    first_unexecuted = Some(at + 1);
                     break 'runs;
                 }
             }
         }
-        let full = keys.len() == COMMANDS_PER_BATCH_MAX;
+        let is_full_batch = keys.len() == COMMANDS_PER_BATCH_MAX;
         self.batch_buffers.keys = recycle_vec(keys);
-        if let Some(first) = first_left {
+        if let Some(first) = first_unexecuted {
             batch.put_back(runs, first);
         }
-        full
+        is_full_batch
     }
 
     /// Runs one request of another shard's client.
@@ -196,14 +197,14 @@ impl Shard {
         {
             self.close_if_flooded(session, is_local, wire);
         }
-        let crossed = u64::from(from != self.id);
+        let cross_shard = u64::from(from != self.id);
         loop {
             match batch.entries.front() {
                 Some(BatchEntry::Replies { conn: to, count }) if *to == conn => {
                     let count = *count;
                     batch.entries.pop_front();
                     self.mail.count_replies(is_local, count);
-                    self.metrics.cross_shard_commands += crossed * u64::from(count);
+                    self.metrics.cross_shard_commands += cross_shard * u64::from(count);
                     self.take_answers(session.as_deref_mut(), count, batch, wire);
                 }
                 Some(BatchEntry::SingleReply {
@@ -217,10 +218,11 @@ impl Shard {
                         break;
                     };
                     let bytes = batch.next_reply(end).to_vec();
-                    let copied = tail.as_ref().filter(|_| !is_local).map_or(0, |it| it.value.len());
-                    self.budget.record_reply(bytes.len() + copied);
+                    let copied_bytes =
+                        tail.as_ref().filter(|_| !is_local).map_or(0, |it| it.value.len());
+                    self.budget.record_reply(bytes.len() + copied_bytes);
                     self.mail.count_replies(is_local, 1);
-                    self.metrics.cross_shard_commands += crossed;
+                    self.metrics.cross_shard_commands += cross_shard;
                     if let Some(session) = &mut session {
                         let mut ready = ReadyReply { bytes, values: Vec::new() };
                         ready.extend(b"", tail);
@@ -290,45 +292,43 @@ impl Shard {
         self.awaited() > 0 || self.transactions.are_under_way()
     }
 
-    fn note(&mut self, from: u16, note: Message, wire: &mut impl Wire) {
-        match note {
-            Message::Lock(enter) => self.enter(from, enter),
-            Message::Run { transaction, batch, keep_locks: keep } => {
-                self.start_batch(from, transaction, batch, keep)
+    fn note(&mut self, from: u16, message: Message, wire: &mut impl Wire) {
+        match message {
+            Message::Lock(lock_request) => self.enter(from, lock_request),
+            Message::Run { transaction, batch, keep_locks } => {
+                self.start_batch(from, transaction, batch, keep_locks)
             }
-            Message::Unlock { transaction, aof_shards: shares } => self.leave(transaction, shares),
+            Message::Unlock { transaction, aof_shards } => self.leave(transaction, aof_shards),
             Message::Fetched { transaction, part, item } => {
                 self.fetched(transaction, part, item, wire);
             }
-            Message::Locked { transaction, watch_ok: clean } => {
-                self.entered(transaction, clean, wire)
-            }
+            Message::Locked { transaction, watch_ok } => self.entered(transaction, watch_ok, wire),
             Message::LockQueueFull { transaction } => self.crowded(transaction, wire),
             Message::Monitor(lines) => self.shown(&lines, wire),
-            Message::Publish { publication: message, count } => {
-                self.take_message(from, &message, count, wire);
+            Message::Publish { publication, count } => {
+                self.take_message(from, &publication, count, wire);
                 self.budget.check_time(wire.now_ns());
             }
             Message::Published { number, receivers } => self.count_receivers(number, receivers),
-            Message::Invalidate(stale) => self.invalidate(stale, wire),
+            Message::Invalidate(invalidations) => self.invalidate(invalidations, wire),
             Message::StopTracking { client } => {
                 self.engine.effects_mut().readers.forget(Reader { shard: from, client });
             }
             Message::TrackPrefixes(prefixes) => self.listen(from, prefixes),
-            Message::Block(wanted) => self.awaited_by(from, &wanted),
+            Message::Block(request) => self.awaited_by(from, &request),
             Message::Unblock { client } => self.engine.effects_mut().waiting.forget((from, client)),
             Message::KeyReady { conn, client, key } => self.called(conn, client, key, wire),
             // Already handled by the link.
             Message::Clock { .. } => {}
-            Message::LeaseRequest { requested_ms: asked_ms } => self.lease_wanted(from, asked_ms),
+            Message::LeaseRequest { requested_ms } => self.lease_wanted(from, requested_ms),
             Message::LeaseGrant(promise) => self.lease_given(from, promise),
             Message::RedirectInvalidation { from, to, key } => {
                 self.redirected((from, to), key.as_ref(), wire)
             }
             Message::RedirectBroken { from, to } => self.redirect_broken(from, to, wire),
             Message::Unwatch { watcher } => self.engine.effects_mut().watch.forget(watcher),
-            Message::Adopt { socket, listener: entrance } => {
-                self.sessions.pending_sockets.push((socket, entrance))
+            Message::Adopt { socket, listener } => {
+                self.sessions.pending_sockets.push((socket, listener))
             }
             Message::Routes(routes) => self.reroute(routes),
             Message::Remote { from, batch } => {
@@ -336,7 +336,7 @@ impl Shard {
                 self.mail.undelivered.push_back((from, *batch));
             }
             Message::MemoryShortage { bytes } => self.replica_is_short(from, bytes),
-            Message::Replication(mail) => self.receive_copies(from, mail),
+            Message::Replication(messages) => self.receive_copies(from, messages),
             Message::Slice(slice) => self.take_slice(from, &slice),
             Message::NodeLost(addresses) => self.lost(&addresses, wire),
             Message::QuotaRequest(quota) => self.quota_wanted(from, quota),
@@ -347,8 +347,8 @@ impl Shard {
     }
 
     /// Sends a message to a shard, which may be this one.
-    pub(crate) fn send(&mut self, to: u16, note: Message) {
-        self.mail.outbox[usize::from(to)].entries.push_back(BatchEntry::Message(Box::new(note)));
+    pub(crate) fn send(&mut self, to: u16, message: Message) {
+        self.mail.outbox[usize::from(to)].entries.push_back(BatchEntry::Message(Box::new(message)));
     }
 }
 

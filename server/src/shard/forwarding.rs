@@ -67,8 +67,8 @@ impl Forwarding {
     /// Whether a request from this client for this slot is waiting here.
     pub(crate) fn has_waiting(&self, client: u64, slot: u16) -> bool {
         self.waiting.iter().any(|waiting| {
-            let Request { caller, slot: wanted, .. } = &waiting.request;
-            (caller.client, *wanted) == (client, slot)
+            let Request { caller, slot: waiting_slot, .. } = &waiting.request;
+            (caller.client, *waiting_slot) == (client, slot)
         })
     }
 

@@ -35,11 +35,11 @@ pub(crate) struct Input {
     since_ns: u64,
     /// Everything before this position has run. A cell, because the current requests borrow the
     /// bytes.
-    done: Cell<usize>,
+    executed_len: Cell<usize>,
     /// The parser's framing state at `done`.
     framing: Cell<Framing>,
     /// Everything before this position has been parsed.
-    parsed: usize,
+    parsed_len: usize,
     commands: usize,
     /// The bytes after `parsed` are not a complete request.
     incomplete: bool,
@@ -48,7 +48,7 @@ pub(crate) struct Input {
 }
 
 #[derive(Debug)]
-struct Job {
+struct ParsedRequest {
     input: usize,
     start: usize,
     end: usize,
@@ -60,7 +60,7 @@ struct Job {
 
 /// A key with its slot and owning shard.
 #[derive(Debug)]
-pub(crate) struct Located<'a> {
+pub(crate) struct LocatedKey<'a> {
     pub(crate) bytes: &'a [u8],
     pub(crate) slot: u16,
     /// The shard that owns the key.
@@ -73,15 +73,15 @@ pub(crate) struct Located<'a> {
 
 /// A request whose data is being prefetched.
 #[derive(Debug)]
-struct Prepared<'a> {
+struct PreparedRequest<'a> {
     args: Args<'a>,
     /// The command's row in the table; `None` for an unknown command.
     spec: Option<&'static Spec>,
     /// The key, if the request has exactly one.
-    key: Option<Located<'a>>,
+    key: Option<LocatedKey<'a>>,
 }
 
-impl<'a> Prepared<'a> {
+impl<'a> PreparedRequest<'a> {
     /// The hashed key, if this shard owns it.
     fn hashed_key(&self) -> Option<&Key<'a>> {
         self.key.as_ref().and_then(|located| located.local_key.as_ref())
@@ -92,8 +92,8 @@ impl<'a> Prepared<'a> {
 #[derive(Debug, Default)]
 pub(crate) struct BatchBuffers {
     arguments: ArgBuf,
-    jobs: Vec<Job>,
-    prepared: Vec<Prepared<'static>>,
+    requests: Vec<ParsedRequest>,
+    prepared: Vec<PreparedRequest<'static>>,
     /// Requests from other shards, and their keys.
     pub(crate) runs: Vec<TakenRun>,
     pub(crate) keys: Vec<Option<Key<'static>>>,
@@ -109,24 +109,24 @@ pub(crate) fn recycle_vec<Old, New>(mut list: Vec<Old>) -> Vec<New> {
 
 /// Whether a batch is full. Requests that a turn has no time for are parsed again in the next.
 #[inline]
-fn is_full(jobs: &[Job], jobs_max: usize) -> bool {
-    jobs.len() == jobs_max
-        || jobs.last().is_some_and(|job| job.spans.end >= ARGUMENTS_PER_BATCH_MAX)
+fn is_full(requests: &[ParsedRequest], requests_max: usize) -> bool {
+    requests.len() == requests_max
+        || requests.last().is_some_and(|request| request.spans.end >= ARGUMENTS_PER_BATCH_MAX)
 }
 
 impl Shard {
     /// Finds the shard of a key.
     #[inline]
-    pub(crate) fn locate<'a>(&self, db: u8, bytes: &'a [u8]) -> Located<'a> {
+    pub(crate) fn locate<'a>(&self, db: u8, bytes: &'a [u8]) -> LocatedKey<'a> {
         let slot = velodrome_ring::slot(bytes);
-        Located { bytes, slot, core: self.routes.core(slot), db, local_key: None }
+        LocatedKey { bytes, slot, core: self.routes.core(slot), db, local_key: None }
     }
 
     /// Hashes a key if this shard owns it; other shards hash their own keys. A batch locates all
     /// its keys before hashing any, because the ownership branch is hard to predict and resolves
     /// late.
     #[inline]
-    pub(crate) fn hash(&self, located: &mut Located<'_>) {
+    pub(crate) fn hash(&self, located: &mut LocatedKey<'_>) {
         if located.core == self.id {
             let key = self.engine.hasher().key(located.db, located.slot, located.bytes);
             located.local_key = Some(key);
@@ -154,13 +154,13 @@ impl Shard {
         if let Some(input) = session.input {
             return inputs[input].bytes.append(&chunk);
         }
-        if session.pending.is_empty() && !session.stalled() {
+        if session.pending.is_empty() && !session.is_stalled() {
             session.input = Some(inputs.len());
             return inputs.push(Input::new(session, Received::Chunk(chunk), poll.since_ns));
         }
         session.pending.append(&chunk);
         // A connection in the backlog keeps its position there.
-        if !session.stalled() && !session.in_backlog {
+        if !session.is_stalled() && !session.in_backlog {
             session.input = Some(inputs.len());
             let pending = std::mem::take(&mut session.pending);
             return inputs.push(Input::new(session, pending, poll.since_ns));
@@ -200,7 +200,7 @@ impl Shard {
             inputs.sort_by_key(|input| input.served_turn);
         }
         let mut arguments = std::mem::take(&mut self.batch_buffers.arguments);
-        let mut jobs = std::mem::take(&mut self.batch_buffers.jobs);
+        let mut requests = std::mem::take(&mut self.batch_buffers.requests);
         let mut budget = COMMANDS_PER_TURN_MAX;
         if self.served_other_shard {
             self.budget.begin_slice(wire.now_ns());
@@ -208,21 +208,21 @@ impl Shard {
         self.budget.set_produced_max(self.output_of_a_turn_max());
         while budget > 0 && !self.budget.is_exhausted() && self.awaited() < self.budget.window() {
             arguments.clear();
-            jobs.clear();
+            requests.clear();
             let batch_max = COMMANDS_PER_BATCH_MAX.min(budget);
-            self.parse(inputs, &mut arguments, &mut jobs, batch_max, wire);
-            if jobs.is_empty() {
+            self.parse(inputs, &mut arguments, &mut requests, batch_max, wire);
+            if requests.is_empty() {
                 break;
             }
-            budget -= jobs.len();
-            self.execute(inputs, &arguments, &jobs, wire);
-            if is_full(&jobs, batch_max) {
+            budget -= requests.len();
+            self.execute(inputs, &arguments, &requests, wire);
+            if is_full(&requests, batch_max) {
                 self.budget.check_time(wire.now_ns());
             }
         }
-        (self.batch_buffers.arguments, self.batch_buffers.jobs) = (arguments, jobs);
+        (self.batch_buffers.arguments, self.batch_buffers.requests) = (arguments, requests);
         // Connections that were not served in this turn go before those that were partly served.
-        inputs.sort_by_key(|input| input.done.get() > 0);
+        inputs.sort_by_key(|input| input.executed_len.get() > 0);
         inputs.drain(..).for_each(|input| self.keep_rest(input, wire));
     }
 
@@ -236,7 +236,7 @@ impl Shard {
             let Some(conn) = self.sessions.backlog.pop_front() else { break };
             let Some(session) = self.session(conn) else { continue };
             session.in_backlog = false;
-            if session.stalled() {
+            if session.is_stalled() {
                 continue;
             }
             if session.pending.is_empty() {
@@ -254,12 +254,12 @@ impl Shard {
         &mut self,
         inputs: &mut [Input],
         arguments: &mut ArgBuf,
-        jobs: &mut Vec<Job>,
-        jobs_max: usize,
+        requests: &mut Vec<ParsedRequest>,
+        requests_max: usize,
         wire: &mut impl Wire,
     ) {
         let allowance = self.allowance(wire);
-        let expected_each = if allowance.is_tight { self.budget.mean_reply_bytes() } else { 0 };
+        let bytes_per_reply = if allowance.is_tight { self.budget.mean_reply_bytes() } else { 0 };
         let (authenticated, unauthenticated) =
             (self.request_limits(), RequestLimits::unauthenticated());
         for (index, input) in inputs.iter_mut().enumerate().filter(|(_, input)| !input.ended) {
@@ -267,14 +267,14 @@ impl Shard {
                 input.ended = true;
                 continue;
             };
-            let expected = session.replies.len() * expected_each;
-            let waiting = session.replies.ready_bytes() + expected;
+            let expected_bytes = session.replies.len() * bytes_per_reply;
+            let queued_bytes = session.replies.ready_bytes() + expected_bytes;
             session.output_stalled =
-                wire.unsent_bytes(input.conn) + waiting > allowance.unsent_bytes;
+                wire.unsent_bytes(input.conn) + queued_bytes > allowance.unsent_bytes;
             if session.output_stalled {
                 wire.notify_when_sent(input.conn);
             }
-            if session.stalled() {
+            if session.is_stalled() {
                 input.ended = true;
                 continue;
             }
@@ -282,9 +282,9 @@ impl Shard {
             // the next one. Anything after a multi-shard command would be parsed for nothing.
             let limits = if session.user.is_none() { &unauthenticated } else { &authenticated };
             let one_at_a_time =
-                session.user.is_none() || std::mem::take(&mut session.has_scattered);
-            while !input.ended && input.parse_one(index, session, arguments, jobs, limits) {
-                if is_full(jobs, jobs_max) {
+                session.user.is_none() || std::mem::take(&mut session.last_was_multi_shard);
+            while !input.ended && input.parse_one(index, session, arguments, requests, limits) {
+                if is_full(requests, requests_max) {
                     return;
                 }
                 if one_at_a_time {
@@ -298,17 +298,20 @@ impl Shard {
         &mut self,
         inputs: &mut [Input],
         arguments: &ArgBuf,
-        jobs: &[Job],
+        requests: &[ParsedRequest],
         wire: &mut impl Wire,
     ) {
         let mut prepared = recycle_vec(std::mem::take(&mut self.batch_buffers.prepared));
-        for run in jobs.chunk_by(|one, next| one.input == next.input) {
+        for run in requests.chunk_by(|one, next| one.input == next.input) {
             self.prepare(&inputs[run[0].input], arguments, run, &mut prepared);
         }
-        prepared.iter_mut().filter_map(|item| item.key.as_mut()).for_each(|key| self.hash(key));
-        self.engine.prefetch(prepared.iter().filter_map(Prepared::hashed_key));
+        prepared
+            .iter_mut()
+            .filter_map(|request| request.key.as_mut())
+            .for_each(|key| self.hash(key));
+        self.engine.prefetch(prepared.iter().filter_map(PreparedRequest::hashed_key));
         let mut first = 0;
-        for run in jobs.chunk_by(|one, next| one.input == next.input) {
+        for run in requests.chunk_by(|one, next| one.input == next.input) {
             // At least one command runs, even if the time slice has expired.
             if first > 0 && self.budget.is_exhausted() {
                 break;
@@ -326,7 +329,7 @@ impl Shard {
         }
         self.batch_buffers.prepared = recycle_vec(prepared);
         for input in inputs {
-            input.ended |= input.done.get() < input.parsed;
+            input.ended |= input.executed_len.get() < input.parsed_len;
         }
     }
 
@@ -335,16 +338,16 @@ impl Shard {
         &mut self,
         input: &'a Input,
         arguments: &'a ArgBuf,
-        jobs: &[Job],
-        prepared: &mut Vec<Prepared<'a>>,
+        requests: &[ParsedRequest],
+        prepared: &mut Vec<PreparedRequest<'a>>,
     ) {
         let db = self.session(input.conn).map_or(0, |session| session.db);
         let bytes = input.bytes.as_slice();
-        for job in jobs {
-            let args = arguments.args_in(&bytes[job.start..job.end], job.spans.clone());
+        for request in requests {
+            let args = arguments.args_in(&bytes[request.start..request.end], request.spans.clone());
             let spec = if args.is_empty() { None } else { Spec::lookup_valid(args) };
             let key = spec.and_then(|spec| spec.only_key(args)).map(|bytes| self.locate(db, bytes));
-            prepared.push(Prepared { args, spec, key });
+            prepared.push(PreparedRequest { args, spec, key });
         }
     }
 
@@ -352,27 +355,30 @@ impl Shard {
     fn execute_run(
         &mut self,
         input: &Input,
-        jobs: &[Job],
-        prepared: &[Prepared<'_>],
+        requests: &[ParsedRequest],
+        prepared: &[PreparedRequest<'_>],
         wire: &mut impl Wire,
     ) {
         let Some(mut session) = self.take_session(input.conn) else { return };
         self.budget.begin_run(self.allowance(wire).unsent_bytes);
         let cost_client = session.reports_cost.then_some(session.id);
         self.metrics.command_times.begin_run(input.since_ns, cost_client);
-        let mut last_done = None;
-        for (index, (job, item)) in jobs.iter().zip(prepared).enumerate() {
-            let is_next = input.done.get() == job.start;
-            let over = index > 0 && self.budget.run_exhausted();
-            session.set_reply_framing(&job.framing);
-            if !is_next || over || !self.execute_one(&mut session, job, item, wire) {
+        let mut last_executed = None;
+        for (index, (request, prepared_request)) in requests.iter().zip(prepared).enumerate() {
+            let is_next = input.executed_len.get() == request.start;
+            let is_over_budget = index > 0 && self.budget.run_exhausted();
+            session.set_reply_framing(&request.framing);
+            if !is_next
+                || is_over_budget
+                || !self.execute_one(&mut session, request, prepared_request, wire)
+            {
                 break;
             }
-            input.done.set(job.end);
-            last_done = Some(index);
+            input.executed_len.set(request.end);
+            last_executed = Some(index);
         }
-        if let Some(index) = last_done {
-            input.framing.set(jobs[index].framing);
+        if let Some(index) = last_executed {
+            input.framing.set(requests[index].framing);
             session.profile.activity.total.commands += index as u64 + 1;
         }
         self.put_session(session);
@@ -382,52 +388,52 @@ impl Shard {
     fn execute_one(
         &mut self,
         session: &mut Session,
-        job: &Job,
-        item: &Prepared<'_>,
+        request: &ParsedRequest,
+        prepared: &PreparedRequest<'_>,
         wire: &mut impl Wire,
     ) -> bool {
-        if session.stalled() {
+        if session.is_stalled() {
             return false;
         }
-        if item.spec.is_some() {
-            session.last_command = item.spec;
+        if prepared.spec.is_some() {
+            session.last_command = prepared.spec;
         }
-        let request_len = job.end - job.start;
-        if request_len > HEAVY_VALUE_BYTES && !self.may_write(session, item) {
+        let request_len = request.end - request.start;
+        if request_len > HEAVY_VALUE_BYTES && !self.may_write(session, prepared) {
             if self.memory_requests.has_waiting_write() {
                 // Other shards are freeing memory, so this turn has time for other clients.
                 self.budget.begin_slice(wire.now_ns());
             }
             return false;
         }
-        let timed = item.spec.and_then(|spec| {
-            let weight = self.metrics.command_times.weight_of(spec, item.args, request_len);
+        let timed = prepared.spec.and_then(|spec| {
+            let weight = self.metrics.command_times.weight_of(spec, prepared.args, request_len);
             self.begin_timing(weight, wire)
         });
         self.metrics.runs_elsewhere = false;
-        if let Some(protocol_error) = &job.protocol_error {
+        if let Some(protocol_error) = &request.protocol_error {
             self.refuse_protocol(session, protocol_error, wire);
-        } else if !self.run(session, item.spec, item.args, item.key.as_ref(), wire) {
+        } else if !self.run(session, prepared.spec, prepared.args, prepared.key.as_ref(), wire) {
             return false;
         }
         if let Some(timed) = timed {
-            if session.scattering {
-                self.begin_gathering(session, timed, item.args);
+            if session.in_multi_shard_command {
+                self.begin_gathering(session, timed, prepared.args);
             }
-            let is_remote = self.metrics.runs_elsewhere || session.scattering;
+            let is_remote = self.metrics.runs_elsewhere || session.in_multi_shard_command;
             let extent = if is_remote { Extent::Nothing } else { Extent::Whole };
             let client = (&*session.profile.peer, &*session.profile.name);
-            self.end_timing(timed, extent, item.args, client, wire);
-            session.count_sample(item.args, timed.weight);
+            self.end_timing(timed, extent, prepared.args, client, wire);
+            session.count_sample(prepared.args, timed.weight);
         }
         true
     }
 
     /// Whether there is enough free memory for what a large request may write on this shard.
     #[cold]
-    fn may_write(&mut self, session: &Session, item: &Prepared<'_>) -> bool {
-        let here = session.queued.is_none() && item.hashed_key().is_some();
-        !here || self.has_room_for(item.args)
+    fn may_write(&mut self, session: &Session, prepared: &PreparedRequest<'_>) -> bool {
+        let runs_here = session.queued.is_none() && prepared.hashed_key().is_some();
+        !runs_here || self.has_room_for(prepared.args)
     }
 
     /// Keeps what did not run for a later turn.
@@ -443,17 +449,18 @@ impl Shard {
         if session.closing {
             return self.let_go(input.bytes);
         }
-        if input.done.get() < input.parsed {
+        if input.executed_len.get() < input.parsed_len {
             // The rest will be parsed again from its start.
             session.parser.restart(input.framing.get());
         }
-        let hidden = input.done.get() > 0 && input.bytes.has_trailing();
-        let awaits_bytes = input.incomplete && input.done.get() == input.parsed && !hidden;
+        let has_trailing_bytes = input.executed_len.get() > 0 && input.bytes.has_trailing();
+        let awaits_bytes =
+            input.incomplete && input.executed_len.get() == input.parsed_len && !has_trailing_bytes;
         let argument = session.parser.pending_argument().filter(|_| awaits_bytes);
-        let (pending, large_request) = input.bytes.into_rest(input.done.get());
+        let (pending, large_request) = input.bytes.into_rest(input.executed_len.get());
         let runnable_bytes = if awaits_bytes { 0 } else { pending.len() };
-        session.leftover.advance(input.done.get(), runnable_bytes, poll);
-        if input.done.get() > 0 {
+        session.leftover.advance(input.executed_len.get(), runnable_bytes, poll);
+        if input.executed_len.get() > 0 {
             session.served_turn = turn;
         }
         session.pending = pending;
@@ -484,7 +491,7 @@ impl Shard {
             self.sessions.large_request_until_ms = self.ctx.now_ms + LARGE_REQUEST_THROTTLE_MS;
         }
         let Some(session) = self.session(conn) else { return false };
-        match session.pending.await_more(argument, inline_len_max) {
+        match session.pending.prepare_for_more(argument, inline_len_max) {
             Ok(moved) => moved,
             Err(error) => {
                 tracing::warn!(%error, "closed a client: no memory for its request");
@@ -504,7 +511,7 @@ impl Shard {
     pub(crate) fn wake(&mut self, conn: ConnId) {
         let Some(session) = self.session(conn) else { return };
         let has_work = session.paused || !session.pending.is_empty();
-        if has_work && !session.in_backlog && !session.stalled() {
+        if has_work && !session.in_backlog && !session.is_stalled() {
             session.in_backlog = true;
             self.sessions.backlog.push_back(conn);
         }
@@ -530,9 +537,9 @@ impl Input {
             served_turn: session.served_turn,
             bytes,
             since_ns,
-            done: Cell::new(0),
+            executed_len: Cell::new(0),
             framing: Cell::new(session.parser.framing()),
-            parsed: 0,
+            parsed_len: 0,
             commands: 0,
             incomplete: false,
             ended: false,
@@ -545,16 +552,16 @@ impl Input {
         index: usize,
         session: &mut Session,
         arguments: &mut ArgBuf,
-        jobs: &mut Vec<Job>,
+        requests: &mut Vec<ParsedRequest>,
         limits: &RequestLimits,
     ) -> bool {
         let first = arguments.len();
         loop {
-            let rest = &self.bytes.as_slice()[self.parsed..];
+            let rest = &self.bytes.as_slice()[self.parsed_len..];
             let (consumed, protocol_error) = match session.parser.next(rest, arguments, limits) {
                 Parsed::Command { consumed } => (consumed, None),
                 Parsed::Empty { consumed } => {
-                    self.skip(index, consumed, session.parser.framing(), jobs);
+                    self.skip(index, consumed, session.parser.framing(), requests);
                     continue;
                 }
                 Parsed::Incomplete { .. } => {
@@ -566,16 +573,16 @@ impl Input {
                     (rest.len(), Some(error))
                 }
             };
-            let start = self.parsed;
-            self.parsed += consumed;
+            let start = self.parsed_len;
+            self.parsed_len += consumed;
             self.commands += 1;
             self.ended |= self.commands >= COMMANDS_PER_CONNECTION_PER_TURN_MAX;
             let spans = first..arguments.len();
             let framing = session.parser.framing();
-            jobs.push(Job {
+            requests.push(ParsedRequest {
                 input: index,
                 start,
-                end: self.parsed,
+                end: self.parsed_len,
                 spans,
                 protocol_error,
                 framing,
@@ -585,12 +592,14 @@ impl Input {
     }
 
     /// Skips bytes without a request. They count as done with the request before them.
-    fn skip(&mut self, index: usize, len: usize, framing: Framing, jobs: &mut [Job]) {
-        self.parsed += len;
-        match jobs.last_mut() {
-            Some(job) if job.input == index => (job.end, job.framing) = (self.parsed, framing),
+    fn skip(&mut self, index: usize, len: usize, framing: Framing, requests: &mut [ParsedRequest]) {
+        self.parsed_len += len;
+        match requests.last_mut() {
+            Some(request) if request.input == index => {
+                (request.end, request.framing) = (self.parsed_len, framing)
+            }
             _ => {
-                self.done.set(self.parsed);
+                self.executed_len.set(self.parsed_len);
                 self.framing.set(framing);
             }
         }
@@ -603,9 +612,9 @@ mod tests {
 
     #[test]
     fn recycled_vec_keeps_its_allocation() {
-        let list: Vec<Prepared<'_>> = Vec::with_capacity(COMMANDS_PER_BATCH_MAX);
+        let list: Vec<PreparedRequest<'_>> = Vec::with_capacity(COMMANDS_PER_BATCH_MAX);
         let before = list.as_ptr() as usize;
-        let list: Vec<Prepared<'static>> = recycle_vec(list);
+        let list: Vec<PreparedRequest<'static>> = recycle_vec(list);
         assert_eq!((list.as_ptr() as usize, list.len()), (before, 0));
         assert!(list.capacity() >= COMMANDS_PER_BATCH_MAX);
     }

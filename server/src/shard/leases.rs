@@ -116,11 +116,11 @@ impl Shard {
             return self.renew_reads_of(group);
         }
         let Some(replica) = &self.replication.replicas[usize::from(group)] else { return };
-        let ReadLeases { leased_until_ms, confirmed_until_ms: settled_until_ms, .. } =
+        let ReadLeases { leased_until_ms, confirmed_until_ms, .. } =
             &mut self.replication.read_leases;
-        let is_settled = replica.is_confirmed() || self.config.consistency == Consistency::One;
-        settled_until_ms[usize::from(group)] =
-            if is_settled { leased_until_ms[usize::from(group)] } else { 0 };
+        let is_confirmed = replica.is_confirmed() || self.config.consistency == Consistency::One;
+        confirmed_until_ms[usize::from(group)] =
+            if is_confirmed { leased_until_ms[usize::from(group)] } else { 0 };
     }
 
     fn renew_reads_of(&mut self, group: u16) {
@@ -133,10 +133,11 @@ impl Shard {
                 grantor.map_or(0, |grantor| self.replication.leases.lasts_until_ms(grantor))
             }),
         };
-        let is_settled = replica.is_confirmed() || self.config.consistency == Consistency::One;
-        let reads = &mut self.replication.read_leases;
-        reads.leased_until_ms[usize::from(group)] = leased_until_ms;
-        reads.confirmed_until_ms[usize::from(group)] = if is_settled { leased_until_ms } else { 0 };
-        reads.have_resumed |= !was_leased && self.ctx.now_ms < leased_until_ms;
+        let is_confirmed = replica.is_confirmed() || self.config.consistency == Consistency::One;
+        let leases = &mut self.replication.read_leases;
+        leases.leased_until_ms[usize::from(group)] = leased_until_ms;
+        leases.confirmed_until_ms[usize::from(group)] =
+            if is_confirmed { leased_until_ms } else { 0 };
+        leases.have_resumed |= !was_leased && self.ctx.now_ms < leased_until_ms;
     }
 }

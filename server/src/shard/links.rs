@@ -101,27 +101,27 @@ impl Shard {
         link.received_ms = now_ms;
         link.first_received_ms.get_or_insert(now_ms);
         let peer = link.peer;
-        if self.routes.peers().iter().all(|known| known.member != peer) {
+        if self.routes.peers().iter().all(|route_peer| route_peer.member != peer) {
             // The routes will include the node shortly.
             return link.received.extend_from_slice(chunk);
         }
         let mut received = std::mem::take(&mut link.received);
-        let used = if received.is_empty() {
-            let used = self.take_frames((conn, peer), chunk, false, wire);
-            received.extend_from_slice(&chunk[used.unwrap_or(0)..]);
-            used.map(|_| 0)
+        let consumed = if received.is_empty() {
+            let consumed = self.take_frames((conn, peer), chunk, false, wire);
+            received.extend_from_slice(&chunk[consumed.unwrap_or(0)..]);
+            consumed.map(|_| 0)
         } else {
             received.extend_from_slice(chunk);
             self.take_frames((conn, peer), &received, false, wire)
         };
-        let Some(used) = used else {
+        let Some(consumed) = consumed else {
             tracing::error!(
                 ?peer,
                 "a node sent a message that this version does not understand: use one version"
             );
             return wire.abort(conn);
         };
-        received.drain(..used);
+        received.drain(..consumed);
         if let Some(link) = self.links.all.iter_mut().find(|link| link.conn == conn) {
             link.received = received;
         }
@@ -165,10 +165,10 @@ impl Shard {
         let link = links.find(|it| it.conn == conn && it.features.contains(Features::CHUNKS))?;
         let mut frames = std::mem::take(&mut link.chunks);
         frames.extend_from_slice(chunk);
-        let used = self.take_frames((conn, peer), &frames, true, wire)?;
-        if used > 0 {
+        let consumed = self.take_frames((conn, peer), &frames, true, wire)?;
+        if consumed > 0 {
             // Reallocate, to free the memory of a large frame.
-            frames = frames[used..].to_vec();
+            frames = frames[consumed..].to_vec();
         }
         let mut links = self.links.all.iter_mut();
         links.find(|link| link.conn == conn)?.chunks = frames;
@@ -183,10 +183,10 @@ impl Shard {
         wire: &mut impl Wire,
     ) -> Option<()> {
         // The node is not a cluster member yet, or not any more.
-        let Some(known) = self.routes.peers().iter().find(|it| it.member == peer) else {
+        let Some(route_peer) = self.routes.peers().iter().find(|it| it.member == peer) else {
             return Some(());
         };
-        let from = known.addresses.clone().nth(usize::from(from))?;
+        let from = route_peer.addresses.clone().nth(usize::from(from))?;
         let mut batch = MessageBatch::read(bytes, from, to).filter(|_| self.routes.is_local(to))?;
         batch.queued_ns = self.metrics.poll_times.latest.since_ns;
         if let Some(link) = self.links.all.iter_mut().find(|link| link.conn == conn) {
@@ -244,16 +244,17 @@ impl Shard {
             if written > 0 {
                 link.sent_ms = now_ms;
             }
-            let mut longest = written;
+            let mut largest_write_bytes = written;
             if !link.lane.is_empty() {
-                longest = longest.max(link.lane.send(link.conn, self.id, wire));
+                largest_write_bytes =
+                    largest_write_bytes.max(link.lane.send(link.conn, self.id, wire));
                 self.replication.mark_sending(now_ms, link.peer, link.lane.groups());
             }
-            if longest >= LARGE_FRAME_BYTES {
+            if largest_write_bytes >= LARGE_FRAME_BYTES {
                 // Bytes that the other node has already read no longer count.
-                let in_flight_bytes = wire.unsent_bytes(link.conn).max(longest);
-                let takes_ms = (in_flight_bytes / BYTES_PER_MS_MIN) as u64;
-                link.busy_until_ms = link.busy_until_ms.max(now_ms + takes_ms);
+                let in_flight_bytes = wire.unsent_bytes(link.conn).max(largest_write_bytes);
+                let transfer_ms = (in_flight_bytes / BYTES_PER_MS_MIN) as u64;
+                link.busy_until_ms = link.busy_until_ms.max(now_ms + transfer_ms);
             }
             if written > 0 || link.is_full || !link.lane.is_empty() {
                 let unsent_bytes = wire.unsent_bytes(link.conn) + link.lane.len_bytes();
@@ -287,8 +288,10 @@ impl Shard {
         let Some(at) = self.links.all.iter().position(|link| link.conn == conn) else { return };
         let Link { peer, number, .. } = self.links.all.remove(at);
         self.control_requests.push(ControlRequest::LinkLost { peer, link: number });
-        let Some(known) = self.routes.peers().iter().find(|it| it.member == peer) else { return };
-        let addresses = known.addresses.clone();
+        let Some(route_peer) = self.routes.peers().iter().find(|it| it.member == peer) else {
+            return;
+        };
+        let addresses = route_peer.addresses.clone();
         for shard in 0..self.node_state.shard_count() as u16 {
             if shard != self.id {
                 self.send(shard, Message::NodeLost(addresses.clone()));
@@ -315,8 +318,8 @@ impl Shard {
         self.mail.undelivered.retain(|(from, _)| !addresses.contains(from));
         self.replication.partial_collections.retain(|(from, _), _| !addresses.contains(from));
         self.lose_detours(addresses);
-        let waiting = |session: &&crate::session::Session| !session.replies.is_empty();
-        let conns: Vec<ConnId> = self.sessions().filter(waiting).map(|it| it.conn).collect();
+        let awaits_replies = |session: &&crate::session::Session| !session.replies.is_empty();
+        let conns: Vec<ConnId> = self.sessions().filter(awaits_replies).map(|it| it.conn).collect();
         for conn in conns {
             let Some(mut session) = self.take_session(conn) else { continue };
             let proto = session.proto;
@@ -357,9 +360,9 @@ impl Shard {
         // A batch that has started and needs no further input runs to completion.
         let running = &mut self.transactions.running;
         running.retain(|it| !addresses.contains(&it.from()) || it.ends_alone());
-        let ending: Vec<_> = running.iter().map(|running| running.transaction).collect();
+        let finishing: Vec<_> = running.iter().map(|running| running.transaction).collect();
         for transaction in self.transactions.holds.transactions() {
-            if addresses.contains(&transaction.shard) && !ending.contains(&transaction) {
+            if addresses.contains(&transaction.shard) && !finishing.contains(&transaction) {
                 self.abandon(transaction);
             }
         }

@@ -42,12 +42,12 @@ impl Shard {
             // Nothing expires or is evicted during CLIENT PAUSE.
             return (false, Some(self.sessions.pause.until_ms));
         }
-        let known = self.budget.has_pending_maintenance();
-        if known {
+        let was_pending = self.budget.has_pending_maintenance();
+        if was_pending {
             self.budget.begin_maintenance(wire.now_ns());
         }
         let mut progress = self.engine.maintain(now_ms, 1);
-        if progress.more && !known {
+        if progress.more && !was_pending {
             self.budget.begin_maintenance(wire.now_ns());
         }
         for _ in 1..BACKGROUND_STEPS_PER_TURN_MAX {
@@ -63,8 +63,8 @@ impl Shard {
             self.node_state.snapshots.iter().for_each(|snapshots| snapshots.restart());
         }
         // While the data is loading, the limit is temporarily higher.
-        let shares = !self.node_state.is_loading() && self.share_memory(wire);
-        (progress.more || shares, progress.next_due_ms)
+        let has_memory_work = !self.node_state.is_loading() && self.share_memory(wire);
+        (progress.more || has_memory_work, progress.next_due_ms)
     }
 
     /// Frees memory for a large value that is about to be written, within a turn's budget. If it
@@ -78,19 +78,20 @@ impl Shard {
     #[cold]
     fn make_room(&mut self, value_len: usize) -> bool {
         let now_ms = self.ctx.now_ms;
-        let awaits = self.awaits_room(value_len);
-        let made = !awaits
+        let awaits_memory = self.awaits_room(value_len);
+        let is_freed = !awaits_memory
             && self.engine.prepare_large_write(value_len, now_ms, RECLAIM_STEPS_PER_TURN_MAX);
-        self.reclaim_turns = if made { 0 } else { self.reclaim_turns + u32::from(!awaits) };
+        self.reclaim_turns =
+            if is_freed { 0 } else { self.reclaim_turns + u32::from(!awaits_memory) };
         if self.reclaim_turns == RECLAIM_TURNS_MAX {
             self.reclaim_turns = 0;
             return true;
         }
-        if !made {
+        if !is_freed {
             self.keep_memory();
             self.budget.end_slice();
         }
-        made
+        is_freed
     }
 
     /// [`Shard::has_room`] for the value in a request from another shard or a transaction.
@@ -109,8 +110,8 @@ impl Shard {
 
     /// Retries delayed commands.
     pub(crate) fn resume_held(&mut self) {
-        let held: Vec<_> = self.sessions().filter(|s| s.is_delayed).map(|s| s.conn).collect();
-        for conn in held {
+        let delayed: Vec<_> = self.sessions().filter(|s| s.is_delayed).map(|s| s.conn).collect();
+        for conn in delayed {
             if let Some(session) = self.session(conn) {
                 session.is_delayed = false;
                 self.wake(conn);
@@ -119,18 +120,22 @@ impl Shard {
     }
 
     /// Updates the offset of the wall clock from node time.
-    pub(crate) fn wall_clock_is(&mut self, ahead_ms: i64) {
-        let step_ms = ahead_ms.saturating_sub(self.ctx.wall_offset_ms);
+    pub(crate) fn wall_clock_is(&mut self, wall_offset_ms: i64) {
+        let step_ms = wall_offset_ms.saturating_sub(self.ctx.wall_offset_ms);
         // Loading converts all expiry times with the offset at startup; they are corrected
         // afterwards.
         if step_ms.unsigned_abs() < WALL_STEP_MS_MIN || self.node_state.is_loading() {
             return;
         }
-        self.ctx.wall_offset_ms = ahead_ms;
-        self.engine.effects_mut().wall_offset_ms = ahead_ms;
+        self.ctx.wall_offset_ms = wall_offset_ms;
+        self.engine.effects_mut().wall_offset_ms = wall_offset_ms;
         self.engine.on_clock_step(step_ms);
         if step_ms.unsigned_abs() >= WALL_STEP_MS_SNAPSHOT {
-            tracing::info!(shard = self.id, ahead_ms, "system clock stepped; TTLs are unchanged");
+            tracing::info!(
+                shard = self.id,
+                ahead_ms = wall_offset_ms,
+                "system clock stepped; TTLs are unchanged"
+            );
             self.needs_snapshot = true;
         }
     }
@@ -180,11 +185,11 @@ impl Shard {
         self.retry_detours();
         self.close_hung_up_waiters(wire);
         self.retry_waits(false);
-        let taken = |session: &Session| {
+        let newly_sent_bytes = |session: &Session| {
             // A closed connection has no total.
             wire.sent_total(session.conn).saturating_sub(session.sent_total)
         };
-        self.sessions.output_bytes += self.sessions().map(taken).sum::<u64>();
+        self.sessions.output_bytes += self.sessions().map(newly_sent_bytes).sum::<u64>();
         let unread_bytes_max =
             OUTPUT_BYTES_MAX.max(self.unread_bytes_max() + OUTPUT_BYTES_PER_TURN_MAX);
         let overdue: Vec<ConnId> = self
@@ -194,10 +199,15 @@ impl Shard {
             .flatten()
             .filter_map(|session| {
                 let limits = (unread_bytes_max, self.config.timeout_ms);
-                close_reason(session, self.ctx.now_ms, limits, wire).map(|why| (session, why))
+                close_reason(session, self.ctx.now_ms, limits, wire).map(|reason| (session, reason))
             })
-            .map(|(session, why)| {
-                tracing::debug!(client = session.id, peer = session.profile.peer, why, "closed");
+            .map(|(session, reason)| {
+                tracing::debug!(
+                    client = session.id,
+                    peer = session.profile.peer,
+                    why = reason,
+                    "closed"
+                );
                 session.conn
             })
             .collect();
@@ -226,11 +236,11 @@ impl Shard {
         let now_ms = self.ctx.now_ms;
         let (mut clients, mut first) = (0, None);
         for session in self.sessions.by_conn.iter_mut().flatten() {
-            let waits = session.output_stalled
+            let is_stalled = session.output_stalled
                 && session
                     .slow_since_ms
                     .is_some_and(|since_ms| now_ms >= since_ms + UNREAD_WARN_MS);
-            if waits && !session.warned_unread {
+            if is_stalled && !session.warned_unread {
                 session.warned_unread = true;
                 clients += 1;
                 first
@@ -312,8 +322,11 @@ fn close_reason(
     }
     let slow_ms = session.slow_since_ms.map_or(0, |since_ms| now_ms.saturating_sub(since_ms));
     let idle_ms = now_ms.saturating_sub(session.active_ms);
-    let waits = session.scattering || session.paused || !session.replies.is_empty() || unsent > 0;
-    let waits = waits || session.is_monitor || session.topics.is_some();
+    let is_waiting = session.in_multi_shard_command
+        || session.paused
+        || !session.replies.is_empty()
+        || unsent > 0;
+    let is_waiting = is_waiting || session.is_monitor || session.topics.is_some();
     // A single reply may be of any size, but the next is written only after most of it has been
     // read.
     if wire.buffered_bytes(session.conn) > unread_bytes_max && slow_ms >= STUCK_MS_MIN {
@@ -322,7 +335,7 @@ fn close_reason(
         Some("unread output for too long")
     } else if session.user.is_none() && idle_ms > HANDSHAKE_MS_MAX {
         Some("no authentication in time")
-    } else if timeout_ms > 0 && idle_ms > timeout_ms && !waits && !session.profile.is_http {
+    } else if timeout_ms > 0 && idle_ms > timeout_ms && !is_waiting && !session.profile.is_http {
         Some("idle")
     } else {
         None

@@ -71,10 +71,10 @@ impl UnassignedBytes {
 
     /// Takes up to `bytes_max`, and returns how much it took.
     pub(super) fn take(&self, generation: u16, bytes_max: u64) -> u64 {
-        let head = u64::from(generation) << BYTES_BITS;
+        let generation_bits = u64::from(generation) << BYTES_BITS;
         let rest = |word| {
             let bytes = Self::bytes_of(word, generation).filter(|bytes| *bytes > 0)?;
-            Some(head | (bytes - bytes.min(bytes_max)))
+            Some(generation_bits | (bytes - bytes.min(bytes_max)))
         };
         let taken = self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, rest);
         taken.map_or(0, |word| (word & BYTES_MASK).min(bytes_max))
@@ -116,11 +116,11 @@ impl Pool {
         now_ms: u64,
     ) -> bool {
         let word = self.request.load(Ordering::Relaxed);
-        let others = Self::requester_of(word).is_some_and(|requester| requester != shard);
+        let is_taken = Self::requester_of(word).is_some_and(|requester| requester != shard);
         let since_ms = self.since_ms.load(Ordering::Relaxed);
         let requester_bits = (u64::from(shard) + 1) << BYTES_BITS;
-        let precedes = estimate.score == u16::MAX && self.estimate().score < u16::MAX;
-        if others && !precedes && now_ms < since_ms + MEMORY_REQUEST_MS_MAX
+        let has_priority = estimate.score == u16::MAX && self.estimate().score < u16::MAX;
+        if is_taken && !has_priority && now_ms < since_ms + MEMORY_REQUEST_MS_MAX
             || self
                 .request
                 .compare_exchange(word, requester_bits, Ordering::Relaxed, Ordering::Relaxed)
@@ -148,9 +148,9 @@ impl Pool {
 
     /// Promises up to `bytes_max` of the outstanding request, and returns the amount promised.
     pub(super) fn promise(&self, requester: u16, bytes_max: u64) -> u64 {
-        let wanted =
+        let requested_bytes =
             |word| (Self::requester_of(word) == Some(requester)).then_some(word & BYTES_MASK);
-        let rest = |word| Some(word - wanted(word).filter(|it| *it > 0)?.min(bytes_max));
+        let rest = |word| Some(word - requested_bytes(word).filter(|it| *it > 0)?.min(bytes_max));
         let promised = self.request.fetch_update(Ordering::Relaxed, Ordering::Relaxed, rest);
         promised.map_or(0, |word| (word & BYTES_MASK).min(bytes_max))
     }
@@ -167,13 +167,13 @@ pub(crate) struct Scale {
 
 impl Scale {
     pub(crate) fn new(shards: u64, min: u64, from: u64, to: u64) -> Self {
-        let beyond = |total: u64| total.saturating_sub(shards * min);
-        Self { min, from: beyond(from), to: beyond(to) }
+        let above_min = |total: u64| total.saturating_sub(shards * min);
+        Self { min, from: above_min(from), to: above_min(to) }
     }
 
     /// Scales an amount that includes no minimum, such as quota in transit.
-    pub(crate) fn apply(&self, part: u64) -> u64 {
-        let scaled = u128::from(part) * u128::from(self.to) / u128::from(self.from.max(1));
+    pub(crate) fn apply(&self, amount: u64) -> u64 {
+        let scaled = u128::from(amount) * u128::from(self.to) / u128::from(self.from.max(1));
         scaled as u64
     }
 
@@ -217,14 +217,14 @@ impl PoolHandle {
 
     /// Takes `working_set_bytes` or one step, whichever is more, up to `bytes_max`. Returns how much was
     /// available.
-    pub(crate) fn take(&self, wanted_bytes: u64, bytes_max: u64) -> u64 {
-        let wanted_bytes = wanted_bytes.max(self.step_bytes()).min(bytes_max);
-        self.pool.spare.take(self.generation, wanted_bytes)
+    pub(crate) fn take(&self, requested_bytes: u64, bytes_max: u64) -> u64 {
+        let requested_bytes = requested_bytes.max(self.step_bytes()).min(bytes_max);
+        self.pool.spare.take(self.generation, requested_bytes)
     }
 
     /// Returns memory to the pool. Fails if the node's limit has changed.
-    pub(crate) fn give(&self, given_bytes: u64) -> bool {
-        self.pool.spare.add(self.generation, given_bytes)
+    pub(crate) fn give(&self, bytes: u64) -> bool {
+        self.pool.spare.add(self.generation, bytes)
     }
 
     /// Applies a change of the node's limit.

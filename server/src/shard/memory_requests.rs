@@ -86,9 +86,9 @@ impl Shard {
     /// Connects the shard to the memory pool and releases the memory that it does not need.
     pub(crate) fn join_memory(&mut self) {
         let memory_bytes = self.node_state.memory_bytes_max.load(Ordering::Relaxed);
-        let even_bytes = memory_bytes / self.node_state.shard_count() as u64;
+        let fair_share_bytes = memory_bytes / self.node_state.shard_count() as u64;
         let pool = Arc::clone(&self.node_state.memory_pool);
-        self.engine.effects_mut().memory = PoolHandle::new(pool, even_bytes);
+        self.engine.effects_mut().memory = PoolHandle::new(pool, fair_share_bytes);
         self.spare_memory();
     }
 
@@ -98,7 +98,7 @@ impl Shard {
         if self.node_state.shard_count() == 1 {
             return false;
         }
-        let mut helps = false;
+        let mut is_donating = false;
         let requester = self.engine.effects().memory.pool.requester();
         if requester != Some(self.id) && self.memory_requests.request.take().is_some() {
             // Another shard has replaced this one's request, which had got nothing for a while.
@@ -107,14 +107,14 @@ impl Shard {
         match requester {
             None => self.memory_requests.promised = None,
             Some(requester) if requester == self.id => self.take_given(),
-            Some(requester) => helps = self.help(requester, wire),
+            Some(requester) => is_donating = self.help(requester, wire),
         }
         if self.ctx.now_ms >= self.memory_requests.reserved_until_ms {
             self.spare_memory();
         }
         self.memory_requests.is_short = self.engine.is_low_on_memory();
         self.count_as_donor();
-        helps || self.budget.is_paused()
+        is_donating || self.budget.is_paused()
     }
 
     /// Publishes whether this shard could free memory for other shards' busy collections.
@@ -135,9 +135,9 @@ impl Shard {
         let step_bytes = self.engine.effects().memory.step_bytes();
         let kept_bytes = (self.engine.accounted_bytes() + 2 * step_bytes).max(MEMORY_BYTES_MIN);
         let kept_bytes = kept_bytes.max(self.memory_requests.busy_limit_bytes);
-        let more_bytes = self.engine.limits().memory_bytes_max.saturating_sub(kept_bytes);
-        if more_bytes >= step_bytes && self.node_state.shard_count() > 1 {
-            self.give_memory(more_bytes, |memory| &memory.pool.spare);
+        let surplus_bytes = self.engine.limits().memory_bytes_max.saturating_sub(kept_bytes);
+        if surplus_bytes >= step_bytes && self.node_state.shard_count() > 1 {
+            self.give_memory(surplus_bytes, |memory| &memory.pool.spare);
         }
     }
 
@@ -171,7 +171,7 @@ impl Shard {
     /// Requests memory if this shard is busy and low on memory, and the pool has none spare.
     #[inline]
     pub(crate) fn call_if_short(&mut self) {
-        let needed_bytes = self.engine.limit_for_busy(self.ctx.now_ms);
+        let needed_bytes = self.engine.limit_for_busy_collections(self.ctx.now_ms);
         if needed_bytes.is_some() || self.memory_requests.busy_limit_bytes > 0 {
             self.keep_margin(needed_bytes);
         }
@@ -184,13 +184,13 @@ impl Shard {
     /// missing.
     #[inline(never)]
     fn keep_margin(&mut self, needed_bytes: Option<u64>) {
-        let can_call = self.node_state.shard_count() > 1
+        let can_request = self.node_state.shard_count() > 1
             && self.engine.policy() != Policy::NoEviction
             && !self.node_state.is_loading();
         let margin_of =
             |bytes: u64| (bytes / MARGIN_SHARE).clamp(MARGIN_BYTES_MIN, MARGIN_BYTES_MAX);
         let (needed_bytes, margin_bytes) =
-            needed_bytes.filter(|_| can_call).map_or((0, 0), |bytes| (bytes, margin_of(bytes)));
+            needed_bytes.filter(|_| can_request).map_or((0, 0), |bytes| (bytes, margin_of(bytes)));
         // Keep more than the margin, so that requests are less frequent.
         self.memory_requests.busy_limit_bytes = needed_bytes + margin_bytes + margin_bytes / 2;
         let (now_ms, memory) = (self.ctx.now_ms, &self.engine.effects().memory);
@@ -198,43 +198,43 @@ impl Shard {
         let shortfall_bytes = (needed_bytes + margin_bytes).saturating_sub(available_bytes);
         let has_donors =
             memory.pool.donors.load(Ordering::Relaxed) > u32::from(self.memory_requests.is_donor);
-        let mut waits = false;
+        let mut must_wait = false;
         if shortfall_bytes > 0 && has_donors {
             let since_ms = *self.memory_requests.lacks_margin_since_ms.get_or_insert(now_ms);
             let within_timeout = now_ms < since_ms + MEMORY_WAIT_MS_MAX;
             let is_requesting =
-                self.memory_requests.request.as_ref().is_some_and(|call| call.is_urgent);
+                self.memory_requests.request.as_ref().is_some_and(|request| request.is_urgent);
             if !is_requesting && (within_timeout || now_ms >= self.memory_requests.backoff_until_ms)
             {
                 self.call(shortfall_bytes + margin_bytes / 2, BUSY, true);
             }
-            waits = within_timeout && shortfall_bytes > margin_bytes / 4;
+            must_wait = within_timeout && shortfall_bytes > margin_bytes / 4;
         } else {
             self.memory_requests.lacks_margin_since_ms = None;
         }
-        self.budget.set_paused(waits);
-        self.engine.defer_eviction(waits);
+        self.budget.set_paused(must_wait);
+        self.engine.defer_eviction(must_wait);
     }
 
     #[cold]
     fn call_for_some(&mut self) {
         let memory = &self.engine.effects().memory;
         let (step_bytes, has_spare) = (memory.step_bytes(), memory.spare_bytes() > 0);
-        let waits = self.memory_requests.request.is_some()
+        let must_wait = self.memory_requests.request.is_some()
             || self.ctx.now_ms < self.memory_requests.backoff_until_ms
             || self.node_state.is_loading();
-        if waits || has_spare {
+        if must_wait || has_spare {
             return;
         }
         // A shard that cannot evict anything would have to reject writes.
-        let outlook = self.outlook().unwrap_or(EvictionEstimate::BEST);
-        self.call(REQUEST_STEPS * step_bytes, outlook, false);
+        let estimate = self.outlook().unwrap_or(EvictionEstimate::BEST);
+        self.call(REQUEST_STEPS * step_bytes, estimate, false);
     }
 
     /// Requests memory, unless another shard is already requesting.
-    fn call(&mut self, bytes: u64, outlook: EvictionEstimate, is_urgent: bool) {
+    fn call(&mut self, bytes: u64, estimate: EvictionEstimate, is_urgent: bool) {
         let (id, since_ms) = (self.id, self.ctx.now_ms);
-        if self.engine.effects().memory.pool.begin_request(id, bytes, outlook, since_ms) {
+        if self.engine.effects().memory.pool.begin_request(id, bytes, estimate, since_ms) {
             self.memory_requests.request =
                 Some(MemoryRequest { bytes_left: bytes, since_ms, is_urgent });
             // Wake the other shards, which sleep if they have no clients.
@@ -249,23 +249,23 @@ impl Shard {
     fn take_given(&mut self) {
         let (now_ms, memory) = (self.ctx.now_ms, &self.engine.effects().memory);
         let bytes = memory.pool.granted.take(memory.generation, u64::MAX);
-        let mut call = self.memory_requests.request.take();
-        if let Some(call) = call.as_mut().filter(|_| bytes > 0) {
-            call.bytes_left = call.bytes_left.saturating_sub(bytes);
-            call.since_ms = now_ms;
+        let mut request = self.memory_requests.request.take();
+        if let Some(request) = request.as_mut().filter(|_| bytes > 0) {
+            request.bytes_left = request.bytes_left.saturating_sub(bytes);
+            request.since_ms = now_ms;
             memory.pool.since_ms.store(now_ms, Ordering::Relaxed);
             self.memory_requests.waiting.iter_mut().for_each(|waiting| waiting.since_ms = now_ms);
         }
-        let is_active = |call: &MemoryRequest| {
-            call.bytes_left > 0 && now_ms < call.since_ms + MEMORY_REQUEST_MS_MAX
+        let is_active = |request: &MemoryRequest| {
+            request.bytes_left > 0 && now_ms < request.since_ms + MEMORY_REQUEST_MS_MAX
         };
-        if !call.as_ref().is_some_and(is_active) {
+        if !request.as_ref().is_some_and(is_active) {
             memory.pool.end_request(self.id);
-            if call.take().is_some_and(|call| call.bytes_left > 0) {
+            if request.take().is_some_and(|request| request.bytes_left > 0) {
                 self.memory_requests.backoff_until_ms = now_ms + TICK_MS;
             }
         }
-        self.memory_requests.request = call;
+        self.memory_requests.request = request;
         if bytes > 0 {
             self.memory_requests.lacks_margin_since_ms = None;
             self.gain_memory(bytes);
@@ -277,28 +277,28 @@ impl Shard {
     #[cold]
     fn help(&mut self, requester: u16, wire: &impl Wire) -> bool {
         let memory = &self.engine.effects().memory;
-        let (step_bytes, mut least_bytes) = (memory.step_bytes(), memory.min_bytes());
+        let (step_bytes, mut min_bytes) = (memory.step_bytes(), memory.min_bytes());
         // Busy collections are evicted only for a write that would otherwise be rejected.
         if memory.pool.estimate() != EvictionEstimate::BEST {
-            least_bytes = least_bytes.max(self.memory_requests.busy_limit_bytes);
+            min_bytes = min_bytes.max(self.memory_requests.busy_limit_bytes);
         }
-        let givable_bytes = self.engine.limits().memory_bytes_max.saturating_sub(least_bytes);
+        let donatable_bytes = self.engine.limits().memory_bytes_max.saturating_sub(min_bytes);
         let promised = self.memory_requests.promised.take().filter(|(to, _)| *to == requester);
         let mut bytes = promised.map_or(0, |(_, bytes)| bytes);
-        if bytes == 0 && givable_bytes > 0 && self.yields(step_bytes) {
+        if bytes == 0 && donatable_bytes > 0 && self.yields(step_bytes) {
             let pool = &self.engine.effects().memory.pool;
-            bytes = pool.promise(requester, (PROMISED_STEPS_MAX * step_bytes).min(givable_bytes));
+            bytes = pool.promise(requester, (PROMISED_STEPS_MAX * step_bytes).min(donatable_bytes));
         }
-        let wanted = bytes.min(givable_bytes);
-        if wanted == 0 {
+        let target_bytes = bytes.min(donatable_bytes);
+        if target_bytes == 0 {
             return false;
         }
         self.budget.begin_maintenance(wire.now_ns());
         let mut free = 0;
         for _ in 0..BACKGROUND_STEPS_PER_TURN_MAX {
-            free = self.engine.free_for_other_shards(wanted, self.ctx.now_ms, 1);
+            free = self.engine.free_for_other_shards(target_bytes, self.ctx.now_ms, 1);
             self.budget.check_time(wire.now_ns());
-            if free == wanted || self.budget.slice_expired() {
+            if free == target_bytes || self.budget.slice_expired() {
                 break;
             }
         }
@@ -355,7 +355,7 @@ impl Shard {
         self.memory_requests.waiting =
             Some(WaitingWrite { len: value_len, since_ms, tried_ms: now_ms });
         let is_requesting =
-            self.memory_requests.request.as_ref().is_some_and(|call| call.is_urgent);
+            self.memory_requests.request.as_ref().is_some_and(|request| request.is_urgent);
         if !is_requesting {
             self.call(shortfall_bytes, EvictionEstimate::BEST, true);
         }
@@ -369,20 +369,21 @@ impl Shard {
 
     /// Whether the other shards could free this much, judging by their published metrics.
     fn siblings_have(&self, bytes: u64) -> bool {
-        let (policy, least) = (self.engine.policy(), self.engine.effects().memory.min_bytes());
-        let could_free = |it: Snapshot| {
+        let (policy, min_bytes) = (self.engine.policy(), self.engine.effects().memory.min_bytes());
+        let reclaimable_bytes = |it: Snapshot| {
             let evictable: u64 = match policy {
                 Policy::NoEviction => 0,
                 _ if policy.can_reject_writes() => it.expires.iter().sum(),
                 _ => it.keys.iter().sum(),
             };
-            let stored = it.accounted_bytes as f64 * evictable as f64 / it.items.max(1) as f64;
-            let free = it.quota_bytes.saturating_sub(it.accounted_bytes) + stored as u64;
-            free.min(it.quota_bytes.saturating_sub(least))
+            let evictable_bytes =
+                it.accounted_bytes as f64 * evictable as f64 / it.items.max(1) as f64;
+            let free = it.quota_bytes.saturating_sub(it.accounted_bytes) + evictable_bytes as u64;
+            free.min(it.quota_bytes.saturating_sub(min_bytes))
         };
         let other_shards =
             (0..self.node_state.shard_count()).filter(|at| *at != usize::from(self.id));
-        other_shards.map(|at| could_free(self.node_state.gauges[at].snapshot())).sum::<u64>()
+        other_shards.map(|at| reclaimable_bytes(self.node_state.gauges[at].snapshot())).sum::<u64>()
             >= bytes
     }
 }

@@ -301,10 +301,10 @@ impl Shard {
     /// Whether a connection has no request left to run and no reply outstanding.
     pub(crate) fn answered_all(&mut self, conn: ConnId) -> bool {
         self.session(conn).is_none_or(|session| {
-            let runnable = session.in_backlog || session.stalled() && !session.closing;
+            let runnable = session.in_backlog || session.is_stalled() && !session.closing;
             // A blocked client that has disconnected must not be given an element.
             session.blocked.is_some()
-                || session.replies.is_empty() && !session.scattering && !runnable
+                || session.replies.is_empty() && !session.in_multi_shard_command && !runnable
         })
     }
 

@@ -130,9 +130,9 @@ impl Shard {
                 continue;
             }
             let Some(out) = wire.output(session.conn) else { continue };
-            let mut before = String::new();
-            append_dropped_notice(&mut before, &mut session.profile.monitor_dropped, wall_ms);
-            out.extend_from_slice(before.as_bytes());
+            let mut notice = String::new();
+            append_dropped_notice(&mut notice, &mut session.profile.monitor_dropped, wall_ms);
+            out.extend_from_slice(notice.as_bytes());
             out.extend_from_slice(lines.as_bytes());
         }
     }

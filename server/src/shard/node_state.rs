@@ -13,7 +13,7 @@ use velodrome_config::Config;
 use velodrome_control::scripts::ScriptStore;
 use velodrome_control::status;
 use velodrome_metrics::gauges::Gauges;
-use velodrome_monitoring::sample::Reading;
+use velodrome_monitoring::sample::MetricsReading;
 use velodrome_protocol::command::{COMMANDS, SPEC_COUNT, flags};
 use velodrome_ring::cluster::{Cluster, NodeInfo};
 use velodrome_ring::planner::is_settled;
@@ -283,8 +283,8 @@ impl NodeState {
     }
 
     /// The metrics that the shards have published.
-    pub(crate) fn read_metrics(&self, at_ms: u64) -> Reading {
-        Reading::take(&self.gauges, self.memory_bytes_max.load(Ordering::Relaxed), at_ms)
+    pub(crate) fn read_metrics(&self, at_ms: u64) -> MetricsReading {
+        MetricsReading::take(&self.gauges, self.memory_bytes_max.load(Ordering::Relaxed), at_ms)
     }
 
     pub(crate) fn shard_count(&self) -> usize {

@@ -12,7 +12,8 @@ use crate::session::Session;
 use crate::session::wire::Wire;
 use crate::shard::Shard;
 
-const FULL: &str = "ERR too many subscriptions: unsubscribe, or raise client-memory-max";
+const TOO_MANY_SUBSCRIPTIONS: &str =
+    "ERR too many subscriptions: unsubscribe, or raise client-memory-max";
 
 /// One shard's subscriptions, and the PUBLISH commands whose receivers it is counting.
 #[derive(Debug, Default)]
@@ -35,7 +36,7 @@ struct ReceiverCount {
 impl PubSub {
     /// Messages whose receivers are being counted.
     #[cfg(test)]
-    pub(crate) fn uncounted(&self) -> usize {
+    pub(crate) fn pending_counts(&self) -> usize {
         self.counts.len()
     }
 }
@@ -50,7 +51,7 @@ impl Shard {
         out: &mut Encoder<'_>,
     ) {
         if !self.pubsub.subscriptions.has_capacity(names, self.table_bytes_max()) {
-            return out.error(FULL);
+            return out.error(TOO_MANY_SUBSCRIPTIONS);
         }
         if session.topics.is_none() {
             self.node_state.subscribers.add(self.id, 1);
@@ -58,7 +59,7 @@ impl Shard {
         let topics = session.topics.get_or_insert_default();
         for name in names.iter() {
             self.pubsub.subscriptions.add(session.conn, topics, topic, name);
-            confirm(
+            write_confirmation(
                 out,
                 reply_kind(topic, ["subscribe", "psubscribe", "ssubscribe"]),
                 Some(name),
@@ -82,10 +83,10 @@ impl Shard {
         let all = if names.is_empty() { topics.names(topic) } else { Vec::new() };
         for name in names.iter().chain(all.iter().map(|name| &name[..])) {
             self.pubsub.subscriptions.remove(session.conn, &mut topics, topic, name);
-            confirm(out, kind, Some(name), topics.count(topic));
+            write_confirmation(out, kind, Some(name), topics.count(topic));
         }
         if names.is_empty() && all.is_empty() {
-            confirm(out, kind, None, topics.count(topic));
+            write_confirmation(out, kind, None, topics.count(topic));
         }
         if !topics.is_empty() {
             session.topics = Some(topics);
@@ -106,10 +107,10 @@ impl Shard {
     }
 
     /// PUBLISH and SPUBLISH. The reply to `ticket` is the number of receivers on this node.
-    pub(crate) fn send_message(&mut self, to: u16, ticket: Ticket, message: &Publication) {
+    pub(crate) fn send_message(&mut self, to: u16, ticket: Ticket, publication: &Publication) {
         let number = self.pubsub.next_count;
         self.pubsub.next_count = number.wrapping_add(1);
-        let pending_shards = self.spread(message, false, Some(number));
+        let pending_shards = self.spread(publication, false, Some(number));
         let count = ReceiverCount { to, ticket, receivers: 0, pending_shards };
         if pending_shards == 0 {
             return self.answer_count(&count);
@@ -119,14 +120,17 @@ impl Shard {
 
     /// Sends a message to all local shards with subscribers and to all other nodes. Returns how
     /// many shards will report their receivers.
-    fn spread(&mut self, message: &Publication, is_event: bool, count: Option<u32>) -> usize {
-        self.send_to_other_nodes(&Publication { is_foreign_event: is_event, ..message.clone() });
+    fn spread(&mut self, publication: &Publication, is_event: bool, count: Option<u32>) -> usize {
+        self.send_to_other_nodes(&Publication {
+            is_foreign_event: is_event,
+            ..publication.clone()
+        });
         // Publishers are delayed when too much is in transit. Writes are not, so their
         // notifications are dropped.
-        let is_lost =
+        let is_dropped =
             is_event && self.node_state.cross_shard_bytes.of(self.id) > PUBLISHED_BYTES_MAX;
-        let shards = if is_lost { Vec::new() } else { self.subscribed_shards() };
-        shards.iter().for_each(|shard| self.pass_on(*shard, message.clone(), count));
+        let shards = if is_dropped { Vec::new() } else { self.subscribed_shards() };
+        shards.iter().for_each(|shard| self.pass_on(*shard, publication.clone(), count));
         shards.len()
     }
 
@@ -135,19 +139,21 @@ impl Shard {
     pub(crate) fn take_message(
         &mut self,
         from: u16,
-        message: &Publication,
+        publication: &Publication,
         count: Option<u32>,
         wire: &mut impl Wire,
     ) {
         if self.routes.is_local(from) {
-            self.node_state.cross_shard_bytes.sub(from, message.len());
+            self.node_state.cross_shard_bytes.sub(from, publication.len());
         } else if self.node_state.cross_shard_bytes.of(self.id) <= PUBLISHED_BYTES_MAX {
             let other_shards =
                 self.subscribed_shards().into_iter().filter(|shard| *shard != self.id);
             let other_shards: Vec<u16> = other_shards.collect();
-            other_shards.into_iter().for_each(|shard| self.pass_on(shard, message.clone(), None));
+            other_shards
+                .into_iter()
+                .for_each(|shard| self.pass_on(shard, publication.clone(), None));
         }
-        let receivers = self.hand_out(message, wire);
+        let receivers = self.hand_out(publication, wire);
         if let Some(number) = count {
             self.send(from, Message::Published { number, receivers });
         }
@@ -177,36 +183,41 @@ impl Shard {
         shards.filter(|shard| self.node_state.subscribers.of(*shard) > 0).collect()
     }
 
-    fn pass_on(&mut self, shard: u16, message: Publication, count: Option<u32>) {
-        self.node_state.cross_shard_bytes.add(self.id, message.len());
-        self.send(shard, Message::Publish { publication: message, count });
+    fn pass_on(&mut self, shard: u16, publication: Publication, count: Option<u32>) {
+        self.node_state.cross_shard_bytes.add(self.id, publication.len());
+        self.send(shard, Message::Publish { publication, count });
     }
 
-    fn send_to_other_nodes(&mut self, message: &Publication) {
+    fn send_to_other_nodes(&mut self, publication: &Publication) {
         let routes = self.routes.clone();
         for peer in routes.peers() {
             // Always the same shard, so that the messages of one publisher keep their order.
             let at = usize::from(self.id) % peer.addresses.len().max(1);
             if let Some(address) = peer.addresses.clone().nth(at).filter(|it| self.reaches(*it)) {
-                self.send(address, Message::Publish { publication: message.clone(), count: None });
+                self.send(
+                    address,
+                    Message::Publish { publication: publication.clone(), count: None },
+                );
             }
         }
     }
 
     /// Writes a message to this shard's subscribers, and returns how many there are. Between turns
     /// a session's output ends on a reply boundary, so the message never lands inside a reply.
-    fn hand_out(&mut self, message: &Publication, wire: &mut impl Wire) -> u32 {
-        let Self { pubsub, sessions, budget: flow, .. } = self;
+    fn hand_out(&mut self, publication: &Publication, wire: &mut impl Wire) -> u32 {
+        let Self { pubsub, sessions, budget, .. } = self;
         let mut receivers = 0;
-        for (conn, pattern) in pubsub.subscriptions.receivers(message.topic, &message.channel) {
+        for (conn, pattern) in
+            pubsub.subscriptions.receivers(publication.topic, &publication.channel)
+        {
             let session = sessions.by_conn.get(conn.index()).and_then(Option::as_ref);
             let (Some(session), Some(out)) = (session, wire.output(conn)) else { continue };
-            if message.is_foreign_event && session.scope != Scope::Cluster {
+            if publication.is_foreign_event && session.scope != Scope::Cluster {
                 continue;
             }
             let start = out.len();
-            message.write(pattern, &mut Encoder::new(out, session.proto));
-            flow.add_output(out.len() - start);
+            publication.write(pattern, &mut Encoder::new(out, session.proto));
+            budget.add_output(out.len() - start);
             receivers += 1;
             if !session.replies.is_empty() {
                 // Output that is corked for a later reply would delay the message.
@@ -224,8 +235,8 @@ impl Shard {
     /// the last turn.
     pub(crate) fn tell_events(&mut self) {
         let events = &mut self.engine.effects_mut().events;
-        let (classes, noted) = (events.classes, std::mem::take(&mut events.pending));
-        for Event { db, name, key } in noted {
+        let (classes, pending) = (events.classes, std::mem::take(&mut events.pending));
+        for Event { db, name, key } in pending {
             if classes.has('K') {
                 let channel = [format!("__keyspace@{db}__:").as_bytes(), &key].concat();
                 self.spread(
@@ -252,7 +263,7 @@ fn reply_kind(topic: Topic, kinds: [&'static str; 3]) -> &'static str {
 }
 
 /// Writes one reply of SUBSCRIBE or UNSUBSCRIBE: the name, and how many subscriptions are left.
-fn confirm(out: &mut Encoder<'_>, kind: &str, name: Option<&[u8]>, count: usize) {
+fn write_confirmation(out: &mut Encoder<'_>, kind: &str, name: Option<&[u8]>, count: usize) {
     out.push(3);
     out.bulk_str(kind);
     match name {

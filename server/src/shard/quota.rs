@@ -56,7 +56,7 @@ impl NodeLimits {
         missed.fold(quota.items, |items, scale| scale.apply(items))
     }
 
-    fn remember(&mut self, scale: Scale) {
+    fn record_change(&mut self, scale: Scale) {
         self.item_changes.truncate(LIMIT_CHANGES_MAX - 1);
         self.item_changes.push_front(scale);
         self.item_generation = self.item_generation.wrapping_add(1);
@@ -89,9 +89,9 @@ impl Shard {
         if items < shards {
             return Some(0);
         }
-        let even = items / shards + u64::from(id < items % shards);
+        let even_share = items / shards + u64::from(id < items % shards);
         let Some(before) = self.node_limits.items.filter(|before| *before > shards) else {
-            return Some(even);
+            return Some(even_share);
         };
         let scale = Scale::new(shards, 1, before, items);
         self.engine.limits().items_max.map(|quota| scale.quota(quota))
@@ -109,7 +109,7 @@ impl Shard {
         }
         if let Some(items) = items {
             let (from, to) = (node_limits.items.unwrap_or(0), items.unwrap_or(0));
-            node_limits.remember(Scale::new(shards, 1, from, to));
+            node_limits.record_change(Scale::new(shards, 1, from, to));
             node_limits.items = items;
         }
         self.publish();
@@ -120,16 +120,19 @@ impl Shard {
     /// half of the difference, so that all shards fill up at the same time.
     pub(crate) fn balance_quota(&mut self) {
         let Some(items_max) = self.engine.limits().items_max else { return };
-        let ahead = self.engine.policy().can_reject_writes();
+        let is_proactive = self.engine.policy().can_reject_writes();
         let free_items = |it: &Snapshot| it.quota_items.saturating_sub(it.items);
         let local_free = items_max.saturating_sub(self.engine.stats().items);
-        let wanted = self.richest(free_items).and_then(|(donor, most)| {
-            let items =
-                if ahead { half_difference(most, local_free) } else { items_max.div_ceil(8) };
-            let short = ahead || local_free == 0 && most > 1;
-            (short && items > 0).then_some((donor, items))
+        let request = self.richest(free_items).and_then(|(donor, donor_free)| {
+            let items = if is_proactive {
+                half_difference(donor_free, local_free)
+            } else {
+                items_max.div_ceil(8)
+            };
+            let is_short = is_proactive || local_free == 0 && donor_free > 1;
+            (is_short && items > 0).then_some((donor, items))
         });
-        if let Some((donor, items)) = wanted {
+        if let Some((donor, items)) = request {
             let generation = self.node_limits.item_generation;
             self.send(donor, Message::QuotaRequest(Quota { items, generation }));
         }
@@ -145,10 +148,10 @@ impl Shard {
     }
 
     /// Gives another shard what this one can spare.
-    pub(crate) fn quota_wanted(&mut self, from: u16, wanted: Quota) {
+    pub(crate) fn quota_wanted(&mut self, from: u16, requested: Quota) {
         let mut limits = *self.engine.limits();
         let spare = limits.items_max.map_or(0, |max| max.saturating_sub(self.engine.stats().items));
-        let items = self.node_limits.rescale(wanted).min(spare / 2);
+        let items = self.node_limits.rescale(requested).min(spare / 2);
         limits.items_max = limits.items_max.map(|max| max - items);
         if items > 0 && self.engine.set_limits(limits).is_ok() {
             let generation = self.node_limits.item_generation;
@@ -160,12 +163,12 @@ impl Shard {
 
     /// Adds quota granted by another shard. Sends it back if it derives from a limit that this
     /// shard has not seen yet.
-    pub(crate) fn quota_given(&mut self, from: u16, given: Quota) {
-        if self.node_limits.is_behind(given) {
-            return self.send(from, Message::QuotaGrant(given));
+    pub(crate) fn quota_given(&mut self, from: u16, granted: Quota) {
+        if self.node_limits.is_behind(granted) {
+            return self.send(from, Message::QuotaGrant(granted));
         }
         let mut limits = *self.engine.limits();
-        let items = self.node_limits.rescale(given);
+        let items = self.node_limits.rescale(granted);
         limits.items_max = limits.items_max.map(|max| max + items);
         if self.engine.set_limits(limits).is_err() {
             let generation = self.node_limits.item_generation;
@@ -176,8 +179,8 @@ impl Shard {
 }
 
 /// Half of the difference between `most` and `own`, if `most` is at least twice as much.
-fn half_difference(most: u64, local_free: u64) -> u64 {
-    if most / 2 >= local_free { most.saturating_sub(local_free) / 2 } else { 0 }
+fn half_difference(donor_free: u64, local_free: u64) -> u64 {
+    if donor_free / 2 >= local_free { donor_free.saturating_sub(local_free) / 2 } else { 0 }
 }
 
 #[cfg(test)]
@@ -210,11 +213,11 @@ mod tests {
         assert_eq!(node_limits.rescale(given), 40);
         assert!(node_limits.is_behind(Quota { generation: 1, ..given }));
         for (from, to) in [(402, 202), (202, 402), (402, 202)] {
-            node_limits.remember(Scale::new(2, 1, from, to));
+            node_limits.record_change(Scale::new(2, 1, from, to));
         }
         assert_eq!(node_limits.rescale(given), 20, "half of the 400 beyond the minimum remain");
         for _ in 0..LIMIT_CHANGES_MAX {
-            node_limits.remember(Scale::new(2, 1, 3, 3));
+            node_limits.record_change(Scale::new(2, 1, 3, 3));
         }
         assert_eq!(node_limits.rescale(given), 0, "a quota missed too many changes");
         assert_eq!(node_limits.item_changes.len(), LIMIT_CHANGES_MAX);

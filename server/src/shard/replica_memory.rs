@@ -96,21 +96,21 @@ impl Shard {
     }
 
     fn lacking_bytes(&self) -> u64 {
-        let wanted = self.engine.limits().memory_bytes_max / REPLICA_HEADROOM_SHARE;
-        let lacking = wanted.saturating_add_signed(-self.engine.replica_headroom());
-        lacking.max(self.engine.replica_excess_bytes())
+        let target_headroom = self.engine.limits().memory_bytes_max / REPLICA_HEADROOM_SHARE;
+        let shortfall = target_headroom.saturating_add_signed(-self.engine.replica_headroom());
+        shortfall.max(self.engine.replica_excess_bytes())
     }
 
     /// Handles a report that the replica at `from` is low on memory, or has recovered. Only the
     /// primary may evict for it.
-    pub(crate) fn replica_is_short(&mut self, from: u16, lacking_bytes: u64) {
+    pub(crate) fn replica_is_short(&mut self, from: u16, shortfall_bytes: u64) {
         let now_ms = self.ctx.now_ms;
-        self.replication.shortages.receive(from, lacking_bytes > 0, now_ms);
+        self.replication.shortages.receive(from, shortfall_bytes > 0, now_ms);
         let mut evicted = 0;
         for _ in 0..REPLICA_EVICTION_STEPS_MAX {
-            let found = self.engine.evict_bytes(lacking_bytes - evicted, now_ms);
-            evicted += found;
-            if found == 0 || evicted >= lacking_bytes / EVICTED_SHARE {
+            let freed_bytes = self.engine.evict_bytes(shortfall_bytes - evicted, now_ms);
+            evicted += freed_bytes;
+            if freed_bytes == 0 || evicted >= shortfall_bytes / EVICTED_SHARE {
                 break;
             }
         }
@@ -128,9 +128,9 @@ impl Shard {
     #[cold]
     fn has_full_replica(&mut self, group: u16) -> bool {
         // A transaction that has started writing runs to completion.
-        let unfinished =
+        let open_transaction =
             self.transactions.part.and_then(|(it, _)| self.replication.uncommitted.of(it));
-        let has_begun = unfinished.is_some_and(|it| !it.changes.is_empty());
+        let has_begun = open_transaction.is_some_and(|it| !it.changes.is_empty());
         let evicts = !self.engine.policy().can_reject_writes() || self.engine.evictable_items() > 0;
         let Some(cluster) = self.routes.cluster.as_ref().filter(|_| !evicts) else { return false };
         let members = &cluster.groups[usize::from(group)].configuration.copies;

@@ -82,7 +82,7 @@ impl Shard {
         self.replication.read_leases.revoke_all();
         self.records_changes = true;
         let consumers = self.engine.effects_mut();
-        (consumers.records, consumers.replicates) = (true, true);
+        (consumers.is_recording, consumers.replicates) = (true, true);
         let recovered = std::mem::take(&mut self.replication.recovered);
         self.replication.replicas = (0..GROUP_COUNT).map(|_| None).collect();
         for (group, state) in (0..).zip(&cluster.groups) {
@@ -106,9 +106,9 @@ impl Shard {
     pub(crate) fn step(
         &mut self,
         group: u16,
-        act: impl FnOnce(&mut Replica<Change>, u64, &mut Vec<Action<Change>>),
+        update: impl FnOnce(&mut Replica<Change>, u64, &mut Vec<Action<Change>>),
     ) {
-        if self.act(group, act) {
+        if self.act(group, update) {
             self.replication.changed.add(group);
         }
     }
@@ -117,14 +117,14 @@ impl Shard {
     fn act(
         &mut self,
         group: u16,
-        act: impl FnOnce(&mut Replica<Change>, u64, &mut Vec<Action<Change>>),
+        update: impl FnOnce(&mut Replica<Change>, u64, &mut Vec<Action<Change>>),
     ) -> bool {
         let Some(Some(replica)) = self.replication.replicas.get_mut(usize::from(group)) else {
             return false;
         };
         let (was_primary, replication_position) = (replica.is_primary(), replica.standing());
         let mut actions = std::mem::take(&mut self.replication.actions);
-        act(replica, self.ctx.now_ms, &mut actions);
+        update(replica, self.ctx.now_ms, &mut actions);
         let is_primary = replica.is_primary();
         if replica.standing() != replication_position {
             self.replication.unlogged_positions.add(group);
@@ -132,12 +132,12 @@ impl Shard {
         for action in actions.drain(..) {
             // A range that fails halfway has removed data that the replica had acknowledged.
             let is_range = matches!(action, Action::Replace { .. });
-            if let Err(refused) = self.carry_out(group, action) {
+            if let Err(error) = self.carry_out(group, action) {
                 self.rewind(
                     group,
                     if is_range { Version::default() } else { replication_position.position },
                 );
-                tracing::error!(group, %refused, "a replicated write failed: the group resynchronises");
+                tracing::error!(group, refused = %error, "a replicated write failed: the group resynchronises");
                 break;
             }
         }
@@ -249,15 +249,15 @@ impl Shard {
         if !self.reaches(address) {
             return;
         }
-        let items = &mut self.mail.outbox[usize::from(address)].entries;
-        if let Some(BatchEntry::Message(boxed)) = items.back_mut()
+        let entries = &mut self.mail.outbox[usize::from(address)].entries;
+        if let Some(BatchEntry::Message(boxed)) = entries.back_mut()
             && let Message::Replication(messages) = &mut **boxed
         {
             return messages.push((group, message));
         }
         let mut messages = Vec::with_capacity(1 + self.replication.changed.len());
         messages.push((group, message));
-        items.push_back(BatchEntry::Message(Box::new(Message::Replication(messages))));
+        entries.push_back(BatchEntry::Message(Box::new(Message::Replication(messages))));
     }
 
     /// Handles replication messages from another node.
@@ -300,8 +300,8 @@ impl Shard {
         group: u16,
         mut message: ReplicationMessage<Change>,
     ) {
-        let arriving = &mut self.replication.partial_collections;
-        let mut slices = |id| arriving.remove(&(address, id));
+        let partial_collections = &mut self.replication.partial_collections;
+        let mut slices = |id| partial_collections.remove(&(address, id));
         let mut is_complete = true;
         message.changes_mut().for_each(|change| is_complete &= change.attach_slices(&mut slices));
         // Drop the message if its slices are missing or the disk is behind. It will be
@@ -330,9 +330,9 @@ impl Shard {
     pub(crate) fn take_slice(&mut self, from: u16, slice: &Slice) {
         let Some(kind) = Kind::of(slice.tag) else { return };
         let seed = self.engine.collection_seed();
-        let arriving = self.replication.partial_collections.entry((from, slice.number));
-        let pages = arriving.or_insert_with(|| Builder::new(kind, seed));
-        pages.push(slice.in_index, &slice.rows);
+        let entry = self.replication.partial_collections.entry((from, slice.number));
+        let builder = entry.or_insert_with(|| Builder::new(kind, seed));
+        builder.push(slice.in_index, &slice.rows);
     }
 
     /// Handles a new link to another node.
@@ -419,8 +419,8 @@ impl Shard {
     /// Whether a group that this shard was promoted for has just become writable.
     fn have_copies_joined(&mut self) -> bool {
         let (before, now_ms) = (self.replication.newly_promoted.len(), self.ctx.now_ms);
-        let Replication { newly_promoted: taken_over, replicas, .. } = &mut self.replication;
-        taken_over.retain(|group| {
+        let Replication { newly_promoted, replicas, .. } = &mut self.replication;
+        newly_promoted.retain(|group| {
             let replica = replicas[usize::from(*group)].as_ref();
             replica.is_some_and(|it| it.prepare(now_ms, Level::Quorum) == Err(Refusal::NoQuorum))
         });
@@ -441,9 +441,9 @@ impl Shard {
             self.end_turn_of_groups();
         }
         self.answer_decided();
-        let serve_again = self.have_copies_joined()
+        let can_retry = self.have_copies_joined()
             | std::mem::take(&mut self.replication.read_leases.have_resumed);
-        if serve_again && !self.forwarding.is_empty() {
+        if can_retry && !self.forwarding.is_empty() {
             self.retry_detours();
         }
     }

@@ -19,7 +19,7 @@ use crate::shard::functions::{self, Functions};
 use crate::shard::node_state::NodeState;
 
 const UNKNOWN: &str = "NOSCRIPT No matching script. Please use EVAL.";
-const TOO_MANY: &str = "ERR The node has too many or too large scripts: use SCRIPT FLUSH, and pass values as arguments";
+const TOO_MANY_SCRIPTS: &str = "ERR The node has too many or too large scripts: use SCRIPT FLUSH, and pass values as arguments";
 
 /// After a script has needed other shards, this many runs start as multi-shard transactions.
 const MULTI_SHARD_RUNS: u32 = 100;
@@ -98,7 +98,7 @@ impl ScriptSources {
             if table.sources.len() >= LOADED_SCRIPTS_MAX
                 || table.len_bytes + source.len() > SCRIPTS_BYTES_MAX
             {
-                return Err(TOO_MANY.to_owned());
+                return Err(TOO_MANY_SCRIPTS.to_owned());
             }
             table.add(sha1, source);
         }

@@ -29,9 +29,9 @@ impl Shard {
 
     fn write_some_items(&mut self, wire: &impl Wire) -> Option<u64> {
         let snapshots = self.node_state.snapshots.as_ref()?;
-        let wanted = snapshots.current_id();
+        let snapshot_id = snapshots.current_id();
         let is_done =
-            self.snapshot_cursor.snapshot == wanted && self.snapshot_cursor.next.is_none();
+            self.snapshot_cursor.snapshot == snapshot_id && self.snapshot_cursor.next.is_none();
         if is_done || !snapshots.is_running() {
             return None;
         }
@@ -40,30 +40,33 @@ impl Shard {
             return Some(1);
         }
         let began_ns = wire.now_ns();
-        let may_rest =
+        let may_pause =
             self.snapshot_cursor.owed_bytes <= 0 && self.budget.is_busy() && !snapshots.is_final();
-        if began_ns < self.snapshot_cursor.paused_until_ns && may_rest {
+        if began_ns < self.snapshot_cursor.paused_until_ns && may_pause {
             return Some(1);
         }
         let snapshots = Arc::clone(snapshots);
-        if self.snapshot_cursor.snapshot != wanted {
-            self.snapshot_cursor =
-                SnapshotCursor { snapshot: wanted, next: Some(0), ..SnapshotCursor::default() };
+        if self.snapshot_cursor.snapshot != snapshot_id {
+            self.snapshot_cursor = SnapshotCursor {
+                snapshot: snapshot_id,
+                next: Some(0),
+                ..SnapshotCursor::default()
+            };
         }
         let from = self.snapshot_cursor.next.filter(|_| snapshots.has_capacity(self.id))?;
         let slots = 0..SLOT_COUNT as u16;
         let mut items = Records::from(Vec::with_capacity(2 * SNAPSHOT_STEP_BYTES));
-        let ExecContext { now_ms, wall_offset_ms: ahead_ms, .. } = self.ctx;
+        let ExecContext { now_ms, wall_offset_ms, .. } = self.ctx;
         self.snapshot_cursor.next =
             self.engine.export_range(slots, from, SNAPSHOT_STEP_BYTES, now_ms, &mut |key, item| {
-                items.push(&item.written(key).shifted(ahead_ms));
+                items.push(&item.written(key).shifted(wall_offset_ms));
             });
         if self.snapshot_cursor.next.is_none() {
             self.save_standings(items.bytes_mut());
         }
         self.snapshot_cursor.owed_bytes -= items.len() as i64;
         let end = self.snapshot_cursor.next.is_none().then(|| self.logged_buffers());
-        snapshots.hand_over(self.id, ItemChunk { snapshot: wanted, items, end });
+        snapshots.submit(self.id, ItemChunk { snapshot: snapshot_id, items, end });
         let now_ns = wire.now_ns();
         self.snapshot_cursor.paused_until_ns = now_ns + (now_ns - began_ns) * SNAPSHOT_PAUSE_FACTOR;
         self.snapshot_cursor.next.map(|_| 0)

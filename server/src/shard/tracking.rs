@@ -14,30 +14,32 @@ use crate::session::Session;
 use crate::session::output::push;
 use crate::session::wire::Wire;
 use crate::shard::Shard;
-use crate::tracking::{Invalidation, Reader, ReadersMax, SharedBytes, Tracking, validate_options};
+use crate::tracking::{
+    Invalidation, Reader, ReaderLimits, SharedBytes, Tracking, validate_options,
+};
 
 impl Shard {
     /// CLIENT TRACKING
     pub(crate) fn track(
         &mut self,
         session: &mut Session,
-        wanted: &TrackingOptions<'_>,
+        options: &TrackingOptions<'_>,
         out: &mut Encoder<'_>,
     ) {
-        if wanted.redirect.is_some_and(|id| !self.node_state.may_have_client(id)) {
+        if options.redirect.is_some_and(|id| !self.node_state.may_have_client(id)) {
             return out.error("ERR The client ID you want redirect to does not exist");
         }
-        if !wanted.on {
+        if !options.on {
             self.end_tracking(session);
             return out.ok();
         }
-        if let Some(error) = validate_options(session.tracking.as_deref(), wanted) {
+        if let Some(error) = validate_options(session.tracking.as_deref(), options) {
             return out.error(&error);
         }
-        let TrackingOptions { redirect, broadcast, opt_in, opt_out, no_loop, .. } = *wanted;
+        let TrackingOptions { redirect, broadcast, opt_in, opt_out, no_loop, .. } = *options;
         let before = session.tracking.take().map(|before| before.prefixes);
         let mut prefixes = before.unwrap_or_default();
-        let mut added: Vec<Box<[u8]>> = wanted.prefixes().map(Box::from).collect();
+        let mut added: Vec<Box<[u8]>> = options.prefixes().map(Box::from).collect();
         if broadcast && prefixes.is_empty() && added.is_empty() {
             added.push(Box::default());
         }
@@ -133,9 +135,9 @@ impl Shard {
             0 => usize::MAX,
             max => max.div_ceil(self.node_state.shard_count()),
         };
-        let max = ReadersMax { keys: keys_max, bytes: self.table_bytes_max() };
+        let max = ReaderLimits { keys: keys_max, bytes: self.table_bytes_max() };
         let readers = &mut self.engine.effects_mut().readers;
-        keys.for_each(|key| readers.read(key, reader, max));
+        keys.for_each(|key| readers.record_read(key, reader, max));
         self.engine.effects_mut().refresh_listeners();
     }
 
@@ -159,34 +161,35 @@ impl Shard {
 
     /// Sends invalidations to the shards whose clients may have cached the changed keys.
     pub(crate) fn tell_readers(&mut self) {
-        let (all, stale) = self.engine.effects_mut().readers.take_invalidations();
-        for shard in all {
+        let (flushed_shards, invalidations) =
+            self.engine.effects_mut().readers.take_invalidations();
+        for shard in flushed_shards {
             self.send_stale(shard, Invalidation::All);
         }
-        for (shard, stale) in stale {
-            self.send_stale(shard, stale);
+        for (shard, invalidations) in invalidations {
+            self.send_stale(shard, invalidations);
         }
     }
 
-    pub(crate) fn send_stale(&mut self, shard: u16, stale: Invalidation) {
-        let items = &mut self.mail.outbox[usize::from(shard)].entries;
-        if let Some(BatchEntry::Message(message)) = items.back_mut()
-            && let Message::Invalidate(all) = &mut **message
+    pub(crate) fn send_stale(&mut self, shard: u16, invalidation: Invalidation) {
+        let entries = &mut self.mail.outbox[usize::from(shard)].entries;
+        if let Some(BatchEntry::Message(message)) = entries.back_mut()
+            && let Message::Invalidate(pending) = &mut **message
         {
-            if all.len() < INVALIDATIONS_WAITING_MAX {
-                all.push(stale);
+            if pending.len() < INVALIDATIONS_WAITING_MAX {
+                pending.push(invalidation);
             } else {
-                *all = vec![Invalidation::All];
+                *pending = vec![Invalidation::All];
             }
             return;
         }
-        items.push_back(BatchEntry::Message(Box::new(Message::Invalidate(vec![stale]))));
+        entries.push_back(BatchEntry::Message(Box::new(Message::Invalidate(vec![invalidation]))));
     }
 
     /// Delivers invalidations to this shard's clients.
-    pub(crate) fn invalidate(&mut self, all: Vec<Invalidation>, wire: &mut impl Wire) {
-        for stale in all {
-            match stale {
+    pub(crate) fn invalidate(&mut self, invalidations: Vec<Invalidation>, wire: &mut impl Wire) {
+        for invalidation in invalidations {
+            match invalidation {
                 Invalidation::All => self.invalidate_all(wire),
                 Invalidation::Read { client, key } => {
                     if let Some(conn) = self.tracking.conns.get(&client) {

@@ -19,7 +19,7 @@ use velodrome_storage::writer::Writer;
 
 use super::disk::{Fault, SimulatedDisk};
 use super::seeds::each_seed;
-use crate::durability::aof::{Aof, AofThread, MultiShardTransaction, Next};
+use crate::durability::aof::{Aof, AofThread, MultiShardTransaction, NextStep};
 use crate::durability::records::Records;
 use crate::durability::snapshot::{ItemChunk, SnapshotThread, Snapshots};
 use crate::mail::batch::TransactionId;
@@ -130,7 +130,7 @@ impl ModelShard {
         }
         self.snapshot_cursor.1 = Some(until).filter(|until| *until < KEYS);
         let end = self.snapshot_cursor.1.is_none().then_some(turns);
-        snapshots.hand_over(number, ItemChunk { snapshot: requested, items: items.into(), end });
+        snapshots.submit(number, ItemChunk { snapshot: requested, items: items.into(), end });
     }
 
     /// The last transaction that it took part in.
@@ -205,7 +205,7 @@ fn run_until_crash(
                 last = logged[at][logged[at].len() - 1];
             }
             if aof_enabled[at] || ends {
-                assert!(aof.hand_over(at as u16, &mut records, &mut shares));
+                assert!(aof.submit(at as u16, &mut records, &mut shares));
                 logged[at].push(last);
             }
             ended[at] |= ends;
@@ -229,7 +229,7 @@ fn run_until_crash(
         let is_complete = || aof_enabled == [true; SHARDS] && !aof.is_incomplete();
         let was_complete = is_complete();
         if rng.random_ratio(1, 20) {
-            aof.set_sync(choices[rng.random_range(0..3)]);
+            aof.set_fsync_policy(choices[rng.random_range(0..3)]);
         }
         if snapshots.current_id() > 0 {
             shards[at].write_items(&snapshots, logged[at].len() as u64 - 1);
@@ -242,7 +242,7 @@ fn run_until_crash(
             snapshot_writer.abandon();
         }
         match aof_writer.work(now_ns) {
-            Ok(Next::Sleep(None)) if turns_left == 0 && rng.random_ratio(1, 8) => {
+            Ok(NextStep::Sleep(None)) if turns_left == 0 && rng.random_ratio(1, 8) => {
                 if rng.random() {
                     // A clean shutdown, during which the disk may still fail.
                     let _ = aof_writer.end();

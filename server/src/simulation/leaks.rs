@@ -22,7 +22,7 @@ impl Shard {
             ("clients that track keys", self.tracking.len()),
             ("subscribers", self.node_state.subscribers.of(self.id)),
             ("bytes of subscriptions", self.pubsub.subscriptions.memory_bytes()),
-            ("publishes awaiting a receiver count", self.pubsub.uncounted()),
+            ("publishes awaiting a receiver count", self.pubsub.pending_counts()),
             ("bytes queued for monitors", self.node_state.monitor_bytes.of(self.id)),
             ("connections in the backlog", self.sessions.backlog.len()),
             ("sessions", self.sessions.by_conn.iter().flatten().count()),

@@ -232,7 +232,7 @@ impl<A: Actor> Node<A> {
     pub(super) fn move_every_slot(&mut self) {
         let count = self.turns.len() as u16;
         let next = (0..16384).map(|slot| (slot, (self.routes.core(slot) + 1) % count));
-        let routes = Arc::new(self.routes.with(next));
+        let routes = Arc::new(self.routes.with_slots(next));
         self.routes = routes.clone();
         self.shards_mut().for_each(|shard| shard.routes = routes.clone());
     }
@@ -368,12 +368,12 @@ impl<A: Actor> Node<A> {
         let next = match self.rng.random_range(0..4) {
             0 => {
                 let core = self.rng.random_range(0..self.turns.len() as u16);
-                self.routes.with(slots.map(|slot| (slot, core)))
+                self.routes.with_slots(slots.map(|slot| (slot, core)))
             }
             1 => self.routes.as_ref().clone(),
             _ => {
                 let spread = routes_of(cores);
-                self.routes.with((0..16384).map(|slot| (slot, spread.core(slot))))
+                self.routes.with_slots((0..16384).map(|slot| (slot, spread.core(slot))))
             }
         };
         self.routes = Arc::new(next);
@@ -408,7 +408,7 @@ impl<A: Actor> Node<A> {
         self.turns[at].turn();
         ended.into_iter().for_each(|number| self.reconnect(number));
         if self.rng.random_ratio(1, 3) {
-            self.compression_worker.work(&mut self.compressor);
+            self.compression_worker.compress_one(&mut self.compressor);
         }
     }
 

@@ -49,7 +49,7 @@ use velodrome_protocol::resp::Encoder;
 
 use crate::limits::{PREFIX_LEN_BYTES_MAX, PREFIXES_MAX};
 
-pub(crate) use readers::{Reader, Readers, ReadersMax};
+pub(crate) use readers::{Reader, ReaderLimits, Readers};
 
 /// A client's CLIENT TRACKING ON options.
 #[derive(Debug, Default)]
@@ -156,10 +156,10 @@ pub(crate) fn validate_options(
         ));
     }
     let overlap = |one: &[u8], other: &[u8]| one.starts_with(other) || other.starts_with(one);
-    let overlap_error = |one: &[u8], what: &str, other: &[u8]| {
+    let overlap_error = |one: &[u8], relation: &str, other: &[u8]| {
         let [one, other] = [one, other].map(String::from_utf8_lossy);
         format!(
-            "ERR Prefix '{one}' overlaps with {what} prefix '{other}'. Prefixes for a single client must not \
+            "ERR Prefix '{one}' overlaps with {relation} prefix '{other}'. Prefixes for a single client must not \
              overlap."
         )
     };

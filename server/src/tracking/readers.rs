@@ -25,7 +25,7 @@ pub(crate) struct Reader {
 
 /// The size limits of the table.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct ReadersMax {
+pub(crate) struct ReaderLimits {
     pub(crate) keys: usize,
     pub(crate) bytes: usize,
 }
@@ -52,7 +52,7 @@ pub(crate) struct Readers {
     /// Disconnected clients that are being removed from their keys. The first `sweep` keys have not
     /// been scanned yet.
     disconnected: HashSet<Reader>,
-    sweep: usize,
+    sweep_cursor: usize,
     /// Clients that have disconnected since that scan began.
     newly_disconnected: HashSet<Reader>,
     /// Tables that are freed in steps.
@@ -87,7 +87,7 @@ impl Readers {
     }
 
     /// Records a read. If the table is full, another key is evicted and invalidated.
-    pub(crate) fn read(&mut self, key: &[u8], reader: Reader, max: ReadersMax) {
+    pub(crate) fn record_read(&mut self, key: &[u8], reader: Reader, max: ReaderLimits) {
         self.shards.insert(reader.shard);
         match self.keys.get_mut(key) {
             Some(readers) if readers.contains(&reader) => return,
@@ -120,8 +120,8 @@ impl Readers {
         if let Some((_, key, readers)) = self.keys.swap_remove_full(key) {
             self.invalidate_readers(&key, readers, writer);
         }
-        let starts = |prefixes: &[Arc<[u8]>]| prefixes.iter().any(|it| key.starts_with(it));
-        for (shard, _) in self.prefixes.iter().filter(|(_, prefixes)| starts(prefixes)) {
+        let matches_key = |prefixes: &[Arc<[u8]>]| prefixes.iter().any(|it| key.starts_with(it));
+        for (shard, _) in self.prefixes.iter().filter(|(_, prefixes)| matches_key(prefixes)) {
             let writer =
                 writer.filter(|writer| writer.shard == *shard).map_or(0, |writer| writer.client);
             self.invalidations
@@ -164,8 +164,8 @@ impl Readers {
 
     /// The shards whose clients may have cached keys of this shard.
     pub(crate) fn tracking_shards(&self) -> Vec<u16> {
-        let listen = self.prefixes.keys().filter(|shard| !self.shards.contains(*shard));
-        self.shards.iter().chain(listen).copied().collect()
+        let broadcast_shards = self.prefixes.keys().filter(|shard| !self.shards.contains(*shard));
+        self.shards.iter().chain(broadcast_shards).copied().collect()
     }
 
     /// Replaces the BCAST prefixes of a shard's clients. Returns whether these are its first.
@@ -195,24 +195,24 @@ impl Readers {
     pub(crate) fn cleanup_step(&mut self) {
         if self.disconnected.is_empty() {
             self.disconnected = std::mem::take(&mut self.newly_disconnected);
-            self.sweep = self.keys.len();
+            self.sweep_cursor = self.keys.len();
         }
         // Backwards, because a removal moves the last key into the gap.
-        self.sweep = self.sweep.min(self.keys.len());
-        let end = self.sweep.saturating_sub(READERS_SWEPT_PER_TICK);
-        while self.sweep > end {
-            self.sweep -= 1;
-            let Some((key, readers)) = self.keys.get_index_mut(self.sweep) else { break };
+        self.sweep_cursor = self.sweep_cursor.min(self.keys.len());
+        let end = self.sweep_cursor.saturating_sub(READERS_SWEPT_PER_TICK);
+        while self.sweep_cursor > end {
+            self.sweep_cursor -= 1;
+            let Some((key, readers)) = self.keys.get_index_mut(self.sweep_cursor) else { break };
             let before = readers.len();
             readers.retain(|reader| !self.disconnected.contains(reader));
             let left = readers.len();
             self.bytes -= (before - left.max(1)) * size_of::<Reader>();
             if left == 0 {
                 self.bytes -= KEY_BYTES + key.len();
-                self.keys.swap_remove_index(self.sweep);
+                self.keys.swap_remove_index(self.sweep_cursor);
             }
         }
-        if self.sweep == 0 {
+        if self.sweep_cursor == 0 {
             self.disconnected.clear();
         }
         if let Some(keys) = self.retired.last_mut() {
@@ -228,7 +228,7 @@ impl Readers {
 mod tests {
     use super::*;
 
-    const MAX: ReadersMax = ReadersMax { keys: 100, bytes: usize::MAX };
+    const MAX: ReaderLimits = ReaderLimits { keys: 100, bytes: usize::MAX };
 
     fn reader(client: u64) -> Reader {
         Reader { shard: 3, client }
@@ -243,9 +243,9 @@ mod tests {
     #[test]
     fn full_table_invalidates_evicted_keys() {
         let mut readers = Readers::default();
-        (0..150u8).for_each(|key| readers.read(&[key], reader(key.into()), MAX));
+        (0..150u8).for_each(|key| readers.record_read(&[key], reader(key.into()), MAX));
         assert_eq!((readers.len(), invalidated(&mut readers).len()), (100, 50));
-        readers.read(b"large", reader(7), ReadersMax { bytes: 10 * KEY_BYTES, ..MAX });
+        readers.record_read(b"large", reader(7), ReaderLimits { bytes: 10 * KEY_BYTES, ..MAX });
         assert!(readers.len() < 10 && readers.memory_bytes() <= 10 * KEY_BYTES);
         assert_eq!(invalidated(&mut readers).len() + readers.len(), 101);
     }
@@ -254,9 +254,9 @@ mod tests {
     fn disconnected_clients_are_swept_out() {
         let mut readers = Readers::default();
         for key in 0..90u8 {
-            (0..2).for_each(|client| readers.read(&[key], reader(client), MAX));
+            (0..2).for_each(|client| readers.record_read(&[key], reader(client), MAX));
         }
-        readers.read(b"other", reader(1), MAX);
+        readers.record_read(b"other", reader(1), MAX);
         readers.forget(reader(1));
         readers.cleanup_step();
         assert_eq!((readers.len(), readers.needs_cleanup()), (90, false));

@@ -36,7 +36,7 @@ pub struct DirectDataDir {
 /// A file in a [`DirectDataDir`].
 pub struct DirectFile {
     /// For everything but writing.
-    plain: File,
+    buffered: File,
     /// `None` if direct I/O is unavailable.
     direct: Option<Direct>,
 }
@@ -56,8 +56,8 @@ impl DirectDataDir {
         Self { dir, is_allowed: Cell::new(has_io_uring), executor: RefCell::default() }
     }
 
-    fn open_direct(&self, name: &str, plain: &File) -> io::Result<Direct> {
-        if !is_known_disk(plain)? {
+    fn open_direct(&self, name: &str, buffered: &File) -> io::Result<Direct> {
+        if !is_known_disk(buffered)? {
             return Err(io::Error::other("/sys does not describe the disk"));
         }
         let mut executor = self.executor.borrow_mut();
@@ -104,8 +104,8 @@ impl Disk for DirectDataDir {
     }
 
     fn create(&self, name: &str) -> io::Result<DirectFile> {
-        let plain = self.dir.create(name)?;
-        let direct = self.is_allowed.get().then(|| self.open_direct(name, &plain));
+        let buffered = self.dir.create(name)?;
+        let direct = self.is_allowed.get().then(|| self.open_direct(name, &buffered));
         let direct = direct.and_then(|opened| {
             let disable = |error: &_| {
                 self.is_allowed.set(false);
@@ -113,25 +113,25 @@ impl Disk for DirectDataDir {
             };
             opened.inspect_err(disable).ok()
         });
-        Ok(DirectFile { plain, direct })
+        Ok(DirectFile { buffered, direct })
     }
 
     fn open(&self, name: &str) -> io::Result<DirectFile> {
-        Ok(DirectFile { plain: self.dir.open(name)?, direct: None })
+        Ok(DirectFile { buffered: self.dir.open(name)?, direct: None })
     }
 
     fn len(&self, file: &DirectFile) -> io::Result<u64> {
-        self.dir.len(&file.plain)
+        self.dir.len(&file.buffered)
     }
 
     fn read(&self, file: &DirectFile, offset: u64, bytes: &mut [u8]) -> io::Result<()> {
-        self.dir.read(&file.plain, offset, bytes)
+        self.dir.read(&file.buffered, offset, bytes)
     }
 
     fn write(&self, file: &DirectFile, offset: u64, bytes: &[u8]) -> io::Result<()> {
         match &file.direct {
             Some(direct) => direct.append(offset, bytes),
-            None => self.dir.write(&file.plain, offset, bytes),
+            None => self.dir.write(&file.buffered, offset, bytes),
         }
     }
 
@@ -141,11 +141,11 @@ impl Disk for DirectDataDir {
     }
 
     fn sync(&self, file: &DirectFile) -> io::Result<()> {
-        self.dir.sync(&file.plain)
+        self.dir.sync(&file.buffered)
     }
 
     fn truncate(&self, file: &DirectFile, len: u64) -> io::Result<()> {
-        self.dir.truncate(&file.plain, len)
+        self.dir.truncate(&file.buffered, len)
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
@@ -224,8 +224,8 @@ mod tests {
     fn appends_are_read_back_with_and_without_direct_io() {
         for is_allowed in [true, false] {
             let dir = tempfile::tempdir().expect("a directory");
-            let plain = DataDir::open(dir.path()).expect("it is unlocked");
-            let disk = DirectDataDir::new(plain.clone(), is_allowed);
+            let buffered = DataDir::open(dir.path()).expect("it is unlocked");
+            let disk = DirectDataDir::new(buffered.clone(), is_allowed);
             let (file, mut expected) = (disk.create("a").unwrap(), Vec::new());
             for (at, len) in LENS.into_iter().enumerate() {
                 let bytes: Vec<u8> = (0..len).map(|byte| (byte * 31 + at) as u8).collect();

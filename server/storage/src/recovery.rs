@@ -82,31 +82,31 @@ type ChunkSink<'a> = dyn FnMut(FrameChunk, u64) -> io::Result<()> + 'a;
 /// receives the frames and the bytes read so far; an error from it aborts recovery.
 pub fn recover<D: Disk>(disk: &D, on_chunk: &mut ChunkSink<'_>) -> io::Result<Recovered> {
     let names = disk.names()?;
-    let mut found = Recovered::default();
-    let saved = names.iter().filter_map(|name| first_frame_of(name, SNAPSHOT)).max();
-    let from = saved.unwrap_or(1);
-    let needed = match saved {
-        Some(first) => read_snapshot(disk, first, &mut found, on_chunk)?,
+    let mut recovered = Recovered::default();
+    let snapshot_frame = names.iter().filter_map(|name| first_frame_of(name, SNAPSHOT)).max();
+    let from = snapshot_frame.unwrap_or(1);
+    let synced_frame = match snapshot_frame {
+        Some(first) => read_snapshot(disk, first, &mut recovered, on_chunk)?,
         None => 0,
     };
     let mut files: Vec<u64> = names.iter().filter_map(|name| first_frame_of(name, AOF)).collect();
     files.sort_unstable();
     // The last file that begins before the snapshot may extend past it. Older ones are obsolete.
     let replaced = files.drain(..files.iter().rposition(|first| *first <= from).unwrap_or(0));
-    found.replaced = replaced.map(|first| file_name(first, AOF)).collect();
+    recovered.replaced = replaced.map(|first| file_name(first, AOF)).collect();
     files.retain(|first| first / FRAMES_PER_ERA == from / FRAMES_PER_ERA);
     let mut next = files.first().map_or(from, |first| from.min(*first));
-    let (mut lost, mut run) = (false, None);
+    let (mut lost, mut run_id) = (false, None);
     for (index, first) in files.iter().enumerate() {
         let name = file_name(*first, AOF);
         let file = disk.open(&name)?;
         let mut reader = Reader::new(disk, &file)?;
         let header =
             reader.header()?.filter(|header| header.first_frame == *first && next == *first);
-        run = header.map(|header| header.run_id);
+        run_id = header.map(|header| header.run_id);
         let is_last = index + 1 == files.len();
         if let Some(header) = header {
-            let before = found.snapshot_bytes + found.aof_bytes;
+            let before = recovered.snapshot_bytes + recovered.aof_bytes;
             reader.read_frames(header.run_id, from, &mut next, &mut |chunk, bytes| {
                 on_chunk(chunk, before + bytes)
             })?;
@@ -116,7 +116,7 @@ pub fn recover<D: Disk>(disk: &D, on_chunk: &mut ChunkSink<'_>) -> io::Result<Re
                     on_chunk(chunk, before + bytes)
                 })?;
             }
-            found.aof_bytes += reader.offset;
+            recovered.aof_bytes += reader.offset;
             if files.get(index + 1) == Some(&next) {
                 continue;
             }
@@ -129,44 +129,44 @@ pub fn recover<D: Disk>(disk: &D, on_chunk: &mut ChunkSink<'_>) -> io::Result<Re
                 // The header is synced before the first frame is written.
                 None => next != *first || torn_len > 0,
             };
-        found.torn_bytes = torn_len as u64;
+        recovered.torn_bytes = torn_len as u64;
         let later = files[index + 1..].iter().map(|later| file_name(*later, AOF)).collect();
-        found.truncation = Some(Truncation { name, len: header.map(|_| reader.offset), later });
+        recovered.truncation = Some(Truncation { name, len: header.map(|_| reader.offset), later });
         break;
     }
     // Everything up to `needed` had been synced. If that precedes the snapshot, there may be no AOF
     // file yet.
-    let is_mixed = next <= needed && needed >= from;
-    lost |= is_mixed || next <= needed && !files.is_empty();
+    let is_inconsistent = next <= synced_frame && synced_frame >= from;
+    lost |= is_inconsistent || next <= synced_frame && !files.is_empty();
     let last = files.last().copied();
     if let Some(end) = read_end(disk, &names)?.filter(|end| {
         // A later run may have continued from a different frame.
-        let is_latest =
-            run.map_or(last.is_none_or(|last| last < end.first_frame), |run| run == end.run_id);
+        let is_latest = run_id
+            .map_or(last.is_none_or(|last| last < end.first_frame), |run_id| run_id == end.run_id);
         is_latest
-            && end.first_frame > needed
+            && end.first_frame > synced_frame
             && end.first_frame / FRAMES_PER_ERA == from / FRAMES_PER_ERA
     }) {
-        let had_data = saved.is_some() || !files.is_empty();
+        let had_data = snapshot_frame.is_some() || !files.is_empty();
         lost = end.first_frame > from && (lost || end.first_frame > next && had_data);
     }
     if next < from && !files.is_empty() {
         // Keeping frames that the snapshot covers would leave a gap before the next file.
-        found.torn_bytes = 0;
+        recovered.torn_bytes = 0;
         let mut names = files.iter().map(|first| file_name(*first, AOF));
-        found.truncation =
+        recovered.truncation =
             names.next().map(|name| Truncation { name, len: None, later: names.collect() });
     }
     next = next.max(from);
-    if lost && found.damage.is_none() {
-        let name = match &found.truncation {
+    if lost && recovered.damage.is_none() {
+        let name = match &recovered.truncation {
             Some(rest) => rest.name.clone(),
             None => file_name(last.unwrap_or(from), AOF),
         };
-        found.damage = Some(Damage { name, frame: next, is_of_snapshot: is_mixed });
+        recovered.damage = Some(Damage { name, frame: next, is_of_snapshot: is_inconsistent });
     }
-    found.next = next;
-    Ok(found)
+    recovered.next = next;
+    Ok(recovered)
 }
 
 /// Reads the end marker of a clean shutdown, in which `first` is the frame that would have
@@ -184,13 +184,13 @@ fn read_end<D: Disk>(disk: &D, names: &[String]) -> io::Result<Option<FileHeader
 fn read_snapshot<D: Disk>(
     disk: &D,
     first: u64,
-    found: &mut Recovered,
+    recovered: &mut Recovered,
     on_chunk: &mut ChunkSink<'_>,
 ) -> io::Result<u64> {
     let name = file_name(first, SNAPSHOT);
     let file = disk.open(&name)?;
     let mut reader = Reader::new(disk, &file)?;
-    found.snapshot_bytes = reader.len;
+    recovered.snapshot_bytes = reader.len;
     let (mut next, mut last) = (1, None);
     if let Some(header) = reader.header()?.filter(|header| header.first_frame == first) {
         last = reader.read_frames(header.run_id, 1, &mut next, on_chunk)?;
@@ -199,33 +199,33 @@ fn read_snapshot<D: Disk>(
         // An empty frame ends it.
         Some(LastFrame { is_empty: true, synced }) => Ok(synced),
         _ => {
-            found.damage = Some(Damage { name, frame: next, is_of_snapshot: true });
+            recovered.damage = Some(Damage { name, frame: next, is_of_snapshot: true });
             Ok(0)
         }
     }
 }
 
 /// Removes invalid and obsolete data, so that the append-only log can continue.
-pub fn clean<D: Disk>(disk: &D, found: &Recovered) -> io::Result<()> {
+pub fn clean<D: Disk>(disk: &D, recovered: &Recovered) -> io::Result<()> {
     // Files from enabling the append-only log, whose first snapshot was never finished.
-    let is_later = |first: u64| first / FRAMES_PER_ERA > found.next / FRAMES_PER_ERA;
+    let is_later = |first: u64| first / FRAMES_PER_ERA > recovered.next / FRAMES_PER_ERA;
     let is_unfinished = |name: &&String| {
         first_frame_of(name, NEW).is_some() || first_frame_of(name, AOF).is_some_and(is_later)
     };
     for unfinished in disk.names()?.iter().filter(is_unfinished) {
         disk.remove(unfinished)?;
     }
-    if found.damage.is_some() && disk.names()?.iter().any(|name| name == END) {
+    if recovered.damage.is_some() && disk.names()?.iter().any(|name| name == END) {
         // The end marker points past the truncation.
         disk.remove(END)?;
         disk.sync_dir()?;
     }
-    if !found.replaced.is_empty() {
+    if !recovered.replaced.is_empty() {
         // Without their successors, they would look like an AOF that has lost its tail.
-        found.replaced.iter().try_for_each(|name| disk.remove(name))?;
+        recovered.replaced.iter().try_for_each(|name| disk.remove(name))?;
         disk.sync_dir()?;
     }
-    let Some(truncation) = &found.truncation else { return Ok(()) };
+    let Some(truncation) = &recovered.truncation else { return Ok(()) };
     // Newest first, so that a crash leaves no gap.
     for later in truncation.later.iter().rev() {
         disk.remove(later)?;
@@ -276,21 +276,25 @@ impl<'a, D: Disk> Reader<'a, D> {
     /// are passed to `on_chunk`. Returns the last frame.
     fn read_frames(
         &mut self,
-        run: u64,
+        run_id: u64,
         from: u64,
         next: &mut u64,
         on_chunk: &mut ChunkSink<'_>,
     ) -> io::Result<Option<LastFrame>> {
         let mut last = None;
         let mut bytes: Vec<u8> = Vec::new();
-        let mut wanted = READ_BYTES;
+        let mut read_len = READ_BYTES;
         loop {
-            let (had, left) = (bytes.len(), (self.len - self.offset) as usize);
-            bytes.resize(left.min(wanted), 0);
-            self.disk.read(self.file, self.offset + had as u64, &mut bytes[had..])?;
+            let (buffered_len, left) = (bytes.len(), (self.len - self.offset) as usize);
+            bytes.resize(left.min(read_len), 0);
+            self.disk.read(
+                self.file,
+                self.offset + buffered_len as u64,
+                &mut bytes[buffered_len..],
+            )?;
             let (mut at, mut frames) = (0, Vec::new());
             let needed = loop {
-                match FrameRead::read(run, &bytes[at..]) {
+                match FrameRead::read(run_id, &bytes[at..]) {
                     FrameRead::Frame(frame) if frame.number == *next => {
                         let start = at + FRAME_HEADER_LEN;
                         if *next >= from {
@@ -316,13 +320,13 @@ impl<'a, D: Disk> Reader<'a, D> {
                 return Ok(last);
             }
             bytes = rest;
-            wanted = needed.max(READ_BYTES);
+            read_len = needed.max(READ_BYTES);
         }
     }
 
     /// Skips to the next readable frame, unless that is after `last`.
-    fn skip_damage(&mut self, run: u64, last: u64, next: &mut u64) -> io::Result<bool> {
-        let found = aof::find(run, *next + 1..=last, &self.rest()?);
+    fn skip_damage(&mut self, run_id: u64, last: u64, next: &mut u64) -> io::Result<bool> {
+        let found = aof::find(run_id, *next + 1..=last, &self.rest()?);
         if let Some((at, number)) = found {
             (self.offset, *next) = (self.offset + at as u64, number);
         }

@@ -34,14 +34,14 @@ impl From<io::Error> for WriteError {
 pub struct Writer<D: Disk> {
     /// The directory that contains the files.
     pub disk: D,
-    run: u64,
+    run_id: u64,
     file: Option<OpenFile<D::File>>,
     /// The number of the next frame.
-    next: u64,
+    next_frame: u64,
     /// The last synced frame.
     synced: u64,
     /// The first frame of this run, or after a gap.
-    first: u64,
+    first_frame: u64,
     frame: Vec<u8>,
     file_bytes_max: u64,
 }
@@ -50,29 +50,38 @@ struct OpenFile<F> {
     file: F,
     end: u64,
     /// Zeros have been written up to here.
-    filled: u64,
+    preallocated_len: u64,
 }
 
 impl<D: Disk> Writer<D> {
     /// Continues the append-only log at frame `next`, in a new file. `run` must be random.
-    pub fn new(disk: D, run: u64, next: u64, file_bytes_max: u64) -> Self {
+    pub fn new(disk: D, run_id: u64, next_frame: u64, file_bytes_max: u64) -> Self {
         let frame = Vec::new();
-        Self { disk, run, file: None, next, synced: next - 1, first: next, frame, file_bytes_max }
+        Self {
+            disk,
+            run_id,
+            file: None,
+            next_frame,
+            synced: next_frame - 1,
+            first_frame: next_frame,
+            frame,
+            file_bytes_max,
+        }
     }
 
     /// The number of the next frame.
-    pub fn next(&self) -> u64 {
-        self.next
+    pub fn next_frame(&self) -> u64 {
+        self.next_frame
     }
 
     /// The last synced frame; 0 if there is none since the last gap.
     pub fn synced(&self) -> u64 {
-        if self.synced < self.first { 0 } else { self.synced }
+        if self.synced < self.first_frame { 0 } else { self.synced }
     }
 
     /// Whether any frame has not been synced yet.
     pub fn is_unsynced(&self) -> bool {
-        self.synced + 1 < self.next
+        self.synced + 1 < self.next_frame
     }
 
     /// Appends one frame with these records, durably if `write_through` is set.
@@ -90,23 +99,23 @@ impl<D: Disk> Writer<D> {
         if !self.file.as_ref().is_some_and(fits) {
             self.begin_file()?;
         }
-        aof::seal(&mut self.frame, self.run, self.next, self.synced);
+        aof::seal(&mut self.frame, self.run_id, self.next_frame, self.synced);
         let unsynced = self.is_unsynced();
         let Self { disk, file: Some(open), frame, file_bytes_max, .. } = self else {
             return Ok(());
         };
         if write_through {
-            open.fill(disk, frame.len() as u64, *file_bytes_max)?;
+            open.preallocate(disk, frame.len() as u64, *file_bytes_max)?;
         }
         match write_through && !unsynced {
             true => disk.write_through(&open.file, open.end, frame)?,
             false => disk.write(&open.file, open.end, frame)?,
         }
         open.end += frame.len() as u64;
-        self.next += 1;
+        self.next_frame += 1;
         match write_through && unsynced {
             true => self.sync()?,
-            false if write_through => self.synced = self.next - 1,
+            false if write_through => self.synced = self.next_frame - 1,
             false => {}
         }
         Ok(())
@@ -114,12 +123,12 @@ impl<D: Disk> Writer<D> {
 
     /// Continues in a new file, accepting that the last frames may be lost.
     pub fn start_new_file(&mut self) {
-        (self.file, self.synced, self.first) = (None, self.next - 1, self.next);
+        (self.file, self.synced, self.first_frame) = (None, self.next_frame - 1, self.next_frame);
     }
 
     /// Continues after a period in which changes were not logged.
     pub fn begin_era(&mut self) {
-        self.next = (self.next / FRAMES_PER_ERA + 1) * FRAMES_PER_ERA;
+        self.next_frame = (self.next_frame / FRAMES_PER_ERA + 1) * FRAMES_PER_ERA;
         self.start_new_file();
     }
 
@@ -129,7 +138,7 @@ impl<D: Disk> Writer<D> {
             // Even ENOSPC is not retryable here: earlier writes may have been lost.
             self.disk.sync(&open.file).map_err(WriteError::Io)?;
         }
-        self.synced = self.next - 1;
+        self.synced = self.next_frame - 1;
         Ok(())
     }
 
@@ -139,7 +148,7 @@ impl<D: Disk> Writer<D> {
         self.disk.write(
             &file,
             0,
-            &FileHeader { run_id: self.run, first_frame: self.next }.encode(),
+            &FileHeader { run_id: self.run_id, first_frame: self.next_frame }.encode(),
         )?;
         self.disk.sync(&file)?;
         self.disk.sync_dir()
@@ -150,16 +159,16 @@ impl<D: Disk> Writer<D> {
             self.sync()?;
         }
         self.file = None;
-        let file = self.disk.create(&file_name(self.next, AOF))?;
+        let file = self.disk.create(&file_name(self.next_frame, AOF))?;
         self.disk.write(
             &file,
             0,
-            &FileHeader { run_id: self.run, first_frame: self.next }.encode(),
+            &FileHeader { run_id: self.run_id, first_frame: self.next_frame }.encode(),
         )?;
         self.disk.sync(&file)?;
         self.disk.sync_dir()?;
         let end = FileHeader::LEN as u64;
-        self.file = Some(OpenFile { file, end, filled: end });
+        self.file = Some(OpenFile { file, end, preallocated_len: end });
         Ok(())
     }
 }
@@ -167,18 +176,18 @@ impl<D: Disk> Writer<D> {
 impl<F> OpenFile<F> {
     /// Preallocates the next `len` bytes with zeros. A synchronous overwrite is faster than a write
     /// that extends the file.
-    fn fill<D: Disk<File = F>>(
+    fn preallocate<D: Disk<File = F>>(
         &mut self,
         disk: &D,
         len: u64,
         file_bytes_max: u64,
     ) -> io::Result<()> {
         let end = self.end + len;
-        if end > self.filled {
-            let from = self.filled.max(self.end);
+        if end > self.preallocated_len {
+            let from = self.preallocated_len.max(self.end);
             let until = (from + FILL_BYTES).min(file_bytes_max).max(end);
             disk.write(&self.file, from, &vec![0; (until - from) as usize])?;
-            self.filled = until;
+            self.preallocated_len = until;
         }
         Ok(())
     }

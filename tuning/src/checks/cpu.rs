@@ -9,56 +9,56 @@ use crate::finding::{Assessment, Verdict};
 pub(super) const CPU: &[Check] = &[
     Check {
         name: "CPUs",
-        wanted: "one per shard",
+        recommended: "one per shard",
         why: "each shard is one thread on one CPU. With several CPUs, one is left for everything \
               else; with one, the node's other threads share it at a lower priority",
         assess: cpus,
     },
     Check {
         name: "isolated CPUs",
-        wanted: "the shards' CPUs",
+        recommended: "the shards' CPUs",
         why: "the scheduler runs other threads on CPUs that are not isolated, and each preemption \
               delays a shard by milliseconds; worthwhile on a dedicated host",
         assess: isolated,
     },
     Check {
         name: "CPUs without tick",
-        wanted: "the shards' CPUs",
+        recommended: "the shards' CPUs",
         why: "the scheduler tick and RCU callbacks interrupt a busy shard hundreds of times per \
               second; use nohz_full together with isolated CPUs",
         assess: nohz,
     },
     Check {
         name: "SMT siblings",
-        wanted: "one shard per physical core",
+        recommended: "one shard per physical core",
         why: "two shards on one core share its caches and execution units: total throughput is \
               higher, but each shard is slower and has more jitter",
         assess: smt,
     },
     Check {
         name: "NUMA nodes",
-        wanted: "all shards on one",
+        recommended: "all shards on one",
         why: "a request forwarded to a shard on another NUMA node pays for remote memory access; \
               run one velodrome per NUMA node, bound to its CPUs and memory",
         assess: nodes,
     },
     Check {
         name: "NUMA balancing",
-        wanted: "0",
+        recommended: "0",
         why: "automatic NUMA balancing unmaps pages to sample their use, which adds page faults to \
               the request path and gains nothing for pinned threads with local memory",
         assess: balancing,
     },
     Check {
         name: "governor",
-        wanted: WANTED,
+        recommended: RECOMMENDED_GOVERNOR,
         why: "a shard that sleeps between requests wakes at a low CPU frequency and finishes \
               before it ramps up; the performance governor avoids this but uses more power",
         assess: governor,
     },
     Check {
         name: "clock source",
-        wanted: "tsc or equivalent",
+        recommended: "tsc or equivalent",
         why: "every event-loop iteration reads the clock, and a slow source costs a system call \
               and a device register read. The kernel disables an unstable TSC, so check dmesg \
               before forcing it",
@@ -138,7 +138,7 @@ fn recommend_isolation(context: &Context, option: &str) -> Assessment {
         _ => ("isolcpus=managed_irq,domain,", String::new()),
     };
     Assessment::advice("none")
-        .wanted(shards.to_string())
+        .recommended(shards.to_string())
         .fix(format!("add to the kernel's command line and reboot: {option}{shards}{rest}"))
 }
 
@@ -185,16 +185,17 @@ fn balancing(context: &Context) -> Assessment {
     context.number(BALANCING_PATH, |mode| mode == 0, 0, Assessment::advice)
 }
 
-const WANTED: &str = "performance";
+const RECOMMENDED_GOVERNOR: &str = "performance";
 
 fn governor(context: &Context) -> Assessment {
     let path = |cpu| format!("sys/devices/system/cpu/cpu{cpu}/cpufreq/scaling_governor");
     let settings = context.host.allowed();
-    let settings = settings.iter().map(|cpu| context.setting(&path(cpu), WANTED));
+    let settings = settings.iter().map(|cpu| context.setting(&path(cpu), RECOMMENDED_GOVERNOR));
     let settings: Vec<_> = settings.filter(|setting| setting.found.is_some()).collect();
     let failing: Vec<_> = settings.iter().filter(|setting| setting.needs_change()).collect();
     let Some(first) = failing.first() else {
-        let found = if settings.is_empty() { "none: no frequency scaling" } else { WANTED };
+        let found =
+            if settings.is_empty() { "none: no frequency scaling" } else { RECOMMENDED_GOVERNOR };
         return settings.into_iter().fold(Assessment::good(found), Assessment::setting);
     };
     let name = first.found.as_deref().unwrap_or_default();

@@ -9,7 +9,7 @@ use crate::kernel::Limit;
 pub(super) const KERNEL: &[Check] = &[
     Check {
         name: "kernel release",
-        wanted: "6.12 or newer",
+        recommended: "6.12 or newer",
         why: "Linux 6.1 defers io_uring completion work until a shard polls, without which a \
               request costs about twice as much; 6.12 adds incremental receive buffers and batched \
               waits",
@@ -17,28 +17,28 @@ pub(super) const KERNEL: &[Check] = &[
     },
     Check {
         name: "io_uring switch",
-        wanted: "0: enabled",
+        recommended: "0: enabled",
         why: "if kernel.io_uring_disabled blocks io_uring, the node falls back to epoll; enabling \
               it is a security decision, so tune apply does not change it",
-        assess: switch,
+        assess: io_uring_disabled,
     },
     Check {
         name: "io_uring",
-        wanted: "works",
+        recommended: "works",
         why: "one ring per shard handles sockets, the append-only log and wake-ups with one system \
               call per event-loop iteration; without it the node falls back to epoll",
         assess: probe,
     },
     Check {
         name: "seccomp",
-        wanted: "none, or one that allows io_uring",
+        recommended: "none, or one that allows io_uring",
         why: "the default seccomp profiles of container runtimes block io_uring_setup, \
               io_uring_enter and io_uring_register; a custom profile can allow these three",
         assess: seccomp,
     },
     Check {
         name: "memlock",
-        wanted: "64 MiB or more",
+        recommended: "64 MiB or more",
         why: "buffers registered with io_uring count as locked memory. With a low limit, file \
               writes use slower system calls, and before Linux 5.12 the shards cannot create their \
               rings",
@@ -46,7 +46,7 @@ pub(super) const KERNEL: &[Check] = &[
     },
     Check {
         name: "nofile",
-        wanted: "10128 or more",
+        recommended: "10128 or more",
         why: "each connection needs a file descriptor: --maxclients defaults to 10000, and the \
               node needs 128 for itself; with a lower limit it accepts fewer clients",
         assess: nofile,
@@ -56,28 +56,28 @@ pub(super) const KERNEL: &[Check] = &[
 pub(super) const GROUP: &[Check] = &[
     Check {
         name: "CPU quota",
-        wanted: "none; whole CPUs instead",
+        recommended: "none; whole CPUs instead",
         why: "a cgroup that has used up its quota is throttled for the rest of the period, up to \
               100 ms; a cpuset gives the same share without the stalls",
         assess: quota,
     },
     Check {
         name: "memory bound",
-        wanted: "none, or 128 MiB or more",
+        recommended: "none, or 128 MiB or more",
         why: "the kernel OOM-kills a node that exceeds its cgroup's memory limit; --max-memory \
               defaults to 75 % of that limit",
         assess: memory,
     },
 ];
 
-const SWITCH_PATH: &str = "proc/sys/kernel/io_uring_disabled";
+const IO_URING_DISABLED_PATH: &str = "proc/sys/kernel/io_uring_disabled";
 
 /// The oldest release whose io_uring has all features that a shard needs.
 const RELEASE_MIN: (u32, u32) = (6, 1);
 /// Since this release, receive buffers can be consumed incrementally and waits can be batched.
-const RELEASE_WANTED: (u32, u32) = (6, 12);
+const RELEASE_RECOMMENDED: (u32, u32) = (6, 12);
 /// Since this release, there is a setting that disables io_uring.
-const RELEASE_OF_SWITCH: (u32, u32) = (6, 6);
+const RELEASE_WITH_IO_URING_SYSCTL: (u32, u32) = (6, 6);
 
 fn release(context: &Context) -> Assessment {
     let kernel = &context.host.kernel;
@@ -86,16 +86,21 @@ fn release(context: &Context) -> Assessment {
     };
     let assessment = match version {
         version if version < RELEASE_MIN => Assessment::important(release),
-        version if version < RELEASE_WANTED => Assessment::advice(release),
+        version if version < RELEASE_RECOMMENDED => Assessment::advice(release),
         _ => Assessment::good(release),
     };
     assessment.fix("install Linux 6.12 or newer and reboot")
 }
 
-fn switch(context: &Context) -> Assessment {
-    let setting = context.setting(SWITCH_PATH, "0");
+fn io_uring_disabled(context: &Context) -> Assessment {
+    let setting = context.setting(IO_URING_DISABLED_PATH, "0");
     let assessment = match context.host.kernel.io_uring_disabled {
-        None if context.host.kernel.version.is_some_and(|version| version < RELEASE_OF_SWITCH) => {
+        None if context
+            .host
+            .kernel
+            .version
+            .is_some_and(|version| version < RELEASE_WITH_IO_URING_SYSCTL) =>
+        {
             return Assessment::good("not in this kernel");
         }
         None => return Assessment::unknown(),
@@ -117,7 +122,7 @@ fn probe(context: &Context) -> Assessment {
             Assessment::important(reason.split(':').next().unwrap_or(reason).to_owned())
                 .fix("see the rows for kernel release, io_uring switch, seccomp and memlock")
         }
-        IoUring::NotTried => Assessment::unknown().wanted("works"),
+        IoUring::NotTried => Assessment::unknown().recommended("works"),
     }
 }
 
@@ -140,12 +145,12 @@ const NOFILE_UNIT: u64 = 65_536;
 /// Memory that the rings for file operations register.
 const MEMLOCK_MIN: u64 = 64 << 20;
 /// Since this release, rings no longer count against the limit.
-const RELEASE_OF_FREE_RINGS: (u32, u32) = (5, 12);
+const RELEASE_WITHOUT_RING_MEMLOCK: (u32, u32) = (5, 12);
 
 fn memlock(context: &Context) -> Assessment {
     let kernel = &context.host.kernel;
     let Some(Limit { hard, .. }) = kernel.memlock_bytes else { return Assessment::unknown() };
-    let charged = kernel.version.is_some_and(|version| version < RELEASE_OF_FREE_RINGS);
+    let charged = kernel.version.is_some_and(|version| version < RELEASE_WITHOUT_RING_MEMLOCK);
     let found = match hard {
         u64::MAX => "unlimited".to_owned(),
         bytes => format!("{} KiB", bytes >> 10),
@@ -178,12 +183,13 @@ const MEMORY_MIN_BYTES: u64 = 128 << 20;
 fn quota(context: &Context) -> Assessment {
     let Some(milli) = context.host.cgroup.cpu_quota_milli else { return Assessment::good("none") };
     let cpus = context.host.allowed();
-    let whole: CpuSet = cpus.iter().take((milli / 1000).max(1) as usize).collect();
+    let whole_cpus: CpuSet = cpus.iter().take((milli / 1000).max(1) as usize).collect();
     let found = format!("{} of {} CPUs", milli as f64 / 1000.0, cpus.len());
     let assessment =
         if milli < 1000 { Assessment::important(found) } else { Assessment::advice(found) };
-    assessment
-        .fix(format!("docker run --cpuset-cpus {whole} IMAGE   # in a unit: AllowedCPUs={whole}"))
+    assessment.fix(format!(
+        "docker run --cpuset-cpus {whole_cpus} IMAGE   # in a unit: AllowedCPUs={whole_cpus}"
+    ))
 }
 
 fn memory(context: &Context) -> Assessment {

@@ -6,42 +6,42 @@ use crate::finding::{Assessment, Verdict};
 pub(super) const MEMORY: &[Check] = &[
     Check {
         name: "huge pages",
-        wanted: "madvise",
+        recommended: "madvise",
         why: "transparent huge pages make lookups in a large dataset about 10 % faster. The node \
               requests them for its data only, and does not use them if the mode is always",
         assess: enabled,
     },
     Check {
         name: "huge page defrag",
-        wanted: "madvise, or any but always",
+        recommended: "madvise, or any but always",
         why: "with always, a page fault can stall for milliseconds on direct compaction, which \
               blocks the shard's event loop",
         assess: defrag,
     },
     Check {
         name: "reserved huge pages",
-        wanted: "0",
+        recommended: "0",
         why: "the node does not use the hugetlb pool, so that memory is wasted unless another \
               program on this host needs it",
         assess: pool,
     },
     Check {
         name: "swap",
-        wanted: "none for the node",
+        recommended: "none for the node",
         why: "a request for a swapped-out value waits for the disk, and so does every other \
               request on that shard",
         assess: swap,
     },
     Check {
         name: "swappiness",
-        wanted: "10 or less",
+        recommended: "10 or less",
         why: "a high value makes the kernel swap out data instead of dropping the page cache of \
               the append-only log and snapshots",
         assess: swappiness,
     },
     Check {
         name: "overcommit",
-        wanted: "0 or 1",
+        recommended: "0 or 1",
         why: "with 2 the kernel accounts memory when it is mapped, not when it is touched, so \
               allocations can fail below --max-memory. It affects every process, so tune apply \
               does not change it",
@@ -49,14 +49,14 @@ pub(super) const MEMORY: &[Check] = &[
     },
     Check {
         name: "mappings",
-        wanted: "1048576 or more",
+        recommended: "1048576 or more",
         why: "each value above 128 KiB needs its own memory mapping. The node uses at most 75 % of \
               vm.max_map_count and evicts further large values, however much memory is free",
         assess: mappings,
     },
     Check {
         name: "zone reclaim",
-        wanted: "0",
+        recommended: "0",
         why: "with zone reclaim, a full NUMA node drops its page cache and stalls instead of \
               allocating from another NUMA node",
         assess: reclaim,
@@ -92,12 +92,12 @@ fn pool(context: &Context) -> Assessment {
 }
 
 const SWAPPINESS_PATH: &str = "proc/sys/vm/swappiness";
-const SWAPPINESS_WANTED: u64 = 1;
+const SWAPPINESS_RECOMMENDED: u64 = 1;
 /// The lowest value that still spares anonymous memory while there is page cache to drop.
 const SWAPPINESS_MAX: u64 = 10;
 
 /// The number of active swap areas and their total size in KiB; `None` if unknown.
-fn areas(context: &Context) -> Option<(usize, u64)> {
+fn swap_areas(context: &Context) -> Option<(usize, u64)> {
     let text = context.tree.read("proc/swaps")?;
     let sizes = text.lines().skip(1).filter_map(|line| {
         line.split_ascii_whitespace().nth(2).and_then(|size| size.parse::<u64>().ok())
@@ -106,7 +106,7 @@ fn areas(context: &Context) -> Option<(usize, u64)> {
 }
 
 fn swap(context: &Context) -> Assessment {
-    let assessment = match areas(context) {
+    let assessment = match swap_areas(context) {
         None => Assessment::unknown(),
         Some((0, _)) => Assessment::good("none"),
         Some((_, kib)) => Assessment::advice(format!("{} MiB", kib >> 10)),
@@ -118,8 +118,9 @@ fn swap(context: &Context) -> Assessment {
 
 fn swappiness(context: &Context) -> Assessment {
     let is_ok = |value| value <= SWAPPINESS_MAX;
-    let assessment = context.number(SWAPPINESS_PATH, is_ok, SWAPPINESS_WANTED, Assessment::advice);
-    match areas(context) {
+    let assessment =
+        context.number(SWAPPINESS_PATH, is_ok, SWAPPINESS_RECOMMENDED, Assessment::advice);
+    match swap_areas(context) {
         // Without swap the value has no effect, but it stays in the generated files.
         Some((0, _)) if assessment.verdict != Verdict::Unknown => {
             let good = Assessment::good(format!("{}, without swap", assessment.found));

@@ -17,7 +17,7 @@ use crate::tree::Tree;
 pub(crate) struct Check {
     name: &'static str,
     /// The recommended state, if it does not depend on the host.
-    wanted: &'static str,
+    recommended: &'static str,
     why: &'static str,
     assess: fn(&Context) -> Assessment,
 }
@@ -43,7 +43,7 @@ pub fn findings(root: &Path, io_uring: IoUring) -> Vec<Finding> {
             verdict: assessment.verdict,
             fix: assessment.command(),
             found: assessment.found,
-            wanted: assessment.wanted.unwrap_or_else(|| check.wanted.to_owned()),
+            wanted: assessment.recommended.unwrap_or_else(|| check.recommended.to_owned()),
             why: check.why,
             settings: assessment.settings,
             unit: assessment.unit,
@@ -76,8 +76,8 @@ pub(crate) struct Context {
 
 impl Context {
     fn new(root: &Path, io_uring: IoUring) -> Context {
-        let here = root == Path::new("/");
-        let host = if here { Host::read_here() } else { Host::read(root, None) };
+        let is_real_host = root == Path::new("/");
+        let host = if is_real_host { Host::read_current() } else { Host::read(root, None) };
         let plan = plan_shards(&host, None, None).ok();
         Context { tree: Tree::new(root), host, io_uring, plan }
     }
@@ -95,8 +95,8 @@ impl Context {
     }
 
     /// The setting at `path`, which should be `recommended`.
-    fn setting(&self, path: &str, wanted: &str) -> Setting {
-        Setting::new(&self.tree, path, wanted)
+    fn setting(&self, path: &str, recommended: &str) -> Setting {
+        Setting::new(&self.tree, path, recommended)
     }
 
     /// The setting at `path`, with its current value as the recommended one.
@@ -115,10 +115,10 @@ impl Context {
         &self,
         path: &str,
         is_ok: impl Fn(u64) -> bool,
-        wanted: u64,
+        recommended: u64,
         on_failure: fn(String) -> Assessment,
     ) -> Assessment {
-        let setting = self.setting(path, &wanted.to_string());
+        let setting = self.setting(path, &recommended.to_string());
         match (self.tree.number(path), self.unchanged(path)) {
             (Some(number), Some(unchanged)) if is_ok(number) => {
                 Assessment::good(number.to_string()).setting(unchanged)
@@ -141,7 +141,7 @@ mod tests {
         let names: BTreeSet<_> = checks.iter().map(|check| check.name).collect();
         assert_eq!(names.len(), checks.len(), "each check once");
         for check in checks {
-            assert!(!check.wanted.is_empty() && check.why.len() > 40, "{}", check.name);
+            assert!(!check.recommended.is_empty() && check.why.len() > 40, "{}", check.name);
             assert!(!check.why.ends_with('.'), "{}", check.name);
         }
     }

@@ -8,28 +8,28 @@ use crate::limits::{INTERFACES_MAX, QUEUES_MAX};
 pub(super) const NETWORK: &[Check] = &[
     Check {
         name: "somaxconn",
-        wanted: "4096 or more",
+        recommended: "4096 or more",
         why: "it caps the listen backlog; when many clients reconnect at once, excess connections \
               are dropped and retried a second later",
         assess: somaxconn,
     },
     Check {
         name: "tcp_max_syn_backlog",
-        wanted: "4096 or more",
+        recommended: "4096 or more",
         why: "it limits half-open connections; beyond it the kernel drops SYNs or falls back to \
               SYN cookies, which lose window scaling",
         assess: syn_backlog,
     },
     Check {
         name: "port range",
-        wanted: "28000 ports, excluding the node's",
+        recommended: "28000 ports, excluding the node's",
         why: "local clients and load generators use one ephemeral port per connection, and an \
               outgoing connection from port 6379, 8080 or 11211 prevents the node from starting",
         assess: range,
     },
     Check {
         name: "busy poll",
-        wanted: "0, or up to 100 µs for latency",
+        recommended: "0, or up to 100 µs for latency",
         why: "busy polling spins on the device for this long before sleeping, which saves a few \
               microseconds at light load but keeps the CPU busy. tune apply leaves this trade-off \
               to you. It affects only epoll; with io_uring, use --busy-poll-us",
@@ -37,15 +37,15 @@ pub(super) const NETWORK: &[Check] = &[
     },
     Check {
         name: "network queues",
-        wanted: "1 per 4 shards, or RPS; XPS",
+        recommended: "1 per 4 shards, or RPS; XPS",
         why: "one CPU processes each receive queue, and it saturates long before the shards that \
               it feeds. If the device supports more hardware queues (ethtool -L), prefer them to \
               RPS",
-        assess: spread,
+        assess: check_queues,
     },
     Check {
         name: "network interrupts",
-        wanted: "spread over CPUs",
+        recommended: "spread over CPUs",
         why: "queues whose interrupts all go to one CPU behave like a single queue; irqbalance \
               spreads them dynamically, or set a fixed IRQ affinity and disable irqbalance",
         assess: interrupts,
@@ -74,21 +74,21 @@ const RANGE_PATH: &str = "proc/sys/net/ipv4/ip_local_port_range";
 const RESERVED_PATH: &str = "proc/sys/net/ipv4/ip_local_reserved_ports";
 
 /// The range that `apply` sets: about 44,000 ports, above those on which a node listens.
-const RANGE_WANTED: &str = "16384 60999";
+const RANGE_RECOMMENDED: &str = "16384 60999";
 const PORTS_MIN: u64 = 28_000;
 /// The default ports for RESP, HTTP and memcached.
-const LISTENING: [u64; 3] = [6379, 8080, 11211];
+const DEFAULT_PORTS: [u64; 3] = [6379, 8080, 11211];
 
 fn range(context: &Context) -> Assessment {
-    let setting = context.setting(RANGE_PATH, RANGE_WANTED);
+    let setting = context.setting(RANGE_PATH, RANGE_RECOMMENDED);
     let Some(found) = setting.found.clone() else { return Assessment::unknown().setting(setting) };
     let bounds = found.split_once(' ').and_then(|(low, high)| {
         Some((low.parse::<u64>().ok()?, high.parse::<u64>().ok()?)).filter(|(l, h)| l <= h)
     });
     let Some((low, high)) = bounds else { return Assessment::unknown() };
     let reserved = context.tree.read(RESERVED_PATH).unwrap_or_default();
-    let taken = |port: &u64| (low..=high).contains(port) && !is_listed(&reserved, *port);
-    if let Some(port) = LISTENING.iter().find(|port| taken(port)) {
+    let is_ephemeral = |port: &u64| (low..=high).contains(port) && !is_listed(&reserved, *port);
+    if let Some(port) = DEFAULT_PORTS.iter().find(|port| is_ephemeral(port)) {
         return Assessment::advice(format!("{low} to {high}, with {port}")).setting(setting);
     }
     if high - low < PORTS_MIN - 1 {
@@ -197,7 +197,7 @@ const CPUS_TO_SPREAD_MIN: usize = 4;
 /// Number of shards that one receive queue can supply.
 const SHARDS_PER_QUEUE_MAX: usize = 4;
 
-fn spread(context: &Context) -> Assessment {
+fn check_queues(context: &Context) -> Assessment {
     let interfaces = interfaces(context);
     let cpus = context.host.allowed();
     if interfaces.is_empty() {
@@ -222,8 +222,8 @@ fn spread(context: &Context) -> Assessment {
 
 fn queues(interface: &Interface) -> String {
     let Interface { name, receive, transmit, .. } = interface;
-    let spread = receive.iter().any(|(_, cpus)| !cpus.is_empty());
-    let rps = if spread { " with RPS" } else { "" };
+    let has_rps = receive.iter().any(|(_, cpus)| !cpus.is_empty());
+    let rps = if has_rps { " with RPS" } else { "" };
     format!("{name}: {} rx{rps}, {} tx", receive.len(), transmit.len())
 }
 
@@ -232,9 +232,9 @@ fn queues(interface: &Interface) -> String {
 /// it gains.
 fn receive_settings(context: &Context, interface: &Interface, cpus: &CpuSet) -> Vec<Setting> {
     let receive = &interface.receive;
-    let few = receive.len() * SHARDS_PER_QUEUE_MAX < context.shard_cpus().len();
+    let has_few_queues = receive.len() * SHARDS_PER_QUEUE_MAX < context.shard_cpus().len();
     let is_configured = receive.iter().any(|(_, cpus)| !cpus.is_empty());
-    if !few || is_configured {
+    if !has_few_queues || is_configured {
         return receive.iter().filter_map(|(path, _)| context.unchanged(path)).collect();
     }
     let on_node =

@@ -60,9 +60,9 @@ impl Ghost {
         let hash = mix(key);
         self.window = window;
         self.clock += weight;
-        let wanted = (key_count / FILL).max(1);
-        if may_grow || wanted < self.buckets {
-            self.resize(wanted);
+        let target_buckets = (key_count / FILL).max(1);
+        if may_grow || target_buckets < self.buckets {
+            self.resize(target_buckets);
         }
         if self.buckets == 0 {
             return;
@@ -87,10 +87,10 @@ impl Ghost {
         if self.buckets == 0 {
             return None;
         }
-        let (index, wanted) = (self.index(hash), fingerprint(hash));
+        let (index, needle) = (self.index(hash), fingerprint(hash));
         let last = (self.window >> self.shift()) as u32;
         let is_match = |entry: &u32| {
-            *entry & ((1 << FINGERPRINT_BITS) - 1) == wanted && self.age_of(*entry) <= last
+            *entry & ((1 << FINGERPRINT_BITS) - 1) == needle && self.age_of(*entry) <= last
         };
         self.bucket(index).0.iter().position(is_match).map(|way| (index, way))
     }
@@ -129,8 +129,8 @@ impl Ghost {
     /// Adds or removes one bucket, towards `target_buckets`. An entry does not store the bits that
     /// selected its bucket, so a split copies each entry to both halves. The duplicate in the wrong
     /// half is never looked up and ages out.
-    fn resize(&mut self, wanted: u64) {
-        if self.buckets < wanted {
+    fn resize(&mut self, target_buckets: u64) {
+        if self.buckets < target_buckets {
             let index = self.buckets;
             if index as usize == self.chunks.len() * CHUNK_BUCKETS {
                 self.chunks.push(Box::new([EMPTY; CHUNK_BUCKETS]));
@@ -140,7 +140,7 @@ impl Ghost {
             let from = if index >= half && index > 0 { index - half } else { 0 };
             let copied = if index == 0 { EMPTY } else { *self.bucket(from) };
             *self.bucket_mut(index) = copied;
-        } else if self.buckets > wanted + wanted / 4 + 1 {
+        } else if self.buckets > target_buckets + target_buckets / 4 + 1 {
             self.buckets -= 1;
             if self.buckets as usize + CHUNK_BUCKETS <= self.chunks.len() * CHUNK_BUCKETS {
                 self.chunks.pop();

@@ -19,7 +19,7 @@ const WALK_TICKS: u64 = 1 << (ACCESS_BITS - 2);
 /// A checkpoint this close to the previous one replaces it.
 const CHECKPOINT_GAP_MS: u64 = 1000;
 /// Two checkpoints closer to each other than 1/N of their age are merged.
-const NEAR_SHARE: u64 = 6;
+const CHECKPOINT_MERGE_SHARE: u64 = 6;
 
 /// The access clock.
 #[derive(Debug, Default)]
@@ -27,7 +27,7 @@ pub(crate) struct Lru {
     ticks: u64,
     accesses_left: u64,
     /// Tick at which the last walk over all ages began.
-    walked: u64,
+    last_walk_tick: u64,
     /// The age at which items were recently evicted.
     horizon: u64,
     /// Pairs of tick and wall time, precise to a sixth of their age or better.
@@ -37,9 +37,9 @@ pub(crate) struct Lru {
 impl Lru {
     /// Whether a walk over all ages is due. If so, records it as started.
     pub(crate) fn walk_is_due(&mut self) -> bool {
-        let due = self.ticks - self.walked >= WALK_TICKS;
+        let due = self.ticks - self.last_walk_tick >= WALK_TICKS;
         if due {
-            self.walked = self.ticks;
+            self.last_walk_tick = self.ticks;
         }
         due
     }
@@ -112,7 +112,7 @@ impl Lru {
         for (index, checkpoint) in self.checkpoints.iter().enumerate() {
             let next = self.checkpoints.get(index + 1);
             let near = kept.last().zip(next).is_some_and(|(before, next)| {
-                (next.1 - before.1) * NEAR_SHARE <= now_ms.saturating_sub(next.1)
+                (next.1 - before.1) * CHECKPOINT_MERGE_SHARE <= now_ms.saturating_sub(next.1)
             });
             if !near {
                 kept.push(*checkpoint);

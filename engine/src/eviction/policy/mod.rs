@@ -167,7 +167,7 @@ pub(crate) struct PolicyState {
     /// Whether every item may be evicted.
     can_evict_all: bool,
     /// Whether the access field stores clock ticks, which must be kept from wrapping.
-    by_clock: bool,
+    uses_clock: bool,
     pub(crate) lru: Lru,
     pub(crate) lfu: Lfu,
     pub(crate) ghost: Ghost,
@@ -175,7 +175,7 @@ pub(crate) struct PolicyState {
     pub(super) is_full: bool,
     /// The number of the collection for which memory is being freed. It is not evicted for its own
     /// growth.
-    pub(super) growing: Option<u32>,
+    pub(super) growing_collection: Option<u32>,
 }
 
 impl PolicyState {
@@ -190,7 +190,7 @@ impl PolicyState {
     pub(crate) fn set(&mut self, kind: Policy) {
         self.kind = kind;
         self.can_evict_all = kind.can_evict_all() && !self.has_replica_slots;
-        self.by_clock = !matches!(kind.order(), Order::Frequency | Order::Queues);
+        self.uses_clock = !matches!(kind.order(), Order::Frequency | Order::Queues);
         self.is_full = false;
     }
 
@@ -216,7 +216,7 @@ impl PolicyState {
     /// The access field of a new item, in a dataset of `items` items.
     #[inline]
     pub(crate) fn initial_access(&mut self, items: u64) -> u32 {
-        if self.by_clock {
+        if self.uses_clock {
             return self.lru.tick(items);
         }
         match self.kind.order() {
@@ -228,23 +228,23 @@ impl PolicyState {
     /// Whether the access field stores clock ticks, which must be kept from wrapping.
     #[inline]
     pub(crate) fn has_ages(&self) -> bool {
-        self.by_clock
+        self.uses_clock
     }
 
     /// The access field after another access; `None` if it does not change. `access` reads the old
     /// field, which policies with a clock do not need.
     #[inline]
     pub(crate) fn on_access(&mut self, access: impl FnOnce() -> u32, items: u64) -> Option<u32> {
-        if self.by_clock {
+        if self.uses_clock {
             return Some(self.lru.tick(items));
         }
-        self.counted(access())
+        self.count_access(access())
     }
 
     /// `on_access` for counting policies. A separate function keeps the path for clock-based
     /// policies short.
     #[inline(never)]
-    fn counted(&mut self, access: u32) -> Option<u32> {
+    fn count_access(&mut self, access: u32) -> Option<u32> {
         match self.kind.order() {
             Order::Frequency => Some(self.lfu.on_access(access)),
             _ => s3fifo::on_access(access),
@@ -292,7 +292,7 @@ impl PolicyState {
     /// Whether this is the collection for which memory is being freed.
     #[inline]
     pub(super) fn is_growing(&self, record: Record<'_>) -> bool {
-        self.growing.is_some() && record.large_number() == self.growing
+        self.growing_collection.is_some() && record.large_number() == self.growing_collection
     }
 
     /// Whether the policy allows evicting an item of a primary slot.
@@ -304,7 +304,7 @@ impl PolicyState {
 
     /// Milliseconds since an item was used, or 0 if the policy does not track that.
     pub(crate) fn idle_ms(&self, access: u32, now_ms: u64) -> u64 {
-        if self.by_clock { self.lru.idle_ms(access, now_ms) } else { 0 }
+        if self.uses_clock { self.lru.idle_ms(access, now_ms) } else { 0 }
     }
 
     pub(crate) fn advance(&mut self, now_ms: u64) {

@@ -50,68 +50,68 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
     Spec::new("acl|setuser", -3, ADMIN_FLAGS, |args| {
         Ok(Command::Acl(AclCommand::SetUser { name: args.get(2), rules: args.slice(3) }))
     })
-    .about("6.0.0", "Creates a user or modifies its ACL rules")
+    .doc("6.0.0", "Creates a user or modifies its ACL rules")
     .complexity("O(N) with N the number of rules")
     .args(&[Arg::string("username"), Arg::string("rule").optional().multiple()]),
     Spec::new("acl|deluser", -3, ADMIN_FLAGS, |args| {
         Ok(Command::Acl(AclCommand::DelUser { names: args.slice(2) }))
     })
-    .about("6.0.0", "Deletes users and closes their connections")
+    .doc("6.0.0", "Deletes users and closes their connections")
     .complexity("O(N) with N the number of connections")
     .args(&[Arg::string("username").multiple()]),
     Spec::new("acl|getuser", 3, ADMIN_FLAGS, |args| {
         Ok(Command::Acl(AclCommand::GetUser { name: args.get(2) }))
     })
-    .about("6.0.0", "Returns the ACL rules of a user")
+    .doc("6.0.0", "Returns the ACL rules of a user")
     .complexity("O(N) with N the number of rules")
     .args(&[Arg::string("username")]),
     Spec::new("acl|list", 2, ADMIN_FLAGS, |_| Ok(Command::Acl(AclCommand::List)))
-        .about("6.0.0", "Lists all users and their rules in ACL file format")
+        .doc("6.0.0", "Lists all users and their rules in ACL file format")
         .complexity("O(N) with N the number of users"),
     Spec::new("acl|users", 2, ADMIN_FLAGS, |_| Ok(Command::Acl(AclCommand::Users)))
-        .about("6.0.0", "Lists all usernames")
+        .doc("6.0.0", "Lists all usernames")
         .complexity("O(N) with N the number of users"),
     Spec::new("acl|whoami", 2, ANYTIME, |_| Ok(Command::Acl(AclCommand::WhoAmI)))
-        .about("6.0.0", "Returns the username of the current connection"),
+        .doc("6.0.0", "Returns the username of the current connection"),
     Spec::new("acl|cat", -2, ANYTIME, cat)
-        .about("6.0.0", "Lists the ACL categories, or the commands in one category")
+        .doc("6.0.0", "Lists the ACL categories, or the commands in one category")
         .complexity("O(N) with N the number of commands")
         .args(&[Arg::string("category").optional()]),
     Spec::new("acl|dryrun", -4, ADMIN_FLAGS, |args| {
         Ok(Command::Acl(AclCommand::DryRun { name: args.get(2), request: args.slice(3) }))
     })
-    .about("7.0.0", "Checks whether a user may run a command, without executing it")
+    .doc("7.0.0", "Checks whether a user may run a command, without executing it")
     .args(&[
         Arg::string("username"),
         Arg::string("command"),
         Arg::string("arg").optional().multiple(),
     ]),
     Spec::new("acl|genpass", -2, ANYTIME, genpass)
-        .about("6.0.0", "Generates a secure random password")
+        .doc("6.0.0", "Generates a secure random password")
         .args(&[Arg::integer("bits").optional()]),
     Spec::new("acl|log", -2, ADMIN_FLAGS, log)
-        .about("6.0.0", "Lists or clears recent ACL denials and authentication failures")
+        .doc("6.0.0", "Lists or clears recent ACL denials and authentication failures")
         .complexity("O(N) with N the number of entries")
         .args(&[
             Arg::one_of("operation", &[Arg::integer("count"), Arg::pure_token("RESET")]).optional()
         ]),
     Spec::new("acl|load", 2, ADMIN_FLAGS, |_| Ok(Command::Acl(AclCommand::Load)))
-        .about("6.0.0", "Reloads the users from the ACL file")
+        .doc("6.0.0", "Reloads the users from the ACL file")
         .complexity("O(N) with N the number of users"),
     Spec::new("acl|save", 2, ADMIN_FLAGS, |_| Ok(Command::Acl(AclCommand::Save)))
-        .about("6.0.0", "Saves the users to the ACL file")
+        .doc("6.0.0", "Saves the users to the ACL file")
         .complexity("O(N) with N the number of users"),
     Spec::new("acl|act", 3, ADMIN_FLAGS, |args| {
         Ok(Command::Acl(AclCommand::Act { name: args.get(2) }))
     })
-    .about("7.2.4", "Internal: runs an HTTP server connection with a user's permissions")
+    .doc("7.2.4", "Internal: runs an HTTP server connection with a user's permissions")
     .args(&[Arg::string("username")]),
     Spec::new("acl|help", 2, LOADING.and(STALE), |_| Ok(Command::Acl(AclCommand::Help)))
-        .about("6.0.0", "Lists the subcommands with their syntax"),
+        .doc("6.0.0", "Lists the subcommands with their syntax"),
 ];
 
-fn too_many(token: &[u8]) -> CommandError {
-    CommandError::quoting(
+fn too_many_args(token: &[u8]) -> CommandError {
+    CommandError::with_argument(
         "ERR unknown subcommand or wrong number of arguments for '{}'. Try ACL HELP.",
         token,
     )
@@ -119,14 +119,14 @@ fn too_many(token: &[u8]) -> CommandError {
 
 fn cat(args: Args<'_>) -> Decoded<'_> {
     if args.len() > 3 {
-        return Err(too_many(args.get(1)));
+        return Err(too_many_args(args.get(1)));
     }
     Ok(Command::Acl(AclCommand::Cat { category: args.try_get(2) }))
 }
 
 fn genpass(args: Args<'_>) -> Decoded<'_> {
     if args.len() > 3 {
-        return Err(too_many(args.get(1)));
+        return Err(too_many_args(args.get(1)));
     }
     let bits = args.try_get(2).map_or(Some(256), parse_i64).ok_or(CommandError::NotInteger)?;
     if !(1..=BITS_MAX).contains(&bits) {
@@ -140,7 +140,7 @@ fn genpass(args: Args<'_>) -> Decoded<'_> {
 
 fn log(args: Args<'_>) -> Decoded<'_> {
     let command = match args.try_get(2) {
-        _ if args.len() > 3 => return Err(too_many(args.get(1))),
+        _ if args.len() > 3 => return Err(too_many_args(args.get(1))),
         None => AclCommand::Log { count: LOG_COUNT_DEFAULT },
         Some(token) if is(token, "RESET") => AclCommand::ResetLog,
         Some(token) => {

@@ -204,15 +204,15 @@ pub(super) const SPECS: &[Spec] = &[
     Spec::new("getbit", 3, READONLY.and(FAST), |args| {
         Ok(Command::GetBit { key: args.get(1), offset: bit_offset(args.get(2))? })
     })
-    .about("2.2.0", "Returns the bit at an offset in a string")
+    .doc("2.2.0", "Returns the bit at an offset in a string")
     .keys(&[KeySpec::one(1, &["RO", "access"])])
     .args(&[KEY, Arg::integer("offset")]),
     Spec::new("setbit", 4, WRITE.and(DENYOOM), setbit)
-        .about("2.2.0", "Sets or clears the bit at an offset and returns its old value")
+        .doc("2.2.0", "Sets or clears the bit at an offset and returns its old value")
         .keys(&[KeySpec::one(1, &["RW", "access", "update"])])
         .args(&[KEY, Arg::integer("offset"), Arg::integer("value")]),
     Spec::new("bitcount", -2, READONLY, bitcount)
-        .about("2.6.0", "Counts the set bits in a string or a range of it")
+        .doc("2.6.0", "Counts the set bits in a string or a range of it")
         .complexity("O(N) with N the bytes scanned")
         .keys(&[KeySpec::one(1, &["RO", "access"])])
         .args(&[
@@ -221,7 +221,7 @@ pub(super) const SPECS: &[Spec] = &[
                 .optional(),
         ]),
     Spec::new("bitpos", -3, READONLY, bitpos)
-        .about("2.8.7", "Returns the position of the first set or clear bit in a string")
+        .doc("2.8.7", "Returns the position of the first set or clear bit in a string")
         .complexity("O(N) with N the bytes scanned")
         .keys(&[KeySpec::one(1, &["RO", "access"])])
         .args(&[
@@ -237,14 +237,14 @@ pub(super) const SPECS: &[Spec] = &[
             .optional(),
         ]),
     Spec::new("bitop", -4, WRITE.and(DENYOOM), bitop)
-        .about("2.6.0", "Stores the bitwise AND, OR, XOR or NOT of strings")
+        .doc("2.6.0", "Stores the bitwise AND, OR, XOR or NOT of strings")
         .complexity("O(N) with N the bytes of all strings")
         .keys(&[KeySpec::one(2, &["OW", "update"]), KeySpec::to_end(3, 1, &["RO", "access"])])
         .args(&[Arg::string("operation"), Arg::key("destkey", 0), Arg::key("key", 1).multiple()]),
     Spec::new("bitfield", -2, WRITE.and(DENYOOM), |args| {
         Ok(Command::BitField { key: args.get(1), fields: BitFields::read(args.slice(2))? })
     })
-    .about("3.2.0", "Gets, sets and increments integer bit fields in a string")
+    .doc("3.2.0", "Gets, sets and increments integer bit fields in a string")
     .complexity("O(1) for each operation")
     .keys(&[KeySpec::one(1, &["RW", "access", "update", "variable_flags"])])
     .args(&[
@@ -289,7 +289,7 @@ pub(super) const SPECS: &[Spec] = &[
         .multiple(),
     ]),
     Spec::new("bitfield_ro", -2, READONLY.and(FAST), bitfield_ro)
-        .about("6.0.0", "Returns integer bit fields of a string; read-only BITFIELD")
+        .doc("6.0.0", "Returns integer bit fields of a string; read-only BITFIELD")
         .complexity("O(1) for each operation")
         .keys(&[KeySpec::one(1, &["RO", "access"])])
         .args(&[

@@ -183,26 +183,26 @@ impl Default for ClientFilter<'_> {
 
 pub(super) const SUBCOMMANDS: &[Spec] = &[
     Spec::new("client|id", 2, ANYTIME, |_| Ok(Command::Client(ClientCommand::Id)))
-        .about("5.0.0", "Returns the ID of the current connection"),
+        .doc("5.0.0", "Returns the ID of the current connection"),
     Spec::new("client|info", 2, ANYTIME, |_| Ok(Command::Client(ClientCommand::Info)))
-        .about("6.2.0", "Returns information about the current connection")
+        .doc("6.2.0", "Returns information about the current connection")
         .tips(&["nondeterministic_output"]),
     Spec::new("client|getname", 2, ANYTIME, |_| Ok(Command::Client(ClientCommand::GetName)))
-        .about("2.6.9", "Returns the name of the current connection"),
+        .doc("2.6.9", "Returns the name of the current connection"),
     Spec::new("client|setname", 3, ANYTIME, |args| {
         Ok(Command::Client(ClientCommand::SetName { name: client_name(args.get(2))? }))
     })
-    .about("2.6.9", "Sets the name of the current connection")
+    .doc("2.6.9", "Sets the name of the current connection")
     .args(&[Arg::string("connection-name")]),
     Spec::new("client|setinfo", 4, ANYTIME, setinfo)
-        .about("7.2.0", "Records the name or version of the client library")
+        .doc("7.2.0", "Records the name or version of the client library")
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
         .args(&[Arg::one_of(
             "attr",
             &[Arg::string("libname").after("LIB-NAME"), Arg::string("libver").after("LIB-VER")],
         )]),
     Spec::new("client|list", -2, ANYTIME.and(ADMIN), list)
-        .about("2.4.0", "Lists the client connections")
+        .doc("2.4.0", "Lists the client connections")
         .complexity("O(N) with N the number of connections")
         .tips(&["nondeterministic_output"])
         .args(&[
@@ -224,7 +224,7 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
                 .since("6.2.0"),
         ]),
     Spec::new("client|kill", -3, ANYTIME.and(ADMIN), kill)
-        .about("2.4.0", "Closes the client connections that match a filter")
+        .doc("2.4.0", "Closes the client connections that match a filter")
         .complexity("O(N) with N the number of connections")
         .args(&[Arg::one_of(
             "filter",
@@ -261,13 +261,13 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
         let modes = [("ON", ReplyMode::On), ("OFF", ReplyMode::Off), ("SKIP", ReplyMode::Skip)];
         Ok(Command::Client(ClientCommand::Reply { mode: choice(args.get(2), &modes)? }))
     })
-    .about("3.2.0", "Enables or suppresses replies on the current connection")
+    .doc("3.2.0", "Enables or suppresses replies on the current connection")
     .args(&[Arg::one_of(
         "on_off_skip",
         &[Arg::pure_token("ON"), Arg::pure_token("OFF"), Arg::pure_token("SKIP")],
     )]),
     Spec::new("client|pause", -3, ANYTIME.and(ADMIN), pause)
-        .about("2.9.50", "Pauses all commands, or only writes, for a number of milliseconds")
+        .doc("2.9.50", "Pauses all commands, or only writes, for a number of milliseconds")
         .args(&[
             Arg::integer("timeout"),
             Arg::one_of("mode", &[Arg::pure_token("WRITE"), Arg::pure_token("ALL")])
@@ -277,22 +277,22 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
     Spec::new("client|unpause", 2, ANYTIME.and(ADMIN), |_| {
         Ok(Command::Client(ClientCommand::Unpause))
     })
-    .about("6.2.0", "Resumes the clients paused by CLIENT PAUSE")
+    .doc("6.2.0", "Resumes the clients paused by CLIENT PAUSE")
     .complexity("O(N) with N the number of connections"),
     Spec::new("client|no-evict", 3, ANYTIME.and(ADMIN), |args| {
         Ok(Command::Client(ClientCommand::NoEvict { on: on_off(args.get(2))? }))
     })
-    .about("7.0.0", "Exempts the current connection from client eviction")
+    .doc("7.0.0", "Exempts the current connection from client eviction")
     .args(&[Arg::one_of("enabled", &[Arg::pure_token("ON"), Arg::pure_token("OFF")])]),
     Spec::new("client|no-touch", 3, ANYTIME, |args| {
         Ok(Command::Client(ClientCommand::NoTouch { on: on_off(args.get(2))? }))
     })
-    .about("7.2.0", "Stops the connection's commands from updating LRU and LFU statistics")
+    .doc("7.2.0", "Stops the connection's commands from updating LRU and LFU statistics")
     .args(&[Arg::one_of("enabled", &[Arg::pure_token("ON"), Arg::pure_token("OFF")])]),
     Spec::new("client|consistency", 3, ANYTIME, |args| {
         Ok(Command::Client(ClientCommand::Consistency { level: args.get(2) }))
     })
-    .about("7.2.0", "Sets the consistency level of the connection's reads and writes")
+    .doc("7.2.0", "Sets the consistency level of the connection's reads and writes")
     .args(&[Arg::one_of(
         "level",
         &[
@@ -308,23 +308,23 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
             token => ClientCommand::Cost { on: on_off(token)? },
         }))
     })
-    .about("7.2.0", "Profiles the connection's commands: which shards ran them, and for how long")
+    .doc("7.2.0", "Profiles the connection's commands: which shards ran them, and for how long")
     .args(&[Arg::one_of(
         "action",
         &[Arg::pure_token("ON"), Arg::pure_token("OFF"), Arg::pure_token("GET")],
     )]),
     Spec::new("client|unblock", -3, ANYTIME.and(ADMIN), unblock)
-        .about("5.0.0", "Unblocks a client that is waiting in a blocking command")
+        .doc("5.0.0", "Unblocks a client that is waiting in a blocking command")
         .args(&[
             Arg::integer("client-id"),
             Arg::one_of("timeout_error", &[Arg::pure_token("TIMEOUT"), Arg::pure_token("ERROR")])
                 .optional(),
         ]),
     Spec::new("client|throttle", 4, ANYTIME.and(ADMIN), throttle)
-        .about("7.2.4", "Limits a connection's commands per second; 0 removes the limit")
+        .doc("7.2.4", "Limits a connection's commands per second; 0 removes the limit")
         .args(&[Arg::integer("client-id"), Arg::integer("commands-per-second")]),
     Spec::new("client|tracking", -3, ANYTIME, tracking)
-        .about("6.0.0", "Enables or disables invalidation messages for client-side caching")
+        .doc("6.0.0", "Enables or disables invalidation messages for client-side caching")
         .args(&[
             Arg::one_of("status", &[Arg::pure_token("ON"), Arg::pure_token("OFF")]),
             Arg::integer("client-id").after("REDIRECT").optional(),
@@ -337,20 +337,17 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
     Spec::new("client|trackinginfo", 2, ANYTIME, |_| {
         Ok(Command::Client(ClientCommand::TrackingInfo))
     })
-    .about("6.2.0", "Returns the connection's client-side caching settings"),
+    .doc("6.2.0", "Returns the connection's client-side caching settings"),
     Spec::new("client|caching", 3, ANYTIME, |args| {
         let yes = choice(args.get(2), &[("YES", true), ("NO", false)]).ok();
         Ok(Command::Client(ClientCommand::Caching { yes }))
     })
-    .about("6.0.0", "Controls whether the keys of the next command are tracked")
+    .doc("6.0.0", "Controls whether the keys of the next command are tracked")
     .args(&[Arg::one_of("mode", &[Arg::pure_token("YES"), Arg::pure_token("NO")])]),
     Spec::new("client|getredir", 2, ANYTIME, |_| Ok(Command::Client(ClientCommand::GetRedir)))
-        .about(
-            "6.0.0",
-            "Returns the ID of the client that receives this connection's invalidations",
-        ),
+        .doc("6.0.0", "Returns the ID of the client that receives this connection's invalidations"),
     Spec::new("client|help", 2, LOADING.and(STALE), |_| Ok(Command::Client(ClientCommand::Help)))
-        .about("5.0.0", "Lists the subcommands with their syntax"),
+        .doc("5.0.0", "Lists the subcommands with their syntax"),
 ];
 
 fn setinfo(args: Args<'_>) -> Decoded<'_> {
@@ -362,7 +359,7 @@ fn setinfo(args: Args<'_>) -> Decoded<'_> {
         let text = "ERR lib-ver cannot contain spaces, newlines or special characters.";
         (ClientAttribute::LibVersion, text)
     } else {
-        return Err(CommandError::quoting("ERR Unrecognized option '{}'", token));
+        return Err(CommandError::with_argument("ERR Unrecognized option '{}'", token));
     };
     let value = client_name(args.get(3)).map_err(|_| CommandError::Static(error))?;
     Ok(Command::Client(ClientCommand::SetInfo { attribute, value }))
@@ -394,7 +391,7 @@ fn kill(args: Args<'_>) -> Decoded<'_> {
     while let Some(token) = tokens.next() {
         let value = tokens.value()?;
         if is(token, "ID") {
-            filter.id = Some(positive(
+            filter.id = Some(parse_positive(
                 value,
                 CommandError::Static("ERR client-id should be greater than 0"),
             )?);
@@ -408,7 +405,7 @@ fn kill(args: Args<'_>) -> Decoded<'_> {
             filter.local_address = Some(value);
         } else if is(token, "MAXAGE") {
             let error = "ERR maxage is not an integer or out of range";
-            filter.age_min_s = Some(positive(value, CommandError::Static(error))?);
+            filter.age_min_s = Some(parse_positive(value, CommandError::Static(error))?);
         } else if is(token, "SKIPME") && (is(value, "YES") || is(value, "NO")) {
             filter.skip_me = is(value, "YES");
         } else {
@@ -418,7 +415,7 @@ fn kill(args: Args<'_>) -> Decoded<'_> {
     Ok(Command::Client(ClientCommand::Kill(filter)))
 }
 
-fn positive(text: &[u8], error: CommandError) -> Result<u64, CommandError> {
+fn parse_positive(text: &[u8], error: CommandError) -> Result<u64, CommandError> {
     match parse_i64(text) {
         Some(number) if number > 0 => Ok(number.unsigned_abs()),
         _ => Err(error),
@@ -434,7 +431,8 @@ fn kind(token: &[u8]) -> Result<ClientKind, CommandError> {
         ("REPLICA", ClientKind::Replica),
         ("SLAVE", ClientKind::Replica),
     ];
-    choice(token, &kinds).map_err(|_| CommandError::quoting("ERR Unknown client type '{}'", token))
+    choice(token, &kinds)
+        .map_err(|_| CommandError::with_argument("ERR Unknown client type '{}'", token))
 }
 
 fn pause(args: Args<'_>) -> Decoded<'_> {

@@ -55,89 +55,89 @@ pub enum ClusterCommand<'a> {
 pub(super) const SPECS: &[Spec] = &[
     Spec::container("cluster", "3.0.0", "Inspects and manages the cluster", CLUSTER),
     Spec::new("readonly", 1, LOADING.and(STALE).and(FAST), |_| Ok(Command::ReadOnly))
-        .about("3.0.0", "Allows reads from replicas on the current connection")
+        .doc("3.0.0", "Allows reads from replicas on the current connection")
         .categories(&["connection"]),
     Spec::new("readwrite", 1, LOADING.and(STALE).and(FAST), |_| Ok(Command::ReadWrite))
-        .about("3.0.0", "Reverts READONLY, so that reads go to primaries")
+        .doc("3.0.0", "Reverts READONLY, so that reads go to primaries")
         .categories(&["connection"]),
     Spec::new("asking", 1, FAST, |_| Ok(Command::Asking))
-        .about("3.0.0", "Accepted for cluster clients that follow ASK redirects; has no effect")
+        .doc("3.0.0", "Accepted for cluster clients that follow ASK redirects; has no effect")
         .categories(&["connection"]),
 ];
 
 const CLUSTER: &[Spec] = &[
     Spec::new("cluster|slots", 2, STALE, |_| Ok(Command::Cluster(ClusterCommand::Slots)))
-        .about("3.0.0", "Returns the mapping of slot ranges to nodes")
+        .doc("3.0.0", "Returns the mapping of slot ranges to nodes")
         .complexity("O(N) with N the number of slot ranges")
         .tips(&["nondeterministic_output"])
         .deprecated("7.0.0", "`CLUSTER SHARDS`"),
     Spec::new("cluster|shards", 2, STALE, |_| Ok(Command::Cluster(ClusterCommand::Shards)))
-        .about("7.0.0", "Returns the slot ranges with their nodes and the nodes' health")
+        .doc("7.0.0", "Returns the slot ranges with their nodes and the nodes' health")
         .complexity("O(N) with N the number of slot ranges")
         .tips(&["nondeterministic_output"]),
     Spec::new("cluster|nodes", 2, STALE, |_| Ok(Command::Cluster(ClusterCommand::Nodes)))
-        .about("3.0.0", "Returns the cluster topology, one node per line")
+        .doc("3.0.0", "Returns the cluster topology, one node per line")
         .complexity("O(N) with N the number of nodes")
         .tips(&["nondeterministic_output"]),
     Spec::new("cluster|info", 2, STALE, |_| Ok(Command::Cluster(ClusterCommand::Info)))
-        .about("3.0.0", "Returns the state of the cluster")
+        .doc("3.0.0", "Returns the state of the cluster")
         .tips(&["nondeterministic_output"]),
     Spec::new("cluster|myid", 2, STALE, |_| Ok(Command::Cluster(ClusterCommand::MyId)))
-        .about("3.0.0", "Returns the ID of this node"),
+        .doc("3.0.0", "Returns the ID of this node"),
     Spec::new("cluster|myshardid", 2, STALE, |_| Ok(Command::Cluster(ClusterCommand::MyShardId)))
-        .about("7.2.0", "Returns the Redis Cluster shard ID, which is the node ID here")
+        .doc("7.2.0", "Returns the Redis Cluster shard ID, which is the node ID here")
         .tips(&["nondeterministic_output"]),
     Spec::new("cluster|keyslot", 3, STALE, |args| {
         Ok(Command::Cluster(ClusterCommand::KeySlot { key: args.get(2) }))
     })
-    .about("3.0.0", "Returns the hash slot of a key")
+    .doc("3.0.0", "Returns the hash slot of a key")
     .complexity("O(N) with N the key's length")
     .args(&[Arg::string("key")]),
     Spec::new("cluster|countkeysinslot", 3, STALE, countkeysinslot)
-        .about("3.0.0", "Returns the number of keys in a hash slot")
+        .doc("3.0.0", "Returns the number of keys in a hash slot")
         .args(&[Arg::integer("slot")]),
     Spec::new("cluster|getkeysinslot", 4, STALE, getkeysinslot)
-        .about("3.0.0", "Returns key names from a hash slot")
+        .doc("3.0.0", "Returns key names from a hash slot")
         .complexity("O(N) with N the number of keys requested")
         .tips(&["nondeterministic_output"])
         .args(&[Arg::integer("slot"), Arg::integer("count")]),
     Spec::new("cluster|replicas", 3, ADMIN.and(STALE), |args| {
         Ok(Command::Cluster(ClusterCommand::Replicas { node: args.get(2) }))
     })
-    .about("5.0.0", "Lists the replicas of a node")
+    .doc("5.0.0", "Lists the replicas of a node")
     .tips(&["nondeterministic_output"])
     .args(&[Arg::string("node-id")]),
     Spec::new("cluster|slaves", 3, ADMIN.and(STALE), |args| {
         Ok(Command::Cluster(ClusterCommand::Replicas { node: args.get(2) }))
     })
-    .about("3.0.0", "Lists the replicas of a node; alias of CLUSTER REPLICAS")
+    .doc("3.0.0", "Lists the replicas of a node; alias of CLUSTER REPLICAS")
     .tips(&["nondeterministic_output"])
     .deprecated("5.0.0", "`CLUSTER REPLICAS`")
     .args(&[Arg::string("node-id")]),
     Spec::new("cluster|links", 2, STALE, |_| Ok(Command::Cluster(ClusterCommand::Links)))
-        .about("7.0.0", "Lists the links to other nodes")
+        .doc("7.0.0", "Lists the links to other nodes")
         .complexity("O(N) with N the number of nodes")
         .tips(&["nondeterministic_output"]),
     Spec::new("cluster|status", 2, STALE, |_| Ok(Command::Cluster(ClusterCommand::Status)))
-        .about("7.2.0", "Returns the nodes, their health and rebalancing progress, as JSON")
+        .doc("7.2.0", "Returns the nodes, their health and rebalancing progress, as JSON")
         .complexity("O(N) with N the number of nodes")
         .tips(&["nondeterministic_output"]),
     Spec::new("cluster|stats", 2, STALE.and(NO_MULTI), |_| {
         Ok(Command::Cluster(ClusterCommand::Stats))
     })
-    .about("7.2.4", "Returns aggregated metrics for each node, as JSON")
+    .doc("7.2.4", "Returns aggregated metrics for each node, as JSON")
     .complexity("O(N) with N the number of shards")
     .tips(&["nondeterministic_output"]),
     Spec::new("cluster|locate", 3, STALE, |args| {
         Ok(Command::Cluster(ClusterCommand::Locate { key: args.get(2) }))
     })
-    .about("7.2.0", "Returns a key's slot and the nodes and shards that store it, as JSON")
+    .doc("7.2.0", "Returns a key's slot and the nodes and shards that store it, as JSON")
     .tips(&["nondeterministic_output"])
     .args(&[Arg::string("key")]),
     Spec::new("cluster|failover", 3, ADMIN.and(STALE).and(NO_ASYNC_LOADING), |args| {
         Ok(Command::Cluster(ClusterCommand::Failover { node: args.get(2) }))
     })
-    .about("3.0.0", "Fails over the groups that a node is primary for to other nodes")
+    .doc("3.0.0", "Fails over the groups that a node is primary for to other nodes")
     .args(&[Arg::string("node")]),
     Spec::new("cluster|leave", -3, ADMIN.and(STALE), |args| {
         let dry_run = match args.try_get(3) {
@@ -147,27 +147,27 @@ const CLUSTER: &[Spec] = &[
         };
         Ok(Command::Cluster(ClusterCommand::Leave { node: args.get(2), dry_run }))
     })
-    .about("7.2.0", "Migrates all data off a node and removes it from the cluster")
+    .doc("7.2.0", "Migrates all data off a node and removes it from the cluster")
     .args(&[Arg::string("node"), Arg::pure_token("DRYRUN").optional()]),
     Spec::new("cluster|stay", 3, ADMIN.and(STALE), |args| {
         Ok(Command::Cluster(ClusterCommand::Stay { node: args.get(2) }))
     })
-    .about("7.2.0", "Cancels a node's pending CLUSTER LEAVE")
+    .doc("7.2.0", "Cancels a node's pending CLUSTER LEAVE")
     .args(&[Arg::string("node")]),
     Spec::new("cluster|forget", 3, ADMIN.and(STALE).and(NO_ASYNC_LOADING), |args| {
         Ok(Command::Cluster(ClusterCommand::Forget { node: args.get(2) }))
     })
-    .about("3.0.0", "Removes a failed node from the cluster")
+    .doc("3.0.0", "Removes a failed node from the cluster")
     .args(&[Arg::string("node")]),
     Spec::new("cluster|join", 3, ADMIN.and(STALE), |args| {
         Ok(Command::Cluster(ClusterCommand::Join { nodes: args.get(2) }))
     })
-    .about("7.2.4", "Restarts this empty standalone node as a member of a cluster")
+    .doc("7.2.4", "Restarts this empty standalone node as a member of a cluster")
     .args(&[Arg::string("nodes")]),
     Spec::new("cluster|help", 2, LOADING.and(STALE), |_| {
         Ok(Command::Cluster(ClusterCommand::Help))
     })
-    .about("5.0.0", "Lists the subcommands with their syntax"),
+    .doc("5.0.0", "Lists the subcommands with their syntax"),
 ];
 
 /// The number of hash slots.

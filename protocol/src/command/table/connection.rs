@@ -21,23 +21,20 @@ pub struct Hello<'a> {
 
 pub(super) const SPECS: &[Spec] = &[
     Spec::new("ping", -1, FAST, ping)
-        .about("1.0.0", "Returns PONG or the given message, to test the connection")
+        .doc("1.0.0", "Returns PONG or the given message, to test the connection")
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
         .args(&[Arg::string("message").optional()]),
     Spec::new("echo", 2, LOADING.and(STALE).and(FAST), |args| {
         Ok(Command::Echo { message: args.get(1) })
     })
-    .about("1.0.0", "Returns the given message")
+    .doc("1.0.0", "Returns the given message")
     .args(&[Arg::string("message")]),
     Spec::new("quit", -1, ANYTIME.and(FAST).and(NO_AUTH).and(ALLOW_BUSY), |_| Ok(Command::Quit))
-        .about("1.0.0", "Closes the connection"),
+        .doc("1.0.0", "Closes the connection"),
     Spec::new("reset", 1, ANYTIME.and(FAST).and(NO_AUTH).and(ALLOW_BUSY), |_| Ok(Command::Reset))
-        .about("6.2.0", "Resets the connection to its initial state"),
+        .doc("6.2.0", "Resets the connection to its initial state"),
     Spec::new("hello", -1, ANYTIME.and(FAST).and(NO_AUTH).and(ALLOW_BUSY), hello)
-        .about(
-            "6.0.0",
-            "Negotiates the RESP version; can also authenticate and set the client name",
-        )
+        .doc("6.0.0", "Negotiates the RESP version; can also authenticate and set the client name")
         .args(&[Arg::block(
             "arguments",
             &[
@@ -59,12 +56,12 @@ pub(super) const SPECS: &[Spec] = &[
             _ => Err(CommandError::Syntax),
         }
     })
-    .about("1.0.0", "Authenticates the connection")
+    .doc("1.0.0", "Authenticates the connection")
     .args(&[Arg::string("username").optional().since("6.0.0"), Arg::string("password")]),
     Spec::new("select", 2, LOADING.and(STALE).and(FAST), |args| {
         Ok(Command::Select { db: database(args.get(1))? })
     })
-    .about("1.0.0", "Selects the database for the current connection")
+    .doc("1.0.0", "Selects the database for the current connection")
     .args(&[Arg::integer("index")]),
     Spec::container("client", "2.4.0", "Manages client connections", client::SUBCOMMANDS),
 ];
@@ -95,7 +92,10 @@ fn hello(args: Args<'_>) -> Decoded<'_> {
         } else if is(token, "SETNAME") && tokens.remaining() >= 1 {
             hello.name = Some(client_name(tokens.value()?)?);
         } else {
-            return Err(CommandError::quoting("ERR Syntax error in HELLO option '{}'", token));
+            return Err(CommandError::with_argument(
+                "ERR Syntax error in HELLO option '{}'",
+                token,
+            ));
         }
     }
     Ok(Command::Hello(hello))

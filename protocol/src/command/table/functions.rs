@@ -47,23 +47,23 @@ const BROADCAST_TIPS: &[&str] = &["request_policy:all_shards", "response_policy:
 
 pub(super) const SUBCOMMANDS: &[Spec] = &[
     Spec::new("function|load", -3, WRITE.and(DENYOOM).and(NOSCRIPT), load)
-        .about("7.0.0", "Loads a function library")
+        .doc("7.0.0", "Loads a function library")
         .tips(BROADCAST_TIPS)
         .args(&[Arg::pure_token("REPLACE").optional(), Arg::string("function-code")]),
     Spec::new("function|delete", 3, WRITE.and(NOSCRIPT), |args| {
         Ok(Command::Function(FunctionCommand::Delete { library: args.get(2) }))
     })
-    .about("7.0.0", "Deletes a function library")
+    .doc("7.0.0", "Deletes a function library")
     .tips(BROADCAST_TIPS)
     .args(&[Arg::string("library-name")]),
     Spec::new("function|flush", -2, WRITE.and(NOSCRIPT), flush)
-        .about("7.0.0", "Deletes all function libraries")
+        .doc("7.0.0", "Deletes all function libraries")
         .complexity("O(N) with N the number of functions")
         .tips(BROADCAST_TIPS)
         .args(&[Arg::one_of("flush-type", &[Arg::pure_token("ASYNC"), Arg::pure_token("SYNC")])
             .optional()]),
     Spec::new("function|list", -2, NOSCRIPT, list)
-        .about("7.0.0", "Lists the libraries and their functions")
+        .doc("7.0.0", "Lists the libraries and their functions")
         .complexity("O(N) with N the number of functions")
         .tips(&["nondeterministic_output_order"])
         .args(&[
@@ -73,17 +73,17 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
     Spec::new("function|stats", 2, NOSCRIPT.and(ALLOW_BUSY), |_| {
         Ok(Command::Function(FunctionCommand::Stats))
     })
-    .about("7.0.0", "Returns statistics about the loaded libraries and functions")
+    .doc("7.0.0", "Returns statistics about the loaded libraries and functions")
     .tips(&[
         "nondeterministic_output",
         "request_policy:all_shards",
         "response_policy:special",
     ]),
     Spec::new("function|dump", 2, NOSCRIPT, |_| Ok(Command::Function(FunctionCommand::Dump)))
-        .about("7.0.0", "Serialises all libraries for FUNCTION RESTORE")
+        .doc("7.0.0", "Serialises all libraries for FUNCTION RESTORE")
         .complexity("O(N) with N the number of functions"),
     Spec::new("function|restore", -3, WRITE.and(DENYOOM).and(NOSCRIPT), restore)
-        .about("7.0.0", "Restores libraries from a FUNCTION DUMP payload")
+        .doc("7.0.0", "Restores libraries from a FUNCTION DUMP payload")
         .complexity("O(N) with N the number of functions")
         .tips(BROADCAST_TIPS)
         .args(&[
@@ -97,25 +97,25 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
     Spec::new("function|kill", 2, NOSCRIPT.and(ALLOW_BUSY), |_| {
         Ok(Command::Function(FunctionCommand::Kill))
     })
-    .about("7.0.0", "Terminates the running function")
+    .doc("7.0.0", "Terminates the running function")
     .tips(&["request_policy:all_shards", "response_policy:one_succeeded"]),
     Spec::new("function|help", 2, LOADING.and(STALE), |_| {
         Ok(Command::Function(FunctionCommand::Help))
     })
-    .about("7.0.0", "Lists the subcommands with their syntax"),
+    .doc("7.0.0", "Lists the subcommands with their syntax"),
 ];
 
 fn load(args: Args<'_>) -> Decoded<'_> {
     let (options, text) = (args.range(2..args.len() - 1), args.get(args.len() - 1));
     if let Some(unknown) = options.iter().find(|option| !is(option, "REPLACE")) {
-        return Err(CommandError::quoting("ERR Unknown option given: {}", unknown));
+        return Err(CommandError::with_argument("ERR Unknown option given: {}", unknown));
     }
     Ok(Command::Function(FunctionCommand::Load { text, replace: !options.is_empty() }))
 }
 
 fn flush(args: Args<'_>) -> Decoded<'_> {
     if args.len() > 3 {
-        return Err(too_many(args));
+        return Err(too_many_args(args));
     }
     let error = CommandError::Static("ERR FUNCTION FLUSH only supports SYNC|ASYNC option");
     flush_mode(args.slice(2)).ok_or(error)?;
@@ -132,21 +132,21 @@ fn list(args: Args<'_>) -> Decoded<'_> {
             let missing = CommandError::Static("ERR library name argument was not given");
             pattern = Some(tokens.next().ok_or(missing)?);
         } else {
-            return Err(CommandError::quoting("ERR Unknown argument {}", token));
+            return Err(CommandError::with_argument("ERR Unknown argument {}", token));
         }
     }
     Ok(Command::Function(FunctionCommand::List { pattern, with_code }))
 }
 
-fn too_many(args: Args<'_>) -> CommandError {
+fn too_many_args(args: Args<'_>) -> CommandError {
     const TEXT: &str =
         "ERR unknown subcommand or wrong number of arguments for '{}'. Try FUNCTION HELP.";
-    CommandError::quoting(TEXT, args.get(1))
+    CommandError::with_argument(TEXT, args.get(1))
 }
 
 fn restore(args: Args<'_>) -> Decoded<'_> {
     let policy = match args.slice(3).iter().next() {
-        _ if args.len() > 4 => return Err(too_many(args)),
+        _ if args.len() > 4 => return Err(too_many_args(args)),
         None => RestorePolicy::Append,
         Some(token) if is(token, "APPEND") => RestorePolicy::Append,
         Some(token) if is(token, "REPLACE") => RestorePolicy::Replace,

@@ -14,7 +14,7 @@ pub const LATITUDE_MAX: f64 = 85.051_128_78;
 #[allow(missing_docs, reason = "fields are named in the syntax above each variant")]
 pub enum GeoCommand<'a> {
     /// `GEOADD key [NX|XX] [CH] (longitude latitude member)…`
-    Add { rules: AddOptions, points: Args<'a> },
+    Add { options: AddOptions, points: Args<'a> },
     /// `GEOPOS key member…`
     Positions { members: Args<'a> },
     /// `GEOHASH key member…`
@@ -117,7 +117,7 @@ const SEARCH_COST: &str =
 
 pub(super) const SPECS: &[Spec] = &[
     Spec::new("geoadd", -5, WRITE.and(DENYOOM), add)
-        .about("3.2.0", "Adds members with their coordinates to a geospatial index")
+        .doc("3.2.0", "Adds members with their coordinates to a geospatial index")
         .complexity("O(log N) for each member")
         .keys(&[KeySpec::one(1, &["RW", "update"])])
         .args(&[
@@ -135,14 +135,14 @@ pub(super) const SPECS: &[Spec] = &[
     Spec::new("geopos", -2, READONLY, |args| {
         with_key(args, GeoCommand::Positions { members: args.slice(2) })
     })
-    .about("3.2.0", "Returns the longitude and latitude of members of a geospatial index")
+    .doc("3.2.0", "Returns the longitude and latitude of members of a geospatial index")
     .complexity("O(1) for each member")
     .keys(READS)
     .args(&[KEY, MEMBERS]),
     Spec::new("geohash", -2, READONLY, |args| {
         with_key(args, GeoCommand::Hashes { members: args.slice(2) })
     })
-    .about("3.2.0", "Returns the geohash strings of members of a geospatial index")
+    .doc("3.2.0", "Returns the geohash strings of members of a geospatial index")
     .complexity("O(1) for each member")
     .keys(READS)
     .args(&[KEY, MEMBERS]),
@@ -154,13 +154,13 @@ pub(super) const SPECS: &[Spec] = &[
         };
         with_key(args, GeoCommand::Distance { one: args.get(2), other: args.get(3), unit_m })
     })
-    .about("3.2.0", "Returns the distance between two members of a geospatial index")
+    .doc("3.2.0", "Returns the distance between two members of a geospatial index")
     .keys(READS)
     .args(&[KEY, Arg::string("member1"), Arg::string("member2"), UNIT.optional()]),
     Spec::new("geosearch", -7, READONLY, |args| {
         with_key(args, GeoCommand::Search(search(args, 2, "geosearch")?.0))
     })
-    .about("6.2.0", "Searches a geospatial index within a radius or a box")
+    .doc("6.2.0", "Searches a geospatial index within a radius or a box")
     .complexity(SEARCH_COST)
     .keys(READS)
     .args(&[KEY, FROM, BY, ORDER, COUNT, WITH_COORD, WITH_DIST, WITH_HASH]),
@@ -168,7 +168,7 @@ pub(super) const SPECS: &[Spec] = &[
         let (search, distances) = search(args, 3, "geosearchstore")?;
         Ok(Command::GeoSearchStore { keys: Keys::plain(args.range(1..3)), search, distances })
     })
-    .about("6.2.0", "Searches a geospatial index within a radius or a box and stores the result")
+    .doc("6.2.0", "Searches a geospatial index within a radius or a box and stores the result")
     .complexity(SEARCH_COST)
     .keys(&[KeySpec::one(1, &["OW", "update"]), KeySpec::one(2, &["RO", "access"])])
     .args(&[
@@ -181,7 +181,7 @@ pub(super) const SPECS: &[Spec] = &[
         Arg::pure_token("STOREDIST").optional(),
     ]),
     Spec::new("georadius", -6, WRITE.and(DENYOOM), |args| georadius(args, false, true))
-        .about("3.2.0", "Returns or stores the members within a radius of a point")
+        .doc("3.2.0", "Returns or stores the members within a radius of a point")
         .deprecated("6.2.0", "GEOSEARCH and GEOSEARCHSTORE")
         .complexity(SEARCH_COST)
         .keys(&[
@@ -191,13 +191,13 @@ pub(super) const SPECS: &[Spec] = &[
         ])
         .args(GEORADIUS_ARGS),
     Spec::new("georadius_ro", -6, READONLY, |args| georadius(args, false, false))
-        .about("3.2.10", "Returns the members within a radius of a point")
+        .doc("3.2.10", "Returns the members within a radius of a point")
         .deprecated("6.2.0", "GEOSEARCH")
         .complexity(SEARCH_COST)
         .keys(READS)
         .args(all_but_last(GEORADIUS_ARGS)),
     Spec::new("georadiusbymember", -5, WRITE.and(DENYOOM), |args| georadius(args, true, true))
-        .about("3.2.0", "Returns or stores the members within a radius of a member")
+        .doc("3.2.0", "Returns or stores the members within a radius of a member")
         .deprecated("6.2.0", "GEOSEARCH and GEOSEARCHSTORE")
         .complexity(SEARCH_COST)
         .keys(&[
@@ -207,7 +207,7 @@ pub(super) const SPECS: &[Spec] = &[
         ])
         .args(GEORADIUSBYMEMBER_ARGS),
     Spec::new("georadiusbymember_ro", -5, READONLY, |args| georadius(args, true, false))
-        .about("3.2.10", "Returns the members within a radius of a member")
+        .doc("3.2.10", "Returns the members within a radius of a member")
         .deprecated("6.2.0", "GEOSEARCH")
         .complexity(SEARCH_COST)
         .keys(READS)
@@ -282,20 +282,20 @@ pub fn parse_coordinates(longitude: &[u8], latitude: &[u8]) -> Result<(f64, f64)
 }
 
 fn add(args: Args<'_>) -> Decoded<'_> {
-    let (mut rules, mut at) = (AddOptions::default(), 2);
+    let (mut options, mut at) = (AddOptions::default(), 2);
     while let Some(token) = args.try_get(at) {
         match () {
-            () if is(token, "NX") => rules.only_new = true,
-            () if is(token, "XX") => rules.only_existing = true,
-            () if is(token, "CH") => rules.counts_changed = true,
+            () if is(token, "NX") => options.only_new = true,
+            () if is(token, "XX") => options.only_existing = true,
+            () if is(token, "CH") => options.counts_changed = true,
             () => break,
         }
         at += 1;
     }
-    if !(args.len() - at).is_multiple_of(3) || rules.only_new && rules.only_existing {
+    if !(args.len() - at).is_multiple_of(3) || options.only_new && options.only_existing {
         return Err(CommandError::Syntax);
     }
-    with_key(args, GeoCommand::Add { rules, points: args.slice(at) })
+    with_key(args, GeoCommand::Add { options, points: args.slice(at) })
 }
 
 /// Parses GEOSEARCH or GEOSEARCHSTORE. Also returns whether STOREDIST was given.

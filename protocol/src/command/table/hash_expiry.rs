@@ -49,58 +49,58 @@ const AT_MILLISECONDS: &[Arg] = &[KEY, Arg::unix_time("unix-time-milliseconds"),
 
 pub(super) const SPECS: &[Spec] = &[
     Spec::new("hexpire", -6, WRITE.and(FAST), |args| expire(args, Expiry::Ex))
-        .about("7.4.0", "Sets the TTL of hash fields in seconds")
+        .doc("7.4.0", "Sets the TTL of hash fields in seconds")
         .complexity(COST)
         .keys(&[KeySpec::one(1, &["RW", "update"])])
         .args(SECONDS),
     Spec::new("hpexpire", -6, WRITE.and(FAST), |args| expire(args, Expiry::Px))
-        .about("7.4.0", "Sets the TTL of hash fields in milliseconds")
+        .doc("7.4.0", "Sets the TTL of hash fields in milliseconds")
         .complexity(COST)
         .keys(&[KeySpec::one(1, &["RW", "update"])])
         .args(MILLISECONDS),
     Spec::new("hexpireat", -6, WRITE.and(FAST), |args| expire(args, Expiry::ExAt))
-        .about("7.4.0", "Sets the expiry time of hash fields as a Unix time in seconds")
+        .doc("7.4.0", "Sets the expiry time of hash fields as a Unix time in seconds")
         .complexity(COST)
         .keys(&[KeySpec::one(1, &["RW", "update"])])
         .args(AT_SECONDS),
     Spec::new("hpexpireat", -6, WRITE.and(FAST), |args| expire(args, Expiry::PxAt))
-        .about("7.4.0", "Sets the expiry time of hash fields as a Unix time in milliseconds")
+        .doc("7.4.0", "Sets the expiry time of hash fields as a Unix time in milliseconds")
         .complexity(COST)
         .keys(&[KeySpec::one(1, &["RW", "update"])])
         .args(AT_MILLISECONDS),
     Spec::new("httl", -5, READONLY.and(FAST), |args| ttls(args, TimeUnit::Seconds, false))
-        .about("7.4.0", "Returns the remaining TTL of hash fields in seconds")
+        .doc("7.4.0", "Returns the remaining TTL of hash fields in seconds")
         .complexity(COST)
         .tips(&["nondeterministic_output"])
         .keys(&[KeySpec::one(1, &["RO", "access"])])
         .args(&[KEY, FIELDS]),
     Spec::new("hpttl", -5, READONLY.and(FAST), |args| ttls(args, TimeUnit::Milliseconds, false))
-        .about("7.4.0", "Returns the remaining TTL of hash fields in milliseconds")
+        .doc("7.4.0", "Returns the remaining TTL of hash fields in milliseconds")
         .complexity(COST)
         .tips(&["nondeterministic_output"])
         .keys(&[KeySpec::one(1, &["RO", "access"])])
         .args(&[KEY, FIELDS]),
     Spec::new("hexpiretime", -5, READONLY.and(FAST), |args| ttls(args, TimeUnit::Seconds, true))
-        .about("7.4.0", "Returns the expiry time of hash fields as a Unix time in seconds")
+        .doc("7.4.0", "Returns the expiry time of hash fields as a Unix time in seconds")
         .complexity(COST)
         .keys(&[KeySpec::one(1, &["RO", "access"])])
         .args(&[KEY, FIELDS]),
     Spec::new("hpexpiretime", -5, READONLY.and(FAST), |args| {
         ttls(args, TimeUnit::Milliseconds, true)
     })
-    .about("7.4.0", "Returns the expiry time of hash fields as a Unix time in milliseconds")
+    .doc("7.4.0", "Returns the expiry time of hash fields as a Unix time in milliseconds")
     .complexity(COST)
     .keys(&[KeySpec::one(1, &["RO", "access"])])
     .args(&[KEY, FIELDS]),
     Spec::new("hpersist", -5, WRITE.and(FAST), |args| {
-        change(args, FieldCommand::Persist { fields: counted_fields(args)? })
+        field_command(args, FieldCommand::Persist { fields: counted_fields(args)? })
     })
-    .about("7.4.0", "Removes the TTL of hash fields")
+    .doc("7.4.0", "Removes the TTL of hash fields")
     .complexity(COST)
     .keys(&[KeySpec::one(1, &["RW", "update"])])
     .args(&[KEY, FIELDS]),
     Spec::new("hgetex", -5, WRITE.and(FAST), get_ex)
-        .about("8.0.0", "Returns the values of hash fields and optionally changes their TTL")
+        .doc("8.0.0", "Returns the values of hash fields and optionally changes their TTL")
         .complexity(COST)
         .keys(&[KeySpec::one(1, &["RW", "access", "update"])])
         .args(&[
@@ -113,14 +113,14 @@ pub(super) const SPECS: &[Spec] = &[
             FIELDS,
         ]),
     Spec::new("hgetdel", -5, WRITE.and(FAST), |args| {
-        change(args, FieldCommand::GetDel { fields: counted_fields(args)? })
+        field_command(args, FieldCommand::GetDel { fields: counted_fields(args)? })
     })
-    .about("8.0.0", "Returns the values of hash fields and deletes the fields")
+    .doc("8.0.0", "Returns the values of hash fields and deletes the fields")
     .complexity(COST)
     .keys(&[KeySpec::one(1, &["RW", "access", "delete"])])
     .args(&[KEY, FIELDS]),
     Spec::new("hsetex", -6, WRITE.and(DENYOOM).and(FAST), set_ex)
-        .about("8.0.0", "Sets hash fields, with an optional condition and TTL")
+        .doc("8.0.0", "Sets hash fields, with an optional condition and TTL")
         .complexity(COST)
         .keys(&[KeySpec::one(1, &["RW", "update"])])
         .args(&[
@@ -142,7 +142,7 @@ pub(super) const SPECS: &[Spec] = &[
         ]),
 ];
 
-fn change<'a>(args: Args<'a>, command: FieldCommand<'a>) -> Decoded<'a> {
+fn field_command<'a>(args: Args<'a>, command: FieldCommand<'a>) -> Decoded<'a> {
     Ok(Command::Hash { key: args.get(1), command: HashCommand::Fields(command) })
 }
 
@@ -198,8 +198,8 @@ fn parse_fields_and_options<'a>(
     fields.ok_or(CommandError::Static("ERR missing FIELDS argument"))
 }
 
-fn unknown(token: &[u8]) -> CommandError {
-    CommandError::quoting("ERR unknown argument: {}", token)
+fn unknown_argument(token: &[u8]) -> CommandError {
+    CommandError::with_argument("ERR unknown argument: {}", token)
 }
 
 fn time(token: &[u8]) -> Result<i64, CommandError> {
@@ -224,7 +224,7 @@ fn expire(args: Args<'_>, expiry: fn(i64) -> Expiry) -> Decoded<'_> {
             ("GT", ExpireCondition::Gt),
             ("LT", ExpireCondition::Lt),
         ];
-        let chosen = choice(token, &known).map_err(|_| unknown(token))?;
+        let chosen = choice(token, &known).map_err(|_| unknown_argument(token))?;
         has_conflict |= condition != ExpireCondition::Always && condition != chosen;
         condition = chosen;
         Ok(1)
@@ -232,7 +232,7 @@ fn expire(args: Args<'_>, expiry: fn(i64) -> Expiry) -> Decoded<'_> {
     if has_conflict {
         return Err(CommandError::Static("ERR Multiple condition flags specified"));
     }
-    change(args, FieldCommand::Expire { fields, expiry, condition })
+    field_command(args, FieldCommand::Expire { fields, expiry, condition })
 }
 
 /// Parses an expiry option and its value, if any. `no_expiry` is the keyword that takes no value.
@@ -276,11 +276,11 @@ fn get_ex(args: Args<'_>) -> Decoded<'_> {
             duplicate_error,
         )? {
             0 if is(token, "KEEPTTL") => Err(CommandError::Static("ERR unknown argument")),
-            0 => Err(unknown(token)),
+            0 => Err(unknown_argument(token)),
             read => Ok(read),
         }
     })?;
-    change(args, FieldCommand::GetEx { fields, expiry })
+    field_command(args, FieldCommand::GetEx { fields, expiry })
 }
 
 fn set_ex(args: Args<'_>) -> Decoded<'_> {
@@ -298,9 +298,9 @@ fn set_ex(args: Args<'_>) -> Decoded<'_> {
         }
         match read_expiry(&mut expiry, (token, next), ("KEEPTTL", Expiry::Keep), duplicate_error)? {
             0 if is(token, "PERSIST") => Err(CommandError::Static("ERR unknown argument")),
-            0 => Err(unknown(token)),
+            0 => Err(unknown_argument(token)),
             read => Ok(read),
         }
     })?;
-    change(args, FieldCommand::SetEx { pairs: Keys::with_values(pairs), expiry, exist })
+    field_command(args, FieldCommand::SetEx { pairs: Keys::with_values(pairs), expiry, exist })
 }

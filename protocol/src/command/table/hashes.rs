@@ -75,14 +75,14 @@ pub(super) const SPECS: &[Spec] = &[
     Spec::new("hset", -4, WRITE.and(DENYOOM).and(FAST), |args| {
         write(args, HashWrite::Set { pairs: pairs(args, "hset")? })
     })
-    .about("2.0.0", "Sets one or more hash fields")
+    .doc("2.0.0", "Sets one or more hash fields")
     .complexity("O(log N) for each field")
     .keys(&[KeySpec::one(1, &["RW", "update"])])
     .args(&[KEY, FIELDS_AND_VALUES]),
     Spec::new("hmset", -4, WRITE.and(DENYOOM).and(FAST), |args| {
         write(args, HashWrite::MSet { pairs: pairs(args, "hmset")? })
     })
-    .about("2.0.0", "Sets one or more hash fields")
+    .doc("2.0.0", "Sets one or more hash fields")
     .complexity("O(log N) for each field")
     .deprecated("4.0.0", "`HSET` with multiple field-value pairs")
     .keys(&[KeySpec::one(1, &["RW", "update"])])
@@ -90,59 +90,59 @@ pub(super) const SPECS: &[Spec] = &[
     Spec::new("hsetnx", 4, WRITE.and(DENYOOM).and(FAST), |args| {
         write(args, HashWrite::SetNx { field: args.get(2), value: args.get(3) })
     })
-    .about("2.0.0", "Sets a hash field only if it does not exist")
+    .doc("2.0.0", "Sets a hash field only if it does not exist")
     .complexity("O(log N) for each field")
     .keys(&[KeySpec::one(1, &["RW", "insert"])])
     .args(&[KEY, FIELD, VALUE]),
     Spec::new("hdel", -3, WRITE.and(FAST), |args| {
         write(args, HashWrite::Del { fields: args.slice(2) })
     })
-    .about("2.0.0", "Deletes hash fields, and the key if none remain")
+    .doc("2.0.0", "Deletes hash fields, and the key if none remain")
     .complexity("O(log N) for each field")
     .keys(&[KeySpec::one(1, &["RW", "delete"])])
     .args(&[KEY, FIELD.multiple()]),
     Spec::new("hincrby", 4, WRITE.and(DENYOOM).and(FAST), |args| {
         write(args, HashWrite::IncrBy { field: args.get(2), delta: integer(args.get(3))? })
     })
-    .about("2.0.0", "Increments a hash field by an integer")
+    .doc("2.0.0", "Increments a hash field by an integer")
     .complexity("O(log N) for each field")
     .keys(&[KeySpec::one(1, &["RW", "access", "update"])])
     .args(&[KEY, FIELD, Arg::integer("increment")]),
     Spec::new("hincrbyfloat", 4, WRITE.and(DENYOOM).and(FAST), |args| {
         write(args, HashWrite::IncrByFloat { field: args.get(2), delta: args.get(3) })
     })
-    .about("2.6.0", "Increments a hash field by a floating-point number")
+    .doc("2.6.0", "Increments a hash field by a floating-point number")
     .complexity("O(log N) for each field")
     .keys(&[KeySpec::one(1, &["RW", "access", "update"])])
     .args(&[KEY, FIELD, Arg::double("increment")]),
     Spec::new("hget", 3, READONLY.and(FAST), |args| {
         read(args, HashRead::Get { field: args.get(2) })
     })
-    .about("2.0.0", "Returns the value of a hash field")
+    .doc("2.0.0", "Returns the value of a hash field")
     .complexity("O(log N)")
     .keys(&[KeySpec::one(1, &["RO", "access"])])
     .args(&[KEY, FIELD]),
     Spec::new("hmget", -3, READONLY.and(FAST), |args| {
         read(args, HashRead::MGet { fields: args.slice(2) })
     })
-    .about("2.0.0", "Returns the values of one or more hash fields")
+    .doc("2.0.0", "Returns the values of one or more hash fields")
     .complexity("O(log N) for each field")
     .keys(&[KeySpec::one(1, &["RO", "access"])])
     .args(&[KEY, FIELD.multiple()]),
     Spec::new("hgetall", 2, READONLY, |args| read(args, HashRead::GetAll))
-        .about("2.0.0", "Returns all fields of a hash with their values")
+        .doc("2.0.0", "Returns all fields of a hash with their values")
         .complexity("O(N) with N the fields of the hash")
         .tips(&["nondeterministic_output_order"])
         .keys(&[KeySpec::one(1, &["RO", "access"])])
         .args(&[KEY]),
     Spec::new("hkeys", 2, READONLY, |args| read(args, HashRead::Keys))
-        .about("2.0.0", "Returns all field names of a hash")
+        .doc("2.0.0", "Returns all field names of a hash")
         .complexity("O(N) with N the fields of the hash")
         .tips(&["nondeterministic_output_order"])
         .keys(&[KeySpec::one(1, &["RO", "access"])])
         .args(&[KEY]),
     Spec::new("hvals", 2, READONLY, |args| read(args, HashRead::Values))
-        .about("2.0.0", "Returns all values of a hash")
+        .doc("2.0.0", "Returns all values of a hash")
         .complexity("O(N) with N the fields of the hash")
         .tips(&["nondeterministic_output_order"])
         .keys(&[KeySpec::one(1, &["RO", "access"])])
@@ -150,19 +150,19 @@ pub(super) const SPECS: &[Spec] = &[
     Spec::new("hexists", 3, READONLY.and(FAST), |args| {
         read(args, HashRead::Exists { field: args.get(2) })
     })
-    .about("2.0.0", "Checks whether a hash field exists")
+    .doc("2.0.0", "Checks whether a hash field exists")
     .complexity("O(log N)")
     .keys(&[KeySpec::one(1, &["RO"])])
     .args(&[KEY, FIELD]),
     Spec::new("hlen", 2, READONLY.and(FAST), |args| read(args, HashRead::Len))
-        .about("2.0.0", "Returns the number of fields in a hash")
+        .doc("2.0.0", "Returns the number of fields in a hash")
         .complexity("O(log N)")
         .keys(&[KeySpec::one(1, &["RO"])])
         .args(&[KEY]),
     Spec::new("hstrlen", 3, READONLY.and(FAST), |args| {
         read(args, HashRead::StrLen { field: args.get(2) })
     })
-    .about("3.2.0", "Returns the length of a hash field's value")
+    .doc("3.2.0", "Returns the length of a hash field's value")
     .complexity("O(log N)")
     .keys(&[KeySpec::one(1, &["RO"])])
     .args(&[KEY, FIELD]),
@@ -175,7 +175,7 @@ pub(super) const SPECS: &[Spec] = &[
         let count = optional_signed_count(args.range(0..args.len().min(3)))?;
         read(args, HashRead::Random { count, with_values })
     })
-    .about("6.2.0", "Returns random fields of a hash")
+    .doc("6.2.0", "Returns random fields of a hash")
     .complexity("O(log N) for each field")
     .tips(&["nondeterministic_output"])
     .keys(&[KeySpec::one(1, &["RO", "access"])])
@@ -197,7 +197,7 @@ pub(super) const SPECS: &[Spec] = &[
         let scan = MemberScan { cursor: scan.cursor, pattern: scan.pattern, count: scan.count };
         read(args, HashRead::Scan { scan, no_values })
     })
-    .about("2.8.0", "Iterates over the fields of a hash with a cursor")
+    .doc("2.8.0", "Iterates over the fields of a hash with a cursor")
     .complexity("O(1) per call, O(N) for a full iteration")
     .tips(&["nondeterministic_output"])
     .keys(&[KeySpec::one(1, &["RO", "access"])])

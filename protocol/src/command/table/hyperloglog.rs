@@ -8,21 +8,21 @@ pub(super) const SPECS: &[Spec] = &[
     Spec::new("pfadd", -2, WRITE.and(DENYOOM).and(FAST), |args| {
         Ok(Command::PfAdd { key: args.get(1), elements: args.slice(2) })
     })
-    .about("2.8.9", "Adds elements to a HyperLogLog")
+    .doc("2.8.9", "Adds elements to a HyperLogLog")
     .complexity("O(1) for each element")
     .keys(&[KeySpec::one(1, &["RW", "insert"])])
     .args(&[KEY, Arg::string("element").optional().multiple()]),
     Spec::new("pfcount", -2, READONLY.and(MAY_REPLICATE), |args| {
         Ok(Command::PfCountOrMerge { keys: Keys::plain(args.slice(1)), stores: false })
     })
-    .about("2.8.9", "Estimates the cardinality of the union of HyperLogLogs")
+    .doc("2.8.9", "Estimates the cardinality of the union of HyperLogLogs")
     .complexity("O(N) with N the number of keys")
     .keys(&[KeySpec::to_end(1, 1, &["RW", "access"])])
     .args(&[KEY.multiple()]),
     Spec::new("pfmerge", -2, WRITE.and(DENYOOM), |args| {
         Ok(Command::PfCountOrMerge { keys: Keys::plain(args.slice(1)), stores: true })
     })
-    .about("2.8.9", "Merges HyperLogLogs into a destination key")
+    .doc("2.8.9", "Merges HyperLogLogs into a destination key")
     .complexity("O(N) with N the number of keys")
     .keys(&[KeySpec::one(1, &["RW", "access", "insert"]), KeySpec::to_end(2, 1, &["RO", "access"])])
     .args(&[Arg::key("destkey", 0), Arg::key("sourcekey", 1).optional().multiple()]),

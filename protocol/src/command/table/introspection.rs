@@ -46,12 +46,12 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
     Spec::new("command|count", 2, LOADING.and(STALE), |_| {
         Ok(Command::Command(CommandCommand::Count))
     })
-    .about("2.8.13", "Returns the number of commands")
+    .doc("2.8.13", "Returns the number of commands")
     .categories(&["connection"]),
     Spec::new("command|info", -2, LOADING.and(STALE), |args| {
         Ok(Command::Command(CommandCommand::Info { names: command_names(args)? }))
     })
-    .about("2.8.13", "Returns the arity, flags and key positions of commands")
+    .doc("2.8.13", "Returns the arity, flags and key positions of commands")
     .complexity("O(N) with N the number of names")
     .categories(&["connection"])
     .tips(&["nondeterministic_output_order"])
@@ -59,13 +59,13 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
     Spec::new("command|docs", -2, LOADING.and(STALE), |args| {
         Ok(Command::Command(CommandCommand::Docs { names: command_names(args)? }))
     })
-    .about("7.0.0", "Returns the documentation of commands")
+    .doc("7.0.0", "Returns the documentation of commands")
     .complexity("O(N) with N the number of names")
     .categories(&["connection"])
     .tips(&["nondeterministic_output_order"])
     .args(&[Arg::string("command-name").optional().multiple()]),
     Spec::new("command|list", -2, LOADING.and(STALE), command_list)
-        .about("7.0.0", "Lists command names, optionally filtered")
+        .doc("7.0.0", "Lists command names, optionally filtered")
         .complexity("O(N) with N the number of commands")
         .categories(&["connection"])
         .tips(&["nondeterministic_output_order"])
@@ -82,19 +82,19 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
     Spec::new("command|getkeys", -4, LOADING.and(STALE), |args| {
         Ok(Command::Command(CommandCommand::GetKeys { request: args.slice(2) }))
     })
-    .about("2.8.13", "Extracts the keys from a command's arguments")
+    .doc("2.8.13", "Extracts the keys from a command's arguments")
     .complexity("O(N) with N the number of arguments")
     .categories(&["connection"]),
     Spec::new("command|getkeysandflags", -4, LOADING.and(STALE), |args| {
         Ok(Command::Command(CommandCommand::GetKeysAndFlags { request: args.slice(2) }))
     })
-    .about("7.0.0", "Extracts the keys and their access flags from a command's arguments")
+    .doc("7.0.0", "Extracts the keys and their access flags from a command's arguments")
     .complexity("O(N) with N the number of arguments")
     .categories(&["connection"]),
     Spec::new("command|help", 2, LOADING.and(STALE), |_| {
         Ok(Command::Command(CommandCommand::Help))
     })
-    .about("5.0.0", "Lists the subcommands with their syntax")
+    .doc("5.0.0", "Lists the subcommands with their syntax")
     .categories(&["connection"]),
 ];
 

@@ -88,7 +88,7 @@ const CONDITION: Arg = Arg::one_of(
 
 pub(super) const SPECS: &[Spec] = &[
     Spec::new("del", -2, WRITE, |args| Ok(Command::Del { keys: Keys::plain(args.slice(1)) }))
-        .about("1.0.0", "Deletes one or more keys")
+        .doc("1.0.0", "Deletes one or more keys")
         .complexity("O(N) with N the number of keys")
         .tips(&["request_policy:multi_shard", "response_policy:agg_sum"])
         .keys(&[KeySpec::to_end(1, 1, &["RM", "delete"])])
@@ -96,7 +96,7 @@ pub(super) const SPECS: &[Spec] = &[
     Spec::new("unlink", -2, WRITE.and(FAST), |args| {
         Ok(Command::Del { keys: Keys::plain(args.slice(1)) })
     })
-    .about("4.0.0", "Deletes one or more keys; equivalent to DEL")
+    .doc("4.0.0", "Deletes one or more keys; equivalent to DEL")
     .complexity("O(N) with N the number of keys")
     .tips(&["request_policy:multi_shard", "response_policy:agg_sum"])
     .keys(&[KeySpec::to_end(1, 1, &["RM", "delete"])])
@@ -104,7 +104,7 @@ pub(super) const SPECS: &[Spec] = &[
     Spec::new("exists", -2, READONLY.and(FAST), |args| {
         Ok(Command::Exists { keys: Keys::plain(args.slice(1)) })
     })
-    .about("1.0.0", "Returns how many of the given keys exist")
+    .doc("1.0.0", "Returns how many of the given keys exist")
     .complexity("O(N) with N the number of keys")
     .tips(&["request_policy:multi_shard", "response_policy:agg_sum"])
     .keys(&[KeySpec::to_end(1, 1, &["RO"])])
@@ -112,75 +112,75 @@ pub(super) const SPECS: &[Spec] = &[
     Spec::new("touch", -2, READONLY.and(FAST), |args| {
         Ok(Command::Touch { keys: Keys::plain(args.slice(1)) })
     })
-    .about("3.2.1", "Updates the last access time of keys and returns how many exist")
+    .doc("3.2.1", "Updates the last access time of keys and returns how many exist")
     .complexity("O(N) with N the number of keys")
     .tips(&["request_policy:multi_shard", "response_policy:agg_sum"])
     .keys(&[KeySpec::to_end(1, 1, &["RO"])])
     .args(&[KEY.multiple()]),
     Spec::new("expire", -3, WRITE.and(FAST), |args| expire(args, Expiry::Ex, "expire"))
-        .about("1.0.0", "Sets a key's TTL in seconds")
+        .doc("1.0.0", "Sets a key's TTL in seconds")
         .keys(&[KeySpec::one(1, &["RW", "update"])])
         .args(&[KEY, Arg::integer("seconds"), CONDITION]),
     Spec::new("pexpire", -3, WRITE.and(FAST), |args| expire(args, Expiry::Px, "pexpire"))
-        .about("2.6.0", "Sets a key's TTL in milliseconds")
+        .doc("2.6.0", "Sets a key's TTL in milliseconds")
         .keys(&[KeySpec::one(1, &["RW", "update"])])
         .args(&[KEY, Arg::integer("milliseconds"), CONDITION]),
     Spec::new("expireat", -3, WRITE.and(FAST), |args| expire(args, Expiry::ExAt, "expireat"))
-        .about("1.2.0", "Sets a key's expiry time as a Unix time in seconds")
+        .doc("1.2.0", "Sets a key's expiry time as a Unix time in seconds")
         .keys(&[KeySpec::one(1, &["RW", "update"])])
         .args(&[KEY, Arg::unix_time("unix-time-seconds"), CONDITION]),
     Spec::new("pexpireat", -3, WRITE.and(FAST), |args| expire(args, Expiry::PxAt, "pexpireat"))
-        .about("2.6.0", "Sets a key's expiry time as a Unix time in milliseconds")
+        .doc("2.6.0", "Sets a key's expiry time as a Unix time in milliseconds")
         .keys(&[KeySpec::one(1, &["RW", "update"])])
         .args(&[KEY, Arg::unix_time("unix-time-milliseconds"), CONDITION]),
     Spec::new("ttl", 2, READONLY.and(FAST), |args| {
         Ok(Command::Ttl { key: args.get(1), unit: TimeUnit::Seconds, absolute: false })
     })
-    .about("1.0.0", "Returns a key's remaining TTL in seconds")
+    .doc("1.0.0", "Returns a key's remaining TTL in seconds")
     .tips(&["nondeterministic_output"])
     .keys(&[KeySpec::one(1, &["RO", "access"])])
     .args(&[KEY]),
     Spec::new("pttl", 2, READONLY.and(FAST), |args| {
         Ok(Command::Ttl { key: args.get(1), unit: TimeUnit::Milliseconds, absolute: false })
     })
-    .about("2.6.0", "Returns a key's remaining TTL in milliseconds")
+    .doc("2.6.0", "Returns a key's remaining TTL in milliseconds")
     .tips(&["nondeterministic_output"])
     .keys(&[KeySpec::one(1, &["RO", "access"])])
     .args(&[KEY]),
     Spec::new("expiretime", 2, READONLY.and(FAST), |args| {
         Ok(Command::Ttl { key: args.get(1), unit: TimeUnit::Seconds, absolute: true })
     })
-    .about("7.0.0", "Returns a key's expiry time as a Unix time in seconds")
+    .doc("7.0.0", "Returns a key's expiry time as a Unix time in seconds")
     .keys(&[KeySpec::one(1, &["RO", "access"])])
     .args(&[KEY]),
     Spec::new("pexpiretime", 2, READONLY.and(FAST), |args| {
         Ok(Command::Ttl { key: args.get(1), unit: TimeUnit::Milliseconds, absolute: true })
     })
-    .about("7.0.0", "Returns a key's expiry time as a Unix time in milliseconds")
+    .doc("7.0.0", "Returns a key's expiry time as a Unix time in milliseconds")
     .keys(&[KeySpec::one(1, &["RO", "access"])])
     .args(&[KEY]),
     Spec::new("persist", 2, WRITE.and(FAST), |args| Ok(Command::Persist { key: args.get(1) }))
-        .about("2.2.0", "Removes a key's TTL")
+        .doc("2.2.0", "Removes a key's TTL")
         .keys(&[KeySpec::one(1, &["RW", "update"])])
         .args(&[KEY]),
     Spec::new("type", 2, READONLY.and(FAST), |args| Ok(Command::Type { key: args.get(1) }))
-        .about("1.0.0", "Returns the type of a key's value")
+        .doc("1.0.0", "Returns the type of a key's value")
         .keys(&[KeySpec::one(1, &["RO"])])
         .args(&[KEY]),
     Spec::new("rename", 3, WRITE, |args| {
         Ok(Command::Rename { keys: Keys::plain(args.slice(1)), nx: false })
     })
-    .about("1.0.0", "Renames a key, overwriting any existing destination")
+    .doc("1.0.0", "Renames a key, overwriting any existing destination")
     .keys(&[KeySpec::one(1, &["RW", "access", "delete"]), KeySpec::one(2, &["OW", "update"])])
     .args(&[KEY, Arg::key("newkey", 1)]),
     Spec::new("renamenx", 3, WRITE.and(FAST), |args| {
         Ok(Command::Rename { keys: Keys::plain(args.slice(1)), nx: true })
     })
-    .about("1.0.0", "Renames a key only if the new name is not in use")
+    .doc("1.0.0", "Renames a key only if the new name is not in use")
     .keys(&[KeySpec::one(1, &["RW", "access", "delete"]), KeySpec::one(2, &["OW", "insert"])])
     .args(&[KEY, Arg::key("newkey", 1)]),
     Spec::new("copy", -3, WRITE.and(DENYOOM), copy)
-        .about("6.2.0", "Copies a key's value and TTL to another key")
+        .doc("6.2.0", "Copies a key's value and TTL to another key")
         .complexity("O(N) with N the bytes of the value")
         .keys(&[KeySpec::one(1, &["RO", "access"]), KeySpec::one(2, &["OW", "update"])])
         .args(&[
@@ -190,19 +190,19 @@ pub(super) const SPECS: &[Spec] = &[
             Arg::pure_token("REPLACE").optional(),
         ]),
     Spec::new("dump", 2, READONLY, |args| Ok(Command::Dump { key: args.get(1) }))
-        .about("2.6.0", "Serialises a key's value in the Redis RDB format")
+        .doc("2.6.0", "Serialises a key's value in the Redis RDB format")
         .complexity("O(N) with N the bytes of the value")
         .tips(&["nondeterministic_output"])
         .keys(&[KeySpec::one(1, &["RO", "access"])])
         .args(&[KEY]),
     Spec::new("restore", -4, WRITE.and(DENYOOM), restore)
-        .about("2.6.0", "Creates a key from a DUMP payload")
+        .doc("2.6.0", "Creates a key from a DUMP payload")
         .complexity("O(N log N) with N the elements of a sorted set, O(N) for other types")
         .categories(&["keyspace", "dangerous"])
         .keys(&[KeySpec::one(1, &["OW", "update"])])
         .args(RESTORE),
     Spec::new("restore-asking", -4, WRITE.and(DENYOOM).and(ASKING), restore)
-        .about("3.0.0", "Creates a key from a DUMP payload during slot migration")
+        .doc("3.0.0", "Creates a key from a DUMP payload during slot migration")
         .complexity("O(N log N) with N the elements of a sorted set, O(N) for other types")
         .categories(&["keyspace", "dangerous"])
         .keys(&[KeySpec::one(1, &["OW", "update"])])
@@ -210,11 +210,11 @@ pub(super) const SPECS: &[Spec] = &[
     Spec::new("move", 3, WRITE.and(FAST), |args| {
         Ok(Command::Move { key: args.get(1), db: database(args.get(2))? })
     })
-    .about("1.0.0", "Moves a key to another database")
+    .doc("1.0.0", "Moves a key to another database")
     .keys(&[KeySpec::one(1, &["RW", "access", "update"])])
     .args(&[KEY, Arg::integer("db")]),
     Spec::new("keys", 2, READONLY, |args| Ok(Command::Keys { pattern: args.get(1) }))
-        .about("1.0.0", "Returns all keys that match a glob pattern")
+        .doc("1.0.0", "Returns all keys that match a glob pattern")
         .complexity("O(N) with N the number of keys in the database")
         .categories(&["keyspace", "dangerous"])
         .tips(&["request_policy:all_shards", "nondeterministic_output_order"])
@@ -231,7 +231,7 @@ pub(super) const SPECS: &[Spec] = &[
         })?;
         Ok(Command::Scan(Scan { slot, ..scan }))
     })
-    .about("2.8.0", "Iterates over the keys of the database with a cursor")
+    .doc("2.8.0", "Iterates over the keys of the database with a cursor")
     .complexity("O(1) per call, O(N) for a full iteration")
     .tips(&["nondeterministic_output", "request_policy:special"])
     .args(&[
@@ -241,7 +241,7 @@ pub(super) const SPECS: &[Spec] = &[
         Arg::string("type").after("TYPE").optional().since("6.0.0"),
     ]),
     Spec::new("keytree", -1, ADMIN.and(READONLY), keytree)
-        .about("7.2.4", "Summarises the keys under a prefix, grouped by the next name segment")
+        .doc("7.2.4", "Summarises the keys under a prefix, grouped by the next name segment")
         .complexity("O(N) with N the number of keys in the database")
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"])
         .args(&[
@@ -250,11 +250,11 @@ pub(super) const SPECS: &[Spec] = &[
             Arg::integer("count").after("COUNT").optional(),
         ]),
     Spec::new("randomkey", 1, READONLY, |_| Ok(Command::RandomKey))
-        .about("1.0.0", "Returns a random key")
+        .doc("1.0.0", "Returns a random key")
         .tips(&["request_policy:all_shards", "nondeterministic_output"]),
     Spec::container("object", "2.2.3", "Inspects the internals of a key", OBJECT),
     Spec::new("wait", 3, NOSCRIPT, wait)
-        .about("3.0.0", "Blocks until replicas have acknowledged the connection's writes")
+        .doc("3.0.0", "Blocks until replicas have acknowledged the connection's writes")
         .categories(&["connection"])
         .tips(&["request_policy:all_shards", "response_policy:agg_min"])
         .args(&[Arg::integer("numreplicas"), Arg::integer("timeout")]),
@@ -264,61 +264,61 @@ const OBJECT: &[Spec] = &[
     Spec::new("object|encoding", 3, READONLY, |args| {
         Ok(Command::Object(ObjectCommand::Encoding { key: args.get(2) }))
     })
-    .about("2.2.3", "Returns the encoding of a key's value")
+    .doc("2.2.3", "Returns the encoding of a key's value")
     .tips(&["nondeterministic_output"])
     .keys(&[KeySpec::one(2, &["RO"])])
     .args(&[KEY]),
     Spec::new("object|freq", 3, READONLY, |args| {
         Ok(Command::Object(ObjectCommand::Freq { key: args.get(2) }))
     })
-    .about("4.0.0", "Returns a key's logarithmic access frequency")
+    .doc("4.0.0", "Returns a key's logarithmic access frequency")
     .tips(&["nondeterministic_output"])
     .keys(&[KeySpec::one(2, &["RO"])])
     .args(&[KEY]),
     Spec::new("object|idletime", 3, READONLY, |args| {
         Ok(Command::Object(ObjectCommand::IdleTime { key: args.get(2) }))
     })
-    .about("2.2.3", "Returns the number of seconds since a key was last accessed")
+    .doc("2.2.3", "Returns the number of seconds since a key was last accessed")
     .tips(&["nondeterministic_output"])
     .keys(&[KeySpec::one(2, &["RO"])])
     .args(&[KEY]),
     Spec::new("object|refcount", 3, READONLY, |args| {
         Ok(Command::Object(ObjectCommand::RefCount { key: args.get(2) }))
     })
-    .about("2.2.3", "Returns the reference count of a key's value")
+    .doc("2.2.3", "Returns the reference count of a key's value")
     .tips(&["nondeterministic_output"])
     .keys(&[KeySpec::one(2, &["RO"])])
     .args(&[KEY]),
     Spec::new("object|version", 3, READONLY, |args| {
         Ok(Command::Object(ObjectCommand::Version { key: args.get(2) }))
     })
-    .about("7.2.4", "Returns a key's version, which increases with every write")
+    .doc("7.2.4", "Returns a key's version, which increases with every write")
     .keys(&[KeySpec::one(2, &["RO"])])
     .args(&[KEY]),
     Spec::new("object|help", 2, LOADING.and(STALE), |_| Ok(Command::Object(ObjectCommand::Help)))
-        .about("6.2.0", "Lists the subcommands with their syntax"),
+        .doc("6.2.0", "Lists the subcommands with their syntax"),
 ];
 
 /// The transaction commands.
 pub(super) const TRANSACTIONS: &[Spec] = &[
     Spec::new("multi", 1, ANYTIME.and(FAST).and(ALLOW_BUSY), |_| Ok(Command::Multi))
-        .about("1.2.0", "Starts a transaction"),
+        .doc("1.2.0", "Starts a transaction"),
     Spec::new("exec", 1, ANYTIME.and(SKIP_SLOWLOG), |_| Ok(Command::Exec))
-        .about("1.2.0", "Executes the commands queued in a transaction")
+        .doc("1.2.0", "Executes the commands queued in a transaction")
         .complexity("Depends on the queued commands"),
     Spec::new("discard", 1, ANYTIME.and(FAST).and(ALLOW_BUSY), |_| Ok(Command::Discard))
-        .about("2.0.0", "Aborts a transaction and discards its queued commands")
+        .doc("2.0.0", "Aborts a transaction and discards its queued commands")
         .complexity("O(N) with N the number of queued commands"),
     Spec::new("watch", -2, ANYTIME.and(FAST).and(ALLOW_BUSY), |args| {
         Ok(Command::Watch { keys: Keys::plain(args.slice(1)) })
     })
-    .about("2.2.0", "Watches keys, so that EXEC aborts if any of them changes")
+    .doc("2.2.0", "Watches keys, so that EXEC aborts if any of them changes")
     .complexity("O(N) with N the number of keys")
     .keys(&[KeySpec::to_end(1, 1, &["RO"])])
     .not_routed_by_key()
     .args(&[KEY.multiple()]),
     Spec::new("unwatch", 1, ANYTIME.and(FAST).and(ALLOW_BUSY), |_| Ok(Command::Unwatch))
-        .about("2.2.0", "Stops watching all keys"),
+        .doc("2.2.0", "Stops watching all keys"),
 ];
 
 /// The maximum number of databases.
@@ -344,7 +344,7 @@ fn expire_condition(options: Args<'_>) -> Result<ExpireCondition, CommandError> 
             _ if is(token, "XX") => xx = true,
             _ if is(token, "GT") => gt = true,
             _ if is(token, "LT") => lt = true,
-            _ => return Err(CommandError::quoting("ERR Unsupported option {}", token)),
+            _ => return Err(CommandError::with_argument("ERR Unsupported option {}", token)),
         }
     }
     match (nx, xx, gt, lt) {

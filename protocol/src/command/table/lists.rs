@@ -52,50 +52,50 @@ const ENDS: &[Arg] = &[Arg::pure_token("LEFT"), Arg::pure_token("RIGHT")];
 
 pub(super) const SPECS: &[Spec] = &[
     Spec::new("lpush", -3, WRITE.and(DENYOOM).and(FAST), |args| push(args, End::First, false))
-        .about("1.0.0", "Inserts elements at the head of a list")
+        .doc("1.0.0", "Inserts elements at the head of a list")
         .complexity("O(log N) for each element")
         .keys(&[KeySpec::one(1, &["RW", "insert"])])
         .args(&[KEY, ELEMENTS]),
     Spec::new("rpush", -3, WRITE.and(DENYOOM).and(FAST), |args| push(args, End::Last, false))
-        .about("1.0.0", "Inserts elements at the tail of a list")
+        .doc("1.0.0", "Inserts elements at the tail of a list")
         .complexity("O(log N) for each element")
         .keys(&[KeySpec::one(1, &["RW", "insert"])])
         .args(&[KEY, ELEMENTS]),
     Spec::new("lpushx", -3, WRITE.and(DENYOOM).and(FAST), |args| push(args, End::First, true))
-        .about("2.2.0", "Inserts elements at the head of a list only if it exists")
+        .doc("2.2.0", "Inserts elements at the head of a list only if it exists")
         .complexity("O(log N) for each element")
         .keys(&[KeySpec::one(1, &["RW", "insert"])])
         .args(&[KEY, ELEMENTS]),
     Spec::new("rpushx", -3, WRITE.and(DENYOOM).and(FAST), |args| push(args, End::Last, true))
-        .about("2.2.0", "Inserts elements at the tail of a list only if it exists")
+        .doc("2.2.0", "Inserts elements at the tail of a list only if it exists")
         .complexity("O(log N) for each element")
         .keys(&[KeySpec::one(1, &["RW", "insert"])])
         .args(&[KEY, ELEMENTS]),
     Spec::new("lpop", -2, WRITE.and(FAST), |args| pop(args, End::First, "lpop"))
-        .about("1.0.0", "Removes and returns elements from the head of a list")
+        .doc("1.0.0", "Removes and returns elements from the head of a list")
         .complexity("O(log N) for each element")
         .keys(&[KeySpec::one(1, &["RW", "access", "delete"])])
         .args(&[KEY, COUNT]),
     Spec::new("rpop", -2, WRITE.and(FAST), |args| pop(args, End::Last, "rpop"))
-        .about("1.0.0", "Removes and returns elements from the tail of a list")
+        .doc("1.0.0", "Removes and returns elements from the tail of a list")
         .complexity("O(log N) for each element")
         .keys(&[KeySpec::one(1, &["RW", "access", "delete"])])
         .args(&[KEY, COUNT]),
     Spec::new("llen", 2, READONLY.and(FAST), |args| with_key(args, ListCommand::Len))
-        .about("1.0.0", "Returns the length of a list")
+        .doc("1.0.0", "Returns the length of a list")
         .keys(&[KeySpec::one(1, &["RO"])])
         .args(&[KEY]),
     Spec::new("lindex", 3, READONLY, |args| {
         with_key(args, ListCommand::Get { index: args.get(2) })
     })
-    .about("1.0.0", "Returns the list element at an index")
+    .doc("1.0.0", "Returns the list element at an index")
     .complexity("O(log N)")
     .keys(&[KeySpec::one(1, &["RO", "access"])])
     .args(&[KEY, Arg::integer("index")]),
     Spec::new("lset", 4, WRITE.and(DENYOOM), |args| {
         with_key(args, ListCommand::Set { index: args.get(2), element: args.get(3) })
     })
-    .about("1.0.0", "Sets the list element at an index")
+    .doc("1.0.0", "Sets the list element at an index")
     .complexity("O(log N)")
     .keys(&[KeySpec::one(1, &["RW", "update"])])
     .args(&[KEY, Arg::integer("index"), ELEMENT]),
@@ -103,7 +103,7 @@ pub(super) const SPECS: &[Spec] = &[
         let (start, stop) = range(args)?;
         with_key(args, ListCommand::Range { start, stop })
     })
-    .about("1.0.0", "Returns the list elements in an index range")
+    .doc("1.0.0", "Returns the list elements in an index range")
     .complexity("O(log N + M) with M the elements read")
     .keys(&[KeySpec::one(1, &["RO", "access"])])
     .args(&[KEY, Arg::integer("start"), Arg::integer("stop")]),
@@ -111,14 +111,14 @@ pub(super) const SPECS: &[Spec] = &[
         let (start, stop) = range(args)?;
         with_key(args, ListCommand::Trim { start, stop })
     })
-    .about("1.0.0", "Trims a list to an index range")
+    .doc("1.0.0", "Trims a list to an index range")
     .complexity("O(log N + M) with M the elements removed")
     .keys(&[KeySpec::one(1, &["RW", "delete"])])
     .args(&[KEY, Arg::integer("start"), Arg::integer("stop")]),
     Spec::new("lrem", 4, WRITE, |args| {
         with_key(args, ListCommand::Remove { count: integer(args.get(2))?, element: args.get(3) })
     })
-    .about("1.0.0", "Removes occurrences of an element from a list")
+    .doc("1.0.0", "Removes occurrences of an element from a list")
     .complexity("O(N) with N the elements of the list")
     .keys(&[KeySpec::one(1, &["RW", "delete"])])
     .args(&[KEY, Arg::integer("count"), ELEMENT]),
@@ -126,7 +126,7 @@ pub(super) const SPECS: &[Spec] = &[
         let after = choice(args.get(2), &[("BEFORE", false), ("AFTER", true)])?;
         with_key(args, ListCommand::Insert { after, pivot: args.get(3), element: args.get(4) })
     })
-    .about("2.2.0", "Inserts an element before or after a pivot element of a list")
+    .doc("2.2.0", "Inserts an element before or after a pivot element of a list")
     .complexity("O(N) with N the elements before the pivot")
     .keys(&[KeySpec::one(1, &["RW", "insert"])])
     .args(&[
@@ -136,7 +136,7 @@ pub(super) const SPECS: &[Spec] = &[
         ELEMENT,
     ]),
     Spec::new("lpos", -3, READONLY, find)
-        .about("6.0.6", "Returns the indices at which an element occurs in a list")
+        .doc("6.0.6", "Returns the indices at which an element occurs in a list")
         .complexity("O(N) with N the elements of the list")
         .keys(&[KeySpec::one(1, &["RO", "access"])])
         .args(&[
@@ -150,7 +150,7 @@ pub(super) const SPECS: &[Spec] = &[
         let (keys, block_ms) = (Keys::plain(args.slice(1)), None);
         Ok(Command::ListMove { keys, from: End::Last, to: End::First, block_ms })
     })
-    .about("1.2.0", "Moves the tail of one list to the head of another")
+    .doc("1.2.0", "Moves the tail of one list to the head of another")
     .complexity("O(log N)")
     .deprecated("6.2.0", "`LMOVE` with the `RIGHT` and `LEFT` arguments")
     .keys(&[KeySpec::one(1, &["RW", "access", "delete"]), KeySpec::one(2, &["RW", "insert"])])
@@ -159,7 +159,7 @@ pub(super) const SPECS: &[Spec] = &[
         let (from, to) = (end(args.get(3))?, end(args.get(4))?);
         Ok(Command::ListMove { keys: Keys::plain(args.range(1..3)), from, to, block_ms: None })
     })
-    .about("6.2.0", "Pops an element from one list and pushes it onto another")
+    .doc("6.2.0", "Pops an element from one list and pushes it onto another")
     .complexity("O(log N)")
     .keys(&[KeySpec::one(1, &["RW", "access", "delete"]), KeySpec::one(2, &["RW", "insert"])])
     .args(&[
@@ -169,7 +169,7 @@ pub(super) const SPECS: &[Spec] = &[
         Arg::one_of("whereto", ENDS),
     ]),
     Spec::new("lmpop", -4, WRITE, |args| multi_pop(args, 1, false))
-        .about("7.0.0", "Pops elements from the first non-empty list")
+        .doc("7.0.0", "Pops elements from the first non-empty list")
         .complexity("O(N + log M) with N the number of keys and M the elements of the list")
         .keys(&[KeySpec::counted(1, 1, &["RW", "access", "delete"])])
         .args(&[
@@ -179,13 +179,13 @@ pub(super) const SPECS: &[Spec] = &[
             Arg::integer("count").after("COUNT").optional(),
         ]),
     Spec::new("blpop", -3, WRITE.and(BLOCKING), |args| blocking_pop(args, End::First, false))
-        .about("2.0.0", "Pops the head of the first non-empty list, blocking if all are empty")
+        .doc("2.0.0", "Pops the head of the first non-empty list, blocking if all are empty")
         .complexity("O(N) with N the number of keys")
         .keys(BLOCKING_POP_KEYS)
         .not_routed_by_key()
         .args(&[KEY.multiple(), TIMEOUT]),
     Spec::new("brpop", -3, WRITE.and(BLOCKING), |args| blocking_pop(args, End::Last, false))
-        .about("2.0.0", "Pops the tail of the first non-empty list, blocking if all are empty")
+        .doc("2.0.0", "Pops the tail of the first non-empty list, blocking if all are empty")
         .complexity("O(N) with N the number of keys")
         .keys(BLOCKING_POP_KEYS)
         .not_routed_by_key()
@@ -194,7 +194,7 @@ pub(super) const SPECS: &[Spec] = &[
         let (keys, block_ms) = (Keys::plain(args.range(1..3)), timeout_seconds_as_ms(args.get(3))?);
         Ok(Command::ListMove { keys, from: End::Last, to: End::First, block_ms: Some(block_ms) })
     })
-    .about("2.2.0", "Moves the tail of one list to the head of another, blocking if empty")
+    .doc("2.2.0", "Moves the tail of one list to the head of another, blocking if empty")
     .complexity("O(log N)")
     .deprecated("6.2.0", "`BLMOVE` with the `RIGHT` and `LEFT` arguments")
     .keys(&[KeySpec::one(1, &["RW", "access", "delete"]), KeySpec::one(2, &["RW", "insert"])])
@@ -205,7 +205,7 @@ pub(super) const SPECS: &[Spec] = &[
         let (keys, block_ms) = (Keys::plain(args.range(1..3)), timeout_seconds_as_ms(args.get(5))?);
         Ok(Command::ListMove { keys, from, to, block_ms: Some(block_ms) })
     })
-    .about("6.2.0", "Moves an element between lists, blocking if the source is empty")
+    .doc("6.2.0", "Moves an element between lists, blocking if the source is empty")
     .complexity("O(log N)")
     .keys(&[KeySpec::one(1, &["RW", "access", "delete"]), KeySpec::one(2, &["RW", "insert"])])
     .not_routed_by_key()
@@ -217,7 +217,7 @@ pub(super) const SPECS: &[Spec] = &[
         TIMEOUT,
     ]),
     Spec::new("blmpop", -5, WRITE.and(BLOCKING), |args| multi_pop(args, 2, false))
-        .about("7.0.0", "Pops elements from the first non-empty list, blocking if all are empty")
+        .doc("7.0.0", "Pops elements from the first non-empty list, blocking if all are empty")
         .complexity("O(N + log M) with N the number of keys and M the elements of the list")
         .keys(&[KeySpec::counted(2, 1, &["RW", "access", "delete"])])
         .not_routed_by_key()

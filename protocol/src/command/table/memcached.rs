@@ -51,38 +51,38 @@ const REQUEST_TOKENS: Arg = Arg::string("request").multiple();
 
 pub(super) const SPECS: &[Spec] = &[
     Spec::new("mcget", -3, READONLY.and(FAST), |args| decode_key_request(args, false))
-        .about("7.2.4", "Internal: memcached get, gets, mg and me")
+        .doc("7.2.4", "Internal: memcached get, gets, mg and me")
         .keys(&[KeySpec::one(1, &["RO", "access"])])
         .args(&[KEY, REQUEST_TOKENS]),
     Spec::new("mcset", -4, WRITE.and(DENYOOM).and(FAST), |args| decode_key_request(args, true))
-        .about("7.2.4", "Internal: memcached storage commands, such as set, cas and ms")
+        .doc("7.2.4", "Internal: memcached storage commands, such as set, cas and ms")
         .keys(&[KeySpec::one(1, &["RW", "access", "update"])])
         .args(&[KEY, Arg::string("value"), REQUEST_TOKENS]),
     Spec::new("mctouch", -3, WRITE.and(FAST), |args| decode_key_request(args, false))
-        .about("7.2.4", "Internal: memcached touch, gat, gats and mg with a TTL update")
+        .doc("7.2.4", "Internal: memcached touch, gat, gats and mg with a TTL update")
         .keys(&[KeySpec::one(1, &["RW", "access", "update"])])
         .args(&[KEY, REQUEST_TOKENS]),
     Spec::new("mccount", -3, WRITE.and(DENYOOM).and(FAST), |args| decode_key_request(args, false))
-        .about("7.2.4", "Internal: memcached incr, decr and ma")
+        .doc("7.2.4", "Internal: memcached incr, decr and ma")
         .keys(&[KeySpec::one(1, &["RW", "access", "update"])])
         .args(&[KEY, REQUEST_TOKENS]),
     Spec::new("mcdelete", -3, WRITE.and(FAST), |args| decode_key_request(args, false))
-        .about("7.2.4", "Internal: memcached delete and md")
+        .doc("7.2.4", "Internal: memcached delete and md")
         .keys(&[KeySpec::one(1, &["RW", "delete"])])
         .args(&[KEY, REQUEST_TOKENS]),
     Spec::new("mcflush", -2, WRITE, flush)
-        .about("7.2.4", "Internal: memcached flush_all")
+        .doc("7.2.4", "Internal: memcached flush_all")
         .complexity("O(1)")
         .categories(&["keyspace", "dangerous"])
         .args(&[REQUEST_TOKENS]),
     Spec::new("mcstats", -2, ANYTIME, stats)
-        .about("7.2.4", "Internal: memcached stats")
+        .doc("7.2.4", "Internal: memcached stats")
         .args(&[REQUEST_TOKENS]),
     Spec::new("mcself", -2, ANYTIME.and(FAST), decode_control)
-        .about("7.2.4", "Internal: memcached version, quit, no-op and other control commands")
+        .doc("7.2.4", "Internal: memcached version, quit, no-op and other control commands")
         .args(&[REQUEST_TOKENS]),
     Spec::new("mcauth", -2, NOSCRIPT.and(FAST).and(NO_AUTH).and(ALLOW_BUSY), auth)
-        .about("7.2.4", "Internal: memcached authentication")
+        .doc("7.2.4", "Internal: memcached authentication")
         .args(&[REQUEST_TOKENS]),
 ];
 

@@ -86,85 +86,95 @@ const SORTED_COST: &str = "O(N log N) with N the members of all sets";
 const UNORDERED_TIPS: &[&str] = &["nondeterministic_output_order"];
 
 pub(super) const SETS: &[Spec] = &[
-    Spec::new("sinter", -2, READONLY, |args| plain(args, SetOperation::Inter, false))
-        .about("1.0.0", "Returns the intersection of sets")
+    Spec::new("sinter", -2, READONLY, |args| decode_set_merge(args, SetOperation::Inter, false))
+        .doc("1.0.0", "Returns the intersection of sets")
         .complexity(LINEAR_COST)
         .tips(UNORDERED_TIPS)
         .keys(READS)
         .args(&[KEY.multiple()]),
-    Spec::new("sinterstore", -3, WRITE.and(DENYOOM), |args| plain(args, SetOperation::Inter, true))
-        .about("1.0.0", "Stores the intersection of sets")
-        .complexity(LINEAR_COST)
-        .keys(&[KeySpec::one(1, &["RW", "update"]), KeySpec::to_end(2, 1, &["RO", "access"])])
-        .args(&[DESTINATION, SOURCES]),
+    Spec::new("sinterstore", -3, WRITE.and(DENYOOM), |args| {
+        decode_set_merge(args, SetOperation::Inter, true)
+    })
+    .doc("1.0.0", "Stores the intersection of sets")
+    .complexity(LINEAR_COST)
+    .keys(&[KeySpec::one(1, &["RW", "update"]), KeySpec::to_end(2, 1, &["RO", "access"])])
+    .args(&[DESTINATION, SOURCES]),
     Spec::new("sintercard", -3, READONLY, |args| count(args, false))
-        .about("7.0.0", "Returns the cardinality of the intersection of sets")
+        .doc("7.0.0", "Returns the cardinality of the intersection of sets")
         .complexity(LINEAR_COST)
         .keys(COUNTED)
         .args(&[NUMKEYS, KEY.multiple(), Arg::integer("limit").after("LIMIT").optional()]),
-    Spec::new("sunion", -2, READONLY, |args| plain(args, SetOperation::Union, false))
-        .about("1.0.0", "Returns the union of sets")
+    Spec::new("sunion", -2, READONLY, |args| decode_set_merge(args, SetOperation::Union, false))
+        .doc("1.0.0", "Returns the union of sets")
         .complexity(LINEAR_COST)
         .tips(UNORDERED_TIPS)
         .keys(READS)
         .args(&[KEY.multiple()]),
-    Spec::new("sunionstore", -3, WRITE.and(DENYOOM), |args| plain(args, SetOperation::Union, true))
-        .about("1.0.0", "Stores the union of sets")
-        .complexity(LINEAR_COST)
-        .keys(STORES)
-        .args(&[DESTINATION, SOURCES]),
-    Spec::new("sdiff", -2, READONLY, |args| plain(args, SetOperation::Diff, false))
-        .about("1.0.0", "Returns the difference between the first set and the others")
+    Spec::new("sunionstore", -3, WRITE.and(DENYOOM), |args| {
+        decode_set_merge(args, SetOperation::Union, true)
+    })
+    .doc("1.0.0", "Stores the union of sets")
+    .complexity(LINEAR_COST)
+    .keys(STORES)
+    .args(&[DESTINATION, SOURCES]),
+    Spec::new("sdiff", -2, READONLY, |args| decode_set_merge(args, SetOperation::Diff, false))
+        .doc("1.0.0", "Returns the difference between the first set and the others")
         .complexity(LINEAR_COST)
         .tips(UNORDERED_TIPS)
         .keys(READS)
         .args(&[KEY.multiple()]),
-    Spec::new("sdiffstore", -3, WRITE.and(DENYOOM), |args| plain(args, SetOperation::Diff, true))
-        .about("1.0.0", "Stores the difference between the first set and the others")
-        .complexity(LINEAR_COST)
-        .keys(STORES)
-        .args(&[DESTINATION, SOURCES]),
+    Spec::new("sdiffstore", -3, WRITE.and(DENYOOM), |args| {
+        decode_set_merge(args, SetOperation::Diff, true)
+    })
+    .doc("1.0.0", "Stores the difference between the first set and the others")
+    .complexity(LINEAR_COST)
+    .keys(STORES)
+    .args(&[DESTINATION, SOURCES]),
 ];
 
 pub(super) const SORTED: &[Spec] = &[
-    Spec::new("zinter", -3, READONLY, |args| scored(args, SetOperation::Inter, "zinter"))
-        .about("6.2.0", "Returns the intersection of sorted sets")
-        .complexity(SORTED_COST)
-        .keys(COUNTED)
-        .args(&[NUMKEYS, KEY.multiple(), WEIGHTS, AGGREGATE, WITH_SCORES]),
-    Spec::new("zinterstore", -4, WRITE.and(DENYOOM), |args| {
-        scored(args, SetOperation::Inter, "zinterstore")
+    Spec::new("zinter", -3, READONLY, |args| {
+        decode_sorted_merge(args, SetOperation::Inter, "zinter")
     })
-    .about("2.0.0", "Stores the intersection of sorted sets")
+    .doc("6.2.0", "Returns the intersection of sorted sets")
+    .complexity(SORTED_COST)
+    .keys(COUNTED)
+    .args(&[NUMKEYS, KEY.multiple(), WEIGHTS, AGGREGATE, WITH_SCORES]),
+    Spec::new("zinterstore", -4, WRITE.and(DENYOOM), |args| {
+        decode_sorted_merge(args, SetOperation::Inter, "zinterstore")
+    })
+    .doc("2.0.0", "Stores the intersection of sorted sets")
     .complexity(SORTED_COST)
     .keys(STORES_COUNTED)
     .args(&[DESTINATION, NUMKEYS, SOURCES, WEIGHTS, AGGREGATE]),
     Spec::new("zintercard", -3, READONLY, |args| count(args, true))
-        .about("7.0.0", "Returns the cardinality of the intersection of sorted sets")
+        .doc("7.0.0", "Returns the cardinality of the intersection of sorted sets")
         .complexity(LINEAR_COST)
         .keys(COUNTED)
         .args(&[NUMKEYS, KEY.multiple(), Arg::integer("limit").after("LIMIT").optional()]),
-    Spec::new("zunion", -3, READONLY, |args| scored(args, SetOperation::Union, "zunion"))
-        .about("6.2.0", "Returns the union of sorted sets")
-        .complexity(SORTED_COST)
-        .keys(COUNTED)
-        .args(&[NUMKEYS, KEY.multiple(), WEIGHTS, AGGREGATE, WITH_SCORES]),
-    Spec::new("zunionstore", -4, WRITE.and(DENYOOM), |args| {
-        scored(args, SetOperation::Union, "zunionstore")
+    Spec::new("zunion", -3, READONLY, |args| {
+        decode_sorted_merge(args, SetOperation::Union, "zunion")
     })
-    .about("2.0.0", "Stores the union of sorted sets")
+    .doc("6.2.0", "Returns the union of sorted sets")
+    .complexity(SORTED_COST)
+    .keys(COUNTED)
+    .args(&[NUMKEYS, KEY.multiple(), WEIGHTS, AGGREGATE, WITH_SCORES]),
+    Spec::new("zunionstore", -4, WRITE.and(DENYOOM), |args| {
+        decode_sorted_merge(args, SetOperation::Union, "zunionstore")
+    })
+    .doc("2.0.0", "Stores the union of sorted sets")
     .complexity(SORTED_COST)
     .keys(STORES_COUNTED)
     .args(&[DESTINATION, NUMKEYS, SOURCES, WEIGHTS, AGGREGATE]),
-    Spec::new("zdiff", -3, READONLY, |args| scored(args, SetOperation::Diff, "zdiff"))
-        .about("6.2.0", "Returns the difference between the first sorted set and the others")
+    Spec::new("zdiff", -3, READONLY, |args| decode_sorted_merge(args, SetOperation::Diff, "zdiff"))
+        .doc("6.2.0", "Returns the difference between the first sorted set and the others")
         .complexity(SORTED_COST)
         .keys(COUNTED)
         .args(&[NUMKEYS, KEY.multiple(), WITH_SCORES]),
     Spec::new("zdiffstore", -4, WRITE.and(DENYOOM), |args| {
-        scored(args, SetOperation::Diff, "zdiffstore")
+        decode_sorted_merge(args, SetOperation::Diff, "zdiffstore")
     })
-    .about("6.2.0", "Stores the difference between the first sorted set and the others")
+    .doc("6.2.0", "Stores the difference between the first sorted set and the others")
     .complexity(SORTED_COST)
     .keys(STORES_COUNTED)
     .args(&[DESTINATION, NUMKEYS, SOURCES]),
@@ -184,7 +194,7 @@ fn merge<'a>(args: Args<'a>, keys: Keys<'a>, stores: bool, operation: SetOperati
     }
 }
 
-fn plain(args: Args<'_>, operation: SetOperation, stores: bool) -> Decoded<'_> {
+fn decode_set_merge(args: Args<'_>, operation: SetOperation, stores: bool) -> Decoded<'_> {
     Ok(Command::Merge(merge(args, Keys::plain(args.slice(1)), stores, operation)))
 }
 
@@ -211,7 +221,11 @@ fn count(args: Args<'_>, sorted: bool) -> Decoded<'_> {
     }))
 }
 
-fn scored<'a>(args: Args<'a>, operation: SetOperation, name: &'static str) -> Decoded<'a> {
+fn decode_sorted_merge<'a>(
+    args: Args<'a>,
+    operation: SetOperation,
+    name: &'static str,
+) -> Decoded<'a> {
     let stores = name.ends_with("store");
     let at = if stores { 2 } else { 1 };
     let sources = counted_keys(args, at, name)?;

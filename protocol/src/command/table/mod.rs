@@ -90,11 +90,12 @@ static ALL: ([Spec; COMMAND_COUNT], [Spec; SUBCOMMAND_COUNT]) = {
         let (name, categories, specs) = GROUPS[group];
         let mut row = 0;
         while row < specs.len() {
-            rows[at] = specs[row].numbered(at, name, categories);
+            rows[at] = specs[row].with_table_position(at, name, categories);
             let mut sub = 0;
             while sub < specs[row].subcommands.len() {
                 let spec = specs[row].subcommands[sub];
-                subcommands[sub_at] = spec.numbered(COMMAND_COUNT + sub_at, name, categories);
+                subcommands[sub_at] =
+                    spec.with_table_position(COMMAND_COUNT + sub_at, name, categories);
                 (sub, sub_at) = (sub + 1, sub_at + 1);
             }
             (row, at) = (row + 1, at + 1);

@@ -36,39 +36,39 @@ const SUBSCRIBE_FLAGS: Flags = ANYTIME.and(NOSCRIPT);
 
 pub(super) const SPECS: &[Spec] = &[
     Spec::new("subscribe", -2, SUBSCRIBE_FLAGS, |args| subscribe(Topic::Channel, args))
-        .about("2.0.0", "Subscribes to pub/sub channels")
+        .doc("2.0.0", "Subscribes to pub/sub channels")
         .complexity("O(N) with N the number of channels")
         .args(&[Arg::string("channel").multiple()]),
     Spec::new("unsubscribe", -1, SUBSCRIBE_FLAGS, |args| unsubscribe(Topic::Channel, args))
-        .about("2.0.0", "Unsubscribes from the given channels, or from all")
+        .doc("2.0.0", "Unsubscribes from the given channels, or from all")
         .complexity("O(N) with N the number of channels")
         .args(&[Arg::string("channel").optional().multiple()]),
     Spec::new("psubscribe", -2, SUBSCRIBE_FLAGS, |args| subscribe(Topic::Pattern, args))
-        .about("2.0.0", "Subscribes to the channels that match glob patterns")
+        .doc("2.0.0", "Subscribes to the channels that match glob patterns")
         .complexity("O(N) with N the number of patterns")
         .args(&[Arg::pattern("pattern").multiple()]),
     Spec::new("punsubscribe", -1, SUBSCRIBE_FLAGS, |args| unsubscribe(Topic::Pattern, args))
-        .about("2.0.0", "Unsubscribes from the given patterns, or from all")
+        .doc("2.0.0", "Unsubscribes from the given patterns, or from all")
         .complexity("O(N) with N the number of patterns")
         .args(&[Arg::pattern("pattern").optional().multiple()]),
     Spec::new("ssubscribe", -2, SUBSCRIBE_FLAGS, |args| subscribe(Topic::ShardChannel, args))
-        .about("7.0.0", "Subscribes to shard channels")
+        .doc("7.0.0", "Subscribes to shard channels")
         .complexity("O(N) with N the number of channels")
         .keys(&[KeySpec::to_end(1, 1, &["not_key"])])
         .not_routed_by_key()
         .args(&[Arg::string("shardchannel").multiple()]),
     Spec::new("sunsubscribe", -1, SUBSCRIBE_FLAGS, |args| unsubscribe(Topic::ShardChannel, args))
-        .about("7.0.0", "Unsubscribes from the given shard channels, or from all")
+        .doc("7.0.0", "Unsubscribes from the given shard channels, or from all")
         .complexity("O(N) with N the number of channels")
         .keys(&[KeySpec::to_end(1, 1, &["not_key"])])
         .not_routed_by_key()
         .args(&[Arg::string("shardchannel").optional().multiple()]),
     Spec::new("publish", 3, PUBLISH_FLAGS, |args| publish(Topic::Channel, args))
-        .about("2.0.0", "Publishes a message to a channel")
+        .doc("2.0.0", "Publishes a message to a channel")
         .complexity("O(N+M) with N the channel's subscribers and M the number of all patterns")
         .args(&[Arg::string("channel"), Arg::string("message")]),
     Spec::new("spublish", 3, PUBLISH_FLAGS, |args| publish(Topic::ShardChannel, args))
-        .about("7.0.0", "Publishes a message to a shard channel")
+        .doc("7.0.0", "Publishes a message to a shard channel")
         .complexity("O(N) with N the channel's subscribers")
         .keys(&[KeySpec::one(1, &["not_key"])])
         .not_routed_by_key()
@@ -78,25 +78,25 @@ pub(super) const SPECS: &[Spec] = &[
 
 const PUBSUB_COMMANDS: &[Spec] = &[
     Spec::new("pubsub|channels", -2, ANYTIME, |args| channels(Topic::Channel, args))
-        .about("2.8.0", "Lists the channels that have subscribers")
+        .doc("2.8.0", "Lists the channels that have subscribers")
         .complexity("O(N) with N the number of channels")
         .args(&[Arg::pattern("pattern").optional()]),
     Spec::new("pubsub|numsub", -2, ANYTIME, |args| numsub(Topic::Channel, args))
-        .about("2.8.0", "Returns the subscriber count of channels, excluding pattern subscribers")
+        .doc("2.8.0", "Returns the subscriber count of channels, excluding pattern subscribers")
         .complexity("O(N) with N the number of channels")
         .args(&[Arg::string("channel").optional().multiple()]),
     Spec::new("pubsub|numpat", 2, ANYTIME, |_| Ok(Command::PubSub(PubSubCommand::NumPat)))
-        .about("2.8.0", "Returns the number of patterns that have subscribers"),
+        .doc("2.8.0", "Returns the number of patterns that have subscribers"),
     Spec::new("pubsub|shardchannels", -2, ANYTIME, |args| channels(Topic::ShardChannel, args))
-        .about("7.0.0", "Lists the shard channels that have subscribers")
+        .doc("7.0.0", "Lists the shard channels that have subscribers")
         .complexity("O(N) with N the number of channels")
         .args(&[Arg::pattern("pattern").optional()]),
     Spec::new("pubsub|shardnumsub", -2, ANYTIME, |args| numsub(Topic::ShardChannel, args))
-        .about("7.0.0", "Returns the subscriber count of shard channels")
+        .doc("7.0.0", "Returns the subscriber count of shard channels")
         .complexity("O(N) with N the number of channels")
         .args(&[Arg::string("shardchannel").optional().multiple()]),
     Spec::new("pubsub|help", 2, LOADING.and(STALE), |_| Ok(Command::PubSub(PubSubCommand::Help)))
-        .about("6.2.0", "Lists the subcommands with their syntax"),
+        .doc("6.2.0", "Lists the subcommands with their syntax"),
 ];
 
 /// The channels that a request subscribes or publishes to, and whether they are patterns.
@@ -125,7 +125,7 @@ fn publish(topic: Topic, args: Args<'_>) -> Decoded<'_> {
 fn channels(topic: Topic, args: Args<'_>) -> Decoded<'_> {
     if args.len() > 3 {
         let text = "ERR unknown subcommand or wrong number of arguments for '{}'. Try PUBSUB HELP.";
-        return Err(CommandError::quoting(text, args.get(1)));
+        return Err(CommandError::with_argument(text, args.get(1)));
     }
     Ok(Command::PubSub(PubSubCommand::Channels { topic, pattern: args.try_get(2) }))
 }

@@ -54,22 +54,22 @@ pub enum ScriptRef<'a> {
 
 pub(super) const SPECS: &[Spec] = &[
     read_write_spec("eval", |args| eval(args, ScriptRef::Text, false))
-        .about("2.6.0", "Runs a Lua script")
+        .doc("2.6.0", "Runs a Lua script")
         .args(EVAL_ARGS),
     read_write_spec("evalsha", |args| eval(args, ScriptRef::Sha1, false))
-        .about("2.6.0", "Runs a cached Lua script by its SHA-1 digest")
+        .doc("2.6.0", "Runs a cached Lua script by its SHA-1 digest")
         .args(EVALSHA_ARGS),
     read_write_spec("fcall", |args| eval(args, ScriptRef::Function, false))
-        .about("7.0.0", "Calls a library function")
+        .doc("7.0.0", "Calls a library function")
         .args(FCALL_ARGS),
     read_only_spec("eval_ro", |args| eval(args, ScriptRef::Text, true))
-        .about("7.0.0", "Runs a read-only Lua script")
+        .doc("7.0.0", "Runs a read-only Lua script")
         .args(EVAL_ARGS),
     read_only_spec("evalsha_ro", |args| eval(args, ScriptRef::Sha1, true))
-        .about("7.0.0", "Runs a cached read-only Lua script by its SHA-1 digest")
+        .doc("7.0.0", "Runs a cached read-only Lua script by its SHA-1 digest")
         .args(EVALSHA_ARGS),
     read_only_spec("fcall_ro", |args| eval(args, ScriptRef::Function, true))
-        .about("7.0.0", "Calls a read-only library function")
+        .doc("7.0.0", "Calls a read-only library function")
         .args(FCALL_ARGS),
     Spec::container("script", "2.6.0", "Manages the Lua script cache", SCRIPT),
     Spec::container("function", "7.0.0", "Manages function libraries", functions::SUBCOMMANDS),
@@ -96,19 +96,19 @@ const SCRIPT: &[Spec] = &[
     Spec::new("script|load", 3, NOSCRIPT.and(STALE), |args| {
         Ok(Command::Script(ScriptCommand::Load { script: args.get(2) }))
     })
-    .about("2.6.0", "Adds a script to the script cache and returns its SHA-1 digest")
+    .doc("2.6.0", "Adds a script to the script cache and returns its SHA-1 digest")
     .complexity("O(N) with N the script's length")
     .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
     .args(&[Arg::string("script")]),
     Spec::new("script|exists", -3, NOSCRIPT, |args| {
         Ok(Command::Script(ScriptCommand::Exists { sha1s: args.slice(2) }))
     })
-    .about("2.6.0", "Checks whether scripts are in the script cache")
+    .doc("2.6.0", "Checks whether scripts are in the script cache")
     .complexity("O(N) with N the number of scripts")
     .tips(&["request_policy:all_shards", "response_policy:agg_logical_and"])
     .args(&[Arg::string("sha1").multiple()]),
     Spec::new("script|flush", -2, NOSCRIPT, flush)
-        .about("2.6.0", "Empties the script cache")
+        .doc("2.6.0", "Empties the script cache")
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
         .args(&[Arg::one_of("async", &[Arg::pure_token("ASYNC"), Arg::pure_token("SYNC")])
             .optional()
@@ -116,10 +116,10 @@ const SCRIPT: &[Spec] = &[
     Spec::new("script|kill", 2, NOSCRIPT.and(ALLOW_BUSY), |_| {
         Ok(Command::Script(ScriptCommand::Kill))
     })
-    .about("2.6.0", "Terminates the running script")
+    .doc("2.6.0", "Terminates the running script")
     .tips(&["request_policy:all_shards", "response_policy:one_succeeded"]),
     Spec::new("script|help", 2, LOADING.and(STALE), |_| Ok(Command::Script(ScriptCommand::Help)))
-        .about("5.0.0", "Lists the subcommands with their syntax"),
+        .doc("5.0.0", "Lists the subcommands with their syntax"),
 ];
 
 /// Decodes `command script numkeys key… arg…`.

@@ -36,44 +36,44 @@ const SENTINEL: &[Spec] = &[
     Spec::new("sentinel|get-master-addr-by-name", 3, LOADING.and(STALE), |_| {
         Ok(Command::Sentinel(SentinelCommand::Address))
     })
-    .about("2.8.4", "Returns the address through which the client reached this node")
+    .doc("2.8.4", "Returns the address through which the client reached this node")
     .args(NAME),
     Spec::new("sentinel|masters", 2, LOADING.and(STALE), |_| {
         Ok(Command::Sentinel(SentinelCommand::Masters))
     })
-    .about("2.8.4", "Lists this node as the only master"),
+    .doc("2.8.4", "Lists this node as the only master"),
     Spec::new("sentinel|master", 3, LOADING.and(STALE), |_| {
         Ok(Command::Sentinel(SentinelCommand::Master))
     })
-    .about("2.8.4", "Returns this node as the master of the given name")
+    .doc("2.8.4", "Returns this node as the master of the given name")
     .args(NAME),
     Spec::new("sentinel|sentinels", 3, LOADING.and(STALE), |_| {
         Ok(Command::Sentinel(SentinelCommand::Peers))
     })
-    .about("2.8.4", "Returns an empty list, because there are no other Sentinels")
+    .doc("2.8.4", "Returns an empty list, because there are no other Sentinels")
     .args(NAME),
     Spec::new("sentinel|replicas", 3, LOADING.and(STALE), |_| {
         Ok(Command::Sentinel(SentinelCommand::Peers))
     })
-    .about("5.0.0", "Returns an empty list, because every node serves every key")
+    .doc("5.0.0", "Returns an empty list, because every node serves every key")
     .args(NAME),
     Spec::new("sentinel|slaves", 3, LOADING.and(STALE), |_| {
         Ok(Command::Sentinel(SentinelCommand::Peers))
     })
-    .about("2.8.0", "Returns an empty list; alias of SENTINEL REPLICAS")
+    .doc("2.8.0", "Returns an empty list; alias of SENTINEL REPLICAS")
     .deprecated("5.0.0", "`SENTINEL REPLICAS`")
     .args(NAME),
     Spec::new("sentinel|ckquorum", 3, LOADING.and(STALE), |_| {
         Ok(Command::Sentinel(SentinelCommand::Quorum))
     })
-    .about("2.8.4", "Reports that the quorum is reachable")
+    .doc("2.8.4", "Reports that the quorum is reachable")
     .args(NAME),
     Spec::new("sentinel|myid", 2, LOADING.and(STALE), |_| {
         Ok(Command::Sentinel(SentinelCommand::MyId))
     })
-    .about("6.2.0", "Returns the ID of this node"),
+    .doc("6.2.0", "Returns the ID of this node"),
     Spec::new("sentinel|help", 2, LOADING.and(STALE), |_| {
         Ok(Command::Sentinel(SentinelCommand::Help))
     })
-    .about("6.2.0", "Lists the subcommands with their syntax"),
+    .doc("6.2.0", "Lists the subcommands with their syntax"),
 ];

@@ -122,7 +122,7 @@ pub(super) const SPECS: &[Spec] = &[
     Spec::new("flushdb", -1, WRITE, |args| {
         Ok(Command::FlushDb { mode: flush_mode(args.slice(1)).ok_or(CommandError::Syntax)? })
     })
-    .about("1.0.0", "Deletes all keys in the current database")
+    .doc("1.0.0", "Deletes all keys in the current database")
     .complexity("O(1) immediately, O(N) in the background")
     .categories(&["keyspace", "dangerous"])
     .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
@@ -130,51 +130,51 @@ pub(super) const SPECS: &[Spec] = &[
     Spec::new("flushall", -1, WRITE, |args| {
         Ok(Command::FlushAll { mode: flush_mode(args.slice(1)).ok_or(CommandError::Syntax)? })
     })
-    .about("1.0.0", "Deletes all keys in all databases")
+    .doc("1.0.0", "Deletes all keys in all databases")
     .complexity("O(1) immediately, O(N) in the background")
     .categories(&["keyspace", "dangerous"])
     .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
     .args(FLUSH_MODE),
     Spec::new("swapdb", 3, WRITE.and(FAST), swapdb)
-        .about("4.0.0", "Swaps the contents of two databases")
+        .doc("4.0.0", "Swaps the contents of two databases")
         .complexity("O(N) with N the watched keys of both databases")
         .categories(&["keyspace", "dangerous"])
         .args(&[Arg::integer("index1"), Arg::integer("index2")]),
     Spec::new("monitor", 1, ANYTIME.and(ADMIN), |_| Ok(Command::Monitor))
-        .about("1.0.0", "Streams every command that the server executes"),
+        .doc("1.0.0", "Streams every command that the server executes"),
     Spec::new("dbsize", 1, READONLY.and(FAST), |_| Ok(Command::DbSize))
-        .about("1.0.0", "Returns the number of keys in the current database")
+        .doc("1.0.0", "Returns the number of keys in the current database")
         .categories(&["keyspace"])
         .tips(&["request_policy:all_shards", "response_policy:agg_sum"]),
     Spec::new("info", -1, LOADING.and(STALE), |args| Ok(Command::Info { sections: args.slice(1) }))
-        .about("1.0.0", "Returns server information and statistics, by section")
+        .doc("1.0.0", "Returns server information and statistics, by section")
         .categories(&["dangerous"])
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"])
         .args(&[Arg::string("section").optional().multiple()]),
     Spec::new("gauges", 1, ANYTIME.and(ADMIN), |_| Ok(Command::Gauges))
-        .about("7.2.4", "Returns the latest metrics of each shard, as JSON")
+        .doc("7.2.4", "Returns the latest metrics of each shard, as JSON")
         .complexity("O(N) with N the number of shards")
         .tips(&["nondeterministic_output"]),
     Spec::new("time", 1, LOADING.and(STALE).and(FAST), |_| Ok(Command::Time))
-        .about("2.6.0", "Returns the server's current time")
+        .doc("2.6.0", "Returns the server's current time")
         .tips(&["nondeterministic_output"]),
     Spec::new("role", 1, ANYTIME.and(FAST), |_| Ok(Command::Role))
-        .about("2.8.12", "Returns the node's replication role")
+        .doc("2.8.12", "Returns the node's replication role")
         .categories(&["admin", "dangerous"]),
     Spec::new("save", 1, SAVE_FLAGS.and(NO_MULTI), |_| Ok(Command::Save))
-        .about("1.0.0", "Writes a snapshot and replies once it is on disk")
+        .doc("1.0.0", "Writes a snapshot and replies once it is on disk")
         .complexity("O(N) with N the number of keys"),
     Spec::new("bgsave", -1, SAVE_FLAGS, bgsave)
-        .about("1.0.0", "Writes a snapshot in the background")
+        .doc("1.0.0", "Writes a snapshot in the background")
         .args(&[Arg::pure_token("SCHEDULE").optional().since("3.2.2")]),
     Spec::new("bgrewriteaof", 1, SAVE_FLAGS, |_| Ok(Command::BgRewriteAof))
-        .about("1.0.0", "Compacts the append-only log by writing a snapshot in the background"),
+        .doc("1.0.0", "Compacts the append-only log by writing a snapshot in the background"),
     Spec::new("lastsave", 1, LOADING.and(STALE).and(FAST), |_| Ok(Command::LastSave))
-        .about("1.0.0", "Returns the Unix time of the last snapshot")
+        .doc("1.0.0", "Returns the Unix time of the last snapshot")
         .categories(&["admin", "dangerous"])
         .tips(&["nondeterministic_output"]),
     Spec::new("shutdown", -1, ANYTIME.and(ADMIN).and(NO_MULTI).and(ALLOW_BUSY), shutdown)
-        .about("1.0.0", "Shuts down the server")
+        .doc("1.0.0", "Shuts down the server")
         .args(&[
             Arg::one_of("nosave_save", &[Arg::pure_token("NOSAVE"), Arg::pure_token("SAVE")])
                 .optional(),
@@ -188,7 +188,7 @@ pub(super) const SPECS: &[Spec] = &[
     Spec::container("slowlog", "2.2.12", "Inspects the slow log", SLOWLOG),
     Spec::container("latency", "2.8.13", "Inspects latency statistics", LATENCY),
     Spec::new("command", -1, LOADING.and(STALE), |_| Ok(Command::Command(CommandCommand::All)))
-        .about("2.8.13", "Returns the metadata of all commands")
+        .doc("2.8.13", "Returns the metadata of all commands")
         .complexity("O(N) with N the number of commands")
         .categories(&["connection"])
         .tips(&["nondeterministic_output_order"])
@@ -196,13 +196,13 @@ pub(super) const SPECS: &[Spec] = &[
     Spec::new("hotkeys", -1, ADMIN.and(READONLY), |args| {
         Ok(Command::HotKeys { count: count(args)? })
     })
-    .about("7.2.4", "Lists the keys with more than 1 % of the last minute's traffic")
+    .doc("7.2.4", "Lists the keys with more than 1 % of the last minute's traffic")
     .tips(RANKING_TIPS)
     .args(COUNT),
     Spec::new("bigkeys", -1, ADMIN.and(READONLY), |args| {
         Ok(Command::BigKeys { count: count(args)? })
     })
-    .about("7.2.4", "Lists the keys that use the most memory")
+    .doc("7.2.4", "Lists the keys that use the most memory")
     .tips(RANKING_TIPS)
     .args(COUNT),
 ];
@@ -211,11 +211,11 @@ const CONFIG: &[Spec] = &[
     Spec::new("config|get", -3, ANYTIME.and(ADMIN), |args| {
         Ok(Command::Config(ConfigCommand::Get { patterns: args.slice(2) }))
     })
-    .about("2.0.0", "Returns the configuration parameters that match glob patterns")
+    .doc("2.0.0", "Returns the configuration parameters that match glob patterns")
     .complexity("O(N) with N the number of settings")
     .args(&[Arg::block("parameter", &[Arg::string("parameter")]).multiple()]),
     Spec::new("config|set", -4, ANYTIME.and(ADMIN), config_set)
-        .about("2.0.0", "Sets configuration parameters at runtime")
+        .doc("2.0.0", "Sets configuration parameters at runtime")
         .complexity("O(N) with N the number of settings")
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
         .args(&[Arg::block("parameter_value", &[Arg::string("parameter"), Arg::string("value")])
@@ -223,105 +223,105 @@ const CONFIG: &[Spec] = &[
     Spec::new("config|resetstat", 2, ANYTIME.and(ADMIN), |_| {
         Ok(Command::Config(ConfigCommand::ResetStat))
     })
-    .about("2.0.0", "Resets the statistics reported by INFO"),
+    .doc("2.0.0", "Resets the statistics reported by INFO"),
     Spec::new("config|rewrite", 2, ANYTIME.and(ADMIN), |_| {
         Ok(Command::Config(ConfigCommand::Rewrite))
     })
-    .about("2.8.0", "Saves the current settings to the configuration file"),
+    .doc("2.8.0", "Saves the current settings to the configuration file"),
     Spec::new("config|help", 2, LOADING.and(STALE), |_| Ok(Command::Config(ConfigCommand::Help)))
-        .about("5.0.0", "Lists the subcommands with their syntax"),
+        .doc("5.0.0", "Lists the subcommands with their syntax"),
 ];
 
 const MEMORY: &[Spec] = &[
     Spec::new("memory|usage", -3, READONLY, memory_usage)
-        .about("4.0.0", "Returns the memory used by a key and its value, in bytes")
+        .doc("4.0.0", "Returns the memory used by a key and its value, in bytes")
         .keys(&[KeySpec::one(2, &["RO"])])
         .args(&[KEY, Arg::integer("count").after("SAMPLES").optional()]),
     Spec::new("memory|stats", 2, Flags::NONE, |_| Ok(Command::Memory(MemoryCommand::Stats)))
-        .about("4.0.0", "Returns a breakdown of memory usage")
+        .doc("4.0.0", "Returns a breakdown of memory usage")
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"]),
     Spec::new("memory|map", 2, ADMIN.and(READONLY), |_| Ok(Command::Memory(MemoryCommand::Map)))
-        .about("7.2.4", "Returns the memory segments of each shard, as JSON")
+        .doc("7.2.4", "Returns the memory segments of each shard, as JSON")
         .complexity("O(N) with N the number of segments")
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"]),
     Spec::new("memory|forecast", 2, READONLY, |_| Ok(Command::Memory(MemoryCommand::Forecast)))
-        .about("7.2.4", "Returns each shard's hit-ratio curve for other memory limits, as JSON")
+        .doc("7.2.4", "Returns each shard's hit-ratio curve for other memory limits, as JSON")
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"]),
     Spec::new("memory|doctor", 2, Flags::NONE, |_| Ok(Command::Memory(MemoryCommand::Doctor)))
-        .about("4.0.0", "Reports memory problems, with advice")
+        .doc("4.0.0", "Reports memory problems, with advice")
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"]),
     Spec::new("memory|malloc-stats", 2, Flags::NONE, |_| {
         Ok(Command::Memory(MemoryCommand::MallocStats))
     })
-    .about("4.0.0", "Returns information about the memory allocator")
+    .doc("4.0.0", "Returns information about the memory allocator")
     .tips(&[
         "nondeterministic_output",
         "request_policy:all_shards",
         "response_policy:special",
     ]),
     Spec::new("memory|purge", 2, Flags::NONE, |_| Ok(Command::Memory(MemoryCommand::Purge)))
-        .about("4.0.0", "Releases a bounded amount of unused memory")
+        .doc("4.0.0", "Releases a bounded amount of unused memory")
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"]),
     Spec::new("memory|help", 2, LOADING.and(STALE), |_| Ok(Command::Memory(MemoryCommand::Help)))
-        .about("4.0.0", "Lists the subcommands with their syntax"),
+        .doc("4.0.0", "Lists the subcommands with their syntax"),
 ];
 
 const SLOWLOG: &[Spec] = &[
     Spec::new("slowlog|get", -2, ADMIN.and(LOADING).and(STALE), slowlog_get)
-        .about("2.2.12", "Returns the most recent slow log entries")
+        .doc("2.2.12", "Returns the most recent slow log entries")
         .complexity("O(N) with N the number of entries")
         .tips(&["request_policy:all_nodes", "nondeterministic_output"])
         .args(&[Arg::integer("count").optional()]),
     Spec::new("slowlog|len", 2, ADMIN.and(LOADING).and(STALE), |_| {
         Ok(Command::Slowlog(SlowlogCommand::Len))
     })
-    .about("2.2.12", "Returns the number of slow log entries")
+    .doc("2.2.12", "Returns the number of slow log entries")
     .tips(&["request_policy:all_nodes", "response_policy:agg_sum", "nondeterministic_output"]),
     Spec::new("slowlog|reset", 2, ADMIN.and(LOADING).and(STALE), |_| {
         Ok(Command::Slowlog(SlowlogCommand::Reset))
     })
-    .about("2.2.12", "Clears the slow log")
+    .doc("2.2.12", "Clears the slow log")
     .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
     Spec::new("slowlog|help", 2, LOADING.and(STALE), |_| {
         Ok(Command::Slowlog(SlowlogCommand::Help))
     })
-    .about("6.2.0", "Lists the subcommands with their syntax"),
+    .doc("6.2.0", "Lists the subcommands with their syntax"),
 ];
 
 const LATENCY: &[Spec] = &[
     Spec::new("latency|latest", 2, ANYTIME.and(ADMIN), |_| {
         Ok(Command::Latency(LatencyCommand::Latest))
     })
-    .about("2.8.13", "Returns the latest latency spike of each event")
+    .doc("2.8.13", "Returns the latest latency spike of each event")
     .tips(&["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"]),
     Spec::new("latency|history", 3, ANYTIME.and(ADMIN), |args| {
         Ok(Command::Latency(LatencyCommand::History { event: args.get(2) }))
     })
-    .about("2.8.13", "Returns the recorded latency spikes of an event")
+    .doc("2.8.13", "Returns the recorded latency spikes of an event")
     .tips(&["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"])
     .args(&[Arg::string("event")]),
     Spec::new("latency|reset", -2, ANYTIME.and(ADMIN), |args| {
         Ok(Command::Latency(LatencyCommand::Reset { events: args.slice(2) }))
     })
-    .about("2.8.13", "Clears the latency spikes of the given events, or of all")
+    .doc("2.8.13", "Clears the latency spikes of the given events, or of all")
     .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
     .args(&[Arg::string("event").optional().multiple()]),
     Spec::new("latency|histogram", -2, ANYTIME.and(ADMIN), |args| {
         Ok(Command::Latency(LatencyCommand::Histogram { commands: args.slice(2) }))
     })
-    .about("7.0.0", "Returns the latency histograms of commands")
+    .doc("7.0.0", "Returns the latency histograms of commands")
     .complexity("O(N) with N the number of commands")
     .tips(&["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"])
     .args(&[Arg::string("command").optional().multiple()]),
     Spec::new("latency|commands", 2, ANYTIME.and(ADMIN), |_| {
         Ok(Command::Latency(LatencyCommand::Commands))
     })
-    .about("7.0.0", "Returns each command's queueing and execution time, as JSON")
+    .doc("7.0.0", "Returns each command's queueing and execution time, as JSON")
     .tips(&["nondeterministic_output"]),
     Spec::new("latency|help", 2, LOADING.and(STALE), |_| {
         Ok(Command::Latency(LatencyCommand::Help))
     })
-    .about("2.8.13", "Lists the subcommands with their syntax"),
+    .doc("2.8.13", "Lists the subcommands with their syntax"),
 ];
 
 fn swapdb(args: Args<'_>) -> Decoded<'_> {

@@ -56,44 +56,44 @@ pub(super) const SPECS: &[Spec] = &[
     Spec::new("sadd", -3, WRITE.and(DENYOOM).and(FAST), |args| {
         with_key(args, SetCommand::Add { members: args.slice(2) })
     })
-    .about("1.0.0", "Adds members to a set")
+    .doc("1.0.0", "Adds members to a set")
     .complexity("O(log N) for each member")
     .keys(&[KeySpec::one(1, &["RW", "insert"])])
     .args(&[KEY, MEMBER.multiple()]),
     Spec::new("srem", -3, WRITE.and(FAST), |args| {
         with_key(args, SetCommand::Remove { members: args.slice(2) })
     })
-    .about("1.0.0", "Removes members from a set, and the key if none remain")
+    .doc("1.0.0", "Removes members from a set, and the key if none remain")
     .complexity("O(log N) for each member")
     .keys(&[KeySpec::one(1, &["RW", "delete"])])
     .args(&[KEY, MEMBER.multiple()]),
     Spec::new("smove", 4, WRITE.and(FAST), |args| {
         Ok(Command::SetMove { keys: Keys::plain(args.range(1..3)), member: args.get(3) })
     })
-    .about("1.0.0", "Moves a member from one set to another")
+    .doc("1.0.0", "Moves a member from one set to another")
     .complexity("O(log N)")
     .keys(&[KeySpec::one(1, &["RW", "access", "delete"]), KeySpec::one(2, &["RW", "insert"])])
     .args(&[Arg::key("source", 0), Arg::key("destination", 1), MEMBER]),
     Spec::new("sismember", 3, READONLY.and(FAST), |args| {
         with_key(args, SetCommand::IsMember { member: args.get(2) })
     })
-    .about("1.0.0", "Checks whether a value is a member of a set")
+    .doc("1.0.0", "Checks whether a value is a member of a set")
     .complexity("O(log N)")
     .keys(&[KeySpec::one(1, &["RO"])])
     .args(&[KEY, MEMBER]),
     Spec::new("smismember", -3, READONLY.and(FAST), |args| {
         with_key(args, SetCommand::AreMembers { members: args.slice(2) })
     })
-    .about("6.2.0", "Checks whether each of several values is a member of a set")
+    .doc("6.2.0", "Checks whether each of several values is a member of a set")
     .complexity("O(log N) for each member")
     .keys(&[KeySpec::one(1, &["RO", "access"])])
     .args(&[KEY, MEMBER.multiple()]),
     Spec::new("scard", 2, READONLY.and(FAST), |args| with_key(args, SetCommand::Len))
-        .about("1.0.0", "Returns the cardinality of a set")
+        .doc("1.0.0", "Returns the cardinality of a set")
         .keys(&[KeySpec::one(1, &["RO"])])
         .args(&[KEY]),
     Spec::new("smembers", 2, READONLY, |args| with_key(args, SetCommand::All))
-        .about("1.0.0", "Returns all members of a set")
+        .doc("1.0.0", "Returns all members of a set")
         .complexity("O(N) with N the members of the set")
         .tips(&["nondeterministic_output_order"])
         .keys(&[KeySpec::one(1, &["RO", "access"])])
@@ -101,7 +101,7 @@ pub(super) const SPECS: &[Spec] = &[
     Spec::new("spop", -2, WRITE.and(FAST), |args| {
         with_key(args, SetCommand::Pop { count: optional_count(args)? })
     })
-    .about("1.0.0", "Removes and returns random members of a set")
+    .doc("1.0.0", "Removes and returns random members of a set")
     .complexity("O(log N) for each member")
     .tips(&["nondeterministic_output"])
     .keys(&[KeySpec::one(1, &["RW", "access", "delete"])])
@@ -109,13 +109,13 @@ pub(super) const SPECS: &[Spec] = &[
     Spec::new("srandmember", -2, READONLY, |args| {
         with_key(args, SetCommand::Random { count: optional_signed_count(args)? })
     })
-    .about("1.0.0", "Returns random members of a set")
+    .doc("1.0.0", "Returns random members of a set")
     .complexity("O(log N) for each member")
     .tips(&["nondeterministic_output"])
     .keys(&[KeySpec::one(1, &["RO", "access"])])
     .args(&[KEY, Arg::integer("count").optional().since("2.6.0")]),
     Spec::new("sscan", -3, READONLY, |args| with_key(args, SetCommand::Scan(member_scan(args)?)))
-        .about("2.8.0", "Iterates over the members of a set with a cursor")
+        .doc("2.8.0", "Iterates over the members of a set with a cursor")
         .complexity("O(1) per call, O(N) for a full iteration")
         .tips(&["nondeterministic_output"])
         .keys(&[KeySpec::one(1, &["RO", "access"])])

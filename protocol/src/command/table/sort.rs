@@ -74,7 +74,7 @@ const OPTIONS: &[Arg] = &[
 
 pub(super) const SPECS: &[Spec] = &[
     Spec::new("sort", -2, WRITE.and(DENYOOM), |args| sort(args, true))
-        .about("1.0.0", "Sorts a list, set or sorted set, and returns or stores the result")
+        .doc("1.0.0", "Sorts a list, set or sorted set, and returns or stores the result")
         .complexity(COSTS)
         .categories(CATEGORIES)
         .keys(&[
@@ -84,7 +84,7 @@ pub(super) const SPECS: &[Spec] = &[
         ])
         .args(OPTIONS),
     Spec::new("sort_ro", -2, READONLY, |args| sort(args, false))
-        .about("7.0.0", "Sorts a list, set or sorted set; read-only SORT")
+        .doc("7.0.0", "Sorts a list, set or sorted set; read-only SORT")
         .complexity(COSTS)
         .categories(CATEGORIES)
         .keys(&[READS, PATTERNS])

@@ -15,7 +15,7 @@ use super::sets::{MemberScan, member_scan, optional_signed_count};
 #[allow(missing_docs, reason = "fields are named in the syntax above each variant")]
 pub enum SortedSetCommand<'a> {
     /// `ZADD key [NX|XX] [GT|LT] [CH] [INCR] (score member)…`
-    Add { rules: AddOptions, pairs: Args<'a> },
+    Add { options: AddOptions, pairs: Args<'a> },
     /// `ZREM key member…`
     Remove { members: Args<'a> },
     /// `ZSCORE key member`
@@ -183,7 +183,7 @@ const RANGE_COSTS: &str = "O(log N + M) with M the members read";
 
 pub(super) const SPECS: &[Spec] = &[
     Spec::new("zadd", -4, WRITE.and(DENYOOM).and(FAST), |args| add(args, AddOptions::default()))
-        .about("1.2.0", "Adds members to a sorted set, or updates their scores")
+        .doc("1.2.0", "Adds members to a sorted set, or updates their scores")
         .complexity("O(log N) for each member")
         .keys(&[KeySpec::one(1, &["RW", "update"])])
         .args(&[
@@ -201,63 +201,63 @@ pub(super) const SPECS: &[Spec] = &[
     Spec::new("zincrby", 4, WRITE.and(DENYOOM).and(FAST), |args| {
         add(args, AddOptions { increments: true, ..AddOptions::default() })
     })
-    .about("1.2.0", "Increments the score of a sorted set member")
+    .doc("1.2.0", "Increments the score of a sorted set member")
     .complexity("O(log N)")
     .keys(&[KeySpec::one(1, &["RW", "access", "update"])])
     .args(&[KEY, Arg::integer("increment"), MEMBER]),
     Spec::new("zrem", -3, WRITE.and(FAST), |args| {
         with_key(args, SortedSetCommand::Remove { members: args.slice(2) })
     })
-    .about("1.2.0", "Removes members from a sorted set, and the key if none remain")
+    .doc("1.2.0", "Removes members from a sorted set, and the key if none remain")
     .complexity("O(log N) for each member")
     .keys(DELETES)
     .args(&[KEY, MEMBER.multiple()]),
     Spec::new("zscore", 3, READONLY.and(FAST), |args| {
         with_key(args, SortedSetCommand::Score { member: args.get(2) })
     })
-    .about("1.2.0", "Returns the score of a sorted set member")
+    .doc("1.2.0", "Returns the score of a sorted set member")
     .complexity("O(log N)")
     .keys(READS)
     .args(&[KEY, MEMBER]),
     Spec::new("zmscore", -3, READONLY.and(FAST), |args| {
         with_key(args, SortedSetCommand::Scores { members: args.slice(2) })
     })
-    .about("6.2.0", "Returns the scores of one or more sorted set members")
+    .doc("6.2.0", "Returns the scores of one or more sorted set members")
     .complexity("O(log N) for each member")
     .keys(READS)
     .args(&[KEY, MEMBER.multiple()]),
     Spec::new("zcard", 2, READONLY.and(FAST), |args| with_key(args, SortedSetCommand::Len))
-        .about("1.2.0", "Returns the cardinality of a sorted set")
+        .doc("1.2.0", "Returns the cardinality of a sorted set")
         .keys(&[KeySpec::one(1, &["RO"])])
         .args(&[KEY]),
     Spec::new("zrank", -3, READONLY.and(FAST), |args| rank(args, false))
-        .about("2.0.0", "Returns a member's rank, by ascending score")
+        .doc("2.0.0", "Returns a member's rank, by ascending score")
         .complexity("O(log N)")
         .keys(READS)
         .args(&[KEY, MEMBER, Arg::pure_token("WITHSCORE").optional().since("7.2.0")]),
     Spec::new("zrevrank", -3, READONLY.and(FAST), |args| rank(args, true))
-        .about("2.0.0", "Returns a member's rank, by descending score")
+        .doc("2.0.0", "Returns a member's rank, by descending score")
         .complexity("O(log N)")
         .keys(READS)
         .args(&[KEY, MEMBER, Arg::pure_token("WITHSCORE").optional().since("7.2.0")]),
     Spec::new("zcount", 4, READONLY.and(FAST), |args| {
-        with_key(args, SortedSetCommand::Count(plain(args, RangeBy::Score)))
+        with_key(args, SortedSetCommand::Count(plain_range(args, RangeBy::Score)))
     })
-    .about("2.0.0", "Counts the sorted set members in a score range")
+    .doc("2.0.0", "Counts the sorted set members in a score range")
     .complexity("O(log N)")
     .keys(READS)
     .args(MIN_MAX),
     Spec::new("zlexcount", 4, READONLY.and(FAST), |args| {
-        with_key(args, SortedSetCommand::Count(plain(args, RangeBy::Lex)))
+        with_key(args, SortedSetCommand::Count(plain_range(args, RangeBy::Lex)))
     })
-    .about("2.8.9", "Counts the sorted set members in a lexicographic range")
+    .doc("2.8.9", "Counts the sorted set members in a lexicographic range")
     .complexity("O(log N)")
     .keys(READS)
     .args(MIN_MAX),
     Spec::new("zrange", -4, READONLY, |args| {
         with_key(args, SortedSetCommand::Range(range(args, 2, true)?))
     })
-    .about("1.2.0", "Returns the sorted set members in a rank, score or lexicographic range")
+    .doc("1.2.0", "Returns the sorted set members in a rank, score or lexicographic range")
     .complexity(RANGE_COSTS)
     .keys(READS)
     .args(&[
@@ -273,7 +273,7 @@ pub(super) const SPECS: &[Spec] = &[
         let range = range(args, 3, false)?;
         Ok(Command::RangeStore { keys: Keys::plain(args.range(1..3)), range })
     })
-    .about("6.2.0", "Stores a range of a sorted set in another key")
+    .doc("6.2.0", "Stores a range of a sorted set in another key")
     .complexity("O(log N + M) with M the members stored")
     .keys(&[KeySpec::one(1, &["OW", "update"]), KeySpec::one(2, &["RO", "access"])])
     .args(&[
@@ -286,72 +286,72 @@ pub(super) const SPECS: &[Spec] = &[
         LIMIT,
     ]),
     Spec::new("zrevrange", -4, READONLY, |args| legacy_range(args, RangeBy::Rank, true))
-        .about("1.2.0", "Returns the sorted set members in a rank range, in descending order")
+        .doc("1.2.0", "Returns the sorted set members in a rank range, in descending order")
         .complexity(RANGE_COSTS)
         .deprecated("6.2.0", "`ZRANGE` with the `REV` argument")
         .keys(READS)
         .args(&[KEY, Arg::integer("start"), Arg::integer("stop"), WITH_SCORES]),
     Spec::new("zrangebyscore", -4, READONLY, |args| legacy_range(args, RangeBy::Score, false))
-        .about("1.0.5", "Returns the sorted set members in a score range")
+        .doc("1.0.5", "Returns the sorted set members in a score range")
         .complexity(RANGE_COSTS)
         .deprecated("6.2.0", "`ZRANGE` with the `BYSCORE` argument")
         .keys(READS)
         .args(&[KEY, Arg::double("min"), Arg::double("max"), WITH_SCORES.since("2.0.0"), LIMIT]),
     Spec::new("zrevrangebyscore", -4, READONLY, |args| legacy_range(args, RangeBy::Score, true))
-        .about("2.2.0", "Returns the sorted set members in a score range, in descending order")
+        .doc("2.2.0", "Returns the sorted set members in a score range, in descending order")
         .complexity(RANGE_COSTS)
         .deprecated("6.2.0", "`ZRANGE` with the `REV` and `BYSCORE` arguments")
         .keys(READS)
         .args(&[KEY, Arg::double("max"), Arg::double("min"), WITH_SCORES, LIMIT]),
     Spec::new("zrangebylex", -4, READONLY, |args| legacy_range(args, RangeBy::Lex, false))
-        .about("2.8.9", "Returns the sorted set members in a lexicographic range")
+        .doc("2.8.9", "Returns the sorted set members in a lexicographic range")
         .complexity(RANGE_COSTS)
         .deprecated("6.2.0", "`ZRANGE` with the `BYLEX` argument")
         .keys(READS)
         .args(&[KEY, Arg::string("min"), Arg::string("max"), LIMIT]),
     Spec::new("zrevrangebylex", -4, READONLY, |args| legacy_range(args, RangeBy::Lex, true))
-        .about("2.8.9", "Returns the members in a lexicographic range, in descending order")
+        .doc("2.8.9", "Returns the members in a lexicographic range, in descending order")
         .complexity(RANGE_COSTS)
         .deprecated("6.2.0", "`ZRANGE` with the `REV` and `BYLEX` arguments")
         .keys(READS)
         .args(&[KEY, Arg::string("max"), Arg::string("min"), LIMIT]),
     Spec::new("zremrangebyrank", 4, WRITE, |args| {
-        with_key(args, SortedSetCommand::RemoveRange(plain(args, RangeBy::Rank)))
+        with_key(args, SortedSetCommand::RemoveRange(plain_range(args, RangeBy::Rank)))
     })
-    .about("2.0.0", "Removes the sorted set members in a rank range")
+    .doc("2.0.0", "Removes the sorted set members in a rank range")
     .complexity("O(log N + M) with M the members removed")
     .keys(DELETES)
     .args(&[KEY, Arg::integer("start"), Arg::integer("stop")]),
     Spec::new("zremrangebyscore", 4, WRITE, |args| {
-        with_key(args, SortedSetCommand::RemoveRange(plain(args, RangeBy::Score)))
+        with_key(args, SortedSetCommand::RemoveRange(plain_range(args, RangeBy::Score)))
     })
-    .about("1.2.0", "Removes the sorted set members in a score range")
+    .doc("1.2.0", "Removes the sorted set members in a score range")
     .complexity("O(log N + M) with M the members removed")
     .keys(DELETES)
     .args(MIN_MAX),
     Spec::new("zremrangebylex", 4, WRITE, |args| {
-        with_key(args, SortedSetCommand::RemoveRange(plain(args, RangeBy::Lex)))
+        with_key(args, SortedSetCommand::RemoveRange(plain_range(args, RangeBy::Lex)))
     })
-    .about("2.8.9", "Removes the sorted set members in a lexicographic range")
+    .doc("2.8.9", "Removes the sorted set members in a lexicographic range")
     .complexity("O(log N + M) with M the members removed")
     .keys(DELETES)
     .args(MIN_MAX),
     Spec::new("zpopmin", -2, WRITE.and(FAST), |args| {
         with_key(args, SortedSetCommand::Pop { end: End::First, count: optional_count(args)? })
     })
-    .about("5.0.0", "Removes and returns the members with the lowest scores")
+    .doc("5.0.0", "Removes and returns the members with the lowest scores")
     .complexity("O(log N) for each member")
     .keys(POPS)
     .args(&[KEY, Arg::integer("count").optional()]),
     Spec::new("zpopmax", -2, WRITE.and(FAST), |args| {
         with_key(args, SortedSetCommand::Pop { end: End::Last, count: optional_count(args)? })
     })
-    .about("5.0.0", "Removes and returns the members with the highest scores")
+    .doc("5.0.0", "Removes and returns the members with the highest scores")
     .complexity("O(log N) for each member")
     .keys(POPS)
     .args(&[KEY, Arg::integer("count").optional()]),
     Spec::new("zmpop", -4, WRITE, |args| multi_pop(args, 1, true))
-        .about("7.0.0", "Pops members from the first non-empty sorted set")
+        .doc("7.0.0", "Pops members from the first non-empty sorted set")
         .complexity("O(N + log M) with N the number of keys and M the members of the sorted set")
         .keys(&[KeySpec::counted(1, 1, &["RW", "access", "delete"])])
         .args(&[
@@ -363,7 +363,7 @@ pub(super) const SPECS: &[Spec] = &[
     Spec::new("bzpopmin", -3, WRITE.and(FAST).and(BLOCKING), |args| {
         blocking_pop(args, End::First, true)
     })
-    .about("5.0.0", "Pops the lowest-scored member of the first non-empty sorted set, or blocks")
+    .doc("5.0.0", "Pops the lowest-scored member of the first non-empty sorted set, or blocks")
     .complexity("O(N + log M) with N the number of keys and M the members of the sorted set")
     .keys(BLOCKING_POP_KEYS)
     .not_routed_by_key()
@@ -371,16 +371,13 @@ pub(super) const SPECS: &[Spec] = &[
     Spec::new("bzpopmax", -3, WRITE.and(FAST).and(BLOCKING), |args| {
         blocking_pop(args, End::Last, true)
     })
-    .about("5.0.0", "Pops the highest-scored member of the first non-empty sorted set, or blocks")
+    .doc("5.0.0", "Pops the highest-scored member of the first non-empty sorted set, or blocks")
     .complexity("O(N + log M) with N the number of keys and M the members of the sorted set")
     .keys(BLOCKING_POP_KEYS)
     .not_routed_by_key()
     .args(&[KEY.multiple(), TIMEOUT]),
     Spec::new("bzmpop", -5, WRITE.and(BLOCKING), |args| multi_pop(args, 2, true))
-        .about(
-            "7.0.0",
-            "Pops members from the first non-empty sorted set, blocking if all are empty",
-        )
+        .doc("7.0.0", "Pops members from the first non-empty sorted set, blocking if all are empty")
         .complexity("O(N + log M) with N the number of keys and M the members of the sorted set")
         .keys(&[KeySpec::counted(2, 1, &["RW", "access", "delete"])])
         .not_routed_by_key()
@@ -392,7 +389,7 @@ pub(super) const SPECS: &[Spec] = &[
             Arg::integer("count").after("COUNT").optional(),
         ]),
     Spec::new("zrandmember", -2, READONLY, random)
-        .about("6.2.0", "Returns random members of a sorted set")
+        .doc("6.2.0", "Returns random members of a sorted set")
         .complexity("O(log N) for each member")
         .tips(&["nondeterministic_output"])
         .keys(READS)
@@ -400,7 +397,7 @@ pub(super) const SPECS: &[Spec] = &[
     Spec::new("zscan", -3, READONLY, |args| {
         with_key(args, SortedSetCommand::Scan(member_scan(args)?))
     })
-    .about("2.8.0", "Iterates over the members and scores of a sorted set with a cursor")
+    .doc("2.8.0", "Iterates over the members and scores of a sorted set with a cursor")
     .complexity("O(1) per call, O(N) for a full iteration")
     .tips(&["nondeterministic_output"])
     .keys(READS)
@@ -416,16 +413,16 @@ fn with_key<'a>(args: Args<'a>, command: SortedSetCommand<'a>) -> Decoded<'a> {
     Ok(Command::SortedSet { key: args.get(1), command })
 }
 
-fn add(args: Args<'_>, mut rules: AddOptions) -> Decoded<'_> {
+fn add(args: Args<'_>, mut options: AddOptions) -> Decoded<'_> {
     let mut first = 2;
     while let Some(token) = args.try_get(first) {
         match () {
-            () if is(token, "NX") => rules.only_new = true,
-            () if is(token, "XX") => rules.only_existing = true,
-            () if is(token, "GT") => rules.only_higher = true,
-            () if is(token, "LT") => rules.only_lower = true,
-            () if is(token, "CH") => rules.counts_changed = true,
-            () if is(token, "INCR") => rules.increments = true,
+            () if is(token, "NX") => options.only_new = true,
+            () if is(token, "XX") => options.only_existing = true,
+            () if is(token, "GT") => options.only_higher = true,
+            () if is(token, "LT") => options.only_lower = true,
+            () if is(token, "CH") => options.counts_changed = true,
+            () if is(token, "INCR") => options.increments = true,
             () => break,
         }
         first += 1;
@@ -434,7 +431,7 @@ fn add(args: Args<'_>, mut rules: AddOptions) -> Decoded<'_> {
     if pairs.is_empty() || !pairs.len().is_multiple_of(2) {
         return Err(CommandError::Syntax);
     }
-    let AddOptions { only_new, only_existing, only_higher, only_lower, increments, .. } = rules;
+    let AddOptions { only_new, only_existing, only_higher, only_lower, increments, .. } = options;
     if only_new && only_existing {
         return Err(CommandError::Static(
             "ERR XX and NX options at the same time are not compatible",
@@ -448,7 +445,7 @@ fn add(args: Args<'_>, mut rules: AddOptions) -> Decoded<'_> {
         let text = "ERR INCR option supports a single increment-element pair";
         return Err(CommandError::Static(text));
     }
-    with_key(args, SortedSetCommand::Add { rules, pairs })
+    with_key(args, SortedSetCommand::Add { options, pairs })
 }
 
 fn rank(args: Args<'_>, reversed: bool) -> Decoded<'_> {
@@ -461,7 +458,7 @@ fn rank(args: Args<'_>, reversed: bool) -> Decoded<'_> {
 }
 
 /// Parses `key min max`, without options.
-fn plain(args: Args<'_>, by: RangeBy) -> SortedRange<'_> {
+fn plain_range(args: Args<'_>, by: RangeBy) -> SortedRange<'_> {
     let (min, max) = (args.get(2), args.get(3));
     SortedRange { by, min, max, reversed: false, offset: 0, count: -1, with_scores: false }
 }
@@ -486,12 +483,12 @@ fn range(args: Args<'_>, at: usize, allows_scores: bool) -> Result<SortedRange<'
             () => return Err(CommandError::Syntax),
         }
     }
-    checked(range, limited)
+    validate_range(range, limited)
 }
 
 /// Decodes a legacy range command such as ZRANGEBYSCORE, whose name implies `by` and `reversed`.
 fn legacy_range(args: Args<'_>, by: RangeBy, reversed: bool) -> Decoded<'_> {
-    let mut range = SortedRange { reversed, ..plain(args, by) };
+    let mut range = SortedRange { reversed, ..plain_range(args, by) };
     let (mut tokens, mut limited) = (Tokens::new(args, 4), false);
     while let Some(token) = tokens.next() {
         match () {
@@ -503,12 +500,15 @@ fn legacy_range(args: Args<'_>, by: RangeBy, reversed: bool) -> Decoded<'_> {
             () => return Err(CommandError::Syntax),
         }
     }
-    with_key(args, SortedSetCommand::Range(checked(range, limited)?))
+    with_key(args, SortedSetCommand::Range(validate_range(range, limited)?))
 }
 
 /// Rejects conflicting options, and swaps the bounds of a reversed range so that `min` is the
 /// lower.
-fn checked(mut range: SortedRange<'_>, limited: bool) -> Result<SortedRange<'_>, CommandError> {
+fn validate_range(
+    mut range: SortedRange<'_>,
+    limited: bool,
+) -> Result<SortedRange<'_>, CommandError> {
     if limited && range.by == RangeBy::Rank {
         return Err(CommandError::Static(
             "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX",

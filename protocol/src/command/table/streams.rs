@@ -246,7 +246,7 @@ const UPDATES: &[KeySpec] = &[KeySpec::one(1, &["RW", "update"])];
 
 pub(super) const SPECS: &[Spec] = &[
     Spec::new("xadd", -5, WRITE.and(DENYOOM).and(FAST), add)
-        .about("5.0.0", "Appends an entry to a stream, optionally trimming it")
+        .doc("5.0.0", "Appends an entry to a stream, optionally trimming it")
         .complexity("O(log N), and O(M) for M entries that are trimmed")
         .tips(&["nondeterministic_output"])
         .keys(&[KeySpec::one(1, &["RW", "update"])])
@@ -258,24 +258,24 @@ pub(super) const SPECS: &[Spec] = &[
             Arg::block("data", &[Arg::string("field"), Arg::string("value")]).multiple(),
         ]),
     Spec::new("xlen", 2, READONLY.and(FAST), |args| with_key(args, 1, StreamCommand::Len))
-        .about("5.0.0", "Returns the number of entries in a stream")
+        .doc("5.0.0", "Returns the number of entries in a stream")
         .complexity("O(log N)")
         .keys(&[KeySpec::one(1, &["RO"])])
         .args(&[KEY]),
     Spec::new("xrange", -4, READONLY, |args| range(args, false))
-        .about("5.0.0", "Returns the stream entries in an ID range")
+        .doc("5.0.0", "Returns the stream entries in an ID range")
         .complexity(RANGE_COST)
         .keys(READS)
         .args(&[KEY, Arg::string("start"), Arg::string("end"), COUNT]),
     Spec::new("xrevrange", -4, READONLY, |args| range(args, true))
-        .about("5.0.0", "Returns the stream entries in an ID range, newest first")
+        .doc("5.0.0", "Returns the stream entries in an ID range, newest first")
         .complexity(RANGE_COST)
         .keys(READS)
         .args(&[KEY, Arg::string("end"), Arg::string("start"), COUNT]),
     Spec::new("xdel", -3, WRITE.and(FAST), |args| {
         with_key(args, 1, StreamCommand::Delete { ids: args.slice(2) })
     })
-    .about("5.0.0", "Deletes stream entries by ID")
+    .doc("5.0.0", "Deletes stream entries by ID")
     .complexity("O(log N) for each entry")
     .keys(&[KeySpec::one(1, &["RW", "delete"])])
     .args(&[KEY, ID.multiple()]),
@@ -288,13 +288,13 @@ pub(super) const SPECS: &[Spec] = &[
         }
         with_key(args, 1, StreamCommand::Trim(trim))
     })
-    .about("5.0.0", "Trims a stream to a maximum length or a minimum ID")
+    .doc("5.0.0", "Trims a stream to a maximum length or a minimum ID")
     .complexity("O(log N + M) with M the entries deleted")
     .tips(&["nondeterministic_output"])
     .keys(&[KeySpec::one(1, &["RW", "delete"])])
     .args(&[KEY, Arg::block("trim", TRIM)]),
     Spec::new("xsetid", -3, WRITE.and(DENYOOM).and(FAST), set_id)
-        .about("5.0.0", "Sets the last generated ID of a stream")
+        .doc("5.0.0", "Sets the last generated ID of a stream")
         .keys(UPDATES)
         .args(&[
             KEY,
@@ -303,7 +303,7 @@ pub(super) const SPECS: &[Spec] = &[
             Arg::string("max-deleted-id").after("MAXDELETEDID").optional().since("7.0.0"),
         ]),
     Spec::new("xread", -4, READONLY.and(BLOCKING), |args| read(args, 1, None))
-        .about("5.0.0", "Returns the stream entries after the given IDs, optionally blocking")
+        .doc("5.0.0", "Returns the stream entries after the given IDs, optionally blocking")
         .complexity(RANGE_COST)
         .keys(&[KeySpec::streams(1, &["RO", "access"])])
         .not_routed_by_key()
@@ -314,7 +314,7 @@ pub(super) const SPECS: &[Spec] = &[
         }
         read(args, 4, Some((args.get(2), args.get(3))))
     })
-    .about("5.0.0", "Reads stream entries as a member of a consumer group, optionally blocking")
+    .doc("5.0.0", "Reads stream entries as a member of a consumer group, optionally blocking")
     .complexity(RANGE_COST)
     .keys(&[KeySpec::streams(4, &["RO", "access"])])
     .not_routed_by_key()
@@ -328,12 +328,12 @@ pub(super) const SPECS: &[Spec] = &[
     Spec::new("xack", -4, WRITE.and(FAST), |args| {
         with_key(args, 1, StreamCommand::Ack { group: args.get(2), ids: args.slice(3) })
     })
-    .about("5.0.0", "Acknowledges pending entries of a consumer group")
+    .doc("5.0.0", "Acknowledges pending entries of a consumer group")
     .complexity("O(log N) for each entry")
     .keys(UPDATES)
     .args(&[KEY, GROUP, ID.multiple()]),
     Spec::new("xpending", -3, READONLY, pending)
-        .about("5.0.0", "Returns the pending entries of a consumer group, or a summary")
+        .doc("5.0.0", "Returns the pending entries of a consumer group, or a summary")
         .complexity("O(N) with N the entries listed")
         .tips(&["nondeterministic_output"])
         .keys(READS)
@@ -353,7 +353,7 @@ pub(super) const SPECS: &[Spec] = &[
             .optional(),
         ]),
     Spec::new("xclaim", -6, WRITE.and(FAST), claim)
-        .about("5.0.0", "Transfers pending entries to another consumer")
+        .doc("5.0.0", "Transfers pending entries to another consumer")
         .complexity("O(log N) for each entry")
         .tips(&["nondeterministic_output"])
         .keys(UPDATES)
@@ -371,7 +371,7 @@ pub(super) const SPECS: &[Spec] = &[
             Arg::string("lastid").after("LASTID").optional(),
         ]),
     Spec::new("xautoclaim", -6, WRITE.and(FAST), auto_claim)
-        .about("6.2.0", "Scans for idle pending entries and transfers them to a consumer")
+        .doc("6.2.0", "Scans for idle pending entries and transfers them to a consumer")
         .complexity("O(N) with N the entries scanned")
         .tips(&["nondeterministic_output"])
         .keys(&[KeySpec::one(1, &["RW", "delete"])])
@@ -406,7 +406,7 @@ const XGROUP: &[Spec] = &[
         let (group, id) = (args.get(3), id_or_last(args.get(4))?);
         with_key(args, 2, StreamCommand::CreateGroup { group, id, mkstream, entries_read })
     })
-    .about("5.0.0", "Creates a consumer group on a stream")
+    .doc("5.0.0", "Creates a consumer group on a stream")
     .keys(&[KeySpec::one(2, &["RW", "insert"])])
     .args(&[KEY, GROUP, ID_OR_LAST, Arg::pure_token("MKSTREAM").optional(), ENTRIES_READ]),
     Spec::new("xgroup|setid", -5, WRITE, |args| {
@@ -425,13 +425,13 @@ const XGROUP: &[Spec] = &[
         let group = args.get(3);
         with_key(args, 2, StreamCommand::SetGroupId { group, id, entries_read })
     })
-    .about("5.0.0", "Sets a consumer group's last delivered ID")
+    .doc("5.0.0", "Sets a consumer group's last delivered ID")
     .keys(&[KeySpec::one(2, &["RW", "update"])])
     .args(&[KEY, GROUP, ID_OR_LAST, ENTRIES_READ]),
     Spec::new("xgroup|destroy", 4, WRITE, |args| {
         with_key(args, 2, StreamCommand::DestroyGroup { group: args.get(3) })
     })
-    .about("5.0.0", "Deletes a consumer group")
+    .doc("5.0.0", "Deletes a consumer group")
     .complexity("O(N) with N the group's pending entries")
     .keys(&[KeySpec::one(2, &["RW", "delete"])])
     .args(&[KEY, GROUP]),
@@ -439,18 +439,18 @@ const XGROUP: &[Spec] = &[
         let (group, consumer) = (args.get(3), args.get(4));
         with_key(args, 2, StreamCommand::CreateConsumer { group, consumer })
     })
-    .about("6.2.0", "Adds a consumer to a consumer group")
+    .doc("6.2.0", "Adds a consumer to a consumer group")
     .keys(&[KeySpec::one(2, &["RW", "insert"])])
     .args(&[KEY, GROUP, CONSUMER]),
     Spec::new("xgroup|delconsumer", 5, WRITE, |args| {
         let (group, consumer) = (args.get(3), args.get(4));
         with_key(args, 2, StreamCommand::DeleteConsumer { group, consumer })
     })
-    .about("5.0.0", "Removes a consumer from a consumer group")
+    .doc("5.0.0", "Removes a consumer from a consumer group")
     .keys(&[KeySpec::one(2, &["RW", "delete"])])
     .args(&[KEY, GROUP, CONSUMER]),
     Spec::new("xgroup|help", 2, LOADING.and(STALE), |_| Ok(Command::StreamHelp { groups: true }))
-        .about("5.0.0", "Lists the subcommands with their syntax"),
+        .doc("5.0.0", "Lists the subcommands with their syntax"),
 ];
 
 const XINFO: &[Spec] = &[
@@ -469,22 +469,22 @@ const XINFO: &[Spec] = &[
         };
         with_key(args, 2, StreamCommand::Info { full })
     })
-    .about("5.0.0", "Returns the metadata of a stream")
+    .doc("5.0.0", "Returns the metadata of a stream")
     .keys(&[KeySpec::one(2, &["RO", "access"])])
     .args(&[KEY, Arg::block("full-block", &[Arg::pure_token("FULL"), COUNT]).optional()]),
     Spec::new("xinfo|groups", 3, READONLY, |args| with_key(args, 2, StreamCommand::InfoGroups))
-        .about("5.0.0", "Lists the consumer groups of a stream")
+        .doc("5.0.0", "Lists the consumer groups of a stream")
         .keys(&[KeySpec::one(2, &["RO", "access"])])
         .args(&[KEY]),
     Spec::new("xinfo|consumers", 4, READONLY, |args| {
         with_key(args, 2, StreamCommand::InfoConsumers { group: args.get(3) })
     })
-    .about("5.0.0", "Lists the consumers in a consumer group")
+    .doc("5.0.0", "Lists the consumers in a consumer group")
     .tips(&["nondeterministic_output"])
     .keys(&[KeySpec::one(2, &["RO", "access"])])
     .args(&[KEY, GROUP]),
     Spec::new("xinfo|help", 2, LOADING.and(STALE), |_| Ok(Command::StreamHelp { groups: false }))
-        .about("5.0.0", "Lists the subcommands with their syntax"),
+        .doc("5.0.0", "Lists the subcommands with their syntax"),
 ];
 
 fn with_key<'a>(args: Args<'a>, key: usize, command: StreamCommand<'a>) -> Decoded<'a> {
@@ -702,7 +702,7 @@ fn claim(args: Args<'_>) -> Decoded<'_> {
 }
 
 fn unknown_option<'a>(token: &[u8]) -> Decoded<'a> {
-    Err(CommandError::quoting("ERR Unrecognized XCLAIM option '{}'", token))
+    Err(CommandError::with_argument("ERR Unrecognized XCLAIM option '{}'", token))
 }
 
 /// The maximum COUNT of XAUTOCLAIM.

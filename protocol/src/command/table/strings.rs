@@ -52,7 +52,7 @@ pub enum SetReply {
     #[default]
     Status,
     /// SETEX and PSETEX: `OK`. Their errors name the command.
-    Timed,
+    SetExStatus,
     /// GETSET and SET with GET: the previous value, or null.
     OldValue,
     /// SETNX: 1 if the key was set, otherwise 0.
@@ -88,20 +88,20 @@ pub(super) const SPECS: &[Spec] = &[
     Spec::new("append", 3, WRITE.and(DENYOOM).and(FAST), |args| {
         Ok(Command::Append { key: args.get(1), value: args.get(2) })
     })
-    .about("2.0.0", "Appends to a string, creating the key if it does not exist")
+    .doc("2.0.0", "Appends to a string, creating the key if it does not exist")
     .complexity("O(N) with N the bytes appended")
     .keys(&[KeySpec::one(1, &["RW", "insert"])])
     .args(&[KEY, Arg::string("value")]),
     Spec::new("strlen", 2, READONLY.and(FAST), |args| Ok(Command::StrLen { key: args.get(1) }))
-        .about("2.2.0", "Returns the length of a string in bytes")
+        .doc("2.2.0", "Returns the length of a string in bytes")
         .keys(&[KeySpec::one(1, &["RO"])])
         .args(&[KEY]),
     Spec::new("get", 2, READONLY.and(FAST), |args| Ok(Command::Get { key: args.get(1) }))
-        .about("1.0.0", "Returns the string stored at a key")
+        .doc("1.0.0", "Returns the string stored at a key")
         .keys(&[KeySpec::one(1, &["RO", "access"])])
         .args(&[KEY]),
     Spec::new("set", -3, WRITE.and(DENYOOM), set)
-        .about("1.0.0", "Sets a key to a string, with an optional condition and TTL")
+        .doc("1.0.0", "Sets a key to a string, with an optional condition and TTL")
         .keys(&[KeySpec::one(1, &["RW", "access", "update", "variable_flags"])])
         .args(&[
             KEY,
@@ -140,11 +140,11 @@ pub(super) const SPECS: &[Spec] = &[
             .optional(),
         ]),
     Spec::new("setex", 4, WRITE.and(DENYOOM), |args| setex(args, Expiry::Ex, "setex"))
-        .about("2.0.0", "Sets a key to a string with a TTL in seconds")
+        .doc("2.0.0", "Sets a key to a string with a TTL in seconds")
         .keys(&[KeySpec::one(1, &["OW", "update"])])
         .args(&[KEY, Arg::integer("seconds"), Arg::string("value")]),
     Spec::new("psetex", 4, WRITE.and(DENYOOM), |args| setex(args, Expiry::Px, "psetex"))
-        .about("2.6.0", "Sets a key to a string with a TTL in milliseconds")
+        .doc("2.6.0", "Sets a key to a string with a TTL in milliseconds")
         .keys(&[KeySpec::one(1, &["OW", "update"])])
         .args(&[KEY, Arg::integer("milliseconds"), Arg::string("value")]),
     Spec::new("setnx", 3, WRITE.and(DENYOOM).and(FAST), |args| {
@@ -154,18 +154,18 @@ pub(super) const SPECS: &[Spec] = &[
             ..plain_set(args.get(1), args.get(2))
         }))
     })
-    .about("1.0.0", "Sets a key to a string only if the key does not exist")
+    .doc("1.0.0", "Sets a key to a string only if the key does not exist")
     .keys(&[KeySpec::one(1, &["OW", "insert"])])
     .args(&[KEY, Arg::string("value")]),
     Spec::new("getset", 3, WRITE.and(DENYOOM).and(FAST), |args| {
         Ok(Command::Set(Set { reply: SetReply::OldValue, ..plain_set(args.get(1), args.get(2)) }))
     })
-    .about("1.0.0", "Sets a key to a string and returns the old value")
+    .doc("1.0.0", "Sets a key to a string and returns the old value")
     .deprecated("6.2.0", "`SET` with `GET`")
     .keys(&[KeySpec::one(1, &["RW", "access", "update"])])
     .args(&[KEY, Arg::string("value")]),
     Spec::new("getex", -2, WRITE.and(FAST), getex)
-        .about("6.2.0", "Returns a string and optionally changes its TTL")
+        .doc("6.2.0", "Returns a string and optionally changes its TTL")
         .keys(&[KeySpec::one(1, &["RW", "access", "update"])])
         .args(&[
             KEY,
@@ -182,13 +182,13 @@ pub(super) const SPECS: &[Spec] = &[
             .optional(),
         ]),
     Spec::new("getdel", 2, WRITE.and(FAST), |args| Ok(Command::GetDel { key: args.get(1) }))
-        .about("6.2.0", "Returns a string and deletes its key")
+        .doc("6.2.0", "Returns a string and deletes its key")
         .keys(&[KeySpec::one(1, &["RW", "access", "delete"])])
         .args(&[KEY]),
     Spec::new("mget", -2, READONLY.and(FAST), |args| {
         Ok(Command::MGet { keys: Keys::plain(args.slice(1)) })
     })
-    .about("1.0.0", "Returns the strings stored at one or more keys")
+    .doc("1.0.0", "Returns the strings stored at one or more keys")
     .complexity("O(N) with N the number of keys")
     .tips(&["request_policy:multi_shard"])
     .keys(&[KeySpec::to_end(1, 1, &["RO", "access"])])
@@ -196,7 +196,7 @@ pub(super) const SPECS: &[Spec] = &[
     Spec::new("mset", -3, WRITE.and(DENYOOM), |args| {
         Ok(Command::MSet { pairs: pairs(args, "mset")? })
     })
-    .about("1.0.1", "Sets one or more keys to strings")
+    .doc("1.0.1", "Sets one or more keys to strings")
     .complexity("O(N) with N the number of keys")
     .tips(&["request_policy:multi_shard", "response_policy:all_succeeded"])
     .keys(&[KeySpec::to_end(1, 2, &["OW", "update"])])
@@ -205,13 +205,13 @@ pub(super) const SPECS: &[Spec] = &[
         let (expiry, condition) = (Expiry::None, SetCondition::Nx);
         Ok(Command::MSetEx { pairs: pairs(args, "msetnx")?, expiry, condition })
     })
-    .about("1.0.1", "Sets one or more keys only if none of them exists")
+    .doc("1.0.1", "Sets one or more keys only if none of them exists")
     .complexity("O(N) with N the number of keys")
     .tips(&["request_policy:multi_shard", "response_policy:agg_min"])
     .keys(&[KeySpec::to_end(1, 2, &["OW", "insert"])])
     .args(&[Arg::block("key_value", &[KEY, Arg::string("value")]).multiple()]),
     Spec::new("msetex", -4, WRITE.and(DENYOOM), msetex)
-        .about("8.4.0", "Sets one or more keys, with an optional condition and a shared TTL")
+        .doc("8.4.0", "Sets one or more keys, with an optional condition and a shared TTL")
         .complexity("O(N) with N the number of keys")
         .tips(&["request_policy:multi_shard", "response_policy:all_succeeded"])
         .keys(&[KeySpec::counted(1, 2, &["OW", "update"])])
@@ -234,49 +234,49 @@ pub(super) const SPECS: &[Spec] = &[
     Spec::new("incr", 2, WRITE.and(DENYOOM).and(FAST), |args| {
         Ok(Command::IncrBy { key: args.get(1), delta: 1 })
     })
-    .about("1.0.0", "Increments an integer value by one")
+    .doc("1.0.0", "Increments an integer value by one")
     .keys(&[KeySpec::one(1, &["RW", "access", "update"])])
     .args(&[KEY]),
     Spec::new("decr", 2, WRITE.and(DENYOOM).and(FAST), |args| {
         Ok(Command::IncrBy { key: args.get(1), delta: -1 })
     })
-    .about("1.0.0", "Decrements an integer value by one")
+    .doc("1.0.0", "Decrements an integer value by one")
     .keys(&[KeySpec::one(1, &["RW", "access", "update"])])
     .args(&[KEY]),
     Spec::new("incrby", 3, WRITE.and(DENYOOM).and(FAST), |args| {
         Ok(Command::IncrBy { key: args.get(1), delta: integer(args.get(2))? })
     })
-    .about("1.0.0", "Increments an integer value by the given amount")
+    .doc("1.0.0", "Increments an integer value by the given amount")
     .keys(&[KeySpec::one(1, &["RW", "access", "update"])])
     .args(&[KEY, Arg::integer("increment")]),
     Spec::new("decrby", 3, WRITE.and(DENYOOM).and(FAST), decrby)
-        .about("1.0.0", "Decrements an integer value by the given amount")
+        .doc("1.0.0", "Decrements an integer value by the given amount")
         .keys(&[KeySpec::one(1, &["RW", "access", "update"])])
         .args(&[KEY, Arg::integer("decrement")]),
     Spec::new("incrbyfloat", 3, WRITE.and(DENYOOM).and(FAST), |args| {
         Ok(Command::IncrByFloat { key: args.get(1), delta: args.get(2) })
     })
-    .about("2.6.0", "Increments a numeric value by a floating-point amount")
+    .doc("2.6.0", "Increments a numeric value by a floating-point amount")
     .keys(&[KeySpec::one(1, &["RW", "access", "update"])])
     .args(&[KEY, Arg::double("increment")]),
     Spec::new("setrange", 4, WRITE.and(DENYOOM), setrange)
-        .about("2.2.0", "Overwrites part of a string, starting at an offset")
+        .doc("2.2.0", "Overwrites part of a string, starting at an offset")
         .complexity("O(N) with N the bytes written")
         .keys(&[KeySpec::one(1, &["RW", "update"])])
         .args(&[KEY, Arg::integer("offset"), Arg::string("value")]),
     Spec::new("getrange", 4, READONLY, getrange)
-        .about("2.4.0", "Returns a substring by byte offsets")
+        .doc("2.4.0", "Returns a substring by byte offsets")
         .complexity("O(N) with N the bytes read")
         .keys(&[KeySpec::one(1, &["RO", "access"])])
         .args(&[KEY, Arg::integer("start"), Arg::integer("end")]),
     Spec::new("substr", 4, READONLY, getrange)
-        .about("1.0.0", "Returns a substring by byte offsets; alias of GETRANGE")
+        .doc("1.0.0", "Returns a substring by byte offsets; alias of GETRANGE")
         .complexity("O(N) with N the bytes read")
         .deprecated("2.0.0", "`GETRANGE`")
         .keys(&[KeySpec::one(1, &["RO", "access"])])
         .args(&[KEY, Arg::integer("start"), Arg::integer("end")]),
     Spec::new("lcs", -3, READONLY, lcs)
-        .about("7.0.0", "Returns the longest common subsequence of two strings")
+        .doc("7.0.0", "Returns the longest common subsequence of two strings")
         .complexity("O(N*M) with N and M the strings' lengths")
         .keys(&[KeySpec::two(1, &["RO", "access"])])
         .args(&[
@@ -290,20 +290,20 @@ pub(super) const SPECS: &[Spec] = &[
     Spec::new("delifeq", 3, WRITE.and(FAST), |args| {
         Ok(Command::DelEx { key: args.get(1), condition: SetCondition::IfEq(args.get(2)) })
     })
-    .about("9.0.0", "Deletes a key only if it has the given value")
+    .doc("9.0.0", "Deletes a key only if it has the given value")
     .keys(&[KeySpec::one(1, &["RM", "delete"])])
     .args(&[KEY, Arg::string("value")]),
     Spec::new("delex", -2, WRITE.and(FAST), delex)
-        .about("8.4.0", "Deletes a key, optionally only if its value, digest or version matches")
+        .doc("8.4.0", "Deletes a key, optionally only if its value, digest or version matches")
         .keys(&[KeySpec::one(1, &["RW", "delete", "variable_flags"])])
         .args(&[KEY, Arg::one_of("condition", &[IFEQ, IFNE, IFDEQ, IFDNE, VERSION]).optional()]),
     Spec::new("digest", 2, READONLY.and(FAST), |args| Ok(Command::Digest { key: args.get(1) }))
-        .about("8.4.0", "Returns the XXH3 hash of a string as 16 hexadecimal digits")
+        .doc("8.4.0", "Returns the XXH3 hash of a string as 16 hexadecimal digits")
         .complexity("O(N) with N the string's length")
         .keys(&[KeySpec::one(1, &["RO", "access"])])
         .args(&[KEY]),
     Spec::new("getitem", 2, READONLY.and(FAST), |args| Ok(Command::GetItem { key: args.get(1) }))
-        .about("7.2.4", "Returns a value with its version, TTL and client flags")
+        .doc("7.2.4", "Returns a value with its version, TTL and client flags")
         .keys(&[KeySpec::one(1, &["RO", "access"])])
         .args(&[KEY]),
 ];
@@ -475,7 +475,7 @@ fn check_expiry(expiry: Expiry, command: &'static str) -> Result<(), CommandErro
 fn setex<'a>(args: Args<'a>, kind: fn(i64) -> Expiry, command: &'static str) -> Decoded<'a> {
     let expiry = kind(integer(args.get(2))?);
     check_expiry(expiry, command)?;
-    let reply = SetReply::Timed;
+    let reply = SetReply::SetExStatus;
     Ok(Command::Set(Set { expiry, reply, ..plain_set(args.get(1), args.get(3)) }))
 }
 

@@ -20,12 +20,12 @@ pub(super) enum Action {
     Repair,
 }
 
-pub(super) fn execute(task: Action, directory: &Path) -> Result<String, Failure> {
+pub(super) fn execute(action: Action, directory: &Path) -> Result<String, Failure> {
     let unusable = |error: std::io::Error| Failure {
         code: UNUSABLE,
         text: format!("{}: {error}", directory.display()),
     };
-    let data_dir = match task {
+    let data_dir = match action {
         Action::Repair => {
             // `open` would create the directory if its name is misspelt.
             std::fs::metadata(directory).map_err(unusable)?;
@@ -50,7 +50,7 @@ pub(super) fn execute(task: Action, directory: &Path) -> Result<String, Failure>
             changes += 1;
             match effect {
                 None => unknown += 1,
-                Some(effect) if task == Action::Dump => {
+                Some(effect) if action == Action::Dump => {
                     let _ = writeln!(lines, "{}", effect_json(&effect));
                 }
                 Some(_) => {}
@@ -77,7 +77,7 @@ pub(super) fn execute(task: Action, directory: &Path) -> Result<String, Failure>
         );
         return Err(Failure { code: DAMAGED, text });
     }
-    match (task, &recovered.damage) {
+    match (action, &recovered.damage) {
         (Action::Repair, damage) => {
             clean(&data_dir, &recovered).map_err(unusable)?;
             Ok(match damage {

@@ -29,7 +29,7 @@ unreachable, 3 if the directory is in use, 4 if data is lost, 5 if the directory
 )]
 pub(super) struct Data {
     #[command(subcommand)]
-    task: Action,
+    action: Action,
 }
 
 #[derive(Subcommand)]
@@ -52,7 +52,7 @@ enum Action {
 pub(super) fn run(data: &Data) -> ExitCode {
     finish(
         "data",
-        match &data.task {
+        match &data.action {
             Action::Import(import) => import::execute(import),
             Action::Verify { directory } => {
                 directory::execute(directory::Action::Verify, directory)

@@ -105,8 +105,8 @@ impl Redis {
     fn page(&mut self) -> Result<(String, Vec<Vec<u8>>), RequestError> {
         let args = ["SCAN", &self.position.cursor, "MATCH", &self.pattern, "COUNT", PAGE_KEYS];
         self.connection.call_with(&args, |reply| {
-            let Value::Array(parts) = reply else { return None };
-            let [cursor, Value::Array(names)] = &parts[..] else { return None };
+            let Value::Array(fields) = reply else { return None };
+            let [cursor, Value::Array(names)] = &fields[..] else { return None };
             let names = names.iter().map(|name| name.as_bytes().map(<[u8]>::to_vec));
             Some((lossy_string(cursor.as_bytes()?), names.collect::<Option<_>>()?))
         })

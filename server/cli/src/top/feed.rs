@@ -3,7 +3,7 @@
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender};
 use std::time::{Duration, Instant};
 
-use velodrome_monitoring::sample::{Reading, Sample};
+use velodrome_monitoring::sample::{MetricsReading, Sample};
 
 use crate::Failure;
 use crate::connection::{Connection, NodeOptions, RequestError};
@@ -20,7 +20,7 @@ pub(super) enum Update {
 /// A connection, with the previous reading from which rates are computed.
 pub(super) struct Feed {
     connection: Connection,
-    previous: Reading,
+    previous: MetricsReading,
     lists: Lists,
     /// The header line: version, address and I/O driver.
     pub(super) title: String,
@@ -102,6 +102,6 @@ impl Feed {
     }
 }
 
-fn read(connection: &mut Connection) -> Result<Reading, Failure> {
+fn read(connection: &mut Connection) -> Result<MetricsReading, Failure> {
     Ok(serde_json::from_str(&connection.call(&["GAUGES"])?)?)
 }

@@ -5,14 +5,14 @@ use velodrome_monitoring::sizes::SizingReport;
 use crate::table::{bar, bytes, number, sanitise, table};
 
 pub(super) fn report(sizes: &SizingReport) -> String {
-    let mut parts = vec![format!("{}\n", sizes.advice)];
+    let mut sections = vec![format!("{}\n", sizes.advice)];
     if !sizes.by_bytes.is_empty() {
-        parts.push(curve(sizes));
+        sections.push(curve(sizes));
     }
     if !sizes.prefixes.is_empty() {
-        parts.push(prefixes(sizes));
+        sections.push(prefixes(sizes));
     }
-    parts.join("\n")
+    sections.join("\n")
 }
 
 fn curve(sizes: &SizingReport) -> String {

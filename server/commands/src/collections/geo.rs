@@ -62,8 +62,9 @@ fn latitude_distance(one: f64, other: f64) -> f64 {
 
 /// The haversine distance in metres.
 fn distance((longitude, latitude): Point, other: Point) -> f64 {
-    let half = |one: f64, other: f64| ((other.to_radians() - one.to_radians()) / 2.0).sin();
-    let (sin_longitude, sin_latitude) = (half(longitude, other.0), half(latitude, other.1));
+    let half_sine = |one: f64, other: f64| ((other.to_radians() - one.to_radians()) / 2.0).sin();
+    let (sin_longitude, sin_latitude) =
+        (half_sine(longitude, other.0), half_sine(latitude, other.1));
     if sin_longitude == 0.0 {
         return latitude_distance(latitude, other.1);
     }
@@ -121,7 +122,10 @@ fn cells_around(shape: GeoShape, (longitude, latitude): Point) -> Vec<Range<f64>
 }
 
 /// The members that a search finds, with their distances in metres.
-fn found<'a>(view: &View<'a>, search: &GeoSearch<'_>) -> Result<Vec<(Row<'a>, f64)>, &'static str> {
+fn find_matches<'a>(
+    view: &View<'a>,
+    search: &GeoSearch<'_>,
+) -> Result<Vec<(Row<'a>, f64)>, &'static str> {
     let centre = match search.from {
         GeoFrom::Coordinates(longitude, latitude) => (longitude, latitude),
         GeoFrom::Member(_) if view.is_empty() => return Ok(Vec::new()),
@@ -154,7 +158,7 @@ pub(crate) fn run(
     ctx: &ExecContext,
     out: &mut Encoder<'_>,
 ) {
-    if let GeoCommand::Add { rules, points } = command {
+    if let GeoCommand::Add { options, points } = command {
         let pairs = match parse_scored_members(*points) {
             Ok(pairs) => pairs,
             Err(error) => return out.error(&error.to_string()),
@@ -163,7 +167,7 @@ pub(crate) fn run(
             return wrong_type(out);
         };
         let start = out.written_len();
-        let edits: Edits = sorted::add(&found.view(), *rules, pairs.into_iter(), out);
+        let edits: Edits = sorted::add(&found.view(), *options, pairs.into_iter(), out);
         drop(found);
         return apply_or_replace_reply(engine, key, &edits, ctx, start, out);
     }
@@ -210,7 +214,7 @@ fn write_reply(view: &View<'_>, command: &GeoCommand<'_>, out: &mut Encoder<'_>)
             }
             _ => out.null(),
         },
-        GeoCommand::Search(search) => match found(view, search) {
+        GeoCommand::Search(search) => match find_matches(view, search) {
             Ok(found) => write_matches(&found, search, out),
             Err(text) => out.error(text),
         },
@@ -266,7 +270,7 @@ fn rows_to_store(
     search: &GeoSearch<'_>,
     distances: bool,
 ) -> Result<(Vec<u8>, i64), &'static str> {
-    let mut found = found(view, search)?;
+    let mut found = find_matches(view, search)?;
     if distances {
         found.iter_mut().for_each(|(row, distance)| row.score = *distance / search.unit_m);
     }

@@ -20,7 +20,7 @@ pub(crate) fn run(
     ctx: &ExecContext,
     out: &mut Encoder<'_>,
 ) {
-    let changed = match command {
+    let planned = match command {
         HashCommand::Read(HashRead::Random { count, with_values }) => {
             return random(engine, (*count, *with_values), key, ctx, out);
         }
@@ -30,12 +30,12 @@ pub(crate) fn run(
         },
         HashCommand::Fields(command) => return fields::run(engine, command, key, ctx, out),
         HashCommand::Write(command) => match look_up_for_write(engine, key, Kind::Hash, ctx) {
-            Ok(found) => changed(&found.view(), command),
+            Ok(found) => plan_write(&found.view(), command),
             Err(_) => return wrong_type(out),
         },
     };
-    let (edits, reply) = match changed {
-        Ok(changed) => changed,
+    let (edits, reply) = match planned {
+        Ok(planned) => planned,
         Err(text) => return out.error(text),
     };
     if let Err(error) = apply_edits(engine, key, &edits, ctx) {
@@ -56,7 +56,7 @@ enum Reply {
 }
 
 /// The edits that a command makes to a hash, and its reply.
-fn changed(hash: &View<'_>, command: &HashWrite<'_>) -> Result<(Edits, Reply), &'static str> {
+fn plan_write(hash: &View<'_>, command: &HashWrite<'_>) -> Result<(Edits, Reply), &'static str> {
     let mut edits = Edits::new(Kind::Hash);
     let value_of = |field: &[u8]| hash.get(field).map(|row| row.value);
     let expiry_of = |field: &[u8]| hash.get(field).map_or(0, |row| row.expires_at_ms());

@@ -109,18 +109,18 @@ fn write_reply(list: &View<'_>, command: &ListCommand<'_>, out: &mut Encoder<'_>
             list.rows_from(range.start).take(count).for_each(|row| out.bulk(row.name));
         }
         ListCommand::Find { element, rank, count, len_max } => {
-            let wanted = count.map_or(1, |count| if count == 0 { u64::MAX } else { count });
+            let matches_max = count.map_or(1, |count| if count == 0 { u64::MAX } else { count });
             let scan_limit = if *len_max == 0 { usize::MAX } else { *len_max as usize };
             let skipped = rank.unsigned_abs() as usize - 1;
             let (len, is_match) = (list.len(), |row: &[u8]| row == *element);
             let found: Vec<u64> = if *rank > 0 {
                 let positions =
                     (0..).zip(list.rows()).take(scan_limit).filter(|(_, row)| is_match(row.name));
-                positions.map(|(at, _)| at).skip(skipped).take(wanted as usize).collect()
+                positions.map(|(at, _)| at).skip(skipped).take(matches_max as usize).collect()
             } else {
                 let rows = (0..len).rev().zip(list.rows_before(len)).take(scan_limit);
                 let positions = rows.filter(|(_, row)| is_match(row.name)).map(|(at, _)| at);
-                positions.skip(skipped).take(wanted as usize).collect()
+                positions.skip(skipped).take(matches_max as usize).collect()
             };
             match (count, found.first()) {
                 (Some(_), _) => {
@@ -145,16 +145,16 @@ fn resolve_index(index: &[u8], len: u64) -> Result<Option<u64>, CommandError> {
 /// Writes the elements at one end of a list. Returns the edits that remove them.
 fn pop(list: &View<'_>, end: End, count: Option<u64>, out: &mut Encoder<'_>) -> Edits {
     let (len, mut edits) = (list.len(), Edits::new(Kind::List));
-    let taken = count.unwrap_or(1).min(len);
+    let popped = count.unwrap_or(1).min(len);
     match count {
         Some(_) if len == 0 => out.null_array(),
         None if len == 0 => out.null(),
-        Some(_) => out.array(taken as usize),
+        Some(_) => out.array(popped as usize),
         None => {}
     }
-    if taken > 0 {
-        write_from_end(list, end, taken, out);
-        edits.cut(if end == End::First { 0 } else { len - taken }, taken);
+    if popped > 0 {
+        write_from_end(list, end, popped, out);
+        edits.cut(if end == End::First { 0 } else { len - popped }, popped);
     }
     edits
 }
@@ -188,14 +188,14 @@ fn set(list: &View<'_>, index: &[u8], element: &[u8], out: &mut Encoder<'_>) -> 
 
 /// LREM: removes up to `count` equal elements from the start, or from the end if it is negative, or all for 0.
 fn remove(list: &View<'_>, count: i64, element: &[u8], out: &mut Encoder<'_>) -> Edits {
-    let wanted = if count == 0 { usize::MAX } else { count.unsigned_abs() as usize };
+    let matches_max = if count == 0 { usize::MAX } else { count.unsigned_abs() as usize };
     let (len, is_match) = (list.len(), |row: &[u8]| row == element);
     let mut found: Vec<u64> = if count >= 0 {
         let positions = (0..).zip(list.rows()).filter(|(_, row)| is_match(row.name));
-        positions.take(wanted).map(|(at, _)| at).collect()
+        positions.take(matches_max).map(|(at, _)| at).collect()
     } else {
         let rows = (0..len).rev().zip(list.rows_before(len));
-        rows.filter(|(_, row)| is_match(row.name)).take(wanted).map(|(at, _)| at).collect()
+        rows.filter(|(_, row)| is_match(row.name)).take(matches_max).map(|(at, _)| at).collect()
     };
     // Remove from the end, so that the remaining positions stay valid.
     found.sort_unstable();

@@ -14,7 +14,7 @@ use crate::transfer::{ItemTransfer, hash_key};
 use crate::{CommandEffects, ExecContext, write_engine_error};
 
 /// LMOVE and RPOPLPUSH.
-pub(crate) fn element(
+pub(crate) fn list_move(
     engine: &mut Engine<impl CommandEffects>,
     keys: &Keys<'_>,
     (from_end, to_end): (End, End),
@@ -85,13 +85,13 @@ pub(crate) fn member(
     if !in_source || from.bytes == to.bytes {
         return out.integer(in_source.into());
     }
-    let (mut taken, mut insertion) = (Edits::new(Kind::Set), Edits::new(Kind::Set));
-    taken.remove(member);
+    let (mut removal, mut insertion) = (Edits::new(Kind::Set), Edits::new(Kind::Set));
+    removal.remove(member);
     if !in_destination {
         insertion.put(&Row::named(member));
     }
     let result = apply_edits_with_events(engine, &to, &insertion, &["sadd"], ctx);
-    match result.and_then(|()| apply_edits_with_events(engine, &from, &taken, &["srem"], ctx)) {
+    match result.and_then(|()| apply_edits_with_events(engine, &from, &removal, &["srem"], ctx)) {
         Ok(()) => out.integer(1),
         Err(error) => write_engine_error(engine, &error, out),
     }
@@ -111,21 +111,21 @@ pub(crate) fn pop_first(
         let key: Key<'_> = hash_key(engine, db, name);
         let Ok(found) = look_up_for_write(engine, &key, kind, ctx) else { return wrong_type(out) };
         let (view, start) = (found.view(), out.written_len());
-        let (len, taken) = (view.len(), count.unwrap_or(1).min(view.len()));
+        let (len, popped) = (view.len(), count.unwrap_or(1).min(view.len()));
         if len == 0 {
             continue;
         }
         out.array(if sorted && count.is_none() { 3 } else { 2 });
         out.bulk(name);
         if count.is_some() {
-            out.array(taken as usize);
+            out.array(popped as usize);
         }
         let edits = if sorted {
-            sorted::pop(&view, end, taken, count.is_some(), out)
+            sorted::pop(&view, end, popped, count.is_some(), out)
         } else {
             let mut edits = Edits::new(kind);
-            lists::write_from_end(&view, end, taken, out);
-            edits.cut(if end == End::First { 0 } else { len - taken }, taken);
+            lists::write_from_end(&view, end, popped, out);
+            edits.cut(if end == End::First { 0 } else { len - popped }, popped);
             edits
         };
         drop(found);

@@ -29,14 +29,14 @@ impl Sample {
         count: i64,
         ctx: &ExecContext,
     ) -> Result<Self, OverBudget> {
-        let wanted = count.unsigned_abs();
+        let sample_len = count.unsigned_abs();
         let positions = match () {
             () if len == 0 => Vec::new(),
             () if count < 0 => {
-                ctx.result_limit.budget().charge_each(wanted, ELEMENT_OVERHEAD_BYTES)?;
-                (0..wanted).map(|_| engine.random_below(len)).collect()
+                ctx.result_limit.budget().charge_each(sample_len, ELEMENT_OVERHEAD_BYTES)?;
+                (0..sample_len).map(|_| engine.random_below(len)).collect()
             }
-            () if wanted >= len => (0..len).collect(),
+            () if sample_len >= len => (0..len).collect(),
             () => {
                 // A Fisher-Yates shuffle that stores only the positions that it has swapped.
                 let mut swapped = HashMap::new();
@@ -47,7 +47,7 @@ impl Sample {
                     swapped.insert(position, last);
                     found
                 };
-                (0..wanted).map(draw).collect()
+                (0..sample_len).map(draw).collect()
             }
         };
         Ok(Self { positions, may_repeat: count < -1 })

@@ -93,13 +93,13 @@ fn write_sample<'a>(
 }
 
 fn write_reply(set: &View<'_>, command: &SetCommand<'_>, out: &mut Encoder<'_>) {
-    let has = |member: &[u8]| i64::from(set.get(member).is_some());
+    let is_member = |member: &[u8]| i64::from(set.get(member).is_some());
     match command {
         SetCommand::Len => out.integer(set.len() as i64),
-        SetCommand::IsMember { member } => out.integer(has(member)),
+        SetCommand::IsMember { member } => out.integer(is_member(member)),
         SetCommand::AreMembers { members } => {
             out.array(members.len());
-            members.iter().for_each(|member| out.integer(has(member)));
+            members.iter().for_each(|member| out.integer(is_member(member)));
         }
         SetCommand::Scan(options) => scan(set, options, out, |row, out| {
             out.bulk(row.name);

@@ -366,7 +366,8 @@ fn run_to_completion(
                 let row = hash.as_ref().and_then(|hash| hash.view().get(&field));
                 state.receive(row.map(|row| row.value))?;
             } else {
-                let item = read(engine, &key, ctx).filter(|item| !Kind::is_any(item.tag));
+                let item =
+                    read(engine, &key, ctx).filter(|item| !Kind::is_collection_tag(item.tag));
                 state.receive(item.map(|item| item.value.as_bytes()).as_deref())?;
             }
         }

@@ -62,16 +62,16 @@ pub(crate) fn run(
     };
     let view = found.view();
     let edits = match command {
-        SortedSetCommand::Add { rules, pairs } => {
+        SortedSetCommand::Add { options, pairs } => {
             let score = |at| parse_f64(pairs.get(at)).unwrap_or(0.0);
             let pairs = (0..pairs.len() / 2).map(|at| (score(2 * at), pairs.get(2 * at + 1)));
-            add(&view, *rules, pairs, out)
+            add(&view, *options, pairs, out)
         }
         SortedSetCommand::Remove { members } => {
             let mut edits = Edits::new(Kind::Sorted);
-            let known: Vec<_> = members.iter().filter(|it| view.get(it).is_some()).collect();
-            known.iter().for_each(|member| edits.remove(member));
-            out.integer(super::count_distinct(known));
+            let existing: Vec<_> = members.iter().filter(|it| view.get(it).is_some()).collect();
+            existing.iter().for_each(|member| edits.remove(member));
+            out.integer(super::count_distinct(existing));
             edits
         }
         SortedSetCommand::RemoveRange(range) => match ranks(&view, range) {
@@ -86,13 +86,13 @@ pub(crate) fn run(
             Err(error) => return out.error(&error.to_string()),
         },
         SortedSetCommand::Pop { end, count } => {
-            let taken = count.unwrap_or(1).min(view.len());
+            let popped = count.unwrap_or(1).min(view.len());
             let nested = count.is_some() && out.is_resp3();
             match nested {
-                true => out.array(taken as usize),
-                false => out.array(2 * taken as usize),
+                true => out.array(popped as usize),
+                false => out.array(2 * popped as usize),
             }
-            pop(&view, *end, taken, nested, out)
+            pop(&view, *end, popped, nested, out)
         }
         _ => return,
     };
@@ -130,7 +130,7 @@ pub(crate) fn pop(
 /// Adds members with these scores. Writes the reply.
 pub(super) fn add<'a>(
     sorted: &View<'_>,
-    rules: AddOptions,
+    options: AddOptions,
     pairs: impl ExactSizeIterator<Item = (f64, &'a [u8])>,
     out: &mut Encoder<'_>,
 ) -> Edits {
@@ -140,19 +140,19 @@ pub(super) fn add<'a>(
     let mut written: HashMap<&[u8], f64> = HashMap::new();
     let mut result = None;
     for (given, member) in pairs {
-        let known = written.get(member).copied();
-        let old = known.or_else(|| sorted.get(member).map(|row| row.score));
-        let score = old.filter(|_| rules.increments).map_or(given, |old| old + given);
+        let pending_score = written.get(member).copied();
+        let old = pending_score.or_else(|| sorted.get(member).map(|row| row.score));
+        let score = old.filter(|_| options.increments).map_or(given, |old| old + given);
         if score.is_nan() {
             out.error(NAN_SCORE);
             return Edits::new(Kind::Sorted);
         }
         let is_allowed = match old {
-            None => !rules.only_existing,
+            None => !options.only_existing,
             Some(old) => {
-                let is_skipped = rules.only_new
-                    || rules.only_higher && score <= old
-                    || rules.only_lower && score >= old;
+                let is_skipped = options.only_new
+                    || options.only_higher && score <= old
+                    || options.only_lower && score >= old;
                 !is_skipped
             }
         };
@@ -171,9 +171,9 @@ pub(super) fn add<'a>(
         }
     }
     match result {
-        Some(score) if rules.increments => out.double(score),
-        None if rules.increments => out.null(),
-        _ => out.integer(if rules.counts_changed { changed } else { added }),
+        Some(score) if options.increments => out.double(score),
+        None if options.increments => out.null(),
+        _ => out.integer(if options.counts_changed { changed } else { added }),
     }
     edits
 }

@@ -86,31 +86,31 @@ pub(crate) enum RawString<'a> {
 
 /// A length, or a special string encoding.
 enum Length {
-    Is(u64),
+    Plain(u64),
     Special(u8),
 }
 
 impl<'a> Reader<'a> {
     pub(crate) fn take(&mut self, len: usize) -> Option<&'a [u8]> {
-        let (taken, rest) = self.0.split_at_checked(len)?;
+        let (head, rest) = self.0.split_at_checked(len)?;
         self.0 = rest;
-        Some(taken)
+        Some(head)
     }
 
     fn length(&mut self) -> Option<Length> {
         let first = self.take(1)?[0];
         Some(match first >> 6 {
-            0 => Length::Is(first.into()),
-            1 => Length::Is(u64::from(first & 0x3f) << 8 | u64::from(self.take(1)?[0])),
-            2 if first == 0x80 => Length::Is(uint_be(self.take(4)?) as u64),
-            2 if first == 0x81 => Length::Is(uint_be(self.take(8)?) as u64),
+            0 => Length::Plain(first.into()),
+            1 => Length::Plain(u64::from(first & 0x3f) << 8 | u64::from(self.take(1)?[0])),
+            2 if first == 0x80 => Length::Plain(uint_be(self.take(4)?) as u64),
+            2 if first == 0x81 => Length::Plain(uint_be(self.take(8)?) as u64),
             3 => Length::Special(first & 0x3f),
             _ => return None,
         })
     }
 
     pub(crate) fn number(&mut self) -> Option<u64> {
-        if let Length::Is(number) = self.length()? { Some(number) } else { None }
+        if let Length::Plain(number) = self.length()? { Some(number) } else { None }
     }
 
     /// A count of following items, each of which takes at least one byte.
@@ -120,15 +120,15 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads a count, then that many items.
-    pub(crate) fn counted<T>(
+    pub(crate) fn read_counted<T>(
         &mut self,
         read: impl Fn(&mut Self) -> Option<T> + 'a,
     ) -> Option<Items<'a, T>> {
         let count = self.count()?;
-        self.exactly(count, read)
+        self.read_exactly(count, read)
     }
 
-    fn exactly<T>(
+    fn read_exactly<T>(
         &mut self,
         count: usize,
         read: impl Fn(&mut Self) -> Option<T> + 'a,
@@ -140,7 +140,7 @@ impl<'a> Reader<'a> {
 
     pub(crate) fn string(&mut self) -> Option<RawString<'a>> {
         Some(match self.length()? {
-            Length::Is(len) => RawString::Plain(self.take(usize::try_from(len).ok()?)?),
+            Length::Plain(len) => RawString::Plain(self.take(usize::try_from(len).ok()?)?),
             Length::Special(width @ 0..=2) => RawString::Number(int_le(self.take(1 << width)?)),
             Length::Special(3) => {
                 let (compressed, len) = (self.number()?, self.number()?);
@@ -201,7 +201,8 @@ impl<'a> Object<'a> {
     pub(super) fn parse(kind: u8, from: &mut Reader<'a>) -> Option<Self> {
         let single = |from: &mut Reader<'a>, kind, width: usize| {
             let count = from.count()?.checked_mul(width)?;
-            let elements = from.exactly(count, |from| Some((Encoding::Single, from.string()?)));
+            let elements =
+                from.read_exactly(count, |from| Some((Encoding::Single, from.string()?)));
             Some(Self::Elements(kind, elements?))
         };
         let compact = |from: &mut Reader<'a>, kind, encoding| {
@@ -217,7 +218,8 @@ impl<'a> Object<'a> {
                     3 => from.score(),
                     _ => Some(f64::from_bits(from.int_le()? as u64)),
                 };
-                from.counted(move |from| Some((from.string()?, score(from)?))).map(Self::Scored)
+                from.read_counted(move |from| Some((from.string()?, score(from)?)))
+                    .map(Self::Scored)
             }
             9 => compact(from, Kind::Hash, Encoding::Zipmap),
             10 => compact(from, Kind::List, Encoding::Ziplist),
@@ -225,13 +227,13 @@ impl<'a> Object<'a> {
             12 => compact(from, Kind::Sorted, Encoding::Ziplist),
             13 => compact(from, Kind::Hash, Encoding::Ziplist),
             14 => {
-                let nodes = from.counted(|from| Some((Encoding::Ziplist, from.string()?)));
+                let nodes = from.read_counted(|from| Some((Encoding::Ziplist, from.string()?)));
                 Some(Self::Elements(Kind::List, nodes?))
             }
             16 => compact(from, Kind::Hash, Encoding::Listpack),
             17 => compact(from, Kind::Sorted, Encoding::Listpack),
             18 => {
-                let nodes = from.counted(|from| {
+                let nodes = from.read_counted(|from| {
                     let encoding =
                         if from.number()? == 1 { Encoding::Single } else { Encoding::Listpack };
                     Some((encoding, from.string()?))
@@ -249,7 +251,7 @@ impl<'a> Object<'a> {
                         u64::try_from(from.int_le()?).unwrap_or(0),
                     ))
                 };
-                from.counted(field).map(Self::ExpiringHash)
+                from.read_counted(field).map(Self::ExpiringHash)
             }
             // Redis writes the earliest expiry time, and before each field its offset from that,
             // plus one.
@@ -262,7 +264,7 @@ impl<'a> Object<'a> {
                     };
                     Some((from.string()?, from.string()?, expires_at_ms))
                 };
-                from.counted(field).map(Self::ExpiringHash)
+                from.read_counted(field).map(Self::ExpiringHash)
             }
             25 => {
                 from.int_le()?;

@@ -28,8 +28,8 @@ pub(super) fn routes(mut description: OpenApi) -> Router<AppState> {
     let json = description.to_json().unwrap_or_default();
     let describe = move || ready(([(header::CONTENT_TYPE, "application/json")], json));
     let description = Arc::new(serde_json::to_value(description).unwrap_or_default());
-    let document = move |State(web): State<AppState>, request: Request| {
-        let needs_password = web.backend.users().get().anonymous_user().is_none();
+    let document = move |State(app): State<AppState>, request: Request| {
+        let needs_password = app.backend.users().get().anonymous_user().is_none();
         let page = page::html(&description, &Curl::new(&request, needs_password));
         ready(([(header::CONTENT_SECURITY_POLICY, page::policy())], Html(page)))
     };

@@ -15,7 +15,7 @@ use super::{Context, Error, Result, Stack, native};
 /// Address space for the native stack of a script; only pages that are used take memory. Lua allows 200 nested calls through C,
 /// on top of which `cjson` may recurse 1,000 levels, which takes over 4 MiB in a build without optimisation.
 const NATIVE_STACK_BYTES: usize = 16 << 20;
-const IDLE_WORKERS_MAX: usize = 4;
+const IDLE_FIBER_RESOURCES_MAX: usize = 4;
 /// Lua collects garbage only while allocating, so a full collection is forced when a script ends
 /// and the heap has grown by this much.
 const GARBAGE_BYTES_MAX: usize = 32 << 20;
@@ -135,19 +135,19 @@ impl Runtime {
 
     pub(super) fn acquire(&self) -> Result<FiberResources> {
         let idle = self.idle.borrow_mut().pop();
-        let mut worker = idle.map_or_else(|| self.new_worker(), Ok)?;
+        let mut resources = idle.map_or_else(|| self.new_resources(), Ok)?;
         let context =
-            Rc::get_mut(&mut worker.context).expect("the previous fiber has been dropped");
+            Rc::get_mut(&mut resources.context).expect("the previous fiber has been dropped");
         context.reset(self.clock.get());
-        Ok(worker)
+        Ok(resources)
     }
 
-    pub(super) fn release(&self, worker: FiberResources) {
-        let (main, thread) = (self.main.get(), worker.context.thread);
+    pub(super) fn release(&self, resources: FiberResources) {
+        let (main, thread) = (self.main.get(), resources.context.thread);
         // SAFETY: the registry keeps the thread alive, and no call is in progress on it.
         unsafe { ffi::lua_settop(thread, 0) };
-        if self.idle.borrow().len() < IDLE_WORKERS_MAX {
-            self.idle.borrow_mut().push(worker);
+        if self.idle.borrow().len() < IDLE_FIBER_RESOURCES_MAX {
+            self.idle.borrow_mut().push(resources);
         } else {
             // SAFETY: the main thread's stack is empty, and the key exists.
             unsafe {
@@ -171,7 +171,7 @@ impl Runtime {
         unsafe { ffi::lua_gc(self.main.get(), ffi::LUA_GCCOLLECT, 0) };
     }
 
-    fn new_worker(&self) -> Result<FiberResources> {
+    fn new_resources(&self) -> Result<FiberResources> {
         let native_stack = DefaultStack::new(NATIVE_STACK_BYTES).map_err(|_| Error::Memory)?;
         let main = self.main.get();
         // SAFETY: the main thread's stack is empty, and no allocation fails.

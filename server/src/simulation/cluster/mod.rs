@@ -329,7 +329,7 @@ impl<A: Actor> SimCluster<A> {
             }
             shard.replication.recovered = positions.into_inner();
             let consumers = shard.engine.effects_mut();
-            (consumers.records, consumers.aof_records) = (true, Some(Records::default()));
+            (consumers.is_recording, consumers.aof_records) = (true, Some(Records::default()));
         }
     }
 

@@ -8,7 +8,7 @@ use velodrome_protocol::command::{Claim, Delivered, PendingRange, StreamCommand,
 use velodrome_protocol::resp::Encoder;
 
 use super::{
-    CONSUMER, CONSUMER_PENDING, GROUP, Meta, PENDING, Stream, entry, error_name, id_in, id_of,
+    CONSUMER, CONSUMER_PENDING, GROUP, Meta, PENDING, Stream, entry, error_name, id_at, id_of,
     name, number, numbers, with_id, write_entry,
 };
 use crate::ExecContext;
@@ -42,7 +42,7 @@ impl ConsumerGroup {
     }
 
     pub(super) fn read(row: &Row<'_>) -> Self {
-        Self { last: id_in(row.value, 0), entries_read: number(row.value, 2) }
+        Self { last: id_at(row.value, 0), entries_read: number(row.value, 2) }
     }
 
     pub(super) fn put(&self, group: &[u8], edits: &mut Edits) {
@@ -128,7 +128,7 @@ fn touch_consumer(
     ));
 }
 
-pub(super) fn no_group(group: &[u8], key: &Key<'_>, out: &mut Encoder<'_>) {
+pub(super) fn write_no_group(group: &[u8], key: &Key<'_>, out: &mut Encoder<'_>) {
     out.error(&format!(
         "NOGROUP No such consumer group '{}' for key name '{}'",
         error_name(group),
@@ -136,7 +136,7 @@ pub(super) fn no_group(group: &[u8], key: &Key<'_>, out: &mut Encoder<'_>) {
     ));
 }
 
-pub(super) fn no_key_or_group(group: &[u8], key: &Key<'_>, out: &mut Encoder<'_>) {
+pub(super) fn write_no_key_or_group(group: &[u8], key: &Key<'_>, out: &mut Encoder<'_>) {
     out.error(&format!(
         "NOGROUP No such key '{}' or consumer group '{}'",
         error_name(key.bytes),
@@ -167,13 +167,13 @@ pub(super) fn edits(
             out.integer(acknowledged);
         }
         StreamCommand::Claim { group, consumer, ids, claim } => {
-            let Some(mut found) = ConsumerGroup::of(stream, group) else {
-                no_key_or_group(group, key, out);
+            let Some(mut consumer_group) = ConsumerGroup::of(stream, group) else {
+                write_no_key_or_group(group, key, out);
                 return edits;
             };
-            if claim.last_id > found.last {
-                found.last = claim.last_id;
-                found.put(group, &mut edits);
+            if claim.last_id > consumer_group.last {
+                consumer_group.last = claim.last_id;
+                consumer_group.put(group, &mut edits);
             }
             let ids = ids.iter().filter_map(|id| StreamId::parse(id, 0).ok());
             let mut claimer =
@@ -185,7 +185,7 @@ pub(super) fn edits(
         }
         StreamCommand::AutoClaim { group, consumer, start, count, claim } => {
             if ConsumerGroup::of(stream, group).is_none() {
-                no_key_or_group(group, key, out);
+                write_no_key_or_group(group, key, out);
                 return edits;
             }
             let ranks = stream.ranks(&name(PENDING, &[group]));
@@ -293,10 +293,10 @@ fn xgroup(
     if !stream.exists() && !creates {
         return out.error(NO_STREAM);
     }
-    let found = |group: &[u8]| ConsumerGroup::of(stream, group);
+    let find_group = |group: &[u8]| ConsumerGroup::of(stream, group);
     match command {
         StreamCommand::CreateGroup { group, id, entries_read, .. } => {
-            if found(group).is_some() {
+            if find_group(group).is_some() {
                 return out.error(BUSY_GROUP);
             }
             if !stream.exists() {
@@ -306,14 +306,14 @@ fn xgroup(
             out.ok();
         }
         StreamCommand::SetGroupId { group, id, entries_read } => {
-            if found(group).is_none() {
-                return no_group(group, key, out);
+            if find_group(group).is_none() {
+                return write_no_group(group, key, out);
             }
             ConsumerGroup::at(stream, *id, *entries_read).put(group, edits);
             out.ok();
         }
         StreamCommand::DestroyGroup { group } => {
-            let exists = found(group).is_some();
+            let exists = find_group(group).is_some();
             if exists {
                 edits.remove(&name(GROUP, &[group]));
                 for kind in [PENDING, CONSUMER, CONSUMER_PENDING] {
@@ -323,8 +323,8 @@ fn xgroup(
             out.integer(exists.into());
         }
         StreamCommand::CreateConsumer { group, consumer } => {
-            if found(group).is_none() {
-                return no_group(group, key, out);
+            if find_group(group).is_none() {
+                return write_no_group(group, key, out);
             }
             let is_new = stream.view.get(&name(CONSUMER, &[group, consumer])).is_none();
             if is_new {
@@ -333,8 +333,8 @@ fn xgroup(
             out.integer(is_new.into());
         }
         StreamCommand::DeleteConsumer { group, consumer } => {
-            if found(group).is_none() {
-                return no_group(group, key, out);
+            if find_group(group).is_none() {
+                return write_no_group(group, key, out);
             }
             let mut pending = 0;
             for row in stream.rows(&name(CONSUMER_PENDING, &[group, consumer])) {
@@ -361,11 +361,11 @@ pub(super) fn pending(
     out: &mut Encoder<'_>,
 ) {
     if ConsumerGroup::of(stream, group).is_none() {
-        return no_key_or_group(group, key, out);
+        return write_no_key_or_group(group, key, out);
     }
-    let all = name(PENDING, &[group]);
+    let pel_prefix = name(PENDING, &[group]);
     let Some(range) = range else {
-        let ranks = stream.ranks(&all);
+        let ranks = stream.ranks(&pel_prefix);
         out.array(4);
         out.integer((ranks.end - ranks.start) as i64);
         if ranks.is_empty() {
@@ -394,7 +394,7 @@ pub(super) fn pending(
     // Each consumer's pending entries have their own rows.
     let rows = match range.consumer {
         Some(consumer) => name(CONSUMER_PENDING, &[group, consumer]),
-        None => all,
+        None => pel_prefix,
     };
     let first = stream.view.rank(0.0, &with_id(rows.clone(), range.start));
     let end = stream.ranks(&rows).end;
@@ -458,11 +458,12 @@ impl GroupReader<'_> {
                 .next()
                 .map_or(u64::MAX, |next| stream.view.rank(0.0, &with_id(rows.clone(), next)));
             let end = stream.ranks(&rows).end;
-            let own =
+            let pending_ids =
                 stream.view.rows_from(first.min(end)).take(end.saturating_sub(first) as usize);
-            let own: Vec<StreamId> = own.take(count_max).map(|row| id_of(row.name)).collect();
-            out.array(own.len());
-            for id in own {
+            let pending_ids: Vec<StreamId> =
+                pending_ids.take(count_max).map(|row| id_of(row.name)).collect();
+            out.array(pending_ids.len());
+            for id in pending_ids {
                 match stream.view.get(&entry(id)) {
                     Some(row) => write_entry(&row, out),
                     None => {
@@ -478,8 +479,10 @@ impl GroupReader<'_> {
             }
             return (true, edits);
         }
-        let Some(mut found) = ConsumerGroup::of(stream, group) else { return (false, edits) };
-        let entries: Vec<Row<'_>> = stream.after(found.last).take(count_max).collect();
+        let Some(mut consumer_group) = ConsumerGroup::of(stream, group) else {
+            return (false, edits);
+        };
+        let entries: Vec<Row<'_>> = stream.after(consumer_group.last).take(count_max).collect();
         touch_consumer(stream, (group, consumer), !entries.is_empty(), ctx, &mut edits);
         if entries.is_empty() {
             return (false, edits);
@@ -488,7 +491,7 @@ impl GroupReader<'_> {
         for row in &entries {
             let id = id_of(row.name);
             write_entry(row, out);
-            found.record_delivery(stream, id);
+            consumer_group.record_delivery(stream, id);
             if !no_ack {
                 // After XGROUP SETID the entry may already be pending.
                 let old = PendingEntry::of(stream, group, id);
@@ -496,7 +499,7 @@ impl GroupReader<'_> {
                 PendingEntry { at_ms: now_ms, count: 1, consumer }.put(group, id, &mut edits);
             }
         }
-        found.put(group, &mut edits);
+        consumer_group.put(group, &mut edits);
         (true, edits)
     }
 }

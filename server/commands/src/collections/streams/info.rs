@@ -4,7 +4,7 @@ use velodrome_engine::Key;
 use velodrome_protocol::command::StreamId;
 use velodrome_protocol::resp::Encoder;
 
-use super::groups::{ConsumerGroup, PendingEntry, consumer_of, no_group};
+use super::groups::{ConsumerGroup, PendingEntry, consumer_of, write_no_group};
 use super::{
     CONSUMER, CONSUMER_PENDING, ENTRY, GROUP, PENDING, Stream, id_of, name, number, write_entry,
 };
@@ -98,16 +98,16 @@ pub(super) fn stream(stream: &Stream<'_>, full: Option<u64>, out: &mut Encoder<'
         out.array(stream.count(&name(CONSUMER, &[&group])) as usize);
         for row in stream.rows(&name(CONSUMER, &[&group])) {
             let consumer = consumer_of(&row, &group);
-            let own = name(CONSUMER_PENDING, &[&group, &consumer]);
+            let pel_prefix = name(CONSUMER_PENDING, &[&group, &consumer]);
             out.map(5);
             out.bulk_str("name");
             out.bulk(&consumer);
             count(out, "seen-time", Some(number(row.value, 0)));
             count(out, "active-time", Some(number(row.value, 1)));
-            count(out, "pel-count", Some(stream.count(&own)));
+            count(out, "pel-count", Some(stream.count(&pel_prefix)));
             out.bulk_str("pending");
-            out.array(count_max.min(stream.count(&own) as usize));
-            for row in stream.rows(&own).take(count_max) {
+            out.array(count_max.min(stream.count(&pel_prefix) as usize));
+            for row in stream.rows(&pel_prefix).take(count_max) {
                 let id = id_of(row.name);
                 let pending = super::with_id(name(PENDING, &[&group]), id);
                 let delivery = stream.view.get(&pending).map(|row| PendingEntry::read(&row));
@@ -151,7 +151,7 @@ pub(super) fn consumers(
         return out.error(NO_KEY);
     }
     if ConsumerGroup::of(stream, group).is_none() {
-        return no_group(group, key, out);
+        return write_no_group(group, key, out);
     }
     out.array(stream.count(&name(CONSUMER, &[group])) as usize);
     for row in stream.rows(&name(CONSUMER, &[group])) {

@@ -84,13 +84,13 @@ fn number(bytes: &[u8], index: usize) -> u64 {
     number.map_or(0, |number| u64::from_be_bytes(*number))
 }
 
-fn id_in(bytes: &[u8], index: usize) -> StreamId {
+fn id_at(bytes: &[u8], index: usize) -> StreamId {
     StreamId { ms: number(bytes, index), seq: number(bytes, index + 1) }
 }
 
 /// The ID at the end of a row name.
 fn id_of(name: &[u8]) -> StreamId {
-    id_in(&name[name.len().saturating_sub(16)..], 0)
+    id_at(&name[name.len().saturating_sub(16)..], 0)
 }
 
 fn numbers(numbers: &[u64]) -> Vec<u8> {
@@ -123,7 +123,7 @@ impl<'a> Stream<'a> {
     fn of(view: View<'a>) -> Self {
         let value = view.get(&[META]).map_or(&b""[..], |row| row.value);
         let meta =
-            Meta { last: id_in(value, 0), added: number(value, 2), max_deleted: id_in(value, 3) };
+            Meta { last: id_at(value, 0), added: number(value, 2), max_deleted: id_at(value, 3) };
         Self { view, meta }
     }
 
@@ -395,15 +395,15 @@ fn trim_count(stream: &Stream<'_>, trim: &Trim, added: Option<StreamId>) -> u64 
 fn delete(stream: &Stream<'_>, ids: Args<'_>, out: &mut Encoder<'_>) -> Edits {
     let (mut edits, mut meta) = (Edits::new(Kind::Stream), stream.meta);
     let ids = ids.iter().filter_map(|id| StreamId::parse(id, 0).ok());
-    let mut known: Vec<StreamId> = ids.filter(|id| stream.has(*id)).collect();
-    known.sort_unstable();
-    known.dedup();
-    known.iter().for_each(|id| edits.remove(&entry(*id)));
-    if let Some(highest) = known.last() {
+    let mut existing: Vec<StreamId> = ids.filter(|id| stream.has(*id)).collect();
+    existing.sort_unstable();
+    existing.dedup();
+    existing.iter().for_each(|id| edits.remove(&entry(*id)));
+    if let Some(highest) = existing.last() {
         meta.max_deleted = meta.max_deleted.max(*highest);
         meta.put(&mut edits);
     }
-    out.integer(known.len() as i64);
+    out.integer(existing.len() as i64);
     edits
 }
 

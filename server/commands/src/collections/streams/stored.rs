@@ -54,14 +54,14 @@ fn id(from: &mut Reader<'_>) -> Option<StreamId> {
 
 impl<'a> RdbStream<'a> {
     pub(crate) fn parse(kind: u8, from: &mut Reader<'a>) -> Option<Self> {
-        let nodes = from.counted(|from| Some((from.string()?, from.string()?)))?;
+        let nodes = from.read_counted(|from| Some((from.string()?, from.string()?)))?;
         let len = from.number()?;
         let mut meta = Meta { last: id(from)?, added: len, max_deleted: StreamId::default() };
         if kind >= WITH_COUNTS {
             id(from)?;
             (meta.max_deleted, meta.added) = (id(from)?, from.number()?);
         }
-        let groups = from.counted(move |from| RdbGroup::parse(kind, from))?;
+        let groups = from.read_counted(move |from| RdbGroup::parse(kind, from))?;
         if kind >= WITH_PRODUCERS {
             skip_producers(from)?;
         }
@@ -104,14 +104,14 @@ impl<'a> RdbGroup<'a> {
     fn parse(kind: u8, from: &mut Reader<'a>) -> Option<Self> {
         let (name, last) = (from.string()?, id(from)?);
         let entries_read = if kind >= WITH_COUNTS { from.number()? } else { u64::MAX };
-        let pending = from.counted(|from| {
+        let pending = from.read_counted(|from| {
             let id = id_of(from.take(16)?);
             Some((id, (from.int_le()? as u64, from.number()?)))
         })?;
-        let consumers = from.counted(move |from| {
+        let consumers = from.read_counted(move |from| {
             let (name, seen_ms) = (from.string()?, from.int_le()? as u64);
             let active_ms = if kind >= WITH_ACTIVE_TIMES { from.int_le()? as u64 } else { seen_ms };
-            let pending = from.counted(|from| from.take(16).map(id_of))?;
+            let pending = from.read_counted(|from| from.take(16).map(id_of))?;
             Some(RdbConsumer { name, seen_ms, active_ms, pending })
         })?;
         Some(Self { name, group: ConsumerGroup { last, entries_read }, pending, consumers })
@@ -123,9 +123,9 @@ impl<'a> RdbGroup<'a> {
 fn skip_producers(from: &mut Reader<'_>) -> Option<()> {
     from.number()?;
     from.number()?;
-    let _producers = from.counted(|from| {
+    let _producers = from.read_counted(|from| {
         from.string()?;
-        from.counted(|from| Some((from.string()?, id(from)?)))
+        from.read_counted(|from| Some((from.string()?, id(from)?)))
     })?;
     from.number()?;
     from.number()?;
@@ -155,7 +155,7 @@ fn put_entries(
         if flags & DELETED != 0 {
             continue;
         }
-        let packed = if shares_fields {
+        let encoded = if shares_fields {
             to.check(fields_len)?;
             encode_strings(
                 fields.iter().zip(strings).flat_map(|(field, value)| [&**field, &**value]),
@@ -163,7 +163,7 @@ fn put_entries(
         } else {
             encode_strings(strings.iter().map(|text| &**text))
         };
-        to.put(&Row::pair(&entry(id), &packed))?;
+        to.put(&Row::pair(&entry(id), &encoded))?;
     }
     Ok(())
 }
