@@ -23,6 +23,8 @@ const FRESH_MAX: [f64; 2] = [32.0, 38.0];
 const TURNED_OVER_MAX: [f64; 2] = [40.0, 46.0];
 /// Enough items that walks prefetch, even after a fifth of them is deleted.
 const THINNED_OUT: u64 = 150_000;
+/// Keys that are prefetched together.
+const BATCH: usize = 64;
 
 fn slot_of(key: &[u8]) -> u16 {
     let hash = key.iter().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
@@ -62,6 +64,13 @@ impl Store {
         self.engine.maintain(START_MS, 1);
     }
 
+    /// Overlaps the cache misses of the next operations, which otherwise dominate the run time.
+    fn prefetch(&self, numbers: [u64; BATCH]) {
+        let bytes = numbers.map(key);
+        let keys = bytes.each_ref().map(|bytes| self.engine.hasher().key(0, slot_of(bytes), bytes));
+        self.engine.prefetch(keys.iter());
+    }
+
     fn delete(&mut self, number: u64) {
         let bytes = key(number);
         let key = self.engine.hasher().key(0, slot_of(&bytes), &bytes);
@@ -84,11 +93,15 @@ fn turn_over(count: u64, value_len: usize, with_ttl: bool) -> (f64, f64) {
     let payload = count * value_len as u64;
     let fresh = store.overhead(payload);
     let mut stored: Vec<u64> = (0..count).collect();
-    for number in count..count * 11 {
-        let position = store.rng.random_range(0..stored.len());
-        store.delete(stored[position]);
-        store.set(number, value_len);
-        stored[position] = number;
+    for first in (count..count * 11).step_by(BATCH) {
+        let positions = [(); BATCH].map(|()| store.rng.random_range(0..stored.len()));
+        store.prefetch(positions.map(|position| stored[position]));
+        store.prefetch(std::array::from_fn(|offset| first + offset as u64));
+        for (number, position) in (first..count * 11).zip(positions) {
+            store.delete(stored[position]);
+            store.set(number, value_len);
+            stored[position] = number;
+        }
     }
     let copied = store.engine.stats().copied_bytes;
     assert_eq!(copied, 0, "records of equal length are reused");
