@@ -224,6 +224,7 @@ fn not_joined(node_info: &NodeInfo) -> Option<Finding> {
     })
 }
 
+/// Reports replication groups that have no primary.
 fn unserved(node_info: &NodeInfo) -> Option<Finding> {
     let cluster = node_info.cluster.as_ref().filter(|cluster| cluster.groups_unserved > 0)?;
     let percent = cluster.groups_unserved as f64 * 100.0 / cluster.groups as f64;
@@ -246,6 +247,7 @@ fn nodes_down(node_info: &NodeInfo) -> Option<Finding> {
     ))
 }
 
+/// Reports a TLS certificate that has expired or will soon.
 fn certificate(node_info: &NodeInfo) -> Option<Finding> {
     let expires_s: u64 = node_info.info.get("tls_certificate_expires")?.parse().ok()?;
     let now_s = node_info.info_number("server_time_usec") / 1_000_000;
@@ -280,6 +282,7 @@ fn memory_full(node_info: &NodeInfo) -> Option<Finding> {
     })
 }
 
+/// Reports a connection count close to `maxclients`.
 fn clients(node_info: &NodeInfo) -> Option<Finding> {
     let (now, max) =
         (node_info.info_number("connected_clients"), node_info.info_number("maxclients"));
@@ -314,6 +317,7 @@ fn exposed_without_password(node_info: &NodeInfo) -> Option<Finding> {
     })
 }
 
+/// Reports replication groups that are under-replicated or waiting for migration.
 fn misplaced(node_info: &NodeInfo) -> Option<Finding> {
     let cluster = node_info.cluster.as_ref().filter(|cluster| cluster.groups_misplaced > 0)?;
     let percent = cluster.groups_misplaced as f64 * 100.0 / cluster.groups as f64;
@@ -324,6 +328,7 @@ fn misplaced(node_info: &NodeInfo) -> Option<Finding> {
     ))
 }
 
+/// Reports that the node fell back from io_uring to epoll.
 fn driver_fallback(node_info: &NodeInfo) -> Option<Finding> {
     let reason = node_info.info.get("multiplexing_fallback")?;
     Some(finding(
@@ -333,6 +338,7 @@ fn driver_fallback(node_info: &NodeInfo) -> Option<Finding> {
     ))
 }
 
+/// Reports a hit ratio below `alert-hit-ratio`.
 fn hit_ratio(node_info: &NodeInfo) -> Option<Finding> {
     let hits = node_info.info_number("keyspace_hits");
     let reads = hits + node_info.info_number("keyspace_misses");
@@ -356,6 +362,7 @@ fn latency_us_max(node_info: &NodeInfo) -> Option<u64> {
     (ms > 0.0).then_some((ms * 1000.0) as u64)
 }
 
+/// Reports commands whose p99 execution time exceeds `alert-p99-ms`.
 fn slow(node_info: &NodeInfo) -> Option<Finding> {
     let us_max = latency_us_max(node_info)?;
     let is_slow = |command: &&CommandLatency| command.executed.is_some_and(|it| it.p99_us > us_max);

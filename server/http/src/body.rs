@@ -168,7 +168,7 @@ fn json_of_string(bytes: &[u8], flags: u32) -> Json {
     }
 }
 
-/// Converts a collection to JSON. `parts` contains its elements, or alternating names and values.
+/// Converts a collection to JSON. `elements` contains its members, or alternating names and values.
 pub(crate) fn json_of_collection(elements: &[Value<'_>], flags: u32) -> AnyJson {
     let json = |value: &Value<'_>| json_of_string(value.as_bytes().unwrap_or_default(), 0);
     let pairs = elements.chunks_exact(2);

@@ -60,7 +60,7 @@ impl KeyRequest {
         self.app.gateway.call_with_consistency(self.level, &args).await
     }
 
-    /// Reads the item.
+    /// Reads the key's value, version and TTL with GETITEM. A missing key is a 404.
     async fn find(&self) -> Result<FetchedItem, Problem> {
         FetchedItem::of(&self.call(b"GETITEM", &[]).await?)
             .ok_or_else(|| Problem::key_not_found(&self.key))
@@ -298,6 +298,7 @@ fn versions(tags: &str) -> impl Iterator<Item = &str> {
 }
 
 impl Condition {
+    /// Parses the `If-Match` and `If-None-Match` headers.
     fn of(headers: &HeaderMap) -> Result<Self, Problem> {
         // An unreadable header matches nothing.
         let text =
@@ -313,7 +314,8 @@ impl Condition {
         }
     }
 
-    /// Reduces a version list to a condition that a single command can check.
+    /// Reduces an ETag list to a condition that one SET or DELEX can check atomically, reading the
+    /// key's current version if necessary.
     async fn resolve(self, entry: &KeyRequest) -> Result<Self, Problem> {
         let (listed, must_match) = match self {
             Self::OneOf(mut one) if one.len() == 1 => return Ok(Self::Version(one.remove(0))),
@@ -646,6 +648,7 @@ async fn set_by_body(
     set(&KeyRequest { app, key, level }, &stored, requested_ttl_ms(ttl, ttl_ms)?, &headers).await
 }
 
+/// Performs the unconditional write of the legacy `GET /set` and `POST /set`.
 async fn set(
     entry: &KeyRequest,
     stored: &StoredValue,

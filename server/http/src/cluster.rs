@@ -312,6 +312,7 @@ async fn info(State(app): State<AppState>) -> Result<Json<ClusterInfo>, Problem>
 /// Gossip probes a node directly, indirectly, and once more before declaring it down.
 const FAILURES_UNTIL_DOWN: u32 = 3;
 
+/// Runs CLUSTER STATS, which collects the counters of every node.
 pub(crate) async fn stats_of_all(app: &AppState) -> Result<ClusterStats, Problem> {
     parse_reply(&app.gateway.call_text(&[b"CLUSTER", b"STATS"]).await?)
 }
@@ -534,6 +535,7 @@ async fn topology(State(app): State<AppState>) -> Result<Json<Topology>, Problem
     }))
 }
 
+/// The points of the consistent-hashing ring: each one's position (0 to 1) and node index.
 fn ring(cluster: &Cluster, index: &HashMap<NodeId, usize>) -> Vec<(f64, usize)> {
     let members = cluster.nodes.keys().map(|node| (*node, None));
     let hash_ring = Circle::of(cluster.layout.virtual_nodes, members).unwrap_or_default();
@@ -549,7 +551,8 @@ struct NodeUrl {
 }
 
 impl NodeUrl {
-    /// Looks up the member. `me` is this node, whose host `localhost` refers to.
+    /// Finds the cluster node with this name or address. Also returns the URL without scheme and
+    /// path. `me` is this node, whose host `localhost` refers to.
     fn find<'a>(
         &self,
         cluster: &'a Cluster,

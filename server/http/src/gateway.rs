@@ -170,7 +170,7 @@ impl Reply {
         }
     }
 
-    /// Returns `part`, which must be a slice of this reply, without copying it.
+    /// Returns `slice`, which must point into this reply, as `Bytes` without copying it.
     pub(crate) fn share(&self, slice: &[u8]) -> Bytes {
         self.0.slice_ref(slice)
     }

@@ -63,6 +63,7 @@ impl RateLimits {
         self.failed_attempts.lock().unwrap_or_else(PoisonError::into_inner).clear();
     }
 
+    /// Applies `--http-rate-max` to a request from `peer`; 429 if the limit is exceeded.
     fn check(&self, peer: IpAddr) -> Result<(), Problem> {
         let Some(limiter) = &self.requests else { return Ok(()) };
         limiter.check_key(&peer).map_err(|until| {
@@ -198,7 +199,7 @@ pub(crate) fn may_read_metrics(user: &Arc<User>) -> bool {
     user.may_run("info")
 }
 
-/// Authenticates a request by session cookie, by key, or as the anonymous user.
+/// Authenticates a request by session cookie, by API key or password, or as the anonymous user.
 fn authenticate(app: &AppState, headers: &HeaderMap, peer: IpAddr) -> Result<Arc<User>, Problem> {
     let forbidden = |text: &str| Err(Problem::new(StatusCode::FORBIDDEN, text));
     if is_cross_site(headers, &app.config.cors_origins) {
@@ -256,7 +257,8 @@ pub(crate) fn header_text(headers: &HeaderMap, name: impl AsHeaderName) -> Optio
     headers.get(name)?.to_str().ok()
 }
 
-/// The key in `Authorization: Bearer` or `X-API-Key`, or the user and password in `Authorization: Basic`.
+/// The credentials: the API key in `Authorization: Bearer` or `X-API-Key`, or the user and password
+/// in `Authorization: Basic`.
 fn key(headers: &HeaderMap) -> Option<String> {
     if let Some(key) = header_text(headers, "x-api-key") {
         return Some(key.to_owned());
@@ -287,6 +289,7 @@ pub(crate) fn session_token(headers: &HeaderMap) -> Option<&str> {
     })
 }
 
+/// Whether `--cors-origins` allows any origin.
 pub(crate) fn allows_all(origins: &[String]) -> bool {
     origins.iter().any(|origin| origin == ANY_ORIGIN)
 }

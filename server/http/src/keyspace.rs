@@ -141,7 +141,8 @@ async fn keys(
     Ok(Json(Listing { pattern, total_count, per_node, keys, cursor }))
 }
 
-/// Scans until it has `limit` keys or reaches the step limit. Returns the cursor to continue from.
+/// Repeats SCAN until `found` has `limit` keys, at most `STEPS_MAX` times. Returns the cursor to
+/// continue from; `None` if the scan is complete.
 async fn scan(
     app: &AppState,
     pattern: &[u8],
@@ -319,6 +320,7 @@ async fn about_any(
     describe(&app, key, encoding).await
 }
 
+/// Queries a key's type, size, TTL and OBJECT metadata in one pipeline.
 async fn describe(
     app: &AppState,
     key: String,
@@ -585,6 +587,7 @@ async fn big_keys(
     Ok(Json(BigKeys { keys: keys.collect() }))
 }
 
+/// Runs `command`, HOTKEYS or BIGKEYS, for the top `count` keys (default 10).
 async fn ranking(app: &AppState, command: &[u8], count: Option<usize>) -> Result<Reply, Problem> {
     let count = check_limit(count.unwrap_or(10))?.to_string();
     app.gateway.call(&[command, b"COUNT", count.as_bytes()]).await

@@ -161,6 +161,7 @@ impl Observer {
         locked(&self.totals).node_sample(node)
     }
 
+    /// Sends a server-sent event to all subscribers of `/live`.
     fn broadcast(&self, name: &str, data: &impl Serialize) {
         if self.events.receiver_count() > 0
             && let Ok(event) = Event::default().event(name).json_data(data)
@@ -275,6 +276,7 @@ async fn metrics_as_json(State(app): State<AppState>) -> Json<serde_json::Value>
     Json(scrape(&app, prometheus::json).await)
 }
 
+/// Collects the metrics for a Prometheus scrape and formats them with `render`.
 async fn scrape<T>(app: &AppState, render: fn(&Scrape<'_>) -> T) -> T {
     // These two need the shards. If they time out, still export the other metrics.
     let hot_keys = tokio::time::timeout(INTERVAL, keyspace::hottest(app, None)).await;

@@ -62,7 +62,7 @@ struct Snapshot {
 }
 
 impl Snapshot {
-    /// Validates the name to prevent path traversal. Names with a leading dot are reserved for
+    /// Validates the file name to prevent path traversal. Names with a leading dot are reserved for
     /// incomplete files.
     fn check(&self) -> Result<(), Problem> {
         let Some(file) = &self.file else { return Ok(()) };
@@ -82,6 +82,7 @@ fn data_directory(app: &AppState) -> Option<PathBuf> {
     app.config.data_dir.clone().filter(|_| app.backend.has_snapshots())
 }
 
+/// The directory for snapshots: the data directory, or the fallback without persistence.
 async fn directory(app: &AppState) -> Result<PathBuf, Problem> {
     match data_directory(app) {
         Some(directory) => Ok(directory),
@@ -259,6 +260,7 @@ impl FrameWriter {
         if self.records.is_empty() { Vec::new() } else { self.end() }
     }
 
+    /// Seals the buffered records into a frame. With none, this is the snapshot's end marker.
     fn end(&mut self) -> Vec<u8> {
         let mut frame = vec![0; FRAME_HEADER_LEN];
         frame.append(&mut self.records);
@@ -292,7 +294,7 @@ fn bytes_of<'a>(value: &'a Value<'_>) -> &'a [u8] {
     value.as_bytes().unwrap_or_default()
 }
 
-/// Appends the items of these keys to `records`.
+/// Fetches these keys with GETITEM and appends them to `records` in the snapshot format.
 async fn read_items(
     app: &AppState,
     db: u8,
@@ -373,7 +375,7 @@ async fn field_expiry_times(
     queried.into_iter().zip(expiries).map(|(key, expiries)| Ok((key, expiries?))).collect()
 }
 
-/// The rows of a collection in the reply to GETITEM.
+/// Parses a collection's elements (hash fields, set members and so on) from a GETITEM reply.
 fn rows_of<'a>(elements: &'a [Value<'_>], kind: Kind) -> impl Iterator<Item = Row<'a>> {
     let has_pairs = matches!(kind, Kind::Hash | Kind::Sorted | Kind::Stream);
     elements.chunks_exact(if has_pairs { 2 } else { 1 }).map(move |element| {
@@ -448,6 +450,7 @@ async fn load(
     Ok(LegacySuccess::respond(&headers, format!("{count} keys loaded").into(), "OK"))
 }
 
+/// Replays a binary snapshot as SET and RESTORE commands. Returns the number of keys loaded.
 async fn load_native(app: &AppState, mut items: SnapshotReader) -> Result<usize, Problem> {
     let mut count = 0;
     while let Some((records, rest)) = on_disk(move || items.read()).await? {

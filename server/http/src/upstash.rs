@@ -101,6 +101,7 @@ fn wants_base64(headers: &HeaderMap) -> bool {
     headers.get("upstash-encoding").is_some_and(|encoding| encoding == "base64")
 }
 
+/// Converts a RESP reply to an Upstash response: an object with `result` or `error`.
 fn outcome(reply: &Value<'_>, base64: bool) -> JsonValue {
     match reply {
         Value::Error(error) => json!({ "error": String::from_utf8_lossy(error) }),

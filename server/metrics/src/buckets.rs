@@ -36,7 +36,7 @@ impl Default for Buckets {
 }
 
 impl Buckets {
-    /// Adds `calls` that each took `us`.
+    /// Records `calls` calls with a latency of `us` microseconds each.
     pub fn add(&mut self, us: u64, calls: u64) {
         self.0[bucket_of(us)] += calls;
     }
@@ -52,7 +52,7 @@ impl Buckets {
         self.0.iter().enumerate().map(|(at, calls)| middle_us(at) * calls).sum()
     }
 
-    /// The calls that came after an earlier reading of the same buckets.
+    /// The histogram of the calls recorded since the earlier reading `before`.
     pub fn since(&self, before: &Self) -> Self {
         Self(std::array::from_fn(|at| counter_delta(before.0[at], self.0[at])))
     }

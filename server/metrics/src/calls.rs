@@ -81,6 +81,7 @@ impl Calls {
         self.error(error.as_bytes());
     }
 
+    /// Counts an error by its code (the first word), for INFO errorstats.
     fn error(&mut self, error: &[u8]) {
         let start = &error[..error.len().min(CODE_LEN_MAX)];
         let code = start.split(|byte| *byte == b' ').next().unwrap_or_default();
@@ -105,7 +106,7 @@ impl Calls {
     }
 }
 
-/// Adds what [`Calls::write_errors`] wrote.
+/// Adds one shard's error counts, serialised by [`Calls::write_errors`], to `errors`.
 pub fn merge_errors(errors: &mut BTreeMap<String, u64>, text: &str) {
     let mut words = text.split_ascii_whitespace();
     while let (Some(code), Some(count)) = (words.next(), words.next()) {

@@ -156,7 +156,8 @@ impl CommandTimes {
         self.period
     }
 
-    /// Records a sample that represents `weight` calls.
+    /// Records a command's queue time and execution time, as a sample that represents `weight`
+    /// calls.
     pub fn add(&mut self, spec: &Spec, queued_ns: u64, took_ns: u64, weight: u32) {
         let calls = u64::from(weight);
         self.queued_ns += queued_ns * calls;

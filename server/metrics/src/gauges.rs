@@ -24,7 +24,7 @@ macro_rules! metrics {
         pub struct Gauges {
             $($(#[$doc])* pub $name: AtomicU64,)+
             $($(#[$doc_max])* pub $max: AtomicU64,)+
-            /// Items in each database.
+            /// Keys in each database, excluding replica slots, which `items` includes.
             pub keys: [AtomicU64; DATABASES_MAX],
             /// Items with a TTL in each database.
             pub expires: [AtomicU64; DATABASES_MAX],
@@ -52,7 +52,7 @@ macro_rules! metrics {
         pub struct Snapshot {
             $($(#[$doc])* pub $name: u64,)+
             $($(#[$doc_max])* pub $max: u64,)+
-            /// Items in each database.
+            /// Keys in each database, excluding replica slots, which `items` includes.
             pub keys: [u64; DATABASES_MAX],
             /// Items with a TTL in each database.
             pub expires: [u64; DATABASES_MAX],
@@ -140,7 +140,8 @@ metrics! {
     replicated_effects,
     /// Replicated effects that a quorum has not acknowledged yet.
     unconfirmed_effects,
-    /// Items in all databases.
+    /// Items stored in all databases, including replica slots. `keys` is per database and excludes
+    /// replica slots, so only `keys` counts each key once when summed over a cluster.
     items,
     /// Bytes that count towards the memory limit.
     accounted_bytes,
@@ -258,7 +259,7 @@ impl CallGauges {
         }
     }
 
-    /// Adds the counts to sums, by `Spec::id`.
+    /// Adds each command's counter to its entry in `sums`, indexed by `Spec::id`.
     pub fn add_to(&self, sums: &mut [u64]) {
         for (sum, gauge) in sums.iter_mut().zip(&self.0) {
             *sum += gauge.load(Ordering::Relaxed);
@@ -295,7 +296,7 @@ impl TimeGauges {
         }
     }
 
-    /// Adds the times of the command with this id.
+    /// Merges this command's latency histograms into `executed` and `total`.
     pub fn add_to(&self, id: usize, executed: &mut Buckets, total: &mut Buckets) {
         if let Some(gauges) = self.0[id].get() {
             executed.merge(&gauges.executed.read());
@@ -314,7 +315,7 @@ impl Gauges {
         self.times.publish(times.latencies_by_id());
     }
 
-    /// The rate over the last complete measurement, which lasts at least a second.
+    /// Commands per second over the last complete interval, which lasts at least a second.
     fn commands_per_s(&self, commands: u64, now_ms: u64) -> u64 {
         let [since_ms, before] = self.measured.each_ref().map(|word| word.load(Ordering::Relaxed));
         let rate = self.commands_per_s.load(Ordering::Relaxed);

@@ -42,7 +42,7 @@ pub fn earliest(replies: &[Encoded<'_>], out: &mut Encoder<'_>) {
     write_array(&all, out);
 }
 
-/// LATENCY LATEST: each kind once, with its latest and its longest spike.
+/// Merges LATENCY LATEST replies: each event once, with its latest and its longest spike.
 pub fn latest(replies: &[Encoded<'_>], out: &mut Encoder<'_>) {
     let mut kinds: Vec<(&[u8], [i64; 3])> = Vec::new();
     for reply in replies {
@@ -92,14 +92,14 @@ mod tests {
     }
 
     #[test]
-    fn elements_are_sorted() {
+    fn slowlog_and_latency_history_replies_are_merged_in_order() {
         let replies = ["*2 *1 :9 *1 :3 ", "*0 ", "*1 *2 :5 $1 x "];
         check(|replies, out| newest(replies, 2, out), &replies, "*2 *1 :9 *2 :5 $1 x ");
         check(earliest, &replies, "*3 *1 :3 *2 :5 $1 x *1 :9 ");
     }
 
     #[test]
-    fn each_kind_of_spike_appears_once() {
+    fn latency_latest_lists_each_event_once() {
         let replies = ["*1 *4 $4 turn :7 :2 :9 ", "*1 *4 $4 turn :8 :1 :3 "];
         check(latest, &replies, "*1 *4 $4 turn :8 :1 :9 ");
     }

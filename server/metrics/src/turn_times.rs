@@ -44,7 +44,8 @@ impl TurnTimes {
         self.took_ns >= GROUP_TOOK_NS || self.turns >= GROUP_TURNS_MAX
     }
 
-    /// Ends a group at the thread's CPU time `cpu_ns`. Returns the longest turn in microseconds.
+    /// Records the turns since the last call in the histogram, given the thread's total CPU time
+    /// `cpu_ns`. Returns the longest turn in microseconds.
     pub fn measure(&mut self, cpu_ns: u64) -> u64 {
         let turns = self.turns.max(1);
         let group_us = cpu_ns.saturating_sub(self.began_cpu_ns).div_ceil(1000);
@@ -86,7 +87,7 @@ pub fn empty() -> Histogram<u64> {
     Histogram::new_with_max(TURN_US_MAX, DIGITS).expect("the bounds are valid")
 }
 
-/// Adds what [`TurnTimes::write`] wrote.
+/// Adds one shard's turn durations, serialised by [`TurnTimes::write`], to `histogram`.
 pub fn merge(histogram: &mut Histogram<u64>, text: &str) {
     let mut words = text.split_ascii_whitespace().map(|word| word.parse().expect("a number"));
     while let (Some(us), Some(count)) = (words.next(), words.next()) {

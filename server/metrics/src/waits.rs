@@ -35,7 +35,8 @@ pub struct PollTimes {
 }
 
 impl PollTimes {
-    /// A poll has ended and a turn begins.
+    /// Records the end of an I/O poll, and estimates when the requests that it found started
+    /// queueing.
     pub fn poll(&mut self, now_ns: u64) {
         let polled_ns = now_ns.saturating_sub(self.ended_ns);
         let before_ns = self.latest.at_ns;
@@ -51,7 +52,7 @@ impl PollTimes {
         self.turns_ns += now_ns.saturating_sub(self.latest.at_ns);
     }
 
-    /// The thread has used `cpu_ns` of CPU time so far, for turns and polls.
+    /// Updates the mean CPU time per I/O poll, given the thread's total CPU time `cpu_ns`.
     pub fn measure(&mut self, cpu_ns: u64) {
         let polls_ns = cpu_ns.saturating_sub(self.cpu_ns).saturating_sub(self.turns_ns);
         self.poll_ns = polls_ns / self.turns.max(1);

@@ -138,6 +138,7 @@ impl Alerts {
         self.recent.iter()
     }
 
+    /// Compares the moving average of the hit ratio with its alert threshold.
     fn hit_ratio(&mut self, sample: &Sample, thresholds: &Thresholds) -> Measurement {
         self.recent_hits = self.recent_hits * READS_DECAY + sample.hits as f64;
         self.recent_reads = self.recent_reads * READS_DECAY + (sample.hits + sample.misses) as f64;
@@ -158,6 +159,7 @@ impl Alerts {
         }
     }
 
+    /// Compares the longest current node outage with its alert threshold.
     fn nodes_down(
         &mut self,
         at_ms: u64,
@@ -181,6 +183,7 @@ impl Alerts {
         }
     }
 
+    /// Compares the duration of the current rebalance with its alert threshold.
     fn rebalance(
         &mut self,
         at_ms: u64,
@@ -203,6 +206,7 @@ impl Alerts {
     }
 }
 
+/// Compares the p99 latency, including queue time, with its alert threshold.
 fn p99(sample: &Sample, thresholds: &Thresholds) -> Measurement {
     let (us, max_us) = (sample.total.map_or(0, |it| it.p99_us) as f64, thresholds.p99_us as f64);
     Measurement {
@@ -218,6 +222,7 @@ fn p99(sample: &Sample, thresholds: &Thresholds) -> Measurement {
     }
 }
 
+/// Compares the used fraction of `maxmemory` with its alert threshold.
 fn memory(sample: &Sample, thresholds: &Thresholds) -> Measurement {
     let used = sample.memory_bytes as f64 / sample.memory_max_bytes.max(1) as f64;
     let max_ratio = f64::from(thresholds.memory_permille) / 1000.0;
@@ -276,6 +281,7 @@ struct Condition {
 }
 
 impl Condition {
+    /// Fires the alert after a sustained breach, or resolves it after a sustained recovery.
     fn evaluate(&mut self, at_ms: u64, measurement: Measurement) -> Option<Transition> {
         let is_enabled = measurement.threshold > 0.0;
         let Some(alert) = &mut self.alert else {

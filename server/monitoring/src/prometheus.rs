@@ -179,6 +179,7 @@ impl Family {
         Self { name, kind, help, points: Vec::new() }
     }
 
+    /// A metric family with a single, unlabelled series.
     fn one(name: &'static str, kind: Kind, help: &'static str, value: f64) -> Self {
         Self::new(name, kind, help).with([(Vec::new(), value)])
     }
@@ -266,6 +267,7 @@ impl Family {
     }
 }
 
+/// All Prometheus metric families of one scrape.
 fn families(scrape: &Scrape<'_>) -> Vec<Family> {
     let mut sum = Snapshot::default();
     scrape.reading.shards.iter().for_each(|shard| sum.add(shard));
@@ -918,7 +920,7 @@ mod tests {
     }
 
     #[test]
-    fn json_has_a_number_or_a_list() {
+    fn json_metrics_are_numbers_or_lists_of_labelled_series() {
         scraped(true, |scrape| {
             let values = json(scrape);
             assert_eq!(values["velodrome_nodes"], 3.0);

@@ -207,10 +207,12 @@ impl ShardDelta<'_> {
         self.increase(counter) / self.elapsed_s
     }
 
+    /// The shard's CPU utilisation, from 0 to 1.
     fn busy(&self) -> f32 {
         rounded((self.per_s(|it| it.cpu_us) / 1e6).min(1.0), 1000.0)
     }
 
+    /// The mean queue time per command, in microseconds.
     fn queued_us(&self) -> f32 {
         let calls = self.now.total.since(&self.before.total).calls().max(1);
         rounded(self.increase(|it| it.queued_us) / calls as f64, 10.0)

@@ -69,7 +69,7 @@ fn connection_error(error: io::Error) -> Failure {
 }
 
 impl Replica {
-    /// Performs the full resynchronisation.
+    /// Requests a full resynchronisation with PSYNC and imports the RDB snapshot into `target`.
     fn full_sync(&mut self, target: &mut Target) -> Result<(), Failure> {
         self.send(&["PSYNC", "?", "-1"])?;
         let read_line = self.read_line()?;
