@@ -52,11 +52,13 @@ impl EncryptionKeys {
         self
     }
 
+    /// The id of the encryption key used for writes.
     pub(crate) fn newest(&self) -> u8 {
         self.ciphers[0].0
     }
 
-    /// Appends the encrypted value to its header.
+    /// Appends a nonce and the XChaCha20-Poly1305 ciphertext of `value` to the header in `bytes`.
+    /// The header and the cache key `key` are authenticated as associated data.
     pub(crate) fn seal(&self, key: &str, bytes: &mut Vec<u8>, value: &[u8]) {
         let mut nonce = [0; NONCE_LEN];
         fill_random(&mut nonce);
@@ -66,6 +68,7 @@ impl EncryptionKeys {
         bytes.extend(sealed.expect("values are shorter than 256 GiB"));
     }
 
+    /// Decrypts the output of `seal`; `None` if the key id is unknown or authentication fails.
     pub(crate) fn open(&self, key: &str, header: &[u8], sealed: &[u8]) -> Option<Vec<u8>> {
         let (nonce, text) = sealed.split_first_chunk::<NONCE_LEN>()?;
         let payload = Payload { msg: text, aad: &[header, key.as_bytes()].concat() };

@@ -169,6 +169,7 @@ impl Cache {
         self.write(key, Entry::new(Some(value))?, ttl.into()).await
     }
 
+    /// Stores an entry with `SET`, or deletes the key if the TTL is zero.
     async fn write(&self, key: &str, mut entry: Entry, ttl: Ttl) -> Result<(), Error> {
         match self.set_command(key, &mut entry, ttl) {
             Some(set) => self.mutate(key, &set).await.map(drop),
@@ -332,7 +333,8 @@ impl Cache {
         WriteBehind::new(self.clone(), every, save)
     }
 
-    /// Loads a missing value under a lease, or waits for the lease's current owner to load it.
+    /// Loads a missing value from the source, with cache stampede protection: `SET NX GET` stores a
+    /// lease in the key, and callers that find another's lease poll for the value.
     async fn load<T, E, F>(
         self,
         key: String,
@@ -429,7 +431,7 @@ impl Cache {
         Ok(entry)
     }
 
-    /// Reads an entry and updates the statistics.
+    /// Reads an entry from the near cache or else the server, and counts the hit or miss.
     async fn read(&self, key: &str) -> Result<Option<Arc<Entry>>, Error> {
         if let Some((near, _)) = &self.0.near
             && let Some(entry) = near.get(key, Instant::now())
@@ -452,6 +454,8 @@ impl Cache {
         found
     }
 
+    /// Reads an entry with `GET`. With a near cache, uses the `CLIENT TRACKING` connection and
+    /// caches the result locally.
     async fn read_remote(&self, key: &str) -> Result<Option<Arc<Entry>>, Error> {
         let get = cmd("GET").arg(key).clone();
         let entry = |found| match found {
@@ -489,6 +493,7 @@ impl Cache {
         (Arc::new(entry), matches!(result, Ok(Value::Okay | Value::Int(1))))
     }
 
+    /// Compare-and-delete (`DELEX IFDEQ`): deletes the key only if it still contains `old`.
     async fn remove_if(&self, key: &str, old: &[u8]) -> Result<Value, Error> {
         self.mutate(key, cmd("DELEX").arg(key).arg("IFDEQ").arg(digest(old))).await
     }
@@ -513,6 +518,7 @@ impl Cache {
         (ttl_ms > 0).then(|| cmd("SET").arg(key).arg(bytes).arg("PX").arg(ttl_ms).clone())
     }
 
+    /// Decodes and decrypts a stored value; `None` if it is not an entry that this client can read.
     fn decode(&self, key: &str, bytes: &[u8]) -> Option<Entry> {
         Entry::decode(key, bytes, self.0.settings.keys.as_ref())
     }

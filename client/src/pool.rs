@@ -112,7 +112,7 @@ impl Pool {
         }
     }
 
-    /// Runs an idempotent command.
+    /// Runs an idempotent command on the next connection, under the timeout and circuit breaker.
     pub(crate) async fn run(&self, command: &Cmd) -> Result<Value, Error> {
         let breaker = || self.breaker.lock().unwrap_or_else(PoisonError::into_inner);
         if !breaker().allows(Instant::now()) {
@@ -148,6 +148,8 @@ impl Pool {
         Ok(Connection(Transport::clone(&transport)))
     }
 
+    /// Sends a command. On a single-node connection, reconnects and retries once after a connection
+    /// failure or a cluster error such as `MOVED`.
     async fn send(&self, pooled: &PooledConnection, command: &Cmd) -> RedisResult<Value> {
         let transport = self.transport(pooled).await?;
         match (&*transport, transport.send(command).await) {
@@ -163,6 +165,7 @@ impl Pool {
         }
     }
 
+    /// Returns the pooled connection's transport, connecting first if necessary.
     async fn transport(&self, pooled: &PooledConnection) -> RedisResult<Arc<Transport>> {
         let existing = || pooled.transport.lock().unwrap_or_else(PoisonError::into_inner).clone();
         if let Some(transport) = existing() {
@@ -193,6 +196,7 @@ impl Pool {
         }
     }
 
+    /// Connects through the first seed or discovered node that is reachable.
     async fn connect(&self) -> RedisResult<Transport> {
         let mut nodes = self.seeds.clone();
         if self.near.is_none() {
@@ -212,6 +216,8 @@ impl Pool {
         result
     }
 
+    /// Connects to a node and discovers the others with `CLUSTER SLOTS`. Returns a cluster
+    /// connection if there are several, except for the near cache, which tracks keys on one node.
     async fn connect_to(&self, client: &Client) -> RedisResult<Transport> {
         // `run` applies one timeout to the whole request.
         let mut config =
@@ -362,6 +368,7 @@ struct CircuitBreaker {
 }
 
 impl CircuitBreaker {
+    /// Whether a command may be sent: the circuit breaker is closed, or a probe is due.
     fn allows(&mut self, now: Instant) -> bool {
         if self.retry_at.is_some_and(|retry_at| now < retry_at) {
             return false;

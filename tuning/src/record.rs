@@ -159,6 +159,7 @@ impl Record {
         })
     }
 
+    /// Replaces the file atomically: writes a temporary file, fsyncs it and renames it.
     fn replace(&self, path: &Path) -> io::Result<()> {
         let parent_dir = parent_dir(path);
         fs::create_dir_all(parent_dir)?;

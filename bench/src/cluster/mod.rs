@@ -259,6 +259,7 @@ impl Cluster {
         ])
     }
 
+    /// A load generator run that replays `keys` against a local RESP port, pinned to `core`.
     fn load(&self, port: u16, keys: &Arc<Trace>, flags: &str, core: usize) -> (Target, Plan) {
         let address = Address::Tcp((Ipv4Addr::LOCALHOST, port).into());
         let mut plan = Plan::of(flags);
@@ -273,6 +274,7 @@ impl Cluster {
         plan.preload(&target).with_context(|| to.name.clone())
     }
 
+    /// One side of a comparison: sends the workload to `to` and measures the CPU time of `nodes`.
     fn side<'a>(
         &self,
         to: &Server,

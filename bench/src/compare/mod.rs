@@ -265,6 +265,7 @@ impl Compare {
         Ok(servers)
     }
 
+    /// Runs every workload on every server `--rounds` times, rotating the order of the servers.
     fn rounds(&self, loads: Vec<Load>, tls: Option<&Certificate>) -> Result<Record> {
         let (mut rows, mut names) = (Vec::new(), Vec::new());
         let mut loads = loads.into_iter().peekable();

@@ -82,7 +82,8 @@ impl Durability {
         plan
     }
 
-    /// Starts a server that stores its data in `data_dir`.
+    /// Starts a server that stores its data in `data_dir`. `mode` is an `appendfsync` policy, or
+    /// `off` for no AOF.
     fn start(&self, kind: Kind, mode: &str, data_dir: &Path) -> Result<Server> {
         let data_dir = fs::canonicalize(data_dir)?.display().to_string();
         let (program, dir) = match kind {
@@ -103,6 +104,7 @@ impl Durability {
         TempDir::with_prefix_in("velodrome-bench-", &self.dir).context("--dir")
     }
 
+    /// Measures SET throughput with `appendfsync` `everysec` and `always`, and with the AOF off.
     fn writes(&self) -> Result<Table> {
         let columns = ["AOF", "load", "velodrome k/s", "redis k/s", "ratio", "vs AOF off"];
         let mut table = Table::new("SET with the append-only log", columns);
@@ -164,6 +166,7 @@ impl Durability {
         Ok(table)
     }
 
+    /// Measures CPU time, p99 latency and memory during BGSAVE, against a baseline without it.
     fn snapshots(&self) -> Result<Table> {
         let columns = ["server", "metric", "unit", "snapshot", "baseline", "ratio"];
         let mut table = Table::new("Impact of a snapshot", columns);

@@ -168,6 +168,7 @@ impl Plan {
         run(self, target, Stage::Preload, &mut |_| {})?.check().context("preloading the server")
     }
 
+    /// Validates the flags, and that `protocol` supports every command in the mix.
     fn check(&self, protocol: Protocol) -> Result<()> {
         let within = |what, value, max| {
             ensure!((1..=max).contains(&value), "--{what} must be 1 to {max}, not {value}");
@@ -217,6 +218,7 @@ impl Load {
         outcomes.iter().try_for_each(Outcome::check)
     }
 
+    /// Builds the report: results per rate and command, and throughput and latency plots.
     fn record(&self, outcomes: &[Outcome]) -> Record {
         let mut table = Table::new("Load", ["load"].into_iter().chain(Metrics::COLUMNS));
         let mut record = Record::new();

@@ -213,6 +213,7 @@ impl<'a> Worker<'a> {
         Ok(WorkerResult { tally: self.tally, last_reply_ns: self.last_reply_ns, busy_ns })
     }
 
+    /// Starts the stage: sets this thread's request quota, end time and open-loop schedule.
     fn begin(&mut self) {
         let (plan, threads) = (self.plan, self.plan.threads);
         self.now_ns = mono_ns();
@@ -256,6 +257,7 @@ impl<'a> Worker<'a> {
         if self.unflushed >= REQUESTS_PER_POLL_MAX { self.poll(Wait::Now) } else { Ok(()) }
     }
 
+    /// How long the next poll may block without delaying an open-loop request.
     fn wait(&self) -> Wait {
         let latest_ns = self.now_ns + POLL_INTERVAL_NS;
         let Some(schedule) = self.schedule.as_ref().filter(|_| self.may_send()) else {
@@ -353,6 +355,7 @@ impl<'a> Worker<'a> {
         self.open_connection(index);
     }
 
+    /// Whether the stage has requests and time left, and was not stopped.
     fn may_send(&self) -> bool {
         if self.remaining == 0 || self.stop.load(Ordering::Relaxed) {
             return false;
@@ -409,6 +412,7 @@ impl<'a> Worker<'a> {
         Ok(())
     }
 
+    /// The scheduled send time of the next open-loop request, if it is due now.
     fn due_ns(&self) -> Option<u64> {
         let due_ns = self.schedule.as_ref()?.next_ns as u64;
         (due_ns <= self.now_ns && self.may_send()).then_some(due_ns)
@@ -433,6 +437,7 @@ impl<'a> Worker<'a> {
         }
     }
 
+    /// Encodes the next request on connection `index`. Its latency is measured from `at_ns`.
     #[inline]
     fn send_request(&mut self, index: usize, at_ns: u64) {
         let preload = matches!(self.stage, Stage::Preload)

@@ -230,6 +230,7 @@ fn stall(node: SocketAddr) -> Result<TcpStream> {
     Ok(stream)
 }
 
+/// Sends FLUSHALL from another thread after 200 ms, once the load is running.
 fn flush_soon(node: SocketAddr) -> JoinHandle<Result<()>> {
     std::thread::spawn(move || {
         std::thread::sleep(Duration::from_millis(200));

@@ -118,7 +118,8 @@ impl Objects {
         (self.key(object).len() + self.value_len(object)) as u64
     }
 
-    /// Sends all requests to a cache, in order.
+    /// Replays the trace against a cache and returns its miss ratios. `access` returns `true` on a
+    /// hit.
     fn replay(&self, mut access: impl FnMut(u32) -> bool) -> Result<MissRatios> {
         let (mut misses, mut bytes, mut bytes_missed) = (0, 0, 0);
         for part in self.trace.requests.chunks(REQUESTS_PER_SIGNAL_CHECK) {
@@ -163,6 +164,8 @@ impl Replay {
         self.output.write(&record)
     }
 
+    /// Replays the trace at each capacity under each eviction policy, and tabulates the miss
+    /// ratios.
     fn replay(&self, objects: &Objects, by_bytes: bool) -> Result<Record> {
         let names = self.columns();
         let name = self.file.file_name().unwrap_or_default().to_string_lossy();

@@ -87,6 +87,7 @@ pub struct Generator<'a> {
     threads: u64,
 }
 
+/// Parses a fraction from 0 to 1.
 fn share(text: &str) -> Result<f64, String> {
     let share = text.parse().ok().filter(|share| (0.0..=1.0).contains(share));
     share.ok_or(format!("`{text}` is not a fraction from 0 to 1"))
@@ -213,6 +214,7 @@ impl Generator<'_> {
         }
     }
 
+    /// Builds a request, drawing a random value length and TTL for SET and MSET.
     #[inline]
     fn spec(&mut self, command: Command, key: u64) -> RequestSpec {
         let mut spec = RequestSpec { command, key, value_len: 0, ttl_s: 0, is_counter: false };

@@ -196,7 +196,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bind() {
+    fn bind_accepts_ip_addresses_localhost_and_wildcard() {
         let list = parse_bind("127.0.0.1, ::1 [::1] localhost").unwrap();
         assert_eq!(show_bind(&list, ","), "127.0.0.1,::1");
         assert_eq!(show_bind(&parse_bind("*").unwrap(), " "), "0.0.0.0 ::");
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn ports() {
+    fn ports_are_0_to_65535_with_an_optional_colon() {
         for (text, port) in [("6379", 6379), (":8080", 8080), ("0", 0), (" 65535 ", 65535)] {
             assert_eq!(parse_port(text), Ok(port));
         }
@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn cores() {
+    fn cpu_lists_are_validated_and_normalised() {
         assert_eq!(parse_cores("0, 2-4,5").as_deref(), Ok("0,2-5"));
         for text in ["", "a", "5-2", "0-", "-1", "1-2-3"] {
             assert!(parse_cores(text).is_err(), "{text}");
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_and_peers() {
+    fn node_names_and_peer_addresses_are_validated_and_round_trip() {
         assert_eq!(parse_name("node-1.a_b").as_deref(), Ok("node-1.a_b"));
         assert!(parse_name("").is_err() && parse_name("a b").is_err());
         let peers = "10.0.0.2:7000,http://cache-2:8080/,[::1]:7000,cache-3,[::1]";

@@ -119,6 +119,7 @@ fn extract_redis_options(
     Ok(remaining)
 }
 
+/// Merges clap's matches into `before`, the Redis and memcached options extracted earlier.
 fn arguments(matches: &ArgMatches, before: Arguments) -> Arguments {
     let mut values = before.values;
     for (_, setting) in flags() {
@@ -152,6 +153,7 @@ pub(crate) fn with_unit(text: &str, unit: &str) -> String {
     if bare { format!("{text}{unit}") } else { text.to_string() }
 }
 
+/// A setting's flag name and aliases, each with the unit that it implies for a bare number.
 fn names(setting: &Setting) -> impl Iterator<Item = (&'static str, &'static str)> {
     let aliases = setting.aliases.iter().map(|alias| (alias.name, alias.unit));
     std::iter::once((setting.name, "")).chain(aliases)
@@ -250,6 +252,7 @@ fn flag(setting: &'static Setting, heading: &'static str, defaults: &Config) -> 
     arg.value_name(setting.value).allow_negative_numbers(true)
 }
 
+/// Turns a clap error into a one-line message, suggesting a similar flag for an unknown one.
 fn usage_error(error: &clap::Error) -> ConfigError {
     let context = |kind| match error.get(kind) {
         Some(ContextValue::String(text)) => Some(text.as_str()),

@@ -78,6 +78,7 @@ fn add_toml(
 
 const SCALAR: &str = "expected a string, a number, a boolean, or a list of those";
 
+/// Converts a TOML value to flag syntax: a scalar as text, a list joined by commas.
 fn toml_text(value: &DeValue<'_>) -> Result<String, String> {
     match value {
         DeValue::String(text) => Ok(text.to_string()),

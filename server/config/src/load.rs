@@ -230,6 +230,7 @@ impl Layers {
         }
     }
 
+    /// Parses `text` into `setting` and records its origin. An invalid value goes to `problems`.
     fn apply(&mut self, setting: &Setting, text: &str, origin: Origin) {
         if let Err(reason) = (setting.set)(&mut self.config, text) {
             self.problems.push(origin.error_message(&reason));
@@ -289,6 +290,7 @@ impl Layers {
         }
     }
 
+    /// Applies a configuration file: a redis.conf, or flat or nested TOML or JSON.
     fn apply_file(&mut self, path: &str, read_file: &dyn Fn(&Path) -> io::Result<String>) {
         let text = match read_file(Path::new(path)) {
             Ok(text) => text,
@@ -396,6 +398,7 @@ impl Layers {
         self.report_ignored(path, unused);
     }
 
+    /// Applies environment variables. A setting's own `VELODROME_*` name overrides its aliases.
     fn apply_environment(&mut self, env: &dyn Fn(&str) -> Option<String>) {
         for (_, setting) in settings::all() {
             for alias in setting.env {
@@ -458,6 +461,7 @@ impl Layers {
     }
 }
 
+/// The error message for an unknown configuration file key, suggesting a similar one.
 fn unknown_key(key: &str) -> String {
     let keys: Vec<String> = settings::all().map(|(_, setting)| setting.file_key()).collect();
     match nearest(&key.replace('-', "_"), keys.iter().map(String::as_str)) {
@@ -466,8 +470,8 @@ fn unknown_key(key: &str) -> String {
     }
 }
 
-/// Formats the table, one setting per line under its heading. `origins` is in the order of
-/// `settings::all`.
+/// Formats the output of `--check-config`: each setting with its value and origin, under its
+/// heading. `origins` is in the order of `settings::all`.
 pub(crate) fn table(config: &Config, origins: &[Origin]) -> String {
     let rows = || settings::all().map(|(_, setting)| setting.shown(config));
     let name_width = settings::all().map(|(_, setting)| setting.name.len()).max().unwrap_or(0);
@@ -544,7 +548,7 @@ mod tests {
     }
 
     #[test]
-    fn every_setting_can_be_set_everywhere() {
+    fn every_setting_can_be_set_by_flag_environment_toml_and_json() {
         // Persistence needs a directory, and TLS needs certificates.
         let paths = [
             ("VELODROME_DATA_DIR", "/tmp/x"),
@@ -786,7 +790,7 @@ mod tests {
     }
 
     #[test]
-    fn every_setting_has_a_line_and_secrets_are_hidden() {
+    fn check_config_lists_every_setting_and_hides_secrets() {
         let config = Config { requirepass: Some("hunter2".into()), ..Config::default() };
         let mut origins = vec![Origin::Default; settings::all().count()];
         origins[0] = Origin::Environment("VELODROME_BIND".into());

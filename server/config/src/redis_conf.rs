@@ -85,6 +85,7 @@ pub(crate) fn read(
     found
 }
 
+/// Appends the directives of a redis.conf to `found`, following `include` recursively.
 fn parse_into(
     path: &str,
     text: &str,
@@ -134,7 +135,7 @@ pub(crate) fn is_known(name: &str) -> bool {
         || UNSUPPORTED.iter().any(|(unsupported, _)| *unsupported == name)
 }
 
-/// Translates a directive and its values.
+/// Maps a redis.conf directive to a Velodrome setting, or ignores or rejects it.
 pub(crate) fn translate(name: &str, words: &[String]) -> Translation {
     let text = words.join(" ");
     let is_off = ["", "0", "no", "no one"].contains(&&*text.to_ascii_lowercase());

@@ -119,7 +119,7 @@ pub fn get_flag(config: &Config, name: &str) -> Option<(&'static str, String)> {
     is_flag_only.then(|| (setting.name, (setting.show)(config)))
 }
 
-/// Formats a value as Redis would.
+/// Formats a parameter's value as Redis's CONFIG GET would.
 fn show(config: &Config, name: &str, parameter: &Parameter) -> String {
     let (Mutable(setting) | Immutable(setting)) = parameter else {
         let Fixed(value) = parameter else { unreachable!("the other variants name a setting") };
@@ -142,6 +142,7 @@ fn show(config: &Config, name: &str, parameter: &Parameter) -> String {
     }
 }
 
+/// Looks up the setting that a CONFIG parameter maps to, by its flag name.
 fn setting_of(name: &str) -> &'static Setting {
     settings::find(name).expect("every parameter maps to an existing setting").0
 }

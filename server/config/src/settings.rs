@@ -709,6 +709,7 @@ pub fn max_memory_without_minimum(text: &str) -> Result<MemoryLimit, String> {
     }
 }
 
+/// Parses `value-len-max` (Redis's `proto-max-bulk-len`).
 fn value_len(text: &str) -> Result<usize, String> {
     match size::parse(text)? {
         len @ 1..=VALUE_LEN_MAX => Ok(len as usize),
@@ -729,6 +730,7 @@ pub(super) fn threshold(text: &str) -> Result<usize, String> {
     }
 }
 
+/// Returns `None` for `auto`, and parses anything else with `parse`.
 fn auto_or<T>(
     text: &str,
     parse: impl FnOnce(&str) -> Result<T, String>,
@@ -744,6 +746,7 @@ fn parse_bool(text: &str) -> Result<bool, String> {
     }
 }
 
+/// Parses `requirepass`; an empty string means no password.
 pub(super) fn password(text: &str) -> Result<Option<String>, String> {
     if text.len() > PASSWORD_LEN_MAX {
         return Err(format!("the password is longer than {PASSWORD_LEN_MAX} bytes"));

@@ -70,6 +70,7 @@ pub(super) const CPU: &[Check] = &[
 /// else.
 const CPUS_TO_ISOLATE_MIN: usize = 4;
 
+/// Reports which CPUs run the shards and the control thread.
 fn cpus(context: &Context) -> Assessment {
     let Some(plan) = &context.plan else {
         return Assessment::important("none available to the process")
@@ -80,12 +81,14 @@ fn cpus(context: &Context) -> Assessment {
     Assessment::good(format!("shards on {shards}; control on {control}{share}"))
 }
 
+/// Reads a CPU list, such as `isolated` or `nohz_full`, from `/sys/devices/system/cpu`.
 fn list(context: &Context, name: &str) -> Option<CpuSet> {
     let text = context.tree.read(&format!("sys/devices/system/cpu/{name}"))?;
     // Empty, or "(null)" if none were configured.
     Some(CpuSet::parse(&text).unwrap_or_default())
 }
 
+/// Checks that the shards run on CPUs isolated from the scheduler (`isolcpus`).
 fn isolated(context: &Context) -> Assessment {
     let Some(isolated) = list(context, "isolated") else { return Assessment::unknown() };
     let shards = context.shard_cpus();
@@ -109,6 +112,7 @@ fn isolated(context: &Context) -> Assessment {
     Assessment::good(isolated.to_string()).unit(unit)
 }
 
+/// Checks that the shards' CPUs are tickless (`nohz_full`).
 fn nohz(context: &Context) -> Assessment {
     let Some(tickless) = list(context, "nohz_full") else {
         return Assessment::new(Verdict::Unknown, "not in this kernel");
@@ -142,6 +146,7 @@ fn recommend_isolation(context: &Context, option: &str) -> Assessment {
         .fix(format!("add to the kernel's command line and reboot: {option}{shards}{rest}"))
 }
 
+/// Checks that no two shards run on hyperthreads (SMT siblings) of one physical core.
 fn smt(context: &Context) -> Assessment {
     let (topology, shards) = (&context.host.topology, context.shard_cpus());
     if topology.core_count() == topology.cpus.len() {
@@ -158,6 +163,7 @@ fn smt(context: &Context) -> Assessment {
 
 const BALANCING_PATH: &str = "proc/sys/kernel/numa_balancing";
 
+/// Checks that all shards run on one NUMA node.
 fn nodes(context: &Context) -> Assessment {
     let topology = &context.host.topology;
     let shards = context.shard_cpus();
@@ -178,6 +184,7 @@ fn nodes(context: &Context) -> Assessment {
     )
 }
 
+/// Checks that automatic NUMA balancing is off on a host with several NUMA nodes.
 fn balancing(context: &Context) -> Assessment {
     if context.host.topology.node_count() == 1 {
         return Assessment::good("single NUMA node");
@@ -187,6 +194,7 @@ fn balancing(context: &Context) -> Assessment {
 
 const RECOMMENDED_GOVERNOR: &str = "performance";
 
+/// Checks that the available CPUs use the `performance` cpufreq governor.
 fn governor(context: &Context) -> Assessment {
     let path = |cpu| format!("sys/devices/system/cpu/cpu{cpu}/cpufreq/scaling_governor");
     let settings = context.host.allowed();

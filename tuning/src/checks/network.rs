@@ -79,6 +79,7 @@ const PORTS_MIN: u64 = 28_000;
 /// The default ports for RESP, HTTP and memcached.
 const DEFAULT_PORTS: [u64; 3] = [6379, 8080, 11211];
 
+/// Checks that the ephemeral port range is large enough and excludes the node's default ports.
 fn range(context: &Context) -> Assessment {
     let setting = context.setting(RANGE_PATH, RANGE_RECOMMENDED);
     let Some(found) = setting.found.clone() else { return Assessment::unknown().setting(setting) };
@@ -154,6 +155,7 @@ fn interfaces(context: &Context) -> Vec<Interface> {
     up.take(INTERFACES_MAX).map(|name| interface(context, name)).collect()
 }
 
+/// Reads a network interface's queues, IRQs and NUMA node from sysfs.
 fn interface(context: &Context, name: String) -> Interface {
     let tree = &context.tree;
     let dir = format!("sys/class/net/{name}/queues");
@@ -197,6 +199,7 @@ const CPUS_TO_SPREAD_MIN: usize = 4;
 /// Number of shards that one receive queue can supply.
 const SHARDS_PER_QUEUE_MAX: usize = 4;
 
+/// Checks that NIC queues are spread over the CPUs, with RPS and XPS where needed.
 fn check_queues(context: &Context) -> Assessment {
     let interfaces = interfaces(context);
     let cpus = context.host.allowed();
@@ -220,6 +223,7 @@ fn check_queues(context: &Context) -> Assessment {
     settings.into_iter().fold(assessment, Assessment::setting)
 }
 
+/// Summarises an interface's queues, such as `eth0: 2 rx with RPS, 2 tx`.
 fn queues(interface: &Interface) -> String {
     let Interface { name, receive, transmit, .. } = interface;
     let has_rps = receive.iter().any(|(_, cpus)| !cpus.is_empty());
@@ -227,9 +231,9 @@ fn queues(interface: &Interface) -> String {
     format!("{name}: {} rx{rps}, {} tx", receive.len(), transmit.len())
 }
 
-/// If there are far too few receive queues and nothing else is configured, the CPUs near the device
-/// should share the work of each queue. With a few more queues, passing packets on costs as much as
-/// it gains.
+/// The receive packet steering (RPS) masks. If there are far too few receive queues and RPS is
+/// unset, the CPUs on the NIC's NUMA node share each queue. With a few more queues, steering costs
+/// as much as it gains.
 fn receive_settings(context: &Context, interface: &Interface, cpus: &CpuSet) -> Vec<Setting> {
     let receive = &interface.receive;
     let has_few_queues = receive.len() * SHARDS_PER_QUEUE_MAX < context.shard_cpus().len();
@@ -244,7 +248,8 @@ fn receive_settings(context: &Context, interface: &Interface, cpus: &CpuSet) -> 
     receive.iter().map(|(path, _)| context.setting(path, &mask)).collect()
 }
 
-/// If no transmit queue has CPUs yet, the CPUs should be distributed over the queues.
+/// The transmit packet steering (XPS) masks. If XPS is unset, assigns the CPUs to the transmit
+/// queues round-robin.
 fn send_settings(context: &Context, interface: &Interface, cpus: &CpuSet) -> Vec<Setting> {
     let queues: Vec<_> =
         interface.transmit.iter().filter_map(|(path, cpus)| Some((path, cpus.as_ref()?))).collect();
@@ -263,6 +268,7 @@ fn send_settings(context: &Context, interface: &Interface, cpus: &CpuSet) -> Vec
     settings.map(|(index, (path, _))| context.setting(path, &assigned(index).to_mask())).collect()
 }
 
+/// Checks that the IRQs of a multi-queue NIC do not all go to one CPU.
 fn interrupts(context: &Context) -> Assessment {
     let interfaces = interfaces(context);
     let (shards, mut shown) = (context.host.allowed(), Vec::new());
