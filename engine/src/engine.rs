@@ -211,14 +211,14 @@ impl<E: Effects> Engine<E> {
         self.index.is_replica(slot)
     }
 
-    /// Milliseconds since the key was last accessed, if the policy tracks that. Does not count as
-    /// an access.
+    /// Milliseconds since the key was last accessed, as for `OBJECT IDLETIME`, if the policy tracks
+    /// that. Does not count as an access.
     pub fn idle_ms(&self, key: &Key<'_>, now_ms: u64) -> Option<u64> {
         let access = self.segments.record(self.find(key)?).shape().access();
         Some(self.policy.idle_ms(access, now_ms))
     }
 
-    /// The key's logarithmic LFU counter. Does not count as an access.
+    /// The key's logarithmic LFU counter, as for `OBJECT FREQ`. Does not count as an access.
     pub fn frequency(&self, key: &Key<'_>) -> Option<u32> {
         let access = self.segments.record(self.find(key)?).shape().access();
         Some(self.policy.lfu.counter(access))

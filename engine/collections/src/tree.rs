@@ -99,7 +99,7 @@ pub(crate) fn score_sort_key(score: f64) -> u64 {
     if bits >> 63 == 0 { bits | 1 << 63 } else { !bits }
 }
 
-/// The hash stored in an index row.
+/// The member's hash, stored in a row of a sorted set's member-to-score index.
 pub(crate) fn stored_hash(row: &Row<'_>) -> u32 {
     row.name.first_chunk().map_or(0, |hash| u32::from_le_bytes(*hash))
 }
@@ -426,6 +426,7 @@ impl Child {
         }
     }
 
+    /// The first row of this subtree.
     pub(crate) fn first(&self, layout: Layout) -> Row<'_> {
         let mut at = self;
         loop {

@@ -378,8 +378,8 @@ impl<E: Effects> Engine<E> {
         }
     }
 
-    /// Marks a record of a retired table as dead. The table points to it until it is drained, so it
-    /// must not be reused before that.
+    /// Marks a record of a flushed database or slot as dead. The detached index still points to it,
+    /// so its space is not reused until that is freed.
     pub(crate) fn discard_flushed(&mut self, at: Address) {
         if !self.segments.record(at).shape().is_plain() {
             self.release_value(at);
@@ -423,8 +423,8 @@ impl<E: Effects> Engine<E> {
 /// Bytes before the number of a compressed large value.
 const COMPRESSED_LENS_LEN: usize = COMPRESSED_REF_LEN - LARGE_NUMBER_LEN;
 
-/// A record's reference to a large value. A compressed value needs all of these bytes, a raw one
-/// only the number at their end.
+/// The bytes by which a record refers to its out-of-line value. A compressed value needs all of
+/// them, an uncompressed one only the number at their end.
 fn large_ref(number: u32, compressed: Option<&Arc<LargeValue>>) -> [u8; COMPRESSED_REF_LEN] {
     let mut value_ref = [0; COMPRESSED_REF_LEN];
     value_ref[COMPRESSED_LENS_LEN..].copy_from_slice(&number.to_le_bytes());

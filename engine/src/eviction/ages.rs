@@ -31,7 +31,8 @@ impl AgeWalk {
 }
 
 impl<E: Effects> Engine<E> {
-    /// Continues the walk over up to `STEP_ITEMS_MAX` records. Returns whether there is more to do.
+    /// One bounded step of the background scan that clamps LRU ages before the clock wraps, or
+    /// resets access fields after a policy change. Returns whether it did any work.
     pub(crate) fn age_step(&mut self) -> bool {
         if self.age_walk.is_none() && self.policy.has_ages() && self.policy.lru.walk_is_due() {
             self.age_walk = Some(AgeWalk::default());

@@ -24,8 +24,8 @@ pub(crate) struct CompactionDelay {
 }
 
 impl CompactionDelay {
-    /// Whether the delay continues. It is re-evaluated after each segment's worth of writes, at
-    /// least half of which must have reused dead records.
+    /// Whether compaction should still wait for writes to reuse dead records. The wait ends early
+    /// if less than half of a segment's worth of writes did.
     fn is_active(&mut self, now_ms: u64, written: u64, dead: u64, segment_len: u64) -> bool {
         let new = written.abs_diff(self.written_bytes);
         if new > segment_len && dead + new / 2 > self.dead_bytes {

@@ -53,6 +53,7 @@ impl<E: Effects> Engine<E> {
         found.get(found.len() / CUTOFF_SHARE).copied()
     }
 
+    /// The score and idle time of the item at `at`, on a scale that is comparable between shards.
     fn estimate_at(&self, at: Address, now_ms: u64) -> EvictionEstimate {
         let record = self.segments.record(at);
         let access = record.shape().access();
@@ -82,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_clear_differences_count() {
+    fn eviction_estimates_within_the_tolerance_compare_as_equal() {
         let below = |[one, other]: [(u16, u64); 2]| {
             let [one, other] =
                 [one, other].map(|(score, idle_ms)| EvictionEstimate { score, idle_ms });

@@ -167,7 +167,8 @@ impl<E: Effects> Engine<E> {
         lowest_scored.map(|(_, at)| at)
     }
 
-    /// One of the lowest-scored items, from new and earlier samples.
+    /// Chooses an item to evict by sampling, like Redis's approximated LRU: refills the eviction
+    /// pool and takes its lowest-scored item.
     fn lowest_sampled(&mut self) -> Option<Address> {
         self.sample_into_pool(|index, rng, visit| {
             for _ in 0..2 {
@@ -204,7 +205,8 @@ impl<E: Effects> Engine<E> {
         self.counters.longest_step.record_max(work);
     }
 
-    /// The lowest-scored candidate that has not changed since it was sampled.
+    /// Pops the best candidate from the eviction pool, skipping those that were moved, removed or
+    /// have gained score since they were sampled.
     fn take_candidate(&mut self) -> Option<Address> {
         while let Some(Candidate { hash, at, score }) = self.pool.0.pop() {
             if self.index.contains(hash, at) {

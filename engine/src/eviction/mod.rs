@@ -122,7 +122,8 @@ impl<E: Effects> Engine<E> {
         )
     }
 
-    /// Reserves `bytes` of out-of-line memory for the growth of the collection at `at`.
+    /// Reserves `bytes` for adding elements to the large collection at `at`. This may evict other
+    /// items, but not that collection.
     pub(crate) fn reserve_out_of_line(
         &mut self,
         at: Address,
@@ -142,7 +143,7 @@ impl<E: Effects> Engine<E> {
         result
     }
 
-    /// Whether nothing is left to evict but the collection for which memory is being freed.
+    /// Whether nothing is left to evict but the collection that the current write is adding to.
     #[inline]
     fn only_growing_collection_left(&self) -> bool {
         self.policy.growing_collection.is_some() && self.index.primary_items() <= 1
@@ -209,7 +210,8 @@ impl<E: Effects> Engine<E> {
         }
     }
 
-    /// Raises the overdraft, unless compaction can free enough.
+    /// Lets usage exceed the memory limit (the *overdraft*) by enough for a record of `record_len`
+    /// bytes, unless compaction can free that much.
     fn overdraw(&mut self, record_len: u64, now_ms: u64) {
         let (before, growth_max) = (self.allowed_bytes(), self.index.footprint.growth_max);
         if self.accounted_bytes() + record_len + growth_max + self.survivors_bytes() <= before {
@@ -229,7 +231,7 @@ impl<E: Effects> Engine<E> {
         self.overdraft = allowed_bytes.saturating_sub(self.ceiling);
     }
 
-    /// Lowers the overdraft as memory is freed.
+    /// Lowers the amount by which usage may exceed the memory limit, as memory is freed.
     pub(crate) fn lower_overdraft(&mut self) {
         let needed = self.accounted_bytes() + self.reserve_bytes();
         self.overdraft = self.overdraft.min(needed.saturating_sub(self.ceiling));
@@ -304,6 +306,7 @@ impl<E: Effects> Engine<E> {
         self.unneeded_bytes().min(bytes)
     }
 
+    /// Free memory that this shard could give to other shards without having to evict.
     fn unneeded_bytes(&self) -> u64 {
         let needed = self.reserve_bytes() + self.segments.segment_len() as u64;
         self.headroom().saturating_sub(needed)
@@ -390,6 +393,7 @@ impl<E: Effects> Engine<E> {
         Ok(())
     }
 
+    /// Returns about `bytes` of empty but still resident segments to the operating system.
     fn release_idle(&mut self, bytes: u64) {
         let mut left = bytes as usize;
         while left > 0 && self.segments.is_releasing() {
@@ -445,6 +449,8 @@ impl<E: Effects> Engine<E> {
         })
     }
 
+    /// Whether a write fits within the memory limit without eviction, assuming worst-case index
+    /// growth.
     #[inline]
     fn fits(&self, reservation: &Reservation) -> bool {
         let mut growth =
@@ -463,7 +469,8 @@ impl<E: Effects> Engine<E> {
         used_bytes + growth <= if used_bytes > limit { self.ceiling } else { limit }
     }
 
-    /// Whether a change that touches only the index and the wheel stays within the limit.
+    /// Whether the worst-case growth of the index and the timing wheel in one write fits within the
+    /// memory limit.
     #[inline]
     pub(crate) fn has_margin(&self) -> bool {
         self.accounted_bytes() + self.index.footprint.growth_max <= self.allowed_bytes()
@@ -556,8 +563,8 @@ impl<E: Effects> Engine<E> {
         self.seal_last()
     }
 
-    /// The reclaim order with protected items: first dead bytes, then segments worth evacuating,
-    /// then individual items.
+    /// `reclaim_step` for when some items must not be evicted (`volatile-*`, `noeviction`, replica
+    /// slots). Tries compaction first, then evicting from a whole segment, then evicting one item.
     fn reclaim_with_protected(&mut self, now_ms: u64) -> bool {
         let (segment_len, totals) = (self.segments.segment_len(), self.segments.totals());
         let dead_max = (2 * segment_len as u64).max(totals.charged_bytes() / PROTECTED_DEAD_SHARE);
@@ -588,7 +595,8 @@ impl<E: Effects> Engine<E> {
         self.compact_most_dead(dead_min) || self.compact_unsealed(dead_min)
     }
 
-    /// Seals and evacuates an open segment when no others are left.
+    /// Closes a segment that is still being written and starts to evict its items. Used when no
+    /// full segment is left to evict from. Returns whether there was one.
     fn seal_last(&mut self) -> bool {
         let mut queues = Queue::ALL.into_iter().rev();
         let sealed = queues.find_map(|queue| self.segments.seal(queue));
@@ -599,7 +607,8 @@ impl<E: Effects> Engine<E> {
         true
     }
 
-    /// Drains retired index tables by one bounded step.
+    /// One bounded step of lazy freeing after a flush: frees the detached index tables and the
+    /// records that they point to.
     pub(crate) fn drain_step(&mut self) {
         let mut entries = Vec::new();
         let work = self.index.drain(|entry, serial| entries.push((entry.address(), serial)));
@@ -619,7 +628,8 @@ impl<E: Effects> Engine<E> {
         self.counters.longest_step.record_max(work);
     }
 
-    /// Frees retired large values in one bounded step. Returns the number of bytes.
+    /// One bounded step of lazy freeing of deleted or overwritten large values. Returns the bytes
+    /// freed.
     pub(crate) fn free_large_step(&mut self) -> usize {
         let bytes = self.large.free_step();
         for _ in 0..TABLE_SHRINK_ENTRIES_PER_STEP {
@@ -633,7 +643,8 @@ impl<E: Effects> Engine<E> {
         bytes
     }
 
-    /// Releases idle segments in one bounded step. Returns the number of bytes.
+    /// Returns pages of empty segments to the operating system, in one bounded step. Returns the
+    /// number of bytes.
     pub(crate) fn release_step(&mut self) -> usize {
         let bytes = self.segments.release_step();
         self.counters.longest_step.record_max(Work { bytes, ..Work::default() });

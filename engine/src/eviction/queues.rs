@@ -33,7 +33,8 @@ impl<E: Effects> Engine<E> {
         Queue::New
     }
 
-    /// Items of replica slots have their own queue.
+    /// Chooses the queue for a write on a node with replica slots. Replicated items go to their own
+    /// queue if it has space, because only their primary may evict them.
     #[inline(never)]
     fn queue_by_role(&mut self, hash: KeyHash, len: usize) -> Queue {
         let margin = self.index.footprint.growth_max;
@@ -46,8 +47,9 @@ impl<E: Effects> Engine<E> {
         queue
     }
 
-    /// The main queue if the item is in it already or was evicted recently, otherwise the small
-    /// one.
+    /// S3-FIFO admission: chooses the main queue (`Queue::Survivors`) if the item is already in it,
+    /// if its key is in the ghost queue, or during warm-up once the small queue is full. Otherwise
+    /// chooses the small queue (`Queue::New`).
     fn queue_by_use(&mut self, hash: KeyHash, found: Option<Address>, len: usize) -> Queue {
         let main = match found {
             Some(at) => self.segments.queue_of(at) != Queue::New,
@@ -58,8 +60,8 @@ impl<E: Effects> Engine<E> {
         if main { Queue::Survivors } else { Queue::New }
     }
 
-    /// Whether the small queue has its full share while nothing has been evicted yet. New items
-    /// then fill the main queue too.
+    /// Whether S3-FIFO's small queue has reached its share of the capacity during warm-up, before
+    /// the first eviction. New items then go straight to the main queue.
     fn is_small_queue_full(&self) -> bool {
         let (bytes, items) = self.segments.totals().live_in(Queue::New);
         let full = match self.limits.items_max {
@@ -69,8 +71,9 @@ impl<E: Effects> Engine<E> {
         full && !self.policy.is_full
     }
 
-    /// The queue for a survivor from `source_queue`: the one for its class, or any other in which
-    /// it fits.
+    /// Chooses the queue for a record that is copied out of a segment instead of being evicted.
+    /// Under LRU that depends on its age. Falls back to any queue with space; `None` if there is
+    /// none.
     pub(super) fn queue_for_survivor(
         &mut self,
         source_queue: Queue,
@@ -106,7 +109,7 @@ impl<E: Effects> Engine<E> {
         accounted_after + tail as u64 <= self.allowed_bytes() && self.segments.open_next(queue)
     }
 
-    /// Adds an evicted item to the ghost queue, which tracks about as many items as are stored.
+    /// Adds an evicted key to S3-FIFO's ghost queue, which tracks about as many keys as are stored.
     #[inline(never)]
     pub(super) fn add_to_ghost(&mut self, hash: KeyHash, len: u64) {
         let (may_grow, items) = (self.has_margin(), self.index.items());
@@ -118,7 +121,8 @@ impl<E: Effects> Engine<E> {
         self.policy.ghost.insert(hash, weight, key_count, window, may_grow);
     }
 
-    /// The first live record of the queue that is due, or of the next one if that queue is empty.
+    /// The next eviction candidate under FIFO or S3-FIFO: the oldest live record of the first
+    /// non-empty queue in `eviction_rank` order.
     pub(super) fn next_in_queue_order(&mut self, work: &mut Work) -> Option<Address> {
         let mut queues = Queue::ALL;
         queues.sort_by_key(|queue| self.eviction_rank(*queue));
@@ -139,7 +143,7 @@ impl<E: Effects> Engine<E> {
         }
     }
 
-    /// Whether the main queue is due, rather than the small one.
+    /// Whether S3-FIFO should evict from its main queue next, rather than from the small one.
     fn is_main_queue_due(&self) -> bool {
         let totals = self.segments.totals();
         let (bytes, items) = totals.live_in(Queue::New);

@@ -179,7 +179,8 @@ impl<E: Effects> Engine<E> {
         true
     }
 
-    /// Starts to evacuate the sealed segment `number`. `rule` decides which items survive.
+    /// Starts to empty the sealed segment `number` so that it can be freed. `rule` decides which
+    /// items are copied out and which are evicted. Always returns true.
     pub(super) fn evacuate(&mut self, number: u32, rule: SurvivalRule) -> bool {
         debug_assert!(!self.victim.is_active(), "only one segment is evacuated at a time");
         self.policy.is_full = true;
@@ -196,13 +197,14 @@ impl<E: Effects> Engine<E> {
         }
     }
 
-    /// Whether there is enough free memory for protected survivors.
+    /// Whether there is enough free memory to copy a segment's non-evictable items out of it.
     fn survivors_fit(&self) -> bool {
         let fits = self.accounted_bytes() + self.survivors_bytes() <= self.allowed_bytes();
         self.policy.can_evict_all() || fits && !self.victim.is_stuck
     }
 
-    /// The next few hundred sealed segments; none if their survivors would not fit.
+    /// The next few hundred sealed segments to consider for eviction or compaction; none if there
+    /// is no memory to copy their non-evictable items to.
     fn candidates(&mut self) -> Vec<u32> {
         let (count, hand) = (self.segments.count(), self.victim.hand);
         if !self.survivors_fit() {
@@ -230,8 +232,8 @@ impl<E: Effects> Engine<E> {
         candidates.iter().map(dead).max_by_key(|(_, dead)| *dead)
     }
 
-    /// The score up to which items are evicted with their segment, estimated by sampling the whole
-    /// dataset.
+    /// The eviction threshold: the score below which 1/`CUTOFF_SHARE` of a random sample of
+    /// evictable items falls. When a segment is evacuated, items up to this score are evicted.
     pub(super) fn cutoff(&mut self, work: &mut Work) -> u64 {
         let mut scores = Vec::with_capacity(CUTOFF_SAMPLES + SAMPLE_RUN);
         for _ in 0..CUTOFF_SAMPLES / SAMPLE_RUN {
@@ -246,6 +248,8 @@ impl<E: Effects> Engine<E> {
         scores.get(scores.len() / CUTOFF_SHARE).copied().unwrap_or(0)
     }
 
+    /// Samples the first `samples_max` records of a segment, to estimate how much memory evicting
+    /// from it would free.
     fn estimate(&self, number: u32, samples_max: usize, work: &mut Work) -> ReclaimEstimate {
         let segment = self.segments.segment(number);
         let (mut scores, mut sample_count) = (Vec::with_capacity(samples_max), 0);

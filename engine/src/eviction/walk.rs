@@ -45,8 +45,9 @@ impl<E: Effects> Engine<E> {
         self.index.prefetch(hashes.iter().copied());
     }
 
-    /// Scans up to `scan_bytes` of records, in the segment being evacuated or in the queue that is
-    /// due. Returns whether there were any.
+    /// One bounded step of eviction or compaction: evicts or relocates up to `scan_bytes` of
+    /// records, from the segment being evacuated or from the head of a FIFO queue. Returns whether
+    /// there were any.
     pub(crate) fn walk(&mut self, scan_bytes: usize, now_ms: u64) -> bool {
         let (mut work, mut scanned) = (Work::default(), 0);
         let mut is_retiring = self.large.is_retiring();
@@ -64,7 +65,7 @@ impl<E: Effects> Engine<E> {
         work.items > 0
     }
 
-    /// Evicts the next item in queue order. Returns whether there was one.
+    /// Evicts one item in FIFO or S3-FIFO order. Returns false if a bounded scan found none.
     pub(super) fn evict_in_queue_order(&mut self, now_ms: u64) -> bool {
         for _ in 0..STEPS_PER_EVICTION_MAX {
             let (mut work, mut outcome) = (Work::default(), None);
@@ -82,7 +83,9 @@ impl<E: Effects> Engine<E> {
         false
     }
 
-    /// The next record, and the rule that applies to it.
+    /// The next record to consider for eviction, and the rule that decides whether it survives. It
+    /// comes from the segment being evacuated or else, under `fifo` and `s3fifo`, from the head of
+    /// a queue.
     #[inline(always)]
     fn next_to_walk(&mut self, work: &mut Work) -> Option<(Address, SurvivalRule)> {
         let Some((number, rule)) = self.victim.evacuating else {
@@ -156,8 +159,9 @@ impl<E: Effects> Engine<E> {
         WalkOutcome::Removed
     }
 
-    /// Copies a survivor to a queue in which it fits. Returns whether there was one. A separate
-    /// function keeps the eviction path short.
+    /// Copies a record that survives eviction or compaction to the tail of a queue, and points the
+    /// index to it. Returns false if no queue has space. A separate function keeps the eviction
+    /// path short.
     #[inline(never)]
     fn copy_out(
         &mut self,
@@ -190,14 +194,16 @@ impl<E: Effects> Engine<E> {
         true
     }
 
-    /// Moves the record to the tail of a queue if it belongs to the growing collection. Returns
-    /// whether it did.
+    /// Spares the collection that the current write is adding to, which must not be evicted to free
+    /// memory for its own growth. If the record at `at` is that collection, moves it to the tail of
+    /// an eviction queue and returns true.
     #[cold]
     #[inline(never)]
     fn requeue_growing(&mut self, at: Address, hash: KeyHash, from: Queue) -> bool {
         let record = self.segments.record(at);
         let (len, order) = (record.shape().len(), self.policy.kind.order());
-        // Under `s3fifo`, a queue that contains nothing else could stay due forever.
+        // Under `s3fifo`, promote it to the main queue. If it were alone in the small queue, that
+        // queue could be picked for eviction forever.
         let is_promoted = order == Order::Queues && from == Queue::New;
         let queue = if is_promoted { Queue::Survivors } else { Queue::New };
         if !self.policy.is_growing(record) || !self.ensure_space(queue, len, 0) {
@@ -212,7 +218,8 @@ impl<E: Effects> Engine<E> {
         true
     }
 
-    /// Whether only a retired table points to the live record at `at`.
+    /// Whether the record at `at` belongs to a flushed database or slot and only awaits lazy
+    /// freeing.
     #[inline]
     fn is_retired(&self, hash: KeyHash, at: Address) -> bool {
         debug_assert!(self.index.is_draining() || self.index.contains(hash, at));

@@ -67,6 +67,8 @@ impl WheelEntry {
 /// What an item stores to recognise its newest entry: `round:1 | digit:6`.
 pub(crate) type Mark = u8;
 
+/// The mark that ties an item to its newest wheel entry: the entry's bucket within its level
+/// (`digit`) and the round of the stale-entry sweep.
 fn mark_of(digit: usize, round: usize) -> Mark {
     (digit | (round << DIGIT_BITS)) as Mark
 }
@@ -150,7 +152,7 @@ impl Wheel {
         mark_of(digit, self.round)
     }
 
-    /// The level and digit of a tick, relative to the current one.
+    /// The wheel level, and the bucket within that level, for an entry due at `tick`.
     fn bucket_of(&self, tick: u64) -> (usize, usize) {
         let tick = tick.max(self.tick);
         let differing = (tick ^ self.tick) | 1;
@@ -187,6 +189,7 @@ impl Wheel {
         handled
     }
 
+    /// Pops an entry from the bucket that has come due, with the sweep round that it belongs to.
     fn pop_due(&mut self) -> Option<([u8; ENTRY_LEN], usize)> {
         let chunks = &mut self.chunks;
         let (round, entry) = self
@@ -244,6 +247,7 @@ impl Wheel {
         best
     }
 
+    /// The tick at which the next non-empty bucket of `level` begins, if there is one.
     fn next_of_level(&self, level: usize) -> Option<u64> {
         let shift = level as u32 * DIGIT_BITS;
         let current = ((self.tick >> shift) & DIGIT_MASK) as u32;
@@ -264,10 +268,11 @@ impl Wheel {
         Some((tick + u64::from(level == 0)) * WHEEL_TICK_MS)
     }
 
-    /// Continues the sweep over up to `budget` entries that this round has not kept yet. `keep`
-    /// receives an entry, the mark of the items that it may refer to, and their new mark if it is
-    /// kept, and returns whether to keep the entry. After a full round there are no more entries
-    /// than items. Returns the number of entries and buckets visited.
+    /// Garbage-collects stale entries, left by deleted keys and changed TTLs, visiting up to
+    /// `budget` that this round has not kept yet. `keep` receives an entry, the mark of the items
+    /// that it may refer to, and their new mark if it is kept, and returns whether to keep the
+    /// entry. After a full round there are no more entries than items. Returns the number of
+    /// entries and buckets visited.
     pub(crate) fn sweep(
         &mut self,
         budget: usize,
@@ -404,6 +409,7 @@ mod tests {
             assert!(seen <= budget);
         }
 
+        /// Number of items that expired at least two ticks ago and have not been removed.
         fn late(&self, now_ms: u64) -> usize {
             self.items.values().filter(|item| item.0 + 2 * WHEEL_TICK_MS <= now_ms).count()
         }

@@ -178,7 +178,7 @@ impl Index {
         self.items -= 1;
     }
 
-    /// Whether there are tables to trim.
+    /// Whether a pass that shrinks underfilled hash tables is due.
     #[inline]
     fn needs_trim(&self) -> bool {
         self.trimming.is_due(self.footprint.underfilled_removals, self.items)
@@ -227,7 +227,7 @@ impl Index {
         self.retired.push_back(Retired { directory, trees, table, segment_serial });
     }
 
-    /// Whether there are retired tables to drain.
+    /// Whether tables of a flushed database or slot are still being freed lazily.
     pub(crate) fn is_draining(&self) -> bool {
         !self.retired.is_empty()
     }
@@ -280,7 +280,8 @@ impl Index {
         });
     }
 
-    /// Chooses one of `all` items with equal probability. Returns its store and its number there.
+    /// Picks one of `all` items uniformly at random, where `count` gives the items per database.
+    /// Returns the item's store (physical database), its directory and the item's rank within it.
     fn any_store(
         &self,
         rng: &mut SmallRng,
@@ -371,6 +372,8 @@ impl Retired {
         true
     }
 
+    /// Queues the trees of the flushed directory's next page of slots for freeing, or frees the
+    /// directory if it has none left. Returns false if there is no directory.
     fn take_page(&mut self, footprint: &mut Footprint) -> bool {
         let Some(directory) = &mut self.directory else { return false };
         if let Some(trees) = directory.take_page(footprint) {

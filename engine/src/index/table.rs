@@ -330,6 +330,7 @@ impl Table {
         self.buckets.iter().flat_map(Bucket::iter)
     }
 
+    /// Rehashes all entries into a new table of `buckets` buckets.
     fn rebuild(&mut self, buckets: usize, arena: &mut Arena) {
         let rebuilt = Self::of(self.iter(), buckets, arena);
         core::mem::replace(self, rebuilt).free(arena);
@@ -444,7 +445,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hit_reads_little_more_than_a_line() {
+    fn a_hit_reads_little_more_than_one_cache_line() {
         let arena = &mut arena();
         let mut rng = SmallRng::seed_from_u64(1);
         for (load_percent, lines_percent) in [(70, 108), (80, 120), (90, 155)] {
@@ -502,9 +503,8 @@ mod tests {
         }
     }
 
-    /// Compares a table with a set over random changes around `target_len` entries, with fragments
-    /// from
-    /// `draw`.
+    /// Checks a table against a `BTreeSet` over random changes around `target_len` entries, with
+    /// hash fragments from `draw`.
     fn agrees(seed: u64, target_len: usize, draw: impl Fn(&mut SmallRng) -> u32) {
         println!("seed {seed}, {target_len} entries");
         let arena = &mut arena();

@@ -117,8 +117,8 @@ impl<E: Effects> Engine<E> {
 }
 
 impl Defragmenter {
-    /// Purges, and begins a pass if enough is wasted. Returns whether the heap had changed enough
-    /// to check.
+    /// If the heap has shrunk or changed enough, purges the allocator's free pages, and starts a
+    /// defragmentation pass if enough memory is wasted. Returns whether it purged.
     fn check(&mut self, heap_bytes: u64, churn_bytes: u64, memory_bytes: u64) -> bool {
         let share_bytes =
             (heap_bytes / HEAP_SHARE).max(memory_bytes / LIMIT_SHARE).max(SHARE_BYTES_MIN);

@@ -378,7 +378,7 @@ impl LargeValues {
         }
     }
 
-    /// All numbers in use are below this one.
+    /// The exclusive upper bound of the numbers that identify out-of-line values.
     pub(crate) fn numbers_end(&self) -> u32 {
         self.stored.len() as u32
     }
@@ -450,6 +450,8 @@ impl LargeValues {
         self.churn_bytes += bytes;
     }
 
+    /// Queues a value to be freed once no client references it. It does not count against the
+    /// memory limit meanwhile.
     fn pin(&mut self, value: Arc<LargeValue>) {
         self.pinned_bytes += value.mapped_len() as u64;
         self.pinned.push_back(value);
@@ -478,12 +480,13 @@ impl LargeValues {
         entries.find(|stored| stored.value.is_some()).map(|stored| stored.at)
     }
 
-    /// Whether there may be unpinned retired values to free.
+    /// Whether removed values are waiting to be freed lazily, apart from those that clients still
+    /// reference.
     pub(crate) fn is_retiring(&self) -> bool {
         self.freeing.is_some() || !self.retired.is_empty() || !self.retired_collections.is_empty()
     }
 
-    /// Whether retired values are still pinned.
+    /// Whether any removed value is waiting for clients to drop their references to it.
     pub(crate) fn is_pinned(&self) -> bool {
         !self.pinned.is_empty()
     }
@@ -514,6 +517,8 @@ impl LargeValues {
         freed_len
     }
 
+    /// Takes the next removed value that no client references, and whether it counts against the
+    /// memory limit.
     fn next_to_free(&mut self) -> Option<(LargeValue, bool)> {
         if let Some(value) = self.retired.pop_front() {
             let value = Arc::into_inner(value).expect("a retired value cannot be pinned again");

@@ -91,11 +91,15 @@ impl Shape {
         Self(lens | (u64::from(store) << STORE_SHIFT) | extra).with_expiry(meta.expires_at_ms)
     }
 
+    /// The eviction policy's data for the item: an LRU clock, an LFU counter or an S3-FIFO access
+    /// count.
     #[inline]
     pub(crate) fn access(self) -> u32 {
         (self.0 >> ACCESS_SHIFT) as u32
     }
 
+    /// The physical database that the record belongs to. `SWAPDB` changes which database number
+    /// maps to it.
     #[inline]
     pub(crate) fn store(self) -> u8 {
         (self.0 >> STORE_SHIFT) as u8 & 0xf
@@ -184,7 +188,8 @@ impl Shape {
         Self(self.0 | (u64::from(large) * LARGE) | (u64::from(compressed) * COMPRESSED))
     }
 
-    /// This shape with the flags of a mark.
+    /// This shape with its ROUND and LOADED flags set from the timing wheel mark of
+    /// `scheduled_expiry`.
     #[inline]
     fn with_mark(self, scheduled_expiry: Option<ScheduledExpiry>) -> Self {
         let flags = u64::from(scheduled_expiry.map_or(0, |it| it.mark >> DIGIT_BITS));
@@ -325,7 +330,7 @@ impl<'a> Record<'a> {
         u64::from_le_bytes(*word)
     }
 
-    /// The link in a dead record, stored in place of version and access.
+    /// The free-list link of a dead record, stored in place of version and access.
     #[inline]
     pub(super) fn link(self) -> (u64, u32) {
         (self.word::<0>(), self.shape().access())
@@ -394,6 +399,7 @@ impl<'a> Record<'a> {
         &self.bytes[shape.value_offset()..][..shape.value_len()]
     }
 
+    /// The index of the record's out-of-line value in `LargeValues`; `None` if the value is inline.
     #[inline]
     pub(crate) fn large_number(self) -> Option<u32> {
         let bytes_ref = self.shape().is_large().then(|| self.value())?;
@@ -481,7 +487,7 @@ impl RecordMut<'_> {
         self.set_shape(self.shape().0 | DEAD);
     }
 
-    /// Stores a link in a dead record, in place of version and access.
+    /// Stores a free-list link in a dead record, in place of version and access.
     pub(super) fn set_link(&mut self, (word, access): (u64, u32)) {
         self.bytes[..8].copy_from_slice(&word.to_le_bytes());
         self.set_access(access);
@@ -538,6 +544,8 @@ impl RecordMut<'_> {
 mod tests {
     use super::*;
 
+    /// Asserts that a record with these fields reads back unchanged, also after its expiry time and
+    /// tag are rewritten.
     fn check(key_len: usize, value_len: usize, expiry: u64, client_flags: u32, tag: u8) {
         let (key, value) = (vec![b'k'; key_len], vec![b'v'; value_len]);
         let scheduled_expiry = NonZeroU64::new(expiry)

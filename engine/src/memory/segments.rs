@@ -55,15 +55,16 @@ pub(crate) enum State {
 /// segments are evacuated in the order in which they were opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Queue {
-    /// Items that commands write.
+    /// Items that commands write. Under S3-FIFO, the small queue.
     New,
-    /// Items copied out of evacuated segments.
+    /// Items copied out of evacuated segments instead of being evicted. Under S3-FIFO, the main
+    /// queue; under LRU, the most recently used of up to three age classes.
     ///
     /// In separate segments they are copied less often: 0.6 bytes per byte written instead of 2.5.
     Survivors,
-    /// Survivors that have not been used for a while.
+    /// LRU only: survivors that have not been used for a while.
     Cooler,
-    /// Survivors that have not been used for a long time.
+    /// LRU only: survivors that have not been used for a long time.
     Cold,
     /// Items of replica slots. They have separate segments, so that evicting other items does not
     /// have to copy them.
@@ -370,6 +371,8 @@ impl Segments {
         true
     }
 
+    /// Takes an empty segment: preferably one that is still resident, then one whose pages were
+    /// released, then a new one. `None` if no more can be mapped.
     fn take_free(&mut self) -> Option<u32> {
         // A reused segment would keep its unfilled part resident.
         while self.is_oversized && self.release_step() > 0 && self.released_bytes > 0 {}
@@ -410,6 +413,8 @@ impl Segments {
         Some(self.seal_number(spare))
     }
 
+    /// Closes segment `number` to appends, and frees it if it has no live records. Returns
+    /// `number`.
     fn seal_number(&mut self, number: u32) -> u32 {
         self.segments[number as usize].state = State::Sealed;
         if self.segment(number).live == 0 {
@@ -418,7 +423,8 @@ impl Segments {
         number
     }
 
-    /// Records that the queue's open segment receives a record last accessed at `tick`.
+    /// Widens the range of LRU access times of the queue's open segment to include `tick`. LRU
+    /// eviction chooses segments by this range.
     #[inline]
     pub(crate) fn stamp(&mut self, queue: Queue, tick: u64) {
         if let Some(open) = self.open[queue as usize] {
@@ -428,8 +434,8 @@ impl Segments {
         }
     }
 
-    /// Records that the queue's open segment receives a record from a segment with this
-    /// `origin_serial`.
+    /// Makes the queue's open segment count as at least as old as `origin_serial`, so that records
+    /// copied into it by compaction keep their age for FIFO eviction.
     pub(crate) fn inherit_origin(&mut self, queue: Queue, origin_serial: u64) {
         if let Some(open) = self.open[queue as usize] {
             let segment = &mut self.segments[open as usize];
@@ -550,8 +556,8 @@ impl Segments {
         }
     }
 
-    /// Marks a record as dead without allowing reuse, because a retired table may still point to
-    /// it.
+    /// Marks a record as dead without allowing reuse, because the index of a flushed database or
+    /// slot may still point to it.
     #[inline(always)]
     pub(crate) fn abandon_record(&mut self, at: Address) {
         self.mark_dead(at, self.locate(at).0, self.record(at).shape().len());
@@ -603,7 +609,8 @@ impl Segments {
         self.seal_number(number);
     }
 
-    /// Sets the end of the front: records before `offset` are no longer charged.
+    /// Marks a segment as scanned up to `offset`. The records before it no longer count against the
+    /// memory limit.
     pub(crate) fn set_front(&mut self, number: u32, offset: usize) {
         let segment = &mut self.segments[number as usize];
         self.totals.used_bytes += u64::from(segment.front);
@@ -631,6 +638,7 @@ impl Segments {
         None
     }
 
+    /// Moves a segment without live records to the free list. Its pages stay resident for now.
     fn free(&mut self, number: u32) {
         let Segment { queue, used, front, tail, .. } = *self.segment(number);
         self.totals.used_bytes -= u64::from(used - front);
@@ -781,7 +789,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_killed_in_the_front_does_not_cut_off_the_free_list() {
+    fn freeing_an_already_scanned_record_keeps_the_free_list_intact() {
         let mut segments = Segments::reserve(LEN, 8 * LEN as u64).expect("reserves");
         let at: Vec<_> = (0..9_u8).map(|i| append(&mut segments, &[i], &[i; 2015])).collect();
         let len = segments.record(at[0]).shape().len();
@@ -793,7 +801,7 @@ mod tests {
     }
 
     #[test]
-    fn filled_bytes_and_sealed_tails_are_charged() {
+    fn records_and_unused_ends_of_sealed_segments_count_against_the_limit() {
         let mut segments = Segments::reserve(LEN, 8 * LEN as u64).expect("reserves");
         let append = |segments: &mut Segments| append(segments, b"key", &[1; 20_000]);
         let at: Vec<_> = (0..3).map(|_| append(&mut segments)).collect();

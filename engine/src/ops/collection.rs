@@ -175,6 +175,8 @@ impl<E: Effects> Engine<E> {
         Ok(())
     }
 
+    /// Applies an edit in place to the large collection at `at`, and emits the effect. Deletes the
+    /// key if the collection becomes empty.
     fn edit_out_of_line(
         &mut self,
         key: &Key<'_>,

@@ -165,6 +165,8 @@ impl<E: Effects> Engine<E> {
         self.hasher.hash(store, (self.slot_of)(key), key)
     }
 
+    /// Records an access to the item at `at` for the eviction policy, such as its LRU clock or LFU
+    /// counter.
     #[inline(always)]
     pub(crate) fn mark_used(&mut self, at: Address) {
         let access = || self.segments.record(at).shape().access();
@@ -222,13 +224,14 @@ impl<E: Effects> Engine<E> {
         true
     }
 
+    /// Removes the item already looked up at `at`, then keeps usage within the memory limit.
     #[inline(never)]
     fn remove_found(&mut self, hash: KeyHash, at: Address, cause: Cause, now_ms: u64) {
         self.remove(hash, at, cause, None);
         self.enforce_limit(now_ms);
     }
 
-    /// Counts as an access to the item. Returns whether the key exists.
+    /// `TOUCH`: records an access to the item without reading it. Returns whether the key exists.
     pub fn touch(&mut self, key: &Key<'_>, now_ms: u64) -> bool {
         self.hot_keys.access(key, now_ms);
         self.track_access(key, now_ms);
@@ -304,7 +307,8 @@ impl<E: Effects> Engine<E> {
         db.map_or(0..DATABASES_MAX as u8, |db| db..db + 1).for_each(|db| self.flush_db(db));
     }
 
-    /// Swaps two databases in O(1). A `Key` created before the swap still refers to the same item.
+    /// `SWAPDB`: swaps two databases in O(1). A `Key` created before the swap still refers to the
+    /// same item.
     ///
     /// # Panics
     /// If there is no such database.

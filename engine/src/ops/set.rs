@@ -147,6 +147,8 @@ impl<E: Effects> Engine<E> {
         self.set_checked::<true>(key, write, now_ms)
     }
 
+    /// The body of `set` once the lengths are validated: checks the condition (`NX`, `XX` or a
+    /// version), resolves the TTL and writes. `LONG` enables compression and out-of-line values.
     #[inline(always)]
     fn set_checked<const LONG: bool>(
         &mut self,
@@ -187,6 +189,8 @@ impl<E: Effects> Engine<E> {
         matches!(condition, Condition::Always) || self.is_met(found, condition)
     }
 
+    /// Whether the key's current record, `found`, satisfies the condition: `NX`, `XX` or
+    /// compare-and-set.
     #[inline(never)]
     fn is_met(&self, found: Option<Address>, condition: &Condition) -> bool {
         match condition {
@@ -226,6 +230,7 @@ impl<E: Effects> Engine<E> {
         Ok(self.write::<COMPRESSED>(&item, raw, source_version, now_ms))
     }
 
+    /// Looks up the key after reserving memory, which may have moved or evicted its record.
     #[inline(never)]
     fn find_again(&self, key: &Key<'_>) -> Option<Address> {
         self.find(key)
@@ -304,7 +309,8 @@ impl<E: Effects> Engine<E> {
         INLINE_LEN_MAX.min(self.segments.segment_len() / SEGMENT_SHARE)
     }
 
-    /// The bytes in the form in which they will be stored.
+    /// Converts a value with type tag `tag` to its storage form: inline bytes, a large string in
+    /// its own mapping, or a large collection.
     pub(crate) fn source_of<'a>(
         &self,
         tag: u8,
@@ -336,7 +342,8 @@ impl<E: Effects> Engine<E> {
         self.offered = Some(Arc::clone(&large_request.value));
     }
 
-    /// The current offer, to pass it to the engine that owns the key.
+    /// The large request that `offer` registered for zero-copy storage, to pass it to the engine
+    /// that owns the key.
     pub fn offered(&self) -> Option<LargeRequest> {
         self.offered.clone().map(|value| LargeRequest { value })
     }

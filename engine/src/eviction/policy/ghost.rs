@@ -83,6 +83,7 @@ impl Ghost {
         found.is_some()
     }
 
+    /// The bucket and the position within it of this hash's unexpired entry, if there is one.
     fn way(&self, hash: u64) -> Option<(u64, usize)> {
         if self.buckets == 0 {
             return None;
@@ -95,7 +96,7 @@ impl Ghost {
         self.bucket(index).0.iter().position(is_match).map(|way| (index, way))
     }
 
-    /// Number of clock bits below a stamp.
+    /// How many low bits of the insertion clock are dropped to form an entry's timestamp.
     fn shift(&self) -> u32 {
         (self.window | 1).ilog2().saturating_sub(WINDOW_STAMPS_BITS)
     }
@@ -104,6 +105,7 @@ impl Ghost {
         (self.clock >> self.shift()) as u32 & STAMP_MASK
     }
 
+    /// The age of an entry in timestamp units. An empty entry counts as the oldest.
     fn age_of(&self, entry: u32) -> u32 {
         if entry == 0 {
             return u32::MAX;

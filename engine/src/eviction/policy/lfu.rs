@@ -44,6 +44,7 @@ impl Lfu {
         (access & COUNTER_MAX).saturating_sub(idle)
     }
 
+    /// Updates the minute clock by which LFU counters decay.
     pub(crate) fn advance(&mut self, now_ms: u64) {
         self.minutes = (now_ms / MINUTE_MS) as u32 & MINUTES_MASK;
     }
@@ -86,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn any_bits_read_as_a_counter() {
+    fn any_access_field_is_a_valid_lfu_counter() {
         let mut lfu = Lfu::default();
         for access in (0..1 << ACCESS_BITS).step_by(97) {
             assert!(lfu.counter(access) <= COUNTER_MAX);

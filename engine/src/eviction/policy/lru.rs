@@ -35,7 +35,8 @@ pub(crate) struct Lru {
 }
 
 impl Lru {
-    /// Whether a walk over all ages is due. If so, records it as started.
+    /// Whether it is time for the scan that clamps all ages before the LRU clock wraps. If so,
+    /// records it as started.
     pub(crate) fn walk_is_due(&mut self) -> bool {
         let due = self.ticks - self.last_walk_tick >= WALK_TICKS;
         if due {
@@ -49,7 +50,8 @@ impl Lru {
         (self.ticks.wrapping_sub(u64::from(age)) & CLOCK_MASK) as u32
     }
 
-    /// The access field for an access now, in a dataset of `items` items.
+    /// Counts one access on the LRU clock and returns the value to store in the item's access
+    /// field. The more `items` there are, the more accesses share a tick.
     #[inline]
     pub(crate) fn tick(&mut self, items: u64) -> u32 {
         if self.accesses_left == 0 {

@@ -64,7 +64,8 @@ pub(crate) enum Order {
     Random,
     /// Expiry time.
     Expiry,
-    /// Insertion order and access count, as S3-FIFO queues.
+    /// S3-FIFO: insertion order and access count. Its small queue is `Queue::New`, and its main
+    /// queue `Queue::Survivors`.
     Queues,
     /// No item is evicted.
     NoEviction,
@@ -110,7 +111,8 @@ impl Policy {
         !self.can_evict_all()
     }
 
-    /// Whether records are evicted one by one, in the order of their queues.
+    /// Whether the policy evicts from the head of FIFO queues (`fifo`, `s3fifo`) rather than by
+    /// score.
     pub(crate) fn walks_queues(self) -> bool {
         matches!(self, Self::Fifo | Self::S3Fifo)
     }
@@ -251,8 +253,9 @@ impl PolicyState {
         }
     }
 
-    /// The new access field of an item that is reinserted when it reaches the head of its queue;
-    /// `None` if it is evicted.
+    /// S3-FIFO's decision for an item at the head of the small queue (`is_new`) or the main queue:
+    /// its new access field if it moves to the tail of the main queue, `None` if it is evicted.
+    /// Always `None` under other policies.
     pub(super) fn reinserted(&self, access: u32, is_new: bool) -> Option<u32> {
         match self.kind.order() {
             Order::Queues if is_new => s3fifo::promoted(access),
@@ -289,7 +292,8 @@ impl PolicyState {
         self.is_evictable(record) && !self.is_growing(record)
     }
 
-    /// Whether this is the collection for which memory is being freed.
+    /// Whether this is the collection that the current write is adding to, which must not be
+    /// evicted to free memory for its own growth.
     #[inline]
     pub(super) fn is_growing(&self, record: Record<'_>) -> bool {
         self.growing_collection.is_some() && record.large_number() == self.growing_collection
@@ -307,6 +311,7 @@ impl PolicyState {
         if self.uses_clock { self.lru.idle_ms(access, now_ms) } else { 0 }
     }
 
+    /// Passes the current time to the LFU decay clock and the LRU idle-time checkpoints.
     pub(crate) fn advance(&mut self, now_ms: u64) {
         self.lfu.advance(now_ms);
         self.lru.advance(now_ms);

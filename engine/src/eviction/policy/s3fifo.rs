@@ -44,17 +44,18 @@ pub(crate) fn reinserted(access: u32) -> Option<u32> {
     uses(access).checked_sub(1)
 }
 
-/// The small queue's share of `all`.
+/// The size of S3-FIFO's small queue for a cache capacity of `all` bytes or items.
 pub(crate) fn small_share(all: u64) -> u64 {
     all / SMALL_SHARE
 }
 
-/// Whether the main queue is due for eviction, rather than the small one.
+/// Whether S3-FIFO evicts from the main queue next: the small queue is empty, or the main queue
+/// exceeds its share of the capacity `all`.
 pub(crate) fn is_main_due(small: u64, main: u64, all: u64) -> bool {
     small == 0 || main > all - small_share(all)
 }
 
-/// The ghost queue's share of `all`.
+/// The size of S3-FIFO's ghost queue for a cache of `all` bytes or items.
 pub(crate) fn ghost_share(all: u64) -> u64 {
     all * GHOST_TENTHS / 10
 }
