@@ -89,8 +89,8 @@ impl Circle {
         self.walk(point).next().ok_or(RingError::Empty)
     }
 
-    /// The first `count` distinct nodes clockwise from `point`, starting with its owner, or all
-    /// nodes if there are fewer. Returns `Empty` if there are none.
+    /// The preference list of `point`: the first `count` distinct nodes clockwise from it, starting
+    /// with its owner, or all nodes if there are fewer. Returns `Empty` if there are none.
     pub fn owners(&self, point: u64, count: usize) -> Result<Vec<NodeId>, RingError> {
         if self.is_empty() {
             return Err(RingError::Empty);
@@ -108,14 +108,15 @@ impl Circle {
         Ok(owners)
     }
 
-    /// The nodes of all points clockwise from `point`, once around the ring. Nodes repeat.
+    /// Iterates clockwise from `point`, once around the hash ring, yielding the node of each
+    /// virtual node. Nodes repeat.
     pub fn walk(&self, point: u64) -> impl Iterator<Item = NodeId> + '_ {
         let start = self.points.partition_point(|&(position, _)| position < point);
         let (before, after) = self.points.split_at(start);
         after.iter().chain(before).map(|&(_, node)| node)
     }
 
-    /// The points in order, each with its node.
+    /// The virtual nodes in ring order, as hash value and owning node.
     #[must_use]
     pub fn points(&self) -> &[(u64, NodeId)] {
         &self.points

@@ -68,7 +68,7 @@ pub struct NodeState {
     pub is_yielding: bool,
 }
 
-/// The replicas of one group, and the core that hosts each.
+/// A replication group: its replicas, and the core that hosts each.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Group {
     /// The replica set and its primary.
@@ -78,7 +78,8 @@ pub struct Group {
     pub cores: Vec<(NodeId, u16)>,
 }
 
-/// The replication factor and the ring's parameters. Fixed when the cluster is created.
+/// The placement parameters: replication factor and virtual nodes per node. Fixed when the cluster
+/// is created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Layout {
     /// `--replicas`: the replication factor, including the primary.
@@ -278,14 +279,14 @@ impl Cluster {
         self.group(slot).configuration.primary
     }
 
-    /// The replicas of a group, excluding those whose node has restarted since.
+    /// The current replicas of a group: those whose node has not restarted or left since.
     pub fn holders(&self, group: u16) -> impl Iterator<Item = Member> + '_ {
         let replicas = self.groups[usize::from(group)].configuration.copies.iter();
         replicas.copied().filter(|&replica| self.is_member(replica))
     }
 
-    /// The member that has this replica's data now: the replica itself, or the next incarnation of
-    /// its node if the node persists its data.
+    /// The successor of a replica: the member that has its data now. That is the replica itself, or
+    /// the next incarnation of its node if the node persists its data.
     #[must_use]
     pub fn heir(&self, replica: Member) -> Option<Member> {
         let info = &self.nodes.get(&replica.node)?.info;
@@ -426,7 +427,8 @@ impl Cluster {
     }
 }
 
-/// The core that hosts a group on a durable node.
+/// The static group-to-core mapping of a node that persists its data: each core hosts one
+/// contiguous range of groups.
 #[must_use]
 pub fn core_in_order(group: u16, cores: u16) -> u16 {
     (usize::from(group) * usize::from(cores) / GROUP_COUNT) as u16

@@ -18,7 +18,8 @@ pub const CORES_MAX: usize = 256;
 /// Maximum total size of all users' names and rules.
 pub const USERS_BYTES_MAX: usize = 1 << 20;
 
-/// Maximum total size of the names and sources of all function libraries and loaded scripts.
+/// The script registry's size limit: maximum total size of the names and sources of all function
+/// libraries and loaded scripts.
 pub const PROGRAMS_BYTES_MAX: usize = 4 << 20;
 
 /// The highest epoch; versions have 20 bits for it.

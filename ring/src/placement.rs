@@ -22,7 +22,7 @@ use crate::limits::{COPIES_MAX, LOAD_PERCENT_MAX};
 use crate::node::NodeId;
 use crate::slot::{GROUP_COUNT, SLOTS_PER_GROUP};
 
-/// Which nodes own which slots.
+/// The target slot assignment: the primary and replica nodes of every replication group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Placement {
     /// Sorted by id.
@@ -146,8 +146,8 @@ impl<'a> Draft<'a> {
         }
     }
 
-    /// Assigns `group` to the eligible `nodes` with spare capacity, in order, until it has
-    /// `replicas` owners.
+    /// Assigns `group` to the eligible `nodes` that own fewer than `load_max` groups, in order,
+    /// until it has `replicas` owners.
     fn offer(
         &mut self,
         group: u16,

@@ -111,6 +111,8 @@ impl Planner {
         plan
     }
 
+    /// Plans the per-node changes: replaces nodes that have been down too long, ends expired
+    /// handovers, and removes decommissioned nodes that have no replicas left.
     fn plan_nodes(&mut self, now_ms: u64, cluster: &Cluster, changes: &mut Vec<Change>) {
         let states = || cluster.nodes.values();
         let down = states().filter(|state| state.is_down && !state.is_replaced);
@@ -140,8 +142,8 @@ impl Planner {
         }
     }
 
-    /// A sealed group normally elects its primary from its replicas' reports. This intervenes when
-    /// that cannot succeed.
+    /// Unblocks the election of a group that has no primary, when its replicas' position reports
+    /// cannot decide it. Adds the group to `lost` if acknowledged writes may be lost.
     fn elect(&mut self, now_ms: u64, view: &GroupView, lost: &mut Vec<u16>) -> Option<Proposal> {
         let &GroupView { group, configuration, .. } = view;
         let Configuration { revision, copies: ref replicas, wanted: designated, .. } =
@@ -237,12 +239,14 @@ impl<'a> GroupView<'a> {
         self.targets.iter().copied().filter(|&target| self.is_up(target)).collect()
     }
 
+    /// Assigns a new group its first replica set: the target nodes that are up.
     fn initial_proposal(&self) -> Option<Proposal> {
         let (revision, replicas) = (self.configuration.revision, self.live_targets());
         (!replicas.is_empty()).then_some(Proposal::Appoint { revision, copies: replicas })
     }
 
-    /// The next step of a group that has a primary.
+    /// The next reconfiguration of a group that has a primary: failover, handover, or a change to
+    /// its replica set.
     fn next_proposal(&self, primary: Member, limiter: &mut MigrationLimiter) -> Option<Proposal> {
         let Configuration { revision, wanted: designated, learner, .. } = *self.configuration;
         // With this many replicas permanently lost there is no quorum, even if the primary is
@@ -294,7 +298,8 @@ impl<'a> GroupView<'a> {
         first.or(current).or_else(target).or_else(any_replica).unwrap_or(primary)
     }
 
-    /// The next change to the replica set.
+    /// The next change to the replica set: a missing replica to add as a learner, or a surplus one
+    /// to remove.
     fn learner(&self, primary: Member) -> Option<Learner> {
         let replicas = &self.configuration.copies;
         let is_replica = |target: &Member| replicas.contains(target);
@@ -350,6 +355,8 @@ impl MigrationLimiter {
         limiter
     }
 
+    /// Reserves capacity on both nodes for one full synchronisation. Returns false if either is at
+    /// `LEARNERS_MAX`.
     fn admit_learner(&mut self, from: NodeId, to: NodeId) -> bool {
         let busy = |node| self.learners.get(&node).is_some_and(|&count| count >= LEARNERS_MAX);
         if busy(from) || busy(to) {
@@ -361,6 +368,7 @@ impl MigrationLimiter {
         true
     }
 
+    /// Counts one primary handover away from `from`. Returns false beyond `MOVES_MAX`.
     fn admit_move(&mut self, from: NodeId) -> bool {
         let count = self.moves.entry(from).or_default();
         *count += 1;

@@ -6,10 +6,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::limits::PROGRAMS_BYTES_MAX;
 
-/// Source code by name.
+/// Lua sources, by library name or by script SHA-1.
 pub type Texts = BTreeMap<String, Vec<u8>>;
 
-/// All function libraries and scripts of a standalone node or a cluster.
+/// The script registry: all function libraries (FUNCTION LOAD) and cached scripts (SCRIPT LOAD) of
+/// a standalone node or a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Programs {
     /// Libraries of functions.
@@ -18,35 +19,36 @@ pub struct Programs {
     pub scripts: Texts,
 }
 
-/// A change to the function libraries or scripts.
+/// A script registry update: FUNCTION LOAD, RESTORE, DELETE or FLUSH, or SCRIPT LOAD or FLUSH.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Lesson {
-    /// Adds libraries.
+    /// FUNCTION LOAD or RESTORE: adds libraries.
     Load {
         /// By name.
         libraries: Texts,
         /// How to treat existing libraries.
         before: Before,
     },
-    /// Removes a library.
+    /// FUNCTION DELETE: removes a library.
     Delete {
         /// Its name.
         library: String,
     },
-    /// Removes all libraries.
+    /// FUNCTION FLUSH: removes all libraries.
     DeleteAll,
-    /// Stores a script.
+    /// SCRIPT LOAD: caches a script.
     Keep {
         /// Its SHA-1 digest.
         sha1: String,
         /// Its source.
         text: Vec<u8>,
     },
-    /// Removes all scripts.
+    /// SCRIPT FLUSH: removes all scripts.
     Forget,
 }
 
-/// The policy for existing libraries when others are loaded, as in FUNCTION RESTORE.
+/// The restore policy of FUNCTION RESTORE: what happens to existing libraries when others are
+/// loaded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Before {
     /// APPEND: keep them, and fail if a name conflicts.
@@ -58,7 +60,7 @@ pub enum Before {
 }
 
 impl Programs {
-    /// Applies a change atomically.
+    /// Applies an update to the function libraries or scripts atomically.
     ///
     /// # Errors
     /// Returns the message for the client. Nothing has changed in that case.
@@ -94,7 +96,8 @@ impl Programs {
         Ok(())
     }
 
-    /// Whether a change is already in effect. Cluster clients send the same change to every node.
+    /// Whether an update to the function libraries or scripts is already applied. Cluster clients
+    /// send the same update to every node.
     #[must_use]
     pub fn know(&self, change: &Lesson) -> bool {
         match change {
@@ -109,7 +112,7 @@ impl Programs {
         }
     }
 
-    /// The changes that recreate this state from an empty one.
+    /// The snapshot of the registry: the updates that recreate it from an empty one.
     pub fn lessons(&self) -> impl Iterator<Item = Lesson> + '_ {
         let (libraries, before) = (&self.libraries, Before::Go);
         let load =

@@ -11,8 +11,8 @@ use crate::node::NodeId;
 use crate::placement::Placement;
 use crate::slot::GROUP_COUNT;
 
-/// The primary reassignments that bring every node's load close to the mean. `costs_us` is each
-/// group's CPU time on its primary, in microseconds per second.
+/// Load balancing: the primary reassignments that bring every node's load close to the mean.
+/// `costs_us` is each group's CPU time on its primary, in microseconds per second.
 #[must_use]
 pub fn spread(placement: &Placement, costs_us: &[u64; GROUP_COUNT]) -> Vec<(u16, NodeId)> {
     let groups = || 0..GROUP_COUNT as u16;

@@ -7,7 +7,7 @@ use super::{
     APPEND_BYTES_MAX, APPEND_EFFECTS_MAX, BACKLOG_BYTES_MAX, BACKLOG_EFFECTS_MAX, Version, Weight,
 };
 
-/// The effects end at `position` and have no gaps.
+/// The replication backlog: the latest effects, without gaps and ending at `position`.
 #[derive(Debug)]
 pub(super) struct Backlog<E> {
     position: Version,
@@ -16,7 +16,7 @@ pub(super) struct Backlog<E> {
 }
 
 impl<E: Clone + Weight> Backlog<E> {
-    /// A backlog without effects.
+    /// An empty replication backlog at `position`.
     pub(super) fn at(position: Version) -> Self {
         Self { position, effects: VecDeque::new(), bytes: 0 }
     }
@@ -54,7 +54,7 @@ impl<E: Clone + Weight> Backlog<E> {
         }
     }
 
-    /// Records that the replica has every effect from before `epoch`.
+    /// Advances the position to `epoch`, once the replica has every effect from earlier epochs.
     pub(super) fn join(&mut self, epoch: u32) {
         self.position = Version::new(epoch, self.last());
     }

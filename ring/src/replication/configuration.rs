@@ -157,7 +157,8 @@ impl Configuration {
         self.learner.map(|learner| learner.member).filter(|member| !self.copies.contains(member))
     }
 
-    /// The replica set after admitting the learner, if it differs and still includes the primary.
+    /// The next replica set, after admitting the learner, if it differs and still includes the
+    /// primary.
     #[must_use]
     pub fn next_copies(&self) -> Option<Vec<Member>> {
         let replaces = self.learner?.replaces;
@@ -167,13 +168,14 @@ impl Configuration {
         (stays && next != self.copies).then_some(next)
     }
 
-    /// How many replicas must report before one is promoted: N − W + 1.
+    /// The election quorum: how many replicas must report their position before one is promoted. It
+    /// is N − W + 1 for N replicas and a write quorum of W.
     #[must_use]
     pub fn reports_needed(&self) -> usize {
         (self.copies.len() + 1).saturating_sub(majority(self.copies.len()))
     }
 
-    /// The position that this replica has reported since the group was sealed.
+    /// The replication position that `replica` has reported in the current election.
     #[must_use]
     pub fn reported(&self, replica: Member) -> Option<Version> {
         self.reports.iter().find(|(member, _)| *member == replica).map(|&(_, position)| position)

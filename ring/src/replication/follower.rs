@@ -44,14 +44,16 @@ struct Resync {
 }
 
 impl Follower {
-    /// A follower whose store was recovered from an earlier incarnation or role.
+    /// A follower whose store was recovered after a restart or demotion. `mixed` means that a full
+    /// resynchronisation of the store was interrupted.
     pub(super) fn recovered(mixed: bool) -> Self {
         // No primary has epoch 0, so the first message from a primary decides how to continue.
         let resync = Resync { epoch: 0, after: 0, seq: 0, requested_ms: 0, attempts: 0, mixed };
         Self { resync: mixed.then_some(resync) }
     }
 
-    /// Whether the store mixes two histories because a full resynchronisation is incomplete.
+    /// Whether a full resynchronisation has replaced only part of the store, which then mixes old
+    /// and new data.
     pub(super) fn is_mixed(&self) -> bool {
         self.resync.as_ref().is_some_and(|resync| resync.mixed)
     }
@@ -156,6 +158,8 @@ impl Follower {
         actions.push(Action::Apply(version, effect));
     }
 
+    /// Builds the acknowledgement for the primary. During a full resynchronisation it also requests
+    /// the next range of items, with exponential backoff.
     fn acknowledge<E: Clone + Weight>(
         &mut self,
         now_ms: u64,

@@ -65,15 +65,15 @@ impl Leases {
         self.received.iter_mut().for_each(|received| received.activate(self.seals));
     }
 
-    /// Grants `to` a lease: this shard will not report for an election that replaces `to` until it
-    /// expires.
+    /// Grants a read lease to the primary `to`: until it expires, this shard takes no part in an
+    /// election that replaces `to`.
     pub fn promise(&mut self, now_ms: u64, to: Member, asked_ms: u64) -> Promise {
         self.granted.retain(|&(other, until_ms)| other != to && until_ms > now_ms);
         self.granted.push((to, now_ms + LEASE_MS));
         Promise { asked_ms, seals: self.seals }
     }
 
-    /// When the lease granted to `to` expires.
+    /// The expiry time of the read lease granted to `to`.
     #[must_use]
     pub fn kept_until_ms(&self, to: Member) -> u64 {
         self.granted.iter().find(|(member, _)| *member == to).map_or(0, |(_, until_ms)| *until_ms)
@@ -98,7 +98,7 @@ impl Leases {
         self.received_from(grantor).until_ms = u64::MAX;
     }
 
-    /// Until when the lease received from `grantor` is valid.
+    /// The expiry time of the read lease received from the shard at address `grantor`.
     #[must_use]
     pub fn lasts_until_ms(&self, grantor: u16) -> u64 {
         self.received

@@ -111,8 +111,8 @@ impl Member {
     }
 }
 
-/// A replica's replication position. If it is persisted with the store, the next incarnation
-/// resumes from it.
+/// The replication position of a replica, comparable to Redis's replication id and offset. If it is
+/// persisted with the store, the next incarnation resumes from it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Standing {
     /// The last epoch in which the replica was fully synchronised, and its last effect.
@@ -260,7 +260,8 @@ impl<E> Message<E> {
         self.changes().map(Weight::bytes).sum()
     }
 
-    /// Whether the epoch and sequence number are in range, which `Replica::receive` requires.
+    /// Validates a received message: whether its epoch and sequence number are in range, which
+    /// `Replica::receive` requires.
     #[must_use]
     pub fn is_sound(&self) -> bool {
         let last = if let Message::Range { seq, .. } = self { *seq } else { 0 };

@@ -11,7 +11,7 @@ use super::{
     SILENCE_MS_MAX, Version, WAITING_MAX, Weight, majority,
 };
 
-/// Why a request was rejected. Nothing was applied.
+/// A rejection: why a replica did not accept a request. Nothing was applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refusal {
     /// Another replica is the primary, or there is none at the moment.
@@ -26,7 +26,7 @@ pub enum Refusal {
     Busy,
 }
 
-/// How a request ended.
+/// The result of waiting for replicas to acknowledge a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
     /// As many replicas as the level requires have what the request wrote or read.
@@ -103,7 +103,9 @@ struct Waiter {
 }
 
 impl<E: Clone + Weight> Primary<E> {
-    /// Starts the epoch of `configuration`. A `mixed` store has a history that no replica shares.
+    /// Becomes primary for the epoch of `configuration`. `mixed` means that a full
+    /// resynchronisation of this store was interrupted, so no replica can continue from its
+    /// position.
     pub(super) fn new(
         me: Member,
         configuration: &Configuration,
@@ -162,7 +164,8 @@ impl<E: Clone + Weight> Primary<E> {
         }
     }
 
-    /// Checks a write before it is applied, and returns its version.
+    /// Checks that enough replicas are reachable to accept a write at consistency level `level`,
+    /// and returns the version (epoch and sequence number) to apply it with.
     pub(super) fn prepare(&self, now_ms: u64, level: Level) -> Result<Version, Refusal> {
         if now_ms < self.drained_by_ms {
             return Err(Refusal::Moving);
@@ -195,17 +198,17 @@ impl<E: Clone + Weight> Primary<E> {
         self.backlog.push(version, effect);
     }
 
-    /// Sends immediately once a full message has accumulated. By the end of the turn, the backlog
-    /// might have dropped the effects.
+    /// Flushes the unsent effects to the replicas as soon as they fill a message. By the end of the
+    /// turn, the backlog might have dropped them.
     pub(super) fn send_full(&mut self, now_ms: u64, actions: &mut Vec<Action<E>>) {
         if self.unsent.0 >= APPEND_EFFECTS_MAX || self.unsent.1 >= APPEND_BYTES_MAX {
             self.send(now_ms, false, actions);
         }
     }
 
-    /// Completes the request once all effects so far are replicated at `level`. A read also needs
-    /// the acknowledgement of a barrier sent after it began, which proves that no other primary had
-    /// been elected.
+    /// Queues request `ticket` until all effects so far are replicated at `level`. As in Raft's
+    /// `ReadIndex`, a read also needs the acknowledgement of a barrier sent after it began, which
+    /// proves that no other primary had been elected.
     pub(super) fn wait(
         &mut self,
         ticket: u64,
@@ -456,7 +459,8 @@ impl<E: Clone + Weight> Primary<E> {
         self.waiting = waiting;
     }
 
-    /// Proposes to end the epoch once the designated primary has caught up.
+    /// Drives a planned handover, like Redis's FAILOVER: pauses writes, and proposes to end the
+    /// epoch once the designated primary has caught up.
     fn propose_move(&mut self, now_ms: u64, heartbeat: bool, actions: &mut Vec<Action<E>>) {
         let Some(designated) = self.configuration.wanted.filter(|_| !self.has_uncommitted) else {
             return;
@@ -498,7 +502,7 @@ impl<E: Clone + Weight> Primary<E> {
         }
     }
 
-    /// The last effect that `member` has, if it is fully synchronised.
+    /// The highest sequence number that `member` has acknowledged, if it is fully synchronised.
     fn acked(&self, member: Member) -> Option<u64> {
         if member == self.me {
             return Some(self.backlog.last());
@@ -506,7 +510,8 @@ impl<E: Clone + Weight> Primary<E> {
         self.peers.iter().find(|peer| peer.to == member)?.acked
     }
 
-    /// The last effect that a majority of `replicas` has, if a majority is fully synchronised.
+    /// The commit index: the highest sequence number that a majority of `replicas` has
+    /// acknowledged, if a majority is fully synchronised.
     fn confirmed(&self, replicas: &[Member]) -> Option<u64> {
         let mut acked: Vec<Option<u64>> =
             replicas.iter().map(|&replica| self.acked(replica)).collect();
@@ -536,7 +541,7 @@ impl<E: Clone + Weight> Primary<E> {
 }
 
 impl Peer {
-    /// The extra time that the peer may take to acknowledge.
+    /// The timeout extension for this peer: the transfer time of the large effects in flight to it.
     fn slack_ms(&self) -> u64 {
         self.large.iter().map(|(_, transfer_ms)| transfer_ms).sum()
     }

@@ -64,14 +64,15 @@ impl<E: Clone + Weight> Replica<E> {
         }
     }
 
-    /// The replication position to persist for the next incarnation.
+    /// The replication position to persist, so that the replica can resume from it after a restart.
     #[must_use]
     pub fn standing(&self) -> Standing {
         let is_mixed = matches!(&self.role, Role::Follower(follower, _) if follower.is_mixed());
         Standing { position: self.position(), is_mixed }
     }
 
-    /// The last epoch in which the replica was fully synchronised, and its last effect.
+    /// The replication position: the last epoch in which the replica was fully synchronised, and
+    /// the sequence number of its last effect (replicated change).
     #[must_use]
     pub fn position(&self) -> Version {
         match &self.role {
@@ -96,7 +97,8 @@ impl<E: Clone + Weight> Replica<E> {
         primary.into_iter().flat_map(|primary| primary.lags())
     }
 
-    /// How many other replicas have every write so far.
+    /// The number of in-sync replicas: the other replicas that have every write so far, as WAIT
+    /// reports them.
     #[must_use]
     pub fn copies_in_step(&self) -> usize {
         self.lags().filter(|&(_, lag)| lag == Some(0)).count()
@@ -178,8 +180,8 @@ impl<E: Clone + Weight> Replica<E> {
         }
     }
 
-    /// Handles a message whose changes the store has no memory for. They are not acknowledged.
-    /// Later effects might free that memory but cannot overtake them, so the replica
+    /// Rejects a replication message whose changes the store has no memory for. They are not
+    /// acknowledged. Later effects might free that memory but cannot overtake them, so the replica
     /// resynchronises.
     pub fn decline(
         &mut self,
@@ -199,17 +201,18 @@ impl<E: Clone + Weight> Replica<E> {
         self.receive(now_ms, from, message, actions);
     }
 
-    /// Call when the store failed to execute an action and is only known to have all writes up to
-    /// `position`. The caller drops the remaining actions, including the acknowledgement. The
-    /// replica resynchronises.
+    /// Rolls the replication position back. Call when the store failed to execute an action and is
+    /// only known to have all writes up to `position`. The caller drops the remaining actions,
+    /// including the acknowledgement. The replica resynchronises.
     pub fn rewind(&mut self, position: Version) {
         if matches!(self.role, Role::Follower(..)) {
             self.role = Role::Follower(Follower::recovered(true), Backlog::at(position));
         }
     }
 
-    /// Until when this replica may serve reads without contacting the others, because no other
-    /// primary can be elected. `promised` returns the expiry of the lease from a member.
+    /// The read lease's expiry time: until then this replica may serve reads without contacting the
+    /// others, because no other primary can be elected. `promised` returns the expiry of the lease
+    /// from a member.
     #[must_use]
     pub fn leased_until_ms(&self, promised: impl Fn(Member) -> u64) -> u64 {
         match &self.role {
@@ -253,15 +256,16 @@ impl<E: Clone + Weight> Replica<E> {
         }
     }
 
-    /// Sets whether the store has uncommitted changes whose effects will be passed to
-    /// [`Replica::follow`] later. While it does, no ranges are sent and no handover starts.
+    /// Pauses full resynchronisations and handovers while the store has uncommitted changes of a
+    /// transaction, whose effects will be passed to [`Replica::follow`] later.
     pub fn hold_back(&mut self, has_uncommitted: bool) {
         if let Role::Primary(primary) = &mut self.role {
             primary.has_uncommitted = has_uncommitted;
         }
     }
 
-    /// Completes `ticket` once every effect so far is replicated at `level`.
+    /// Waits for acknowledgements: request `ticket` completes once every write so far is replicated
+    /// at consistency level `level`.
     pub fn confirm(&mut self, now_ms: u64, ticket: u64, level: Level) -> Result<(), Refusal> {
         match &mut self.role {
             Role::Follower(..) => Err(Refusal::NotPrimary),
@@ -272,8 +276,9 @@ impl<E: Clone + Weight> Replica<E> {
         }
     }
 
-    /// Confirms what the caller has just read: a value, a miss, or the failure of a conditional
-    /// write. Not needed at `Level::One`, where any replica's data is acceptable.
+    /// Issues a read barrier, like Raft's `ReadIndex`. Confirms what the caller has just read: a
+    /// value, a miss, or the failure of a conditional write. Not needed at `Level::One`, where any
+    /// replica's data is acceptable.
     pub fn read(&mut self, now_ms: u64, ticket: u64, level: Level) -> Result<(), Refusal> {
         match &mut self.role {
             Role::Follower(..) => Err(Refusal::NotPrimary),
@@ -307,8 +312,8 @@ impl<E: Clone + Weight> Replica<E> {
         }
     }
 
-    /// Records that messages to `to` are still in this node's send queue. Call at least every
-    /// `RESEND_MS / 2` while they are.
+    /// Postpones retransmission. Records that messages to `to` are still in this node's send queue.
+    /// Call at least every `RESEND_MS / 2` while they are.
     pub fn is_sending(&mut self, now_ms: u64, to: Member) {
         if let Role::Primary(primary) = &mut self.role {
             primary.is_sending(now_ms, to);
@@ -334,7 +339,7 @@ impl<E: Clone + Weight> Replica<E> {
         }
     }
 
-    /// Whether the messages received have left work for `end_turn`.
+    /// Whether received messages have left output pending, which `end_turn` sends.
     #[must_use]
     pub fn has_to_send(&self) -> bool {
         match &self.role {

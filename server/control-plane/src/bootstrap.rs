@@ -219,8 +219,8 @@ pub(crate) fn write_left_marker(local: &LocalNode) {
     }
 }
 
-/// Whether this node has a data directory without the `LEFT_MARKER` file. Without a data directory
-/// this is unknown.
+/// Whether this node is known never to have been decommissioned: it has a data directory without
+/// the `LEFT_MARKER` file.
 fn is_new(local: &LocalNode) -> bool {
     local.config.data_dir.as_ref().is_some_and(|directory| !directory.join(LEFT_MARKER).exists())
 }

@@ -109,11 +109,13 @@ impl HandshakeError {
         !matches!(self, HandshakeError::UnknownMember | HandshakeError::Transport(_))
     }
 
+    /// The status byte that reports this error to the peer; 0 means success.
     fn code(&self) -> u8 {
         let at = HandshakeError::CODES.iter().position(|known| known == self);
         at.map_or(u8::MAX, |at| at as u8 + 1)
     }
 
+    /// Decodes the peer's handshake status byte.
     fn of_code(code: u8) -> Result<(), HandshakeError> {
         let Some(at) = usize::from(code).checked_sub(1) else { return Ok(()) };
         let unknown = || {
@@ -182,7 +184,8 @@ pub(crate) async fn reply(
     status.map(|()| other)
 }
 
-/// Checks that two nodes are compatible.
+/// Checks that two nodes may connect: they belong to the same cluster or, if one is joining, their
+/// clocks agree.
 fn check(own: &Hello, other: &Hello) -> Result<(), HandshakeError> {
     // Clock skew is checked only on joining; it never splits an existing cluster.
     let joining = own.cluster == 0 || other.cluster == 0;
@@ -239,6 +242,8 @@ fn decode(body: &[u8]) -> postcard::Result<Hello> {
     Ok(Hello { features: Features::read(rest)?, ..hello })
 }
 
+/// The HMAC over both `Hello`s that proves knowledge of the cluster secret. `role` differs between
+/// the two sides, which prevents reflection.
 fn compute_mac(secret: &[u8], role: &[u8], hello_bytes: &[u8], reply: &[u8]) -> Hmac<Sha256> {
     let mut mac = new_hmac(secret);
     for part in [role, hello_bytes, reply] {

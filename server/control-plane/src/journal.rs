@@ -53,7 +53,7 @@ impl Journal {
         Ok(Journal { ops })
     }
 
-    /// Appends frames.
+    /// Queues encoded records for the Raft log file. `done` is called once they are synced to disk.
     pub(crate) fn append(&self, frames: Vec<u8>, done: Option<Done>) {
         self.submit(WriteOp::Append(frames, done));
     }
@@ -115,7 +115,7 @@ pub(crate) fn records<T: for<'a> Deserialize<'a>>(mut rest: &[u8]) -> Option<Vec
     Some(records)
 }
 
-/// Appends a record's frame.
+/// Encodes a Raft log record with its length and checksum, and appends it to `frames`.
 pub(crate) fn frame(frames: &mut Vec<u8>, record: &impl Serialize) {
     let record = postcard::to_stdvec(record).expect("records are plain data");
     frames.extend_from_slice(&(record.len() as u32).to_le_bytes());
@@ -123,6 +123,7 @@ pub(crate) fn frame(frames: &mut Vec<u8>, record: &impl Serialize) {
     frames.extend_from_slice(&record);
 }
 
+/// The checksum of a record: the first 8 bytes of its SHA-256.
 fn digest(record: &[u8]) -> [u8; 8] {
     let digest = Sha256::digest(record);
     std::array::from_fn(|index| digest[index])

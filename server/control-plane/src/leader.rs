@@ -38,7 +38,8 @@ const VOTERS_TIMEOUT: Duration = Duration::from_secs(2);
 
 type Metrics = RaftMetrics<u64, RaftNode>;
 
-/// Executes a command as the leader.
+/// Executes a request that only the Raft leader can: admitting a node, committing cluster changes,
+/// or removing a voter.
 pub(crate) async fn execute(
     local: &Arc<LocalNode>,
     context: &RaftContext,
@@ -72,6 +73,8 @@ pub(crate) async fn execute(
     }
 }
 
+/// Admits a node to the cluster, unless it was decommissioned or another running process has its
+/// name. A new node's Raft id and incarnation are the index of its join entry in the Raft log.
 async fn join(
     local: &Arc<LocalNode>,
     context: &RaftContext,
@@ -136,6 +139,7 @@ pub(crate) async fn serve(local: Arc<LocalNode>, context: RaftContext) {
     }
 }
 
+/// Keeps the Raft membership in line with the cluster's members while this node is the leader.
 async fn maintain_voters(local: &LocalNode, context: &RaftContext) {
     let mut changes = context.machine.changes();
     loop {
@@ -146,6 +150,8 @@ async fn maintain_voters(local: &LocalNode, context: &RaftContext) {
     }
 }
 
+/// Runs failure detection and the planner periodically, and whenever gossip or the cluster state
+/// changes.
 async fn maintain_groups(local: &Arc<LocalNode>, context: &RaftContext) {
     let mut changes = context.machine.changes();
     let mut term = Term {
@@ -171,6 +177,8 @@ struct Term {
     settled_revision: Option<u64>,
 }
 
+/// One round of the Raft leader's checks: marks nodes down or up, and commits the planner's
+/// failovers and migrations. Does nothing without a recent quorum acknowledgement.
 async fn tick(local: &Arc<LocalNode>, context: &RaftContext, term: &mut Term) {
     let since_quorum_ms = context.raft.metrics().borrow().millis_since_quorum_ack;
     if since_quorum_ms.is_some_and(|since_quorum_ms| since_quorum_ms > QUORUM_LOSS_MS_MAX) {

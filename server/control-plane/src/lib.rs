@@ -271,7 +271,8 @@ struct Ports {
 }
 
 impl Ports {
-    /// An OS-assigned TCP port may be in use for UDP, so this retries a few times.
+    /// Binds the peer port for TCP and UDP. An OS-assigned TCP port may be in use for UDP, so this
+    /// retries a few times.
     async fn bind(setup: &ControlConfig) -> Result<Ports, String> {
         let mut attempts = if setup.peer_port == 0 { 16 } else { 1 };
         loop {
@@ -390,7 +391,8 @@ enum Exit {
     Left,
 }
 
-/// Serves the shards for as long as this node is a functioning member.
+/// The control thread's main loop while this node is a member: runs the leader, gossip and metrics
+/// tasks, sends the shards each new cluster state, and handles their requests.
 async fn serve(
     local: &Arc<LocalNode>,
     context: &RaftContext,

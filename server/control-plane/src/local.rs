@@ -187,7 +187,8 @@ impl LocalNode {
             .collect()
     }
 
-    /// The peer addresses of members that may be able to relay to `node`.
+    /// The peer addresses of live members that could relay a connection to `node`. Empty if gossip
+    /// considers `node` down.
     pub(crate) fn relays_to(&self, node: NodeId) -> Vec<String> {
         let Some(context) = self.context() else { return Vec::new() };
         if self.health(node).1 {
@@ -211,7 +212,7 @@ impl LocalNode {
         Some(location.unwrap_or_else(|| state.info.peer_address.clone()))
     }
 
-    /// The `Hello` for a new connection.
+    /// The handshake greeting that this node sends on a new peer connection.
     pub(crate) fn hello(&self, purpose: Purpose) -> Hello {
         Hello {
             name: self.info.name.clone(),
@@ -264,6 +265,7 @@ impl LocalNode {
         lock(&self.contacts).entry(node).or_default().location = Some(location);
     }
 
+    /// The resolved address of a node's peer port, if known.
     pub(crate) fn location(&self, node: NodeId) -> Option<SocketAddr> {
         lock(&self.contacts).get(&node)?.location
     }
@@ -341,6 +343,7 @@ impl LocalNode {
         lock(&self.retired).insert(raft_id);
     }
 
+    /// The Raft ids that have announced a permanent shutdown.
     pub(crate) fn retired(&self) -> BTreeSet<u64> {
         lock(&self.retired).clone()
     }
@@ -350,6 +353,7 @@ impl LocalNode {
         lock(&self.abandoned).insert(node);
     }
 
+    /// Whether the operator has declared this node permanently lost.
     pub(crate) fn is_abandoned(&self, node: NodeId) -> bool {
         lock(&self.abandoned).contains(&node)
     }
@@ -430,6 +434,7 @@ fn is_hostname(address: &str) -> bool {
     !is_ip && !host.eq_ignore_ascii_case("localhost")
 }
 
+/// The wall-clock time as Unix milliseconds.
 pub(crate) fn wall_ms() -> u64 {
     let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
     since.map_or(0, |since| since.as_millis() as u64)

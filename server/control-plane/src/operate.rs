@@ -23,7 +23,8 @@ const USERS_TRIES_MAX: usize = 10;
 const APPLY_TIMEOUT: Duration = Duration::from_secs(2);
 const NOT_APPLIED: &str = "the change is committed, but this node has not applied it yet";
 
-/// Executes an operation. An error states the fix.
+/// Executes an administrative operation: cluster status, failover, decommissioning, or a change to
+/// ACL users or scripts. An error states the fix.
 pub(crate) async fn run(
     local: &Arc<LocalNode>,
     operation: Operation,

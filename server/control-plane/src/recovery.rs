@@ -50,7 +50,8 @@ enum PeerState {
     Unreachable,
 }
 
-/// Returns once this node needs recovery.
+/// Monitors Raft, and returns the recovery action once Raft has crashed or a missing leader
+/// requires one.
 pub(crate) async fn wait_until_needed(
     local: &Arc<LocalNode>,
     context: &RaftContext,
@@ -71,6 +72,8 @@ pub(crate) async fn wait_until_needed(
     }
 }
 
+/// Queries the other Raft members to find out why this node has no leader. Returns `None` if it
+/// should keep waiting.
 async fn diagnose(local: &Arc<LocalNode>, context: &RaftContext) -> Option<RecoveryAction> {
     let membership = context.raft.metrics().borrow().membership_config.membership().clone();
     let others: BTreeMap<u64, RaftNode> = membership
@@ -105,6 +108,7 @@ fn is_quorum_lost(membership: &Membership<u64, RaftNode>, lost: &BTreeSet<u64>) 
     membership.get_joint_config().iter().any(too_few)
 }
 
+/// Queries another member's Raft state: its last log entry, and whether it has a leader.
 async fn query_peer(local: &Arc<LocalNode>, context: &RaftContext, node: &RaftNode) -> PeerState {
     let attempt = reach(local, node.node, &node.address, Purpose::Control, HEAD_START);
     match timeout(RESPONSE_TIMEOUT, attempt).await {
@@ -157,12 +161,14 @@ pub(crate) async fn restart(
     start(local, context).await
 }
 
-/// Stop Raft before modifying the Raft log. Requests from peers fail meanwhile and are retried.
+/// Stops Raft, which must precede any change to the Raft log. Requests from peers fail meanwhile
+/// and are retried.
 async fn stop(local: &LocalNode, context: &RaftContext) {
     local.set_context(None);
     let _ = context.raft.shutdown().await;
 }
 
+/// Starts a new Raft instance on the existing Raft log and state machine.
 async fn start(local: &Arc<LocalNode>, context: &RaftContext) -> Result<RaftContext, String> {
     let (raft_log, machine) = (context.raft_log.clone(), context.machine.clone());
     let raft =

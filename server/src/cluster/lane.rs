@@ -231,7 +231,8 @@ impl BulkLane {
         (!large.is_empty()).then_some(large)
     }
 
-    /// Whether any entry must use the lane. False positives are rare and harmless.
+    /// Whether any entry of `batch` must be sent in chunks through the bulk lane. False positives
+    /// are rare and harmless.
     fn needs_split(&self, batch: &MessageBatch) -> bool {
         let MessageBatch {
             args,
@@ -263,6 +264,8 @@ impl BulkLane {
             })
     }
 
+    /// Whether a replication message must use the bulk lane: it is large, or would otherwise
+    /// overtake an earlier one of its group.
     fn accepts_group_message(&self, (group, group_message): &GroupMessage) -> bool {
         group_message.bytes() >= self.chunk_bytes || self.is_queued(Some(*group))
     }
@@ -325,6 +328,7 @@ impl BulkLane {
     }
 }
 
+/// The total size in bytes of a transaction batch's arguments and values.
 fn payload_len(batch: &TransactionBatch) -> usize {
     let values = batch.ops.iter().map(|op| match &op.kind {
         OpKind::Put(item) => item.value_len(),

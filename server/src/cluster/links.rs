@@ -139,6 +139,7 @@ pub(crate) fn node_lost_reply(writes: bool, proto: Proto) -> Vec<u8> {
     bytes
 }
 
+/// Appends a link frame from core `from` to core `to`; `write` produces its payload.
 pub(crate) fn write_frame(out: &mut Vec<u8>, to: u16, from: u16, write: impl FnOnce(&mut Vec<u8>)) {
     let start = out.len();
     out.extend_from_slice(&[0; 4]);

@@ -25,16 +25,19 @@ impl Shortages {
         }
     }
 
+    /// Whether this replica has an outstanding memory shortage report with any primary.
     pub(crate) fn has_notified(&self) -> bool {
         !self.notified.is_empty()
     }
 
-    /// Ends this shard's shortage. Returns the primaries that must be notified.
+    /// Clears this replica's memory shortage. Returns the addresses of the primaries that must be
+    /// notified.
     pub(crate) fn end(&mut self) -> Vec<u16> {
         std::mem::take(&mut self.notified)
     }
 
-    /// Records the report of the replica at `address`.
+    /// Records whether the replica at `address` is short of memory. The report expires after
+    /// `REPORT_MS`.
     pub(crate) fn receive(&mut self, address: u16, is_short: bool, now_ms: u64) {
         self.reported.retain(|(other, until_ms)| *other != address && now_ms < *until_ms);
         if is_short {

@@ -42,6 +42,7 @@ impl Uncommitted {
             .find(|it| it.transaction == transaction && (it.lost_primary || !it.changes.is_empty()))
     }
 
+    /// The record of a transaction's uncommitted changes, created on first use.
     pub(crate) fn entry(&mut self, transaction: TransactionId) -> &mut OpenTransaction {
         let at = self.0.iter().position(|it| it.transaction == transaction);
         let at = at.unwrap_or_else(|| {
@@ -75,12 +76,15 @@ impl Uncommitted {
         }
     }
 
+    /// Records that a transaction may not write to `group`, so that its later writes fail the same
+    /// way.
     pub(crate) fn reject(&mut self, transaction: TransactionId, group: u16, reason: Unavailable) {
         self.entry(transaction).rejected.push((group, reason));
     }
 
-    /// Moves the changes that the transaction requested out of `recorded`. Expiries and evictions
-    /// stay there; see `keep_order`. Returns whether anything was moved.
+    /// Withholds a transaction's writes from replication until it ends, by moving them out of
+    /// `recorded`. Expiries and evictions stay there; see `keep_order`. Returns whether anything
+    /// was moved.
     pub(crate) fn buffer(
         &mut self,
         transaction: TransactionId,

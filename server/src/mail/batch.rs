@@ -164,7 +164,7 @@ pub(crate) struct TransactionBatch {
 }
 
 impl TransactionBatch {
-    /// Replaces an operation that reads several values by one operation per value.
+    /// Splits the multi-key MGET operation at index `at` into one operation per key.
     pub(crate) fn split_values(&mut self, at: usize) {
         let whole = self.ops[at].request;
         let Some((transaction, parts)) = whole.ticket.parts() else { return };
@@ -346,12 +346,15 @@ pub(crate) struct ForwardedRequest {
 }
 
 impl Request {
-    /// A template that [`Request::reuse_for`] fills in for each request of the run.
+    /// A request template for consecutive forwarded requests of one connection;
+    /// [`Request::reuse_for`] fills it in for each.
     pub(crate) fn for_run(run: &RequestRun) -> Self {
         let ticket = Ticket::Reply { conn: run.conn, reply_index: 0 };
         Self { ticket, caller: run.caller, slot: 0, args: ArgumentRange::default() }
     }
 
+    /// Overwrites this template with the reply index, slot and arguments of the next forwarded
+    /// request.
     #[inline]
     pub(crate) fn reuse_for(&mut self, conn: ConnId, request: &ForwardedRequest) {
         self.ticket = Ticket::Reply { conn, reply_index: request.reply_index };
@@ -441,6 +444,7 @@ impl MessageBatch {
         self.entries.is_empty()
     }
 
+    /// Adds a forwarded request. Consecutive requests of one connection share a batch entry.
     #[inline]
     pub(crate) fn push_request(&mut self, conn: ConnId, caller: Caller, request: ForwardedRequest) {
         self.requests.push(request);
@@ -454,15 +458,16 @@ impl MessageBatch {
         }
     }
 
-    /// Attaches the buffer that contains the arguments of the next request. Returns `None` if they
-    /// are not all within it.
+    /// Moves a large request's receive buffer into the batch, so that its arguments are not copied.
+    /// Call before pushing the request. Returns `None` if they are not all within the buffer.
     pub(crate) fn attach(&mut self, args: Args<'_>, buffer: LargeRequest) -> Option<ArgumentRange> {
         let range = self.args.push_within(args, buffer.as_bytes())?;
         self.attached.push_back((self.requests.len(), buffer));
         Some(range)
     }
 
-    /// The attached buffer of a request, if it has one.
+    /// The receive buffer that was moved into the batch with the large request at index `at`, if
+    /// any.
     #[inline]
     pub(crate) fn attached(&self, at: usize) -> Option<&LargeRequest> {
         let find = || self.attached.iter().find(|it| it.0 == at).map(|it| &it.1);
@@ -550,7 +555,8 @@ impl MessageBatch {
         start..self.replies_taken
     }
 
-    /// The reply index and the bytes of a reply that was taken.
+    /// Consumes the reply at index `at`. Returns its index in the connection's reply queue and its
+    /// encoded bytes.
     #[inline]
     pub(crate) fn reply(&mut self, at: usize) -> (u32, &[u8]) {
         let ReplySpan { reply_index, end } = self.reply_spans[at];
