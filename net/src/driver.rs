@@ -273,7 +273,7 @@ impl Driver {
         self.hub.waker.clone()
     }
 
-    /// Wakes another driver. If dispatch use io_uring, this needs no extra system call.
+    /// Wakes another driver. If both use io_uring, this needs no extra system call.
     pub fn wake(&mut self, target: &Waker) {
         match &mut self.backend {
             Backend::Uring(uring) => uring.wake(target),

@@ -148,6 +148,8 @@ impl EpollDriver {
         hub.finish(conn);
     }
 
+    /// Runs one turn: flushes output, waits in `epoll_wait`, and serves ready sockets and due
+    /// timers.
     pub(crate) fn poll(&mut self, hub: &mut Hub, wait: Wait) -> io::Result<()> {
         self.flush(hub);
         let mut sleep = hub.sleep(wait);
@@ -243,6 +245,7 @@ impl EpollDriver {
         }
     }
 
+    /// Handles a connection's readiness event: completes a connect, or sends and receives.
     fn ready(&mut self, hub: &mut Hub, conn: ConnId, flags: EventFlags) {
         let Some(connection) = hub.connections.get(conn) else { return };
         if connection.phase == Phase::Connecting {
@@ -257,6 +260,7 @@ impl EpollDriver {
         }
     }
 
+    /// Reads the result of a non-blocking connect from `SO_ERROR` and reports it.
     fn connect_done(&mut self, hub: &mut Hub, conn: ConnId) {
         let connection = hub.connections.get(conn).expect("checked by the caller");
         match sockets::take_error(connection.socket.as_ref().expect("open until finished")) {
@@ -275,6 +279,7 @@ impl EpollDriver {
         hub.mark_dirty(conn);
     }
 
+    /// Reads from a socket until it is drained or the turn's receive budget is spent.
     fn receive(&mut self, hub: &mut Hub, conn: ConnId) {
         let mut budget = RECEIVE_BYTES_PER_TURN_MAX;
         while budget > 0 && self.receive_left > 0 {
@@ -351,6 +356,8 @@ impl EpollDriver {
         }
     }
 
+    /// Handles a socket error: drops the connection's output and reports `PeerClosed`, or ends the
+    /// connection if it was already closing.
     fn fail(&mut self, hub: &mut Hub, conn: ConnId, error: Errno) {
         if let Some(connection) = hub.connections.get_mut(conn) {
             connection.sending = false;
@@ -396,8 +403,8 @@ fn interest_of(connection: &Connection) -> EventFlags {
     interest
 }
 
-/// epoll has millisecond resolution. Rounds up, so that the deadline has passed when the wait
-/// returns.
+/// The timeout for `epoll_wait`, which has millisecond resolution. Rounds up, so that the deadline
+/// has passed when the wait returns.
 fn timeout(sleep: Sleep) -> Option<Timespec> {
     let millis = match sleep {
         Sleep::Forever => return None,

@@ -118,7 +118,8 @@ impl Hub {
         }
     }
 
-    /// Corks a connection's output, for at most `OUTPUT_CORK_US_MAX` from the first call.
+    /// Delays a connection's output to coalesce sends, like `TCP_CORK`, for at most
+    /// `OUTPUT_CORK_US_MAX` from the first call.
     pub(crate) fn cork(&mut self, conn: ConnId) {
         let Some(connection) = self.connections.get_mut(conn) else { return };
         if connection.corked_until_ns == 0
@@ -162,7 +163,7 @@ impl Hub {
         std::mem::replace(dirty, corked)
     }
 
-    /// Takes the list back, so that the next turn reuses its allocation.
+    /// Takes back the list from `take_sendable`, so that the next turn reuses its allocation.
     pub(crate) fn recycle_sendable(&mut self, mut list: Vec<ConnId>) {
         list.clear();
         list.append(&mut self.dirty);
@@ -369,6 +370,7 @@ impl Hub {
         self.events.push_back(Event::ConnectFailed { conn, error });
     }
 
+    /// Closes the socket of a connection in `phase` and frees its output buffers.
     fn close_socket(&mut self, conn: ConnId, phase: Phase) {
         let connection = self.connections.get_mut(conn).expect("a socket is closed only once");
         assert!(connection.phase == phase && connection.requests == 0);

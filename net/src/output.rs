@@ -108,7 +108,8 @@ impl Output {
         self.queued_to_piece();
     }
 
-    /// Turns the queued bytes into a piece, because another piece follows.
+    /// Moves the append buffer to the end of the queue of pieces (the chunks of a vectored send),
+    /// so that later output stays behind it.
     fn queued_to_piece(&mut self) {
         if self.queued.is_empty() {
             return;
@@ -182,6 +183,7 @@ impl Output {
         }
     }
 
+    /// Consumes `count` bytes from the front of the queue of pieces, freeing those fully consumed.
     fn advance_pieces(&mut self, mut count: usize) {
         let pieces = self.pieces.as_mut().expect("something was staged");
         while count > 0 {

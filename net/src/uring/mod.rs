@@ -92,7 +92,8 @@ impl UringDriver {
         })
     }
 
-    /// Starts to watch for wake-ups.
+    /// Registers this ring with its waker and polls the waker's eventfd, so that other threads can
+    /// wake the driver.
     pub(crate) fn attach(&mut self, waker: &Waker) {
         waker.set_ring(self.ring.fd());
         self.ring.watch_readable(waker.eventfd().as_raw_fd(), Token::Eventfd);
@@ -117,6 +118,7 @@ impl UringDriver {
         Ok(())
     }
 
+    /// Queues a multishot accept for a listener, unless one is in flight.
     fn arm_accept(&mut self, hub: &mut Hub, slot: usize) {
         if let Some(listener) = hub.listeners.get_mut(slot)
             && !listener.armed
@@ -199,6 +201,8 @@ impl UringDriver {
         }
     }
 
+    /// Wakes another driver if it sleeps: with `IORING_OP_MSG_RING` if it has a ring, otherwise
+    /// through its eventfd.
     pub(crate) fn wake(&mut self, target: &Waker) {
         if !target.notify() {
             return;
@@ -214,6 +218,8 @@ impl UringDriver {
         self.ring.message(ring, Token::Wake(index as u32));
     }
 
+    /// Runs one turn: submits sends and receives, waits in `io_uring_enter`, and turns completions
+    /// and due timers into events.
     pub(crate) fn poll(&mut self, hub: &mut Hub, wait: Wait) -> io::Result<()> {
         self.restart_starved(hub);
         for conn in std::mem::take(&mut self.throttled) {
@@ -251,7 +257,8 @@ impl UringDriver {
         Ok(())
     }
 
-    /// Returns blocks to the kernel, and restarts receives that had stopped for lack of them.
+    /// Returns free blocks to the kernel's provided-buffer ring, and re-arms the receives that
+    /// failed with `ENOBUFS`.
     fn restart_starved(&mut self, hub: &mut Hub) {
         // Offer only a few blocks until a connection is starved, and again while receives are
         // throttled.
@@ -265,6 +272,7 @@ impl UringDriver {
         }
     }
 
+    /// Queues a send for each uncorked connection that has output and no send in flight.
     fn flush(&mut self, hub: &mut Hub) {
         let sendable = hub.take_sendable();
         for &conn in &sendable {
@@ -329,6 +337,7 @@ impl UringDriver {
         }
     }
 
+    /// Drains and handles the completion queue.
     fn reap(&mut self, hub: &mut Hub) {
         self.receives = 0;
         while let Some(completion) = self.ring.next_completion() {
@@ -368,6 +377,8 @@ impl UringDriver {
         }
     }
 
+    /// Handles a receive completion: reports the bytes, EOF or error, and re-arms the receive if it
+    /// has ended.
     fn received(&mut self, hub: &mut Hub, conn: ConnId, completion: Completion) {
         let result = completion.result;
         if result > 0 {
@@ -406,6 +417,7 @@ impl UringDriver {
         }
     }
 
+    /// Handles a send completion; `result` is the byte count or a negated errno.
     fn sent(&mut self, hub: &mut Hub, conn: ConnId, result: i32) {
         let connection = hub.connections.get_mut(conn).expect("kept while requests are in flight");
         connection.sending = false;
@@ -449,12 +461,14 @@ impl UringDriver {
         }
     }
 
+    /// Closes an ending connection's socket once it has no io_uring request in flight.
     fn finish_if_idle(&mut self, hub: &mut Hub, conn: ConnId) {
         if hub.connections.get(conn).is_some_and(|c| c.requests == 0) {
             hub.finish(conn);
         }
     }
 
+    /// Handles the completion of an outbound connect.
     fn connected(&mut self, hub: &mut Hub, conn: ConnId, result: i32) {
         let connection = hub.connections.get_mut(conn).expect("kept while requests are in flight");
         connection.requests -= 1;
@@ -473,6 +487,7 @@ impl UringDriver {
         hub.mark_dirty(conn);
     }
 
+    /// Handles an accept completion, and re-arms the multishot accept if it has ended.
     fn accepted(&mut self, hub: &mut Hub, slot: usize, completion: Completion) {
         let Some(listener) = hub.listeners.get_mut(slot) else { return };
         let listener_id = listener.id;

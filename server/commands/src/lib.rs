@@ -138,6 +138,7 @@ pub fn on_key(
     None
 }
 
+/// Dispatches the less frequent single-key commands, out of line to keep [`on_key`] small.
 #[inline(never)]
 fn on_key_cold(
     engine: &mut Engine<impl CommandEffects>,
@@ -207,7 +208,8 @@ fn on_key_cold(
     None
 }
 
-/// Whether a command rejects keys of another type. GET and SET check that themselves.
+/// Whether a command must fail with WRONGTYPE on a non-string key. GET and SET check that
+/// themselves.
 fn needs_string(command: &Command<'_>) -> bool {
     matches!(
         command,

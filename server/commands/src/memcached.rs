@@ -93,6 +93,7 @@ fn is_visible(tag: u8) -> bool {
     !Kind::is_collection_tag(tag)
 }
 
+/// memcached's `get`, `gets`, `gat` and `mg`. Plain hits and misses take the fast path here.
 #[inline]
 fn get(
     engine: &mut Engine<impl CommandEffects>,
@@ -172,7 +173,8 @@ fn item_info(item: &Item<'_>, now_ms: u64) -> ItemInfo {
     }
 }
 
-/// A read that also changes the item's TTL or takes part in recaching.
+/// A memcached read that may also change the item: sets its TTL (`gat`), creates a placeholder on a
+/// miss (`mg N`), or grants this client the right to recache it (the `W` flag).
 #[inline(never)]
 fn get_with_side_effects(
     engine: &mut Engine<impl CommandEffects>,
@@ -271,6 +273,7 @@ pub fn memcached_expiry_time(expiry: Expiry, ctx: &ExecContext) -> Option<NonZer
     Some(clamp_expiry(wall_ms.saturating_add_signed(-ctx.wall_offset_ms)))
 }
 
+/// memcached's storage commands: `set`, `add`, `replace`, `cas`, `append`, `prepend` and `ms`.
 #[inline]
 fn write(
     engine: &mut Engine<impl CommandEffects>,
@@ -333,6 +336,7 @@ fn write(
     Ok(None)
 }
 
+/// Writes the success reply of a memcached storage command, with the new CAS token.
 #[inline]
 fn write_stored(
     request: &KeyRequest<'_>,
@@ -344,8 +348,8 @@ fn write_stored(
     request.encode_success(&info, out.bytes(), |_| {});
 }
 
-/// Stores a value computed from an earlier version, marked as stale. The next reader wins the
-/// recache, unless a client already has.
+/// memcached's `ms` with the `I` flag and an outdated CAS token: stores the value, marked as stale.
+/// The next reader wins the right to recache it, unless a client already has.
 fn write_stale(
     engine: &mut Engine<impl CommandEffects>,
     request: &KeyRequest<'_>,
@@ -403,6 +407,8 @@ fn append_or_prepend(
     Ok(write_current(engine, request, key, ctx, |_| {}, out))
 }
 
+/// memcached's `delete` and `md`. With the `I` or `x` flag the item stays, marked as stale or
+/// emptied.
 fn remove(
     engine: &mut Engine<impl CommandEffects>,
     request: &KeyRequest<'_>,
@@ -446,6 +452,7 @@ fn remove(
     Ok(None)
 }
 
+/// memcached's `incr`, `decr` and `ma`. Increments wrap at 64 bits; decrements stop at 0.
 fn increment(
     engine: &mut Engine<impl CommandEffects>,
     request: &KeyRequest<'_>,
@@ -521,6 +528,7 @@ fn number(text: &[u8]) -> Option<u64> {
     std::str::from_utf8(words.next()?).ok()?.parse().ok()
 }
 
+/// memcached's `touch`: sets an item's TTL.
 fn touch(
     engine: &mut Engine<impl CommandEffects>,
     request: &KeyRequest<'_>,
@@ -612,7 +620,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_wrap_at_the_top_and_stop_at_zero() {
+    fn incr_wraps_at_64_bits_and_decr_stops_at_zero() {
         check(&[
             ("incr n 1", "NOT_FOUND"),
             ("set n 7 0 20|18446744073709551615", "STORED"),

@@ -82,6 +82,7 @@ pub fn on_keys(
     }
 }
 
+/// MGET.
 fn get(
     engine: &mut Engine<impl CommandEffects>,
     keys: &Keys<'_>,
@@ -130,6 +131,7 @@ pub fn value_lengths(
     (decompressed, all)
 }
 
+/// MSET.
 fn set(
     engine: &mut Engine<impl CommandEffects>,
     pairs: &Keys<'_>,
@@ -165,7 +167,8 @@ fn set_ex(
     }
 }
 
-/// How many of these keys must exist for this condition; `None` if that does not matter.
+/// How many keys must already exist for MSETNX or MSETEX to write: none for NX, all for XX. `None`
+/// if the write is unconditional.
 pub fn required_existing(pairs: &Keys<'_>, condition: SetCondition<'_>) -> Option<i64> {
     match condition {
         SetCondition::Nx => Some(0),
@@ -270,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn all_are_set_or_none() {
+    fn msetnx_and_msetex_set_all_keys_or_none() {
         check(&[
             ("MSETNX a 1 b 2", ":1"),
             ("MSETNX b 3 c 4", ":0"),
@@ -311,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn several_prefetch_batches_run() {
+    fn mset_mget_and_del_span_several_prefetch_batches() {
         let mut client = TestClient::new();
         let names: Vec<String> = (0..256).map(|number| format!("k{number}")).collect();
         let pairs: Vec<String> = names.iter().map(|name| format!("{name} {name}")).collect();

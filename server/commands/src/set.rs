@@ -16,6 +16,7 @@ use crate::{
     CommandEffects, ExecContext, ZeroCopyValue, clamp_expiry, invalid_expire, write_engine_error,
 };
 
+/// SET, SETNX, SETEX, PSETEX and GETSET. Returns a large old value to be sent without copying.
 #[inline]
 pub(crate) fn set(
     engine: &mut Engine<impl CommandEffects>,
@@ -67,7 +68,7 @@ pub(crate) fn item_expiry(expiry: Expiry, ctx: &ExecContext) -> Option<ExpiryUpd
     }
 }
 
-/// The condition that the engine checks; `None` if the key is of another type and would be compared.
+/// Translates SET's NX, XX or IF* option to the engine's write condition; `None` means WRONGTYPE.
 #[inline]
 fn condition(
     engine: &Engine<impl CommandEffects>,
@@ -83,8 +84,8 @@ fn condition(
     }
 }
 
-/// Evaluates a comparison against the current value. Nothing changes before the write, so the
-/// result can be expressed as a condition on the key's existence.
+/// Evaluates SET's IFEQ, IFNE, IFDEQ, IFDNE or IFVERSION; `None` means WRONGTYPE. Nothing changes
+/// before the write, so the result can be expressed as a condition on the key's existence.
 #[cold]
 #[inline(never)]
 fn compare(
@@ -119,7 +120,7 @@ fn meets_condition(item: Option<Item<'_>>, condition: SetCondition<'_>) -> Optio
     })
 }
 
-/// Writes whether a value was stored, and the version that the key has now.
+/// Replies to SET WITHVERSION: whether the value was stored, and the key's current version.
 #[cold]
 fn write_version_reply(stored: Stored, out: &mut Encoder<'_>) {
     let (was_written, version) = match stored {
@@ -145,7 +146,8 @@ enum OldValue {
     Large(std::sync::Arc<velodrome_engine::LargeValue>),
 }
 
-/// Runs a write that returns the previous value, whether or not its condition holds.
+/// GETSET and SET with GET: replies with the previous value, whether or not the write's condition
+/// holds.
 fn set_returning_old(
     engine: &mut Engine<impl CommandEffects>,
     key: &Key<'_>,
@@ -177,6 +179,7 @@ fn set_returning_old(
     None
 }
 
+/// DELEX and DELIFEQ: deletes the key if it meets the condition.
 pub(crate) fn delete_if(
     engine: &mut Engine<impl CommandEffects>,
     key: &Key<'_>,
@@ -190,6 +193,7 @@ pub(crate) fn delete_if(
     }
 }
 
+/// DIGEST: replies with the XXH3 hash of a string, in hexadecimal.
 pub(crate) fn digest(
     engine: &mut Engine<impl CommandEffects>,
     key: &Key<'_>,

@@ -43,7 +43,8 @@ enum Value {
     Collection(Collection),
 }
 
-/// Other nodes get a collection in its flat form.
+/// Serializes a value for another node. A paged collection is encoded as one contiguous byte
+/// string.
 fn serialize_flat<S: Serializer>(value: &Value, to: S) -> Result<S::Ok, S::Error> {
     let Value::Collection(collection) = value else { return value.serialize(to) };
     let mut flat = Vec::new();
@@ -92,7 +93,7 @@ impl ItemTransfer {
         Self { value: Value::Bytes(value), ..self }
     }
 
-    /// A new collection in its flat form.
+    /// Creates a collection item with the default TTL from its flat (contiguous) encoding.
     pub(crate) fn collection(kind: Kind, flat: Vec<u8>, ctx: &ExecContext) -> Self {
         Self { tag: kind.tag(), ..Self::new_string(flat, ctx) }
     }
@@ -195,6 +196,7 @@ pub fn copy_error(
     }
 }
 
+/// Computes a key's slot and hash for lookups in the engine.
 pub(crate) fn hash_key<'a>(
     engine: &Engine<impl CommandEffects>,
     db: u8,
@@ -203,6 +205,7 @@ pub(crate) fn hash_key<'a>(
     engine.hasher().key(db, velodrome_ring::slot(bytes), bytes)
 }
 
+/// RENAME and RENAMENX when both keys are on this shard.
 pub(crate) fn rename(
     engine: &mut Engine<impl CommandEffects>,
     keys: &Keys<'_>,
@@ -228,6 +231,7 @@ pub(crate) fn rename(
     }
 }
 
+/// COPY when both keys are on this shard.
 pub(crate) fn copy(
     engine: &mut Engine<impl CommandEffects>,
     keys: &Keys<'_>,
@@ -251,6 +255,7 @@ pub(crate) fn copy(
     }
 }
 
+/// MOVE: moves a key to another database.
 pub(crate) fn move_to(
     engine: &mut Engine<impl CommandEffects>,
     key: &Key<'_>,

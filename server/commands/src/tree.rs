@@ -77,7 +77,7 @@ impl TreeLevel {
     }
 }
 
-/// Combines the shards' replies into one of the same form.
+/// Merges the shards' KEYTREE replies into one of the same form.
 pub fn combine(replies: &[Encoded<'_>], count: u64, out: &mut Encoder<'_>) {
     let (mut directories, mut keys) = (Directories::new(count), Largest::new(count));
     for shard_reply in replies {
@@ -97,6 +97,7 @@ pub fn combine(replies: &[Encoded<'_>], count: u64, out: &mut Encoder<'_>) {
     write((largest.iter(), &largest.omitted), &keys, 0, out);
 }
 
+/// Writes a KEYTREE reply: directories, keys, and the totals that each of the two lists omits.
 fn write<'a>(
     (directories, omitted): (impl ExactSizeIterator<Item = (&'a [u8], &'a KeyStats)>, &KeyStats),
     keys: &Largest,
@@ -124,7 +125,7 @@ fn write<'a>(
     }
 }
 
-/// The entries of a list.
+/// Parses the directory list or key list of a shard's KEYTREE reply.
 fn read<'v>(list: &'v Value<'_>) -> impl Iterator<Item = (&'v [u8], KeyStats)> {
     let entries = if let Value::Array(entries) = list { &entries[..] } else { &[] };
     entries.iter().filter_map(|entry| {
@@ -150,6 +151,8 @@ impl Directories {
         Self { first: BTreeMap::new(), count_max, omitted: KeyStats::default(), memory_bytes: 0 }
     }
 
+    /// Adds to a directory's totals. Beyond `count_max` directories, the last in name order is
+    /// folded into `omitted`.
     fn add(&mut self, name: &[u8], stats: &KeyStats) {
         if let Some(existing) = self.first.get_mut(name) {
             return existing.add(stats);
@@ -188,6 +191,8 @@ impl Largest {
         self.names.iter().map(|((_, name), stats)| (&name[..], stats))
     }
 
+    /// Keeps the name if it is among the `count_max` largest. Whatever drops out is folded into
+    /// `omitted`.
     fn add(&mut self, name: &[u8], stats: &KeyStats) {
         let is_full = self.names.len() >= self.count_max;
         let ranks_after = |((size, last), _): (&(Reverse<i64>, Vec<u8>), _)| {

@@ -30,6 +30,7 @@ enum FieldExpiry {
     Past,
 }
 
+/// Runs HEXPIRE and its variants, HPERSIST, HGETEX, HGETDEL or HSETEX.
 pub(super) fn run(
     engine: &mut Engine<impl CommandEffects>,
     command: &FieldCommand<'_>,
@@ -122,6 +123,7 @@ fn set(
     }
 }
 
+/// The name of the HEXPIRE variant that takes this kind of expiry, for error messages.
 fn name(expiry: Expiry) -> &'static str {
     match expiry {
         Expiry::Px(_) => "hpexpire",
@@ -215,7 +217,7 @@ impl<'a> FieldOverlay<'a> {
         }
     }
 
-    /// The edits that write these fields.
+    /// The edits of HSETEX: writes each field with its value and expiry time.
     fn write_edits(&self, pairs: &Keys<'_>, field_expiry: FieldExpiry) -> Edits {
         let mut edits = Edits::new(Kind::Hash);
         for (name, value) in pairs.iter() {
@@ -385,7 +387,7 @@ mod tests {
     }
 
     #[test]
-    fn random_fields_have_not_expired() {
+    fn hrandfield_and_hscan_skip_expired_fields() {
         let mut client = TestClient::new();
         let fields: String = (0..400).map(|n| format!(" {n} v")).collect();
         client.send(&format!("HSETEX h PX 10 FIELDS 400{fields}"));

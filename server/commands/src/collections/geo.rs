@@ -42,11 +42,12 @@ fn cell(value: f64, limit: f64) -> u32 {
     (((value + limit) / (2.0 * limit) * f64::from(1 << BITS)) as u32).min((1 << BITS) - 1)
 }
 
+/// Encodes a point as a 52-bit geohash, its score in the sorted set.
 fn score_of((longitude, latitude): Point, latitude_max: f64) -> u64 {
     interleave(cell(latitude, latitude_max)) | interleave(cell(longitude, 180.0)) << 1
 }
 
-/// The centre of a score's cell.
+/// Decodes a geohash score to the centre of its grid cell.
 fn point_of(score: f64) -> Point {
     let centre = |bits: u64, limit: f64| {
         let (cell, width) = (f64::from(deinterleave(bits)), 2.0 * limit);
@@ -121,7 +122,7 @@ fn cells_around(shape: GeoShape, (longitude, latitude): Point) -> Vec<Range<f64>
     cells
 }
 
-/// The members that a search finds, with their distances in metres.
+/// The members that GEOSEARCH or GEORADIUS finds, with their distances in metres.
 fn find_matches<'a>(
     view: &View<'a>,
     search: &GeoSearch<'_>,
@@ -151,6 +152,7 @@ fn find_matches<'a>(
     Ok(found)
 }
 
+/// Runs GEOADD or a read-only geospatial command and writes its reply.
 pub(crate) fn run(
     engine: &mut Engine<impl CommandEffects>,
     command: &GeoCommand<'_>,
@@ -186,6 +188,7 @@ fn parse_scored_members(points: Args<'_>) -> Result<Vec<(f64, &[u8])>, CommandEr
     (0..points.len()).step_by(3).map(score).collect()
 }
 
+/// Replies to GEOPOS, GEOHASH, GEODIST and GEOSEARCH.
 fn write_reply(view: &View<'_>, command: &GeoCommand<'_>, out: &mut Encoder<'_>) {
     match command {
         GeoCommand::Add { .. } => {}
@@ -221,6 +224,7 @@ fn write_reply(view: &View<'_>, command: &GeoCommand<'_>, out: &mut Encoder<'_>)
     }
 }
 
+/// Writes the reply of GEOSEARCH, including WITHDIST, WITHHASH and WITHCOORD.
 fn write_matches(found: &[(Row<'_>, f64)], search: &GeoSearch<'_>, out: &mut Encoder<'_>) {
     let with = search.with;
     let details =

@@ -13,6 +13,7 @@ use super::{
 use crate::decimal::{self, SumError};
 use crate::{CommandEffects, ExecContext, write_engine_error};
 
+/// Runs a hash command (HSET, HGET and so on) and writes its reply.
 pub(crate) fn run(
     engine: &mut Engine<impl CommandEffects>,
     command: &HashCommand<'_>,
@@ -108,6 +109,7 @@ fn plan_write(hash: &View<'_>, command: &HashWrite<'_>) -> Result<(Edits, Reply)
     Ok((edits, reply))
 }
 
+/// Replies to a read-only hash command other than HRANDFIELD.
 fn write_reply(hash: &View<'_>, command: &HashRead<'_>, ctx: &ExecContext, out: &mut Encoder<'_>) {
     let value_of = |field: &[u8]| hash.get(field).map(|row| row.value);
     let len = || hash.len() as usize;
@@ -145,7 +147,8 @@ fn write_reply(hash: &View<'_>, command: &HashRead<'_>, ctx: &ExecContext, out: 
     }
 }
 
-/// Replies with values, some of which may be missing. Returns false if they exceed the budget.
+/// Writes the field values of HMGET, HGETEX or HGETDEL, with null for missing ones. Writes an error
+/// and returns false if they exceed the reply size limit.
 pub(super) fn write_values(
     found: Vec<Option<&[u8]>>,
     ctx: &ExecContext,
@@ -162,6 +165,7 @@ pub(super) fn write_values(
     true
 }
 
+/// HRANDFIELD.
 fn random(
     engine: &mut Engine<impl CommandEffects>,
     (count, with_values): (Option<i64>, bool),
@@ -318,7 +322,7 @@ mod tests {
     /// A hash with 9 fields is as short as a number, and one with 48 would start with an ASCII
     /// digit if the encoding began with the field count.
     #[test]
-    fn no_hash_is_a_number() {
+    fn incr_never_parses_an_encoded_hash_as_a_number() {
         let mut client = TestClient::new();
         for field in 0..60 {
             client.check(&[(&format!("HSET h {field} \"\""), ":1")]);
@@ -328,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn the_encoding_matches_redis() {
+    fn object_encoding_of_hashes_matches_redis() {
         let fields: String = (0..129).map(|n| format!(" {n} v")).collect();
         check(&[
             ("HSET h a 1", ":1"),

@@ -100,6 +100,7 @@ pub fn sort_reads_other_slots(sort: &Sort<'_>, slot: u16) -> bool {
 }
 
 impl SortState {
+    /// Starts a SORT of `source`. Fails if it has the wrong type or too many elements.
     fn begin(sort: &Sort<'_>, source: &View<'_>, limit: ResultLimit) -> Result<Self, String> {
         if !source.is_empty() && !matches!(source.kind(), Kind::List | Kind::Set | Kind::Sorted) {
             return Err(WRONG_TYPE.into());
@@ -197,6 +198,7 @@ impl SortState {
         (ItemTransfer::collection(Kind::List, self.rows(), ctx), self.result_len() as i64)
     }
 
+    /// The next batch of keys to read for SORT's BY or GET patterns; empty when the stage is done.
     fn next_lookups(&mut self) -> Result<Vec<Lookup>, OverBudget> {
         let patterns: Vec<&Pattern> = match &self.stage {
             Stage::LookingUpWeights(order) => order.by.iter().collect(),
@@ -216,8 +218,8 @@ impl SortState {
         step.map(lookup).collect()
     }
 
-    /// Charges those parts of the result that need no lookup. The first occurrence of each element
-    /// is free.
+    /// Charges the reply budget for SORT's GET patterns that need no lookup: `GET #` and patterns
+    /// without `*`. The first `GET #` is free, since the source key bounds its size.
     fn charge_gets(&mut self) -> Result<(), OverBudget> {
         let count = |is: fn(&Get) -> bool| self.gets.iter().filter(|get| is(get)).count() as u64;
         let repeats = count(|get| matches!(get, Get::Element)).saturating_sub(1);
@@ -230,6 +232,7 @@ impl SortState {
         self.elements.len() * self.gets.len()
     }
 
+    /// The values of SORT's reply: one for each GET pattern of each element.
     fn result(&self) -> impl Iterator<Item = Option<&[u8]>> {
         let mut values = self.values.iter();
         let gets = |element| self.gets.iter().map(move |get| (element, get));
@@ -240,6 +243,7 @@ impl SortState {
         })
     }
 
+    /// The result encoded as a list, for SORT STORE.
     fn rows(&self) -> Vec<u8> {
         flat(Kind::List, self.result().map(|value| Row::named(value.unwrap_or_default())))
     }
@@ -287,7 +291,7 @@ impl Get {
 }
 
 impl Pattern {
-    /// `None` if it names no key.
+    /// Parses a BY or GET pattern of SORT; `None` if it has no `*` and so names no key.
     fn parse(pattern: &[u8]) -> Option<Self> {
         let star = pattern.iter().position(|byte| *byte == b'*')?;
         let after_star = &pattern[star + 1..];
@@ -343,6 +347,7 @@ pub(crate) fn run(
     }
 }
 
+/// Runs all steps of a SORT, reading the keys of its BY and GET patterns from this shard.
 fn run_to_completion(
     engine: &mut Engine<impl CommandEffects>,
     key: &Key<'_>,
@@ -426,7 +431,7 @@ mod tests {
     }
 
     #[test]
-    fn patterns_have_a_slot_if_their_tag_is_fixed() {
+    fn sort_patterns_stay_in_one_slot_only_with_a_fixed_hash_tag() {
         use velodrome_protocol::command::Command;
         use velodrome_protocol::resp::{ArgBuf, RequestLimits, RequestParser};
 

@@ -20,6 +20,7 @@ use crate::{CommandEffects, ExecContext};
 const NOT_A_FLOAT: &str = "ERR value is not a valid float";
 const NAN_SCORE: &str = "ERR resulting score is not a number (NaN)";
 
+/// Runs a single-key sorted set command (ZADD, ZRANGE and so on) and writes its reply.
 pub(crate) fn run(
     engine: &mut Engine<impl CommandEffects>,
     command: &SortedSetCommand<'_>,
@@ -100,8 +101,8 @@ pub(crate) fn run(
     apply_or_replace_reply(engine, key, &edits, ctx, start, out);
 }
 
-/// Writes the members at one end with their scores, each pair as an array if they are `nested`.
-/// Returns the edits that remove them.
+/// ZPOPMIN and ZPOPMAX: writes `count` members from one end with their scores, each pair as an
+/// array if `nested`. Returns the edits that remove them.
 pub(crate) fn pop(
     sorted: &View<'_>,
     end: End,
@@ -127,7 +128,7 @@ pub(crate) fn pop(
     edits
 }
 
-/// Adds members with these scores. Writes the reply.
+/// ZADD, ZINCRBY and GEOADD: writes the reply and returns the edits that add or update the members.
 pub(super) fn add<'a>(
     sorted: &View<'_>,
     options: AddOptions,
@@ -178,6 +179,7 @@ pub(super) fn add<'a>(
     edits
 }
 
+/// Replies to a read-only sorted set command, such as ZSCORE, ZRANK, ZCOUNT, ZRANGE or ZSCAN.
 fn write_reply(sorted: &View<'_>, command: &SortedSetCommand<'_>, out: &mut Encoder<'_>) {
     let mut score = |member: &[u8]| match sorted.get(member) {
         Some(row) => out.double(row.score),
@@ -251,7 +253,8 @@ pub(crate) fn write_members<'a>(
     }
 }
 
-/// The ranks of the members in a range.
+/// Resolves a ZRANGE-style range (by rank, BYSCORE or BYLEX, with REV and LIMIT) to ascending
+/// ranks.
 pub(crate) fn ranks(
     sorted: &View<'_>,
     range: &SortedRange<'_>,
@@ -324,6 +327,7 @@ fn lex_lower_bound(sorted: &View<'_>, member: &[u8]) -> u64 {
     start
 }
 
+/// ZRANDMEMBER.
 fn random(
     engine: &mut Engine<impl CommandEffects>,
     count: Option<i64>,
@@ -440,7 +444,7 @@ mod tests {
     }
 
     #[test]
-    fn sorted_sets_are_merged() {
+    fn zunion_zinter_zdiff_and_zmpop() {
         check(&[
             ("ZADD a 1 x 2 y", ":2"),
             ("ZADD b 10 y 20 z", ":2"),

@@ -29,6 +29,7 @@ pub(super) struct ConsumerGroup {
 }
 
 impl ConsumerGroup {
+    /// Looks up a consumer group by name.
     pub(super) fn of(stream: &Stream<'_>, group: &[u8]) -> Option<Self> {
         stream.view.get(&name(GROUP, &[group])).map(|row| Self::read(&row))
     }
@@ -41,10 +42,12 @@ impl ConsumerGroup {
         Self { last: id.unwrap_or(stream.meta.last), entries_read }
     }
 
+    /// Decodes a consumer group from its row.
     pub(super) fn read(row: &Row<'_>) -> Self {
         Self { last: id_at(row.value, 0), entries_read: number(row.value, 2) }
     }
 
+    /// Adds an edit that writes the consumer group's row.
     pub(super) fn put(&self, group: &[u8], edits: &mut Edits) {
         let value = numbers(&[self.last.ms, self.last.seq, self.entries_read]);
         edits.put(&Row::pair(&name(GROUP, &[group]), &value));
@@ -90,21 +93,25 @@ pub(super) struct PendingEntry<'a> {
 }
 
 impl<'a> PendingEntry<'a> {
+    /// Decodes an entry of the pending entries list (PEL) from its row.
     pub(super) fn read(row: &Row<'a>) -> Self {
         let consumer = row.value.get(16..).unwrap_or_default();
         Self { at_ms: number(row.value, 0), count: number(row.value, 1), consumer }
     }
 
+    /// Looks up an ID in a consumer group's pending entries list (PEL).
     fn of(stream: &Stream<'a>, group: &[u8], id: StreamId) -> Option<Self> {
         stream.view.get(&with_id(name(PENDING, &[group]), id)).map(|row| Self::read(&row))
     }
 
+    /// Adds edits that write this entry to the PELs of its group and its consumer.
     pub(super) fn put(&self, group: &[u8], id: StreamId, edits: &mut Edits) {
         let value = [&numbers(&[self.at_ms, self.count]), self.consumer].concat();
         edits.put(&Row::pair(&with_id(name(PENDING, &[group]), id), &value));
         edits.put(&Row::pair(&with_id(name(CONSUMER_PENDING, &[group, self.consumer]), id), b""));
     }
 
+    /// Adds edits that remove this entry from the PELs of its group and its consumer.
     fn remove(&self, group: &[u8], id: StreamId, edits: &mut Edits) {
         edits.remove(&with_id(name(PENDING, &[group]), id));
         edits.remove(&with_id(name(CONSUMER_PENDING, &[group, self.consumer]), id));
@@ -144,7 +151,7 @@ pub(super) fn write_no_key_or_group(group: &[u8], key: &Key<'_>, out: &mut Encod
     ));
 }
 
-/// Returns the edits of a consumer group command, and writes its reply.
+/// XACK, XCLAIM, XAUTOCLAIM and XGROUP: writes the reply and returns the edits to apply.
 pub(super) fn edits(
     stream: &Stream<'_>,
     command: &StreamCommand<'_>,
@@ -270,6 +277,7 @@ impl Claimer<'_> {
     }
 }
 
+/// Writes the entries that XCLAIM or XAUTOCLAIM claimed, or only their IDs with JUSTID.
 fn write_claimed(stream: &Stream<'_>, claimed: &[StreamId], claim: &Claim, out: &mut Encoder<'_>) {
     out.array(claimed.len());
     for id in claimed {
@@ -437,8 +445,9 @@ pub(super) struct GroupReader<'a> {
 }
 
 impl GroupReader<'_> {
-    /// Writes undelivered entries (`>`), or the consumer's pending entries after this ID. Returns
-    /// whether the stream belongs in the reply, and the resulting edits.
+    /// XREADGROUP on one stream: writes undelivered entries (`>`), or the consumer's pending
+    /// entries after `id`. Returns whether the stream belongs in the reply, and the resulting
+    /// edits.
     pub(super) fn next(
         &self,
         stream: &Stream<'_>,

@@ -53,7 +53,8 @@ fn error_name(name: &[u8]) -> std::borrow::Cow<'_, str> {
     String::from_utf8_lossy(name.split(|byte| *byte == 0).next().unwrap_or_default())
 }
 
-/// A row name, or a prefix of row names.
+/// Encodes the name (sort key) of a stream row, or a prefix of one: the row kind, then each group
+/// or consumer name, escaped and terminated by two zero bytes.
 fn name(kind: u8, parts: &[&[u8]]) -> Vec<u8> {
     let mut name = vec![kind];
     for part in parts {
@@ -68,12 +69,14 @@ fn name(kind: u8, parts: &[&[u8]]) -> Vec<u8> {
     name
 }
 
+/// Appends a big-endian stream ID to a row name.
 fn with_id(mut name: Vec<u8>, id: StreamId) -> Vec<u8> {
     name.extend(id.ms.to_be_bytes());
     name.extend(id.seq.to_be_bytes());
     name
 }
 
+/// The name of the row that stores the stream entry with this ID.
 fn entry(id: StreamId) -> Vec<u8> {
     [&[ENTRY][..], &id.ms.to_be_bytes(), &id.seq.to_be_bytes()].concat()
 }
@@ -84,6 +87,7 @@ fn number(bytes: &[u8], index: usize) -> u64 {
     number.map_or(0, |number| u64::from_be_bytes(*number))
 }
 
+/// Decodes the stream ID in the 64-bit words `index` and `index + 1`.
 fn id_at(bytes: &[u8], index: usize) -> StreamId {
     StreamId { ms: number(bytes, index), seq: number(bytes, index + 1) }
 }
@@ -93,6 +97,7 @@ fn id_of(name: &[u8]) -> StreamId {
     id_at(&name[name.len().saturating_sub(16)..], 0)
 }
 
+/// Encodes 64-bit words in big-endian order.
 fn numbers(numbers: &[u64]) -> Vec<u8> {
     numbers.iter().flat_map(|number| number.to_be_bytes()).collect()
 }
@@ -106,6 +111,7 @@ struct Meta {
 }
 
 impl Meta {
+    /// Adds an edit that writes the stream's metadata row.
     fn put(&self, edits: &mut Edits) {
         let Self { last, added, max_deleted } = self;
         let value = numbers(&[last.ms, last.seq, *added, max_deleted.ms, max_deleted.seq]);
@@ -131,7 +137,8 @@ impl<'a> Stream<'a> {
         !self.view.is_empty()
     }
 
-    /// The keyspace events of a read or claim, which creates its consumer if need be.
+    /// The keyspace notifications of XREADGROUP, XCLAIM or XAUTOCLAIM: `xgroup-createconsumer` if
+    /// the consumer is new.
     fn consumer_events(&self, group: &[u8], consumer: &[u8]) -> &'static [&'static str] {
         match self.view.get(&name(CONSUMER, &[group, consumer])) {
             Some(_) => &[],
@@ -147,11 +154,13 @@ impl<'a> Stream<'a> {
         self.view.rank(0.0, start)..self.view.rank(0.0, &end)
     }
 
+    /// The number of rows whose names have the prefix `start`.
     fn count(&self, start: &[u8]) -> u64 {
         let ranks = self.ranks(start);
         ranks.end - ranks.start
     }
 
+    /// The rows whose names have the prefix `start`.
     fn rows(&self, start: &[u8]) -> impl Iterator<Item = Row<'a>> + use<'a> {
         let ranks = self.ranks(start);
         self.view.rows_from(ranks.start).take((ranks.end - ranks.start) as usize)
@@ -205,7 +214,8 @@ impl<'a> Stream<'a> {
         self.len() > 0 && id <= deleted && self.end_id(false) <= deleted
     }
 
-    /// How many entries were ever added up to this id, if that is known.
+    /// How many entries were ever added up to and including `id`, for a consumer group's
+    /// `entries-read` and `lag`. `None` if it cannot be derived from the stream's metadata.
     fn added_up_to(&self, id: StreamId) -> Option<u64> {
         let (Meta { last, added, max_deleted }, len) = (self.meta, self.len());
         if added == 0 || len == 0 && id <= last || id == last {
@@ -222,6 +232,7 @@ impl<'a> Stream<'a> {
     }
 }
 
+/// Runs a single-key stream command (XADD, XRANGE, XGROUP and so on) and writes its reply.
 pub(crate) fn run(
     engine: &mut Engine<impl CommandEffects>,
     command: &StreamCommand<'_>,
@@ -379,7 +390,7 @@ fn add(
     Some((edits, cut))
 }
 
-/// How many entries a trim removes, after this one has been added.
+/// How many entries MAXLEN or MINID trims. `added` is the entry that the same XADD appends.
 fn trim_count(stream: &Stream<'_>, trim: &Trim, added: Option<StreamId>) -> u64 {
     let len = stream.len() + u64::from(added.is_some());
     let surplus = match trim.to {
@@ -392,6 +403,7 @@ fn trim_count(stream: &Stream<'_>, trim: &Trim, added: Option<StreamId>) -> u64 
     if trim.limit > 0 { surplus.min(trim.limit) } else { surplus }
 }
 
+/// XDEL: writes the reply and returns the edits that remove the entries.
 fn delete(stream: &Stream<'_>, ids: Args<'_>, out: &mut Encoder<'_>) -> Edits {
     let (mut edits, mut meta) = (Edits::new(Kind::Stream), stream.meta);
     let ids = ids.iter().filter_map(|id| StreamId::parse(id, 0).ok());
@@ -407,6 +419,7 @@ fn delete(stream: &Stream<'_>, ids: Args<'_>, out: &mut Encoder<'_>) -> Edits {
     edits
 }
 
+/// Replies to the read-only stream commands: XLEN, XRANGE, XREVRANGE, XPENDING and XINFO.
 fn write_reply(
     stream: &Stream<'_>,
     command: &StreamCommand<'_>,
