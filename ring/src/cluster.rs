@@ -332,8 +332,9 @@ impl Cluster {
         ranges
     }
 
-    /// A node that ran standalone has seen revision 1 and epoch 1 of every group. The cluster
-    /// starts from there, so that the node accepts later configurations and keeps its data.
+    /// Creates the cluster, unless it exists or `layout` is invalid. A node that ran standalone has
+    /// seen revision 1 and epoch 1 of every group. The cluster starts from there, so that the node
+    /// accepts later configurations and keeps its data.
     fn begin(&mut self, id: u128, layout: Layout) -> bool {
         let Layout { copies: replication_factor, virtual_nodes } = layout;
         let valid = (1..=COPIES_MAX).contains(&replication_factor)
@@ -348,8 +349,9 @@ impl Cluster {
         self.update_placement()
     }
 
-    /// A new incarnation may have lost its data. The replicas of the old one count as lost, and
-    /// stay in the configurations until they are replaced.
+    /// Adds a node, or the new incarnation of a restarted one. A new incarnation may have lost its
+    /// data. The replicas of the old one count as lost, and stay in the configurations until they
+    /// are replaced.
     fn join(&mut self, info: NodeInfo) -> bool {
         let Member { node, incarnation } = info.member;
         let existing = self.nodes.get(&node);
@@ -394,6 +396,7 @@ impl Cluster {
         true
     }
 
+    /// Removes the group-to-core assignments of `node`.
     fn clear_cores(&mut self, node: NodeId) {
         self.groups.iter_mut().for_each(|group| group.cores.retain(|(owner, _)| *owner != node));
     }
@@ -480,6 +483,7 @@ impl CoreAllocator {
         core
     }
 
+    /// Counts one more group on `core`. `key` is the node, and whether it is the group's primary.
     fn count(&mut self, key: (NodeId, bool), core: u16) {
         let core_loads = self.core_loads.entry(key).or_default();
         core_loads.resize(core_loads.len().max(usize::from(core) + 1), 0);

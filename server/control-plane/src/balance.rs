@@ -85,7 +85,8 @@ async fn sample_load(local: &Arc<LocalNode>, cluster: &Cluster) -> Option<LoadSa
     Some(sample)
 }
 
-/// The primary reassignments, if any are worthwhile.
+/// The primary reassignments that even out the CPU load measured between two samples, if any are
+/// worthwhile.
 fn assignments(
     cluster: &Cluster,
     before: &LoadSample,

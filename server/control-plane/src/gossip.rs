@@ -149,6 +149,8 @@ impl Gossip {
         }
     }
 
+    /// Authenticates a gossip datagram, records its sender's address, and passes it to the SWIM
+    /// implementation (`foca`).
     fn receive(&mut self, datagram: &[u8], from: SocketAddr) {
         let Some((mac, signed)) = datagram.split_at_checked(MAC_BYTES) else { return };
         let Some((sender, message)) = signed.split_first_chunk::<8>() else { return };
@@ -170,7 +172,8 @@ impl Gossip {
         mac
     }
 
-    /// Processes foca's pending notifications, timers and datagrams.
+    /// Processes the pending notifications, timers and outgoing datagrams of the SWIM
+    /// implementation (`foca`).
     fn drain_runtime(&mut self) {
         while let Some(notification) = self.runtime.to_notify() {
             match notification {
@@ -199,7 +202,7 @@ impl Gossip {
     }
 }
 
-/// All foca errors are recoverable, so they are only logged.
+/// Logs an error of the SWIM implementation (`foca`). All its errors are recoverable.
 fn log_error(result: Result<(), foca::Error>) {
     if let Err(error) = result {
         tracing::debug!(%error, "gossip");

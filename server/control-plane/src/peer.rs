@@ -106,7 +106,8 @@ pub(crate) fn configure_socket(stream: &TcpStream) -> io::Result<()> {
     SockRef::from(stream).set_tcp_user_timeout(Some(UNACKNOWLEDGED_MAX))
 }
 
-/// Runs until all handles of the peer are dropped.
+/// The task behind a `Peer`: connects on demand, sends its RPC requests, and reconnects after
+/// failures. Runs until all handles of the peer are dropped.
 async fn keep_connected(
     local: Arc<LocalNode>,
     node: NodeId,

@@ -168,6 +168,8 @@ impl LogStore {
         }
     }
 
+    /// Writes the current Raft state to a new file in `directory`, if there is one, and appends to
+    /// that file from now on.
     fn open(&mut self, directory: Option<&Path>) -> io::Result<()> {
         let Some(directory) = directory else { return Ok(()) };
         let content = self.content();

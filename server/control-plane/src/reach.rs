@@ -32,7 +32,8 @@ pub(crate) struct PeerConnection {
 
 type Attempt = Result<PeerConnection, HandshakeError>;
 
-/// Opens a connection to `node`, which was last known to be at `address`.
+/// Opens a connection to `node`, which was last known to be at `address`. If that fails or takes
+/// longer than `head_start`, other configured addresses and relays are tried in parallel.
 pub(crate) async fn reach(
     local: &Arc<LocalNode>,
     node: NodeId,
@@ -99,6 +100,7 @@ async fn connect_relayed(
     check(node, PeerConnection { stream, hello, is_relayed: true })
 }
 
+/// Rejects a connection if a node other than `node` responded.
 fn check(node: NodeId, connection: PeerConnection) -> Attempt {
     match connection.hello.node == node {
         true => Ok(connection),

@@ -121,6 +121,7 @@ impl StateMachine {
 }
 
 impl State {
+    /// Replaces the state by that in a Raft snapshot.
     fn restore(
         &mut self,
         meta: &SnapshotMeta<u64, RaftNode>,

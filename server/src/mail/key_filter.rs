@@ -23,7 +23,8 @@ pub(crate) struct KeyFilter {
 }
 
 impl KeyFilter {
-    /// The filter of MGET, MSET, DEL, EXISTS or TOUCH. `None` for other commands.
+    /// Builds the Bloom filter over the keys of MGET, MSET, DEL, EXISTS or TOUCH. `None` for other
+    /// commands.
     pub(crate) fn of(command: &Command<'_>) -> Option<Self> {
         let (keys, read_only) = plain_keys(command)?;
         let mut filter = Self { words: vec![0; keys.len()], read_only };
@@ -52,6 +53,7 @@ impl KeyFilter {
         self.words[word] & bits == bits
     }
 
+    /// The Bloom filter word that a key hashes to, and the mask of its bits in that word.
     fn position_of(&self, key: &[u8]) -> (usize, u64) {
         // The hash needs no secret seed: a false positive only delays a command.
         let hash = FixedState::default().hash_one(key);

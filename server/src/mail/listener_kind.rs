@@ -30,6 +30,7 @@ impl ListenerKind {
         at.expect("all are listed") as u16 * 2 + u16::from(self.is_encrypted)
     }
 
+    /// Decodes a listener id; the inverse of `number`.
     pub(crate) fn of_listener(number: u16) -> Self {
         Self { service: Self::SERVICES[usize::from(number / 2)], is_encrypted: number % 2 == 1 }
     }

@@ -111,7 +111,8 @@ impl Mailboxes {
         self.stopping.load(Ordering::Acquire)
     }
 
-    /// Called once by each shard during shutdown, when it has no clients left.
+    /// Records that a shard has no clients left, and wakes all shards after the last one. Called
+    /// once by each shard during shutdown.
     pub(crate) fn drained(&self) {
         if self.drained.fetch_add(1, Ordering::AcqRel) + 1 == self.count {
             self.wake_all();

@@ -59,8 +59,8 @@ impl Mail {
         self.outbox.resize_with(len, MessageBatch::default);
     }
 
-    /// Accounts for received replies. Remote requests are not counted, so that a slow node cannot
-    /// apply backpressure to this one.
+    /// Subtracts received replies from the outstanding forwarded requests. Requests to other nodes
+    /// are not counted, so that a slow node cannot apply backpressure to this one.
     pub(crate) fn count_replies(&mut self, from_local_shard: bool, count: u32) {
         self.outstanding -= if from_local_shard { count as usize } else { 0 };
     }

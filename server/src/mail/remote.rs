@@ -120,8 +120,8 @@ impl MessageBatch {
     }
 }
 
-/// Shard addresses are local to a node, so transaction and client ids are rewritten to the
-/// receiver's addresses. Returns whether the message is valid.
+/// Validates a message from another node. Shard addresses are local to a node, so its transaction
+/// and client ids are rewritten to the receiver's addresses. Returns whether it is valid.
 fn validate_message(message: &mut Message, from: u16, to: u16) -> bool {
     match message {
         Message::Lock(lock_request) => {
@@ -167,6 +167,7 @@ fn validate_message(message: &mut Message, from: u16, to: u16) -> bool {
     }
 }
 
+/// Validates a transaction's operations from another node, and recomputes their slots.
 fn validate_transaction_batch(batch: &mut TransactionBatch, from: u16) -> bool {
     let TransactionBatch { args, ops, .. } = batch;
     args.is_valid()
@@ -198,6 +199,7 @@ fn slot_of(spec: &Spec, args: Args<'_>) -> Option<u16> {
     }
 }
 
+/// Remaps a remote client's id, and returns whether its database number is in range.
 fn validate_caller(caller: &mut Caller, from: u16) -> bool {
     caller.client = remote_client_id(caller.client, from);
     usize::from(caller.db) < DATABASES_MAX

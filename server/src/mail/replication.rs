@@ -26,6 +26,8 @@ pub(crate) enum Change {
 }
 
 impl Change {
+    /// Encodes an effect for the replication stream. A large collection is referenced instead, and
+    /// encoded when it is sent.
     pub(crate) fn of(effect: &Effect<'_>, scratch: &mut Vec<u8>) -> Self {
         if let Some(write) = LongWrite::of(effect, LARGE_COLLECTION_BYTES) {
             return Self::Large(Arc::new(write));
@@ -35,7 +37,8 @@ impl Change {
         Self::Bytes(scratch[..].into())
     }
 
-    /// Combines changes into one. None of them may be compound itself.
+    /// Combines changes into one that replicas apply atomically. None of them may be compound
+    /// itself.
     pub(crate) fn compound<'a>(changes: impl Iterator<Item = &'a Change>) -> Self {
         let mut bytes = COMPOUND.to_vec();
         for change in changes {

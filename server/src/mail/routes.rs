@@ -177,7 +177,7 @@ impl Routes {
         Some(peer.replica_addresses[usize::from(group)]).filter(|address| *address != NO_ADDRESS)
     }
 
-    /// One more than the highest address.
+    /// One more than the highest shard address, local or remote.
     pub(crate) fn end(&self) -> u16 {
         self.peers.last().map_or(self.shards, |last| last.addresses.end)
     }
