@@ -27,7 +27,7 @@ mod tests {
 
     /// The first two numbers of SplitMix64 with seed 0, from its published test vector.
     #[test]
-    fn mix_is_the_published_generator() {
+    fn mix_matches_the_splitmix64_test_vector() {
         assert_eq!(mix(0), 0xe220_a839_7b1d_cdaf);
         assert_eq!(mix(0x9e37_79b9_7f4a_7c15), 0x6e78_9e6a_a1b9_65f4);
     }

@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn agrees_with_published_values() {
+    fn crc16_and_slots_match_published_values() {
         assert_eq!(crc16(b"123456789"), 0x31c3);
         assert_eq!(crc16(b""), 0);
         for (key, expected) in
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn agrees_with_the_definition_at_every_length() {
+    fn crc16_matches_its_definition_at_every_length() {
         let seed = 0x5107;
         println!("seed {seed:#x}");
         let mut rng = SmallRng::seed_from_u64(seed);
