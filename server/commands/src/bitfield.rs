@@ -91,6 +91,7 @@ impl Overlay<'_> {
         (bytes, ((last + 1) * 8 - field.offset as usize) as u32 - field.width)
     }
 
+    /// Reads a BITFIELD integer, including the command's earlier writes.
     fn number(&self, field: &BitField) -> i128 {
         let (bytes, trailing_bits) = self.covering_bytes(field);
         wrapped((bytes >> trailing_bits) as i128, field)

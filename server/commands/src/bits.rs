@@ -18,6 +18,7 @@ use crate::{CommandEffects, ExecContext, KeyCounts, collections, object, write_e
 /// The reply when a bit is beyond the longest possible value.
 pub(crate) const BAD_OFFSET: &str = "ERR bit offset is not an integer or out of range";
 
+/// GETBIT.
 pub(crate) fn get(
     engine: &mut Engine<impl CommandEffects>,
     key: &Key<'_>,
@@ -30,6 +31,7 @@ pub(crate) fn get(
     out.integer((byte.unwrap_or(0) & mask(offset) != 0).into());
 }
 
+/// SETBIT.
 pub(crate) fn set(
     engine: &mut Engine<impl CommandEffects>,
     key: &Key<'_>,
@@ -62,6 +64,7 @@ fn mask(offset: u64) -> u8 {
     0x80 >> (offset % 8)
 }
 
+/// BITCOUNT.
 pub(crate) fn count(
     engine: &mut Engine<impl CommandEffects>,
     key: &Key<'_>,
@@ -191,8 +194,8 @@ pub fn bit_sources<'a>(op: BitOp, keys: &Keys<'a>) -> Vec<&'a [u8]> {
     distinct.flat_map(|(key, count)| std::iter::repeat_n(*key, times(*count))).collect()
 }
 
-/// Computes BITOP over `count` values, of which only `sources` exist; `None` if the result is
-/// empty.
+/// Computes BITOP over values fetched from other shards. Of its `count` source keys, only `sources`
+/// exist. `None` if the result is empty.
 pub fn combine(
     op: BitOp,
     sources: &[ItemTransfer],
@@ -246,7 +249,7 @@ mod tests {
     use crate::test_client::{TestClient, check};
 
     #[test]
-    fn single_bits() {
+    fn getbit_and_setbit() {
         check(&[
             ("GETBIT k 7", ":0"),
             ("SETBIT k 7 1", ":0"),
@@ -284,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_bit_is_found() {
+    fn bitpos_finds_the_first_matching_bit() {
         check(&[
             ("BITPOS k 1", ":-1"),
             ("BITPOS k 0", ":0"),

@@ -12,6 +12,7 @@ use crate::limits::FLOAT_LEN_BYTES_MAX;
 use crate::patch::with_default_ttl;
 use crate::{CommandEffects, ExecContext, object, write_engine_error};
 
+/// INCR, DECR, INCRBY and DECRBY.
 #[inline]
 pub(crate) fn add(
     engine: &mut Engine<impl CommandEffects>,
@@ -42,6 +43,7 @@ fn write_increment_error(
     }
 }
 
+/// INCRBYFLOAT.
 pub(crate) fn add_float(
     engine: &mut Engine<impl CommandEffects>,
     key: &Key<'_>,

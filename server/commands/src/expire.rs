@@ -10,6 +10,7 @@ use velodrome_protocol::resp::Encoder;
 
 use crate::{CommandEffects, ExecContext, clamp_expiry, invalid_expire, write_engine_error};
 
+/// EXPIRE, PEXPIRE, EXPIREAT and PEXPIREAT.
 pub(crate) fn expire(
     engine: &mut Engine<impl CommandEffects>,
     key: &Key<'_>,
@@ -35,6 +36,7 @@ pub(crate) fn expire(
     }
 }
 
+/// The name of the EXPIRE variant that takes this kind of expiry, for error messages.
 fn name(expiry: Expiry) -> &'static str {
     match expiry {
         Expiry::Px(_) => "pexpire",
@@ -63,6 +65,7 @@ pub(crate) fn condition_allows(
     }
 }
 
+/// TTL and PTTL or, if `absolute`, EXPIRETIME and PEXPIRETIME.
 pub(crate) fn ttl(
     engine: &mut Engine<impl CommandEffects>,
     key: &Key<'_>,

@@ -121,6 +121,7 @@ pub(crate) fn get_item(
     None
 }
 
+/// GETDEL.
 pub(crate) fn get_del(
     engine: &mut Engine<impl CommandEffects>,
     key: &Key<'_>,
@@ -171,6 +172,7 @@ pub(crate) fn get_ex(
     get(engine, key, ctx, out)
 }
 
+/// STRLEN.
 pub(crate) fn len(
     engine: &mut Engine<impl CommandEffects>,
     key: &Key<'_>,
@@ -180,6 +182,7 @@ pub(crate) fn len(
     out.integer(read(engine, key, ctx).map_or(0, |item| item.value.len() as i64));
 }
 
+/// GETRANGE.
 pub(crate) fn range(
     engine: &mut Engine<impl CommandEffects>,
     key: &Key<'_>,

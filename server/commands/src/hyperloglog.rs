@@ -44,6 +44,7 @@ impl Registers {
         Self { values: vec![0; REGISTERS], is_dense: false }
     }
 
+    /// Decodes a HyperLogLog string in Redis's dense or sparse encoding.
     fn read(bytes: &[u8]) -> Result<Self, &'static str> {
         let header = bytes.first_chunk::<HEADER_LEN>().filter(|header| header.starts_with(b"HYLL"));
         let rest = &bytes[HEADER_LEN.min(bytes.len())..];
@@ -60,6 +61,7 @@ impl Registers {
         }
     }
 
+    /// Decodes the ZERO, XZERO and VAL opcodes of the sparse encoding; `None` if they are corrupt.
     fn read_sparse(mut runs: &[u8]) -> Option<Self> {
         let mut values = Vec::with_capacity(REGISTERS);
         while let [first, rest @ ..] = runs {
@@ -81,6 +83,7 @@ impl Registers {
         (values.len() == REGISTERS).then_some(Self { values, is_dense: false })
     }
 
+    /// Encodes the registers as a HyperLogLog string: sparse if possible, otherwise dense.
     fn write(&self) -> Vec<u8> {
         // The highest bit marks the cached cardinality as invalid.
         let mut bytes = [&b"HYLL"[..], &[1, 0, 0, 0], &[0, 0, 0, 0, 0, 0, 0, 0x80]].concat();
@@ -165,6 +168,7 @@ fn add_to_dense(bytes: &[u8], elements: Args<'_>) -> Option<Vec<u8>> {
     changed
 }
 
+/// The σ series of Ertl's HyperLogLog estimator, which corrects for registers that are zero.
 fn sigma(mut x: f64) -> f64 {
     if x == 1.0 {
         return f64::INFINITY;
@@ -181,6 +185,7 @@ fn sigma(mut x: f64) -> f64 {
     }
 }
 
+/// The τ series of Ertl's HyperLogLog estimator, which corrects for saturated registers.
 fn tau(mut x: f64) -> f64 {
     if x == 0.0 || x == 1.0 {
         return 0.0;
@@ -233,6 +238,7 @@ fn load(
     }
 }
 
+/// Stores an encoded HyperLogLog. An existing key keeps its TTL; a new one gets the default.
 fn store(
     engine: &mut Engine<impl CommandEffects>,
     key: &Key<'_>,

@@ -44,8 +44,8 @@ pub fn on_shard(
     true
 }
 
-/// Writes a random key with a random ticket, by which the node picks among the shards' keys, or
-/// null.
+/// This shard's part of RANDOMKEY: writes `[ticket, key]`, or null if it has no key. The ticket is
+/// a random sampling key by which the node picks one shard's reply.
 fn random_key(
     engine: &mut Engine<impl CommandEffects>,
     db: u8,
@@ -63,7 +63,7 @@ fn random_key(
     }
 }
 
-/// Writes up to `count` keys of a slot.
+/// CLUSTER GETKEYSINSLOT: writes up to `count` keys of a slot.
 fn slot_keys(
     engine: &mut Engine<impl CommandEffects>,
     slot: u16,

@@ -106,6 +106,8 @@ struct Rows {
 }
 
 impl Rows {
+    /// Computes the bit-parallel LCS table of `a` and `b`. Keeps every row if `all`, for
+    /// backtracking; otherwise only the last, which gives the length.
     fn of(a: &[u8], b: &[u8], all: bool) -> Self {
         let words = b.len().div_ceil(64);
         let masks = MatchMasks::of(a, b, words);
@@ -137,8 +139,8 @@ impl Rows {
         self.row(i)[(j - 1) / 64] >> ((j - 1) % 64) & 1 == 0
     }
 
-    /// The same for the last byte of `a`. The last bit in which this row differs from the one
-    /// before it shows whether this row is ahead.
+    /// Whether the LCS of `a[..i]` and `b[..j]` is longer than that of `a[..i-1]` and `b[..j]`. The
+    /// last bit in which the two rows differ decides.
     fn grows_with_a(&self, i: usize, j: usize) -> bool {
         let (row, before) = (self.row(i), self.row(i - 1));
         let last = (j - 1) / 64;

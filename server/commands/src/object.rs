@@ -22,7 +22,8 @@ const TEXT: u8 = 1;
 /// it is.
 const PATCHED: u8 = 2;
 
-/// The tag of a value that was changed in part. Long values are "raw" anyway and need none.
+/// The type tag that makes OBJECT ENCODING report "raw" after an in-place write such as APPEND or
+/// SETRANGE. Long values are "raw" anyway and need none.
 pub(crate) fn tag_of_patched(len: usize) -> u8 {
     if len > EMBEDDED_LEN_MAX_BYTES { 0 } else { PATCHED }
 }
@@ -41,6 +42,7 @@ const IS_LFU: &str = "ERR An LFU maxmemory policy is selected, idle time not tra
                       that when switching between policies at runtime LRU and LFU data will take \
                       some time to adjust.";
 
+/// TYPE.
 pub(crate) fn type_name(
     engine: &mut Engine<impl CommandEffects>,
     key: &Key<'_>,
@@ -121,7 +123,7 @@ mod tests {
     use crate::test_client::check;
 
     #[test]
-    fn keys_are_described() {
+    fn key_introspection_commands() {
         let long = "x".repeat(45);
         check(&[
             ("TYPE k", "+none"),

@@ -60,6 +60,7 @@ pub(crate) fn with_default_ttl<T, L: CommandEffects>(
     Ok(changed)
 }
 
+/// Replies to APPEND or SETRANGE with the new length or the engine's error.
 fn write_reply(
     engine: &Engine<impl CommandEffects>,
     len: Result<usize, EngineError>,

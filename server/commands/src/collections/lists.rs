@@ -14,6 +14,7 @@ use crate::{CommandEffects, ExecContext, write_engine_error};
 
 const OUT_OF_RANGE: &str = "ERR index out of range";
 
+/// Runs a single-key list command (LPUSH, LRANGE and so on) and writes its reply.
 pub(crate) fn run(
     engine: &mut Engine<impl CommandEffects>,
     command: &ListCommand<'_>,
@@ -94,6 +95,7 @@ fn is_read_only(command: &ListCommand<'_>) -> bool {
     )
 }
 
+/// Replies to LLEN, LINDEX, LRANGE and LPOS.
 fn write_reply(list: &View<'_>, command: &ListCommand<'_>, out: &mut Encoder<'_>) {
     match command {
         ListCommand::Len => out.integer(list.len() as i64),
@@ -142,7 +144,7 @@ fn resolve_index(index: &[u8], len: u64) -> Result<Option<u64>, CommandError> {
     Ok(u64::try_from(position).ok().filter(|position| *position < len))
 }
 
-/// Writes the elements at one end of a list. Returns the edits that remove them.
+/// LPOP and RPOP: writes the elements at one end of a list. Returns the edits that remove them.
 fn pop(list: &View<'_>, end: End, count: Option<u64>, out: &mut Encoder<'_>) -> Edits {
     let (len, mut edits) = (list.len(), Edits::new(Kind::List));
     let popped = count.unwrap_or(1).min(len);
@@ -170,6 +172,7 @@ pub(crate) fn write_from_end(list: &View<'_>, end: End, count: u64, out: &mut En
     }
 }
 
+/// LSET: writes the reply and returns the edits that replace the element.
 fn set(list: &View<'_>, index: &[u8], element: &[u8], out: &mut Encoder<'_>) -> Edits {
     let mut edits = Edits::new(Kind::List);
     match resolve_index(index, list.len()) {

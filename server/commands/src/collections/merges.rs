@@ -15,7 +15,8 @@ use crate::{CommandEffects, ExecContext, KeyCounts, OverBudget};
 /// Members with their scores.
 type Merged<'a> = Vec<(&'a [u8], f64)>;
 
-/// Merges sets that are all on this shard.
+/// Union, intersection or difference (SUNION, ZINTERSTORE and so on) when all keys are on this
+/// shard.
 pub(crate) fn run(
     engine: &mut Engine<impl CommandEffects>,
     merge: &Merge<'_>,
@@ -58,8 +59,8 @@ pub(crate) fn run(
     store_result(engine, &target, (kind, &flat, count as i64), ctx, out);
 }
 
-/// Merges sets fetched from other shards: one per distinct key, `None` if it is missing. Writes the
-/// reply, or returns the item to store and its cardinality.
+/// Union, intersection or difference of sets fetched from other shards: one per distinct key,
+/// `None` if it is missing. Writes the reply, or returns the item to store and its cardinality.
 pub fn merge_fetched(
     merge: &Merge<'_>,
     fetched: &[Option<ItemTransfer>],
@@ -92,6 +93,7 @@ pub fn merge_fetched(
     Some((ItemTransfer::collection(kind, flat, ctx), count))
 }
 
+/// The source keys of a set operation, without the destination, and how often each is named.
 fn sources_of<'a>(merge: &Merge<'a>) -> KeyCounts<'a> {
     KeyCounts::of(merge.keys.iter().skip(merge.stores.into()).map(|(key, _)| key))
 }
@@ -130,6 +132,8 @@ fn kind_of(item: Option<Item<'_>>, merge: &Merge<'_>) -> Kind {
     if merge.sorted && !is_set { Kind::Sorted } else { Kind::Set }
 }
 
+/// Computes the union, intersection or difference of `views` in reply order, applying WEIGHTS and
+/// AGGREGATE.
 fn merged_rows<'a>(views: &[View<'a>], merge: &Merge<'_>) -> Merged<'a> {
     let weight = |at| merge.weights.try_get(at).and_then(parse_f64).unwrap_or(1.0);
     let weights: Vec<f64> = (0..views.len()).map(weight).collect();

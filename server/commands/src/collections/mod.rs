@@ -111,7 +111,8 @@ pub(crate) fn look_up_for_read<'e>(
     Ok(CollectionRef::of(read(engine, key, ctx), kind, seed)?.at(ctx))
 }
 
-/// Finds a collection for a command that changes it.
+/// Finds a collection without updating its recency, for a command that changes it or has already
+/// counted the access.
 pub(crate) fn look_up_for_write<'e>(
     engine: &'e Engine<impl CommandEffects>,
     key: &Key<'_>,

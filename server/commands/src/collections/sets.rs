@@ -12,6 +12,7 @@ use super::{
 };
 use crate::{CommandEffects, ExecContext};
 
+/// Runs a single-key set command (SADD, SPOP and so on) and writes its reply.
 pub(crate) fn run(
     engine: &mut Engine<impl CommandEffects>,
     command: &SetCommand<'_>,
@@ -69,7 +70,8 @@ pub(crate) fn run(
     apply_or_replace_reply(engine, key, &edits, ctx, start, out);
 }
 
-/// Writes random members. Returns the edits that remove them if `pops`.
+/// Replies to SRANDMEMBER or, if `pops`, to SPOP, for which it returns the edits that remove the
+/// members.
 fn write_sample<'a>(
     rows: impl ExactSizeIterator<Item = Row<'a>>,
     count: Option<i64>,
@@ -92,6 +94,7 @@ fn write_sample<'a>(
     edits
 }
 
+/// Replies to SCARD, SISMEMBER, SMISMEMBER, SSCAN and SMEMBERS.
 fn write_reply(set: &View<'_>, command: &SetCommand<'_>, out: &mut Encoder<'_>) {
     let is_member = |member: &[u8]| i64::from(set.get(member).is_some());
     match command {
@@ -189,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn sets_are_merged() {
+    fn set_union_intersection_and_difference() {
         check(&[
             ("SADD a 1 2 3 4", ":4"),
             ("SADD b 2 4 6", ":3"),
