@@ -112,6 +112,7 @@ fn name_of(value: &Value<'_>) -> Option<String> {
     value.as_bytes().map(lossy_string)
 }
 
+/// Runs `command`, HOTKEYS or BIGKEYS, and parses each entry of the reply with `read`.
 fn rows<T>(
     connection: &mut Connection,
     command: &str,
@@ -250,6 +251,7 @@ impl TreeLevel {
     }
 }
 
+/// Parses a list of prefixes or keys from the reply to KEYTREE.
 fn named(list: &Value<'_>) -> Option<Vec<TreeEntry>> {
     let read = |entry: &Value<'_>| {
         let [name, fields @ ..] = entry.items() else { return None };

@@ -107,6 +107,7 @@ fn execute(local: &Local) -> Result<(), String> {
     Ok(())
 }
 
+/// Spawns the node processes on free loopback ports, with their server logs in `log_dir`.
 fn start(local: &Local, log_dir: &Path, nodes: &mut Nodes) -> Result<(), String> {
     let count = usize::from(local.nodes);
     let program = std::env::current_exe()

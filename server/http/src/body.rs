@@ -45,6 +45,7 @@ impl StoredValue {
         Self { bytes, flags: 0 }
     }
 
+    /// Encodes JSON as a string value, with client flags where they are needed to restore its type.
     pub(crate) fn from_json(json: &AnyJson) -> Self {
         let (text, flags) = match json.as_text() {
             Some(text) if is_integer(&text) => (text, IS_TEXT),
@@ -105,6 +106,7 @@ impl AnyJson {
     }
 }
 
+/// Whether two JSON values are equal, ignoring whitespace and field order.
 fn is_same(one: &RawValue, other: &RawValue) -> bool {
     fn read<'a, T: Deserialize<'a>>(json: &'a RawValue) -> Option<T> {
         serde_json::from_str(json.get()).ok()
@@ -200,7 +202,7 @@ pub(crate) fn json_of_collection(elements: &[Value<'_>], flags: u32) -> AnyJson 
     .into()
 }
 
-/// Converts a score to a JSON number. Infinite scores remain strings.
+/// Converts a sorted-set score to a JSON number. Infinite scores remain strings.
 fn number(score: Json) -> Json {
     if let Some(integer) = score.as_str().and_then(|text| text.parse::<i64>().ok()) {
         return integer.into();

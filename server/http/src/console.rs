@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn listed_commands_exist() {
+    fn unsupported_and_dangerous_commands_are_in_the_command_table() {
         for name in UNSUPPORTED.iter().chain(&DANGEROUS) {
             assert!(velodrome_protocol::command::find_full(name.as_bytes()).is_some(), "{name}");
         }

@@ -296,6 +296,7 @@ impl Gateway {
         self.open(self.next.fetch_add(1, Ordering::Relaxed) % self.shards)
     }
 
+    /// Opens a RESP connection to a shard over a Unix socket pair.
     fn open(&self, shard: u16) -> io::Result<Connection> {
         let (ours, theirs) = StdUnixStream::pair()?;
         ours.set_nonblocking(true)?;
@@ -306,6 +307,7 @@ impl Gateway {
 }
 
 impl Connection {
+    /// Sends the pipeline and reads one raw RESP reply per command.
     async fn exchange(&mut self, batch: &Batch) -> io::Result<Vec<Bytes>> {
         let Self { socket, received, .. } = self;
         let (mut reader, mut writer) = socket.split();

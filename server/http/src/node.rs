@@ -383,6 +383,7 @@ async fn memory_sizes(State(app): State<AppState>) -> Result<Json<SizingReport>,
     sizes(&app).await.map(Json)
 }
 
+/// Runs MEMORY FORECAST, which predicts the hit ratio at other memory limits.
 pub(crate) async fn sizes(app: &AppState) -> Result<SizingReport, Problem> {
     let reply = app.gateway.call(&[b"MEMORY", b"FORECAST"]).await?;
     SizingReport::from_reply(&reply.value()).ok_or_else(Problem::bad_reply)

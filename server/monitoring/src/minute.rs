@@ -66,7 +66,8 @@ impl Minute {
         };
     }
 
-    /// Raises each row's peak to the maximum of its shards.
+    /// Updates a per-shard metric's `peaks` with this second's values, `cores`. Each peak covers
+    /// `cores_per_row` adjacent shards.
     fn rows<T: Copy + Default + PartialOrd>(&self, peaks: &[T], cores: &[T]) -> Vec<T> {
         let higher = |one: T, &other: &T| if other > one { other } else { one };
         let rows = cores.chunks(self.cores_per_row).enumerate();
@@ -75,6 +76,7 @@ impl Minute {
     }
 }
 
+/// The higher value of each latency percentile.
 fn slowest(one: Latency, other: Latency) -> Latency {
     Latency {
         p50_us: one.p50_us.max(other.p50_us),

@@ -212,7 +212,7 @@ impl Family {
         self.points.push(("_count", labels.to_vec(), calls as f64));
     }
 
-    /// Adds a summary, in units of `unit_us`.
+    /// Adds a Prometheus summary of the latency histogram `times`, in units of `unit_us`.
     fn add_summary(
         &mut self,
         labels: &[(&'static str, String)],
@@ -229,6 +229,7 @@ impl Family {
         self.points.push(("_count", labels.to_vec(), times.calls() as f64));
     }
 
+    /// Writes the metric family in the Prometheus text format.
     fn write(&self, out: &mut String) {
         let kind = match self.kind {
             Counter => "counter",
@@ -249,6 +250,7 @@ impl Family {
         }
     }
 
+    /// The family as JSON: a number if it is one unlabelled series, otherwise a list of series.
     fn json(self) -> Value {
         if let [(_, labels, number)] = &self.points[..]
             && labels.is_empty()
@@ -477,6 +479,7 @@ fn by_name<'a>(
 const STEP_ALL: usize = 2;
 const STEP_EACH: usize = 4;
 
+/// Command latency histograms and quantiles, call counts and execution times.
 fn command_families(sum: &Snapshot, commands: &[CommandStats]) -> Vec<Family> {
     let executed_s: f64 = commands.iter().map(|it| seconds(it.took_us)).sum();
     let histogram = |name, help| Family::new(name, Histogram, help);
@@ -522,6 +525,7 @@ fn command_families(sum: &Snapshot, commands: &[CommandStats]) -> Vec<Family> {
     ]
 }
 
+/// Counters of failed commands, rejected commands and HTTP 5xx responses.
 fn failure_families(scrape: &Scrape<'_>, commands: &[CommandStats]) -> [Family; 3] {
     let each = |name, help, value: fn(&CommandStats) -> u64| {
         let points = by_name("command", commands).map(|(labels, it)| (labels, value(it) as f64));

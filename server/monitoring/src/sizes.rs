@@ -170,10 +170,12 @@ fn merge_curves(
     points.collect()
 }
 
+/// The smallest cache size on the hit-ratio curve that reaches `hit_ratio`.
 fn first_reaching(curve: &[SizePoint], hit_ratio: f32) -> Option<&SizePoint> {
     curve.iter().find(|point| point.hit_ratio >= hit_ratio)
 }
 
+/// A sentence on whether a higher `maxmemory` would improve the hit ratio, and by how much.
 fn advice(curve: &[SizePoint], hit_ratio: f32, limit_bytes: u64) -> String {
     /// The smallest hit-ratio gain worth reporting.
     const GAIN_MIN: f32 = 0.01;
@@ -206,6 +208,7 @@ fn advice(curve: &[SizePoint], hit_ratio: f32, limit_bytes: u64) -> String {
     }
 }
 
+/// Sums memory and hits by key prefix over all shards, largest first.
 fn prefix_usage(shards: &[HitRatioCurves]) -> Vec<PrefixUsage> {
     let (mut by_name, mut all) = (BTreeMap::<&str, Prefix>::new(), Prefix::default());
     let prefixes = shards.iter().flat_map(|it| &it.prefixes);

@@ -58,6 +58,7 @@ impl Totals {
     }
 }
 
+/// Combines the last two reports of each node into one sample, without per-shard metrics.
 fn sum<'a>(at_ms: u64, nodes: impl IntoIterator<Item = &'a Reports>) -> Sample {
     let readings: Vec<_> = nodes.into_iter().map(|node| (&node.before, &node.latest)).collect();
     Sample { cores: Cores::default(), ..Sample::from_nodes(at_ms, &readings) }

@@ -29,7 +29,8 @@ impl FileStamps {
     }
 }
 
-/// Loads all files. Returns `None` if no certificate is configured.
+/// Builds the TLS configurations for RESP, HTTP and peer connections from the PEM files. Returns
+/// `None` if no certificate is configured.
 pub(super) fn read(files: &TlsFiles) -> Result<Option<Identity>, String> {
     let (Some(certificate), Some(key)) = (&files.certificate, &files.key) else { return Ok(None) };
     let chain = certificates("tls-cert-file", certificate)?;

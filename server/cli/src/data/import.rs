@@ -280,6 +280,7 @@ impl Progress {
     }
 }
 
+/// Formats the import's progress line: keys handled, rate and estimated time remaining.
 fn describe(handled: u64, total: u64, elapsed: Duration) -> String {
     let rate = handled as f64 / elapsed.as_secs_f64().max(0.001);
     let total = total.max(handled);

@@ -57,6 +57,7 @@ impl Memcached {
         Ok(Self { address, list, values, item_count, clock })
     }
 
+    /// Reads the next `PAGE_KEYS` keys, or those that remain, from `lru_crawler metadump`.
     fn entry(&mut self) -> io::Result<Vec<KeyEntry>> {
         let (mut page, mut line) = (Vec::new(), Vec::new());
         while page.len() < PAGE_KEYS {
@@ -70,6 +71,8 @@ impl Memcached {
         Ok(page)
     }
 
+    /// Fetches these keys with one multi-key `get` and writes them to `target`. The outer error is
+    /// the source's, the inner one the target's.
     fn copy(&mut self, page: &[KeyEntry], target: &mut Target) -> io::Result<Result<(), Failure>> {
         let mut request = b"get".to_vec();
         for entry in page {

@@ -101,7 +101,7 @@ impl Redis {
         Ok(Self { connection, pattern, position, selected, functions_copied, has_field_expiry })
     }
 
-    /// Scans one page. Returns the next cursor and the keys.
+    /// Runs one SCAN on the source. Returns the next cursor and the keys.
     fn page(&mut self) -> Result<(String, Vec<Vec<u8>>), RequestError> {
         let args = ["SCAN", &self.position.cursor, "MATCH", &self.pattern, "COUNT", PAGE_KEYS];
         self.connection.call_with(&args, |reply| {

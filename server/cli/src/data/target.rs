@@ -198,6 +198,7 @@ impl Tally {
         self.rejected += 1;
     }
 
+    /// The number of keys processed so far: copied, kept, rejected or skipped.
     pub(super) fn handled(&self) -> u64 {
         self.copied + self.kept + self.rejected + self.skipped.values().sum::<u64>()
     }

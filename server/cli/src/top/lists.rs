@@ -155,6 +155,7 @@ impl Lists {
         }
     }
 
+    /// Converts LATENCY COMMANDS to table rows, with call rates since the previous poll.
     fn commands(&mut self, commands: Vec<CommandLatency>) -> List {
         let now = Instant::now();
         let elapsed_s =
@@ -237,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn replies_become_rows() {
+    fn client_list_and_command_latencies_become_table_rows() {
         let line = "id=7 addr=10.0.0.1:5 name=web age=90 idle=3 db=2 cmd=client|list tot-mem=2048 \
                     lib-name=redis-py user=shop cmds-per-s=1200 net-in-per-s=24 net-out-per-s=1000";
         let expected = ["2.0 KiB", "3 s", "client list", "90 s", "2", "web redis-py", "10.0.0.1:5"];

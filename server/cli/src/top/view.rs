@@ -170,6 +170,7 @@ impl View {
         UiAction::Nothing
     }
 
+    /// Applies a key press to the row filter that is being typed.
     fn edit(&mut self, key: KeyCode) {
         match key {
             KeyCode::Char(ch) => self.filter.push(ch),
@@ -286,6 +287,7 @@ impl View {
     }
 }
 
+/// The rows of the per-shard table in `velodrome top`.
 fn core_rows(sample: &Sample) -> List {
     let cores = &sample.cores;
     let count = |counts: &[u64], core| counts.get(core).copied().unwrap_or(0);
