@@ -10,17 +10,17 @@ use signal_hook::iterator::Signals;
 pub struct StopSignals(Signals);
 
 impl StopSignals {
-    /// Installs the handlers. Before this call the signals terminate the process.
+    /// Installs the handlers for the stop signals. Before this call they terminate the process.
     pub fn install() -> io::Result<Self> {
         Signals::new([SIGTERM, SIGINT]).map(Self)
     }
 
-    /// Whether one of the signals has arrived.
+    /// Whether a stop signal has arrived.
     pub fn is_pending(&mut self) -> bool {
         self.0.pending().next().is_some()
     }
 
-    /// Waits for one of the signals and returns its name.
+    /// Waits for a stop signal and returns its name.
     pub fn wait(&mut self) -> &'static str {
         match self.0.forever().next() {
             Some(SIGINT) => "SIGINT",

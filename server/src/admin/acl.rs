@@ -10,7 +10,7 @@ use crate::admin::container_help;
 use crate::session::Session;
 use crate::shard::Shard;
 
-/// Runs a subcommand on the client's own shard.
+/// Runs an ACL subcommand on the client's own shard.
 pub(super) fn acl(
     shard: &Shard,
     session: &mut Session,

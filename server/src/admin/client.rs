@@ -15,7 +15,7 @@ use crate::shard::Shard;
 use crate::shard::clients::ClientPause;
 use crate::tracking;
 
-/// Runs a sub-command about the calling connection.
+/// Runs a CLIENT subcommand about the calling connection.
 ///
 /// # Panics
 /// If the sub-command concerns every shard.
@@ -95,7 +95,7 @@ fn reply_mode(session: &mut Session, mode: Mode, out: &mut Encoder<'_>) {
     }
 }
 
-/// Runs this shard's part of a sub-command that concerns every shard.
+/// Runs this shard's part of a CLIENT subcommand that concerns every shard.
 ///
 /// # Panics
 /// If the sub-command concerns only the calling connection.
@@ -167,7 +167,8 @@ pub(crate) fn run_on_every_shard(
     }
 }
 
-/// Closes the matching sessions, the caller's own after its reply, and replies with their number.
+/// CLIENT KILL: closes the matching sessions, the caller's own after its reply, and replies with
+/// their number.
 fn kill(
     shard: &mut Shard,
     caller: &Caller,

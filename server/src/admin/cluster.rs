@@ -59,7 +59,7 @@ pub(crate) struct ClientView<'a> {
 }
 
 impl<'a> ClientView<'a> {
-    /// The view of a client of this shard.
+    /// The cluster topology as it is reported to the client of `session`.
     pub(crate) fn of(shard: &'a Shard, session: &'a Session) -> Self {
         let local = session.profile.local.rsplit_once(':');
         let tcp = local.and_then(|(ip, port)| Some((ip, port.parse().ok().filter(|p| *p > 0)?)));
@@ -77,8 +77,8 @@ impl<'a> ClientView<'a> {
         (endpoint.0 != self.me).then(|| format!("MOVED {slot} {host}:{port}"))
     }
 
-    /// Where clients should send requests for a group: to its primary, else to a live replica, else
-    /// to this node.
+    /// Where clients should send requests for a replication group: to its primary, else to a live
+    /// replica, else to this node.
     fn endpoint(&self, group: &Group) -> Endpoint {
         let is_up = |node: &NodeId| self.cluster.nodes.get(node).is_some_and(|n| !n.is_down);
         let configuration = &group.configuration;
@@ -92,7 +92,7 @@ impl<'a> ClientView<'a> {
         self.cluster.nodes.get(&node).map(|state| &state.info)
     }
 
-    /// A node's per-core ports. They do not support TLS.
+    /// A node's `--port-per-core` ports; none for a TLS client, because they do not support TLS.
     fn core_ports<'i>(&self, info: &'i NodeInfo) -> &'i [u16] {
         if self.is_encrypted { &[] } else { &info.core_ports }
     }
@@ -118,7 +118,7 @@ impl<'a> ClientView<'a> {
         self.cluster.ranges_by(|group| Some(self.endpoint(group)))
     }
 
-    /// Every endpoint with its ranges, including those without any.
+    /// Every endpoint (node or core) with its slot ranges, including endpoints without slots.
     fn endpoints(&self) -> Vec<(Endpoint, Vec<RangeInclusive<u16>>)> {
         let mut endpoints = Vec::new();
         for (node, state) in &self.cluster.nodes {
@@ -143,6 +143,7 @@ impl<'a> ClientView<'a> {
         (self.me, (!ports.is_empty()).then_some(core as u16))
     }
 
+    /// Writes the reply to CLUSTER SLOTS.
     fn slots(&self, out: &mut Encoder<'_>) {
         let ranges = self.ranges();
         out.array(ranges.len());
@@ -160,6 +161,7 @@ impl<'a> ClientView<'a> {
         }
     }
 
+    /// Writes the reply to CLUSTER SHARDS.
     fn shards(&self, out: &mut Encoder<'_>) {
         let endpoints = self.endpoints().into_iter().filter(|(_, ranges)| !ranges.is_empty());
         let endpoints: Vec<_> = endpoints.collect();
@@ -191,6 +193,7 @@ impl<'a> ClientView<'a> {
         }
     }
 
+    /// The text of CLUSTER NODES.
     fn nodes(&self) -> String {
         let mut text = String::new();
         for (endpoint, ranges) in self.endpoints() {
@@ -215,6 +218,7 @@ impl<'a> ClientView<'a> {
         text
     }
 
+    /// The text of CLUSTER INFO.
     fn info_text(&self) -> String {
         let served =
             self.cluster.groups.iter().filter(|group| group.configuration.primary.is_some());
@@ -238,6 +242,7 @@ impl<'a> ClientView<'a> {
         fields.iter().map(|(name, value)| format!("{name}:{value}\r\n")).collect()
     }
 
+    /// Writes the reply to CLUSTER LINKS.
     fn links(&self, out: &mut Encoder<'_>) {
         let peers: Vec<_> = self.cluster.peers(self.me).filter(|peer| !peer.is_down).collect();
         out.array(peers.len());
@@ -280,8 +285,8 @@ fn id((node, core): Endpoint) -> String {
     }
 }
 
-/// The control thread's operation for a subcommand, if any. Nodes may be given by name or by their
-/// id in CLUSTER NODES.
+/// The control thread's operation for a CLUSTER subcommand, if any. Nodes may be given by name or
+/// by their id in CLUSTER NODES.
 pub(crate) fn operation_of(command: &ClusterCommand<'_>) -> Option<Operation> {
     let name = |node: &[u8]| {
         let text = String::from_utf8_lossy(node).into_owned();
@@ -311,7 +316,8 @@ pub(crate) fn observe_info(session: &mut Session, sections: Args<'_>) {
     }
 }
 
-/// Whether a client that requests the topology was configured for a cluster; see the table above.
+/// Whether a client that requests the topology was configured for Redis Cluster, rather than
+/// probing for it. The module documentation lists what each client library sends.
 fn expects_cluster(session: &mut Session) -> bool {
     let profile = &mut session.profile;
     let library = profile.lib_name.split('(').next().unwrap_or_default();
@@ -320,7 +326,7 @@ fn expects_cluster(session: &mut Session) -> bool {
     !always_probes && *profile.expects_cluster.get_or_insert(true)
 }
 
-/// Runs a subcommand that needs neither data nor the control thread.
+/// Runs a CLUSTER subcommand that needs neither data nor the control thread.
 ///
 /// # Panics
 /// If the sub-command needs a slot's data.

@@ -12,7 +12,7 @@ use velodrome_ring::cluster::Cluster;
 
 use crate::shard::Shard;
 
-/// This shard's metrics.
+/// This shard's metrics for CLUSTER STATS.
 pub(crate) fn of_shard(shard: &mut Shard) -> String {
     shard.publish();
     let node_state = &shard.node_state;

@@ -13,7 +13,7 @@ use crate::mail::remote::is_local_client;
 use crate::session::Session;
 use crate::shard::Shard;
 
-/// Runs a subcommand on the client's own shard.
+/// Runs a FUNCTION subcommand on the client's own shard.
 pub(super) fn function(shard: &mut Shard, command: &FunctionCommand<'_>, out: &mut Encoder<'_>) {
     let result = match command {
         FunctionCommand::List { pattern, with_code } => list(shard, *pattern, *with_code, out),
@@ -130,7 +130,7 @@ fn script_change_of(
     }
 }
 
-/// Validates libraries, and returns the change that loads them along with their names.
+/// Validates function libraries, and returns the change that loads them along with their names.
 fn load(
     shard: &mut Shard,
     sources: &[&[u8]],

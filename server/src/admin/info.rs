@@ -39,7 +39,7 @@ const SECTIONS: [Section; 16] = [
     ("shards", true, sections::shards),
 ];
 
-/// Writes the requested sections. `parts` contains each shard's turn times, subscriptions and
+/// INFO: writes the requested sections. `parts` contains each shard's turn times, subscriptions and
 /// errors; everything else comes from the published metrics.
 pub(crate) fn info(
     shard: &Shard,

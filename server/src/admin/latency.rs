@@ -70,8 +70,8 @@ fn names_command(name: &[u8], spec: &Spec) -> bool {
     [spec.full_name, container].iter().any(|known| known.as_bytes().eq_ignore_ascii_case(name))
 }
 
-/// Writes how many of `calls` took at most 1, 2, 4 … µs, and omits steps that add none. The timed
-/// calls are scaled up to all calls.
+/// Writes the cumulative buckets of LATENCY HISTOGRAM: how many of `calls` took at most 1, 2, 4 …
+/// µs. Omits buckets that add none. The sampled calls are scaled up to all calls.
 fn write_doubling(timed: &Buckets, calls: u64, out: &mut Encoder<'_>) {
     let (mut steps, mut timed_so_far) = (BTreeMap::new(), 0);
     for (bucket, count) in timed.0.iter().enumerate().filter(|(_, count)| **count > 0) {

@@ -19,7 +19,7 @@ use crate::shard::Shard;
 /// The version reported to clients. Some enable features based on it.
 const MEMCACHED_VERSION: &str = "1.6.45";
 
-/// Runs a command that does not involve other shards.
+/// Runs a memcached command that does not involve other shards.
 pub(crate) fn run_on_connection(
     shard: &mut Shard,
     session: &mut Session,

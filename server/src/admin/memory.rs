@@ -21,8 +21,9 @@ const RESIDENT_BYTES_EXTRA: u64 = 64 << 20;
 /// With less data than this, MEMORY DOCTOR gives no diagnosis.
 const DIAGNOSED_BYTES_MIN: u64 = 5 << 20;
 
-/// Publishes this shard's metrics and writes the reply. Every shard does so; the client gets the
-/// reply of its own shard, which is written after all others have published.
+/// Runs a MEMORY subcommand: publishes this shard's metrics and writes the reply. Every shard does
+/// so; the client gets the reply of its own shard, which is written after all others have
+/// published.
 pub(crate) fn memory(shard: &mut Shard, command: MemoryCommand<'_>, out: &mut Encoder<'_>) {
     shard.publish();
     match command {
@@ -101,7 +102,7 @@ fn stats(shard: &Shard, out: &mut Encoder<'_>) {
     out.double(process.resident_bytes as f64 / total.max(1) as f64);
 }
 
-/// Describes this shard's segments.
+/// MEMORY MAP: describes this shard's segments as JSON.
 fn map(shard: &Shard) -> String {
     let stats = shard.engine.stats();
     let segments = shard.engine.segment_map(SEGMENTS_LISTED_MAX, shard.ctx.now_ms);
@@ -122,7 +123,7 @@ fn map(shard: &Shard) -> String {
     .to_string()
 }
 
-/// Describes each problem in one line.
+/// MEMORY DOCTOR: describes each problem in one line.
 fn diagnosis(sum: &Snapshot, process: &Process, limit: u64, limit_clients: u64) -> String {
     if sum.accounted_bytes < DIAGNOSED_BYTES_MIN {
         return "This node stores too little data for a memory diagnosis.\n".into();
@@ -166,7 +167,7 @@ fn diagnosis(sum: &Snapshot, process: &Process, limit: u64, limit_clients: u64) 
     lines.iter().map(|line| format!("* {line}\n")).collect()
 }
 
-/// Describes what uses the memory.
+/// MEMORY MALLOC-STATS: describes what uses the memory.
 fn sources(sum: &Snapshot) -> String {
     format!(
         "Items are stored in segments of one reserved range per shard, large values in their own \

@@ -231,7 +231,7 @@ fn run_on_node(shard: &Shard, command: &Command<'_>, out: &mut Encoder<'_>) {
 /// The reply to SAVE and BGSAVE while a snapshot is being written.
 pub(crate) const SAVE_IN_PROGRESS: &str = "ERR Background save already in progress";
 
-/// Begins a snapshot.
+/// BGSAVE and BGREWRITEAOF, both of which start a background snapshot.
 fn save(shard: &Shard, command: &Command<'_>, out: &mut Encoder<'_>) {
     let Some(snapshots) = &shard.node_state.snapshots else {
         return out.error(if shard.config.is_clustered() {
@@ -371,7 +371,7 @@ pub(crate) fn run_on_every_shard(
     }
 }
 
-/// How the parts of all shards are combined into the reply.
+/// How the shards' partial replies to a command are combined into the client's reply.
 pub(crate) fn combine_of(command: &Command<'_>) -> Combine {
     match command {
         Command::DbSize

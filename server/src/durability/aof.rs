@@ -152,7 +152,7 @@ impl Aof {
         })
     }
 
-    /// Starts the thread, which continues at the writer's position.
+    /// Starts the AOF thread, which continues at the writer's position.
     pub(crate) fn start<D>(self: &Arc<Self>, writer: Writer<D>) -> io::Result<()>
     where
         D: Disk + Send + 'static,
@@ -167,7 +167,7 @@ impl Aof {
         Ok(())
     }
 
-    /// Stops the thread after it has written everything. Fails if changes may have been lost.
+    /// Stops the AOF thread after it has written everything. Fails if changes may have been lost.
     pub(crate) fn stop(&self) -> io::Result<()> {
         self.stopping.store(true, Ordering::SeqCst);
         self.thread.get().into_iter().for_each(Thread::unpark);
@@ -176,7 +176,8 @@ impl Aof {
         result.unwrap_or_else(|_| Err(io::Error::other("the append-only log thread panicked")))
     }
 
-    /// Takes a shard's changes and leaves an empty buffer. Returns false if the queue is full.
+    /// Queues a shard's changes for the AOF thread and leaves an empty buffer in `records`. Returns
+    /// false if the queue is full.
     pub(crate) fn submit(
         &self,
         shard: u16,
@@ -205,7 +206,7 @@ impl Aof {
         true
     }
 
-    /// Wakes the thread if it is asleep. No wake-up is lost, because the thread checks for work
+    /// Wakes the AOF thread if it is asleep. No wake-up is lost, because the thread checks for work
     /// after setting `is_asleep`.
     fn wake(&self) {
         fence(Ordering::SeqCst);
@@ -214,13 +215,13 @@ impl Aof {
         }
     }
 
-    /// Requests an fsync of everything handed over, regardless of `--appendfsync`.
+    /// Requests an fsync of all submitted changes, regardless of `--appendfsync`.
     pub(crate) fn request_sync(&self) {
         self.is_sync_requested.store(true, Ordering::SeqCst);
         self.wake();
     }
 
-    /// The last synced frame; 0 if there is none since the last gap.
+    /// The number of the last fsynced AOF frame; 0 if there is none since the last gap in the AOF.
     pub(crate) fn synced_frame(&self) -> u64 {
         self.synced_frame.load(Ordering::Acquire)
     }
@@ -231,7 +232,7 @@ impl Aof {
         self.next_frame.load(Ordering::Acquire)
     }
 
-    /// Whether changes are logged.
+    /// Whether the AOF is enabled (`appendonly yes`).
     pub(crate) fn is_on(&self) -> bool {
         self.is_on.load(Ordering::SeqCst)
     }
@@ -240,18 +241,18 @@ impl Aof {
         self.is_on.store(is_on, Ordering::SeqCst);
     }
 
-    /// Records that a shard has enabled logging at run time.
+    /// Records that a shard has applied `CONFIG SET appendonly yes`.
     pub(crate) fn record_enabled(&self) {
         self.enable_count.fetch_add(1, Ordering::SeqCst);
         self.request_sync();
     }
 
-    /// How many buffers a shard has handed over.
+    /// How many buffers of changes a shard has submitted to the AOF thread.
     pub(crate) fn submitted(&self, shard: u16) -> u64 {
         self.queues[usize::from(shard)].submitted.load(Ordering::Relaxed)
     }
 
-    /// How many of a shard's buffers have been synced.
+    /// How many of a shard's submitted buffers have been fsynced.
     pub(crate) fn durable(&self, shard: u16) -> u64 {
         self.queues[usize::from(shard)].durable.load(Ordering::Acquire)
     }
@@ -266,7 +267,8 @@ impl Aof {
         self.fsync_policy.store(fsync_policy as u8, Ordering::Relaxed);
     }
 
-    /// The current backpressure on writes.
+    /// Whether writes are admitted, delayed because the disk is too slow, or rejected because it is
+    /// full or has failed.
     pub(crate) fn backpressure(&self, now_ns: u64) -> Backpressure {
         if self.is_unwritable() {
             return Backpressure::Reject;
@@ -293,12 +295,13 @@ impl Aof {
         shards.filter_map(|shard| self.mailboxes.waker(shard)).for_each(|waker| waker.wake());
     }
 
-    /// The number of gaps so far. A snapshot that begins now covers them.
+    /// The number of gaps in the AOF so far: periods in which it was disabled or the disk may have
+    /// lost changes. A snapshot that begins now covers them.
     pub(crate) fn gaps(&self) -> u64 {
         self.gaps.load(Ordering::SeqCst)
     }
 
-    /// Whether a snapshot must replace the append-only log.
+    /// Whether the AOF is missing changes that no snapshot covers yet, so that one must replace it.
     pub(crate) fn has_gap(&self) -> bool {
         self.covered_gaps.load(Ordering::SeqCst) < self.gaps()
     }
@@ -309,12 +312,12 @@ impl Aof {
         self.enable_count.load(Ordering::SeqCst) > handled || self.has_gap()
     }
 
-    /// Records that a snapshot covers this many gaps.
+    /// Records that a snapshot has made up for the first `gaps` periods missing from the AOF.
     pub(crate) fn cover_gaps(&self, gaps: u64) {
         self.covered_gaps.store(gaps, Ordering::SeqCst);
     }
 
-    /// Bytes written since the start.
+    /// Bytes written to the AOF since the node started.
     pub(crate) fn written_bytes(&self) -> u64 {
         self.written_bytes.load(Ordering::Relaxed)
     }
@@ -390,7 +393,8 @@ impl<D: Disk> AofThread<D> {
         }
     }
 
-    /// Syncs everything and writes the end marker.
+    /// At shutdown, fsyncs the AOF and writes the end marker, with which recovery detects a lost
+    /// tail.
     pub(crate) fn end(&mut self) -> io::Result<()> {
         self.sync().map_err(into_io_error)?;
         let has_written = self.written.iter().any(|count| *count > 0);
@@ -412,8 +416,8 @@ impl<D: Disk> AofThread<D> {
         self.aof.is_asleep.store(false, Ordering::SeqCst);
     }
 
-    /// Performs one round of work. Fails if changes that were acknowledged as durable may be lost,
-    /// or if the disk fails again before a snapshot has replaced the append-only log.
+    /// Runs one iteration of the AOF thread. Fails if changes that were acknowledged as durable may
+    /// be lost, or if the disk fails again before a snapshot has replaced the AOF.
     pub(crate) fn work(&mut self, now_ns: u64) -> io::Result<NextStep> {
         match self.write(now_ns) {
             Err(error) if self.aof.fsync_policy() != FsyncPolicy::Always && !self.aof.has_gap() => {
@@ -426,8 +430,9 @@ impl<D: Disk> AofThread<D> {
         }
     }
 
-    /// Leaves a gap for the time in which logging was disabled. Once all shards are logging, a
-    /// snapshot covers it.
+    /// Handles `CONFIG SET appendonly yes`: starts a new range of frame numbers (an era) and
+    /// records a gap for the time in which the AOF was disabled. Once all shards are logging, a
+    /// snapshot covers the gap.
     fn begin_era(&mut self) {
         let (enable_count, shards) =
             (self.aof.enable_count.load(Ordering::SeqCst), self.written.len() as u64);
@@ -507,8 +512,8 @@ impl<D: Disk> AofThread<D> {
         Ok(())
     }
 
-    /// Takes the shards' buffers round-robin, so that no shard starves. Returns whether there is
-    /// enough for another frame.
+    /// Collects the shards' buffers for the next AOF frame, round-robin so that no shard starves.
+    /// Returns whether there is enough for another frame.
     fn collect_batch(&mut self) -> bool {
         let mut bytes = 0;
         self.aof.is_backlogged.store(false, Ordering::Relaxed);
@@ -596,7 +601,7 @@ impl<D: Disk> AofThread<D> {
         }
     }
 
-    /// Syncs everything and notifies the shards.
+    /// Fsyncs the AOF and publishes to each shard how many of its buffers are durable.
     fn sync(&mut self) -> Result<(), WriteError> {
         if self.writer.is_unsynced() {
             self.writer.sync()?;

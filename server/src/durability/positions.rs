@@ -21,7 +21,7 @@ pub(crate) struct LoggedPosition {
 }
 
 impl LoggedPosition {
-    /// The position, if it belongs to this cluster.
+    /// The replication position, if it was recorded in this cluster.
     pub(crate) fn within(&self, cluster: &Cluster) -> Option<Standing> {
         (self.cluster == cluster.id as u64).then_some(self.state)
     }
@@ -35,7 +35,8 @@ impl LoggedPosition {
         self.state = Standing::default();
     }
 
-    /// Appends a metadata record: group 2 │ mixed 1 │ cluster 8 │ position 8.
+    /// Appends an AOF metadata record with a group's replication position. Fields and their bytes:
+    /// group 2 │ mixed 1 │ cluster 8 │ position 8.
     pub(crate) fn push(&self, group: u16, records: &mut Vec<u8>) {
         let Self { cluster, state: Standing { position, is_mixed } } = *self;
         let mut metadata = [0; 19];

@@ -23,12 +23,12 @@ impl Records {
         }
     }
 
-    /// For appending metadata records.
+    /// The encoded AOF records, for appending metadata records.
     pub(crate) fn bytes_mut(&mut self) -> &mut Vec<u8> {
         &mut self.bytes
     }
 
-    /// Their approximate size in the frame.
+    /// The approximate size of these records in an AOF frame.
     pub(crate) fn len(&self) -> usize {
         self.bytes.len() + self.large.iter().map(|(_, write)| write.value_len()).sum::<usize>()
     }

@@ -137,7 +137,7 @@ impl Snapshots {
         })
     }
 
-    /// Starts the thread, which calls `open` to get its disk.
+    /// Starts the snapshot thread, which calls `open` to get its disk.
     pub(crate) fn start<D: Disk>(
         self: &Arc<Self>,
         open: impl FnOnce() -> D + Send + 'static,
@@ -162,8 +162,8 @@ impl Snapshots {
         Ok(())
     }
 
-    /// Stops the thread. It writes a final snapshot if SHUTDOWN or the `--save` rules require one,
-    /// or if the append-only log is incomplete. The shards must still be running.
+    /// Stops the snapshot thread. It writes a final snapshot if SHUTDOWN or the `--save` rules
+    /// require one, or if the append-only log is incomplete. The shards must still be running.
     pub(crate) fn stop(&self, host: &dyn SnapshotHost) -> Result<(), String> {
         let by_default = match self.aof() {
             Some(aof) => aof.is_incomplete(),
@@ -183,7 +183,7 @@ impl Snapshots {
         self.aof.as_ref().filter(|aof| aof.is_on())
     }
 
-    /// Whether the final snapshot is being written, during which clients can only read.
+    /// Whether the shutdown snapshot is being written, during which clients can only read.
     pub(crate) fn is_final(&self) -> bool {
         self.shutdown_mode.load(Ordering::Relaxed) == ShutdownMode::Save as u8
     }
@@ -193,7 +193,7 @@ impl Snapshots {
         host.changes().saturating_sub(self.last.changes.load(Ordering::Relaxed))
     }
 
-    /// Requests a snapshot.
+    /// Requests a background snapshot, as BGSAVE does.
     pub(crate) fn request(&self) -> Result<(), AlreadyRunning> {
         if self.is_running() || self.is_requested.swap(true, Ordering::SeqCst) {
             return Err(AlreadyRunning);
@@ -202,7 +202,7 @@ impl Snapshots {
         Ok(())
     }
 
-    /// Requests a snapshot, and a reply to `ticket` on this shard when it is done.
+    /// SAVE: requests a snapshot, and a reply to `ticket` on this shard when it is done.
     pub(crate) fn request_with_reply(
         &self,
         shard: u16,
@@ -248,7 +248,7 @@ impl Snapshots {
         !self.queues[usize::from(shard)].is_full()
     }
 
-    /// Queues a chunk of a shard's items.
+    /// Queues a chunk of a shard's items for the snapshot thread.
     pub(crate) fn submit(&self, shard: u16, chunk: ItemChunk) {
         let pushed = self.queues[usize::from(shard)].push(chunk);
         assert!(pushed.is_ok(), "the shard checked for capacity");
@@ -264,8 +264,8 @@ impl Snapshots {
         }
     }
 
-    /// Whether a snapshot should replace the append-only log, because that has grown large or has a
-    /// gap.
+    /// Whether an AOF rewrite is due: a snapshot replaces the AOF once that has grown large or is
+    /// missing changes.
     fn must_replace_aof(&self, aof_bytes: u64, growth_min: u64) -> bool {
         let Some(aof) = self.aof() else { return false };
         let grown = aof_bytes.saturating_sub(self.last.aof_bytes.load(Ordering::Relaxed));
@@ -277,7 +277,7 @@ impl Snapshots {
         shards.filter_map(|shard| self.mailboxes.waker(shard)).for_each(|waker| waker.wake());
     }
 
-    /// Reports the outcome to the waiting clients.
+    /// Records the outcome of a snapshot and replies to the clients waiting in SAVE.
     fn report_outcome(&self, outcome: Result<(), String>) {
         self.has_failed.store(outcome.is_err(), Ordering::Relaxed);
         let waiting = {
@@ -340,6 +340,8 @@ impl<D: Disk> SnapshotThread<D> {
         Self { shared, disk, next_frame, current: None }
     }
 
+    /// The snapshot thread's loop: writes a snapshot whenever one is requested or due, until the
+    /// node stops.
     fn run(
         &mut self,
         host: &dyn SnapshotHost,
@@ -412,7 +414,7 @@ impl<D: Disk> SnapshotThread<D> {
         }
     }
 
-    /// Begins a snapshot and wakes the shards to write their items. `run` must be random.
+    /// Begins a snapshot and wakes the shards to write their items. `run_id` must be random.
     pub(crate) fn begin(&mut self, run_id: u64) -> io::Result<()> {
         self.shared.is_running.store(true, Ordering::SeqCst);
         self.shared.is_requested.store(false, Ordering::SeqCst);

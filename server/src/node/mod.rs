@@ -210,8 +210,8 @@ impl Node {
         })
     }
 
-    /// Runs until a signal or a client stops the node, then drains its connections. If the node was
-    /// invited to a cluster, returns the peers to restart with.
+    /// Runs until a signal or SHUTDOWN stops the node, then drains its connections. After CLUSTER
+    /// JOIN, returns the peers to restart with.
     pub fn run(mut self) -> Result<Option<String>, Failure> {
         let (signal, invitation) = loop {
             let signal = self.signals.wait();
@@ -261,8 +261,8 @@ impl Node {
 }
 
 impl Node {
-    /// If the node is empty, stops it from accepting commands on keys and returns true. Otherwise
-    /// it continues as before.
+    /// Prepares for CLUSTER JOIN: if the node has no keys, stops it from accepting commands on keys
+    /// and returns true. Otherwise it keeps serving.
     fn close_if_empty(&self) -> bool {
         let is_closed = &self.node_state.loading.in_progress;
         is_closed.store(true, Ordering::Release);
@@ -335,6 +335,7 @@ impl control::Shards for ShardNotifier {
         self.node_state.set_unreachable(nodes);
     }
 
+    /// The time spent on each replication group, in microseconds.
     fn costs_us(&self) -> Vec<u64> {
         self.node_state.group_ns.iter().map(|ns| ns.load(Ordering::Relaxed) / 1000).collect()
     }
@@ -369,7 +370,8 @@ impl control::Shards for ShardNotifier {
     }
 }
 
-/// The memory that the node needs under this policy; `None` if all keys may be evicted.
+/// The node's unevictable and usable memory under this eviction policy, for the control thread.
+/// `None` if all keys may be evicted.
 fn memory_demand(reading: &MetricsReading, policy: Policy) -> Option<NodeMemory> {
     let sum = *reading.summed().shards.first().filter(|_| policy.can_reject_writes())?;
     let evictable = if policy == Policy::NoEviction { 0 } else { sum.expires.iter().sum() };
@@ -504,6 +506,7 @@ fn plan(config: &Config, host: &Host) -> Result<Plan, String> {
     Ok(plan)
 }
 
+/// Builds the state that all shards share, and validates the memory limit and the password rules.
 fn shard_params(
     config: Config,
     config_file: String,
@@ -612,6 +615,8 @@ fn pin(cpu: Option<usize>, thread_name: &str) {
     }
 }
 
+/// The body of a shard's thread: builds the shard, reports the outcome on `ready_tx`, and runs the
+/// event loop.
 fn run_shard(
     id: u16,
     cpu: Option<usize>,
@@ -635,6 +640,7 @@ fn run_shard(
     }
 }
 
+/// Builds a shard with its engine, I/O driver and listeners, and loads its data from disk.
 fn build(
     id: u16,
     shard_params: &ShardParams,
@@ -741,6 +747,7 @@ fn driver_config(config: &Config) -> DriverConfig {
     DriverConfig { choice, shed_reply, limits, ..DriverConfig::default() }
 }
 
+/// Writes the startup notices and the "is ready" line to the server log.
 fn announce(shard_params: &ShardParams, plan: &Plan) {
     let node_state = &shard_params.node_state;
     plan.notes.iter().for_each(|notice| tracing::info!("{notice}"));

@@ -99,7 +99,7 @@ impl Turn<Driver> {
         (node_state.is_loading() && left_ms > 0).then(|| Duration::from_millis(left_ms))
     }
 
-    /// Runs turns until the node stops.
+    /// Runs the shard's event loop until the node stops.
     pub(crate) fn run(mut self) -> io::Result<()> {
         while let Some(timeout) = self.loading_grace_left() {
             // `Node::start` wakes this thread when all shards have loaded.
@@ -177,7 +177,7 @@ impl<W: Wire> Turn<W> {
         self.mailboxes.all_drained() || self.stop_at_ns.is_some_and(|at_ns| mono_ns() >= at_ns)
     }
 
-    /// Whether there is work that needs no event to continue.
+    /// Whether work is pending, so that the event loop must not sleep.
     pub(crate) fn has_work(&self) -> bool {
         self.shard.has_work()
             || self.has_pending_maintenance
@@ -185,7 +185,7 @@ impl<W: Wire> Turn<W> {
             || self.mailboxes.has_pending(self.shard.id)
     }
 
-    /// Runs one turn within its budgets.
+    /// Runs one iteration of the event loop, within its time and output budgets.
     pub(crate) fn turn(&mut self) {
         let began_ns = self.wire.now_ns();
         if began_ns >= self.wall_due_ns {
@@ -456,7 +456,7 @@ impl<W: Wire> Turn<W> {
         });
     }
 
-    /// Does background work, and sets the timers for more of it.
+    /// Does background work such as expiry and eviction, and sets the timers for more of it.
     fn run_maintenance(&mut self) {
         self.shard.end_pause();
         let (more, next_due_ms) = self.shard.maintain(&self.wire);
@@ -488,7 +488,8 @@ impl<W: Wire> Turn<W> {
         }
     }
 
-    /// Counts the turn, and measures its group if it is complete.
+    /// Records the turn's duration. Once per series of turns it also reads the thread's CPU time
+    /// for the latency metrics.
     fn end_turn(&mut self) {
         self.shard.metrics.turns += 1;
         let began_ns = std::mem::replace(&mut self.ended_ns, self.wire.now_ns());
@@ -515,7 +516,8 @@ impl Default for Spin {
 }
 
 impl Spin {
-    /// Whether to poll again instead of sleeping.
+    /// Whether to keep busy-polling for other shards' replies instead of sleeping. A spin that
+    /// times out halves the length of the next.
     pub(crate) fn should_continue(&mut self, now_ns: u64) -> bool {
         let should_continue =
             now_ns < *self.until_ns.get_or_insert(now_ns.saturating_add(self.us * 1000));
@@ -526,7 +528,7 @@ impl Spin {
         should_continue
     }
 
-    /// Ends a spin because a message batch has arrived.
+    /// Ends the busy-polling because a message batch has arrived, and lengthens the next spin.
     pub(crate) fn record_arrival(&mut self) {
         if self.until_ns.take().is_some() {
             self.us = (self.us + 1).min(SPIN_US_MAX);

@@ -43,12 +43,13 @@ impl Default for Names {
 }
 
 impl Events {
-    /// Whether no events are pending.
+    /// Whether no keyspace notifications are pending.
     pub(crate) fn is_empty(&self) -> bool {
         self.pending.is_empty()
     }
 
-    /// Names the events of a command that is about to run. Most are named like the command.
+    /// Selects the keyspace notification names for a command that is about to run. Most are named
+    /// like the command.
     pub(crate) fn begin(&mut self, spec: &'static Spec, command: Option<&Command<'_>>) {
         let (written, removed) = match spec.name {
             "incr" | "decr" | "decrby" => ("incrby", "del"),
@@ -136,7 +137,7 @@ impl Events {
         }
     }
 
-    /// Queues an event, if its class is enabled.
+    /// Queues a keyspace notification, if `notify-keyspace-events` enables its class.
     pub(crate) fn add(&mut self, db: u8, name: &'static str, key: &[u8]) {
         if !name.is_empty() && self.classes.has(class_of(name)) {
             self.pending.push(Event { db, name, key: key.into() });

@@ -37,7 +37,7 @@ impl Topics {
         self.0.each_ref().map(HashSet::len)
     }
 
-    /// Whether a user has permission for all of them.
+    /// Whether a user's ACL rules allow all of these subscriptions.
     pub(crate) fn are_allowed(&self, user: &User) -> bool {
         let pattern = Topic::Pattern as usize;
         let mut topics = self.0.iter().enumerate();

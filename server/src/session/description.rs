@@ -10,7 +10,7 @@ use crate::session::Session;
 /// Unread output that CLIENT LIST shows as `obl`; `omem` is the rest.
 const FIRST_OUTPUT_BYTES: usize = 16 << 10;
 
-/// Appends a session's line, including the line feed.
+/// Appends a session's line in CLIENT LIST and CLIENT INFO, including the line feed.
 pub(crate) fn write_line(text: &mut String, session: &Session, core: u16, now_ms: u64) {
     let (profile, activity) = (&session.profile, &session.profile.activity);
     let age_s = now_ms.saturating_sub(profile.connected_ms) / 1000;
@@ -81,12 +81,13 @@ pub(crate) fn user_of(session: &Session) -> &str {
     session.user.as_ref().map_or("", |user| &user.name)
 }
 
-/// The id of the REDIRECT target; 0 for none, -1 without CLIENT TRACKING.
+/// The `redir` field of CLIENT LIST: the client id of the REDIRECT target; 0 for none, -1 without
+/// CLIENT TRACKING.
 pub(crate) fn redirect(session: &Session) -> i64 {
     session.tracking.as_ref().map_or(-1, |tracking| tracking.redirect.unwrap_or(0) as i64)
 }
 
-/// Redis's letters for a client's state; `N` if none applies.
+/// The `flags` field of CLIENT LIST: Redis's letters for a client's state; `N` if none applies.
 fn flags(session: &Session) -> String {
     let tracking = session.tracking.as_deref();
     let letters = [

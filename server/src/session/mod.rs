@@ -48,7 +48,7 @@ pub(crate) enum ReplyMode {
 }
 
 impl ReplyMode {
-    /// The mode after the current command.
+    /// The CLIENT REPLY mode after the current command.
     pub(crate) fn after_command(self) -> Self {
         match self {
             Self::SkipNext => Self::Skipping,
@@ -91,31 +91,31 @@ pub(crate) struct MultiQueue {
 }
 
 impl MultiQueue {
-    /// Records that a command touches a slot.
+    /// Records that a command queued by MULTI touches a slot.
     pub(crate) fn touch(&mut self, slot: u16) {
         if self.slots.last() != Some(&slot) {
             self.slots.push(slot);
         }
     }
 
-    /// The slots that the commands touch.
+    /// The slots that the commands queued by MULTI touch.
     pub(crate) fn slots(&self) -> impl Iterator<Item = u16> {
         self.slots.iter().copied()
     }
 
-    /// The arguments of each command.
+    /// The arguments of each command queued by MULTI.
     pub(crate) fn requests(&self) -> impl Iterator<Item = Args<'_>> {
         self.commands.iter().map(|range| self.args.get(*range))
     }
 
-    /// The queue's memory usage.
+    /// The MULTI queue's memory usage.
     pub(crate) fn memory_bytes(&self) -> usize {
         self.args.memory_bytes()
             + self.commands.capacity() * size_of::<ArgumentRange>()
             + self.slots.capacity() * size_of::<u16>()
     }
 
-    /// Empties the queue for another transaction, and keeps its memory.
+    /// Empties the MULTI queue for another transaction, and keeps its memory.
     pub(crate) fn clear(&mut self) {
         let Self { mut args, mut commands, mut slots, .. } = std::mem::take(self);
         args.clear(usize::MAX);
@@ -315,7 +315,8 @@ impl Session {
         user.rate.is_some() || self.profile.throttle.is_some()
     }
 
-    /// Whether a request may run without further checks. Callers test `is_unrestricted` first.
+    /// Whether a request may run at once: ACL rules allow it and no rate limit applies. Callers
+    /// test `is_unrestricted` first.
     #[inline(never)]
     pub(crate) fn may_run(&self, spec: Option<&'static Spec>, args: Args<'_>) -> bool {
         let (Some(user), Some(spec)) = (&self.user, spec) else { return false };
@@ -343,7 +344,7 @@ impl Session {
         }
     }
 
-    /// Whether its next command must wait.
+    /// Whether the connection's next command must wait.
     pub(crate) fn is_stalled(&self) -> bool {
         self.in_multi_shard_command
             || self.output_stalled

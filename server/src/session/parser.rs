@@ -29,7 +29,7 @@ impl Parser {
         }
     }
 
-    /// The state carried from one request to the next. RESP has none.
+    /// The memcached parser state carried from one request to the next. RESP has none.
     #[inline]
     pub(crate) fn framing(&self) -> Framing {
         match self {
@@ -38,7 +38,8 @@ impl Parser {
         }
     }
 
-    /// Rewinds to the end of an earlier request.
+    /// Resets the parser to its state at the end of an earlier request, so that what follows can be
+    /// parsed again.
     pub(crate) fn restart(&mut self, framing: Framing) {
         *self = match self {
             Self::Resp(_) => Self::default(),

@@ -30,7 +30,8 @@ pub(crate) struct ReadyReply {
 }
 
 impl ReadyReply {
-    /// Appends encoded bytes and the large value that belongs into them, if any.
+    /// Appends encoded reply bytes and the large value, if any, that is sent within them without
+    /// copying.
     pub(crate) fn extend(&mut self, bytes: &[u8], tail: Option<ZeroCopyValue>) {
         self.bytes.extend_from_slice(bytes);
         self.values.extend(tail.map(|tail| (self.bytes.len(), tail)));
@@ -75,7 +76,7 @@ pub(crate) struct ReplyQueue {
 }
 
 impl ReplyQueue {
-    /// Whether the next reply can be sent directly.
+    /// Whether no reply is queued or outstanding, so that the next can be sent directly.
     #[inline]
     pub(crate) fn is_empty(&self) -> bool {
         self.entries.is_empty()
@@ -89,7 +90,8 @@ impl ReplyQueue {
         self.ready_bytes
     }
 
-    /// Reserves an entry for a later reply from shard `from`, and returns its index.
+    /// Reserves a position in the reply order for a later reply from shard `from`, and returns its
+    /// index.
     pub(crate) fn reserve(&mut self, silent: bool, from: u16, writes: bool) -> u32 {
         let index = self.front.wrapping_add(self.entries.len() as u32);
         self.entries.push_back(Entry::Waiting { silent, from, writes });
@@ -117,7 +119,8 @@ impl ReplyQueue {
         any
     }
 
-    /// The buffer for a reply that is ready but must wait; call `push` after writing to it.
+    /// The buffer for a reply that is ready but must wait for earlier ones; call `push` after
+    /// writing to it.
     #[inline]
     pub(crate) fn buffer(&mut self) -> &mut Vec<u8> {
         &mut self.shared
@@ -132,8 +135,8 @@ impl ReplyQueue {
         self.entries.push_back(Entry::Buffered { len, tail });
     }
 
-    /// Fills a reserved entry, and returns whether replies can now be sent. Ignores an entry that
-    /// no longer exists.
+    /// Stores a reply in its reserved entry, and returns whether replies can now be sent. Ignores
+    /// an entry that no longer exists.
     pub(crate) fn fill(&mut self, index: u32, mut ready: ReadyReply) -> bool {
         let at = index.wrapping_sub(self.front) as usize;
         let Some(entry @ Entry::Waiting { .. }) = self.entries.get_mut(at) else { return false };

@@ -125,7 +125,7 @@ impl TurnBudget {
         self.produced_bytes > 0 || recently
     }
 
-    /// From an earlier time to the start of this turn.
+    /// Nanoseconds from `then_ns` to the start of this turn.
     fn since(&self, then_ns: u64) -> u64 {
         self.began_ns.saturating_sub(then_ns)
     }
@@ -180,7 +180,7 @@ impl TurnBudget {
         self.produced_bytes += bytes;
     }
 
-    /// Sets how much a turn may produce.
+    /// Sets the output budget: how many reply bytes one turn may produce.
     pub(crate) fn set_produced_max(&mut self, bytes: usize) {
         self.produced_bytes_max = bytes;
     }
@@ -197,12 +197,14 @@ impl TurnBudget {
         self.output_exhausted() || self.slice_expired
     }
 
-    /// Starts a run of one connection's requests, which may produce `bytes_max`.
+    /// Starts executing one connection's pipelined requests, which may produce `bytes_max` of
+    /// replies.
     pub(crate) fn begin_run(&mut self, bytes_max: usize) {
         self.run_ends_bytes = (self.produced_bytes + bytes_max).min(self.produced_bytes_max);
     }
 
-    /// Whether the current connection has used up its share, or the turn its budget.
+    /// Whether the current connection has used up its share of reply bytes, or the time slice has
+    /// expired.
     #[inline]
     pub(crate) fn run_exhausted(&self) -> bool {
         self.produced_bytes >= self.run_ends_bytes || self.slice_expired
@@ -230,7 +232,8 @@ impl TurnBudget {
         self.mean_reply_bytes
     }
 
-    /// How many requests to other shards may be in flight.
+    /// The flow-control window: how many requests to other shards may be in flight, given the mean
+    /// reply size.
     #[inline]
     pub(crate) fn window(&self) -> usize {
         (REPLY_BYTES_IN_FLIGHT_MAX.min(2 * self.produced_bytes_max) / self.mean_reply_bytes.max(1))

@@ -58,9 +58,9 @@ pub(crate) struct Allowance {
 }
 
 impl Allowance {
-    /// How many request bytes this client may have buffered. A blocked client is read from as long
-    /// as there is memory: its EOF comes after everything it has sent, and must be seen before it
-    /// is given an element.
+    /// How many request bytes this client may have buffered. A client blocked in BLPOP or the like
+    /// is read from as long as there is memory: its EOF comes after everything it has sent, and
+    /// must be seen before an element is popped for it.
     pub(crate) fn input_bytes_max(&self, session: &Session) -> usize {
         let is_parked = session.blocked.as_ref().is_some_and(|blocked| blocked.is_parked);
         if is_parked && !self.is_tight { self.unsent_bytes } else { self.unparsed_bytes }

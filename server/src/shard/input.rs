@@ -82,7 +82,7 @@ struct PreparedRequest<'a> {
 }
 
 impl<'a> PreparedRequest<'a> {
-    /// The hashed key, if this shard owns it.
+    /// The request's key with its hash, if this shard owns the key.
     fn hashed_key(&self) -> Option<&Key<'a>> {
         self.key.as_ref().and_then(|located| located.local_key.as_ref())
     }
@@ -107,7 +107,8 @@ pub(crate) fn recycle_vec<Old, New>(mut list: Vec<Old>) -> Vec<New> {
     list.into_iter().map(|_| unreachable!("the list is empty")).collect()
 }
 
-/// Whether a batch is full. Requests that a turn has no time for are parsed again in the next.
+/// Whether a batch of parsed requests is full. Requests that a turn has no time for are parsed
+/// again in the next.
 #[inline]
 fn is_full(requests: &[ParsedRequest], requests_max: usize) -> bool {
     requests.len() == requests_max
@@ -591,7 +592,8 @@ impl Input {
         }
     }
 
-    /// Skips bytes without a request. They count as done with the request before them.
+    /// Skips input bytes that contain no request. They count as executed once the preceding request
+    /// is.
     fn skip(&mut self, index: usize, len: usize, framing: Framing, requests: &mut [ParsedRequest]) {
         self.parsed_len += len;
         match requests.last_mut() {

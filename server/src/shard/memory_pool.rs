@@ -69,7 +69,8 @@ impl UnassignedBytes {
         Self::bytes_of(self.0.load(Ordering::Relaxed), generation).unwrap_or(0)
     }
 
-    /// Takes up to `bytes_max`, and returns how much it took.
+    /// Takes up to `bytes_max` of unassigned memory, and returns how much it took: nothing if the
+    /// node's limit has changed since `generation`.
     pub(super) fn take(&self, generation: u16, bytes_max: u64) -> u64 {
         let generation_bits = u64::from(generation) << BYTES_BITS;
         let rest = |word| {
@@ -80,14 +81,14 @@ impl UnassignedBytes {
         taken.map_or(0, |word| (word & BYTES_MASK).min(bytes_max))
     }
 
-    /// Returns false if the node's limit has changed.
+    /// Adds unassigned memory. Returns false if the node's limit has changed since `generation`.
     pub(super) fn add(&self, generation: u16, bytes: u64) -> bool {
         let more = |word| Self::bytes_of(word, generation).map(|_| word + bytes);
         self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).is_ok()
     }
 
-    /// Rescales for a new limit. Only the first shard to see the limit does so, because that
-    /// advances the generation.
+    /// Rescales the unassigned memory for a new `maxmemory`. Only the first shard to see the limit
+    /// does so, because that advances the generation.
     pub(super) fn scale(&self, generation: u16, scale: &Scale) {
         let next = u64::from(generation.wrapping_add(1)) << BYTES_BITS;
         let scaled = |word| Some(next | scale.apply(Self::bytes_of(word, generation)?));
@@ -106,8 +107,9 @@ impl Pool {
         ((word >> BYTES_BITS) as u16).checked_sub(1)
     }
 
-    /// Starts a request, unless another shard has one. That request is displaced if it has received
-    /// nothing for a while, or if its shard could evict its own items and this one cannot.
+    /// Starts a shard's request for memory, unless another shard has one. That request is displaced
+    /// if it has received nothing for a while, or if its shard could evict its own items and this
+    /// one cannot.
     pub(super) fn begin_request(
         &self,
         shard: u16,
@@ -140,13 +142,14 @@ impl Pool {
         let _ = self.request.fetch_update(Ordering::Relaxed, Ordering::Relaxed, ended);
     }
 
-    /// What the requester would evict next.
+    /// The eviction score and idle time of what the shard requesting memory would evict next.
     pub(super) fn estimate(&self) -> EvictionEstimate {
         let word = self.estimate.load(Ordering::Relaxed);
         EvictionEstimate { score: (word >> BYTES_BITS) as u16, idle_ms: word & BYTES_MASK }
     }
 
-    /// Promises up to `bytes_max` of the outstanding request, and returns the amount promised.
+    /// Commits a donor shard to up to `bytes_max` of the outstanding memory request, and returns
+    /// the amount.
     pub(super) fn promise(&self, requester: u16, bytes_max: u64) -> u64 {
         let requested_bytes =
             |word| (Self::requester_of(word) == Some(requester)).then_some(word & BYTES_MASK);
@@ -171,13 +174,14 @@ impl Scale {
         Self { min, from: above_min(from), to: above_min(to) }
     }
 
-    /// Scales an amount that includes no minimum, such as quota in transit.
+    /// Scales an amount by the ratio of the new limit to the old. The amount must not include a
+    /// shard's minimum; quota in transit between shards does not.
     pub(crate) fn apply(&self, amount: u64) -> u64 {
         let scaled = u128::from(amount) * u128::from(self.to) / u128::from(self.from.max(1));
         scaled as u64
     }
 
-    /// Scales a shard's quota.
+    /// Scales a shard's quota to the node's new limit. The per-shard minimum is not scaled.
     pub(super) fn quota(&self, quota: u64) -> u64 {
         self.min + self.apply(quota.saturating_sub(self.min))
     }
@@ -198,13 +202,13 @@ impl PoolHandle {
         Self { pool, generation: 0, fair_share_bytes }
     }
 
-    /// The smallest amount that moves at a time.
+    /// The smallest amount of memory that moves between shards at a time.
     #[inline]
     pub(super) fn step_bytes(&self) -> u64 {
         (self.fair_share_bytes / STEP_SHARE).max(STEP_BYTES_MIN)
     }
 
-    /// The quota that a shard always keeps.
+    /// The memory quota that a shard always keeps.
     pub(super) fn min_bytes(&self) -> u64 {
         MEMORY_BYTES_MIN.max(2 * self.step_bytes())
     }
@@ -227,7 +231,7 @@ impl PoolHandle {
         self.pool.spare.add(self.generation, bytes)
     }
 
-    /// Applies a change of the node's limit.
+    /// Rescales the pool after a change of the node's memory limit.
     pub(crate) fn scale(&mut self, scale: &Scale, fair_share_bytes: u64) {
         self.pool.spare.scale(self.generation, scale);
         self.pool.granted.scale(self.generation, scale);

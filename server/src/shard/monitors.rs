@@ -138,14 +138,14 @@ impl Shard {
     }
 }
 
-/// Writes `+1700000000.123000 [0 127.0.0.1:50000]`.
+/// Writes the start of a MONITOR line: `+1700000000.123000 [0 127.0.0.1:50000]`.
 fn begin_line(lines: &mut String, wall_ms: u64, db: u8, client: &str) {
     let (s, ms) = (wall_ms / 1000, wall_ms % 1000);
     // Writing to a string cannot fail.
     let _ = write!(lines, "+{s}.{ms:03}000 [{db} {client}]");
 }
 
-/// Appends a pseudo-command with the number of dropped commands, if there are any.
+/// Appends a MONITOR line with the number of dropped commands, if there are any.
 fn append_dropped_notice(lines: &mut String, dropped: &mut usize, wall_ms: u64) {
     if *dropped > 0 {
         begin_line(lines, wall_ms, 0, "0.0.0.0:0");

@@ -308,7 +308,7 @@ impl NodeState {
         self.monitors_total.load(Ordering::Relaxed) > 0
     }
 
-    /// Allocates the next slow log entry id. Ids increase across all shards.
+    /// Allocates the next SLOWLOG entry id. Ids increase across all shards.
     pub(crate) fn next_slow_id(&self) -> u64 {
         self.slow_ids.fetch_add(1, Ordering::Relaxed)
     }

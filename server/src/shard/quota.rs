@@ -32,7 +32,7 @@ pub(crate) struct NodeLimits {
 }
 
 impl NodeLimits {
-    /// The limits at the node's start.
+    /// The node's memory and item limits at startup.
     pub(crate) fn of(node_state: &NodeState, config: &Config) -> Self {
         Self::new(node_state.memory_bytes_max.load(Ordering::Relaxed), config.max_items)
     }
@@ -41,12 +41,14 @@ impl NodeLimits {
         Self { memory_bytes, items, item_generation: 0, item_changes: VecDeque::new() }
     }
 
-    /// Whether a quota derives from a limit that this shard has not seen yet.
+    /// Whether an item quota from another shard derives from a `--max-items` value that this shard
+    /// has not seen yet.
     fn is_behind(&self, quota: Quota) -> bool {
         quota.generation.wrapping_sub(self.item_generation).cast_signed() > 0
     }
 
-    /// Converts a quota in transit to a number of items under the current limit.
+    /// Converts an item quota sent by another shard to a number of items under the current
+    /// `--max-items`; 0 if it is too many changes old.
     fn rescale(&self, quota: Quota) -> u64 {
         let behind = self.item_generation.wrapping_sub(quota.generation) as usize;
         if behind > self.item_changes.len() {

@@ -48,7 +48,7 @@ impl ScriptSources {
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Removes all scripts, on every shard.
+    /// SCRIPT FLUSH: removes all scripts, on every shard.
     pub(crate) fn flush(&self) {
         *self.table() = SourceTable::default();
         self.flushes.fetch_add(1, Ordering::Relaxed);
@@ -164,7 +164,7 @@ impl Scripts {
         self.multi_shard_runs.insert(sha1.clone(), MULTI_SHARD_RUNS);
     }
 
-    /// The script of EVAL.
+    /// Looks up the script for EVAL by its source, compiling and caching it if it is new.
     pub(crate) fn by_source(
         &mut self,
         source: &[u8],
@@ -179,7 +179,7 @@ impl Scripts {
         Ok(script)
     }
 
-    /// The script of EVALSHA.
+    /// Looks up the script for EVALSHA by its SHA-1.
     pub(crate) fn by_sha1(
         &mut self,
         sha1: &[u8],
@@ -193,7 +193,7 @@ impl Scripts {
         machine.load(&source)
     }
 
-    /// The function of FCALL.
+    /// Looks up the function for FCALL by its name.
     pub(crate) fn by_name(
         &mut self,
         name: &[u8],

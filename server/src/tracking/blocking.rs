@@ -76,7 +76,8 @@ impl BlockedClients {
         !self.touched.is_empty() || !self.newly_blocked.is_empty() || self.is_all_touched
     }
 
-    /// Takes the pending checks.
+    /// Takes the pending checks of whether blocked clients (BLPOP, XREAD and the like) can be
+    /// served.
     pub(crate) fn take_checks(&mut self) -> Vec<WakeCheck> {
         let mut checks = Vec::new();
         for client in std::mem::take(&mut self.newly_blocked) {
@@ -109,8 +110,8 @@ impl BlockedClients {
         }
     }
 
-    /// Removes a client. Its keys are checked again, because the element that it was woken for may
-    /// still be there.
+    /// Unregisters a blocked client. Its keys are checked again, because the element that it was
+    /// woken for may still be there.
     pub(crate) fn forget(&mut self, client: WaiterId) {
         for db_key in self.clients.remove(&client).unwrap_or_default() {
             if let Some(waiters) = self.keys.get_mut(&db_key) {
@@ -124,14 +125,14 @@ impl BlockedClients {
         }
     }
 
-    /// Removes all clients of these shards.
+    /// Unregisters all blocked clients of these shards.
     pub(crate) fn forget_shards(&mut self, shards: &Range<u16>) {
         let lost = self.clients.keys().filter(|(shard, _)| shards.contains(shard));
         // Sorted, to keep the simulation deterministic.
         lost.copied().collect::<BTreeSet<_>>().into_iter().for_each(|client| self.forget(client));
     }
 
-    /// Records that a key was changed or removed.
+    /// Records that a key was changed or removed, so that the clients blocked on it are checked.
     pub(crate) fn changed(&mut self, db: u8, key: &[u8]) {
         let db_key = (db, key.into());
         if self.keys.contains_key(&db_key) {

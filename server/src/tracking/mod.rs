@@ -69,7 +69,7 @@ pub(crate) struct Tracking {
 }
 
 impl Tracking {
-    /// Whether the next read is tracked.
+    /// Whether the keys of the client's next read are tracked for client-side caching.
     pub(crate) fn tracks_reads(&self) -> bool {
         !self.broadcast && if self.opt_in { self.caching } else { !self.caching }
     }
@@ -128,7 +128,8 @@ const NOT_OPT_IN: &str =
 const NOT_OPT_OUT: &str =
     "ERR CLIENT CACHING NO is only valid when tracking is enabled in OPTOUT mode.";
 
-/// The error for invalid options, if any. The checks are in the same order as in Redis.
+/// The error for invalid CLIENT TRACKING options, if any. The checks are in the same order as in
+/// Redis.
 pub(crate) fn validate_options(
     before: Option<&Tracking>,
     options: &TrackingOptions<'_>,
@@ -175,7 +176,7 @@ pub(crate) fn validate_options(
     None
 }
 
-/// CLIENT CACHING
+/// CLIENT CACHING YES|NO: opts the next command in or out of tracking.
 pub(crate) fn choose_caching(
     tracking: Option<&mut Tracking>,
     yes: Option<bool>,

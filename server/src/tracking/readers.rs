@@ -71,22 +71,24 @@ impl Readers {
         self.all_invalid || !self.invalidations.is_empty()
     }
 
-    /// Approximate memory of the table.
+    /// Approximate memory usage of the CLIENT TRACKING table.
     pub(crate) fn memory_bytes(&self) -> usize {
         self.bytes
     }
 
-    /// How many keys have readers.
+    /// How many keys are tracked for client-side caching.
     pub(crate) fn len(&self) -> usize {
         self.keys.len()
     }
 
-    /// Sets the client running the current command, if it set NOLOOP.
+    /// Sets the client running the current command, if it enabled CLIENT TRACKING with NOLOOP and
+    /// so gets no invalidations for its own writes.
     pub(crate) fn set_writer(&mut self, writer: Option<Reader>) {
         self.writer = writer;
     }
 
-    /// Records a read. If the table is full, another key is evicted and invalidated.
+    /// Records that a CLIENT TRACKING client has read a key. If the tracking table is full, another
+    /// key is evicted from it and invalidated.
     pub(crate) fn record_read(&mut self, key: &[u8], reader: Reader, max: ReaderLimits) {
         self.shards.insert(reader.shard);
         match self.keys.get_mut(key) {
@@ -107,7 +109,7 @@ impl Readers {
         }
     }
 
-    /// Removes a changed key and queues its invalidations.
+    /// Removes a changed key from the tracking table and queues its invalidation messages.
     pub(crate) fn changed(&mut self, effect: &Effect<'_>) {
         let (key, writer) = match effect.change {
             Change::Written { key, .. }
@@ -177,7 +179,7 @@ impl Readers {
         self.prefixes.insert(shard, prefixes).is_none()
     }
 
-    /// Schedules the removal of a disconnected client.
+    /// Schedules the removal of a disconnected client from the tracking table.
     pub(crate) fn forget(&mut self, reader: Reader) {
         if self.shards.contains(&reader.shard) {
             self.newly_disconnected.insert(reader);

@@ -169,8 +169,8 @@ pub fn recover<D: Disk>(disk: &D, on_chunk: &mut ChunkSink<'_>) -> io::Result<Re
     Ok(recovered)
 }
 
-/// Reads the end marker of a clean shutdown, in which `first` is the frame that would have
-/// followed.
+/// Reads the AOF end marker of a clean shutdown, if there is one. Its `first_frame` is the frame
+/// that would have followed.
 fn read_end<D: Disk>(disk: &D, names: &[String]) -> io::Result<Option<FileHeader>> {
     if !names.iter().any(|name| name == END) {
         return Ok(None);
@@ -205,7 +205,8 @@ fn read_snapshot<D: Disk>(
     }
 }
 
-/// Removes invalid and obsolete data, so that the append-only log can continue.
+/// After recovery, removes invalid and obsolete data from the disk, so that the append-only log can
+/// continue.
 pub fn clean<D: Disk>(disk: &D, recovered: &Recovered) -> io::Result<()> {
     // Files from enabling the append-only log, whose first snapshot was never finished.
     let is_later = |first: u64| first / FRAMES_PER_ERA > recovered.next / FRAMES_PER_ERA;
@@ -324,7 +325,7 @@ impl<'a, D: Disk> Reader<'a, D> {
         }
     }
 
-    /// Skips to the next readable frame, unless that is after `last`.
+    /// Skips corrupt bytes up to the next readable frame, unless that is after `last`.
     fn skip_damage(&mut self, run_id: u64, last: u64, next: &mut u64) -> io::Result<bool> {
         let found = aof::find(run_id, *next + 1..=last, &self.rest()?);
         if let Some((at, number)) = found {

@@ -54,7 +54,7 @@ struct OpenFile<F> {
 }
 
 impl<D: Disk> Writer<D> {
-    /// Continues the append-only log at frame `next`, in a new file. `run` must be random.
+    /// Continues the append-only log at `next_frame`, in a new file. `run_id` must be random.
     pub fn new(disk: D, run_id: u64, next_frame: u64, file_bytes_max: u64) -> Self {
         let frame = Vec::new();
         Self {
@@ -74,7 +74,7 @@ impl<D: Disk> Writer<D> {
         self.next_frame
     }
 
-    /// The last synced frame; 0 if there is none since the last gap.
+    /// The number of the last fsynced frame; 0 if there is none since the last gap in the AOF.
     pub fn synced(&self) -> u64 {
         if self.synced < self.first_frame { 0 } else { self.synced }
     }
@@ -126,7 +126,8 @@ impl<D: Disk> Writer<D> {
         (self.file, self.synced, self.first_frame) = (None, self.next_frame - 1, self.next_frame);
     }
 
-    /// Continues after a period in which changes were not logged.
+    /// Continues after a period in which the AOF was disabled: starts a new file and skips to the
+    /// next range of frame numbers (era), so that the gap is detectable.
     pub fn begin_era(&mut self) {
         self.next_frame = (self.next_frame / FRAMES_PER_ERA + 1) * FRAMES_PER_ERA;
         self.start_new_file();
