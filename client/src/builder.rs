@@ -11,6 +11,7 @@ pub(crate) struct Settings {
     pub(crate) load_timeout: Duration,
     pub(crate) connections: usize,
     pub(crate) near_bytes: usize,
+    /// `None` stores values unencrypted.
     pub(crate) keys: Option<EncryptionKeys>,
     #[cfg(feature = "tls")]
     pub(crate) certificates: Option<redis::TlsCertificates>,

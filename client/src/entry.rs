@@ -86,10 +86,12 @@ impl Entry {
         self.shared()?.ok_or_else(missing)
     }
 
+    /// How long the entry stays fresh after Unix time `wall_ms`; zero once it is stale.
     pub(crate) fn remaining(&self, wall_ms: u64) -> Duration {
         Duration::from_millis(self.fresh_until_ms.saturating_sub(wall_ms))
     }
 
+    /// Encodes the entry for storage under the cache key `key`, encrypted if `keys` is given.
     pub(crate) fn encode(&self, key: &str, keys: Option<&EncryptionKeys>) -> Vec<u8> {
         let value = self.value.as_deref();
         let kind = if value.is_some() { VALUE } else { MISSING };

@@ -18,6 +18,7 @@ struct Item {
 }
 
 impl Memory {
+    /// Emulates `GET`, `SET` (with `NX`, `GET`, `PX`, `IFDEQ`), `DEL` and `DELEX`.
     pub(crate) fn run(&self, command: &Cmd) -> Value {
         let words: Vec<&[u8]> = command
             .args_iter()

@@ -111,6 +111,7 @@ impl NearCache {
 }
 
 impl Entries {
+    /// Inserts or replaces an entry, then evicts in LRU order until the near cache fits its limit.
     fn put(&mut self, key: &str, state: EntryState) {
         self.bytes += entry_bytes(key, &state);
         if let Some((key, old)) = self.by_key.push(key.to_owned(), state) {

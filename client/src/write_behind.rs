@@ -154,6 +154,7 @@ impl<T: Clone> Queue<T> {
     }
 }
 
+/// Converts a panic in a task that writes to the source into an error.
 pub(crate) fn panicked(_: tokio::task::JoinError) -> Result<(), Error> {
     Err(Error::source("the writer has panicked"))
 }

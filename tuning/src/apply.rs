@@ -39,6 +39,7 @@ fn outcome(setting: &Setting, done: Disposition) -> Outcome {
     Outcome::new(&setting.path, setting.found.clone(), &setting.wanted, done)
 }
 
+/// Saves the previous values to the undo record at `state`, then changes each setting with `write`.
 fn set(
     tree: &Tree,
     state: &Path,
@@ -105,6 +106,7 @@ mod tests {
         ("sys/devices/system/cpu/cpu0/cpufreq/scaling_governor", "powersave", "performance"),
     ];
 
+    /// A temporary root with fake `/proc` and `/sys` files for `SETTINGS`.
     fn fake() -> tempfile::TempDir {
         let root = tempfile::tempdir().expect("a temporary directory");
         for (path, found, _) in SETTINGS {

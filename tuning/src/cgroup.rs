@@ -85,10 +85,12 @@ impl Cgroup {
         }
     }
 
+    /// Lowers the CPU quota (in thousandths of a CPU) to `milli`, if that is tighter.
     fn bound_quota(&mut self, milli: Option<u64>) {
         self.cpu_quota_milli = min_limit(self.cpu_quota_milli, milli);
     }
 
+    /// Lowers the memory limit to `bytes`, if that is tighter.
     fn bound_memory(&mut self, bytes: Option<u64>) {
         // Version 1 writes "no limit" as the largest number of whole pages.
         let bytes = bytes.filter(|&bytes| bytes < 1 << 62);
@@ -108,12 +110,14 @@ fn min_limit(current: Option<u64>, found: Option<u64>) -> Option<u64> {
     current.into_iter().chain(found).min()
 }
 
-/// `max 100000` is no quota, and `150000 100000` is one and a half CPUs.
+/// Parses cgroup v2's `cpu.max` into thousandths of a CPU: `150000 100000` is 1500, and `max
+/// 100000` is no quota.
 fn quota_v2(text: &str) -> Option<u64> {
     let (quota, period) = text.split_once(' ')?;
     milli(quota.parse().ok()?, period.parse().ok()?)
 }
 
+/// Converts a CFS quota and period to thousandths of a CPU.
 fn milli(quota_us: u64, period_us: u64) -> Option<u64> {
     quota_us.checked_mul(1000)?.checked_div(period_us)
 }

@@ -141,6 +141,7 @@ impl fmt::Display for CpuSet {
     }
 }
 
+/// Parses one CPU number. `element` is the list element to quote in an error.
 fn number(text: &str, element: &str) -> Result<usize, CpuSetError> {
     let text = text.trim();
     if text.is_empty() || !text.bytes().all(|byte| byte.is_ascii_digit()) {
@@ -171,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn masks() {
+    fn hex_masks_round_trip() {
         for (list, mask, shown) in [
             ("0", "1", "00000001"),
             ("0-3", "f", "f"),

@@ -120,7 +120,7 @@ impl Assessment {
         self
     }
 
-    /// Replaces the commands that follow from the settings.
+    /// Sets the suggested fix, instead of the commands derived from the settings.
     pub(crate) fn fix(mut self, fix: impl Into<String>) -> Assessment {
         self.fix = Some(fix.into());
         self
@@ -131,6 +131,7 @@ impl Assessment {
         self
     }
 
+    /// Adds a line for the `[Service]` section of the generated systemd unit.
     pub(crate) fn unit(mut self, line: impl Into<String>) -> Assessment {
         self.unit.push(line.into());
         self

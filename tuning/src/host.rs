@@ -92,7 +92,7 @@ impl fmt::Display for Host {
     }
 }
 
-/// `MemTotal` is in units of 1024 bytes.
+/// The host's RAM, from `MemTotal` in `/proc/meminfo` (in KiB there).
 fn memory_bytes(tree: &Tree) -> Option<u64> {
     let total = field(tree, "proc/meminfo", "MemTotal:")?;
     total.strip_suffix("kB")?.trim().parse::<u64>().ok()?.checked_mul(1024)

@@ -66,13 +66,13 @@ impl Kernel {
     }
 }
 
-/// `6.18.44-generic` is (6, 18); `5.15+` is (5, 15).
+/// Parses the major and minor version of a kernel release: `6.18.44-generic` is (6, 18).
 fn version(release: &str) -> Option<(u32, u32)> {
     let mut numbers = release.split(|letter: char| !letter.is_ascii_digit());
     Some((numbers.next()?.parse().ok()?, numbers.next()?.parse().ok()?))
 }
 
-/// The file lists all choices, with the current one in brackets.
+/// Reads the transparent huge page mode. The file lists all modes, the current one in brackets.
 fn huge_pages(tree: &Tree) -> Option<HugePages> {
     let choices = tree.read("sys/kernel/mm/transparent_hugepage/enabled")?;
     match choices.split_once('[')?.1.split_once(']')?.0 {

@@ -155,6 +155,7 @@ fn default_count(pool: &[usize], cores_given: bool, host: &Host, notes: &mut Vec
     count
 }
 
+/// Returns the configured shard count, adding a note if it exceeds the CPUs or the cgroup quota.
 fn explicit_count(count: usize, pool: &[usize], host: &Host, notes: &mut Vec<String>) -> usize {
     notes.push(format!("shards: {count}, as configured; CPUs available: {}", pool.len()));
     if count > pool.len() {
@@ -168,6 +169,7 @@ fn explicit_count(count: usize, pool: &[usize], host: &Host, notes: &mut Vec<Str
     count
 }
 
+/// Adds a note for the server log if shards share a physical core (SMT siblings).
 fn note_siblings(host: &Host, shard_cpus: &[usize], notes: &mut Vec<String>) {
     let cpus: CpuSet = shard_cpus.iter().copied().collect();
     let cores: BTreeSet<usize> =

@@ -39,6 +39,7 @@ fn heading(area: &str, colour: bool) -> String {
     format!("{line}\n")
 }
 
+/// The status column for a verdict, optionally in ANSI colour.
 fn mark(verdict: Verdict, colour: bool) -> String {
     let (word, code) = match verdict {
         Verdict::Good => ("ok", 32),

@@ -65,7 +65,7 @@ impl Topology {
     }
 }
 
-/// Reads `/sys`, or else `/proc/cpuinfo`. If both are missing, there is only CPU 0.
+/// The online CPUs, from `/sys` or else `/proc/cpuinfo`. If both are missing, only CPU 0.
 fn online(tree: &Tree) -> CpuSet {
     let listed = list(tree, "sys/devices/system/cpu/online");
     let counted = || {
@@ -79,6 +79,7 @@ fn online(tree: &Tree) -> CpuSet {
     listed.or_else(counted).unwrap_or_else(|| [0].into_iter().collect())
 }
 
+/// The physical core of CPU `id`, identified by its lowest-numbered SMT sibling.
 fn core_of(tree: &Tree, id: usize) -> usize {
     let dir = format!("sys/devices/system/cpu/cpu{id}/topology");
     let siblings = list(tree, &format!("{dir}/core_cpus_list"))
@@ -86,6 +87,7 @@ fn core_of(tree: &Tree, id: usize) -> usize {
     siblings.and_then(|cpus| cpus.iter().next()).unwrap_or(id)
 }
 
+/// The online NUMA nodes, each with its CPUs.
 fn nodes(tree: &Tree) -> Vec<(usize, CpuSet)> {
     let online = list(tree, "sys/devices/system/node/online").unwrap_or_default();
     let cpus = |node| list(tree, &format!("sys/devices/system/node/node{node}/cpulist"));

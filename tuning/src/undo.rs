@@ -37,6 +37,8 @@ pub fn undo(root: &Path, state: &Path, dry_run: bool) -> Result<Vec<Outcome>, St
     Ok(outcomes)
 }
 
+/// Decides whether a changed kernel setting can be restored, given its current value `found`.
+/// `stale` means that the host has rebooted since the change.
 fn disposition(change: &Change, found: Option<&str>, stale: bool) -> Disposition {
     let Some(found) = found else {
         return Disposition::Left("no longer exists on this host".to_owned());

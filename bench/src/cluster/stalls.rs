@@ -90,7 +90,7 @@ fn await_node_count(member: &Server, nodes: usize) -> Result<()> {
     }
 }
 
-/// Writes continuously until `change` returns.
+/// Writes continuously while `change` runs, and returns the p99 write stall in milliseconds.
 fn stall_during(nodes: &[Server], change: impl FnOnce() -> Result<()>) -> Result<f64> {
     let is_done = AtomicBool::new(false);
     std::thread::scope(|scope| {

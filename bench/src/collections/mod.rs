@@ -154,6 +154,7 @@ impl Collections {
         Ok(())
     }
 
+    /// Runs `command` with redis-benchmark and returns the server's CPU nanoseconds per request.
     fn measure(&self, server: &Server, command: &str) -> Result<f64> {
         let flags = self.flags(command, self.pipeline, self.requests);
         let result = measure_costs(server, self.cores.load_core, self.requests, &flags);

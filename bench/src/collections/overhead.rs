@@ -35,6 +35,8 @@ pub(super) fn table(peer: &str, start: impl Fn() -> Result<[Server; 2]>) -> Resu
     Ok(table)
 }
 
+/// Adds `ELEMENTS` elements over `keys` collections with `command`, and returns the growth of
+/// `used_memory` per element, minus the payload.
 fn overhead_bytes(server: &Server, command: &str, keys: u64) -> Result<f64> {
     let before = used_bytes(server)?;
     let mut stream = BufReader::new(TcpStream::connect(server.address())?);

@@ -104,6 +104,8 @@ impl DensityCase {
         Ok(())
     }
 
+    /// Returns the RSS overhead per item in bytes: after filling the engine, and after replacing
+    /// every item `turnovers` times.
     fn measure(&self) -> Result<(f64, f64)> {
         let resident = || resident_bytes(std::process::id()).context("cannot read /proc");
         let before = resident()?;

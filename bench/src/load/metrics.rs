@@ -56,7 +56,7 @@ fn histogram() -> Histogram<u64> {
 }
 
 impl Tally {
-    /// Counts one reply.
+    /// Counts one reply and records its latency in the command's histogram.
     #[inline]
     pub(super) fn record(&mut self, command: Command, latency_ns: u64) {
         self.completed += 1;

@@ -114,6 +114,7 @@ impl<'a> Requests<'a> {
         if is_correct { Verdict::Correct } else { Verdict::Wrong }
     }
 
+    /// Verifies an MGET reply for the consecutive keys that start at key number `first`.
     fn verify_values(&mut self, first: u64, values: &[Option<&[u8]>]) -> Verdict {
         for (number, value) in self.workload.multi_keys(first).zip(values) {
             let is_expected = |value| self.workload.is_value(number, value, &mut self.value);

@@ -56,8 +56,8 @@ struct TimeSeries {
 }
 
 impl TimeSeries {
-    /// Adds one thread's counts for one second. Each thread reports its seconds in order, so they
-    /// are also completed in order.
+    /// Merges one thread's counts for one second. Returns `true` once every thread has reported
+    /// that second. Threads report in order, so seconds also complete in order.
     fn add(&mut self, second: usize, tally: &Tally, threads: usize, pid: Option<u32>) -> bool {
         let index = second - self.series.len();
         self.pending.resize(self.pending.len().max(index + 1), Default::default());

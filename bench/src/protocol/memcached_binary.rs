@@ -41,6 +41,7 @@ pub(super) fn encode(request: &Request<'_>, out: &mut Vec<u8>) {
     }
 }
 
+/// Appends one memcached binary request: the 24-byte header, extras, key and value.
 fn frame(out: &mut Vec<u8>, opcode: u8, extras: &[u8], key: &[u8], value: &[u8]) {
     let key_len = u16::try_from(key.len()).expect("keys are short");
     let body_len = u32::try_from(extras.len() + key.len() + value.len()).expect("a bounded value");

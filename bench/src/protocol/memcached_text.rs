@@ -120,6 +120,7 @@ fn values(bytes: &[u8], command: Command) -> Result<Reply<'_>, InvalidReply> {
     Ok(Reply::KeyedValues(found))
 }
 
+/// Parses a one-line memcached reply, such as `STORED`, `NOT_FOUND` or a counter's value.
 fn word(text: &[u8]) -> Reply<'_> {
     match text {
         b"STORED" => Reply::Done,

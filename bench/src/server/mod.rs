@@ -66,7 +66,8 @@ impl Kind {
         if self == Kind::Memcached { Protocol::MemcachedText } else { Protocol::Resp }
     }
 
-    /// The flags for one thread, or one shard, per core.
+    /// The command line that runs this server on loopback without persistence. Velodrome gets one
+    /// shard per core; the others get one thread.
     fn flags(self, protocol: Protocol, port: u16, cores: &str) -> String {
         let shards = cores.split(',').count();
         match self {
@@ -184,6 +185,7 @@ impl Server {
         Ok(server)
     }
 
+    /// Waits until the server accepts connections. If it exits or times out, fails with its output.
     fn wait(&mut self) -> Result<()> {
         let deadline = Instant::now() + START_WAIT_MAX;
         while TcpStream::connect(self.address).is_err() {
@@ -223,7 +225,7 @@ impl Drop for Server {
     }
 }
 
-/// The kernel chooses a free port, which is released again at once.
+/// A free loopback address: binds port 0 and releases the port at once.
 fn free_address() -> Result<SocketAddr> {
     Ok(TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?)
 }

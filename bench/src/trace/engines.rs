@@ -74,6 +74,7 @@ impl<'a> Engines<'a> {
         false
     }
 
+    /// Each engine's estimated hit-ratio curves.
     pub(super) fn estimates(&mut self) -> impl Iterator<Item = HitRatioCurves> {
         self.engines.iter_mut().map(Engine::hit_ratio_curves)
     }

@@ -96,6 +96,7 @@ impl Trace {
     }
 }
 
+/// Opens a trace file, decompressing xz, zstd or gzip according to its magic bytes.
 fn open(path: &Path) -> Result<Box<dyn BufRead>> {
     let mut file = BufReader::new(File::open(path)?);
     Ok(match file.fill_buf()? {

@@ -179,7 +179,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn policies() {
+    fn eviction_policies_parse_by_our_name_or_the_redis_name() {
         for text in ["lru", "LRU", "allkeys-lru", " lru "] {
             assert_eq!(policy(text), Ok(Policy::Lru));
         }

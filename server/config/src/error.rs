@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn distances() {
+    fn distance_is_the_levenshtein_distance() {
         for (a, b, expected) in
             [("", "", 0), ("a", "", 1), ("kitten", "sitting", 3), ("shards", "shard", 1)]
         {

@@ -79,6 +79,7 @@ const RELEASE_RECOMMENDED: (u32, u32) = (6, 12);
 /// Since this release, there is a setting that disables io_uring.
 const RELEASE_WITH_IO_URING_SYSCTL: (u32, u32) = (6, 6);
 
+/// Checks that the kernel is recent enough for the io_uring features that shards use.
 fn release(context: &Context) -> Assessment {
     let kernel = &context.host.kernel;
     let (Some(version), Some(release)) = (kernel.version, kernel.release.clone()) else {
@@ -114,6 +115,7 @@ fn io_uring_disabled(context: &Context) -> Assessment {
     assessment.setting(setting)
 }
 
+/// Reports whether setting up an io_uring succeeded.
 fn probe(context: &Context) -> Assessment {
     match &context.io_uring {
         IoUring::Works => Assessment::good("works"),
@@ -126,6 +128,7 @@ fn probe(context: &Context) -> Assessment {
     }
 }
 
+/// Checks whether a seccomp filter may be blocking io_uring.
 fn seccomp(context: &Context) -> Assessment {
     let fix = "docker run --security-opt seccomp=PROFILE.json IMAGE";
     match (context.status("Seccomp"), &context.io_uring) {
@@ -147,6 +150,7 @@ const MEMLOCK_MIN: u64 = 64 << 20;
 /// Since this release, rings no longer count against the limit.
 const RELEASE_WITHOUT_RING_MEMLOCK: (u32, u32) = (5, 12);
 
+/// Checks `RLIMIT_MEMLOCK`, against which io_uring's registered buffers count.
 fn memlock(context: &Context) -> Assessment {
     let kernel = &context.host.kernel;
     let Some(Limit { hard, .. }) = kernel.memlock_bytes else { return Assessment::unknown() };
@@ -165,6 +169,7 @@ fn memlock(context: &Context) -> Assessment {
         .fix("ulimit -l unlimited   # as root; in a unit: LimitMEMLOCK=infinity")
 }
 
+/// Checks that `RLIMIT_NOFILE` allows the default `--maxclients`.
 fn nofile(context: &Context) -> Assessment {
     let Some(Limit { soft, hard }) = context.host.kernel.nofile else {
         return Assessment::unknown();
@@ -180,6 +185,7 @@ fn nofile(context: &Context) -> Assessment {
 /// Below this limit, a node has no memory left for data.
 const MEMORY_MIN_BYTES: u64 = 128 << 20;
 
+/// Checks for a cgroup CPU quota, which throttles shards; recommends a cpuset instead.
 fn quota(context: &Context) -> Assessment {
     let Some(milli) = context.host.cgroup.cpu_quota_milli else { return Assessment::good("none") };
     let cpus = context.host.allowed();
@@ -192,6 +198,7 @@ fn quota(context: &Context) -> Assessment {
     ))
 }
 
+/// Checks that the cgroup's memory limit leaves memory for data.
 fn memory(context: &Context) -> Assessment {
     let Some(bytes) = context.host.cgroup.memory_bytes_max else { return Assessment::good("none") };
     let default = memory_default(&context.host) >> 20;

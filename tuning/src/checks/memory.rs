@@ -67,14 +67,17 @@ const ENABLED_PATH: &str = "sys/kernel/mm/transparent_hugepage/enabled";
 const DEFRAG_PATH: &str = "sys/kernel/mm/transparent_hugepage/defrag";
 const POOL_PATH: &str = "proc/sys/vm/nr_hugepages";
 
+/// Checks that transparent huge pages (THP) are in `madvise` mode.
 fn enabled(context: &Context) -> Assessment {
     choice(context, ENABLED_PATH, |found| found == "madvise")
 }
 
+/// Checks that THP defragmentation is not `always`, which stalls page faults.
 fn defrag(context: &Context) -> Assessment {
     choice(context, DEFRAG_PATH, |found| found != "always")
 }
 
+/// Checks the THP mode in the file at `path` with `is_good`, and recommends `madvise` otherwise.
 fn choice(context: &Context, path: &'static str, is_good: impl FnOnce(&str) -> bool) -> Assessment {
     let setting = context.setting(path, "madvise");
     match setting.found.clone() {
@@ -87,6 +90,7 @@ fn choice(context: &Context, path: &'static str, is_good: impl FnOnce(&str) -> b
     }
 }
 
+/// Checks that no memory is reserved for the hugetlb pool (`vm.nr_hugepages`).
 fn pool(context: &Context) -> Assessment {
     context.number(POOL_PATH, |pages| pages == 0, 0, Assessment::advice)
 }
@@ -133,6 +137,7 @@ fn swappiness(context: &Context) -> Assessment {
 /// Higher than the Linux default.
 const MAPPINGS_MIN: u64 = 1 << 20;
 
+/// Checks that `vm.max_map_count` is high enough for large values, which each need a mapping.
 fn mappings(context: &Context) -> Assessment {
     let setting = context.setting("proc/sys/vm/max_map_count", &MAPPINGS_MIN.to_string());
     match context.host.kernel.max_map_count {
@@ -154,6 +159,7 @@ fn overcommit(context: &Context) -> Assessment {
 
 const RECLAIM_PATH: &str = "proc/sys/vm/zone_reclaim_mode";
 
+/// Checks that `vm.zone_reclaim_mode` is off on a host with several NUMA nodes.
 fn reclaim(context: &Context) -> Assessment {
     if context.host.topology.node_count() == 1 {
         return Assessment::good("single NUMA node");
