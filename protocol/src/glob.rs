@@ -106,6 +106,7 @@ fn match_class(pattern: &[u8], byte: u8, ignore_case: bool) -> (bool, usize) {
     (found != negated, at)
 }
 
+/// Folds `byte` to lower case if case is ignored.
 fn fold(byte: u8, ignore_case: bool) -> u8 {
     if ignore_case { byte.to_ascii_lowercase() } else { byte }
 }

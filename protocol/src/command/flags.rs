@@ -79,7 +79,7 @@ impl Flags {
     /// The empty set.
     pub const NONE: Self = Self(0);
 
-    /// The union of both sets.
+    /// The union of both sets of command flags.
     #[must_use]
     pub const fn and(self, other: Self) -> Self {
         Self(self.0 | other.0)

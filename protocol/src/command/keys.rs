@@ -168,6 +168,7 @@ pub fn is_pattern(flags: &[&str]) -> bool {
     flags.contains(&"incomplete") && flags.contains(&"access")
 }
 
+/// The argument indices of the keys that one key specification finds in `request`.
 fn indices_of<'a>(
     keys: &KeySpec,
     request: Args<'a>,
@@ -282,7 +283,7 @@ mod tests {
     use crate::resp::Span;
 
     #[test]
-    fn pairs_and_keys() {
+    fn keys_and_values_are_found_in_every_argument_layout() {
         let spans = [0, 1, 2, 3].map(|start| Span::of_request(start, 1));
         let args = Args::new(b"abcd", &spans);
         let keys = Keys::plain(args);

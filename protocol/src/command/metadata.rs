@@ -66,6 +66,7 @@ pub fn encode(out: &mut Encoder<'_>, command: CommandCommand<'_>) -> Result<(), 
     Ok(())
 }
 
+/// Encodes the reply to COMMAND INFO. No names means all commands.
 fn encode_infos(out: &mut Encoder<'_>, names: Option<Args<'_>>) {
     let Some(names) = names.filter(|names| !names.is_empty()) else {
         out.array(COMMANDS.len());
@@ -184,6 +185,7 @@ fn encode_keyword_search(
     encode_typed(out, "range", &[("lastkey", last), ("keystep", 1), ("limit", limit)]);
 }
 
+/// Encodes the `{type, spec}` map of a key specification's `begin_search` or `find_keys`.
 fn encode_typed(out: &mut Encoder<'_>, kind: &str, numbers: &[(&str, i64)]) {
     out.map(2);
     out.bulk_str("type");
@@ -196,6 +198,7 @@ fn encode_typed(out: &mut Encoder<'_>, kind: &str, numbers: &[(&str, i64)]) {
     }
 }
 
+/// Encodes the reply to COMMAND DOCS. No names means all commands.
 fn encode_all_docs(out: &mut Encoder<'_>, names: Args<'_>) {
     if names.is_empty() {
         out.map(COMMANDS.len());
@@ -284,6 +287,7 @@ fn encode_arg(out: &mut Encoder<'_>, arg: &Arg) {
     }
 }
 
+/// Encodes the reply to COMMAND LIST.
 fn encode_list(out: &mut Encoder<'_>, filter: CommandFilter<'_>) {
     let passes = |spec: &&Spec| match filter {
         CommandFilter::All => true,

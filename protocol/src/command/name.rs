@@ -14,7 +14,8 @@ pub(super) const EMPTY_NAME: u64 = 0;
 /// The ASCII lower-case bit in each of eight bytes.
 const LOWERCASE_BITS: u64 = u64::from_ne_bytes([0x20; 8]);
 
-/// Encodes a name, ignoring case.
+/// Encodes a command name as a `u64` for table lookup, ignoring case. Names longer than eight bytes
+/// may collide.
 #[inline]
 pub(super) const fn encode(name: &[u8]) -> u64 {
     let len = name.len();
@@ -88,7 +89,7 @@ mod tests {
 
     /// Replacing any byte, other than by changing its case, makes the lookup fail.
     #[test]
-    fn every_byte_counts() {
+    fn lookup_depends_on_every_byte_of_the_name() {
         for len in 1..=12 {
             let name = &b"incrbyfloats"[..len];
             for at in 0..len {

@@ -91,6 +91,7 @@ impl Spec {
             .subcommands(subcommands)
     }
 
+    /// Sets the `since` version and the summary for COMMAND DOCS.
     pub(super) const fn doc(mut self, since: &'static str, summary: &'static str) -> Self {
         self.since = since;
         self.summary = summary;
@@ -413,6 +414,7 @@ impl Arg {
         Self::of(name, "block", args)
     }
 
+    /// Sets the keyword that precedes this argument, such as `COUNT`.
     pub(super) const fn after(mut self, token: &'static str) -> Self {
         self.token = Some(token);
         self

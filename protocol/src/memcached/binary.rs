@@ -241,6 +241,7 @@ fn encode_header(
     out.extend_from_slice(key);
 }
 
+/// Encodes the memcached binary reply to a successful request. Quiet writes get none.
 #[inline]
 pub(super) fn encode_success(
     request: &KeyRequest<'_>,
@@ -271,6 +272,7 @@ pub(super) fn encode_success(
     }
 }
 
+/// Encodes the memcached binary reply to a miss or a failed condition. Quiet gets get none.
 #[inline]
 pub(super) fn encode_failure(
     request: &KeyRequest<'_>,

@@ -180,6 +180,8 @@ pub(super) fn decode<'a>(
     Ok(KeyRequest { key, operation, style })
 }
 
+/// Encodes the memcached meta reply to a successful request (`HD`, `VA` or `ME`), with the
+/// requested flags.
 pub(super) fn encode_success(
     request: &KeyRequest<'_>,
     item: &ItemInfo,
@@ -247,6 +249,7 @@ pub(super) fn encode_success(
     }
 }
 
+/// Encodes the memcached meta reply to a miss or a failed condition: `EN`, `NF`, `NS` or `EX`.
 pub(super) fn encode_failure(request: &KeyRequest<'_>, failure: Failure, out: &mut Vec<u8>) {
     let ReplyStyle::Meta { flags, quiet, .. } = request.style else { return };
     out.extend_from_slice(match (failure, request.operation) {

@@ -365,7 +365,8 @@ impl Words {
         self.get(line, self.count.saturating_sub(1))
     }
 
-    /// Pushes the internal command for a line without a data block.
+    /// Appends to `args` the internal command (`mcget`, `mcdelete`, …) for a memcached request line
+    /// without a data block.
     fn push_to(&self, args: &mut ArgBuf, line: &[u8]) {
         let name = match self.get(line, 0) {
             _ if self.count < 2 => None,
@@ -391,7 +392,8 @@ impl Words {
         self.spans[..self.count.max(1)].iter().for_each(|span| push(args, *span));
     }
 
-    /// Pushes the key, base64-decoded if the `b` flag is present.
+    /// Appends the key of a memcached request line to `args`, base64-decoded if the meta flag `b`
+    /// is present.
     fn push_key_to(&self, args: &mut ArgBuf, line: &[u8]) {
         let is_meta = self.spans[0].1 == 2;
         let encoded = is_meta && (2..self.count).any(|at| self.get(line, at) == b"b");

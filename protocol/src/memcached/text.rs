@@ -41,7 +41,7 @@ pub(super) fn decode<'a>(
     Ok(KeyRequest { key, operation, style })
 }
 
-/// `<verb> <flags> <expiry> <length> [<cas>] [noreply]`
+/// Decodes a memcached storage command: `<verb> <flags> <expiry> <length> [<cas>] [noreply]`.
 fn store<'a>(verb: &[u8], value: &'a [u8], words: Args<'a>) -> Result<Operation<'a>, CommandError> {
     let malformed = || CommandError::Static(MALFORMED);
     let word = |at| words.try_get(at).unwrap_or_default();
@@ -76,6 +76,7 @@ fn delete(words: Args<'_>) -> Result<Operation<'_>, CommandError> {
     }
 }
 
+/// Decodes memcached's `incr` and `decr`.
 fn count(decrement: bool, delta: &[u8]) -> Result<Operation<'_>, CommandError> {
     let invalid = CommandError::Static("CLIENT_ERROR invalid numeric delta argument");
     let delta = number(delta).ok_or(invalid)?;

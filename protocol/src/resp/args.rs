@@ -258,7 +258,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn views() {
+    fn args_can_be_indexed_sliced_and_compared() {
         let bytes = b"abcdef";
         let spans = [Span::of_request(0, 1), Span::of_request(1, 2), Span::of_request(3, 0)];
         let args = Args::new(bytes, &spans);

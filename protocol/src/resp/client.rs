@@ -218,6 +218,7 @@ impl ReplyParser {
         Ok(())
     }
 
+    /// Parses the RESP line at `pos` without consuming it. `None` if it is incomplete.
     fn token(&mut self, bytes: &[u8]) -> Result<Option<Token>, ProtocolError> {
         let from = self.pos.max(self.scanned);
         let Some(rest) = bytes.get(from..) else { return Ok(None) };
@@ -318,6 +319,7 @@ fn nan(text: &[u8]) -> Result<i64, ProtocolError> {
     if matches!(text, b"nan" | b"-nan") { Ok(0) } else { Err(ProtocolError::InvalidReply) }
 }
 
+/// Parses the length of a RESP string or aggregate, where -1 means null.
 fn length(text: &[u8], len_max: usize) -> Result<i64, ProtocolError> {
     match parse_i64(text) {
         Some(len) if (-1..=len_max as i64).contains(&len) => Ok(len),

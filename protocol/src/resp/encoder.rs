@@ -312,7 +312,8 @@ impl<'a> Encoder<'a> {
         self.array(if are_pairs && !self.is_resp3() { 2 * len } else { len });
     }
 
-    /// Begins an element of [`Encoder::pairs`].
+    /// Begins an element of [`Encoder::pairs`], such as a member with its score: only RESP3 nests a
+    /// pair in its own array.
     pub fn pair(&mut self, is_pair: bool) {
         if is_pair && self.is_resp3() {
             self.array(2);
@@ -441,7 +442,7 @@ mod tests {
     }
 
     #[test]
-    fn tokens() {
+    fn every_reply_type_is_encoded_in_resp2_and_resp3() {
         check(Reply::Simple("OK"), "+OK\r\n", "+OK\r\n");
         check(Reply::Error("ERR a\r\nb"), "-ERR a  b\r\n", "-ERR a  b\r\n");
         check(Reply::Integer(i64::MIN), ":-9223372036854775808\r\n", ":-9223372036854775808\r\n");
@@ -461,7 +462,7 @@ mod tests {
     }
 
     #[test]
-    fn doubles() {
+    fn doubles_are_formatted_as_in_redis() {
         let cases = [
             (1.0, "1"),
             (-0.5, "-0.5"),

@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn words() {
+    fn inline_lines_are_split_and_unescaped() {
         check("", &[]);
         check("  \t ", &[]);
         check("PING", &["PING"]);
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn unbalanced() {
+    fn unbalanced_quotes_are_rejected() {
         for line in [r#"""#, "'", r#""a"#, r#""a"b"#, "'a'b", r#""a\"#, r#""a\""#, r#""a"'b'"#] {
             assert_eq!(split(line.as_bytes(), &mut ArgBuf::new()), Err(Unbalanced), "{line}");
         }

@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn integers() {
+    fn integers_are_parsed_as_strictly_as_in_redis() {
         let cases: &[(&str, Option<i64>)] = &[
             ("0", Some(0)),
             ("7", Some(7)),
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn floats() {
+    fn floats_reject_nan_whitespace_and_overflow() {
         assert_eq!(parse_f64(b"1.5"), Some(1.5));
         assert_eq!(parse_f64(b"-3e2"), Some(-300.0));
         assert_eq!(parse_f64(b"inf"), Some(f64::INFINITY));

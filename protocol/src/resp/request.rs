@@ -337,7 +337,8 @@ fn short_request(bytes: &[u8], spans: &mut Vec<Span>, limits: &RequestLimits) ->
     consumed
 }
 
-/// Fills in the span of every argument and returns the request's length.
+/// Fills in the span of every bulk string after a 4-byte `*N\r\n` header, and returns the request's
+/// length. `None` sends the request to the slow path.
 #[inline]
 fn arguments(bytes: &[u8], spans: &mut [Span], limits: &RequestLimits) -> Option<usize> {
     let mut pos = 4;
@@ -413,7 +414,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command() {
+    fn a_multibulk_request_is_parsed_up_to_its_end() {
         let (parsed, args) = parse(b"*2\r\n$3\r\nGET\r\n$1\r\nk\r\n*1", &RequestLimits::default());
         assert_eq!(parsed, Parsed::Command { consumed: 20 });
         assert_eq!(args, [&b"GET"[..], b"k"]);
@@ -440,7 +441,7 @@ mod tests {
     }
 
     #[test]
-    fn protocol_errors() {
+    fn malformed_requests_get_the_protocol_errors_of_redis() {
         let limits = RequestLimits::default();
         let long = |start: &str| [start.as_bytes(), &[b'1'; 65 * 1024]].concat();
         let cases: &[(&[u8], &str)] = &[

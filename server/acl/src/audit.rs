@@ -71,7 +71,7 @@ impl DenialLog {
         self.entries = VecDeque::new();
     }
 
-    /// Writes the latest entries, each preceded by its node-wide sequence number.
+    /// Encodes this shard's latest ACL LOG entries, each preceded by its node-wide sequence number.
     pub fn write(&self, count_max: u64, ctx: &ExecContext, out: &mut Encoder<'_>) {
         let count = self.entries.len().min(usize::try_from(count_max).unwrap_or(usize::MAX));
         out.array(count);
@@ -102,8 +102,8 @@ impl DenialLog {
         }
     }
 
-    /// Adds a denial. `sequence` is its node-wide sequence number; `client` describes the
-    /// connection.
+    /// Records a denial for ACL LOG, coalescing it with a recent identical one. `sequence` is its
+    /// node-wide sequence number; `client` describes the connection.
     pub fn add(&mut self, denial: &Denial<'_>, sequence: u64, client: String, now_ms: u64) {
         let Denial { reason, context, object, user, .. } = *denial;
         let object = &object[..object.len().min(OBJECT_BYTES_MAX)];
@@ -134,7 +134,8 @@ impl DenialLog {
         });
     }
 
-    /// Whether the rate limit allows another event in this second.
+    /// Counts a denial, and returns whether the per-second limit allows writing it to the server
+    /// log.
     pub fn may_report(&mut self, now_ms: u64) -> bool {
         let now_s = now_ms / 1000;
         if self.events.0 != now_s {

@@ -19,7 +19,7 @@ pub struct RateLimit {
 }
 
 impl RateLimit {
-    /// `None` for 0, which means no limit.
+    /// A limit of `per_s` requests per second. `None` for 0, which means no limit.
     pub fn new(per_s: u32) -> Option<RateLimit> {
         Some(RateLimit { per_s: NonZeroU32::new(per_s)?, theoretical_arrival_ns: Arc::default() })
     }

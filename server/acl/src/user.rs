@@ -161,6 +161,7 @@ impl User {
         Ok(())
     }
 
+    /// Applies one ACL SETUSER rule, such as `on`, `>password` or `~pattern`.
     fn apply_rule(&mut self, rule: &str) -> Result<(), &'static str> {
         const SYNTAX: &str = "Syntax error";
         let lower = rule.to_ascii_lowercase();
@@ -238,6 +239,7 @@ impl User {
         Ok(())
     }
 
+    /// Applies a `~pattern`, `%R~pattern` or `%W~pattern` ACL rule.
     fn add_keys(&mut self, pattern: &str, reads: bool, writes: bool) -> Result<(), &'static str> {
         let added = KeyPattern { pattern: pattern.to_owned(), reads, writes };
         if self.allows_all_keys() && !added.is_all() {
@@ -258,6 +260,7 @@ impl User {
         Ok(())
     }
 
+    /// Applies an `&pattern` ACL rule.
     fn add_channels(&mut self, pattern: &str) -> Result<(), &'static str> {
         if pattern == ALL {
             self.channels = vec![ALL.to_owned()];
@@ -272,6 +275,7 @@ impl User {
         Ok(())
     }
 
+    /// Applies a `db=0,1` ACL rule. `None` if a number is invalid.
     fn add_databases(&mut self, numbers: &str) -> Option<()> {
         let numbers: Result<Vec<u16>, _> = numbers.split(',').map(str::parse).collect();
         let databases = self.databases.get_or_insert_default();
@@ -361,7 +365,7 @@ impl User {
         self.commands.allows(spec)
     }
 
-    /// Like `may_call`, by the command's full name.
+    /// Whether the user may run the command with this full name, such as `config|get`.
     pub fn may_run(&self, command: &str) -> bool {
         find_full(command.as_bytes()).is_some_and(|spec| self.may_call(spec))
     }
@@ -479,6 +483,7 @@ impl Commands {
         *word = if is_allowed { *word | bit } else { *word & !bit };
     }
 
+    /// Applies an ACL command rule, such as `+get` or `-@dangerous`.
     fn apply_rule(&mut self, rule: &str) -> Result<(), &'static str> {
         let rule = rule.to_ascii_lowercase();
         let (is_allowed, name) = (rule.starts_with('+'), &rule[1..]);

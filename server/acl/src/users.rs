@@ -330,7 +330,7 @@ impl LatestUsers {
         write_file().map_err(|error| format!("{}: {error}", path.display()))
     }
 
-    /// CONFIG SET requirepass.
+    /// Sets the default user's password, for CONFIG SET requirepass.
     pub fn set_password(&self, password: Option<&str>) {
         let mut latest = self.lock();
         let mut users = Users::clone(&latest);
@@ -355,11 +355,12 @@ impl LatestUsers {
         }
     }
 
-    /// The next node-wide sequence number for a denial.
+    /// The next node-wide sequence number for an ACL LOG entry.
     pub fn next_denial_sequence(&self) -> u64 {
         self.denials.fetch_add(1, Ordering::Relaxed)
     }
 
+    /// Publishes `users` as the next version, which each shard picks up on its next turn.
     fn put(&self, latest: &mut Arc<Users>, mut users: Users) {
         users.version = latest.version + 1;
         self.version.store(users.version, Ordering::Release);
@@ -381,7 +382,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_change_changes_nothing() {
+    fn a_failed_acl_edit_leaves_the_users_unchanged() {
         let latest = LatestUsers::default();
         let seen = latest.get();
         latest.edit(&set("ann", "on >pw +get")).unwrap();

@@ -2,6 +2,7 @@
 
 use crate::lua::{Context, Error, GLOBALS, Guard, RegistryKey, Result, Stack, Value};
 
+/// Installs the sandbox's replacements and guards in Lua's base and coroutine libraries.
 pub(crate) fn install(lua: &mut Stack<'_>) {
     lua.set_functions(GLOBALS, &[("pcall", pcall), ("xpcall", xpcall), ("loadstring", loadstring)]);
     guard(lua, GLOBALS, &["rawset", "setmetatable"], ensure_writable);
@@ -52,8 +53,8 @@ fn pcall(lua: &mut Stack<'_>) -> Result<i32> {
     Ok(lua.top())
 }
 
-/// Runs the handler after the stack has unwound. Lua's own `xpcall` would run it inside the hook
-/// that cancels a script, where it could not be interrupted.
+/// Lua's `xpcall`, except that the handler runs after the stack has unwound. The built-in would run
+/// it inside the hook that cancels a script, where it could not be interrupted.
 fn xpcall(lua: &mut Stack<'_>) -> Result<i32> {
     if lua.top() < 2 {
         return Err(Error::argument(2, "value expected"));
@@ -90,6 +91,7 @@ fn call_with_status(lua: &mut Stack<'_>) -> Result<bool> {
     Ok(is_ok)
 }
 
+/// Lua's `loadstring`, restricted to source text and the sandbox's globals.
 fn loadstring(lua: &mut Stack<'_>) -> Result<i32> {
     let source = lua.bytes_argument(1)?;
     let name = lua.optional(2, Stack::bytes_argument)?.unwrap_or(source);
@@ -103,6 +105,7 @@ fn loadstring(lua: &mut Stack<'_>) -> Result<i32> {
     Ok(2)
 }
 
+/// Lua's `coroutine.running`, which must return nil on the script's own thread.
 fn running(lua: &mut Stack<'_>) -> Result<i32> {
     lua.push_coroutine();
     Ok(1)

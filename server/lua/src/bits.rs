@@ -2,7 +2,7 @@
 
 use crate::lua::{Result, Stack};
 
-/// Pushes the library's table.
+/// Pushes the Lua `bit` library (LuaBitOp) as a table of functions.
 pub(crate) fn push_library(lua: &mut Stack<'_>) -> Result<()> {
     let library = lua.push_table(0, 0)?;
     lua.set_functions(
@@ -30,6 +30,7 @@ fn unary(lua: &mut Stack<'_>, operation: fn(u32) -> u32) -> Result<i32> {
     push_signed(lua, operation(bits))
 }
 
+/// Combines all arguments with `operation`, for `bit.band`, `bit.bor` and `bit.bxor`.
 fn fold(lua: &mut Stack<'_>, operation: fn(u32, u32) -> u32) -> Result<i32> {
     let mut bits = bits_argument(lua, 1)?;
     for position in 2..=lua.top() {
@@ -43,6 +44,7 @@ fn shift(lua: &mut Stack<'_>, operation: fn(u32, u32) -> u32) -> Result<i32> {
     push_signed(lua, operation(bits, by & 31))
 }
 
+/// `bit.tohex(number [, digits])`. A negative `digits` selects upper case.
 fn to_hex(lua: &mut Stack<'_>) -> Result<i32> {
     let text = format!("{:08x}", bits_argument(lua, 1)?);
     let digits = (lua.optional(2, bits_argument)?.unwrap_or(8) as i32).clamp(-8, 8);

@@ -18,7 +18,8 @@ impl Budget {
         Self { values_left: VALUES_MAX }
     }
 
-    /// Charges one value. `written_len` is the length of the output so far.
+    /// Counts one encoded Lua value, and fails if the output has too many values or bytes.
+    /// `written_len` is the length of the output so far.
     pub(crate) fn take(&mut self, written_len: usize) -> Result<()> {
         if self.values_left == 0 || written_len > LEN_MAX {
             return Err(Error::message(

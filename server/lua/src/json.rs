@@ -36,7 +36,7 @@ impl Default for Settings {
     }
 }
 
-/// Pushes the library's table.
+/// Pushes the Lua `cjson` library as a table of functions.
 pub(crate) fn push_library(lua: &mut Stack<'_>) -> Result<()> {
     let library = lua.push_table(0, 0)?;
     lua.set_functions(
@@ -58,6 +58,7 @@ pub(crate) fn push_library(lua: &mut Stack<'_>) -> Result<()> {
     Ok(())
 }
 
+/// `cjson.encode(value)`
 fn encode(lua: &mut Stack<'_>) -> Result<i32> {
     if lua.top() != 1 {
         return Err(Error::argument(1, "expected 1 argument"));
@@ -69,12 +70,14 @@ fn encode(lua: &mut Stack<'_>) -> Result<i32> {
     Ok(1)
 }
 
+/// `cjson.decode(text)`
 fn decode(lua: &mut Stack<'_>) -> Result<i32> {
     let (text, depth_left) = (lua.bytes_argument(1)?, lua.context().json.get().decode_depth_max);
     Reader { lua, text, at: 0, depth_left }.document()?;
     Ok(1)
 }
 
+/// Implements a numeric `cjson` setting, such as `cjson.encode_max_depth(depth)`.
 fn set(lua: &mut Stack<'_>, change: fn(&mut Settings, usize)) -> Result<i32> {
     let mut settings = lua.context().json.get();
     if let Some(number) = lua.to_number(1) {
@@ -84,6 +87,7 @@ fn set(lua: &mut Stack<'_>, change: fn(&mut Settings, usize)) -> Result<i32> {
     Ok(0)
 }
 
+/// `cjson.encode_invalid_numbers(allow)`
 fn set_invalid_numbers(lua: &mut Stack<'_>) -> Result<i32> {
     let (settings, encodes_invalid_numbers) =
         (&lua.context().json, lua.value(1) == Value::Boolean(true));
@@ -91,6 +95,7 @@ fn set_invalid_numbers(lua: &mut Stack<'_>) -> Result<i32> {
     Ok(0)
 }
 
+/// `cjson.encode_sparse_array([convert [, ratio [, safe]]])`
 fn set_sparse_array(lua: &mut Stack<'_>) -> Result<i32> {
     let mut settings = lua.context().json.get();
     if lua.value(1) != Value::Nil {
@@ -139,6 +144,7 @@ impl Writer<'_, '_> {
         Ok(())
     }
 
+    /// Writes the Lua table at stack index `table` as a JSON array or object.
     fn table(&mut self, table: i32, depth_left: usize) -> Result<()> {
         self.lua.ensure_slots(3)?;
         if let Some(len) = self.array_len(table)? {
@@ -255,6 +261,7 @@ struct Reader<'s, 'l> {
 }
 
 impl Reader<'_, '_> {
+    /// Parses one JSON value, and rejects any text after it.
     fn document(&mut self) -> Result<()> {
         self.value()?;
         match self.next() {
@@ -271,6 +278,7 @@ impl Reader<'_, '_> {
         self.text.get(self.at).copied()
     }
 
+    /// Fails with lua-cjson's syntax error for the token at the current offset.
     fn expected<T>(&self, what: &str) -> Result<T> {
         let found = match self.text.get(self.at) {
             None => "T_END",
@@ -319,6 +327,7 @@ impl Reader<'_, '_> {
         }
     }
 
+    /// Parses the JSON literal `true`, `false` or `null`, and pushes its value.
     fn word(&mut self, word: &[u8], push: fn(&mut Stack<'_>)) -> Result<()> {
         if !self.text[self.at..].starts_with(word) {
             return self.expected("value");
@@ -342,6 +351,7 @@ impl Reader<'_, '_> {
         Ok(())
     }
 
+    /// Parses the members of a JSON object, after its `{`, into the Lua table at `table`.
     fn object(&mut self, table: i32) -> Result<()> {
         if self.next() == Some(b'}') {
             self.at += 1;
@@ -368,6 +378,7 @@ impl Reader<'_, '_> {
         Ok(())
     }
 
+    /// Parses the elements of a JSON array, after its `[`, into the Lua table at `table`.
     fn array(&mut self, table: i32) -> Result<()> {
         if self.next() == Some(b']') {
             self.at += 1;
@@ -455,7 +466,7 @@ mod tests {
     use super::format_significant;
 
     #[test]
-    fn numbers_have_fourteen_digits() {
+    fn numbers_are_formatted_like_printf_with_14_significant_digits() {
         for (number, text) in [
             (0.0, "0"),
             (-0.0, "-0"),

@@ -36,6 +36,7 @@ impl<'a> Format<'a> {
         Self { rest: format, is_little_endian: cfg!(target_endian = "little"), align_max: 1 }
     }
 
+    /// Parses the size after a format option, such as the 4 of `I4`, or returns `default`.
     fn number(&mut self, default: usize) -> Result<usize> {
         let len = self.rest.iter().take_while(|digit| digit.is_ascii_digit()).count();
         let Some(digits) = self.rest.split_off(..len).filter(|digits| !digits.is_empty()) else {
@@ -106,13 +107,14 @@ impl<'a> Format<'a> {
     }
 }
 
-/// Pushes the library's table.
+/// Pushes the Lua `struct` library (`pack`, `unpack` and `size`) as a table of functions.
 pub(crate) fn push_library(lua: &mut Stack<'_>) -> Result<()> {
     let library = lua.push_table(0, 0)?;
     lua.set_functions(library, &[("pack", pack), ("unpack", unpack), ("size", size)]);
     Ok(())
 }
 
+/// `struct.size(format)`: the packed length in bytes.
 fn size(lua: &mut Stack<'_>) -> Result<i32> {
     let (mut format, mut len) = (Format::new(lua.bytes_argument(1)?), 0);
     while let Some((field, padding)) = format.next(len)? {
@@ -130,6 +132,7 @@ fn size(lua: &mut Stack<'_>) -> Result<i32> {
     Ok(1)
 }
 
+/// `struct.pack(format, value…)`
 fn pack(lua: &mut Stack<'_>) -> Result<i32> {
     let (mut format, mut bytes) = (Format::new(lua.bytes_argument(1)?), Buffer::new(lua));
     let mut position = 1;
@@ -169,7 +172,8 @@ fn pack(lua: &mut Stack<'_>) -> Result<i32> {
     Ok(1)
 }
 
-/// Returns the values, and the position of the next byte.
+/// `struct.unpack(format, data [, position])`: returns the values, and the position of the next
+/// byte.
 fn unpack(lua: &mut Stack<'_>) -> Result<i32> {
     let (mut format, text) = (Format::new(lua.bytes_argument(1)?), lua.bytes_argument(2)?);
     let too_short = || Error::argument(2, "data string too short");

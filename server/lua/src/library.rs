@@ -30,7 +30,8 @@ pub struct Function {
     pub flags: Vec<String>,
 }
 
-/// Loads a library, assigning its functions descending indices below `last_index`.
+/// Runs a library for FUNCTION LOAD, and stores its functions in the registry's function table at
+/// descending indices below `last_index`.
 pub(crate) fn load(
     runtime: &Rc<Runtime>,
     text: &[u8],

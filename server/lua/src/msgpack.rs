@@ -8,7 +8,7 @@ use crate::tables::list_extent;
 const WRITE_DEPTH_MAX: usize = 16;
 const READ_DEPTH_MAX: usize = 200;
 
-/// Pushes the library's table.
+/// Pushes the Lua `cmsgpack` library as a table of functions.
 pub(crate) fn push_library(lua: &mut Stack<'_>) -> Result<()> {
     let library = lua.push_table(0, 0)?;
     lua.set_functions(
@@ -30,6 +30,7 @@ pub(crate) fn push_library(lua: &mut Stack<'_>) -> Result<()> {
     Ok(())
 }
 
+/// `cmsgpack.pack(value…)`
 fn pack(lua: &mut Stack<'_>) -> Result<i32> {
     let count = lua.top();
     if count == 0 {
@@ -92,6 +93,7 @@ impl Writer<'_, '_> {
         self.header(first[usize::from(number < 0)], number as u64, len)
     }
 
+    /// Writes a Lua table as a MessagePack array if its keys are 1 to n, and otherwise as a map.
     fn table(&mut self, table: i32, depth_left: usize) -> Result<()> {
         self.lua.ensure_slots(4)?;
         if let Some((count, last)) = list_extent(self.lua, table)?
@@ -125,6 +127,8 @@ impl Writer<'_, '_> {
         Ok(())
     }
 
+    /// Writes a MessagePack type byte and length: `short` with 16 bits if they suffice, else `long`
+    /// with 32.
     fn long_header(&mut self, len: usize, [short, long]: [u8; 2]) -> Result<()> {
         if len <= 0xffff {
             self.header(short, len as u64, 2)
@@ -133,15 +137,16 @@ impl Writer<'_, '_> {
         }
     }
 
-    /// Writes a byte, and then the lowest `len` bytes of a number in big-endian order.
+    /// Writes the MessagePack type byte `first`, then the lowest `len` bytes of `number` in
+    /// big-endian order.
     fn header(&mut self, first: u8, number: u64, len: usize) -> Result<()> {
         self.bytes.extend(self.lua, &[first])?;
         self.bytes.extend(self.lua, &number.to_be_bytes()[8 - len..])
     }
 }
 
-/// Decodes all values, or up to `limit` values from `offset`. With a limit, the first result is the
-/// next offset, or -1 at the end.
+/// `cmsgpack.unpack`, `unpack_one` and `unpack_limit`: decodes all values, or up to `limit` values
+/// from `offset`. With a limit, the first result is the next offset, or -1 at the end.
 fn unpack(lua: &mut Stack<'_>, limit: Option<i64>, offset: i64) -> Result<i32> {
     let text = lua.bytes_argument(1)?;
     let rest = usize::try_from(offset).ok().and_then(|offset| text.get(offset..));
@@ -185,6 +190,7 @@ enum Header {
     Map(usize),
 }
 
+/// Consumes a MessagePack type byte and the number or length that follows it.
 fn header(rest: &mut &[u8]) -> Result<Header> {
     let first = take(rest, 1)?[0];
     let len = |rest: &mut &[u8], len: usize| number(rest, len).map(|len| len as usize);
@@ -215,7 +221,7 @@ fn header(rest: &mut &[u8]) -> Result<Header> {
     })
 }
 
-/// Pushes the next value.
+/// Decodes the next MessagePack value from `rest`, and pushes it as a Lua value.
 fn read(lua: &mut Stack<'_>, rest: &mut &[u8], depth_left: usize) -> Result<()> {
     lua.context().spend(1)?;
     match header(rest)? {

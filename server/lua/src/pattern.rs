@@ -79,6 +79,7 @@ impl<'a> Matcher<'a> {
         &self.captures
     }
 
+    /// Matches the Lua pattern at exactly `start`, and returns the end of the match.
     fn match_at(&mut self, start: usize) -> Result<Option<usize>> {
         self.captures.clear();
         self.backtrack_stack.clear();
@@ -142,6 +143,8 @@ impl<'a> Matcher<'a> {
         Ok((end >= min_end).then_some((end, rest)))
     }
 
+    /// Undoes captures back to the latest quantifier that has an alternative, and returns the state
+    /// to retry from. `None` if the match has failed.
     fn backtrack(&mut self) -> Result<Option<State>> {
         while let Some(point) = self.backtrack_stack.pop() {
             match point {
@@ -173,6 +176,7 @@ impl<'a> Matcher<'a> {
         Ok(None)
     }
 
+    /// Starts a capture, for a `(` in the pattern.
     fn open(&mut self, capture: Capture) -> Result<()> {
         if self.captures.len() == CAPTURES_MAX {
             return Err(Error::message("too many captures"));
@@ -181,6 +185,7 @@ impl<'a> Matcher<'a> {
         self.push_backtrack_point(BacktrackPoint::Opened)
     }
 
+    /// Ends the innermost open capture, for a `)` in the pattern.
     fn close(&mut self, end: usize) -> Result<()> {
         for (number, capture) in self.captures.iter_mut().enumerate().rev() {
             if let Capture::Open(start) = *capture {
@@ -267,6 +272,7 @@ impl<'a> Matcher<'a> {
         Ok(())
     }
 
+    /// Charges `work` byte comparisons to the script's time slice, in batches.
     #[inline]
     fn charge(&mut self, work: usize) -> Result<()> {
         self.work += work;
@@ -289,6 +295,7 @@ fn is_in_class(byte: u8, class: &[u8]) -> bool {
     }
 }
 
+/// Whether `byte` matches the Lua pattern set `[members]`.
 fn is_in_set(byte: u8, mut members: &[u8]) -> bool {
     loop {
         let is_member;

@@ -63,7 +63,7 @@ impl Call {
     }
 }
 
-/// Pushes the library's table.
+/// Pushes the native part of the Lua `redis` table: `redis.call`, `redis.pcall` and others.
 pub(crate) fn push_library(lua: &mut Stack<'_>) -> Result<()> {
     let library = lua.push_table(0, 0)?;
     lua.set_functions(
@@ -80,6 +80,7 @@ pub(crate) fn push_library(lua: &mut Stack<'_>) -> Result<()> {
     Ok(())
 }
 
+/// `redis.call` and `redis.acl_check_cmd`: returns the reply, or raises it if it is an error.
 fn request_or_raise(lua: &mut Stack<'_>, event: Event) -> Result<i32> {
     if request(lua, event)? { Ok(1) } else { Err(Error::Raised) }
 }
@@ -131,6 +132,7 @@ fn sha1hex(lua: &mut Stack<'_>) -> Result<i32> {
     Ok(1)
 }
 
+/// `redis.log(level, message…)`: writes to the server log.
 fn log(lua: &mut Stack<'_>) -> Result<i32> {
     if lua.top() < 2 {
         return raise_error(lua, "ERR redis.log() requires two arguments or more.");

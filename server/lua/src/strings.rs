@@ -9,6 +9,7 @@ use crate::pattern::{Capture, Matcher};
 /// `string.rep` copies chunks of about this length.
 const REPEAT_CHUNK_LEN: usize = 4096;
 
+/// Replaces the pattern functions and `rep` of Lua's `string` library with suspendable ones.
 pub(crate) fn install(lua: &mut Stack<'_>) {
     lua.push_field(GLOBALS, "string");
     lua.set_functions(
@@ -25,6 +26,7 @@ pub(crate) fn install(lua: &mut Stack<'_>) {
     lua.pop(1);
 }
 
+/// `string.find(subject, pattern [, init [, plain]])`
 fn find(lua: &mut Stack<'_>) -> Result<i32> {
     let (subject, pattern, start) = search_arguments(lua)?;
     let mut visible = pattern.iter().take_while(|byte| **byte != 0);
@@ -45,6 +47,7 @@ fn find(lua: &mut Stack<'_>) -> Result<i32> {
     Ok(2 + push_captures(lua, subject, matcher.captures())?)
 }
 
+/// `string.match(subject, pattern [, init])`
 fn match_first(lua: &mut Stack<'_>) -> Result<i32> {
     let (subject, pattern, start) = search_arguments(lua)?;
     let (pattern, is_anchored) = without_anchor(pattern);
@@ -53,6 +56,7 @@ fn match_first(lua: &mut Stack<'_>) -> Result<i32> {
     push_match(lua, subject, &matcher, found)
 }
 
+/// `string.gmatch(subject, pattern)`
 fn gmatch(lua: &mut Stack<'_>) -> Result<i32> {
     lua.bytes_argument(1)?;
     lua.bytes_argument(2)?;
@@ -74,6 +78,7 @@ fn next_match(lua: &mut Stack<'_>) -> Result<i32> {
     push_match(lua, subject, &matcher, found)
 }
 
+/// `string.gsub(subject, pattern, replacement [, limit])`
 fn gsub(lua: &mut Stack<'_>) -> Result<i32> {
     let subject = lua.bytes_argument(1)?;
     let (pattern, is_anchored) = without_anchor(lua.bytes_argument(2)?);
@@ -106,7 +111,7 @@ fn gsub(lua: &mut Stack<'_>) -> Result<i32> {
 /// The subject, the matcher that has the captures, and the whole match.
 type Match<'a> = (&'a [u8], &'a Matcher<'a>, Range<usize>);
 
-/// Appends a replacement string, expanding `%0` to `%9`.
+/// Appends the replacement string of `string.gsub`, expanding `%0` to `%9`.
 fn expand(
     lua: &Stack<'_>,
     mut template: &[u8],
@@ -137,7 +142,8 @@ fn expand(
     result.extend(lua, template)
 }
 
-/// Appends the replacement for a match when the third argument is a table or function.
+/// Appends the replacement for a `string.gsub` match when the third argument is a table or
+/// function.
 fn look_up(
     lua: &mut Stack<'_>,
     (subject, matcher, found): Match<'_>,
@@ -161,6 +167,7 @@ fn look_up(
     Ok(())
 }
 
+/// `string.rep(text, count)`
 fn repeat(lua: &mut Stack<'_>) -> Result<i32> {
     let text = lua.bytes_argument(1)?;
     let count = lua.integer_argument(2)?.max(0) as usize;
@@ -175,7 +182,8 @@ fn repeat(lua: &mut Stack<'_>) -> Result<i32> {
     Ok(1)
 }
 
-/// The subject, the pattern and the offset at which the search begins.
+/// Reads the arguments of `string.find` or `string.match`: the subject, the pattern and the
+/// zero-based start offset.
 fn search_arguments<'a>(lua: &Stack<'a>) -> Result<(&'a [u8], &'a [u8], usize)> {
     let (subject, pattern) = (lua.bytes_argument(1)?, lua.bytes_argument(2)?);
     let len = subject.len() as i64;
@@ -195,6 +203,7 @@ fn no_match(lua: &mut Stack<'_>) -> Result<i32> {
     Ok(1)
 }
 
+/// Pushes the start and end of a match as Lua's one-based, inclusive positions.
 fn push_bounds(lua: &mut Stack<'_>, found: Range<usize>) {
     lua.push_number((found.start + 1) as f64);
     lua.push_number(found.end as f64);

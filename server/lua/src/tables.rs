@@ -9,6 +9,7 @@ use crate::lua::{Buffer, Error, GLOBALS, RegistryKey, Result, Stack, Value, upva
 const QUICK_SORT_ITEMS_MAX: i32 = 1_000;
 const QUICK_SORT_STRING_LEN_MAX: usize = 256;
 
+/// Makes the loops of Lua's `table` library suspendable, by replacing or guarding its functions.
 pub(crate) fn install(lua: &mut Stack<'_>) {
     lua.push_field(GLOBALS, "table");
     let table = lua.top();
@@ -35,6 +36,7 @@ pub(crate) fn list_extent(lua: &mut Stack<'_>, table: i32) -> Result<Option<(i32
     Ok(Some((count, last)))
 }
 
+/// `table.concat(table [, separator [, first [, last]]])`
 fn concat(lua: &mut Stack<'_>) -> Result<i32> {
     let separator = lua.optional(2, Stack::bytes_argument)?.unwrap_or_default();
     lua.table_argument(1)?;
@@ -59,6 +61,7 @@ fn concat(lua: &mut Stack<'_>) -> Result<i32> {
     Ok(1)
 }
 
+/// `table.insert(table, [position,] value)`
 fn insert(lua: &mut Stack<'_>) -> Result<i32> {
     lua.table_argument(1)?;
     ensure_writable(lua)?;
@@ -75,6 +78,7 @@ fn insert(lua: &mut Stack<'_>) -> Result<i32> {
     Ok(0)
 }
 
+/// `table.remove(table [, position])`
 fn remove(lua: &mut Stack<'_>) -> Result<i32> {
     lua.table_argument(1)?;
     let last = lua.len(1);
@@ -91,6 +95,7 @@ fn remove(lua: &mut Stack<'_>) -> Result<i32> {
     Ok(1)
 }
 
+/// Sets `table[to] = table[from]` in the table that is the first argument.
 fn copy_item(lua: &mut Stack<'_>, from: i32, to: i32) -> Result<()> {
     // Moving an element is cheaper than an instruction, so charge one step per eight.
     if from % 8 == 0 {
@@ -105,7 +110,9 @@ fn key_argument(lua: &Stack<'_>, position: i32) -> Result<i32> {
     lua.integer_argument(position).map(|key| key as i32)
 }
 
-/// A C callback executes no Lua instructions, so wrap it to count its calls instead.
+/// If the callback of `table.foreach`, `foreachi` or `sort` is a C function, wraps it to charge
+/// each call to the time slice. It executes no Lua instructions, so the count hook would never
+/// fire.
 fn meter_callback(lua: &mut Stack<'_>) -> Result<()> {
     if lua.is_c_function(2) {
         lua.push_copy(2);
@@ -115,6 +122,7 @@ fn meter_callback(lua: &mut Stack<'_>) -> Result<()> {
     Ok(())
 }
 
+/// Charges the script's time slice, then calls the C callback stored in upvalue 1.
 fn call_metered(lua: &mut Stack<'_>) -> Result<i32> {
     lua.context().check(1)?;
     lua.push_copy(upvalue(1));
@@ -123,8 +131,8 @@ fn call_metered(lua: &mut Stack<'_>) -> Result<i32> {
     Ok(1)
 }
 
-/// Meters `table.sort`. It keeps Lua's quicksort, so that equal elements end up in the same order
-/// as in Redis.
+/// Charges the comparisons of `table.sort` to the script's time slice. Lua's quicksort is kept, so
+/// that equal elements end up in the same order as in Redis.
 fn meter_comparisons(lua: &mut Stack<'_>) -> Result<()> {
     lua.table_argument(1)?;
     if lua.value(2) != Value::Nil {
@@ -143,6 +151,7 @@ fn meter_comparisons(lua: &mut Stack<'_>) -> Result<()> {
     Ok(())
 }
 
+/// Whether the argument of `table.sort` is small enough to sort without suspending the script.
 fn is_quick_to_sort(lua: &mut Stack<'_>) -> bool {
     let len = lua.len(1);
     len <= QUICK_SORT_ITEMS_MAX

@@ -63,6 +63,7 @@ impl ReplyWriter<'_, '_, '_> {
         Ok(())
     }
 
+    /// Encodes a Lua table as RESP: by its type field, such as `err` or `map`, or else as an array.
     fn table(&mut self, table: i32, depth_left: usize) -> Result<()> {
         self.lua.ensure_slots(8)?;
         for name in ["err", "ok", "double", "map", "set", "big_number", "verbatim_string"] {
@@ -125,6 +126,7 @@ impl ReplyWriter<'_, '_, '_> {
         Ok(true)
     }
 
+    /// Encodes the inner table of `{map = …}` or `{set = …}` as a RESP map or set.
     fn pairs(&mut self, table: i32, is_map: bool, depth_left: usize) -> Result<()> {
         // Copy the entries first: the garbage collector could remove some from a weak table after
         // the length has been written.
@@ -187,7 +189,7 @@ pub(crate) fn push_list<'a>(
     Ok(())
 }
 
-/// Pushes the value of an encoded reply.
+/// Converts a RESP-encoded reply to a Lua value, as `redis.call` returns it, and pushes it.
 pub(crate) fn push_reply(lua: &mut Stack<'_>, reply: &[u8]) -> Result<()> {
     match reply {
         [b':', ..] => lua.push_number(Encoded(reply).integer() as f64),

@@ -117,6 +117,7 @@ fn too_many_args(token: &[u8]) -> CommandError {
     )
 }
 
+/// Decodes ACL CAT.
 fn cat(args: Args<'_>) -> Decoded<'_> {
     if args.len() > 3 {
         return Err(too_many_args(args.get(1)));
@@ -138,6 +139,7 @@ fn genpass(args: Args<'_>) -> Decoded<'_> {
     Ok(Command::Acl(AclCommand::GenPass { bits: bits as u16 }))
 }
 
+/// Decodes ACL LOG.
 fn log(args: Args<'_>) -> Decoded<'_> {
     let command = match args.try_get(2) {
         _ if args.len() > 3 => return Err(too_many_args(args.get(1))),

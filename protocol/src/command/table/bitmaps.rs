@@ -93,6 +93,7 @@ pub enum Overflow {
 }
 
 impl<'a> BitFields<'a> {
+    /// Validates all operations of a BITFIELD request.
     fn read(args: Args<'a>) -> Result<Self, CommandError> {
         let mut operations = Operations { args, at: 0, overflow: Overflow::default() };
         while operations.read()?.is_some() {}
@@ -129,6 +130,7 @@ impl Iterator for Operations<'_> {
 }
 
 impl Operations<'_> {
+    /// Parses the next GET, SET or INCRBY of BITFIELD, applying any OVERFLOW before it.
     fn read(&mut self) -> Result<Option<BitField>, CommandError> {
         while let Some(token) = self.args.try_get(self.at) {
             let is = |name| is(token, name);

@@ -365,6 +365,7 @@ fn setinfo(args: Args<'_>) -> Decoded<'_> {
     Ok(Command::Client(ClientCommand::SetInfo { attribute, value }))
 }
 
+/// Decodes CLIENT LIST.
 fn list(args: Args<'_>) -> Decoded<'_> {
     let mut list = ClientList { kind: None, ids: None };
     match args.try_get(2) {
@@ -382,6 +383,7 @@ fn list(args: Args<'_>) -> Decoded<'_> {
     Ok(Command::Client(ClientCommand::List(list)))
 }
 
+/// Decodes CLIENT KILL, in its legacy or its filter form.
 fn kill(args: Args<'_>) -> Decoded<'_> {
     if args.len() == 3 {
         return Ok(Command::Client(ClientCommand::KillAddress { address: args.get(2) }));
@@ -422,6 +424,7 @@ fn parse_positive(text: &[u8], error: CommandError) -> Result<u64, CommandError>
     }
 }
 
+/// Parses the `TYPE` filter of CLIENT LIST and CLIENT KILL.
 fn kind(token: &[u8]) -> Result<ClientKind, CommandError> {
     let kinds = [
         ("NORMAL", ClientKind::Normal),

@@ -105,6 +105,7 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
     .doc("7.0.0", "Lists the subcommands with their syntax"),
 ];
 
+/// Decodes FUNCTION LOAD.
 fn load(args: Args<'_>) -> Decoded<'_> {
     let (options, text) = (args.range(2..args.len() - 1), args.get(args.len() - 1));
     if let Some(unknown) = options.iter().find(|option| !is(option, "REPLACE")) {
@@ -122,6 +123,7 @@ fn flush(args: Args<'_>) -> Decoded<'_> {
     Ok(Command::Function(FunctionCommand::Flush))
 }
 
+/// Decodes FUNCTION LIST.
 fn list(args: Args<'_>) -> Decoded<'_> {
     let (mut pattern, mut with_code) = (None, false);
     let mut tokens = args.slice(2).iter();
@@ -144,6 +146,7 @@ fn too_many_args(args: Args<'_>) -> CommandError {
     CommandError::with_argument(TEXT, args.get(1))
 }
 
+/// Decodes FUNCTION RESTORE.
 fn restore(args: Args<'_>) -> Decoded<'_> {
     let policy = match args.slice(3).iter().next() {
         _ if args.len() > 4 => return Err(too_many_args(args)),

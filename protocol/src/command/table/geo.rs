@@ -244,6 +244,7 @@ fn with_key<'a>(args: Args<'a>, command: GeoCommand<'a>) -> Decoded<'a> {
     Ok(Command::Geo { key: args.get(1), command })
 }
 
+/// Parses a distance unit (M, KM, FT or MI), and returns its length in metres.
 fn unit(token: &[u8]) -> Result<f64, CommandError> {
     const INVALID: CommandError =
         CommandError::Static("ERR unsupported unit provided. please use M, KM, FT, MI");
@@ -281,6 +282,7 @@ pub fn parse_coordinates(longitude: &[u8], latitude: &[u8]) -> Result<(f64, f64)
     Ok((longitude, latitude))
 }
 
+/// Decodes GEOADD.
 fn add(args: Args<'_>) -> Decoded<'_> {
     let (mut options, mut at) = (AddOptions::default(), 2);
     while let Some(token) = args.try_get(at) {
@@ -393,6 +395,7 @@ struct Options {
 }
 
 impl Options {
+    /// Applies an option that GEOSEARCH and GEORADIUS share, such as ASC, COUNT or WITHDIST.
     fn take(&mut self, token: &[u8], tokens: &mut Tokens<'_>) -> Result<(), CommandError> {
         match () {
             () if is(token, "ASC") => self.ascending = Some(true),
@@ -411,6 +414,7 @@ impl Options {
         Ok(())
     }
 
+    /// Validates the options, and combines them with the centre and the area into a search.
     fn search<'a>(
         self,
         from: GeoFrom<'a>,

@@ -146,6 +146,7 @@ fn field_command<'a>(args: Args<'a>, command: FieldCommand<'a>) -> Decoded<'a> {
     Ok(Command::Hash { key: args.get(1), command: HashCommand::Fields(command) })
 }
 
+/// Decodes HTTL, HPTTL, HEXPIRETIME and HPEXPIRETIME.
 fn ttls(args: Args<'_>, unit: TimeUnit, absolute: bool) -> Decoded<'_> {
     let command = HashRead::Ttls { fields: counted_fields(args)?, unit, absolute };
     Ok(Command::Hash { key: args.get(1), command: HashCommand::Read(command) })
@@ -202,6 +203,7 @@ fn unknown_argument(token: &[u8]) -> CommandError {
     CommandError::with_argument("ERR unknown argument: {}", token)
 }
 
+/// Parses the TTL or Unix time of a hash field, which must not be negative.
 fn time(token: &[u8]) -> Result<i64, CommandError> {
     let time = integer(token)?;
     match time < 0 {
@@ -210,6 +212,7 @@ fn time(token: &[u8]) -> Result<i64, CommandError> {
     }
 }
 
+/// Decodes HEXPIRE, HPEXPIRE, HEXPIREAT and HPEXPIREAT.
 fn expire(args: Args<'_>, expiry: fn(i64) -> Expiry) -> Decoded<'_> {
     let expiry = expiry(time(args.get(2))?);
     let (mut condition, mut has_conflict) = (ExpireCondition::Always, false);
@@ -264,6 +267,7 @@ fn read_expiry(
 const COUNT_ERRORS: (&str, &str) =
     ("ERR wrong number of arguments", "ERR invalid number of fields");
 
+/// Decodes HGETEX.
 fn get_ex(args: Args<'_>) -> Decoded<'_> {
     let mut expiry = Expiry::None;
     let fields = parse_fields_and_options(args, (2, 1), COUNT_ERRORS, |token, next| {
@@ -283,6 +287,7 @@ fn get_ex(args: Args<'_>) -> Decoded<'_> {
     field_command(args, FieldCommand::GetEx { fields, expiry })
 }
 
+/// Decodes HSETEX.
 fn set_ex(args: Args<'_>) -> Decoded<'_> {
     let (mut expiry, mut exist) = (Expiry::None, None);
     let pairs = parse_fields_and_options(args, (2, 2), COUNT_ERRORS, |token, next| {

@@ -218,6 +218,7 @@ fn write<'a>(args: Args<'a>, command: HashWrite<'a>) -> Decoded<'a> {
     Ok(Command::Hash { key: args.get(1), command: HashCommand::Write(command) })
 }
 
+/// The field-value pairs of HSET or HMSET.
 fn pairs<'a>(args: Args<'a>, command: &'static str) -> Result<Keys<'a>, CommandError> {
     if !args.len().is_multiple_of(2) {
         return Err(CommandError::WrongArity { command });

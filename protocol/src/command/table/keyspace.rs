@@ -324,7 +324,8 @@ pub(super) const TRANSACTIONS: &[Spec] = &[
 /// The maximum number of databases.
 const DATABASES_MAX: i64 = 16;
 
-/// Options are checked before the number, so an unknown option is reported first.
+/// Decodes EXPIRE, PEXPIRE, EXPIREAT and PEXPIREAT. Options are checked before the number, so an
+/// unknown option is reported first.
 fn expire<'a>(args: Args<'a>, kind: fn(i64) -> Expiry, command: &'static str) -> Decoded<'a> {
     let condition = expire_condition(args.slice(3))?;
     let number = integer(args.get(2))?;

@@ -234,6 +234,7 @@ fn with_key<'a>(args: Args<'a>, command: ListCommand<'a>) -> Decoded<'a> {
     Ok(Command::List { key: args.get(1), command })
 }
 
+/// Decodes LPUSH and RPUSH, or LPUSHX and RPUSHX if `if_exists`.
 fn push(args: Args<'_>, end: End, if_exists: bool) -> Decoded<'_> {
     with_key(args, ListCommand::Push { end, elements: args.slice(2), if_exists })
 }
@@ -256,6 +257,7 @@ pub(super) fn optional_count(args: Args<'_>) -> Result<Option<u64>, CommandError
     }
 }
 
+/// Parses the `start stop` indices of LRANGE and LTRIM.
 fn range(args: Args<'_>) -> Result<(i64, i64), CommandError> {
     Ok((integer(args.get(2))?, integer(args.get(3))?))
 }
@@ -264,6 +266,7 @@ fn end(token: &[u8]) -> Result<End, CommandError> {
     choice(token, &[("LEFT", End::First), ("RIGHT", End::Last)])
 }
 
+/// Decodes LPOS.
 fn find(args: Args<'_>) -> Decoded<'_> {
     let (mut rank, mut count, mut len_max) = (1, None, 0);
     let mut tokens = Tokens::new(args, 3);

@@ -101,6 +101,7 @@ fn header(args: Args<'_>) -> Option<&[u8]> {
     (last.first() == Some(&binary::REQUEST)).then_some(last)
 }
 
+/// Decodes memcached's `flush_all [delay]`, or the binary FLUSH.
 fn flush(args: Args<'_>) -> Decoded<'_> {
     let at = match (header(args), args.try_get(2)) {
         (Some(header), _) => binary::delay_s(header).into(),
@@ -121,6 +122,7 @@ fn stats(args: Args<'_>) -> Decoded<'_> {
     Ok(Command::Memcached(MemcachedCommand::Stats { group }))
 }
 
+/// Decodes the memcached requests that touch no data, such as `version`, `quit` and no-ops.
 fn decode_control(args: Args<'_>) -> Decoded<'_> {
     use MemcachedCommand::{FixedReply, Nodes, Quit, Version};
     let token = |at| args.try_get(at).unwrap_or_default();
@@ -151,6 +153,8 @@ fn decode_control(args: Args<'_>) -> Decoded<'_> {
     Ok(Command::Memcached(command))
 }
 
+/// Decodes memcached authentication: SASL in the binary protocol, a user and a password in the text
+/// protocol.
 fn auth(args: Args<'_>) -> Decoded<'_> {
     let failed = || CommandError::Static("WRONGPASS");
     let command = match header(args) {

@@ -180,6 +180,7 @@ pub(super) const SORTED: &[Spec] = &[
     .args(&[DESTINATION, NUMKEYS, SOURCES]),
 ];
 
+/// A union, intersection or difference of plain sets, with the default options.
 fn merge<'a>(args: Args<'a>, keys: Keys<'a>, stores: bool, operation: SetOperation) -> Merge<'a> {
     let (weights, aggregate) = (args.range(0..0), Aggregate::Sum);
     Merge {
@@ -194,11 +195,12 @@ fn merge<'a>(args: Args<'a>, keys: Keys<'a>, stores: bool, operation: SetOperati
     }
 }
 
+/// Decodes SUNION, SINTER, SDIFF and their STORE variants.
 fn decode_set_merge(args: Args<'_>, operation: SetOperation, stores: bool) -> Decoded<'_> {
     Ok(Command::Merge(merge(args, Keys::plain(args.slice(1)), stores, operation)))
 }
 
-/// SINTERCARD and ZINTERCARD.
+/// Decodes SINTERCARD and ZINTERCARD.
 fn count(args: Args<'_>, sorted: bool) -> Decoded<'_> {
     let keys = counted_keys(args, 1, if sorted { "zintercard" } else { "numkeys" })?;
     let mut tokens = Tokens::new(args, 2 + keys.len());
@@ -221,6 +223,7 @@ fn count(args: Args<'_>, sorted: bool) -> Decoded<'_> {
     }))
 }
 
+/// Decodes ZUNION, ZINTER, ZDIFF and their STORE variants.
 fn decode_sorted_merge<'a>(
     args: Args<'a>,
     operation: SetOperation,
@@ -241,7 +244,7 @@ fn decode_sorted_merge<'a>(
     Ok(Command::Merge(merge))
 }
 
-/// Parses the options after the keys.
+/// Parses the options after the keys of a set operation, such as WEIGHTS and AGGREGATE.
 fn options<'a>(
     args: Args<'a>,
     sources: usize,

@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn full_names() {
+    fn subcommands_are_found_by_full_name() {
         assert_eq!(find_full(b"CLIENT|Kill").map(|spec| spec.full_name), Some("client|kill"));
         assert_eq!(find_full(b"get").map(|spec| spec.full_name), Some("get"));
         assert!(find_full(b"client|").is_none() && find_full(b"get|x").is_none());

@@ -122,6 +122,7 @@ fn publish(topic: Topic, args: Args<'_>) -> Decoded<'_> {
     Ok(Command::Publish { topic, channel: args.get(1), text: args.get(2) })
 }
 
+/// Decodes PUBSUB CHANNELS and SHARDCHANNELS.
 fn channels(topic: Topic, args: Args<'_>) -> Decoded<'_> {
     if args.len() > 3 {
         let text = "ERR unknown subcommand or wrong number of arguments for '{}'. Try PUBSUB HELP.";

@@ -413,6 +413,7 @@ fn with_key<'a>(args: Args<'a>, command: SortedSetCommand<'a>) -> Decoded<'a> {
     Ok(Command::SortedSet { key: args.get(1), command })
 }
 
+/// Decodes ZADD, and ZINCRBY, which presets the INCR option.
 fn add(args: Args<'_>, mut options: AddOptions) -> Decoded<'_> {
     let mut first = 2;
     while let Some(token) = args.try_get(first) {
@@ -448,6 +449,7 @@ fn add(args: Args<'_>, mut options: AddOptions) -> Decoded<'_> {
     with_key(args, SortedSetCommand::Add { options, pairs })
 }
 
+/// Decodes ZRANK and ZREVRANK.
 fn rank(args: Args<'_>, reversed: bool) -> Decoded<'_> {
     let with_score = match args.try_get(3) {
         None => false,
@@ -525,6 +527,7 @@ fn validate_range(
     Ok(range)
 }
 
+/// Decodes ZRANDMEMBER.
 fn random(args: Args<'_>) -> Decoded<'_> {
     let with_scores = match args.try_get(3) {
         None => false,

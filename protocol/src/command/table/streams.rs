@@ -498,6 +498,7 @@ fn unknown_group_command<'a>(name: &str) -> Decoded<'a> {
     Err(CommandError::Formatted(text.into()))
 }
 
+/// Parses the value of ENTRIESREAD for XGROUP CREATE and SETID.
 fn read_count(tokens: &mut Tokens<'_>) -> Result<u64, CommandError> {
     const INVALID: CommandError =
         CommandError::Static("ERR value for ENTRIESREAD must be positive or -1");
@@ -506,10 +507,12 @@ fn read_count(tokens: &mut Tokens<'_>) -> Result<u64, CommandError> {
     if count == -1 { Ok(u64::MAX) } else { u64::try_from(count).map_err(|_| INVALID) }
 }
 
+/// Parses a stream ID, or `$` (the stream's last ID) as `None`.
 fn id_or_last(token: &[u8]) -> Result<IdOrLast, CommandError> {
     if token == b"$" { Ok(None) } else { StreamId::parse(token, 0).map(Some) }
 }
 
+/// Decodes XADD.
 fn add(args: Args<'_>) -> Decoded<'_> {
     let (mut if_exists, mut found, mut tokens) = (false, None, Tokens::new(args, 2));
     let id = loop {
@@ -601,6 +604,7 @@ fn interval(start: &[u8], end: &[u8]) -> Result<(StreamId, StreamId), CommandErr
     Ok((start, end))
 }
 
+/// Decodes XRANGE and XREVRANGE.
 fn range(args: Args<'_>, reversed: bool) -> Decoded<'_> {
     let (first, second) = (args.get(2), args.get(3));
     let (start, end) = if reversed { interval(second, first)? } else { interval(first, second)? };
@@ -614,6 +618,7 @@ fn range(args: Args<'_>, reversed: bool) -> Decoded<'_> {
     with_key(args, 1, StreamCommand::Range { start, end, reversed, count })
 }
 
+/// Decodes XSETID.
 fn set_id(args: Args<'_>) -> Decoded<'_> {
     let (id, mut entries_added, mut max_deleted) = (StreamId::parse(args.get(2), 0)?, None, None);
     let mut tokens = Tokens::new(args, 3);
@@ -635,6 +640,7 @@ fn set_id(args: Args<'_>) -> Decoded<'_> {
     with_key(args, 1, StreamCommand::SetId { id, entries_added, max_deleted })
 }
 
+/// Decodes XPENDING.
 fn pending(args: Args<'_>) -> Decoded<'_> {
     let (group, mut at) = (args.get(2), 3);
     if args.len() == 3 {
@@ -729,6 +735,7 @@ fn auto_claim(args: Args<'_>) -> Decoded<'_> {
     with_key(args, 1, StreamCommand::AutoClaim { group, consumer, start, count, claim })
 }
 
+/// Decodes XREAD or, with a consumer group and a consumer, XREADGROUP. The options start at `from`.
 fn read<'a>(args: Args<'a>, from: usize, group: Option<(&'a [u8], &'a [u8])>) -> Decoded<'a> {
     let (mut count, mut no_ack, mut block_ms, mut returns_last_ids) = (0, false, None, false);
     let mut tokens = Tokens::new(args, from);

@@ -368,7 +368,7 @@ fn set_options<'a>(set: &mut Set<'a>, mut tokens: Tokens<'a>) -> Result<(), Comm
     Ok(())
 }
 
-/// Parses a condition on the current value or version, if `token` starts one.
+/// Parses a condition of SET or DELEX, such as IFEQ, IFDEQ or IFVERSION, if `token` starts one.
 fn comparison<'a>(
     token: &[u8],
     tokens: &mut Tokens<'a>,
@@ -493,6 +493,7 @@ fn getex(args: Args<'_>) -> Decoded<'_> {
     Ok(Command::GetEx { key: args.get(1), expiry })
 }
 
+/// The key-value pairs of MSET or MSETNX.
 fn pairs<'a>(args: Args<'a>, command: &'static str) -> Result<Keys<'a>, CommandError> {
     if args.len().is_multiple_of(2) {
         return Err(CommandError::WrongArity { command });

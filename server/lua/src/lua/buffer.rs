@@ -47,6 +47,7 @@ impl<'a> Buffer<'a> {
         lua.push_bytes(&self.bytes)
     }
 
+    /// Charges growth to `len` bytes to the memory limit and the time slice, then reserves it.
     fn grow(&mut self, lua: &Stack<'_>, len: usize) -> Result<()> {
         lua.context().spend_on_bytes(len - self.reserved_bytes)?;
         let reserved_bytes = len.next_multiple_of(STEP_BYTES);

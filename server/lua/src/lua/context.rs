@@ -92,20 +92,22 @@ impl Context {
             Self { call: Cell::new(self.call.take().recycled()), clock, ..Self::new(self.thread) };
     }
 
-    /// Counts work, and suspends the script if its time slice is used up.
+    /// Charges `steps` (about one Lua instruction each) to the script's time slice, and suspends
+    /// the script if the slice is used up.
     #[inline]
     pub(crate) fn spend(&self, steps: usize) -> Result<()> {
         self.steps.set(self.steps.get() + steps);
         if self.steps.get() < self.next_check.get() { Ok(()) } else { self.check(0) }
     }
 
-    /// Charges one pass over `len` bytes.
+    /// Charges the script's time slice for copying or scanning `len` bytes.
     #[inline]
     pub(crate) fn spend_on_bytes(&self, len: usize) -> Result<()> {
         self.spend(1 + len / STEP_BYTES)
     }
 
-    /// Like [`Context::spend`], but always reads the clock. Use it for work of unknown cost.
+    /// Charges `steps` to the script's time slice like [`Context::spend`], but always reads the
+    /// clock. Use it for work of unknown cost.
     #[cold]
     pub(crate) fn check(&self, steps: usize) -> Result<()> {
         self.ensure_alive()?;
@@ -126,7 +128,8 @@ impl Context {
         Ok(())
     }
 
-    /// Returns to the caller of [`super::Fiber::resume`], if the fiber is running.
+    /// Suspends the script, if its fiber is running, and returns `event` from
+    /// [`super::Fiber::resume`]. Fails if the script has been cancelled.
     pub(crate) fn suspend(&self, event: Event) -> Result<()> {
         self.ensure_alive()?;
         let yielder = self.yielder.replace(ptr::null());
@@ -140,7 +143,8 @@ impl Context {
         self.ensure_alive()
     }
 
-    /// Must be called after catching any error, so that a cancelled script cannot continue.
+    /// Clears the location of a caught Lua error, and fails if the script has been cancelled. Must
+    /// be called after catching any error, so that a cancelled script cannot continue.
     pub(crate) fn recover(&self) -> Result<()> {
         self.error_location.set(None);
         self.ensure_alive()

@@ -32,12 +32,13 @@ impl Heap {
         self.used_bytes().saturating_add(bytes) <= MEMORY_BYTES_MAX
     }
 
+    /// Updates the memory usage of scripts for a block resized from `old_bytes` to `new_bytes`.
     #[inline]
     pub(super) fn account(&self, old_bytes: usize, new_bytes: usize) {
         self.used_bytes.set(self.used_bytes() - old_bytes + new_bytes);
     }
 
-    /// Enables or disables the limit, and returns the previous setting.
+    /// Enables or disables the scripts' memory limit, and returns the previous setting.
     #[inline]
     pub(super) fn enforce(&self, is_enforced: bool) -> bool {
         self.is_enforced.replace(is_enforced)

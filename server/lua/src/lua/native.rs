@@ -57,7 +57,8 @@ pub(super) fn set_hook(lua: &Stack<'_>) {
     unsafe { ffi::lua_sethook(lua.state, Some(hook), ffi::LUA_MASKCOUNT, hook_interval(lua)) };
 }
 
-/// Stores the operations that [`Stack`] must call in protected mode.
+/// Stores in Lua's registry the error handler, and the operations that can raise an error
+/// (`rawset`, `next`, indexing and `<`), so that [`Stack`] can call them through `lua_pcall`.
 pub(super) fn store_primitives(lua: &mut Stack<'_>) {
     lua.push_function(locate_error);
     lua.store(RegistryKey::ErrorHandler);
@@ -87,6 +88,7 @@ unsafe fn stack_of<'a>(state: *mut ffi::lua_State) -> Stack<'a> {
     }
 }
 
+/// The `lua_CFunction` trampoline: calls the [`Native`] whose address is in upvalue `ADDRESS`.
 unsafe extern "C-unwind" fn enter<const ADDRESS: i32>(state: *mut ffi::lua_State) -> c_int {
     // SAFETY: Lua calls this only through a closure built by `push_closure`.
     unsafe {
@@ -95,6 +97,7 @@ unsafe extern "C-unwind" fn enter<const ADDRESS: i32>(state: *mut ffi::lua_State
     }
 }
 
+/// The trampoline of a guarded built-in: runs the [`Guard`], then Lua's original function.
 unsafe extern "C-unwind" fn enter_guarded(state: *mut ffi::lua_State) -> c_int {
     // SAFETY: Lua calls this only through a closure built by `push_guarded`. The original runs in
     // this call's frame, so its errors name the right function and line. If it raises one, nothing
@@ -109,6 +112,7 @@ unsafe extern "C-unwind" fn enter_guarded(state: *mut ffi::lua_State) -> c_int {
     }
 }
 
+/// Lua's instruction count hook: charges the time slice, and may suspend or cancel the script.
 unsafe extern "C-unwind" fn hook(state: *mut ffi::lua_State, _: *mut ffi::lua_Debug) {
     // SAFETY: Lua calls this between two instructions, where a hook may raise errors and collect garbage.
     unsafe {
@@ -160,6 +164,7 @@ fn locate_error(lua: &mut Stack<'_>) -> Result<i32> {
     Ok(1)
 }
 
+/// The `source:line` of the innermost call frame in the user's script or function.
 fn current_line(lua: &Stack<'_>) -> Option<String> {
     for level in 1..=LOCATION_LEVELS_MAX {
         // SAFETY: all zeros is a valid `lua_Debug`, and Lua fills it before it is read. The running
@@ -179,12 +184,14 @@ fn current_line(lua: &Stack<'_>) -> Option<String> {
     None
 }
 
+/// `table[key]` as a C function, so that it can be called through `lua_pcall`.
 unsafe extern "C-unwind" fn index(state: *mut ffi::lua_State) -> c_int {
     // SAFETY: it is called with a table and a key, and has nothing to drop.
     unsafe { ffi::lua_gettable_(state, 1) };
     1
 }
 
+/// Lua's `<` operator as a C function.
 unsafe extern "C-unwind" fn less(state: *mut ffi::lua_State) -> c_int {
     // SAFETY: it is called with two values, and has nothing to drop.
     unsafe { ffi::lua_pushboolean(state, ffi::lua_lessthan(state, 1, 2)) };

@@ -133,6 +133,7 @@ impl Runtime {
         }
     }
 
+    /// Takes a native stack and a Lua thread for a new fiber from the pool, or allocates them.
     pub(super) fn acquire(&self) -> Result<FiberResources> {
         let idle = self.idle.borrow_mut().pop();
         let mut resources = idle.map_or_else(|| self.new_resources(), Ok)?;
@@ -142,6 +143,8 @@ impl Runtime {
         Ok(resources)
     }
 
+    /// Returns a fiber's native stack and Lua thread to the pool, and collects garbage if the heap
+    /// has grown by more than `GARBAGE_BYTES_MAX`.
     pub(super) fn release(&self, resources: FiberResources) {
         let (main, thread) = (self.main.get(), resources.context.thread);
         // SAFETY: the registry keeps the thread alive, and no call is in progress on it.

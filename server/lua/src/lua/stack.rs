@@ -190,7 +190,7 @@ impl<'a> Stack<'a> {
         }
     }
 
-    /// An argument that may be nil or missing.
+    /// Reads the argument at `position` with `read`. `None` if it is nil or missing.
     pub(crate) fn optional<T>(
         &self,
         position: i32,
@@ -213,6 +213,7 @@ impl<'a> Stack<'a> {
         unsafe { ffi::lua_pushnil(self.state) }
     }
 
+    /// Pushes `cjson.null`, a null light userdata.
     pub(crate) fn push_null(&mut self) {
         unsafe { ffi::lua_pushlightuserdata(self.state, ptr::null_mut()) }
     }
@@ -237,6 +238,7 @@ impl<'a> Stack<'a> {
         Ok(())
     }
 
+    /// Pushes a string without checking the memory limit or charging the time slice.
     fn push_short(&mut self, bytes: &[u8]) {
         // An empty slice may have a dangling pointer, which must not be passed to C.
         let start = if bytes.is_empty() { c"".as_ptr() } else { bytes.as_ptr().cast() };
@@ -295,6 +297,7 @@ impl<'a> Stack<'a> {
         }
     }
 
+    /// Pushes a value from Lua's registry.
     pub(crate) fn push_stored(&mut self, registry_key: RegistryKey) {
         self.push_item(ffi::LUA_REGISTRYINDEX, registry_key as i32);
     }
@@ -316,6 +319,7 @@ impl<'a> Stack<'a> {
         found != 0
     }
 
+    /// Pushes `table[key]`, like `lua_rawgeti`.
     pub(crate) fn push_item(&mut self, table: i32, key: i32) {
         unsafe { ffi::lua_rawgeti_(self.state, table, key) }
     }
@@ -325,12 +329,12 @@ impl<'a> Stack<'a> {
         self.get(table);
     }
 
-    /// Replaces the key on top with its value.
+    /// Replaces the key on top of the stack with `table[key]`, like `lua_rawget`.
     pub(crate) fn get(&mut self, table: i32) {
         unsafe { ffi::lua_rawget_(self.state, table) }
     }
 
-    /// Like [`Stack::get`], with `__index`.
+    /// Replaces the key on top of the stack with `table[key]`, honouring the `__index` metamethod.
     pub(crate) fn index(&mut self, table: i32) -> Result<()> {
         if !self.has_metatable(table) {
             self.get(table);
@@ -487,6 +491,8 @@ struct Reader<'a> {
     context: &'a Context,
 }
 
+/// The `lua_Reader` that feeds source text to the parser in chunks, checking the time slice before
+/// each.
 unsafe extern "C-unwind" fn read(
     _: *mut ffi::lua_State,
     reader: *mut c_void,
