@@ -64,7 +64,8 @@ impl<E: Effects> Engine<E> {
             || self.age_step()
     }
 
-    /// Frees memory, unless the limit can rise instead.
+    /// One step of background eviction, unless the node's spare memory can raise the limit instead
+    /// or eviction is deferred. Returns whether it did any work.
     fn evict_step(&mut self, now_ms: u64) -> bool {
         !self.try_grow_limit(0) && !self.victim.is_deferred && self.reclaim_step(now_ms)
     }
@@ -86,7 +87,8 @@ impl<E: Effects> Engine<E> {
         self.index.footprint.allow_huge_pages(are_allowed);
     }
 
-    /// After the memory limit was lowered, lowers the ceiling as memory is freed.
+    /// After the memory limit was lowered below usage, moves the effective limit for writes
+    /// (`ceiling`) down towards it as memory is freed.
     fn lower_ceiling(&mut self) {
         let limit = self.limits.memory_bytes_max;
         if self.ceiling > limit {
@@ -110,7 +112,7 @@ impl<E: Effects> Engine<E> {
         self.index.items() < before
     }
 
-    /// Frees the ghost queue's memory when it is not in use.
+    /// Frees one chunk of the S3-FIFO ghost queue if it is not in use. Returns whether it did.
     fn ghost_step(&mut self) -> bool {
         let is_needed = self.policy.kind == Policy::S3Fifo && self.index.items() > 0;
         !is_needed && self.policy.ghost.free_step()

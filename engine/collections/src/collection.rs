@@ -167,6 +167,8 @@ impl Collection {
         tree_config(self.kind, self.form, self.seed)
     }
 
+    /// Inserts or replaces a member or field, as for `SADD`, `HSET` or `ZADD`, and updates the
+    /// secondary index and the encoding.
     fn put(&mut self, row: Row<'_>) {
         let config = self.config();
         if self.kind == Kind::Hash && (self.form & HAS_EXPIRY != 0 || row.score > 0.0) {
@@ -230,6 +232,7 @@ impl Collection {
         }
     }
 
+    /// Removes a hash field from the index of field expiry times, if it is there.
     fn unindex_expiry(&mut self, field: &[u8]) {
         if self.scores.is_some()
             && let Some(score) = self.view().get(field).map(|old| old.score)
@@ -253,6 +256,8 @@ impl Collection {
         self.unindex_score(row);
     }
 
+    /// Removes the secondary index entry for a sorted-set member's score or a hash field's expiry
+    /// time.
     fn unindex_score(&mut self, row: &Row<'_>) {
         let is_indexed_row = self.kind == Kind::Sorted || row.score > 0.0;
         if let Some(scores) = self.scores.as_mut().filter(|_| is_indexed_row) {
@@ -262,7 +267,7 @@ impl Collection {
         }
     }
 
-    /// Removes rows page by page.
+    /// Removes up to `count` elements starting at `rank`, as for `LTRIM` or `ZREMRANGEBYRANK`.
     fn cut(&mut self, rank: u64, count: u64) {
         let mut left = count.min(self.len().saturating_sub(rank));
         while left > 0 {
@@ -343,8 +348,9 @@ pub(crate) fn scores_config(kind: Kind, seed: u64) -> TreeConfig {
     TreeConfig { layout: Layout::Scores, order, seed, page_len_max: PAGE_LEN_MAX, is_intset: false }
 }
 
-/// The form of a collection after `row` was written and it has `rows` rows. A new collection has
-/// form 0.
+/// The encoding (intset, listpack or table) after `row` was written and the collection has `rows`
+/// elements, by Redis's conversion rules. `form` is the previous encoding, or 0 for a new
+/// collection.
 pub(crate) fn form_with(kind: Kind, form: u8, row: &Row<'_>, rows: u64) -> u8 {
     if kind == Kind::Hash && (form & HAS_EXPIRY != 0 || row.score > 0.0) {
         return form_with(kind, form & !HAS_EXPIRY, &Row { score: 0.0, ..*row }, rows) | HAS_EXPIRY;

@@ -266,8 +266,8 @@ pub(crate) fn find(layout: Layout, bytes: &[u8], row: &Row<'_>) -> Option<Range<
     found.map(|(_, span)| span)
 }
 
-/// The index rows with this hash. They have a fixed length, which makes the search faster than for
-/// other rows.
+/// The entries of a secondary index page that have this member or field hash, with their byte
+/// ranges. They have a fixed length, which makes the search faster than for other rows.
 pub(crate) fn scores_of(hash: u32, bytes: &[u8]) -> impl Iterator<Item = (Row<'_>, Range<usize>)> {
     let rows = prefetched(bytes).as_chunks::<SCORES_ROW_LEN>().0.iter().enumerate();
     rows.filter(move |(_, row)| row[..4] == hash.to_le_bytes()).filter_map(|(at, row)| {
@@ -275,7 +275,7 @@ pub(crate) fn scores_of(hash: u32, bytes: &[u8]) -> impl Iterator<Item = (Row<'_
     })
 }
 
-/// The first row that satisfies `is_wanted`, and its byte range.
+/// The first row that satisfies `is_match`, and its byte range.
 #[inline(always)]
 fn seek<'a>(
     layout: Layout,

@@ -207,7 +207,8 @@ pub(crate) fn names_equal(one: &[u8], other: &[u8]) -> bool {
     one.len() == other.len() && one.last_chunk::<4>() == other.last_chunk() && one == other
 }
 
-/// Rejects NaN, so that scores are totally ordered.
+/// Decodes a score and returns it with the remaining bytes. Rejects NaN, so that scores are totally
+/// ordered.
 #[inline]
 fn take_score(bytes: &[u8]) -> Option<(f64, &[u8])> {
     let (score, rest) = bytes.split_first_chunk()?;

@@ -62,7 +62,7 @@ impl<'a> View<'a> {
         self.now == 0.0 || row.score == 0.0 || row.score > self.now
     }
 
-    /// How many rows are hidden, because they have expired.
+    /// Number of hash fields that have expired but are not yet removed. Reads skip them.
     #[must_use]
     pub fn hidden(&self) -> u64 {
         match self.scores {
@@ -76,7 +76,7 @@ impl<'a> View<'a> {
         }
     }
 
-    /// The ranks of the rows that are not hidden.
+    /// The ranks of all elements except expired hash fields.
     #[must_use]
     pub fn visible_ranks(&self) -> Vec<u64> {
         let ranks = self.rows_from(0).zip(0..).filter(|(row, _)| self.is_visible(row));
@@ -292,8 +292,9 @@ impl<'a> View<'a> {
         }
     }
 
-    /// Visits rows of a sorted set in hash order. Rows with equal scores can only be distinguished
-    /// by member, so the more ties there are, the more rows one call visits.
+    /// `ZSCAN`: visits members in hash order, through the member-to-score index. That index stores
+    /// only hashes, so all members with a matching score must be examined. The more ties there are,
+    /// the more members one call visits.
     fn scan_scores(
         &self,
         scores: &'a Child,

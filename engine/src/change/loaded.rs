@@ -35,6 +35,7 @@ pub(crate) struct LoadedExpiries {
 }
 
 impl LoadedExpiries {
+    /// Starts a pass that corrects loaded expiry times for the pending clock step, if there is one.
     fn begin(&mut self) {
         self.step_ms = core::mem::take(&mut self.pending_step_ms);
         self.from = (self.step_ms != 0).then_some(0);
@@ -111,6 +112,7 @@ impl<E: Effects> Engine<E> {
         true
     }
 
+    /// Adjusts the item's expiry time for the wall-clock step, if that time was loaded from disk.
     fn correct(&mut self, hash: KeyHash, at: Address, now_ms: u64) {
         let record = self.segments.record(at);
         let scheduled_expiry =

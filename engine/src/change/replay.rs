@@ -114,7 +114,7 @@ impl<E: Effects> Engine<E> {
         Ok(())
     }
 
-    /// Removes the items of a slot whose fragments are in a range.
+    /// Deletes the items of a slot whose key hashes (fragments) are in this range.
     fn clear_fragments(&mut self, db: u8, slot: u16, fragments: Range<u32>, now_ms: u64) {
         let (store, mut entries) = (self.hasher.store(db), Vec::new());
         let mut from = Some(fragments.start);
@@ -218,6 +218,7 @@ impl<E: Effects> Engine<E> {
         Ok(())
     }
 
+    /// The key's record, if it predates `version`, so that a replayed change applies to it.
     fn find_older(&self, key: &Key<'_>, version: Version) -> Option<Address> {
         self.find(key).filter(|at| self.segments.record(*at).version() < version)
     }

@@ -70,14 +70,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_later_start_is_above_an_earlier_run() {
+    fn versions_after_a_restart_exceed_those_of_the_earlier_run() {
         let first = Version::at_start(1_800_000_000_000);
         let latest = Version(first.0 + 3_000_000 * 1000);
         assert!(Version::at_start(1_800_000_001_000) > latest);
     }
 
     #[test]
-    fn a_new_primary_is_above_lost_writes() {
+    fn versions_after_failover_exceed_those_of_unreplicated_writes() {
         let mut versions = SlotVersions::new(Version::at_start(1_800_000_000_000));
         let lost = Version(Version::at_start(1_800_000_060_000).0 + 1_000_000);
         versions.bump(3, 1_800_000_061_000);

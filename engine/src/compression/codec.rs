@@ -63,7 +63,8 @@ impl Codec {
         }
     }
 
-    /// The longest value that the shard compresses inline; a worker compresses longer ones.
+    /// The longest value that is compressed synchronously on the shard's thread; a worker thread
+    /// compresses longer ones.
     pub fn shard_len_max(self) -> usize {
         match self {
             Self::None => 0,

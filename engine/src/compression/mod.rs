@@ -221,6 +221,7 @@ impl<E: Effects> Engine<E> {
         true
     }
 
+    /// Counts the worst-case memory of the codec contexts in use against the memory limit.
     fn account_contexts(&mut self) {
         let CompressionState { contexts, settings: compression, .. } = &self.compression;
         self.large.set_codec_bytes(contexts.bytes_max(compression.codec));
@@ -272,6 +273,8 @@ impl<E: Effects> Engine<E> {
             .inspect(|_| self.track_access(key, now_ms))
     }
 
+    /// Writes an item, compressing a value above the threshold: synchronously if it is short
+    /// enough, otherwise later on a worker thread.
     fn compress_and_put(
         &mut self,
         mut item: NewItem<'_>,
@@ -397,7 +400,8 @@ impl<E: Effects> Engine<E> {
         replaced
     }
 
-    /// The address of the item, if it still has its raw value.
+    /// The address of an item queued for compression, if it is still unchanged, uncompressed and
+    /// unexpired.
     fn find_raw(&self, candidate: Candidate, now_ms: u64) -> Option<Address> {
         self.index.find(candidate.hash, |at| {
             let record = self.segments.record(at);

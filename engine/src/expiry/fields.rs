@@ -79,7 +79,8 @@ impl<E: Effects> Engine<E> {
         }
     }
 
-    /// Adds a hint if a hash's earliest field expiry has moved earlier.
+    /// Schedules an active-expiry check of a hash if its earliest field expiry time moved from
+    /// `before_ms` to an earlier `next_ms`, or is new.
     pub(crate) fn reschedule_field_expiry(
         &mut self,
         hash: KeyHash,
@@ -176,12 +177,13 @@ impl<E: Effects> Engine<E> {
         found
     }
 
+    /// The earliest field expiry time among the Redis hashes whose key has this `KeyHash`.
     fn next_hint_ms(&self, hash: KeyHash) -> Option<u64> {
         self.addresses_of(hash).into_iter().filter_map(|at| self.next_field_ms(at)).min()
     }
 
-    /// Sweeps a few stale hints once their number has doubled since the last sweep. Returns whether
-    /// it did anything.
+    /// Garbage-collects a few stale entries of the field expiry schedule, once it has doubled in
+    /// size since the last sweep. Returns whether it did anything.
     pub(crate) fn sweep_fields_step(&mut self) -> bool {
         let FieldHints { hints, len_after_sweep, sweep_cursor } = &self.field_hints;
         if sweep_cursor.is_none() && hints.len() <= 2 * len_after_sweep + WHEEL_STALE_MAX as usize {

@@ -103,6 +103,8 @@ impl ReuseTracker {
         self.round_ends_ms = 0;
     }
 
+    /// Adds the engine's hits and misses since the last call to the read totals, unless tracking is
+    /// paused.
     fn count_reads(&mut self, counters: &Stats) {
         let (hits, misses) =
             core::mem::replace(&mut self.last_hits_and_misses, (counters.hits, counters.misses));
@@ -139,7 +141,7 @@ impl<E: Effects> Engine<E> {
         }
     }
 
-    /// Tracks an access that is not a read.
+    /// Records a write or other non-read access for the hit-ratio curves, if the key is sampled.
     #[inline(always)]
     pub(crate) fn track_access(&mut self, key: &Key<'_>, now_ms: u64) {
         if self.reuse_tracker.is_sampled(key.fragment) {
@@ -221,6 +223,8 @@ impl<E: Effects> Engine<E> {
         }
     }
 
+    /// Starts the next minute of hit-ratio tracking: decays old counts, prunes keys that are gone,
+    /// and resumes sampling if it was paused.
     #[cold]
     #[inline(never)]
     fn begin_round(&mut self, now_ms: u64) {

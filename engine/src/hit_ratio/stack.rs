@@ -81,8 +81,8 @@ impl Stack {
         self.blocks.iter().copied().fold(Size::default(), Size::plus).scaled(self.weight())
     }
 
-    /// The smallest cache that would still contain this key; `None` if, as far as the stack knows,
-    /// none would.
+    /// The key's reuse distance: the smallest LRU cache that would still contain it. `None` if, as
+    /// far as the stack knows, none would.
     pub(super) fn distance(&self, hash: KeyHash, is_cached: bool, now_ms: u64) -> Option<Size> {
         let at = self
             .find(hash)
@@ -105,6 +105,8 @@ impl Stack {
         }
     }
 
+    /// Marks a sampled key as evicted. It stays in the LRU stack until `expires_at_ms`, because a
+    /// larger cache would still have it.
     #[cold]
     pub(super) fn evict(&mut self, hash: KeyHash, expires_at_ms: Option<NonZeroU64>) {
         let until_s = expires_at_ms.and_then(|ms| u32::try_from(ms.get().div_ceil(1000)).ok());
@@ -167,6 +169,7 @@ impl Stack {
         (0..self.entries.len()).for_each(|at| self.index_entry(at));
     }
 
+    /// Adds the entry at `at` to the lookup table and to the size sum of its block.
     #[inline(always)]
     fn index_entry(&mut self, at: usize) {
         let entry = self.entries[at];

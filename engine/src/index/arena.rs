@@ -52,6 +52,7 @@ fn whole_pages(lines: u32) -> u32 {
     lines.next_multiple_of((page_len() / LINE_LEN) as u32)
 }
 
+/// The block length of size class `size`, in cache lines.
 #[inline]
 const fn lines_of(size: usize) -> u32 {
     if size < 8 { size as u32 + 1 } else { (5 + (size as u32 & 3)) << (size / 4 - 1) }
@@ -224,6 +225,7 @@ impl Arena {
         }
     }
 
+    /// The offset of a block in the arena, in cache lines.
     fn line_of(&self, buckets: &Buckets) -> u32 {
         let offset = buckets.at.addr().get().wrapping_sub(self.mapping.base().addr().get());
         assert!(offset < self.mapping.bytes_usable(), "a block of another engine");
@@ -244,12 +246,14 @@ impl Arena {
         unsafe { self.bucket(line).cast::<u64>().read() == GAP }
     }
 
+    /// Reads a free-list link, `PREVIOUS` or `NEXT`, from the free block (gap) at `line`.
     fn word(&self, line: u32, nth: usize) -> u32 {
         // SAFETY: the line begins a gap, so it belongs to no block, and `open_gap` wrote its first
         // words.
         unsafe { self.bucket(line).cast::<u32>().add(nth).read() }
     }
 
+    /// Writes a free-list link, `PREVIOUS` or `NEXT`, into the free block (gap) at `line`.
     fn set_word(&mut self, line: u32, nth: usize, word: u32) {
         // SAFETY: the line begins a gap, so it belongs to no block, and it has more than four
         // words.
@@ -283,6 +287,7 @@ impl Arena {
         line
     }
 
+    /// Returns the number of an unused chunk, mapping a new one if there is none to reuse.
     fn free_chunk(&mut self) -> u32 {
         if let Some(number) = self.idle.pop().or_else(|| self.released.pop()) {
             return number;
@@ -309,7 +314,7 @@ impl Arena {
         }
     }
 
-    /// Turns a free block into a gap.
+    /// Adds the block at `line` to the free list of its size class, making it a gap.
     fn open_gap(&mut self, size: usize, line: u32) {
         let next = core::mem::replace(&mut self.sizes[size].gap, line);
         // SAFETY: the line no longer belongs to a block.
@@ -340,7 +345,7 @@ impl Arena {
         self.waste -= lines_of(size);
     }
 
-    /// Whether gaps waste more than is allowed.
+    /// Whether free blocks between tables (gaps) take enough memory to warrant compaction.
     #[inline]
     fn is_wasteful(&self) -> bool {
         self.waste > self.allocated / WASTE_SHARE + WASTE_LINES.min(self.allocated)
@@ -449,7 +454,8 @@ mod tests {
     use super::*;
     use crate::memory::Address;
 
-    /// A block in which every bucket contains an entry with the address `name`.
+    /// Allocates a block and puts an entry with the address `name` in every bucket, to detect
+    /// corruption.
     fn named(arena: &mut Arena, buckets: usize, name: u64) -> Buckets {
         let mut block = arena.take(block_for(buckets));
         assert!(block.len() >= buckets && block.iter().all(|bucket| bucket.get(0).is_none()));

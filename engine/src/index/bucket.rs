@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn matches_are_those_with_the_fragment() {
+    fn simd_and_scalar_matching_find_the_cells_with_a_hash_fragment() {
         let mut bucket = Bucket::EMPTY;
         let fragments = [0x0abc_def0, 0x0abc_def3, 0x0abc_def0, 0, 0x0fff_ffff, 0x0abc_d0f0];
         fragments.iter().enumerate().for_each(|(i, fragment)| {

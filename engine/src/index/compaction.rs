@@ -38,6 +38,8 @@ impl<E: Effects> Engine<E> {
         self.index.footprint.arena.is_fragmented() && !self.index.is_draining() && self.close_gaps()
     }
 
+    /// One bounded step of index defragmentation: moves tables into free blocks of the arena or, if
+    /// none need moving, returns unused pages to the operating system.
     #[cold]
     fn close_gaps(&mut self) -> bool {
         let (mut work, mut gaps) = (Work::default(), CLOSED_GAPS_MAX);

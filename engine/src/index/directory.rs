@@ -177,6 +177,7 @@ impl Directory {
         true
     }
 
+    /// Marks slot `nth` of page `number` as empty, and frees the page if all its slots are empty.
     fn empty_slot(&mut self, number: usize, nth: usize, footprint: &mut Footprint) {
         self.filled[number] &= !(1 << nth);
         if self.filled[number] == 0 {
@@ -349,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn counts_bits_and_bytes_follow_the_items() {
+    fn item_counts_slot_bitmap_and_memory_track_inserts_and_removals() {
         let mut footprint = Footprint::reserve(16 << 20).expect("reserves");
         let mut directory = Directory::new([0; PAGES], &mut footprint);
         let empty = footprint.fixed_bytes;

@@ -64,7 +64,8 @@ impl Footprint {
         self.fixed_bytes + self.arena.bytes()
     }
 
-    /// Records that a table has grown.
+    /// Raises the worst-case growth that writes must reserve memory for, once `table` is no longer
+    /// small.
     fn record_growth(&mut self, table: &Table) {
         if table.cells() > SMALL_TABLE_BUCKETS_MAX * BUCKET_CELLS {
             self.growth_max = INDEX_GROWTH_BYTES_MAX;
@@ -158,6 +159,8 @@ impl Tree {
         }
     }
 
+    /// Replaces a full hash table with a branch of sixteen, selected by the four hash bits at
+    /// `shift`.
     #[cold]
     fn split(&mut self, shift: u32, footprint: &mut Footprint) {
         let Self::Table(table) = core::mem::replace(self, Self::empty()) else { return };

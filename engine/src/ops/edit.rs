@@ -87,6 +87,8 @@ impl<E: Effects> Engine<E> {
         self.overwrite(key, found, Patch { offset, bytes: patch, tag }, now_ms)
     }
 
+    /// The common part of `APPEND` and `SETRANGE`: writes the patch at its offset, zero-padding the
+    /// value if needed. Returns the new length.
     fn overwrite(
         &mut self,
         key: &Key<'_>,
@@ -124,7 +126,8 @@ impl<E: Effects> Engine<E> {
         done.map(|()| len)
     }
 
-    /// Overwrites part of a large value: in place unless it is pinned, otherwise in a copy.
+    /// `APPEND` or `SETRANGE` on a large value: in place, or in a copy if a reader still references
+    /// it.
     fn overwrite_large(
         &mut self,
         key: &Key<'_>,

@@ -110,8 +110,8 @@ impl<E: Effects> Engine<E> {
         self.rng.random_range(0..count)
     }
 
-    /// Draws a key for weighted random sampling across engines: the lowest key wins, with a
-    /// probability proportional to the engine's number of items.
+    /// Draws this shard's ticket for weighted random sampling across shards. The lowest ticket
+    /// wins, so a shard wins with a probability proportional to its number of items in `db`.
     pub fn sampling_key(&mut self, db: u8) -> u64 {
         // The minimum of `len` independent, exponentially distributed variables.
         let drawn: f64 = self.rng.random();
@@ -151,8 +151,9 @@ impl<E: Effects> Engine<E> {
     }
 }
 
-/// Adds the `count` entries with the smallest fragments from `from` on, in order. Entries that
-/// share the last fragment are all included. Returns the next fragment, or `None` at the end.
+/// One cursor step through a slot's index: appends the `count` entries with the smallest hash
+/// fragments from `from` on, in order. Entries that share the last fragment are all included.
+/// Returns the next fragment, or `None` at the end.
 pub(crate) fn collect(
     tree: &Tree,
     from: u32,

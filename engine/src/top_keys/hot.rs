@@ -130,7 +130,7 @@ impl Sketches {
         self.countdown == 0
     }
 
-    /// The weight of the last access, if it must be sampled.
+    /// How many accesses the last one represents, if it was selected as a hot-key sample.
     pub(crate) fn sample_weight(&self) -> Option<u32> {
         (self.countdown == 0).then_some(self.weight)
     }
@@ -202,6 +202,8 @@ impl Interval {
         (self.samples, self.accesses) = (0, 0);
     }
 
+    /// The Space-Saving update: adds `weight` to the key's counter. A key without one takes over
+    /// the smallest counter of its set, whose value becomes the key's error bound.
     fn count(&mut self, hash: KeyHash, key: &[u8], weight: u32) {
         let first = (hash.fragment ^ u32::from(hash.slot)) as usize % SETS * WAYS;
         self.counters.resize_with(SETS * WAYS, Counter::default);
