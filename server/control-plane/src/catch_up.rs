@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::task::JoinSet;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use crate::features::Features;
 use crate::local::{LocalNode, RaftContext};
@@ -17,6 +17,7 @@ use crate::message::{Request, Response};
 use crate::status::WAITING;
 
 const WAIT_MAX: Duration = Duration::from_secs(1);
+const LINK_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Waits until the other nodes have applied this node's revision of the users and functions.
 pub(crate) async fn wait_for_others(local: &Arc<LocalNode>, context: &RaftContext) {
@@ -24,13 +25,20 @@ pub(crate) async fn wait_for_others(local: &Arc<LocalNode>, context: &RaftContex
     let mut calls = JoinSet::new();
     for node in cluster.nodes.values().filter(|node| !node.is_down) {
         let member = node.info.member;
-        if member.node != local.node()
-            && local.all_support([member].into_iter(), Features::CATCH_UP)
-        {
-            let peer = local.peer(member.node, &node.info.peer_address);
-            let request = Request::CatchUp { revision: cluster.revision };
-            calls.spawn(async move { timeout(WAIT_MAX, peer.call(request)).await });
+        if member.node == local.node() {
+            continue;
         }
+        let (local, address) = (local.clone(), node.info.peer_address.clone());
+        let request = Request::CatchUp { revision: cluster.revision };
+        calls.spawn(timeout(WAIT_MAX, async move {
+            // Just after a join there is no link yet, and so no way to tell an older release.
+            while !local.knows_features(member) {
+                sleep(LINK_POLL_INTERVAL).await;
+            }
+            if local.all_support([member].into_iter(), Features::CATCH_UP) {
+                let _ = local.peer(member.node, &address).call(request).await;
+            }
+        }));
     }
     calls.join_all().await;
 }

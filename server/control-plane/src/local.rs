@@ -275,6 +275,11 @@ impl LocalNode {
         lock(&self.features).insert(member, features);
     }
 
+    /// Whether a link to this member has revealed its features.
+    pub(crate) fn knows_features(&self, member: Member) -> bool {
+        lock(&self.features).contains_key(&member)
+    }
+
     /// Whether all these members are known to support `required`. A member that has never had a
     /// link to this node counts as not supporting it.
     pub(crate) fn all_support(
