@@ -198,7 +198,7 @@ mod tests {
         let json_reply = replies::status(&cluster, member.node, &replies::RaftStatus::default());
         let text = status(&serde_json::from_str(&json_reply).unwrap());
         let line =
-            "n1 (this)  up     4      100.0 %     100.0 %    10.0.0.1:6379  10.0.0.1:7946  -\n";
+            "n1 (this)  up     4      100.0 %     100.0 %     10.0.0.1:6379  10.0.0.1:7946  -\n";
         assert!(text.contains(line), "{text}");
         assert!(text.ends_with("All keys are served.\n"), "{text}");
         let mut decoded: Status = serde_json::from_str(&json_reply).unwrap();

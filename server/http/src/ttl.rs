@@ -116,9 +116,9 @@ mod tests {
             (json!(1_700_000_000_000_u64), "ttlMs"),
             (json!(400_000_000), "ten years"),
             (json!(-2), "-1 for never"),
-            (json!("soon"), "not a time"),
-            (json!("nan"), "not a time"),
-            (json!([1]), "not a time"),
+            (json!("soon"), "not a duration"),
+            (json!("nan"), "not a duration"),
+            (json!([1]), "not a duration"),
         ] {
             let problem = requested_ttl_ms(Some(Span(ttl.clone())), None).expect_err("an error");
             assert!(problem.detail.contains(part), "{ttl}: {}", problem.detail);

@@ -215,7 +215,7 @@ mod tests {
         assert!(!post.is_flushed() && mailboxes.take(0, 1).is_some());
         post.send(&mailboxes, |_| unreachable!("the unsent batch goes first"), |_| {});
         let last = (0..BATCHES_PER_MAILBOX_MAX).filter_map(|_| mailboxes.take(0, 1)).last();
-        assert_eq!(last.expect("all are there").reply_bytes, b"all batches arrived");
+        assert_eq!(last.expect("all batches arrived").reply_bytes, b"last");
         assert!(post.is_flushed());
     }
 }
