@@ -11,7 +11,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** Tells how clients connect to this node. */
+        /** Returns the addresses at which clients connect to this node. */
         get: operations["get_addresses"];
         put?: never;
         post?: never;
@@ -30,7 +30,7 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        /** Asks every node whether it answers. */
+        /** Checks that every node is reachable. */
         post: operations["post_admin_health_check"];
         delete?: never;
         options?: never;
@@ -47,9 +47,12 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        /** Adds a node. Nodes join by themselves: this confirms it, or says how to start one. */
+        /**
+         * Adds a node. Nodes normally join on their own: this confirms membership, or explains how to start
+         *     the node.
+         */
         post: operations["post_admin_node"];
-        /** Takes a node out of the cluster. Its data moves to the others first. */
+        /** Removes a node from the cluster, after migrating its data to the other nodes. */
         delete: operations["delete_admin_node"];
         options?: never;
         head?: never;
@@ -63,7 +66,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** Tells what needs attention. */
+        /** Lists firing and recently resolved alerts. */
         get: operations["get_alerts"];
         put?: never;
         post?: never;
@@ -80,7 +83,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** Lists the keys that take most memory. */
+        /** Lists the keys that use the most memory. */
         get: operations["get_big_keys"];
         put?: never;
         post?: never;
@@ -117,7 +120,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** Describes an item without its value. */
+        /** Returns a key's metadata without its value. */
         get: operations["get_cache_key_about"];
         put?: never;
         post?: never;
@@ -136,7 +139,7 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        /** Replaces a value that nobody else has changed. */
+        /** Compare-and-set: replaces a value only if it has the expected value or version. */
         post: operations["post_cache_key_cas"];
         delete?: never;
         options?: never;
@@ -151,7 +154,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** Tells whether a key exists. */
+        /** Checks whether a key exists. */
         get: operations["get_cache_key_exists"];
         put?: never;
         post?: never;
@@ -170,7 +173,7 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        /** Changes how long a key will live. */
+        /** Sets or removes a key's TTL. */
         post: operations["post_cache_key_expire"];
         delete?: never;
         options?: never;
@@ -187,7 +190,7 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        /** Adds to a number. */
+        /** Increments an integer value atomically. */
         post: operations["post_cache_key_incr"];
         delete?: never;
         options?: never;
@@ -202,7 +205,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** Tells how long a key will live. */
+        /** Returns a key's remaining TTL. */
         get: operations["get_cache_key_ttl"];
         put?: never;
         post?: never;
@@ -219,7 +222,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** Lists the connections of Redis and memcached clients to this node. */
+        /** Lists this node's Redis and memcached client connections. */
         get: operations["get_clients"];
         put?: never;
         post?: never;
@@ -243,7 +246,7 @@ export interface paths {
         delete: operations["delete_clients_id"];
         options?: never;
         head?: never;
-        /** Slows a connection down. */
+        /** Throttles a connection. */
         patch: operations["patch_clients_id"];
         trace?: never;
     };
@@ -271,7 +274,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** Tells which node and core have a key. */
+        /** Returns a key's slot, primary and replicas. */
         get: operations["get_cluster_locate_key"];
         put?: never;
         post?: never;
@@ -290,7 +293,7 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        /** Hands a node's keys over, moves its data away for good, stops that, or forgets a dead node. */
+        /** Fails over a node, makes it leave the cluster, cancels a leave, or forgets a failed node. */
         post: operations["post_cluster_nodes_name_operation"];
         delete?: never;
         options?: never;
@@ -305,7 +308,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** Tells how many copies the keys have, and what each node did in the last second. Waits for no other node. */
+        /** Returns replica counts and each node's latest sample, without contacting other nodes. */
         get: operations["get_cluster_overview"];
         put?: never;
         post?: never;
@@ -322,7 +325,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** Sums up the figures of all nodes. */
+        /** Returns statistics aggregated over all nodes. */
         get: operations["get_cluster_stats"];
         put?: never;
         post?: never;
@@ -339,7 +342,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** Tells who leads, and what the nodes are doing. */
+        /** Returns the Raft leader and the state of each node. */
         get: operations["get_cluster_status"];
         put?: never;
         post?: never;
@@ -356,7 +359,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** Describes the ring and who has which slots. */
+        /** Returns the consistent-hashing ring and the placement of all groups. */
         get: operations["get_cluster_topology"];
         put?: never;
         post?: never;
@@ -375,7 +378,7 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        /** Runs a command, and tells what it cost. */
+        /** Runs a command and reports where it ran and how long it took. */
         post: operations["post_command"];
         delete?: never;
         options?: never;
@@ -409,7 +412,7 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        /** Runs commands whose arguments and replies may be any bytes, one after the other. */
+        /** Runs a pipeline of binary-safe commands, with Base64-encoded arguments and replies. */
         post: operations["post_commands_base64"];
         delete?: never;
         options?: never;
@@ -426,7 +429,7 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        /** Deletes everything, on all nodes. */
+        /** Deletes all keys in all databases on all nodes. */
         post: operations["post_flush"];
         delete?: never;
         options?: never;
@@ -459,8 +462,8 @@ export interface paths {
             cookie?: never;
         };
         /**
-         * Tells whether every core of the node answers, whatever other nodes do: without some of them it is
-         *     `degraded` instead of `healthy`. Needs no key.
+         * Liveness probe: checks that every shard of this node responds. If other nodes are down, the status
+         *     is `degraded` instead of `healthy`. Requires no authentication.
          */
         get: operations["get_health"];
         put?: never;
@@ -478,7 +481,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** Tells what the node or its cluster did in each second of the last 15 minutes. */
+        /** Returns per-second metrics of the node or the cluster for the last 15 minutes. */
         get: operations["get_history"];
         put?: never;
         post?: never;
@@ -495,7 +498,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** Tells what the node or its cluster did in each minute of the last day. */
+        /** Returns per-minute metrics of the node or the cluster for the last 24 hours. */
         get: operations["get_history_day"];
         put?: never;
         post?: never;
@@ -512,7 +515,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** Lists the keys that were used most in the last minute. */
+        /** Lists the most frequently accessed keys of the last minute. */
         get: operations["get_hot_keys"];
         put?: never;
         post?: never;
@@ -563,7 +566,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** Describes an item whose name may not fit into a path: an empty one, `..`, or any bytes. */
+        /** Returns the metadata of a key whose name cannot be a path segment: empty, `..`, or arbitrary bytes. */
         get: operations["get_keys_about"];
         put?: never;
         post?: never;
@@ -582,7 +585,7 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        /** Deletes the keys that match a pattern, some thousand with each request. */
+        /** Deletes the keys that match a pattern, up to 10,000 per request. */
         post: operations["post_keys_delete"];
         delete?: never;
         options?: never;
@@ -597,7 +600,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** Sums up the keys below a prefix, folder by folder. */
+        /** Returns key count and memory for each prefix one level below `prefix`. */
         get: operations["get_keys_tree"];
         put?: never;
         post?: never;
@@ -614,7 +617,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** Tells how long each command takes, with and without the time that requests wait. */
+        /** Returns latency percentiles for each command, with and without queueing time. */
         get: operations["get_latency"];
         put?: never;
         post?: never;
@@ -632,8 +635,8 @@ export interface paths {
             cookie?: never;
         };
         /**
-         * Follows the node: an event `sample` each second, and `alerts` when they change.
-         * @description In a cluster, an event `cluster` follows each `sample`, with the totals of all nodes.
+         * Streams server-sent events: `sample` once a second, and `alerts` when they change.
+         * @description In a cluster, each `sample` is followed by a `cluster` event with the totals of all nodes.
          */
         get: operations["get_live"];
         put?: never;
@@ -652,14 +655,14 @@ export interface paths {
             cookie?: never;
         };
         /**
-         * Stores all items of a snapshot, also of one that an older cache has written as JSON. They replace what
-         *     their keys have now; other keys stay.
+         * Loads a snapshot, in native or legacy JSON format. Its items overwrite existing keys; other keys are
+         *     kept.
          */
         get: operations["get_load"];
         put?: never;
         /**
-         * Stores all items of a snapshot, also of one that an older cache has written as JSON. They replace what
-         *     their keys have now; other keys stay.
+         * Loads a snapshot, in native or legacy JSON format. Its items overwrite existing keys; other keys are
+         *     kept.
          */
         post: operations["post_load"];
         delete?: never;
@@ -675,7 +678,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** Shows how items lie in memory: each segment of each core. */
+        /** Returns the memory layout: every segment of every shard. */
         get: operations["get_memory_map"];
         put?: never;
         post?: never;
@@ -692,7 +695,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** Estimates the hit ratio with more or less memory, and which keys are worth theirs. */
+        /** Returns the predicted hit ratio at other memory limits, and memory and hits by key prefix. */
         get: operations["get_memory_sizes"];
         put?: never;
         post?: never;
@@ -709,7 +712,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** Tells all figures in the format of Prometheus. */
+        /** Returns all metrics in the Prometheus text format. */
         get: operations["get_metrics"];
         put?: never;
         post?: never;
@@ -726,7 +729,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** Tells the same figures as JSON. */
+        /** Returns the Prometheus metrics as JSON. */
         get: operations["get_metrics_json"];
         put?: never;
         post?: never;
@@ -762,7 +765,7 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        /** Stores several values, one after the other. */
+        /** Stores several values sequentially, not atomically. */
         post: operations["post_mset"];
         delete?: never;
         options?: never;
@@ -777,7 +780,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** Describes the node, and what you may do. */
+        /** Describes the node and the caller's role. */
         get: operations["get_node"];
         put?: never;
         post?: never;
@@ -795,8 +798,8 @@ export interface paths {
             cookie?: never;
         };
         /**
-         * Tells whether the node has joined its cluster and got its copies, and all keys can be served. Needs no
-         *     key.
+         * Readiness probe: checks that the node has joined its cluster and synchronised its replicas, and that
+         *     all keys can be served. Requires no authentication.
          */
         get: operations["get_ready"];
         put?: never;
@@ -850,7 +853,7 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        /** Runs several commands, one after the other. */
+        /** Runs several commands as a pipeline. */
         post: operations["post_redis_pipeline"];
         delete?: never;
         options?: never;
@@ -865,10 +868,10 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** Writes a snapshot, and answers when it is on the disk. One with a name stays until you delete it. */
+        /** Writes a snapshot and responds once it is on disk. A named snapshot is kept until you delete it. */
         get: operations["get_save"];
         put?: never;
-        /** Writes a snapshot, and answers when it is on the disk. One with a name stays until you delete it. */
+        /** Writes a snapshot and responds once it is on disk. A named snapshot is kept until you delete it. */
         post: operations["post_save"];
         delete?: never;
         options?: never;
@@ -885,9 +888,9 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        /** Exchanges a key for a cookie, for browsers. */
+        /** Exchanges credentials for a browser session cookie. */
         post: operations["post_session"];
-        /** Ends the session of a browser. */
+        /** Ends a browser session. */
         delete: operations["delete_session"];
         options?: never;
         head?: never;
@@ -901,7 +904,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** Stores a text. */
+        /** Stores a string. */
         get: operations["get_set"];
         put?: never;
         /** Stores a value. */
@@ -926,7 +929,7 @@ export interface paths {
         delete?: never;
         options?: never;
         head?: never;
-        /** Changes settings until the next start: all of them or none. */
+        /** Changes settings atomically. The changes last until the node restarts. */
         patch: operations["patch_settings"];
         trace?: never;
     };
@@ -937,7 +940,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** Lists commands that took long. */
+        /** Returns the slow log. */
         get: operations["get_slow_log"];
         put?: never;
         post?: never;
@@ -956,7 +959,7 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        /** Begins a snapshot. */
+        /** Starts a snapshot in the background. */
         post: operations["post_snapshot"];
         delete?: never;
         options?: never;
@@ -971,7 +974,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** Lists the latest snapshot and those with names. */
+        /** Lists the latest snapshot and all named snapshots. */
         get: operations["get_snapshots"];
         put?: never;
         post?: never;
@@ -988,7 +991,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** Sums up what the node has done since it started. */
+        /** Returns the node's statistics since startup. */
         get: operations["get_stats"];
         put?: never;
         post?: never;
@@ -1005,7 +1008,7 @@ export interface components {
         About: {
             /**
              * Format: int64
-             * @description Memory that the item takes.
+             * @description Memory used by the item.
              */
             bytes: number;
             encoding: string;
@@ -1016,7 +1019,7 @@ export interface components {
             slot: number;
             /**
              * Format: int64
-             * @description Seconds left to live, rounded up; -1 if the item does not expire.
+             * @description Remaining TTL in seconds, rounded up; -1 if the key does not expire.
              */
             ttl: number;
             /** Format: int64 */
@@ -1026,61 +1029,67 @@ export interface components {
             valueBytes: number;
             version: string;
         };
-        /** @description Ports that are turned off are 0. */
+        /** @description The node's client addresses. A disabled port is 0. */
         Addresses: {
-            /** @description From `--announce`. Without it, use the host that you have sent this request to. */
+            /** @description The host from `--announce`. If `null`, use the host to which you sent this request. */
             host?: string | null;
             /** Format: int32 */
             memcachedPort: number;
-            /** @description Whether clients over TLS must show a certificate. */
+            /** @description Whether TLS clients must present a certificate. */
             needsCertificate: boolean;
             /**
              * Format: int32
-             * @description For Redis clients.
+             * @description The port for Redis clients.
              */
             port: number;
-            /** @description Whether that port speaks TLS. */
+            /** @description Whether that port uses TLS. */
             tls: boolean;
             unixSocket?: string | null;
-            /** @description Your name, if clients have to log in. */
+            /** @description The caller's user name, if authentication is required. */
             user?: string | null;
         };
+        /** @description A firing alert. */
         Alert: {
-            /** @description What kind of alert it is; at most one of each kind is active. */
+            /** @description The kind of alert. At most one alert of each kind is active. */
             name: string;
+            /** @description How urgent the alert is. */
             severity: components["schemas"]["Severity"];
             /**
              * Format: int64
-             * @description Since when the condition has held, in milliseconds since 1970.
+             * @description When the condition began, as Unix time in milliseconds.
              */
             sinceMs: number;
+            /** @description A human-readable description. */
             text: string;
-            /** Format: double */
+            /**
+             * Format: double
+             * @description The configured threshold.
+             */
             threshold: number;
             /**
              * Format: double
-             * @description The latest figure, in the unit of its threshold.
+             * @description The latest value that breached the threshold, in the same unit.
              */
             value: number;
         };
         AllAlerts: {
             active: components["schemas"]["Alert"][];
-            /** @description Those that are over, the latest first. */
+            /** @description Resolved alerts, newest first. */
             recent: components["schemas"]["PastAlert"][];
         };
         Answer: {
-            /** @description How many of them were not the core that received it. */
+            /** @description How many of those differ from the shard that received the command. */
             hops: number;
-            /** @description The cores that ran the command, or parts of it. */
+            /** @description The shards that executed the command or part of it. */
             ranOn: components["schemas"]["Run"][];
-            /** @description With its type: `{"type": "integer", "value": 1}`, `{"type": "list", "items": […]}`. */
+            /** @description The typed reply: `{"type": "integer", "value": 1}`, `{"type": "list", "items": […]}`. */
             reply: components["schemas"]["Value"];
         };
         AnyJson: unknown;
         BigKey: {
             /**
              * Format: int64
-             * @description Memory that the item takes.
+             * @description Memory used by the item.
              */
             bytes: number;
             /** Format: int64 */
@@ -1092,7 +1101,7 @@ export interface components {
         };
         BinaryCommands: {
             /**
-             * @description Each command is a list of words in Base64.
+             * @description Each command is a list of Base64-encoded arguments.
              * @example [
              *       [
              *         "UElORw=="
@@ -1113,16 +1122,16 @@ export interface components {
             address: string;
             /** Format: int64 */
             ageMs: number;
-            /** @description The latest one. */
+            /** @description The most recent command. */
             command: string;
             /**
              * Format: int64
-             * @description In the last second, like the bytes.
+             * @description Measured over the last second, like the byte rates.
              */
             commandsPerS: number;
             /**
              * Format: int64
-             * @description The commands a second that it was slowed down to; 0 if it was not.
+             * @description The throttle limit in commands per second; 0 if there is none.
              */
             commandsPerSMax: number;
             /** Format: int64 */
@@ -1141,9 +1150,9 @@ export interface components {
             name: string;
             /** Format: int64 */
             outputBytesPerS: number;
-            /** @description What it has sent most in the last seconds. */
+            /** @description The client's most frequent commands in the last few seconds. */
             topCommands: components["schemas"]["Favourite"][];
-            /** @description The keys that it has used most. Long ones are cut. */
+            /** @description The client's most frequently accessed keys. Long names are truncated. */
             topKeys: components["schemas"]["Favourite"][];
             user: string;
         };
@@ -1156,7 +1165,7 @@ export interface components {
             ring: components["schemas"]["Ring"];
         };
         ClusterStatus: {
-            /** @description The name of the node that plans moves; `null` while it is being chosen. */
+            /** @description The name of the Raft leader; `null` during an election. */
             leader?: string | null;
             nodes: components["schemas"]["NodeState"][];
             /** Format: int64 */
@@ -1170,7 +1179,7 @@ export interface components {
             perNode: components["schemas"]["NodeFigures"][];
             /**
              * Format: int64
-             * @description Milliseconds since 1970.
+             * @description Unix time in milliseconds.
              */
             timestamp: number;
             /** Format: int64 */
@@ -1187,22 +1196,29 @@ export interface components {
             totalSets: number;
             /**
              * Format: int64
-             * @description Items.
+             * @description The number of items.
              */
             totalSize: number;
         };
-        /** @description One command as the dashboard shows it. */
+        /** @description One command's call counts and latency percentiles. */
         CommandLatency: {
-            /** Format: int64 */
+            /**
+             * Format: int64
+             * @description Calls that were executed.
+             */
             calls: number;
             executed?: components["schemas"]["Latency"] | null;
-            /** Format: int64 */
+            /**
+             * Format: int64
+             * @description Executed calls that returned an error.
+             */
             failed: number;
+            /** @description The command's name, such as `get` or `client|list`. */
             name: string;
             total?: components["schemas"]["Latency"] | null;
             /**
              * Format: double
-             * @description What running all calls took together.
+             * @description Total execution time of all calls, in milliseconds.
              */
             totalMs: number;
         };
@@ -1222,7 +1238,7 @@ export interface components {
             value: components["schemas"]["AnyJson"] | null;
             version?: components["schemas"]["Value"] | null;
         };
-        /** @description The node that was asked. */
+        /** @description The node that handled this request. */
         Coordinator: {
             /** Format: int32 */
             port: number;
@@ -1232,16 +1248,16 @@ export interface components {
              */
             uptime: number;
         };
-        /** @description How many copies of the keys are on nodes that are up, the primary's included. */
+        /** @description The number of replicas on live nodes, counting the primary. */
         Copies: {
-            /** @description Every key has at least this many. */
+            /** @description The lowest replica count of any key. */
             fewest: number;
             /**
              * Format: double
-             * @description The share of slots (0 to 1) that have no more than that.
+             * @description The fraction of slots (0 to 1) that have that lowest count.
              */
             shareWithFewest: number;
-            /** @description `--replicas`. */
+            /** @description The replication factor (`--replicas`). */
             wanted: number;
         };
         Copy: {
@@ -1251,42 +1267,45 @@ export interface components {
             node: string;
             state: string;
         };
-        /** @description The memory in which a core keeps its items. */
+        /** @description The memory layout of one shard. */
         CoreMemory: {
             /** Format: int64 */
             indexBytes: number;
             /**
              * Format: int64
-             * @description Values too long for a segment.
+             * @description Memory used by values that are too large for a segment.
              */
             largeBytes: number;
             segments: components["schemas"]["Segment"][];
         };
-        /** @description Figures of each core, in the order of the cores. */
+        /** @description Per-shard metrics, indexed by shard. */
         Cores: {
+            /** @description Open client connections. */
             connections: number[];
-            /** @description The share of time (0 to 1) in which the core was busy. */
+            /** @description CPU utilisation, from 0 to 1. */
             cpu: number[];
-            /** @description The share of its clients' commands (0 to 1) that another core or node answered. */
+            /** @description The fraction of its clients' commands (0 to 1) that were forwarded to another shard or node. */
             crossing: number[];
+            /** @description Items stored. */
             items: number[];
+            /** @description Memory that counts towards the limit. */
             memoryBytes: number[];
-            /** @description Commands per second of the core's clients. */
+            /** @description Commands per second from the shard's clients. */
             ops: number[];
-            /** @description How long a request waited on average. */
+            /** @description Mean queueing time of a request, in microseconds. */
             queuedUs: number[];
         };
         Day: {
-            /** @description The oldest first. The last one is not over yet. */
+            /** @description Oldest first. The last minute is still in progress. */
             minutes: components["schemas"]["Minute"][];
         };
         Deleted: {
             /**
              * Format: int64
-             * @description Memory that the matching items take, or took.
+             * @description Memory used by the matching keys.
              */
             bytes: number;
-            /** @description There are more keys to look at: ask again with this. */
+            /** @description If set, the scan is incomplete: repeat the request with this cursor. */
             cursor?: string | null;
             /** Format: int64 */
             deleted: number;
@@ -1299,15 +1318,15 @@ export interface components {
          *     }
          */
         Deletion: {
-            /** @description Where the answer before ended. */
+            /** @description The cursor from the previous response. */
             cursor?: string | null;
-            /** @description Only counts. */
+            /** @description Count the matching keys without deleting them. */
             dryRun?: boolean;
-            /** @description As in Redis: `user:*`. */
+            /** @description A Redis glob pattern, such as `user:*`. */
             pattern: string;
         };
         Description: {
-            /** @description Ask before sending it: it loses data, stops the node or makes everybody wait. */
+            /** @description Whether to confirm first: the command can lose data, stop the node or block other clients. */
             dangerous: boolean;
             group: string;
             name: string;
@@ -1347,43 +1366,67 @@ export interface components {
              */
             share: number;
         };
-        /** @description The figures of one shard, or of all shards of a node. */
+        /** @description The counters of one shard, or their sum over a node's shards. */
         Figures: {
-            /** Format: int64 */
+            /**
+             * Format: int64
+             * @description Open client connections.
+             */
             connections: number;
-            /** Format: int64 */
+            /**
+             * Format: int64
+             * @description Calls of commands such as DEL, counted once regardless of the number of keys.
+             */
             deletes: number;
-            /** Format: int64 */
+            /**
+             * Format: int64
+             * @description Items evicted.
+             */
             evictions: number;
-            /** Format: int64 */
+            /**
+             * Format: int64
+             * @description Items expired.
+             */
             expired: number;
-            /** Format: int64 */
+            /**
+             * Format: int64
+             * @description Keyspace hits.
+             */
             hits: number;
             /**
              * Format: int64
-             * @description Without copies of what other nodes have.
+             * @description Items stored as primary, excluding replicas.
              */
             items: number;
             /**
              * Format: int64
-             * @description Copies included.
+             * @description Memory used, including replicas.
              */
             memoryBytes: number;
             /**
              * Format: int64
-             * @description The node's limit.
+             * @description The node's memory limit.
              */
             memoryMaxBytes: number;
-            /** Format: int64 */
+            /**
+             * Format: int64
+             * @description Keyspace misses.
+             */
             misses: number;
-            /** Format: int64 */
+            /**
+             * Format: int64
+             * @description Current commands per second.
+             */
             opsPerSecond: number;
             /**
              * Format: int64
-             * @description Commands such as SET and DEL, each counted once however many keys it names.
+             * @description Calls of commands such as SET, counted once regardless of the number of keys.
              */
             sets: number;
-            /** Format: int64 */
+            /**
+             * Format: int64
+             * @description Time since the node started, in milliseconds.
+             */
             uptimeMs: number;
         };
         Flushed: {
@@ -1394,13 +1437,13 @@ export interface components {
             nodeUrl: string;
             success: boolean;
         };
-        /** @description All keys that begin alike. */
+        /** @description The keys that share a prefix. */
         Folder: {
             /** Format: int64 */
             bytes: number;
             /**
              * Format: int64
-             * @description Keys that will expire.
+             * @description The number of keys with a TTL.
              */
             expiring: number;
             /** Format: int64 */
@@ -1408,7 +1451,7 @@ export interface components {
             name: string;
             /**
              * Format: int64
-             * @description When the first of them does, in milliseconds from now.
+             * @description The shortest remaining TTL among them, in milliseconds.
              */
             nextExpiryMs?: number | null;
         };
@@ -1419,13 +1462,13 @@ export interface components {
             value: components["schemas"]["AnyJson"];
         };
         Health: {
-            /** @description Those that answer. */
+            /** @description The number of nodes that are up. */
             healthyNodes: number;
             nodeId: string;
             status: string;
             /**
              * Format: int64
-             * @description Milliseconds since 1970.
+             * @description Unix time in milliseconds.
              */
             timestamp: number;
             totalNodes: number;
@@ -1439,12 +1482,19 @@ export interface components {
             healthy: boolean;
             nodeUrl: string;
         };
-        /** @description A key that gets more than its share of all accesses. */
+        /** @description A key that receives a disproportionate share of accesses. */
         HotKey: {
-            /** Format: int64 */
+            /**
+             * Format: int64
+             * @description Estimated accesses in the last minute.
+             */
             accesses: number;
-            /** Format: int64 */
+            /**
+             * Format: int64
+             * @description The key's database.
+             */
             db: number;
+            /** @description The key's name. */
             key: string;
             /**
              * Format: double
@@ -1455,20 +1505,20 @@ export interface components {
         HotKeys: {
             /**
              * Format: int64
-             * @description Uses of all keys together, about.
+             * @description Estimated total accesses to all keys.
              */
             accesses: number;
             keys: components["schemas"]["HotKey"][];
             /**
              * Format: int64
-             * @description The time in which uses were counted.
+             * @description The window over which accesses were counted.
              */
             windowMs: number;
         };
         Increment: {
             /**
              * Format: int64
-             * @description 1 if it is missing.
+             * @description Defaults to 1.
              * @example 5
              */
             delta?: number | null;
@@ -1485,7 +1535,7 @@ export interface components {
             cores: number;
             /**
              * Format: int64
-             * @description Seconds, rounded up; 0 means forever.
+             * @description Seconds, rounded up; 0 means no expiry.
              */
             defaultTtl: number;
             /** Format: int64 */
@@ -1495,7 +1545,7 @@ export interface components {
             maxMemoryBytes: number;
             /**
              * Format: int64
-             * @description Most items; `null` if only memory is limited.
+             * @description The item limit; `null` if only memory is limited.
              */
             maxSize?: number | null;
             nodeId: string;
@@ -1515,12 +1565,12 @@ export interface components {
             key: string;
             /**
              * Format: int64
-             * @description Seconds left to live, rounded up; -1 if the item does not expire.
+             * @description Remaining TTL in seconds, rounded up; -1 if the key does not expire.
              */
             ttl: number;
             /** Format: int64 */
             ttlMs: number;
-            /** @description JSON as it was stored. Bytes that are no text come as an object with `base64`. */
+            /** @description The value as JSON. Bytes that are not UTF-8 are returned as an object with a `base64` field. */
             value: components["schemas"]["AnyJson"];
             version: string;
         };
@@ -1539,15 +1589,27 @@ export interface components {
         Latencies: {
             commands: components["schemas"]["CommandLatency"][];
         };
-        /** @description Percentiles of a time in microseconds. */
+        /** @description Latency percentiles in microseconds. */
         Latency: {
-            /** Format: int64 */
+            /**
+             * Format: int64
+             * @description The median.
+             */
             p50Us: number;
-            /** Format: int64 */
+            /**
+             * Format: int64
+             * @description The 95th percentile.
+             */
             p95Us: number;
-            /** Format: int64 */
+            /**
+             * Format: int64
+             * @description The 99.9th percentile.
+             */
             p999Us: number;
-            /** Format: int64 */
+            /**
+             * Format: int64
+             * @description The 99th percentile.
+             */
             p99Us: number;
         };
         Leaf: {
@@ -1558,34 +1620,35 @@ export interface components {
             ttlMs?: number | null;
         };
         Listing: {
-            /** @description Continue from here; `null` at the end. */
+            /** @description The cursor for the next request; `null` when the scan is complete. */
             cursor?: string | null;
             keys: string[];
             pattern: string;
-            /** @description By the node that has them. */
+            /** @description The number of returned keys by primary node. */
             perNode: {
                 [key: string]: number;
             };
             /**
              * Format: int64
-             * @description All keys if no pattern is given, else those in `keys`. There may be more if `cursor` is set.
+             * @description Without a pattern, the total number of keys; otherwise the length of `keys`. More may match if
+             *     `cursor` is set.
              */
             totalCount: number;
         };
-        Located: {
-            /** @description All nodes with a copy. */
+        LocatedKey: {
+            /** @description The URLs of all nodes with a replica. */
             allNodes: string[];
             copies: components["schemas"]["Copy"][];
             /**
              * Format: int32
-             * @description Slots that move together.
+             * @description The replication group, whose slots migrate together.
              */
             group: number;
             key: string;
             nodeUrl: string;
             /**
              * Format: double
-             * @description Where the slot is on the ring, 0 to 1.
+             * @description The slot's position on the consistent-hashing ring, from 0 to 1.
              */
             point: number;
             primary?: components["schemas"]["Copy"] | null;
@@ -1606,13 +1669,13 @@ export interface components {
             healthy: boolean;
             /**
              * Format: int64
-             * @description When this node last heard of the others, in milliseconds since 1970.
+             * @description The time of this response, as Unix time in milliseconds.
              */
             lastCheck: number;
             nodeId: string;
             /**
              * Format: int64
-             * @description Seconds; `null` if the node does not answer.
+             * @description Seconds; `null` if the node is unreachable.
              */
             uptime?: number | null;
             url: string;
@@ -1623,33 +1686,33 @@ export interface components {
         Message: {
             message: string;
         };
-        /** @description What happened in a minute. */
+        /** @description One minute of samples, aggregated. */
         Minute: {
-            /** @description How many neighbouring cores share each entry of `peak.cores`: 1 for up to 32 cores. */
+            /** @description Adjacent shards per entry of `peak.cores`: 1 for up to 32 shards. */
             coresPerRow: number;
             /**
              * Format: int64
-             * @description Reads in these seconds that found their key.
+             * @description Total keyspace hits.
              */
             hits: number;
             /**
              * Format: int64
-             * @description Reads that did not.
+             * @description Total keyspace misses.
              */
             misses: number;
             /**
              * Format: int64
-             * @description Commands in these seconds.
+             * @description Total commands.
              */
             ops: number;
             /**
-             * @description The highest value that each figure had in any second. `hits` are those of the second with the most
+             * @description The maximum of each metric over the minute. `hits` is taken from the second with the most
              *     `misses`.
              */
             peak: components["schemas"]["Sample"];
             /**
              * Format: int64
-             * @description How many seconds were measured.
+             * @description The number of one-second samples.
              */
             seconds: number;
         };
@@ -1679,21 +1742,21 @@ export interface components {
         Node: {
             clustered: boolean;
             cores: number;
-            /** @description How many items this node has in each database, by its number. */
+            /** @description This node's item count in each database, indexed by database number. */
             databaseItems: number[];
-            /** @description The kernel interface: `io_uring` or `epoll`. */
+            /** @description The I/O driver: `io_uring` or `epoll`. */
             driver: string;
-            /** @description Why it is not the better one. */
+            /** @description Why the node fell back to epoll. */
             driverNote?: string | null;
             evictionPolicy: string;
             name: string;
-            /** @description Whether clients without a key are refused. */
+            /** @description Whether authentication is required. */
             needsKey: boolean;
             /** @description The nodes of the cluster that are down. */
             nodesDown: string[];
             /** Format: int32 */
             respPort: number;
-            /** @description What you may do, about. */
+            /** @description The role that best matches the caller's permissions. */
             role: components["schemas"]["Role"];
             /** Format: int64 */
             uptimeMs: number;
@@ -1704,7 +1767,7 @@ export interface components {
             status: string;
         };
         NodeFigures: components["schemas"]["Figures"] & {
-            /** @description If not, its figures are 0. */
+            /** @description Whether the node was reachable. If not, its counters are 0. */
             answers: boolean;
             /**
              * Format: double
@@ -1718,7 +1781,7 @@ export interface components {
             isDown: boolean;
             latest?: components["schemas"]["Sample"] | null;
             name: string;
-            /** @description `null` if it serves no HTTP. */
+            /** @description `null` if the node's HTTP port is disabled. */
             url?: string | null;
         };
         NodeRemoved: {
@@ -1726,21 +1789,21 @@ export interface components {
             remainingNodes: number;
         };
         NodeState: {
-            /** @description For Redis clients. */
+            /** @description The address for Redis clients. */
             address: string;
-            /** @description Groups that it has a copy of, those above included. */
+            /** @description The number of groups of which it has a replica, including as primary. */
             copies: number;
             /** Format: int32 */
             cores: number;
             id: string;
-            /** @description It plans moves. */
+            /** @description Whether the node is the Raft leader, which plans migrations. */
             isLeader: boolean;
             isVoter: boolean;
-            /** @description Groups that it is copying. */
+            /** @description The number of groups that it is still synchronising as a new replica. */
             learning: number;
             name: string;
             peerAddress: string;
-            /** @description Groups that it is primary of. */
+            /** @description The number of groups for which it is the primary. */
             primaries: number;
             /** @description `up`, `down`, `leaving` or `handing over`. */
             state: string;
@@ -1762,50 +1825,59 @@ export interface components {
             nodes: components["schemas"]["NodeNow"][];
         };
         Past: {
-            /** @description One a second, the oldest first. */
+            /** @description One per second, oldest first. */
             samples: components["schemas"]["Sample"][];
         };
-        /** @description An alert that is over. */
+        /** @description A resolved alert. */
         PastAlert: components["schemas"]["Alert"] & {
-            /** Format: int64 */
+            /**
+             * Format: int64
+             * @description When the alert resolved, as Unix time in milliseconds.
+             */
             endedMs: number;
         };
-        /** @description What keys with one beginning take, and what they give. */
+        /** @description The memory usage and hits of the keys that share a prefix. */
         PrefixWorth: {
-            /** Format: int64 */
+            /**
+             * Format: int64
+             * @description Their estimated memory usage.
+             */
             bytes: number;
             /**
              * Format: float
-             * @description `null` if nobody reads them.
+             * @description Their hit ratio; `null` if they have not been read.
              */
             hitRatio?: number | null;
             /**
              * Format: float
-             * @description Their share of all hits.
+             * @description Their fraction of all hits, from 0 to 1.
              */
             hitShare: number;
-            /** Format: int64 */
+            /**
+             * Format: int64
+             * @description The estimated number of keys.
+             */
             items: number;
             /**
              * Format: float
-             * @description Their share of what all keys take, 0 to 1.
+             * @description Their fraction of the memory of all keys, from 0 to 1.
              */
             memoryShare: number;
-            /** @description Up to the first colon; empty for all other keys. */
+            /** @description The key name up to the first colon; empty for all other keys. */
             prefix: string;
         };
-        /** @description Why a request was refused, and what to do about it. Small, as every result has room for it. */
+        /** @description Why a request failed, and how to fix it. */
         Problem: {
             detail: string;
             error: string;
             key?: string | null;
-            /** @description Also in the header `X-Request-Id`, and in the node's log if that tells of the request. */
+            /** @description Also sent in the `X-Request-Id` header, and included in server log entries for the request. */
             requestId: string;
             /** Format: int32 */
             status: number;
             title: string;
             type: string;
-            /** @description The version that the key has now, if another one was expected. */
+            /** @description The key's current version, if a precondition failed. */
             version?: string | null;
         };
         Removed: {
@@ -1823,16 +1895,16 @@ export interface components {
             args: string[];
             /**
              * Format: int32
-             * @description The database; 0 if it is missing.
+             * @description The database; defaults to 0.
              */
             db?: number | null;
         };
         Ring: {
-            /** @description The addresses of those that answer. */
+            /** @description The URLs of the nodes that are up. */
             activeNodes: string[];
             /**
              * Format: int32
-             * @description Points on the ring for each node.
+             * @description Ring points per node.
              */
             virtualNodes: number;
         };
@@ -1841,7 +1913,7 @@ export interface components {
          * @enum {string}
          */
         Role: "read" | "write" | "admin";
-        /** @description The node that has the key. */
+        /** @description The key's primary node. */
         Routing: {
             nodeUrl: string;
         };
@@ -1853,24 +1925,28 @@ export interface components {
             node: string;
             /**
              * Format: double
-             * @description How long the request waited, in microseconds.
+             * @description Queueing time in microseconds.
              */
             queuedUs: number;
         };
-        /** @description What happened in a second, and how things stood at its end. */
+        /** @description Rates over one second, and gauges at its end. */
         Sample: {
             /**
              * Format: int64
-             * @description Wall time of the end in milliseconds since 1970.
+             * @description The end of the interval, as Unix time in milliseconds.
              */
             atMs: number;
             /**
              * Format: int64
-             * @description Buffers of all connections.
+             * @description Memory used by client buffers.
              */
             clientBytes: number;
-            /** Format: int64 */
+            /**
+             * Format: int64
+             * @description Open client connections.
+             */
             connections: number;
+            /** @description Per-shard metrics. Empty in cluster totals. */
             cores: components["schemas"]["Cores"];
             /**
              * Format: int64
@@ -1885,7 +1961,7 @@ export interface components {
             expired: number;
             /**
              * Format: int64
-             * @description Reads per second that found their key.
+             * @description Keyspace hits per second.
              */
             hits: number;
             /**
@@ -1893,18 +1969,24 @@ export interface components {
              * @description Bytes received per second.
              */
             inputBytes: number;
-            /** Format: int64 */
+            /**
+             * Format: int64
+             * @description Items stored.
+             */
             items: number;
             /**
              * Format: int64
              * @description Memory that counts towards the limit.
              */
             memoryBytes: number;
-            /** Format: int64 */
+            /**
+             * Format: int64
+             * @description The memory limit.
+             */
             memoryMaxBytes: number;
             /**
              * Format: int64
-             * @description Reads per second that did not.
+             * @description Keyspace misses per second.
              */
             misses: number;
             /**
@@ -1919,7 +2001,7 @@ export interface components {
             outputBytes: number;
             /**
              * Format: int64
-             * @description Writes that too few copies have confirmed yet.
+             * @description Writes not yet acknowledged by enough replicas.
              */
             replicationLag: number;
             total?: components["schemas"]["Latency"] | null;
@@ -1927,16 +2009,16 @@ export interface components {
         Saved: {
             /** Format: int64 */
             bytes: number;
-            /** @description Its name; `null` for the latest one, which the next replaces. */
+            /** @description The snapshot's name; `null` for the unnamed latest snapshot, which the next one replaces. */
             file?: string | null;
             /**
              * Format: int64
-             * @description Milliseconds since 1970.
+             * @description Unix time in milliseconds.
              */
             savedAt: number;
         };
         SavedTo: {
-            /** @description Where the snapshot is; `null` for the latest one, which the next replaces. */
+            /** @description The snapshot's path; `null` for the unnamed latest snapshot, which the next one replaces. */
             file?: string | null;
             message: string;
             status: string;
@@ -1944,79 +2026,102 @@ export interface components {
         Segment: {
             /**
              * Format: int64
-             * @description Since it was opened.
+             * @description Time since the segment was opened.
              */
             ageMs: number;
             /** Format: int64 */
             bytes: number;
             /** Format: int64 */
             deadBytes: number;
-            /** @description What it is used for. */
+            /** @description The segment's purpose. */
             kind: string;
             /** Format: int64 */
             liveBytes: number;
         };
         Setting: {
-            /** @description Whether it can change while the node runs. */
+            /** @description Whether the setting can be changed at runtime. */
             changeable: boolean;
             default: string;
             group: string;
             help: string;
-            /** @description The flag without its dashes. */
+            /** @description The flag's name without the leading dashes. */
             name: string;
             value: string;
         };
         Settings: {
             settings: components["schemas"]["Setting"][];
         };
-        /** @enum {string} */
+        /**
+         * @description How urgent an alert is.
+         * @enum {string}
+         */
         Severity: "warning" | "critical";
+        /** @description The cache size required for a target hit ratio. */
         SizeGoal: {
             /**
              * Format: int64
-             * @description The least memory limit that reaches it; `null` if none is known to.
+             * @description The smallest memory limit that reaches the target; `null` if none on the curve does.
              */
             bytes?: number | null;
-            /** Format: float */
+            /**
+             * Format: float
+             * @description The target, from 0 to 1.
+             */
             hitRatio: number;
-            /** Format: int64 */
+            /**
+             * Format: int64
+             * @description The smallest item count that reaches the target; `null` if none on the curve does.
+             */
             items?: number | null;
         };
+        /** @description A point on a hit-ratio curve. */
         SizePoint: {
-            /** Format: float */
+            /**
+             * Format: float
+             * @description The predicted hit ratio, from 0 to 1.
+             */
             hitRatio: number;
-            /** Format: int64 */
+            /**
+             * Format: int64
+             * @description The cache size, in bytes or items depending on the curve.
+             */
             size: number;
         };
-        /** @description The hit ratio that this node would have had at other sizes. */
+        /** @description The predicted hit ratio of this node at other cache sizes. */
         Sizes: {
-            /** @description What follows from all this, in words. */
+            /** @description A human-readable recommendation. */
             advice: string;
-            /** @description By memory limit, ascending. Empty until there were enough reads. */
+            /** @description The curve by memory limit, ascending. Empty until there are enough reads. */
             byBytes: components["schemas"]["SizePoint"][];
-            /** @description The same by the number of items. */
+            /** @description The curve by item count, ascending. */
             byItems: components["schemas"]["SizePoint"][];
-            /** @description What 90, 95 and 99 % take. */
+            /** @description The sizes required for hit ratios of 90, 95 and 99 %. */
             goals: components["schemas"]["SizeGoal"][];
             /**
              * Format: float
-             * @description Their share that has hit, 0 to 1.
+             * @description The observed hit ratio of those reads, from 0 to 1.
              */
             hitRatio: number;
-            /** Format: int64 */
+            /**
+             * Format: int64
+             * @description The current number of items.
+             */
             items: number;
-            /** Format: int64 */
+            /**
+             * Format: int64
+             * @description The current memory limit.
+             */
             limitBytes: number;
-            /** @description The largest first. */
+            /** @description Memory and hits by key prefix, largest first. */
             prefixes: components["schemas"]["PrefixWorth"][];
             /**
              * Format: int64
-             * @description The reads that the estimate rests on. A read loses half its weight in ten minutes.
+             * @description The reads on which the estimate is based, decayed with a half-life of ten minutes.
              */
             reads: number;
         };
         SlowCommand: {
-            /** @description Long ones are cut. */
+            /** @description Long arguments are truncated. */
             args: string[];
             /** Format: int64 */
             atMs: number;
@@ -2027,7 +2132,7 @@ export interface components {
             tookUs: number;
         };
         SlowLog: {
-            /** @description The latest first. */
+            /** @description Newest first. */
             entries: components["schemas"]["SlowCommand"][];
         };
         Span: number | string;
@@ -2040,12 +2145,12 @@ export interface components {
             nodeId: string;
             /**
              * Format: int64
-             * @description Items.
+             * @description The number of items.
              */
             size: number;
             /**
              * Format: int64
-             * @description Milliseconds since 1970.
+             * @description Unix time in milliseconds.
              */
             timestamp: number;
             /**
@@ -2057,7 +2162,7 @@ export interface components {
         Throttle: {
             /**
              * Format: int32
-             * @description Further commands wait. 0 lifts the limit.
+             * @description Commands above this rate are delayed. 0 removes the limit.
              * @example 100
              */
             commandsPerSMax: number;
@@ -2066,7 +2171,7 @@ export interface components {
             key: string;
             /**
              * Format: int64
-             * @description Seconds, rounded up; -1 if the item does not expire.
+             * @description Remaining TTL in seconds, rounded up; -1 if the key does not expire.
              */
             ttl: number;
             /** Format: int64 */
@@ -2076,16 +2181,16 @@ export interface components {
             clustered: boolean;
             copies: components["schemas"]["Copies"];
             copying: number;
-            /** @description The core of each group's primary. */
+            /** @description The shard that owns each group on its primary. */
             coresOf: number[];
             groups: number;
             leader?: string | null;
             misplaced: number;
             moving: number;
             nodes: components["schemas"]["NodeState"][];
-            /** @description The node that is primary of each group; -1 if there is none. */
+            /** @description The index of each group's primary node; -1 if there is none. */
             owners: number[];
-            /** @description The nodes with a copy of each group. */
+            /** @description The indexes of each group's replica nodes. */
             replicas: number[][];
             /** Format: int64 */
             revision: number;
@@ -2102,11 +2207,11 @@ export interface components {
         };
         Tree: {
             folders: components["schemas"]["Folder"][];
-            /** @description Keys right below the prefix. */
+            /** @description Keys with no further separator after the prefix. */
             keys: components["schemas"]["Leaf"][];
             /**
              * Format: int64
-             * @description Folders and keys that are left out, as there are too many.
+             * @description The number of groups and keys omitted because the list was truncated.
              */
             omitted: number;
             prefix: string;
@@ -2125,7 +2230,7 @@ export interface components {
             message: string;
             /**
              * Format: int64
-             * @description Seconds to live, rounded up; -1 if the item does not expire.
+             * @description TTL in seconds, rounded up; -1 if the key does not expire.
              */
             ttl: number;
             /** Format: int64 */
@@ -2159,7 +2264,7 @@ export interface operations {
                     "application/json": components["schemas"]["Addresses"];
                 };
             };
-            /** @description What is wrong, and what to do */
+            /** @description An error, with its cause and fix */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -2188,7 +2293,7 @@ export interface operations {
                     "application/json": components["schemas"]["Checked"];
                 };
             };
-            /** @description What is wrong, and what to do */
+            /** @description An error, with its cause and fix */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -2230,7 +2335,7 @@ export interface operations {
                     "application/problem+json": components["schemas"]["Problem"];
                 };
             };
-            /** @description How to start a node that joins */
+            /** @description Explains how to start the node so that it joins */
             501: {
                 headers: {
                     [name: string]: unknown;
@@ -2239,7 +2344,7 @@ export interface operations {
                     "application/problem+json": components["schemas"]["Problem"];
                 };
             };
-            /** @description What is wrong, and what to do */
+            /** @description An error, with its cause and fix */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -2290,7 +2395,7 @@ export interface operations {
                     "application/problem+json": components["schemas"]["Problem"];
                 };
             };
-            /** @description What is wrong, and what to do */
+            /** @description An error, with its cause and fix */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -2319,7 +2424,7 @@ export interface operations {
                     "application/json": components["schemas"]["AllAlerts"];
                 };
             };
-            /** @description What is wrong, and what to do */
+            /** @description An error, with its cause and fix */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -2333,9 +2438,12 @@ export interface operations {
     get_big_keys: {
         parameters: {
             query?: {
-                /** @description 10 if it is missing. */
+                /** @description The number of keys to return; defaults to 10. */
                 count?: number;
-                /** @description Names, patterns and separators are in Base64, both ways. Use it for names that are not UTF-8. */
+                /**
+                 * @description Key names, patterns and separators are Base64-encoded in both directions. Use this for names
+                 *     that are not UTF-8.
+                 */
                 base64?: boolean;
             };
             header?: never;
@@ -2353,7 +2461,7 @@ export interface operations {
                     "application/json": components["schemas"]["BigKeys"];
                 };
             };
-            /** @description What is wrong, and what to do */
+            /** @description An error, with its cause and fix */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -2379,7 +2487,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description With `Accept: application/octet-stream`, the value itself */
+            /** @description With `Accept: application/octet-stream`, the raw value */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -2388,7 +2496,7 @@ export interface operations {
                     "application/json": components["schemas"]["Item"];
                 };
             };
-            /** @description The version is the one in If-None-Match */
+            /** @description The version matches If-None-Match */
             304: {
                 headers: {
                     [name: string]: unknown;
@@ -2404,7 +2512,7 @@ export interface operations {
                     "application/problem+json": components["schemas"]["Problem"];
                 };
             };
-            /** @description What is wrong, and what to do */
+            /** @description An error, with its cause and fix */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -2418,9 +2526,9 @@ export interface operations {
     put_cache_key: {
         parameters: {
             query?: {
-                /** @description Seconds to live, if the body does not say it. */
+                /** @description TTL in seconds, used if the body specifies none. */
                 ttl?: components["schemas"]["Span"];
-                /** @description The same in milliseconds; it wins. */
+                /** @description TTL in milliseconds. Takes precedence over `ttl`. */
                 ttlMs?: components["schemas"]["Span"];
             };
             header?: never;
@@ -2436,7 +2544,7 @@ export interface operations {
             };
         };
         responses: {
-            /** @description PUT has replaced a value */
+            /** @description PUT replaced an existing value */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -2463,7 +2571,7 @@ export interface operations {
                     "application/problem+json": components["schemas"]["Problem"];
                 };
             };
-            /** @description If-Match or If-None-Match does not hold */
+            /** @description The If-Match or If-None-Match precondition failed */
             412: {
                 headers: {
                     [name: string]: unknown;
@@ -2481,7 +2589,7 @@ export interface operations {
                     "application/problem+json": components["schemas"]["Problem"];
                 };
             };
-            /** @description What is wrong, and what to do */
+            /** @description An error, with its cause and fix */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -2495,9 +2603,9 @@ export interface operations {
     post_cache_key: {
         parameters: {
             query?: {
-                /** @description Seconds to live, if the body does not say it. */
+                /** @description TTL in seconds, used if the body specifies none. */
                 ttl?: components["schemas"]["Span"];
-                /** @description The same in milliseconds; it wins. */
+                /** @description TTL in milliseconds. Takes precedence over `ttl`. */
                 ttlMs?: components["schemas"]["Span"];
             };
             header?: never;
@@ -2513,7 +2621,7 @@ export interface operations {
             };
         };
         responses: {
-            /** @description PUT has replaced a value */
+            /** @description PUT replaced an existing value */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -2540,7 +2648,7 @@ export interface operations {
                     "application/problem+json": components["schemas"]["Problem"];
                 };
             };
-            /** @description If-Match or If-None-Match does not hold */
+            /** @description The If-Match or If-None-Match precondition failed */
             412: {
                 headers: {
                     [name: string]: unknown;
@@ -2558,7 +2666,7 @@ export interface operations {
                     "application/problem+json": components["schemas"]["Problem"];
                 };
             };
-            /** @description What is wrong, and what to do */
+            /** @description An error, with its cause and fix */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -2608,7 +2716,7 @@ export interface operations {
                     "application/problem+json": components["schemas"]["Problem"];
                 };
             };
-            /** @description What is wrong, and what to do */
+            /** @description An error, with its cause and fix */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -2649,7 +2757,7 @@ export interface operations {
                     "application/problem+json": components["schemas"]["Problem"];
                 };
             };
-            /** @description What is wrong, and what to do */
+            /** @description An error, with its cause and fix */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -2694,7 +2802,7 @@ export interface operations {
                     "application/problem+json": components["schemas"]["Problem"];
                 };
             };
-            /** @description With the version that the key has now */
+            /** @description The comparison failed. Includes the key's current version */
             409: {
                 headers: {
                     [name: string]: unknown;
@@ -2703,7 +2811,7 @@ export interface operations {
                     "application/problem+json": components["schemas"]["Problem"];
                 };
             };
-            /** @description What is wrong, and what to do */
+            /** @description An error, with its cause and fix */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -2735,7 +2843,7 @@ export interface operations {
                     "application/json": components["schemas"]["Existence"];
                 };
             };
-            /** @description What is wrong, and what to do */
+            /** @description An error, with its cause and fix */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -2780,7 +2888,7 @@ export interface operations {
                     "application/problem+json": components["schemas"]["Problem"];
                 };
             };
-            /** @description What is wrong, and what to do */
+            /** @description An error, with its cause and fix */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -2816,7 +2924,7 @@ export interface operations {
                     "application/json": components["schemas"]["Incremented"];
                 };
             };
-            /** @description The value is no number */
+            /** @description The value is not an integer */
             400: {
                 headers: {
                     [name: string]: unknown;
@@ -2825,7 +2933,7 @@ export interface operations {
                     "application/problem+json": components["schemas"]["Problem"];
                 };
             };
-            /** @description What is wrong, and what to do */
+            /** @description An error, with its cause and fix */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -2866,7 +2974,7 @@ export interface operations {
                     "application/problem+json": components["schemas"]["Problem"];
                 };
             };
-            /** @description What is wrong, and what to do */
+            /** @description An error, with its cause and fix */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -2895,7 +3003,7 @@ export interface operations {
                     "application/json": components["schemas"]["Clients"];
                 };
             };
-            /** @description What is wrong, and what to do */
+            /** @description An error, with its cause and fix */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -2933,7 +3041,7 @@ export interface operations {
                     "application/problem+json": components["schemas"]["Problem"];
                 };
             };
-            /** @description What is wrong, and what to do */
+            /** @description An error, with its cause and fix */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -2975,7 +3083,7 @@ export interface operations {
                     "application/problem+json": components["schemas"]["Problem"];
                 };
             };
-            /** @description What is wrong, and what to do */
+            /** @description An error, with its cause and fix */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -3004,7 +3112,7 @@ export interface operations {
                     "application/json": components["schemas"]["ClusterInfo"];
                 };
             };
-            /** @description What is wrong, and what to do */
+            /** @description An error, with its cause and fix */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -3033,10 +3141,10 @@ export interface operations {
                     [name: string]: unknown;
                 };
                 content: {
-                    "application/json": components["schemas"]["Located"];
+                    "application/json": components["schemas"]["LocatedKey"];
                 };
             };
-            /** @description What is wrong, and what to do */
+            /** @description An error, with its cause and fix */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -3090,7 +3198,7 @@ export interface operations {
                     "application/problem+json": components["schemas"]["Problem"];
                 };
             };
-            /** @description What is wrong, and what to do */
+            /** @description An error, with its cause and fix */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -3119,7 +3227,7 @@ export interface operations {
                     "application/json": components["schemas"]["Overview"];
                 };
             };
-            /** @description What is wrong, and what to do */
+            /** @description An error, with its cause and fix */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -3148,7 +3256,7 @@ export interface operations {
                     "application/json": components["schemas"]["ClusterTotals"];
                 };
             };
-            /** @description What is wrong, and what to do */
+            /** @description An error, with its cause and fix */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -3177,7 +3285,7 @@ export interface operations {
                     "application/json": components["schemas"]["ClusterStatus"];
                 };
             };
-            /** @description What is wrong, and what to do */
+            /** @description An error, with its cause and fix */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -3206,7 +3314,7 @@ export interface operations {
                     "application/json": components["schemas"]["Topology"];
                 };
             };
-            /** @description What is wrong, and what to do */
+            /** @description An error, with its cause and fix */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -3257,7 +3365,7 @@ export interface operations {
                     "application/problem+json": components["schemas"]["Problem"];
                 };
             };
-            /** @description What is wrong, and what to do */
+            /** @description An error, with its cause and fix */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -3286,7 +3394,7 @@ export interface operations {
                     "application/json": components["schemas"]["Commands"];
                 };
             };
-            /** @description What is wrong, and what to do */
+            /** @description An error, with its cause and fix */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -3328,7 +3436,7 @@ export interface operations {
                     "application/problem+json": components["schemas"]["Problem"];
                 };
             };
-            /** @description What is wrong, and what to do */
+            /** @description An error, with its cause and fix */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -3357,7 +3465,7 @@ export interface operations {
                     "application/json": components["schemas"]["Flushed"];
                 };
             };
-            /** @description What is wrong, and what to do */
+            /** @description An error, with its cause and fix */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -3397,7 +3505,7 @@ export interface operations {
                     "application/problem+json": components["schemas"]["Problem"];
                 };
             };
-            /** @description What is wrong, and what to do */
+            /** @description An error, with its cause and fix */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -3435,7 +3543,7 @@ export interface operations {
                     "application/problem+json": components["schemas"]["Problem"];
                 };
             };
-            /** @description What is wrong, and what to do */
+            /** @description An error, with its cause and fix */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -3449,7 +3557,7 @@ export interface operations {
     get_history: {
         parameters: {
             query?: {
-                /** @description `true` asks for the totals of all nodes, which have no figures of single cores. */
+                /** @description `true` returns the totals of all nodes, without per-shard metrics. */
                 cluster?: boolean;
             };
             header?: never;
@@ -3476,7 +3584,7 @@ export interface operations {
                     "application/problem+json": components["schemas"]["Problem"];
                 };
             };
-            /** @description What is wrong, and what to do */
+            /** @description An error, with its cause and fix */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -3490,7 +3598,7 @@ export interface operations {
     get_history_day: {
         parameters: {
             query?: {
-                /** @description `true` asks for the totals of all nodes, which have no figures of single cores. */
+                /** @description `true` returns the totals of all nodes, without per-shard metrics. */
                 cluster?: boolean;
             };
             header?: never;
@@ -3517,7 +3625,7 @@ export interface operations {
                     "application/problem+json": components["schemas"]["Problem"];
                 };
             };
-            /** @description What is wrong, and what to do */
+            /** @description An error, with its cause and fix */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -3531,9 +3639,12 @@ export interface operations {
     get_hot_keys: {
         parameters: {
             query?: {
-                /** @description 10 if it is missing. */
+                /** @description The number of keys to return; defaults to 10. */
                 count?: number;
-                /** @description Names, patterns and separators are in Base64, both ways. Use it for names that are not UTF-8. */
+                /**
+                 * @description Key names, patterns and separators are Base64-encoded in both directions. Use this for names
+                 *     that are not UTF-8.
+                 */
                 base64?: boolean;
             };
             header?: never;
@@ -3551,7 +3662,7 @@ export interface operations {
                     "application/json": components["schemas"]["HotKeys"];
                 };
             };
-            /** @description What is wrong, and what to do */
+            /** @description An error, with its cause and fix */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -3580,7 +3691,7 @@ export interface operations {
                     "application/json": components["schemas"]["Info"];
                 };
             };
-            /** @description What is wrong, and what to do */
+            /** @description An error, with its cause and fix */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -3595,15 +3706,18 @@ export interface operations {
         parameters: {
             query?: {
                 /**
-                 * @description As in Redis: `user:*`.
+                 * @description A Redis glob pattern, such as `user:*`.
                  * @example user:*
                  */
                 pattern?: string;
-                /** @description Where the answer before ended. Empty: from the beginning. */
+                /** @description The cursor from the previous response. Empty starts a new scan. */
                 cursor?: string;
-                /** @description Keys to answer; 1000 if it is missing. */
+                /** @description Maximum number of keys to return; defaults to 1000. */
                 limit?: number;
-                /** @description Names, patterns and separators are in Base64, both ways. Use it for names that are not UTF-8. */
+                /**
+                 * @description Key names, patterns and separators are Base64-encoded in both directions. Use this for names
+                 *     that are not UTF-8.
+                 */
                 base64?: boolean;
             };
             header?: never;
@@ -3621,7 +3735,7 @@ export interface operations {
                     "application/json": components["schemas"]["Listing"];
                 };
             };
-            /** @description What is wrong, and what to do */
+            /** @description An error, with its cause and fix */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -3637,7 +3751,10 @@ export interface operations {
             query: {
                 /** @description The name of the key. */
                 key: string;
-                /** @description Names, patterns and separators are in Base64, both ways. Use it for names that are not UTF-8. */
+                /**
+                 * @description Key names, patterns and separators are Base64-encoded in both directions. Use this for names
+                 *     that are not UTF-8.
+                 */
                 base64?: boolean;
             };
             header?: never;
@@ -3664,7 +3781,7 @@ export interface operations {
                     "application/problem+json": components["schemas"]["Problem"];
                 };
             };
-            /** @description What is wrong, and what to do */
+            /** @description An error, with its cause and fix */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -3678,7 +3795,10 @@ export interface operations {
     post_keys_delete: {
         parameters: {
             query?: {
-                /** @description Names, patterns and separators are in Base64, both ways. Use it for names that are not UTF-8. */
+                /**
+                 * @description Key names, patterns and separators are Base64-encoded in both directions. Use this for names
+                 *     that are not UTF-8.
+                 */
                 base64?: boolean;
             };
             header?: never;
@@ -3709,7 +3829,7 @@ export interface operations {
                     "application/problem+json": components["schemas"]["Problem"];
                 };
             };
-            /** @description What is wrong, and what to do */
+            /** @description An error, with its cause and fix */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -3724,11 +3844,14 @@ export interface operations {
         parameters: {
             query?: {
                 prefix?: string;
-                /** @description What ends the name of a folder; `:` if it is missing. */
+                /** @description The delimiter between the levels of a key name; defaults to `:`. */
                 separator?: string;
-                /** @description No folders: the largest keys below the prefix, however deep they lie. */
+                /** @description List the largest keys under the prefix at any depth, without grouping them. */
                 flat?: boolean;
-                /** @description Names, patterns and separators are in Base64, both ways. Use it for names that are not UTF-8. */
+                /**
+                 * @description Key names, patterns and separators are Base64-encoded in both directions. Use this for names
+                 *     that are not UTF-8.
+                 */
                 base64?: boolean;
             };
             header?: never;
@@ -3746,7 +3869,7 @@ export interface operations {
                     "application/json": components["schemas"]["Tree"];
                 };
             };
-            /** @description What is wrong, and what to do */
+            /** @description An error, with its cause and fix */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -3775,7 +3898,7 @@ export interface operations {
                     "application/json": components["schemas"]["Latencies"];
                 };
             };
-            /** @description What is wrong, and what to do */
+            /** @description An error, with its cause and fix */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -3813,7 +3936,7 @@ export interface operations {
                     "application/problem+json": components["schemas"]["Problem"];
                 };
             };
-            /** @description What is wrong, and what to do */
+            /** @description An error, with its cause and fix */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -3828,7 +3951,7 @@ export interface operations {
         parameters: {
             query?: {
                 /**
-                 * @description The name of a snapshot. Without one, the latest is meant.
+                 * @description The snapshot's name. Defaults to the latest snapshot.
                  * @example monday
                  */
                 file?: string;
@@ -3875,7 +3998,7 @@ export interface operations {
                     "application/problem+json": components["schemas"]["Problem"];
                 };
             };
-            /** @description What is wrong, and what to do */
+            /** @description An error, with its cause and fix */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -3890,7 +4013,7 @@ export interface operations {
         parameters: {
             query?: {
                 /**
-                 * @description The name of a snapshot. Without one, the latest is meant.
+                 * @description The snapshot's name. Defaults to the latest snapshot.
                  * @example monday
                  */
                 file?: string;
@@ -3937,7 +4060,7 @@ export interface operations {
                     "application/problem+json": components["schemas"]["Problem"];
                 };
             };
-            /** @description What is wrong, and what to do */
+            /** @description An error, with its cause and fix */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -3966,7 +4089,7 @@ export interface operations {
                     "application/json": components["schemas"]["MemoryMap"];
                 };
             };
-            /** @description What is wrong, and what to do */
+            /** @description An error, with its cause and fix */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -3995,7 +4118,7 @@ export interface operations {
                     "application/json": components["schemas"]["Sizes"];
                 };
             };
-            /** @description What is wrong, and what to do */
+            /** @description An error, with its cause and fix */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -4024,7 +4147,7 @@ export interface operations {
                     "text/plain": string;
                 };
             };
-            /** @description What is wrong, and what to do */
+            /** @description An error, with its cause and fix */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -4053,7 +4176,7 @@ export interface operations {
                     "application/json": unknown;
                 };
             };
-            /** @description What is wrong, and what to do */
+            /** @description An error, with its cause and fix */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -4095,7 +4218,7 @@ export interface operations {
                     "application/problem+json": components["schemas"]["Problem"];
                 };
             };
-            /** @description What is wrong, and what to do */
+            /** @description An error, with its cause and fix */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -4137,7 +4260,7 @@ export interface operations {
                     "application/problem+json": components["schemas"]["Problem"];
                 };
             };
-            /** @description What is wrong, and what to do */
+            /** @description An error, with its cause and fix */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -4175,7 +4298,7 @@ export interface operations {
                     "application/problem+json": components["schemas"]["Problem"];
                 };
             };
-            /** @description What is wrong, and what to do */
+            /** @description An error, with its cause and fix */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -4213,7 +4336,7 @@ export interface operations {
                     "application/problem+json": components["schemas"]["Problem"];
                 };
             };
-            /** @description What is wrong, and what to do */
+            /** @description An error, with its cause and fix */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -4263,7 +4386,7 @@ export interface operations {
                     "application/problem+json": components["schemas"]["Problem"];
                 };
             };
-            /** @description What is wrong, and what to do */
+            /** @description An error, with its cause and fix */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -4319,7 +4442,7 @@ export interface operations {
                     "application/problem+json": components["schemas"]["Problem"];
                 };
             };
-            /** @description What is wrong, and what to do */
+            /** @description An error, with its cause and fix */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -4375,7 +4498,7 @@ export interface operations {
                     "application/problem+json": components["schemas"]["Problem"];
                 };
             };
-            /** @description What is wrong, and what to do */
+            /** @description An error, with its cause and fix */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -4390,7 +4513,7 @@ export interface operations {
         parameters: {
             query?: {
                 /**
-                 * @description The name of a snapshot. Without one, the latest is meant.
+                 * @description The snapshot's name. Defaults to the latest snapshot.
                  * @example monday
                  */
                 file?: string;
@@ -4419,7 +4542,7 @@ export interface operations {
                     "application/problem+json": components["schemas"]["Problem"];
                 };
             };
-            /** @description What is wrong, and what to do */
+            /** @description An error, with its cause and fix */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -4434,7 +4557,7 @@ export interface operations {
         parameters: {
             query?: {
                 /**
-                 * @description The name of a snapshot. Without one, the latest is meant.
+                 * @description The snapshot's name. Defaults to the latest snapshot.
                  * @example monday
                  */
                 file?: string;
@@ -4463,7 +4586,7 @@ export interface operations {
                     "application/problem+json": components["schemas"]["Problem"];
                 };
             };
-            /** @description What is wrong, and what to do */
+            /** @description An error, with its cause and fix */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -4503,7 +4626,7 @@ export interface operations {
                     "application/problem+json": components["schemas"]["Problem"];
                 };
             };
-            /** @description What is wrong, and what to do */
+            /** @description An error, with its cause and fix */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -4530,7 +4653,7 @@ export interface operations {
                 };
                 content?: never;
             };
-            /** @description What is wrong, and what to do */
+            /** @description An error, with its cause and fix */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -4547,9 +4670,9 @@ export interface operations {
                 key: string;
                 /** @example 41 */
                 value: string;
-                /** @description Seconds to live. */
+                /** @description TTL in seconds. */
                 ttl?: components["schemas"]["Span"];
-                /** @description The same in milliseconds; it wins. */
+                /** @description TTL in milliseconds. Takes precedence over `ttl`. */
                 ttlMs?: components["schemas"]["Span"];
             };
             header?: never;
@@ -4576,7 +4699,7 @@ export interface operations {
                     "application/problem+json": components["schemas"]["Problem"];
                 };
             };
-            /** @description What is wrong, and what to do */
+            /** @description An error, with its cause and fix */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -4618,7 +4741,7 @@ export interface operations {
                     "application/problem+json": components["schemas"]["Problem"];
                 };
             };
-            /** @description What is wrong, and what to do */
+            /** @description An error, with its cause and fix */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -4647,7 +4770,7 @@ export interface operations {
                     "application/json": components["schemas"]["Settings"];
                 };
             };
-            /** @description What is wrong, and what to do */
+            /** @description An error, with its cause and fix */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -4665,7 +4788,7 @@ export interface operations {
             path?: never;
             cookie?: never;
         };
-        /** @description Values by the names of settings */
+        /** @description New values, keyed by setting name */
         requestBody: {
             content: {
                 /**
@@ -4697,7 +4820,7 @@ export interface operations {
                     "application/problem+json": components["schemas"]["Problem"];
                 };
             };
-            /** @description What is wrong, and what to do */
+            /** @description An error, with its cause and fix */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -4726,7 +4849,7 @@ export interface operations {
                     "application/json": components["schemas"]["SlowLog"];
                 };
             };
-            /** @description What is wrong, and what to do */
+            /** @description An error, with its cause and fix */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -4773,7 +4896,7 @@ export interface operations {
                     "application/problem+json": components["schemas"]["Problem"];
                 };
             };
-            /** @description What is wrong, and what to do */
+            /** @description An error, with its cause and fix */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -4802,7 +4925,7 @@ export interface operations {
                     "application/json": components["schemas"]["Saved"][];
                 };
             };
-            /** @description What is wrong, and what to do */
+            /** @description An error, with its cause and fix */
             default: {
                 headers: {
                     [name: string]: unknown;
@@ -4831,7 +4954,7 @@ export interface operations {
                     "application/json": components["schemas"]["Stats"];
                 };
             };
-            /** @description What is wrong, and what to do */
+            /** @description An error, with its cause and fix */
             default: {
                 headers: {
                     [name: string]: unknown;
