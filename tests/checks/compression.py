@@ -76,5 +76,5 @@ def compressed_values_can_be_modified(node):
         equal(pipe.execute(), [changed, 20_005, 20_005])
     equal(c.execute_command("DELIFEQ", "k", changed + b"!"), 1)
     equal(c.exists("k"), 0)
-    raises(ResponseError, "not understood", c.config_set, "compression", "best")
+    raises(ResponseError, "is invalid", c.config_set, "compression", "best")
     c.config_set("compression", "none")

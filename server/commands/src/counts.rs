@@ -60,7 +60,7 @@ impl MemcachedStats {
         Event::NAMES.iter().copied().zip(self.0)
     }
 
-    /// The counts as text, for [`Counts::add_text`].
+    /// The counts as text, for [`Self::add_text`].
     #[must_use]
     pub fn to_text(self) -> String {
         self.0.map(|count| count.to_string()).join(" ")
