@@ -1635,7 +1635,7 @@ export interface components {
              */
             totalCount: number;
         };
-        LocatedKey: {
+        Located: {
             /** @description The URLs of all nodes with a replica. */
             allNodes: string[];
             copies: components["schemas"]["Copy"][];
@@ -3141,7 +3141,7 @@ export interface operations {
                     [name: string]: unknown;
                 };
                 content: {
-                    "application/json": components["schemas"]["LocatedKey"];
+                    "application/json": components["schemas"]["Located"];
                 };
             };
             /** @description An error, with its cause and fix */

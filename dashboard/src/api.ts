@@ -50,7 +50,7 @@ export type Topology = Schemas["Topology"];
 export type ClusterOverview = Schemas["Overview"];
 export type NodeSummary = Schemas["NodeNow"];
 
-export type KeyLocation = Schemas["LocatedKey"];
+export type KeyLocation = Schemas["Located"];
 export type NodeStats = Schemas["NodeFigures"];
 export type ClusterStats = Schemas["ClusterTotals"];
 

@@ -170,7 +170,7 @@ async fn overview(State(app): State<AppState>) -> Json<Overview> {
 
 #[derive(Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
-#[schema(as = LocatedKey)]
+#[schema(as = Located)]
 struct KeyLocation {
     key: String,
     slot: u16,
