@@ -42,7 +42,7 @@ STANDALONE_REQUESTS = """
 200 | Snapshot started | -X POST URL/snapshot
 """
 CLUSTER_REQUESTS = """
-501 | keeps no data | -X POST URL/snapshot
+501 | Persistence is disabled | -X POST URL/snapshot
 """
 
 
