@@ -5,15 +5,17 @@
 
 use std::ops::Range;
 
-use velodrome_collections::Kind;
 use velodrome_engine::{Engine, Key};
 use velodrome_protocol::command::{BitOp, BitRange, BitUnit, Keys};
 use velodrome_protocol::resp::Encoder;
 
+use crate::collections::WRONG_TYPE;
 use crate::get::{bounds, clamp_range, read};
 use crate::patch::with_default_ttl;
-use crate::transfer::{ItemTransfer, hash_key};
-use crate::{CommandEffects, ExecContext, KeyCounts, collections, object, write_engine_error};
+use crate::{
+    Action, CommandEffects, ExecContext, Failure, ItemTransfer, KeyCounts, Keyspace, object,
+    write_engine_error,
+};
 
 /// The reply when a bit is beyond the longest possible value.
 pub(crate) const BAD_OFFSET: &str = "ERR bit offset is not an integer or out of range";
@@ -155,59 +157,36 @@ fn first_bit(bytes: &[u8], bits: Range<usize>, on: bool) -> Option<usize> {
     None
 }
 
-/// BITOP when all keys are on this shard.
-pub(crate) fn bit_op(
-    engine: &mut Engine<impl CommandEffects>,
+/// BITOP.
+pub(crate) async fn bit_op(
+    keyspace: &mut impl Keyspace,
     op: BitOp,
     keys: &Keys<'_>,
-    db: u8,
-    ctx: &ExecContext,
     out: &mut Encoder<'_>,
-) {
+) -> Result<(), Failure> {
     let mut result = BitOpResult::new(op);
-    for source in bit_sources(op, keys) {
-        match read(engine, &hash_key(engine, db, source), ctx) {
-            Some(item) if Kind::is_collection_tag(item.tag) => return collections::wrong_type(out),
-            Some(item) => result.add(&item.value.as_bytes()),
-            None => result.add(b""),
+    let add = |item: Option<ItemTransfer>| {
+        if item.as_ref().is_some_and(ItemTransfer::is_collection) {
+            return Err(WRONG_TYPE.into());
         }
-    }
-    let to = hash_key(engine, db, keys.key(0));
-    let Some(value) = result.finish(ctx) else {
-        engine.delete(&to, ctx.now_ms);
-        return out.integer(0);
+        result.add(item.as_ref().map_or(b"", ItemTransfer::value));
+        Ok(())
     };
-    let len = value.value().len();
-    match value.put(engine, &to, ctx.now_ms) {
-        Ok(()) => out.integer(len as i64),
-        Err(error) => write_engine_error(engine, &error, out),
-    }
+    keyspace.fetch_each(bit_sources(op, keys).into_iter(), add).await?;
+    let item = result.finish(&keyspace.context());
+    let len = item.as_ref().map_or(0, ItemTransfer::value_len);
+    keyspace.apply_one(keys.key(0), item.map_or(Action::Delete, Action::Put)).await?;
+    out.integer(len as i64);
+    Ok(())
 }
 
 /// The keys that BITOP must read. Repeating one changes nothing, except that XOR cancels pairs.
-#[must_use]
-pub fn bit_sources<'a>(op: BitOp, keys: &Keys<'a>) -> Vec<&'a [u8]> {
+fn bit_sources<'a>(op: BitOp, keys: &Keys<'a>) -> Vec<&'a [u8]> {
     let key_counts = KeyCounts::of(keys.iter().skip(1).map(|(key, _)| key));
     // A key that cancels itself still counts for the length of the result.
     let times = |count: usize| if op == BitOp::Xor && count.is_multiple_of(2) { 2 } else { 1 };
     let distinct = key_counts.distinct().iter();
     distinct.flat_map(|(key, count)| std::iter::repeat_n(*key, times(*count))).collect()
-}
-
-/// Computes BITOP over values fetched from other shards. Of its `count` source keys, only `sources`
-/// exist. `None` if the result is empty.
-pub fn combine(
-    op: BitOp,
-    sources: &[ItemTransfer],
-    count: usize,
-    ctx: &ExecContext,
-) -> Option<ItemTransfer> {
-    let mut result = BitOpResult::new(op);
-    sources.iter().for_each(|source| result.add(source.value()));
-    if sources.len() < count {
-        result.add(b"");
-    }
-    result.finish(ctx)
 }
 
 /// The result of BITOP so far. Bits beyond the end of a value count as clear.

@@ -9,6 +9,7 @@ use std::fmt;
 
 use velodrome_protocol::resp::Encoder;
 
+use crate::Failure;
 use crate::limits::{ELEMENT_OVERHEAD_BYTES, RESULT_BYTES_MAX, RESULT_BYTES_MIN};
 
 /// How many more bytes a reply or an intermediate result may have.
@@ -81,6 +82,11 @@ impl Budget {
         Ok(())
     }
 
+    /// The bytes charged so far.
+    pub(crate) fn used_bytes(self) -> u32 {
+        self.used_bytes
+    }
+
     /// Charges `count` elements of `len` bytes each.
     pub(crate) fn charge_each(&mut self, count: u64, len: usize) -> Result<(), OverBudget> {
         self.charge(usize::try_from(count).unwrap_or(usize::MAX).saturating_mul(len))
@@ -100,6 +106,13 @@ impl OverBudget {
     #[cold]
     pub fn write(self, out: &mut Encoder<'_>) {
         out.error(&self.to_string());
+    }
+}
+
+impl From<OverBudget> for Failure {
+    #[cold]
+    fn from(over: OverBudget) -> Self {
+        over.to_string().into()
     }
 }
 

@@ -15,8 +15,10 @@ use velodrome_protocol::resp::{Args, Encoder};
 
 use crate::get::read;
 use crate::patch::with_default_ttl;
-use crate::transfer::{ItemTransfer, hash_key};
-use crate::{CommandEffects, ExecContext, KeyCounts, collections, write_engine_error};
+use crate::{
+    Action, CommandEffects, ExecContext, Failure, ItemTransfer, KeyCounts, Keyspace, collections,
+    write_engine_error,
+};
 
 const INDEX_BITS: u32 = 14;
 const REGISTERS: usize = 1 << INDEX_BITS;
@@ -278,63 +280,37 @@ pub(crate) fn add(
     }
 }
 
-/// PFCOUNT and PFMERGE when all keys are on this shard.
-pub(crate) fn merge(
-    engine: &mut Engine<impl CommandEffects>,
+/// PFCOUNT and PFMERGE.
+pub(crate) async fn merge(
+    keyspace: &mut impl Keyspace,
     keys: &Keys<'_>,
     stores: bool,
-    db: u8,
-    ctx: &ExecContext,
     out: &mut Encoder<'_>,
-) {
-    let mut merged = Registers::new();
-    for (name, _) in KeyCounts::of(keys.iter().map(|(key, _)| key)).distinct() {
-        match load(engine, &hash_key(engine, db, name), ctx) {
-            Ok((registers, _)) => merged.merge(&registers),
-            Err(text) => return out.error(text),
+) -> Result<(), Failure> {
+    let sources = KeyCounts::of(keys.iter().map(|(key, _)| key));
+    let (mut merged, mut first) = (Registers::new(), None);
+    let add = |item: Option<ItemTransfer>| {
+        match &item {
+            Some(item) if item.is_collection() => return Err(collections::WRONG_TYPE.into()),
+            Some(item) => merged.merge(&Registers::read(item.value())?),
+            None => {}
         }
-    }
-    if !stores {
-        return out.integer(merged.count());
-    }
-    match store(engine, &hash_key(engine, db, keys.key(0)), &merged.write(), ctx) {
-        Ok(()) => out.ok(),
-        Err(error) => write_engine_error(engine, &error, out),
-    }
-}
-
-/// PFCOUNT and PFMERGE of values fetched from other shards. Writes the reply, or returns the item
-/// to store at the first key.
-pub fn hyperloglog_fetched(
-    fetched: Vec<Option<ItemTransfer>>,
-    stores: bool,
-    ctx: &ExecContext,
-    out: &mut Encoder<'_>,
-) -> Option<ItemTransfer> {
-    let mut merged = Registers::new();
-    for item in fetched.iter().flatten() {
-        let read = match item.is_collection() {
-            true => Err(collections::WRONG_TYPE),
-            false => Registers::read(item.value()),
-        };
-        match read {
-            Ok(registers) => merged.merge(&registers),
-            Err(text) => {
-                out.error(text);
-                return None;
-            }
-        }
-    }
+        first.get_or_insert(item);
+        Ok(())
+    };
+    keyspace.fetch_each(sources.distinct().iter().map(|(key, _)| *key), add).await?;
     if !stores {
         out.integer(merged.count());
-        return None;
+        return Ok(());
     }
-    let target = fetched.into_iter().next().flatten();
-    Some(
-        target
-            .unwrap_or_else(|| ItemTransfer::new_string(Vec::new(), ctx))
-            .with_value(merged.write()),
-    )
+    // The first key is the destination, which keeps its TTL.
+    let item = match first.flatten() {
+        Some(destination) => destination.with_value(merged.write()),
+        None => ItemTransfer::new_string(merged.write(), &keyspace.context()),
+    };
+    keyspace.apply_one(keys.key(0), Action::Put(item)).await?;
+    out.ok();
+    Ok(())
 }
 
 #[cfg(test)]

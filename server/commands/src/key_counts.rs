@@ -4,14 +4,14 @@ use std::collections::HashMap;
 
 /// The distinct keys of a command. Reading each only once bounds the command by the data that is stored.
 #[derive(Debug)]
-pub struct KeyCounts<'a> {
+pub(crate) struct KeyCounts<'a> {
     distinct: Vec<(&'a [u8], usize)>,
     order: Vec<usize>,
 }
 
 impl<'a> KeyCounts<'a> {
     /// Counts these keys.
-    pub fn of(keys: impl Iterator<Item = &'a [u8]>) -> Self {
+    pub(crate) fn of(keys: impl Iterator<Item = &'a [u8]>) -> Self {
         let (mut distinct, mut index_by_key) = (Vec::new(), HashMap::new());
         let index_of = |key| {
             let at = *index_by_key.entry(key).or_insert(distinct.len());
@@ -26,14 +26,12 @@ impl<'a> KeyCounts<'a> {
     }
 
     /// Each key, in order of first occurrence, and its count.
-    #[must_use]
-    pub fn distinct(&self) -> &[(&'a [u8], usize)] {
+    pub(crate) fn distinct(&self) -> &[(&'a [u8], usize)] {
         &self.distinct
     }
 
     /// For each occurrence, the index of its key in [`KeyCounts::distinct`].
-    #[must_use]
-    pub fn order(&self) -> &[usize] {
+    pub(crate) fn order(&self) -> &[usize] {
         &self.order
     }
 }

@@ -10,55 +10,47 @@
 //! One addition and a few word operations compute the next row, 64 bytes of `b` at a time. If
 //! several common subsequences have the same length, the reply must be the one that Redis chooses.
 
-use velodrome_collections::Kind;
-use velodrome_engine::Engine;
 use velodrome_protocol::command::{Keys, Lcs, LcsReply};
 use velodrome_protocol::resp::Encoder;
 
-use crate::collections::WRONG_TYPE;
-use crate::get::read;
 use crate::limits::{LCS_CELLS_MAX, LCS_LEN_BYTES_MAX};
-use crate::{CommandEffects, ExecContext};
+use crate::{Action, Failure, Keyspace, Operation};
 
 const TOO_LONG: &str = "ERR String too long for LCS";
 const TOO_LARGE: &str =
     "ERR Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len";
 
-/// LCS when both keys are on this shard.
-pub(crate) fn run(
-    engine: &mut Engine<impl CommandEffects>,
+/// LCS.
+pub(crate) async fn run(
+    keyspace: &mut impl Keyspace,
     keys: &Keys<'_>,
     lcs: &Lcs,
-    db: u8,
-    ctx: &ExecContext,
     out: &mut Encoder<'_>,
-) {
-    let mut value = |bytes: &[u8]| {
-        let key = engine.hasher().key(db, velodrome_ring::slot(bytes), bytes);
-        let item = read(engine, &key, ctx);
-        if item.is_some_and(|item| Kind::is_collection_tag(item.tag)) {
-            return Err(WRONG_TYPE);
+) -> Result<(), Failure> {
+    let (db, keys) = (keyspace.db(), [keys.key(0), keys.key(1)]);
+    // The lengths come first, so that a value that is too long is not decompressed or copied.
+    for len in
+        keyspace.apply_all(keys.map(|key| Operation::new(db, key, Action::StringLen))).await?
+    {
+        if len.into_number()? > LCS_LEN_BYTES_MAX as u64 {
+            return Err(TOO_LONG.into());
         }
-        // A value that is too long is rejected, so it is not decompressed.
-        let item = item.map(|item| (item.value.len() <= LCS_LEN_BYTES_MAX).then_some(item));
-        let value = item.map_or(Some(Vec::new()), |item| item.map(|it| it.value.as_bytes().into()));
-        value.ok_or(TOO_LONG)
-    };
-    match (value(keys.key(0)), value(keys.key(1))) {
-        (Ok(a), Ok(b)) => write_reply(&a, &b, lcs, out),
-        (Err(text), _) | (_, Err(text)) => out.error(text),
     }
-}
-
-/// Replies with the LCS of two values. An oversized value has been read only to one byte beyond the
-/// limit.
-pub fn write_reply(a: &[u8], b: &[u8], lcs: &Lcs, out: &mut Encoder<'_>) {
+    let [a, b] = keyspace.apply_all(keys.map(|key| Operation::new(db, key, Action::Get))).await?;
+    let (a, b) = (a.into_element()?.unwrap_or_default(), b.into_element()?.unwrap_or_default());
+    // Keys on different nodes are not locked, so a value may have grown.
     if a.len().max(b.len()) > LCS_LEN_BYTES_MAX {
-        return out.error(TOO_LONG);
+        return Err(TOO_LONG.into());
     }
     if (a.len() + 1) * (b.len() + 1) > LCS_CELLS_MAX {
-        return out.error(TOO_LARGE);
+        return Err(TOO_LARGE.into());
     }
+    write_reply(&a, &b, lcs, out);
+    Ok(())
+}
+
+/// Replies with the LCS of two values.
+fn write_reply(a: &[u8], b: &[u8], lcs: &Lcs, out: &mut Encoder<'_>) {
     let rows = Rows::of(a, b, lcs.reply != LcsReply::Len);
     match lcs.reply {
         LcsReply::Len => out.integer(rows.common_len() as i64),

@@ -36,14 +36,11 @@ mod tree;
 use std::num::NonZeroU64;
 use std::sync::Arc;
 
-pub use bits::{bit_sources, combine};
 pub use blocking::{WaitCondition, blocking_keys, wait_conditions};
 pub use budget::{Budget, OverBudget, ResultLimit};
-pub use collections::geo::geo_search_store_fetched;
-pub use collections::merges::merge_fetched;
-pub use collections::moves::range_store_fetched;
-pub use collections::sort::{Lookup, SortState, sort_reads_other_slots};
+pub use collections::sort::sort_reads_other_slots;
 pub use collections::streams::entry_of;
+pub use collections::streams::read::StreamQuery;
 pub use collections::{EXPIRING_HASH_FLAGS, WRONG_TYPE};
 pub use collections::{flags_of, kind_of_flags};
 pub use counts::{Event, MemcachedStats};
@@ -51,19 +48,19 @@ pub use dump::{
     CORRUPT_PAYLOAD, dump_functions, file, parse_functions, restore_payloads,
     restore_payloads_from_rdb,
 };
-pub use hyperloglog::hyperloglog_fetched;
-pub use key_counts::KeyCounts;
 pub use keyspace::{Page, on_shard, scan_page};
-pub use lcs::write_reply as answer_lcs;
 pub use memcached::{ONLY_MEMCACHED, is_placeholder, memcached_expiry_time};
 pub use multi_key::{
-    has_long_values, on_keys, reject_oversized_pairs, required_existing, value_lengths,
+    Action, EachKey, Failure, Keyspace, Operation, Output, WireOperation, WireReply, check_pairs,
+    has_independent_keys, has_long_values, is_bulk, on_keys, run_on_keys, value_lengths,
+    written_keys,
 };
 pub use ranking::{combine_big, combine_hot};
-pub use transfer::{ItemTransfer, NO_DATABASE, NO_KEY, copy_error};
+pub use transfer::{ItemTransfer, NO_DATABASE, NO_KEY};
 pub use tree::{TreeLevel, combine as combine_tree};
 
 use collections::{geo, hashes, lists, sets, sorted, streams};
+use key_counts::KeyCounts;
 use serde::{Deserialize, Serialize};
 use velodrome_collections::Kind;
 use velodrome_engine::limits::EXPIRES_AT_MS_MAX;
@@ -319,19 +316,23 @@ pub fn write_engine_error(
     error: &EngineError,
     out: &mut Encoder<'_>,
 ) {
+    out.error(&engine_failure(engine, error));
+}
+
+/// The error reply to a change that the engine rejected.
+#[cold]
+pub(crate) fn engine_failure(engine: &Engine<impl CommandEffects>, error: &EngineError) -> Failure {
     match error {
-        EngineError::OutOfMemory { .. } => out.error(OUT_OF_MEMORY),
-        EngineError::TooManyItems { .. } => out.error(TOO_MANY_ITEMS),
-        EngineError::NotAnInteger => out.error("ERR value is not an integer or out of range"),
-        EngineError::Overflow => out.error("ERR increment or decrement would overflow"),
+        EngineError::OutOfMemory { .. } => OUT_OF_MEMORY.into(),
+        EngineError::TooManyItems { .. } => TOO_MANY_ITEMS.into(),
+        EngineError::NotAnInteger => "ERR value is not an integer or out of range".into(),
+        EngineError::Overflow => "ERR increment or decrement would overflow".into(),
         EngineError::ItemTooLong { len, .. } if *len > engine.limits().value_len_max => {
-            out.error(TOO_LONG);
+            TOO_LONG.into()
         }
         EngineError::ItemTooLong { .. }
         | EngineError::CollectionTooLong { .. }
-        | EngineError::KeyTooLong { .. } => {
-            out.error(&format!("ERR {error}"));
-        }
+        | EngineError::KeyTooLong { .. } => format!("ERR {error}").into(),
     }
 }
 

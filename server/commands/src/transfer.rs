@@ -15,7 +15,9 @@ use velodrome_protocol::command::Keys;
 use velodrome_protocol::resp::Encoder;
 
 use crate::get::read;
-use crate::{CommandEffects, ExecContext, write_engine_error};
+use crate::{
+    Action, CommandEffects, ExecContext, Failure, Keyspace, Operation, write_engine_error,
+};
 
 /// The reply when there is nothing to rename.
 pub const NO_KEY: &str = "ERR no such key";
@@ -88,9 +90,9 @@ impl ItemTransfer {
         Self { value: Value::Bytes(value), expires_at_ms, client_flags: 0, tag: 0 }
     }
 
-    /// The same item with another value.
+    /// A plain string with this item's TTL.
     pub(crate) fn with_value(self, value: Vec<u8>) -> Self {
-        Self { value: Value::Bytes(value), ..self }
+        Self { value: Value::Bytes(value), client_flags: 0, tag: 0, ..self }
     }
 
     /// Creates a collection item with the default TTL from its flat (contiguous) encoding.
@@ -108,22 +110,9 @@ impl ItemTransfer {
         Kind::of(self.tag)
     }
 
-    /// An item as a set or, if `or_sorted`, a sorted set. Empty for a missing item; `None` for any
-    /// other type.
-    pub(crate) fn members(item: Option<&Self>, or_sorted: bool, seed: u64) -> Option<Collection> {
-        let Some(item) = item else { return Some(Collection::read(Kind::Set, seed, b"")) };
-        let kind = item.kind()?;
-        let is_accepted = kind == Kind::Set || or_sorted && kind == Kind::Sorted;
-        is_accepted.then(|| item.to_collection(seed)).flatten()
-    }
-
-    /// The item as a collection, if it is one.
-    pub(crate) fn to_collection(&self, seed: u64) -> Option<Collection> {
-        let kind = self.kind()?;
-        Some(match &self.value {
-            Value::Collection(collection) => collection.clone(),
-            flat => Collection::read(kind, seed, flat.bytes()),
-        })
+    /// Its value, if that is a long collection.
+    pub(crate) fn long_collection(&self) -> Option<&Collection> {
+        if let Value::Collection(collection) = &self.value { Some(collection) } else { None }
     }
 
     /// Its bytes. Empty for a long collection, which is not contiguous.
@@ -153,12 +142,12 @@ impl ItemTransfer {
 
     /// Stores the item under a key and replaces what was there.
     pub fn put(
-        self,
+        &self,
         engine: &mut Engine<impl CommandEffects>,
         key: &Key<'_>,
         now_ms: u64,
     ) -> Result<(), EngineError> {
-        let Self { expires_at_ms, client_flags, tag, .. } = self;
+        let Self { expires_at_ms, client_flags, tag, .. } = *self;
         if let Value::Collection(collection) = &self.value {
             return engine.share_collection(key, collection, expires_at_ms, now_ms);
         }
@@ -183,19 +172,6 @@ impl Value {
     }
 }
 
-/// The error if COPY's destination is invalid.
-pub fn copy_error(
-    keys: &Keys<'_>,
-    db: u8,
-    to_db: Option<i64>,
-    ctx: &ExecContext,
-) -> Option<&'static str> {
-    match ctx.database(to_db.unwrap_or(db.into())) {
-        None => Some(NO_DATABASE),
-        Some(to_db) => (to_db == db && keys.key(0) == keys.key(1)).then_some(SAME_OBJECT),
-    }
-}
-
 /// Computes a key's slot and hash for lookups in the engine.
 pub(crate) fn hash_key<'a>(
     engine: &Engine<impl CommandEffects>,
@@ -205,54 +181,65 @@ pub(crate) fn hash_key<'a>(
     engine.hasher().key(db, velodrome_ring::slot(bytes), bytes)
 }
 
-/// RENAME and RENAMENX when both keys are on this shard.
-pub(crate) fn rename(
-    engine: &mut Engine<impl CommandEffects>,
+/// RENAME.
+pub(crate) async fn rename(
+    keyspace: &mut impl Keyspace,
     keys: &Keys<'_>,
-    only_if_absent: bool,
-    db: u8,
-    ctx: &ExecContext,
     out: &mut Encoder<'_>,
-) {
-    let (from, to) = (hash_key(engine, db, keys.key(0)), hash_key(engine, db, keys.key(1)));
-    let same = from.bytes == to.bytes;
-    let renamed = if engine.peek(&from, ctx.now_ms).is_none() {
-        Ok(false)
-    } else if only_if_absent && engine.peek(&to, ctx.now_ms).is_some() {
-        return out.integer(0);
-    } else {
-        if same { Ok(true) } else { engine.rename(&from, &to, ctx.now_ms) }
+) -> Result<(), Failure> {
+    let (from, to) = (keys.key(0), keys.key(1));
+    let exists = match from == to {
+        true => keyspace.apply_one(from, Action::Exists).await?.into_number()? > 0,
+        false => keyspace.rename(from, to).await?,
     };
-    match renamed {
-        Ok(true) if only_if_absent => out.integer(1),
-        Ok(true) => out.ok(),
-        Ok(false) => out.error(NO_KEY),
-        Err(error) => write_engine_error(engine, &error, out),
+    if !exists {
+        return Err(NO_KEY.into());
     }
+    out.ok();
+    Ok(())
 }
 
-/// COPY when both keys are on this shard.
-pub(crate) fn copy(
-    engine: &mut Engine<impl CommandEffects>,
+/// RENAMENX.
+pub(crate) async fn rename_nx(
+    keyspace: &mut impl Keyspace,
     keys: &Keys<'_>,
-    (db, to_db): (u8, Option<i64>),
-    replace: bool,
-    ctx: &ExecContext,
     out: &mut Encoder<'_>,
-) {
-    if let Some(error) = copy_error(keys, db, to_db, ctx) {
-        return out.error(error);
+) -> Result<(), Failure> {
+    let (db, from, to) = (keyspace.db(), keys.key(0), keys.key(1));
+    let checks = [from, to].map(|key| Operation::new(db, key, Action::Exists));
+    let [sources, destinations] = keyspace.apply_all(checks).await?;
+    let (exists, is_free) = (sources.into_number()? > 0, destinations.into_number()? == 0);
+    if !exists || is_free && !keyspace.rename(from, to).await? {
+        return Err(NO_KEY.into());
     }
-    let to_db = to_db.map_or(db, |db| db as u8);
-    let (from, to) = (hash_key(engine, db, keys.key(0)), hash_key(engine, to_db, keys.key(1)));
-    if !replace && engine.peek(&to, ctx.now_ms).is_some() {
-        return out.integer(0);
+    out.integer(is_free.into());
+    Ok(())
+}
+
+/// COPY.
+pub(crate) async fn copy(
+    keyspace: &mut impl Keyspace,
+    keys: &Keys<'_>,
+    to_db: Option<i64>,
+    replace: bool,
+    out: &mut Encoder<'_>,
+) -> Result<(), Failure> {
+    let (db, from, to) = (keyspace.db(), keys.key(0), keys.key(1));
+    let to_db = keyspace.context().database(to_db.unwrap_or(db.into())).ok_or(NO_DATABASE)?;
+    if (db, from) == (to_db, to) {
+        return Err(SAME_OBJECT.into());
     }
-    let Some(item) = ItemTransfer::of(engine, &from, ctx) else { return out.integer(0) };
-    match item.put(engine, &to, ctx.now_ms) {
-        Ok(()) => out.integer(1),
-        Err(error) => write_engine_error(engine, &error, out),
+    let may_write = replace || {
+        let [found] = keyspace.apply_all([Operation::new(to_db, to, Action::Exists)]).await?;
+        found.into_number()? == 0
+    };
+    if may_write && let Some(item) = keyspace.fetch(from).await? {
+        keyspace.apply_all([Operation::new(to_db, to, Action::Put(item))]).await?;
+        out.integer(1);
+    } else {
+        out.integer(0);
     }
+    Ok(())
 }
 
 /// MOVE: moves a key to another database.

@@ -5,7 +5,7 @@
 
 use std::ops::Range;
 
-use velodrome_collections::{Collection, Edits, Kind, Row, View, flat};
+use velodrome_collections::{Edits, Kind, Row, View, flat};
 use velodrome_engine::{Engine, Key};
 use velodrome_protocol::command::{
     CommandError, GeoCommand, GeoFrom, GeoSearch, GeoShape, Keys, LATITUDE_MAX, parse_coordinates,
@@ -13,10 +13,10 @@ use velodrome_protocol::command::{
 use velodrome_protocol::resp::{Args, Encoder};
 
 use super::{
-    apply_or_replace_reply, look_up_for_read, look_up_for_write, sorted, store_result, wrong_type,
+    CollectionRef, apply_or_replace_reply, look_up_for_read, look_up_for_write, sorted,
+    store_result, wrong_type,
 };
-use crate::transfer::{ItemTransfer, hash_key};
-use crate::{CommandEffects, ExecContext};
+use crate::{CommandEffects, ExecContext, Failure, Keyspace};
 
 /// Bits per coordinate in a score.
 const BITS: u32 = 26;
@@ -273,7 +273,7 @@ fn rows_to_store(
     view: &View<'_>,
     search: &GeoSearch<'_>,
     distances: bool,
-) -> Result<(Vec<u8>, i64), &'static str> {
+) -> Result<(Vec<u8>, usize), &'static str> {
     let mut found = find_matches(view, search)?;
     if distances {
         found.iter_mut().for_each(|(row, distance)| row.score = *distance / search.unit_m);
@@ -282,53 +282,22 @@ fn rows_to_store(
         one.score.total_cmp(&other.score).then_with(|| one.name.cmp(other.name))
     };
     found.sort_by(|(one, _), (other, _)| order(one, other));
-    let count = found.len() as i64;
+    let count = found.len();
     Ok((flat(Kind::Sorted, found.into_iter().map(|(row, _)| row)), count))
 }
 
-/// GEOSEARCHSTORE when both keys are on this shard.
-pub(crate) fn store(
-    engine: &mut Engine<impl CommandEffects>,
+/// GEOSEARCHSTORE.
+pub(crate) async fn store(
+    keyspace: &mut impl Keyspace,
     keys: &Keys<'_>,
-    (search, distances): (&GeoSearch<'_>, bool),
-    db: u8,
-    ctx: &ExecContext,
+    search: &GeoSearch<'_>,
+    distances: bool,
     out: &mut Encoder<'_>,
-) {
-    let (to, from) = (hash_key(engine, db, keys.key(0)), hash_key(engine, db, keys.key(1)));
-    let Ok(source) = look_up_for_write(engine, &from, Kind::Sorted, ctx) else {
-        return wrong_type(out);
-    };
-    let (rows, count) = match rows_to_store(&source.view(), search, distances) {
-        Ok(found) => found,
-        Err(text) => return out.error(text),
-    };
-    drop(source);
-    store_result(engine, &to, (Kind::Sorted, &rows, count), ctx, out);
-}
-
-/// GEOSEARCHSTORE of a sorted set fetched from another shard. Returns the item to store and its
-/// cardinality, or writes an error.
-pub fn geo_search_store_fetched(
-    (search, distances): (&GeoSearch<'_>, bool),
-    fetched: Option<&ItemTransfer>,
-    seed: u64,
-    ctx: &ExecContext,
-    out: &mut Encoder<'_>,
-) -> Option<(ItemTransfer, i64)> {
-    let source = ItemTransfer::members(fetched, true, seed);
-    let Some(source) = source.filter(|it: &Collection| it.is_empty() || it.kind() == Kind::Sorted)
-    else {
-        wrong_type(out);
-        return None;
-    };
-    match rows_to_store(&source.view(), search, distances) {
-        Ok((rows, count)) => Some((ItemTransfer::collection(Kind::Sorted, rows, ctx), count)),
-        Err(text) => {
-            out.error(text);
-            None
-        }
-    }
+) -> Result<(), Failure> {
+    let item = keyspace.fetch(keys.key(1)).await?;
+    let source = CollectionRef::fetched(item.as_ref(), Kind::Sorted, keyspace.collection_seed())?;
+    let (rows, count) = rows_to_store(&source.view(), search, distances)?;
+    store_result(keyspace, keys.key(0), (Kind::Sorted, rows, count), out).await
 }
 
 #[cfg(test)]

@@ -3,99 +3,45 @@
 use std::collections::{HashMap, HashSet};
 
 use velodrome_collections::{Kind, Row, View, flat, sort_if_intset};
-use velodrome_engine::{Engine, Item, Key};
 use velodrome_protocol::command::{Aggregate, Merge, MergeReply, SetOperation};
 use velodrome_protocol::resp::{Encoder, parse_f64};
 
-use super::{CollectionRef, WrongType, sorted, store_result, wrong_type};
+use super::{CollectionRef, WrongType, sorted, store_result};
 use crate::limits::ELEMENT_OVERHEAD_BYTES;
-use crate::transfer::{ItemTransfer, hash_key};
-use crate::{CommandEffects, ExecContext, KeyCounts, OverBudget};
+use crate::{ExecContext, Failure, ItemTransfer, KeyCounts, Keyspace, OverBudget};
 
 /// Members with their scores.
 type Merged<'a> = Vec<(&'a [u8], f64)>;
 
-/// Union, intersection or difference (SUNION, ZINTERSTORE and so on) when all keys are on this
-/// shard.
-pub(crate) fn run(
-    engine: &mut Engine<impl CommandEffects>,
+/// Union, intersection or difference: SUNION, ZINTERSTORE and so on.
+pub(crate) async fn run(
+    keyspace: &mut impl Keyspace,
     merge: &Merge<'_>,
-    db: u8,
-    ctx: &ExecContext,
     out: &mut Encoder<'_>,
-) {
-    let key_counts = sources_of(merge);
-    let keys: Vec<Key<'_>> =
-        key_counts.distinct().iter().map(|(key, _)| hash_key(engine, db, key)).collect();
-    if !ctx.no_touch {
-        for key in &keys {
-            engine.touch(key, ctx.now_ms);
-        }
-    }
-    let seed = engine.collection_seed();
-    let sources = keys.iter().map(|key| {
-        let item = engine.peek(key, ctx.now_ms);
-        CollectionRef::of(item, kind_of(item, merge), seed)
-    });
-    let Ok(sources) = sources.collect::<Result<Vec<CollectionRef<'_>>, WrongType>>() else {
-        return wrong_type(out);
+) -> Result<(), Failure> {
+    let key_counts = KeyCounts::of(merge.keys.iter().skip(merge.stores.into()).map(|(key, _)| key));
+    let mut items = Vec::with_capacity(key_counts.distinct().len());
+    let keep = |item| {
+        items.push(item);
+        Ok(())
     };
+    keyspace.fetch_each(key_counts.distinct().iter().map(|(key, _)| *key), keep).await?;
+    let seed = keyspace.collection_seed();
+    let sources = items.iter().map(Option::as_ref);
+    let sources = sources.map(|item| CollectionRef::fetched(item, kind_of(item, merge), seed));
+    let sources = sources.collect::<Result<Vec<CollectionRef<'_>>, WrongType>>()?;
     if let Some(text) = merge.deferred_error {
-        return out.error(text);
+        return Err(text.into());
     }
     let distinct: Vec<View<'_>> = sources.iter().map(CollectionRef::view).collect();
-    let views = match operands(&distinct, &key_counts, merge, ctx) {
-        Ok(views) => views,
-        Err(over) => return over.write(out),
-    };
-    let rows = merged_rows(&views, merge);
-    if !merge.stores {
-        return write_reply(&rows, merge, out);
-    }
-    let (kind, count) = (result_kind(merge), rows.len());
-    let flat = flat(kind, rows.iter().map(|(name, score)| Row::scored(name, *score)));
-    drop(sources);
-    let target = hash_key(engine, db, merge.keys.key(0));
-    store_result(engine, &target, (kind, &flat, count as i64), ctx, out);
-}
-
-/// Union, intersection or difference of sets fetched from other shards: one per distinct key,
-/// `None` if it is missing. Writes the reply, or returns the item to store and its cardinality.
-pub fn merge_fetched(
-    merge: &Merge<'_>,
-    fetched: &[Option<ItemTransfer>],
-    seed: u64,
-    ctx: &ExecContext,
-    out: &mut Encoder<'_>,
-) -> Option<(ItemTransfer, i64)> {
-    let sources: Option<Vec<_>> = fetched
-        .iter()
-        .map(|item| ItemTransfer::members(item.as_ref(), merge.sorted, seed))
-        .collect();
-    let Some(sources) = sources else {
-        wrong_type(out);
-        return None;
-    };
-    if let Some(text) = merge.deferred_error {
-        out.error(text);
-        return None;
-    }
-    let distinct: Vec<View<'_>> = sources.iter().map(|source| source.view()).collect();
-    let views = operands(&distinct, &sources_of(merge), merge, ctx);
-    let views = views.inspect_err(|over| over.write(out)).ok()?;
-    let rows = merged_rows(&views, merge);
+    let rows = merged_rows(&operands(&distinct, &key_counts, merge, &keyspace.context())?, merge);
     if !merge.stores {
         write_reply(&rows, merge, out);
-        return None;
+        return Ok(());
     }
-    let (kind, count) = (result_kind(merge), rows.len() as i64);
+    let kind = if merge.sorted { Kind::Sorted } else { Kind::Set };
     let flat = flat(kind, rows.iter().map(|(name, score)| Row::scored(name, *score)));
-    Some((ItemTransfer::collection(kind, flat, ctx), count))
-}
-
-/// The source keys of a set operation, without the destination, and how often each is named.
-fn sources_of<'a>(merge: &Merge<'a>) -> KeyCounts<'a> {
-    KeyCounts::of(merge.keys.iter().skip(merge.stores.into()).map(|(key, _)| key))
+    store_result(keyspace, merge.keys.key(0), (kind, flat, rows.len()), out).await
 }
 
 /// The operands, given one set per distinct key. A repeated key is read again only if it
@@ -121,14 +67,10 @@ fn operands<'a>(
     Ok(key_counts.order().iter().map(|at| distinct[*at]).collect())
 }
 
-fn result_kind(merge: &Merge<'_>) -> Kind {
-    if merge.sorted { Kind::Sorted } else { Kind::Set }
-}
-
 /// The type that an operand must have. Sorted set commands also accept sets, whose members have a
 /// score of 1.
-fn kind_of(item: Option<Item<'_>>, merge: &Merge<'_>) -> Kind {
-    let is_set = item.is_some_and(|item| item.tag == Kind::Set.tag());
+fn kind_of(item: Option<&ItemTransfer>, merge: &Merge<'_>) -> Kind {
+    let is_set = item.and_then(ItemTransfer::kind) == Some(Kind::Set);
     if merge.sorted && !is_set { Kind::Sorted } else { Kind::Set }
 }
 

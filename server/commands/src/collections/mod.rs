@@ -25,7 +25,10 @@ use velodrome_protocol::resp::Encoder;
 
 use crate::get::read;
 use crate::limits::SCAN_ITEMS_MAX;
-use crate::{CommandEffects, ExecContext, write_engine_error};
+use crate::{
+    Action, CommandEffects, ExecContext, Failure, ItemTransfer, Keyspace, engine_failure,
+    write_engine_error,
+};
 
 /// The error for a key of the wrong type.
 pub const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wrong kind of value";
@@ -61,6 +64,12 @@ pub fn kind_of_flags(flags: u32) -> Kind {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct WrongType;
 
+impl From<WrongType> for Failure {
+    fn from(_: WrongType) -> Self {
+        WRONG_TYPE.into()
+    }
+}
+
 /// A key's collection; empty if the key does not exist.
 pub(crate) struct CollectionRef<'e> {
     kind: Kind,
@@ -81,6 +90,18 @@ impl<'e> CollectionRef<'e> {
             Some(item) if item.tag != kind.tag() => return Err(WrongType),
             Some(Item { value: ValueRef::Collection(collection), .. }) => Value::Tree(collection),
             Some(item) => Value::Flat(item.value.as_bytes()),
+            None => Value::Flat(Cow::Borrowed(b"")),
+        };
+        Ok(Self { kind, seed, wall_ms: 0, value })
+    }
+
+    /// The collection of a fetched item.
+    fn fetched(item: Option<&'e ItemTransfer>, kind: Kind, seed: u64) -> Result<Self, WrongType> {
+        let value = match item {
+            Some(item) if item.kind() != Some(kind) => return Err(WrongType),
+            Some(item) => {
+                item.long_collection().map_or(Value::Flat(item.value().into()), Value::Tree)
+            }
             None => Value::Flat(Cow::Borrowed(b"")),
         };
         Ok(Self { kind, seed, wall_ms: 0, value })
@@ -143,11 +164,11 @@ fn apply_edits_with_events(
     edits: &Edits,
     events: &'static [&'static str],
     ctx: &ExecContext,
-) -> Result<(), EngineError> {
+) -> Result<(), Failure> {
     engine.effects_mut().set_event_names(events);
     let changed = apply_edits(engine, key, edits, ctx);
     engine.effects_mut().set_event_names(&[]);
-    changed
+    changed.map_err(|error| engine_failure(engine, &error))
 }
 
 /// Applies edits whose reply has already been written from `start` on. If the engine rejects them,
@@ -168,21 +189,19 @@ pub(crate) fn apply_or_replace_reply(
 
 /// Replaces the key's value with a collection of `count` rows, and replies with `count`. An empty
 /// collection deletes the key.
-pub(crate) fn store_result(
-    engine: &mut Engine<impl CommandEffects>,
-    key: &Key<'_>,
-    (kind, flat, count): (Kind, &[u8], i64),
-    ctx: &ExecContext,
+async fn store_result(
+    keyspace: &mut impl Keyspace,
+    key: &[u8],
+    (kind, flat, count): (Kind, Vec<u8>, usize),
     out: &mut Encoder<'_>,
-) {
-    if count == 0 {
-        engine.delete(key, ctx.now_ms);
-        return out.integer(0);
-    }
-    match engine.set_collection(key, kind, flat, ctx.default_expiry(), ctx.now_ms) {
-        Ok(()) => out.integer(count),
-        Err(error) => write_engine_error(engine, &error, out),
-    }
+) -> Result<(), Failure> {
+    let action = match count {
+        0 => Action::Delete,
+        _ => Action::Put(ItemTransfer::collection(kind, flat, &keyspace.context())),
+    };
+    keyspace.apply_one(key, action).await?;
+    out.integer(count as i64);
+    Ok(())
 }
 
 /// The number of distinct names.

@@ -1,193 +1,254 @@
-//! Commands that move elements between collections or pop from the first non-empty one, when all
-//! keys are on this shard: LMOVE, SMOVE, LMPOP and related commands.
+//! Commands that move elements between collections or pop from the first non-empty one: LMOVE,
+//! SMOVE, LMPOP and related commands, followed by the single-key edits that they consist of.
+//!
+//! An element is added to its destination before it is removed from its source, so nothing is lost
+//! if the destination is rejected.
 
 use velodrome_collections::{Edits, Kind, Row, View, flat};
 use velodrome_engine::{Engine, Key};
-use velodrome_protocol::command::{CommandError, End, Keys, SortedRange};
-use velodrome_protocol::resp::Encoder;
+use velodrome_protocol::command::{End, Keys, SortedRange};
+use velodrome_protocol::resp::{Encoder, Proto};
 
 use super::{
-    apply_edits_with_events, apply_or_replace_reply, lists, look_up_for_write, sorted,
-    store_result, wrong_type,
+    CollectionRef, apply_edits_with_events, bulk_or_null, lists, look_up_for_write, sorted,
+    store_result,
 };
-use crate::transfer::{ItemTransfer, hash_key};
-use crate::{CommandEffects, ExecContext, write_engine_error};
+use crate::{Action, CommandEffects, ExecContext, Failure, Keyspace, Operation, Output};
 
 /// LMOVE and RPOPLPUSH.
-pub(crate) fn list_move(
-    engine: &mut Engine<impl CommandEffects>,
+pub(crate) async fn list_move(
+    keyspace: &mut impl Keyspace,
     keys: &Keys<'_>,
-    (from_end, to_end): (End, End),
-    db: u8,
-    ctx: &ExecContext,
+    (from, to): (End, End),
     out: &mut Encoder<'_>,
-) {
-    let (from, to) = (hash_key(engine, db, keys.key(0)), hash_key(engine, db, keys.key(1)));
-    let Ok(found) = look_up_for_write(engine, &from, Kind::List, ctx) else {
-        return wrong_type(out);
+) -> Result<(), Failure> {
+    let (source, destination) = (keys.key(0), keys.key(1));
+    let action =
+        if source == destination { Action::Rotate { from, to } } else { Action::Peek(from) };
+    let element = keyspace.apply_one(source, action).await?.into_element()?;
+    if let Some(element) = &element
+        && source != destination
+    {
+        keyspace.apply_one(destination, Action::Push(to, element.into())).await?;
+        keyspace.apply_one(source, Action::Pop(from)).await?;
+    }
+    bulk_or_null(element.as_deref(), out);
+    Ok(())
+}
+
+/// SMOVE.
+pub(crate) async fn set_move(
+    keyspace: &mut impl Keyspace,
+    keys: &Keys<'_>,
+    member: &[u8],
+    out: &mut Encoder<'_>,
+) -> Result<(), Failure> {
+    let (db, source, destination) = (keyspace.db(), keys.key(0), keys.key(1));
+    let reads = [
+        Operation::new(db, source, Action::SetLen),
+        Operation::new(db, source, Action::Contains(member.into())),
+        Operation::new(db, destination, Action::SetLen),
+    ];
+    let [source_len, contains, destination_len] = keyspace.apply_all(reads).await?;
+    // The type of the destination matters only if the source exists.
+    if source_len.into_number()? > 0 {
+        destination_len.into_number()?;
+    }
+    let is_member = contains.into_number()? > 0;
+    if is_member && source != destination {
+        keyspace.apply_one(destination, Action::Add(member.into())).await?;
+        keyspace.apply_one(source, Action::Discard(member.into())).await?;
+    }
+    out.integer(is_member.into());
+    Ok(())
+}
+
+/// LMPOP, ZMPOP, and the non-blocking part of BLPOP and related commands.
+pub(crate) async fn pop_first(
+    keyspace: &mut impl Keyspace,
+    keys: &Keys<'_>,
+    (sorted, end, count): (bool, End, Option<u64>),
+    out: &mut Encoder<'_>,
+) -> Result<(), Failure> {
+    let first = match keys.len() {
+        1 => Some(0),
+        _ => first_non_empty(keyspace, keys, sorted).await?,
     };
-    let view = found.view();
-    let (len, position) =
-        (view.len(), if from_end == End::First { 0 } else { view.len().max(1) - 1 });
-    let Some(row) = view.rows_from(position).next() else { return out.null() };
-    let element = row.name.to_vec();
+    match first {
+        Some(at) => {
+            let pop = Action::MultiPop { sorted, end, count };
+            out.encoded(&keyspace.apply_one(keys.key(at), pop).await?.into_reply()?);
+        }
+        None => out.null_array(),
+    }
+    Ok(())
+}
+
+/// The index of the first key that has elements. The types of later keys do not matter.
+async fn first_non_empty(
+    keyspace: &mut impl Keyspace,
+    keys: &Keys<'_>,
+    sorted: bool,
+) -> Result<Option<usize>, Failure> {
+    let (db, len) = (keyspace.db(), || if sorted { Action::SortedLen } else { Action::ListLen });
+    let (mut first, mut at) = (None, 0);
+    let receive = |len: Output| {
+        if first.is_none() && len.into_number()? > 0 {
+            first = Some(at);
+        }
+        at += 1;
+        Ok(())
+    };
+    keyspace.apply(keys.iter().map(|(key, _)| Operation::new(db, key, len())), receive).await?;
+    Ok(first)
+}
+
+/// ZRANGESTORE.
+pub(crate) async fn range_store(
+    keyspace: &mut impl Keyspace,
+    keys: &Keys<'_>,
+    range: &SortedRange<'_>,
+    out: &mut Encoder<'_>,
+) -> Result<(), Failure> {
+    range.check().map_err(|error| error.to_string())?;
+    let item = keyspace.fetch(keys.key(1)).await?;
+    let source = CollectionRef::fetched(item.as_ref(), Kind::Sorted, keyspace.collection_seed())?;
+    let ranks = sorted::ranks(&source.view(), range).map_err(|error| error.to_string())?;
+    let count = (ranks.end - ranks.start) as usize;
+    let rows = flat(Kind::Sorted, source.view().rows_from(ranks.start).take(count));
+    store_result(keyspace, keys.key(0), (Kind::Sorted, rows, count), out).await
+}
+
+/// The element at an end of a list, and its position.
+pub(crate) fn element_at<'a>(list: &View<'a>, end: End) -> Option<(u64, &'a [u8])> {
+    let position = if end == End::First { 0 } else { list.len().checked_sub(1)? };
+    list.rows_from(position).next().map(|row| (position, row.name))
+}
+
+/// Applies [`Action::Push`].
+pub(crate) fn push(
+    engine: &mut Engine<impl CommandEffects>,
+    key: &Key<'_>,
+    end: End,
+    element: &[u8],
+    ctx: &ExecContext,
+) -> Result<Output, Failure> {
+    let len = look_up_for_write(engine, key, Kind::List, ctx)?.view().len();
+    let (position, events) = if end == End::First { (0, &["lpush"]) } else { (len, &["rpush"]) };
+    let mut edits = Edits::new(Kind::List);
+    edits.insert(position, element);
+    apply_edits_with_events(engine, key, &edits, events, ctx).map(|()| Output::Done)
+}
+
+/// Applies [`Action::Pop`].
+pub(crate) fn pop(
+    engine: &mut Engine<impl CommandEffects>,
+    key: &Key<'_>,
+    end: End,
+    ctx: &ExecContext,
+) -> Result<Output, Failure> {
+    let len = look_up_for_write(engine, key, Kind::List, ctx)?.view().len();
+    let mut edits = Edits::new(Kind::List);
+    if len > 0 {
+        edits.cut(if end == End::First { 0 } else { len - 1 }, 1);
+    }
+    apply_edits_with_events(engine, key, &edits, pop_events(false, end), ctx).map(|()| Output::Done)
+}
+
+/// Applies [`Action::Rotate`] as one edit, so that the list is never empty in between.
+pub(crate) fn rotate(
+    engine: &mut Engine<impl CommandEffects>,
+    key: &Key<'_>,
+    (from, to): (End, End),
+    ctx: &ExecContext,
+) -> Result<Output, Failure> {
+    let found = look_up_for_write(engine, key, Kind::List, ctx)?;
+    let list = found.view();
+    let Some((position, element)) = element_at(&list, from) else {
+        return Ok(Output::Element(None));
+    };
+    let (element, mut edits) = (element.to_vec(), Edits::new(Kind::List));
+    edits.insert(if to == End::First { 0 } else { list.len() }, &element);
+    edits.cut(position + u64::from(to == End::First), 1);
     drop(found);
-    let (mut removal, mut insertion) = (Edits::new(Kind::List), Edits::new(Kind::List));
-    removal.cut(position, 1);
-    let events: &[&str; 2] = match (to_end, from_end) {
+    let events = match (to, from) {
         (End::First, End::First) => &["lpush", "lpop"],
         (End::First, End::Last) => &["lpush", "rpop"],
         (End::Last, End::First) => &["rpush", "lpop"],
         (End::Last, End::Last) => &["rpush", "rpop"],
     };
-    if from.bytes == to.bytes {
-        // Rotate in one edit, so that the list is never empty in between.
-        let mut rotation = Edits::new(Kind::List);
-        rotation.insert(if to_end == End::First { 0 } else { len }, &element);
-        rotation.cut(position + u64::from(to_end == End::First), 1);
-        return match apply_edits_with_events(engine, &from, &rotation, events, ctx) {
-            Ok(()) => out.bulk(&element),
-            Err(error) => write_engine_error(engine, &error, out),
-        };
-    }
-    let Ok(found) = look_up_for_write(engine, &to, Kind::List, ctx) else { return wrong_type(out) };
-    insertion.insert(if to_end == End::First { 0 } else { found.view().len() }, &element);
-    drop(found);
-    // Push first, so that nothing is popped if the push is rejected.
-    let result = apply_edits_with_events(engine, &to, &insertion, &events[..1], ctx);
-    match result.and_then(|()| apply_edits_with_events(engine, &from, &removal, &events[1..], ctx))
-    {
-        Ok(()) => out.bulk(&element),
-        Err(error) => write_engine_error(engine, &error, out),
-    }
+    apply_edits_with_events(engine, key, &edits, events, ctx)?;
+    Ok(Output::Element(Some(element)))
 }
 
-/// SMOVE.
-pub(crate) fn member(
+/// Applies [`Action::MultiPop`].
+pub(crate) fn multi_pop(
     engine: &mut Engine<impl CommandEffects>,
-    keys: &Keys<'_>,
-    member: &[u8],
-    db: u8,
-    ctx: &ExecContext,
-    out: &mut Encoder<'_>,
-) {
-    let (from, to) = (hash_key(engine, db, keys.key(0)), hash_key(engine, db, keys.key(1)));
-    let Some(item) = engine.peek(&from, ctx.now_ms) else { return out.integer(0) };
-    let seed = engine.collection_seed();
-    let Ok(found) = super::CollectionRef::of(Some(item), Kind::Set, seed) else {
-        return wrong_type(out);
-    };
-    let in_source = found.view().get(member).is_some();
-    drop(found);
-    let Ok(found) = look_up_for_write(engine, &to, Kind::Set, ctx) else { return wrong_type(out) };
-    let in_destination = found.view().get(member).is_some();
-    drop(found);
-    if !in_source || from.bytes == to.bytes {
-        return out.integer(in_source.into());
-    }
-    let (mut removal, mut insertion) = (Edits::new(Kind::Set), Edits::new(Kind::Set));
-    removal.remove(member);
-    if !in_destination {
-        insertion.put(&Row::named(member));
-    }
-    let result = apply_edits_with_events(engine, &to, &insertion, &["sadd"], ctx);
-    match result.and_then(|()| apply_edits_with_events(engine, &from, &removal, &["srem"], ctx)) {
-        Ok(()) => out.integer(1),
-        Err(error) => write_engine_error(engine, &error, out),
-    }
-}
-
-/// LMPOP, ZMPOP, and the non-blocking part of BLPOP and related commands.
-pub(crate) fn pop_first(
-    engine: &mut Engine<impl CommandEffects>,
-    keys: &Keys<'_>,
+    key: &Key<'_>,
     (sorted, end, count): (bool, End, Option<u64>),
-    db: u8,
     ctx: &ExecContext,
-    out: &mut Encoder<'_>,
-) {
+    proto: Proto,
+) -> Result<Output, Failure> {
     let kind = if sorted { Kind::Sorted } else { Kind::List };
-    for (name, _) in keys.iter() {
-        let key: Key<'_> = hash_key(engine, db, name);
-        let Ok(found) = look_up_for_write(engine, &key, kind, ctx) else { return wrong_type(out) };
-        let (view, start) = (found.view(), out.written_len());
-        let (len, popped) = (view.len(), count.unwrap_or(1).min(view.len()));
-        if len == 0 {
-            continue;
-        }
-        out.array(if sorted && count.is_none() { 3 } else { 2 });
-        out.bulk(name);
-        if count.is_some() {
-            out.array(popped as usize);
-        }
-        let edits = if sorted {
-            sorted::pop(&view, end, popped, count.is_some(), out)
-        } else {
-            let mut edits = Edits::new(kind);
-            lists::write_from_end(&view, end, popped, out);
-            edits.cut(if end == End::First { 0 } else { len - popped }, popped);
-            edits
-        };
-        drop(found);
-        return apply_or_replace_reply(engine, &key, &edits, ctx, start, out);
+    let found = look_up_for_write(engine, key, kind, ctx)?;
+    let (view, mut reply) = (found.view(), Vec::new());
+    let mut out = Encoder::new(&mut reply, proto);
+    let (len, popped) = (view.len(), count.unwrap_or(1).min(view.len()));
+    if len == 0 {
+        out.null_array();
+        return Ok(Output::Reply(reply));
     }
-    out.null_array();
-}
-
-/// A range of a sorted set as a new sorted set, and its cardinality.
-fn range_of(view: &View<'_>, range: &SortedRange<'_>) -> Result<(Vec<u8>, i64), CommandError> {
-    let ranks = sorted::ranks(view, range)?;
-    let count = ranks.end - ranks.start;
-    Ok((flat(Kind::Sorted, view.rows_from(ranks.start).take(count as usize)), count as i64))
-}
-
-/// ZRANGESTORE of a sorted set that was fetched from another shard. Returns the item to store and
-/// its cardinality, or writes an error.
-pub fn range_store_fetched(
-    range: &SortedRange<'_>,
-    fetched: Option<&ItemTransfer>,
-    seed: u64,
-    ctx: &ExecContext,
-    out: &mut Encoder<'_>,
-) -> Option<(ItemTransfer, i64)> {
-    if let Err(error) = range.check() {
-        out.error(&error.to_string());
-        return None;
+    out.array(if sorted && count.is_none() { 3 } else { 2 });
+    out.bulk(key.bytes);
+    if count.is_some() {
+        out.array(popped as usize);
     }
-    let source = ItemTransfer::members(fetched, true, seed);
-    let Some(source) = source.filter(|it| it.is_empty() || it.kind() == Kind::Sorted) else {
-        wrong_type(out);
-        return None;
-    };
-    match range_of(&source.view(), range) {
-        Ok((rows, count)) => Some((ItemTransfer::collection(Kind::Sorted, rows, ctx), count)),
-        Err(error) => {
-            out.error(&error.to_string());
-            None
-        }
-    }
-}
-
-/// ZRANGESTORE.
-pub(crate) fn range(
-    engine: &mut Engine<impl CommandEffects>,
-    keys: &Keys<'_>,
-    range: &SortedRange<'_>,
-    db: u8,
-    ctx: &ExecContext,
-    out: &mut Encoder<'_>,
-) {
-    if let Err(error) = range.check() {
-        return out.error(&error.to_string());
-    }
-    let (to, from) = (hash_key(engine, db, keys.key(0)), hash_key(engine, db, keys.key(1)));
-    let Ok(found) = look_up_for_write(engine, &from, Kind::Sorted, ctx) else {
-        return wrong_type(out);
-    };
-    let (rows, count) = match range_of(&found.view(), range) {
-        Ok(found) => found,
-        Err(error) => return out.error(&error.to_string()),
+    let edits = if sorted {
+        sorted::pop(&view, end, popped, count.is_some(), &mut out)
+    } else {
+        let mut edits = Edits::new(kind);
+        lists::write_from_end(&view, end, popped, &mut out);
+        edits.cut(if end == End::First { 0 } else { len - popped }, popped);
+        edits
     };
     drop(found);
-    store_result(engine, &to, (Kind::Sorted, &rows, count), ctx, out);
+    apply_edits_with_events(engine, key, &edits, pop_events(sorted, end), ctx)?;
+    Ok(Output::Reply(reply))
+}
+
+fn pop_events(sorted: bool, end: End) -> &'static [&'static str] {
+    match (sorted, end) {
+        (false, End::First) => &["lpop"],
+        (false, End::Last) => &["rpop"],
+        (true, End::First) => &["zpopmin"],
+        (true, End::Last) => &["zpopmax"],
+    }
+}
+
+/// Applies [`Action::Add`].
+pub(crate) fn add(
+    engine: &mut Engine<impl CommandEffects>,
+    key: &Key<'_>,
+    member: &[u8],
+    ctx: &ExecContext,
+) -> Result<Output, Failure> {
+    let mut edits = Edits::new(Kind::Set);
+    if look_up_for_write(engine, key, Kind::Set, ctx)?.view().get(member).is_none() {
+        edits.put(&Row::named(member));
+    }
+    apply_edits_with_events(engine, key, &edits, &["sadd"], ctx).map(|()| Output::Done)
+}
+
+/// Applies [`Action::Discard`].
+pub(crate) fn discard(
+    engine: &mut Engine<impl CommandEffects>,
+    key: &Key<'_>,
+    member: &[u8],
+    ctx: &ExecContext,
+) -> Result<Output, Failure> {
+    let mut edits = Edits::new(Kind::Set);
+    if look_up_for_write(engine, key, Kind::Set, ctx)?.view().get(member).is_some() {
+        edits.remove(member);
+    }
+    apply_edits_with_events(engine, key, &edits, &["srem"], ctx).map(|()| Output::Done)
 }

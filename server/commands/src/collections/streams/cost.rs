@@ -4,9 +4,10 @@
 use std::collections::BTreeSet;
 
 use velodrome_collections::{Row, Rows};
-use velodrome_protocol::command::{StreamCommand, StreamId, StreamRead};
+use velodrome_protocol::command::{StreamCommand, StreamId};
 
 use super::groups::ConsumerGroup;
+use super::read::StreamQuery;
 use super::{CONSUMER_PENDING, PENDING, Stream, entry, name};
 use crate::{Budget, OverBudget};
 
@@ -39,12 +40,13 @@ pub(super) fn charge(
 /// Charges one stream of XREAD or XREADGROUP, which the request may have named before.
 pub(super) fn charge_read(
     stream: &Stream<'_>,
-    read: &StreamRead<'_>,
-    (id, is_repeated): (&[u8], bool),
+    query: &StreamQuery<'_>,
+    is_repeated: bool,
     budget: &mut Budget,
 ) -> Result<(), OverBudget> {
-    let count_max = if read.count == 0 { u64::MAX } else { read.count };
-    let Some((group, consumer)) = read.group else {
+    let id = &*query.id;
+    let count_max = if query.count == 0 { u64::MAX } else { query.count };
+    let Some([group, consumer]) = &query.group else {
         if !is_repeated || id == b"$" {
             return Ok(());
         }
@@ -55,7 +57,7 @@ pub(super) fn charge_read(
     budget.charge(names_len)?;
     if id == b">" {
         let new = ConsumerGroup::of(stream, group).map_or(0, |group| stream.len_after(group.last));
-        return budget.charge_each(if read.no_ack { 0 } else { new.min(count_max) }, names_len);
+        return budget.charge_each(if query.no_ack { 0 } else { new.min(count_max) }, names_len);
     }
     if !is_repeated {
         return Ok(());

@@ -17,24 +17,21 @@
 mod cost;
 mod groups;
 mod info;
+pub(crate) mod read;
 pub(crate) mod stored;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeSet;
 use std::ops::Range;
 
 use velodrome_collections::{Edits, Kind, Row, Rows, View, encode_strings};
 use velodrome_engine::{Engine, Key};
-use velodrome_protocol::command::{NewId, StreamCommand, StreamId, StreamRead, Trim, TrimTo};
+use velodrome_protocol::command::{NewId, StreamCommand, StreamId, Trim, TrimTo};
 use velodrome_protocol::resp::{Args, Encoder};
 
-use super::{
-    apply_edits_with_events, apply_or_replace_reply, look_up_for_read, look_up_for_write,
-    wrong_type,
-};
-use crate::transfer::{NO_KEY, hash_key};
-use crate::{CommandEffects, ExecContext, write_engine_error};
+use super::{apply_or_replace_reply, look_up_for_read, look_up_for_write, wrong_type};
+use crate::transfer::NO_KEY;
+use crate::{CommandEffects, ExecContext};
 
 const META: u8 = 0;
 const ENTRY: u8 = 1;
@@ -468,88 +465,6 @@ fn write_entry(row: &Row<'_>, out: &mut Encoder<'_>) {
     fields.for_each(|field| out.bulk(field.name));
 }
 
-/// XREAD and XREADGROUP when all streams are on this shard.
-pub(crate) fn read(
-    engine: &mut Engine<impl CommandEffects>,
-    read: &StreamRead<'_>,
-    db: u8,
-    ctx: &ExecContext,
-    out: &mut Encoder<'_>,
-) {
-    let keys: Vec<Key<'_>> =
-        (0..read.keys().len()).map(|at| hash_key(engine, db, read.keys().key(at))).collect();
-    let (mut budget, mut seen) = (ctx.result_limit.budget(), BTreeSet::new());
-    for (key, id) in keys.iter().zip(read.ids().iter()) {
-        let Ok(found) = look_up_for_write(engine, key, Kind::Stream, ctx) else {
-            return wrong_type(out);
-        };
-        if let Some((group, _)) = read.group
-            && groups::ConsumerGroup::of(&Stream::of(found.view()), group).is_none()
-        {
-            return out.error(&format!(
-                "NOGROUP No such key '{}' or consumer group '{}' in XREADGROUP with GROUP option",
-                error_name(key.bytes),
-                error_name(group)
-            ));
-        }
-        let is_repeated = keys.len() > 1 && !seen.insert(key.bytes);
-        let stream = Stream::of(found.view());
-        if let Err(over) = cost::charge_read(&stream, read, (id, is_repeated), &mut budget) {
-            return over.write(out);
-        }
-    }
-    let (mut replies, mut count, mut last) = (Vec::new(), 0, String::from("$"));
-    let proto = out.proto();
-    for (key, id) in keys.iter().zip(read.ids().iter()) {
-        let Ok(found) = look_up_for_read(engine, key, Kind::Stream, ctx) else {
-            return wrong_type(out);
-        };
-        let (stream, start) = (Stream::of(found.view()), replies.len());
-        let mut reply = Encoder::new(&mut replies, proto);
-        if !reply.is_resp3() {
-            reply.array(2);
-        }
-        reply.bulk(key.bytes);
-        let (has_reply, edits) = match read.group {
-            Some((group, consumer)) => {
-                let reader = groups::GroupReader { group, consumer, no_ack: read.no_ack };
-                reader.next(&stream, id, read.count, ctx, &mut reply)
-            }
-            None => {
-                let after = match id {
-                    b"$" => stream.meta.last,
-                    id => StreamId::parse(id, 0).unwrap_or_default(),
-                };
-                last += &format!(" {after}");
-                (
-                    write_entries_after(&stream, after, read.count, &mut reply) > 0,
-                    Edits::new(Kind::Stream),
-                )
-            }
-        };
-        let events =
-            read.group.map_or(&[][..], |(group, name)| stream.consumer_events(group, name));
-        drop(found);
-        engine.effects_mut().set_skip_watchers(true);
-        let changed = apply_edits_with_events(engine, key, &edits, events, ctx);
-        engine.effects_mut().set_skip_watchers(false);
-        if let Err(error) = changed {
-            return write_engine_error(engine, &error, out);
-        }
-        match has_reply {
-            true => count += 1,
-            false => replies.truncate(start),
-        }
-    }
-    match count {
-        0 if read.returns_last_ids => return out.simple(&last),
-        0 => return out.null_array(),
-        _ if out.is_resp3() => out.map(count),
-        _ => out.array(count),
-    }
-    out.encoded(&replies);
-}
-
 /// The number of entries after this ID.
 pub(crate) fn len_after(
     engine: &Engine<impl CommandEffects>,
@@ -572,18 +487,4 @@ pub(crate) fn undelivered_count(
     let Ok(found) = look_up_for_write(engine, key, Kind::Stream, ctx) else { return u64::MAX };
     let stream = Stream::of(found.view());
     groups::ConsumerGroup::of(&stream, group).map_or(u64::MAX, |group| stream.len_after(group.last))
-}
-
-/// Writes the entries after an ID. Returns their number.
-fn write_entries_after(
-    stream: &Stream<'_>,
-    id: StreamId,
-    count: u64,
-    out: &mut Encoder<'_>,
-) -> usize {
-    let count_max = if count == 0 { usize::MAX } else { count as usize };
-    let entries: Vec<Row<'_>> = stream.after(id).take(count_max).collect();
-    out.array(entries.len());
-    entries.iter().for_each(|row| write_entry(row, out));
-    entries.len()
 }

@@ -1,0 +1,191 @@
+//! XREAD and XREADGROUP.
+
+use std::borrow::Cow;
+use std::collections::BTreeSet;
+
+use velodrome_collections::{Kind, Row};
+use velodrome_engine::{Engine, Key};
+use velodrome_protocol::command::{StreamId, StreamRead};
+use velodrome_protocol::resp::{Encoder, Proto};
+
+use super::groups::{ConsumerGroup, GroupReader};
+use super::{Stream, cost, error_name, write_entry};
+use crate::collections::{apply_edits_with_events, look_up_for_read, look_up_for_write};
+use crate::multi_key::owned;
+use crate::{Action, CommandEffects, ExecContext, Failure, Keyspace, Operation, Output};
+
+/// What XREAD or XREADGROUP asks of one stream.
+#[derive(Debug)]
+pub struct StreamQuery<'a> {
+    /// The ID to read after, `$` or `>`.
+    pub(super) id: Cow<'a, [u8]>,
+    /// The maximum number of entries; 0 means no limit.
+    pub(super) count: u64,
+    /// The consumer group and the consumer.
+    pub(super) group: Option<[Cow<'a, [u8]>; 2]>,
+    pub(super) no_ack: bool,
+    returns_last_id: bool,
+}
+
+/// XREAD and XREADGROUP.
+pub(crate) async fn run(
+    keyspace: &mut impl Keyspace,
+    read: &StreamRead<'_>,
+    out: &mut Encoder<'_>,
+) -> Result<(), Failure> {
+    check_all(keyspace, read).await?;
+    let db = keyspace.db();
+    let reads =
+        queries(read).map(|(key, query)| Operation::new(db, key, Action::ReadStream(query)));
+    let (mut replies, mut last_ids) = (Vec::new(), String::from("$"));
+    let receive = |output| {
+        match output {
+            Output::NoEntries(id) => last_ids.extend(id.map(|id| format!(" {id}"))),
+            output => replies.push(output.into_reply()?),
+        }
+        Ok(())
+    };
+    keyspace.apply(reads, receive).await?;
+    match replies.len() {
+        0 if read.returns_last_ids => out.simple(&last_ids),
+        0 => out.null_array(),
+        len if out.is_resp3() => out.map(len),
+        len => out.array(len),
+    }
+    replies.iter().for_each(|reply| out.encoded(reply));
+    Ok(())
+}
+
+/// Fails before anything is delivered if a stream cannot be read or the budget is exceeded.
+async fn check_all(keyspace: &mut impl Keyspace, read: &StreamRead<'_>) -> Result<(), Failure> {
+    let (keys, mut seen) = (read.keys(), BTreeSet::new());
+    // XREAD changes nothing, and only a repeated stream is charged.
+    if read.group.is_none() && (keys.len() == 1 || keys.iter().all(|(key, _)| seen.insert(key))) {
+        return Ok(());
+    }
+    seen.clear();
+    let (db, mut budget) = (keyspace.db(), keyspace.context().result_limit.budget());
+    let checks = queries(read).map(|(key, query)| {
+        let is_repeated = keys.len() > 1 && !seen.insert(key);
+        Operation::new(db, key, Action::CheckStream { query, is_repeated })
+    });
+    keyspace.apply(checks, |cost| Ok(budget.charge(cost.into_number()? as usize)?)).await
+}
+
+/// Each key of the command with its query.
+fn queries<'a>(read: &StreamRead<'a>) -> impl Iterator<Item = (&'a [u8], StreamQuery<'a>)> {
+    let (keys, ids) = (read.keys(), read.ids());
+    (0..keys.len()).map(move |at| {
+        let query = StreamQuery {
+            id: ids.get(at).into(),
+            count: read.count,
+            group: read.group.map(|(group, consumer)| [group.into(), consumer.into()]),
+            no_ack: read.no_ack,
+            returns_last_id: read.returns_last_ids,
+        };
+        (keys.key(at), query)
+    })
+}
+
+impl StreamQuery<'_> {
+    pub(crate) fn has_group(&self) -> bool {
+        self.group.is_some()
+    }
+
+    pub(crate) fn into_owned(self) -> StreamQuery<'static> {
+        let Self { id, count, group, no_ack, returns_last_id } = self;
+        let group = group.map(|names| names.map(owned));
+        StreamQuery { id: owned(id), count, group, no_ack, returns_last_id }
+    }
+
+    /// A query that fails like this one but delivers nothing: no entry follows the highest ID.
+    pub(crate) fn into_check(self) -> Self {
+        Self { id: StreamId::MAX.to_string().into_bytes().into(), ..self }
+    }
+
+    /// The arguments of the command that runs it.
+    pub(crate) fn to_command(&self, key: &[u8]) -> Vec<Vec<u8>> {
+        let count = self.count.to_string();
+        let mut args: Vec<&[u8]> = match &self.group {
+            Some([group, consumer]) => vec![b"XREADGROUP", b"GROUP", group, consumer],
+            None => vec![b"XREAD"],
+        };
+        args.extend(self.no_ack.then_some(&b"NOACK"[..]));
+        args.extend(self.returns_last_id.then_some(&b"TELLLAST"[..]));
+        args.extend([b"COUNT", count.as_bytes(), b"STREAMS", key, &self.id]);
+        args.into_iter().map(<[u8]>::to_vec).collect()
+    }
+
+    /// Applies [`Action::CheckStream`].
+    pub(crate) fn check(
+        &self,
+        engine: &Engine<impl CommandEffects>,
+        key: &Key<'_>,
+        is_repeated: bool,
+        ctx: &ExecContext,
+    ) -> Result<Output, Failure> {
+        let found = look_up_for_write(engine, key, Kind::Stream, ctx)?;
+        let stream = Stream::of(found.view());
+        if let Some([group, _]) = &self.group
+            && ConsumerGroup::of(&stream, group).is_none()
+        {
+            return Err(Failure::Owned(format!(
+                "NOGROUP No such key '{}' or consumer group '{}' in XREADGROUP with GROUP option",
+                error_name(key.bytes),
+                error_name(group)
+            )));
+        }
+        let mut budget = ctx.result_limit.budget();
+        cost::charge_read(&stream, self, is_repeated, &mut budget)?;
+        Ok(Output::Number(budget.used_bytes().into()))
+    }
+
+    /// Applies [`Action::ReadStream`].
+    pub(crate) fn read(
+        &self,
+        engine: &mut Engine<impl CommandEffects>,
+        key: &Key<'_>,
+        ctx: &ExecContext,
+        proto: Proto,
+    ) -> Result<Output, Failure> {
+        let found = look_up_for_read(engine, key, Kind::Stream, ctx)?;
+        let (stream, mut reply) = (Stream::of(found.view()), Vec::new());
+        let mut out = Encoder::new(&mut reply, proto);
+        if !out.is_resp3() {
+            out.array(2);
+        }
+        out.bulk(key.bytes);
+        let Some([group, consumer]) = &self.group else {
+            let after = match &*self.id {
+                b"$" => stream.meta.last,
+                id => StreamId::parse(id, 0).unwrap_or_default(),
+            };
+            return Ok(match write_entries_after(&stream, after, self.count, &mut out) {
+                0 => Output::NoEntries(self.returns_last_id.then_some(after)),
+                _ => Output::Reply(reply),
+            });
+        };
+        let reader = GroupReader { group, consumer, no_ack: self.no_ack };
+        let (has_reply, edits) = reader.next(&stream, &self.id, self.count, ctx, &mut out);
+        let events = stream.consumer_events(group, consumer);
+        drop(found);
+        engine.effects_mut().set_skip_watchers(true);
+        let changed = apply_edits_with_events(engine, key, &edits, events, ctx);
+        engine.effects_mut().set_skip_watchers(false);
+        changed.map(|()| if has_reply { Output::Reply(reply) } else { Output::NoEntries(None) })
+    }
+}
+
+/// Writes the entries after an ID. Returns their number.
+fn write_entries_after(
+    stream: &Stream<'_>,
+    id: StreamId,
+    count: u64,
+    out: &mut Encoder<'_>,
+) -> usize {
+    let count_max = if count == 0 { usize::MAX } else { count as usize };
+    let entries: Vec<Row<'_>> = stream.after(id).take(count_max).collect();
+    out.array(entries.len());
+    entries.iter().for_each(|row| write_entry(row, out));
+    entries.len()
+}

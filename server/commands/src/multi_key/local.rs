@@ -1,0 +1,208 @@
+//! The keyspace of a single shard.
+//!
+//! The keys of MGET, MSET, DEL and related commands are hashed and prefetched in batches, so that
+//! their cache misses overlap.
+
+use std::pin::pin;
+use std::task::{Context, Waker};
+
+use velodrome_collections::Kind;
+use velodrome_engine::limits::SEGMENT_LEN_BYTES_MAX;
+use velodrome_engine::{Condition, Engine, EngineError, ExpiryUpdate, Key, ValueRef, Write};
+use velodrome_protocol::command::{Command, Keys};
+use velodrome_protocol::resp::{Encoder, Proto};
+
+use super::{EachKey, Failure, Keyspace, Operation, Output, expiry_of_pairs, run_on_keys};
+use crate::get::{read, write_copied};
+use crate::transfer::hash_key;
+use crate::{CommandEffects, ExecContext, engine_failure};
+
+/// Keys that are prefetched together.
+const PREFETCH_BATCH_LEN: usize = 32;
+/// No value is longer, unless it is large or compressed.
+const SHORT_VALUE_LEN_MAX: usize = SEGMENT_LEN_BYTES_MAX / 8;
+
+/// Runs a command whose keys are all on this shard.
+///
+/// # Panics
+/// If the command's route is neither `Route::Keys` nor a single key of such a command.
+pub fn on_keys(
+    engine: &mut Engine<impl CommandEffects>,
+    command: &Command<'_>,
+    db: u8,
+    ctx: &ExecContext,
+    out: &mut Encoder<'_>,
+) {
+    let mut keyspace = LocalKeyspace { engine, db, ctx, proto: out.proto() };
+    complete(run_on_keys(&mut keyspace, command, out));
+}
+
+/// Polls a command that never waits, on the stack.
+pub(super) fn complete(command: impl Future<Output = ()>) {
+    let poll = pin!(command).poll(&mut Context::from_waker(Waker::noop()));
+    assert!(poll.is_ready(), "an engine answers at once");
+}
+
+/// An engine that has all keys of a command.
+pub(super) struct LocalKeyspace<'a, L: CommandEffects> {
+    pub(super) engine: &'a mut Engine<L>,
+    pub(super) db: u8,
+    pub(super) ctx: &'a ExecContext,
+    pub(super) proto: Proto,
+}
+
+impl<L: CommandEffects> Keyspace for LocalKeyspace<'_, L> {
+    fn context(&self) -> ExecContext {
+        *self.ctx
+    }
+
+    fn db(&self) -> u8 {
+        self.db
+    }
+
+    fn collection_seed(&self) -> u64 {
+        self.engine.collection_seed()
+    }
+
+    async fn apply<'a>(
+        &mut self,
+        mut operations: impl Iterator<Item = Operation<'a>>,
+        mut receive: impl FnMut(Output) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        operations.try_for_each(|it| receive(it.apply(self.engine, self.ctx, self.proto)?))
+    }
+
+    async fn for_each(&mut self, action: EachKey, keys: Keys<'_>) -> Result<i64, Failure> {
+        let (engine, db, now_ms) = (&mut *self.engine, self.db, self.ctx.now_ms);
+        Ok(match action {
+            EachKey::Delete => count(engine, &keys, db, |engine, key| engine.delete(key, now_ms)),
+            EachKey::Exists => {
+                count(engine, &keys, db, |engine, key| engine.peek(key, now_ms).is_some())
+            }
+            EachKey::Touch => count(engine, &keys, db, |engine, key| engine.touch(key, now_ms)),
+            EachKey::Set(expiry) => {
+                write_all(engine, &keys, expiry_of_pairs(expiry, self.ctx)?, db, self.ctx)
+                    .map_err(|error| engine_failure(engine, &error))?;
+                keys.len() as i64
+            }
+        })
+    }
+
+    async fn write_values(&mut self, keys: Keys<'_>, out: &mut Encoder<'_>) -> Result<(), Failure> {
+        let (engine, db, ctx) = (&mut *self.engine, self.db, self.ctx);
+        // Looking up every key twice is only worth it if the values can be too long at all.
+        let budget = ctx.result_limit.budget();
+        if has_long_values(engine) || budget.check(keys.len() * SHORT_VALUE_LEN_MAX).is_err() {
+            budget.check(value_lengths(engine, &keys, db, ctx.now_ms).1)?;
+        }
+        out.array(keys.len());
+        for_each_key(engine, &keys, db, |engine, key, _| match read(engine, key, ctx) {
+            Some(item) if !Kind::is_collection_tag(item.tag) => write_copied(item.value, out),
+            _ => out.null(),
+        });
+        Ok(())
+    }
+
+    async fn rename(&mut self, from: &[u8], to: &[u8]) -> Result<bool, Failure> {
+        let (engine, now_ms) = (&mut *self.engine, self.ctx.now_ms);
+        let (from, to) = (hash_key(engine, self.db, from), hash_key(engine, self.db, to));
+        // A missing source is reported before an invalid destination.
+        if engine.peek(&from, now_ms).is_none() {
+            return Ok(false);
+        }
+        engine.rename(&from, &to, now_ms).map_err(|error| engine_failure(engine, &error))
+    }
+}
+
+/// Whether some values are large or compressed.
+pub fn has_long_values(engine: &Engine<impl CommandEffects>) -> bool {
+    let stats = engine.stats();
+    stats.large_bytes + stats.compressed_items > 0
+}
+
+/// Returns the uncompressed length of the compressed values among these keys, and the length of all
+/// values.
+pub fn value_lengths(
+    engine: &mut Engine<impl CommandEffects>,
+    keys: &Keys<'_>,
+    db: u8,
+    now_ms: u64,
+) -> (usize, usize) {
+    let (mut decompressed, mut all) = (0, 0);
+    for_each_key(engine, keys, db, |engine, key, _| {
+        if let Some(item) =
+            engine.peek(key, now_ms).filter(|item| !Kind::is_collection_tag(item.tag))
+        {
+            let len = item.value.len();
+            all += len;
+            decompressed += if matches!(item.value, ValueRef::Compressed(_)) { len } else { 0 };
+        }
+    });
+    (decompressed, all)
+}
+
+/// Fails if no shard could ever store one of these pairs.
+pub fn check_pairs(engine: &Engine<impl CommandEffects>, pairs: Keys<'_>) -> Result<(), Failure> {
+    // Only the shard that owns a key knows how much memory is left for its value.
+    let value_len_max = engine.limits().value_len_max;
+    pairs.iter().try_for_each(|(key, value)| {
+        let too_long = value.map(<[u8]>::len).filter(|len| *len > value_len_max);
+        engine.check(key.len(), too_long.unwrap_or(0)).map_err(|it| engine_failure(engine, &it))
+    })
+}
+
+/// Writes every pair, or none if one of them can never be stored.
+fn write_all(
+    engine: &mut Engine<impl CommandEffects>,
+    pairs: &Keys<'_>,
+    item_expiry: ExpiryUpdate,
+    db: u8,
+    ctx: &ExecContext,
+) -> Result<(), EngineError> {
+    for (key, value) in pairs.iter() {
+        engine.check(key.len(), value.map_or(0, <[u8]>::len))?;
+    }
+    let mut outcome = Ok(());
+    for_each_key(engine, pairs, db, |engine, key, value| {
+        let value = value.expect("pairs have values");
+        let write =
+            Write { expiry: item_expiry, condition: Condition::Always, ..Write::plain(value) };
+        if let (Ok(()), Err(error)) = (&outcome, engine.set(key, write, ctx.now_ms)) {
+            outcome = Err(error);
+        }
+    });
+    outcome
+}
+
+/// Counts the keys for which `run` returns true.
+fn count<L: CommandEffects>(
+    engine: &mut Engine<L>,
+    keys: &Keys<'_>,
+    db: u8,
+    mut run: impl FnMut(&mut Engine<L>, &Key<'_>) -> bool,
+) -> i64 {
+    let mut count = 0;
+    for_each_key(engine, keys, db, |engine, key, _| count += i64::from(run(engine, key)));
+    count
+}
+
+/// Calls `run` for every key, with its value if there is one, in the order of the request.
+fn for_each_key<L: CommandEffects>(
+    engine: &mut Engine<L>,
+    keys: &Keys<'_>,
+    db: u8,
+    mut run: impl FnMut(&mut Engine<L>, &Key<'_>, Option<&[u8]>),
+) {
+    let mut batch = [engine.hasher().key(db, 0, b""); PREFETCH_BATCH_LEN];
+    for first in (0..keys.len()).step_by(PREFETCH_BATCH_LEN) {
+        let batch = &mut batch[..PREFETCH_BATCH_LEN.min(keys.len() - first)];
+        for (entry, index) in batch.iter_mut().zip(first..) {
+            let bytes = keys.key(index);
+            *entry = engine.hasher().key(db, velodrome_ring::slot(bytes), bytes);
+        }
+        engine.prefetch(batch.iter());
+        for (key, index) in batch.iter().zip(first..) {
+            run(engine, key, keys.value(index));
+        }
+    }
+}

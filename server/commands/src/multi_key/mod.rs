@@ -1,0 +1,169 @@
+//! Commands on several keys.
+//!
+//! Each is an `async fn` over a [`Keyspace`], in the file of its family. It reads and writes through
+//! single-key [`Operation`]s and does not know where its keys are. If one shard has them all, the
+//! future completes at its first poll.
+
+mod keyspace;
+mod local;
+mod operation;
+#[cfg(test)]
+mod tests;
+mod wire;
+
+use std::ops::Range;
+
+pub use keyspace::{EachKey, Failure, Keyspace};
+pub use local::{check_pairs, has_long_values, on_keys, value_lengths};
+pub(crate) use operation::owned;
+pub use operation::{Action, Operation, Output};
+use velodrome_engine::ExpiryUpdate;
+use velodrome_protocol::command::{Command, CommandError, Expiry, Keys, Route, SetCondition};
+use velodrome_protocol::resp::Encoder;
+pub use wire::{WireOperation, WireReply};
+
+use crate::collections::{geo, merges, moves, sort, streams};
+use crate::set::item_expiry;
+use crate::{ExecContext, bits, hyperloglog, lcs, transfer};
+
+/// Runs a multi-key command and writes its reply or its failure.
+///
+/// # Panics
+/// If the command's route is neither `Route::Keys` nor a single key of such a command.
+pub async fn run_on_keys(
+    keyspace: &mut impl Keyspace,
+    command: &Command<'_>,
+    out: &mut Encoder<'_>,
+) {
+    let start = out.written_len();
+    let result = match command {
+        Command::MGet { keys } => keyspace.write_values(*keys, out).await,
+        Command::Del { keys } => count(keyspace, EachKey::Delete, keys, out).await,
+        Command::Exists { keys } => count(keyspace, EachKey::Exists, keys, out).await,
+        Command::Touch { keys } => count(keyspace, EachKey::Touch, keys, out).await,
+        Command::MSet { pairs } => {
+            keyspace.for_each(EachKey::Set(Expiry::None), *pairs).await.map(|_| out.ok())
+        }
+        Command::MSetEx { pairs, expiry, condition } => {
+            set_ex(keyspace, pairs, *expiry, *condition, out).await
+        }
+        Command::Rename { keys, nx: false } => transfer::rename(keyspace, keys, out).await,
+        Command::Rename { keys, nx: true } => transfer::rename_nx(keyspace, keys, out).await,
+        Command::Copy { keys, db, replace } => {
+            transfer::copy(keyspace, keys, *db, *replace, out).await
+        }
+        Command::BitOp { op, keys } => bits::bit_op(keyspace, *op, keys, out).await,
+        Command::Lcs { keys, lcs } => lcs::run(keyspace, keys, lcs, out).await,
+        Command::Merge(merge) => merges::run(keyspace, merge, out).await,
+        Command::ListMove { keys, from, to, .. } => {
+            moves::list_move(keyspace, keys, (*from, *to), out).await
+        }
+        Command::SetMove { keys, member } => moves::set_move(keyspace, keys, member, out).await,
+        Command::MultiPop { keys, sorted, end, count, .. } => {
+            moves::pop_first(keyspace, keys, (*sorted, *end, *count), out).await
+        }
+        Command::RangeStore { keys, range } => moves::range_store(keyspace, keys, range, out).await,
+        Command::PfCountOrMerge { keys, stores } => {
+            hyperloglog::merge(keyspace, keys, *stores, out).await
+        }
+        Command::GeoSearchStore { keys, search, distances } => {
+            geo::store(keyspace, keys, search, *distances, out).await
+        }
+        Command::Sort { keys, sort } => sort::run(keyspace, keys, sort, out).await,
+        Command::ReadStreams(read) => streams::read::run(keyspace, read, out).await,
+        _ => unreachable!("the route of {command:?} is not many keys"),
+    };
+    if let Err(failure) = result {
+        // MGET may fail after it has written some values.
+        out.bytes().truncate(start);
+        out.error(&failure);
+    }
+}
+
+/// Whether a command uses only [`Keyspace::for_each`] and [`Keyspace::write_values`].
+#[must_use]
+pub fn is_bulk(command: &Command<'_>) -> bool {
+    matches!(
+        command,
+        Command::MGet { .. }
+            | Command::MSet { .. }
+            | Command::MSetEx { .. }
+            | Command::Del { .. }
+            | Command::Exists { .. }
+            | Command::Touch { .. }
+    )
+}
+
+/// Whether what a command does to each key is independent of its other keys, so that it can run
+/// across nodes without atomicity.
+#[must_use]
+pub fn has_independent_keys(command: &Command<'_>) -> bool {
+    match command {
+        Command::MSetEx { condition, .. } => {
+            !matches!(condition, SetCondition::Nx | SetCondition::Xx)
+        }
+        Command::Lcs { .. } => true,
+        Command::ReadStreams(read) => read.group.is_none(),
+        _ => is_bulk(command),
+    }
+}
+
+/// The indexes of the keys that a multi-key command may change, among the keys of its route.
+#[must_use]
+pub fn written_keys(command: &Command<'_>) -> Range<usize> {
+    match command {
+        Command::MGet { .. }
+        | Command::Exists { .. }
+        | Command::Touch { .. }
+        | Command::Lcs { .. } => 0..0,
+        Command::ReadStreams(read) if read.group.is_none() => 0..0,
+        Command::BitOp { .. } | Command::RangeStore { .. } | Command::GeoSearchStore { .. } => 0..1,
+        Command::Merge(merge) => 0..merge.stores.into(),
+        Command::Sort { sort, .. } => 0..sort.stores.into(),
+        Command::PfCountOrMerge { stores, .. } => 0..(*stores).into(),
+        Command::Copy { .. } => 1..2,
+        _ => match command.route() {
+            Route::Keys(keys) => 0..keys.len(),
+            Route::Key(_) => 0..1,
+            _ => 0..0,
+        },
+    }
+}
+
+/// DEL, EXISTS and TOUCH.
+async fn count(
+    keyspace: &mut impl Keyspace,
+    action: EachKey,
+    keys: &Keys<'_>,
+    out: &mut Encoder<'_>,
+) -> Result<(), Failure> {
+    out.integer(keyspace.for_each(action, *keys).await?);
+    Ok(())
+}
+
+/// MSETEX and MSETNX write all keys, or none if the condition does not hold for one of them.
+async fn set_ex(
+    keyspace: &mut impl Keyspace,
+    pairs: &Keys<'_>,
+    expiry: Expiry,
+    condition: SetCondition<'_>,
+    out: &mut Encoder<'_>,
+) -> Result<(), Failure> {
+    // An invalid expiry time is an error even if the condition does not hold.
+    expiry_of_pairs(expiry, &keyspace.context())?;
+    let holds = match condition {
+        SetCondition::Nx => keyspace.for_each(EachKey::Exists, *pairs).await? == 0,
+        SetCondition::Xx => keyspace.for_each(EachKey::Exists, *pairs).await? == pairs.len() as i64,
+        _ => true,
+    };
+    if holds {
+        keyspace.for_each(EachKey::Set(expiry), *pairs).await?;
+    }
+    out.integer(holds.into());
+    Ok(())
+}
+
+fn expiry_of_pairs(expiry: Expiry, ctx: &ExecContext) -> Result<ExpiryUpdate, Failure> {
+    item_expiry(expiry, ctx)
+        .ok_or_else(|| CommandError::InvalidExpire { command: "msetex" }.to_string().into())
+}

@@ -1,0 +1,315 @@
+//! The single-key steps of multi-key commands, and how an engine applies them.
+
+use std::borrow::Cow;
+
+use velodrome_collections::{Kind, View};
+use velodrome_engine::{Engine, Key};
+use velodrome_protocol::command::{End, StreamId};
+use velodrome_protocol::resp::Proto;
+
+use super::Failure;
+use crate::collections::streams::read::StreamQuery;
+use crate::collections::{WRONG_TYPE, WrongType, look_up_for_write, moves};
+use crate::get::read;
+use crate::transfer::hash_key;
+use crate::{CommandEffects, ExecContext, ItemTransfer, engine_failure};
+
+/// The failure when an output does not fit its operation, which only another node can cause.
+pub(super) const UNEXPECTED_REPLY: &str = "ERR unexpected reply from another node";
+
+/// One step of a command, on one key.
+#[derive(Debug)]
+pub struct Operation<'a> {
+    /// The database of the key.
+    pub db: u8,
+    /// The key.
+    pub key: Cow<'a, [u8]>,
+    /// What to do with it.
+    pub action: Action<'a>,
+}
+
+/// What an [`Operation`] does, and which [`Output`] it has.
+///
+/// Actions that edit a collection name their own keyspace events. `Put`, `Remove` and `Delete` take
+/// the names of the running command.
+#[derive(Debug)]
+pub enum Action<'a> {
+    /// Reads the whole item: `Item`.
+    Fetch,
+    /// Stores an item, replacing what was there.
+    Put(ItemTransfer),
+    /// Removes an item that has been renamed.
+    Remove,
+    /// Deletes the destination of an empty result.
+    Delete,
+    /// Whether the key exists: `Number`.
+    Exists,
+    /// The length of a string: `Number` or `WrongType`.
+    StringLen,
+    /// The length of a list: `Number` or `WrongType`.
+    ListLen,
+    /// The cardinality of a set: `Number` or `WrongType`.
+    SetLen,
+    /// The cardinality of a sorted set: `Number` or `WrongType`.
+    SortedLen,
+    /// The value of a string: `Element` or `WrongType`.
+    Get,
+    /// The value of a hash field: `Element` or `WrongType`.
+    GetField(Cow<'a, [u8]>),
+    /// The element at an end of a list: `Element` or `WrongType`.
+    Peek(End),
+    /// Adds an element at an end of a list.
+    Push(End, Cow<'a, [u8]>),
+    /// Drops the element at an end of a list.
+    Pop(End),
+    /// Moves an element within a list: `Element`.
+    Rotate {
+        /// The end that it leaves.
+        from: End,
+        /// The end at which it is added.
+        to: End,
+    },
+    /// LMPOP, ZMPOP, BLPOP or a related command on this key, without blocking: `Reply`.
+    MultiPop {
+        /// Whether the key is a sorted set rather than a list.
+        sorted: bool,
+        /// The end to pop from.
+        end: End,
+        /// `None` pops one element and replies without a nested array.
+        count: Option<u64>,
+    },
+    /// Whether a set has this member: `Number` or `WrongType`.
+    Contains(Cow<'a, [u8]>),
+    /// Adds a member to a set.
+    Add(Cow<'a, [u8]>),
+    /// Removes a member from a set.
+    Discard(Cow<'a, [u8]>),
+    /// Fails if `ReadStream` would. `Number` is what the read costs of the command's budget.
+    CheckStream {
+        /// The read.
+        query: StreamQuery<'a>,
+        /// Whether the command has named this stream before.
+        is_repeated: bool,
+    },
+    /// XREAD or XREADGROUP: `Reply` with the key and its entries, or `NoEntries`.
+    ReadStream(StreamQuery<'a>),
+}
+
+/// The result of an [`Operation`].
+#[derive(Debug)]
+pub enum Output {
+    /// A write has succeeded.
+    Done,
+    /// The item, if the key exists.
+    Item(Option<ItemTransfer>),
+    /// A length or a count.
+    Number(u64),
+    /// A string or an element of a collection, if it exists.
+    Element(Option<Vec<u8>>),
+    /// The key that was read has another type. The command decides whether that is an error.
+    WrongType,
+    /// A part of the command's reply, in the client's protocol.
+    Reply(Vec<u8>),
+    /// A stream has nothing to deliver. XREAD with TELLLAST gets the ID that it read after.
+    NoEntries(Option<StreamId>),
+}
+
+impl<'a> Operation<'a> {
+    pub(crate) fn new(db: u8, key: impl Into<Cow<'a, [u8]>>, action: Action<'a>) -> Self {
+        Self { db, key: key.into(), action }
+    }
+
+    /// Copies the borrowed operands, so that it can be sent to another shard.
+    #[must_use]
+    pub fn into_owned(self) -> Operation<'static> {
+        Operation { db: self.db, key: owned(self.key), action: self.action.into_owned() }
+    }
+
+    /// Whether it may change its key.
+    #[must_use]
+    pub fn writes(&self) -> bool {
+        match &self.action {
+            Action::Put(_)
+            | Action::Remove
+            | Action::Delete
+            | Action::Push(..)
+            | Action::Pop(_)
+            | Action::Rotate { .. }
+            | Action::MultiPop { .. }
+            | Action::Add(_)
+            | Action::Discard(_) => true,
+            // The wire form of the check creates the consumer.
+            Action::CheckStream { query, .. } | Action::ReadStream(query) => query.has_group(),
+            Action::Fetch
+            | Action::Exists
+            | Action::StringLen
+            | Action::ListLen
+            | Action::SetLen
+            | Action::SortedLen
+            | Action::Get
+            | Action::GetField(_)
+            | Action::Peek(_)
+            | Action::Contains(_) => false,
+        }
+    }
+
+    /// The length of the value that a `Put` stores; 0 for other actions.
+    #[must_use]
+    pub fn stored_len(&self) -> usize {
+        if let Action::Put(item) = &self.action { item.value_len() } else { 0 }
+    }
+
+    /// Applies it to the engine that has its key. If it fails, nothing has changed, so it can be
+    /// retried.
+    pub fn apply(
+        &self,
+        engine: &mut Engine<impl CommandEffects>,
+        ctx: &ExecContext,
+        proto: Proto,
+    ) -> Result<Output, Failure> {
+        let key = &hash_key(engine, self.db, &self.key);
+        match &self.action {
+            Action::Fetch => Ok(Output::Item(ItemTransfer::of(engine, key, ctx))),
+            Action::Put(item) => match item.put(engine, key, ctx.now_ms) {
+                Ok(()) => Ok(Output::Done),
+                Err(error) => Err(engine_failure(engine, &error)),
+            },
+            Action::Remove | Action::Delete => {
+                engine.delete(key, ctx.now_ms);
+                Ok(Output::Done)
+            }
+            Action::Exists => Ok(Output::Number(engine.peek(key, ctx.now_ms).is_some().into())),
+            Action::StringLen => Ok(string_len(engine, key, ctx)),
+            Action::ListLen => Ok(len(engine, key, Kind::List, ctx)),
+            Action::SetLen => Ok(len(engine, key, Kind::Set, ctx)),
+            Action::SortedLen => Ok(len(engine, key, Kind::Sorted, ctx)),
+            Action::Get => Ok(get(engine, key, ctx)),
+            Action::GetField(field) => Ok(inspect(engine, key, Kind::Hash, ctx, |hash| {
+                Output::Element(hash.get(field).map(|row| row.value.to_vec()))
+            })),
+            Action::Peek(end) => Ok(inspect(engine, key, Kind::List, ctx, |list| {
+                Output::Element(moves::element_at(list, *end).map(|(_, element)| element.to_vec()))
+            })),
+            Action::Contains(member) => Ok(inspect(engine, key, Kind::Set, ctx, |set| {
+                Output::Number(set.get(member).is_some().into())
+            })),
+            Action::Push(end, element) => moves::push(engine, key, *end, element, ctx),
+            Action::Pop(end) => moves::pop(engine, key, *end, ctx),
+            Action::Rotate { from, to } => moves::rotate(engine, key, (*from, *to), ctx),
+            Action::MultiPop { sorted, end, count } => {
+                moves::multi_pop(engine, key, (*sorted, *end, *count), ctx, proto)
+            }
+            Action::Add(member) => moves::add(engine, key, member, ctx),
+            Action::Discard(member) => moves::discard(engine, key, member, ctx),
+            Action::CheckStream { query, is_repeated } => {
+                query.check(engine, key, *is_repeated, ctx)
+            }
+            Action::ReadStream(query) => query.read(engine, key, ctx, proto),
+        }
+    }
+}
+
+impl Action<'_> {
+    fn into_owned(self) -> Action<'static> {
+        match self {
+            Self::Fetch => Action::Fetch,
+            Self::Put(item) => Action::Put(item),
+            Self::Remove => Action::Remove,
+            Self::Delete => Action::Delete,
+            Self::Exists => Action::Exists,
+            Self::StringLen => Action::StringLen,
+            Self::ListLen => Action::ListLen,
+            Self::SetLen => Action::SetLen,
+            Self::SortedLen => Action::SortedLen,
+            Self::Get => Action::Get,
+            Self::GetField(field) => Action::GetField(owned(field)),
+            Self::Peek(end) => Action::Peek(end),
+            Self::Push(end, element) => Action::Push(end, owned(element)),
+            Self::Pop(end) => Action::Pop(end),
+            Self::Rotate { from, to } => Action::Rotate { from, to },
+            Self::MultiPop { sorted, end, count } => Action::MultiPop { sorted, end, count },
+            Self::Contains(member) => Action::Contains(owned(member)),
+            Self::Add(member) => Action::Add(owned(member)),
+            Self::Discard(member) => Action::Discard(owned(member)),
+            Self::CheckStream { query, is_repeated } => {
+                Action::CheckStream { query: query.into_owned(), is_repeated }
+            }
+            Self::ReadStream(query) => Action::ReadStream(query.into_owned()),
+        }
+    }
+}
+
+impl Output {
+    /// The memory that it holds, apart from what it shares with a stored item.
+    #[must_use]
+    pub fn len_bytes(&self) -> usize {
+        match self {
+            Self::Item(item) => item.as_ref().map_or(0, ItemTransfer::copied_len),
+            Self::Element(element) => element.as_ref().map_or(0, Vec::len),
+            Self::Reply(reply) => reply.len(),
+            Self::Done | Self::Number(_) | Self::WrongType | Self::NoEntries(_) => 0,
+        }
+    }
+
+    pub(crate) fn into_item(self) -> Result<Option<ItemTransfer>, Failure> {
+        if let Self::Item(item) = self { Ok(item) } else { Err(self.mismatch()) }
+    }
+
+    pub(crate) fn into_number(self) -> Result<u64, Failure> {
+        if let Self::Number(number) = self { Ok(number) } else { Err(self.mismatch()) }
+    }
+
+    pub(crate) fn into_element(self) -> Result<Option<Vec<u8>>, Failure> {
+        if let Self::Element(element) = self { Ok(element) } else { Err(self.mismatch()) }
+    }
+
+    pub(crate) fn into_reply(self) -> Result<Vec<u8>, Failure> {
+        if let Self::Reply(reply) = self { Ok(reply) } else { Err(self.mismatch()) }
+    }
+
+    /// The failure of a command that needs another kind of output.
+    fn mismatch(&self) -> Failure {
+        if matches!(self, Self::WrongType) { WRONG_TYPE } else { UNEXPECTED_REPLY }.into()
+    }
+}
+
+pub(crate) fn owned(bytes: Cow<'_, [u8]>) -> Cow<'static, [u8]> {
+    bytes.into_owned().into()
+}
+
+fn string_len(engine: &Engine<impl CommandEffects>, key: &Key<'_>, ctx: &ExecContext) -> Output {
+    match engine.peek(key, ctx.now_ms) {
+        Some(item) if Kind::is_collection_tag(item.tag) => Output::WrongType,
+        item => Output::Number(item.map_or(0, |item| item.value.len() as u64)),
+    }
+}
+
+fn get(engine: &mut Engine<impl CommandEffects>, key: &Key<'_>, ctx: &ExecContext) -> Output {
+    match read(engine, key, ctx) {
+        Some(item) if Kind::is_collection_tag(item.tag) => Output::WrongType,
+        item => Output::Element(item.map(|item| item.value.as_bytes().into_owned())),
+    }
+}
+
+fn len(
+    engine: &Engine<impl CommandEffects>,
+    key: &Key<'_>,
+    kind: Kind,
+    ctx: &ExecContext,
+) -> Output {
+    inspect(engine, key, kind, ctx, |view| Output::Number(view.len()))
+}
+
+/// Reads from a collection without updating its recency.
+fn inspect(
+    engine: &Engine<impl CommandEffects>,
+    key: &Key<'_>,
+    kind: Kind,
+    ctx: &ExecContext,
+    output_of: impl FnOnce(&View<'_>) -> Output,
+) -> Output {
+    match look_up_for_write(engine, key, kind, ctx) {
+        Ok(found) => output_of(&found.view()),
+        Err(WrongType) => Output::WrongType,
+    }
+}
