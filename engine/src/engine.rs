@@ -14,7 +14,7 @@ use crate::compression::CompressionState;
 use crate::config::{Config, Limits};
 use crate::error::StartError;
 use crate::eviction::{AgeWalk, CompactionDelay, Policy, PolicyState, Pool, Victim};
-use crate::expiry::{FieldHints, Wheel};
+use crate::expiry::{DeferredKeys, FieldHints, Wheel};
 use crate::hit_ratio::ReuseTracker;
 use crate::index::{Directory, Index};
 use crate::key::{Key, KeyHasher};
@@ -42,6 +42,7 @@ pub struct Engine<E: Effects> {
     pub(crate) large: LargeValues,
     pub(crate) wheel: Wheel,
     pub(crate) field_hints: FieldHints,
+    pub(crate) deferred_keys: DeferredKeys,
     /// Reads hide expired keys and fields, but do not remove them.
     pub(crate) is_expiry_paused: bool,
     /// Offset of the system's wall clock from the engine's clock; positive if the wall clock is
@@ -95,6 +96,7 @@ impl<E: Effects> Engine<E> {
             large: LargeValues::default(),
             wheel: Wheel::new(),
             field_hints: FieldHints::default(),
+            deferred_keys: DeferredKeys::default(),
             is_expiry_paused: false,
             wall_offset_ms: 0,
             versions: SlotVersions::new(config.start),

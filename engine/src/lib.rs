@@ -37,7 +37,10 @@ mod ops;
 mod stats;
 mod top_keys;
 
-pub use change::{Cause, Change, Effect, Effects, LongWrite, Version, shifted};
+pub use change::{
+    Cause, Change, Effect, Effects, LongWrite, SavedItem, Version, export_position, export_slot,
+    shifted,
+};
 pub use compression::{
     Codec, Compressed, Compression, CompressionJob, CompressionResult, Compressor,
 };

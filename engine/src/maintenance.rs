@@ -30,14 +30,21 @@ impl<E: Effects> Engine<E> {
                 break;
             }
         }
-        let due_ms =
-            [self.wheel.next_due_ms(), self.fields_due_ms(), self.compaction_due_ms(now_ms)];
+        let due_ms = [
+            self.wheel.next_due_ms(),
+            self.deferred_keys.next_due_ms(),
+            self.fields_due_ms(),
+            self.compaction_due_ms(now_ms),
+        ];
         Progress { more, next_due_ms: due_ms.into_iter().flatten().min() }
     }
 
     fn maintain_step(&mut self, now_ms: u64) -> bool {
         // Expiry waits until loaded expiry times have been corrected for a clock step.
-        if self.correct_step(now_ms) || self.expire_step(now_ms) || self.expire_fields_step(now_ms)
+        if self.correct_step(now_ms)
+            || self.expire_step(now_ms)
+            || self.expire_deferred_step(now_ms)
+            || self.expire_fields_step(now_ms)
         {
             return true;
         }

@@ -32,6 +32,13 @@ pub trait Effects {
     /// Reports a keyspace event of a command that has changed nothing.
     fn notify(&mut self, _db: u8, _event: &'static str, _key: &[u8]) {}
 
+    /// Asked immediately before a read, active expiry or eviction removes an expired key or expired
+    /// hash fields of this slot. If false, they stay, hidden from reads, though eviction may still
+    /// remove the key as evicted. A write to an expired key removes it without asking.
+    fn may_expire(&mut self, _slot: u16, _now_ms: u64) -> bool {
+        true
+    }
+
     /// Memory on the node that no other shard needs, in bytes. The engine may use it to raise its
     /// limit.
     fn spare_bytes(&self) -> u64 {

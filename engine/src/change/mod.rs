@@ -11,6 +11,7 @@ mod loaded;
 mod long;
 mod replay;
 mod replica;
+mod restore;
 mod version;
 
 use core::num::NonZeroU64;
@@ -19,6 +20,8 @@ use std::sync::Arc;
 pub use effect::{Cause, Change, Effect, Effects, shifted};
 pub(crate) use loaded::LoadedExpiries;
 pub use long::LongWrite;
+pub use replay::{export_position, export_slot};
+pub use restore::SavedItem;
 pub(crate) use version::SlotVersions;
 pub use version::Version;
 

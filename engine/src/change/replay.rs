@@ -27,6 +27,18 @@ pub(super) fn position(slot: u16, db: u8, fragment: u32) -> u64 {
     (tree << FRAGMENT_BITS) + u64::from(fragment)
 }
 
+/// The position at which [`Engine::export_range`] begins a slot.
+#[must_use]
+pub fn export_position(slot: u16) -> u64 {
+    position(slot, 0, 0)
+}
+
+/// The slot of a position of [`Engine::export_range`]; `SLOT_COUNT` after the last one.
+#[must_use]
+pub fn export_slot(position: u64) -> u16 {
+    (position / export_position(1)).min(SLOT_COUNT as u64) as u16
+}
+
 /// The positions `from..until` of `slots`, split by slot and database.
 pub(super) fn split_range(
     slots: Range<u16>,
@@ -146,6 +158,17 @@ impl<E: Effects> Engine<E> {
         if found.is_some_and(|at| self.segments.record(at).version() >= item.version) {
             return Ok(false);
         }
+        self.store_item(key, found, item, now_ms).map(|()| true)
+    }
+
+    /// Stores a copy of `item`, with its version, in place of the key's record `found`.
+    pub(super) fn store_item(
+        &mut self,
+        key: &Key<'_>,
+        found: Option<Address>,
+        item: &Item<'_>,
+        now_ms: u64,
+    ) -> Result<(), EngineError> {
         let Item { version, expires_at_ms, client_flags, tag, .. } = *item;
         let bytes;
         let value = match item.value {
@@ -156,8 +179,7 @@ impl<E: Effects> Engine<E> {
             }
         };
         let meta = Meta { expires_at_ms, client_flags, tag };
-        self.store(NewItem { key, found, value, meta }, Some(version), now_ms)?;
-        Ok(true)
+        self.store(NewItem { key, found, value, meta }, Some(version), now_ms).map(|_| ())
     }
 
     /// Removes all keys of a slot at once; `maintain` frees their memory. The slot's version is not

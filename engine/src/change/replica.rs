@@ -69,19 +69,34 @@ impl<E: Effects> Engine<E> {
     }
 
     /// Applies a change that must not be rejected: a write that a primary has accepted, or a
-    /// rollback. Only the address space limits it. Afterwards the engine behaves as if its limits
-    /// had been lowered.
+    /// rollback. Like [`Engine::without_memory_limit`], but values may also have any length.
     pub fn without_limits<R>(&mut self, change: impl FnOnce(&mut Self) -> R) -> R {
-        let limits = self.limits;
-        let unlimited = Limits {
-            memory_bytes_max: self.address_space_bytes,
-            items_max: None,
-            value_len_max: usize::MAX,
-            large_values_max: usize::MAX,
-        };
-        self.set_limits(unlimited).expect("the address space is at least the limit");
+        let value_len_max = core::mem::replace(&mut self.limits.value_len_max, usize::MAX);
+        let result = self.without_memory_limit(change);
+        self.limits.value_len_max = value_len_max;
+        result
+    }
+
+    /// Applies a change that has been admitted, limited only by the address space and the length of
+    /// a value. Afterwards the engine behaves as if its limits had been lowered. `change` must not
+    /// set limits.
+    pub fn without_memory_limit<R>(&mut self, change: impl FnOnce(&mut Self) -> R) -> R {
+        let (limits, ceiling, overdraft) = (self.limits, self.ceiling, self.overdraft);
+        let (used_before, memory_bytes_max) = (self.accounted_bytes(), self.address_space_bytes);
+        // At the address space, the limit cannot grow, so no spare memory is borrowed meanwhile.
+        self.limits =
+            Limits { memory_bytes_max, items_max: None, large_values_max: usize::MAX, ..limits };
+        (self.ceiling, self.overdraft) = (memory_bytes_max, 0);
         let result = change(self);
-        self.set_limits(limits).expect("the previous limits were valid");
+        debug_assert_eq!(self.limits.memory_bytes_max, memory_bytes_max, "the limit has changed");
+        (self.limits, self.ceiling, self.overdraft) = (limits, ceiling, overdraft);
+        self.check_contexts();
+        if self.is_over_limit() {
+            // By no more than the change took, or every call would give later writes a new reserve.
+            let used = self.accounted_bytes();
+            let raised = ceiling + used.saturating_sub(used_before);
+            self.ceiling = raised.min(used + self.reserve_bytes()).max(ceiling);
+        }
         result
     }
 }

@@ -134,9 +134,10 @@ impl<E: Effects> Engine<E> {
         true
     }
 
-    /// Removes the record at `at` as evicted, or as expired if it has expired.
+    /// Removes the record at `at` as evicted, or as expired if it has expired and may expire.
     fn evict(&mut self, hash: KeyHash, at: Address, now_ms: u64) {
-        let expired = self.segments.record(at).is_expired(now_ms);
+        let expired = self.segments.record(at).is_expired(now_ms)
+            && self.effects.may_expire(hash.slot, now_ms);
         let cause = if expired { Cause::Expired } else { Cause::Evicted };
         self.remove(hash, at, cause, None);
     }

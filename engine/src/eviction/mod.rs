@@ -425,6 +425,26 @@ impl<E: Effects> Engine<E> {
         EngineError::OutOfMemory { needed, limit: self.limits.memory_bytes_max }
     }
 
+    /// Whether nothing is evictable, and memory or the item limit is exhausted. O(1).
+    #[inline]
+    pub fn is_full(&self) -> bool {
+        !self.can_evict_any()
+            && (self.limits.items_max.is_some_and(|items_max| self.index.items() >= items_max)
+                || self.is_memory_exhausted())
+    }
+
+    /// Whether neither free, spare nor reclaimable memory leaves the reserve for writes.
+    fn is_memory_exhausted(&self) -> bool {
+        if self.large.is_retiring() || self.index.is_draining() {
+            return false;
+        }
+        let totals = self.segments.totals();
+        let too_sparse = totals.charged_bytes() / BEFORE_REJECTION_DEAD_SHARE as u64;
+        let reclaimable = totals.dead_bytes().saturating_sub(too_sparse);
+        let available = self.limits.memory_bytes_max + self.effects.spare_bytes() + reclaimable;
+        available <= self.accounted_bytes() + self.reserve_bytes()
+    }
+
     /// Whether any item may be evicted.
     pub fn can_evict_any(&self) -> bool {
         let kind = self.policy.kind;

@@ -128,6 +128,7 @@ impl<E: Effects> Engine<E> {
             self.discard_flushed(at);
             return WalkOutcome::Discarded;
         }
+        let expired = expired && self.effects.may_expire(hash.slot, now_ms);
         let access = match rule {
             _ if expired => None,
             SurvivalRule::KeepAll => Some(shape.access()),

@@ -12,7 +12,7 @@ use velodrome_collections::{Edits, Kind, View};
 
 use crate::change::{Effects, NewItem, Source};
 use crate::engine::Engine;
-use crate::expiry::{EXPIRY_STEP_ENTRIES, REPLICA_RECHECK_MS};
+use crate::expiry::{DEFERRED_RECHECK_MS, EXPIRY_STEP_ENTRIES, REPLICA_RECHECK_MS};
 use crate::key::{Key, KeyHash};
 use crate::limits::{EXPIRED_FIELDS_MAX, STEP_ITEMS_MAX, WHEEL_STALE_MAX};
 use crate::memory::{Address, Meta};
@@ -111,9 +111,14 @@ impl<E: Effects> Engine<E> {
     /// Removes some of a hash's expired fields. Returns how many; 0 only if there are none, or if
     /// they cannot be removed now. A replica waits for its primary to remove them.
     pub fn expire_fields(&mut self, key: &Key<'_>, now_ms: u64) -> usize {
+        self.try_expire_fields(key, now_ms).unwrap_or(0)
+    }
+
+    /// `expire_fields`, with `None` if [`Effects::may_expire`] has deferred the removal.
+    fn try_expire_fields(&mut self, key: &Key<'_>, now_ms: u64) -> Option<usize> {
         let found = self.find(key).filter(|_| !self.is_replica(key.slot) && !self.is_expiry_paused);
         let Some(at) = found.filter(|at| !self.segments.record(*at).is_expired(now_ms)) else {
-            return 0;
+            return Some(0);
         };
         let (wall_ms, mut edits, mut count) = (self.wall_ms(now_ms), Edits::new(Kind::Hash), 0);
         self.with_hash_view(at, |fields| {
@@ -122,14 +127,17 @@ impl<E: Effects> Engine<E> {
             expired.into_iter().for_each(|field| edits.remove(field));
         });
         if count == 0 {
-            return 0;
+            return Some(0);
+        }
+        if !self.effects.may_expire(key.slot, now_ms) {
+            return None;
         }
         let edit =
             Edit { kind: Kind::Hash, bytes: edits.as_bytes(), adds: false, source_version: None };
         self.effects.set_event_names(&[FIELDS_EXPIRED]);
         let removed = self.edit_found(key, Some(at), Meta::default(), &edit, now_ms);
         self.effects.set_event_names(&[]);
-        if removed.is_ok() { count } else { 0 }
+        Some(if removed.is_ok() { count } else { 0 })
     }
 
     /// Removes expired fields of a few hashes. Returns whether any hint was due.
@@ -147,13 +155,17 @@ impl<E: Effects> Engine<E> {
             let db = self.hasher.database(hash.store);
             let found = self.addresses_of(hash).into_iter();
             let names: Vec<_> = found.map(|at| self.segments.record(at).key().to_vec()).collect();
-            let expire =
-                |name: &Vec<u8>| self.expire_fields(&self.hasher.key(db, hash.slot, name), now_ms);
-            let removed: usize = names.iter().map(expire).sum();
-            fields += removed;
+            let expire = |name: &Vec<u8>| {
+                self.try_expire_fields(&self.hasher.key(db, hash.slot, name), now_ms)
+            };
+            let removed: Option<usize> = names.iter().map(expire).sum();
+            fields += removed.unwrap_or(0);
             if let Some(next_ms) = self.next_hint_ms(hash) {
-                let is_stuck = next_ms <= wall_ms && removed == 0;
-                let next_ms = if is_stuck { wall_ms + RETRY_MS } else { next_ms };
+                let next_ms = match removed {
+                    None => wall_ms + DEFERRED_RECHECK_MS,
+                    Some(0) if next_ms <= wall_ms => wall_ms + RETRY_MS,
+                    Some(_) => next_ms,
+                };
                 self.field_hints.hints.insert((next_ms, hash));
             }
         }
@@ -166,7 +178,7 @@ impl<E: Effects> Engine<E> {
     }
 
     /// The items with this key hash. There is almost always at most one.
-    fn addresses_of(&self, hash: KeyHash) -> Vec<Address> {
+    pub(super) fn addresses_of(&self, hash: KeyHash) -> Vec<Address> {
         let mut found = Vec::new();
         if let Some(tree) = self.index.tree(hash.store, hash.slot) {
             tree.find(hash.fragment, |at| {

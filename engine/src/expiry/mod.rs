@@ -27,6 +27,31 @@ const EXPIRY_STEP_ENTRIES: usize = STEP_ITEMS_MAX / 16;
 /// Interval at which an expired item of a replica slot is rechecked. Usually its primary has
 /// removed it by then, but this node may have been promoted.
 const REPLICA_RECHECK_MS: u64 = 16_000;
+/// Interval at which what [`Effects::may_expire`] has deferred is rechecked.
+const DEFERRED_RECHECK_MS: u64 = 10;
+
+/// Keys whose expiry was deferred, to recheck sooner than the wheel's next tick. They also have
+/// wheel entries, so those that do not fit here only wait longer.
+#[derive(Debug, Default)]
+pub(crate) struct DeferredKeys {
+    hashes: Vec<KeyHash>,
+    due_ms: u64,
+}
+
+impl DeferredKeys {
+    fn push(&mut self, hash: KeyHash, now_ms: u64) {
+        if self.hashes.is_empty() {
+            self.due_ms = now_ms + DEFERRED_RECHECK_MS;
+        }
+        if self.hashes.len() < STEP_ITEMS_MAX / 2 && !self.hashes.contains(&hash) {
+            self.hashes.push(hash);
+        }
+    }
+
+    pub(crate) fn next_due_ms(&self) -> Option<u64> {
+        (!self.hashes.is_empty()).then_some(self.due_ms)
+    }
+}
 
 impl<E: Effects> Engine<E> {
     /// Pauses or resumes lazy expiry of keys and fields. Reads still hide expired ones. The caller
@@ -74,15 +99,42 @@ impl<E: Effects> Engine<E> {
         let Some(scheduled_expiry) = record.scheduled_expiry() else { return };
         let (mut due_ms, is_replica) =
             (scheduled_expiry.expires_at_ms.get(), self.index.is_replica(hash.slot));
-        if due_ms <= now_ms && !is_replica {
-            self.remove(hash, at, Cause::Expired, None);
-        } else if scheduled_expiry.is_marked(mark) {
-            if due_ms <= now_ms {
-                due_ms = now_ms + REPLICA_RECHECK_MS;
+        if due_ms <= now_ms {
+            if !is_replica && self.expire_or_defer(hash, at, now_ms) {
+                return;
             }
+            due_ms = now_ms + if is_replica { REPLICA_RECHECK_MS } else { DEFERRED_RECHECK_MS };
+        }
+        if scheduled_expiry.is_marked(mark) {
             let mark = self.wheel.push(WheelEntry::of(hash), due_ms, now_ms);
             self.segments.record_mut(at).set_mark(mark);
         }
+    }
+
+    /// Removes the expired item at `at` if it may expire now. Returns whether it did.
+    fn expire_or_defer(&mut self, hash: KeyHash, at: Address, now_ms: u64) -> bool {
+        let may_expire = self.effects.may_expire(hash.slot, now_ms);
+        if may_expire {
+            self.remove(hash, at, Cause::Expired, None);
+        } else {
+            self.deferred_keys.push(hash, now_ms);
+        }
+        may_expire
+    }
+
+    /// Rechecks the keys whose expiry was deferred. Returns whether they were due.
+    pub(crate) fn expire_deferred_step(&mut self, now_ms: u64) -> bool {
+        if self.deferred_keys.next_due_ms().is_none_or(|due_ms| due_ms > now_ms) {
+            return false;
+        }
+        for hash in core::mem::take(&mut self.deferred_keys.hashes) {
+            for at in self.addresses_of(hash) {
+                if self.segments.record(at).is_expired(now_ms) && !self.is_replica(hash.slot) {
+                    self.expire_or_defer(hash, at, now_ms);
+                }
+            }
+        }
+        true
     }
 
     /// Drops stale wheel entries once there are half as many of them as live ones. Returns whether

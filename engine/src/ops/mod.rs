@@ -102,8 +102,9 @@ impl<E: Effects> Engine<E> {
     #[cold]
     #[inline(never)]
     fn remove_expired(&mut self, at: Address, now_ms: u64) {
-        if !self.is_expiry_paused {
-            self.remove_found(self.hash_at(at), at, Cause::Expired, now_ms);
+        let hash = self.hash_at(at);
+        if !self.is_expiry_paused && self.effects.may_expire(hash.slot, now_ms) {
+            self.remove_found(hash, at, Cause::Expired, now_ms);
         }
     }
 

@@ -21,4 +21,5 @@ mod replicas;
 mod reuse;
 mod scan;
 mod support;
+mod transactions;
 mod versions;
