@@ -124,9 +124,15 @@ fn read_functions(lua: &mut Stack<'_>, last_index: &mut i32) -> lua::Result<Vec<
         store_function(lua, *last_index)?;
         lua.set_top(LIST);
         let name = name.expect("every function has a name").into();
-        let read_only = flags.iter().any(|flag| flag == "no-writes");
-        let script =
-            Script { name, read_only, declares_writes: !read_only, function_index: *last_index };
+        let [read_only, allows_oom] =
+            ["no-writes", "allow-oom"].map(|wanted| flags.iter().any(|flag| flag == wanted));
+        let script = Script {
+            name,
+            read_only,
+            declares_writes: !read_only,
+            allows_oom,
+            function_index: *last_index,
+        };
         functions.push(Function { script, description, flags });
     }
     Ok(functions)

@@ -42,6 +42,8 @@ pub struct Script {
     pub read_only: bool,
     /// It declares flags, and `no-writes` is not among them.
     pub declares_writes: bool,
+    /// It declares the `allow-oom` flag.
+    pub allows_oom: bool,
     /// Its index in the registry's function table.
     pub(crate) function_index: i32,
 }
@@ -99,7 +101,7 @@ impl LuaVm {
         if let Some(script) = self.find_by_source(source) {
             return Ok(script);
         }
-        let (body, read_only) = parse_shebang(source)?;
+        let (body, Flags { read_only, allows_oom }) = parse_shebang(source)?;
         let mut compiled = self
             .compile(body)
             .map_err(|reason| format!("ERR Error compiling script (new function): {reason}"))?;
@@ -111,8 +113,13 @@ impl LuaVm {
         library::store_function(&mut compiled.stack(), function_index).map_err(out_of_memory)?;
         self.sources_len += source.len();
         let declares_writes = source.starts_with(b"#!") && !read_only;
-        let script =
-            Script { name: sha1_of(source).into(), read_only, declares_writes, function_index };
+        let script = Script {
+            name: sha1_of(source).into(),
+            read_only,
+            declares_writes,
+            allows_oom,
+            function_index,
+        };
         self.by_source.insert(source.into(), script.clone());
         self.by_sha1.insert(script.name.clone(), script.clone());
         Ok(script)
@@ -180,7 +187,7 @@ impl LuaVm {
         }
     }
 
-    /// Prepares a run, which executes on the first [`LuaVm::resume`].
+    /// Prepares a run, which executes on the first [`ScriptRun::resume`].
     ///
     /// # Errors
     /// The error reply, if memory is exhausted.
@@ -199,44 +206,39 @@ impl LuaVm {
         lua.push_stored(RegistryKey::Redis);
         Ok(ScriptRun { fiber: Some(fiber), script: script.clone(), call: None })
     }
+}
 
-    /// Runs a script until its next [`Event`]. `reply` is the result of the command that it called.
+impl ScriptRun {
+    /// Runs the script until its next [`Event`]. `reply` is the result of the command that it called.
     /// When the script finishes, its own reply is written to `out`.
     ///
     /// # Panics
     /// If the script is waiting for a reply and `reply` is `None`.
-    pub fn resume(
-        &mut self,
-        run: &mut ScriptRun,
-        reply: Option<&[u8]>,
-        out: &mut Encoder<'_>,
-    ) -> Event {
-        let Some(fiber) = &mut run.fiber else { return Event::Finished };
-        if let Some(mut call) = run.call.take() {
+    pub fn resume(&mut self, reply: Option<&[u8]>, out: &mut Encoder<'_>) -> Event {
+        let Some(fiber) = &mut self.fiber else { return Event::Finished };
+        if let Some(mut call) = self.call.take() {
             call.set_reply(reply.expect("the script has called a command"));
             fiber.context().call.set(call);
         }
         match fiber.resume() {
             Progress::Suspended(Event::Yield) => return Event::Yield,
             Progress::Suspended(event) => {
-                run.call = Some(fiber.context().call.take());
+                self.call = Some(fiber.context().call.take());
                 return event;
             }
             Progress::Returned => values::encode_reply(&mut fiber.stack(), out),
             Progress::Failed => {
                 let mut text = values::error_reply(&mut fiber.stack());
                 if let Some(location) = fiber.context().error_location.take() {
-                    text = format!("{text} script: {}, on {location}.", run.script.name);
+                    text = format!("{text} script: {}, on {location}.", self.script.name);
                 }
                 out.write(Reply::Error(&text));
             }
         }
-        run.fiber = None;
+        self.fiber = None;
         Event::Finished
     }
-}
 
-impl ScriptRun {
     /// The arguments of the pending command.
     #[must_use]
     pub fn args(&self) -> Args<'_> {
@@ -295,9 +297,16 @@ pub(crate) fn out_of_memory(_: lua::Error) -> String {
     format!("ERR {MEMORY_LIMIT}")
 }
 
-/// Strips an optional `#!lua flags=…` line. Returns the body and whether it declares `no-writes`.
-fn parse_shebang(text: &[u8]) -> Result<(&[u8], bool), String> {
-    let Some(line) = text.strip_prefix(b"#!") else { return Ok((text, false)) };
+/// The flags of a shebang line that have an effect.
+#[derive(Default)]
+struct Flags {
+    read_only: bool,
+    allows_oom: bool,
+}
+
+/// Strips an optional `#!lua flags=…` line. Returns the body and the declared flags.
+fn parse_shebang(text: &[u8]) -> Result<(&[u8], Flags), String> {
+    let Some(line) = text.strip_prefix(b"#!") else { return Ok((text, Flags::default())) };
     let end = line.iter().position(|byte| *byte == b'\n').unwrap_or(line.len());
     let (line, body) = line.split_at(end);
     let line = String::from_utf8_lossy(line);
@@ -306,18 +315,19 @@ fn parse_shebang(text: &[u8]) -> Result<(&[u8], bool), String> {
     if !engine.eq_ignore_ascii_case("lua") {
         return Err(format!("ERR Unexpected engine in script shebang: {engine}"));
     }
-    let mut read_only = false;
+    let mut declared = Flags::default();
     for word in words {
         let Some(flags) = word.strip_prefix("flags=") else {
             return Err(format!("ERR Unknown lua shebang option: {word}"));
         };
         for flag in flags.split(',').filter(|flag| !flag.is_empty()) {
             match flag {
-                "no-writes" => read_only = true,
-                "allow-oom" | "allow-stale" | "no-cluster" | "allow-cross-slot-keys" => {}
+                "no-writes" => declared.read_only = true,
+                "allow-oom" => declared.allows_oom = true,
+                "allow-stale" | "no-cluster" | "allow-cross-slot-keys" => {}
                 _ => return Err(format!("ERR Unexpected flag in script shebang: {flag}")),
             }
         }
     }
-    Ok((body, read_only))
+    Ok((body, declared))
 }

@@ -177,7 +177,7 @@ fn replies_cannot_be_forged() {
         let script = vm.load(text.as_bytes()).expect("the script compiles");
         let (nothing, mut reply) = (std::iter::empty, Vec::new());
         let mut run = vm.start(&script, nothing(), nothing()).expect("enough memory");
-        vm.resume(&mut run, None, &mut Encoder::new(&mut reply, Proto::Resp3));
+        run.resume(None, &mut Encoder::new(&mut reply, Proto::Resp3));
         assert_eq!(reply.iter().filter(|byte| **byte == b'\n').count(), 1, "{text}");
     }
 }

@@ -9,7 +9,7 @@ fn call(vm: &mut LuaVm, function: &Script) -> String {
     let nothing = std::iter::empty;
     let mut run = vm.start(function, nothing(), nothing()).expect("enough memory");
     let mut reply_bytes = None;
-    while vm.resume(&mut run, reply_bytes, &mut out) == Event::Call {
+    while run.resume(reply_bytes, &mut out) == Event::Call {
         reply_bytes = Some(&b":5\r\n"[..]);
     }
     String::from_utf8_lossy(&reply).trim_end().replace("\r\n", " ")
@@ -59,5 +59,20 @@ fn a_loading_library_can_only_register_functions() {
         let text = format!("#!lua name=lib\n{body}");
         let error = vm.load_library(text.as_bytes()).expect_err(body);
         assert!(error.contains(reason), "{body}: {error}");
+    }
+}
+
+#[test]
+fn scripts_and_functions_may_declare_allow_oom() {
+    let mut vm = LuaVm::new("7.4.0").expect("enough memory");
+    for (flag, expected) in [("allow-oom", true), ("allow-stale", false)] {
+        let script = vm.load(format!("#!lua flags={flag}\nreturn 1").as_bytes());
+        assert_eq!(script.expect("the script compiles").allows_oom, expected);
+        let text = format!(
+            "#!lua name=lib
+            redis.register_function{{function_name = 'f', callback = function() end, flags = {{'{flag}'}}}}"
+        );
+        let library = vm.load_library(text.as_bytes()).expect("the library loads");
+        assert_eq!(library.functions[0].script.allows_oom, expected);
     }
 }

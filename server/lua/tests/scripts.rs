@@ -206,11 +206,11 @@ fn concurrent_runs_share_a_vm() {
         })
         .collect();
     for run in &mut runs {
-        assert!(matches!(vm.resume(run, None, &mut out), Event::Call));
+        assert!(matches!(run.resume(None, &mut out), Event::Call));
     }
     for (run, (word, _)) in runs.iter_mut().zip(&words).rev() {
         assert_eq!(run.args().get(1), word);
-        assert!(matches!(vm.resume(run, Some(b":1\r\n"), &mut out), Event::Finished));
+        assert!(matches!(run.resume(Some(b":1\r\n"), &mut out), Event::Finished));
     }
     assert_eq!(reply, b":1\r\n:1\r\n:1\r\n");
 }

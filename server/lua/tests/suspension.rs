@@ -179,10 +179,10 @@ fn a_table_may_change_while_its_encoder_is_suspended() {
     });
     let mut replies = Vec::new();
     let mut out = Encoder::new(&mut replies, Proto::Resp2);
-    while vm.resume(&mut encode, None, &mut out) != Event::Call {}
-    assert_eq!(vm.resume(&mut encode, Some(b":1\r\n"), &mut out), Event::Yield);
+    while encode.resume(None, &mut out) != Event::Call {}
+    assert_eq!(encode.resume(Some(b":1\r\n"), &mut out), Event::Yield);
     for run in [&mut change, &mut encode] {
-        while vm.resume(run, None, &mut out) != Event::Finished {}
+        while run.resume(None, &mut out) != Event::Finished {}
     }
     let replies = String::from_utf8_lossy(&replies);
     assert!(replies.starts_with("$-1\r\n-ERR invalid key to 'next'"), "{replies}");

@@ -41,7 +41,7 @@ pub(crate) fn run_within(
     };
     let mut reply_bytes = None;
     loop {
-        match vm.resume(&mut run, reply_bytes.as_deref(), &mut out) {
+        match run.resume(reply_bytes.as_deref(), &mut out) {
             Event::Call => reply_bytes = Some(reply_to(run.args())),
             Event::AclCheck => {
                 let is_allowed = run.args().get(0) == b"one";
