@@ -17,7 +17,7 @@ const BITS_PER_KEY: u32 = 6;
 /// filter takes about 8 % of a large EXISTS, and does not shorten the longest wait up to 1,000
 /// keys.
 #[derive(Debug)]
-pub(crate) struct KeyFilter {
+pub struct KeyFilter {
     words: Vec<u64>,
     read_only: bool,
 }
@@ -25,7 +25,7 @@ pub(crate) struct KeyFilter {
 impl KeyFilter {
     /// Builds the Bloom filter over the keys of MGET, MSET, DEL, EXISTS or TOUCH. `None` for other
     /// commands.
-    pub(crate) fn of(command: &Command<'_>) -> Option<Self> {
+    pub fn of(command: &Command<'_>) -> Option<Self> {
         let (keys, read_only) = plain_keys(command)?;
         let mut filter = Self { words: vec![0; keys.len()], read_only };
         for (key, _) in keys.iter() {
@@ -36,7 +36,7 @@ impl KeyFilter {
     }
 
     /// Whether `command` may run while the filter's command holds its locks.
-    pub(crate) fn allows(&self, spec: &Spec, command: &Command<'_>) -> bool {
+    pub fn allows(&self, spec: &Spec, command: &Command<'_>) -> bool {
         let both_read_only = self.read_only && spec.flags.contains(flags::READONLY);
         let is_allowed = |key| both_read_only || !self.may_contain(key);
         match (command.route(), plain_keys(command)) {
@@ -75,17 +75,32 @@ fn plain_keys<'a>(command: &Command<'a>) -> Option<(Keys<'a>, bool)> {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
+    use velodrome_protocol::resp::{Args, Span};
+
     use super::*;
-    use crate::mail::argument_buffer::ArgumentBuffer;
+
+    /// Calls `read` with these words as the arguments of a request.
+    pub(crate) fn with_args<T>(words: &[impl AsRef<[u8]>], read: impl FnOnce(Args<'_>) -> T) -> T {
+        let (mut bytes, mut spans) = (Vec::new(), Vec::new());
+        for word in words.iter().map(AsRef::as_ref) {
+            spans.push(Span::of_request(bytes.len(), word.len()));
+            bytes.extend_from_slice(word);
+        }
+        read(Args::new(&bytes, &spans))
+    }
+
+    /// The filter of a DEL of these keys.
+    pub(crate) fn filter_of(keys: &[impl AsRef<[u8]>]) -> KeyFilter {
+        with_args(keys, |args| KeyFilter::of(&Command::Del { keys: Keys::plain(args) }))
+            .expect("DEL has a filter")
+    }
 
     #[test]
     fn has_no_false_negatives_and_few_false_positives() {
         let names: Vec<String> = (0..200_000).map(|number| format!("key:{number}")).collect();
         let (members, others) = names.split_at(10_000);
-        let mut request = ArgumentBuffer::default();
-        request.push(members.iter().map(String::as_bytes));
-        let filter = KeyFilter::of(&Command::Del { keys: Keys::plain(request.all()) }).unwrap();
+        let filter = filter_of(members);
         assert!(members.iter().all(|key| filter.may_contain(key.as_bytes())));
         let false_positives =
             others.iter().filter(|key| filter.may_contain(key.as_bytes())).count();
