@@ -54,8 +54,8 @@ pub(crate) const KEYS_PER_OP_MAX: usize = 256;
 /// Most value bytes that one step of an MGET reads, where their lengths are checked.
 pub(crate) const VALUE_BYTES_PER_OP_MAX: usize = 256 << 10;
 
-/// Operations of locked transactions that a shard runs in one turn.
-pub(crate) const OPS_PER_TURN_MAX: usize = 256;
+/// Operations of one transaction that a shard runs before others get their turn.
+pub(crate) const OPS_PER_SLICE_MAX: usize = 256;
 
 /// Replies of one connection that may wait for other shards before its input is paused.
 pub(crate) const REPLIES_WAITING_MAX: usize = 1024;
@@ -88,8 +88,22 @@ pub(crate) const COMPOUND_CHANGE_BYTES_MAX: usize = 64 << 20;
 /// Aborted transactions that a shard remembers.
 pub(crate) const ABANDONED_MAX: usize = 1000;
 
-/// Commands of a transaction that are planned and run together.
-pub(crate) const COMMANDS_PER_ROUND_MAX: usize = 256;
+/// After this many restarts, a transaction locks its whole node and can no longer be too late.
+pub(crate) const RESTARTS_MAX: u32 = 3;
+
+/// Blocked clients that a transaction claims in one round.
+pub(crate) const CLAIMS_PER_ROUND_MAX: usize = 256;
+
+/// An admitted transaction may exceed a shard's memory limit by the limit divided by this, or by
+/// the minimum if that is more. Beyond that it is rolled back.
+pub(crate) const OVERDRAFT_SHARE: u64 = 4;
+pub(crate) const OVERDRAFT_BYTES_MIN: u64 = 16 << 20;
+
+/// With less free memory than this, a `noeviction` shard runs multi-key writes as transactions.
+pub(crate) const TIGHT_BYTES: u64 = 4 << 20;
+
+/// Changes of one transaction that a shard buffers for the append-only log and for replicas.
+pub(crate) const UNCOMMITTED_BYTES_MAX: usize = 1 << 30;
 
 /// Unsent bytes that a connection may have before its next command waits. Less is allowed when
 /// memory is low, and more when client memory is large.
@@ -408,8 +422,3 @@ pub(crate) const SAVES_WAITING_MAX: usize = 64;
 pub(crate) const AOF_GROWTH_DISK_SHARE: u64 = 16;
 pub(crate) const AOF_GROWTH_BYTES_MIN: u64 = 64 << 20;
 pub(crate) const AOF_GROWTH_BYTES_MAX: u64 = 512 << 20;
-
-/// How long a shard's changes may be delayed until a transaction ends.
-pub(crate) const AOF_TRANSACTION_WAIT_MS_MAX: u64 = 10;
-/// They may always be delayed for this many turns, which can take longer on a busy machine.
-pub(crate) const AOF_TRANSACTION_WAIT_TURNS: u32 = 16;

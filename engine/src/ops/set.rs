@@ -252,7 +252,7 @@ impl<E: Effects> Engine<E> {
     /// `KeyTooLong`, `ItemTooLong`.
     #[inline]
     pub fn check(&self, key_len: usize, value_len: usize) -> Result<(), EngineError> {
-        let key_len_max = KEY_LEN_BYTES_MAX.min(self.segments.segment_len() / SEGMENT_SHARE);
+        let key_len_max = self.key_len_max();
         if key_len > key_len_max {
             return Err(EngineError::KeyTooLong { len: key_len, max: key_len_max });
         }
@@ -263,6 +263,12 @@ impl<E: Effects> Engine<E> {
             }
         }
         Ok(())
+    }
+
+    /// The length of the longest key that can be stored.
+    #[inline]
+    pub fn key_len_max(&self) -> usize {
+        KEY_LEN_BYTES_MAX.min(self.segments.segment_len() / SEGMENT_SHARE)
     }
 
     /// Like `check`, for an item with this type tag: collections have their own limit.

@@ -1,6 +1,7 @@
 //! RESP2 and RESP3, for servers and clients. Parsing never depends on how the input is fragmented.
 
 mod args;
+mod argument_buffer;
 mod client;
 mod encoded;
 mod encoder;
@@ -11,6 +12,7 @@ mod number;
 mod request;
 
 pub use args::{ArgBuf, Args, Span};
+pub use argument_buffer::{ArgumentBuffer, ArgumentRange};
 pub use client::{ReplyKind, ReplyParser, Skipped, Value, encode_command};
 pub use encoded::{Elements, Encoded};
 pub use encoder::{Encoder, Proto, Reply, SimpleReply};

@@ -51,7 +51,7 @@ pub use dump::{
 pub use keyspace::{Page, on_shard, scan_page};
 pub use memcached::{ONLY_MEMCACHED, is_placeholder, memcached_expiry_time};
 pub use multi_key::{
-    Action, EachKey, Failure, Keyspace, Operation, Output, WireOperation, WireReply, check_pairs,
+    Action, EachKey, Failure, Keyspace, Operation, Output, PairLimits, WireOperation, WireReply,
     has_independent_keys, has_long_values, is_bulk, on_keys, run_on_keys, value_lengths,
     written_keys,
 };

@@ -50,6 +50,11 @@ impl Calls {
         self.called[usize::from(spec.id)] += 1;
     }
 
+    /// Counts several calls of a command.
+    pub fn count_many(&mut self, spec: &Spec, count: u64) {
+        self.called[usize::from(spec.id)] += count;
+    }
+
     /// Reverts the last count, for a command that does not count or will be retried and counted
     /// again.
     pub fn uncount(&mut self, spec: &Spec) {

@@ -190,17 +190,6 @@ impl CommandTimes {
     }
 }
 
-/// How much of a command ran on this shard.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Extent {
-    /// All of it.
-    Whole,
-    /// A part of it.
-    Partial,
-    /// Other shards ran it, and time it themselves.
-    Nothing,
-}
-
 /// A command that is being timed.
 #[derive(Clone, Copy, Debug)]
 pub struct TimingSample {

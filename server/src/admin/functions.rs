@@ -136,10 +136,11 @@ fn load(
     sources: &[&[u8]],
     before: Before,
 ) -> Result<(Lesson, Vec<String>), String> {
-    let added = shard.scripts.validate_libraries(sources, &shard.node_state)?;
+    let mut scripts = shard.host.scripts();
+    let added = scripts.validate_libraries(sources, &shard.node_state)?;
     let names: Vec<String> = added.iter().map(|library| library.name.clone()).collect();
     let libraries = names.iter().cloned().zip(sources.iter().map(|text| text.to_vec())).collect();
-    let functions = shard.scripts.functions(&shard.node_state)?;
+    let functions = scripts.functions(&shard.node_state)?;
     // A duplicate library name is reported by the script store or the cluster instead.
     let is_new = |name| !functions.loaded().libraries.contains_key(name);
     if (before != Before::Stay || names.iter().all(is_new))
@@ -156,7 +157,8 @@ fn list(
     with_code: bool,
     out: &mut Encoder<'_>,
 ) -> Result<(), String> {
-    let functions = shard.scripts.functions(&shard.node_state)?;
+    let mut scripts = shard.host.scripts();
+    let functions = scripts.functions(&shard.node_state)?;
     let is_selected = |name: &str| {
         pattern.is_none_or(|pattern| glob::matches_ignore_case(pattern, name.as_bytes()))
     };
@@ -196,7 +198,7 @@ fn list(
 /// than the others.
 pub(super) fn stats(shard: &mut Shard, out: &mut Encoder<'_>) {
     let running = shard.running_script();
-    let (libraries, functions) = match shard.scripts.functions(&shard.node_state) {
+    let (libraries, functions) = match shard.host.scripts().functions(&shard.node_state) {
         Ok(functions) => (functions.libraries().len(), functions.count()),
         Err(text) => return out.error(&text),
     };

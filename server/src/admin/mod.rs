@@ -35,7 +35,6 @@ use crate::mail::batch::Caller;
 use crate::pubsub;
 use crate::session::Session;
 use crate::shard::Shard;
-use crate::transaction::combine::Combine;
 
 pub(crate) use cluster::{cluster_stats, moved, observe_info, operation_of};
 pub(crate) use functions::change_of;
@@ -107,7 +106,7 @@ pub(crate) fn run_on_connection(
             out.ok();
         }
         Command::Function(command) => functions::function(shard, command, out),
-        Command::Monitor if session.in_multi_shard_command => {
+        Command::Monitor if session.transaction.is_some() => {
             out.error("ERR MONITOR isn't allowed for DENY BLOCKING client");
         }
         // Redis does not reply to a client that is already monitoring.
@@ -326,15 +325,13 @@ pub(crate) fn run_on_every_shard(
         Command::Client(command) => client::run_on_every_shard(shard, caller, command, out),
         Command::Config(ConfigCommand::Set { pairs }) => settings::set(shard, *pairs, out),
         Command::Config(ConfigCommand::ResetStat) => settings::reset_stats(shard, out),
-        Command::Script(ScriptCommand::Load { script }) => {
-            match shard.scripts.load(script, &shard.node_state.scripts) {
-                Ok(sha1) => {
-                    functions::persist_script(shard, caller, &sha1, script);
-                    out.bulk_str(&sha1);
-                }
-                Err(text) => out.error(&text),
+        Command::Script(ScriptCommand::Load { script }) => match shard.host.load_script(script) {
+            Ok(sha1) => {
+                functions::persist_script(shard, caller, &sha1, script);
+                out.bulk_str(&sha1);
             }
-        }
+            Err(text) => out.error(&text),
+        },
         Command::Script(ScriptCommand::Kill) | Command::Function(FunctionCommand::Kill) => {
             match shard.kill_scripts(matches!(command, Command::Function(_))) {
                 Ok(any) => out.integer(any.into()),
@@ -368,61 +365,5 @@ pub(crate) fn run_on_every_shard(
         }
         // Only a node of another version sends such a command here.
         _ => out.error("ERR this command does not run on shards"),
-    }
-}
-
-/// How the shards' partial replies to a command are combined into the client's reply.
-pub(crate) fn combine_of(command: &Command<'_>) -> Combine {
-    match command {
-        Command::DbSize
-        | Command::Client(
-            ClientCommand::Kill(_) | ClientCommand::Unblock { .. } | ClientCommand::Throttle { .. },
-        )
-        | Command::Slowlog(SlowlogCommand::Len)
-        | Command::Latency(LatencyCommand::Reset { .. }) => Combine::Sum,
-        Command::Wait { .. } => Combine::Least,
-        Command::Script(ScriptCommand::Kill) | Command::Function(FunctionCommand::Kill) => {
-            Combine::OkOr("NOTBUSY No scripts in execution right now.")
-        }
-        Command::Script(_) => Combine::Any,
-        Command::Function(_) => Combine::Longest,
-        Command::Keys { .. } | Command::Client(ClientCommand::CostGet) => Combine::Concat,
-        Command::Slowlog(SlowlogCommand::Get { count }) => {
-            Combine::Newest(count.map_or(usize::MAX, |count| count as usize))
-        }
-        Command::Acl(AclCommand::Log { count }) => Combine::Denials(*count as usize),
-        Command::Latency(LatencyCommand::Latest) => Combine::Latest,
-        Command::Latency(LatencyCommand::History { .. }) => Combine::Earliest,
-        Command::Latency(LatencyCommand::Histogram { commands }) => {
-            Combine::Histograms(commands.iter().map(<[u8]>::to_vec).collect())
-        }
-        Command::FlushDb { .. }
-        | Command::FlushAll { .. }
-        | Command::SwapDb { .. }
-        | Command::Client(ClientCommand::Pause { .. } | ClientCommand::Unpause)
-        | Command::Config(ConfigCommand::Set { .. } | ConfigCommand::ResetStat)
-        | Command::Slowlog(SlowlogCommand::Reset)
-        | Command::Acl(AclCommand::ResetLog)
-        | Command::Memory(MemoryCommand::Purge) => Combine::Ok,
-        Command::Memcached(MemcachedCommand::Stats { group }) => {
-            Combine::MemcachedStats(group.to_vec())
-        }
-        Command::Memcached(_) => Combine::Ok,
-        Command::HotKeys { count } => Combine::HotKeys(*count),
-        Command::BigKeys { count } => Combine::BigKeys(*count),
-        Command::KeyTree(tree) => Combine::KeyTree(tree.count),
-        Command::RandomKey => Combine::Drawn,
-        Command::PubSub(PubSubCommand::NumSub { .. }) => Combine::Subscribers,
-        Command::PubSub(PubSubCommand::NumPat) => Combine::NamesCounted,
-        Command::PubSub(_) => Combine::Names,
-        Command::Client(ClientCommand::List(_)) => Combine::Text,
-        Command::Client(ClientCommand::KillAddress { .. }) => Combine::OkOr("ERR No such client"),
-        Command::Cluster(ClusterCommand::Stats) => Combine::ClusterStats,
-        Command::Memory(MemoryCommand::Map | MemoryCommand::Forecast) => Combine::Array,
-        Command::Memory(MemoryCommand::Stats) => Combine::Memory(MemoryCommand::Stats),
-        Command::Memory(MemoryCommand::Doctor) => Combine::Memory(MemoryCommand::Doctor),
-        Command::Memory(MemoryCommand::MallocStats) => Combine::Memory(MemoryCommand::MallocStats),
-        Command::Info { sections } => Combine::Info(sections.iter().map(<[u8]>::to_vec).collect()),
-        _ => Combine::Same,
     }
 }

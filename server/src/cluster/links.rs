@@ -11,6 +11,8 @@
 //! core; the receiving shard forwards them. Large payloads are sent in chunks (`cluster/lane.rs`).
 //! When a link closes or times out, every request pending on that node fails immediately.
 
+use std::collections::VecDeque;
+
 use velodrome_control::features::Features;
 use velodrome_net::ConnId;
 use velodrome_protocol::resp::{Encoder, Proto};
@@ -19,7 +21,7 @@ use velodrome_ring::replication::Member;
 
 use crate::cluster::lane::BulkLane;
 use crate::limits::CHUNK_BYTES;
-use crate::mail::batch::MessageBatch;
+use crate::mail::batch::{MessageBatch, TransactionId};
 
 pub(crate) const HEADER_LEN: usize = 8;
 const LOST_WRITE: &str = "UNCERTAIN The node that has this key stopped responding: the command \
@@ -40,6 +42,8 @@ pub(crate) struct Links {
     pub(crate) lanes_bytes: usize,
     /// The number of large collections sent to other nodes.
     pub(crate) sliced_count: u64,
+    /// The latest transactions that were rolled back because their coordinators seemed to be gone.
+    pub(crate) abandoned: VecDeque<(Member, TransactionId)>,
 }
 
 impl Default for Links {
@@ -51,6 +55,7 @@ impl Default for Links {
             chunk_bytes: CHUNK_BYTES,
             lanes_bytes: 0,
             sliced_count: 0,
+            abandoned: VecDeque::new(),
         }
     }
 }

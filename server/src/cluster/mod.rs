@@ -9,4 +9,3 @@ pub(crate) mod links;
 pub(crate) mod old_commands;
 pub(crate) mod replication;
 pub(crate) mod shortages;
-pub(crate) mod uncommitted;

@@ -42,7 +42,7 @@ pub(crate) fn rejection(features: Features, args: Args<'_>) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::mail::argument_buffer::ArgumentBuffer;
+    use velodrome_protocol::resp::ArgumentBuffer;
 
     fn is_sent(features: Features, request: &str) -> bool {
         let mut buffer = ArgumentBuffer::default();

@@ -7,7 +7,6 @@ use velodrome_ring::cluster::GROUP_COUNT;
 use velodrome_ring::replication::{Action, Leases, Member, Outcome, Replica, Standing};
 
 use crate::cluster::shortages::Shortages;
-use crate::cluster::uncommitted::Uncommitted;
 use crate::durability::positions::LoggedPositions;
 use crate::limits::{COALESCE_CHANGES_MIN, COALESCE_TURNS_MAX};
 use crate::mail::replication::Change;
@@ -35,8 +34,6 @@ pub(crate) struct Replication {
     /// The shards that replicate groups of which this shard is the primary.
     pub(crate) lease_grantors: Vec<u16>,
     pub(crate) read_leases: ReadLeases,
-    /// Changes of transactions that are still open.
-    pub(crate) uncommitted: Uncommitted,
     pub(crate) shortages: Shortages,
     /// Collections whose slices are still arriving, by sender and transfer number.
     pub(crate) partial_collections: HashMap<(u16, u64), Builder>,

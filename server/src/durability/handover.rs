@@ -21,10 +21,6 @@ pub(crate) struct AofHandle {
     pub(crate) submitted: u64,
     /// How many bytes of the current buffer have been counted.
     pub(crate) counted_bytes: usize,
-    /// Since when the buffer has been waiting for a transaction to end.
-    pub(crate) waits_since_ms: Option<u64>,
-    /// For how many consecutive turns a transaction has been in progress.
-    pub(crate) turns_waited: u32,
 }
 
 /// State that waits for the append-only log, and remains after that is disabled.
@@ -51,17 +47,13 @@ pub(crate) struct SnapshotCursor {
     pub(crate) paused_until_ns: u64,
     /// How much more the append-only log has grown than the snapshot; negative if less.
     pub(crate) owed_bytes: i64,
+    /// It waits in the lock queue of its next slot.
+    pub(crate) awaits_lock: bool,
 }
 
 impl AofHandle {
     pub(crate) fn new(aof: Arc<Aof>, shard: u16) -> Self {
-        Self {
-            submitted: aof.submitted(shard),
-            aof,
-            counted_bytes: 0,
-            waits_since_ms: None,
-            turns_waited: 0,
-        }
+        Self { submitted: aof.submitted(shard), aof, counted_bytes: 0 }
     }
 
     /// Sets the fsync policy.

@@ -11,28 +11,28 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use velodrome_config::Consistency;
-use velodrome_data::{ItemTransfer, ZeroCopyValue};
+use velodrome_data::{ItemTransfer, WaitCondition, ZeroCopyValue};
 use velodrome_engine::LargeRequest;
 use velodrome_net::ConnId;
-use velodrome_protocol::command::{Keys, Spec};
+use velodrome_protocol::command::Spec;
 use velodrome_protocol::resp::{Args, Proto};
 use velodrome_ring::replication::Promise;
 
 use crate::limits::BATCH_CAPACITY_KEPT_BYTES;
-use crate::mail::argument_buffer::{ArgumentBuffer, ArgumentRange};
-use crate::mail::key_filter::KeyFilter;
 use crate::mail::listener_kind::ListenerKind;
 use crate::mail::replication::{GroupMessage, Slice};
 use crate::mail::routes::Routes;
+use crate::mail::step::{Ending, Parked, Step, StepResults};
 use crate::pubsub::Publication;
-use crate::tracking::blocking::BlockRequest;
 use crate::tracking::{Invalidation, SharedBytes};
+use velodrome_protocol::resp::{ArgumentBuffer, ArgumentRange};
+use velodrome_transactions::{LockSet, Reply};
 
 /// Placeholder slot of a request without a key. No decision may depend on it.
 pub(crate) const NO_SLOT: u16 = 0;
 
 /// Identifies a transaction within the node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub(crate) struct TransactionId {
     /// The coordinating shard.
     pub(crate) shard: u16,
@@ -42,7 +42,7 @@ pub(crate) struct TransactionId {
     pub(crate) serial: u32,
 }
 
-/// The slots that a command or transaction touches on one shard.
+/// The slots that a transaction locks on another node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum SlotSet {
     /// One slot: a command on one key.
@@ -51,24 +51,22 @@ pub(crate) enum SlotSet {
     Many(Vec<u16>),
     /// Every slot of the shard: FLUSHALL, DBSIZE and KEYS inside a transaction.
     All,
-    /// These slots, plus those that a script locks while it runs. Never sent to another node.
-    Growing(Vec<u16>),
 }
 
 impl SlotSet {
-    /// The slots of these keys.
-    pub(crate) fn of(keys: Keys<'_>) -> Self {
-        let mut slots: Vec<u16> = keys.iter().map(|(key, _)| velodrome_ring::slot(key)).collect();
-        slots.sort_unstable();
-        slots.dedup();
-        Self::Many(slots)
+    /// The slots of these locks. Their modes are not transmitted.
+    pub(crate) fn of(locks: &LockSet) -> Self {
+        match locks.whole_mode() {
+            Some(_) => Self::All,
+            None => Self::Many(locks.slots().iter().map(|(slot, _)| *slot).collect()),
+        }
     }
 
     /// The explicitly listed slots; empty for `All`.
     pub(crate) fn listed(&self) -> &[u16] {
         match self {
             Self::One(slot) => std::slice::from_ref(slot),
-            Self::Many(slots) | Self::Growing(slots) => slots,
+            Self::Many(slots) => slots,
             Self::All => &[],
         }
     }
@@ -79,22 +77,22 @@ impl SlotSet {
 pub(crate) enum Ticket {
     /// An entry in a connection's reply queue.
     Reply { conn: ConnId, reply_index: u32 },
-    /// One partial result of a command that was split across shards.
+    /// One operation of a transaction.
     TransactionPart { transaction: TransactionId, part: u32 },
-    /// `count` partial results of an MGET, one per value. Never sent to another node.
-    #[serde(skip)]
-    Values { transaction: TransactionId, first: u32, count: u16 },
 }
 
 impl Ticket {
-    /// The transaction that awaits the reply, and the indices of the partial results that it fills.
-    pub(crate) fn parts(self) -> Option<(TransactionId, Range<u32>)> {
-        let (transaction, first, count) = match self {
-            Self::Reply { .. } => return None,
-            Self::TransactionPart { transaction, part } => (transaction, part, 1),
-            Self::Values { transaction, first, count } => (transaction, first, count),
-        };
-        Some((transaction, first..first.saturating_add(count.into())))
+    /// The transaction that awaits the reply, and the number of its operation.
+    pub(crate) fn transaction_part(self) -> Option<(TransactionId, u32)> {
+        match self {
+            Self::Reply { .. } => None,
+            Self::TransactionPart { transaction, part } => Some((transaction, part)),
+        }
+    }
+
+    /// The number of the transaction's operation.
+    pub(crate) fn part(self) -> Option<u32> {
+        self.transaction_part().map(|(_, part)| part)
     }
 }
 
@@ -121,6 +119,21 @@ pub(crate) struct Caller {
 }
 
 impl Caller {
+    /// The caller of work that no client has requested.
+    pub(crate) fn internal() -> Self {
+        Self {
+            client: 0,
+            proto: Proto::Resp2,
+            db: 0,
+            no_touch: false,
+            consistency: None,
+            scope: Scope::Node,
+            reports_cost: false,
+            tracks: false,
+            no_loop: false,
+        }
+    }
+
     /// The client's id, if it has enabled CLIENT COST.
     pub(crate) fn cost_client(&self) -> Option<u64> {
         self.reports_cost.then_some(self.client)
@@ -163,23 +176,6 @@ pub(crate) struct TransactionBatch {
     pub(crate) ops: Vec<BatchOp>,
 }
 
-impl TransactionBatch {
-    /// Splits the multi-key MGET operation at index `at` into one operation per key.
-    pub(crate) fn split_values(&mut self, at: usize) {
-        let whole = self.ops[at].request;
-        let Some((transaction, parts)) = whole.ticket.parts() else { return };
-        let argv = ArgumentBuffer::of(self.args.get(whole.args));
-        let argv = argv.all();
-        let singles = parts.zip(argv.slice(1).iter()).map(|(first, key)| {
-            let ticket = Ticket::Values { transaction, first, count: 1 };
-            let args = self.args.push([argv.get(0), key].into_iter());
-            let request = Request { ticket, args, slot: velodrome_ring::slot(key), ..whole };
-            BatchOp { request, kind: OpKind::Run }
-        });
-        self.ops.splice(at..=at, singles);
-    }
-}
-
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct BatchOp {
     pub(crate) request: Request,
@@ -219,9 +215,16 @@ pub(crate) struct LockRequest {
     pub(crate) batch: Option<TransactionBatch>,
     /// Keep the locks after the batch, because another round follows.
     pub(crate) keep_locks: bool,
-    /// Narrows the locks to the keys of a large multi-key command. Never sent to another node.
-    #[serde(skip)]
-    pub(crate) filter: Option<Arc<KeyFilter>>,
+}
+
+/// Registers a blocked client with its keys on another node.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct BlockRequest {
+    pub(crate) conn: ConnId,
+    pub(crate) client: u64,
+    pub(crate) since_ms: u64,
+    pub(crate) db: u8,
+    pub(crate) keys: Vec<(SharedBytes, WaitCondition)>,
 }
 
 /// A portion of the item quota in transit between two shards.
@@ -246,7 +249,14 @@ pub(crate) enum Message {
     LockQueueFull { transaction: TransactionId },
     /// Runs a batch under locks that are already held, then releases them unless `keep_locks` is
     /// set.
-    Run { transaction: TransactionId, batch: TransactionBatch, keep_locks: bool },
+    Run {
+        transaction: TransactionId,
+        batch: TransactionBatch,
+        keep_locks: bool,
+        /// Its offset from the position of the message batch, within a node.
+        #[serde(skip)]
+        offset: u32,
+    },
     /// The item that a transaction has fetched; `None` if the key does not exist.
     Fetched { transaction: TransactionId, part: u32, item: Option<ItemTransfer> },
     /// Releases the locks that the transaction holds or waits for. `aof_shards` is the value from
@@ -288,6 +298,33 @@ pub(crate) enum Message {
     // Add new inter-node messages here (see `server/control-plane/src/features.rs`).
     // The variants below never leave the node. Skipped variants must come last, because serde
     // numbers the others differently when serialising and deserialising.
+    /// Locks and operations of a transaction whose coordinator is on this node.
+    #[serde(skip)]
+    Step(Step),
+    /// Reply to [`Message::Step`].
+    #[serde(skip)]
+    StepResults(StepResults),
+    /// Ends a transaction on the receiver.
+    #[serde(skip)]
+    End { transaction: TransactionId, ending: Ending },
+    /// Takes the locks that a coordinator on another node will request.
+    #[serde(skip)]
+    Reserve { transaction: TransactionId, locks: LockSet, offset: u32 },
+    /// A queued command about the connection, which runs once the session is not in use.
+    #[serde(skip)]
+    OnConnection { transaction: TransactionId, part: u32, args: ArgumentBuffer },
+    /// A client of this node is blocked on keys of the receiver.
+    #[serde(skip)]
+    Park(Parked),
+    /// Asks whether a blocked client may be served. If so, it cannot time out until the release.
+    #[serde(skip)]
+    Claim { blocked: TransactionId, ticket: Ticket, is_servable: bool },
+    /// Ends a claim, with the client's reply if it was served.
+    #[serde(skip)]
+    Release { blocked: TransactionId, reply: Option<Reply> },
+    /// A forwarded request has taken long enough for the slow log.
+    #[serde(skip)]
+    Slow { conn: ConnId, took_ns: u64, args: ArgumentBuffer },
     /// Output for clients that run MONITOR.
     #[serde(skip)]
     Monitor(String),
@@ -339,6 +376,9 @@ pub(crate) struct ForwardedRequest {
     /// The slot of its key; unused for a command on the whole shard.
     #[serde(skip)]
     pub(crate) slot: u16,
+    /// For a local shard: its offset from the position of the batch.
+    #[serde(skip)]
+    pub(crate) offset: u32,
     /// For a local shard: the value may be so large that memory must be freed before it is written.
     /// For a remote shard: the request is sent in chunks.
     #[serde(skip)]

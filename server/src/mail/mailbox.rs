@@ -2,21 +2,28 @@
 //!
 //! If a queue is full, the sender keeps the batch, so nothing is lost and no queue grows.
 
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use crossbeam_queue::ArrayQueue;
 use crossbeam_utils::CachePadded;
 use velodrome_net::Waker;
 
 use crate::limits::{BATCHES_PER_MAILBOX_MAX, LAGGING_BATCHES_MIN, SHARD_EVENTS_MAX};
+use crate::mail::Delivery;
 use crate::mail::batch::MessageBatch;
 use crate::mail::event::ShardEvent;
+use crate::mail::order::{BatchNumber, Counter};
+use velodrome_transactions::Position;
+
+/// A batch with the number that it shares with those that were sent along with it.
+type Numbered = (Arc<BatchNumber>, MessageBatch);
 
 pub(crate) struct Mailboxes {
     count: usize,
     /// `queues[to * count + from]`, so the queues of one receiver are adjacent.
-    queues: Vec<CachePadded<ArrayQueue<MessageBatch>>>,
+    queues: Vec<CachePadded<ArrayQueue<Numbered>>>,
+    counter: Counter,
     wakers: Vec<OnceLock<Waker>>,
     /// Events from other threads, by shard.
     events: Vec<ArrayQueue<ShardEvent>>,
@@ -36,6 +43,7 @@ impl Mailboxes {
         Self {
             count,
             queues: (0..count * count).map(|_| queue()).collect(),
+            counter: Counter::default(),
             wakers: (0..count).map(|_| OnceLock::new()).collect(),
             events: (0..count).map(|_| ArrayQueue::new(SHARD_EVENTS_MAX)).collect(),
             stopping: AtomicBool::new(false),
@@ -54,21 +62,6 @@ impl Mailboxes {
         self.wakers[usize::from(shard)].get()
     }
 
-    /// Enqueues a batch, or returns it if the mailbox is full.
-    pub(crate) fn post(
-        &self,
-        from: u16,
-        to: u16,
-        batch: MessageBatch,
-    ) -> Result<(), Box<MessageBatch>> {
-        self.queue(from, to).push(batch).map_err(Box::new)
-    }
-
-    /// Dequeues the next batch from `from` to `to`.
-    pub(crate) fn take(&self, from: u16, to: u16) -> Option<MessageBatch> {
-        self.queue(from, to).pop()
-    }
-
     /// Whether `to` is falling behind on the batches from `from`. If both directions are backed up,
     /// neither shard counts as lagging, or each would wait for the other.
     pub(crate) fn is_lagging(&self, from: u16, to: u16) -> bool {
@@ -77,7 +70,7 @@ impl Mailboxes {
     }
 
     /// Whether a batch or an event is queued for this shard.
-    pub(crate) fn has_pending(&self, to: u16) -> bool {
+    fn has_pending(&self, to: u16) -> bool {
         let first = usize::from(to) * self.count;
         self.queues[first..first + self.count].iter().any(|queue| !queue.is_empty())
             || !self.events[usize::from(to)].is_empty()
@@ -124,98 +117,137 @@ impl Mailboxes {
         self.drained.load(Ordering::Acquire) == self.count
     }
 
-    fn queue(&self, from: u16, to: u16) -> &ArrayQueue<MessageBatch> {
+    fn queue(&self, from: u16, to: u16) -> &ArrayQueue<Numbered> {
         &self.queues[usize::from(to) * self.count + usize::from(from)]
     }
 }
 
-/// The sending side of one shard's mailboxes.
-#[derive(Debug)]
-pub(crate) struct BatchSender {
-    from: u16,
-    /// Batches that found the mailbox full, by receiver.
-    unsent: Vec<Option<Box<MessageBatch>>>,
+/// One shard's end of the mailboxes. It keeps the order that `mail/order.rs` describes.
+pub(crate) struct Endpoint {
+    id: u16,
+    mailboxes: Arc<Mailboxes>,
+    /// The number and the receivers of the batches that are being sent.
+    sending: Option<Arc<BatchNumber>>,
+    receivers: Vec<u16>,
+    /// Those of these batches that are not in their mailboxes yet.
+    unsent: Vec<(u16, MessageBatch)>,
+    /// Batches that have left the mailboxes but are not numbered below the horizon.
+    early: Vec<(u16, Numbered)>,
 }
 
-impl BatchSender {
-    pub(crate) fn new(from: u16, shards: usize) -> Self {
-        Self { from, unsent: (0..shards).map(|_| None).collect() }
+impl Endpoint {
+    pub(crate) fn new(id: u16, mailboxes: Arc<Mailboxes>) -> Self {
+        let (receivers, unsent, early) = (Vec::new(), Vec::new(), Vec::new());
+        Self { id, mailboxes, sending: None, receivers, unsent, early }
     }
 
-    /// Whether no batch is waiting for mailbox capacity.
+    /// Whether all batches that were sent have their number.
     pub(crate) fn is_flushed(&self) -> bool {
-        self.unsent.iter().all(Option::is_none)
+        self.sending.is_none()
     }
 
-    /// Sends each other shard at most one batch: the unsent one if there is one, otherwise the one
-    /// that `take` returns. Calls `woken` for each receiver, even if its mailbox was full.
-    pub(crate) fn send(
-        &mut self,
-        mailboxes: &Mailboxes,
-        mut take: impl FnMut(u16) -> Option<MessageBatch>,
-        mut woken: impl FnMut(u16),
-    ) {
-        for to in (0..self.unsent.len()).filter(|to| *to != usize::from(self.from)) {
-            let waiting = self.unsent[to].take().map(|batch| *batch);
-            let Some(batch) = waiting.or_else(|| take(to as u16)) else { continue };
-            if let Err(batch) = mailboxes.post(self.from, to as u16, batch) {
-                self.unsent[to] = Some(batch);
-            }
-            woken(to as u16);
+    /// Whether there is something to receive, or a batch waits for room in a mailbox.
+    pub(crate) fn has_work(&self) -> bool {
+        !self.is_flushed()
+            || self.early.iter().any(|(_, (number, _))| number.is_complete())
+            || self.mailboxes.has_pending(self.id)
+    }
+
+    /// Sends batches under one number. The previous ones must be flushed.
+    pub(crate) fn send(&mut self, batches: impl Iterator<Item = (u16, MessageBatch)>) {
+        assert!(self.is_flushed(), "batches are numbered in the order in which they are sent");
+        self.unsent.extend(batches);
+        self.receivers.extend(self.unsent.iter().map(|(to, _)| *to));
+        self.sending = (!self.unsent.is_empty()).then(Arc::default);
+    }
+
+    /// Enqueues what is being sent, as far as there is room. Calls `wake` for the other shards that
+    /// must look into their mailboxes.
+    pub(crate) fn flush(&mut self, wake: impl FnMut(u16)) {
+        let Some(number) = &self.sending else { return };
+        let Self { id, mailboxes, .. } = self;
+        for (to, batch) in
+            self.unsent.extract_if(.., |(to, _)| !mailboxes.queue(*id, *to).is_full())
+        {
+            let pushed = mailboxes.queue(*id, to).push((number.clone(), batch));
+            assert!(pushed.is_ok(), "only this shard fills the queue");
         }
+        let is_other = |to: &u16| to != id;
+        if !self.unsent.is_empty() {
+            return self.unsent.iter().map(|(to, _)| *to).filter(is_other).for_each(wake);
+        }
+        number.complete(&mailboxes.counter);
+        self.sending = None;
+        self.receivers.drain(..).filter(is_other).for_each(wake);
+    }
+
+    /// Draws a horizon, and returns it with all batches that are numbered below it, in order.
+    pub(crate) fn receive(&mut self) -> (u64, impl Iterator<Item = Delivery>) {
+        let Mailboxes { counter, count, .. } = &*self.mailboxes;
+        let horizon = counter.draw();
+        for from in 0..*count as u16 {
+            let queue = self.mailboxes.queue(from, self.id);
+            // Bounded, although the sender may refill the queue meanwhile.
+            let batches = std::iter::from_fn(|| queue.pop()).take(queue.capacity());
+            self.early.extend(batches.map(|batch| (from, batch)));
+        }
+        // A batch that is numbered from here on is above the horizon, so this key does not change.
+        let number_of = move |(_, (number, _)): &(u16, Numbered)| {
+            number.get(counter).map_or(horizon, |number| number.min(horizon))
+        };
+        self.early.sort_by_key(number_of);
+        let ready = self.early.partition_point(|it| number_of(it) < horizon);
+        let deliveries = self.early.drain(..ready).map(move |it| {
+            let position = Some(Position::first_of(number_of(&it)));
+            Delivery { from: it.0, position, batch: it.1.1 }
+        });
+        (horizon, deliveries)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::limits::BATCHES_PER_MAILBOX_MAX;
 
-    #[test]
-    fn full_mailbox_returns_the_batch() {
-        let mailboxes = Mailboxes::new(2);
-        for _ in 0..BATCHES_PER_MAILBOX_MAX {
-            mailboxes.post(0, 1, MessageBatch::default()).unwrap();
-        }
-        assert!(mailboxes.post(0, 1, MessageBatch::default()).is_err());
-        assert!(mailboxes.has_pending(1) && !mailboxes.has_pending(0));
-        assert!(mailboxes.take(0, 1).is_some() && mailboxes.take(1, 0).is_none());
-        mailboxes.post(0, 1, MessageBatch::default()).unwrap();
+    fn endpoints(batches_max: usize) -> [Endpoint; 3] {
+        let mailboxes = Arc::new(Mailboxes::with_capacity(3, batches_max));
+        [0, 1, 2].map(|id| Endpoint::new(id, mailboxes.clone()))
     }
 
-    /// Sends one batch to shard `to` and returns the shards that were woken.
-    fn send(post: &mut BatchSender, mailboxes: &Mailboxes, to: u16) -> Vec<u16> {
+    /// Sends an empty batch to each of these shards, and returns those that were woken.
+    fn send(from: &mut Endpoint, to: &[u16]) -> Vec<u16> {
         let mut woken = Vec::new();
-        let take = |shard| (shard == to).then(MessageBatch::default);
-        post.send(mailboxes, take, |shard| woken.push(shard));
+        from.send(to.iter().map(|to| (*to, MessageBatch::default())));
+        from.flush(|shard| woken.push(shard));
         woken
     }
 
-    #[test]
-    fn receivers_are_woken() {
-        let (mailboxes, mut post) = (Mailboxes::new(3), BatchSender::new(1, 3));
-        assert!(send(&mut post, &mailboxes, 1).is_empty(), "a shard has no mailbox for itself");
-        assert_eq!(send(&mut post, &mailboxes, 2), [2]);
-        assert_eq!(send(&mut post, &mailboxes, 0), [0]);
-        assert!(
-            post.is_flushed() && mailboxes.take(1, 2).is_some() && mailboxes.take(1, 0).is_some()
-        );
+    fn senders(to: &mut Endpoint) -> Vec<u16> {
+        to.receive().1.map(|delivery| delivery.from).collect()
     }
 
     #[test]
-    fn unsent_batch_goes_first_next_time() {
-        let (mailboxes, mut post) = (Mailboxes::new(2), BatchSender::new(0, 2));
-        for _ in 0..BATCHES_PER_MAILBOX_MAX {
-            assert_eq!(send(&mut post, &mailboxes, 1), [1]);
-        }
-        let mut last = MessageBatch::default();
-        last.reply_bytes.extend_from_slice(b"last");
-        let mut last = Some(last);
-        post.send(&mailboxes, |_| last.take(), |_| {});
-        assert!(!post.is_flushed() && mailboxes.take(0, 1).is_some());
-        post.send(&mailboxes, |_| unreachable!("the unsent batch goes first"), |_| {});
-        let last = (0..BATCHES_PER_MAILBOX_MAX).filter_map(|_| mailboxes.take(0, 1)).last();
-        assert_eq!(last.expect("all batches arrived").reply_bytes, b"last");
-        assert!(post.is_flushed());
+    fn all_shards_receive_batches_in_one_order() {
+        let [mut a, mut b, mut c] = endpoints(4);
+        assert_eq!(send(&mut c, &[0, 1, 2]), [0, 1]);
+        assert_eq!(send(&mut a, &[1, 2]), [1, 2]);
+        send(&mut c, &[1]);
+        assert_eq!(senders(&mut b), [2, 0, 2]);
+        assert_eq!(senders(&mut c), [2, 0]);
+        assert!(a.has_work() && !b.has_work());
+    }
+
+    #[test]
+    fn a_full_mailbox_holds_back_all_batches_of_its_number() {
+        let [mut a, mut b, mut c] = endpoints(1);
+        send(&mut a, &[1]);
+        assert_eq!(send(&mut a, &[1, 2]), [1]);
+        assert!(!a.is_flushed() && senders(&mut c).is_empty() && !c.has_work());
+        assert_eq!(senders(&mut b), [0]);
+        let mut woken = Vec::new();
+        a.flush(|shard| woken.push(shard));
+        assert_eq!(woken, [1, 2]);
+        assert!(c.has_work());
+        assert_eq!((senders(&mut b), senders(&mut c)), (vec![0], vec![0]));
     }
 }

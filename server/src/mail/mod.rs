@@ -1,25 +1,36 @@
-//! Message passing between shards. In each turn a shard sends at most one `MessageBatch` to every
-//! other shard. Other threads notify shards with `ShardEvent`s.
+//! Message passing between shards. A shard collects what it sends in one `MessageBatch` for each
+//! receiver, itself included. Other threads notify shards with `ShardEvent`s.
 
-pub(crate) mod argument_buffer;
 pub(crate) mod batch;
 pub(crate) mod deferred;
 pub(crate) mod event;
-pub(crate) mod key_filter;
 pub(crate) mod listener_kind;
 pub(crate) mod mailbox;
+pub(crate) mod order;
 pub(crate) mod pool;
 #[cfg(test)]
 mod released;
 pub(crate) mod remote;
 pub(crate) mod replication;
 pub(crate) mod routes;
+pub(crate) mod step;
 
 use std::collections::VecDeque;
 
 use crate::allocator::RemoteFrees;
 use crate::mail::batch::MessageBatch;
+use crate::mail::order::OrderCursor;
 use crate::mail::pool::BatchPool;
+use velodrome_transactions::Position;
+
+/// A batch that has been received.
+#[derive(Debug)]
+pub(crate) struct Delivery {
+    pub(crate) from: u16,
+    /// Its place in the node's serial order; `None` if it comes from another node.
+    pub(crate) position: Option<Position>,
+    pub(crate) batch: MessageBatch,
+}
 
 /// One shard's messaging state.
 #[derive(Debug)]
@@ -34,8 +45,11 @@ pub(crate) struct Mail {
     /// A shard that has fallen behind on large replies, and the deadline until which its requests
     /// may be delayed.
     pub(crate) lagging: Option<(u16, u64)>,
-    /// Received batches that did not fit into this turn, oldest first.
-    pub(crate) undelivered: VecDeque<(u16, MessageBatch)>,
+    /// The batches below the horizon that have not been processed, in their serial order.
+    pub(crate) undelivered: VecDeque<Delivery>,
+    /// Batches from other nodes, which are processed after the next horizon.
+    pub(crate) remote: Vec<Delivery>,
+    pub(crate) order: OrderCursor,
     /// Requests forwarded to local shards that have no reply yet.
     pub(crate) outstanding: usize,
 }
@@ -48,6 +62,8 @@ impl Mail {
             remote_frees: RemoteFrees::default(),
             lagging: None,
             undelivered: VecDeque::new(),
+            remote: Vec::new(),
+            order: OrderCursor::default(),
             outstanding: 0,
         }
     }

@@ -13,9 +13,13 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use smallvec::SmallVec;
 use velodrome_ring::SLOT_COUNT;
 use velodrome_ring::cluster::{Cluster, GROUP_COUNT, SLOTS_PER_GROUP};
 use velodrome_ring::replication::Member;
+use velodrome_transactions::Mode;
+
+use crate::mail::batch::Scope;
 
 /// The address of a slot that currently has no primary.
 pub(crate) const NO_ADDRESS: u16 = u16::MAX;
@@ -151,6 +155,32 @@ impl Routes {
     /// The addresses of the local shards.
     pub(crate) fn local_shards(&self) -> &[u16] {
         &self.local_shards
+    }
+
+    /// The shards that a client of shard `own` sees.
+    pub(crate) fn within<'a>(&'a self, scope: Scope, own: &'a u16) -> &'a [u16] {
+        match scope {
+            Scope::Cluster => &self.all_shards,
+            Scope::Node => &self.local_shards,
+            Scope::Core => std::slice::from_ref(own),
+        }
+    }
+
+    /// The shards that serve these slots, in ascending order.
+    pub(crate) fn shards_of(&self, slots: &[(u16, Mode)]) -> SmallVec<[u16; 8]> {
+        let mut shards = SmallVec::new();
+        for shard in slots.iter().map(|(slot, _)| self.core(*slot)) {
+            if let Err(at) = shards.binary_search(&shard) {
+                shards.insert(at, shard);
+            }
+        }
+        shards
+    }
+
+    /// The first slot after `from` that another shard serves.
+    pub(crate) fn end_of_run(&self, from: usize) -> usize {
+        let rest = &self.addresses[from..];
+        from + rest.iter().position(|shard| *shard != rest[0]).unwrap_or(rest.len())
     }
 
     /// Whether two shards belong to one node.

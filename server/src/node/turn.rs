@@ -21,13 +21,13 @@ use velodrome_ring::programs::Lesson;
 use crate::durability::aof::Backpressure;
 use crate::durability::positions::LoggedPositions;
 use crate::limits::{
-    DRAIN_MS_MAX, LAGGING_WAIT_NS_MAX, LARGE_BATCH_BYTES_MIN, LINK_HEARTBEAT_MS, LOADING_GRACE_MS,
-    SPIN_US_MAX, TICK_MS,
+    DRAIN_MS_MAX, LAGGING_WAIT_NS_MAX, LINK_HEARTBEAT_MS, LOADING_GRACE_MS,
+    SELF_DELIVERY_ROUNDS_MAX, SPIN_US_MAX, TICK_MS,
 };
 use crate::mail::batch::{Message, Scope, Ticket};
 use crate::mail::event::ShardEvent;
 use crate::mail::listener_kind::ListenerKind;
-use crate::mail::mailbox::{BatchSender, Mailboxes};
+use crate::mail::mailbox::{Endpoint, Mailboxes};
 use crate::node::compression_worker::CompressionWorker;
 use crate::node::replay::Replay;
 use crate::session::Profile;
@@ -60,7 +60,7 @@ pub(crate) struct Turn<W> {
     /// The queue of the thread for blocking tasks; `None` in a cluster.
     pub(crate) blocking_tasks: Option<Sender<BlockingTask>>,
     inputs: Vec<Input>,
-    sender: BatchSender,
+    endpoint: Endpoint,
     spin: Spin,
     /// Connections whose peers have stopped sending but may still wait for replies.
     half_closed: Vec<ConnId>,
@@ -132,7 +132,7 @@ impl<W: Wire> Turn<W> {
         clock: Clock,
     ) -> Self {
         Self {
-            sender: BatchSender::new(shard.id, shard.node_state.shard_count()),
+            endpoint: Endpoint::new(shard.id, mailboxes.clone()),
             ended_ns: wire.now_ns(),
             shard,
             wire,
@@ -170,19 +170,19 @@ impl<W: Wire> Turn<W> {
         let clients = self.wire.connections() - self.shard.links.count();
         let is_drained = self.shard.sessions.count == 0
             && clients == 0
-            && self.shard.transactions.gathers.len() == 0;
+            && self.shard.transactions.len() == 0
+            && self.endpoint.is_flushed();
         if is_drained && !std::mem::replace(&mut self.is_drained, true) {
             self.mailboxes.drained();
         }
-        self.mailboxes.all_drained() || self.stop_at_ns.is_some_and(|at_ns| mono_ns() >= at_ns)
+        // The commit of a transaction that has replied may still be in the mailbox.
+        self.mailboxes.all_drained() && self.shard.participants().is_idle()
+            || self.stop_at_ns.is_some_and(|at_ns| mono_ns() >= at_ns)
     }
 
     /// Whether work is pending, so that the event loop must not sleep.
     pub(crate) fn has_work(&self) -> bool {
-        self.shard.has_work()
-            || self.has_pending_maintenance
-            || !self.sender.is_flushed()
-            || self.mailboxes.has_pending(self.shard.id)
+        self.shard.has_work() || self.has_pending_maintenance || self.endpoint.has_work()
     }
 
     /// Runs one iteration of the event loop, within its time and output budgets.
@@ -197,14 +197,16 @@ impl<W: Wire> Turn<W> {
             self.shard.mail.lagging = None;
         }
         self.shard.begin_turn(self.clock.ms_at(began_ns), began_ns, &mut self.wire);
-        self.shard.end_waits(&mut self.wire);
+        self.shard.end_overdue_waits();
         self.take_shard_events();
         self.take_driver_events();
-        self.receive_batches();
+        if !self.inputs.is_empty() || self.has_work() {
+            self.receive_batches();
+        }
         self.shard.serve(&mut self.inputs, &mut self.wire);
         self.wire.throttle_receives(self.shard.receives_little(&self.wire));
         self.shard.replicate();
-        self.shard.settle_own(&mut self.wire);
+        self.settle();
         self.shard.replicate();
         if self.tick_due {
             (self.tick_set, self.tick_due) = (false, false);
@@ -212,7 +214,7 @@ impl<W: Wire> Turn<W> {
         }
         self.shard.call_if_short();
         self.close_finished();
-        self.shard.log_changes();
+        self.shard.hand_over();
         self.send_batches();
         self.run_maintenance();
         self.end_turn();
@@ -277,6 +279,8 @@ impl<W: Wire> Turn<W> {
                 Event::PeerClosed { conn, reason: CloseReason::End } => self.half_closed.push(conn),
                 Event::PeerClosed { conn, .. } => self.wire.abort(conn),
                 Event::Closed { conn } if self.shard.links.contains(conn) => {
+                    // What has arrived over the link still counts.
+                    self.receive_batches();
                     self.shard.unlinked(conn, &mut self.wire);
                 }
                 Event::Closed { conn } => self.closed(conn),
@@ -343,54 +347,62 @@ impl<W: Wire> Turn<W> {
 
     /// Processes message batches from other shards.
     fn receive_batches(&mut self) {
-        let id = self.shard.id;
-        for from in 0..self.shard.node_state.shard_count() as u16 {
-            while !self.shard.has_undelivered()
-                && let Some(batch) = self.mailboxes.take(from, id)
-            {
-                self.spin.record_arrival();
-                if self.shard.replication.is_enabled() {
-                    // The process may have been suspended since this turn began, and its leases may
-                    // have expired.
-                    self.shard.ctx.now_ms = self.clock.ms_at(self.wire.now_ns());
-                }
-                self.shard.deliver(from, batch, &mut self.wire);
-            }
+        if self.shard.draw_horizon(&mut self.endpoint) {
+            self.spin.record_arrival();
         }
+        if self.shard.replication.is_enabled() && self.shard.has_undelivered() {
+            // The process may have been suspended since this turn began, and its leases may have
+            // expired.
+            self.shard.ctx.now_ms = self.clock.ms_at(self.wire.now_ns());
+        }
+        self.shard.deliver_waiting(&mut self.wire);
         for (socket, listener_kind) in std::mem::take(&mut self.shard.sessions.pending_sockets) {
             let profile = clients::profile(&socket, listener_kind);
             self.adopt(socket, profile, listener_kind.scope());
         }
     }
 
-    /// Sends message batches to other shards and wakes those that are asleep.
+    /// Continues transactions, and processes what this shard sends to itself.
+    fn settle(&mut self) {
+        if self.shard.has_work() {
+            self.shard.budget.begin_slice(self.wire.now_ns());
+        }
+        self.shard.settle(&mut self.wire);
+        for _ in 0..SELF_DELIVERY_ROUNDS_MAX {
+            if !self.shard.has_own_batch()
+                || self.shard.has_undelivered()
+                || !self.endpoint.is_flushed()
+            {
+                return;
+            }
+            self.post_batches();
+            self.receive_batches();
+            self.shard.settle(&mut self.wire);
+        }
+    }
+
+    /// Sends message batches to this node's shards and wakes those that are asleep.
     ///
     /// Waking at the end of every turn, rather than when the sender goes idle, lowers the CPU time
     /// of two shards from 1.68 to 1.61 times that of one. A wake-up costs 12 µs in a virtual
     /// machine.
-    fn send_batches(&mut self) {
+    fn post_batches(&mut self) {
         // Submit these before any reply is sent, so that the client's next operation is ordered
         // after them.
         for (ticket, operation) in std::mem::take(&mut self.shard.operations) {
             self.submit_operation(ticket, operation);
         }
-        let Self { shard, mailboxes, sender, wire, .. } = self;
-        let mut large_to = None;
-        let take = |to| {
-            let batch = shard.take_parcel(to)?;
-            if batch.reply_bytes.len() >= LARGE_BATCH_BYTES_MIN {
-                large_to = Some(to);
-            }
-            Some(batch)
-        };
-        sender.send(mailboxes, take, |to| {
-            if let Some(waker) = mailboxes.waker(to) {
-                wire.wake(waker);
-            }
-        });
-        if let Some(to) = large_to {
+        let Self { shard, mailboxes, endpoint, wire, .. } = self;
+        let wake = |to| mailboxes.waker(to).into_iter().for_each(|waker| wire.wake(waker));
+        if let Some(to) = shard.post(endpoint, wake) {
             shard.mail.lagging = Some((to, wire.now_ns() + LAGGING_WAIT_NS_MAX));
         }
+    }
+
+    /// Sends everything that is meant for other shards, nodes and threads.
+    fn send_batches(&mut self) {
+        self.post_batches();
+        let Self { shard, wire, .. } = self;
         shard.post_abroad(wire);
         if let Some(control) = &self.control {
             // Requests that do not fit are retried, because a lost link must be reported.

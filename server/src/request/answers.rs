@@ -11,23 +11,33 @@ use velodrome_ring::cluster::group_of;
 use velodrome_ring::replication::{Level, Outcome};
 
 use crate::cluster::replication::Groups;
-use crate::cluster::uncommitted::{OpenTransaction, RecordedChange};
 use crate::durability::handover::AwaitingFsync;
 use crate::durability::records::Records;
-use crate::mail::batch::{Request, Ticket, TransactionId};
+use crate::mail::batch::{Request, Ticket};
 use crate::mail::deferred::DeferredReply;
 use crate::shard::Shard;
-use crate::transaction::Stage;
+use crate::shard::consumers::RecordedChange;
 
 /// The reply to a write whose changes found no room in the log.
 const MAY_NOT_LAST: &str =
     "MISCONF The append-only log's disk is full or has failed: the write may not be durable";
 
-const UNCERTAIN: &str =
+pub(super) const UNCERTAIN: &str =
     "UNCERTAIN Too few replicas acknowledged the command in time: it may or may not persist";
 
 const UNREAD: &str =
     "TRYAGAIN Too few replicas confirmed in time that this value is current; try again";
+
+/// What a reply must wait for.
+#[derive(Debug)]
+pub(super) struct Acknowledgements {
+    /// The groups whose replicas must confirm, and how many of them.
+    groups: Groups,
+    level: Level,
+    /// Nothing was changed, so the replicas only confirm that what was read is current.
+    only_reads: bool,
+    awaits_log: bool,
+}
 
 /// The groups that a request has changed, each once.
 fn asked_groups(changes: &[RecordedChange]) -> Groups {
@@ -46,15 +56,13 @@ impl Shard {
         &mut self,
         to: u16,
         request: &Request,
-        command: Option<&Command<'_>>,
+        command: &Command<'_>,
         start: usize,
         tail: Option<ZeroCopyValue>,
     ) {
         if self.records_changes {
-            let doubtful = |shard: &Self| {
-                command.map(|command| shard.doubtful_groups(request, command)).unwrap_or_default()
-            };
-            return self.confirm(to, request, doubtful, start, tail);
+            let acks = self.acknowledgements(request, |it| it.doubtful_groups(request, command));
+            return self.reply_after(&acks, to, request, start, tail);
         }
         self.mail.outbox[usize::from(to)].push_reply(request.ticket, tail);
     }
@@ -72,20 +80,16 @@ impl Shard {
         parcel.push_reply(ticket, None);
     }
 
-    /// Ends a request whose answer begins at `start` of the parcel to `to`: it leaves once the log and enough
-    /// copies have what the request did. If it has changed nothing, it waits for the `doubtful` groups that it has read.
-    pub(super) fn confirm(
+    /// Replicates the latest changes, and determines what the reply to their request waits for. If
+    /// there are none, it waits for the `doubtful` groups that were read.
+    pub(super) fn acknowledgements(
         &mut self,
-        to: u16,
         request: &Request,
         doubtful: impl FnOnce(&Self) -> Groups,
-        start: usize,
-        tail: Option<ZeroCopyValue>,
-    ) {
-        let (is_part, waits_for_rest) = self.set_aside();
+    ) -> Acknowledgements {
         let mut groups = asked_groups(&self.engine.effects().recorded);
         self.follow();
-        let only_reads = groups.is_empty() && !is_part;
+        let only_reads = groups.is_empty();
         if only_reads && self.replication.is_enabled() {
             groups = doubtful(self);
         }
@@ -97,15 +101,28 @@ impl Shard {
         if level == Level::One {
             groups.clear();
         }
-        let logs = self.must_be_durable();
-        let left = groups.len() as u32 + u32::from(logs) + u32::from(waits_for_rest);
+        let awaits_log = self.count_changes() && self.awaits_log();
+        Acknowledgements { groups, level, only_reads, awaits_log }
+    }
+
+    /// Sends the reply that begins at `start` of the batch for `to`, once it has its acknowledgements.
+    pub(super) fn reply_after(
+        &mut self,
+        acks: &Acknowledgements,
+        to: u16,
+        request: &Request,
+        start: usize,
+        tail: Option<ZeroCopyValue>,
+    ) {
+        let Acknowledgements { ref groups, level, only_reads, awaits_log: logs } = *acks;
+        let left = groups.len() as u32 + u32::from(logs);
         if left == 0 {
             return self.mail.outbox[usize::from(to)].push_reply(request.ticket, tail);
         }
         let replies = &mut self.mail.outbox[usize::from(to)].reply_bytes;
         let bytes = SmallVec::from_slice(&replies[start..]);
         replies.truncate(start);
-        let doubt = if only_reads && !waits_for_rest { UNREAD } else { UNCERTAIN };
+        let doubt = if only_reads && !logs { UNREAD } else { UNCERTAIN };
         let answer = DeferredReply {
             bytes,
             tail,
@@ -117,14 +134,8 @@ impl Shard {
         if logs {
             self.await_log(number);
         }
-        if waits_for_rest
-            && let Some((transaction, _)) = self.transactions.part
-            && let Some(unfinished) = self.replication.uncommitted.of(transaction)
-        {
-            unfinished.replies.push((number, level));
-        }
         let now_ms = self.ctx.now_ms;
-        for &group in &groups {
+        for &group in groups {
             let asks =
                 only_reads && (request.caller.consistency.is_some() || !self.is_leased(group));
             if asks {
@@ -139,49 +150,6 @@ impl Shard {
             if !waits {
                 self.confirmed(number, Outcome::Uncertain);
             }
-        }
-    }
-
-    /// Keeps back what the command has changed if it belongs to a transaction. Returns whether it has changed anything, and
-    /// whether its answer must wait for the end of the transaction.
-    fn set_aside(&mut self) -> (bool, bool) {
-        let Some((transaction, goes_on)) = self.transactions.part else { return (false, false) };
-        let consumers = self.engine.effects_mut();
-        if !self.replication.is_enabled() || consumers.has_older_nodes {
-            return (false, false);
-        }
-        let groups = asked_groups(&consumers.recorded);
-        let is_part = self.replication.uncommitted.buffer(transaction, &mut consumers.recorded);
-        for group in groups {
-            self.step(group, |replica, _, _| replica.hold_back(true));
-        }
-        (is_part, !goes_on && self.replication.uncommitted.of(transaction).is_some())
-    }
-
-    /// A transaction is over here: copies get all that it has changed, and its last answers wait for them.
-    pub(crate) fn pass_on_together(&mut self, transaction: TransactionId) {
-        let Some(unfinished) = self.replication.uncommitted.take(transaction) else { return };
-        let OpenTransaction { changes, replies: answers, lost_primary: is_torn, .. } = unfinished;
-        let groups = asked_groups(&changes);
-        let recorded = &mut self.engine.effects_mut().recorded;
-        recorded.splice(..0, changes);
-        self.follow();
-        for group in &groups {
-            let holds = self.replication.uncommitted.has_group(*group);
-            self.step(*group, |replica, _, _| replica.hold_back(holds));
-        }
-        for (number, level) in answers {
-            for group in groups.iter().filter(|_| level != Level::One) {
-                let replica = self.replication.replica_for_wait(*group);
-                let waits =
-                    replica.is_some_and(|it| it.confirm(self.ctx.now_ms, number, level).is_ok());
-                if let Some(answer) = self.deferred_replies.get_mut(number) {
-                    answer.pending_acks += u32::from(waits);
-                    answer.uncertain |= !waits;
-                }
-            }
-            let outcome = if is_torn { Outcome::Uncertain } else { Outcome::Confirmed };
-            self.confirmed(number, outcome);
         }
     }
 
@@ -300,22 +268,10 @@ impl Shard {
         changed > 0
     }
 
-    /// Whether the answer to the request that has just run must wait until its changes are durable.
-    pub(crate) fn must_be_durable(&mut self) -> bool {
-        let changed = self.count_changes();
-        let matters = match self.transactions.stage {
-            Stage::Alone => changed,
-            Stage::GoesOn => false,
-            Stage::Ends | Stage::EndsTogether => true,
-        };
-        matters && self.awaits_log()
-    }
-
     /// Confirms a held answer once everything so far is durable.
-    pub(crate) fn await_log(&mut self, number: u64) {
+    fn await_log(&mut self, number: u64) {
         if let Some(end) = &mut self.aof {
-            // An empty buffer is handed over only if a transaction ends in it on several shards.
-            let is_next = end.counted_bytes > 0 || self.transactions.stage == Stage::EndsTogether;
+            let is_next = end.counted_bytes > 0;
             self.awaiting_fsync.replies.push_back((end.submitted + u64::from(is_next), number));
         }
     }

@@ -18,10 +18,12 @@ use velodrome_ring::replication::{Level, Refusal, SILENCE_MS_MAX};
 use crate::cluster::replication::{Groups, Replication, Unavailable};
 use crate::durability::aof::Backpressure;
 use crate::durability::handover::AOF_WRITE_ERROR;
-use crate::limits::PUBLISHED_BYTES_MAX;
-use crate::mail::batch::{Request, SlotSet, Ticket};
+use crate::limits::{PUBLISHED_BYTES_MAX, TIGHT_BYTES};
+use crate::mail::batch::{Request, Ticket};
 use crate::session::Session;
 use crate::shard::Shard;
+use crate::transaction::job::mode_of;
+use velodrome_transactions::LockSet;
 
 /// What becomes of a client's request.
 pub(crate) enum Verdict {
@@ -69,16 +71,6 @@ fn serves_listeners(command: Result<&Command<'_>, &CommandError>) -> bool {
             | Command::Quit
             | Command::Reset
     )
-}
-
-/// The slots that a request touches on this shard; `None` if it can run at any time.
-pub(crate) fn slots_of(command: &Command<'_>, slot: u16) -> Option<SlotSet> {
-    match command.route() {
-        Route::Key(_) => Some(SlotSet::One(slot)),
-        Route::Keys(keys) => Some(SlotSet::of(keys)),
-        Route::Slot(slot) => Some(SlotSet::One(slot)),
-        _ => None,
-    }
 }
 
 /// The groups of a command's keys on this shard.
@@ -137,15 +129,44 @@ impl Shard {
         }
     }
 
-    /// Whether a command on this shard's keys may run at once: no slots are held, and none of the
-    /// client's earlier requests still waits for this shard.
+    /// Whether a client's next command may take the current position: everything below the horizon
+    /// has been delivered, and so have the client's earlier requests.
     #[inline]
-    pub(crate) fn may_run_now(&self, session: &Session) -> bool {
-        let waiting = !self.mail.outbox[usize::from(self.id)].is_empty()
-            || self.has_undelivered()
-            || !self.forwarding.is_empty();
-        let overtakes = waiting && !session.replies.is_empty();
-        self.transactions.holds.idle() && !overtakes
+    pub(super) fn is_in_order(&self, session: &Session) -> bool {
+        !self.has_undelivered()
+            && (session.replies.is_empty()
+                || self.mail.order.is_ordered(session.last_send) && self.forwarding.is_empty())
+    }
+
+    /// Whether a client's command on one slot of this shard may run at once. If so, it must.
+    #[inline]
+    pub(super) fn may_run_now(&mut self, session: &Session, slot: u16, spec: &Spec) -> bool {
+        if !self.is_in_order(session) {
+            return false;
+        }
+        let (position, mode) = (self.mail.order.current(), mode_of(spec));
+        let locks = &mut self.participants().locks;
+        let may_run = locks.is_idle() || locks.admits(&LockSet::one(slot, mode), |_| false);
+        if may_run {
+            locks.record(slot, mode, position);
+        }
+        may_run
+    }
+
+    /// Whether writing this many bytes in several pieces might fail half way for lack of memory.
+    pub(super) fn is_tight(&self, bytes: u64) -> bool {
+        let (engine, limits) = (&self.engine, self.engine.limits());
+        let available = || limits.memory_bytes_max + engine.effects().memory.spare_bytes();
+        engine.policy().can_reject_writes()
+            && (limits.items_max.is_some()
+                || engine.accounted_bytes() + bytes + TIGHT_BYTES > available())
+    }
+
+    /// Whether a multi-key command must run as a transaction, which is admitted or refused whole.
+    pub(super) fn needs_admission(&self, spec: &Spec, args: Args<'_>) -> bool {
+        spec.flags.contains(flags::WRITE)
+            && self.engine.policy().can_reject_writes()
+            && self.is_tight(args.iter().map(|arg| arg.len() as u64).sum())
     }
 
     /// Determines whether commands must be checked one by one before they run, and whether reads remove expired keys.
@@ -172,7 +193,7 @@ impl Shard {
 
     /// Whether the memory limit is below the node's minimum and nothing may be evicted. As in
     /// Redis, all writes are refused then.
-    fn starves(&self) -> bool {
+    pub(super) fn starves(&self) -> bool {
         self.engine.policy().can_reject_writes() && self.is_below_least()
     }
 
@@ -194,7 +215,7 @@ impl Shard {
     /// Whether a command runs a script or function with the flag `no-writes`.
     fn has_no_writes(&mut self, command: &Command<'_>) -> bool {
         matches!(command, Command::Eval { .. })
-            && self.script_of(command).is_ok_and(|script| script.read_only)
+            && self.host.script_of(command).is_ok_and(|script| script.read_only)
     }
 
     /// Whether a command on a key of this shard matters to others: it changes what the log or copies on other nodes
@@ -300,10 +321,6 @@ impl Shard {
         if let Route::Key(key) = command.route() {
             debug_assert_eq!(request.slot, velodrome_ring::slot(key), "{}", spec.full_name);
         }
-        if self.spans_own_shards(command) {
-            // It will lock these shards, and each of them decides on its own commands.
-            return Ok(());
-        }
         if !spec.flags.contains(flags::WRITE) {
             let consistency = request.caller.consistency;
             let may_be_old = consistency == Some(Consistency::One);
@@ -356,15 +373,12 @@ impl Shard {
 
     /// Whether this shard may write to a group now. The first write of a transaction decides for all of its others.
     pub(crate) fn may_change_group(&mut self, group: u16, level: Level) -> Result<(), Unavailable> {
-        let part = self.transactions.part.map(|(transaction, _)| transaction);
-        if let Some(decided) =
-            part.and_then(|it| self.replication.uncommitted.may_change(it, group))
-        {
+        if let Some(decided) = self.participants().active().and_then(|it| it.decision(group)) {
             return decided;
         }
         let decided = self.may_begin_to_change(group, level);
-        if let (Some(transaction), Err(obstacle)) = (part, decided) {
-            self.replication.uncommitted.reject(transaction, group, obstacle);
+        if let (Some(journal), Err(_)) = (self.participants().active(), decided) {
+            journal.decide(group, decided);
         }
         decided
     }

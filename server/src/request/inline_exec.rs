@@ -6,12 +6,13 @@
 use std::sync::Arc;
 
 use velodrome_data::{self as data, ZeroCopyValue};
-use velodrome_metrics::command_times::{Extent, HEAVY_VALUE_BYTES};
-use velodrome_protocol::command::Spec;
+use velodrome_metrics::command_times::HEAVY_VALUE_BYTES;
+use velodrome_protocol::command::{Spec, flags};
 use velodrome_protocol::resp::{Args, Encoder};
 
-use crate::limits::COMMANDS_PER_ROUND_MAX;
-use crate::request::several_shards::LEFT_OUT;
+use velodrome_transactions::{COMMANDS_PER_ROUND_MAX, Mode};
+
+use crate::request::coordinate::LEFT_OUT;
 use crate::session::output::{reply, reply_with_tail};
 use crate::session::wire::Wire;
 use crate::session::{MultiQueue, Session};
@@ -44,10 +45,7 @@ impl ReplySize {
 impl Shard {
     /// Whether a transaction can run at once, and its reply leave without waiting for replicas or the disk.
     pub(super) fn may_exec_inline(&self, session: &Session, queued: &MultiQueue) -> bool {
-        let is_plain = !(queued.has_error
-            || queued.needs_coordinator
-            || queued.touches_all
-            || queued.has_script);
+        let is_plain = !(queued.has_error || queued.needs_coordinator);
         let is_short = queued.commands.len() <= COMMANDS_PER_ROUND_MAX
             && queued.args.len_bytes() < HEAVY_VALUE_BYTES;
         let is_own = |slot| self.routes.core(slot) == self.id;
@@ -57,7 +55,10 @@ impl Shard {
             && session.tracking.is_none()
             && queued.slots().all(is_own)
             && session.watching.iter().all(|(shard, slot)| *shard == self.id && is_own(*slot))
-            && self.may_run_now(session)
+            && self.is_in_order(session)
+            && self.engine.effects().transactions.locks.is_idle()
+            && !(queued.flags.contains(flags::WRITE) && self.is_tight(0))
+            && !(self.has_awaited_slots && queued.slots().any(|slot| self.is_awaited_slot(slot)))
             // The user's rights may have changed since the commands were queued.
             && (session.is_unrestricted || queued.requests().all(|it| session.may_run(Spec::lookup_valid(it), it)))
     }
@@ -65,6 +66,11 @@ impl Shard {
     /// Runs the client's transaction unless a watched key has changed.
     pub(super) fn exec_inline(&mut self, session: &mut Session, wire: &mut impl Wire) {
         let Some(mut queued) = session.queued.take() else { return };
+        let (position, mode) =
+            (self.mail.order.current(), Mode::of(queued.flags.contains(flags::WRITE)));
+        let locks = &mut self.participants().locks;
+        session.watching.iter().for_each(|(_, slot)| locks.record(*slot, Mode::Shared, position));
+        queued.slots().for_each(|slot| locks.record(slot, mode, position));
         if self.end_own_watch(session) {
             reply(session, wire, |out| out.array(queued.commands.len()));
             let mut size = ReplySize::default();
@@ -76,7 +82,7 @@ impl Shard {
             reply(session, wire, |out| out.null_array());
         }
         queued.clear();
-        self.transactions.spare_queue = Some(queued);
+        self.sessions.spare_queue = Some(queued);
     }
 
     /// Ends the client's WATCH, whose keys are all here. Returns whether none of them has changed.
@@ -104,14 +110,16 @@ impl Shard {
         self.metrics.calls.count(spec);
         let weight = self.metrics.command_times.weight_of(spec, args, 0);
         let timed = self.begin_timing(weight, wire);
-        let (moment, db) = (self.moment_of(&session.caller()), session.db);
+        let (ctx, db) = (self.context_of(&session.caller()), session.db);
         let has_memory = self.may_gather(size.copied_bytes, 0, wire)
-            && moment.result_limit.budget().check(size.values_bytes).is_ok();
-        let mut executor = self.executor(Some(spec));
+            && ctx.result_limit.budget().check(size.values_bytes).is_ok();
+        let mut executor = self.executor(spec, command, db, &ctx);
         let mut run = |out: &mut Encoder<'_>| {
             let start = out.written_len();
-            let ran = executor.run(out, |it, out| data::run(it, command, None, db, &moment, out));
-            let tail = ran.expect("a command on keys is answered by the engine");
+            let tail = executor.run(out, |engine, out| {
+                let ran = data::run(engine, command, None, db, &ctx, out);
+                ran.expect("a command on keys is answered by the engine")
+            });
             size.add(out.written_len() - start, tail.as_ref());
             tail
         };
@@ -133,7 +141,7 @@ impl Shard {
         }
         if let Some(timed) = timed {
             let client = (&*session.profile.peer, &*session.profile.name);
-            self.end_timing(timed, Extent::Partial, args, client, wire);
+            self.end_timing(timed, args, client, wire);
         }
     }
 }

@@ -1,47 +1,37 @@
-//! One request is one story, and this is where it is told.
+//! The path of a request.
 //!
 //! ```text
-//!  client's shard                                shard that has the key
+//!  client's shard                                 shard that owns the key
 //!
-//!  gates ─► run ──────────────── here ─────────► serve ─► data ─► answers ─► client
-//!            │                                     ▲                 │
-//!            └─► send ─── parcel, or link ─────────┘                 └─ held until the log
-//!                                                                       and copies have it
+//!  gates ─► run ─┬───────────── here ───────────► serve ─► engine ─► answers ─► client
+//!                ├─► send ─── batch, or link ──────┘                    │
+//!                └─► coordinate ◄── steps ──► participate               └─ deferred until the log
+//!                                                                          and replicas have it
 //! ```
 //!
-//! | module | what it does |
+//! | module | job |
 //! |---|---|
-//! | `gates` | decides whether a request may run now, and who must hear of it |
+//! | `gates` | decides whether a request may run now |
 //! | `run` | brings a client's request to where it runs |
-//! | `send` | sends it to another shard, of this node or of another |
+//! | `send` | forwards it to another shard, of this node or of another |
 //! | `serve` | runs it where its keys are, whoever has sent it |
-//! | `answers` | sends the answer back, once the log and enough copies have what it did |
-//! | `several_shards`, `rounds`, `multi` | one command, or a transaction, on several shards |
-//! | `inline_exec` | a short transaction whose keys are all on the client's shard |
-//! | `keyspace` | FLUSHALL, KEYS and their like in a cluster, which must reach every primary |
-//! | `many_keys` | how MGET, MSET and DEL are cut into pieces for that |
-//! | `batches` | what such a command does on one shard |
-//! | `scripts`, `calls` | EVAL and its relatives, and what scripts call |
-//! | `sweeps` | commands that look at every item |
-//! | `timing` | how long all of this takes |
+//! | `answers` | sends the reply, once the log and enough replicas have the changes |
+//! | `multi`, `inline_exec` | `MULTI` and `WATCH`; a short `EXEC` on the client's shard |
+//! | `coordinate`, `blocked` | polls transactions; registers and wakes blocked clients |
+//! | `participate`, `operations` | locks, steps and commit; one operation of a step |
+//! | `remote` | steps from a coordinator on another node |
+//! | `timing` | latency statistics and the slow log |
 
 pub(crate) mod answers;
-pub(crate) mod batches;
-mod between;
-mod calls;
+mod blocked;
+mod coordinate;
 pub(crate) mod gates;
 mod inline_exec;
-mod keyspace;
-mod many_keys;
-pub(crate) mod multi;
-pub(crate) mod rounds;
-pub(crate) mod run;
-mod scan;
-mod scripts;
-pub(crate) mod send;
-pub(crate) mod serve;
-pub(crate) mod several_shards;
-mod sort;
-pub(crate) mod sweeps;
-pub(crate) mod timing;
-mod waits;
+mod multi;
+mod operations;
+mod participate;
+pub(crate) mod remote;
+mod run;
+mod send;
+mod serve;
+mod timing;

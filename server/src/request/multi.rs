@@ -1,27 +1,19 @@
 //! MULTI, EXEC, DISCARD, WATCH and UNWATCH.
 //!
-//! Unless it can run at once (`inline_exec.rs`), EXEC becomes one command on several shards that holds all queued and watched slots. Nothing runs
-//! unless every watched key is unchanged on every shard.
+//! Unless it can run at once (`inline_exec.rs`), EXEC becomes a transaction that locks all queued and
+//! watched slots. Nothing runs unless every watched key is unchanged.
 
-use velodrome_access::user::{Denied, User};
-use velodrome_protocol::command::{
-    ClientCommand, Command, CommandError, Hello, Route, Spec, flags,
-};
-use velodrome_protocol::resp::{Args, Encoder};
+use velodrome_protocol::command::{ClientCommand, Command, CommandError, Keys, Route, Spec, flags};
+use velodrome_protocol::resp::{Args, ArgumentBuffer};
+use velodrome_ring::slot;
 
-use crate::limits::{COMMANDS_PER_ROUND_MAX, KEYS_PER_OP_MAX};
-use crate::mail::argument_buffer::ArgumentBuffer;
-use crate::mail::batch::{Caller, Message, Scope};
-use crate::request::rounds::keys_of_rounds;
-use crate::request::several_shards::{SPREAD, concerns_keys, overtakes_nothing};
+use crate::limits::KEYS_PER_OP_MAX;
+use crate::mail::batch::{Message, Scope};
 use crate::session::Session;
 use crate::session::output::reply;
 use crate::session::wire::Wire;
 use crate::shard::Shard;
-use crate::transaction::combine::{Combine, Step, encoded};
-use crate::transaction::evaluation::Wanted;
-use crate::transaction::exec::Exec;
-use crate::transaction::planner::{Planner, Then};
+use crate::transaction::job::{Work, concerns_keys, sorts_by_other_slots};
 
 const NESTED_MULTI: &str = "ERR MULTI calls can not be nested";
 const EXEC_ALONE: &str = "ERR EXEC without MULTI";
@@ -36,9 +28,10 @@ const QUEUE_FULL: CommandError =
     CommandError::Static("ERR the transaction's queue is full; EXEC or DISCARD");
 
 impl Shard {
-    pub(crate) fn run_transaction(
+    pub(crate) fn run_multi_command(
         &mut self,
         session: &mut Session,
+        spec: &'static Spec,
         command: &Command<'_>,
         args: Args<'_>,
         wire: &mut impl Wire,
@@ -50,7 +43,7 @@ impl Shard {
             Command::Discard if !queueing => self.fail(session, DISCARD_ALONE, wire),
             Command::Watch { .. } if queueing => self.fail(session, LATE_WATCH, wire),
             Command::Multi => {
-                session.queued = Some(self.transactions.spare_queue.take().unwrap_or_default());
+                session.queued = Some(self.sessions.spare_queue.take().unwrap_or_default());
                 reply(session, wire, |out| out.ok());
             }
             Command::Exec => self.exec(session, wire),
@@ -59,7 +52,16 @@ impl Shard {
                 self.unwatch(session);
                 reply(session, wire, |out| out.ok());
             }
-            Command::Watch { keys } => self.watch(session, args, keys.len()),
+            Command::Watch { keys } => {
+                session.watching.extend(self.places_of(*keys));
+                session.watching.sort_unstable();
+                session.watching.dedup();
+                self.transact(
+                    session,
+                    Work::Command { spec, args: ArgumentBuffer::of(args) },
+                    wire,
+                );
+            }
             _ => {
                 self.unwatch(session);
                 reply(session, wire, |out| out.ok());
@@ -92,24 +94,19 @@ impl Shard {
         }
         let range = queued.args.push_received(args);
         queued.commands.push(range);
-        match command.map(Command::route) {
-            Some(Route::Key(key)) => queued.touch(velodrome_ring::slot(key)),
-            Some(Route::Keys(keys)) => {
-                keys.iter().for_each(|(key, _)| queued.touch(velodrome_ring::slot(key)));
-                queued.touches_all |= command.is_some_and(|command| self.sorts_by_others(command));
-                queued.needs_coordinator |= keys.len() > KEYS_PER_OP_MAX;
+        match command.map(|command| (command, command.route())) {
+            Some((Command::Eval { .. }, _)) | None => queued.needs_coordinator = true,
+            Some((_, Route::Key(key))) => queued.touch(slot(key)),
+            Some((command, Route::Keys(keys))) => {
+                keys.iter().for_each(|(key, _)| queued.touch(slot(key)));
+                queued.needs_coordinator |=
+                    keys.len() > KEYS_PER_OP_MAX || sorts_by_other_slots(command);
             }
-            Some(Route::Slot(slot)) => {
-                queued.touch(slot);
+            Some((command, route)) => {
                 queued.needs_coordinator = true;
+                queued.spans_nodes |= route == Route::AllShards && concerns_keys(command);
             }
-            Some(Route::AllShards) => {
-                queued.touches_all = true;
-                queued.spans_nodes |= command.is_some_and(concerns_keys);
-            }
-            Some(Route::Connection | Route::Transaction) | None => queued.needs_coordinator = true,
         }
-        queued.has_script |= matches!(command, Some(Command::Eval { .. }));
         queued.flags = queued.flags.and(spec.flags);
         reply(session, wire, |out| out.simple("QUEUED"));
     }
@@ -119,217 +116,39 @@ impl Shard {
         if self.may_exec_inline(session, queued) {
             return self.exec_inline(session, wire);
         }
-        let slots: Vec<u16> = queued.slots().map(|slot| self.routes.core(slot)).collect();
-        let spreads =
-            queued.spans_nodes && self.routes.all_shards().len() > self.routes.local_shards().len();
-        if spreads && session.scope == Scope::Cluster {
-            (session.queued, session.is_delayed) = (None, false);
-            self.unwatch(session);
-            return self.answer_own(session, SPREAD_MULTI);
-        }
-        if !queued.has_error && !self.may_send(session, slots.into_iter()) {
-            if !session.is_delayed {
-                session.queued = None;
-                self.unwatch(session);
-            }
-            return;
-        }
         let Some(queued) = session.queued.take() else { return };
-        if queued.has_error {
+        let has_other_nodes = self.routes.all_shards().len() > self.routes.local_shards().len();
+        let spans_nodes = queued.spans_nodes && has_other_nodes && session.scope == Scope::Cluster;
+        if spans_nodes || queued.has_error {
             self.unwatch(session);
-            return self.fail(session, ABORTED, wire);
+            return self.fail(session, if spans_nodes { SPREAD_MULTI } else { ABORTED }, wire);
         }
-        // If a watched slot has moved, its keys may have changed on the other shard.
-        if session.watching.iter().any(|(core, slot)| self.routes.core(*slot) != *core) {
-            self.unwatch(session);
-            return reply(session, wire, |out| out.null_array());
-        }
-        let id = self.transactions.gathers.next_id(self.id);
-        let mut planner = Planner::new(id);
-        let watcher = (!session.watching.is_empty()).then_some(session.id);
-        session.watching.iter().for_each(|(core, slot)| planner.touch(*core, *slot));
-        queued.slots().for_each(|slot| planner.touch(self.routes.core(slot), slot));
-        if queued.touches_all {
-            (0..self.node_state.shard_count() as u16).for_each(|shard| planner.touch_all(shard));
-        }
-        if queued.has_script {
-            let home = queued.slots().min().map_or(self.id, |slot| self.routes.core(slot));
-            self.hold_node_of(home, &mut planner);
-        }
-        if queued.flags.contains(flags::PUBSUB) {
-            planner.join(self.id);
-        }
-        let (caller, db, routes) = (session.caller(), session.db, self.routes.clone());
-        let user = session.user.clone().filter(|_| !session.is_unrestricted);
-        let mut exec = Exec { queued, next: 0, unanswered: 0, caller, user, db, routes };
-        let then = self.plan_more(&mut exec, &mut planner);
-        let mut work = planner.finish();
-        if self.spans_nodes(&work) {
-            self.transactions.gathers.give_back(id);
-            self.unwatch(session);
-            return self.answer_own(session, SPREAD);
-        }
-        session.watching.clear();
-        (work.then, work.exec, work.watcher) = (then, Some(exec), watcher);
-        self.start(session, id, work);
+        let watched = std::mem::take(&mut session.watching);
+        self.transact(session, Work::Exec { queued, watched }, wire);
     }
 
-    /// Plans the next commands of a transaction: several that need one round, or one that needs
-    /// more.
-    pub(crate) fn plan_more(&mut self, exec: &mut Exec, planner: &mut Planner) -> Option<Then> {
-        // The slots are held on the shards of the original routes.
-        std::mem::swap(&mut self.routes, &mut exec.routes);
-        let then = self.plan_round(exec, planner);
-        std::mem::swap(&mut self.routes, &mut exec.routes);
-        then
-    }
-
-    fn plan_round(&self, exec: &mut Exec, planner: &mut Planner) -> Option<Then> {
-        let Exec { queued, next, caller, user, .. } = exec;
-        let first = *next;
-        while *next - first < COMMANDS_PER_ROUND_MAX
-            && let Some(range) = queued.commands.get(*next)
-        {
-            let args = queued.args.get(*range);
-            let command = match decode_queued(args, user.as_deref(), caller.db) {
-                Ok(command) => command,
-                Err(refused) => {
-                    let error = |out: &mut Encoder<'_>| out.error(&refused.to_string());
-                    planner.step(Step::Known(encoded(caller.proto, error)));
-                    *next += 1;
-                    continue;
-                }
-            };
-            if let Command::Eval { .. } = command {
-                if *next > first {
-                    return None;
-                }
-                *next += 1;
-                let (request, user) = (ArgumentBuffer::of(args), user.clone());
-                return Some(Then::Evaluate(Box::new(Wanted { request, caller: *caller, user })));
-            }
-            let rounds = keys_of_rounds(&command);
-            let is_alone = rounds.is_some_and(|keys| self.only_shard_for(&command, keys).is_none());
-            if is_alone && *next > first {
-                return None;
-            }
-            *next += 1;
-            let then = self.plan_command(caller, &command, args, planner);
-            if is_alone {
-                return then;
-            }
-        }
-        None
-    }
-
-    /// Plans a command of a transaction or a script. Returns what follows its first round.
-    pub(super) fn plan_command(
-        &self,
-        caller: &mut Caller,
-        command: &Command<'_>,
-        args: Args<'_>,
-        planner: &mut Planner,
-    ) -> Option<Then> {
-        let rounds = keys_of_rounds(command);
-        if let Some(keys) = rounds.filter(|keys| self.only_shard_for(command, *keys).is_none()) {
-            return self.plan_first_round(*caller, command, args, keys, planner);
-        }
-        match command.route() {
-            Route::Key(key) => {
-                let slot = velodrome_ring::slot(key);
-                planner.piece(self.routes.core(slot), slot, *caller, args.iter());
-                planner.step_of_last(1, Combine::Same);
-            }
-            Route::Keys(keys) if rounds.is_some() => {
-                let core = self.only_shard_of(keys).expect("it takes one round");
-                keys.iter().for_each(|(key, _)| planner.touch(core, velodrome_ring::slot(key)));
-                planner.piece_on(core, *caller, args.iter());
-                planner.step_of_last(1, Combine::Same);
-            }
-            Route::Keys(keys) => self.plan_keys(*caller, command, keys, planner),
-            Route::Slot(slot) => {
-                planner.piece(self.routes.core(slot), slot, *caller, args.iter());
-                planner.step_of_last(1, Combine::Same);
-            }
-            // A transaction stays on one node.
-            Route::AllShards if command.is_pause() => {
-                self.plan_all_shards(
-                    Caller { scope: Scope::Node, ..*caller },
-                    command,
-                    args,
-                    planner,
-                );
-            }
-            Route::AllShards => self.plan_all_shards(*caller, command, args, planner),
-            // Its number of receivers comes from several shards.
-            _ if matches!(command, Command::Publish { .. }) => {
-                planner.piece_on(self.id, *caller, args.iter());
-                planner.step_of_last(1, Combine::Same);
-            }
-            _ => {
-                if let Command::Select { db } = command {
-                    caller.db = self.ctx.database(*db).unwrap_or(caller.db);
-                }
-                if let Command::Hello(Hello { version: Some(proto), auth: None, .. }) = command {
-                    caller.proto = *proto;
-                }
-                planner.step(Step::Here { args: ArgumentBuffer::of(args) });
-            }
-        }
-        None
-    }
-
-    fn watch(&mut self, session: &mut Session, args: Args<'_>, keys: usize) {
-        let core = |key| self.routes.core(velodrome_ring::slot(key));
-        let cores: Vec<u16> = args.slice(1).iter().map(core).collect();
-        if !self.may_send(session, cores.into_iter()) {
-            return;
-        }
-        let mut planner = Planner::new(self.transactions.gathers.next_id(self.id));
-        for key in args.slice(1).iter() {
-            let slot = velodrome_ring::slot(key);
-            let core = self.routes.core(slot);
-            planner.piece(core, slot, session.caller(), [b"WATCH", key].into_iter());
-            session.watching.push((core, slot));
-        }
-        session.watching.sort_unstable();
-        session.watching.dedup();
-        planner.step_of_last(keys as u32, Combine::Ok);
-        let id = planner.id();
-        let mut work = planner.finish();
-        work.loose = overtakes_nothing(session);
-        work.begins_to_watch = Some(session.id);
-        self.start(session, id, work);
+    /// The shard and the slot of each key.
+    pub(super) fn places_of(&self, keys: Keys<'_>) -> Vec<(u16, u16)> {
+        keys.iter().map(|(key, _)| slot(key)).map(|slot| (self.routes.core(slot), slot)).collect()
     }
 
     /// Removes all keys that a client watches, on every shard.
     pub(crate) fn unwatch(&mut self, session: &mut Session) {
-        let mut cores: Vec<u16> = session.watching.drain(..).map(|(core, _)| core).collect();
-        cores.sort_unstable();
-        cores.dedup();
-        for core in cores {
-            self.send(core, Message::Unwatch { watcher: session.id });
+        self.end_watch(&std::mem::take(&mut session.watching), session.id);
+    }
+
+    /// Removes a client from the shards of its watched keys.
+    pub(super) fn end_watch(&mut self, watched: &[(u16, u16)], watcher: u64) {
+        let mut shards: Vec<u16> = watched.iter().map(|(shard, _)| *shard).collect();
+        shards.sort_unstable();
+        shards.dedup();
+        for shard in shards {
+            // The client's next WATCH may run here before a message would arrive.
+            if shard == self.id {
+                self.engine.effects_mut().watch.forget(watcher);
+            } else if usize::from(shard) < self.mail.outbox.len() {
+                self.send(shard, Message::Unwatch { watcher });
+            }
         }
     }
-}
-
-/// Decodes a queued command, unless its user has lost the right to run it since it was queued.
-fn decode_queued<'a>(
-    args: Args<'a>,
-    user: Option<&User>,
-    db: u8,
-) -> Result<Command<'a>, CommandError> {
-    let spec = Spec::of(args)?;
-    let reason = match user.map(|user| user.check(spec, args, db)) {
-        None | Some(Ok(())) => return spec.decode(args),
-        Some(Err(Denied::Command)) => "execute the command or subcommand",
-        Some(Err(Denied::Key(_))) => "touch the specified keys",
-        Some(Err(Denied::Channel(_))) => "access one of the channels used as arguments",
-        Some(Err(Denied::Database(_))) => "access the database",
-    };
-    let text = format!(
-        "NOPERM ACLs rules changed between the moment the transaction was accumulated and the EXEC call. This \
-         command is no longer allowed for the following reason: no permission to {reason}"
-    );
-    Err(CommandError::Formatted(text.into()))
 }

@@ -13,16 +13,20 @@ use velodrome_ring::replication::Level;
 
 use crate::admin;
 use crate::admin::After;
-use crate::limits::KEYS_PER_OP_MAX;
-use crate::mail::argument_buffer::ArgumentRange;
+use crate::limits::{KEYS_PER_OP_MAX, VALUE_BYTES_PER_OP_MAX};
 use crate::mail::batch::{Caller, Request, Ticket};
+use crate::mail::routes::NO_ADDRESS;
 use crate::pubsub::Publication;
 use crate::request::gates::Verdict;
+use crate::request::operations::keys_of;
 use crate::session::output::{flush_replies, push, reply, reply_with_tail};
 use crate::session::wire::Wire;
 use crate::session::{Postponed, ReplyMode, Session};
 use crate::shard::Shard;
 use crate::shard::input::LocatedKey;
+use crate::transaction::job::{Work, locks_of, mode_of, sorts_by_other_slots};
+use velodrome_protocol::resp::{ArgumentBuffer, ArgumentRange, Proto};
+use velodrome_ring::slot;
 
 impl Shard {
     /// Runs one request. `spec` is its row in the command table, `key` its key if it has one.
@@ -45,6 +49,9 @@ impl Shard {
             Some(spec) if plain => {
                 self.metrics.calls.count(spec);
                 match key {
+                    Some(key) if self.has_awaited_slots && self.is_awaited_slot(key.slot) => {
+                        self.decode_and_run(session, spec, args, None, wire);
+                    }
                     // The shard that has the key decodes the request.
                     Some(LocatedKey { slot, core, local_key: None, .. }) if spec.routes_by_key => {
                         self.send_request(session, *core, *slot, spec, args);
@@ -62,6 +69,9 @@ impl Shard {
             // Nobody serves its keys at the moment, or earlier work must be done first.
             spec.iter().for_each(|spec| self.metrics.calls.uncount(spec));
             return false;
+        }
+        if self.engine.effects().waiters.is_touched() {
+            self.serve_touched_now(wire);
         }
         if session.reply_mode != ReplyMode::On {
             session.reply_mode = session.reply_mode.after_command();
@@ -140,6 +150,11 @@ impl Shard {
         if is_relaxed {
             session.consistency = Some(Consistency::One);
         }
+        // Monitors see these along with their commands, at commit.
+        let is_shown_later = match &command {
+            Ok(Command::Exec) => session.queued.as_ref().is_some_and(|it| !it.has_error),
+            command => matches!(command, Ok(Command::Eval { .. })),
+        };
         match command {
             Ok(command) => self.place(session, spec, &command, args, wire),
             Err(refused) => self.misread(session, &refused, wire),
@@ -154,11 +169,7 @@ impl Shard {
         {
             tracking.caching = false;
         }
-        // Monitors see EXEC after the commands that it runs.
-        if self.sessions.monitor_buffer.is_enabled
-            && !runs_later
-            && !(session.in_multi_shard_command && spec.name == "exec")
-        {
+        if self.sessions.monitor_buffer.is_enabled && !runs_later && !is_shown_later {
             self.show(session, spec, args);
         }
     }
@@ -178,11 +189,11 @@ impl Shard {
             let user = session.user.as_ref().map_or("", |user| &user.name);
             report(spec, user, &session.profile.peer);
         }
-        if let Some(wait_ms) = command.block_ms() {
-            return self.begin_to_wait(session, command, args, wait_ms);
+        if let Command::Eval { keys, .. } = command {
+            return self.place_script(session, spec, *keys, args, wire);
         }
-        if let Command::Eval { .. } = command {
-            return self.place_script(session, spec, command, args, wire);
+        if command.block_ms().is_some() || self.may_unblock(session, spec, command) {
+            return self.transact_command(session, spec, command, args, wire);
         }
         match command.route() {
             Route::Key(bytes) => {
@@ -199,14 +210,14 @@ impl Shard {
                 self.send_request(session, core, slot, spec, args);
             }
             Route::AllShards => {
-                self.scatter_to_all(session, command, args);
+                self.run_on_all_shards(session, spec, command, args, wire);
                 self.forget_upkeep(session, spec);
             }
             Route::Connection => {
                 self.run_here(session, command, wire);
                 self.forget_upkeep(session, spec);
             }
-            Route::Transaction => self.run_transaction(session, command, args, wire),
+            Route::Transaction => self.run_multi_command(session, spec, command, args, wire),
         }
     }
 
@@ -218,6 +229,8 @@ impl Shard {
         }
     }
 
+    /// Runs a command on several keys: as one step if one shard owns them all, otherwise as a
+    /// transaction.
     fn run_on_keys(
         &mut self,
         session: &mut Session,
@@ -227,31 +240,138 @@ impl Shard {
         keys: Keys<'_>,
         wire: &mut impl Wire,
     ) {
-        let few = keys.len() <= KEYS_PER_OP_MAX;
-        let only = self.only_shard_for(command, keys);
-        match only.filter(|core| few && !self.unpacks_much(session.db, command, keys, *core)) {
-            Some(core)
-                if core == self.id
-                    && self.may_run_now(session)
-                    && !self.is_observed(session)
-                    && !(self.records_changes
-                        && keys.iter().any(|(key, _)| {
-                            self.concerns_others(session, spec, velodrome_ring::slot(key), key)
-                        })) =>
-            {
-                let moment = self.moment_of(&session.caller());
-                let (mut executor, db) = (self.executor(Some(spec)), session.db);
-                reply(session, wire, |out| {
-                    executor
-                        .run(out, |engine, out| data::on_keys(engine, command, db, &moment, out));
-                });
-            }
-            Some(core) => {
-                let slot = velodrome_ring::slot(keys.key(0));
-                self.send_request(session, core, slot, spec, args);
-            }
-            None => self.scatter_keys(session, command, args, keys),
+        let is_short = keys.len() <= KEYS_PER_OP_MAX && !sorts_by_other_slots(command);
+        let only = self.only_shard_of(keys).filter(|_| is_short);
+        let Some(core) = only.filter(|core| !self.decompresses_much(session.db, command, *core))
+        else {
+            return self.transact_command(session, spec, command, args, wire);
+        };
+        let concerns_others = |(key, _)| self.concerns_others(session, spec, slot(key), key);
+        let runs_here = core == self.id
+            && self.is_in_order(session)
+            && self.engine.effects().transactions.locks.is_idle()
+            && !self.is_observed(session)
+            && !(self.records_changes && keys.iter().any(concerns_others))
+            && !self.needs_admission(spec, args);
+        if !runs_here {
+            return self.send_request(session, core, slot(keys.key(0)), spec, args);
         }
+        let position = self.mail.order.current();
+        let locks = &mut self.participants().locks;
+        keys.iter().for_each(|(key, _)| locks.record(slot(key), mode_of(spec), position));
+        let (ctx, db) = (self.context_of(&session.caller()), session.db);
+        let mut executor = self.executor(spec, command, db, &ctx);
+        reply_with_tail(session, wire, |out| {
+            executor.run(out, |engine, out| {
+                data::on_keys(engine, command, db, &ctx, out);
+                None
+            })
+        });
+    }
+
+    /// Whether an MGET would decompress so much that it must be spread over turns. One that is
+    /// refused because of its length is not spread.
+    fn decompresses_much(&mut self, db: u8, command: &Command<'_>, core: u16) -> bool {
+        let (items, raw_bytes) = self.engine.compressed();
+        let (Command::MGet { keys }, 1..) = (command, items) else { return false };
+        let (decompressed, all) = if core == self.id {
+            data::value_lengths(&mut self.engine, keys, db, self.ctx.now_ms)
+        } else {
+            // Assumes that the values on other shards are like this shard's.
+            let len = keys.len() * (raw_bytes / items) as usize;
+            (len, len)
+        };
+        decompressed > VALUE_BYTES_PER_OP_MAX && self.ctx.result_limit.budget().check(all).is_ok()
+    }
+
+    /// Whether a command may unblock a client whose own command uses further slots.
+    fn may_unblock(&self, session: &Session, spec: &Spec, command: &Command<'_>) -> bool {
+        self.has_awaited_slots
+            && spec.flags.contains(flags::WRITE)
+            && !matches!(session.proto, Proto::Memcached(_))
+            && keys_of(command).any(|key| self.is_awaited_slot(slot(key)))
+    }
+
+    pub(super) fn is_awaited_slot(&self, slot: u16) -> bool {
+        self.node_state.awaited_slots.contains(slot) && self.routes.is_local(self.routes.core(slot))
+    }
+
+    /// Forwards a script to the shard that has its keys, or runs it as a transaction from here.
+    fn place_script(
+        &mut self,
+        session: &mut Session,
+        spec: &'static Spec,
+        keys: Keys<'_>,
+        args: Args<'_>,
+        wire: &mut impl Wire,
+    ) {
+        let Some(first) = keys.iter().next().map(|(key, _)| slot(key)) else {
+            return self.transact(
+                session,
+                Work::Command { spec, args: ArgumentBuffer::of(args) },
+                wire,
+            );
+        };
+        let home = self.routes.core(first);
+        let is_with_home = |shard| match self.routes.is_local(home) {
+            true => shard == home,
+            false => [home, shard].contains(&NO_ADDRESS) || self.routes.on_same_node(home, shard),
+        };
+        let has_home = keys.iter().all(|(key, _)| is_with_home(self.routes.core(slot(key))));
+        // Other shards know neither what the client may do, nor what it reads, nor its address.
+        let is_plain = session.is_unrestricted
+            && session.tracking.is_none()
+            && !self.sessions.monitor_buffer.is_enabled;
+        if home != self.id && has_home && is_plain {
+            self.send_request(session, home, first, spec, args);
+            // The script may restart at a later position, and must still precede the next request.
+            if session.postponed == Postponed::None {
+                session.postponed = Postponed::Next;
+            }
+        } else if let Some(text) = self.redirection(session, first).filter(|_| has_home) {
+            self.answer_own(session, &text);
+        } else {
+            self.transact(session, Work::Command { spec, args: ArgumentBuffer::of(args) }, wire);
+        }
+    }
+
+    /// Runs a command on keys as a transaction, unless its client must ask another node.
+    fn transact_command(
+        &mut self,
+        session: &mut Session,
+        spec: &'static Spec,
+        command: &Command<'_>,
+        args: Args<'_>,
+        wire: &mut impl Wire,
+    ) {
+        let mut slots = keys_of(command).map(slot);
+        if let Some(first) = slots.next()
+            && let Some(text) = self.redirection(session, first)
+            && slots.all(|slot| self.routes.core(slot) == self.routes.core(first))
+        {
+            return self.answer_own(session, &text);
+        }
+        self.transact(session, Work::Command { spec, args: ArgumentBuffer::of(args) }, wire);
+    }
+
+    fn run_on_all_shards(
+        &mut self,
+        session: &mut Session,
+        spec: &'static Spec,
+        command: &Command<'_>,
+        args: Args<'_>,
+        wire: &mut impl Wire,
+    ) {
+        // Without locks, it could overtake an earlier request that waits for its own.
+        let overtakes = !session.replies.is_empty() && locks_of(spec, command).is_empty();
+        session.postponed = if overtakes { Postponed::This } else { Postponed::None };
+        if overtakes {
+            return;
+        }
+        if let Command::Info { sections } = command {
+            admin::observe_info(session, *sections);
+        }
+        self.transact(session, Work::Command { spec, args: ArgumentBuffer::of(args) }, wire);
     }
 
     /// Runs a command about the connection or the node.
@@ -399,7 +519,7 @@ impl Shard {
 
     /// The time and the settings for a caller's command.
     #[inline]
-    pub(crate) fn moment_of(&self, caller: &Caller) -> ExecContext {
+    pub(crate) fn context_of(&self, caller: &Caller) -> ExecContext {
         ExecContext { no_touch: caller.no_touch, ..self.ctx }
     }
 
@@ -414,7 +534,9 @@ impl Shard {
         located: &LocatedKey<'_>,
         wire: &mut impl Wire,
     ) {
-        let Some(key) = located.local_key.as_ref().filter(|_| self.may_run_now(session)) else {
+        let Some(key) =
+            located.local_key.as_ref().filter(|key| self.may_run_now(session, key.slot, spec))
+        else {
             return self.send_request(session, located.core, located.slot, spec, args);
         };
         // The key was hashed before a SELECT in the same batch ran.
@@ -457,7 +579,7 @@ impl Shard {
     }
 
     /// A request of an own client that this shard runs as if another one had sent it.
-    pub(super) fn own_request(&mut self, session: &mut Session, slot: u16) -> Request {
+    fn own_request(&mut self, session: &mut Session, slot: u16) -> Request {
         let place = session.replies.reserve(session.reply_mode != ReplyMode::On, self.id, false);
         let (ticket, caller) =
             (Ticket::Reply { conn: session.conn, reply_index: place }, session.caller());
@@ -474,10 +596,10 @@ impl Shard {
         key: &Key<'_>,
         wire: &mut impl Wire,
     ) {
-        let moment = self.moment_of(&session.caller());
-        let mut executor = self.executor(Some(spec));
+        let ctx = self.context_of(&session.caller());
+        let mut executor = self.executor(spec, command, key.db, &ctx);
         reply_with_tail(session, wire, |out| {
-            executor.run(out, |engine, out| data::on_key(engine, command, key, &moment, out))
+            executor.run(out, |engine, out| data::on_key(engine, command, key, &ctx, out))
         });
     }
 }

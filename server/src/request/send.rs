@@ -6,13 +6,13 @@ use velodrome_protocol::command::{Keys, Spec, flags};
 use velodrome_protocol::resp::Args;
 
 use crate::admin;
-use crate::mail::argument_buffer::ArgumentRange;
 use crate::mail::batch::{ForwardedRequest, Scope, Ticket};
 use crate::mail::routes::NO_ADDRESS;
 use crate::session::{Postponed, ReplyMode, Session};
 use crate::shard::Shard;
-use crate::shard::forwarding::UNSERVED;
 use crate::shard::maintenance::value_len_of;
+use crate::transaction::coordinator::UNSERVED;
+use velodrome_protocol::resp::ArgumentRange;
 
 impl Shard {
     /// The shard that has all these keys, if there is one.
@@ -41,10 +41,18 @@ impl Shard {
         let place = session.replies.reserve(session.reply_mode != ReplyMode::On, core, false);
         let heavy = args.len() > 2 && value_len_of(args) >= HEAVY_VALUE_BYTES;
         let attached = if heavy { self.attach(core, args) } else { None };
+        let offset = self.mail.order.next_offset();
+        session.last_send = self.mail.order.outgoing();
         let parcel = &mut self.mail.outbox[usize::from(core)];
         let args = attached.unwrap_or_else(|| parcel.args.push_received(args));
-        let request =
-            ForwardedRequest { spec: Some(spec), reply_index: place, args, slot, is_large: heavy };
+        let request = ForwardedRequest {
+            spec: Some(spec),
+            reply_index: place,
+            args,
+            slot,
+            offset,
+            is_large: heavy,
+        };
         parcel.push_request(session.conn, session.caller(), request);
         self.mail.outstanding += 1;
         self.metrics.runs_elsewhere = true;
@@ -72,13 +80,10 @@ impl Shard {
             session.consistency = level;
             return;
         }
-        if session.scope != Scope::Cluster
-            && to != NO_ADDRESS
-            && let Some(text) = admin::moved(self, session, slot)
-        {
+        if let Some(text) = self.redirection(session, slot) {
             return self.answer_own(session, &text);
         }
-        if !self.may_send(session, [to].into_iter()) {
+        if !self.may_send(session, to) {
             return;
         }
         if let Some(refusal) = self.refusal_by_release(to, args) {
@@ -94,9 +99,23 @@ impl Shard {
         if heavy {
             session.postponed = Postponed::Next;
         }
-        let request =
-            ForwardedRequest { spec: Some(spec), reply_index: place, args, slot, is_large: heavy };
+        let request = ForwardedRequest {
+            spec: Some(spec),
+            reply_index: place,
+            args,
+            slot,
+            offset: 0,
+            is_large: heavy,
+        };
         parcel.push_request(session.conn, session.caller(), request);
+    }
+
+    /// The MOVED error for a cluster client, if another node serves the slot.
+    pub(super) fn redirection(&self, session: &Session, slot: u16) -> Option<String> {
+        let to = self.routes.core(slot);
+        let is_elsewhere =
+            session.scope != Scope::Cluster && to != NO_ADDRESS && !self.routes.is_local(to);
+        is_elsewhere.then(|| admin::moved(self, session, slot)).flatten()
     }
 
     /// Whether this node's copies answer reads that may be old.
@@ -109,14 +128,10 @@ impl Shard {
         session.consistency.unwrap_or(self.config.consistency) == Consistency::One
     }
 
-    /// Whether all these shards can be reached. If not, the request waits for a while, and is then
-    /// refused.
-    pub(crate) fn may_send(
-        &mut self,
-        session: &mut Session,
-        mut shards: impl Iterator<Item = u16>,
-    ) -> bool {
-        if shards.all(|shard| self.routes.is_local(shard) || self.reaches(shard)) {
+    /// Whether a shard of another node can be reached. If not, the request waits for a while, and
+    /// is then refused.
+    fn may_send(&mut self, session: &mut Session, to: u16) -> bool {
+        if self.reaches(to) {
             session.waits_until_ms = None;
             return true;
         }

@@ -1,71 +1,94 @@
 //! Requests on the shard that has their keys, whoever has sent them.
 
-use velodrome_data::{self as data, ZeroCopyValue};
+use velodrome_data::{self as data, ExecContext, ZeroCopyValue};
 use velodrome_engine::Key;
 use velodrome_metrics::calls::Calls;
 use velodrome_protocol::command::{Command, Route, Spec, flags};
-use velodrome_protocol::resp::{Args, Encoder};
+use velodrome_protocol::resp::{Args, ArgumentBuffer, Encoder};
 
 use crate::cluster::replication::Unavailable;
 use crate::limits::CHUNK_BYTES;
-use crate::mail::argument_buffer::ArgumentBuffer;
-use crate::mail::batch::{Caller, Request, SlotSet, Ticket};
-use crate::request::batches::CROWDED;
-use crate::request::gates::slots_of;
+use crate::mail::batch::Request;
+use crate::request::operations::keys_of;
+use crate::request::remote::CROWDED;
+use crate::session::wire::Wire;
 use crate::shard::budget::TurnBudget;
 use crate::shard::{Engine, Shard};
-use crate::tracking::Reader;
-use crate::transaction::holds::{WaitersFull, Who};
-use crate::transaction::work::Work;
+use crate::transaction::job::{Job, Work, locks_of, mode_of};
+use crate::transaction::participant::LockWaiter;
+use crate::transaction::table::Recipient;
 
 /// The reply to a part of a transaction whose keys have just moved.
-pub(crate) const MOVES: &str =
+pub(super) const MOVES: &str =
     "TRYAGAIN The keys of the transaction are moving to another node; try again";
 
 const LINK_FLOODED: &str =
     "TRYAGAIN Too many large replies are in transit to another node; pipeline fewer of them";
 
-const UNKNOWN: &str = "ERR this command involves a node whose older release lacks it: finish \
+pub(super) const UNKNOWN: &str = "ERR this command involves a node whose older release lacks it: finish \
                        the rolling upgrade first";
 
-const WATCHED_MUCH: &str = "ERR too many watched keys for client-memory-max; EXEC or UNWATCH";
-
-/// What it takes to run a command on data.
+/// What it takes to run a command that is not part of a transaction.
 pub(super) struct Executor<'s> {
     engine: &'s mut Engine,
-    flow: &'s mut TurnBudget,
+    budget: &'s mut TurnBudget,
     calls: &'s mut Calls,
-    /// The command under which an error is counted.
-    counted: Option<&'static Spec>,
+    spec: &'static Spec,
+    command: &'s Command<'s>,
+    db: u8,
+    ctx: &'s ExecContext,
 }
 
 impl Executor<'_> {
-    /// Runs a command, and counts how much it has produced and whether it has failed.
+    /// Runs the command, and counts how much it has produced and whether it has failed.
     #[inline(always)]
-    pub(super) fn run<R>(
+    pub(super) fn run(
         &mut self,
         out: &mut Encoder<'_>,
-        command: impl FnOnce(&mut Engine, &mut Encoder<'_>) -> R,
-    ) -> R {
+        command: impl FnOnce(&mut Engine, &mut Encoder<'_>) -> Option<ZeroCopyValue>,
+    ) -> Option<ZeroCopyValue> {
         let start = out.written_len();
-        let ran = command(self.engine, out);
-        self.flow.add_output(out.written_len() - start);
-        self.flow.record_codec_time(self.engine.codec_ns());
-        if let Some(spec) = self.counted {
-            self.calls.record_reply(spec, out.written_from(start));
+        let mut value = command(self.engine, out);
+        if out.written_from(start).starts_with(b"-") {
+            value = self.failed(start, out);
         }
-        ran
+        self.budget.add_output(out.written_len() - start);
+        self.budget.record_codec_time(self.engine.codec_ns());
+        value
+    }
+
+    /// As in Redis, a command without the flag `denyoom` is never refused for lack of memory, so
+    /// that a full node can be drained.
+    #[cold]
+    fn failed(&mut self, start: usize, out: &mut Encoder<'_>) -> Option<ZeroCopyValue> {
+        let Self { spec, command, db, ctx, .. } = *self;
+        let mut value = None;
+        if out.written_from(start).starts_with(b"-OOM") && !spec.flags.contains(flags::DENYOOM) {
+            out.bytes().truncate(start);
+            let run = |engine: &mut Engine| data::run(engine, command, None, db, ctx, out);
+            value = self.engine.without_memory_limit(run).flatten();
+        }
+        self.calls.record_reply(spec, out.written_from(start));
+        value
     }
 }
 
 impl Shard {
     #[inline(always)]
-    pub(super) fn executor(&mut self, counted: Option<&'static Spec>) -> Executor<'_> {
-        let Self { engine, budget: flow, metrics, .. } = self;
-        Executor { engine, flow, calls: &mut metrics.calls, counted }
+    pub(super) fn executor<'s>(
+        &'s mut self,
+        spec: &'static Spec,
+        command: &'s Command<'s>,
+        db: u8,
+        ctx: &'s ExecContext,
+    ) -> Executor<'s> {
+        let Self { engine, budget, metrics, .. } = self;
+        Executor { engine, budget, calls: &mut metrics.calls, spec, command, db, ctx }
     }
 
-    /// Runs a request, or lets it wait for its slots. Either way the answer goes to `from`.
+    /// Runs a forwarded request at the current position, or lets it wait for its locks. Either way
+    /// the reply goes to `from`.
+    #[inline]
     pub(crate) fn run_request(
         &mut self,
         from: u16,
@@ -73,30 +96,67 @@ impl Shard {
         (spec, command): (&'static Spec, &Command<'_>),
         args: Args<'_>,
         key: Option<&Key<'_>>,
+        wire: &mut impl Wire,
     ) {
-        let holds = &self.transactions.holds;
-        if !holds.idle()
-            && let Some(slots) = slots_of(command, request.slot)
-            && !holds.admits(Who::Command, &slots)
-            && !holds.admits_beside(&slots, Work::filter, |filter| filter.allows(spec, command))
-        {
-            return self.request_waits(from, request, spec, args, slots);
+        let position = self.mail.order.current();
+        let locks = &mut self.participants().locks;
+        if key.is_some() && spec.routes_by_key && locks.is_idle() {
+            locks.record(request.slot, mode_of(spec), position);
+        } else if !self.admit_request(from, request, (spec, command), args, wire) {
+            return;
         }
         self.run_admitted(from, request, (spec, command), args, key);
+        if self.engine.effects().waiters.is_touched() {
+            self.serve_touched(Some(position), wire);
+        }
     }
 
-    fn request_waits(
+    /// Returns true if a request may run now. Otherwise it waits for its locks, has become a
+    /// transaction, or has been refused.
+    #[inline(never)]
+    fn admit_request(
         &mut self,
         from: u16,
         request: &Request,
-        spec: &Spec,
+        (spec, command): (&'static Spec, &Command<'_>),
         args: Args<'_>,
-        slots: SlotSet,
-    ) {
-        let work = Work::Request { from, request: *request, args: ArgumentBuffer::of(args) };
-        if self.transactions.holds.wait(Who::Command, slots, work) == Err(WaitersFull) {
-            self.answer_error(from, request, spec, CROWDED);
+        wire: &mut impl Wire,
+    ) -> bool {
+        let position = self.mail.order.current();
+        let is_multi_key =
+            matches!(command.route(), Route::Keys(_)) && command.block_ms().is_none();
+        if matches!(command, Command::Eval { .. })
+            || is_multi_key && self.needs_admission(spec, args)
+        {
+            if keys_of(command).next().is_some() && !self.serves(request.slot) {
+                self.detour(from, request, spec, args);
+                return false;
+            }
+            let work = Work::Command { spec, args: ArgumentBuffer::of(args) };
+            let job = Job { work, caller: request.caller, client_shard: from, user: None };
+            self.transact_for(
+                Recipient::Shard { from, request: *request },
+                job,
+                Some(position),
+                wire,
+            );
+            return false;
         }
+        let (wanted, participants) = (locks_of(spec, command), self.participants());
+        if participants.locks.admits(&wanted, |filter| filter.allows(spec, command)) {
+            participants.locks.record_set(&wanted, position);
+            return true;
+        }
+        if participants.is_crowded() {
+            self.answer_error(from, request, spec, CROWDED);
+            return false;
+        }
+        let waiter =
+            LockWaiter::Request { from, request: *request, args: ArgumentBuffer::of(args) };
+        let granted = participants.locks.acquire(position, wanted, waiter);
+        assert!(granted.is_none(), "a request at the newest position waits for all that conflict");
+        self.metrics.runs_elsewhere = true;
+        false
     }
 
     /// Answers another shard's request with an error.
@@ -121,28 +181,12 @@ impl Shard {
         args: Args<'_>,
         key: Option<&Key<'_>>,
     ) {
-        let caller = request.caller;
         match self.may_run(request, (spec, command)) {
             Ok(()) => {}
-            Err(Unavailable::Retry)
-                if matches!(request.ticket, Ticket::Reply { .. })
-                    || matches!(command, Command::Scan(_)) =>
-            {
-                return self.detour(from, request, spec, args);
-            }
-            Err(Unavailable::Retry) => return self.answer_error(from, request, spec, MOVES),
+            Err(Unavailable::Retry) => return self.detour(from, request, spec, args),
             Err(Unavailable::Error(text)) => return self.answer_error(from, request, spec, text),
         }
-        if let Command::Eval { .. } = command {
-            self.evaluate(from, request, (spec, command), args);
-            return;
-        }
-        if let Command::Watch { keys } = command {
-            let all = keys.iter().all(|(key, _)| self.begin_to_watch(&caller, request.slot, key));
-            return self.answer(from, request.ticket, caller.proto, |out| {
-                if all { out.ok() } else { out.error(WATCHED_MUCH) }
-            });
-        }
+        let caller = request.caller;
         if self.config.keyspace_events.is_enabled() || caller.tracks || caller.no_loop {
             return self.run_observed(from, request, (spec, command), key);
         }
@@ -158,18 +202,7 @@ impl Shard {
         (spec, command): (&'static Spec, &Command<'_>),
         key: Option<&Key<'_>>,
     ) {
-        let Caller { client, tracks, no_loop, .. } = request.caller;
-        let reader = Reader { shard: from, client };
-        if tracks && spec.flags.contains(flags::READONLY) {
-            match command.route() {
-                Route::Key(key) => self.remember_reader(reader, [key].into_iter()),
-                Route::Keys(keys) => self.remember_reader(reader, keys.iter().map(|(key, _)| key)),
-                _ => {}
-            }
-        }
-        let effects = self.engine.effects_mut();
-        effects.events.begin(spec, Some(command));
-        effects.readers.set_writer(no_loop.then_some(reader));
+        self.observe(from, &request.caller, spec, Some(command), keys_of(command));
         self.run_now(from, request, (spec, command), key);
         self.engine.effects_mut().readers.set_writer(None);
     }
@@ -182,23 +215,43 @@ impl Shard {
         (spec, command): (&'static Spec, &Command<'_>),
         key: Option<&Key<'_>>,
     ) {
-        let caller = request.caller;
-        let moment = self.moment_of(&caller);
-        let parcel = &mut self.mail.outbox[usize::from(from)];
-        let start = parcel.reply_bytes.len();
-        let mut out = Encoder::new(&mut parcel.reply_bytes, caller.proto);
-        // Errors of a part are counted once, with the whole reply.
-        let counted = matches!(request.ticket, Ticket::Reply { .. }).then_some(spec);
-        let (engine, flow, calls) = (&mut self.engine, &mut self.budget, &mut self.metrics.calls);
-        let ran = Executor { engine, flow, calls, counted }
-            .run(&mut out, |engine, out| data::run(engine, command, key, caller.db, &moment, out));
-        let Some(tail) = ran else { return self.run_on_shard(from, request, command) };
+        let (ctx, db) = (&self.context_of(&request.caller), request.caller.db);
+        let replies = &mut self.mail.outbox[usize::from(from)].reply_bytes;
+        let start = replies.len();
+        let mut out = Encoder::new(replies, request.caller.proto);
+        let (engine, budget, calls) = (&mut self.engine, &mut self.budget, &mut self.metrics.calls);
+        let mut is_data_command = true;
+        let tail = Executor { engine, budget, calls, spec, command, db, ctx }.run(
+            &mut out,
+            |engine, out| {
+                let ran = data::run(engine, command, key, db, ctx, out);
+                is_data_command = ran.is_some();
+                ran.flatten()
+            },
+        );
+        if !is_data_command {
+            return self.scan_slot(from, request, command);
+        }
         if (tail.is_some() || out.written_len() - start >= CHUNK_BYTES)
             && !self.routes.is_local(from)
         {
             return self.finish_long_remote(from, request, (spec, command), start, tail);
         }
-        self.finish(from, request, Some(command), start, tail);
+        self.finish(from, request, command, start, tail);
+    }
+
+    /// SCAN with a slot, the only forwarded request that needs the shard's routes.
+    #[cold]
+    fn scan_slot(&mut self, from: u16, request: &Request, command: &Command<'_>) {
+        let Command::Scan(scan) = command else { return self.answer_unknown(from, request) };
+        let (mut page, caller) = (Vec::new(), &request.caller);
+        self.scan(
+            caller,
+            scan,
+            &self.context_of(caller),
+            &mut Encoder::new(&mut page, caller.proto),
+        );
+        self.answer(from, request.ticket, caller.proto, |out| out.encoded(&page));
     }
 
     /// Ends a request of another node whose answer is long. All of it is copied into the link, so a read is refused
@@ -213,23 +266,10 @@ impl Shard {
         tail: Option<ZeroCopyValue>,
     ) {
         self.budget.add_output(tail.as_ref().map_or(0, |tail| tail.value.len()));
-        // The parts of a transaction have their own limit, and one ticket may stand for several of them.
-        let is_whole = matches!(request.ticket, Ticket::Reply { .. });
-        if is_whole && self.is_flood(self.links.lanes_bytes) && spec.flags.contains(flags::READONLY)
-        {
+        if self.is_flood(self.links.lanes_bytes) && spec.flags.contains(flags::READONLY) {
             self.mail.outbox[usize::from(from)].reply_bytes.truncate(start);
             return self.answer_error(from, request, spec, LINK_FLOODED);
         }
-        self.finish(from, request, Some(command), start, tail);
-    }
-
-    /// Starts to watch a key for a client; false if that is impossible.
-    fn begin_to_watch(&mut self, caller: &Caller, slot: u16, bytes: &[u8]) -> bool {
-        let key = self.engine.hasher().key(caller.db, slot, bytes);
-        let item = self.engine.peek(&key, self.ctx.now_ms);
-        let found = item.map(|item| item.expires_at_ms);
-        let bytes_max = self.table_bytes_max();
-        let watch = &mut self.engine.effects_mut().watch;
-        watch.watch(caller.client, (caller.db, slot, bytes), found, bytes_max)
+        self.finish(from, request, command, start, tail);
     }
 }

@@ -2,26 +2,23 @@
 
 use std::sync::atomic::Ordering;
 
-use velodrome_metrics::command_times::{Extent, TimingSample};
+use velodrome_metrics::command_times::TimingSample;
 use velodrome_metrics::latency_events::Spike;
 use velodrome_metrics::slow_log::SlowCommand;
 use velodrome_protocol::command::{Spec, flags};
 use velodrome_protocol::resp::Args;
 use velodrome_ring::group_of;
 
-use crate::mail::argument_buffer::ArgumentBuffer;
+use crate::mail::batch::{Message, NO_SLOT, Request, Ticket};
+use crate::mail::step::Op;
 use crate::session::wire::Wire;
-use crate::session::{MultiShardTiming, Session};
 use crate::shard::Shard;
 use crate::shard::maintenance::value_len_of;
+use velodrome_net::ConnId;
+use velodrome_protocol::resp::ArgumentBuffer;
 
 /// About what a request takes beside its command: its bytes come and go.
 const REQUEST_NS: u64 = 1000;
-
-/// Whether this is EVAL or one of its relatives.
-fn runs_script(spec: &Spec) -> bool {
-    spec.flags.contains(flags::NO_MANDATORY_KEYS)
-}
 
 impl Shard {
     /// Starts to time a command unless its weight is 0.
@@ -30,72 +27,109 @@ impl Shard {
         (weight > 0).then(|| TimingSample { began_ns: wire.now_ns(), weight })
     }
 
-    /// Ends the timing of a command.
+    /// Ends the timing of a command of this shard's client.
     pub(crate) fn end_timing(
         &mut self,
         timed: TimingSample,
-        extent: Extent,
         args: Args<'_>,
         client: (&str, &str),
         wire: &impl Wire,
     ) {
+        if let Some((spec, took_ns)) = self.record_time(timed, args, wire) {
+            self.enter_if_slow(spec, took_ns, args, client);
+        }
+    }
+
+    /// Records how long a command has taken, unless it goes on elsewhere and is timed there.
+    fn record_time(
+        &mut self,
+        timed: TimingSample,
+        args: Args<'_>,
+        wire: &impl Wire,
+    ) -> Option<(&'static Spec, u64)> {
         let now_ns = wire.now_ns();
         self.budget.check_time(now_ns);
-        let Ok(spec) = Spec::of(args) else { return };
+        let spec = Spec::of(args).ok().filter(|_| !self.metrics.runs_elsewhere)?;
         let took_ns = now_ns.saturating_sub(timed.began_ns);
         let times = &mut self.metrics.command_times;
         let queued_ns = timed.began_ns.saturating_sub(times.since_ns);
-        if extent == Extent::Whole {
-            times.add(spec, queued_ns, took_ns, timed.weight);
-        }
-        if extent != Extent::Nothing
-            && let Some(client) = times.cost_client.filter(|_| spec.full_name != "client|cost")
-        {
+        times.add(spec, queued_ns, took_ns, timed.weight);
+        if let Some(client) = times.cost_client.filter(|_| spec.full_name != "client|cost") {
             self.metrics.costs.add(client, queued_ns, took_ns);
         }
-        if extent != Extent::Nothing
-            && self.replication.is_enabled()
+        if self.replication.is_enabled()
             && let Some((key, _)) = spec.keys_in(args).next()
         {
-            let group = group_of(velodrome_ring::slot(key));
-            let ns = (took_ns + REQUEST_NS) * u64::from(timed.weight);
-            self.node_state.group_ns[usize::from(group)].fetch_add(ns, Ordering::Relaxed);
+            self.add_group_time(
+                velodrome_ring::slot(key),
+                (took_ns + REQUEST_NS) * u64::from(timed.weight),
+            );
         }
-        self.enter_if_slow(spec, took_ns, args, client);
+        Some((spec, took_ns))
     }
 
-    /// Remembers a command that has begun to run on several shards.
-    pub(crate) fn begin_gathering(
-        &self,
-        session: &mut Session,
-        timed: TimingSample,
+    fn add_group_time(&self, slot: u16, ns: u64) {
+        self.node_state.group_ns[usize::from(group_of(slot))].fetch_add(ns, Ordering::Relaxed);
+    }
+
+    /// Ends the timing of a transaction's operation. `is_separate` unless it runs within the timing
+    /// of its client's command.
+    pub(super) fn op_took(
+        &mut self,
+        began_ns: u64,
+        op: &Op,
+        is_separate: bool,
+        wire: &impl Wire,
+    ) -> u64 {
+        let now_ns = wire.now_ns();
+        self.budget.check_time(now_ns);
+        let took_ns = now_ns.saturating_sub(began_ns);
+        let is_counted = is_separate && op.spec.is_some_and(|spec| spec.full_name != "client|cost");
+        if let Some(client) = op.request.caller.cost_client().filter(|_| is_counted) {
+            self.metrics.costs.add(client, 0, took_ns);
+        }
+        if is_counted && self.replication.is_enabled() && op.request.slot != NO_SLOT {
+            self.add_group_time(op.request.slot, took_ns + REQUEST_NS);
+        }
+        took_ns
+    }
+
+    /// Whether a command that has taken this long belongs into the slow log or among the spikes.
+    pub(super) fn is_slow(&self, took_ns: u64) -> bool {
+        let (slow_us, spike_ms) =
+            (self.config.slowlog_slower_than_us, self.config.latency_threshold_ms);
+        u64::try_from(slow_us).is_ok_and(|slow_us| took_ns / 1000 >= slow_us)
+            || spike_ms > 0 && took_ns / 1_000_000 >= spike_ms
+    }
+
+    /// Has a slow forwarded request logged by the shard that knows its client.
+    pub(super) fn report_if_slow(
+        &mut self,
+        from: u16,
+        request: &Request,
+        took_ns: u64,
         args: Args<'_>,
     ) {
-        // The time for which a command waits says nothing.
-        let waits = |spec: &&Spec| spec.name == "wait" || spec.flags.contains(flags::BLOCKING);
-        let Some(spec) = session.last_command.filter(|spec| !waits(spec)) else { return };
-        // What works on keys is timed where these are, but a script is more than the commands that it calls.
-        let has_keys = spec.keys_in(args).next().is_some() && !runs_script(spec);
-        let is_timed = has_keys || spec.name == "exec";
-        let args = if is_timed { ArgumentBuffer::default() } else { ArgumentBuffer::of(args) };
-        let queued_ns = timed.began_ns.saturating_sub(self.metrics.command_times.since_ns);
-        session.profile.multi_shard_timing = Some(MultiShardTiming { timed, queued_ns, args });
+        match request.ticket {
+            _ if !self.is_slow(took_ns) => {}
+            Ticket::Reply { conn, .. } if self.routes.is_local(from) => {
+                self.send(from, Message::Slow { conn, took_ns, args: ArgumentBuffer::of(args) });
+            }
+            _ => self.enter_slow_request(None, took_ns, args),
+        }
     }
 
-    /// Ends the timing of such a command. It took as long as its client waited, because it runs beside others,
-    /// a few steps a turn.
-    pub(crate) fn end_gathering(&mut self, session: &mut Session, wire: &impl Wire) {
-        let Some(MultiShardTiming { timed, queued_ns, args }) =
-            session.profile.multi_shard_timing.take()
-        else {
-            return;
-        };
-        let Some(spec) = session.last_command else { return };
-        let took_ns = wire.now_ns().saturating_sub(timed.began_ns);
-        self.metrics.command_times.add(spec, queued_ns, took_ns, timed.weight);
-        if !args.all().is_empty() {
-            let client = (&*session.profile.peer, &*session.profile.name);
-            self.enter_if_slow(spec, took_ns, args.all(), client);
+    /// Logs a forwarded request of the client on `conn`.
+    pub(crate) fn enter_slow_request(
+        &mut self,
+        conn: Option<ConnId>,
+        took_ns: u64,
+        args: Args<'_>,
+    ) {
+        let profile = conn.and_then(|conn| self.session(conn)).map(|session| &session.profile);
+        let (peer, name) = profile.map(|it| (it.peer.clone(), it.name.clone())).unwrap_or_default();
+        if let Ok(spec) = Spec::of(args) {
+            self.enter_if_slow(spec, took_ns, args, (&peer, &name));
         }
     }
 
@@ -131,20 +165,23 @@ impl Shard {
         Some(buffer)
     }
 
-    /// Times what `run` does for a client of another shard.
-    pub(crate) fn run_timed(
+    /// Times what `run` does for a forwarded request.
+    #[inline]
+    pub(crate) fn run_timed<W: Wire>(
         &mut self,
+        from: u16,
+        request: &Request,
         spec: &Spec,
         args: Args<'_>,
-        extent: Extent,
-        wire: &impl Wire,
-        run: impl FnOnce(&mut Self),
+        wire: &mut W,
+        run: impl FnOnce(&mut Self, &mut W),
     ) {
         let weight = self.metrics.command_times.weight_of(spec, args, value_len_of(args));
         let timed = self.begin_timing(weight, wire);
-        run(self);
-        if let Some(timed) = timed {
-            self.end_timing(timed, extent, args, ("", ""), wire);
+        self.metrics.runs_elsewhere = false;
+        run(self, wire);
+        if let Some((_, took_ns)) = timed.and_then(|timed| self.record_time(timed, args, wire)) {
+            self.report_if_slow(from, request, took_ns, args);
         }
     }
 

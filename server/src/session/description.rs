@@ -94,7 +94,7 @@ fn flags(session: &Session) -> String {
         ('O', session.is_monitor),
         ('P', session.topics.is_some()),
         ('x', session.queued.is_some()),
-        ('b', session.is_delayed || session.blocked.is_some()),
+        ('b', session.is_delayed || session.is_blocking),
         ('c', session.closing),
         ('U', session.profile.local.starts_with('/')),
         ('e', session.profile.no_evict),

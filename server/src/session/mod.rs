@@ -3,7 +3,6 @@
 //! The driver owns the socket and its buffers. A session stores the protocol state: the user, the
 //! selected database, the MULTI queue and the outstanding replies.
 
-pub(crate) mod blocked;
 pub(crate) mod description;
 pub(crate) mod output;
 pub(crate) mod parser;
@@ -17,7 +16,6 @@ use velodrome_access::RateLimit;
 use velodrome_access::user::User;
 use velodrome_config::Consistency;
 use velodrome_metrics::activity::Activity;
-use velodrome_metrics::command_times::TimingSample;
 use velodrome_metrics::waits::Backlog;
 use velodrome_net::ConnId;
 use velodrome_protocol::command::{Flags, Spec};
@@ -25,14 +23,13 @@ use velodrome_protocol::memcached::Framing;
 use velodrome_protocol::resp::{Args, Proto};
 
 use crate::limits::{REPLIES_WAITING_MAX, STUCK_MS_MIN};
-use crate::mail::argument_buffer::{ArgumentBuffer, ArgumentRange};
-use crate::mail::batch::{Caller, Scope};
+use crate::mail::batch::{Caller, Scope, TransactionId};
 use crate::pubsub::Topics;
-use crate::session::blocked::Blocked;
 use crate::session::parser::Parser;
 use crate::session::received::Received;
 use crate::session::replies::ReplyQueue;
 use crate::tracking::Tracking;
+use velodrome_protocol::resp::{ArgumentBuffer, ArgumentRange};
 
 /// CLIENT REPLY: which replies the client wants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,8 +61,8 @@ pub(crate) enum Postponed {
     None,
     /// The current one, which has not run.
     This,
-    /// The next one: it could overtake the current one, which is large and in transit to another
-    /// node.
+    /// The next one: it could overtake the current one, which is a forwarded script, or large and
+    /// in transit to another node.
     Next,
 }
 
@@ -76,14 +73,10 @@ pub(crate) struct MultiQueue {
     pub(crate) commands: Vec<ArgumentRange>,
     /// The slots that they touch, in their order. A slot may occur several times.
     slots: Vec<u16>,
-    /// Some command is about the connection or the node, or is too long for one step.
+    /// Some command is a script, names no key, or is too long for one step.
     pub(crate) needs_coordinator: bool,
-    /// Some command touches all slots.
-    pub(crate) touches_all: bool,
     /// Some command touches the keys of all nodes.
     pub(crate) spans_nodes: bool,
-    /// Some command is a script.
-    pub(crate) has_script: bool,
     /// The combined flags of all commands.
     pub(crate) flags: Flags,
     /// A command was rejected while queueing, so EXEC will abort.
@@ -104,7 +97,7 @@ impl MultiQueue {
     }
 
     /// The arguments of each command queued by MULTI.
-    pub(crate) fn requests(&self) -> impl Iterator<Item = Args<'_>> {
+    pub(crate) fn requests(&self) -> impl ExactSizeIterator<Item = Args<'_>> {
         self.commands.iter().map(|range| self.args.get(*range))
     }
 
@@ -151,19 +144,8 @@ pub(crate) struct Profile {
     pub(crate) throttle: Option<RateLimit>,
     /// Output that the peer had not read at the last tick.
     pub(crate) unread_bytes: usize,
-    /// The multi-shard command in progress.
-    pub(crate) multi_shard_timing: Option<MultiShardTiming>,
     /// Commands that this monitor missed because it did not read.
     pub(crate) monitor_dropped: usize,
-}
-
-/// Timing of a multi-shard command that has not replied yet.
-#[derive(Debug)]
-pub(crate) struct MultiShardTiming {
-    pub(crate) timed: TimingSample,
-    pub(crate) queued_ns: u64,
-    /// For the slow log; empty for commands on keys, whose parts are logged individually.
-    pub(crate) args: ArgumentBuffer,
 }
 
 #[derive(Debug)]
@@ -198,12 +180,14 @@ pub(crate) struct Session {
     /// Narrower than the whole cluster for cluster-aware clients, which route requests themselves.
     pub(crate) scope: Scope,
     pub(crate) reply_mode: ReplyMode,
-    /// The blocking command in progress.
-    pub(crate) blocked: Option<Box<Blocked>>,
-    /// A multi-shard command is in progress. The next command runs only after its reply.
-    pub(crate) in_multi_shard_command: bool,
-    /// The last command was multi-shard, so the next one probably is too.
-    pub(crate) last_was_multi_shard: bool,
+    /// The transaction in progress. The next command runs only after its reply.
+    pub(crate) transaction: Option<TransactionId>,
+    /// That transaction is a blocking command.
+    pub(crate) is_blocking: bool,
+    /// The last command was a transaction that had to wait, so the next one probably is too.
+    pub(crate) ran_transaction: bool,
+    /// The batches that carry its latest request to a shard of this node; see `OrderCursor`.
+    pub(crate) last_send: u64,
     /// The peer does not read its replies.
     pub(crate) output_stalled: bool,
     /// The warning about its unread replies has been logged.
@@ -271,9 +255,10 @@ impl Session {
             reports_cost: false,
             scope: Scope::Cluster,
             reply_mode: ReplyMode::On,
-            blocked: None,
-            in_multi_shard_command: false,
-            last_was_multi_shard: false,
+            transaction: None,
+            is_blocking: false,
+            ran_transaction: false,
+            last_send: 0,
             output_stalled: false,
             warned_unread: false,
             is_monitor: false,
@@ -346,7 +331,7 @@ impl Session {
 
     /// Whether the connection's next command must wait.
     pub(crate) fn is_stalled(&self) -> bool {
-        self.in_multi_shard_command
+        self.transaction.is_some()
             || self.output_stalled
             || self.is_delayed
             || self.postponed != Postponed::None && !self.replies.is_empty()

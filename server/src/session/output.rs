@@ -6,9 +6,9 @@ use velodrome_net::ConnId;
 use velodrome_protocol::resp::Encoder;
 
 use crate::limits::REPLY_COPIED_BYTES_MAX;
-use crate::session::replies::ReadyReply;
 use crate::session::wire::Wire;
 use crate::session::{Postponed, ReplyMode, Session};
+use velodrome_transactions::Reply;
 
 /// Writes the reply to the current command.
 #[inline]
@@ -50,6 +50,18 @@ pub(crate) fn reply_with_tail(
     }
 }
 
+/// Like [`reply`], for a reply that has been assembled.
+pub(crate) fn reply_with(session: &mut Session, wire: &mut impl Wire, reply: Reply) {
+    if session.reply_mode != ReplyMode::On {
+        return;
+    }
+    if session.replies.is_empty() {
+        return send(session.conn, wire, reply);
+    }
+    let index = session.replies.reserve(false, 0, false);
+    session.replies.fill(index, reply);
+}
+
 /// Writes a push message, after the replies to all earlier requests.
 pub(crate) fn push(
     session: &mut Session,
@@ -83,8 +95,8 @@ pub(crate) fn send_ready(session: &mut Session, wire: &mut impl Wire) {
 }
 
 /// Sends a reply. A large one is handed over without copying.
-fn send(conn: ConnId, wire: &mut impl Wire, ready: ReadyReply) {
-    let ReadyReply { bytes, values } = ready;
+fn send(conn: ConnId, wire: &mut impl Wire, ready: Reply) {
+    let Reply { bytes, values } = ready;
     if values.is_empty() && bytes.len() > REPLY_COPIED_BYTES_MAX {
         return wire.send_bytes(conn, bytes);
     }
@@ -111,15 +123,15 @@ pub(crate) fn flush_replies(session: &mut Session, wire: &mut impl Wire) {
         session.postponed = Postponed::None;
     }
     cork_while_waiting(session, wire);
-    if session.closing && session.replies.is_empty() && !session.in_multi_shard_command {
+    if session.closing && session.replies.is_empty() && session.transaction.is_none() {
         wire.close(session.conn);
     }
 }
 
 /// Corks the output while a later reply is outstanding, so that both are sent together: a send
-/// costs more than the delay.
+/// costs more than the delay. The reply to a blocking command may take for ever.
 pub(crate) fn cork_while_waiting(session: &Session, wire: &mut impl Wire) {
-    if session.replies.is_empty() {
+    if session.replies.len() <= usize::from(session.is_blocking) {
         wire.uncork(session.conn);
     } else {
         wire.cork(session.conn);

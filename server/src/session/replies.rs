@@ -17,38 +17,9 @@ use std::collections::VecDeque;
 use std::ops::Range;
 
 use velodrome_data::ZeroCopyValue;
+use velodrome_transactions::Reply;
 
 use crate::limits::REPLIES_CAPACITY_KEPT_BYTES;
-
-/// A reply that was complete before it could be sent.
-#[derive(Debug, Default)]
-pub(crate) struct ReadyReply {
-    /// The encoded reply without its large values.
-    pub(crate) bytes: Vec<u8>,
-    /// Large values, each with the offset in `bytes` at which its reply ends.
-    pub(crate) values: Vec<(usize, ZeroCopyValue)>,
-}
-
-impl ReadyReply {
-    /// Appends encoded reply bytes and the large value, if any, that is sent within them without
-    /// copying.
-    pub(crate) fn extend(&mut self, bytes: &[u8], tail: Option<ZeroCopyValue>) {
-        self.bytes.extend_from_slice(bytes);
-        self.values.extend(tail.map(|tail| (self.bytes.len(), tail)));
-    }
-
-    /// Splits off everything from `start` on as contiguous bytes, with the large values inlined.
-    pub(crate) fn split_off(&mut self, start: usize) -> Vec<u8> {
-        let mut bytes = self.bytes.split_off(start);
-        let first = self.values.partition_point(|(end, _)| *end <= start);
-        // Back to front, so that the remaining offsets stay valid.
-        for (end, ZeroCopyValue { value, trailing_len }) in self.values.drain(first..).rev() {
-            let at = end - start - usize::from(trailing_len);
-            bytes.splice(at..at, value.iter().copied());
-        }
-        bytes
-    }
-}
 
 #[derive(Debug)]
 enum Entry {
@@ -58,7 +29,7 @@ enum Entry {
     /// The reply is the next `len` bytes of the shared buffer.
     Buffered { len: usize, tail: Option<ZeroCopyValue> },
     /// The reply arrived out of order.
-    Early(ReadyReply),
+    Early(Reply),
 }
 
 /// The outstanding replies of one connection, oldest first.
@@ -112,7 +83,7 @@ impl ReplyQueue {
             {
                 let bytes = if silent { Vec::new() } else { error_reply(writes) };
                 self.ready_bytes += bytes.len();
-                *entry = Entry::Early(ReadyReply { bytes, values: Vec::new() });
+                *entry = Entry::Early(Reply { bytes, values: Vec::new() });
                 any = true;
             }
         }
@@ -137,11 +108,11 @@ impl ReplyQueue {
 
     /// Stores a reply in its reserved entry, and returns whether replies can now be sent. Ignores
     /// an entry that no longer exists.
-    pub(crate) fn fill(&mut self, index: u32, mut ready: ReadyReply) -> bool {
+    pub(crate) fn fill(&mut self, index: u32, mut ready: Reply) -> bool {
         let at = index.wrapping_sub(self.front) as usize;
         let Some(entry @ Entry::Waiting { .. }) = self.entries.get_mut(at) else { return false };
         if matches!(entry, Entry::Waiting { silent: true, .. }) {
-            ready = ReadyReply::default();
+            ready = Reply::default();
         }
         self.ready_bytes += ready.bytes.len();
         *entry = Entry::Early(ready);
@@ -182,7 +153,7 @@ impl ReplyQueue {
     }
 
     /// Takes the next reply if it arrived out of order.
-    pub(crate) fn pop_early(&mut self) -> Option<ReadyReply> {
+    pub(crate) fn pop_early(&mut self) -> Option<Reply> {
         let early = |entry: &mut Entry| matches!(entry, Entry::Early(_));
         let Some(Entry::Early(ready)) = self.entries.pop_front_if(early) else { return None };
         self.front = self.front.wrapping_add(1);
@@ -237,8 +208,8 @@ impl ReplyQueue {
 mod tests {
     use super::*;
 
-    fn ready(text: &str) -> ReadyReply {
-        ReadyReply { bytes: text.into(), values: Vec::new() }
+    fn ready(text: &str) -> Reply {
+        Reply { bytes: text.into(), values: Vec::new() }
     }
 
     fn push(queue: &mut ReplyQueue, text: &str) {

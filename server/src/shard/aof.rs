@@ -6,9 +6,7 @@ use crate::durability::aof::{Backpressure, MultiShardTransaction};
 use crate::durability::handover::AofHandle;
 use crate::durability::positions::LoggedPosition;
 use crate::durability::records::Records;
-use crate::limits::{
-    ACKS_WAITING_MAX, AOF_TRANSACTION_WAIT_MS_MAX, AOF_TRANSACTION_WAIT_TURNS, FRAME_BYTES_TARGET,
-};
+use crate::limits::ACKS_WAITING_MAX;
 use crate::mail::batch::TransactionId;
 use crate::mail::replication::GroupMessage;
 use crate::shard::Shard;
@@ -68,29 +66,8 @@ impl Shard {
     /// Marks the end of a transaction that changed several shards, so that the append-only log
     /// writes all its changes atomically.
     pub(crate) fn share_changes(&mut self, transaction: TransactionId, shards: u16) {
-        if shards > 0 {
+        if shards > 0 && self.node_state.aof.is_some() {
             self.awaiting_fsync.transactions.push(MultiShardTransaction { transaction, shards });
-        }
-    }
-
-    /// Hands the turn's changes to the append-only log. While a transaction is in progress this is
-    /// briefly delayed, so that its changes stay together.
-    pub(crate) fn log_changes(&mut self) {
-        let bytes = self.engine.effects().aof_records.as_ref().map_or(0, Records::len);
-        let (in_transaction, now_ms) = (self.transactions.is_amid(), self.ctx.now_ms);
-        let Some(handle) = &mut self.aof else {
-            self.hand_over();
-            return;
-        };
-        handle.turns_waited = if in_transaction { handle.turns_waited + 1 } else { 0 };
-        // A few turns may take long if the machine is busy.
-        let should_wait = in_transaction
-            && (1..FRAME_BYTES_TARGET).contains(&bytes)
-            && (now_ms
-                <= *handle.waits_since_ms.get_or_insert(now_ms) + AOF_TRANSACTION_WAIT_MS_MAX
-                || handle.turns_waited <= AOF_TRANSACTION_WAIT_TURNS);
-        if !should_wait {
-            self.hand_over();
         }
     }
 
@@ -101,7 +78,7 @@ impl Shard {
         self.aof.as_ref().map_or(0, |handle| handle.submitted + u64::from(has_more))
     }
 
-    /// Returns whether the append-only log has accepted all changes.
+    /// Hands the turn's changes to the append-only log. Returns whether it has accepted them.
     pub(crate) fn hand_over(&mut self) -> bool {
         if self.engine.effects().is_replaying {
             return true;
@@ -122,7 +99,7 @@ impl Shard {
         if let Some(handle) = self.aof.as_mut().filter(|_| is_accepted) {
             self.snapshot_cursor.owed_bytes += len as i64;
             handle.submitted += 1;
-            (handle.counted_bytes, handle.waits_since_ms) = (0, None);
+            handle.counted_bytes = 0;
         }
         is_accepted
     }

@@ -62,8 +62,7 @@ impl Allowance {
     /// is read from as long as there is memory: its EOF comes after everything it has sent, and
     /// must be seen before an element is popped for it.
     pub(crate) fn input_bytes_max(&self, session: &Session) -> usize {
-        let is_parked = session.blocked.as_ref().is_some_and(|blocked| blocked.is_parked);
-        if is_parked && !self.is_tight { self.unsent_bytes } else { self.unparsed_bytes }
+        if session.is_blocking && !self.is_tight { self.unsent_bytes } else { self.unparsed_bytes }
     }
 }
 
@@ -90,7 +89,7 @@ impl Shard {
     pub(crate) fn client_bytes(&self, wire: &impl Wire) -> usize {
         let cross_shard_bytes = self.node_state.cross_shard_bytes.of(self.id);
         let pinned = self.engine.pinned_bytes() as usize;
-        let table_bytes = self.transactions.gathers.held_bytes()
+        let table_bytes = self.transactions.reply_bytes()
             + self.engine.effects().watch.memory_bytes()
             + self.engine.effects().readers.memory_bytes()
             + self.pubsub.subscriptions.memory_bytes()

@@ -14,7 +14,7 @@ use crate::mail::listener_kind::{ListenerKind, Service};
 use crate::session::output::flush_replies;
 use crate::session::received::Received;
 use crate::session::wire::Wire;
-use crate::session::{Profile, Session};
+use crate::session::{MultiQueue, Profile, Session};
 use crate::shard::Shard;
 use crate::shard::client_memory::ClientMemory;
 use crate::shard::monitors::MonitorBuffer;
@@ -30,8 +30,8 @@ pub(crate) struct Sessions {
     /// Indexed by connection index.
     pub(crate) by_conn: Vec<Option<Box<Session>>>,
     pub(crate) count: usize,
-    /// When the next blocking command times out; `u64::MAX` if none does.
-    pub(crate) next_block_timeout_ms: u64,
+    /// The empty queue of an earlier MULTI, kept for its memory.
+    pub(crate) spare_queue: Option<Box<MultiQueue>>,
     /// Connections with work left from an earlier turn.
     pub(crate) backlog: VecDeque<ConnId>,
     /// Connections that CLIENT KILL closes at the end of the turn.
@@ -79,7 +79,7 @@ impl Shard {
     pub(crate) fn closed(&mut self, conn: ConnId) {
         let Some(mut session) = self.take_session(conn) else { return };
         self.unwatch(&mut session);
-        self.end_wait(&mut session);
+        session.transaction.into_iter().for_each(|id| self.end_wait(id, None));
         self.discount(&session);
         self.end_monitoring(&mut session);
         self.forget_subscriptions(&mut session);
@@ -105,8 +105,8 @@ impl Shard {
             if let Some(mut session) = self.take_session(conn) {
                 session.closing = true;
                 flush_replies(&mut session, wire);
+                session.transaction.into_iter().for_each(|id| self.end_wait(id, None));
                 self.put_session(session);
-                self.give_up_wait(conn, wire);
             }
         }
     }

@@ -7,14 +7,19 @@ use velodrome_data::{CommandEffects, MemcachedStats};
 use velodrome_engine::{Cause, Change, Effect, Effects, FIELDS_EXPIRED};
 use velodrome_ring::cluster::group_of;
 
-use crate::cluster::uncommitted::RecordedChange;
 use crate::durability::records::Records;
 use crate::mail::replication;
+use crate::mail::step::DbKey;
 use crate::pubsub::Events;
 use crate::shard::memory_pool::PoolHandle;
 use crate::tracking::Readers;
-use crate::tracking::blocking::BlockedClients;
+use crate::transaction::participant::{Entry, Journal, Participants};
+use crate::transaction::waiters::Waiters;
 use crate::transaction::watch::WatchTable;
+use velodrome_transactions::Mode;
+
+/// A change for replicas: its slot, and whether a client has requested it.
+pub(crate) type RecordedChange = (u16, replication::Change, bool);
 
 /// The consumers of one shard's effects.
 #[derive(Debug, Default)]
@@ -22,8 +27,10 @@ pub(crate) struct Consumers {
     pub(crate) watch: WatchTable,
     pub(crate) events: Events,
     pub(crate) readers: Readers,
-    pub(crate) waiting: BlockedClients,
-    /// Whether `events`, `readers` or `waiting` has listeners; see
+    pub(crate) waiters: Waiters,
+    /// Transactions keep their effects from all the others until they commit.
+    pub(crate) transactions: Participants,
+    /// Whether `events`, `readers` or `waiters` has listeners; see
     /// [`Consumers::refresh_listeners`].
     has_listeners: bool,
     /// Whether changes are recorded, for the append-only log or for replicas.
@@ -55,6 +62,9 @@ pub(crate) struct Consumers {
 impl Effects for Consumers {
     #[inline]
     fn emit(&mut self, effect: &Effect<'_>) {
+        if self.transactions.has_locks() && self.withhold(effect) {
+            return;
+        }
         if !self.watch.is_empty() {
             notify_watchers(&mut self.watch, effect);
         }
@@ -80,8 +90,16 @@ impl Effects for Consumers {
 
     fn notify(&mut self, db: u8, event: &'static str, key: &[u8]) {
         if self.events.classes.is_enabled() {
+            let before = self.events.pending.len();
             self.events.add(db, event, key);
+            if let Some(journal) = self.transactions.active() {
+                journal.events.extend(self.events.pending.drain(before..));
+            }
         }
+    }
+
+    fn may_expire(&mut self, slot: u16, now_ms: u64) -> bool {
+        self.transactions.may_expire(slot, now_ms)
     }
 
     #[inline]
@@ -109,7 +127,59 @@ impl Consumers {
     /// Recomputes `has_listeners`. Must be called whenever a listener may have been added.
     pub(crate) fn refresh_listeners(&mut self) {
         self.has_listeners =
-            self.events.classes.is_enabled() || !self.readers.is_idle() || !self.waiting.is_empty();
+            self.events.classes.is_enabled() || !self.readers.is_idle() || !self.waiters.is_empty();
+    }
+
+    /// Puts an effect into the journal of the running transaction. Returns false if it is not that
+    /// transaction's, like an eviction, and takes effect at once.
+    #[inline(never)]
+    fn withhold(&mut self, effect: &Effect<'_>) -> bool {
+        if let Change::Removed { key, cause: Cause::Evicted } = effect.change {
+            self.transactions.evicted(effect.db, effect.slot, key);
+            return false;
+        }
+        let active = self.transactions.active();
+        let Some(journal) = active.filter(|it| it.locks.covers(effect.slot, Mode::Exclusive))
+        else {
+            return false;
+        };
+        let has_consumers = self.is_recording || !self.watch.is_empty() || !self.readers.is_idle();
+        journal.record(has_consumers.then(|| Entry {
+            change: replication::Change::of(effect, &mut self.scratch),
+            writer: self.readers.writer(),
+            skips_watchers: self.watch.sleeps,
+        }));
+        if self.replicates {
+            journal.changed_slot(effect.slot);
+        }
+        if self.events.classes.is_enabled() {
+            let before = self.events.pending.len();
+            self.events.record(effect);
+            journal.events.extend(self.events.pending.drain(before..));
+        }
+        journal.ready_keys.extend(ready_key(&mut self.waiters, effect));
+        true
+    }
+
+    /// Hands a transaction's effects to their consumers.
+    pub(crate) fn commit(&mut self, journal: &mut Journal) {
+        for (entry, effect) in journal.effects() {
+            if !self.watch.is_empty() {
+                self.watch.sleeps = entry.skips_watchers;
+                notify_watchers(&mut self.watch, &effect);
+            }
+            if self.is_recording {
+                self.record(&effect);
+            }
+            if !self.readers.is_idle() {
+                self.readers.set_writer(entry.writer);
+                self.readers.changed(&effect);
+            }
+        }
+        self.watch.sleeps = false;
+        self.readers.set_writer(None);
+        self.events.pending.append(&mut journal.events);
+        self.waiters.touch(journal.ready_keys.drain(..));
     }
 
     #[cold]
@@ -123,15 +193,8 @@ impl Consumers {
         if !self.readers.is_idle() {
             self.readers.changed(effect);
         }
-        match effect.change {
-            Change::Written { key, .. }
-            | Change::Edited { key, .. }
-            | Change::Removed { key, .. } => {
-                self.waiting.changed(effect.db, key);
-            }
-            Change::Flushed | Change::Swapped { .. } => self.waiting.all_changed(),
-            Change::ExpirySet { .. } => {}
-        }
+        let key = ready_key(&mut self.waiters, effect);
+        self.waiters.touch(key);
         self.refresh_listeners();
     }
 
@@ -159,6 +222,20 @@ impl Consumers {
         let change = replication::Change::of(effect, &mut self.scratch);
         self.recorded.push((effect.slot, change, !is_background));
     }
+}
+
+/// The key of an effect, if the effect may unblock clients that wait for it.
+fn ready_key(waiters: &mut Waiters, effect: &Effect<'_>) -> Option<DbKey> {
+    match effect.change {
+        _ if waiters.is_empty() => {}
+        Change::Written { key, .. } | Change::Edited { key, .. } | Change::Removed { key, .. } => {
+            return waiters.awaited(effect.db, key);
+        }
+        Change::Flushed => waiters.flush(effect.db),
+        Change::Swapped { with } => [effect.db, with].into_iter().for_each(|db| waiters.flush(db)),
+        Change::ExpirySet { .. } => {}
+    }
+    None
 }
 
 #[cold]

@@ -2,53 +2,70 @@
 //! messages.
 
 use velodrome_engine::Key;
-use velodrome_metrics::command_times::Extent;
 use velodrome_net::ConnId;
 use velodrome_protocol::command::Spec;
 use velodrome_protocol::resp::Args;
 
 use crate::limits::{COMMANDS_PER_BATCH_MAX, REPLY_COPIED_BYTES_MAX};
+use crate::mail::Delivery;
 use crate::mail::batch::{BatchEntry, Message, MessageBatch, Request, TakenRun, Ticket};
+use crate::mail::mailbox::Endpoint;
+use crate::mail::step::{Abort, OpResult};
+use crate::request::remote::CROWDED;
 use crate::session::Session;
 use crate::session::output::{flush_replies, send_ready};
-use crate::session::replies::ReadyReply;
 use crate::session::wire::Wire;
 use crate::shard::Shard;
 use crate::shard::forwarding::forwarding_conn;
 use crate::shard::input::recycle_vec;
 use crate::tracking::Reader;
+use crate::transaction::exchange::LocalCommand;
+use velodrome_data::Output;
+use velodrome_transactions::{Position, Reply};
 
 impl Shard {
-    /// Processes a batch in order, as far as this turn's reply budget allows.
-    pub(crate) fn deliver(&mut self, from: u16, batch: MessageBatch, wire: &mut impl Wire) {
-        // Nothing published or pushed after a permission was revoked may reach the user.
-        self.follow_users(wire);
-        self.mail.undelivered.push_back((from, batch));
-        self.deliver_waiting(wire);
+    /// Draws a horizon and queues all batches below it, then those from other nodes. It does nothing
+    /// while earlier ones are left. Returns whether there were any from this node.
+    pub(crate) fn draw_horizon(&mut self, endpoint: &mut Endpoint) -> bool {
+        if self.has_undelivered() {
+            return false;
+        }
+        let is_flushed = endpoint.is_flushed();
+        let (horizon, deliveries) = endpoint.receive();
+        self.mail.order.set_horizon(horizon, is_flushed);
+        self.mail.undelivered.extend(deliveries);
+        self.has_awaited_slots = !self.node_state.awaited_slots.is_empty();
+        let has_arrived = self.has_undelivered();
+        self.mail.undelivered.extend(self.mail.remote.drain(..));
+        has_arrived
     }
 
-    /// Continues with batches that did not fit into an earlier turn.
+    /// Processes batches in order, as far as this turn's budget allows.
     pub(crate) fn deliver_waiting(&mut self, wire: &mut impl Wire) {
-        while let Some((from, mut batch)) = self.mail.undelivered.pop_front() {
-            if !self.deliver_some(from, &mut batch, wire) {
-                return self.mail.undelivered.push_front((from, batch));
+        // Nothing published or pushed after a permission was revoked may reach the user.
+        self.follow_users(wire);
+        while let Some(mut delivery) = self.mail.undelivered.pop_front() {
+            if !self.deliver_some(&mut delivery, wire) {
+                return self.mail.undelivered.push_front(delivery);
             }
-            batch.clear();
-            if self.routes.is_local(from) {
-                self.mail.pool.recycle(from, batch);
+            if self.routes.is_local(delivery.from) {
+                delivery.batch.clear();
+                self.mail.pool.recycle(delivery.from, delivery.batch);
             }
         }
+        self.mail.order.advance();
     }
 
     /// Processes a batch's entries; returns false if some are left for another turn.
-    fn deliver_some(&mut self, from: u16, batch: &mut MessageBatch, wire: &mut impl Wire) -> bool {
+    fn deliver_some(&mut self, delivery: &mut Delivery, wire: &mut impl Wire) -> bool {
+        let Delivery { from, position: base, ref mut batch } = *delivery;
         // Moving quota does not count as work, or two full shards would keep each other awake.
         self.served_other_shard |= batch.entries.iter().any(|entry| !entry.is_quota());
         self.metrics.command_times.since_ns = batch.queued_ns;
         while let Some(entry) = batch.entries.front() {
             match entry {
                 BatchEntry::Requests(_) => {
-                    if !self.run_requests(from, batch, wire) {
+                    if !self.run_requests((from, base), batch, wire) {
                         return false;
                     }
                 }
@@ -69,13 +86,16 @@ impl Shard {
                 }
                 BatchEntry::SingleReply { .. } | BatchEntry::Message(_) => {
                     match batch.entries.pop_front() {
-                        Some(BatchEntry::Message(message)) => self.note(from, *message, wire),
+                        Some(BatchEntry::Message(message)) => {
+                            self.take_message(from, base, *message, wire)
+                        }
                         Some(BatchEntry::SingleReply { ticket, end, tail })
-                            if let Some((transaction, parts)) = ticket.parts() =>
+                            if let Some((transaction, part)) = ticket.transaction_part() =>
                         {
-                            let bytes = batch.next_reply(end);
-                            self.budget.record_reply(bytes.len() / parts.len().max(1));
-                            self.parts_came(transaction, parts, bytes, tail, wire);
+                            let bytes = batch.next_reply(end).to_vec();
+                            self.budget.record_reply(bytes.len());
+                            let result = OpResult::Reply { bytes, value: tail, took_ns: 0 };
+                            self.take_result(transaction, part, result, wire);
                         }
                         _ => unreachable!("the front is a message or a partial reply"),
                     }
@@ -87,7 +107,12 @@ impl Shard {
 
     /// Prefetches and runs a batch of requests from another shard. Returns false if they must wait
     /// for a later turn.
-    fn run_requests(&mut self, from: u16, batch: &mut MessageBatch, wire: &mut impl Wire) -> bool {
+    fn run_requests(
+        &mut self,
+        (from, base): (u16, Option<Position>),
+        batch: &mut MessageBatch,
+        wire: &mut impl Wire,
+    ) -> bool {
         let is_lagging = self.mail.lagging.is_some_and(|(shard, _)| shard == from);
         if is_lagging
             || self.budget.is_exhausted()
@@ -98,7 +123,7 @@ impl Shard {
         let mut runs = std::mem::take(&mut self.batch_buffers.runs);
         runs.clear();
         batch.take_requests(COMMANDS_PER_BATCH_MAX, &mut runs);
-        let is_full_batch = self.run_taken(from, batch, &runs, wire);
+        let is_full_batch = self.run_taken((from, base), batch, &runs, wire);
         self.batch_buffers.runs = runs;
         while let Some(large_request) = batch.take_attached() {
             self.node_state.cross_shard_bytes.sub(from, large_request.memory_bytes());
@@ -114,7 +139,7 @@ impl Shard {
     /// budget. Returns whether a full execution batch was taken.
     fn run_taken(
         &mut self,
-        from: u16,
+        (from, base): (u16, Option<Position>),
         batch: &mut MessageBatch,
         runs: &[TakenRun],
         wire: &mut impl Wire,
@@ -137,6 +162,10 @@ impl Shard {
             for (at, key) in range.clone().zip(&mut remaining_keys) {
                 let forwarded = &batch.requests[at];
                 request.reuse_for(run.conn, forwarded);
+                match base {
+                    Some(base) => self.mail.order.move_to(base.plus(forwarded.offset)),
+                    None => _ = self.mail.order.advance(),
+                }
                 let large_request = batch.attached(at);
                 if let Some(large_request) = large_request {
                     self.engine.offer(large_request);
@@ -169,13 +198,13 @@ impl Shard {
         request: &Request,
         args: Args<'_>,
         key: Option<&Key<'_>>,
-        wire: &impl Wire,
+        wire: &mut impl Wire,
     ) {
         let Some(spec) = spec else { return self.answer_unknown(from, request) };
         // Matched by reference, as in `Shard::decode_and_run`.
         match &spec.decode(args) {
-            Ok(command) => self.run_timed(spec, args, Extent::Whole, wire, |shard| {
-                shard.run_request(from, request, (spec, command), args, key);
+            Ok(command) => self.run_timed(from, request, spec, args, wire, |shard, wire| {
+                shard.run_request(from, request, (spec, command), args, key, wire);
             }),
             Err(error) => self.answer_error(from, request, spec, &error.to_string()),
         }
@@ -224,7 +253,7 @@ impl Shard {
                     self.mail.count_replies(is_local, 1);
                     self.metrics.cross_shard_commands += cross_shard;
                     if let Some(session) = &mut session {
-                        let mut ready = ReadyReply { bytes, values: Vec::new() };
+                        let mut ready = Reply { bytes, values: Vec::new() };
                         ready.extend(b"", tail);
                         session.replies.fill(reply_index, ready);
                         send_ready(session, wire);
@@ -289,24 +318,62 @@ impl Shard {
     /// Whether this shard is waiting for other shards: for replies, or for the next step of a
     /// transaction.
     pub(crate) fn awaits_siblings(&self) -> bool {
-        self.awaited() > 0 || self.transactions.are_under_way()
+        self.awaited() > 0
+            || self.transactions.are_under_way()
+            || !self.engine.effects().transactions.is_idle()
     }
 
-    fn note(&mut self, from: u16, message: Message, wire: &mut impl Wire) {
+    /// Handles a message. `base` is the position of its batch, if that is from this node.
+    pub(crate) fn take_message(
+        &mut self,
+        from: u16,
+        base: Option<Position>,
+        message: Message,
+        wire: &mut impl Wire,
+    ) {
+        let local_base = || base.expect("only shards of this node send it");
         match message {
-            Message::Lock(lock_request) => self.enter(from, lock_request),
-            Message::Run { transaction, batch, keep_locks } => {
-                self.start_batch(from, transaction, batch, keep_locks)
+            Message::Step(step) => self.accept_step(step, local_base(), wire),
+            Message::StepResults(results) => self.take_step_results(from, results, wire),
+            Message::End { transaction, ending } => self.end_participant(transaction, ending, wire),
+            Message::OnConnection { transaction, part, args } => {
+                self.run_local_command(transaction, part, LocalCommand::OnConnection(args), wire);
             }
-            Message::Unlock { transaction, aof_shards } => self.leave(transaction, aof_shards),
+            Message::Lock(request) => self.accept_lock(request, wire),
+            Message::Reserve { transaction, locks, offset } => {
+                self.accept_reservation(
+                    from,
+                    transaction,
+                    (locks, local_base().plus(offset)),
+                    wire,
+                );
+            }
+            Message::Run { transaction, batch, keep_locks, offset } => {
+                self.accept_run(
+                    transaction,
+                    (batch, keep_locks),
+                    base.map(|it| it.plus(offset)),
+                    wire,
+                );
+            }
+            Message::Unlock { transaction, aof_shards } => {
+                self.accept_unlock(transaction, aof_shards, wire)
+            }
             Message::Fetched { transaction, part, item } => {
-                self.fetched(transaction, part, item, wire);
+                self.take_result(transaction, part, OpResult::Output(Ok(Output::Item(item))), wire);
             }
-            Message::Locked { transaction, watch_ok } => self.entered(transaction, watch_ok, wire),
-            Message::LockQueueFull { transaction } => self.crowded(transaction, wire),
+            Message::Locked { transaction, watch_ok } => {
+                self.take_lock_answer(
+                    transaction,
+                    watch_ok.then_some(()).ok_or(Abort::WatchedKeyChanged),
+                );
+            }
+            Message::LockQueueFull { transaction } => {
+                self.take_lock_answer(transaction, Err(Abort::Refused(CROWDED)))
+            }
             Message::Monitor(lines) => self.shown(&lines, wire),
             Message::Publish { publication, count } => {
-                self.take_message(from, &publication, count, wire);
+                self.take_publication(from, &publication, count, wire);
                 self.budget.check_time(wire.now_ns());
             }
             Message::Published { number, receivers } => self.count_receivers(number, receivers),
@@ -315,9 +382,17 @@ impl Shard {
                 self.engine.effects_mut().readers.forget(Reader { shard: from, client });
             }
             Message::TrackPrefixes(prefixes) => self.listen(from, prefixes),
-            Message::Block(request) => self.awaited_by(from, &request),
-            Message::Unblock { client } => self.engine.effects_mut().waiting.forget((from, client)),
-            Message::KeyReady { conn, client, key } => self.called(conn, client, key, wire),
+            Message::Park(parked) => self.add_local_waiter(&parked),
+            Message::Block(request) => self.add_remote_waiter(from, request),
+            Message::Unblock { client } => self.unblocked(from, client),
+            Message::KeyReady { conn, client, .. } => self.key_ready(conn, client, wire),
+            Message::Claim { blocked, ticket, is_servable } => {
+                self.claim(from, blocked, (ticket, is_servable), wire)
+            }
+            Message::Release { blocked, reply } => self.release(blocked, reply),
+            Message::Slow { conn, took_ns, args } => {
+                self.enter_slow_request(Some(conn), took_ns, args.all())
+            }
             // Already handled by the link.
             Message::Clock { .. } => {}
             Message::LeaseRequest { requested_ms } => self.lease_wanted(from, requested_ms),
@@ -333,7 +408,7 @@ impl Shard {
             Message::Routes(routes) => self.reroute(routes),
             Message::Remote { from, batch } => {
                 self.mail.ensure_outbox(from);
-                self.mail.undelivered.push_back((from, *batch));
+                self.mail.undelivered.push_back(Delivery { from, position: None, batch: *batch });
             }
             Message::MemoryShortage { bytes } => self.replica_is_short(from, bytes),
             Message::Replication(messages) => self.receive_copies(from, messages),
@@ -362,6 +437,6 @@ fn store_reply(session: &mut Session, reply_index: u32, bytes: &[u8], wire: &mut
             out.extend_from_slice(bytes);
         }
     } else {
-        session.replies.fill(reply_index, ReadyReply { bytes: bytes.to_vec(), values: Vec::new() });
+        session.replies.fill(reply_index, Reply { bytes: bytes.to_vec(), values: Vec::new() });
     }
 }

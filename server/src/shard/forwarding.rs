@@ -10,18 +10,17 @@ use std::ops::Range;
 use hashbrown::HashMap;
 use velodrome_data::ZeroCopyValue;
 use velodrome_net::ConnId;
-use velodrome_protocol::command::{Route, Spec, flags};
+use velodrome_protocol::command::{Spec, flags};
 use velodrome_protocol::resp::{Args, Proto};
 
 use crate::cluster::links::node_lost_reply;
 use crate::limits::RETRIES_WAITING_MAX;
-use crate::mail::argument_buffer::ArgumentBuffer;
 use crate::mail::batch::{ForwardedRequest, Request, Ticket};
 use crate::shard::Shard;
 use crate::tracking::Invalidation;
 use crate::transaction::combine::encoded;
-
-pub(crate) const UNSERVED: &str = "CLUSTERDOWN No node serves this key at the moment; try again";
+use crate::transaction::coordinator::UNSERVED;
+use velodrome_protocol::resp::ArgumentBuffer;
 
 /// Requests that are waiting for a retry or have been forwarded.
 #[derive(Debug, Default)]
@@ -98,11 +97,7 @@ impl Shard {
         if self.forwarding.waiting.len() >= RETRIES_WAITING_MAX {
             return self.refuse_detour(from, request, UNSERVED);
         }
-        let mut request = *request;
-        // The parts of a SCAN are planned by shard, without a slot.
-        if let Ok(Route::Slot(slot)) = spec.decode(args).map(|command| command.route()) {
-            request.slot = slot;
-        }
+        let request = *request;
         // Being requeued does not extend the deadline.
         let until_ms = match request.ticket {
             Ticket::Reply { conn, reply_index } if from == self.id && conn == forwarding_conn() => {
@@ -114,10 +109,15 @@ impl Shard {
         self.forwarding.waiting.push_back(WaitingRequest { until_ms, from, request, spec, args });
     }
 
+    /// Whether requests or transactions wait for their keys to be served.
+    pub(crate) fn has_retries(&self) -> bool {
+        !self.forwarding.is_empty() || self.transactions.has_delayed()
+    }
+
     /// Forwards the requests that have become routable, and rejects those that have timed out.
     pub(crate) fn retry_detours(&mut self) {
         self.resume_held();
-        self.retry_keyspace_commands();
+        self.transactions.resume_delayed();
         for _ in 0..self.forwarding.waiting.len() {
             let Some(waiting) = self.forwarding.waiting.pop_front() else { return };
             let to = self.routes.core(waiting.request.slot);
@@ -143,6 +143,7 @@ impl Shard {
         let until_ms = *until_ms;
         let sent = SentRequest { from: *from, ticket, proto, to, writes, tracks, until_ms };
         self.forwarding.sent.insert(reply_index, sent);
+        let offset = self.mail.order.next_offset();
         let batch = &mut self.mail.outbox[usize::from(to)];
         let args = batch.args.push_received(waiting.args.all());
         // Never chunked: its client may not wait for the reply, so its next request would overtake
@@ -152,6 +153,7 @@ impl Shard {
             reply_index,
             args,
             slot: request.slot,
+            offset,
             is_large: false,
         };
         batch.push_request(forwarding_conn(), request.caller, forwarded);

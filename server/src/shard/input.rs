@@ -7,7 +7,7 @@
 use std::cell::Cell;
 
 use velodrome_engine::Key;
-use velodrome_metrics::command_times::{Extent, HEAVY_VALUE_BYTES};
+use velodrome_metrics::command_times::HEAVY_VALUE_BYTES;
 use velodrome_net::{Chunk, ConnId};
 use velodrome_protocol::command::Spec;
 use velodrome_protocol::memcached::Framing;
@@ -280,10 +280,10 @@ impl Shard {
                 continue;
             }
             // Before authentication requests run one at a time, because AUTH changes the limits for
-            // the next one. Anything after a multi-shard command would be parsed for nothing.
+            // the next one. Anything after a transaction that waits would be parsed for nothing.
             let limits = if session.user.is_none() { &unauthenticated } else { &authenticated };
             let one_at_a_time =
-                session.user.is_none() || std::mem::take(&mut session.last_was_multi_shard);
+                session.user.is_none() || std::mem::take(&mut session.ran_transaction);
             while !input.ended && input.parse_one(index, session, arguments, requests, limits) {
                 if is_full(requests, requests_max) {
                     return;
@@ -418,13 +418,8 @@ impl Shard {
             return false;
         }
         if let Some(timed) = timed {
-            if session.in_multi_shard_command {
-                self.begin_gathering(session, timed, prepared.args);
-            }
-            let is_remote = self.metrics.runs_elsewhere || session.in_multi_shard_command;
-            let extent = if is_remote { Extent::Nothing } else { Extent::Whole };
             let client = (&*session.profile.peer, &*session.profile.name);
-            self.end_timing(timed, extent, prepared.args, client, wire);
+            self.end_timing(timed, prepared.args, client, wire);
             session.count_sample(prepared.args, timed.weight);
         }
         true

@@ -16,12 +16,12 @@ use crate::limits::{
     FRAME_BYTES_MAX, LARGE_FRAME_BYTES, LINK_HEARTBEAT_MS, LINK_SILENCE_MS_MAX,
     LINK_UNSENT_BYTES_MAX,
 };
+use crate::mail::Delivery;
 use crate::mail::batch::{BatchEntry, Message, MessageBatch};
 use crate::session::output::flush_replies;
-use crate::session::replies::ReadyReply;
+
 use crate::session::wire::Wire;
 use crate::shard::Shard;
-use crate::transaction::work::Work;
 
 /// How often a node sends its clock over a link.
 const CLOCK_SYNC_INTERVAL_MS: u64 = 1000;
@@ -107,12 +107,12 @@ impl Shard {
         }
         let mut received = std::mem::take(&mut link.received);
         let consumed = if received.is_empty() {
-            let consumed = self.take_frames((conn, peer), chunk, false, wire);
+            let consumed = self.take_frames((conn, peer), chunk, false);
             received.extend_from_slice(&chunk[consumed.unwrap_or(0)..]);
             consumed.map(|_| 0)
         } else {
             received.extend_from_slice(chunk);
-            self.take_frames((conn, peer), &received, false, wire)
+            self.take_frames((conn, peer), &received, false)
         };
         let Some(consumed) = consumed else {
             tracing::error!(
@@ -134,7 +134,6 @@ impl Shard {
         link: (ConnId, Member),
         bytes: &[u8],
         is_chunked: bool,
-        wire: &mut impl Wire,
     ) -> Option<usize> {
         let mut at = 0;
         while let Some((header, rest)) = bytes[at..].split_first_chunk::<HEADER_LEN>() {
@@ -146,26 +145,21 @@ impl Shard {
             let Some(batch) = rest.get(..len) else { break };
             let cores = (u16::from_le_bytes([to, to_high]), u16::from_le_bytes([from, from_high]));
             if cores.0 == CHUNK && !is_chunked {
-                self.take_piece(link, batch, wire)?;
+                self.take_piece(link, batch)?;
             } else if len > 0 {
-                self.take_frame(link, cores, batch, wire)?;
+                self.take_frame(link, cores, batch)?;
             }
             at += HEADER_LEN + len;
         }
         Some(at)
     }
 
-    fn take_piece(
-        &mut self,
-        (conn, peer): (ConnId, Member),
-        chunk: &[u8],
-        wire: &mut impl Wire,
-    ) -> Option<()> {
+    fn take_piece(&mut self, (conn, peer): (ConnId, Member), chunk: &[u8]) -> Option<()> {
         let mut links = self.links.all.iter_mut();
         let link = links.find(|it| it.conn == conn && it.features.contains(Features::CHUNKS))?;
         let mut frames = std::mem::take(&mut link.chunks);
         frames.extend_from_slice(chunk);
-        let consumed = self.take_frames((conn, peer), &frames, true, wire)?;
+        let consumed = self.take_frames((conn, peer), &frames, true)?;
         if consumed > 0 {
             // Reallocate, to free the memory of a large frame.
             frames = frames[consumed..].to_vec();
@@ -180,7 +174,6 @@ impl Shard {
         (conn, peer): (ConnId, Member),
         (to, from): (u16, u16),
         bytes: &[u8],
-        wire: &mut impl Wire,
     ) -> Option<()> {
         // The node is not a cluster member yet, or not any more.
         let Some(route_peer) = self.routes.peers().iter().find(|it| it.member == peer) else {
@@ -203,7 +196,7 @@ impl Shard {
             return Some(());
         }
         if to == self.id {
-            self.deliver(from, batch, wire);
+            self.mail.remote.push(Delivery { from, position: None, batch });
         } else {
             self.send(to, Message::Remote { from, batch: Box::new(batch) });
         }
@@ -315,7 +308,8 @@ impl Shard {
         for link in self.links.all.iter().filter(|link| Some(link.peer) == peer) {
             wire.abort(link.conn);
         }
-        self.mail.undelivered.retain(|(from, _)| !addresses.contains(from));
+        self.mail.undelivered.retain(|it| !addresses.contains(&it.from));
+        self.mail.remote.retain(|it| !addresses.contains(&it.from));
         self.replication.partial_collections.retain(|(from, _), _| !addresses.contains(from));
         self.lose_detours(addresses);
         let awaits_replies = |session: &&crate::session::Session| !session.replies.is_empty();
@@ -333,38 +327,11 @@ impl Shard {
             self.put_session(session);
             self.wake(conn);
         }
-        self.lose_transactions(addresses, wire);
+        self.lose_coordinated(addresses);
+        self.lose_participants(addresses, wire);
         self.lose_tracking(addresses, wire);
         // Otherwise elements would be kept for clients that never fetch them.
-        self.engine.effects_mut().waiting.forget_shards(addresses);
+        self.engine.effects_mut().waiters.remove_shards(addresses);
         peer.into_iter().for_each(|peer| self.register_waits_again(peer));
-    }
-
-    /// Aborts local clients' transactions that involve these shards, and releases the locks that
-    /// their clients' transactions hold here.
-    fn lose_transactions(&mut self, addresses: &Range<u16>, wire: &mut impl Wire) {
-        for id in self.transactions.gathers.ids_with(addresses) {
-            let Some(mut gather) = self.transactions.gathers.lend(id) else { continue };
-            if let Some(scanning) = gather.work.scanning.take() {
-                self.scan_again(gather, *scanning);
-                continue;
-            }
-            (gather.keeps, gather.work.exec) = (true, None);
-            let bytes = node_lost_reply(true, gather.proto);
-            gather.reply = ReadyReply { bytes, values: Vec::new() };
-            self.end(gather, wire);
-        }
-        self.transactions
-            .holds
-            .forget(|work| matches!(work, Work::Enter { from, .. } if addresses.contains(from)));
-        // A batch that has started and needs no further input runs to completion.
-        let running = &mut self.transactions.running;
-        running.retain(|it| !addresses.contains(&it.from()) || it.ends_alone());
-        let finishing: Vec<_> = running.iter().map(|running| running.transaction).collect();
-        for transaction in self.transactions.holds.transactions() {
-            if addresses.contains(&transaction.shard) && !finishing.contains(&transaction) {
-                self.abandon(transaction);
-            }
-        }
     }
 }

@@ -161,7 +161,8 @@ impl Shard {
             || self.flush_at_ms.is_some()
             || self.engine.pinned_bytes() > 0
             || !self.links.is_empty()
-            || !self.forwarding.is_empty()
+            || self.has_retries()
+            || self.transactions.are_under_way()
             || self.engine.effects().readers.needs_cleanup()
             || !self.is_published()
     }
@@ -185,6 +186,10 @@ impl Shard {
         self.retry_detours();
         self.close_hung_up_waiters(wire);
         self.retry_waits(false);
+        self.refuse_overdue_locks(wire);
+        if self.node_state.snapshots.as_ref().is_some_and(|snapshots| snapshots.is_final()) {
+            self.abort_long_scripts();
+        }
         let newly_sent_bytes = |session: &Session| {
             // A closed connection has no total.
             wire.sent_total(session.conn).saturating_sub(session.sent_total)
@@ -277,10 +282,8 @@ impl Shard {
             sessions: self.sessions().filter(|session| !session.profile.is_http).count() as u64,
             accepted: self.sessions.accepted,
             rejected: self.sessions.rejected,
-            blocked: self
-                .sessions()
-                .filter(|session| session.is_delayed || session.blocked.is_some())
-                .count() as u64,
+            blocked: (self.sessions().filter(|it| it.is_delayed).count()
+                + self.transactions.parked()) as u64,
             tracking: self.tracking.len() as u64,
             tracked_keys: self.engine.effects().readers.len() as u64,
             watching: self.sessions().filter(|session| !session.watching.is_empty()).count() as u64,
@@ -289,8 +292,8 @@ impl Shard {
             input_bytes: self.sessions.input_bytes,
             output_bytes: self.sessions.output_bytes,
             turns: self.metrics.turns,
-            waiting: self.transactions.holds.waiting() as u64,
-            gathers: self.transactions.gathers.len() as u64,
+            waiting: self.engine.effects().transactions.locks.waiting() as u64,
+            gathers: (self.transactions.len() - self.transactions.parked()) as u64,
             replicated_effects: self.replication.effects,
             unconfirmed_effects: self.replication.unconfirmed(),
             crossed: self.metrics.cross_shard_commands,
@@ -322,10 +325,7 @@ fn close_reason(
     }
     let slow_ms = session.slow_since_ms.map_or(0, |since_ms| now_ms.saturating_sub(since_ms));
     let idle_ms = now_ms.saturating_sub(session.active_ms);
-    let is_waiting = session.in_multi_shard_command
-        || session.paused
-        || !session.replies.is_empty()
-        || unsent > 0;
+    let is_waiting = session.paused || !session.replies.is_empty() || unsent > 0;
     let is_waiting = is_waiting || session.is_monitor || session.topics.is_some();
     // A single reply may be of any size, but the next is written only after most of it has been
     // read.

@@ -55,6 +55,13 @@ pub(crate) struct Pool {
     pub(super) donors: AtomicU32,
 }
 
+impl Pool {
+    /// The spare memory, whichever limit it belongs to.
+    pub(super) fn spare_bytes(&self) -> u64 {
+        self.spare.0.load(Ordering::Relaxed) & BYTES_MASK
+    }
+}
+
 /// `generation 16 │ bytes 48`: only shards that know the node's latest limit may change it.
 #[derive(Debug, Default)]
 pub(super) struct UnassignedBytes(AtomicU64);

@@ -17,6 +17,7 @@ pub(crate) mod consumers;
 pub(crate) mod deliver;
 pub(crate) mod forwarding;
 mod functions;
+pub(crate) mod host;
 pub(crate) mod input;
 pub(crate) mod leases;
 pub(crate) mod links;
@@ -34,6 +35,7 @@ pub(crate) mod snapshot;
 pub(crate) mod tracking;
 pub(crate) mod users;
 
+use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -53,10 +55,11 @@ use crate::cluster::links::Links;
 use crate::cluster::replication::Replication;
 use crate::durability::aof::Backpressure;
 use crate::durability::handover::{AofHandle, AwaitingFsync, SnapshotCursor};
-use crate::limits::{BATCH_CAPACITY_KEPT_BYTES, OPS_PER_TURN_MAX, SELF_DELIVERY_ROUNDS_MAX};
+use crate::limits::{BATCH_CAPACITY_KEPT_BYTES, LARGE_BATCH_BYTES_MIN, SELF_DELIVERY_ROUNDS_MAX};
 use crate::mail::Mail;
 use crate::mail::batch::{MessageBatch, Ticket};
 use crate::mail::deferred::DeferredReplies;
+use crate::mail::mailbox::Endpoint;
 use crate::mail::routes::Routes;
 use crate::session::Postponed;
 use crate::session::wire::Wire;
@@ -64,14 +67,14 @@ use crate::shard::budget::TurnBudget;
 use crate::shard::clients::Sessions;
 use crate::shard::consumers::Consumers;
 use crate::shard::forwarding::Forwarding;
+use crate::shard::host::ShardHost;
 use crate::shard::input::BatchBuffers;
 use crate::shard::memory_requests::MemoryRequests;
 use crate::shard::node_state::NodeState;
 use crate::shard::pubsub::PubSub;
 use crate::shard::quota::NodeLimits;
-use crate::shard::scripts::Scripts;
 use crate::tracking::TrackingClients;
-use crate::transaction::Transactions;
+use crate::transaction::table::{State, Transactions};
 
 /// A shard's storage engine, which reports every change to the [`Consumers`].
 pub(crate) type Engine = velodrome_engine::Engine<Consumers>;
@@ -121,8 +124,11 @@ pub(crate) struct Shard {
     /// Administrative operations on the cluster, users, functions or scripts, each with a ticket if
     /// a client is waiting for the reply.
     pub(crate) operations: Vec<(Option<Ticket>, Operation)>,
+    /// The transactions that this shard coordinates.
     pub(crate) transactions: Transactions,
-    pub(crate) scripts: Scripts,
+    /// The node had awaited slots at the last horizon; see `AwaitedSlots`.
+    pub(crate) has_awaited_slots: bool,
+    pub(crate) host: Rc<ShardHost>,
     pub(crate) pubsub: PubSub,
     pub(crate) tracking: TrackingClients,
     pub(crate) metrics: Metrics,
@@ -149,6 +155,7 @@ impl Shard {
             engine,
             config,
             access: Access { users: node_state.users.get(), ..Access::default() },
+            host: Rc::new(ShardHost::new(node_state.clone())),
             node_state,
             routes,
             ctx,
@@ -176,7 +183,7 @@ impl Shard {
             control_requests: Vec::new(),
             operations: Vec::new(),
             transactions: Transactions::default(),
-            scripts: Scripts::default(),
+            has_awaited_slots: false,
             pubsub: PubSub::default(),
             tracking: TrackingClients::default(),
             metrics,
@@ -188,16 +195,22 @@ impl Shard {
     /// Whether there is work that needs no event to continue.
     pub(crate) fn has_work(&self) -> bool {
         !self.sessions.backlog.is_empty()
-            || !self.transactions.running.is_empty()
-            || !self.transactions.sweeps.is_empty()
+            || self.has_transaction_work()
+            || !self.mail.remote.is_empty()
             || !self.mail.undelivered.is_empty()
             || !self.sessions.monitor_buffer.is_empty()
-            || !self.transactions.rounds_over.is_empty()
             || !self.engine.effects().events.is_empty()
             || self.engine.effects().readers.has_invalidations()
             || self.has_durable()
             || self.replication.has_work()
-            || !self.mail.outbox[usize::from(self.id)].is_empty()
+            || self.has_own_batch()
+    }
+
+    fn has_transaction_work(&self) -> bool {
+        let consumers = self.engine.effects();
+        self.transactions.has_runnable()
+            || consumers.transactions.has_work()
+            || consumers.waiters.is_touched()
     }
 
     /// Starts a turn with the work that did not fit into the previous one.
@@ -212,34 +225,29 @@ impl Shard {
         self.restrict();
         self.budget.begin_turn(now_ns);
         self.metrics.poll_times.poll(now_ns);
-        self.deliver_waiting(wire);
+        if self.has_undelivered() {
+            self.deliver_waiting(wire);
+        }
     }
 
-    /// Processes what this shard sent to itself: transactions, split commands and their replies.
-    pub(crate) fn settle_own(&mut self, wire: &mut impl Wire) {
+    /// Continues transactions, and queues the messages that this turn's commands have caused.
+    pub(crate) fn settle(&mut self, wire: &mut impl Wire) {
+        for _ in 0..SELF_DELIVERY_ROUNDS_MAX {
+            if !self.has_transaction_work() || self.budget.slice_expired() {
+                break;
+            }
+            self.run_transactions(wire);
+            self.run_participants(wire);
+            if self.engine.effects().waiters.is_touched() {
+                self.serve_touched(None, wire);
+            }
+        }
         self.hand_to_monitors(wire);
         if !self.engine.effects().events.is_empty() {
             self.tell_events();
         }
         if self.engine.effects().readers.has_invalidations() {
             self.tell_readers();
-        }
-        if self.engine.effects().waiting.is_touched() {
-            self.call_waiting();
-        }
-        if !self.transactions.sweeps.is_empty() {
-            self.budget.begin_slice(wire.now_ns());
-            self.sweep(wire);
-        }
-        if self.has_work() {
-            self.budget.begin_slice(wire.now_ns());
-        }
-        let mut ops_left = OPS_PER_TURN_MAX;
-        for _ in 0..SELF_DELIVERY_ROUNDS_MAX {
-            ops_left -= self.run_batches(ops_left, wire);
-            self.go_on(wire);
-            let Some(batch) = self.take_parcel(self.id) else { return };
-            self.deliver(self.id, batch, wire);
         }
     }
 
@@ -300,16 +308,48 @@ impl Shard {
 
     /// Whether a connection has no request left to run and no reply outstanding.
     pub(crate) fn answered_all(&mut self, conn: ConnId) -> bool {
+        let transaction = self.session(conn).and_then(|session| session.transaction);
+        let is_parked = transaction
+            .and_then(|id| self.transactions.get(id))
+            .is_some_and(|it| it.state() == State::Parked);
         self.session(conn).is_none_or(|session| {
             let runnable = session.in_backlog || session.is_stalled() && !session.closing;
             // A blocked client that has disconnected must not be given an element.
-            session.blocked.is_some()
-                || session.replies.is_empty() && !session.in_multi_shard_command && !runnable
+            is_parked || session.replies.is_empty() && !runnable
         })
     }
 
-    /// Takes the outgoing batch for another shard, unless it is empty.
-    pub(crate) fn take_parcel(&mut self, to: u16) -> Option<MessageBatch> {
+    /// Sends the batches for this node's shards, unless earlier ones still wait for room. Returns a
+    /// shard that is sent large replies.
+    pub(crate) fn post(
+        &mut self,
+        endpoint: &mut Endpoint,
+        mut wake: impl FnMut(u16),
+    ) -> Option<u16> {
+        self.publish_fullness();
+        endpoint.flush(&mut wake);
+        let shards = self.node_state.shard_count();
+        if !endpoint.is_flushed() || self.mail.outbox[..shards].iter().all(MessageBatch::is_empty) {
+            return None;
+        }
+        let is_large = |to: &u16| {
+            *to != self.id
+                && self.mail.outbox[usize::from(*to)].reply_bytes.len() >= LARGE_BATCH_BYTES_MIN
+        };
+        let large_to = (0..shards as u16).rfind(is_large);
+        endpoint.send((0..shards as u16).filter_map(|to| Some((to, self.take_batch(to)?))));
+        self.mail.order.sent();
+        endpoint.flush(wake);
+        large_to
+    }
+
+    /// Whether this shard has sent something to itself.
+    pub(crate) fn has_own_batch(&self) -> bool {
+        !self.mail.outbox[usize::from(self.id)].is_empty()
+    }
+
+    /// Takes the outgoing batch for a shard, unless it is empty.
+    fn take_batch(&mut self, to: u16) -> Option<MessageBatch> {
         let batch = &mut self.mail.outbox[usize::from(to)];
         (!batch.is_empty()).then(|| {
             if batch.reply_bytes.len() > BATCH_CAPACITY_KEPT_BYTES {

@@ -12,9 +12,10 @@ use velodrome_protocol::resp::Args;
 
 use crate::limits::{MONITOR_ARG_BYTES_MAX, MONITOR_BYTES_MAX};
 use crate::mail::batch::Message;
+use crate::session::Session;
 use crate::session::wire::Wire;
-use crate::session::{MultiQueue, Session};
 use crate::shard::Shard;
+use crate::transaction::side_effects::Monitored;
 
 /// Commands recorded for monitors and not sent yet.
 #[derive(Debug, Default)]
@@ -48,16 +49,16 @@ impl Shard {
 
     /// Records a command that has run, unless it is an admin command.
     pub(crate) fn show(&mut self, session: &Session, spec: &Spec, args: Args<'_>) {
-        self.show_as(session, session.db, spec, args);
+        self.show_as(&session.profile.peer, session.db, spec, args);
     }
 
-    fn show_as(&mut self, session: &Session, db: u8, spec: &Spec, args: Args<'_>) {
+    fn show_as(&mut self, peer: &str, db: u8, spec: &Spec, args: Args<'_>) {
         if spec.flags.contains(flags::ADMIN) {
             return;
         }
         let MonitorBuffer { lines, dropped, .. } = &mut self.sessions.monitor_buffer;
         let start = lines.len();
-        begin_line(lines, self.ctx.wall_ms(), db, &session.profile.peer);
+        begin_line(lines, self.ctx.wall_ms(), db, peer);
         let secret = first_secret_arg(spec, args);
         for (at, arg) in args.iter().enumerate() {
             // A request may have a million arguments.
@@ -72,19 +73,30 @@ impl Shard {
         lines.push_str("\r\n");
     }
 
-    /// Records the commands of a transaction, and EXEC.
-    pub(crate) fn show_exec(&mut self, session: &Session, queued: &MultiQueue, mut db: u8) {
-        for range in &queued.commands {
-            let args = queued.args.get(*range);
-            let Ok(spec) = Spec::of(args) else { continue };
-            if let Ok(Command::Select { db: selected }) = spec.decode(args) {
-                db = self.ctx.database(selected).unwrap_or(db);
+    /// Records the commands of a transaction, of which `dropped` did not fit. If it is an EXEC,
+    /// `exec_db` is the database in which it began.
+    pub(crate) fn show_transaction(
+        &mut self,
+        commands: &[Monitored],
+        dropped: usize,
+        peer: &str,
+        exec_db: Option<u8>,
+    ) {
+        let mut selected = None;
+        for Monitored { spec, args, db, is_from_script } in commands {
+            let mut db = *db;
+            if let Ok(Command::Select { db: next }) = spec.decode(args.all()) {
+                db = self.ctx.database(next).unwrap_or(db);
             }
-            self.show_as(session, db, spec, args);
+            selected = if *is_from_script { selected } else { Some(db) };
+            self.show_as(if *is_from_script { "lua" } else { peer }, db, spec, args.all());
         }
-        let MonitorBuffer { lines, .. } = &mut self.sessions.monitor_buffer;
-        begin_line(lines, self.ctx.wall_ms(), db, &session.profile.peer);
-        lines.push_str(" \"EXEC\"\r\n");
+        let buffer = &mut self.sessions.monitor_buffer;
+        buffer.dropped += dropped;
+        if let Some(db) = exec_db {
+            begin_line(&mut buffer.lines, self.ctx.wall_ms(), selected.unwrap_or(db), peer);
+            buffer.lines.push_str(" \"EXEC\"\r\n");
+        }
     }
 
     /// Sends the recorded commands once no shard with monitors has too many in transit.

@@ -26,6 +26,7 @@ use crate::durability::snapshot::{SnapshotHost, Snapshots};
 use crate::limits::{MAPPINGS_DEFAULT, NO_QUORUM_WAIT_MS_MAX, RETRY_WAIT_MS_MAX};
 use crate::shard::memory_pool::Pool;
 use crate::shard::scripts::ScriptSources;
+use crate::transaction::waiters::AwaitedSlots;
 
 /// State shared by all threads of a node.
 pub(crate) struct NodeState {
@@ -96,6 +97,9 @@ pub(crate) struct NodeState {
     pub(crate) monitor_bytes: PerShard,
     /// Clients with subscriptions.
     pub(crate) subscribers: PerShard,
+    /// A shard rejects writes while the spare memory is less than this.
+    pub(crate) full_below: PerShard,
+    pub(crate) awaited_slots: AwaitedSlots,
     client_ids: AtomicU64,
     slow_ids: AtomicU64,
     /// In a cluster, the time spent executing requests, by the group of their first key.
@@ -143,6 +147,8 @@ impl NodeState {
             monitors_total: AtomicU32::new(0),
             monitor_bytes: PerShard::new(shards),
             subscribers: PerShard::new(shards),
+            full_below: PerShard::new(shards),
+            awaited_slots: AwaitedSlots::default(),
             client_ids: AtomicU64::new(1),
             slow_ids: AtomicU64::new(0),
             group_ns: (0..GROUP_COUNT).map(|_| AtomicU64::new(0)).collect(),
@@ -389,6 +395,10 @@ impl PerShard {
 
     pub(crate) fn sub(&self, shard: u16, number: usize) {
         self.0[usize::from(shard)].fetch_sub(number, Ordering::Relaxed);
+    }
+
+    pub(crate) fn set(&self, shard: u16, number: usize) {
+        self.0[usize::from(shard)].store(number, Ordering::Relaxed);
     }
 
     pub(crate) fn of(&self, shard: u16) -> usize {

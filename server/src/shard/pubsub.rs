@@ -120,7 +120,12 @@ impl Shard {
 
     /// Sends a message to all local shards with subscribers and to all other nodes. Returns how
     /// many shards will report their receivers.
-    fn spread(&mut self, publication: &Publication, is_event: bool, count: Option<u32>) -> usize {
+    pub(crate) fn spread(
+        &mut self,
+        publication: &Publication,
+        is_event: bool,
+        count: Option<u32>,
+    ) -> usize {
         self.send_to_other_nodes(&Publication {
             is_foreign_event: is_event,
             ..publication.clone()
@@ -136,7 +141,7 @@ impl Shard {
 
     /// Handles a published message. `count` is the id under which its receivers are counted, if
     /// they are.
-    pub(crate) fn take_message(
+    pub(crate) fn take_publication(
         &mut self,
         from: u16,
         publication: &Publication,
@@ -175,6 +180,11 @@ impl Shard {
         self.answer(count.to, count.ticket, Proto::Resp2, |out| {
             out.integer(count.receivers.into());
         });
+    }
+
+    /// How many clients of this shard would receive a message.
+    pub(crate) fn count_subscribers(&self, topic: Topic, channel: &[u8]) -> usize {
+        self.pubsub.subscriptions.receivers(topic, channel).count()
     }
 
     /// The local shards with subscribers.
@@ -234,25 +244,21 @@ impl Shard {
     /// Publishes this turn's keyspace notifications, and those caused by expiry and eviction since
     /// the last turn.
     pub(crate) fn tell_events(&mut self) {
-        let events = &mut self.engine.effects_mut().events;
-        let (classes, pending) = (events.classes, std::mem::take(&mut events.pending));
-        for Event { db, name, key } in pending {
-            if classes.has('K') {
-                let channel = [format!("__keyspace@{db}__:").as_bytes(), &key].concat();
-                self.spread(
-                    &Publication::new(Topic::Channel, &channel, name.as_bytes()),
-                    true,
-                    None,
-                );
-            }
-            if classes.has('E') {
-                let channel = format!("__keyevent@{db}__:{name}");
-                self.spread(
-                    &Publication::new(Topic::Channel, channel.as_bytes(), &key),
-                    true,
-                    None,
-                );
-            }
+        for event in std::mem::take(&mut self.engine.effects_mut().events.pending) {
+            self.tell_event(&event);
+        }
+    }
+
+    /// Publishes one keyspace notification.
+    pub(crate) fn tell_event(&mut self, Event { db, name, key }: &Event) {
+        let classes = self.engine.effects().events.classes;
+        if classes.has('K') {
+            let channel = [format!("__keyspace@{db}__:").as_bytes(), key].concat();
+            self.spread(&Publication::new(Topic::Channel, &channel, name.as_bytes()), true, None);
+        }
+        if classes.has('E') {
+            let channel = format!("__keyevent@{db}__:{name}");
+            self.spread(&Publication::new(Topic::Channel, channel.as_bytes(), key), true, None);
         }
     }
 }

@@ -128,9 +128,7 @@ impl Shard {
     #[cold]
     fn has_full_replica(&mut self, group: u16) -> bool {
         // A transaction that has started writing runs to completion.
-        let open_transaction =
-            self.transactions.part.and_then(|(it, _)| self.replication.uncommitted.of(it));
-        let has_begun = open_transaction.is_some_and(|it| !it.changes.is_empty());
+        let has_begun = self.participants().active().is_some_and(|journal| journal.has_written());
         let evicts = !self.engine.policy().can_reject_writes() || self.engine.evictable_items() > 0;
         let Some(cluster) = self.routes.cluster.as_ref().filter(|_| !evicts) else { return false };
         let members = &cluster.groups[usize::from(group)].configuration.copies;

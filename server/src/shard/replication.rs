@@ -22,11 +22,11 @@ use velodrome_ring::replication::{
 };
 
 use crate::cluster::replication::Replication;
-use crate::cluster::uncommitted::RecordedChange;
 use crate::durability::aof::Backpressure;
 use crate::limits::{COMMANDS_PER_BATCH_MAX, COMPOUND_CHANGE_BYTES_MAX, RANGE_BYTES_MAX};
 use crate::mail::batch::{BatchEntry, Message};
 use crate::mail::replication::{Change, GroupMessage, Slice};
+use crate::shard::consumers::RecordedChange;
 use crate::shard::{Engine, Shard};
 
 /// The number of rounds over which the heartbeats of all idle groups are spread.
@@ -150,15 +150,7 @@ impl Shard {
                 self.replication.newly_promoted.push(group);
             } else {
                 // Roll back uncommitted transactions, which the other replicas will never receive.
-                self.engine.effects_mut().applying_group = Some(group);
-                for undo in self.replication.uncommitted.abort_group(group) {
-                    undo.put_back(
-                        &mut self.engine,
-                        |slot| group_of(slot) == group,
-                        self.ctx.now_ms,
-                    );
-                }
-                self.engine.effects_mut().applying_group = None;
+                self.abort_changes_to(group);
             }
         }
         true
@@ -378,7 +370,6 @@ impl Shard {
     /// Passes the latest changes to the replication state machines.
     pub(crate) fn follow(&mut self) {
         let mut changes = std::mem::take(&mut self.engine.effects_mut().recorded);
-        self.replication.uncommitted.keep_order(&mut changes);
         self.replication.effects += changes.len() as u64;
         if changes.len() > 1 && !self.engine.effects().has_older_nodes {
             self.follow_together(&mut changes);
@@ -443,7 +434,7 @@ impl Shard {
         self.answer_decided();
         let can_retry = self.have_copies_joined()
             | std::mem::take(&mut self.replication.read_leases.have_resumed);
-        if can_retry && !self.forwarding.is_empty() {
+        if can_retry && self.has_retries() {
             self.retry_detours();
         }
     }
@@ -455,7 +446,7 @@ impl Shard {
             while let Some(group) = self.replication.active.take() {
                 self.replication.changed.add(group);
             }
-            if !self.forwarding.is_empty() {
+            if self.has_retries() {
                 // A migration that timed out no longer blocks requests.
                 self.retry_detours();
             }

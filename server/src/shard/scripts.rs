@@ -14,15 +14,19 @@ use velodrome_process::clock;
 use velodrome_protocol::REDIS_VERSION;
 use velodrome_scripts::{Library, LuaVm, Script};
 
-use crate::limits::{EVALUATED_SCRIPTS_MAX, LOADED_SCRIPTS_MAX, SCRIPTS_BYTES_MAX};
+use crate::limits::{DRAIN_MS_MAX, EVALUATED_SCRIPTS_MAX, LOADED_SCRIPTS_MAX, SCRIPTS_BYTES_MAX};
+use crate::shard::Shard;
 use crate::shard::functions::{self, Functions};
 use crate::shard::node_state::NodeState;
+use velodrome_protocol::resp::ArgumentBuffer;
 
 const UNKNOWN: &str = "NOSCRIPT No matching script. Please use EVAL.";
 const TOO_MANY_SCRIPTS: &str = "ERR The node has too many or too large scripts: use SCRIPT FLUSH, and pass values as arguments";
 
-/// After a script has needed other shards, this many runs start as multi-shard transactions.
-const MULTI_SHARD_RUNS: u32 = 100;
+const UNKILLABLE: &str = "UNKILLABLE Sorry the script already executed write commands against the \
+                          dataset. You can either wait the script termination or kill the server in \
+                          a hard way using the SHUTDOWN NOSAVE command.";
+const STOPPING: &str = "ERR the script was rolled back because the node is shutting down";
 
 /// Script sources, shared by all shards.
 #[derive(Debug, Default)]
@@ -117,17 +121,14 @@ impl SourceTable {
 /// One shard's Lua interpreter and loaded functions.
 #[derive(Debug, Default)]
 pub(crate) struct Scripts {
-    /// `None` until a client needs it, and while a script runs.
-    pub(crate) machine: Option<Box<LuaVm>>,
+    /// `None` until a client needs it.
+    machine: Option<Box<LuaVm>>,
     functions: Functions,
-    /// Scripts that have needed other shards, and how many more of their runs start as multi-shard
-    /// transactions.
-    multi_shard_runs: HashMap<Rc<str>, u32>,
     flushes: u64,
 }
 
 impl Scripts {
-    fn machine(&mut self, sources: &ScriptSources) -> Result<&mut LuaVm, String> {
+    pub(super) fn machine(&mut self, sources: &ScriptSources) -> Result<&mut LuaVm, String> {
         let flushes = sources.flushes.load(Ordering::Relaxed);
         if self.machine.is_none() {
             let mut machine = LuaVm::new(REDIS_VERSION)?;
@@ -143,25 +144,6 @@ impl Scripts {
             machine.flush_scripts();
         }
         Ok(machine)
-    }
-
-    /// Whether this script should start as a multi-shard transaction. It is periodically retried on
-    /// a single shard.
-    pub(crate) fn starts_multi_shard(&mut self, sha1: &str) -> bool {
-        let Some(runs) = self.multi_shard_runs.get_mut(sha1) else { return false };
-        *runs -= 1;
-        if *runs == 0 {
-            self.multi_shard_runs.remove(sha1);
-        }
-        true
-    }
-
-    /// Records that a run of this script needed other shards.
-    pub(crate) fn mark_multi_shard(&mut self, sha1: &Rc<str>) {
-        if self.multi_shard_runs.len() >= EVALUATED_SCRIPTS_MAX {
-            self.multi_shard_runs.clear();
-        }
-        self.multi_shard_runs.insert(sha1.clone(), MULTI_SHARD_RUNS);
     }
 
     /// Looks up the script for EVAL by its source, compiling and caching it if it is new.
@@ -232,9 +214,63 @@ impl Scripts {
     }
 }
 
+impl Shard {
+    /// The script that has run longest on this shard: its name, its request, and for how many
+    /// milliseconds.
+    pub(crate) fn running_script(&self) -> Option<(Rc<str>, ArgumentBuffer, u64)> {
+        let running = self.transactions.iter().filter_map(|(_, transaction)| {
+            let exchange = transaction.link.get();
+            let it = exchange.script.as_ref()?;
+            let took_ms = self.ctx.now_ms.saturating_sub(it.began_ms);
+            Some((it.script.name.clone(), ArgumentBuffer::of(it.args.all()), took_ms))
+        });
+        running.max_by_key(|(.., took_ms)| *took_ms)
+    }
+
+    /// SCRIPT KILL and FUNCTION KILL. Returns whether this shard runs any.
+    pub(crate) fn kill_scripts(&mut self, functions: bool) -> Result<bool, &'static str> {
+        let mut has_any = false;
+        for (_, transaction) in self.transactions.iter() {
+            match &mut transaction.link.get().script {
+                Some(it) if it.script.is_function() != functions => {}
+                Some(it) if it.has_written => return Err(UNKILLABLE),
+                Some(it) => (has_any, it.is_killed) = (true, true),
+                None => {}
+            }
+        }
+        Ok(has_any)
+    }
+
+    /// Rolls back the scripts that keep the last snapshot from finishing.
+    pub(crate) fn abort_long_scripts(&mut self) {
+        for (_, transaction) in self.transactions.iter() {
+            let mut exchange = transaction.link.get();
+            if exchange
+                .script
+                .as_ref()
+                .is_some_and(|it| self.ctx.now_ms > it.began_ms + DRAIN_MS_MAX)
+            {
+                exchange.refuse(STOPPING);
+            }
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use crate::simulation::test_client::TestClient;
+
+    #[test]
+    fn an_endless_script_ends_after_a_minute_unless_it_has_written() {
+        let mut client = TestClient::new();
+        client.check(&[("EVAL \"while true do end\" 0", ""), ("@ 59000", "")]);
+        assert_eq!(client.poll(), "");
+        client.check(&[("@ 2000", "")]);
+        assert!(client.poll().starts_with("-ERR Error running script: it has run for a minute"));
+        let writes = "EVAL \"redis.call('set', 'k', 1) while true do end\" 0";
+        client.check(&[(writes, ""), ("@ 100000", "")]);
+        assert_eq!(client.poll(), "");
+    }
 
     #[test]
     fn endlessly_backtracking_pattern_times_out_after_a_minute() {

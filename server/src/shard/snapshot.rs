@@ -4,7 +4,8 @@
 use std::sync::Arc;
 
 use velodrome_data::ExecContext;
-use velodrome_engine::SLOT_COUNT;
+use velodrome_engine::{SLOT_COUNT, export_position, export_slot};
+use velodrome_transactions::{LockSet, Mode};
 
 use crate::durability::handover::SnapshotCursor;
 use crate::durability::records::Records;
@@ -12,6 +13,7 @@ use crate::durability::snapshot::ItemChunk;
 use crate::limits::{SNAPSHOT_PAUSE_FACTOR, SNAPSHOT_STEP_BYTES, SNAPSHOT_STEPS_PER_TURN_MAX};
 use crate::session::wire::Wire;
 use crate::shard::Shard;
+use crate::transaction::participant::LockWaiter;
 
 impl Shard {
     /// Writes items if a snapshot is in progress. Returns the delay in milliseconds until the next
@@ -25,6 +27,25 @@ impl Shard {
             in_ms = self.write_some_items(wire);
         }
         in_ms
+    }
+
+    /// Queues up for a slot with uncommitted changes, which a busy slot may always have when a turn ends.
+    fn await_slot(&mut self, slot: u16) {
+        if self.snapshot_cursor.awaits_lock || self.has_undelivered() {
+            return;
+        }
+        let (position, wanted) = (self.mail.order.advance(), LockSet::one(slot, Mode::Shared));
+        self.mail.order.advance();
+        match self.participants().locks.acquire(position, wanted, LockWaiter::Snapshot) {
+            Some(_) => self.participants().release(position),
+            None => self.snapshot_cursor.awaits_lock = true,
+        }
+    }
+
+    /// Writes items at once, because it is the snapshot's turn for the slot that it waits for.
+    pub(crate) fn resume_snapshot(&mut self, wire: &impl Wire) {
+        (self.snapshot_cursor.awaits_lock, self.snapshot_cursor.paused_until_ns) = (false, 0);
+        self.write_some_items(wire);
     }
 
     fn write_some_items(&mut self, wire: &impl Wire) -> Option<u64> {
@@ -54,13 +75,20 @@ impl Shard {
             };
         }
         let from = self.snapshot_cursor.next.filter(|_| snapshots.has_capacity(self.id))?;
-        let slots = 0..SLOT_COUNT as u16;
+        let uncommitted = self.participants().first_uncommitted_slot(export_slot(from));
+        if uncommitted == Some(export_slot(from)) {
+            self.await_slot(export_slot(from));
+            return Some(1);
+        }
+        let slots = 0..uncommitted.unwrap_or(SLOT_COUNT as u16);
         let mut items = Records::from(Vec::with_capacity(2 * SNAPSHOT_STEP_BYTES));
         let ExecContext { now_ms, wall_offset_ms, .. } = self.ctx;
-        self.snapshot_cursor.next =
-            self.engine.export_range(slots, from, SNAPSHOT_STEP_BYTES, now_ms, &mut |key, item| {
+        self.snapshot_cursor.next = self
+            .engine
+            .export_range(slots, from, SNAPSHOT_STEP_BYTES, now_ms, &mut |key, item| {
                 items.push(&item.written(key).shifted(wall_offset_ms));
-            });
+            })
+            .or(uncommitted.map(export_position));
         if self.snapshot_cursor.next.is_none() {
             self.save_standings(items.bytes_mut());
         }

@@ -4,7 +4,6 @@ use std::sync::{Arc, LazyLock};
 
 use velodrome_access::audit::{Denial, OBJECT_BYTES_MAX};
 use velodrome_access::user::User;
-use velodrome_protocol::command::Spec;
 use velodrome_protocol::resp::Encoder;
 
 use crate::session::description::write_line;
@@ -70,11 +69,8 @@ impl Shard {
         for conn in conns {
             let Some(mut session) = self.take_session(conn) else { continue };
             self.renew(&mut session, have_joined, wire);
-            let is_denied = self.deny_blocked(&mut session);
+            self.deny_blocked(&session);
             self.put_session(session);
-            if is_denied {
-                self.give_up_wait(conn, wire);
-            }
         }
     }
 
@@ -106,23 +102,10 @@ impl Shard {
         self.forget_subscriptions(session);
         self.end_monitoring(session);
         self.end_tracking(session);
-        if session.blocked.is_some() {
-            self.end_wait(session);
+        if let Some(id) = session.transaction.filter(|_| session.is_blocking) {
+            self.end_wait(id, None);
             return wire.abort(session.conn);
         }
         flush_replies(session, wire);
-    }
-
-    /// Fails a blocking command that its user may no longer run. Returns whether it did.
-    fn deny_blocked(&mut self, session: &mut Session) -> bool {
-        let Some(mut blocked) = session.blocked.take() else { return false };
-        let args = blocked.args.all();
-        let denial = Spec::lookup_valid(args).and_then(|spec| self.denial(session, spec, args));
-        if let Some(denial) = &denial {
-            (blocked.until_ms, blocked.error) = (Some(self.ctx.now_ms), Some(denial.to_string()));
-            blocked.ready_keys.clear();
-        }
-        session.blocked = Some(blocked);
-        denial.is_some()
     }
 }

@@ -7,7 +7,7 @@ use velodrome_net::ConnId;
 use super::harness::ShardHarness;
 use super::node::SimConfig;
 use crate::limits::{
-    COMMANDS_PER_CONNECTION_PER_TURN_MAX, COMMANDS_PER_TURN_MAX, OPS_PER_TURN_MAX,
+    COMMANDS_PER_CONNECTION_PER_TURN_MAX, COMMANDS_PER_TURN_MAX, OPS_PER_SLICE_MAX,
     VALUE_BYTES_PER_OP_MAX,
 };
 
@@ -86,7 +86,7 @@ fn a_long_command_is_run_in_slices() {
     while before < 3000 {
         harness.turn();
         let written = harness.shard().engine.len(0) as usize - before;
-        assert!((1..=OPS_PER_TURN_MAX).contains(&written), "{written} in one turn");
+        assert!((1..=OPS_PER_SLICE_MAX).contains(&written), "{written} in one turn");
         before += written;
     }
     assert_eq!(harness.replies(conn), b"+OK\r\n");
@@ -132,7 +132,7 @@ fn values_that_are_slow_to_decompress_are_read_in_slices() {
     let conn = harness.open(0);
     let value = "v".repeat(VALUE_LEN);
     let few = VALUE_BYTES_PER_OP_MAX / VALUE_LEN;
-    for count in [few, OPS_PER_TURN_MAX + 1] {
+    for count in [few, OPS_PER_SLICE_MAX + 1] {
         let keys: Vec<String> = (0..count).map(|n| format!("k{n}")).collect();
         for key in &keys {
             let request = format!("SET {key} {value}\r\n");

@@ -1,7 +1,6 @@
 //! Detects per-client state that a shard has leaked.
 
 use crate::shard::Shard;
-use crate::transaction::holds::Holds;
 
 impl Shard {
     /// Lists the state that a shard without clients should not have. Empty if nothing has leaked.
@@ -9,13 +8,13 @@ impl Shard {
         let outgoing = self.mail.outbox.iter().filter(|batch| !batch.is_empty()).count();
         let watched = usize::from(!self.engine.effects_mut().watch.is_empty());
         let counts = [
-            ("slot locks or waiters", usize::from(!self.transactions.holds.idle())),
-            ("gathers", self.transactions.gathers.len()),
-            ("running batches", self.transactions.running.len()),
-            ("sweeps", self.transactions.sweeps.len()),
+            ("slot locks or waiters", usize::from(!self.participants().is_idle())),
+            ("transactions", self.transactions.len()),
+            ("bytes of transactions' replies", self.transactions.reply_bytes()),
+            ("queues of blocked clients", usize::from(!self.engine.effects().waiters.is_empty())),
+            ("awaited slots", usize::from(!self.node_state.awaited_slots.is_empty())),
             ("outstanding requests", self.mail.outstanding),
             ("bytes in flight to other shards", self.node_state.cross_shard_bytes.of(self.id)),
-            ("commands ready to resume", self.transactions.rounds_over.len()),
             ("unsent message batches", outgoing),
             ("watch tables", watched),
             ("monitors", self.node_state.monitors.of(self.id)),
@@ -34,6 +33,6 @@ impl Shard {
 
     /// Limits the number of waiters for slot locks. Call it before any lock is requested.
     pub(crate) fn set_lock_waiters_max(&mut self, waiters_max: usize) {
-        self.transactions.holds = Holds::with_waiters_max(waiters_max);
+        self.participants().waiters_max = waiters_max;
     }
 }

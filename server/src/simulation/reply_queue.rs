@@ -7,7 +7,8 @@ use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
 use super::seeds::each_seed;
-use crate::session::replies::{ReadyReply, ReplyQueue};
+use crate::session::replies::ReplyQueue;
+use velodrome_transactions::Reply;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Wait {
@@ -48,8 +49,8 @@ impl Progress {
     }
 }
 
-fn reply(number: u64) -> ReadyReply {
-    ReadyReply { bytes: format!("{number} ").into_bytes(), values: Vec::new() }
+fn reply(number: u64) -> Reply {
+    Reply { bytes: format!("{number} ").into_bytes(), values: Vec::new() }
 }
 
 /// Sends requests that wait for random reasons, and checks the order of their replies.

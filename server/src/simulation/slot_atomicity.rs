@@ -7,7 +7,7 @@ use rand::rngs::SmallRng;
 use super::actor::{Actor, Argv, Reply, argv};
 use super::cluster::SimCluster;
 use super::seeds::each_seed;
-use crate::limits::COMMANDS_PER_ROUND_MAX;
+use velodrome_transactions::COMMANDS_PER_ROUND_MAX;
 
 /// Number of key sets, each in its own slot.
 const SLOTS: usize = 4;

@@ -14,6 +14,7 @@ use velodrome_ring::NodeId;
 
 use super::wire::SimulatedWire;
 use crate::mail::batch::Scope;
+use crate::mail::mailbox::{Endpoint, Mailboxes};
 use crate::mail::routes::Routes;
 use crate::session::{Profile, Session};
 use crate::shard::Shard;
@@ -31,6 +32,7 @@ pub(crate) struct TestClient {
     wire: SimulatedWire,
     /// The connection on which requests are sent.
     conn: ConnId,
+    endpoint: Endpoint,
 }
 
 impl TestClient {
@@ -65,7 +67,12 @@ impl TestClient {
             shard.session(conn).expect("the session was just opened").id = *id;
         }
         shard.ctx.now_ms = START_MS;
-        Self { shard, wire, conn: ConnId::new(0, ids[0] as u32) }
+        Self {
+            shard,
+            wire,
+            endpoint: Endpoint::new(0, Arc::new(Mailboxes::new(1))),
+            conn: ConnId::new(0, ids[0] as u32),
+        }
     }
 
     /// The session of the client that sends the requests.
@@ -94,14 +101,20 @@ impl TestClient {
 
     /// Returns output that arrives without a further request.
     pub(crate) fn poll(&mut self) -> String {
-        let Self { shard, wire, conn } = self;
-        (0..TURNS).for_each(|_| shard.settle_own(wire));
+        let Self { shard, wire, conn, endpoint } = self;
+        for _ in 0..TURNS {
+            shard.budget.begin_slice(0);
+            shard.settle(wire);
+            shard.post(endpoint, |_| {});
+            shard.draw_horizon(endpoint);
+            shard.deliver_waiting(wire);
+        }
         String::from_utf8(wire.take(*conn, usize::MAX)).expect("replies are UTF-8")
     }
 
     /// Like `send`, but returns the reply in wire format.
     pub(crate) fn send_raw(&mut self, request: &str) -> String {
-        let Self { shard, wire, conn } = self;
+        let Self { shard, wire, conn, .. } = self;
         let (mut arg_buf, line) = (ArgBuf::new(), format!("{request}\n"));
         let limits = RequestLimits::default();
         let parsed = RequestParser::new().next(line.as_bytes(), &mut arg_buf, &limits);
@@ -114,8 +127,7 @@ impl TestClient {
         let ran = shard.run(&mut session, spec, args, None, wire);
         shard.put_session(session);
         assert!(ran, "{request}: the command did not run immediately");
-        (0..TURNS).for_each(|_| shard.settle_own(wire));
-        String::from_utf8(wire.take(*conn, usize::MAX)).expect("replies are UTF-8")
+        self.poll()
     }
 }
 

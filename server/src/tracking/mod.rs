@@ -36,7 +36,6 @@
 //! a matching key. A shard that did not know C before may have missed changes, so it sends C a
 //! flush.
 
-pub(crate) mod blocking;
 mod readers;
 
 use std::sync::Arc;

@@ -87,6 +87,10 @@ impl Readers {
         self.writer = writer;
     }
 
+    pub(crate) fn writer(&self) -> Option<Reader> {
+        self.writer
+    }
+
     /// Records that a CLIENT TRACKING client has read a key. If the tracking table is full, another
     /// key is evicted from it and invalidated.
     pub(crate) fn record_read(&mut self, key: &[u8], reader: Reader, max: ReaderLimits) {

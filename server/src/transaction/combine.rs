@@ -1,32 +1,27 @@
 //! How the answers of several shards become one reply.
-//!
-//! A plan is a list of steps for one command or one EXEC. A step is either a reply that is already
-//! known, or a group of parts that are combined once all have answered.
 
-use velodrome_data::{answer_lcs, combine_big, combine_hot, combine_tree};
+use velodrome_data::{combine_big, combine_hot, combine_tree};
 use velodrome_metrics::merge;
-use velodrome_protocol::command::{Lcs, MemoryCommand};
+use velodrome_protocol::command::{
+    AclCommand, ClientCommand, ClusterCommand, Command, ConfigCommand, FunctionCommand,
+    LatencyCommand, MemcachedCommand, MemoryCommand, PubSubCommand, ScriptCommand, SlowlogCommand,
+};
 use velodrome_protocol::resp::{Elements, Encoded, Encoder, Proto, Reply};
 
-use crate::mail::argument_buffer::ArgumentBuffer;
 use crate::pubsub;
 
 /// How the parts of one command become its reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Combine {
-    /// The answer of the only part, unchanged.
-    Same,
     /// The answer of any part; all are the same: SCRIPT LOAD.
     Any,
     /// The longest answer: FUNCTION STATS, where a shard says more if something runs there.
     Longest,
     /// An array of the parts' answers: MEMORY MAP.
     Array,
-    /// An array of the parts' values, in this order of the parts: MGET.
-    Values(Vec<u32>),
-    /// The sum of integers: DEL, EXISTS, DBSIZE.
+    /// The sum of integers: DBSIZE.
     Sum,
-    /// OK unless a part failed: MSET, FLUSHALL.
+    /// OK unless a part failed: FLUSHALL.
     Ok,
     /// The parts' arrays joined into one: KEYS.
     Concat,
@@ -44,14 +39,8 @@ pub(crate) enum Combine {
     Least,
     /// The key with the lowest lot, or null if no shard has a key: RANDOMKEY.
     Drawn,
-    /// This number unless a part failed: MSETNX, COPY, BITOP.
-    Number(i64),
-    /// The common subsequence of two parts, which are the values: LCS.
-    Lcs(Lcs),
     /// The elements of all parts, each once: PUBSUB CHANNELS.
     Names,
-    /// What streams have, each an array or a map of one; if none has anything, their last ids: XREAD.
-    Streams,
     /// The number of these elements: PUBSUB NUMPAT.
     NamesCounted,
     /// The sums of each channel's subscribers: PUBSUB NUMSUB.
@@ -78,20 +67,83 @@ pub(crate) enum Combine {
     OkOr(&'static str),
 }
 
-#[derive(Debug)]
-pub(crate) enum Step {
-    /// A reply that is already known.
-    Known(Vec<u8>),
-    /// A command about the connection itself, which runs when the reply is assembled.
-    Here { args: ArgumentBuffer },
-    /// The parts `first..first + count`.
-    Parts { first: u32, count: u32, combine: Combine },
+impl Combine {
+    /// How the shards' partial replies to a command are combined into the client's reply.
+    pub(crate) fn of(command: &Command<'_>) -> Self {
+        match command {
+            Command::DbSize
+            | Command::Client(
+                ClientCommand::Kill(_)
+                | ClientCommand::Unblock { .. }
+                | ClientCommand::Throttle { .. },
+            )
+            | Command::Slowlog(SlowlogCommand::Len)
+            | Command::Latency(LatencyCommand::Reset { .. }) => Self::Sum,
+            Command::Wait { .. } => Self::Least,
+            Command::Script(ScriptCommand::Kill) | Command::Function(FunctionCommand::Kill) => {
+                Self::OkOr("NOTBUSY No scripts in execution right now.")
+            }
+            Command::Script(_) => Self::Any,
+            Command::Function(_) => Self::Longest,
+            Command::Keys { .. } | Command::Client(ClientCommand::CostGet) => Self::Concat,
+            Command::Slowlog(SlowlogCommand::Get { count }) => {
+                Self::Newest(count.map_or(usize::MAX, |count| count as usize))
+            }
+            Command::Acl(AclCommand::Log { count }) => Self::Denials(*count as usize),
+            Command::Latency(LatencyCommand::Latest) => Self::Latest,
+            Command::Latency(LatencyCommand::History { .. }) => Self::Earliest,
+            Command::Latency(LatencyCommand::Histogram { commands }) => {
+                Self::Histograms(commands.iter().map(<[u8]>::to_vec).collect())
+            }
+            Command::FlushDb { .. }
+            | Command::FlushAll { .. }
+            | Command::SwapDb { .. }
+            | Command::Client(ClientCommand::Pause { .. } | ClientCommand::Unpause)
+            | Command::Config(ConfigCommand::Set { .. } | ConfigCommand::ResetStat)
+            | Command::Slowlog(SlowlogCommand::Reset)
+            | Command::Acl(AclCommand::ResetLog)
+            | Command::Memory(MemoryCommand::Purge) => Self::Ok,
+            Command::Memcached(MemcachedCommand::Stats { group }) => {
+                Self::MemcachedStats(group.to_vec())
+            }
+            Command::Memcached(_) => Self::Ok,
+            Command::HotKeys { count } => Self::HotKeys(*count),
+            Command::BigKeys { count } => Self::BigKeys(*count),
+            Command::KeyTree(tree) => Self::KeyTree(tree.count),
+            Command::RandomKey => Self::Drawn,
+            Command::PubSub(PubSubCommand::NumSub { .. }) => Self::Subscribers,
+            Command::PubSub(PubSubCommand::NumPat) => Self::NamesCounted,
+            Command::PubSub(_) => Self::Names,
+            Command::Client(ClientCommand::List(_)) => Self::Text,
+            Command::Client(ClientCommand::KillAddress { .. }) => Self::OkOr("ERR No such client"),
+            Command::Cluster(ClusterCommand::Stats) => Self::ClusterStats,
+            Command::Memory(MemoryCommand::Map | MemoryCommand::Forecast) => Self::Array,
+            Command::Memory(MemoryCommand::Stats) => Self::Memory(MemoryCommand::Stats),
+            Command::Memory(MemoryCommand::Doctor) => Self::Memory(MemoryCommand::Doctor),
+            Command::Memory(MemoryCommand::MallocStats) => Self::Memory(MemoryCommand::MallocStats),
+            Command::Info { sections } => Self::Info(sections.iter().map(<[u8]>::to_vec).collect()),
+            _ => Self::Any,
+        }
+    }
+
+    /// Whether the reply needs the state of the coordinator's shard, so that [`combine`] cannot
+    /// write it.
+    pub(crate) fn needs_shard(&self) -> bool {
+        matches!(
+            self,
+            Self::Info(_)
+                | Self::Histograms(_)
+                | Self::Memory(_)
+                | Self::ClusterStats
+                | Self::MemcachedStats(_)
+        )
+    }
 }
 
 /// Combines answers.
 ///
 /// # Panics
-/// If the caller must compose the reply itself; see the last arm.
+/// If [`Combine::needs_shard`].
 pub(crate) fn combine(parts: &[Encoded<'_>], how: &Combine, proto: Proto, out: &mut Vec<u8>) {
     if let Some(error) = parts.iter().find(|part| part.is_error()) {
         return out.extend_from_slice(error.0);
@@ -100,15 +152,13 @@ pub(crate) fn combine(parts: &[Encoded<'_>], how: &Combine, proto: Proto, out: &
     let mut out = Encoder::new(out, proto);
     match how {
         Combine::Sum => out.integer(integers().sum()),
-        Combine::Any => out.encoded(parts[0].0),
+        Combine::Any => out.encoded(parts.first().expect("its own shard answers").0),
         Combine::Longest => {
             let longest = parts.iter().max_by_key(|part| part.0.len());
             out.encoded(longest.expect("every shard answers").0);
         }
         Combine::Least => out.integer(integers().min().unwrap_or(0)),
         Combine::Ok => out.ok(),
-        Combine::Number(number) => out.integer(*number),
-        Combine::Lcs(lcs) => answer_lcs(parts[0].bulk(), parts[1].bulk(), lcs, &mut out),
         Combine::Concat => join(parts.iter().map(|part| part.elements()), &mut out),
         Combine::Newest(count_max) => merge::newest(parts, *count_max, &mut out),
         Combine::Denials(count_max) => merge::newest_unwrapped(parts, *count_max, &mut out),
@@ -137,16 +187,16 @@ pub(crate) fn combine(parts: &[Encoded<'_>], how: &Combine, proto: Proto, out: &
             out.array(names.len());
             names.into_iter().for_each(|name| out.bulk(name));
         }
-        Combine::Streams => streams(parts, &mut out),
         Combine::NamesCounted => out.integer(pubsub::distinct_names(parts).len() as i64),
         Combine::Subscribers => pubsub::sum_subscribers(parts, &mut out),
         Combine::HotKeys(count) => combine_hot(parts, *count, &mut out),
         Combine::BigKeys(count) => combine_big(parts, *count, &mut out),
         Combine::KeyTree(count) => combine_tree(parts, *count, &mut out),
-        Combine::Same
-        | Combine::Array
-        | Combine::Values(_)
-        | Combine::Info(_)
+        Combine::Array => {
+            out.array(parts.len());
+            parts.iter().for_each(|part| out.encoded(part.0));
+        }
+        Combine::Info(_)
         | Combine::Histograms(_)
         | Combine::Memory(_)
         | Combine::ClusterStats
@@ -160,20 +210,6 @@ pub(crate) fn combine(parts: &[Encoded<'_>], how: &Combine, proto: Proto, out: &
 fn join<'a>(arrays: impl Iterator<Item = Elements<'a>> + Clone, out: &mut Encoder<'_>) {
     out.array(arrays.clone().map(|array| array.count).sum());
     arrays.for_each(|array| out.encoded(array.rest));
-}
-
-fn streams(parts: &[Encoded<'_>], out: &mut Encoder<'_>) {
-    let behind =
-        |start: &'static [u8]| parts.iter().filter_map(move |part| part.0.strip_prefix(start));
-    let found: Vec<&[u8]> = behind(b"*1\r\n").chain(behind(b"%1\r\n")).collect();
-    let told: Vec<_> = behind(b"+$ ").map(|id| String::from_utf8_lossy(id.trim_ascii())).collect();
-    match found.len() {
-        0 if told.is_empty() => out.null_array(),
-        0 => out.simple(&format!("$ {}", told.join(" "))),
-        len if out.is_resp3() => out.map(len),
-        len => out.array(len),
-    }
-    found.into_iter().for_each(|part| out.encoded(part));
 }
 
 /// A reply by itself.
@@ -220,7 +256,6 @@ mod tests {
             Combine::Drawn,
             Combine::Names,
             Combine::Subscribers,
-            Combine::Streams,
             Combine::HotKeys(9),
             Combine::BigKeys(9),
             Combine::KeyTree(9),
@@ -247,10 +282,6 @@ mod tests {
         check(Combine::Drawn, &lots, "$1\r\nb\r\n");
         check(Combine::Drawn, &lots[..2], "$1\r\na\r\n");
         check(Combine::Drawn, &["$-1\r\n", "_\r\n"], "$-1\r\n");
-        let streams = ["*1\r\n*2\r\n$1\r\na\r\n*0\r\n", "+$ 1-1\r\n", "*-1\r\n", "+$ 2-0\r\n"];
-        check(Combine::Streams, &streams, streams[0]);
-        check(Combine::Streams, &streams[1..], "+$ 1-1 2-0\r\n");
-        check(Combine::Streams, &streams[2..3], "*-1\r\n");
     }
 
     #[test]

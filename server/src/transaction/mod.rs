@@ -1,79 +1,37 @@
-//! Commands on several shards: MSET, EXEC, RENAME and others, and WATCH.
+//! Transactions: everything that is more than one step on one shard.
 //!
-//! The client's own shard coordinates. It asks the others to hold the slots, sends each its part of
-//! the commands, and combines their answers into one reply.
+//! That is a command on keys of several shards or on all shards, `EXEC`, a script, or a blocking
+//! command. The crate `velodrome_transactions` has these as `async` functions. This module gives
+//! them a transaction to run in, and `request/` moves its messages.
+//!
+//! A transaction has one position in the node's serial order (`mail/order.rs`), and requests the
+//! locks for its declared keys there, on all shards at once. Locks are granted in the order of
+//! positions, so there are no deadlocks. An undeclared key is locked at the same position when it
+//! is met. If a later command has used its slot already, the transaction is rolled back, and
+//! restarts at a new position with that key declared.
+//!
+//! | module | side | job |
+//! |---|---|---|
+//! | `job` | coordinator | what to run, and the locks that it declares |
+//! | `coordinator` | coordinator | attempts, restarts, commit, and waiting for keys |
+//! | `attempt` | coordinator | what commands run against |
+//! | `all_shards`, `combine` | coordinator | commands on all shards, and merging their replies |
+//! | `rounds` | coordinator | the messages of an attempt, to this node or another |
+//! | `side_effects` | coordinator | what clients and statistics see at commit |
+//! | `exchange`, `table` | coordinator | the futures, and their link to the event loop |
+//! | `participant` | participant | locks, undo and uncommitted changes |
+//! | `waiters`, `watch`, `sweep` | participant | blocked clients, `WATCH`, `KEYS` |
 
+mod all_shards;
+mod attempt;
 pub(crate) mod combine;
-pub(crate) mod evaluation;
-pub(crate) mod exec;
-pub(crate) mod gather;
-pub(crate) mod holds;
-pub(crate) mod planner;
-mod slot_bits;
+pub(crate) mod coordinator;
+pub(crate) mod exchange;
+pub(crate) mod job;
+pub(crate) mod participant;
+mod rounds;
+pub(crate) mod side_effects;
 pub(crate) mod sweep;
-pub(crate) mod undo;
+pub(crate) mod table;
+pub(crate) mod waiters;
 pub(crate) mod watch;
-pub(crate) mod work;
-
-use std::collections::VecDeque;
-
-use velodrome_ring::replication::Member;
-
-use crate::mail::batch::TransactionId;
-use crate::session::MultiQueue;
-use crate::transaction::gather::{Gathers, KeyspaceCommand};
-use crate::transaction::holds::Holds;
-use crate::transaction::sweep::Sweep;
-use crate::transaction::work::{Running, Work};
-
-/// The transactions that a shard coordinates or takes part in.
-#[derive(Debug, Default)]
-pub(crate) struct Transactions {
-    /// The held slots and the work that waits for them.
-    pub(crate) holds: Holds<Work>,
-    /// The transactions of this shard's own clients.
-    pub(crate) gathers: Gathers,
-    /// Batches that run on this shard.
-    pub(crate) running: VecDeque<Running>,
-    /// Commands in progress that look at every item: KEYS and KEYTREE.
-    pub(crate) sweeps: VecDeque<Sweep>,
-    /// Commands whose current round needed no other shard, and which can continue at once.
-    pub(crate) rounds_over: VecDeque<TransactionId>,
-    /// Commands on all keys of the cluster that wait until every group has a primary again.
-    pub(crate) keyspace_retries: Vec<KeyspaceCommand>,
-    /// The empty queue of an earlier MULTI, kept for its memory.
-    pub(crate) spare_queue: Option<Box<MultiQueue>>,
-    /// Transactions that have run a round here, and will run another or leave. Only the log needs to know.
-    pub(crate) unfinished: Vec<TransactionId>,
-    pub(crate) stage: Stage,
-    /// The latest transactions whose nodes seemed to be gone.
-    pub(crate) abandoned: VecDeque<(Member, TransactionId)>,
-    /// The transaction to which the command belongs that runs now, and whether another round of it may follow here.
-    pub(crate) part: Option<(TransactionId, bool)>,
-}
-
-/// How the command that runs now belongs to a transaction.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Stage {
-    /// Whatever it changes is all that must last.
-    #[default]
-    Alone,
-    /// Another round follows, and needs its answer.
-    GoesOn,
-    /// The transaction may have changed something here before.
-    Ends,
-    /// It may have changed something on other shards, too.
-    EndsTogether,
-}
-
-impl Transactions {
-    /// Whether there are steps that follow soon, here or on another shard.
-    pub(crate) fn are_under_way(&self) -> bool {
-        self.gathers.len() > 0 || self.holds.grows()
-    }
-
-    /// Whether a transaction has run only some of its commands here.
-    pub(crate) fn is_amid(&self) -> bool {
-        !self.unfinished.is_empty() || self.running.front().is_some_and(Running::has_begun)
-    }
-}

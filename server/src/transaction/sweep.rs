@@ -6,19 +6,15 @@ use velodrome_protocol::command::Command;
 use velodrome_protocol::glob;
 use velodrome_protocol::resp::{Encoder, Proto};
 
-use crate::mail::batch::Request;
-use crate::transaction::work::Running;
+/// The part of a `SCAN` cursor that says where it stands. Old releases put a shard's index above it.
+pub(crate) const CURSOR_BITS: u32 = 44;
+pub(crate) const CURSOR_MASK: u64 = (1 << CURSOR_BITS) - 1;
 
 /// A command in progress that looks at every item of this shard, a few in each turn.
 #[derive(Debug)]
 pub(crate) struct Sweep {
-    pub(crate) from: u16,
-    pub(crate) request: Request,
-    pub(crate) cursor: Option<Cursor>,
+    pub(crate) cursor: Cursor,
     pub(crate) found: Found,
-    /// The batch that contains the command. It continues when the sweep is done, and keeps its slots
-    /// until then.
-    pub(crate) batch: Option<Running>,
 }
 
 /// What a sweep looks for, and what it has found so far.

@@ -15,7 +15,7 @@ use velodrome_protocol::resp::{Encoder, Proto};
 use super::{EachKey, Failure, Keyspace, Operation, Output, expiry_of_pairs, run_on_keys};
 use crate::get::{read, write_copied};
 use crate::transfer::hash_key;
-use crate::{CommandEffects, ExecContext, engine_failure};
+use crate::{CommandEffects, ExecContext, TOO_LONG, engine_failure};
 
 /// Keys that are prefetched together.
 const PREFETCH_BATCH_LEN: usize = 32;
@@ -141,14 +141,35 @@ pub fn value_lengths(
     (decompressed, all)
 }
 
-/// Fails if no shard could ever store one of these pairs.
-pub fn check_pairs(engine: &Engine<impl CommandEffects>, pairs: Keys<'_>) -> Result<(), Failure> {
-    // Only the shard that owns a key knows how much memory is left for its value.
-    let value_len_max = engine.limits().value_len_max;
-    pairs.iter().try_for_each(|(key, value)| {
-        let too_long = value.map(<[u8]>::len).filter(|len| *len > value_len_max);
-        engine.check(key.len(), too_long.unwrap_or(0)).map_err(|it| engine_failure(engine, &it))
-    })
+/// The lengths beyond which no shard stores a key or a value.
+#[derive(Clone, Copy, Debug)]
+pub struct PairLimits {
+    key_len_max: usize,
+    value_len_max: usize,
+}
+
+impl PairLimits {
+    /// The limits of the node that this engine belongs to.
+    pub fn of(engine: &Engine<impl CommandEffects>) -> Self {
+        Self { key_len_max: engine.key_len_max(), value_len_max: engine.limits().value_len_max }
+    }
+
+    /// Checks all pairs of `MSET` before any is written. Only the shard that owns a key knows how
+    /// much memory is left for its value.
+    ///
+    /// # Errors
+    /// The error reply for the first key or value that is too long.
+    pub fn check(self, pairs: Keys<'_>) -> Result<(), Failure> {
+        pairs.iter().try_for_each(|(key, value)| match (key.len(), self.key_len_max) {
+            (len, max) if len > max => {
+                Err(format!("ERR {}", EngineError::KeyTooLong { len, max }).into())
+            }
+            _ if value.is_some_and(|value| value.len() > self.value_len_max) => {
+                Err(TOO_LONG.into())
+            }
+            _ => Ok(()),
+        })
+    }
 }
 
 /// Writes every pair, or none if one of them can never be stored.

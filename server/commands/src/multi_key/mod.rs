@@ -14,7 +14,7 @@ mod wire;
 use std::ops::Range;
 
 pub use keyspace::{EachKey, Failure, Keyspace};
-pub use local::{check_pairs, has_long_values, on_keys, value_lengths};
+pub use local::{PairLimits, has_long_values, on_keys, value_lengths};
 pub(crate) use operation::owned;
 pub use operation::{Action, Operation, Output};
 use velodrome_engine::ExpiryUpdate;

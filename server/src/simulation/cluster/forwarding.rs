@@ -6,10 +6,10 @@ use velodrome_net::{Chunk, Event as WireEvent};
 use super::{HistoryClient, SimCluster};
 use crate::cluster::links::write_frame;
 use crate::limits::CHUNK_BYTES;
-use crate::mail::argument_buffer::ArgumentBuffer;
 use crate::mail::batch::{ForwardedRequest, MessageBatch};
 use crate::session::wire::Wire;
 use crate::simulation::seeds::each_seed;
+use velodrome_protocol::resp::ArgumentBuffer;
 
 #[test]
 fn commands_with_a_non_leading_key_are_routed_from_every_node() {
@@ -168,7 +168,7 @@ fn command_of_a_newer_release_gets_an_error_and_keeps_the_link_open() {
     batch.push_request(
         client.conn,
         caller,
-        ForwardedRequest { spec: None, reply_index: 9, args, slot: 0, is_large: false },
+        ForwardedRequest { offset: 0, spec: None, reply_index: 9, args, slot: 0, is_large: false },
     );
     let end = &sim.links[0].ends[1];
     let (at, shard, conn) = (end.member.node.0 as usize - 1, end.shard, end.conn);

@@ -3,12 +3,12 @@
 //! Commands that are queued by MULTI, blocked on a slot lock or forwarded to another shard share
 //! one byte buffer and one span buffer, so storing a command needs no allocation of its own.
 
+use super::{Args, Span};
 use serde::{Deserialize, Serialize};
-use velodrome_protocol::resp::{Args, Span};
 
 /// The arguments of many commands.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(crate) struct ArgumentBuffer {
+pub struct ArgumentBuffer {
     #[serde(with = "serde_bytes")]
     bytes: Vec<u8>,
     spans: Vec<Span>,
@@ -16,32 +16,32 @@ pub(crate) struct ArgumentBuffer {
 
 /// One command's arguments within an [`ArgumentBuffer`].
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct ArgumentRange {
+pub struct ArgumentRange {
     first: u32,
     count: u32,
 }
 
 impl ArgumentBuffer {
     /// Copies the arguments of a single command; see [`ArgumentBuffer::all`].
-    pub(crate) fn of(args: Args<'_>) -> Self {
+    pub fn of(args: Args<'_>) -> Self {
         let mut buffer = Self::default();
         buffer.push(args.iter());
         buffer
     }
 
     /// The arguments of all commands. Intended for buffers that contain a single command.
-    pub(crate) fn all(&self) -> Args<'_> {
+    pub fn all(&self) -> Args<'_> {
         Args::new(&self.bytes, &self.spans)
     }
 
     /// Reserves capacity for `count` more arguments of `bytes` in total.
-    pub(crate) fn reserve(&mut self, count: usize, bytes: usize) {
+    pub fn reserve(&mut self, count: usize, bytes: usize) {
         self.spans.reserve(count);
         self.bytes.reserve(bytes);
     }
 
     /// Copies the arguments of one command.
-    pub(crate) fn push<'a>(&mut self, args: impl Iterator<Item = &'a [u8]>) -> ArgumentRange {
+    pub fn push<'a>(&mut self, args: impl Iterator<Item = &'a [u8]>) -> ArgumentRange {
         let first = self.spans.len();
         for arg in args {
             let start = self.bytes.len();
@@ -53,7 +53,7 @@ impl ArgumentBuffer {
 
     /// Copies the arguments of a request as it was received.
     #[inline]
-    pub(crate) fn push_received(&mut self, args: Args<'_>) -> ArgumentRange {
+    pub fn push_received(&mut self, args: Args<'_>) -> ArgumentRange {
         let first = self.spans.len() as u32;
         args.append_to(&mut self.bytes, &mut self.spans);
         ArgumentRange { first, count: args.len() as u32 }
@@ -61,7 +61,7 @@ impl ArgumentBuffer {
 
     /// Records the offsets of a command's arguments in `bytes` without copying them. Returns `None`
     /// if an argument is outside `bytes`.
-    pub(crate) fn push_within(&mut self, args: Args<'_>, bytes: &[u8]) -> Option<ArgumentRange> {
+    pub fn push_within(&mut self, args: Args<'_>, bytes: &[u8]) -> Option<ArgumentRange> {
         let first = self.spans.len();
         for arg in args.iter() {
             let start = arg.as_ptr().addr().wrapping_sub(bytes.as_ptr().addr());
@@ -76,19 +76,20 @@ impl ArgumentBuffer {
 
     /// Reads arguments recorded by [`push_within`](Self::push_within) from the same bytes.
     #[inline]
-    pub(crate) fn get_within<'a>(&'a self, range: ArgumentRange, bytes: &'a [u8]) -> Args<'a> {
+    pub fn get_within<'a>(&'a self, range: ArgumentRange, bytes: &'a [u8]) -> Args<'a> {
         let first = range.first as usize;
         Args::new(bytes, &self.spans[first..first + range.count as usize])
     }
 
+    /// The arguments of one command.
     #[inline]
-    pub(crate) fn get(&self, range: ArgumentRange) -> Args<'_> {
+    pub fn get(&self, range: ArgumentRange) -> Args<'_> {
         self.get_within(range, &self.bytes)
     }
 
     /// Whether every span is within the buffer. Checked once for arguments from another node, so
     /// that `get` cannot panic.
-    pub(crate) fn is_valid(&self) -> bool {
+    pub fn is_valid(&self) -> bool {
         let within = |span: &Span| {
             (span.start as usize)
                 .checked_add(span.len as usize)
@@ -98,22 +99,23 @@ impl ArgumentBuffer {
     }
 
     /// The command's arguments, or `None` if the range is empty or out of bounds.
-    pub(crate) fn try_get(&self, range: ArgumentRange) -> Option<Args<'_>> {
+    pub fn try_get(&self, range: ArgumentRange) -> Option<Args<'_>> {
         let end = (range.first as usize).checked_add(range.count as usize)?;
         (range.count > 0 && end <= self.spans.len()).then(|| self.get(range))
     }
 
-    pub(crate) fn len_bytes(&self) -> usize {
+    /// The length of all arguments.
+    pub fn len_bytes(&self) -> usize {
         self.bytes.len()
     }
 
     /// Allocated capacity in bytes.
-    pub(crate) fn memory_bytes(&self) -> usize {
+    pub fn memory_bytes(&self) -> usize {
         self.bytes.capacity() + self.spans.capacity() * size_of::<Span>()
     }
 
     /// Removes everything and keeps at most `capacity_max` bytes of capacity.
-    pub(crate) fn clear(&mut self, capacity_max: usize) {
+    pub fn clear(&mut self, capacity_max: usize) {
         self.bytes.clear();
         self.spans.clear();
         self.bytes.shrink_to(capacity_max);

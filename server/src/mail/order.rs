@@ -1,0 +1,171 @@
+//! The node's serial order.
+//!
+//! All message batches that a shard sends in one go share a number from a node-wide counter, and
+//! every shard runs its batches in the order of their numbers. Commands on different shards thus
+//! take effect as if they ran one after the other, each connection's in the order it sent them.
+//!
+//! ```text
+//! sender    enqueue all batches ─► mark them complete ─► draw their number
+//! receiver  draw a horizon ─► run all batches numbered below it ─► run own clients' commands
+//! ```
+//!
+//! A batch that is not complete when a receiver looks will be numbered above that receiver's
+//! horizon. A receiver that finds one complete but not numbered draws the number itself, so no
+//! shard waits for another.
+
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+
+use crossbeam_utils::CachePadded;
+use velodrome_transactions::Position;
+
+const INCOMPLETE: u64 = 0;
+const COMPLETE: u64 = 1;
+const FIRST_NUMBER: u64 = 2;
+
+/// The node-wide counter.
+#[derive(Debug)]
+pub(crate) struct Counter(CachePadded<AtomicU64>);
+
+impl Default for Counter {
+    fn default() -> Self {
+        Self(AtomicU64::new(FIRST_NUMBER).into())
+    }
+}
+
+impl Counter {
+    /// A number above all that were drawn before.
+    pub(crate) fn draw(&self) -> u64 {
+        self.0.fetch_add(1, SeqCst)
+    }
+}
+
+/// The number of the batches that were sent together.
+#[derive(Debug)]
+pub(crate) struct BatchNumber(AtomicU64);
+
+impl Default for BatchNumber {
+    fn default() -> Self {
+        Self(AtomicU64::new(INCOMPLETE))
+    }
+}
+
+impl BatchNumber {
+    /// Numbers the batches, all of which must be in their mailboxes.
+    pub(crate) fn complete(&self, counter: &Counter) {
+        self.0.store(COMPLETE, SeqCst);
+        self.get(counter);
+    }
+
+    pub(crate) fn is_complete(&self) -> bool {
+        self.0.load(SeqCst) != INCOMPLETE
+    }
+
+    /// The number; `None` while the sender has not enqueued all batches.
+    pub(crate) fn get(&self, counter: &Counter) -> Option<u64> {
+        match self.0.load(SeqCst) {
+            INCOMPLETE => None,
+            COMPLETE => {
+                let drawn = counter.draw();
+                let first = self.0.compare_exchange(COMPLETE, drawn, SeqCst, SeqCst);
+                Some(first.map_or_else(|earlier| earlier, |_| drawn))
+            }
+            number => Some(number),
+        }
+    }
+}
+
+/// One shard's place in the order.
+#[derive(Debug, Default)]
+pub(crate) struct OrderCursor {
+    /// The position of what runs now; nothing that has run here has a later one.
+    current: Position,
+    /// The last position given to work that arrived without one. Follows the horizon.
+    own: Position,
+    /// Offsets given out in the batches that have not been sent yet.
+    outgoing_offset: u32,
+    /// How often batches were sent, and how many of these sends are numbered below the horizon.
+    sends: u64,
+    ordered_sends: u64,
+}
+
+impl OrderCursor {
+    #[inline]
+    pub(crate) fn current(&self) -> Position {
+        self.current
+    }
+
+    /// Moves to a request or step of a numbered batch.
+    #[inline]
+    pub(crate) fn move_to(&mut self, position: Position) {
+        self.current = position;
+    }
+
+    /// Moves to a new position after the horizon. Everything below it must have been delivered.
+    #[inline]
+    pub(crate) fn advance(&mut self) -> Position {
+        self.own = self.own.plus(1);
+        self.current = self.own;
+        self.own
+    }
+
+    /// Sets a new horizon. `is_flushed` if all batches that were sent have their numbers.
+    pub(crate) fn set_horizon(&mut self, number: u64, is_flushed: bool) {
+        self.own = Position::first_of(number);
+        if is_flushed {
+            self.ordered_sends = self.sends;
+        }
+    }
+
+    /// The offset for the next request or transaction in the outgoing batches.
+    #[inline]
+    pub(crate) fn next_offset(&mut self) -> u32 {
+        self.outgoing_offset += 1;
+        self.outgoing_offset
+    }
+
+    /// Identifies the outgoing batches; see [`OrderCursor::is_ordered`].
+    #[inline]
+    pub(crate) fn outgoing(&self) -> u64 {
+        self.sends
+    }
+
+    /// Records that the outgoing batches have left.
+    pub(crate) fn sent(&mut self) {
+        (self.sends, self.outgoing_offset) = (self.sends + 1, 0);
+    }
+
+    /// Whether batches that were outgoing then come before everything that runs here from now on.
+    #[inline]
+    pub(crate) fn is_ordered(&self, outgoing: u64) -> bool {
+        outgoing < self.ordered_sends
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_receiver_numbers_complete_batches_whose_sender_is_preempted() {
+        let (counter, number) = (Counter::default(), BatchNumber::default());
+        assert_eq!(number.get(&counter), None);
+        let horizon = counter.draw();
+        number.0.store(COMPLETE, SeqCst);
+        let drawn = number.get(&counter);
+        assert!(drawn > Some(horizon));
+        assert_eq!(number.get(&counter), drawn, "the sender finds the same number");
+    }
+
+    #[test]
+    fn sent_batches_are_ordered_by_the_next_horizon_after_they_are_numbered() {
+        let mut cursor = OrderCursor::default();
+        let outgoing = cursor.outgoing();
+        cursor.set_horizon(5, true);
+        assert!(!cursor.is_ordered(outgoing));
+        cursor.sent();
+        cursor.set_horizon(6, false);
+        assert!(!cursor.is_ordered(outgoing));
+        cursor.set_horizon(8, true);
+        assert!(cursor.is_ordered(outgoing) && cursor.advance() > Position::first_of(8));
+    }
+}

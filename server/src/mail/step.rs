@@ -1,0 +1,205 @@
+//! The messages between a transaction's coordinator and the shards of its own node.
+//!
+//! ```text
+//! coordinator ── Step: locks, operations ──► participant
+//!             ◄──────── StepResults ────────              any number of times
+//!             ── End: commit or roll back ─►
+//! ```
+
+use std::sync::Arc;
+
+use velodrome_data::{Failure, Operation, Output, ZeroCopyValue};
+use velodrome_protocol::command::Spec;
+use velodrome_protocol::resp::{Args, ArgumentBuffer};
+use velodrome_transactions::{BlockedClient, LockSet, Position};
+
+use crate::mail::batch::{Caller, Request, TransactionId};
+use crate::pubsub::events::Event;
+
+/// A key with its database.
+pub(crate) type DbKey = (u8, Box<[u8]>);
+
+/// Locks for one shard to take, and operations to run under them.
+#[derive(Debug)]
+pub(crate) struct Step {
+    pub(crate) transaction: TransactionId,
+    pub(crate) order: Order,
+    /// Locks that the transaction does not have yet.
+    pub(crate) locks: LockSet,
+    /// The client whose watched keys must be unchanged.
+    pub(crate) watcher: Option<u64>,
+    /// The transaction's clock. `None` until its first locks are granted.
+    pub(crate) now_ms: Option<u64>,
+    pub(crate) rollback: Rollback,
+    pub(crate) args: ArgumentBuffer,
+    pub(crate) ops: Vec<Op>,
+}
+
+impl Step {
+    /// A step without locks or operations.
+    pub(crate) fn new(transaction: TransactionId, order: Order) -> Self {
+        Self {
+            transaction,
+            order,
+            locks: LockSet::default(),
+            watcher: None,
+            now_ms: None,
+            rollback: Rollback::Never,
+            args: ArgumentBuffer::default(),
+            ops: Vec::new(),
+        }
+    }
+}
+
+/// Where a step stands in the node's serial order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Order {
+    /// The transaction begins, at this offset from the position of the batch that carries the step.
+    Offset(u32),
+    /// The transaction has this position already.
+    At(Position),
+}
+
+/// When a participant may abort the transaction instead of failing one operation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Rollback {
+    /// Also if one of its keys was evicted while it was locked.
+    AlsoForEviction,
+    /// If it cannot go on: a key is not served, or it has grown too large.
+    IfStuck,
+    /// Never: it has done something that cannot be undone, or its coordinator is on another node.
+    Never,
+}
+
+/// One operation of a step.
+#[derive(Debug)]
+pub(crate) struct Op {
+    /// Its ticket numbers it within the transaction.
+    pub(crate) request: Request,
+    /// The command that it is part of; `None` if a later release sent one that this one lacks.
+    pub(crate) spec: Option<&'static Spec>,
+    /// The shard that has the client, which receives its invalidations.
+    pub(crate) client_shard: u16,
+    /// Its duration is reported.
+    pub(crate) is_timed: bool,
+    pub(crate) task: Task,
+}
+
+/// What an operation does.
+#[derive(Debug)]
+pub(crate) enum Task {
+    /// Runs the request's arguments as a command.
+    Run,
+    /// Applies a part of a multi-key command.
+    Apply(Operation<'static>),
+    /// Finds the blocked clients that a key can serve, apart from those with these ids.
+    FindReady { key: DbKey, skipped: Vec<u64> },
+    /// Fails unless the shard is the primary of exactly these groups, in these epochs.
+    CheckPrimary(Vec<(u16, u32)>),
+}
+
+/// The result of an operation.
+#[derive(Debug)]
+pub(crate) enum OpResult {
+    /// A command's reply.
+    Reply {
+        bytes: Vec<u8>,
+        value: Option<ZeroCopyValue>,
+        took_ns: u64,
+    },
+    /// The values of this `MGET` are too long to copy, and must be read one by one.
+    LongValues,
+    Output(Result<Output, Failure>),
+    /// `has_more` if the key has further waiters.
+    Ready {
+        clients: Vec<Parked>,
+        has_more: bool,
+    },
+}
+
+impl OpResult {
+    /// A reply without a large value.
+    pub(crate) fn reply(bytes: Vec<u8>) -> Self {
+        Self::Reply { bytes, value: None, took_ns: 0 }
+    }
+}
+
+/// What a step has produced since its last report. Each entry has the number of its operation.
+#[derive(Debug)]
+pub(crate) struct StepResults {
+    pub(crate) transaction: TransactionId,
+    pub(crate) results: Vec<(u32, OpResult)>,
+    /// Keyspace notifications, which the coordinator publishes in order at commit.
+    pub(crate) events: Vec<(u32, Event)>,
+    /// Changed keys that clients are blocked on.
+    pub(crate) ready_keys: Vec<(u32, DbKey)>,
+    /// `None` while the step goes on.
+    pub(crate) end: Option<Result<StepEnd, Abort>>,
+}
+
+impl StepResults {
+    pub(crate) fn new(transaction: TransactionId) -> Self {
+        let (results, events, ready_keys) = (Vec::new(), Vec::new(), Vec::new());
+        Self { transaction, results, events, ready_keys, end: None }
+    }
+}
+
+/// A participant's state after a step.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct StepEnd {
+    pub(crate) position: Position,
+    /// The clock with which it ran.
+    pub(crate) now_ms: u64,
+    /// The transaction has changes here for the append-only log or for replicas.
+    pub(crate) has_changes: bool,
+}
+
+/// Why an attempt of a transaction ends without a commit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Abort {
+    /// It needs a slot that a later command has used already.
+    TooLate,
+    /// One of its keys was evicted.
+    Evicted,
+    /// A key is not served at the moment.
+    Unserved,
+    WatchedKeyChanged,
+    /// The link to a node that takes part has closed.
+    NodeLost,
+    /// The client gets this error.
+    Refused(&'static str),
+}
+
+/// How a transaction ends on a participant.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Ending {
+    Commit {
+        /// How many shards' changes the append-only log must write together; 0 if this one has
+        /// none, or is the only one.
+        aof_shards: u16,
+        /// Is answered once the log and enough replicas have the changes.
+        acknowledgement: Option<Request>,
+    },
+    RollBack,
+    /// Releases locks that were reserved for a remote coordinator, unless it has asked for them.
+    Unreserve,
+}
+
+/// The command with which a client of this node is blocked.
+#[derive(Debug)]
+pub(crate) struct BlockedCommand {
+    /// The transaction that waits, on the client's shard.
+    pub(crate) transaction: TransactionId,
+    pub(crate) caller: Caller,
+    pub(crate) args: ArgumentBuffer,
+}
+
+/// A blocked client, as all shards that own its keys share it.
+#[derive(Clone, Debug)]
+pub(crate) struct Parked(pub(crate) Arc<BlockedCommand>);
+
+impl BlockedClient for Parked {
+    fn args(&self) -> Args<'_> {
+        self.0.args.all()
+    }
+}

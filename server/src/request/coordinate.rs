@@ -1,0 +1,534 @@
+//! The coordinator's side of transactions in the event loop: starts their futures, carries out
+//! their actions, and hands them their results.
+
+use std::ops::Range;
+use std::rc::Rc;
+use std::task::Poll;
+
+use smallvec::SmallVec;
+use velodrome_data::{CommandEffects as _, Event, PairLimits};
+use velodrome_protocol::command::{Command, flags};
+use velodrome_protocol::resp::{ArgumentBuffer, Encoded, Proto};
+use velodrome_transactions::{NOT_FROM_SCRIPTS, Position, Reply};
+
+use crate::admin::{self, After};
+use crate::mail::batch::{Message, TransactionId};
+use crate::mail::step::{Abort, OpResult, Order, Step, StepResults};
+use crate::session::output::{flush_replies, reply_with};
+use crate::session::wire::Wire;
+use crate::session::{ReplyMode, Session};
+use crate::shard::Shard;
+use crate::transaction::combine::Combine;
+use crate::transaction::coordinator::Coordinator;
+use crate::transaction::exchange::{Action, Exchange, Link, LocalCommand, View};
+use crate::transaction::job::{Job, Work};
+use crate::transaction::side_effects::{Announcement, SideEffects};
+use crate::transaction::table::{Blocking, Recipient, State, Transaction};
+
+pub(super) const LEFT_OUT: &str = "ERR the reply was dropped because client buffers exceed \
+                                   client-memory-max: request less at a time";
+
+impl Shard {
+    /// Runs a client's request as a transaction. Its connection runs nothing else until the reply.
+    pub(super) fn transact(&mut self, session: &mut Session, work: Work, wire: &mut impl Wire) {
+        let user = session.user.clone().filter(|_| !session.is_unrestricted);
+        let is_exec = matches!(work, Work::Exec { .. });
+        let job = Job { work, caller: session.caller(), client_shard: self.id, user };
+        let conn = session.conn;
+        let id = self.create(job, Recipient::Client { conn, reply_index: None });
+        let profile = &session.profile;
+        // The session cannot be looked up while it is in use, and may be gone afterwards.
+        if self.sessions.monitor_buffer.is_enabled || is_exec {
+            self.transaction(id).client = Some((profile.peer.clone(), profile.name.clone()));
+        }
+        let position = self.is_in_order(session).then(|| self.mail.order.advance());
+        let ended = self.drive(id, position, wire);
+        if position.is_some() {
+            self.mail.order.advance();
+        }
+        let Some(reply) = ended else {
+            let is_silent = session.reply_mode != ReplyMode::On;
+            let reply_index = Some(session.replies.reserve(is_silent, self.id, false));
+            self.transaction(id).recipient = Recipient::Client { conn, reply_index };
+            (session.transaction, session.ran_transaction) = (Some(id), true);
+            session.is_blocking = self.transaction(id).blocking.is_some();
+            self.metrics.runs_elsewhere = true;
+            return;
+        };
+        self.conclude(id, &reply);
+        self.budget.add_output(reply.bytes.len());
+        reply_with(session, wire, reply);
+    }
+
+    /// Runs a job that has no connection here. It begins at `position`, which must be free, if all
+    /// its keys are on this shard.
+    pub(super) fn transact_for(
+        &mut self,
+        recipient: Recipient,
+        job: Job,
+        position: Option<Position>,
+        wire: &mut impl Wire,
+    ) {
+        let id = self.create(job, recipient);
+        match self.drive(id, position, wire) {
+            Some(reply) => self.hand_over_reply(id, reply, wire),
+            None => self.metrics.runs_elsewhere |= !matches!(recipient, Recipient::Nobody),
+        }
+    }
+
+    fn create(&mut self, job: Job, recipient: Recipient) -> TransactionId {
+        let (id, job) = (self.transactions.next_id(self.id), Rc::new(job));
+        let link = Link::new(Exchange::new(self.view()));
+        let coordinator = Coordinator::new(link.clone(), self.host.clone(), id);
+        let block_ms = job.blocks().then(|| job.command()?.1.block_ms()).flatten();
+        let mut transaction = match block_ms {
+            Some(_) => {
+                let future = Box::pin(coordinator.block(job.clone()));
+                Transaction::new(id, job, link, recipient, future)
+            }
+            None => {
+                let future = Box::pin(coordinator.run(job.clone()));
+                Transaction::new(id, job, link, recipient, future)
+            }
+        };
+        let since_ms = self.ctx.now_ms;
+        transaction.since_ns = self.metrics.command_times.since_ns;
+        transaction.blocking = block_ms.map(|ms| Blocking {
+            since_ms,
+            until_ms: (ms > 0).then(|| since_ms.saturating_add(ms)),
+            ..Blocking::default()
+        });
+        self.transactions.insert(transaction);
+        id
+    }
+
+    pub(super) fn transaction(&mut self, id: TransactionId) -> &mut Transaction {
+        self.transactions.get(id).expect("it is in progress")
+    }
+
+    fn view(&self) -> View {
+        let links = self.links.all.iter().filter(|link| !link.is_full);
+        let slow_us = u64::try_from(self.config.slowlog_slower_than_us).unwrap_or(u64::MAX);
+        View {
+            shard: self.id,
+            routes: self.routes.clone(),
+            links: links.map(|link| (link.peer, link.features)).collect(),
+            ctx: self.ctx,
+            collection_seed: self.engine.collection_seed(),
+            pair_limits: PairLimits::of(&self.engine),
+            is_replicated: self.replication.is_enabled(),
+            awaits_log: self.awaits_log(),
+            is_monitored: self.sessions.monitor_buffer.is_enabled,
+            is_starved: self.starves(),
+            slow_ns: slow_us.saturating_mul(1000),
+            retry_timeout_ms: self.node_state.retry_timeout_ms(),
+        }
+    }
+
+    /// Continues the transactions that have their answers, as far as the time slice allows.
+    pub(crate) fn run_transactions(&mut self, wire: &mut impl Wire) {
+        while !self.budget.slice_expired()
+            && let Some(id) = self.transactions.next_runnable()
+        {
+            if std::mem::take(&mut self.transaction(id).is_between_attempts) {
+                let view = self.view();
+                self.transaction(id).link.get().view = view;
+            }
+            let now_ns = match self.drive(id, None, wire) {
+                Some(reply) => {
+                    let now_ns = wire.now_ns();
+                    self.time_transaction(id, now_ns);
+                    self.hand_over_reply(id, reply, wire);
+                    now_ns
+                }
+                None => wire.now_ns(),
+            };
+            self.budget.check_time(now_ns);
+        }
+    }
+
+    /// Polls a transaction until it ends, and then returns its reply, or until it must wait.
+    fn drive(
+        &mut self,
+        id: TransactionId,
+        mut position: Option<Position>,
+        wire: &mut impl Wire,
+    ) -> Option<Reply> {
+        let link = self.transaction(id).link.clone();
+        let is_timed = matches!(self.transaction(id).job.work, Work::Exec { .. });
+        (link.get().now_ms, link.get().now_ns) = (self.ctx.now_ms, wire.now_ns());
+        loop {
+            self.publish_fullness();
+            let polled = self.transaction(id).poll();
+            let mut next = State::Awaiting;
+            while let Some(action) = link.next_action() {
+                next = self.carry_out_action(id, action, &mut position, wire).unwrap_or(next);
+            }
+            if let Poll::Ready(reply) = polled {
+                return Some(reply);
+            }
+            if next != State::Awaiting || !link.get().is_answered() {
+                self.engine.effects_mut().transactions.register(id);
+                self.transactions.set_state(id, next);
+                self.transactions.update(id);
+                self.wake_if_due(id);
+                return None;
+            }
+            if is_timed {
+                link.get().now_ns = wire.now_ns();
+            }
+        }
+    }
+
+    /// Carries out an action. Returns the transaction's next state if that is not to await answers.
+    fn carry_out_action(
+        &mut self,
+        id: TransactionId,
+        action: Action,
+        position: &mut Option<Position>,
+        wire: &mut impl Wire,
+    ) -> Option<State> {
+        if matches!(action, Action::Restart | Action::Delay | Action::WaitForKeys { .. }) {
+            self.transaction(id).is_between_attempts = true;
+        }
+        match action {
+            Action::Begin(steps) => self.send_first_steps(steps, position.take(), wire),
+            Action::Step(to, step) if to == self.id => self.accept_own_step(step, wire),
+            Action::Step(to, step) => self.send(to, Message::Step(step)),
+            Action::End(to, ending) if to == self.id => self.end_participant(id, ending, wire),
+            Action::End(to, ending) => self.send(to, Message::End { transaction: id, ending }),
+            Action::Send(to, message) => self.send_for(id, to, message, wire),
+            Action::Local { part, command } => match (*command, self.transaction(id).recipient) {
+                // During the first poll, the session is in use.
+                (LocalCommand::OnConnection(args), Recipient::Client { reply_index: None, .. }) => {
+                    self.send(self.id, Message::OnConnection { transaction: id, part, args });
+                }
+                (command, _) => self.run_local_command(id, part, command, wire),
+            },
+            Action::Park(parked) => self.park(id, parked),
+            Action::Commit(side_effects) => self.publish_side_effects(id, side_effects),
+            Action::Yield => {
+                self.budget.end_slice();
+                return Some(State::Runnable);
+            }
+            Action::Restart => return Some(State::Runnable),
+            Action::Delay => return Some(State::Delayed),
+            Action::WaitForKeys { is_registered } => {
+                let blocking = self.transaction(id).blocking.as_mut().expect("it blocks");
+                blocking.must_poll |= !is_registered;
+                return Some(State::Parked);
+            }
+        }
+        None
+    }
+
+    /// Gives an attempt its position: the current one if only this shard takes part, otherwise one
+    /// in the batches that leave next.
+    fn send_first_steps(
+        &mut self,
+        mut steps: SmallVec<[(u16, Step); 1]>,
+        position: Option<Position>,
+        wire: &mut impl Wire,
+    ) {
+        let is_own = matches!(steps[..], [(shard, _)] if shard == self.id);
+        if let Some(position) = position.filter(|_| is_own) {
+            let (_, step) = steps.remove(0);
+            return self.accept_own_step(Step { order: Order::At(position), ..step }, wire);
+        }
+        self.metrics.cross_shard_commands += u64::from(!is_own);
+        let order = Order::Offset(self.mail.order.next_offset());
+        for (to, step) in steps {
+            self.send(to, Message::Step(Step { order, ..step }));
+        }
+    }
+
+    fn send_for(&mut self, id: TransactionId, to: u16, mut message: Message, wire: &mut impl Wire) {
+        match &mut message {
+            Message::Unblock { .. } | Message::Claim { .. } | Message::Release { .. }
+                if to == self.id =>
+            {
+                return self.take_message(to, None, message, wire);
+            }
+            Message::Run { offset, .. } => *offset = self.mail.order.next_offset(),
+            _ => {}
+        }
+        if self.routes.is_local(to) || self.has_link(to) {
+            self.send(to, message);
+        } else {
+            self.transaction(id).link.get().lose(&(to..to + 1));
+        }
+    }
+
+    /// Takes what a shard of this node reports of a step.
+    pub(crate) fn take_step_results(
+        &mut self,
+        from: u16,
+        mut report: StepResults,
+        wire: &impl Wire,
+    ) {
+        let id = report.transaction;
+        for (part, result) in std::mem::take(&mut report.results) {
+            self.fill_result(id, part, result, wire);
+        }
+        if let Some(transaction) = self.transactions.get(id) {
+            transaction.link.get().take_report(from, report);
+            self.transactions.update(id);
+        }
+    }
+
+    /// Takes the result of one operation.
+    pub(crate) fn take_result(
+        &mut self,
+        id: TransactionId,
+        part: u32,
+        result: OpResult,
+        wire: &impl Wire,
+    ) {
+        self.fill_result(id, part, result, wire);
+        self.transactions.update(id);
+    }
+
+    /// Stores a result, or an error if there is no memory for it.
+    fn fill_result(&mut self, id: TransactionId, part: u32, result: OpResult, wire: &impl Wire) {
+        let Some(link) = self.transactions.get(id).map(|it| it.link.clone()) else { return };
+        let mut exchange = link.get();
+        if !exchange.awaits(part) {
+            return;
+        }
+        let kept = exchange.keep(&result);
+        let result = match result {
+            OpResult::Reply { ref bytes, .. }
+                if kept.is_err()
+                    || !self.may_gather(exchange.copied_bytes(), bytes.len(), wire) =>
+            {
+                OpResult::reply(Reply::of(Proto::Resp2, |out| out.error(LEFT_OUT)).bytes)
+            }
+            OpResult::Output(output) => {
+                OpResult::Output(kept.map_err(|over| over.to_string().into()).and(output))
+            }
+            result => result,
+        };
+        exchange.fill(part, result);
+    }
+
+    /// Takes another node's answer to a lock request.
+    pub(crate) fn take_lock_answer(&mut self, id: TransactionId, outcome: Result<(), Abort>) {
+        if let Some(transaction) = self.transactions.get(id) {
+            transaction.link.get().answer(outcome);
+            self.transactions.update(id);
+        }
+    }
+
+    /// Aborts the transactions that involve these shards.
+    pub(crate) fn lose_coordinated(&mut self, shards: &Range<u16>) {
+        for id in self.transactions.ids(|it| it.state() != State::Parked) {
+            self.transaction(id).link.get().lose(shards);
+            self.transactions.update(id);
+        }
+    }
+
+    /// Answers a command that needs this shard's state or the client's connection.
+    pub(crate) fn run_local_command(
+        &mut self,
+        id: TransactionId,
+        part: u32,
+        command: LocalCommand,
+        wire: &impl Wire,
+    ) {
+        let mut reply = Reply::default();
+        if !self.transactions.get(id).is_some_and(|it| it.link.get().awaits(part)) {
+            return;
+        }
+        match command {
+            LocalCommand::OnConnection(args) => self.run_for_exec(id, &args, &mut reply),
+            LocalCommand::ForScript { args, proto, now_ms } => {
+                let command = Command::decode(args.all()).expect("the script's call was decoded");
+                let now_ms = std::mem::replace(&mut self.ctx.now_ms, now_ms);
+                if !admin::run_for_script(self, &command, &mut reply.encoder(proto)) {
+                    reply.encoder(proto).error(NOT_FROM_SCRIPTS);
+                }
+                self.ctx.now_ms = now_ms;
+            }
+            LocalCommand::Compose { how, parts, proto } => {
+                let parts: Vec<_> = parts.iter().map(|part| Encoded(part)).collect();
+                self.compose(&how, &parts, proto, &mut reply);
+            }
+        }
+        self.take_result(id, part, OpResult::reply(reply.bytes), wire);
+    }
+
+    /// Runs a queued command about the connection, unless the client has disconnected.
+    fn run_for_exec(&mut self, id: TransactionId, args: &ArgumentBuffer, reply: &mut Reply) {
+        let Recipient::Client { conn, .. } = self.transaction(id).recipient else { return };
+        let Some(mut session) = self.take_session(conn) else { return };
+        let link = self.transaction(id).link.clone();
+        let command = Command::decode(args.all()).expect("the queued command was decoded");
+        let now_ms = link.get().clock_ms().unwrap_or(self.ctx.now_ms);
+        let now_ms = if command == Command::Time { now_ms } else { self.ctx.now_ms };
+        let now_ms = std::mem::replace(&mut self.ctx.now_ms, now_ms);
+        let mut out = reply.encoder(session.proto);
+        session.closing |=
+            admin::run_on_connection(self, &mut session, &command, &mut out) == After::Close;
+        self.ctx.now_ms = now_ms;
+        link.get().connection = Some((session.db, session.proto));
+        self.put_session(session);
+    }
+
+    /// Writes a reply from all shards' parts and this shard's state.
+    fn compose(&mut self, how: &Combine, parts: &[Encoded<'_>], proto: Proto, reply: &mut Reply) {
+        let error = parts.iter().find_map(|part| part.0.strip_prefix(b"-"));
+        match (proto, error, how) {
+            (Proto::Memcached(_), Some(error), _) => {
+                reply.encoder(proto).error(String::from_utf8_lossy(error).trim_end());
+            }
+            (Proto::Memcached(form), None, Combine::MemcachedStats(group)) => {
+                admin::memcached_stats(self, form, group, parts, &mut reply.bytes);
+            }
+            (Proto::Memcached(form), None, _) => {
+                self.engine.effects_mut().counts().add(Event::Flush);
+                form.encode_ok("OK", "", &mut reply.bytes);
+            }
+            (.., Combine::Info(sections)) => {
+                admin::info(self, sections, parts, &mut reply.encoder(proto))
+            }
+            (.., Combine::Histograms(names)) => {
+                admin::histograms(self, names, &mut reply.encoder(proto))
+            }
+            (.., Combine::Memory(command)) => {
+                admin::memory(self, *command, &mut reply.encoder(proto))
+            }
+            (.., Combine::ClusterStats) => {
+                admin::cluster_stats(self, parts, &mut reply.encoder(proto))
+            }
+            _ => unreachable!("{how:?} needs no shard"),
+        }
+    }
+
+    fn publish_side_effects(&mut self, id: TransactionId, side_effects: SideEffects) {
+        let SideEffects { messages, calls, errors, timings, monitored, unmonitored, .. } =
+            side_effects;
+        if !messages.is_empty() {
+            // Notifications of earlier commands come first.
+            self.tell_events();
+        }
+        for message in messages {
+            match message {
+                Announcement::Event(event) => self.tell_event(&event),
+                Announcement::Publication(publication) => {
+                    _ = self.spread(&publication, false, None)
+                }
+            }
+        }
+        for (spec, count) in calls {
+            self.metrics.calls.count_many(spec, count);
+        }
+        for (spec, code, count) in errors {
+            (0..count).for_each(|_| self.metrics.calls.failed(spec, &code));
+        }
+        let is_exec = matches!(self.transaction(id).job.work, Work::Exec { .. });
+        let is_shown =
+            self.sessions.monitor_buffer.is_enabled && (is_exec || !monitored.is_empty());
+        let is_named = is_shown || timings.iter().any(|(.., args)| args.is_some());
+        let (peer, name) = if is_named { self.client_of(id) } else { Default::default() };
+        for (spec, took_ns, args) in timings {
+            self.metrics.command_times.add(spec, 0, took_ns, 1);
+            args.inspect(|args| self.enter_if_slow(spec, took_ns, args.all(), (&peer, &name)));
+        }
+        if is_shown {
+            let db = self.transaction(id).job.caller.db;
+            self.show_transaction(&monitored, unmonitored, &peer, is_exec.then_some(db));
+        }
+    }
+
+    /// The address and the name of a transaction's client, if it is connected to this shard.
+    fn client_of(&mut self, id: TransactionId) -> (String, String) {
+        let Transaction { client, recipient, .. } = self.transaction(id);
+        match (client.clone(), *recipient) {
+            (Some(client), _) => client,
+            (None, Recipient::Client { conn, .. }) => {
+                let session = self.session(conn);
+                session
+                    .map(|it| (it.profile.peer.clone(), it.profile.name.clone()))
+                    .unwrap_or_default()
+            }
+            (None, _) => Default::default(),
+        }
+    }
+
+    /// Records the time of a transaction that had to wait. It took as long as it had its locks. One
+    /// that ends at its first poll is timed like any other command.
+    fn time_transaction(&mut self, id: TransactionId, now_ns: u64) {
+        let Transaction { job, link, recipient, since_ns, blocking, .. } = self.transaction(id);
+        let (job, recipient, since_ns) = (job.clone(), *recipient, *since_ns);
+        let began_ns = link.get().began_ns.unwrap_or(now_ns);
+        let has_waited = blocking.as_ref().is_some_and(|it| it.registered.is_some());
+        let (spec, args) = match &job.work {
+            // The time for which a command waits says nothing.
+            Work::Command { spec, .. } if has_waited || spec.name == "wait" => return,
+            Work::Command { spec, args } => (*spec, Some(args.all())),
+            Work::Exec { .. } => {
+                (velodrome_protocol::command::find(b"exec").expect("it exists"), None)
+            }
+            Work::Serve(_) => return,
+        };
+        let (queued_ns, took_ns) = (began_ns.saturating_sub(since_ns), now_ns - began_ns);
+        self.metrics.command_times.add(spec, queued_ns, took_ns, 1);
+        let Some(args) = args.filter(|_| !spec.flags.contains(flags::SKIP_SLOWLOG)) else { return };
+        match recipient {
+            Recipient::Shard { from, request } => {
+                self.report_if_slow(from, &request, took_ns, args)
+            }
+            _ if self.is_slow(took_ns) => {
+                let (peer, name) = self.client_of(id);
+                self.enter_if_slow(spec, took_ns, args, (&peer, &name));
+            }
+            _ => {}
+        }
+    }
+
+    /// Removes a transaction that has its reply. Returns who gets that.
+    fn conclude(&mut self, id: TransactionId, reply: &Reply) -> Recipient {
+        let mut transaction = self.transactions.remove(id);
+        if let Some(blocking) = transaction.blocking.take() {
+            self.unregister(&blocking, transaction.job.caller.client);
+        }
+        match &transaction.job.work {
+            Work::Command { spec, .. } => self.metrics.calls.record_reply(spec, &reply.bytes),
+            Work::Exec { watched, .. } => {
+                let spec = velodrome_protocol::command::find(b"exec").expect("it exists");
+                self.metrics.calls.record_reply(spec, &reply.bytes);
+                self.end_watch(watched, transaction.job.caller.client);
+            }
+            Work::Serve(_) => {}
+        }
+        // A client that has disconnected during its WATCH has ended the watch too early.
+        if let Recipient::Client { conn, reply_index: Some(_) } = transaction.recipient
+            && self.session(conn).is_none()
+            && let Some((_, Command::Watch { keys })) = transaction.job.command()
+        {
+            let watched = self.places_of(keys);
+            self.end_watch(&watched, transaction.job.caller.client);
+        }
+        transaction.recipient
+    }
+
+    /// Ends a transaction, and sends its reply on its way.
+    fn hand_over_reply(&mut self, id: TransactionId, mut reply: Reply, wire: &mut impl Wire) {
+        match self.conclude(id, &reply) {
+            Recipient::Client { conn, reply_index } => {
+                let Some(mut session) = self.take_session(conn) else { return };
+                (session.transaction, session.is_blocking) = (None, false);
+                session.replies.fill(reply_index.expect("it has waited"), reply);
+                flush_replies(&mut session, wire);
+                self.put_session(session);
+                self.wake(conn);
+            }
+            Recipient::Shard { from, request } => {
+                self.budget.add_output(reply.bytes.len());
+                let bytes = reply.flatten();
+                self.answer(from, request.ticket, request.caller.proto, |out| out.encoded(bytes));
+            }
+            Recipient::Nobody => {}
+        }
+    }
+}

@@ -1,0 +1,318 @@
+//! Commands that name no key: those on all shards, and those about the connection.
+
+use std::collections::BTreeMap;
+
+use velodrome_control::features::Features;
+use velodrome_data::{self as data, Failure};
+use velodrome_engine::{Cursor, SLOT_COUNT};
+use velodrome_protocol::command::{Command, MemcachedCommand, Route, Scan, ScriptCommand, flags};
+use velodrome_protocol::resp::{ArgumentBuffer, Encoded, Proto};
+use velodrome_ring::cluster::SLOTS_PER_GROUP;
+use velodrome_ring::slot;
+use velodrome_transactions::{Call, LockSet, Mode, Reply, Source, Transaction};
+
+use crate::limits::PUBLISHED_BYTES_MAX;
+use crate::mail::batch::{Caller, NO_SLOT, Scope};
+use crate::mail::routes::Routes;
+use crate::mail::step::{Abort, Task};
+use crate::pubsub::Publication;
+use crate::transaction::attempt::{Attempt, failure_of};
+use crate::transaction::combine::{Combine, combine};
+use crate::transaction::exchange::{Action, LocalCommand, View};
+use crate::transaction::job::{concerns_keys, is_irrevocable, locks_of};
+use crate::transaction::rounds::{Isolation, Origin};
+use crate::transaction::sweep::CURSOR_MASK;
+
+const PUBLISHED_TOO_MUCH: &str =
+    "ERR this transaction has published too much: send fewer or shorter messages at a time";
+
+/// Runs a command that names no key, and appends its reply.
+pub(super) async fn run(
+    attempt: &mut Attempt,
+    call: &Call<'_>,
+    reply: &mut Reply,
+) -> Result<(), Failure> {
+    attempt.rounds.lock().await;
+    let is_local = call.command.route() != Route::AllShards;
+    // What scripts may call about the node changes nothing.
+    if is_irrevocable(&call.command) && !(is_local && call.source == Source::Script) {
+        if call.source != Source::Client {
+            attempt.rounds.require(&LockSet::whole(Mode::Exclusive));
+            attempt.run_round().await;
+        }
+        attempt.rounds.forbid_rollback();
+    }
+    match &call.command {
+        Command::Watch { keys } => {
+            for (key, _) in keys.iter() {
+                let place = (attempt.rounds.view().routes.core(slot(key)), slot(key));
+                attempt.rounds.add_command(place, attempt.origin, [b"WATCH", key].into_iter());
+            }
+            attempt.rounds.expect_last_round();
+            let parts = attempt.collect_replies().await;
+            compose(attempt, Combine::Ok, parts, reply).await;
+        }
+        Command::Publish { topic, channel, text } => {
+            // The receivers are counted now, and get the message at commit.
+            let publication = Publication::new(*topic, channel, text);
+            if !attempt.side_effects.publish(publication, 4 * PUBLISHED_BYTES_MAX) {
+                return Err(PUBLISHED_TOO_MUCH.into());
+            }
+            let mut shards = attempt.rounds.view().routes.local_shards().to_vec();
+            shards.retain(|shard| attempt.host.has_subscribers(*shard));
+            let parts = attempt.broadcast(&shards, call, attempt.origin.caller).await;
+            compose(attempt, Combine::Sum, parts, reply).await;
+        }
+        Command::Scan(options) => scan(attempt, call, options, reply).await?,
+        _ if is_local => {
+            let (args, proto) = (ArgumentBuffer::of(call.args), attempt.proto());
+            let now_ms = attempt.rounds.view().ctx.now_ms;
+            let command = match call.source {
+                Source::Script => LocalCommand::ForScript { args, proto, now_ms },
+                _ => LocalCommand::OnConnection(args),
+            };
+            run_locally(attempt, command, reply).await;
+        }
+        _ => gather(attempt, call, reply).await?,
+    }
+    Ok(())
+}
+
+async fn run_locally(attempt: &mut Attempt, command: LocalCommand, reply: &mut Reply) {
+    let part = attempt.rounds.add_part();
+    attempt.link.push(Action::Local { part, command: Box::new(command) });
+    attempt.run_round().await;
+    reply.extend(&attempt.take_reply(0).0, None);
+    // SELECT and HELLO apply to the rest of the transaction.
+    let connection = attempt.link.get().connection.take();
+    connection.into_iter().for_each(|(db, proto)| attempt.select(db, proto));
+}
+
+/// Appends the reply that is composed of these parts.
+async fn compose(attempt: &mut Attempt, how: Combine, parts: Vec<Vec<u8>>, reply: &mut Reply) {
+    let proto = attempt.proto();
+    if how.needs_shard() || matches!(proto, Proto::Memcached(_)) {
+        return run_locally(attempt, LocalCommand::Compose { how, parts, proto }, reply).await;
+    }
+    let parts: Vec<_> = parts.iter().map(|part| Encoded(part)).collect();
+    combine(&parts, &how, proto, &mut reply.bytes);
+}
+
+/// The part of the cluster that a command on all shards covers.
+pub(super) fn scope_of(command: &Command<'_>, source: Source, caller: &Caller) -> Scope {
+    // A script reaches one node only.
+    let seen = if source == Source::Script { Scope::Node } else { caller.scope };
+    match command {
+        Command::Cluster(_) | Command::Script(ScriptCommand::Load { .. }) => Scope::Cluster,
+        // Cluster clients ask each node, and add up themselves.
+        Command::PubSub(_) => seen,
+        // Clients that see the cluster as one server could otherwise write through the other nodes.
+        _ if command.is_pause() && seen == Scope::Cluster && source == Source::Client => seen,
+        _ if concerns_keys(command) => seen,
+        _ => Scope::Node,
+    }
+}
+
+/// The shards within a scope that can be reached.
+pub(super) fn shards_within(view: &View, scope: Scope) -> Vec<u16> {
+    let shards = view.routes.within(scope, &view.shard).iter().copied();
+    shards.filter(|shard| view.reaches(*shard)).collect()
+}
+
+/// Whether the reply to a command would be wrong if one group of the cluster were missing.
+pub(super) fn needs_all_primaries(command: &Command<'_>, scope: Scope, routes: &Routes) -> bool {
+    let is_exact = matches!(
+        command,
+        Command::DbSize
+            | Command::Keys { .. }
+            | Command::KeyTree(_)
+            | Command::RandomKey
+            | Command::FlushAll { .. }
+            | Command::FlushDb { .. }
+            | Command::Memcached(MemcachedCommand::Flush { .. })
+    );
+    is_exact && scope == Scope::Cluster && routes.is_clustered()
+}
+
+/// Runs a command on every shard in its scope, and merges the replies.
+async fn gather(attempt: &mut Attempt, call: &Call<'_>, reply: &mut Reply) -> Result<(), Failure> {
+    let is_memcached = matches!(attempt.proto(), Proto::Memcached(_));
+    if matches!(call.command, Command::Memcached(_)) && !is_memcached {
+        return Err(data::ONLY_MEMCACHED.into());
+    }
+    // The parts are numbers and errors, which are easier to merge in RESP.
+    let proto = if is_memcached { Proto::Resp2 } else { attempt.proto() };
+    let caller = Caller { proto, ..attempt.origin.caller };
+    let scope = scope_of(&call.command, call.source, &caller);
+    let locks = locks_of(call.spec, &call.command);
+    let shards = match attempt.rounds.isolation() {
+        Isolation::Node(_) if !locks.is_empty() && scope != Scope::Core => {
+            attempt.rounds.node_shards()
+        }
+        _ => shards_within(attempt.rounds.view(), scope),
+    };
+    attempt.rounds.require(&locks);
+    if call.spec.flags.contains(flags::WRITE) {
+        attempt.rounds.mark_written();
+    }
+    let is_checked = call.source == Source::Client
+        && needs_all_primaries(&call.command, scope, &attempt.rounds.view().routes);
+    let parts = match is_checked {
+        true => gather_from_primaries(attempt, &shards, call, caller).await?,
+        false => attempt.broadcast(&shards, call, caller).await,
+    };
+    compose(attempt, Combine::of(&call.command), parts, reply).await;
+    Ok(())
+}
+
+/// Runs a command that must cover every group exactly once. Before and after it, each shard checks
+/// that it is the primary of the groups that the coordinator expects. If a failover or a migration
+/// has come between, the command runs again.
+async fn gather_from_primaries(
+    attempt: &mut Attempt,
+    shards: &[u16],
+    call: &Call<'_>,
+    caller: Caller,
+) -> Result<Vec<Vec<u8>>, Failure> {
+    let primaries = expected_primaries(attempt.rounds.view());
+    let check = |attempt: &mut Attempt| {
+        let origin = Origin { caller: Caller { proto: Proto::Resp2, ..caller }, ..attempt.origin };
+        for (shard, epochs) in &primaries {
+            attempt.rounds.add_task((*shard, NO_SLOT), origin, Task::CheckPrimary(epochs.clone()));
+        }
+    };
+    check(attempt);
+    for shard in shards {
+        let origin = Origin { caller, ..attempt.origin };
+        attempt.rounds.add_command((*shard, NO_SLOT), origin, call.args.iter());
+    }
+    check(attempt);
+    let mut replies = attempt.collect_replies().await;
+    attempt.retry_if_unserved(&replies).await;
+    replies.iter().find_map(|reply| failure_of(reply)).map_or(Ok(()), Err)?;
+    Ok(replies.drain(primaries.len()..).take(shards.len()).collect())
+}
+
+/// For each shard, the groups that it is the primary of, with their epochs. Older releases cannot
+/// be asked.
+fn expected_primaries(view: &View) -> BTreeMap<u16, Vec<(u16, u32)>> {
+    let can_check = |shard: &u16| {
+        view.features_of(*shard).is_some_and(|it| it.contains(Features::PRIMARY_CHECKS))
+    };
+    let shards = view.routes.all_shards().iter().copied().filter(can_check);
+    let mut primaries: BTreeMap<_, _> = shards.map(|shard| (shard, Vec::new())).collect();
+    for (group, state) in (0..).zip(view.routes.cluster.iter().flat_map(|it| &it.groups)) {
+        if let Some(epochs) = primaries.get_mut(&view.routes.core(group * SLOTS_PER_GROUP as u16)) {
+            epochs.push((group, state.configuration.epoch));
+        }
+    }
+    primaries
+}
+
+/// Adjacent slots of one shard.
+#[derive(Clone, Copy, Debug)]
+struct Run {
+    from: Cursor,
+    shard: u16,
+    /// The slot after the last one.
+    end: usize,
+}
+
+/// `SCAN`: the keys in the order of their slots, so a cursor means the same on every node, and slots
+/// may move between two pages. While a page is short, twice as many runs of slots are asked.
+///
+/// ```text
+///   slots    │ run of shard 2 │ run of shard 0 │ run of shard 5 │ …
+///   round 1  ├──── page ──────┤
+///   round 2                   ├──── page ──────┼──── page ──┤   the next cursor
+/// ```
+async fn scan(
+    attempt: &mut Attempt,
+    call: &Call<'_>,
+    options: &Scan<'_>,
+    reply: &mut Reply,
+) -> Result<(), Failure> {
+    attempt.rounds.require(&LockSet::whole(Mode::Shared));
+    let scope = scope_of(&call.command, call.source, &attempt.origin.caller);
+    let (mut keys, mut count, mut width) = (Vec::new(), 0, 1);
+    let mut runs = runs_from(attempt.rounds.view(), Cursor(options.cursor & CURSOR_MASK), scope, 1);
+    while let Some(last) = runs.last().copied() {
+        let lacking = options.count.saturating_sub(count as u64).max(1);
+        let pages = ask_runs(attempt, call, &runs, lacking).await?;
+        let mut next = last.from;
+        for (page, run) in pages.iter().zip(&runs) {
+            next = take_page(Encoded(page), run, &mut keys, &mut count);
+            if next != Cursor::at(run.end) {
+                break;
+            }
+        }
+        width *= 2;
+        runs = runs_from(attempt.rounds.view(), next, scope, width);
+        if count as u64 >= options.count || next.slot() < last.end {
+            break;
+        }
+    }
+    let mut out = reply.encoder(attempt.proto());
+    out.array(2);
+    out.bulk_str(&runs.first().map_or(0, |run| run.from.0).to_string());
+    out.array(count);
+    out.encoded(&keys);
+    Ok(())
+}
+
+/// The next `width` runs of slots among those that a client sees.
+fn runs_from(view: &View, mut from: Cursor, scope: Scope, width: usize) -> Vec<Run> {
+    let mut runs = Vec::new();
+    while runs.len() < width && from.slot() < SLOT_COUNT {
+        let (shard, end) =
+            (view.routes.core(from.slot() as u16), view.routes.end_of_run(from.slot()));
+        if scope == Scope::Cluster || view.routes.within(scope, &view.shard).contains(&shard) {
+            runs.push(Run { from, shard, end });
+        }
+        from = Cursor::at(end);
+    }
+    runs
+}
+
+/// Asks each run's shard for a page of up to `count` keys.
+async fn ask_runs(
+    attempt: &mut Attempt,
+    call: &Call<'_>,
+    runs: &[Run],
+    count: u64,
+) -> Result<Vec<Vec<u8>>, Failure> {
+    if runs.iter().any(|run| !attempt.rounds.view().reaches(run.shard)) {
+        return attempt.rounds.abort(Abort::Unserved).await;
+    }
+    for run in runs {
+        let [from, count, slot] =
+            [run.from.0, count, run.from.slot() as u64].map(|it| it.to_string());
+        let features = attempt.rounds.view().features_of(run.shard);
+        let takes_slot = features.is_some_and(|it| it.contains(Features::SCAN_SLOT));
+        // If an option is given twice, the last one counts.
+        let options = [b"COUNT", count.as_bytes(), b"SLOT", slot.as_bytes()];
+        let options = options.into_iter().take(if takes_slot { 4 } else { 2 });
+        let words = [b"SCAN", from.as_bytes()].into_iter().chain(call.args.slice(2).iter());
+        attempt.rounds.add_command((run.shard, NO_SLOT), attempt.origin, words.chain(options));
+    }
+    let pages = attempt.collect_replies().await;
+    attempt.retry_if_unserved(&pages).await;
+    let failure = pages.iter().find_map(|page| failure_of(page));
+    failure.map_or(Ok(pages), Err)
+}
+
+/// Appends the keys that a shard has found in its run, and returns where to go on.
+fn take_page(page: Encoded<'_>, run: &Run, keys: &mut Vec<u8>, count: &mut usize) -> Cursor {
+    let mut page = page.elements();
+    let cursor = page.next().and_then(|cursor| cursor.text().parse::<u64>().ok()).unwrap_or(0);
+    let (cursor, end) = (Cursor(cursor & CURSOR_MASK), Cursor::at(run.end));
+    let next = if cursor == Cursor(0) { end } else { cursor.min(end) };
+    for key in page.next().unwrap_or(Encoded(b"")).elements() {
+        // A shard that was not told the slot goes on with its next run.
+        if Cursor::at(slot(key.bulk()).into()) < next {
+            keys.extend_from_slice(key.0);
+            *count += 1;
+        }
+    }
+    next
+}

@@ -1,0 +1,657 @@
+//! One attempt of a transaction, as commands, `EXEC` and scripts see it.
+
+use std::collections::VecDeque;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use hashbrown::HashSet;
+use velodrome_access::user::User;
+use velodrome_data::{EachKey, ExecContext, Failure, Keyspace, Operation, Output, ZeroCopyValue};
+use velodrome_metrics::command_times::HEAVY_VALUE_BYTES;
+use velodrome_protocol::command::{Command, Keys, Route, flags};
+use velodrome_protocol::resp::{ArgumentBuffer, Encoded, Encoder, Proto};
+use velodrome_ring::slot;
+use velodrome_scripts::ScriptRun;
+use velodrome_transactions::{Call, LockSet, Mode, Reply, Resume, Source, Transaction};
+
+use crate::limits::{CLAIMS_PER_ROUND_MAX, KEYS_PER_OP_MAX, SCRIPT_MS_MAX};
+use crate::mail::batch::{Caller, Message, NO_SLOT, Ticket, TransactionId};
+use crate::mail::step::{Abort, DbKey, OpResult, Parked, Task};
+use crate::transaction::all_shards;
+use crate::transaction::exchange::{Action, Link, LongScript};
+use crate::transaction::job::{Job, locks_of, mode_of, sorts_by_other_slots};
+use crate::transaction::rounds::{Origin, Rounds};
+use crate::transaction::side_effects::SideEffects;
+
+/// The reply to a script that needs a key of another node.
+pub(crate) const SCRIPT_SPANS_NODES: &str = "CROSSSLOT This script uses keys of several nodes: give \
+    them the same {hash tag}, and name one of them as its first key";
+pub(super) const SORT_SPANS_NODES: &str =
+    "ERR SORT: BY and GET name keys of several nodes: give them the hash tag of the sorted key";
+
+/// What an attempt needs of its node without waiting.
+pub(crate) trait Host {
+    /// Prepares the script that an `EVAL` or `FCALL` names.
+    fn start_script(&self, command: &Command<'_>) -> Result<ScriptRun, String>;
+
+    /// Whether a shard of this node would reject a write for lack of memory.
+    fn is_full(&self, shard: u16) -> bool;
+
+    /// Whether a shard of this node has subscribers.
+    fn has_subscribers(&self, shard: u16) -> bool;
+}
+
+/// A transaction from its first lock to its commit or rollback.
+pub(super) struct Attempt {
+    pub(super) link: Link,
+    pub(super) host: Rc<dyn Host>,
+    pub(super) rounds: Rounds,
+    pub(super) origin: Origin,
+    pub(super) side_effects: SideEffects,
+    id: TransactionId,
+    user: Option<Arc<User>>,
+    /// When the running command of `EXEC` began.
+    call_began_ns: u64,
+    /// The memory of the reply before the running script, whose calls' results are consumed.
+    memory_before_script: (usize, usize),
+    large_values: Vec<(usize, ZeroCopyValue)>,
+    pub(super) serving: Serving,
+}
+
+/// The blocked clients that an attempt serves.
+#[derive(Debug, Default)]
+pub(super) struct Serving {
+    /// Keys that may serve clients, in the order in which they changed.
+    keys: VecDeque<DbKey>,
+    /// The key whose clients are being served, and whether it has further ones.
+    current: Option<(DbKey, bool)>,
+    /// One of that key's clients was served or is gone, so others may get their turn.
+    has_progress: bool,
+    /// The ids of the clients that were served or are gone.
+    finished: Vec<u64>,
+    /// Clients that are claimed and have no answer yet.
+    pub(super) claimed: VecDeque<Parked>,
+    pub(super) served: Vec<(Parked, Reply)>,
+}
+
+impl Attempt {
+    pub(super) fn new(
+        link: Link,
+        host: Rc<dyn Host>,
+        id: TransactionId,
+        job: &Job,
+        rounds: Rounds,
+    ) -> Self {
+        Self {
+            link,
+            host,
+            rounds,
+            origin: Origin {
+                spec: None,
+                caller: job.caller,
+                client_shard: job.client_shard,
+                is_timed: false,
+            },
+            side_effects: SideEffects::default(),
+            id,
+            user: job.user.clone(),
+            call_began_ns: 0,
+            memory_before_script: (0, 0),
+            large_values: Vec::new(),
+            serving: Serving::default(),
+        }
+    }
+
+    /// Adds keys whose blocked clients are to be served.
+    pub(super) fn add_ready_keys(&mut self, keys: impl Iterator<Item = DbKey>) {
+        self.serving.keys.extend(keys);
+    }
+
+    pub(super) fn has_ready_keys(&self) -> bool {
+        !self.serving.keys.is_empty()
+    }
+
+    /// Runs the round, and collects its side effects in the order of its operations.
+    pub(super) async fn run_round(&mut self) -> usize {
+        let len = self.rounds.run().await;
+        let mut exchange = self.link.get();
+        if !exchange.events.is_empty() {
+            exchange.events.sort_by_key(|(part, _)| *part);
+            exchange.events.drain(..).for_each(|(_, event)| self.side_effects.notify(event));
+        }
+        exchange.ready_keys.sort_by_key(|(part, _)| *part);
+        for (_, key) in exchange.ready_keys.drain(..) {
+            let is_current = self.serving.current.as_ref().is_some_and(|it| it.0 == key);
+            if !is_current && self.serving.keys.back() != Some(&key) {
+                self.serving.keys.push_back(key);
+            }
+        }
+        len
+    }
+
+    /// Takes the reply to a command of the last round.
+    pub(super) fn take_reply(&self, index: usize) -> (Vec<u8>, Option<ZeroCopyValue>, u64) {
+        match self.rounds.take(index) {
+            OpResult::Reply { bytes, value, took_ns } => (bytes, value, took_ns),
+            // Only a faulty node answers a command with an item.
+            _ => (b"-ERR another node sent an unexpected reply\r\n".to_vec(), None, 0),
+        }
+    }
+
+    fn shard_of(&self, slot: u16) -> u16 {
+        self.rounds.view().routes.core(slot)
+    }
+
+    /// The shard of a slot, which the next round locks if necessary.
+    fn owner(&mut self, slot: u16, mode: Mode) -> Result<(u16, u16), Failure> {
+        let shard = self.shard_of(slot);
+        if !self.rounds.may_lock(shard) {
+            let is_sort = self.origin.spec.is_some_and(|spec| spec.name.starts_with("sort"));
+            return Err(if is_sort { SORT_SPANS_NODES } else { SCRIPT_SPANS_NODES }.into());
+        }
+        self.rounds.require_slot(slot, mode);
+        if mode == Mode::Exclusive {
+            self.rounds.mark_written();
+        }
+        Ok((shard, slot))
+    }
+
+    /// Adds a command that one shard runs. It fails if that shard is on another node.
+    fn add_call(&mut self, call: &Call<'_>) -> Result<(), Failure> {
+        self.origin.spec = Some(call.spec);
+        let place = match call.command.route() {
+            Route::Key(key) => self.owner(slot(key), mode_of(call.spec))?,
+            _ => {
+                let locks = locks_of(call.spec, &call.command);
+                let first = first_slot(&call.command).expect("it has one owner");
+                let place = self.owner(first, Mode::Shared)?;
+                self.rounds.require(&locks);
+                if call.spec.flags.contains(flags::WRITE) {
+                    self.rounds.mark_written();
+                }
+                place
+            }
+        };
+        let origin = Origin { is_timed: call.source == Source::Multi, ..self.origin };
+        self.rounds.add_command(place, origin, call.args.iter());
+        Ok(())
+    }
+
+    /// Deals keys to their shards, in pieces that take about equally long. Returns the indices of
+    /// each piece's keys.
+    fn deal(&mut self, keys: Keys<'_>, mode: Mode) -> Result<Vec<Piece>, Failure> {
+        // In a cluster, one key may be refused while others are served.
+        let keys_max = if self.rounds.view().is_replicated { 1 } else { KEYS_PER_OP_MAX };
+        let mut pieces: Vec<Piece> = Vec::new();
+        let mut open: Vec<Option<usize>> = vec![None; self.rounds.view().routes.end().into()];
+        let locks: LockSet = keys.iter().map(|(key, _)| (slot(key), mode)).collect();
+        for (index, (key, value)) in (0..).zip(keys.iter()) {
+            let (slot, bytes) = (slot(key), value.map_or(0, <[u8]>::len));
+            let shard = self.shard_of(slot);
+            let (Some(open), true) =
+                (open.get_mut(usize::from(shard)), self.rounds.may_lock(shard))
+            else {
+                return Err(SCRIPT_SPANS_NODES.into());
+            };
+            // A long value is the first of its piece, where the shard looks for what must fit.
+            let has_room = |at: &usize| {
+                let Piece { indices, value_bytes, .. } = &pieces[*at];
+                indices.len() < keys_max && value_bytes + bytes <= HEAVY_VALUE_BYTES
+            };
+            let at = open.filter(has_room).unwrap_or_else(|| {
+                pieces.push(Piece { place: (shard, slot), indices: Vec::new(), value_bytes: 0 });
+                pieces.len() - 1
+            });
+            *open = Some(at);
+            pieces[at].indices.push(index);
+            pieces[at].value_bytes += bytes;
+        }
+        self.rounds.require(&locks);
+        Ok(pieces)
+    }
+
+    /// Adds a piece of `MSET` or `MSETEX`.
+    fn add_pairs(&mut self, piece: &Piece, pairs: Keys<'_>, options: &[&[u8]]) {
+        let pair =
+            |at: &u32| [pairs.key(*at as usize)].into_iter().chain(pairs.value(*at as usize));
+        let count = piece.indices.len().to_string();
+        let name: &[&[u8]] = match piece.indices.len() {
+            1 => &[b"SET"],
+            _ if options.is_empty() => &[b"MSET"],
+            _ => &[b"MSETEX", count.as_bytes()],
+        };
+        let words = name.iter().copied().chain(piece.indices.iter().flat_map(pair));
+        self.rounds.add_command(piece.place, self.origin, words.chain(options.iter().copied()));
+    }
+
+    /// Adds a piece of a command that takes only keys.
+    fn add_keys(&mut self, place: (u16, u16), name: &[u8], keys: Keys<'_>, indices: &[u32]) {
+        let keys = indices.iter().map(|at| keys.key(*at as usize));
+        self.rounds.add_command(place, self.origin, [name].into_iter().chain(keys));
+    }
+
+    /// Reads the values of these pieces. Those that are too long to copy are read again, one by one.
+    async fn read_values(&mut self, keys: Keys<'_>, mut pieces: Vec<Piece>) -> Vec<Values> {
+        let mut found = Vec::with_capacity(pieces.len());
+        while !pieces.is_empty() {
+            pieces.iter().for_each(|it| self.add_keys(it.place, b"MGET", keys, &it.indices));
+            self.run_round().await;
+            for (at, Piece { place, indices, .. }) in
+                std::mem::take(&mut pieces).into_iter().enumerate()
+            {
+                match self.rounds.take(at) {
+                    OpResult::Reply { bytes, value, .. } => {
+                        found.push(Values { indices, bytes, value })
+                    }
+                    _ => pieces.extend(indices.into_iter().map(|index| Piece {
+                        place: (place.0, slot(keys.key(index as usize))),
+                        indices: vec![index],
+                        value_bytes: 0,
+                    })),
+                }
+            }
+        }
+        found
+    }
+
+    fn finish_call(&mut self, call: &Call<'_>, reply: &[u8], took_ns: u64) {
+        match call.source {
+            Source::Client | Source::Blocked => {}
+            Source::Multi => {
+                self.side_effects.count(call.spec, reply);
+                self.side_effects.time(call, took_ns, self.rounds.view().slow_ns);
+            }
+            Source::Script => {
+                self.side_effects.count(call.spec, reply);
+                let (copied_bytes, kept_bytes) = self.memory_before_script;
+                self.link.get().release_results_to(copied_bytes, kept_bytes);
+            }
+        }
+    }
+
+    fn show(&mut self, call: &Call<'_>) {
+        // Any other command of a client is shown when it arrives.
+        let is_shown = matches!(call.source, Source::Multi | Source::Script) || call.is_script();
+        if is_shown && self.rounds.view().is_monitored {
+            self.side_effects.monitor(call, self.origin.caller.db);
+        }
+        if call.source == Source::Script
+            && call.spec.flags.contains(flags::WRITE)
+            && let Some(script) = &mut self.link.get().script
+        {
+            script.has_written = true;
+        }
+    }
+}
+
+/// Some keys of a command, all of one shard.
+struct Piece {
+    /// The shard, and the slot of the first key.
+    place: (u16, u16),
+    indices: Vec<u32>,
+    value_bytes: usize,
+}
+
+/// The reply to a piece of `MGET`.
+struct Values {
+    indices: Vec<u32>,
+    bytes: Vec<u8>,
+    value: Option<ZeroCopyValue>,
+}
+
+/// The slot by which a command on keys is routed.
+fn first_slot(command: &Command<'_>) -> Option<u16> {
+    match command.route() {
+        Route::Key(key) => Some(slot(key)),
+        Route::Keys(keys) => Some(slot(keys.key(0))),
+        Route::Slot(slot) => Some(slot),
+        Route::Connection | Route::AllShards | Route::Transaction => None,
+    }
+}
+
+/// The text of an error reply.
+pub(super) fn failure_of(reply: &[u8]) -> Option<Failure> {
+    let text = reply.strip_prefix(b"-")?;
+    Some(String::from_utf8_lossy(text).trim_end().to_owned().into())
+}
+
+impl Keyspace for Attempt {
+    fn context(&self) -> ExecContext {
+        ExecContext { no_touch: self.origin.caller.no_touch, ..self.rounds.view().ctx }
+    }
+
+    fn db(&self) -> u8 {
+        self.origin.caller.db
+    }
+
+    fn collection_seed(&self) -> u64 {
+        self.rounds.view().collection_seed
+    }
+
+    async fn apply<'a>(
+        &mut self,
+        operations: impl Iterator<Item = Operation<'a>>,
+        mut receive: impl FnMut(Output) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        let before = {
+            let exchange = self.link.get();
+            (exchange.copied_bytes(), exchange.kept_bytes())
+        };
+        let mut outcome = Ok(());
+        for operation in operations {
+            match self.owner(slot(&operation.key), Mode::of(operation.writes())) {
+                Ok(place) => {
+                    let caller = Caller { db: operation.db, ..self.origin.caller };
+                    let task = Task::Apply(operation.into_owned());
+                    self.rounds.add_task(place, Origin { caller, ..self.origin }, task);
+                }
+                Err(failure) => outcome = Err(failure),
+            }
+        }
+        for index in 0..self.run_round().await {
+            let OpResult::Output(output) = self.rounds.take(index) else {
+                unreachable!("a typed operation has an output")
+            };
+            outcome = outcome.and_then(|()| receive(output?));
+        }
+        self.link.get().release_results_to(before.0, before.1);
+        outcome
+    }
+
+    async fn for_each(&mut self, action: EachKey, keys: Keys<'_>) -> Result<i64, Failure> {
+        if let EachKey::Set(_) = action {
+            self.rounds.view().pair_limits.check(keys)?;
+        }
+        let writes = matches!(action, EachKey::Delete | EachKey::Set(_));
+        for piece in self.deal(keys, Mode::of(writes))? {
+            let name: &[u8] = match action {
+                EachKey::Delete => b"DEL",
+                EachKey::Exists => b"EXISTS",
+                EachKey::Touch => b"TOUCH",
+                EachKey::Set(expiry) => {
+                    let (word, time) = expiry.to_set_option();
+                    let time = time.map(|time| time.to_string()).unwrap_or_default();
+                    let options = [word.as_bytes(), time.as_bytes()];
+                    let options: Vec<_> = options.into_iter().filter(|it| !it.is_empty()).collect();
+                    self.add_pairs(&piece, keys, &options);
+                    continue;
+                }
+            };
+            self.add_keys(piece.place, name, keys, &piece.indices);
+        }
+        if writes {
+            self.rounds.mark_written();
+        }
+        let mut sum = 0;
+        for index in 0..self.run_round().await {
+            let (bytes, ..) = self.take_reply(index);
+            failure_of(&bytes).map_or(Ok(()), Err)?;
+            sum += Encoded(&bytes).integer();
+        }
+        Ok(sum)
+    }
+
+    async fn write_values(&mut self, keys: Keys<'_>, out: &mut Encoder<'_>) -> Result<(), Failure> {
+        let pieces = self.deal(keys, Mode::Shared)?;
+        let found = self.read_values(keys, pieces).await;
+        let mut values: Vec<(&[u8], Option<&ZeroCopyValue>)> = vec![(b"$-1\r\n", None); keys.len()];
+        for Values { indices, bytes, value } in &found {
+            let elements = Encoded(bytes).elements();
+            match (&indices[..], failure_of(bytes)) {
+                // A key that a cluster cannot serve fails alone.
+                ([index], Some(failure)) if !failure.starts_with("ERR") => {
+                    values[*index as usize] = (bytes, None);
+                }
+                (_, Some(failure)) => return Err(failure),
+                ([index], None) => values[*index as usize] = (elements.rest, value.as_ref()),
+                _ => {
+                    indices.iter().zip(elements).for_each(|(at, it)| values[*at as usize].0 = it.0)
+                }
+            }
+        }
+        out.array(values.len());
+        out.bytes().reserve(found.iter().map(|it| it.bytes.len()).sum());
+        for (bytes, value) in values {
+            out.encoded(bytes);
+            self.large_values.extend(value.map(|value| (out.written_len(), value.clone())));
+        }
+        Ok(())
+    }
+}
+
+impl Transaction for Attempt {
+    type Blocked = Parked;
+
+    fn proto(&self) -> Proto {
+        self.origin.caller.proto
+    }
+
+    fn select(&mut self, db: u8, proto: Proto) {
+        (self.origin.caller.db, self.origin.caller.proto) = (db, proto);
+    }
+
+    fn user(&self) -> Option<Arc<User>> {
+        self.user.clone()
+    }
+
+    fn is_full(&self, command: &Command<'_>) -> bool {
+        let view = self.rounds.view();
+        let is_full = |key: &[u8]| {
+            let shard = self.shard_of(slot(key));
+            view.routes.is_local(shard) && self.host.is_full(shard)
+        };
+        view.is_starved
+            || match command.route() {
+                Route::Key(key) => is_full(key),
+                Route::Keys(keys) => keys.iter().any(|(key, _)| is_full(key)),
+                _ => self.host.is_full(view.shard),
+            }
+    }
+
+    fn has_one_owner(&self, command: &Command<'_>) -> bool {
+        match command.route() {
+            _ if matches!(command, Command::Eval { .. }) => false,
+            Route::Key(_) | Route::Slot(_) => true,
+            Route::Keys(keys) if !sorts_by_other_slots(command) => {
+                let first = self.shard_of(slot(keys.key(0)));
+                // A long bulk command is cut into pieces, so that other clients run in between.
+                let is_long = keys.len() > KEYS_PER_OP_MAX && velodrome_data::is_bulk(command);
+                let is_read_by_value = matches!(command, Command::MGet { .. });
+                !is_long
+                    && !is_read_by_value
+                    && keys.iter().all(|(key, _)| self.shard_of(slot(key)) == first)
+            }
+            _ => false,
+        }
+    }
+
+    async fn run_on_owners(&mut self, calls: &[Call<'_>], reply: &mut Reply) {
+        let mut refusals = Vec::new();
+        for (at, call) in calls.iter().enumerate() {
+            self.show(call);
+            refusals.extend(self.add_call(call).err().map(|failure| (at, failure)));
+        }
+        self.run_round().await;
+        let (mut refusals, mut results) = (refusals.into_iter().peekable(), 0..);
+        for (at, call) in calls.iter().enumerate() {
+            let (start, mut took_ns) = (reply.bytes.len(), 0);
+            if let Some((_, failure)) = refusals.next_if(|(refused, _)| *refused == at) {
+                reply.encoder(self.proto()).error(&failure);
+            } else if let Some(index) = results.next() {
+                let (bytes, value);
+                (bytes, value, took_ns) = self.take_reply(index);
+                reply.extend(&bytes, value);
+            }
+            self.finish_call(call, &reply.bytes[start..], took_ns);
+        }
+    }
+
+    async fn run_on_node(&mut self, call: &Call<'_>, reply: &mut Reply) {
+        if let Err(failure) = all_shards::run(self, call, reply).await {
+            reply.encoder(self.proto()).error(&failure);
+        }
+    }
+
+    fn take_large_values(&mut self) -> Vec<(usize, ZeroCopyValue)> {
+        std::mem::take(&mut self.large_values)
+    }
+
+    fn expect_last_round(&mut self) {
+        self.rounds.expect_last_round();
+    }
+
+    fn begin_call(&mut self, call: &Call<'_>) {
+        self.origin.spec = Some(call.spec);
+        self.show(call);
+        let exchange = self.link.get();
+        if call.source == Source::Multi {
+            self.call_began_ns = exchange.now_ns;
+        }
+        if call.is_script() {
+            self.memory_before_script = (exchange.copied_bytes(), exchange.kept_bytes());
+        }
+    }
+
+    fn end_call(&mut self, call: &Call<'_>, reply: &[u8]) {
+        let took_ns = {
+            let mut exchange = self.link.get();
+            if call.is_script() {
+                exchange.script = None;
+            }
+            exchange.now_ns.saturating_sub(self.call_began_ns)
+        };
+        self.finish_call(call, reply, took_ns);
+    }
+
+    fn start_script(&mut self, command: &Command<'_>) -> Result<ScriptRun, String> {
+        self.host.start_script(command)
+    }
+
+    async fn yield_script(
+        &mut self,
+        run: &ScriptRun,
+        call: &Call<'_>,
+        has_written: bool,
+    ) -> Resume {
+        self.link.get().script.get_or_insert_with(|| LongScript {
+            script: run.script().clone(),
+            args: ArgumentBuffer::of(call.args),
+            began_ms: self.rounds.view().ctx.now_ms,
+            has_written,
+            is_killed: false,
+        });
+        self.link.push(Action::Yield);
+        self.link.flush().await;
+        let exchange = self.link.get();
+        match exchange.script.as_ref().expect("it stays until the script ends") {
+            script if script.is_killed => Resume::Killed,
+            script if !has_written && exchange.now_ms > script.began_ms + SCRIPT_MS_MAX => {
+                Resume::TimedOut
+            }
+            _ => Resume::Continue,
+        }
+    }
+
+    async fn find_ready(&mut self) -> Vec<Parked> {
+        loop {
+            let has_progress = std::mem::take(&mut self.serving.has_progress);
+            let current = self.serving.current.take().filter(|it| it.1 && has_progress);
+            let next = current.map(|(key, _)| key).or_else(|| self.serving.keys.pop_front());
+            let Some(key) = next else { return Vec::new() };
+            // A key that was only evicted or found expired is not locked yet.
+            let Ok(place) = self.owner(slot(&key.1), Mode::Exclusive) else { continue };
+            let task = Task::FindReady { key: key.clone(), skipped: self.serving.finished.clone() };
+            self.rounds.add_task(place, self.origin, task);
+            self.run_round().await;
+            if let OpResult::Ready { clients, has_more } = self.rounds.take(0)
+                && !clients.is_empty()
+            {
+                self.serving.current = Some((key, has_more));
+                return clients;
+            }
+        }
+    }
+
+    async fn claim(&mut self, mut clients: Vec<Parked>) -> Vec<Parked> {
+        if clients.len() > CLAIMS_PER_ROUND_MAX {
+            clients.truncate(CLAIMS_PER_ROUND_MAX);
+            self.serving.current.iter_mut().for_each(|(_, has_more)| *has_more = true);
+        }
+        let mut parted = HashSet::new();
+        for Parked(client) in &clients {
+            let call = Call::decode(client.args.all(), Source::Blocked).expect("it has run before");
+            let locks = locks_of(call.spec, &call.command);
+            if locks.slots().iter().any(|(slot, _)| !self.rounds.may_lock(self.shard_of(*slot))) {
+                // Its keys have parted. It finds that out when it tries again.
+                parted.insert(client.transaction);
+            } else {
+                self.rounds.require(&locks);
+            }
+        }
+        // With its keys locked, no other transaction can be serving a client.
+        self.run_round().await;
+        for Parked(client) in &clients {
+            let ticket =
+                Ticket::TransactionPart { transaction: self.id, part: self.rounds.add_part() };
+            let is_servable = !parted.contains(&client.transaction);
+            let claim = Message::Claim { blocked: client.transaction, ticket, is_servable };
+            self.link.get().send(client.transaction.shard, claim);
+            self.serving.claimed.push_back(Parked(client.clone()));
+        }
+        self.run_round().await;
+        let mut answers = (0..).map(|index| self.take_reply(index).0 == b"+OK\r\n");
+        let (claimed, gone): (Vec<_>, Vec<_>) =
+            clients.into_iter().partition(|_| answers.next() == Some(true));
+        self.serving.claimed = claimed.iter().cloned().collect();
+        self.serving.has_progress |= !gone.is_empty();
+        self.serving.finished.extend(gone.iter().map(|Parked(client)| client.caller.client));
+        claimed
+    }
+
+    fn act_for(&mut self, Parked(client): &Parked) {
+        (self.origin.caller, self.origin.client_shard) = (client.caller, client.transaction.shard);
+        self.link.get().release_results();
+    }
+
+    fn answer(&mut self, client: Parked, reply: Option<Reply>) {
+        self.serving.claimed.pop_front();
+        let Some(reply) = reply else { return self.release(&client, None) };
+        self.serving.has_progress = true;
+        self.serving.finished.push(client.0.caller.client);
+        self.serving.served.push((client, reply));
+    }
+}
+
+impl Attempt {
+    /// Ends the claim on a blocked client, with its reply if it was served.
+    pub(super) fn release(&self, Parked(client): &Parked, reply: Option<Reply>) {
+        let message = Message::Release { blocked: client.transaction, reply };
+        self.link.push(Action::Send(client.transaction.shard, message));
+    }
+
+    /// Runs a command without a key on these shards, and returns their replies.
+    pub(super) async fn broadcast(
+        &mut self,
+        shards: &[u16],
+        call: &Call<'_>,
+        caller: Caller,
+    ) -> Vec<Vec<u8>> {
+        for shard in shards {
+            let origin = Origin { caller, ..self.origin };
+            self.rounds.add_command((*shard, NO_SLOT), origin, call.args.iter());
+        }
+        self.collect_replies().await
+    }
+
+    /// Runs the round, and returns the replies to its commands.
+    pub(super) async fn collect_replies(&mut self) -> Vec<Vec<u8>> {
+        (0..self.run_round().await).map(|index| self.take_reply(index).0).collect()
+    }
+
+    /// Aborts the attempt if a shard was not ready for it, so that it is tried again later.
+    pub(super) async fn retry_if_unserved(&self, replies: &[Vec<u8>]) {
+        if replies.iter().any(|reply| reply.starts_with(b"-TRYAGAIN")) {
+            self.rounds.abort::<()>(Abort::Unserved).await;
+        }
+    }
+}

@@ -1,0 +1,424 @@
+//! The link between a transaction's future and the event loop that polls it.
+//!
+//! The future never touches the shard. It leaves [`Action`]s here and waits until their results
+//! have been filled in.
+
+use std::cell::{RefCell, RefMut};
+use std::collections::{BTreeSet, VecDeque};
+use std::future::poll_fn;
+use std::ops::Range;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use smallvec::SmallVec;
+use velodrome_control::features::Features;
+use velodrome_data::{ExecContext, OverBudget, PairLimits};
+use velodrome_protocol::resp::{ArgumentBuffer, Proto};
+use velodrome_ring::replication::Member;
+use velodrome_scripts::Script;
+use velodrome_transactions::{Position, Reply};
+
+use crate::mail::batch::Message;
+use crate::mail::routes::Routes;
+use crate::mail::step::{Abort, DbKey, Ending, OpResult, Parked, Step, StepResults};
+use crate::pubsub::events::Event;
+use crate::transaction::combine::Combine;
+use crate::transaction::side_effects::SideEffects;
+
+/// What a future asks of the event loop.
+#[derive(Debug)]
+pub(crate) enum Action {
+    /// Sends an attempt's first steps. They get its position.
+    Begin(SmallVec<[(u16, Step); 1]>),
+    Step(u16, Step),
+    End(u16, Ending),
+    Send(u16, Message),
+    /// Runs a command about the connection or the node. The reply is operation `part`.
+    Local {
+        part: u32,
+        command: Box<LocalCommand>,
+    },
+    /// Registers the blocked client on the shards of its keys.
+    Park(Parked),
+    /// Publishes the side effects of the attempt that commits.
+    Commit(SideEffects),
+    /// Lets other work run first.
+    Yield,
+    /// Waits until the routes or the links may have changed, and renews the [`View`].
+    Delay,
+    /// Renews the [`View`] for another attempt.
+    Restart,
+    /// Waits for a [`Wake`]. A client that is not registered with its keys polls.
+    WaitForKeys {
+        is_registered: bool,
+    },
+}
+
+/// A command that only the coordinator's shard can answer.
+#[derive(Debug)]
+pub(crate) enum LocalCommand {
+    /// One that was queued by `MULTI`.
+    OnConnection(ArgumentBuffer),
+    /// One that a script calls.
+    ForScript { args: ArgumentBuffer, proto: Proto, now_ms: u64 },
+    /// One whose reply is composed of all shards' parts.
+    Compose { how: Combine, parts: Vec<Vec<u8>>, proto: Proto },
+}
+
+/// Why a blocked client's transaction goes on.
+#[derive(Debug)]
+pub(crate) enum Wake {
+    /// It was served, or has timed out.
+    Reply(Reply),
+    /// A key of another node is ready.
+    KeyReady,
+    /// Its registrations may be lost, so it must try again.
+    Retry,
+}
+
+/// The shard as an attempt sees it.
+#[derive(Clone, Debug)]
+pub(crate) struct View {
+    pub(crate) shard: u16,
+    pub(crate) routes: Arc<Routes>,
+    /// The nodes that can be sent to, and what they support.
+    pub(crate) links: Vec<(Member, Features)>,
+    pub(crate) ctx: ExecContext,
+    pub(crate) collection_seed: u64,
+    pub(crate) pair_limits: PairLimits,
+    pub(crate) is_replicated: bool,
+    /// Replies to writes wait for the append-only log.
+    pub(crate) awaits_log: bool,
+    pub(crate) is_monitored: bool,
+    /// The memory limit is so low that every write is refused.
+    pub(crate) is_starved: bool,
+    /// A command that takes this long goes into the slow log.
+    pub(crate) slow_ns: u64,
+    /// How long a transaction may wait for keys that no node serves.
+    pub(crate) retry_timeout_ms: u64,
+}
+
+impl View {
+    /// What the node at this address supports; `None` if it cannot be reached.
+    pub(super) fn features_of(&self, shard: u16) -> Option<Features> {
+        if self.routes.is_local(shard) {
+            return Some(Features::SUPPORTED);
+        }
+        let member = self.routes.peer(shard)?.member;
+        self.links.iter().find(|(other, _)| *other == member).map(|(_, features)| *features)
+    }
+
+    pub(super) fn reaches(&self, shard: u16) -> bool {
+        self.features_of(shard).is_some()
+    }
+}
+
+/// A script that has yielded, as `SCRIPT KILL` and `FUNCTION STATS` see it.
+#[derive(Debug)]
+pub(crate) struct LongScript {
+    pub(crate) script: Script,
+    pub(crate) args: ArgumentBuffer,
+    pub(crate) began_ms: u64,
+    pub(crate) has_written: bool,
+    pub(crate) is_killed: bool,
+}
+
+/// A shard on which the attempt has a participant.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Participant {
+    pub(super) shard: u16,
+    pub(super) has_changes: bool,
+}
+
+/// The state that a transaction's future shares with the event loop.
+#[derive(Debug)]
+pub(crate) struct Exchange {
+    pub(crate) view: View,
+    /// The shard's clocks as of the current poll.
+    pub(crate) now_ms: u64,
+    pub(crate) now_ns: u64,
+    /// When the current attempt got its first locks.
+    pub(crate) began_ns: Option<u64>,
+    pub(crate) actions: VecDeque<Action>,
+    pub(crate) script: Option<LongScript>,
+    pub(crate) wake: Option<Wake>,
+    /// The database and the protocol of the connection after a local command.
+    pub(crate) connection: Option<(u8, Proto)>,
+    pub(super) participants: SmallVec<[Participant; 2]>,
+    /// The attempt's position and clock, once its first steps have ended.
+    pub(super) start: Option<(Position, u64)>,
+    pub(super) abort: Option<Abort>,
+    pub(super) events: Vec<(u32, Event)>,
+    pub(super) ready_keys: Vec<(u32, DbKey)>,
+    /// The results of the current round. Operations are numbered through all rounds and attempts,
+    /// so a late result is recognised.
+    results: Vec<Option<OpResult>>,
+    first_part: u32,
+    missing: usize,
+    /// Steps and lock requests that have not been answered.
+    open: usize,
+    /// The shards of other nodes that were sent to.
+    remote_shards: Vec<u16>,
+    memory: ReplyMemory,
+}
+
+/// The memory that results take until they are sent or consumed.
+#[derive(Debug, Default)]
+struct ReplyMemory {
+    copied_bytes: usize,
+    /// Large values and fetched items, and the addresses of the former.
+    kept_bytes: usize,
+    kept_values: BTreeSet<usize>,
+}
+
+impl Exchange {
+    pub(crate) fn new(view: View) -> Self {
+        Self {
+            now_ms: view.ctx.now_ms,
+            view,
+            now_ns: 0,
+            began_ns: None,
+            actions: VecDeque::new(),
+            script: None,
+            wake: None,
+            connection: None,
+            participants: SmallVec::new(),
+            start: None,
+            abort: None,
+            events: Vec::new(),
+            ready_keys: Vec::new(),
+            results: Vec::new(),
+            first_part: 0,
+            missing: 0,
+            open: 0,
+            remote_shards: Vec::new(),
+            memory: ReplyMemory::default(),
+        }
+    }
+
+    /// The time that the current attempt sees, once it has its locks.
+    pub(crate) fn clock_ms(&self) -> Option<u64> {
+        self.start.map(|(_, now_ms)| now_ms)
+    }
+
+    /// Rolls the current attempt back when it is next polled; the client gets this error.
+    pub(crate) fn refuse(&mut self, text: &'static str) {
+        self.abort.get_or_insert(Abort::Refused(text));
+    }
+
+    /// Forgets the previous attempt.
+    pub(super) fn begin_attempt(&mut self) {
+        assert!(self.participants.is_empty(), "the previous attempt has ended everywhere");
+        (self.start, self.abort, self.script, self.began_ns) = (None, None, None, None);
+        self.events.clear();
+        self.ready_keys.clear();
+        self.remote_shards.clear();
+        self.begin_round();
+        self.release_results();
+    }
+
+    /// Forgets the results of the previous round.
+    pub(super) fn begin_round(&mut self) {
+        self.first_part = self.first_part.wrapping_add(self.results.len() as u32);
+        self.results.clear();
+        self.missing = 0;
+    }
+
+    /// Numbers another operation of this round.
+    pub(super) fn add_part(&mut self) -> u32 {
+        self.results.push(None);
+        self.missing += 1;
+        self.first_part.wrapping_add(self.results.len() as u32 - 1)
+    }
+
+    /// Takes the result of this round's operation at `index`.
+    pub(super) fn take_result(&mut self, index: usize) -> OpResult {
+        self.results[index].take().expect("the round is over, and a result is taken once")
+    }
+
+    /// Replaces a result that was taken.
+    pub(super) fn put_back(&mut self, index: usize, result: OpResult) {
+        self.results[index] = Some(result);
+    }
+
+    /// The index of an operation within the current round.
+    pub(super) fn index_of(&self, part: u32) -> usize {
+        part.wrapping_sub(self.first_part) as usize
+    }
+
+    /// Stops waiting for the operations of a round that is not sent yet, and returns their number.
+    pub(super) fn hold_round(&mut self) -> usize {
+        std::mem::take(&mut self.missing)
+    }
+
+    pub(super) fn resume_round(&mut self, held: usize) {
+        self.missing += held;
+    }
+
+    /// Records that a step or a lock request awaits its answer.
+    pub(super) fn open(&mut self) {
+        self.open += 1;
+    }
+
+    /// Queues a message, and remembers a receiver whose node may be lost.
+    pub(super) fn send(&mut self, to: u16, message: Message) {
+        if !self.view.routes.is_local(to) && !self.remote_shards.contains(&to) {
+            self.remote_shards.push(to);
+        }
+        self.actions.push_back(Action::Send(to, message));
+    }
+
+    /// Whether all answers that the future waits for have arrived.
+    pub(crate) fn is_answered(&self) -> bool {
+        self.open == 0 && (self.missing == 0 || self.abort.is_some())
+    }
+
+    /// Whether this operation belongs to the current round and has no result yet.
+    pub(crate) fn awaits(&self, part: u32) -> bool {
+        matches!(self.results.get(self.index_of(part)), Some(None))
+    }
+
+    /// Stores the result of an operation, unless it is not awaited.
+    pub(crate) fn fill(&mut self, part: u32, result: OpResult) {
+        if self.awaits(part) {
+            if let OpResult::Reply { bytes, .. } = &result {
+                self.memory.copied_bytes += bytes.len();
+            }
+            self.put_back(self.index_of(part), result);
+            self.missing -= 1;
+        }
+    }
+
+    /// Takes what a participant has reported beside its results.
+    pub(crate) fn take_report(&mut self, from: u16, mut report: StepResults) {
+        self.events.append(&mut report.events);
+        self.ready_keys.append(&mut report.ready_keys);
+        match report.end {
+            None => {}
+            Some(Err(abort)) => self.answer(Err(abort)),
+            Some(Ok(end)) => {
+                // Once all declared locks are held, no shard has seen a later time than this.
+                let now_ms = self.start.map_or(0, |(_, now_ms)| now_ms).max(end.now_ms);
+                self.start = Some((end.position, now_ms));
+                let participant = self.participants.iter_mut().find(|it| it.shard == from);
+                participant.expect("it was sent a step").has_changes = end.has_changes;
+                self.answer(Ok(()));
+            }
+        }
+    }
+
+    /// Records the answer to a step or a lock request.
+    pub(crate) fn answer(&mut self, outcome: Result<(), Abort>) {
+        // Another node may answer twice.
+        self.open = self.open.saturating_sub(1);
+        self.abort = self.abort.or(outcome.err());
+    }
+
+    /// Aborts the attempt if it involves one of these shards. Returns whether it does.
+    pub(crate) fn lose(&mut self, shards: &Range<u16>) -> bool {
+        let is_involved = self.remote_shards.iter().any(|shard| shards.contains(shard));
+        if is_involved {
+            self.abort = Some(Abort::NodeLost);
+            if self.participants.iter().any(|it| shards.contains(&it.shard)) {
+                self.open = 0;
+            }
+        }
+        is_involved
+    }
+
+    /// Bytes that were copied for the reply so far.
+    pub(crate) fn copied_bytes(&self) -> usize {
+        self.memory.copied_bytes
+    }
+
+    /// Accounts for the large value or the item that a result keeps in memory. The first always
+    /// fits, so that any one key can be read, and the same value costs nothing again.
+    pub(crate) fn keep(&mut self, result: &OpResult) -> Result<(), OverBudget> {
+        let bytes = match result {
+            OpResult::Reply { value: Some(large), .. }
+                if self.memory.kept_values.insert(Arc::as_ptr(&large.value).addr()) =>
+            {
+                large.value.len()
+            }
+            OpResult::Output(Ok(output)) => output.len_bytes(),
+            _ => 0,
+        };
+        if self.memory.kept_bytes > 0 && bytes > 0 {
+            self.view.ctx.result_limit.budget().check(self.memory.kept_bytes + bytes)?;
+        }
+        self.memory.kept_bytes += bytes;
+        Ok(())
+    }
+
+    /// Bytes of the large values and items that results keep in memory.
+    pub(super) fn kept_bytes(&self) -> usize {
+        self.memory.kept_bytes
+    }
+
+    /// Records that results were consumed, so that no more than these bytes are left.
+    pub(super) fn release_results_to(&mut self, copied_bytes: usize, kept_bytes: usize) {
+        (self.memory.copied_bytes, self.memory.kept_bytes) = (copied_bytes, kept_bytes);
+        if kept_bytes == 0 {
+            self.memory.kept_values.clear();
+        }
+    }
+
+    pub(super) fn release_results(&mut self) {
+        self.release_results_to(0, 0);
+    }
+}
+
+/// A handle to an [`Exchange`].
+#[derive(Clone, Debug)]
+pub(crate) struct Link(Rc<RefCell<Exchange>>);
+
+impl Link {
+    pub(crate) fn new(exchange: Exchange) -> Self {
+        Self(Rc::new(RefCell::new(exchange)))
+    }
+
+    /// The exchange. It must be dropped before the future waits.
+    #[inline]
+    pub(crate) fn get(&self) -> RefMut<'_, Exchange> {
+        self.0.borrow_mut()
+    }
+
+    pub(crate) fn next_action(&self) -> Option<Action> {
+        self.get().actions.pop_front()
+    }
+
+    pub(super) fn push(&self, action: Action) {
+        self.get().actions.push_back(action);
+    }
+
+    /// Hands the queued actions to the event loop, which polls again once they are answered.
+    pub(super) async fn flush(&self) {
+        let mut has_waited = false;
+        let wait = |_: &mut Context<'_>| match std::mem::replace(&mut has_waited, true) {
+            true => Poll::Ready(()),
+            false => Poll::Pending,
+        };
+        poll_fn(wait).await;
+    }
+
+    /// Aborts the attempt. It never returns, because [`Link::unless_aborted`] drops its caller.
+    pub(super) async fn abort<T>(&self, abort: Abort) -> T {
+        self.get().abort = Some(abort);
+        std::future::pending().await
+    }
+
+    /// Runs an attempt until it ends or is aborted.
+    pub(super) async fn unless_aborted<T>(&self, run: impl Future<Output = T>) -> Result<T, Abort> {
+        let mut run = std::pin::pin!(run);
+        let abort = || self.get().abort.map_or(Poll::Pending, |abort| Poll::Ready(Err(abort)));
+        poll_fn(|context| match abort() {
+            Poll::Pending => match run.as_mut().poll(context) {
+                Poll::Ready(output) => Poll::Ready(Ok(output)),
+                Poll::Pending => abort(),
+            },
+            aborted => aborted,
+        })
+        .await
+    }
+}

@@ -1,0 +1,243 @@
+//! What a transaction runs, and which locks it declares.
+
+use std::sync::Arc;
+
+use velodrome_access::user::User;
+use velodrome_data as data;
+use velodrome_protocol::command::{
+    ClientCommand, Command, ConfigCommand, Keys, MemcachedCommand, Route, Spec, flags,
+};
+use velodrome_protocol::resp::ArgumentBuffer;
+use velodrome_ring::slot;
+use velodrome_transactions::{KeyFilter, LockSet, Mode};
+
+use crate::limits::KEYS_PER_OP_MAX;
+use crate::mail::batch::Caller;
+use crate::mail::step::DbKey;
+use crate::session::MultiQueue;
+
+/// A transaction as its client asked for it. It stays the same through all restarts.
+#[derive(Debug)]
+pub(crate) struct Job {
+    pub(crate) work: Work,
+    pub(crate) caller: Caller,
+    /// The shard that has the client.
+    pub(crate) client_shard: u16,
+    /// Whose permissions apply; `None` if the client may do everything.
+    pub(crate) user: Option<Arc<User>>,
+}
+
+#[derive(Debug)]
+pub(crate) enum Work {
+    /// One command, which may be a script or may block.
+    Command { spec: &'static Spec, args: ArgumentBuffer },
+    /// `EXEC`, with the shard and the slot of each watched key.
+    Exec { queued: Box<MultiQueue>, watched: Vec<(u16, u16)> },
+    /// Serves the clients that are blocked on keys which a plain command has just changed.
+    Serve(Vec<DbKey>),
+}
+
+/// What a job is known to need before it runs.
+#[derive(Debug, Default)]
+pub(crate) struct Declared {
+    pub(crate) locks: LockSet,
+    /// The lock that it needs on all of its node if that is another one, where it cannot restart.
+    pub(crate) remote_lock: Option<Mode>,
+    /// It needs its locks and its clock before its first operation.
+    pub(crate) locks_first: bool,
+}
+
+impl Job {
+    /// The locks that the job takes at its start.
+    pub(crate) fn declared(&self) -> Declared {
+        let mut declared = Declared::default();
+        match &self.work {
+            Work::Command { spec, args } => {
+                let command = spec.decode(args.all()).expect("it was decoded when it arrived");
+                declared.locks = locks_of(spec, &command);
+                declared.note(spec, &command);
+            }
+            Work::Exec { queued, watched } => {
+                let mut slots: Vec<_> = watched.iter().map(|it| (it.1, Mode::Shared)).collect();
+                let mut whole = None;
+                for args in queued.requests() {
+                    let spec = Spec::lookup_valid(args);
+                    let Some((spec, Ok(command))) = spec.map(|it| (it, it.decode(args))) else {
+                        declared.locks_first = true;
+                        continue;
+                    };
+                    let locks = locks_of(spec, &command);
+                    slots.extend_from_slice(locks.slots());
+                    let irrevocable = is_irrevocable(&command).then_some(Mode::Exclusive);
+                    whole = whole.max(locks.whole_mode()).max(irrevocable);
+                    declared.note(spec, &command);
+                }
+                declared.locks = slots.into_iter().collect();
+                whole.into_iter().for_each(|mode| declared.locks.merge(&LockSet::whole(mode)));
+                declared.locks_first |= queued.commands.is_empty();
+            }
+            Work::Serve(keys) => {
+                declared.locks = keys.iter().map(|(_, key)| (slot(key), Mode::Exclusive)).collect();
+            }
+        }
+        declared
+    }
+
+    /// The command, if the job is one.
+    pub(crate) fn command(&self) -> Option<(&'static Spec, Command<'_>)> {
+        let Work::Command { spec, args } = &self.work else { return None };
+        Some((spec, spec.decode(args.all()).expect("it was decoded when it arrived")))
+    }
+
+    /// Whether the job may change data.
+    pub(crate) fn may_write(&self) -> bool {
+        match &self.work {
+            Work::Command { spec, .. } => spec.flags.contains(flags::WRITE),
+            Work::Exec { queued, .. } => queued.flags.contains(flags::WRITE),
+            Work::Serve(_) => true,
+        }
+    }
+
+    /// Whether the job is a command that may wait for keys.
+    pub(crate) fn blocks(&self) -> bool {
+        matches!(&self.work, Work::Command { spec, .. } if spec.flags.contains(flags::BLOCKING))
+            && self.command().is_some_and(|(_, command)| command.block_ms().is_some())
+    }
+
+    /// Whether the job is a command that treats each key by itself, so that it works across nodes.
+    pub(crate) fn has_independent_keys(&self) -> bool {
+        self.command().is_some_and(|(_, command)| {
+            data::has_independent_keys(&command) || matches!(command, Command::Watch { .. })
+        })
+    }
+
+    /// Whether the job is a command that asks each of its shards once.
+    pub(crate) fn has_one_round(&self) -> bool {
+        let is_bulk = self.command().is_some_and(|(_, command)| data::is_bulk(&command));
+        is_bulk && self.has_independent_keys()
+    }
+
+    /// Whether the job is a command on all keys, which may be repeated.
+    pub(crate) fn is_on_all_keys(&self) -> bool {
+        self.command().is_some_and(|(_, command)| {
+            concerns_keys(&command) && !matches!(command, Command::Wait { .. })
+        })
+    }
+
+    /// The same job for the same command with other arguments.
+    pub(super) fn with_args(&self, args: ArgumentBuffer) -> Self {
+        let Work::Command { spec, .. } = self.work else { unreachable!("only commands block") };
+        Self { work: Work::Command { spec, args }, user: self.user.clone(), ..*self }
+    }
+
+    /// The client whose watched keys must be unchanged.
+    pub(crate) fn watcher(&self) -> Option<u64> {
+        let is_watching = matches!(&self.work, Work::Exec { watched, .. } if !watched.is_empty());
+        is_watching.then_some(self.caller.client)
+    }
+}
+
+impl Declared {
+    fn note(&mut self, spec: &Spec, command: &Command<'_>) {
+        let is_script = matches!(command, Command::Eval { .. });
+        if is_script {
+            self.remote_lock = self.remote_lock.max(Some(mode_of(spec)));
+        }
+        self.locks_first |= is_script || !matches!(command.route(), Route::Key(_) | Route::Keys(_));
+    }
+}
+
+/// The lock that a command needs on its keys.
+#[inline]
+pub(crate) fn mode_of(spec: &Spec) -> Mode {
+    Mode::of(spec.flags.contains(flags::WRITE))
+}
+
+/// The locks that a command needs, on whichever shards its keys are.
+pub(crate) fn locks_of(spec: &Spec, command: &Command<'_>) -> LockSet {
+    let all = |keys: &Keys<'_>, mode| keys.iter().map(|(key, _)| (slot(key), mode)).collect();
+    match (command, command.route()) {
+        (Command::Eval { keys, .. }, _) => all(keys, mode_of(spec)),
+        (Command::Watch { keys }, _) => all(keys, Mode::Shared),
+        (Command::Scan(_), _) => LockSet::whole(Mode::Shared),
+        (_, Route::Key(key)) => LockSet::one(slot(key), mode_of(spec)),
+        (_, Route::Slot(slot)) => LockSet::one(slot, Mode::Shared),
+        (_, Route::Keys(keys)) => {
+            let written = data::written_keys(command);
+            let lock = |at| (slot(keys.key(at)), Mode::of(written.contains(&at)));
+            let mut locks: LockSet = (0..keys.len()).map(lock).collect();
+            if sorts_by_other_slots(command) {
+                locks.merge(&LockSet::whole(Mode::Shared));
+            }
+            locks
+        }
+        (Command::DbSize | Command::Keys { .. } | Command::RandomKey, _) => {
+            LockSet::whole(Mode::Shared)
+        }
+        _ if changes_all_shards(command) => LockSet::whole(Mode::Exclusive),
+        _ => LockSet::default(),
+    }
+}
+
+/// The filter that lets commands on other keys pass while a large command has its locks.
+pub(crate) fn filter_of(command: &Command<'_>) -> Option<Arc<KeyFilter>> {
+    let is_large = matches!(command.route(), Route::Keys(keys) if keys.len() > KEYS_PER_OP_MAX);
+    is_large.then(|| KeyFilter::of(command)).flatten().map(Arc::new)
+}
+
+/// Whether a command is a `SORT` that reads keys outside the slot of the key that it sorts.
+pub(crate) fn sorts_by_other_slots(command: &Command<'_>) -> bool {
+    let Command::Sort { keys, sort } = command else { return false };
+    data::sort_reads_other_slots(sort, slot(keys.key(keys.len() - 1)))
+}
+
+/// Whether a command changes the data or the settings of all shards, which must happen at once.
+fn changes_all_shards(command: &Command<'_>) -> bool {
+    matches!(
+        command,
+        Command::FlushAll { .. }
+            | Command::FlushDb { .. }
+            | Command::SwapDb { .. }
+            | Command::Memcached(MemcachedCommand::Flush { .. })
+            | Command::Config(ConfigCommand::Set { .. })
+    )
+}
+
+/// Whether a command does something that a rollback cannot take back and a restart must not repeat.
+/// A transaction locks its whole node before it runs one, so it can no longer be too late.
+pub(crate) fn is_irrevocable(command: &Command<'_>) -> bool {
+    match command {
+        Command::Eval { .. }
+        | Command::Select { .. }
+        | Command::Ping { .. }
+        | Command::Echo { .. }
+        | Command::Time
+        | Command::Unwatch
+        | Command::Publish { .. }
+        | Command::PubSub(_)
+        | Command::Info { .. }
+        | Command::Client(ClientCommand::Caching { .. }) => false,
+        _ if concerns_keys(command) => changes_all_shards(command),
+        _ => matches!(command.route(), Route::Connection | Route::AllShards),
+    }
+}
+
+/// Whether a command on every shard is about the keys of the whole cluster, not about the node.
+/// What a client's commands cost is spread like the keys.
+pub(crate) fn concerns_keys(command: &Command<'_>) -> bool {
+    matches!(
+        command,
+        Command::DbSize
+            | Command::Client(ClientCommand::CostGet)
+            | Command::Keys { .. }
+            | Command::Scan(_)
+            | Command::RandomKey
+            | Command::FlushAll { .. }
+            | Command::FlushDb { .. }
+            | Command::HotKeys { .. }
+            | Command::BigKeys { .. }
+            | Command::KeyTree(_)
+            | Command::Wait { .. }
+            | Command::Memcached(MemcachedCommand::Flush { .. })
+    )
+}

@@ -1,0 +1,455 @@
+//! A shard's part in the transactions that have locks on it.
+//!
+//! Their writes go to the engine at once, but the effects stay in a [`Journal`]. At commit, the
+//! append-only log, replicas, `WATCH` and client tracking get them all together. At rollback, the
+//! old items are restored and nobody hears of anything.
+
+use std::collections::VecDeque;
+
+use hashbrown::HashMap;
+use velodrome_engine::{Change as EngineChange, Effect};
+use velodrome_protocol::resp::ArgumentBuffer;
+use velodrome_ring::cluster::group_of;
+use velodrome_ring::replication::Weight;
+use velodrome_transactions::{LockSet, Locks, Mode, Position, Undo};
+
+use crate::cluster::replication::{Groups, Unavailable};
+use crate::limits::LOCK_WAITERS_MAX;
+use crate::mail::batch::{Request, TransactionId};
+use crate::mail::replication::Change;
+use crate::mail::step::{DbKey, Step, StepResults};
+use crate::pubsub::events::Event;
+use crate::tracking::Reader;
+use crate::transaction::sweep::Sweep;
+
+/// The locks of one shard, and the transactions that hold them or wait for them.
+#[derive(Debug)]
+pub(crate) struct Participants {
+    pub(crate) locks: Locks<LockWaiter>,
+    /// Beyond this many waiters, commands and other nodes' lock requests are refused.
+    pub(crate) waiters_max: usize,
+    by_id: HashMap<TransactionId, Box<Participant>>,
+    /// Those whose steps continue in the next time slice.
+    running: VecDeque<TransactionId>,
+    /// The journal of the transaction whose operation runs now.
+    active: Option<Box<Journal>>,
+    /// Locks were released, so waiters may be next.
+    has_released: bool,
+    /// An ended participant, kept for its memory.
+    spare: Option<Box<Participant>>,
+}
+
+impl Default for Participants {
+    fn default() -> Self {
+        Self {
+            locks: Locks::default(),
+            waiters_max: LOCK_WAITERS_MAX,
+            by_id: HashMap::new(),
+            running: VecDeque::new(),
+            active: None,
+            has_released: false,
+            spare: None,
+        }
+    }
+}
+
+/// What waits for locks.
+#[derive(Debug)]
+pub(crate) enum LockWaiter {
+    /// A command that is not part of a transaction.
+    Request {
+        from: u16,
+        request: Request,
+        args: ArgumentBuffer,
+    },
+    Step(TransactionId),
+    /// The snapshot, whose next slot has uncommitted changes.
+    Snapshot,
+}
+
+/// One transaction on one shard.
+#[derive(Debug, Default)]
+pub(crate) struct Participant {
+    state: State,
+    /// Its steps, oldest first. Only a remote coordinator's has more than one.
+    pub(crate) steps: VecDeque<PendingStep>,
+    /// `None` while it is active.
+    journal: Option<Box<Journal>>,
+    pub(crate) undo: Undo,
+    /// The time at which it runs.
+    pub(crate) now_ms: Option<u64>,
+    /// Its locks are in the table. One that runs without interruption never needs them there.
+    pub(crate) is_registered: bool,
+    /// The groups that must confirm that what it has read is current.
+    pub(crate) doubtful: Groups,
+    /// Bytes that it has written beyond the memory limit.
+    pub(crate) overdraft_bytes: u64,
+    /// The error for all that follows, because its changes here had to be undone.
+    pub(crate) failure: Option<&'static str>,
+    /// Its coordinator sends `Lock`, `Run` and `Unlock`, and leaves notifications and blocked
+    /// clients to this shard.
+    pub(crate) speaks_commands: bool,
+    /// The other shards on which this one has reserved locks for it.
+    pub(crate) reserved: Vec<u16>,
+}
+
+/// What a participant is doing.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum State {
+    /// It waits for its next step, or for its end.
+    #[default]
+    Idle,
+    /// It waits for its position.
+    Unordered,
+    /// Its first step has waited for locks since this time.
+    Locking { since_ms: u64 },
+    /// Its first step has its locks.
+    Running,
+}
+
+/// A step that has not ended.
+#[derive(Debug)]
+pub(crate) struct PendingStep {
+    pub(crate) step: Step,
+    pub(crate) next_op: usize,
+    pub(crate) results: StepResults,
+    /// The current operation, if it looks at every key.
+    pub(crate) sweep: Option<Box<Sweep>>,
+    /// Bytes of its replies so far.
+    pub(crate) reply_bytes: usize,
+    /// It has come as `Lock` or `Run`, with its operations spelt as commands.
+    pub(crate) is_spelt: bool,
+    /// It only reserves locks, and nobody expects its results.
+    pub(crate) is_silent: bool,
+    /// The coordinator expects `Locked` before the replies.
+    pub(crate) announces_lock: bool,
+    /// It ends with a commit, which the append-only log writes together with this many shards'.
+    pub(crate) commits: Option<u16>,
+}
+
+impl PendingStep {
+    pub(crate) fn new(step: Step) -> Self {
+        Self {
+            results: StepResults::new(step.transaction),
+            step,
+            next_op: 0,
+            sweep: None,
+            reply_bytes: 0,
+            is_spelt: false,
+            is_silent: false,
+            announces_lock: false,
+            commits: None,
+        }
+    }
+}
+
+/// A transaction's locks on a shard, and the effects that it has not committed.
+#[derive(Debug, Default)]
+pub(crate) struct Journal {
+    pub(crate) position: Position,
+    /// The locks that were granted.
+    pub(crate) locks: LockSet,
+    /// The current operation may remove expired items and fields, because undo covers its key.
+    pub(crate) may_expire: bool,
+    /// Only filled while somebody consumes effects.
+    entries: Vec<Entry>,
+    entries_bytes: usize,
+    has_written: bool,
+    /// Keys of its slots that were evicted, each with the number of entries before that.
+    evicted: HashMap<DbKey, usize>,
+    pub(crate) events: Vec<Event>,
+    pub(crate) ready_keys: Vec<DbKey>,
+    /// The groups that it has changed, and those that have refused it.
+    groups: Vec<(u16, Result<(), Unavailable>)>,
+}
+
+/// An effect, with what its consumers need to know about its command.
+#[derive(Debug)]
+pub(crate) struct Entry {
+    pub(crate) change: Change,
+    /// The client, if it wants no invalidations for its own writes.
+    pub(crate) writer: Option<Reader>,
+    pub(crate) skips_watchers: bool,
+}
+
+impl Participants {
+    /// Whether no transaction takes part here and no command waits.
+    #[inline]
+    pub(crate) fn is_idle(&self) -> bool {
+        self.locks.is_idle() && self.by_id.is_empty()
+    }
+
+    /// Whether an effect may concern a transaction.
+    #[inline]
+    pub(crate) fn has_locks(&self) -> bool {
+        self.active.is_some() || !self.locks.is_idle()
+    }
+
+    pub(crate) fn is_crowded(&self) -> bool {
+        self.locks.waiting() >= self.waiters_max
+    }
+
+    pub(crate) fn has_work(&self) -> bool {
+        self.has_released || !self.running.is_empty()
+    }
+
+    pub(crate) fn get(&mut self, id: TransactionId) -> Option<&mut Participant> {
+        self.by_id.get_mut(&id).map(Box::as_mut)
+    }
+
+    /// Takes a participant out, to run or to end it.
+    pub(crate) fn take(&mut self, id: TransactionId) -> Option<Box<Participant>> {
+        self.by_id.remove(&id)
+    }
+
+    pub(crate) fn put(&mut self, id: TransactionId, participant: Box<Participant>) {
+        assert!(self.by_id.insert(id, participant).is_none(), "it was taken out");
+    }
+
+    /// A participant without locks.
+    pub(crate) fn create(&mut self, position: Position) -> Box<Participant> {
+        let mut participant = self.spare.take().unwrap_or_default();
+        participant.journal.get_or_insert_default().position = position;
+        participant
+    }
+
+    /// Releases the locks of a participant that has committed or rolled back.
+    pub(crate) fn retire(&mut self, mut participant: Box<Participant>) {
+        if participant.is_registered {
+            self.release(participant.journal().position);
+        }
+        let mut journal = participant.journal.take().expect("no operation runs");
+        *journal = Journal::default();
+        let (mut undo, mut steps) = (participant.undo, participant.steps);
+        undo.clear();
+        steps.clear();
+        *participant =
+            Participant { journal: Some(journal), undo, steps, ..Participant::default() };
+        self.spare = Some(participant);
+    }
+
+    pub(crate) fn release(&mut self, position: Position) {
+        self.locks.release(position);
+        self.has_released |= self.locks.waiting() > 0;
+    }
+
+    /// The next waiter that gets its locks.
+    pub(crate) fn next_granted(&mut self) -> Option<(Position, LockWaiter)> {
+        let granted = self.has_released.then(|| self.locks.next_granted()).flatten();
+        self.has_released = granted.is_some();
+        granted
+    }
+
+    /// Enters the locks of a participant into the table before anything else may run.
+    pub(crate) fn register(&mut self, id: TransactionId) {
+        if let Some(participant) = self.by_id.get_mut(&id) {
+            participant.register(id, &mut self.locks);
+        }
+    }
+
+    /// Lets a participant's step continue in the next time slice.
+    pub(crate) fn resume_later(&mut self, id: TransactionId) {
+        self.running.push_back(id);
+    }
+
+    pub(crate) fn next_running(&mut self) -> Option<TransactionId> {
+        self.running.pop_front()
+    }
+
+    pub(crate) fn running_len(&self) -> usize {
+        self.running.len()
+    }
+
+    /// The participants for which `is_wanted` holds, in the order of their positions.
+    pub(crate) fn ids(
+        &self,
+        is_wanted: impl Fn(TransactionId, &Participant) -> bool,
+    ) -> Vec<TransactionId> {
+        let wanted = self.by_id.iter().filter(|(id, participant)| is_wanted(**id, participant));
+        let mut ids: Vec<_> = wanted.map(|(id, it)| (it.journal().position, *id)).collect();
+        ids.sort_unstable_by_key(|(position, id)| (*position, id.shard, id.serial));
+        ids.into_iter().map(|(_, id)| id).collect()
+    }
+
+    /// Directs the following effects to a participant's journal.
+    pub(crate) fn activate(&mut self, participant: &mut Participant) {
+        assert!(self.active.is_none(), "operations do not nest");
+        self.active = participant.journal.take();
+    }
+
+    pub(crate) fn deactivate(&mut self, participant: &mut Participant) {
+        participant.journal = self.active.take();
+    }
+
+    #[inline]
+    pub(crate) fn active(&mut self) -> Option<&mut Journal> {
+        self.active.as_deref_mut()
+    }
+
+    /// Whether an expired item of this slot may be removed. A transaction that has the slot may
+    /// have seen it, and its clock stands still.
+    pub(crate) fn may_expire(&mut self, slot: u16, now_ms: u64) -> bool {
+        let may_expire = match self.active.as_deref() {
+            Some(journal) if journal.locks.covers(slot, Mode::Shared) => journal.may_expire,
+            _ => !self.locks.is_held_by_other(slot, None),
+        };
+        if may_expire {
+            self.locks.record_expiry(slot, now_ms);
+        }
+        may_expire
+    }
+
+    /// Tells the transactions that have a key's slot that the key was evicted.
+    pub(crate) fn evicted(&mut self, db: u8, slot: u16, key: &[u8]) {
+        let is_held = self.locks.is_held_by_other(slot, None);
+        let others = self.by_id.values_mut().take_while(|_| is_held);
+        let journals = others.filter_map(|it| it.journal.as_deref_mut());
+        for journal in journals.chain(self.active.as_deref_mut()) {
+            if journal.locks.covers(slot, Mode::Shared) {
+                journal.evicted.insert((db, key.into()), journal.entries.len());
+            }
+        }
+    }
+
+    /// Whether a transaction has uncommitted changes in a group.
+    pub(crate) fn has_changed(&self, group: u16) -> bool {
+        self.by_id.values().any(|it| it.journal().decision(group) == Some(Ok(())))
+    }
+
+    /// The first slot from this one on that may have uncommitted changes.
+    pub(crate) fn first_uncommitted_slot(&self, from: u16) -> Option<u16> {
+        let journals = self.by_id.values().map(|it| it.journal()).filter(|it| it.has_written);
+        let first_of = |journal: &Journal| match journal.locks.whole_mode() {
+            Some(Mode::Exclusive) => Some(from),
+            _ => {
+                let mut slots = journal.locks.slots().iter();
+                slots.find(|it| it.0 >= from && it.1 == Mode::Exclusive).map(|it| it.0)
+            }
+        };
+        journals.filter_map(first_of).min()
+    }
+}
+
+impl Participant {
+    pub(crate) fn state(&self) -> State {
+        self.state
+    }
+
+    pub(crate) fn set_state(&mut self, next: State) {
+        let is_valid = matches!(
+            (self.state, next),
+            (State::Idle, State::Unordered | State::Locking { .. } | State::Running)
+                | (State::Unordered | State::Running, State::Idle)
+                | (State::Locking { .. }, State::Running)
+        );
+        assert!(is_valid, "a participant cannot go from {:?} to {next:?}", self.state);
+        self.state = next;
+    }
+
+    pub(crate) fn journal(&self) -> &Journal {
+        self.journal.as_ref().expect("no operation of it runs")
+    }
+
+    pub(crate) fn journal_mut(&mut self) -> &mut Journal {
+        self.journal.as_mut().expect("no operation of it runs")
+    }
+
+    /// Whether it holds all these locks, or waits for them.
+    pub(crate) fn has_requested(&self, locks: &LockSet) -> bool {
+        let requested = self.steps.iter().map(|it| &it.step.locks);
+        requested.chain([&self.journal().locks]).any(|own| {
+            own.whole_mode() >= locks.whole_mode()
+                && locks.slots().iter().all(|(slot, mode)| own.covers(*slot, *mode))
+        })
+    }
+
+    /// Enters the locks that it took while the table was empty.
+    pub(crate) fn register(&mut self, id: TransactionId, locks: &mut Locks<LockWaiter>) {
+        if !std::mem::replace(&mut self.is_registered, true) && !self.journal().locks.is_empty() {
+            let Journal { position, locks: held, .. } = self.journal();
+            let granted = locks.acquire(*position, held.clone(), LockWaiter::Step(id));
+            assert!(granted.is_some(), "nothing else has run since it took them");
+        }
+    }
+}
+
+impl Journal {
+    /// Records an effect of the running operation; `entry` is needed if effects have consumers.
+    pub(crate) fn record(&mut self, entry: Option<Entry>) {
+        self.has_written = true;
+        if let Some(entry) = entry {
+            self.entries_bytes += entry.change.bytes();
+            self.entries.push(entry);
+        }
+    }
+
+    pub(crate) fn has_written(&self) -> bool {
+        self.has_written
+    }
+
+    pub(crate) fn has_entries(&self) -> bool {
+        !self.entries.is_empty()
+    }
+
+    pub(crate) fn entries_bytes(&self) -> usize {
+        self.entries_bytes
+    }
+
+    /// Whether any key of its slots was evicted.
+    pub(crate) fn has_evictions(&self) -> bool {
+        !self.evicted.is_empty()
+    }
+
+    pub(crate) fn was_evicted(&self, db: u8, key: &[u8]) -> bool {
+        self.evicted.contains_key(&(db, Box::from(key)))
+    }
+
+    pub(crate) fn evicted_keys(&self) -> impl Iterator<Item = &DbKey> {
+        self.evicted.keys()
+    }
+
+    /// The effects to commit. Those on keys that were evicted afterwards are left out, because
+    /// consumers have had the eviction already.
+    pub(crate) fn effects(&self) -> impl Iterator<Item = (&Entry, Effect<'_>)> {
+        self.entries.iter().enumerate().flat_map(move |(at, entry)| {
+            let stands = move |effect: &Effect<'_>| {
+                let is_exempt = self.evicted.is_empty()
+                    || matches!(
+                        effect.change,
+                        EngineChange::Flushed | EngineChange::Swapped { .. }
+                    );
+                let key = || (effect.db, Box::from(effect.key().unwrap_or_default()));
+                is_exempt || self.evicted.get(&key()).is_none_or(|before| at >= *before)
+            };
+            entry.change.effects().filter(stands).map(move |effect| (entry, effect))
+        })
+    }
+
+    /// Forgets all effects, because they were undone.
+    pub(crate) fn discard(&mut self) {
+        let (position, locks) = (self.position, std::mem::take(&mut self.locks));
+        *self = Self { position, locks, ..Self::default() };
+    }
+
+    /// Whether it may change a group, if that has been decided. Its first write decides for all.
+    pub(crate) fn decision(&self, group: u16) -> Option<Result<(), Unavailable>> {
+        self.groups.iter().find(|(other, _)| *other == group).map(|(_, decision)| *decision)
+    }
+
+    /// Records the decision for a group, unless there is one.
+    pub(crate) fn decide(&mut self, group: u16, decision: Result<(), Unavailable>) {
+        if self.decision(group).is_none() {
+            self.groups.push((group, decision));
+        }
+    }
+
+    /// Records that a slot's group has uncommitted changes.
+    pub(crate) fn changed_slot(&mut self, slot: u16) {
+        self.decide(group_of(slot), Ok(()));
+    }
+
+    /// The groups that it has changed.
+    pub(crate) fn changed_groups(&self) -> impl Iterator<Item = u16> {
+        self.groups.iter().filter(|(_, decision)| decision.is_ok()).map(|(group, _)| *group)
+    }
+}

@@ -1,0 +1,268 @@
+//! The transactions that one shard coordinates.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::pin::Pin;
+use std::rc::Rc;
+use std::task::{Context, Poll, Waker};
+
+use smallvec::SmallVec;
+use velodrome_net::ConnId;
+use velodrome_transactions::Reply;
+
+use crate::mail::batch::{Request, TransactionId};
+use crate::mail::step::Parked;
+use crate::transaction::exchange::Link;
+use crate::transaction::job::Job;
+
+/// The transactions in progress, by id.
+#[derive(Default)]
+pub(crate) struct Transactions {
+    entries: Vec<Option<Box<Transaction>>>,
+    free: Vec<u32>,
+    serial: u32,
+    /// Those that can go on, oldest first.
+    runnable: VecDeque<TransactionId>,
+    /// Those that wait for the routes or the links to change.
+    delayed: Vec<TransactionId>,
+    /// When blocked clients time out.
+    deadlines: BTreeSet<(u64, TransactionId)>,
+    /// How many are parked.
+    parked: usize,
+    /// The memory of the replies that they are assembling.
+    reply_bytes: usize,
+}
+
+/// One transaction, as its shard's event loop sees it.
+pub(crate) struct Transaction {
+    id: TransactionId,
+    pub(crate) job: Rc<Job>,
+    pub(crate) link: Link,
+    pub(crate) recipient: Recipient,
+    /// The client's address and name, for `MONITOR` and the slow log.
+    pub(crate) client: Option<(String, String)>,
+    /// When its request started waiting.
+    pub(crate) since_ns: u64,
+    pub(crate) blocking: Option<Blocking>,
+    /// Its next poll begins another attempt, which needs the current view of the shard.
+    pub(crate) is_between_attempts: bool,
+    future: Pin<Box<dyn Future<Output = Reply>>>,
+    state: State,
+    counted_bytes: usize,
+}
+
+/// Who gets a transaction's reply.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Recipient {
+    /// A client of this shard; `reply_index` is reserved once the transaction has to wait.
+    Client { conn: ConnId, reply_index: Option<u32> },
+    /// The shard that has forwarded a script.
+    Shard { from: u16, request: Request },
+    /// It only serves blocked clients.
+    Nobody,
+}
+
+/// What a transaction is waiting for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum State {
+    /// Nothing: it is being polled.
+    Running,
+    /// Its turn.
+    Runnable,
+    /// Answers to its messages.
+    Awaiting,
+    /// New routes or links.
+    Delayed,
+    /// A key that becomes ready.
+    Parked,
+}
+
+/// The state of a blocking command's client.
+#[derive(Debug, Default)]
+pub(crate) struct Blocking {
+    pub(crate) since_ms: u64,
+    pub(crate) until_ms: Option<u64>,
+    pub(crate) claim: Claim,
+    /// The command with which it is registered, and the shards where it is.
+    pub(crate) registered: Option<(Parked, SmallVec<[u16; 2]>)>,
+    /// The slots whose writers it has told to become transactions.
+    pub(crate) announced: SmallVec<[u16; 2]>,
+    /// No shard would tell it of a ready key, so it tries again at every tick.
+    pub(crate) must_poll: bool,
+    /// Its wait is over, with an error or with a null reply, unless it is being served.
+    pub(crate) end: Option<Option<String>>,
+}
+
+/// Whether a transaction may serve a blocked client.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Claim {
+    /// No: it is running its command, or has its reply.
+    #[default]
+    Busy,
+    Free,
+    /// One is serving it, so it can neither time out nor try again.
+    Claimed,
+}
+
+impl Transaction {
+    /// A transaction that is about to be polled.
+    pub(crate) fn new(
+        id: TransactionId,
+        job: Rc<Job>,
+        link: Link,
+        recipient: Recipient,
+        future: Pin<Box<dyn Future<Output = Reply>>>,
+    ) -> Self {
+        let state = State::Running;
+        let (client, since_ns, blocking, counted_bytes) = (None, 0, None, 0);
+        Self {
+            id,
+            job,
+            link,
+            recipient,
+            client,
+            since_ns,
+            blocking,
+            is_between_attempts: false,
+            future,
+            state,
+            counted_bytes,
+        }
+    }
+
+    pub(crate) fn state(&self) -> State {
+        self.state
+    }
+
+    /// Runs the future until it waits. It needs no waker: the event loop knows what it waits for.
+    pub(crate) fn poll(&mut self) -> Poll<Reply> {
+        assert_eq!(self.state, State::Running);
+        self.future.as_mut().poll(&mut Context::from_waker(Waker::noop()))
+    }
+}
+
+impl Transactions {
+    /// How many are in progress, blocked clients included.
+    pub(crate) fn len(&self) -> usize {
+        self.entries.len() - self.free.len()
+    }
+
+    pub(crate) fn parked(&self) -> usize {
+        self.parked
+    }
+
+    /// Whether any waits for something that comes soon.
+    pub(crate) fn are_under_way(&self) -> bool {
+        self.len() > self.parked + self.delayed.len()
+    }
+
+    pub(crate) fn has_runnable(&self) -> bool {
+        !self.runnable.is_empty()
+    }
+
+    pub(crate) fn has_delayed(&self) -> bool {
+        !self.delayed.is_empty()
+    }
+
+    pub(crate) fn reply_bytes(&self) -> usize {
+        self.reply_bytes
+    }
+
+    /// The id for the next transaction, which [`Transactions::insert`] must then be given.
+    pub(crate) fn next_id(&mut self, shard: u16) -> TransactionId {
+        let table_index = self.free.pop().unwrap_or_else(|| {
+            self.entries.push(None);
+            (self.entries.len() - 1) as u32
+        });
+        self.serial = self.serial.wrapping_add(1);
+        TransactionId { shard, table_index, serial: self.serial }
+    }
+
+    pub(crate) fn insert(&mut self, transaction: Transaction) {
+        let id = transaction.id;
+        let until_ms = transaction.blocking.as_ref().and_then(|it| it.until_ms);
+        self.deadlines.extend(until_ms.map(|until_ms| (until_ms, id)));
+        self.entries[id.table_index as usize] = Some(Box::new(transaction));
+    }
+
+    pub(crate) fn remove(&mut self, id: TransactionId) -> Box<Transaction> {
+        let transaction = self.entries[id.table_index as usize].take().expect("it is in progress");
+        assert_eq!(transaction.state, State::Running);
+        if let Some(until_ms) = transaction.blocking.as_ref().and_then(|it| it.until_ms) {
+            self.deadlines.remove(&(until_ms, id));
+        }
+        self.reply_bytes -= transaction.counted_bytes;
+        self.free.push(id.table_index);
+        transaction
+    }
+
+    /// The transaction with this id, if it is still in progress.
+    pub(crate) fn get(&mut self, id: TransactionId) -> Option<&mut Transaction> {
+        self.entries.get_mut(id.table_index as usize)?.as_deref_mut().filter(|it| it.id == id)
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (TransactionId, &Transaction)> {
+        self.entries.iter().flatten().map(|it| (it.id, &**it))
+    }
+
+    /// The ids of those for which `is_wanted` holds.
+    pub(crate) fn ids(&self, is_wanted: impl Fn(&Transaction) -> bool) -> Vec<TransactionId> {
+        self.iter().filter(|(_, it)| is_wanted(it)).map(|(id, _)| id).collect()
+    }
+
+    pub(crate) fn set_state(&mut self, id: TransactionId, next: State) {
+        let transaction = self.get(id).expect("it is in progress");
+        let before = std::mem::replace(&mut transaction.state, next);
+        let is_valid = match next {
+            State::Running => before == State::Runnable,
+            State::Runnable => before != State::Runnable,
+            State::Awaiting | State::Delayed | State::Parked => before == State::Running,
+        };
+        assert!(is_valid, "a transaction cannot go from {before:?} to {next:?}");
+        self.parked += usize::from(next == State::Parked);
+        self.parked -= usize::from(before == State::Parked);
+        match next {
+            State::Runnable => self.runnable.push_back(id),
+            State::Delayed => self.delayed.push(id),
+            State::Running | State::Awaiting | State::Parked => {}
+        }
+    }
+
+    /// Recounts a transaction's memory, and makes it runnable if it has all its answers.
+    pub(crate) fn update(&mut self, id: TransactionId) {
+        let Some(transaction) = self.get(id) else { return };
+        let exchange = transaction.link.get();
+        let (bytes, is_answered) = (exchange.copied_bytes(), exchange.is_answered());
+        drop(exchange);
+        let before = std::mem::replace(&mut transaction.counted_bytes, bytes);
+        let is_runnable = is_answered && transaction.state == State::Awaiting;
+        self.reply_bytes = self.reply_bytes + bytes - before;
+        if is_runnable {
+            self.set_state(id, State::Runnable);
+        }
+    }
+
+    /// The next transaction to poll.
+    pub(crate) fn next_runnable(&mut self) -> Option<TransactionId> {
+        let id = self.runnable.pop_front()?;
+        self.set_state(id, State::Running);
+        Some(id)
+    }
+
+    /// Makes the delayed transactions runnable.
+    pub(crate) fn resume_delayed(&mut self) {
+        for id in std::mem::take(&mut self.delayed) {
+            self.set_state(id, State::Runnable);
+        }
+    }
+
+    /// When the next blocked client times out.
+    pub(crate) fn next_deadline_ms(&self) -> Option<u64> {
+        self.deadlines.first().map(|(until_ms, _)| *until_ms)
+    }
+
+    /// Takes a blocked client whose time is up.
+    pub(crate) fn take_overdue(&mut self, now_ms: u64) -> Option<TransactionId> {
+        self.next_deadline_ms().filter(|until_ms| *until_ms <= now_ms)?;
+        self.deadlines.pop_first().map(|(_, id)| id)
+    }
+}

@@ -1,0 +1,318 @@
+//! The clients that are blocked on a shard's keys.
+//!
+//! A client of this node is served by the transaction that makes its key ready. A client of another
+//! node is woken and tries again. Until it reports back, one element is reserved for it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{Hash, Hasher};
+use std::ops::Range;
+use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering::SeqCst};
+
+use hashbrown::{DefaultHashBuilder, Equivalent, HashMap};
+use indexmap::{IndexMap, IndexSet};
+use velodrome_data::WaitCondition;
+use velodrome_net::ConnId;
+use velodrome_ring::SLOT_COUNT;
+
+use crate::mail::step::{DbKey, Parked};
+
+/// Identifies a blocked client. Ids are unique only within a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub(crate) enum WaiterId {
+    Local { client: u64 },
+    Remote { shard: u16, client: u64 },
+}
+
+/// A blocked client.
+#[derive(Clone, Debug)]
+pub(crate) enum Waiter {
+    Local(Parked),
+    Remote(RemoteWaiter),
+}
+
+/// A blocked client of another node.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct RemoteWaiter {
+    pub(crate) shard: u16,
+    pub(crate) conn: ConnId,
+    pub(crate) client: u64,
+}
+
+/// The clients blocked on one shard's keys.
+#[derive(Debug, Default)]
+pub(crate) struct Waiters {
+    keys: HashMap<DbKey, IndexMap<WaitCondition, Queue, DefaultHashBuilder>>,
+    registrations: HashMap<WaiterId, Registration>,
+    next_rank: u64,
+    /// Keys that may have become ready outside a transaction, in the order in which they changed.
+    touched: IndexSet<DbKey, DefaultHashBuilder>,
+    /// Databases that were flushed or swapped.
+    flushed: BTreeSet<u8>,
+    /// One of the two is not empty.
+    is_touched: bool,
+}
+
+/// The clients that wait for the same thing on one key, by rank.
+#[derive(Debug, Default)]
+struct Queue {
+    parked: BTreeMap<u64, Waiter>,
+    woken: BTreeSet<u64>,
+}
+
+#[derive(Debug)]
+struct Registration {
+    /// Lower for a client that has waited longer.
+    rank: u64,
+    queues: Vec<(DbKey, WaitCondition)>,
+}
+
+/// The waiters that a key can serve, longest-waiting first.
+#[derive(Debug, Default)]
+pub(crate) struct Ready {
+    pub(crate) local: Vec<Parked>,
+    /// They count as woken now.
+    pub(crate) remote: Vec<RemoteWaiter>,
+    /// The key has further waiters.
+    pub(crate) has_more: bool,
+}
+
+/// Looks up a [`DbKey`] without allocating one.
+struct BorrowedKey<'a>(u8, &'a [u8]);
+
+impl Hash for BorrowedKey<'_> {
+    fn hash<H: Hasher>(&self, hasher: &mut H) {
+        (self.0, self.1).hash(hasher);
+    }
+}
+
+impl Equivalent<DbKey> for BorrowedKey<'_> {
+    fn equivalent(&self, key: &DbKey) -> bool {
+        (self.0, self.1) == (key.0, &*key.1)
+    }
+}
+
+impl Waiter {
+    fn id(&self) -> WaiterId {
+        match *self {
+            Self::Local(Parked(ref blocked)) => WaiterId::Local { client: blocked.caller.client },
+            Self::Remote(RemoteWaiter { shard, client, .. }) => WaiterId::Remote { shard, client },
+        }
+    }
+}
+
+impl Waiters {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.keys.is_empty()
+    }
+
+    /// Registers a blocked client. One that is registered already keeps its place in the queues.
+    pub(crate) fn add(&mut self, waiter: &Waiter, queues: Vec<(DbKey, WaitCondition)>) {
+        self.next_rank += 1;
+        let rank = self.remove(waiter.id()).unwrap_or(self.next_rank);
+        for (key, condition) in &queues {
+            let conditions = self.keys.entry(key.clone()).or_default();
+            conditions.entry(condition.clone()).or_default().parked.insert(rank, waiter.clone());
+            // A client of another node has no lock here, so elements may have come meanwhile.
+            if let Waiter::Remote(_) = waiter {
+                self.touch([key.clone()]);
+            }
+        }
+        self.registrations.insert(waiter.id(), Registration { rank, queues });
+    }
+
+    /// Unregisters a client, and returns its rank.
+    pub(crate) fn remove(&mut self, id: WaiterId) -> Option<u64> {
+        let Registration { rank, queues } = self.registrations.remove(&id)?;
+        for (key, condition) in queues {
+            // A command may name a key twice.
+            let Some(conditions) = self.keys.get_mut(&key) else { continue };
+            let Some(queue) = conditions.get_mut(&condition) else { continue };
+            queue.parked.remove(&rank);
+            let had_reservation = queue.woken.remove(&rank);
+            if queue.parked.is_empty() && queue.woken.is_empty() {
+                conditions.swap_remove(&condition);
+            }
+            if conditions.is_empty() {
+                self.keys.remove(&key);
+            } else if had_reservation {
+                self.touch([key]);
+            }
+        }
+        Some(rank)
+    }
+
+    /// Unregisters all clients of these shards.
+    pub(crate) fn remove_shards(&mut self, shards: &Range<u16>) {
+        let is_lost =
+            |id: &&_| matches!(id, WaiterId::Remote { shard, .. } if shards.contains(shard));
+        // Sorted, to keep the simulation deterministic.
+        let lost: BTreeSet<_> = self.registrations.keys().filter(is_lost).copied().collect();
+        lost.into_iter().for_each(|id| _ = self.remove(id));
+    }
+
+    /// The key, if clients are blocked on it.
+    pub(crate) fn awaited(&self, db: u8, key: &[u8]) -> Option<DbKey> {
+        self.keys.get_key_value(&BorrowedKey(db, key)).map(|(key, _)| key.clone())
+    }
+
+    /// Records that all keys of a database may have changed.
+    pub(crate) fn flush(&mut self, db: u8) {
+        self.flushed.insert(db);
+        self.is_touched = true;
+    }
+
+    /// The keys with waiters in the databases that were flushed.
+    pub(crate) fn take_flushed(&mut self) -> BTreeSet<DbKey> {
+        let flushed = std::mem::take(&mut self.flushed);
+        self.is_touched = !self.touched.is_empty();
+        let keys = self.keys.keys().take_while(|_| !flushed.is_empty());
+        keys.filter(|(db, _)| flushed.contains(db)).cloned().collect()
+    }
+
+    /// Records keys that may have become ready outside a transaction.
+    pub(crate) fn touch(&mut self, keys: impl IntoIterator<Item = DbKey>) {
+        self.touched.extend(keys);
+        self.is_touched |= !self.touched.is_empty();
+    }
+
+    #[inline]
+    pub(crate) fn is_touched(&self) -> bool {
+        self.is_touched
+    }
+
+    pub(crate) fn take_touched(&mut self) -> Vec<DbKey> {
+        let flushed = self.take_flushed();
+        self.is_touched = false;
+        self.touched.drain(..).chain(flushed).collect()
+    }
+
+    /// The conditions that clients wait for on a key.
+    pub(crate) fn conditions(&self, key: &DbKey) -> impl Iterator<Item = &WaitCondition> {
+        self.keys.get(key).into_iter().flat_map(IndexMap::keys)
+    }
+
+    /// Finds the waiters that a key can serve, apart from the `skipped` clients of this node.
+    /// `available` has, for each of its [`Waiters::conditions`], how many clients it suffices for.
+    pub(crate) fn find_ready(&mut self, key: &DbKey, available: &[u64], skipped: &[u64]) -> Ready {
+        let (mut ready, mut found) = (Ready::default(), BTreeMap::new());
+        let skipped: BTreeSet<_> =
+            skipped.iter().map(|it| WaiterId::Local { client: *it }).collect();
+        for ((condition, queue), available) in
+            self.keys.get_mut(key).into_iter().flatten().zip(available)
+        {
+            let count = match condition.is_consuming() {
+                true => available.saturating_sub(queue.woken.len() as u64) as usize,
+                false if *available > 0 => usize::MAX,
+                false => 0,
+            };
+            let mut waiting = queue.parked.iter().filter(|(_, it)| !skipped.contains(&it.id()));
+            let chosen: Vec<_> =
+                waiting.by_ref().take(count).map(|(r, it)| (*r, it.clone())).collect();
+            ready.has_more |= waiting.next().is_some();
+            for (rank, _) in chosen.iter().filter(|(_, it)| matches!(it, Waiter::Remote(_))) {
+                queue.parked.remove(rank);
+                queue.woken.insert(*rank);
+            }
+            found.extend(chosen);
+        }
+        for waiter in found.into_values() {
+            match waiter {
+                Waiter::Local(parked) => ready.local.push(parked),
+                Waiter::Remote(remote) => ready.remote.push(remote),
+            }
+        }
+        ready
+    }
+}
+
+/// The slots on which clients are blocked whose commands use further slots. Serving such a client
+/// may need a restart, so a write to one of them must be a transaction.
+#[derive(Debug)]
+pub(crate) struct AwaitedSlots {
+    counts: Box<[AtomicU32]>,
+    total: AtomicUsize,
+}
+
+impl Default for AwaitedSlots {
+    fn default() -> Self {
+        Self { counts: (0..SLOT_COUNT).map(|_| AtomicU32::new(0)).collect(), total: 0.into() }
+    }
+}
+
+impl AwaitedSlots {
+    pub(crate) fn add(&self, slots: &[u16]) {
+        slots.iter().for_each(|slot| _ = self.counts[usize::from(*slot)].fetch_add(1, SeqCst));
+        self.total.fetch_add(slots.len(), SeqCst);
+    }
+
+    pub(crate) fn remove(&self, slots: &[u16]) {
+        for slot in slots {
+            self.counts[usize::from(*slot)].fetch_sub(1, SeqCst);
+            self.total.fetch_sub(1, SeqCst);
+        }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.total.load(SeqCst) == 0
+    }
+
+    pub(crate) fn contains(&self, slot: u16) -> bool {
+        self.counts[usize::from(slot)].load(SeqCst) > 0
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LIST: WaitCondition = WaitCondition::Element(4);
+
+    fn key(name: &[u8]) -> DbKey {
+        (0, name.into())
+    }
+
+    fn add(waiters: &mut Waiters, (shard, client): (u16, u64), condition: &WaitCondition) {
+        let waiter = Waiter::Remote(RemoteWaiter { shard, conn: ConnId::new(1, 1), client });
+        waiters.add(&waiter, vec![(key(b"a"), condition.clone())]);
+    }
+
+    fn wake(waiters: &mut Waiters, available: &[u64]) -> Vec<(u16, u64)> {
+        let ready = waiters.find_ready(&key(b"a"), available, &[]);
+        ready.remote.iter().map(|it| (it.shard, it.client)).collect()
+    }
+
+    #[test]
+    fn longest_waiting_client_is_first_and_keeps_its_place() {
+        let mut waiters = Waiters::default();
+        (7..10).for_each(|client| add(&mut waiters, (2, client), &LIST));
+        assert_eq!(waiters.awaited(0, b"a"), Some(key(b"a")));
+        assert_eq!(waiters.awaited(1, b"a"), None);
+        assert_eq!(wake(&mut waiters, &[1]), [(2, 7)]);
+        assert_eq!(wake(&mut waiters, &[1]), [], "the element is reserved");
+        add(&mut waiters, (2, 7), &LIST);
+        assert_eq!(wake(&mut waiters, &[2]), [(2, 7), (2, 8)]);
+    }
+
+    #[test]
+    fn an_element_reserved_for_a_lost_node_goes_to_the_next_client() {
+        let mut waiters = Waiters::default();
+        (2..5).for_each(|shard| add(&mut waiters, (shard, 7), &LIST));
+        assert_eq!(wake(&mut waiters, &[1]), [(2, 7)]);
+        waiters.take_touched();
+        waiters.remove_shards(&(2..4));
+        assert_eq!(waiters.take_touched(), [key(b"a")]);
+        assert_eq!(wake(&mut waiters, &[1]), [(4, 7)]);
+        waiters.remove(WaiterId::Remote { shard: 4, client: 7 });
+        assert!(waiters.is_empty() && waiters.registrations.is_empty());
+    }
+
+    #[test]
+    fn a_stream_entry_serves_all_readers_and_one_consumer_of_a_group() {
+        let mut waiters = Waiters::default();
+        for client in [1, 3] {
+            add(&mut waiters, (2, client), &WaitCondition::EntriesAfter(b"0-1".to_vec()));
+            add(&mut waiters, (2, client + 1), &WaitCondition::Undelivered(b"g".to_vec()));
+        }
+        assert_eq!(wake(&mut waiters, &[1, 1]), [(2, 1), (2, 2), (2, 3)]);
+    }
+}

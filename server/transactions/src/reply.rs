@@ -1,0 +1,43 @@
+//! A reply that is assembled before it is sent.
+
+use velodrome_data::ZeroCopyValue;
+use velodrome_protocol::resp::{Encoder, Proto};
+
+/// An encoded reply whose large values are referenced, not copied.
+#[derive(Debug, Default)]
+pub struct Reply {
+    /// The encoded reply without its large values.
+    pub bytes: Vec<u8>,
+    /// Large values, each with the offset in `bytes` at which its reply ends.
+    pub values: Vec<(usize, ZeroCopyValue)>,
+}
+
+impl Reply {
+    /// The reply that `write` encodes.
+    pub fn of(proto: Proto, write: impl FnOnce(&mut Encoder<'_>)) -> Self {
+        let mut reply = Self::default();
+        write(&mut reply.encoder(proto));
+        reply
+    }
+
+    /// An encoder that appends to this reply.
+    pub fn encoder(&mut self, proto: Proto) -> Encoder<'_> {
+        Encoder::new(&mut self.bytes, proto)
+    }
+
+    /// Appends encoded bytes and the large value, if any, that belongs into them.
+    pub fn extend(&mut self, bytes: &[u8], value: Option<ZeroCopyValue>) {
+        self.bytes.extend_from_slice(bytes);
+        self.values.extend(value.map(|value| (self.bytes.len(), value)));
+    }
+
+    /// Copies the large values into the bytes, and returns these.
+    pub fn flatten(&mut self) -> &[u8] {
+        // Back to front, so that the remaining offsets stay valid.
+        for (end, ZeroCopyValue { value, trailing_len }) in self.values.drain(..).rev() {
+            let at = end - usize::from(trailing_len);
+            self.bytes.splice(at..at, value.iter().copied());
+        }
+        &self.bytes
+    }
+}

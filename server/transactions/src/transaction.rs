@@ -1,0 +1,97 @@
+//! What commands, `EXEC` and scripts may ask of the transaction that they run in.
+
+use std::sync::Arc;
+
+use velodrome_access::user::User;
+use velodrome_data::{Keyspace, ZeroCopyValue};
+use velodrome_protocol::command::Command;
+use velodrome_protocol::resp::{Args, Proto};
+use velodrome_scripts::ScriptRun;
+
+use crate::call::Call;
+use crate::reply::Reply;
+
+/// A running transaction. It locks the keys that an operation names, unless it has them already.
+///
+/// No method reports a conflict. A transaction that must restart is rolled back, and its future is
+/// dropped at the point where it waits.
+#[expect(async_fn_in_trait, reason = "the futures never leave their thread")]
+pub trait Transaction: Keyspace {
+    /// A client that is blocked on keys.
+    type Blocked: BlockedClient;
+
+    /// The protocol in which the following commands reply.
+    fn proto(&self) -> Proto;
+
+    /// Sets the database and the protocol of the following commands.
+    fn select(&mut self, db: u8, proto: Proto);
+
+    /// The user whose permissions apply; `None` if the client may do everything.
+    fn user(&self) -> Option<Arc<User>>;
+
+    /// Whether a command on these keys would be refused for lack of memory.
+    fn is_full(&self, command: &Command<'_>) -> bool;
+
+    /// Whether one shard owns all keys of a command and can run it in one step.
+    fn has_one_owner(&self, command: &Command<'_>) -> bool;
+
+    /// Runs commands that each have one owner, all in one round, and appends their replies. It
+    /// records them too.
+    async fn run_on_owners(&mut self, calls: &[Call<'_>], reply: &mut Reply);
+
+    /// Runs a command that names no key: one about the connection, the node or all shards.
+    async fn run_on_node(&mut self, call: &Call<'_>, reply: &mut Reply);
+
+    /// Takes the large values that [`Keyspace::write_values`] has left out of its output.
+    fn take_large_values(&mut self) -> Vec<(usize, ZeroCopyValue)>;
+
+    /// Promises that no operation follows the next round, which may therefore carry the commit.
+    fn expect_last_round(&mut self);
+
+    /// Records the start of a command. Monitors and statistics see it at commit.
+    fn begin_call(&mut self, call: &Call<'_>);
+
+    /// Records the end of the innermost command that has begun.
+    fn end_call(&mut self, call: &Call<'_>, reply: &[u8]);
+
+    /// Prepares the script that an `EVAL` or `FCALL` names.
+    ///
+    /// # Errors
+    /// The error reply, if there is no such script or it does not compile.
+    fn start_script(&mut self, command: &Command<'_>) -> Result<ScriptRun, String>;
+
+    /// Lets other clients run while the script of `call` keeps its locks.
+    async fn yield_script(&mut self, run: &ScriptRun, call: &Call<'_>, has_written: bool)
+    -> Resume;
+
+    /// Returns blocked clients for which this transaction has made a key ready, longest-waiting
+    /// first. Empty if there are no more.
+    async fn find_ready(&mut self) -> Vec<Self::Blocked>;
+
+    /// Locks the keys of these clients, and returns those that are still waiting. They cannot time
+    /// out until [`Transaction::answer`] is called for them.
+    async fn claim(&mut self, clients: Vec<Self::Blocked>) -> Vec<Self::Blocked>;
+
+    /// Runs the following commands on behalf of a claimed client.
+    fn act_for(&mut self, client: &Self::Blocked);
+
+    /// Gives a claimed client its reply at commit. Without one, it keeps its place in the queue.
+    fn answer(&mut self, client: Self::Blocked, reply: Option<Reply>);
+}
+
+/// A client that is blocked on keys.
+pub trait BlockedClient {
+    /// The command with which it is served.
+    fn args(&self) -> Args<'_>;
+}
+
+/// What becomes of a script that has yielded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Resume {
+    /// It continues.
+    Continue,
+    /// `SCRIPT KILL` or `FUNCTION KILL` ends it.
+    Killed,
+    /// It has exceeded the time limit without writing.
+    TimedOut,
+}
