@@ -8,6 +8,7 @@ mod actor;
 mod atomicity;
 mod bursts;
 mod cluster;
+mod contract;
 mod crashes;
 mod disk;
 mod fairness;

@@ -4,13 +4,16 @@ use std::sync::{Arc, OnceLock};
 
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
-use velodrome_config::Config;
+use velodrome_config::{Config, FsyncPolicy};
 use velodrome_engine::{Compression, Compressor, Engine, KeyHasher};
 use velodrome_net::{Chunk, ConnId, Event};
 use velodrome_process::clock::Clock;
 
 use super::actor::{Actor, Client, ConnState};
 use super::wire::SimulatedWire;
+use crate::durability::aof::Aof;
+use crate::durability::handover::AofHandle;
+use crate::durability::records::Records;
 use crate::mail::batch::{Message, Scope};
 use crate::mail::mailbox::Mailboxes;
 use crate::mail::routes::Routes;
@@ -60,6 +63,8 @@ pub(super) struct SimConfig {
     pub(super) compression: Compression,
     /// Offset of the wall clock when the node starts.
     pub(super) wall_offset_ms: i64,
+    /// Whether the append-only log is on, with `appendfsync always`. The test runs its thread.
+    pub(super) has_aof: bool,
 }
 
 impl Default for SimConfig {
@@ -77,15 +82,15 @@ impl Default for SimConfig {
             items_max: None,
             compression: Compression::default(),
             wall_offset_ms: 0,
+            has_aof: false,
         }
     }
 }
 
 /// The routes of a standalone node with this many shards.
 pub(super) fn routes_of(shards: usize) -> Arc<Routes> {
-    static ALL: OnceLock<Vec<Arc<Routes>>> = OnceLock::new();
-    let all = ALL.get_or_init(|| (1..=8).map(|n| Arc::new(Routes::standalone(n))).collect());
-    all[shards - 1].clone()
+    static ALL: [OnceLock<Arc<Routes>>; 64] = [const { OnceLock::new() }; 64];
+    ALL[shards - 1].get_or_init(|| Arc::new(Routes::standalone(shards as u16))).clone()
 }
 
 /// A key with the prefix `name` whose slot is on this shard of a standalone node.
@@ -127,8 +132,10 @@ impl Shards {
         let mut node_state = NodeState::new(count, started_ms);
         node_state.memory_bytes_max = (sim_config.quota_bytes * count as u64).into();
         node_state.machine_memory_bytes = ADDRESS_SPACE_BYTES;
-        let (node_state, routes) = (Arc::new(node_state), routes_of(count));
         let mailboxes = Arc::new(Mailboxes::with_capacity(count, sim_config.mailbox_batches));
+        let aof = || Aof::new(count, FsyncPolicy::Always, mailboxes.clone());
+        node_state.aof = sim_config.has_aof.then(aof);
+        let (node_state, routes) = (Arc::new(node_state), routes_of(count));
         let compression_worker = CompressionWorker::without_thread(count, Arc::clone(&mailboxes));
         let turn = |id: usize| {
             let hasher = KeyHasher::new([seed, 9]);
@@ -147,6 +154,9 @@ impl Shards {
                 Shard::new(id as u16, engine, config, node_state.clone(), routes.clone());
             shard.ctx.now_ms = started_ms;
             shard.set_lock_waiters_max(sim_config.waiters_max);
+            if let Some(aof) = &node_state.aof {
+                enable_aof(&mut shard, aof);
+            }
             shard.publish();
             let mut wire = SimulatedWire::new(sim_config.unread_weight)
                 .with_clock_step(id as u64 * CLOCK_STEP_NS);
@@ -156,6 +166,14 @@ impl Shards {
         };
         Self { turns: (0..count).map(turn).collect(), mailboxes, compression_worker }
     }
+}
+
+/// Makes a shard log its changes, as after a start with `--appendonly yes`.
+fn enable_aof(shard: &mut Shard, aof: &Arc<Aof>) {
+    aof.set_on(true);
+    shard.aof = Some(AofHandle::new(aof.clone(), shard.id));
+    let consumers = shard.engine.effects_mut();
+    (consumers.is_recording, consumers.aof_records) = (true, Some(Records::default()));
 }
 
 impl<A: Actor> Node<A> {

@@ -39,7 +39,8 @@ pub(super) struct SimulatedWire {
     connections: BTreeMap<ConnId, Connection>,
     /// Events for the next turn.
     pub(super) events: VecDeque<Event>,
-    timers: Vec<u64>,
+    /// When each timer is due, and its token.
+    timers: Vec<(u64, u64)>,
     /// Multiplier for unread bytes, so that a few bytes act like a slow reader's megabyte.
     unread_weight: usize,
     /// The clock, and how far it advances on every read.
@@ -63,8 +64,14 @@ impl SimulatedWire {
     pub(super) fn set_time(&mut self, now_ns: u64, timers: bool) {
         self.now_ns.set(now_ns);
         if timers {
-            self.events.extend(self.timers.drain(..).map(|token| Event::Timer { token }));
+            self.events.extend(self.timers.drain(..).map(|(_, token)| Event::Timer { token }));
         }
+    }
+
+    /// Fires the timers that are due at `now_ns`.
+    pub(super) fn fire_due_timers(&mut self, now_ns: u64) {
+        let due = self.timers.extract_if(.., |(due_ns, _)| *due_ns <= now_ns);
+        self.events.extend(due.map(|(_, token)| Event::Timer { token }));
     }
 
     pub(super) fn open(&mut self, conn: ConnId) {
@@ -151,8 +158,9 @@ impl Wire for SimulatedWire {
         self.connections.len()
     }
 
-    fn set_timer(&mut self, _: u64, token: u64) {
-        self.timers.push(token);
+    fn set_timer(&mut self, in_ms: u64, token: u64) {
+        let due_ns = self.now_ns.get().saturating_add(in_ms.saturating_mul(1_000_000));
+        self.timers.push((due_ns, token));
     }
 
     fn wake(&mut self, _: &Waker) {}
