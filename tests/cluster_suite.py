@@ -1,6 +1,7 @@
 """Real clients against a three-node cluster, including failover, rolling restart and rolling upgrade.
 
-The checks share one cluster, and each must leave it healthy. Takes about two minutes, half of it in `failover.py`.
+The checks share one cluster, and each must leave it healthy. Takes about three minutes, most of it in
+`failover.py` and `rolling_upgrade.py`.
 """
 
 import argparse
