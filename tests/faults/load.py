@@ -27,8 +27,6 @@ class Load:
         # The nodes that the fault targets. Gaps are measured on the others, which must stay available.
         self.faulty = set()
         self.fault_s = None
-        # Reads that start before this time may be stale.
-        self.check_reads_from_s = 0
         self.stop_event = threading.Event()
         self.threads = []
         self.seed = seed

@@ -37,8 +37,8 @@ class Scenario:
 
     @property
     def has_workloads(self):
-        """Whether `workloads/` runs too. It tolerates no loss, and the previous release lacks its commands."""
-        return self.keeps_writes and not self.starts_on_previous_release
+        """Whether `workloads/` runs too. It tolerates no loss."""
+        return self.keeps_writes
 
     @property
     def summary(self):
@@ -205,8 +205,6 @@ def rolling_upgrade(cluster, load, rng):
         cluster.stop([node], signal.SIGTERM)
         cluster.start(node, binary=binary)
         cluster.require_healthy()
-    # The previous release may serve stale reads.
-    load.check_reads_from_s = time.monotonic()
     time.sleep(1)
     pause(cluster, load, rng.choice(cluster.running()), 3)
 

@@ -69,15 +69,14 @@ class Verdict:
                 read = Operation(key, "get", None, value, "ok", started_s, time.monotonic(), node)
                 registers[key].append(read)
         for history in registers.values():
-            checked = [it for it in history if not it.is_read or it.started_s >= load.check_reads_from_s]
-            anomalies, is_undecided = linearizability_violations(checked)
+            anomalies, is_undecided = linearizability_violations(history)
             self.undecided += is_undecided
             if not anomalies:
                 continue
-            without_faulty_reads = [it for it in checked if it.kind != "get" or it.node not in load.faulty]
+            without_faulty_reads = [it for it in history if it.kind != "get" or it.node not in load.faulty]
             if not linearizability_violations(without_faulty_reads)[0]:
                 kind = "stale read on the faulty node"
-            elif not linearizability_violations(checked, rejected_may_apply=True)[0]:
+            elif not linearizability_violations(history, rejected_may_apply=True)[0]:
                 kind = "rejected write applied"
             elif any(it.kind == "get" and it.started_s > self.ended_s for it in anomalies):
                 kind = "lost write"
