@@ -197,7 +197,7 @@ fn list(
 /// One shard's reply to FUNCTION STATS. Only a shard that is running a script has a longer reply
 /// than the others.
 pub(super) fn stats(shard: &mut Shard, out: &mut Encoder<'_>) {
-    let running = shard.running_script();
+    let running = shard.transactions.running_script(shard.ctx.now_ms);
     let (libraries, functions) = match shard.host.scripts().functions(&shard.node_state) {
         Ok(functions) => (functions.libraries().len(), functions.count()),
         Err(text) => return out.error(&text),

@@ -333,7 +333,7 @@ pub(crate) fn run_on_every_shard(
             Err(text) => out.error(&text),
         },
         Command::Script(ScriptCommand::Kill) | Command::Function(FunctionCommand::Kill) => {
-            match shard.kill_scripts(matches!(command, Command::Function(_))) {
+            match shard.transactions.kill_scripts(matches!(command, Command::Function(_))) {
                 Ok(any) => out.integer(any.into()),
                 Err(text) => out.error(text),
             }

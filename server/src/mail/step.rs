@@ -36,6 +36,11 @@ pub(crate) struct Step {
 }
 
 impl Step {
+    /// How much work the operation at `index` is, counting about one for each key or pair.
+    pub(crate) fn weight_of(&self, index: usize) -> usize {
+        (self.args.get(self.ops[index].request.args).len() / 2).max(1)
+    }
+
     /// A step without locks or operations.
     pub(crate) fn new(transaction: TransactionId, order: Order) -> Self {
         Self {

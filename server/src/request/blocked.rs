@@ -146,8 +146,7 @@ impl Shard {
         // The waiters of a key that has moved register again on its new shard.
         keys.retain(|(_, key)| self.routes.core(slot(key)) == self.id);
         if !keys.is_empty() {
-            let (work, caller) = (Work::Serve(keys), Caller::internal());
-            let job = Job { work, caller, client_shard: self.id, user: None };
+            let job = Job::serve(keys, self.id);
             self.transact_for(Recipient::Nobody, job, position, wire);
         }
     }

@@ -21,7 +21,7 @@ use crate::shard::Shard;
 use crate::transaction::combine::Combine;
 use crate::transaction::coordinator::Coordinator;
 use crate::transaction::exchange::{Action, Exchange, Link, LocalCommand, View};
-use crate::transaction::job::{Job, Work};
+use crate::transaction::job::{Job, Work, places_of};
 use crate::transaction::side_effects::{Announcement, SideEffects};
 use crate::transaction::table::{Blocking, Recipient, State, Transaction};
 
@@ -471,7 +471,8 @@ impl Shard {
             }
             Work::Serve(_) => return,
         };
-        let (queued_ns, took_ns) = (began_ns.saturating_sub(since_ns), now_ns - began_ns);
+        let (queued_ns, took_ns) =
+            (began_ns.saturating_sub(since_ns), now_ns.saturating_sub(began_ns));
         self.metrics.command_times.add(spec, queued_ns, took_ns, 1);
         let Some(args) = args.filter(|_| !spec.flags.contains(flags::SKIP_SLOWLOG)) else { return };
         match recipient {
@@ -501,13 +502,16 @@ impl Shard {
             }
             Work::Serve(_) => {}
         }
-        // A client that has disconnected during its WATCH has ended the watch too early.
         if let Recipient::Client { conn, reply_index: Some(_) } = transaction.recipient
-            && self.session(conn).is_none()
+            && matches!(transaction.job.work, Work::Command { spec, .. } if spec.name == "watch")
             && let Some((_, Command::Watch { keys })) = transaction.job.command()
         {
-            let watched = self.places_of(keys);
-            self.end_watch(&watched, transaction.job.caller.client);
+            // The keys may have moved, or the client may have ended its watch too early.
+            let watched = places_of(keys, &transaction.link.get().view.routes);
+            match self.session(conn) {
+                Some(session) => session.watch(watched),
+                None => self.end_watch(&watched, transaction.job.caller.client),
+            }
         }
         transaction.recipient
     }

@@ -30,7 +30,7 @@ mod inline_exec;
 mod multi;
 mod operations;
 mod participate;
-pub(crate) mod remote;
+mod remote;
 mod run;
 mod send;
 mod serve;

@@ -3,7 +3,7 @@
 //! Unless it can run at once (`inline_exec.rs`), EXEC becomes a transaction that locks all queued and
 //! watched slots. Nothing runs unless every watched key is unchanged.
 
-use velodrome_protocol::command::{ClientCommand, Command, CommandError, Keys, Route, Spec, flags};
+use velodrome_protocol::command::{ClientCommand, Command, CommandError, Route, Spec, flags};
 use velodrome_protocol::resp::{Args, ArgumentBuffer};
 use velodrome_ring::slot;
 
@@ -13,7 +13,7 @@ use crate::session::Session;
 use crate::session::output::reply;
 use crate::session::wire::Wire;
 use crate::shard::Shard;
-use crate::transaction::job::{Work, concerns_keys, sorts_by_other_slots};
+use crate::transaction::job::{Work, concerns_keys, places_of, sorts_by_other_slots};
 
 const NESTED_MULTI: &str = "ERR MULTI calls can not be nested";
 const EXEC_ALONE: &str = "ERR EXEC without MULTI";
@@ -53,9 +53,7 @@ impl Shard {
                 reply(session, wire, |out| out.ok());
             }
             Command::Watch { keys } => {
-                session.watching.extend(self.places_of(*keys));
-                session.watching.sort_unstable();
-                session.watching.dedup();
+                session.watch(places_of(*keys, &self.routes));
                 self.transact(
                     session,
                     Work::Command { spec, args: ArgumentBuffer::of(args) },
@@ -108,6 +106,8 @@ impl Shard {
             }
         }
         queued.flags = queued.flags.and(spec.flags);
+        // It is timed when it runs.
+        self.metrics.runs_elsewhere = true;
         reply(session, wire, |out| out.simple("QUEUED"));
     }
 
@@ -125,11 +125,6 @@ impl Shard {
         }
         let watched = std::mem::take(&mut session.watching);
         self.transact(session, Work::Exec { queued, watched }, wire);
-    }
-
-    /// The shard and the slot of each key.
-    pub(super) fn places_of(&self, keys: Keys<'_>) -> Vec<(u16, u16)> {
-        keys.iter().map(|(key, _)| slot(key)).map(|slot| (self.routes.core(slot), slot)).collect()
     }
 
     /// Removes all keys that a client watches, on every shard.

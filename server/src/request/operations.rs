@@ -110,10 +110,13 @@ impl Shard {
         Progress::Done
     }
 
+    fn overdraft_bytes_max(&self) -> u64 {
+        (self.engine.limits().memory_bytes_max / OVERDRAFT_SHARE).max(OVERDRAFT_BYTES_MIN)
+    }
+
     /// The error if a transaction has grown beyond what it may.
     fn excess_of(&self, participant: &Participant) -> Option<&'static str> {
-        let share = self.engine.limits().memory_bytes_max / OVERDRAFT_SHARE;
-        if participant.overdraft_bytes > share.max(OVERDRAFT_BYTES_MIN) {
+        if participant.overdraft_bytes > self.overdraft_bytes_max() {
             return Some(TOO_LARGE);
         }
         (participant.journal().entries_bytes() > UNCOMMITTED_BYTES_MAX).then_some(TOO_MANY_CHANGES)
@@ -294,11 +297,14 @@ impl Shard {
         let groups_before = participant.journal().changed_groups().count();
         participant.journal_mut().may_expire = may_expire;
         self.participants().activate(participant);
-        let can_reject =
-            writes && (self.engine.policy().can_reject_writes() || self.replication.is_enabled());
-        let within_limit = (!(can_reject && self.engine.is_full())).then(|| run(&mut self.engine));
+        let may_overdraw = writes
+            && (self.engine.policy().can_reject_writes() || self.replication.is_enabled())
+            // One that cannot be rolled back is refused from here on.
+            && participant.overdraft_bytes <= self.overdraft_bytes_max();
+        let within_limit =
+            (!(may_overdraw && self.engine.is_full())).then(|| run(&mut self.engine));
         let result =
-            within_limit.filter(|it| !(can_reject && lacks_memory(it))).unwrap_or_else(|| {
+            within_limit.filter(|it| !(may_overdraw && lacks_memory(it))).unwrap_or_else(|| {
                 let before = self.engine.accounted_bytes();
                 let result = self.engine.without_memory_limit(run);
                 participant.overdraft_bytes += self.engine.accounted_bytes().saturating_sub(before);

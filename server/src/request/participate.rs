@@ -72,11 +72,9 @@ impl Shard {
 
     /// Grants locks that have become free, and continues steps, as far as the time slice allows.
     pub(crate) fn run_participants(&mut self, wire: &mut impl Wire) {
-        for _ in 0..self.participants().running_len() {
-            if self.budget.is_exhausted() {
-                return;
-            }
-            let id = self.participants().next_running().expect("they were counted");
+        while !self.budget.is_exhausted()
+            && let Some(id) = self.participants().next_running()
+        {
             // It may have ended meanwhile.
             match self.participants().take(id) {
                 Some(it) if it.state() == State::Running => self.advance(id, it, wire),
@@ -122,6 +120,7 @@ impl Shard {
         match self.run_steps(id, &mut participant, wire) {
             Next::Waits => self.participants().put(id, participant),
             Next::Pauses => {
+                participant.slice_ops = 0;
                 self.participants().put(id, participant);
                 self.participants().resume_later(id);
             }
@@ -214,10 +213,12 @@ impl Shard {
             return true;
         }
         while step.next_op < step.step.ops.len() {
-            let count = step.next_op - first;
-            if count > 0 && (self.budget.is_exhausted() || count == OPS_PER_SLICE_MAX) {
+            let has_had_slice =
+                self.budget.is_exhausted() || participant.slice_ops >= OPS_PER_SLICE_MAX;
+            if step.next_op > first && has_had_slice {
                 return false;
             }
+            participant.slice_ops += step.step.weight_of(step.next_op);
             match self.run_op(participant, step, wire) {
                 Progress::Done => step.next_op += 1,
                 Progress::Paused => return false,

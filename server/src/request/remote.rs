@@ -22,10 +22,6 @@ use crate::shard::Shard;
 use crate::transaction::job::locks_of;
 use crate::transaction::participant::{Participant, PendingStep, State};
 
-/// The reply to a command on a locked slot if too many are already waiting.
-pub(crate) const CROWDED: &str =
-    "TRYAGAIN Too many commands are waiting for a transaction on this key; try again";
-
 impl Shard {
     /// Takes a remote coordinator's request for locks.
     pub(crate) fn accept_lock(&mut self, request: LockRequest, wire: &mut impl Wire) {

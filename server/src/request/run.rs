@@ -407,6 +407,8 @@ impl Shard {
         }
         if let Command::Publish { topic, channel, text } = *command {
             let ticket = self.reserve_reply(session);
+            // Other shards only count the receivers, so it is timed here.
+            self.metrics.runs_elsewhere = false;
             return self.send_message(self.id, ticket, &Publication::new(topic, channel, text));
         }
         if *command == Command::Save

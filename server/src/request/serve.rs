@@ -10,11 +10,11 @@ use crate::cluster::replication::Unavailable;
 use crate::limits::CHUNK_BYTES;
 use crate::mail::batch::Request;
 use crate::request::operations::keys_of;
-use crate::request::remote::CROWDED;
 use crate::session::wire::Wire;
 use crate::shard::budget::TurnBudget;
 use crate::shard::{Engine, Shard};
 use crate::transaction::job::{Job, Work, locks_of, mode_of};
+use crate::transaction::participant::CROWDED;
 use crate::transaction::participant::LockWaiter;
 use crate::transaction::table::Recipient;
 

@@ -329,6 +329,13 @@ impl Session {
         }
     }
 
+    /// Records the shards and slots of watched keys.
+    pub(crate) fn watch(&mut self, places: Vec<(u16, u16)>) {
+        self.watching.extend(places);
+        self.watching.sort_unstable();
+        self.watching.dedup();
+    }
+
     /// Whether the connection's next command must wait.
     pub(crate) fn is_stalled(&self) -> bool {
         self.transaction.is_some()

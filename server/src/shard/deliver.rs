@@ -11,7 +11,6 @@ use crate::mail::Delivery;
 use crate::mail::batch::{BatchEntry, Message, MessageBatch, Request, TakenRun, Ticket};
 use crate::mail::mailbox::Endpoint;
 use crate::mail::step::{Abort, OpResult};
-use crate::request::remote::CROWDED;
 use crate::session::Session;
 use crate::session::output::{flush_replies, send_ready};
 use crate::session::wire::Wire;
@@ -20,6 +19,7 @@ use crate::shard::forwarding::forwarding_conn;
 use crate::shard::input::recycle_vec;
 use crate::tracking::Reader;
 use crate::transaction::exchange::LocalCommand;
+use crate::transaction::participant::CROWDED;
 use velodrome_data::Output;
 use velodrome_transactions::{Position, Reply};
 

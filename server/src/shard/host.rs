@@ -6,7 +6,6 @@ use std::sync::Arc;
 use velodrome_protocol::command::{Command, ScriptRef};
 use velodrome_scripts::{Script, ScriptRun};
 
-use crate::shard::Shard;
 use crate::shard::node_state::NodeState;
 use crate::shard::scripts::Scripts;
 use crate::transaction::coordinator::Host;
@@ -61,18 +60,5 @@ impl Host for ShardHost {
 
     fn has_subscribers(&self, shard: u16) -> bool {
         self.node_state.subscribers.of(shard) > 0
-    }
-}
-
-impl Shard {
-    /// Lets the coordinators on all shards know whether this one rejects writes.
-    #[inline]
-    pub(crate) fn publish_fullness(&self) {
-        let is_full = self.engine.policy().can_reject_writes() && self.engine.is_full();
-        let below =
-            if is_full { self.node_state.memory_pool.spare_bytes() as usize + 1 } else { 0 };
-        if self.node_state.full_below.of(self.id) != below {
-            self.node_state.full_below.set(self.id, below);
-        }
     }
 }

@@ -188,7 +188,7 @@ impl Shard {
         self.retry_waits(false);
         self.refuse_overdue_locks(wire);
         if self.node_state.snapshots.as_ref().is_some_and(|snapshots| snapshots.is_final()) {
-            self.abort_long_scripts();
+            self.transactions.abort_long_scripts(self.ctx.now_ms);
         }
         let newly_sent_bytes = |session: &Session| {
             // A closed connection has no total.

@@ -196,6 +196,7 @@ impl Shard {
     pub(crate) fn has_work(&self) -> bool {
         !self.sessions.backlog.is_empty()
             || self.has_transaction_work()
+            || self.engine.effects().transactions.has_paused()
             || !self.mail.remote.is_empty()
             || !self.mail.undelivered.is_empty()
             || !self.sessions.monitor_buffer.is_empty()
@@ -222,6 +223,7 @@ impl Shard {
         self.answer_durable();
         self.records_changes = self.replication.is_enabled() || self.aof.is_some();
         self.replication.begin_turn();
+        self.participants().begin_turn();
         self.restrict();
         self.budget.begin_turn(now_ns);
         self.metrics.poll_times.poll(now_ns);

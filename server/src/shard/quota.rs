@@ -66,6 +66,17 @@ impl NodeLimits {
 }
 
 impl Shard {
+    /// Lets the coordinators on all shards know whether this one rejects writes.
+    #[inline]
+    pub(crate) fn publish_fullness(&self) {
+        let is_full = self.engine.policy().can_reject_writes() && self.engine.is_full();
+        let below =
+            if is_full { self.node_state.memory_pool.spare_bytes() as usize + 1 } else { 0 };
+        if self.node_state.full_below.of(self.id) != below {
+            self.node_state.full_below.set(self.id, below);
+        }
+    }
+
     /// Whether the memory limit is below what the shards need to work at all.
     pub(crate) fn is_below_least(&self) -> bool {
         self.node_limits.memory_bytes < self.node_state.shard_count() as u64 * MEMORY_BYTES_MIN

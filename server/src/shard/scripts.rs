@@ -3,7 +3,6 @@
 //! The node stores the sources, and each shard compiles those that it runs.
 
 use std::collections::VecDeque;
-use std::rc::Rc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -14,19 +13,12 @@ use velodrome_process::clock;
 use velodrome_protocol::REDIS_VERSION;
 use velodrome_scripts::{Library, LuaVm, Script};
 
-use crate::limits::{DRAIN_MS_MAX, EVALUATED_SCRIPTS_MAX, LOADED_SCRIPTS_MAX, SCRIPTS_BYTES_MAX};
-use crate::shard::Shard;
+use crate::limits::{EVALUATED_SCRIPTS_MAX, LOADED_SCRIPTS_MAX, SCRIPTS_BYTES_MAX};
 use crate::shard::functions::{self, Functions};
 use crate::shard::node_state::NodeState;
-use velodrome_protocol::resp::ArgumentBuffer;
 
 const UNKNOWN: &str = "NOSCRIPT No matching script. Please use EVAL.";
 const TOO_MANY_SCRIPTS: &str = "ERR The node has too many or too large scripts: use SCRIPT FLUSH, and pass values as arguments";
-
-const UNKILLABLE: &str = "UNKILLABLE Sorry the script already executed write commands against the \
-                          dataset. You can either wait the script termination or kill the server in \
-                          a hard way using the SHUTDOWN NOSAVE command.";
-const STOPPING: &str = "ERR the script was rolled back because the node is shutting down";
 
 /// Script sources, shared by all shards.
 #[derive(Debug, Default)]
@@ -211,48 +203,6 @@ impl Scripts {
         let script = self.machine(sources)?.load(source)?;
         sources.add_loaded(&script.name, source)?;
         Ok(script.name.to_string())
-    }
-}
-
-impl Shard {
-    /// The script that has run longest on this shard: its name, its request, and for how many
-    /// milliseconds.
-    pub(crate) fn running_script(&self) -> Option<(Rc<str>, ArgumentBuffer, u64)> {
-        let running = self.transactions.iter().filter_map(|(_, transaction)| {
-            let exchange = transaction.link.get();
-            let it = exchange.script.as_ref()?;
-            let took_ms = self.ctx.now_ms.saturating_sub(it.began_ms);
-            Some((it.script.name.clone(), ArgumentBuffer::of(it.args.all()), took_ms))
-        });
-        running.max_by_key(|(.., took_ms)| *took_ms)
-    }
-
-    /// SCRIPT KILL and FUNCTION KILL. Returns whether this shard runs any.
-    pub(crate) fn kill_scripts(&mut self, functions: bool) -> Result<bool, &'static str> {
-        let mut has_any = false;
-        for (_, transaction) in self.transactions.iter() {
-            match &mut transaction.link.get().script {
-                Some(it) if it.script.is_function() != functions => {}
-                Some(it) if it.has_written => return Err(UNKILLABLE),
-                Some(it) => (has_any, it.is_killed) = (true, true),
-                None => {}
-            }
-        }
-        Ok(has_any)
-    }
-
-    /// Rolls back the scripts that keep the last snapshot from finishing.
-    pub(crate) fn abort_long_scripts(&mut self) {
-        for (_, transaction) in self.transactions.iter() {
-            let mut exchange = transaction.link.get();
-            if exchange
-                .script
-                .as_ref()
-                .is_some_and(|it| self.ctx.now_ms > it.began_ms + DRAIN_MS_MAX)
-            {
-                exchange.refuse(STOPPING);
-            }
-        }
     }
 }
 

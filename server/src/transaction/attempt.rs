@@ -19,7 +19,7 @@ use crate::mail::batch::{Caller, Message, NO_SLOT, Ticket, TransactionId};
 use crate::mail::step::{Abort, DbKey, OpResult, Parked, Task};
 use crate::transaction::all_shards;
 use crate::transaction::exchange::{Action, Link, LongScript};
-use crate::transaction::job::{Job, locks_of, mode_of, sorts_by_other_slots};
+use crate::transaction::job::{Job, locks_of, locks_of_blocked, mode_of, sorts_by_other_slots};
 use crate::transaction::rounds::{Origin, Rounds};
 use crate::transaction::side_effects::SideEffects;
 
@@ -72,6 +72,11 @@ pub(super) struct Serving {
     /// Clients that are claimed and have no answer yet.
     pub(super) claimed: VecDeque<Parked>,
     pub(super) served: Vec<(Parked, Reply)>,
+    /// The keys were changed by a command that has committed, and the attempt has taken no further
+    /// locks. It must not risk a restart once it has clients to serve: others could come first.
+    pub(super) avoids_restart: bool,
+    /// Keys whose remaining clients are therefore left to another transaction.
+    pub(super) left_over: Vec<DbKey>,
 }
 
 impl Attempt {
@@ -577,10 +582,10 @@ impl Transaction for Attempt {
             clients.truncate(CLAIMS_PER_ROUND_MAX);
             self.serving.current.iter_mut().for_each(|(_, has_more)| *has_more = true);
         }
+        self.leave_over(&mut clients);
         let mut parted = HashSet::new();
         for Parked(client) in &clients {
-            let call = Call::decode(client.args.all(), Source::Blocked).expect("it has run before");
-            let locks = locks_of(call.spec, &call.command);
+            let locks = locks_of_blocked(client);
             if locks.slots().iter().any(|(slot, _)| !self.rounds.may_lock(self.shard_of(*slot))) {
                 // Its keys have parted. It finds that out when it tries again.
                 parted.insert(client.transaction);
@@ -623,6 +628,24 @@ impl Transaction for Attempt {
 }
 
 impl Attempt {
+    /// Cuts off the clients from the first one on that needs further locks, if a restart would
+    /// take the turn of earlier ones.
+    fn leave_over(&mut self, clients: &mut Vec<Parked>) {
+        let needs_locks =
+            |Parked(client): &Parked| !self.rounds.has_locks(&locks_of_blocked(client));
+        match clients.iter().take_while(|_| self.serving.avoids_restart).position(needs_locks) {
+            None => {}
+            Some(0) if self.serving.served.is_empty() => self.serving.avoids_restart = false,
+            Some(first) => {
+                clients.truncate(first);
+                self.serving
+                    .left_over
+                    .extend(self.serving.current.iter().map(|(key, _)| key.clone()));
+                self.serving.current.iter_mut().for_each(|(_, has_more)| *has_more = false);
+            }
+        }
+    }
+
     /// Ends the claim on a blocked client, with its reply if it was served.
     pub(super) fn release(&self, Parked(client): &Parked, reply: Option<Reply>) {
         let message = Message::Release { blocked: client.transaction, reply };

@@ -16,12 +16,14 @@ use crate::cluster::old_commands;
 use crate::limits::RESTARTS_MAX;
 use crate::mail::batch::{Message, TransactionId};
 use crate::mail::routes::NO_ADDRESS;
-use crate::mail::step::{Abort, BlockedCommand, Parked, Rollback};
+use crate::mail::step::{Abort, BlockedCommand, DbKey, Parked, Rollback};
 use crate::transaction::all_shards::{needs_all_primaries, scope_of, shards_within};
 pub(crate) use crate::transaction::attempt::Host;
 use crate::transaction::attempt::{Attempt, SCRIPT_SPANS_NODES, SORT_SPANS_NODES, failure_of};
 use crate::transaction::exchange::{Action, Link, View, Wake};
-use crate::transaction::job::{Declared, Job, Work, filter_of, locks_of, sorts_by_other_slots};
+use crate::transaction::job::{
+    Declared, Job, Work, filter_of, locks_of_blocked, sorts_by_other_slots,
+};
 use crate::transaction::rounds::{Isolation, Rounds};
 
 /// The reply when no node serves a key in time.
@@ -47,6 +49,8 @@ enum Outcome {
     Reply(Reply),
     /// The client is blocked with this command.
     Parked(Parked),
+    /// These keys have further blocked clients to serve.
+    LeftOver(Vec<DbKey>),
 }
 
 impl Coordinator {
@@ -55,10 +59,15 @@ impl Coordinator {
     }
 
     /// Runs a job to its end, and returns its reply.
-    pub(crate) async fn run(self, job: Rc<Job>) -> Reply {
-        match self.transact(&job).await {
-            Outcome::Reply(reply) => reply,
-            Outcome::Parked(_) => unreachable!("only `block` runs blocking commands"),
+    pub(crate) async fn run(self, mut job: Rc<Job>) -> Reply {
+        loop {
+            match self.transact(&job).await {
+                Outcome::Reply(reply) => return reply,
+                Outcome::LeftOver(keys) => job = Rc::new(Job::serve(keys, job.client_shard)),
+                Outcome::Parked(_) => unreachable!("only `block` runs blocking commands"),
+            }
+            self.link.push(Action::Restart);
+            self.link.flush().await;
         }
     }
 
@@ -72,6 +81,7 @@ impl Coordinator {
                     job = Rc::new(job.with_args(ArgumentBuffer::of(blocked.args.all())));
                     true
                 }
+                Outcome::LeftOver(_) => unreachable!("a command may restart"),
                 Outcome::Reply(reply) => {
                     let is_wrong_type = reply.bytes.starts_with(b"-WRONGTYPE");
                     let passes = PASSING.iter().any(|code| reply.bytes.starts_with(code));
@@ -199,7 +209,10 @@ impl Coordinator {
                 Some(text) => reply.encoder(job.caller.proto).error(&text),
                 None => Box::pin(exec(attempt, queued.requests(), &mut reply)).await,
             },
-            Work::Serve(keys) => attempt.add_ready_keys(keys.iter().cloned()),
+            Work::Serve(keys) => {
+                attempt.serving.avoids_restart = true;
+                attempt.add_ready_keys(keys.iter().cloned());
+            }
         }
         if attempt.has_ready_keys() {
             Box::pin(serve_blocked(attempt)).await;
@@ -209,7 +222,8 @@ impl Coordinator {
                 Outcome::Reply(Reply::of(job.caller.proto, |out| out.error(&error)))
             }
             (None, Some(parked)) => Outcome::Parked(parked),
-            (None, None) => Outcome::Reply(reply),
+            (None, None) if attempt.serving.left_over.is_empty() => Outcome::Reply(reply),
+            (None, None) => Outcome::LeftOver(std::mem::take(&mut attempt.serving.left_over)),
         }
     }
 
@@ -232,8 +246,7 @@ impl Coordinator {
         self.link.push(Action::Commit(std::mem::take(&mut attempt.side_effects)));
         parked.into_iter().for_each(|parked| self.link.push(Action::Park(parked.clone())));
         for (Parked(client), _) in &attempt.serving.served {
-            let call = Call::decode(client.args.all(), Source::Blocked).expect("it has run");
-            let locks = locks_of(call.spec, &call.command);
+            let locks = locks_of_blocked(client);
             for shard in attempt.rounds.view().routes.shards_of(locks.slots()) {
                 let unblock = Message::Unblock { client: client.caller.client };
                 self.link.push(Action::Send(shard, unblock));

@@ -9,11 +9,12 @@ use velodrome_protocol::command::{
 };
 use velodrome_protocol::resp::ArgumentBuffer;
 use velodrome_ring::slot;
-use velodrome_transactions::{KeyFilter, LockSet, Mode};
+use velodrome_transactions::{Call, KeyFilter, LockSet, Mode, Source};
 
 use crate::limits::KEYS_PER_OP_MAX;
 use crate::mail::batch::Caller;
-use crate::mail::step::DbKey;
+use crate::mail::routes::Routes;
+use crate::mail::step::{BlockedCommand, DbKey};
 use crate::session::MultiQueue;
 
 /// A transaction as its client asked for it. It stays the same through all restarts.
@@ -124,6 +125,16 @@ impl Job {
         })
     }
 
+    /// A job that serves the clients which are blocked on these keys.
+    pub(crate) fn serve(keys: Vec<DbKey>, shard: u16) -> Self {
+        Self {
+            work: Work::Serve(keys),
+            caller: Caller::internal(),
+            client_shard: shard,
+            user: None,
+        }
+    }
+
     /// The same job for the same command with other arguments.
     pub(super) fn with_args(&self, args: ArgumentBuffer) -> Self {
         let Work::Command { spec, .. } = self.work else { unreachable!("only commands block") };
@@ -177,6 +188,17 @@ pub(crate) fn locks_of(spec: &Spec, command: &Command<'_>) -> LockSet {
         _ if changes_all_shards(command) => LockSet::whole(Mode::Exclusive),
         _ => LockSet::default(),
     }
+}
+
+/// The locks that it takes to serve a blocked client.
+pub(super) fn locks_of_blocked(client: &BlockedCommand) -> LockSet {
+    let call = Call::decode(client.args.all(), Source::Blocked).expect("it has run before");
+    locks_of(call.spec, &call.command)
+}
+
+/// The shard and the slot of each key.
+pub(crate) fn places_of(keys: Keys<'_>, routes: &Routes) -> Vec<(u16, u16)> {
+    keys.iter().map(|(key, _)| slot(key)).map(|slot| (routes.core(slot), slot)).collect()
 }
 
 /// The filter that lets commands on other keys pass while a large command has its locks.

@@ -22,6 +22,10 @@ use crate::pubsub::events::Event;
 use crate::tracking::Reader;
 use crate::transaction::sweep::Sweep;
 
+/// The reply to a command on a locked slot if too many are already waiting.
+pub(crate) const CROWDED: &str =
+    "TRYAGAIN Too many commands are waiting for a transaction on this key; try again";
+
 /// The locks of one shard, and the transactions that hold them or wait for them.
 #[derive(Debug)]
 pub(crate) struct Participants {
@@ -29,8 +33,9 @@ pub(crate) struct Participants {
     /// Beyond this many waiters, commands and other nodes' lock requests are refused.
     pub(crate) waiters_max: usize,
     by_id: HashMap<TransactionId, Box<Participant>>,
-    /// Those whose steps continue in the next time slice.
+    /// Those whose steps continue in this turn, and in the next.
     running: VecDeque<TransactionId>,
+    paused: Vec<TransactionId>,
     /// The journal of the transaction whose operation runs now.
     active: Option<Box<Journal>>,
     /// Locks were released, so waiters may be next.
@@ -46,6 +51,7 @@ impl Default for Participants {
             waiters_max: LOCK_WAITERS_MAX,
             by_id: HashMap::new(),
             running: VecDeque::new(),
+            paused: Vec::new(),
             active: None,
             has_released: false,
             spare: None,
@@ -82,6 +88,8 @@ pub(crate) struct Participant {
     pub(crate) is_registered: bool,
     /// The groups that must confirm that what it has read is current.
     pub(crate) doubtful: Groups,
+    /// The weight of its operations since it last paused.
+    pub(crate) slice_ops: usize,
     /// Bytes that it has written beyond the memory limit.
     pub(crate) overdraft_bytes: u64,
     /// The error for all that follows, because its changes here had to be undone.
@@ -247,17 +255,21 @@ impl Participants {
         }
     }
 
-    /// Lets a participant's step continue in the next time slice.
+    /// Lets a participant's step continue in the next turn.
     pub(crate) fn resume_later(&mut self, id: TransactionId) {
-        self.running.push_back(id);
+        self.paused.push(id);
     }
 
     pub(crate) fn next_running(&mut self) -> Option<TransactionId> {
         self.running.pop_front()
     }
 
-    pub(crate) fn running_len(&self) -> usize {
-        self.running.len()
+    pub(crate) fn has_paused(&self) -> bool {
+        !self.paused.is_empty()
+    }
+
+    pub(crate) fn begin_turn(&mut self) {
+        self.running.extend(self.paused.drain(..));
     }
 
     /// The participants for which `is_wanted` holds, in the order of their positions.

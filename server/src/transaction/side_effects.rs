@@ -48,7 +48,7 @@ impl SideEffects {
     /// Adds a keyspace notification. Beyond the limit it is dropped, as it would be in transit.
     pub(super) fn notify(&mut self, event: Event) {
         if self.messages_bytes <= PUBLISHED_BYTES_MAX {
-            self.messages_bytes += event.key.len();
+            self.messages_bytes += size_of::<Announcement>() + event.key.len();
             self.messages.push(Announcement::Event(event));
         }
     }

@@ -9,10 +9,17 @@ use smallvec::SmallVec;
 use velodrome_net::ConnId;
 use velodrome_transactions::Reply;
 
+use crate::limits::DRAIN_MS_MAX;
 use crate::mail::batch::{Request, TransactionId};
 use crate::mail::step::Parked;
 use crate::transaction::exchange::Link;
 use crate::transaction::job::Job;
+use velodrome_protocol::resp::ArgumentBuffer;
+
+const UNKILLABLE: &str = "UNKILLABLE Sorry the script already executed write commands against the \
+                          dataset. You can either wait the script termination or kill the server in \
+                          a hard way using the SHUTDOWN NOSAVE command.";
+const STOPPING: &str = "ERR the script was rolled back because the node is shutting down";
 
 /// The transactions in progress, by id.
 #[derive(Default)]
@@ -200,7 +207,7 @@ impl Transactions {
         self.entries.get_mut(id.table_index as usize)?.as_deref_mut().filter(|it| it.id == id)
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (TransactionId, &Transaction)> {
+    fn iter(&self) -> impl Iterator<Item = (TransactionId, &Transaction)> {
         self.entries.iter().flatten().map(|it| (it.id, &**it))
     }
 
@@ -264,5 +271,43 @@ impl Transactions {
     pub(crate) fn take_overdue(&mut self, now_ms: u64) -> Option<TransactionId> {
         self.next_deadline_ms().filter(|until_ms| *until_ms <= now_ms)?;
         self.deadlines.pop_first().map(|(_, id)| id)
+    }
+}
+
+impl Transactions {
+    /// The script that has run longest on this shard: its name, its request, and for how many
+    /// milliseconds.
+    pub(crate) fn running_script(&self, now_ms: u64) -> Option<(Rc<str>, ArgumentBuffer, u64)> {
+        let running = self.iter().filter_map(|(_, transaction)| {
+            let exchange = transaction.link.get();
+            let it = exchange.script.as_ref()?;
+            let took_ms = now_ms.saturating_sub(it.began_ms);
+            Some((it.script.name.clone(), ArgumentBuffer::of(it.args.all()), took_ms))
+        });
+        running.max_by_key(|(.., took_ms)| *took_ms)
+    }
+
+    /// SCRIPT KILL and FUNCTION KILL. Returns whether this shard runs any.
+    pub(crate) fn kill_scripts(&mut self, functions: bool) -> Result<bool, &'static str> {
+        let mut has_any = false;
+        for (_, transaction) in self.iter() {
+            match &mut transaction.link.get().script {
+                Some(it) if it.script.is_function() != functions => {}
+                Some(it) if it.has_written => return Err(UNKILLABLE),
+                Some(it) => (has_any, it.is_killed) = (true, true),
+                None => {}
+            }
+        }
+        Ok(has_any)
+    }
+
+    /// Rolls back the scripts that keep the last snapshot from finishing.
+    pub(crate) fn abort_long_scripts(&mut self, now_ms: u64) {
+        for (_, transaction) in self.iter() {
+            let mut exchange = transaction.link.get();
+            if exchange.script.as_ref().is_some_and(|it| now_ms > it.began_ms + DRAIN_MS_MAX) {
+                exchange.refuse(STOPPING);
+            }
+        }
     }
 }
