@@ -1,9 +1,13 @@
 //! Checks the structure of the workspace: the allowed dependencies between crates, the layering of
 //! the server's modules, that sans-I/O crates use no I/O or clock, and that every file is compiled.
+//! `cycles/` checks the cycles between the server's files.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod sources;
+
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
+
+use sources::{collect_sources, imports, read_modules};
 
 /// The directory of each crate, and the packages of the workspace that it may use, without `velodrome-`.
 /// The server may use all of them, and none may use it.
@@ -33,13 +37,21 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("server/process", "config engine tuning"),
     ("server/storage", "engine process"),
     ("server/tls", "config"),
+    ("server/transactions", "access data engine protocol ring scripts"),
     ("tests/launcher", "net"),
     ("tuning", ""),
 ];
 
 /// Crates without I/O, which get time, bytes and randomness as arguments.
-const SANS_IO: [&str; 6] =
-    ["engine", "engine/collections", "protocol", "ring", "server/commands", "server/lua"];
+const SANS_IO: [&str; 7] = [
+    "engine",
+    "engine/collections",
+    "protocol",
+    "ring",
+    "server/commands",
+    "server/lua",
+    "server/transactions",
+];
 
 /// Paths that the sans-I/O crates must not use.
 const IO_AND_CLOCK_PATHS: [&str; 5] =
@@ -55,8 +67,8 @@ const LAYERS: [&str; 14] = [
     "mail",
     "durability",
     "session",
-    "transaction",
     "cluster",
+    "transaction",
     "shard",
     "admin",
     "request",
@@ -64,23 +76,8 @@ const LAYERS: [&str; 14] = [
     "simulation",
 ];
 
-/// Maximum number of server files in one import cycle.
-const CYCLE_FILES_MAX: usize = 10;
-
 fn workspace() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the crate is in the workspace")
-}
-
-/// Collects all Rust files under a directory.
-fn collect_sources(dir: &Path, found: &mut Vec<PathBuf>) {
-    for entry in fs::read_dir(dir).expect("the directory exists") {
-        let path = entry.expect("the directory can be read").path();
-        if path.is_dir() {
-            collect_sources(&path, found);
-        } else if path.extension().is_some_and(|extension| extension == "rs") {
-            found.push(path);
-        }
-    }
 }
 
 #[test]
@@ -100,131 +97,26 @@ fn crates_use_only_allowed_dependencies() {
     }
 }
 
-/// Maps each of the server's modules to the modules that it imports, all as paths from the crate
-/// root.
-type Modules = BTreeMap<Vec<String>, BTreeSet<Vec<String>>>;
-
-fn modules() -> Modules {
-    let (mut files, root) = (Vec::new(), workspace().join("server/src"));
-    collect_sources(&root, &mut files);
-    let module = |file: &PathBuf| {
-        let path = file.strip_prefix(&root).expect("the file is under the root").with_extension("");
-        let names = path.iter().map(|name| name.to_str().expect("a name").to_owned());
-        names.filter(|name| !matches!(&**name, "mod" | "lib")).collect::<Vec<_>>()
-    };
-    let all: BTreeSet<Vec<String>> = files.iter().map(module).collect();
-    let imports = |file: &PathBuf| {
-        let this_module = module(file);
-        let mut imports = paths(&production_code(file), &this_module);
-        // A path ends in an item, whose module is the longest prefix that is a file.
-        imports.iter_mut().for_each(|path| while !all.contains(path) && path.pop().is_some() {});
-        imports.into_iter().filter(|other| *other != this_module && !other.is_empty()).collect()
-    };
-    files.iter().map(|file| (module(file), imports(file))).collect()
-}
-
-/// A file without its comments and tests.
-fn production_code(file: &Path) -> String {
-    let text = fs::read_to_string(file).expect("the file can be read");
-    let production_code = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
-    let code = production_code.lines().filter(|line| !line.trim_start().starts_with("//"));
-    code.collect::<Vec<_>>().join("\n")
-}
-
-/// The paths in a file that start with `crate::`, `super::` or `self::`, with brace groups
-/// expanded.
-fn paths(text: &str, this_module: &[String]) -> Vec<Vec<String>> {
-    let mut found = Vec::new();
-    for (root, from) in [
-        ("crate::", &[][..]),
-        ("self::", this_module),
-        ("super::", &this_module[..this_module.len().max(1) - 1]),
-    ] {
-        for (at, _) in text.match_indices(root) {
-            let is_path_start =
-                !text[..at].ends_with(|last: char| last.is_alphanumeric() || "_:".contains(last));
-            if is_path_start {
-                expand_path(
-                    &mut text[at + root.len()..].chars().peekable(),
-                    from.to_vec(),
-                    &mut found,
-                );
-            }
-        }
-    }
-    found
-}
-
-/// Parses one path or brace group, prepending `prefix`.
-fn expand_path(
-    text: &mut std::iter::Peekable<std::str::Chars<'_>>,
-    prefix: Vec<String>,
-    found: &mut Vec<Vec<String>>,
-) {
-    let (mut path, mut name) = (prefix, String::new());
-    while let Some(next) = text.peek().copied() {
-        match next {
-            '{' => {
-                while text.next().is_some_and(|last| last != '}') {
-                    while text.next_if(|next| next.is_whitespace()).is_some() {}
-                    if text.peek() != Some(&'}') {
-                        expand_path(text, path.clone(), found);
-                    }
-                }
-                return;
-            }
-            ':' => path.extend((!name.is_empty()).then(|| std::mem::take(&mut name))),
-            next if next.is_alphanumeric() || next == '_' => name.push(next),
-            _ => break,
-        }
-        text.next();
-    }
-    path.push(name);
-    found.push(path);
-    // Skip the alias of `this as that`.
-    while text.next_if(|next| !matches!(next, ',' | '}' | ';')).is_some() {}
-}
-
 #[test]
 fn modules_use_only_lower_layers() {
     let layer_of = |module: &[String]| {
         let top_module = module.first().map_or("", |top_module| top_module);
         LAYERS.iter().position(|known| *known == top_module)
     };
-    for (module, imports) in modules().iter().filter(|(module, _)| *module != &["main"]) {
+    let sources = read_modules(&workspace().join("server/src"));
+    let mut violations = Vec::new();
+    for module in sources.keys().filter(|module| *module != &["main"]) {
         if module.is_empty() {
             continue;
         }
         let own =
             layer_of(module).unwrap_or_else(|| panic!("{module:?}: add the module to LAYERS"));
-        for other in imports {
-            assert!(
-                layer_of(other) <= Some(own),
-                "{module:?} uses {other:?}, which is in a higher layer"
-            );
-        }
+        let higher =
+            imports(&sources, module).into_iter().filter(|other| layer_of(other) > Some(own));
+        violations
+            .extend(higher.map(|other| format!("{} uses {}", module.join("/"), other.join("/"))));
     }
-}
-
-/// All modules that `from` imports, directly or transitively.
-fn reachable<'m>(modules: &'m Modules, from: &'m Vec<String>) -> BTreeSet<&'m Vec<String>> {
-    let (mut reachable, mut next) = (BTreeSet::new(), vec![from]);
-    while let Some(module) = next.pop() {
-        next.extend(modules[module].iter().filter(|other| reachable.insert(*other)));
-    }
-    reachable
-}
-
-#[test]
-fn import_cycles_are_small() {
-    let modules = modules();
-    let all: BTreeMap<_, _> =
-        modules.keys().map(|module| (module, reachable(&modules, module))).collect();
-    for (module, reachable) in &all {
-        let cycle: Vec<_> =
-            reachable.iter().filter(|other| all[**other].contains(module)).collect();
-        assert!(cycle.len() <= CYCLE_FILES_MAX, "{module:?} is in an import cycle: {cycle:#?}");
-    }
+    assert!(violations.is_empty(), "imports from a higher layer: {violations:#?}");
 }
 
 #[test]
