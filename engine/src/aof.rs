@@ -6,7 +6,7 @@
 //! ```text
 //! header  magic 8 │ run ID 8 │ first frame 8 │ checksum 4 │ zero 4
 //! frame   magic 4 │ checksum 4 │ length 8 │ number 8 │ synced 8 │ records │ zeros to a multiple of 8
-//! record  length 4 │ effect, or 0xffffffff │ metadata, opaque to the engine
+//! record  length 4 │ effect, or 0xffffffff │ metadata, opaque to the engine, or 0xfffffffe │ database map
 //! ```
 //!
 //! Integers are little-endian. Frames are numbered consecutively, across files. The run ID is a
@@ -17,12 +17,17 @@
 //! failure may persist any subset of what was written after it. So if frame 7 is unreadable and a
 //! later frame records it as synced, the disk has lost data. Otherwise, 7 is a torn write.
 //!
+//! The `db` of an effect is a store, which `SWAPDB` does not change. The last [`DatabaseMap`] in the
+//! files assigns the stores to databases; without one, each has its own number. Replay therefore
+//! does not depend on where a swap stands among other changes, nor on how often it is recorded.
+//!
 //! A snapshot ends with an empty frame, whose `synced` is the last frame of the append-only log
 //! that must be replayed after it.
 
 use core::ops::RangeInclusive;
 
 use crate::change::Effect;
+use crate::databases::DatabaseMap;
 use crate::limits::FRAME_BYTES_MAX;
 
 const FILE_MAGIC: [u8; 8] = *b"velolog1";
@@ -33,6 +38,9 @@ pub const FRAME_HEADER_LEN: usize = 32;
 pub const FRAME_ALIGNMENT: usize = 8;
 /// Marks a metadata record. No encoded effect starts with these bytes.
 const METADATA_MARKER: [u8; 4] = [0xff; 4];
+/// Marks a database map. Releases without it would load keys into the wrong databases, so it must
+/// be neither an effect nor metadata to them: they then reject the file.
+const DATABASE_MAP_MARKER: [u8; 4] = [0xfe, 0xff, 0xff, 0xff];
 
 /// The header of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,6 +84,16 @@ pub fn push_metadata(metadata: &[u8], records: &mut Vec<u8>) {
     push(records, |records| records.extend([&METADATA_MARKER, metadata].concat()));
 }
 
+/// Appends a record that assigns the stores to databases.
+pub fn push_database_map(databases: &DatabaseMap, records: &mut Vec<u8>) {
+    push(records, |records| records.extend(DATABASE_MAP_MARKER.iter().chain(&databases.encode())));
+}
+
+/// Decodes what [`effects`] has passed to `on_metadata`, if that is a database map.
+pub fn database_map(metadata: &[u8]) -> Option<DatabaseMap> {
+    DatabaseMap::decode(metadata.strip_prefix(&DATABASE_MAP_MARKER)?)
+}
+
 fn push(records: &mut Vec<u8>, encode: impl FnOnce(&mut Vec<u8>)) {
     let start = records.len();
     records.extend_from_slice(&[0; 4]);
@@ -84,8 +102,8 @@ fn push(records: &mut Vec<u8>, encode: impl FnOnce(&mut Vec<u8>)) {
     records[start..start + 4].copy_from_slice(&len.to_le_bytes());
 }
 
-/// Iterates over the effects in a frame's records, and passes metadata records to `on_metadata`.
-/// Yields `None` and ends at a malformed record.
+/// Iterates over the effects in a frame's records, and passes metadata records and database maps
+/// to `on_metadata`. Yields `None` and ends at a malformed record.
 pub fn effects<'a>(
     mut records: &'a [u8],
     mut on_metadata: impl FnMut(&'a [u8]),
@@ -95,7 +113,8 @@ pub fn effects<'a>(
             let (len, rest) = records.split_first_chunk::<4>()?;
             let split = rest.split_at_checked(u32::from_le_bytes(*len) as usize);
             let (record, rest) = split.unwrap_or_default();
-            if let Some(bytes) = record.strip_prefix(&METADATA_MARKER) {
+            let metadata = record.strip_prefix(&METADATA_MARKER);
+            if let Some(bytes) = metadata.or_else(|| database_map(record).map(|_| record)) {
                 (records, _) = (rest, on_metadata(bytes));
                 continue;
             }
@@ -233,6 +252,18 @@ mod tests {
     use rand::{Rng, SeedableRng};
 
     const RUN_ID: u64 = 77;
+
+    #[test]
+    fn database_map_round_trips_unless_it_is_malformed() {
+        let (mut databases, mut records, mut found) = (DatabaseMap::default(), Vec::new(), None);
+        databases.swap(0, 1);
+        databases.swap(1, 15);
+        push_database_map(&databases, &mut records);
+        assert_eq!(effects(&records, |metadata| found = database_map(metadata)).count(), 0);
+        assert_eq!(found, Some(databases));
+        *records.last_mut().expect("a record") = 1;
+        assert_eq!(effects(&records, |_| panic!("two databases share a store")).next(), Some(None));
+    }
 
     fn frame(number: u64, synced: u64, records: &[u8]) -> Vec<u8> {
         let mut frame = vec![0; FRAME_HEADER_LEN];

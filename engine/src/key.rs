@@ -8,30 +8,24 @@ use core::hash::Hasher as _;
 use foldhash::SharedSeed;
 use foldhash::quality::FoldHasher;
 
-use crate::limits::{DATABASES_MAX, FRAGMENT_BITS, SLOT_COUNT};
+use crate::databases::DatabaseMap;
+use crate::limits::{FRAGMENT_BITS, SLOT_COUNT};
 
 /// Hashes keys with the cluster's secrets, and maps databases to stores.
-///
-/// Items are kept in *stores*, one per database. `SWAPDB` exchanges two stores in O(1). That is why
-/// a `KeyHash` and a record contain the store, not the database number.
 #[derive(Clone, Debug)]
 pub struct KeyHasher {
     shared: SharedSeed,
     seed: u64,
-    /// The store of each database.
-    stores: [u8; DATABASES_MAX],
-    /// The database of each store.
-    databases: [u8; DATABASES_MAX],
+    pub(crate) databases: DatabaseMap,
 }
 
 impl KeyHasher {
     /// Creates a hasher from two random secrets. Engines that resynchronise from each other need
     /// the same ones.
     pub fn new(secrets: [u64; 2]) -> Self {
-        let numbers = core::array::from_fn(|number| number as u8);
         let [seed, shared] = secrets;
         let shared = SharedSeed::from_u64(shared);
-        Self { shared, seed, stores: numbers, databases: numbers }
+        Self { shared, seed, databases: DatabaseMap::default() }
     }
 
     /// The key `bytes` in database `db`. `slot` must be the key's slot.
@@ -63,20 +57,13 @@ impl KeyHasher {
 
     #[inline]
     pub(crate) fn store(&self, db: u8) -> u8 {
-        self.stores[db as usize]
+        self.databases.store(db)
     }
 
     /// The database currently mapped to this store.
     #[inline]
     pub(crate) fn database(&self, store: u8) -> u8 {
-        self.databases[store as usize % DATABASES_MAX]
-    }
-
-    /// Swaps the stores of two databases.
-    pub(crate) fn swap(&mut self, db: u8, with: u8) {
-        self.stores.swap(db.into(), with.into());
-        let [one, other] = [db, with].map(|db| usize::from(self.store(db)));
-        self.databases.swap(one, other);
+        self.databases.database(store)
     }
 }
 
@@ -128,8 +115,8 @@ mod tests {
         let mut hasher = KeyHasher::new([1, 2]);
         let hashes = |hasher: &KeyHasher| [0, 1, 2].map(|db| hasher.key(db, 5, b"user:1").hash());
         let before = hashes(&hasher);
-        hasher.swap(0, 2);
-        hasher.swap(1, 1);
+        hasher.databases.swap(0, 2);
+        hasher.databases.swap(1, 1);
         assert_eq!(hashes(&hasher), [before[2], before[1], before[0]]);
         assert_eq!([0, 1, 2].map(|db| hasher.database(hasher.store(db))), [0, 1, 2]);
         assert_eq!(

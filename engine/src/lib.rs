@@ -23,6 +23,7 @@ pub mod aof;
 mod change;
 mod compression;
 mod config;
+mod databases;
 mod engine;
 mod error;
 mod eviction;
@@ -45,6 +46,7 @@ pub use compression::{
     Codec, Compressed, Compression, CompressionJob, CompressionResult, Compressor,
 };
 pub use config::{Config, Limits};
+pub use databases::DatabaseMap;
 pub use engine::Engine;
 pub use error::{EngineError, StartError};
 pub use eviction::{EvictionEstimate, Policy};

@@ -31,6 +31,8 @@ on_every_topology! {
     acknowledged_writes_survive_sigkill,
     transactions_survive_atomically,
     snapshot_replaces_the_aof,
+    swapdb_is_recovered_with_any_shard_count,
+    snapshots_finish_while_databases_are_swapped,
 }
 
 /// The arguments for a node with an append-only log in `dir`.
@@ -421,7 +423,6 @@ fn all_data_is_recovered_with_any_shard_count() {
         ("SELECT 4", "+OK"),
         ("SET flushed 1", "+OK"),
         ("FLUSHDB", "+OK"),
-        ("SWAPDB 0 1", "-ERR SWAPDB is not possible with appendonly yes"),
     ] {
         assert_eq!(send_command(&mut connection, command), reply, "{command}");
     }
@@ -450,6 +451,132 @@ fn all_data_is_recovered_with_any_shard_count() {
         assert_eq!(info(&mut connection, "persistence")["aof_enabled"], "1");
         kill(node);
     }
+}
+
+/// Enough keys for every shard to have some.
+const SWAPPED_KEYS: usize = 20;
+
+/// An MSET of `SWAPPED_KEYS` keys to one value.
+fn mset(value: &str) -> String {
+    (0..SWAPPED_KEYS).fold("MSET".into(), |command, key| format!("{command} {key} {value}"))
+}
+
+fn run_all(connection: &mut redis::Connection, commands: &[&str]) {
+    for command in commands {
+        let reply = send_command(connection, command);
+        assert!(!reply.contains("ERR"), "{command}: {reply}");
+    }
+}
+
+/// Asserts which value the keys of [`mset`] have in each database.
+fn assert_databases(node: &Node, values: &[&str]) {
+    let (mut connection, keys) = (node.connect(), Vec::from_iter(0..SWAPPED_KEYS));
+    for (db, value) in values.iter().enumerate() {
+        run_all(&mut connection, &[&format!("SELECT {db}")]);
+        let found: Vec<String> = connection.mget(&keys).expect("the keys exist");
+        assert_eq!(found, [*value; SWAPPED_KEYS], "database {db}");
+    }
+}
+
+fn swapdb_is_recovered_with_any_shard_count(topology: Topology) {
+    let dir = tempfile::tempdir().expect("a directory");
+    let args = aof_args(&dir, &["--appendfsync", "always"]);
+    let mut node = Node::start(topology, &args);
+    let [a, b, c] = ["a", "b", "c"].map(mset);
+    let transaction = ["MULTI", &a, "SWAPDB 0 1", &b, "SWAPDB 0 2", &c, "EXEC"];
+    run_all(&mut node.connect(), &transaction);
+    let mut values = ["c", "a", "b"];
+    for (round, shards) in [topology.shards, 1, 3, 2].into_iter().enumerate() {
+        kill(node);
+        node = Node::start(Topology { shards, ..topology }, &args);
+        assert_databases(&node, &values);
+        let (value, other) = (["d", "e", "f", "g"][round], 1 + round % 2);
+        if round == 1 {
+            run_all(&mut node.connect(), &["SAVE"]);
+        }
+        run_all(&mut node.connect(), &[&mset(value), &format!("SWAPDB 0 {other}")]);
+        values[0] = value;
+        values.swap(0, other);
+    }
+    kill(node);
+    assert_databases(&Node::start(topology, &args), &values);
+}
+
+fn snapshots_finish_while_databases_are_swapped(topology: Topology) {
+    const FILLER_KEYS: usize = 5000;
+    let dir = tempfile::tempdir().expect("a directory");
+    let args = aof_args(&dir, &["--appendfsync", "always"]);
+    let node = Node::start(topology, &args);
+    let mut connection = node.connect();
+    // They share a slot, which the snapshot cannot write in one step.
+    let filler: Vec<_> = (0..FILLER_KEYS).map(|n| (format!("{{a}}{n}"), "v".repeat(500))).collect();
+    for value in ["a", "b"] {
+        connection.mset::<_, _, ()>(&filler).expect("MSET");
+        run_all(&mut connection, &[&mset(value), "SWAPDB 0 1"]);
+    }
+    let mut values = ["a".to_owned(), "b".to_owned()];
+    run_all(&mut connection, &["BGSAVE"]);
+    let is_saved = (0..10_000).any(|round| {
+        values[0] = round.to_string();
+        run_all(&mut connection, &[&mset(&values[0]), "SWAPDB 0 1"]);
+        values.swap(0, 1);
+        info(&mut connection, "persistence")["rdb_bgsave_in_progress"] == "0"
+    });
+    assert!(is_saved, "swaps keep the snapshot from finishing");
+    kill(node);
+    let node = Node::start(Topology { shards: 3, ..topology }, &args);
+    assert_databases(&node, &[&values[0], &values[1]]);
+    let mut connection = node.connect();
+    for db in ["SELECT 0", "SELECT 1"] {
+        run_all(&mut connection, &[db]);
+        assert_eq!(
+            send_command(&mut connection, "DBSIZE"),
+            format!(":{}", FILLER_KEYS + SWAPPED_KEYS)
+        );
+    }
+}
+
+#[test]
+fn swapdb_before_the_aof_is_enabled_is_recovered_and_dumped() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let path = dir.path().to_str().expect("valid UTF-8");
+    let args = ["--data-dir", path, "--appendfsync", "always"];
+    let node = Node::start(Topology { shards: 2, ..Topology::DEFAULT }, &args);
+    let mut connection = node.connect();
+    run_all(&mut connection, &[&mset("a"), "SWAPDB 0 1", &mset("b")]);
+    toggle_aof(&mut connection);
+    run_all(&mut connection, &["SWAPDB 0 2", &mset("c")]);
+    kill(node);
+    let dumped = Node::spawn_with_args(&["data", "dump", path]).wait_with_output().stdout;
+    assert_eq!(dumped.lines().count(), 3 * SWAPPED_KEYS, "{dumped}");
+    for line in dumped.lines() {
+        let change: serde_json::Value = serde_json::from_str(line).expect("JSON");
+        let db = change["database"].as_u64().expect("a number");
+        assert_eq!(change["value"], ["c", "a", "b"][db as usize], "{line}");
+    }
+    assert_databases(&Node::start(Topology::DEFAULT, &args), &["c", "a", "b"]);
+}
+
+/// Evictions are logged at once, but the swap and the writes before it only at commit.
+#[test]
+fn keys_evicted_after_swapdb_in_a_transaction_are_not_recovered() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let node = Node::start(Topology::DEFAULT, &aof_args(&dir, &["--max-items", "30"]));
+    let mut connection = node.connect();
+    run_all(&mut connection, &["MULTI", &mset("a"), "SWAPDB 0 1"]);
+    (0..100).for_each(|key| run_all(&mut connection, &[&format!("SET {key} b")]));
+    run_all(&mut connection, &["EXEC"]);
+    assert!(info_number(&mut connection, "evicted_keys") > 0);
+    let contents = |node: &Node| {
+        let (mut connection, keys) = (node.connect(), Vec::from_iter(0..100));
+        ["SELECT 0", "SELECT 1"].map(|db| {
+            run_all(&mut connection, &[db]);
+            connection.mget::<_, Vec<Option<String>>>(&keys).expect("MGET")
+        })
+    };
+    let before = contents(&node);
+    stop(node);
+    assert_eq!(contents(&Node::start(Topology::DEFAULT, &aof_args(&dir, &[]))), before);
 }
 
 /// An evicted key must not reappear after a restart: DEL may have told a client that it does not

@@ -185,6 +185,23 @@ fn named_snapshots_are_saved_and_loaded() {
 }
 
 #[test]
+fn snapshot_after_swapdb_is_loaded_into_the_same_databases() {
+    let dir = tempfile::tempdir().unwrap();
+    let http = HttpNode::start(&["--data-dir", dir.path().to_str().unwrap()]);
+    let mut redis = http.node.connect();
+    for command in ["SET k a", "SWAPDB 0 1", "SET k b", "SWAPDB 0 2", "SET k c"] {
+        assert_eq!(send_command(&mut redis, command), "+OK", "{command}");
+    }
+    assert_eq!(http.request("GET", "/save", "").status, 200);
+    send_command(&mut redis, "FLUSHALL");
+    assert_eq!(http.request("GET", "/load", "").status, 200);
+    for (db, value) in ["c", "a", "b"].into_iter().enumerate() {
+        send_command(&mut redis, &format!("SELECT {db}"));
+        assert_eq!(send_command(&mut redis, "GET k"), format!("{value:?}"));
+    }
+}
+
+#[test]
 fn a_node_without_flags_saves_and_loads() {
     let http = HttpNode::start(&[]);
     let mut redis = http.node.connect();

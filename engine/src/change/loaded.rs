@@ -7,6 +7,7 @@
 
 use crate::change::replay::{FRAGMENTS, position, split_range};
 use crate::change::{Change, Effect, Effects, shifted};
+use crate::databases::DatabaseMap;
 use crate::engine::Engine;
 use crate::error::EngineError;
 use crate::key::KeyHash;
@@ -58,6 +59,12 @@ impl<E: Effects> Engine<E> {
             self.loaded.has_any = true;
         }
         Ok(())
+    }
+
+    /// Assigns the stores to their databases, once all items are loaded. Until then each database
+    /// has the store of its own number, so that effects from disk reach the store that they name.
+    pub fn load_database_map(&mut self, databases: DatabaseMap) {
+        self.hasher.databases = databases;
     }
 
     /// Handles a step of the system clock by `by_ms`, backwards if negative. `maintain` corrects

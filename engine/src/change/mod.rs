@@ -418,7 +418,7 @@ impl<E: Effects> Engine<E> {
     /// Swaps the keys of two databases. No item is touched, so each keeps its version.
     pub(crate) fn swap_dbs(&mut self, db: u8, with: u8, source_version: Option<Version>) {
         let version = self.versions.advance(0, source_version);
-        self.hasher.swap(db, with);
+        self.hasher.databases.swap(db, with);
         self.effects.emit(&Effect { slot: 0, db, version, change: Change::Swapped { with } });
     }
 }

@@ -11,6 +11,7 @@ use core::ops::Range;
 use velodrome_collections::Kind;
 
 use crate::change::{Cause, Change, Effect, Effects, NewItem, Source, Version};
+use crate::databases::DatabaseMap;
 use crate::engine::Engine;
 use crate::error::EngineError;
 use crate::key::{Key, KeyHash};
@@ -68,9 +69,35 @@ impl<E: Effects> Engine<E> {
         now_ms: u64,
         visit: &mut dyn FnMut(&Key<'_>, &Item<'_>),
     ) -> Option<u64> {
+        self.export(&self.hasher.databases, slots, from, bytes_max, now_ms, visit)
+    }
+
+    /// Like [`Engine::export_range`], but as if no databases had ever been swapped: a key's `db` is
+    /// its store. A swap between two calls therefore neither skips nor repeats an item.
+    pub fn export_stores(
+        &self,
+        slots: Range<u16>,
+        from: u64,
+        bytes_max: usize,
+        now_ms: u64,
+        visit: &mut dyn FnMut(&Key<'_>, &Item<'_>),
+    ) -> Option<u64> {
+        self.export(&DatabaseMap::default(), slots, from, bytes_max, now_ms, visit)
+    }
+
+    fn export(
+        &self,
+        databases: &DatabaseMap,
+        slots: Range<u16>,
+        from: u64,
+        bytes_max: usize,
+        now_ms: u64,
+        visit: &mut dyn FnMut(&Key<'_>, &Item<'_>),
+    ) -> Option<u64> {
         let (mut bytes, mut items, mut entries) = (0, 0, Vec::new());
         for (slot, db, fragments) in split_range(slots, from, None) {
-            let Some(tree) = self.index.tree(self.hasher.store(db), slot) else { continue };
+            let store = databases.store(db);
+            let Some(tree) = self.index.tree(store, slot) else { continue };
             if items >= SCAN_ITEMS_MAX {
                 return Some(position(slot, db, fragments.start));
             }
@@ -88,7 +115,7 @@ impl<E: Effects> Engine<E> {
                 if !record.is_expired(now_ms) {
                     let item = self.item(entry.address());
                     bytes += record.key().len() + item.value.len();
-                    visit(&self.hasher.key(db, slot, record.key()), &item);
+                    visit(&Key { store, ..self.hasher.key(db, slot, record.key()) }, &item);
                 }
             }
             if let Some(next) = next {

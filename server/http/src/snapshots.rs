@@ -9,7 +9,7 @@ use std::io::{self, Read, Write};
 use std::num::NonZeroU64;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::UNIX_EPOCH;
 
 use axum::extract::State;
@@ -24,7 +24,7 @@ use velodrome_access::user::User;
 use velodrome_collections::{Kind, Row, flat};
 use velodrome_data::{EXPIRING_HASH_FLAGS, is_placeholder, kind_of_flags, restore_payloads};
 use velodrome_engine::aof::{self, FRAME_HEADER_LEN, FileHeader};
-use velodrome_engine::{Change, Effect, ValueRef, Version};
+use velodrome_engine::{Change, DatabaseMap, Effect, ValueRef, Version};
 use velodrome_process::clock::wall_ms;
 use velodrome_protocol::resp::{Value, parse_f64};
 use velodrome_storage::saved;
@@ -453,15 +453,23 @@ async fn load(
 /// Replays a binary snapshot as SET and RESTORE commands. Returns the number of keys loaded.
 async fn load_native(app: &AppState, mut items: SnapshotReader) -> Result<usize, Problem> {
     let mut count = 0;
+    // The first record decides, so that a swap during the snapshot does not split a database.
+    let databases = OnceLock::new();
+    let on_metadata = |metadata: &[u8]| {
+        if let Some(found) = aof::database_map(metadata) {
+            databases.get_or_init(|| found);
+        }
+    };
     while let Some((records, rest)) = on_disk(move || items.read()).await? {
         items = rest;
         let mut batch = Batch::default();
         let mut db = DATABASE.try_with(|db| *db as u8).unwrap_or(0);
-        for effect in aof::effects(&records, |_| {}) {
+        for effect in aof::effects(&records, on_metadata) {
             let unknown = "The snapshot was written by an incompatible version of Velodrome";
             let effect = effect.ok_or_else(|| Problem::bad_request(unknown))?;
-            if effect.db != db {
-                db = effect.db;
+            let target = databases.get_or_init(DatabaseMap::default).database(effect.db);
+            if target != db {
+                db = target;
                 batch.add_stateful(&[b"SELECT", db.to_string().as_bytes()]);
             }
             count += usize::from(restore(&effect.change, wall_ms(), &mut batch));

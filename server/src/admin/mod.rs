@@ -344,12 +344,12 @@ pub(crate) fn run_on_every_shard(
                 "ERR SWAPDB needs a standalone node: a cluster cannot swap databases atomically",
             );
         }
-        Command::SwapDb { .. } if shard.aof.is_some() => {
-            out.error("ERR SWAPDB is not possible with appendonly yes");
-        }
         Command::SwapDb { dbs } => {
             swap_databases(shard, *dbs, out);
-            shard.node_state.snapshots.iter().for_each(|snapshots| snapshots.invalidate());
+            // With an append-only log, the swap is replayed after a snapshot that is in progress.
+            if shard.aof.is_none() {
+                shard.node_state.snapshots.iter().for_each(|snapshots| snapshots.invalidate());
+            }
         }
         Command::Acl(AclCommand::ResetLog) => {
             shard.access.denials.reset();

@@ -1,7 +1,7 @@
 //! Changes on their way from a shard to the disk.
 
 use velodrome_engine::aof;
-use velodrome_engine::{Effect, LongWrite};
+use velodrome_engine::{DatabaseMap, Effect, LongWrite};
 
 use crate::limits::LARGE_COLLECTION_BYTES;
 
@@ -21,6 +21,10 @@ impl Records {
             Some(write) => self.large.push((self.bytes.len(), write)),
             None => aof::push_effect(effect, &mut self.bytes),
         }
+    }
+
+    pub(crate) fn push_database_map(&mut self, databases: &DatabaseMap) {
+        aof::push_database_map(databases, &mut self.bytes);
     }
 
     /// The encoded AOF records, for appending metadata records.

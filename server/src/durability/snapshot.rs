@@ -226,7 +226,7 @@ impl Snapshots {
         self.has_failed.load(Ordering::Relaxed)
     }
 
-    /// Invalidates the current snapshot, because SWAPDB has run on a shard.
+    /// Invalidates the current snapshot, because SWAPDB has run on a shard and is not logged.
     pub(crate) fn invalidate(&self) {
         self.is_invalidated.store(true, Ordering::SeqCst);
     }

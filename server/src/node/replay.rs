@@ -4,7 +4,7 @@
 //! The files do not depend on the number of shards that wrote them. Until all shards are done,
 //! clients get a LOADING error.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -12,7 +12,8 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::time::Instant;
 
 use velodrome_engine::{
-    Cause, Change, Effect, EngineError, Key, KeyHasher, Limits, SLOT_COUNT, Version, aof,
+    Cause, Change, DatabaseMap, Effect, EngineError, Key, KeyHasher, Limits, SLOT_COUNT, Version,
+    aof,
 };
 use velodrome_process::failure::{DAMAGED, Failure, STOPPED, TOO_SMALL, UNUSABLE};
 use velodrome_ring::cluster::SLOTS_PER_GROUP;
@@ -106,6 +107,8 @@ pub(crate) struct Replay {
     limits: [Limits; 2],
     generation: u16,
     positions: RefCell<LoggedPositions>,
+    /// The last database map so far.
+    databases: Cell<DatabaseMap>,
 }
 
 impl Replay {
@@ -132,7 +135,14 @@ impl Replay {
         consumers.aof_records = has_aof.then(Records::default);
         let limits = [limits, *engine.limits()];
         let generation = engine.effects().memory.generation;
-        Self { events, owns_slot, limits, generation, positions: RefCell::default() }
+        Self {
+            events,
+            owns_slot,
+            limits,
+            generation,
+            positions: RefCell::default(),
+            databases: Cell::default(),
+        }
     }
 
     /// Applies the next chunk, or waits briefly for one. At the end, returns the replication
@@ -162,6 +172,9 @@ impl Replay {
             let owns_slot = |group: u16| (self.owns_slot)(group * SLOTS_PER_GROUP as u16);
             let logged = LoggedPosition::read(on_metadata).filter(|(group, _)| owns_slot(*group));
             self.positions.borrow_mut().extend(logged);
+            if let Some(databases) = aof::database_map(on_metadata) {
+                self.databases.set(databases);
+            }
         };
         let mut local_effects = Vec::new();
         for effect in chunk.effects(&on_metadata) {
@@ -199,6 +212,9 @@ impl Replay {
             positions.values_mut().for_each(LoggedPosition::invalidate);
         }
         log_evictions(engine, now_ms);
+        // Everything above takes a store for the database of the same number.
+        engine.load_database_map(self.databases.get());
+        engine.effects_mut().databases = self.databases.get();
         let items = engine.stats().evicted;
         if items > 0 {
             tracing::warn!(

@@ -173,6 +173,13 @@ impl Shard {
             &mut out,
         )? {
             Some(value) => value,
+            // Unlike other commands on a whole shard, it has an effect that belongs to the commit.
+            None if matches!(command, Command::SwapDb { .. }) => {
+                self.participants().activate(participant);
+                admin::run_on_every_shard(self, &op.request.caller, command, &mut out);
+                self.participants().deactivate(participant);
+                None
+            }
             None => {
                 self.run_shard_command(
                     from,
@@ -216,7 +223,10 @@ impl Shard {
             return Err(Stop::Paused);
         }
         let journal = participant.journal();
-        if minds_eviction && journal.has_evictions() && journal.was_evicted(*db, key) {
+        if minds_eviction
+            && journal.has_evictions()
+            && journal.was_evicted(self.engine.effects().databases.store(*db), key)
+        {
             return Err(Stop::Evicted);
         }
         if self.replication.is_enabled() {
@@ -261,7 +271,9 @@ impl Shard {
         let journal = participant.journal();
         if minds_eviction
             && journal.has_evictions()
-            && keys_of(command).any(|key| journal.was_evicted(caller.db, key))
+            && keys_of(command).any(|key| {
+                journal.was_evicted(self.engine.effects().databases.store(caller.db), key)
+            })
         {
             return Err(Stop::Evicted);
         }

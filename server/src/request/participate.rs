@@ -324,7 +324,9 @@ impl Shard {
             self.engine.effects_mut().commit(participant.journal_mut());
         } else {
             let evicted: Vec<_> = participant.journal().evicted_keys().cloned().collect();
-            evicted.iter().for_each(|(db, key)| participant.undo.forget(*db, key));
+            for (store, key) in &evicted {
+                participant.undo.forget(self.engine.effects().databases.database(*store), key);
+            }
             let now_ms = participant.now_ms.unwrap_or(self.ctx.now_ms);
             self.participants().activate(participant);
             let restored = participant.undo.roll_back(&mut self.engine, now_ms);

@@ -4,7 +4,7 @@
 //! and replication. No command needs to know about them.
 
 use velodrome_data::{CommandEffects, MemcachedStats};
-use velodrome_engine::{Cause, Change, Effect, Effects, FIELDS_EXPIRED};
+use velodrome_engine::{Cause, Change, DatabaseMap, Effect, Effects, FIELDS_EXPIRED};
 use velodrome_ring::cluster::group_of;
 
 use crate::durability::records::Records;
@@ -37,6 +37,8 @@ pub(crate) struct Consumers {
     pub(crate) is_recording: bool,
     /// Changes not yet handed to the append-only log; `None` if that is disabled.
     pub(crate) aof_records: Option<Records>,
+    /// A copy of the engine's map, including uncommitted swaps.
+    pub(crate) databases: DatabaseMap,
     /// Wall time minus node time. The append-only log and snapshots store expiry times as wall
     /// time.
     pub(crate) wall_offset_ms: i64,
@@ -62,6 +64,9 @@ pub(crate) struct Consumers {
 impl Effects for Consumers {
     #[inline]
     fn emit(&mut self, effect: &Effect<'_>) {
+        if let Change::Swapped { with } = effect.change {
+            self.databases.swap(effect.db, with);
+        }
         if self.transactions.has_locks() && self.withhold(effect) {
             return;
         }
@@ -69,7 +74,7 @@ impl Effects for Consumers {
             notify_watchers(&mut self.watch, effect);
         }
         if self.is_recording {
-            self.record(effect);
+            self.record(effect, self.databases.store(effect.db));
         }
         if self.has_listeners {
             self.notify_listeners(effect);
@@ -134,8 +139,9 @@ impl Consumers {
     /// transaction's, like an eviction, and takes effect at once.
     #[inline(never)]
     fn withhold(&mut self, effect: &Effect<'_>) -> bool {
+        let store = self.databases.store(effect.db);
         if let Change::Removed { key, cause: Cause::Evicted } = effect.change {
-            self.transactions.evicted(effect.db, effect.slot, key);
+            self.transactions.evicted(store, effect.slot, key);
             return false;
         }
         let active = self.transactions.active();
@@ -146,6 +152,7 @@ impl Consumers {
         let has_consumers = self.is_recording || !self.watch.is_empty() || !self.readers.is_idle();
         journal.record(has_consumers.then(|| Entry {
             change: replication::Change::of(effect, &mut self.scratch),
+            store,
             writer: self.readers.writer(),
             skips_watchers: self.watch.sleeps,
         }));
@@ -169,7 +176,7 @@ impl Consumers {
                 notify_watchers(&mut self.watch, &effect);
             }
             if self.is_recording {
-                self.record(&effect);
+                self.record(&effect, entry.store);
             }
             if !self.readers.is_idle() {
                 self.readers.set_writer(entry.writer);
@@ -198,8 +205,9 @@ impl Consumers {
         self.refresh_listeners();
     }
 
+    /// Records an effect on `store`, which its database had when it happened.
     #[inline(never)]
-    fn record(&mut self, effect: &Effect<'_>) {
+    fn record(&mut self, effect: &Effect<'_>, store: u8) {
         let cause = match effect.change {
             Change::Removed { cause, .. } => Some(cause),
             _ => None,
@@ -210,7 +218,11 @@ impl Consumers {
             // have seen that it is gone.
             let must_log = self.replicates || cause != Some(Cause::Expired);
             if cause == Some(Cause::Evicted) || !self.is_replaying && must_log {
-                aof_records.push(&effect.shifted(self.wall_offset_ms));
+                match effect.change {
+                    Change::Swapped { .. } => aof_records.push_database_map(&self.databases),
+                    _ => aof_records
+                        .push(&Effect { db: store, ..effect.shifted(self.wall_offset_ms) }),
+                }
             }
         }
         let group = group_of(effect.slot);

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use velodrome_data::ExecContext;
-use velodrome_engine::{SLOT_COUNT, export_position, export_slot};
+use velodrome_engine::{DatabaseMap, SLOT_COUNT, export_position, export_slot};
 use velodrome_transactions::{LockSet, Mode};
 
 use crate::durability::handover::SnapshotCursor;
@@ -82,10 +82,15 @@ impl Shard {
         }
         let slots = 0..uncommitted.unwrap_or(SLOT_COUNT as u16);
         let mut items = Records::from(Vec::with_capacity(2 * SNAPSHOT_STEP_BYTES));
+        let databases = &self.engine.effects().databases;
+        // Earlier releases can read a snapshot that needs no map.
+        if from == 0 && *databases != DatabaseMap::default() {
+            items.push_database_map(databases);
+        }
         let ExecContext { now_ms, wall_offset_ms, .. } = self.ctx;
         self.snapshot_cursor.next = self
             .engine
-            .export_range(slots, from, SNAPSHOT_STEP_BYTES, now_ms, &mut |key, item| {
+            .export_stores(slots, from, SNAPSHOT_STEP_BYTES, now_ms, &mut |key, item| {
                 items.push(&item.written(key).shifted(wall_offset_ms));
             })
             .or(uncommitted.map(export_position));

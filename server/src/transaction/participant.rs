@@ -163,8 +163,8 @@ pub(crate) struct Journal {
     entries: Vec<Entry>,
     entries_bytes: usize,
     has_written: bool,
-    /// Keys of its slots that were evicted, each with the number of entries before that.
-    evicted: HashMap<DbKey, usize>,
+    /// Keys of its slots that were evicted, by store, each with the number of entries before that.
+    evicted: HashMap<(u8, Box<[u8]>), usize>,
     pub(crate) events: Vec<Event>,
     pub(crate) ready_keys: Vec<DbKey>,
     /// The groups that it has changed, and those that have refused it.
@@ -174,6 +174,8 @@ pub(crate) struct Journal {
 /// An effect, with what its consumers need to know about its command.
 #[derive(Debug)]
 pub(crate) struct Entry {
+    /// The store that its database had at the time; the transaction may swap it later.
+    pub(crate) store: u8,
     pub(crate) change: Change,
     /// The client, if it wants no invalidations for its own writes.
     pub(crate) writer: Option<Reader>,
@@ -312,13 +314,13 @@ impl Participants {
     }
 
     /// Tells the transactions that have a key's slot that the key was evicted.
-    pub(crate) fn evicted(&mut self, db: u8, slot: u16, key: &[u8]) {
+    pub(crate) fn evicted(&mut self, store: u8, slot: u16, key: &[u8]) {
         let is_held = self.locks.is_held_by_other(slot, None);
         let others = self.by_id.values_mut().take_while(|_| is_held);
         let journals = others.filter_map(|it| it.journal.as_deref_mut());
         for journal in journals.chain(self.active.as_deref_mut()) {
             if journal.locks.covers(slot, Mode::Shared) {
-                journal.evicted.insert((db, key.into()), journal.entries.len());
+                journal.evicted.insert((store, key.into()), journal.entries.len());
             }
         }
     }
@@ -412,11 +414,12 @@ impl Journal {
         !self.evicted.is_empty()
     }
 
-    pub(crate) fn was_evicted(&self, db: u8, key: &[u8]) -> bool {
-        self.evicted.contains_key(&(db, Box::from(key)))
+    pub(crate) fn was_evicted(&self, store: u8, key: &[u8]) -> bool {
+        self.evicted.contains_key(&(store, Box::from(key)))
     }
 
-    pub(crate) fn evicted_keys(&self) -> impl Iterator<Item = &DbKey> {
+    /// The evicted keys, each with its store.
+    pub(crate) fn evicted_keys(&self) -> impl Iterator<Item = &(u8, Box<[u8]>)> {
         self.evicted.keys()
     }
 
@@ -430,7 +433,7 @@ impl Journal {
                         effect.change,
                         EngineChange::Flushed | EngineChange::Swapped { .. }
                     );
-                let key = || (effect.db, Box::from(effect.key().unwrap_or_default()));
+                let key = || (entry.store, Box::from(effect.key().unwrap_or_default()));
                 is_exempt || self.evicted.get(&key()).is_none_or(|before| at >= *before)
             };
             entry.change.effects().filter(stands).map(move |effect| (entry, effect))

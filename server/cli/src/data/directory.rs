@@ -1,11 +1,12 @@
 //! `data verify`, `dump` and `repair`: offline access to a data directory.
 
+use std::cell::Cell;
 use std::fmt::Write;
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
 use std::path::Path;
 
 use serde_json::json;
-use velodrome_engine::{Change, Effect};
+use velodrome_engine::{Change, DatabaseMap, Effect, aof};
 use velodrome_process::failure::{DAMAGED, IN_USE, UNUSABLE};
 use velodrome_storage::disk::DataDir;
 use velodrome_storage::recovery::{Damage, Recovered, clean, recover};
@@ -21,7 +22,7 @@ pub(super) enum Action {
 }
 
 pub(super) fn execute(action: Action, directory: &Path) -> Result<String, Failure> {
-    let unusable = |error: std::io::Error| Failure {
+    let unusable = |error: io::Error| Failure {
         code: UNUSABLE,
         text: format!("{}: {error}", directory.display()),
     };
@@ -44,6 +45,10 @@ pub(super) fn execute(action: Action, directory: &Path) -> Result<String, Failur
             })?
         }
     };
+    let databases = match action {
+        Action::Dump => last_database_map(&data_dir).map_err(unusable)?,
+        Action::Verify | Action::Repair => DatabaseMap::default(),
+    };
     let (mut changes, mut unknown, mut lines) = (0_u64, 0_u64, String::new());
     let recovered = recover(&data_dir, &mut |chunk, _| {
         for effect in chunk.effects(&|_| {}) {
@@ -51,6 +56,7 @@ pub(super) fn execute(action: Action, directory: &Path) -> Result<String, Failur
             match effect {
                 None => unknown += 1,
                 Some(effect) if action == Action::Dump => {
+                    let effect = Effect { db: databases.database(effect.db), ..effect };
                     let _ = writeln!(lines, "{}", effect_json(&effect));
                 }
                 Some(_) => {}
@@ -96,6 +102,17 @@ pub(super) fn execute(action: Action, directory: &Path) -> Result<String, Failur
         (Action::Verify, None) => Ok(summary(directory, &recovered, changes)),
         (Action::Dump, None) => Ok(String::new()),
     }
+}
+
+/// The databases that a node would assign to the stores in the files.
+fn last_database_map(data_dir: &DataDir) -> io::Result<DatabaseMap> {
+    let last = Cell::default();
+    let on_metadata = |metadata: &[u8]| last.set(aof::database_map(metadata).unwrap_or(last.get()));
+    recover(data_dir, &mut |chunk, _| {
+        chunk.effects(&on_metadata).for_each(drop);
+        Ok(())
+    })?;
+    Ok(last.get())
 }
 
 fn summary(directory: &Path, recovered: &Recovered, changes: u64) -> String {
