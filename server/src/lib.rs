@@ -8,6 +8,7 @@ mod durability;
 mod limits;
 mod mail;
 pub mod node;
+mod planted;
 mod pubsub;
 mod request;
 mod session;

@@ -59,7 +59,8 @@ const IO_AND_CLOCK_PATHS: [&str; 5] =
 
 /// The server's modules, from the lowest layer to the highest. Each may use those before it.
 /// `shard` and the modules after it all add methods to `Shard`, and these may call each other.
-const LAYERS: [&str; 14] = [
+const LAYERS: [&str; 15] = [
+    "planted",
     "limits",
     "allocator",
     "tracking",

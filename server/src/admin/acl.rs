@@ -18,7 +18,7 @@ pub(super) fn acl(
     out: &mut Encoder<'_>,
 ) {
     // Not the shard's copy, which lacks changes made earlier in the same transaction.
-    let users = &shard.node_state.users.get();
+    let users = &shard.env.node_state.users.get();
     match command {
         AclCommand::WhoAmI => out.bulk_str(session.user.as_ref().map_or("", |user| &user.name)),
         AclCommand::Users => {
@@ -44,12 +44,12 @@ pub(super) fn acl(
         },
         AclCommand::DryRun { name, request } => dry_run(users, name, *request, out),
         AclCommand::Help => container_help(b"acl", out),
-        AclCommand::Act { name } => shard.act_as(session, name, out),
+        AclCommand::Act { name } => shard.worker.act_as(session, name, out),
         _ => match Edit::of(command) {
-            Some(_) if shard.config.is_clustered() => {
+            Some(_) if shard.env.config.is_clustered() => {
                 out.error("ERR In a cluster, users can only be changed outside a transaction");
             }
-            Some(edit) => match shard.node_state.users.edit(&edit) {
+            Some(edit) => match shard.env.node_state.users.edit(&edit) {
                 Ok(done) => done.write(out),
                 Err(reason) => out.error(&format!("ERR {reason}")),
             },

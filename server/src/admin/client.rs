@@ -12,7 +12,7 @@ use crate::mail::batch::Caller;
 use crate::session::description::{redirect, user_of, write_line};
 use crate::session::{ReplyMode, Session};
 use crate::shard::Shard;
-use crate::shard::clients::ClientPause;
+use crate::shard::worker::clients::ClientPause;
 use crate::tracking;
 
 /// Runs a CLIENT subcommand about the calling connection.
@@ -29,7 +29,7 @@ pub(crate) fn run_on_connection(
         ClientCommand::Id => out.integer(session.id as i64),
         ClientCommand::Info => {
             let mut line = String::new();
-            write_line(&mut line, session, shard.id, shard.ctx.now_ms);
+            write_line(&mut line, session, shard.env.id, shard.env.ctx.now_ms);
             out.verbatim(*b"txt", line.as_bytes());
         }
         ClientCommand::GetName if session.profile.name.is_empty() => out.null(),
@@ -105,12 +105,12 @@ pub(crate) fn run_on_every_shard(
     command: &ClientCommand<'_>,
     out: &mut Encoder<'_>,
 ) {
-    let now_ms = shard.ctx.now_ms;
+    let now_ms = shard.env.ctx.now_ms;
     match command {
         ClientCommand::List(list) => {
             let mut text = String::new();
-            for session in shard.sessions().filter(|session| matches_list(list, session)) {
-                write_line(&mut text, session, shard.id, now_ms);
+            for session in shard.worker.sessions().filter(|session| matches_list(list, session)) {
+                write_line(&mut text, session, shard.env.id, now_ms);
             }
             out.bulk_str(&text);
         }
@@ -123,10 +123,10 @@ pub(crate) fn run_on_every_shard(
             }),
         },
         ClientCommand::Unblock { id, with_error } => {
-            out.integer(shard.unblock(*id, *with_error).into());
+            out.integer(shard.worker.unblock(*id, *with_error).into());
         }
         ClientCommand::Throttle { id, per_s } => {
-            let mut sessions = shard.sessions.by_conn.iter_mut().flatten();
+            let mut sessions = shard.worker.sessions.by_conn.iter_mut().flatten();
             let found = sessions.find(|session| session.id == *id && !session.profile.is_http);
             out.integer(found.is_some().into());
             found.into_iter().for_each(|session| session.throttle(RateLimit::new(*per_s)));
@@ -138,8 +138,8 @@ pub(crate) fn run_on_every_shard(
             let until_ms = now_ms.saturating_add(*timeout_ms);
             let requested = ClientPause { until_ms, writes_only: *writes_only };
             // A new pause never shortens or weakens the current one.
-            let before = Some(shard.sessions.pause).filter(|pause| pause.until_ms > now_ms);
-            shard.sessions.pause = before.map_or(requested, |before| ClientPause {
+            let before = Some(shard.worker.sessions.pause).filter(|pause| pause.until_ms > now_ms);
+            shard.worker.sessions.pause = before.map_or(requested, |before| ClientPause {
                 until_ms: until_ms.max(before.until_ms),
                 writes_only: writes_only & before.writes_only,
             });
@@ -147,19 +147,19 @@ pub(crate) fn run_on_every_shard(
             out.ok();
         }
         ClientCommand::CostGet => {
-            let cost = shard.metrics.costs.take(caller.client);
+            let cost = shard.env.metrics.costs.take(caller.client);
             out.array(usize::from(cost.is_some()));
             if let Some(cost) = cost {
                 out.array(4);
-                out.bulk_str(&shard.node_state.name);
-                out.integer(shard.id.into());
+                out.bulk_str(&shard.env.node_state.name);
+                out.integer(shard.env.id.into());
                 out.double(cost.queued_ns as f64 / 1000.0);
                 out.double(cost.executed_ns as f64 / 1000.0);
             }
         }
         ClientCommand::Unpause => {
             // Ends the pause at the end of this turn; 0 would mean that there was none.
-            shard.sessions.pause.until_ms = shard.sessions.pause.until_ms.min(1);
+            shard.worker.sessions.pause.until_ms = shard.worker.sessions.pause.until_ms.min(1);
             shard.restrict();
             out.ok();
         }
@@ -176,19 +176,21 @@ fn kill(
     matches: impl Fn(&Session) -> bool,
 ) {
     let mut killed = 0;
-    for session in shard.sessions.by_conn.iter_mut().flatten().filter(|session| matches(session)) {
+    for session in
+        shard.worker.sessions.by_conn.iter_mut().flatten().filter(|session| matches(session))
+    {
         killed += 1;
         if session.id == caller.client {
             session.closing = true;
         } else {
-            shard.sessions.to_kill.push(session.conn);
+            shard.worker.sessions.to_kill.push(session.conn);
         }
     }
     out.integer(killed);
 }
 
 fn user_exists(shard: &Shard, user: &[u8]) -> bool {
-    std::str::from_utf8(user).is_ok_and(|user| shard.access.users.get(user).is_some())
+    std::str::from_utf8(user).is_ok_and(|user| shard.worker.access.users.get(user).is_some())
 }
 
 /// The client type of a session. Links to other nodes are not clients.
@@ -273,22 +275,23 @@ mod tests {
             ("CLIENT KILL USER nobody", "-ERR No such user 'nobody'"),
             ("CLIENT KILL USER default MAXAGE 100", ":0"),
         ]);
-        assert_eq!(conversation.shard.sessions.to_kill.len(), 2);
-        conversation.shard.sessions.to_kill.clear();
+        assert_eq!(conversation.shard.worker.sessions.to_kill.len(), 2);
+        conversation.shard.worker.sessions.to_kill.clear();
         conversation.check(&[("CLIENT KILL TYPE normal", ":2")]);
         conversation.check(&[("CLIENT KILL SKIPME no LADDR 127.0.0.1:6379", ":3")]);
         assert_eq!(
-            conversation.shard.sessions.to_kill.len(),
+            conversation.shard.worker.sessions.to_kill.len(),
             4,
             "the caller is closed after its reply"
         );
-        assert!(conversation.shard.sessions().any(|session| session.closing));
+        assert!(conversation.shard.worker.sessions().any(|session| session.closing));
     }
 
     #[test]
     fn unread_output_is_listed() {
         let mut conversation = TestClient::with_clients(1);
-        let session = conversation.shard.sessions.by_conn.iter_mut().flatten().next().unwrap();
+        let session =
+            conversation.shard.worker.sessions.by_conn.iter_mut().flatten().next().unwrap();
         session.profile.unread_bytes = 100_000;
         let line = conversation.send("CLIENT LIST");
         assert!(line.contains(" obl=16384 oll=2 omem=83616 "), "{line}");
@@ -297,16 +300,20 @@ mod tests {
     #[test]
     fn a_pause_ends_by_itself_or_by_command() {
         let mut conversation = TestClient::new();
-        let now_ms = conversation.shard.ctx.now_ms;
+        let now_ms = conversation.shard.env.ctx.now_ms;
         conversation.check(&[("CLIENT PAUSE 100 WRITE", "+OK")]);
-        assert_eq!(conversation.shard.sessions.pause.until_ms, now_ms + 100);
-        assert!(conversation.shard.sessions.pause.writes_only);
+        assert_eq!(conversation.shard.worker.sessions.pause.until_ms, now_ms + 100);
+        assert!(conversation.shard.worker.sessions.pause.writes_only);
         conversation.check(&[("CLIENT PAUSE 50", "+OK"), ("CLIENT PAUSE 20 WRITE", "+OK")]);
-        assert_eq!(conversation.shard.sessions.pause.until_ms, now_ms + 100, "the later end");
-        assert!(!conversation.shard.sessions.pause.writes_only, "the stricter mode");
+        assert_eq!(
+            conversation.shard.worker.sessions.pause.until_ms,
+            now_ms + 100,
+            "the later end"
+        );
+        assert!(!conversation.shard.worker.sessions.pause.writes_only, "the stricter mode");
         conversation.check(&[("CLIENT UNPAUSE", "+OK")]);
-        assert!(conversation.shard.sessions.pause.until_ms < now_ms);
+        assert!(conversation.shard.worker.sessions.pause.until_ms < now_ms);
         conversation.check(&[("CLIENT PAUSE 10 WRITE", "+OK")]);
-        assert!(conversation.shard.sessions.pause.writes_only, "the previous one has ended");
+        assert!(conversation.shard.worker.sessions.pause.writes_only, "the previous one has ended");
     }
 }

@@ -65,7 +65,7 @@ impl<'a> ClientView<'a> {
         let tcp = local.and_then(|(ip, port)| Some((ip, port.parse().ok().filter(|p| *p > 0)?)));
         // A client on a Unix socket runs on this machine.
         let (ip, port) = tcp.unwrap_or(("127.0.0.1", 0));
-        let reached = shard.config.announce.is_none().then(|| ip.trim_matches(['[', ']']));
+        let reached = shard.env.config.announce.is_none().then(|| ip.trim_matches(['[', ']']));
         let (cluster, me) = cluster_and_self(shard);
         Self { cluster, me, reached, port, is_encrypted: session.profile.is_encrypted }
     }
@@ -274,7 +274,7 @@ pub(crate) fn cluster_stats(shard: &Shard, shard_replies: &[Encoded<'_>], out: &
 
 /// The cluster as reported to clients, and this node's id.
 pub(crate) fn cluster_and_self(shard: &Shard) -> (Arc<Cluster>, NodeId) {
-    (shard.node_state.cluster(&shard.config), shard.node_state.node)
+    (shard.env.node_state.cluster(&shard.env.config), shard.env.node_state.node)
 }
 
 /// The node id reported to clients: 40 digits, of which the first 16 are the node's own id.
@@ -343,8 +343,10 @@ pub(crate) fn cluster(
             | ClusterCommand::Nodes
             | ClusterCommand::Info
     );
-    if shard.config.cluster_mode == ClusterMode::Off
-        || is_about_nodes && !shard.config.advertises_cluster_mode() && !expects_cluster(session)
+    if shard.env.config.cluster_mode == ClusterMode::Off
+        || is_about_nodes
+            && !shard.env.config.advertises_cluster_mode()
+            && !expects_cluster(session)
     {
         return out.error(NO_CLUSTER);
     }
@@ -388,7 +390,7 @@ pub(crate) fn cluster(
 /// CLUSTER JOIN: restarts this node as a cluster member. It must be empty, because its keys would
 /// then belong to other nodes.
 fn join(shard: &Shard, nodes: &[u8]) -> Result<(), String> {
-    let node_state = &shard.node_state;
+    let node_state = &shard.env.node_state;
     if node_state.is_member() {
         return Err("ERR this node belongs to a cluster already".to_owned());
     }
@@ -400,7 +402,7 @@ fn join(shard: &Shard, nodes: &[u8]) -> Result<(), String> {
     }
     let nodes = String::from_utf8_lossy(nodes).into_owned();
     let peers = parse_peers(&nodes).map_err(|reason| format!("ERR {reason}"))?;
-    let config = Config { peers, join: Vec::new(), ..shard.config.clone() };
+    let config = Config { peers, join: Vec::new(), ..shard.env.config.clone() };
     if let Some(reason) = rules::violations(&config).into_iter().next() {
         return Err(format!("ERR {reason}"));
     }
@@ -424,7 +426,7 @@ mod tests {
     #[test]
     fn standalone_node_reports_all_slots_at_the_address_reached() {
         let mut conversation = TestClient::new();
-        let id = conversation.shard.node_state.node_id.clone();
+        let id = conversation.shard.env.node_state.node_id.clone();
         let node = format!("{id} 127.0.0.1:6379@16379 myself,master - 0 0 2 connected 0-16383\n");
         conversation.check(&[
             ("CLUSTER MYID", &format!("$40 {id}")),
@@ -467,7 +469,7 @@ mod tests {
             let mut conversation = TestClient::new();
             let replies: Vec<_> = requests.iter().map(|it| conversation.send(it)).collect();
             assert_eq!(replies.last() != Some(&rejection), gets_slots, "{requests:?}");
-            conversation.shard.config.port_per_core = true;
+            conversation.shard.env.config.port_per_core = true;
             assert_ne!(conversation.send("CLUSTER SLOTS"), rejection, "cores have ports");
         }
     }
@@ -475,7 +477,7 @@ mod tests {
     #[test]
     fn cluster_mode_off_rejects_cluster_commands() {
         let mut conversation = TestClient::new();
-        conversation.shard.config.cluster_mode = ClusterMode::Off;
+        conversation.shard.env.config.cluster_mode = ClusterMode::Off;
         for command in ["CLUSTER SLOTS", "CLUSTER KEYSLOT a", "READONLY", "ASKING", "READWRITE"] {
             conversation.check(&[(command, &format!("-{NO_CLUSTER}"))]);
         }

@@ -15,14 +15,14 @@ use crate::shard::Shard;
 /// This shard's metrics for CLUSTER STATS.
 pub(crate) fn of_shard(shard: &mut Shard) -> String {
     shard.publish();
-    let node_state = &shard.node_state;
-    let published = node_state.gauges[usize::from(shard.id)].snapshot();
+    let node_state = &shard.env.node_state;
+    let published = node_state.gauges[usize::from(shard.env.id)].snapshot();
     let calls = |names: &[&str]| {
         let ids = names.iter().filter_map(|name| find(name.as_bytes())).map(|spec| spec.id);
-        ids.map(|id| shard.metrics.calls.called[usize::from(id)]).sum()
+        ids.map(|id| shard.env.metrics.calls.called[usize::from(id)]).sum()
     };
     let counters = StatsCounters {
-        uptime_ms: shard.ctx.now_ms.saturating_sub(node_state.started_ms),
+        uptime_ms: shard.env.ctx.now_ms.saturating_sub(node_state.started_ms),
         items: published.keys.iter().sum(),
         memory_bytes: published.accounted_bytes,
         memory_max_bytes: node_state.memory_bytes_max.load(Ordering::Relaxed),

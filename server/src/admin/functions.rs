@@ -18,7 +18,7 @@ pub(super) fn function(shard: &mut Shard, command: &FunctionCommand<'_>, out: &m
     let result = match command {
         FunctionCommand::List { pattern, with_code } => list(shard, *pattern, *with_code, out),
         FunctionCommand::Dump => {
-            let store = shard.node_state.script_store.get();
+            let store = shard.env.node_state.script_store.get();
             out.bulk(&dump_functions(store.libraries.values().map(|text| &text[..])));
             Ok(())
         }
@@ -27,11 +27,11 @@ pub(super) fn function(shard: &mut Shard, command: &FunctionCommand<'_>, out: &m
             Ok(())
         }
         _ => match script_change_of(shard, command) {
-            Ok(_) if shard.config.is_clustered() => {
+            Ok(_) if shard.env.config.is_clustered() => {
                 Err("ERR In a cluster, functions can only be changed outside a transaction"
                     .to_owned())
             }
-            Ok((change, reply)) => match shard.node_state.script_store.apply(change) {
+            Ok((change, reply)) => match shard.env.node_state.script_store.apply(change) {
                 Ok(()) => {
                     reply.write(out);
                     Ok(())
@@ -56,7 +56,7 @@ pub(crate) fn change_of(
     let command = match command {
         Command::Function(command) => command,
         Command::Script(ScriptCommand::Flush { .. }) => {
-            shard.node_state.scripts.flush();
+            shard.env.node_state.scripts.flush();
             return Some(Ok(Operation::ChangeScripts(Lesson::Forget, SimpleReply::Ok)));
         }
         _ => return None,
@@ -73,9 +73,9 @@ pub(crate) fn change_of(
         // Cluster-aware clients send the command to every node, so the cluster accepts a repeated
         // change. For other clients, conflicts are checked here.
         let is_plain =
-            session.scope == Scope::Cluster && shard.config.cluster_client_port != Some(0);
-        if is_plain && shard.config.is_clustered() {
-            let mut store = Programs::clone(&shard.node_state.script_store.get());
+            session.scope == Scope::Cluster && shard.env.config.cluster_client_port != Some(0);
+        if is_plain && shard.env.config.is_clustered() {
+            let mut store = Programs::clone(&shard.env.node_state.script_store.get());
             store.learn(change.clone()).map_err(|reason| format!("ERR {reason}"))?;
         }
         Ok(Operation::ChangeScripts(change, reply))
@@ -87,11 +87,11 @@ pub(crate) fn change_of(
 pub(super) fn persist_script(shard: &mut Shard, caller: &Caller, sha1: &str, text: &[u8]) {
     // Only the client's node does this, so that it cannot be reordered after the client's SCRIPT
     // FLUSH.
-    let is_first_shard =
-        shard.routes.local_shards().first() == Some(&shard.id) && is_local_client(caller.client);
-    if is_first_shard && !shard.node_state.script_store.get().scripts.contains_key(sha1) {
+    let is_first_shard = shard.env.routes.local_shards().first() == Some(&shard.env.id)
+        && is_local_client(caller.client);
+    if is_first_shard && !shard.env.node_state.script_store.get().scripts.contains_key(sha1) {
         let change = Lesson::Keep { sha1: sha1.to_owned(), text: text.to_vec() };
-        shard.operations.push((None, Operation::ChangeScripts(change, SimpleReply::Ok)));
+        shard.worker.operations.push((None, Operation::ChangeScripts(change, SimpleReply::Ok)));
     }
 }
 
@@ -114,8 +114,8 @@ fn script_change_of(
                 RestorePolicy::Flush => Before::Go,
             };
             let (change, names) = load(shard, &sources, before)?;
-            let existing = &shard.node_state.script_store.get().libraries;
-            let checks_locally = before == Before::Stay && !shard.config.is_clustered();
+            let existing = &shard.env.node_state.script_store.get().libraries;
+            let checks_locally = before == Before::Stay && !shard.env.config.is_clustered();
             match names.iter().find(|name| checks_locally && existing.contains_key(*name)) {
                 // Redis puts the name in quotes only for LOAD.
                 Some(name) => Err(format!("ERR Library {name} already exists")),
@@ -136,11 +136,11 @@ fn load(
     sources: &[&[u8]],
     before: Before,
 ) -> Result<(Lesson, Vec<String>), String> {
-    let mut scripts = shard.host.scripts();
-    let added = scripts.validate_libraries(sources, &shard.node_state)?;
+    let mut scripts = shard.worker.host.scripts();
+    let added = scripts.validate_libraries(sources, &shard.env.node_state)?;
     let names: Vec<String> = added.iter().map(|library| library.name.clone()).collect();
     let libraries = names.iter().cloned().zip(sources.iter().map(|text| text.to_vec())).collect();
-    let functions = scripts.functions(&shard.node_state)?;
+    let functions = scripts.functions(&shard.env.node_state)?;
     // A duplicate library name is reported by the script store or the cluster instead.
     let is_new = |name| !functions.loaded().libraries.contains_key(name);
     if (before != Before::Stay || names.iter().all(is_new))
@@ -157,8 +157,8 @@ fn list(
     with_code: bool,
     out: &mut Encoder<'_>,
 ) -> Result<(), String> {
-    let mut scripts = shard.host.scripts();
-    let functions = scripts.functions(&shard.node_state)?;
+    let mut scripts = shard.worker.host.scripts();
+    let functions = scripts.functions(&shard.env.node_state)?;
     let is_selected = |name: &str| {
         pattern.is_none_or(|pattern| glob::matches_ignore_case(pattern, name.as_bytes()))
     };
@@ -197,8 +197,9 @@ fn list(
 /// One shard's reply to FUNCTION STATS. Only a shard that is running a script has a longer reply
 /// than the others.
 pub(super) fn stats(shard: &mut Shard, out: &mut Encoder<'_>) {
-    let running = shard.transactions.running_script(shard.ctx.now_ms);
-    let (libraries, functions) = match shard.host.scripts().functions(&shard.node_state) {
+    let running = shard.worker.transactions.running_script(shard.env.ctx.now_ms);
+    let (libraries, functions) = match shard.worker.host.scripts().functions(&shard.env.node_state)
+    {
         Ok(functions) => (functions.libraries().len(), functions.count()),
         Err(text) => return out.error(&text),
     };

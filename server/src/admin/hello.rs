@@ -26,7 +26,7 @@ pub(crate) fn auth(
     password: &[u8],
     out: &mut Encoder<'_>,
 ) {
-    if user.is_none() && shard.access.users.default_user().is_nopass {
+    if user.is_none() && shard.worker.access.users.default_user().is_nopass {
         return out.error(NO_PASSWORD);
     }
     match log_in(shard, session, user.unwrap_or(DEFAULT.as_bytes()), password, "auth") {
@@ -44,7 +44,7 @@ pub(super) fn log_in(
     command: &'static str,
 ) -> bool {
     let user = String::from_utf8_lossy(user);
-    let found = shard.access.users.authenticate(&user, password).cloned();
+    let found = shard.worker.access.users.authenticate(&user, password).cloned();
     if found.is_some() {
         session.log_in(found);
         return true;
@@ -53,7 +53,7 @@ pub(super) fn log_in(
     let context = if session.queued.is_some() { "multi" } else { "toplevel" };
     let denial =
         Denial { reason: "auth", context, object: object.as_bytes(), user: &user, command };
-    shard.deny(session, &denial);
+    shard.worker.deny(&shard.env, session, &denial);
     false
 }
 
@@ -108,7 +108,7 @@ mod tests {
             ("AUTH other secret", &format!("-{WRONGPASS}")),
         ]);
         let mut closed = TestClient::new();
-        closed.shard.access.users = Users::with_password(Some("secret")).into();
+        closed.shard.worker.access.users = Users::with_password(Some("secret")).into();
         closed.session().log_in(None);
         closed.check(&[
             ("HELLO 3", &format!("-{HELLO_NOAUTH}")),

@@ -48,7 +48,7 @@ pub(crate) fn info(
     out: &mut Encoder<'_>,
 ) {
     let shards: Vec<Snapshot> =
-        shard.node_state.gauges.iter().map(|gauges| gauges.snapshot()).collect();
+        shard.env.node_state.gauges.iter().map(|gauges| gauges.snapshot()).collect();
     let mut sum = Snapshot::default();
     shards.iter().for_each(|snapshot| sum.add(snapshot));
     let (mut turns, mut errors, mut names) = (turn_times::empty(), BTreeMap::new(), Vec::new());
@@ -61,11 +61,11 @@ pub(crate) fn info(
     }
     let (cluster, me) = cluster_and_self(shard);
     let context = InfoContext {
-        node_state: &shard.node_state,
+        node_state: &shard.env.node_state,
         cluster: &cluster,
         me,
-        config: &shard.config,
-        ctx: shard.ctx,
+        config: &shard.env.config,
+        ctx: shard.env.ctx,
         process: Process::read(),
         shards: &shards,
         sum: &sum,

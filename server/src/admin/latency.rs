@@ -12,15 +12,19 @@ use crate::shard::Shard;
 
 pub(crate) fn slowlog(shard: &mut Shard, command: SlowlogCommand, out: &mut Encoder<'_>) {
     // `slowlog-max-len` limits the entries of the whole node, not of each shard.
-    let entries_max = shard.config.slowlog_entries_max as u64;
-    shard.metrics.slow_log.remove_before(shard.node_state.slow_ids().saturating_sub(entries_max));
+    let entries_max = shard.env.config.slowlog_entries_max as u64;
+    shard
+        .env
+        .metrics
+        .slow_log
+        .remove_before(shard.env.node_state.slow_ids().saturating_sub(entries_max));
     match command {
         SlowlogCommand::Get { count } => {
-            shard.metrics.slow_log.write(count.map_or(usize::MAX, |count| count as usize), out);
+            shard.env.metrics.slow_log.write(count.map_or(usize::MAX, |count| count as usize), out);
         }
-        SlowlogCommand::Len => out.integer(shard.metrics.slow_log.count() as i64),
+        SlowlogCommand::Len => out.integer(shard.env.metrics.slow_log.count() as i64),
         SlowlogCommand::Reset => {
-            shard.metrics.slow_log.reset();
+            shard.env.metrics.slow_log.reset();
             out.ok();
         }
         SlowlogCommand::Help => container_help(b"slowlog", out),
@@ -29,14 +33,16 @@ pub(crate) fn slowlog(shard: &mut Shard, command: SlowlogCommand, out: &mut Enco
 
 pub(crate) fn latency(shard: &mut Shard, command: &LatencyCommand<'_>, out: &mut Encoder<'_>) {
     match command {
-        LatencyCommand::Latest => shard.metrics.latency_events.write_latest(out),
-        LatencyCommand::History { event } => shard.metrics.latency_events.write_history(event, out),
+        LatencyCommand::Latest => shard.env.metrics.latency_events.write_latest(out),
+        LatencyCommand::History { event } => {
+            shard.env.metrics.latency_events.write_history(event, out)
+        }
         LatencyCommand::Reset { events } => {
             let is_selected = |name: &str| {
                 let named = |event: &[u8]| event.eq_ignore_ascii_case(name.as_bytes());
                 events.is_empty() || events.iter().any(named)
             };
-            out.integer(shard.metrics.latency_events.reset(is_selected) as i64);
+            out.integer(shard.env.metrics.latency_events.reset(is_selected) as i64);
         }
         LatencyCommand::Histogram { .. } => {
             shard.publish();
@@ -51,7 +57,8 @@ pub(crate) fn latency(shard: &mut Shard, command: &LatencyCommand<'_>, out: &mut
 /// published their metrics.
 pub(crate) fn histograms(shard: &Shard, names: &[Vec<u8>], out: &mut Encoder<'_>) {
     let is_selected = |spec| names.is_empty() || names.iter().any(|name| names_command(name, spec));
-    let commands = by_command(&shard.node_state.gauges).filter(|command| is_selected(command.spec));
+    let commands =
+        by_command(&shard.env.node_state.gauges).filter(|command| is_selected(command.spec));
     let commands: Vec<CommandStats> = commands.collect();
     out.map(commands.len());
     for CommandStats { spec, calls, executed, .. } in commands {
@@ -101,11 +108,11 @@ mod tests {
         conversation.check(&[("CONFIG SET slowlog-max-len 3", "+OK")]);
         let (args, spec) = (Args::new(b"", &[]), find(b"get").unwrap());
         for round in 0..5 {
-            let id = conversation.shard.node_state.next_slow_id();
+            let id = conversation.shard.env.node_state.next_slow_id();
             // Half of the slow commands ran on another shard.
             if round % 2 == 0 {
                 let slow = SlowCommand { id, at_s: 0, took_us: 1, spec, args, client: ("", "") };
-                conversation.shard.metrics.slow_log.record(&slow, 3);
+                conversation.shard.env.metrics.slow_log.record(&slow, 3);
             }
         }
         conversation.check(&[
@@ -118,7 +125,7 @@ mod tests {
     #[test]
     fn spikes_are_reported_until_reset() {
         let mut conversation = TestClient::new();
-        conversation.shard.metrics.latency_events.add(Spike::Turn, 7, 3);
+        conversation.shard.env.metrics.latency_events.add(Spike::Turn, 7, 3);
         conversation.check(&[
             ("LATENCY LATEST", "*1 *4 $4 turn :7 :3 :3"),
             ("LATENCY HISTORY turn", "*1 *2 :7 :3"),
@@ -135,7 +142,7 @@ mod tests {
     #[test]
     fn histogram_buckets_double_and_scale_to_all_calls() {
         let mut conversation = TestClient::new();
-        let (get, metrics) = (find(b"get").unwrap(), &mut conversation.shard.metrics);
+        let (get, metrics) = (find(b"get").unwrap(), &mut conversation.shard.env.metrics);
         (0..24).for_each(|_| metrics.calls.count(get));
         metrics.command_times.add(get, 0, 1_000, 4);
         metrics.command_times.add(get, 0, 3_000, 4);

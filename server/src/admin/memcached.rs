@@ -39,11 +39,11 @@ pub(crate) fn run_on_connection(
         MemcachedCommand::Nodes => nodes(shard, &ClientView::of(shard, session), bytes),
         MemcachedCommand::Mechanisms => form.encode_ok("PLAIN", "PLAIN", bytes),
         MemcachedCommand::Auth { user, password } => {
-            shard.engine.effects_mut().counts().add(Event::Auth);
+            shard.store.engine.effects_mut().counts().add(Event::Auth);
             if log_in(shard, session, user, password, "mcauth") {
                 form.encode_ok("STORED", "Authenticated", bytes);
             } else {
-                shard.engine.effects_mut().counts().add(Event::AuthError);
+                shard.store.engine.effects_mut().counts().add(Event::AuthError);
                 out.error("WRONGPASS");
             }
         }
@@ -88,7 +88,7 @@ pub(crate) fn stats(
         return form.encode_ok("RESET", "", out);
     }
     let (mut sum, mut counts) = (Snapshot::default(), MemcachedStats::default());
-    shard.node_state.gauges.iter().for_each(|gauges| sum.add(&gauges.snapshot()));
+    shard.env.node_state.gauges.iter().for_each(|gauges| sum.add(&gauges.snapshot()));
     shard_replies.iter().for_each(|reply| counts.add_text(reply.text()));
     let mut stat = |name: &str, value: &dyn Display| {
         form.stat(Some((name, &value.to_string())), out);
@@ -125,9 +125,9 @@ pub(crate) fn stats(
             stat("total_malloced", &(sum.segments * segment_bytes));
         }
         b"conns" => {
-            for session in shard.sessions() {
+            for session in shard.worker.sessions() {
                 let (id, profile) = (session.id, &session.profile);
-                let idle_ms = shard.ctx.now_ms.saturating_sub(session.active_ms);
+                let idle_ms = shard.env.ctx.now_ms.saturating_sub(session.active_ms);
                 stat(&format!("{id}:addr"), &format_args!("tcp:{}", profile.peer));
                 stat(&format!("{id}:listen_addr"), &format_args!("tcp:{}", profile.local));
                 stat(&format!("{id}:secs_since_last_cmd"), &(idle_ms / 1000));
@@ -142,15 +142,16 @@ pub(crate) fn stats(
 type Stat<'a> = dyn FnMut(&str, &dyn Display) + 'a;
 
 fn general(shard: &Shard, sum: &Snapshot, counts: &MemcachedStats, stat: &mut Stat<'_>) {
-    let (node_state, now_ms, process) = (&shard.node_state, shard.ctx.now_ms, Process::read());
+    let (node_state, now_ms, process) =
+        (&shard.env.node_state, shard.env.ctx.now_ms, Process::read());
     stat("pid", &std::process::id());
     stat("uptime", &(now_ms.saturating_sub(node_state.started_ms) / 1000));
-    stat("time", &(shard.ctx.wall_ms() / 1000));
+    stat("time", &(shard.env.ctx.wall_ms() / 1000));
     stat("version", &MEMCACHED_VERSION);
     stat("pointer_size", &usize::BITS);
     stat("rusage_user", &format_args!("{:.6}", process.user_s));
     stat("rusage_system", &format_args!("{:.6}", process.system_s));
-    stat("max_connections", &shard.config.maxclients);
+    stat("max_connections", &shard.env.config.maxclients);
     stat("curr_connections", &sum.sessions);
     stat("total_connections", &sum.accepted);
     stat("rejected_connections", &sum.rejected);
@@ -174,19 +175,19 @@ fn general(shard: &Shard, sum: &Snapshot, counts: &MemcachedStats, stat: &mut St
 }
 
 fn settings(shard: &Shard, stat: &mut Stat<'_>) {
-    let config = &shard.config;
+    let config = &shard.env.config;
     let bind: Vec<String> = config.bind.iter().map(ToString::to_string).collect();
-    stat("maxbytes", &shard.node_state.memory_bytes_max.load(Ordering::Relaxed));
+    stat("maxbytes", &shard.env.node_state.memory_bytes_max.load(Ordering::Relaxed));
     stat("maxconns", &config.maxclients);
     stat("tcpport", &config.memcached_port);
     stat("udpport", &0);
     stat("inter", &bind.join(","));
     stat("evictions", &if config.eviction.can_reject_writes() { "off" } else { "on" });
-    stat("num_threads", &shard.node_state.shard_count());
+    stat("num_threads", &shard.env.node_state.shard_count());
     stat("cas_enabled", &"yes");
     stat(
         "auth_enabled_sasl",
-        &if shard.access.users.anonymous_user().is_none() { "yes" } else { "no" },
+        &if shard.worker.access.users.anonymous_user().is_none() { "yes" } else { "no" },
     );
     stat("item_size_max", &config.value_len_max);
     stat("flush_enabled", &"yes");

@@ -32,7 +32,7 @@ pub(crate) fn memory(shard: &mut Shard, command: MemoryCommand<'_>, out: &mut En
         MemoryCommand::Forecast => {
             let curves = ShardCurves {
                 limit_bytes: limits(shard).0,
-                curves: shard.engine.hit_ratio_curves(),
+                curves: shard.store.engine.hit_ratio_curves(),
             };
             out.bulk_str(&serde_json::to_string(&curves).expect("numbers are JSON"));
         }
@@ -43,8 +43,8 @@ pub(crate) fn memory(shard: &mut Shard, command: MemoryCommand<'_>, out: &mut En
         }
         MemoryCommand::MallocStats => out.verbatim(*b"txt", sources(&sum(shard)).as_bytes()),
         MemoryCommand::Purge => {
-            shard.engine.compact_now();
-            shard.engine.maintain(shard.ctx.now_ms, RECLAIM_STEPS_PER_TURN_MAX);
+            shard.store.engine.compact_now();
+            shard.store.engine.maintain(shard.env.ctx.now_ms, RECLAIM_STEPS_PER_TURN_MAX);
             out.ok();
         }
         MemoryCommand::Help => container_help(b"memory", out),
@@ -54,14 +54,14 @@ pub(crate) fn memory(shard: &mut Shard, command: MemoryCommand<'_>, out: &mut En
 
 fn sum(shard: &Shard) -> Snapshot {
     let mut sum = Snapshot::default();
-    shard.node_state.gauges.iter().for_each(|gauges| sum.add(&gauges.snapshot()));
+    shard.env.node_state.gauges.iter().for_each(|gauges| sum.add(&gauges.snapshot()));
     sum
 }
 
 /// The limits on data and on client buffers, in bytes.
 fn limits(shard: &Shard) -> (u64, u64) {
-    let limit = shard.node_state.memory_bytes_max.load(Ordering::Relaxed);
-    (limit, shard.node_state.client_memory_bytes_max(&shard.config, limit))
+    let limit = shard.env.node_state.memory_bytes_max.load(Ordering::Relaxed);
+    (limit, shard.env.node_state.client_memory_bytes_max(&shard.env.config, limit))
 }
 
 fn stats(shard: &Shard, out: &mut Encoder<'_>) {
@@ -104,8 +104,8 @@ fn stats(shard: &Shard, out: &mut Encoder<'_>) {
 
 /// MEMORY MAP: describes this shard's segments as JSON.
 fn map(shard: &Shard) -> String {
-    let stats = shard.engine.stats();
-    let segments = shard.engine.segment_map(SEGMENTS_LISTED_MAX, shard.ctx.now_ms);
+    let stats = shard.store.engine.stats();
+    let segments = shard.store.engine.segment_map(SEGMENTS_LISTED_MAX, shard.env.ctx.now_ms);
     let segments = segments.iter().map(|segment| {
         serde_json::json!({
             "kind": segment.kind,

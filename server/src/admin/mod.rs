@@ -81,11 +81,11 @@ pub(crate) fn run_on_connection(
         }
         Command::Acl(command) => acl::acl(shard, session, command, out),
         Command::Reset => {
-            shard.end_monitoring(session);
-            shard.forget_subscriptions(session);
-            shard.end_tracking(session);
+            shard.worker.end_monitoring(&shard.env, session);
+            shard.worker.forget_subscriptions(&shard.env, session);
+            shard.worker.end_tracking(&mut shard.env, session);
             session.reset();
-            session.log_in(shard.first_user(&session.profile));
+            session.log_in(shard.worker.first_user(&session.profile));
             out.simple("RESET");
             return After::Unwatch;
         }
@@ -94,13 +94,20 @@ pub(crate) fn run_on_connection(
         Command::Hello(hello) => hello::hello(shard, session, hello, out),
         Command::Auth { user, password } => hello::auth(shard, session, *user, password, out),
         Command::Select { db } => select(shard, session, *db, out),
-        Command::Client(ClientCommand::Tracking(options)) => shard.track(session, options, out),
+        Command::Client(ClientCommand::Tracking(options)) => {
+            shard.worker.track(&mut shard.env, session, options, out)
+        }
         Command::Client(command) => client::run_on_connection(shard, session, command, out),
-        Command::Subscribe { topic, names } => shard.subscribe(session, *topic, *names, out),
-        Command::Unsubscribe { topic, names } => shard.unsubscribe(session, *topic, *names, out),
+        Command::Subscribe { topic, names } => {
+            shard.worker.subscribe(&shard.env, session, *topic, *names, out)
+        }
+        Command::Unsubscribe { topic, names } => {
+            shard.worker.unsubscribe(&shard.env, session, *topic, *names, out)
+        }
         Command::Script(ScriptCommand::Flush { .. }) => {
-            shard.node_state.scripts.flush();
+            shard.env.node_state.scripts.flush();
             shard
+                .worker
                 .operations
                 .push((None, Operation::ChangeScripts(Lesson::Forget, SimpleReply::Ok)));
             out.ok();
@@ -112,13 +119,13 @@ pub(crate) fn run_on_connection(
         // Redis does not reply to a client that is already monitoring.
         Command::Monitor if session.is_monitor => {}
         Command::Monitor => {
-            shard.begin_to_monitor(session);
+            shard.worker.begin_to_monitor(&shard.env, session);
             out.ok();
         }
         Command::Shutdown(shutdown) if shutdown.abort => out.error("ERR No shutdown in progress."),
         Command::Shutdown(shutdown) => return After::Shutdown(*shutdown),
         Command::ReadOnly | Command::ReadWrite | Command::Asking => {
-            if shard.config.cluster_mode == ClusterMode::Off {
+            if shard.env.config.cluster_mode == ClusterMode::Off {
                 out.error(NO_CLUSTER);
             } else {
                 session.profile.expects_cluster.get_or_insert(true);
@@ -158,7 +165,7 @@ pub(crate) fn run_for_script(shard: &Shard, command: &Command<'_>, out: &mut Enc
         Command::Client(ClientCommand::Help) => container_help(b"client", out),
         Command::Function(FunctionCommand::Help) => container_help(b"function", out),
         Command::Sentinel(SentinelCommand::Help) => container_help(b"sentinel", out),
-        Command::Cluster(_) if shard.config.cluster_mode == ClusterMode::Off => {
+        Command::Cluster(_) if shard.env.config.cluster_mode == ClusterMode::Off => {
             out.error(NO_CLUSTER)
         }
         Command::Cluster(ClusterCommand::Help) => container_help(b"cluster", out),
@@ -174,25 +181,25 @@ pub(crate) fn run_for_script(shard: &Shard, command: &Command<'_>, out: &mut Enc
 fn run_on_node(shard: &Shard, command: &Command<'_>, out: &mut Encoder<'_>) {
     match command {
         Command::Time => {
-            let (s, ms) = (shard.ctx.wall_ms() / 1000, shard.ctx.wall_ms() % 1000);
+            let (s, ms) = (shard.env.ctx.wall_ms() / 1000, shard.env.ctx.wall_ms() % 1000);
             out.array(2);
             out.bulk_str(&s.to_string());
             out.bulk_str(&(ms * 1000).to_string());
         }
         Command::Gauges => {
-            let reading = shard.node_state.read_metrics(shard.ctx.now_ms);
+            let reading = shard.env.node_state.read_metrics(shard.env.ctx.now_ms);
             out.bulk_str(&serde_json::to_string(&reading).expect("numbers are JSON"));
         }
         Command::Latency(LatencyCommand::Commands) => {
             let commands: Vec<CommandLatency> =
-                by_command(&shard.node_state.gauges).map(CommandLatency::from).collect();
+                by_command(&shard.env.node_state.gauges).map(CommandLatency::from).collect();
             out.bulk_str(&serde_json::to_string(&commands).expect("names and numbers are JSON"));
         }
         Command::Save | Command::BgSave | Command::BgRewriteAof => save(shard, command, out),
         Command::LastSave => {
-            let snapshots = shard.node_state.snapshots.as_deref();
+            let snapshots = shard.env.node_state.snapshots.as_deref();
             let saved_ms = snapshots.map_or(0, |it| it.last.wall_ms.load(Ordering::Relaxed));
-            let started_ms = shard.ctx.to_wall_ms(shard.node_state.started_ms);
+            let started_ms = shard.env.ctx.to_wall_ms(shard.env.node_state.started_ms);
             out.integer(if saved_ms > 0 { saved_ms } else { started_ms } as i64 / 1000);
         }
         Command::Role => {
@@ -213,8 +220,9 @@ fn run_on_node(shard: &Shard, command: &Command<'_>, out: &mut Encoder<'_>) {
         Command::Memory(MemoryCommand::Help) => container_help(b"memory", out),
         Command::Script(ScriptCommand::Exists { sha1s }) => {
             out.array(sha1s.len());
-            let has =
-                |sha1| shard.node_state.scripts.get(sha1, &shard.node_state.script_store).is_some();
+            let has = |sha1| {
+                shard.env.node_state.scripts.get(sha1, &shard.env.node_state.script_store).is_some()
+            };
             sha1s.iter().for_each(|sha1| out.integer(has(sha1).into()));
         }
         Command::Script(ScriptCommand::Help) => container_help(b"script", out),
@@ -232,8 +240,8 @@ pub(crate) const SAVE_IN_PROGRESS: &str = "ERR Background save already in progre
 
 /// BGSAVE and BGREWRITEAOF, both of which start a background snapshot.
 fn save(shard: &Shard, command: &Command<'_>, out: &mut Encoder<'_>) {
-    let Some(snapshots) = &shard.node_state.snapshots else {
-        return out.error(if shard.config.is_clustered() {
+    let Some(snapshots) = &shard.env.node_state.snapshots else {
+        return out.error(if shard.env.config.is_clustered() {
             "ERR This node writes no snapshots: start it with --data-dir and --save or --appendonly"
         } else {
             "ERR There is no directory for snapshots: start the node with --data-dir"
@@ -251,7 +259,7 @@ fn save(shard: &Shard, command: &Command<'_>, out: &mut Encoder<'_>) {
 }
 
 fn select(shard: &Shard, session: &mut Session, db: i64, out: &mut Encoder<'_>) {
-    match shard.ctx.database(db) {
+    match shard.env.ctx.database(db) {
         Some(db) => {
             session.db = db;
             out.ok();
@@ -262,11 +270,11 @@ fn select(shard: &Shard, session: &mut Session, db: i64, out: &mut Encoder<'_>) 
 
 /// Runs this shard's part of SWAPDB. Watched keys in both databases count as changed.
 fn swap_databases(shard: &mut Shard, dbs: [i64; 2], out: &mut Encoder<'_>) {
-    let [Some(one), Some(other)] = dbs.map(|db| shard.ctx.database(db)) else {
+    let [Some(one), Some(other)] = dbs.map(|db| shard.env.ctx.database(db)) else {
         return out.error(NO_DATABASE);
     };
-    let (dbs, now_ms) = ([one, other], shard.ctx.now_ms);
-    let engine = &mut shard.engine;
+    let (dbs, now_ms) = ([one, other], shard.env.ctx.now_ms);
+    let engine = &mut shard.store.engine;
     if dbs[0] != dbs[1] {
         for db in dbs {
             for (slot, key) in engine.effects_mut().watch.watched(db) {
@@ -301,45 +309,47 @@ pub(crate) fn run_on_every_shard(
         Command::Info { .. } => {
             shard.publish();
             let mut text = String::new();
-            shard.metrics.turn_times.write(&mut text);
+            shard.env.metrics.turn_times.write(&mut text);
             text.push('\n');
-            shard.pubsub.subscriptions.write_fingerprints(&mut text);
+            shard.worker.pubsub.subscriptions.write_fingerprints(&mut text);
             text.push('\n');
-            shard.metrics.calls.write_errors(&mut text);
+            shard.env.metrics.calls.write_errors(&mut text);
             out.bulk_str(&text);
         }
         Command::Memcached(MemcachedCommand::Flush { at }) => {
-            shard.flush_at(*at);
+            shard.store.flush_at(&shard.env, *at);
             out.ok();
         }
         Command::Memcached(MemcachedCommand::Stats { group: b"reset" }) => {
-            shard.engine.effects_mut().memcached = MemcachedStats::default();
+            shard.store.engine.effects_mut().memcached = MemcachedStats::default();
             out.ok();
         }
         Command::Memcached(_) => {
             shard.publish();
-            out.bulk_str(&shard.engine.effects().memcached.to_text());
+            out.bulk_str(&shard.store.engine.effects().memcached.to_text());
         }
         Command::Memory(command) => memory(shard, *command, out),
         Command::Cluster(ClusterCommand::Stats) => out.bulk_str(&cluster_stats::of_shard(shard)),
         Command::Client(command) => client::run_on_every_shard(shard, caller, command, out),
         Command::Config(ConfigCommand::Set { pairs }) => settings::set(shard, *pairs, out),
         Command::Config(ConfigCommand::ResetStat) => settings::reset_stats(shard, out),
-        Command::Script(ScriptCommand::Load { script }) => match shard.host.load_script(script) {
-            Ok(sha1) => {
-                functions::persist_script(shard, caller, &sha1, script);
-                out.bulk_str(&sha1);
+        Command::Script(ScriptCommand::Load { script }) => {
+            match shard.worker.host.load_script(script) {
+                Ok(sha1) => {
+                    functions::persist_script(shard, caller, &sha1, script);
+                    out.bulk_str(&sha1);
+                }
+                Err(text) => out.error(&text),
             }
-            Err(text) => out.error(&text),
-        },
+        }
         Command::Script(ScriptCommand::Kill) | Command::Function(FunctionCommand::Kill) => {
-            match shard.transactions.kill_scripts(matches!(command, Command::Function(_))) {
+            match shard.worker.transactions.kill_scripts(matches!(command, Command::Function(_))) {
                 Ok(any) => out.integer(any.into()),
                 Err(text) => out.error(text),
             }
         }
         Command::Function(_) => functions::stats(shard, out),
-        Command::SwapDb { .. } if shard.replication.is_enabled() => {
+        Command::SwapDb { .. } if shard.store.replication.is_enabled() => {
             out.error(
                 "ERR SWAPDB needs a standalone node: a cluster cannot swap databases atomically",
             );
@@ -347,21 +357,21 @@ pub(crate) fn run_on_every_shard(
         Command::SwapDb { dbs } => {
             swap_databases(shard, *dbs, out);
             // With an append-only log, the swap is replayed after a snapshot that is in progress.
-            if shard.aof.is_none() {
-                shard.node_state.snapshots.iter().for_each(|snapshots| snapshots.invalidate());
+            if shard.store.aof.is_none() {
+                shard.env.node_state.snapshots.iter().for_each(|snapshots| snapshots.invalidate());
             }
         }
         Command::Acl(AclCommand::ResetLog) => {
-            shard.access.denials.reset();
+            shard.worker.access.denials.reset();
             out.ok();
         }
         Command::Acl(AclCommand::Log { count }) => {
-            shard.access.denials.write(*count, &shard.ctx, out);
+            shard.worker.access.denials.write(*count, &shard.env.ctx, out);
         }
         Command::Slowlog(command) => latency::slowlog(shard, *command, out),
         Command::Latency(command) => latency::latency(shard, command, out),
         Command::PubSub(command) => {
-            pubsub::write_shard_reply(&shard.pubsub.subscriptions, command, out)
+            pubsub::write_shard_reply(&shard.worker.pubsub.subscriptions, command, out)
         }
         // Only a node of another version sends such a command here.
         _ => out.error("ERR this command does not run on shards"),

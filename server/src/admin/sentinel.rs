@@ -30,7 +30,7 @@ pub(crate) fn sentinel(
         }
         SentinelCommand::Master => describe(shard, &host, &port, out),
         SentinelCommand::Peers => out.array(0),
-        SentinelCommand::MyId => out.bulk_str(&shard.node_state.node_id),
+        SentinelCommand::MyId => out.bulk_str(&shard.env.node_state.node_id),
         SentinelCommand::Quorum => {
             out.simple("OK 1 usable Sentinels. Quorum and failover authorization can be reached")
         }
@@ -50,11 +50,11 @@ fn expects_sentinel(Profile { name, lib_name, .. }: &Profile) -> bool {
 fn address(shard: &Shard, session: &Session) -> (String, String) {
     let local = session.profile.local.rsplit_once(':').filter(|(_, port)| *port != "0");
     let (host, port) = local.unwrap_or(("127.0.0.1", ""));
-    let announced = shard.config.announce.as_ref();
+    let announced = shard.env.config.announce.as_ref();
     let host = announced.map_or(host.trim_matches(['[', ']']), |address| &address.host);
     let port = match announced.and_then(|address| address.port) {
         Some(port) => port.to_string(),
-        None if port.is_empty() => shard.config.client_port().to_string(),
+        None if port.is_empty() => shard.env.config.client_port().to_string(),
         None => port.to_owned(),
     };
     (host.to_owned(), port)
@@ -63,10 +63,10 @@ fn address(shard: &Shard, session: &Session) -> (String, String) {
 fn describe(shard: &Shard, host: &str, port: &str, out: &mut Encoder<'_>) {
     let fields = [
         // redis-py and redis-rs look for their name in the list of masters.
-        ("name", shard.config.sentinel_master.as_str()),
+        ("name", shard.env.config.sentinel_master.as_str()),
         ("ip", host),
         ("port", port),
-        ("runid", &shard.node_state.run_id),
+        ("runid", &shard.env.node_state.run_id),
         ("flags", "master"),
         ("link-pending-commands", "0"),
         ("link-refcount", "1"),
@@ -113,7 +113,8 @@ mod tests {
         );
         conversation.session().profile.lib_name = "SE.Redis".into();
         conversation.check(&[("SENTINEL MASTERS", "-ERR unknown command 'SENTINEL'")]);
-        conversation.shard.config.announce = velodrome_config::Address::parse("cache.example:7000");
+        conversation.shard.env.config.announce =
+            velodrome_config::Address::parse("cache.example:7000");
         let there = "*2 $13 cache.example $4 7000";
         conversation.check(&[("SENTINEL get-master-addr-by-name mymaster", there)]);
     }

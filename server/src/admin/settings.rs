@@ -15,14 +15,17 @@ use velodrome_protocol::resp::{Args, Encoder};
 use crate::shard::Shard;
 
 pub(crate) fn get(shard: &Shard, patterns: Args<'_>, out: &mut Encoder<'_>) {
-    let bytes = shard.node_state.memory_bytes_max.load(Ordering::Relaxed);
+    let bytes = shard.env.node_state.memory_bytes_max.load(Ordering::Relaxed);
     // As in Redis, a limit set to 0 reads back as 0; INFO shows the effective limit.
-    let max_memory = match shard.config.max_memory {
+    let max_memory = match shard.env.config.max_memory {
         MemoryLimit::Bytes(0) => MemoryLimit::Bytes(0),
         _ => MemoryLimit::Bytes(bytes),
     };
-    let config =
-        Config { max_memory, shards: Some(shard.node_state.shard_count()), ..shard.config.clone() };
+    let config = Config {
+        max_memory,
+        shards: Some(shard.env.node_state.shard_count()),
+        ..shard.env.config.clone()
+    };
     let mut found = redis_names::get(&config, &mut |name| {
         patterns.iter().any(|pattern| glob::matches_ignore_case(pattern, name.as_bytes()))
     });
@@ -36,7 +39,7 @@ pub(crate) fn get(shard: &Shard, patterns: Args<'_>, out: &mut Encoder<'_>) {
 }
 
 pub(crate) fn rewrite(shard: &Shard, out: &mut Encoder<'_>) {
-    if shard.node_state.config_file.is_empty() {
+    if shard.env.node_state.config_file.is_empty() {
         out.error("ERR The server is running without a config file");
     } else {
         out.error("ERR Rewriting config file: not supported; edit the file instead");
@@ -54,7 +57,7 @@ pub(crate) fn set(shard: &mut Shard, pairs: Keys<'_>, out: &mut Encoder<'_>) {
     let Ok(texts) = texts else {
         return out.error("ERR CONFIG SET failed - names and values must be UTF-8");
     };
-    let mut config = shard.config.clone();
+    let mut config = shard.env.config.clone();
     let changed = redis_names::set(&mut config, &texts);
     match changed.and_then(|()| apply(shard, config)) {
         Ok(()) => out.ok(),
@@ -64,7 +67,7 @@ pub(crate) fn set(shard: &mut Shard, pairs: Keys<'_>, out: &mut Encoder<'_>) {
 
 /// Applies a configuration completely or not at all.
 fn apply(shard: &mut Shard, config: Config) -> Result<(), String> {
-    let before = &shard.config;
+    let before = &shard.env.config;
     let (clients, max_items_changed) = (config.maxclients, config.max_items != before.max_items);
     let max_memory_changed = config.max_memory != before.max_memory;
     if clients != before.maxclients
@@ -75,7 +78,7 @@ fn apply(shard: &mut Shard, config: Config) -> Result<(), String> {
              clients need more than the {descriptors} file descriptors available"
         ));
     }
-    if config.appendonly && !before.appendonly && shard.node_state.aof.is_none() {
+    if config.appendonly && !before.appendonly && shard.env.node_state.aof.is_none() {
         let text = "ERR CONFIG SET failed (possibly related to argument 'appendonly') - this node cannot \
                     enable the append-only log now: start it with --data-dir and --appendonly";
         return Err(text.into());
@@ -87,43 +90,48 @@ fn apply(shard: &mut Shard, config: Config) -> Result<(), String> {
                 .into(),
         );
     }
-    shard.node_state.certificates.configure(&config).map_err(|reason| {
+    shard.env.node_state.certificates.configure(&config).map_err(|reason| {
         format!("ERR CONFIG SET failed (possibly related to argument 'tls-cert-file') - {reason}")
     })?;
     let memory_bytes = match max_memory_changed {
         true => memory_bytes_max(shard, &config),
-        false => shard.node_state.memory_bytes_max.load(Ordering::Relaxed),
+        false => shard.env.node_state.memory_bytes_max.load(Ordering::Relaxed),
     };
-    let mut limits = *shard.engine.limits();
+    let mut limits = *shard.store.engine.limits();
     limits.value_len_max = config.value_len_max;
     let mut setting_name = "proto-max-bulk-len";
     if max_items_changed {
-        (limits.items_max, setting_name) = (shard.item_quota(config.max_items), "max-items");
+        (limits.items_max, setting_name) =
+            (shard.store.item_quota(&shard.env, config.max_items), "max-items");
     }
     if max_memory_changed {
-        (limits.memory_bytes_max, setting_name) = (shard.memory_quota(memory_bytes), "maxmemory");
+        (limits.memory_bytes_max, setting_name) =
+            (shard.store.memory_quota(&shard.env, memory_bytes), "maxmemory");
     }
-    shard.engine.set_limits(limits).map_err(|error| {
+    shard.store.engine.set_limits(limits).map_err(|error| {
         format!("ERR CONFIG SET failed (possibly related to argument '{setting_name}') - {error}")
     })?;
-    shard.engine.set_policy(config.eviction);
-    shard.engine.set_compression(config.compression());
-    shard.node_state.memory_bytes_max.store(memory_bytes, Ordering::Relaxed);
-    shard.ctx.default_ttl_ms = config.default_ttl_ms;
-    shard.set_client_memory_max(shard.node_state.client_memory_bytes_max(&config, memory_bytes));
-    if config.log_level != shard.config.log_level {
+    shard.store.engine.set_policy(config.eviction);
+    shard.store.engine.set_compression(config.compression());
+    shard.env.node_state.memory_bytes_max.store(memory_bytes, Ordering::Relaxed);
+    shard.env.ctx.default_ttl_ms = config.default_ttl_ms;
+    shard
+        .env
+        .set_client_memory_max(shard.env.node_state.client_memory_bytes_max(&config, memory_bytes));
+    if config.log_level != shard.env.config.log_level {
         logging::set_level(config.log_level);
     }
-    shard.turn_log(config.appendonly);
-    shard.aof.iter().for_each(|aof| aof.set_fsync_policy(config.appendfsync));
-    shard.engine.effects_mut().events.classes = config.keyspace_events;
-    shard.engine.effects_mut().refresh_listeners();
-    shard.metrics.command_times.set_slow_threshold(config.slowlog_slower_than_us);
-    shard.node_state.set_config(&config);
-    shard.config = config;
+    shard.store.turn_log(&mut shard.env, config.appendonly);
+    shard.store.aof.iter().for_each(|aof| aof.set_fsync_policy(config.appendfsync));
+    shard.store.engine.effects_mut().events.classes = config.keyspace_events;
+    shard.store.engine.effects_mut().refresh_listeners();
+    shard.env.metrics.command_times.set_slow_threshold(config.slowlog_slower_than_us);
+    shard.env.node_state.set_config(&config);
+    shard.env.config = config;
     let memory = max_memory_changed.then_some(memory_bytes);
-    let items = max_items_changed.then_some(shard.config.max_items);
-    shard.limits_changed(memory, items);
+    let items = max_items_changed.then_some(shard.env.config.max_items);
+    shard.store.limits_changed(&shard.env, memory, items);
+    shard.publish();
     shard.restrict();
     Ok(())
 }
@@ -131,11 +139,11 @@ fn apply(shard: &mut Shard, config: Config) -> Result<(), String> {
 /// The node's memory limit in bytes. `auto` gives the same limit as at startup.
 fn memory_bytes_max(shard: &Shard, config: &Config) -> u64 {
     let machine_bytes =
-        shard.node_state.machine_memory_bytes.min(shard.node_state.usable_memory_bytes);
+        shard.env.node_state.machine_memory_bytes.min(shard.env.node_state.usable_memory_bytes);
     match config.max_memory {
         MemoryLimit::Auto | MemoryLimit::Bytes(0) => {
             let host = velodrome_tuning::Host::read_current();
-            let shards = shard.node_state.shard_count() as u64;
+            let shards = shard.env.node_state.shard_count() as u64;
             config.memory_bytes_max(machine_bytes, capacity::memory_default(&host, config, shards))
         }
         _ => config.memory_bytes_max(machine_bytes, machine_bytes),
@@ -144,16 +152,16 @@ fn memory_bytes_max(shard: &Shard, config: &Config) -> u64 {
 
 /// Runs this shard's part of CONFIG RESETSTAT.
 pub(crate) fn reset_stats(shard: &mut Shard, out: &mut Encoder<'_>) {
-    shard.engine.reset_stats();
-    shard.metrics.calls = Calls::default();
-    shard.metrics.turn_times.reset();
-    shard.metrics.command_times.reset();
-    shard.metrics.turns = 0;
-    shard.metrics.cross_shard_commands = 0;
-    shard.sessions.rejected = 0;
-    shard.sessions.accepted = 0;
-    shard.sessions.input_bytes = 0;
-    shard.sessions.output_bytes = 0;
+    shard.store.engine.reset_stats();
+    shard.env.metrics.calls = Calls::default();
+    shard.env.metrics.turn_times.reset();
+    shard.env.metrics.command_times.reset();
+    shard.env.metrics.turns = 0;
+    shard.env.metrics.cross_shard_commands = 0;
+    shard.worker.sessions.rejected = 0;
+    shard.worker.sessions.accepted = 0;
+    shard.worker.sessions.input_bytes = 0;
+    shard.worker.sessions.output_bytes = 0;
     out.ok();
 }
 
@@ -191,10 +199,10 @@ mod tests {
             ("CONFIG RESETSTAT", "+OK"),
         ]);
         let shard = &conversation.shard;
-        assert_eq!(shard.engine.limits().memory_bytes_max, 24 << 20);
-        assert_eq!(shard.engine.limits().items_max, Some(100));
-        assert_eq!(shard.engine.limits().value_len_max, 1000);
-        assert_eq!(shard.ctx.default_ttl_ms, 5000);
+        assert_eq!(shard.store.engine.limits().memory_bytes_max, 24 << 20);
+        assert_eq!(shard.store.engine.limits().items_max, Some(100));
+        assert_eq!(shard.store.engine.limits().value_len_max, 1000);
+        assert_eq!(shard.env.ctx.default_ttl_ms, 5000);
     }
 
     #[test]
@@ -204,18 +212,18 @@ mod tests {
             ("CONFIG SET maxmemory 100", "+OK"),
             ("CONFIG GET maxmemory", "*2 $9 maxmemory $3 100"),
         ]);
-        assert_eq!(conversation.shard.engine.limits().memory_bytes_max, MEMORY_BYTES_MIN);
+        assert_eq!(conversation.shard.store.engine.limits().memory_bytes_max, MEMORY_BYTES_MIN);
         conversation.check(&[("CONFIG SET maxmemory 32mb", "+OK")]);
-        assert_eq!(conversation.shard.engine.limits().memory_bytes_max, 32 << 20);
+        assert_eq!(conversation.shard.store.engine.limits().memory_bytes_max, 32 << 20);
     }
 
     #[test]
     fn spare_memory_is_scaled_with_the_limit() {
         let mut conversation = TestClient::new();
-        assert!(conversation.shard.engine.effects().memory.give(4 << 20));
+        assert!(conversation.shard.store.engine.effects().memory.give(4 << 20));
         // This leaves 15 of the 30 MiB that are beyond the shard's minimum.
         conversation.check(&[("CONFIG SET maxmemory 17mb", "+OK")]);
-        let engine = &conversation.shard.engine;
+        let engine = &conversation.shard.store.engine;
         assert_eq!(engine.limits().memory_bytes_max, 17 << 20);
         assert_eq!(engine.effects().memory.spare_bytes(), 2 << 20);
     }

@@ -9,7 +9,7 @@
 use std::sync::Arc;
 
 use velodrome_data::{Failure, Operation, Output, ZeroCopyValue};
-use velodrome_protocol::command::Spec;
+use velodrome_protocol::command::{Command, Spec};
 use velodrome_protocol::resp::{Args, ArgumentBuffer};
 use velodrome_transactions::{BlockedClient, LockSet, Position};
 
@@ -197,6 +197,13 @@ pub(crate) struct BlockedCommand {
     pub(crate) transaction: TransactionId,
     pub(crate) caller: Caller,
     pub(crate) args: ArgumentBuffer,
+}
+
+impl BlockedCommand {
+    pub(crate) fn decode(&self) -> (&'static Spec, Command<'_>) {
+        let spec = Spec::lookup_valid(self.args.all()).expect("it has run before");
+        (spec, spec.decode(self.args.all()).expect("it has run before"))
+    }
 }
 
 /// A blocked client, as all shards that own its keys share it.

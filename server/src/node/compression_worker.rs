@@ -60,11 +60,11 @@ impl CompressionWorker {
     /// Takes new jobs from a shard and gives it one result. Returns whether more results are ready.
     #[inline]
     pub(crate) fn exchange(self: &Arc<Self>, shard: &mut Shard) -> bool {
-        let results = &self.results[usize::from(shard.id)];
+        let results = &self.results[usize::from(shard.env.id)];
         if let Some(done) = results.pop() {
-            shard.engine.finish_compression(done, shard.ctx.now_ms);
+            shard.store.engine.finish_compression(done, shard.env.ctx.now_ms);
         }
-        if shard.engine.has_compression_jobs() {
+        if shard.store.engine.has_compression_jobs() {
             self.take_jobs(shard);
         }
         !results.is_empty()
@@ -72,8 +72,8 @@ impl CompressionWorker {
 
     #[cold]
     fn take_jobs(self: &Arc<Self>, shard: &mut Shard) {
-        while let Some(job) = shard.engine.next_compression_job(shard.ctx.now_ms) {
-            assert!(self.jobs.push((shard.id, job)).is_ok(), "a shard's jobs are bounded");
+        while let Some(job) = shard.store.engine.next_compression_job(shard.env.ctx.now_ms) {
+            assert!(self.jobs.push((shard.env.id, job)).is_ok(), "a shard's jobs are bounded");
             self.thread.get_or_init(|| self.start()).unpark();
         }
     }

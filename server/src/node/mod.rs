@@ -678,10 +678,10 @@ fn build(
     node_state.set_driver(driver.kind().name(), driver.fallback_reason().unwrap_or_default());
     let mut shard = Shard::new(id, engine, config.clone(), node_state.clone(), routes.clone());
     let aof = node_state.aof.clone().filter(|aof| aof.is_on());
-    shard.aof = aof.map(|aof| AofHandle::new(aof, id));
-    shard.ctx.now_ms = clock.now_ms();
-    shard.ctx.default_ttl_ms = config.default_ttl_ms;
-    shard.set_client_memory_max(node_state.client_memory_bytes_max(config, *memory_bytes_max));
+    shard.store.aof = aof.map(|aof| AofHandle::new(aof, id));
+    shard.env.ctx.now_ms = clock.now_ms();
+    shard.env.ctx.default_ttl_ms = config.default_ttl_ms;
+    shard.env.set_client_memory_max(node_state.client_memory_bytes_max(config, *memory_bytes_max));
     // Other shards read these metrics when they need quota, even before this one has clients.
     shard.publish();
     let mut turn = Turn::new(shard, driver, mailboxes.clone(), compression.clone(), *clock);
@@ -705,7 +705,7 @@ fn load(
     replay_rx: Receiver<ReplayEvent>,
 ) -> Result<(), Failure> {
     let ShardParams { config, node_state, routes, .. } = shard_params;
-    let (has_aof, shards) = (turn.shard.aof.is_some(), node_state.shard_count() as u16);
+    let (has_aof, shards) = (turn.shard.store.aof.is_some(), node_state.shard_count() as u16);
     let routes = routes.clone();
     let owns_slot: Box<dyn Fn(u16) -> bool> = match config.is_clustered() {
         true => Box::new(move |slot| core_in_order(group_of(slot), shards) == id),
@@ -713,13 +713,13 @@ fn load(
     };
     if config.is_clustered() {
         // As a replica, the shard evicts nothing until a primary does.
-        let now_ms = turn.shard.ctx.now_ms;
-        turn.shard.engine.set_replica(0..SLOT_COUNT as u16, true, now_ms);
+        let now_ms = turn.shard.env.ctx.now_ms;
+        turn.shard.store.engine.set_replica(0..SLOT_COUNT as u16, true, now_ms);
     }
-    let replay = Replay::begin(&mut turn.shard.engine, replay_rx, owns_slot, has_aof);
+    let replay = Replay::begin(&mut turn.shard.store.engine, replay_rx, owns_slot, has_aof);
     let positions = turn.load(replay)?;
     turn.shard.publish();
-    let engine = &mut turn.shard.engine;
+    let engine = &mut turn.shard.store.engine;
     if !config.is_clustered() {
         if let Some(records) = &mut engine.effects_mut().aof_records {
             positions::push_standalone(&positions, records.bytes_mut());
@@ -730,7 +730,7 @@ fn load(
                     `velodrome data import`";
         return Err(Failure::new(UNUSABLE, text.into()));
     } else {
-        turn.shard.replication.recovered = positions;
+        turn.shard.store.replication.recovered = positions;
     }
     Ok(())
 }

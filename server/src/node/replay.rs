@@ -26,7 +26,7 @@ use crate::limits::{
     COMMANDS_PER_BATCH_MAX, LOADING_POLL_INTERVAL, REPLAY_CHUNKS_WAITING_MAX,
     REPLAY_PROGRESS_INTERVAL,
 };
-use crate::shard::Engine;
+use crate::shard::consumers::Engine;
 use crate::shard::node_state::Loading;
 
 /// What the reading thread sends to a shard. If the channel closes without `End`, the node does not

@@ -33,7 +33,7 @@ use crate::node::replay::Replay;
 use crate::session::Profile;
 use crate::session::wire::Wire;
 use crate::shard::input::Input;
-use crate::shard::{Shard, clients};
+use crate::shard::{Shard, worker::clients};
 
 /// How often a shard reads the wall clock, and how long a valid reading may take.
 const WALL_CHECK_INTERVAL_NS: u64 = 100_000_000;
@@ -80,7 +80,9 @@ impl Turn<Driver> {
     /// clients get LOADING errors.
     pub(crate) fn load(&mut self, mut replay: Replay) -> Result<LoggedPositions, Failure> {
         loop {
-            if let Some(positions) = replay.step(&mut self.shard.engine, self.clock.now_ms())? {
+            if let Some(positions) =
+                replay.step(&mut self.shard.store.engine, self.clock.now_ms())?
+            {
                 return Ok(positions);
             }
             if self.loading_grace_left().is_none() {
@@ -93,7 +95,7 @@ impl Turn<Driver> {
     /// How much longer clients are kept waiting before they get LOADING errors. `None` once the
     /// node has loaded or the grace period is over.
     fn loading_grace_left(&self) -> Option<Duration> {
-        let node_state = &self.shard.node_state;
+        let node_state = &self.shard.env.node_state;
         let left_ms =
             (node_state.started_ms + LOADING_GRACE_MS).checked_sub(self.clock.now_ms())?;
         (node_state.is_loading() && left_ms > 0).then(|| Duration::from_millis(left_ms))
@@ -105,7 +107,7 @@ impl Turn<Driver> {
             // `Node::start` wakes this thread when all shards have loaded.
             std::thread::park_timeout(timeout);
         }
-        self.shard.metrics.turn_times.start(thread_cpu_ns());
+        self.shard.env.metrics.turn_times.start(thread_cpu_ns());
         while !self.stopped() {
             let spins = !self.has_work()
                 && self.shard.awaits_siblings()
@@ -114,9 +116,11 @@ impl Turn<Driver> {
             self.wire.poll(if poll_now { Wait::Now } else { Wait::Until(self.stop_at_ns) })?;
             self.turn();
         }
-        while !self.shard.hand_over() && self.shard.aof_backpressure != Backpressure::Reject {
+        while !self.shard.store.hand_over(&mut self.shard.env)
+            && self.shard.store.aof_backpressure != Backpressure::Reject
+        {
             std::thread::yield_now();
-            self.shard.keep_pace(self.wire.now_ns());
+            _ = self.shard.store.keep_pace(&self.shard.env, self.wire.now_ns());
         }
         self.shard.publish();
         Ok(())
@@ -132,7 +136,7 @@ impl<W: Wire> Turn<W> {
         clock: Clock,
     ) -> Self {
         Self {
-            endpoint: Endpoint::new(shard.id, mailboxes.clone()),
+            endpoint: Endpoint::new(shard.env.id, mailboxes.clone()),
             ended_ns: wire.now_ns(),
             shard,
             wire,
@@ -163,20 +167,20 @@ impl<W: Wire> Turn<W> {
         if self.stop_at_ns.is_none() {
             self.stop_at_ns = Some(mono_ns() + DRAIN_MS_MAX * 1_000_000);
             self.wire.stop_listening();
-            self.shard.stop(&mut self.wire);
+            self.shard.worker.stop(&mut self.wire);
         }
         // Links stay open until the thread exits. A transaction continues even if its client has
         // disconnected.
-        let clients = self.wire.connections() - self.shard.links.count();
-        let is_drained = self.shard.sessions.count == 0
+        let clients = self.wire.connections() - self.shard.env.links.count();
+        let is_drained = self.shard.worker.sessions.count == 0
             && clients == 0
-            && self.shard.transactions.len() == 0
+            && self.shard.worker.transactions.len() == 0
             && self.endpoint.is_flushed();
         if is_drained && !std::mem::replace(&mut self.is_drained, true) {
             self.mailboxes.drained();
         }
         // The commit of a transaction that has replied may still be in the mailbox.
-        self.mailboxes.all_drained() && self.shard.participants().is_idle()
+        self.mailboxes.all_drained() && self.shard.store.participants().is_idle()
             || self.stop_at_ns.is_some_and(|at_ns| mono_ns() >= at_ns)
     }
 
@@ -191,13 +195,13 @@ impl<W: Wire> Turn<W> {
         if began_ns >= self.wall_due_ns {
             self.check_wall_clock(began_ns);
         }
-        if let Some((to, until_ns)) = self.shard.mail.lagging
-            && (began_ns >= until_ns || !self.mailboxes.is_lagging(self.shard.id, to))
+        if let Some((to, until_ns)) = self.shard.env.mail.lagging
+            && (began_ns >= until_ns || !self.mailboxes.is_lagging(self.shard.env.id, to))
         {
-            self.shard.mail.lagging = None;
+            self.shard.env.mail.lagging = None;
         }
         self.shard.begin_turn(self.clock.ms_at(began_ns), began_ns, &mut self.wire);
-        self.shard.end_overdue_waits();
+        self.shard.worker.end_overdue_waits(&self.shard.env);
         self.take_shard_events();
         self.take_driver_events();
         if !self.inputs.is_empty() || self.has_work() {
@@ -205,16 +209,16 @@ impl<W: Wire> Turn<W> {
         }
         self.shard.serve(&mut self.inputs, &mut self.wire);
         self.wire.throttle_receives(self.shard.receives_little(&self.wire));
-        self.shard.replicate();
+        self.replicate();
         self.settle();
-        self.shard.replicate();
+        self.replicate();
         if self.tick_due {
             (self.tick_set, self.tick_due) = (false, false);
             self.shard.tick(&mut self.wire);
         }
-        self.shard.call_if_short();
+        self.shard.store.call_if_short(&mut self.shard.env);
         self.close_finished();
-        self.shard.hand_over();
+        self.shard.store.hand_over(&mut self.shard.env);
         self.send_batches();
         self.run_maintenance();
         self.end_turn();
@@ -226,13 +230,13 @@ impl<W: Wire> Turn<W> {
         // If the thread was preempted between the two clock reads, the next turn retries.
         if self.wire.now_ns() <= began_ns + WALL_CHECK_NS_MAX {
             self.wall_due_ns = began_ns + WALL_CHECK_INTERVAL_NS;
-            self.shard.wall_clock_is(offset_ms.cast_signed());
+            self.shard.store.wall_clock_is(&mut self.shard.env, offset_ms.cast_signed());
         }
     }
 
     /// Processes events from the control thread and other background threads.
     fn take_shard_events(&mut self) {
-        while let Some(event) = self.mailboxes.next_event(self.shard.id) {
+        while let Some(event) = self.mailboxes.next_event(self.shard.env.id) {
             match event {
                 ShardEvent::Control(control::ControlEvent::Cluster { cluster, me }) => {
                     self.shard.adopt_cluster(cluster, me);
@@ -247,11 +251,14 @@ impl<W: Wire> Turn<W> {
                     Ok(conn) => self.shard.linked(conn, (peer, features), link),
                     Err(error) => {
                         tracing::warn!(%error, "cannot register a connection to another node");
-                        self.shard.control_requests.push(ControlRequest::LinkLost { peer, link });
+                        self.shard
+                            .env
+                            .control_requests
+                            .push(ControlRequest::LinkLost { peer, link });
                     }
                 },
                 ShardEvent::Client(socket) => {
-                    self.shard.node_state.connections.add(self.shard.id, 1);
+                    self.shard.env.node_state.connections.add(self.shard.env.id, 1);
                     self.adopt(socket, clients::profile_of_http(), Scope::Cluster);
                 }
                 ShardEvent::Reply { ticket, outcome } => self.shard.operated(ticket, &outcome),
@@ -262,7 +269,7 @@ impl<W: Wire> Turn<W> {
     fn take_driver_events(&mut self) {
         while let Some(event) = self.wire.next_event() {
             match event {
-                Event::Received { conn, bytes } if self.shard.links.contains(conn) => {
+                Event::Received { conn, bytes } if self.shard.env.links.contains(conn) => {
                     self.shard.receive_abroad(conn, &bytes, &mut self.wire);
                 }
                 Event::Received { conn, bytes } => {
@@ -272,13 +279,13 @@ impl<W: Wire> Turn<W> {
                 Event::AcceptFailed { error, .. } => {
                     tracing::warn!(%error, "a connection could not be accepted; trying again");
                 }
-                Event::Sent { conn } => self.shard.sent(conn),
-                Event::PeerClosed { conn, .. } if self.shard.links.contains(conn) => {
+                Event::Sent { conn } => self.shard.worker.sent(conn),
+                Event::PeerClosed { conn, .. } if self.shard.env.links.contains(conn) => {
                     self.wire.abort(conn)
                 }
                 Event::PeerClosed { conn, reason: CloseReason::End } => self.half_closed.push(conn),
                 Event::PeerClosed { conn, .. } => self.wire.abort(conn),
-                Event::Closed { conn } if self.shard.links.contains(conn) => {
+                Event::Closed { conn } if self.shard.env.links.contains(conn) => {
                     // What has arrived over the link still counts.
                     self.receive_batches();
                     self.shard.unlinked(conn, &mut self.wire);
@@ -297,23 +304,23 @@ impl<W: Wire> Turn<W> {
             return;
         }
         let listener_kind = ListenerKind::of_listener(listener);
-        let connections = &self.shard.node_state.connections;
-        let shards = 0..self.shard.node_state.shard_count() as u16;
+        let connections = &self.shard.env.node_state.connections;
+        let shards = 0..self.shard.env.node_state.shard_count() as u16;
         let open: usize = shards.map(|shard| connections.of(shard)).sum();
-        if open >= self.shard.config.maxclients {
-            self.shard.sessions.rejected += 1;
+        if open >= self.shard.env.config.maxclients {
+            self.shard.worker.sessions.rejected += 1;
             return clients::send_max_clients_error(&socket, listener_kind);
         }
         let to = match listener_kind.scope() {
-            Scope::Core => self.shard.id,
-            _ => clients::shard_for(&self.shard.node_state, || clients::receiving_cpu(&socket)),
+            Scope::Core => self.shard.env.id,
+            _ => clients::shard_for(&self.shard.env.node_state, || clients::receiving_cpu(&socket)),
         };
         connections.add(to, 1);
-        if to == self.shard.id {
+        if to == self.shard.env.id {
             let profile = clients::profile(&socket, listener_kind);
             self.adopt(socket, profile, listener_kind.scope());
         } else {
-            self.shard.send(to, Message::Adopt { socket, listener: listener_kind });
+            self.shard.env.send(to, Message::Adopt { socket, listener: listener_kind });
         }
     }
 
@@ -324,10 +331,12 @@ impl<W: Wire> Turn<W> {
         }
         let session = match profile.is_encrypted {
             false => Ok(None),
-            true => self.shard.node_state.certificates.accept().map(Some).map_err(io::Error::other),
+            true => {
+                self.shard.env.node_state.certificates.accept().map(Some).map_err(io::Error::other)
+            }
         };
         match session.and_then(|session| self.wire.adopt(socket, session)) {
-            Ok(conn) => self.shard.open(conn, profile, scope),
+            Ok(conn) => self.shard.worker.open(&self.shard.env, conn, profile, scope),
             Err(error) => {
                 tracing::warn!(%error, "cannot register an accepted connection");
                 self.count_closed();
@@ -342,7 +351,7 @@ impl<W: Wire> Turn<W> {
     }
 
     fn count_closed(&self) {
-        self.shard.node_state.connections.sub(self.shard.id, 1);
+        self.shard.env.node_state.connections.sub(self.shard.env.id, 1);
     }
 
     /// Processes message batches from other shards.
@@ -350,27 +359,35 @@ impl<W: Wire> Turn<W> {
         if self.shard.draw_horizon(&mut self.endpoint) {
             self.spin.record_arrival();
         }
-        if self.shard.replication.is_enabled() && self.shard.has_undelivered() {
+        if self.shard.store.replication.is_enabled() && self.shard.env.has_undelivered() {
             // The process may have been suspended since this turn began, and its leases may have
             // expired.
-            self.shard.ctx.now_ms = self.clock.ms_at(self.wire.now_ns());
+            self.shard.env.ctx.now_ms = self.clock.ms_at(self.wire.now_ns());
         }
         self.shard.deliver_waiting(&mut self.wire);
-        for (socket, listener_kind) in std::mem::take(&mut self.shard.sessions.pending_sockets) {
+        for (socket, listener_kind) in
+            std::mem::take(&mut self.shard.worker.sessions.pending_sockets)
+        {
             let profile = clients::profile(&socket, listener_kind);
             self.adopt(socket, profile, listener_kind.scope());
+        }
+    }
+
+    fn replicate(&mut self) {
+        if self.shard.store.replicate(&mut self.shard.env) && self.shard.worker.has_retries() {
+            self.shard.worker.retry_detours(&mut self.shard.env);
         }
     }
 
     /// Continues transactions, and processes what this shard sends to itself.
     fn settle(&mut self) {
         if self.shard.has_work() {
-            self.shard.budget.begin_slice(self.wire.now_ns());
+            self.shard.env.budget.begin_slice(self.wire.now_ns());
         }
         self.shard.settle(&mut self.wire);
         for _ in 0..SELF_DELIVERY_ROUNDS_MAX {
-            if !self.shard.has_own_batch()
-                || self.shard.has_undelivered()
+            if !self.shard.env.has_own_batch()
+                || self.shard.env.has_undelivered()
                 || !self.endpoint.is_flushed()
             {
                 return;
@@ -389,13 +406,13 @@ impl<W: Wire> Turn<W> {
     fn post_batches(&mut self) {
         // Submit these before any reply is sent, so that the client's next operation is ordered
         // after them.
-        for (ticket, operation) in std::mem::take(&mut self.shard.operations) {
+        for (ticket, operation) in std::mem::take(&mut self.shard.worker.operations) {
             self.submit_operation(ticket, operation);
         }
         let Self { shard, mailboxes, endpoint, wire, .. } = self;
         let wake = |to| mailboxes.waker(to).into_iter().for_each(|waker| wire.wake(waker));
         if let Some(to) = shard.post(endpoint, wake) {
-            shard.mail.lagging = Some((to, wire.now_ns() + LAGGING_WAIT_NS_MAX));
+            shard.env.mail.lagging = Some((to, wire.now_ns() + LAGGING_WAIT_NS_MAX));
         }
     }
 
@@ -406,8 +423,9 @@ impl<W: Wire> Turn<W> {
         shard.post_abroad(wire);
         if let Some(control) = &self.control {
             // Requests that do not fit are retried, because a lost link must be reported.
-            let requests = std::mem::take(&mut shard.control_requests).into_iter();
+            let requests = std::mem::take(&mut shard.env.control_requests).into_iter();
             shard
+                .env
                 .control_requests
                 .extend(requests.filter_map(|request| control.send(request).err()));
         }
@@ -416,9 +434,9 @@ impl<W: Wire> Turn<W> {
     /// Submits an administrative operation to the control thread or, on a standalone node, as a
     /// blocking task, since it may write to disk.
     fn submit_operation(&self, ticket: Option<Ticket>, operation: Operation) {
-        let (shard, mailboxes) = (self.shard.id, self.mailboxes.clone());
+        let (shard, mailboxes) = (self.shard.env.id, self.mailboxes.clone());
         let is_flush = matches!(operation, Operation::ChangeScripts(Lesson::Forget, _));
-        let flushed = is_flush.then(|| self.shard.node_state.clone());
+        let flushed = is_flush.then(|| self.shard.env.node_state.clone());
         let notify = move |outcome| match (ticket, outcome) {
             (Some(ticket), outcome) => {
                 if mailboxes.notify(shard, ShardEvent::Reply { ticket, outcome }).is_err() {
@@ -435,7 +453,7 @@ impl<W: Wire> Turn<W> {
         if let Some(control) = &self.control {
             return control.submit_operation(operation, on_done);
         }
-        let node_state = self.shard.node_state.clone();
+        let node_state = self.shard.env.node_state.clone();
         let task = move || match operation {
             Operation::Users(edit) => on_done(node_state.users.edit(&edit)),
             Operation::ChangeScripts(change, done) => {
@@ -455,7 +473,7 @@ impl<W: Wire> Turn<W> {
 
     /// Closes killed connections, and half-closed ones that have received all their replies.
     fn close_finished(&mut self) {
-        for conn in std::mem::take(&mut self.shard.sessions.to_kill) {
+        for conn in std::mem::take(&mut self.shard.worker.sessions.to_kill) {
             self.wire.abort(conn);
         }
         let Self { shard, wire, half_closed, .. } = self;
@@ -470,14 +488,14 @@ impl<W: Wire> Turn<W> {
 
     /// Does background work such as expiry and eviction, and sets the timers for more of it.
     fn run_maintenance(&mut self) {
-        self.shard.end_pause();
+        self.shard.worker.end_pause(&self.shard.env);
         let (more, next_due_ms) = self.shard.maintain(&self.wire);
-        let snapshot_in_ms = self.shard.write_items(&self.wire);
+        let snapshot_in_ms = self.shard.store.write_items(&mut self.shard.env, &self.wire);
         self.has_pending_maintenance =
             more | self.compression.exchange(&mut self.shard) | (snapshot_in_ms == Some(0));
-        let now_ms = self.shard.ctx.now_ms;
+        let now_ms = self.shard.env.ctx.now_ms;
         let snapshot_due_ms = snapshot_in_ms.filter(|in_ms| *in_ms > 0).map(|in_ms| now_ms + in_ms);
-        let waits_due_ms = self.shard.wait_due_ms();
+        let waits_due_ms = self.shard.worker.wait_due_ms(&self.shard.env);
         let next_due_ms = next_due_ms.into_iter().chain(snapshot_due_ms).chain(waits_due_ms).min();
         if let Some(due_ms) = next_due_ms.filter(|due_ms| *due_ms < self.due_set_ms) {
             self.due_set_ms = due_ms;
@@ -486,12 +504,14 @@ impl<W: Wire> Turn<W> {
         }
         if !self.tick_set && self.shard.wants_ticks() {
             self.tick_set = true;
-            let in_ms = if self.shard.sessions.count > 0 { TICK_MS } else { LINK_HEARTBEAT_MS };
+            let in_ms =
+                if self.shard.worker.sessions.count > 0 { TICK_MS } else { LINK_HEARTBEAT_MS };
             self.wire.set_timer(in_ms, TICK);
         }
-        if let Some(shutdown) = self.shard.shutdown_requested.take() {
+        if let Some(shutdown) = self.shard.worker.shutdown_requested.take() {
             tracing::info!("a client sent SHUTDOWN");
-            if let (Some(save), Some(snapshots)) = (shutdown.save, &self.shard.node_state.snapshots)
+            if let (Some(save), Some(snapshots)) =
+                (shutdown.save, &self.shard.env.node_state.snapshots)
             {
                 // The first client decides.
                 let _ = snapshots.save_on_shutdown.set(save);
@@ -503,10 +523,10 @@ impl<W: Wire> Turn<W> {
     /// Records the turn's duration. Once per series of turns it also reads the thread's CPU time
     /// for the latency metrics.
     fn end_turn(&mut self) {
-        self.shard.metrics.turns += 1;
+        self.shard.env.metrics.turns += 1;
         let began_ns = std::mem::replace(&mut self.ended_ns, self.wire.now_ns());
-        self.shard.metrics.poll_times.turn_ended(self.ended_ns);
-        if self.shard.metrics.turn_times.add(self.ended_ns.saturating_sub(began_ns)) {
+        self.shard.env.metrics.poll_times.turn_ended(self.ended_ns);
+        if self.shard.env.metrics.turn_times.add(self.ended_ns.saturating_sub(began_ns)) {
             self.shard.turns_took(thread_cpu_ns());
         }
     }

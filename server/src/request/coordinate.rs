@@ -33,30 +33,30 @@ impl Shard {
     pub(super) fn transact(&mut self, session: &mut Session, work: Work, wire: &mut impl Wire) {
         let user = session.user.clone().filter(|_| !session.is_unrestricted);
         let is_exec = matches!(work, Work::Exec { .. });
-        let job = Job { work, caller: session.caller(), client_shard: self.id, user };
+        let job = Job { work, caller: session.caller(), client_shard: self.env.id, user };
         let conn = session.conn;
         let id = self.create(job, Recipient::Client { conn, reply_index: None });
         let profile = &session.profile;
         // The session cannot be looked up while it is in use, and may be gone afterwards.
-        if self.sessions.monitor_buffer.is_enabled || is_exec {
-            self.transaction(id).client = Some((profile.peer.clone(), profile.name.clone()));
+        if self.worker.sessions.monitor_buffer.is_enabled || is_exec {
+            self.worker.transaction(id).client = Some((profile.peer.clone(), profile.name.clone()));
         }
-        let position = self.is_in_order(session).then(|| self.mail.order.advance());
+        let position = self.is_in_order(session).then(|| self.env.mail.order.advance());
         let ended = self.drive(id, position, wire);
         if position.is_some() {
-            self.mail.order.advance();
+            self.env.mail.order.advance();
         }
         let Some(reply) = ended else {
             let is_silent = session.reply_mode != ReplyMode::On;
-            let reply_index = Some(session.replies.reserve(is_silent, self.id, false));
-            self.transaction(id).recipient = Recipient::Client { conn, reply_index };
+            let reply_index = Some(session.replies.reserve(is_silent, self.env.id, false));
+            self.worker.transaction(id).recipient = Recipient::Client { conn, reply_index };
             (session.transaction, session.ran_transaction) = (Some(id), true);
-            session.is_blocking = self.transaction(id).blocking.is_some();
-            self.metrics.runs_elsewhere = true;
+            session.is_blocking = self.worker.transaction(id).blocking.is_some();
+            self.env.metrics.runs_elsewhere = true;
             return;
         };
         self.conclude(id, &reply);
-        self.budget.add_output(reply.bytes.len());
+        self.env.budget.add_output(reply.bytes.len());
         reply_with(session, wire, reply);
     }
 
@@ -72,14 +72,14 @@ impl Shard {
         let id = self.create(job, recipient);
         match self.drive(id, position, wire) {
             Some(reply) => self.hand_over_reply(id, reply, wire),
-            None => self.metrics.runs_elsewhere |= !matches!(recipient, Recipient::Nobody),
+            None => self.env.metrics.runs_elsewhere |= !matches!(recipient, Recipient::Nobody),
         }
     }
 
     fn create(&mut self, job: Job, recipient: Recipient) -> TransactionId {
-        let (id, job) = (self.transactions.next_id(self.id), Rc::new(job));
+        let (id, job) = (self.worker.transactions.next_id(self.env.id), Rc::new(job));
         let link = Link::new(Exchange::new(self.view()));
-        let coordinator = Coordinator::new(link.clone(), self.host.clone(), id);
+        let coordinator = Coordinator::new(link.clone(), self.worker.host.clone(), id);
         let block_ms = job.blocks().then(|| job.command()?.1.block_ms()).flatten();
         let mut transaction = match block_ms {
             Some(_) => {
@@ -91,48 +91,45 @@ impl Shard {
                 Transaction::new(id, job, link, recipient, future)
             }
         };
-        let since_ms = self.ctx.now_ms;
-        transaction.since_ns = self.metrics.command_times.since_ns;
+        let since_ms = self.env.ctx.now_ms;
+        transaction.since_ns = self.env.metrics.command_times.since_ns;
         transaction.blocking = block_ms.map(|ms| Blocking {
             since_ms,
             until_ms: (ms > 0).then(|| since_ms.saturating_add(ms)),
             ..Blocking::default()
         });
-        self.transactions.insert(transaction);
+        self.worker.transactions.insert(transaction);
         id
     }
 
-    pub(super) fn transaction(&mut self, id: TransactionId) -> &mut Transaction {
-        self.transactions.get(id).expect("it is in progress")
-    }
-
     fn view(&self) -> View {
-        let links = self.links.all.iter().filter(|link| !link.is_full);
-        let slow_us = u64::try_from(self.config.slowlog_slower_than_us).unwrap_or(u64::MAX);
+        let links = self.env.links.all.iter().filter(|link| !link.is_full);
+        let slow_us = u64::try_from(self.env.config.slowlog_slower_than_us).unwrap_or(u64::MAX);
         View {
-            shard: self.id,
-            routes: self.routes.clone(),
+            shard: self.env.id,
+            routes: self.env.routes.clone(),
             links: links.map(|link| (link.peer, link.features)).collect(),
-            ctx: self.ctx,
-            collection_seed: self.engine.collection_seed(),
-            pair_limits: PairLimits::of(&self.engine),
-            is_replicated: self.replication.is_enabled(),
-            awaits_log: self.awaits_log(),
-            is_monitored: self.sessions.monitor_buffer.is_enabled,
-            is_starved: self.starves(),
+            ctx: self.env.ctx,
+            collection_seed: self.store.engine.collection_seed(),
+            pair_limits: PairLimits::of(&self.store.engine),
+            is_replicated: self.store.replication.is_enabled(),
+            awaits_log: self.store.awaits_log(),
+            is_monitored: self.worker.sessions.monitor_buffer.is_enabled,
+            can_reject_writes: self.store.engine.policy().can_reject_writes(),
+            is_starved: self.store.starves(&self.env),
             slow_ns: slow_us.saturating_mul(1000),
-            retry_timeout_ms: self.node_state.retry_timeout_ms(),
+            retry_timeout_ms: self.env.node_state.retry_timeout_ms(),
         }
     }
 
     /// Continues the transactions that have their answers, as far as the time slice allows.
     pub(crate) fn run_transactions(&mut self, wire: &mut impl Wire) {
-        while !self.budget.slice_expired()
-            && let Some(id) = self.transactions.next_runnable()
+        while !self.env.budget.slice_expired()
+            && let Some(id) = self.worker.transactions.next_runnable()
         {
-            if std::mem::take(&mut self.transaction(id).is_between_attempts) {
+            if std::mem::take(&mut self.worker.transaction(id).is_between_attempts) {
                 let view = self.view();
-                self.transaction(id).link.get().view = view;
+                self.worker.transaction(id).link.get().view = view;
             }
             let now_ns = match self.drive(id, None, wire) {
                 Some(reply) => {
@@ -143,7 +140,7 @@ impl Shard {
                 }
                 None => wire.now_ns(),
             };
-            self.budget.check_time(now_ns);
+            self.env.budget.check_time(now_ns);
         }
     }
 
@@ -154,12 +151,12 @@ impl Shard {
         mut position: Option<Position>,
         wire: &mut impl Wire,
     ) -> Option<Reply> {
-        let link = self.transaction(id).link.clone();
-        let is_timed = matches!(self.transaction(id).job.work, Work::Exec { .. });
-        (link.get().now_ms, link.get().now_ns) = (self.ctx.now_ms, wire.now_ns());
+        let link = self.worker.transaction(id).link.clone();
+        let is_timed = matches!(self.worker.transaction(id).job.work, Work::Exec { .. });
+        (link.get().now_ms, link.get().now_ns) = (self.env.ctx.now_ms, wire.now_ns());
         loop {
-            self.publish_fullness();
-            let polled = self.transaction(id).poll();
+            self.store.publish_fullness(&self.env);
+            let polled = self.worker.transaction(id).poll();
             let mut next = State::Awaiting;
             while let Some(action) = link.next_action() {
                 next = self.carry_out_action(id, action, &mut position, wire).unwrap_or(next);
@@ -168,10 +165,10 @@ impl Shard {
                 return Some(reply);
             }
             if next != State::Awaiting || !link.get().is_answered() {
-                self.engine.effects_mut().transactions.register(id);
-                self.transactions.set_state(id, next);
-                self.transactions.update(id);
-                self.wake_if_due(id);
+                self.store.engine.effects_mut().transactions.register(id);
+                self.worker.transactions.set_state(id, next);
+                self.worker.transactions.update(id);
+                self.worker.wake_if_due(id);
                 return None;
             }
             if is_timed {
@@ -189,32 +186,40 @@ impl Shard {
         wire: &mut impl Wire,
     ) -> Option<State> {
         if matches!(action, Action::Restart | Action::Delay | Action::WaitForKeys { .. }) {
-            self.transaction(id).is_between_attempts = true;
+            self.worker.transaction(id).is_between_attempts = true;
         }
         match action {
             Action::Begin(steps) => self.send_first_steps(steps, position.take(), wire),
-            Action::Step(to, step) if to == self.id => self.accept_own_step(step, wire),
-            Action::Step(to, step) => self.send(to, Message::Step(step)),
-            Action::End(to, ending) if to == self.id => self.end_participant(id, ending, wire),
-            Action::End(to, ending) => self.send(to, Message::End { transaction: id, ending }),
+            Action::Step(to, step) if to == self.env.id => self.accept_own_step(step, wire),
+            Action::Step(to, step) => self.env.send(to, Message::Step(step)),
+            Action::End(to, ending) if to == self.env.id => self.end_participant(id, ending, wire),
+            Action::End(to, ending) => self.env.send(to, Message::End { transaction: id, ending }),
             Action::Send(to, message) => self.send_for(id, to, message, wire),
-            Action::Local { part, command } => match (*command, self.transaction(id).recipient) {
-                // During the first poll, the session is in use.
-                (LocalCommand::OnConnection(args), Recipient::Client { reply_index: None, .. }) => {
-                    self.send(self.id, Message::OnConnection { transaction: id, part, args });
+            Action::Local { part, command } => {
+                match (*command, self.worker.transaction(id).recipient) {
+                    // During the first poll, the session is in use.
+                    (
+                        LocalCommand::OnConnection(args),
+                        Recipient::Client { reply_index: None, .. },
+                    ) => {
+                        self.env.send(
+                            self.env.id,
+                            Message::OnConnection { transaction: id, part, args },
+                        );
+                    }
+                    (command, _) => self.run_local_command(id, part, command, wire),
                 }
-                (command, _) => self.run_local_command(id, part, command, wire),
-            },
+            }
             Action::Park(parked) => self.park(id, parked),
             Action::Commit(side_effects) => self.publish_side_effects(id, side_effects),
             Action::Yield => {
-                self.budget.end_slice();
+                self.env.budget.end_slice();
                 return Some(State::Runnable);
             }
             Action::Restart => return Some(State::Runnable),
             Action::Delay => return Some(State::Delayed),
             Action::WaitForKeys { is_registered } => {
-                let blocking = self.transaction(id).blocking.as_mut().expect("it blocks");
+                let blocking = self.worker.transaction(id).blocking.as_mut().expect("it blocks");
                 blocking.must_poll |= !is_registered;
                 return Some(State::Parked);
             }
@@ -230,32 +235,32 @@ impl Shard {
         position: Option<Position>,
         wire: &mut impl Wire,
     ) {
-        let is_own = matches!(steps[..], [(shard, _)] if shard == self.id);
+        let is_own = matches!(steps[..], [(shard, _)] if shard == self.env.id);
         if let Some(position) = position.filter(|_| is_own) {
             let (_, step) = steps.remove(0);
             return self.accept_own_step(Step { order: Order::At(position), ..step }, wire);
         }
-        self.metrics.cross_shard_commands += u64::from(!is_own);
-        let order = Order::Offset(self.mail.order.next_offset());
+        self.env.metrics.cross_shard_commands += u64::from(!is_own);
+        let order = Order::Offset(self.env.mail.order.next_offset());
         for (to, step) in steps {
-            self.send(to, Message::Step(Step { order, ..step }));
+            self.env.send(to, Message::Step(Step { order, ..step }));
         }
     }
 
     fn send_for(&mut self, id: TransactionId, to: u16, mut message: Message, wire: &mut impl Wire) {
         match &mut message {
             Message::Unblock { .. } | Message::Claim { .. } | Message::Release { .. }
-                if to == self.id =>
+                if to == self.env.id =>
             {
                 return self.take_message(to, None, message, wire);
             }
-            Message::Run { offset, .. } => *offset = self.mail.order.next_offset(),
+            Message::Run { offset, .. } => *offset = self.env.mail.order.next_offset(),
             _ => {}
         }
-        if self.routes.is_local(to) || self.has_link(to) {
-            self.send(to, message);
+        if self.env.routes.is_local(to) || self.env.has_link(to) {
+            self.env.send(to, message);
         } else {
-            self.transaction(id).link.get().lose(&(to..to + 1));
+            self.worker.transaction(id).link.get().lose(&(to..to + 1));
         }
     }
 
@@ -270,9 +275,9 @@ impl Shard {
         for (part, result) in std::mem::take(&mut report.results) {
             self.fill_result(id, part, result, wire);
         }
-        if let Some(transaction) = self.transactions.get(id) {
+        if let Some(transaction) = self.worker.transactions.get(id) {
             transaction.link.get().take_report(from, report);
-            self.transactions.update(id);
+            self.worker.transactions.update(id);
         }
     }
 
@@ -285,12 +290,12 @@ impl Shard {
         wire: &impl Wire,
     ) {
         self.fill_result(id, part, result, wire);
-        self.transactions.update(id);
+        self.worker.transactions.update(id);
     }
 
     /// Stores a result, or an error if there is no memory for it.
     fn fill_result(&mut self, id: TransactionId, part: u32, result: OpResult, wire: &impl Wire) {
-        let Some(link) = self.transactions.get(id).map(|it| it.link.clone()) else { return };
+        let Some(link) = self.worker.transactions.get(id).map(|it| it.link.clone()) else { return };
         let mut exchange = link.get();
         if !exchange.awaits(part) {
             return;
@@ -313,17 +318,17 @@ impl Shard {
 
     /// Takes another node's answer to a lock request.
     pub(crate) fn take_lock_answer(&mut self, id: TransactionId, outcome: Result<(), Abort>) {
-        if let Some(transaction) = self.transactions.get(id) {
+        if let Some(transaction) = self.worker.transactions.get(id) {
             transaction.link.get().answer(outcome);
-            self.transactions.update(id);
+            self.worker.transactions.update(id);
         }
     }
 
     /// Aborts the transactions that involve these shards.
     pub(crate) fn lose_coordinated(&mut self, shards: &Range<u16>) {
-        for id in self.transactions.ids(|it| it.state() != State::Parked) {
-            self.transaction(id).link.get().lose(shards);
-            self.transactions.update(id);
+        for id in self.worker.transactions.ids(|it| it.state() != State::Parked) {
+            self.worker.transaction(id).link.get().lose(shards);
+            self.worker.transactions.update(id);
         }
     }
 
@@ -336,18 +341,18 @@ impl Shard {
         wire: &impl Wire,
     ) {
         let mut reply = Reply::default();
-        if !self.transactions.get(id).is_some_and(|it| it.link.get().awaits(part)) {
+        if !self.worker.transactions.get(id).is_some_and(|it| it.link.get().awaits(part)) {
             return;
         }
         match command {
             LocalCommand::OnConnection(args) => self.run_for_exec(id, &args, &mut reply),
             LocalCommand::ForScript { args, proto, now_ms } => {
                 let command = Command::decode(args.all()).expect("the script's call was decoded");
-                let now_ms = std::mem::replace(&mut self.ctx.now_ms, now_ms);
+                let now_ms = std::mem::replace(&mut self.env.ctx.now_ms, now_ms);
                 if !admin::run_for_script(self, &command, &mut reply.encoder(proto)) {
                     reply.encoder(proto).error(NOT_FROM_SCRIPTS);
                 }
-                self.ctx.now_ms = now_ms;
+                self.env.ctx.now_ms = now_ms;
             }
             LocalCommand::Compose { how, parts, proto } => {
                 let parts: Vec<_> = parts.iter().map(|part| Encoded(part)).collect();
@@ -359,19 +364,19 @@ impl Shard {
 
     /// Runs a queued command about the connection, unless the client has disconnected.
     fn run_for_exec(&mut self, id: TransactionId, args: &ArgumentBuffer, reply: &mut Reply) {
-        let Recipient::Client { conn, .. } = self.transaction(id).recipient else { return };
-        let Some(mut session) = self.take_session(conn) else { return };
-        let link = self.transaction(id).link.clone();
+        let Recipient::Client { conn, .. } = self.worker.transaction(id).recipient else { return };
+        let Some(mut session) = self.worker.take_session(conn) else { return };
+        let link = self.worker.transaction(id).link.clone();
         let command = Command::decode(args.all()).expect("the queued command was decoded");
-        let now_ms = link.get().clock_ms().unwrap_or(self.ctx.now_ms);
-        let now_ms = if command == Command::Time { now_ms } else { self.ctx.now_ms };
-        let now_ms = std::mem::replace(&mut self.ctx.now_ms, now_ms);
+        let now_ms = link.get().clock_ms().unwrap_or(self.env.ctx.now_ms);
+        let now_ms = if command == Command::Time { now_ms } else { self.env.ctx.now_ms };
+        let now_ms = std::mem::replace(&mut self.env.ctx.now_ms, now_ms);
         let mut out = reply.encoder(session.proto);
         session.closing |=
             admin::run_on_connection(self, &mut session, &command, &mut out) == After::Close;
-        self.ctx.now_ms = now_ms;
+        self.env.ctx.now_ms = now_ms;
         link.get().connection = Some((session.db, session.proto));
-        self.put_session(session);
+        self.worker.put_session(session);
     }
 
     /// Writes a reply from all shards' parts and this shard's state.
@@ -385,7 +390,7 @@ impl Shard {
                 admin::memcached_stats(self, form, group, parts, &mut reply.bytes);
             }
             (Proto::Memcached(form), None, _) => {
-                self.engine.effects_mut().counts().add(Event::Flush);
+                self.store.engine.effects_mut().counts().add(Event::Flush);
                 form.encode_ok("OK", "", &mut reply.bytes);
             }
             (.., Combine::Info(sections)) => {
@@ -409,44 +414,50 @@ impl Shard {
             side_effects;
         if !messages.is_empty() {
             // Notifications of earlier commands come first.
-            self.tell_events();
+            self.store.tell_events(&mut self.env);
         }
         for message in messages {
             match message {
-                Announcement::Event(event) => self.tell_event(&event),
+                Announcement::Event(event) => self.store.tell_event(&mut self.env, &event),
                 Announcement::Publication(publication) => {
-                    _ = self.spread(&publication, false, None)
+                    _ = self.env.spread(&publication, false, None)
                 }
             }
         }
         for (spec, count) in calls {
-            self.metrics.calls.count_many(spec, count);
+            self.env.metrics.calls.count_many(spec, count);
         }
         for (spec, code, count) in errors {
-            (0..count).for_each(|_| self.metrics.calls.failed(spec, &code));
+            (0..count).for_each(|_| self.env.metrics.calls.failed(spec, &code));
         }
-        let is_exec = matches!(self.transaction(id).job.work, Work::Exec { .. });
+        let is_exec = matches!(self.worker.transaction(id).job.work, Work::Exec { .. });
         let is_shown =
-            self.sessions.monitor_buffer.is_enabled && (is_exec || !monitored.is_empty());
+            self.worker.sessions.monitor_buffer.is_enabled && (is_exec || !monitored.is_empty());
         let is_named = is_shown || timings.iter().any(|(.., args)| args.is_some());
         let (peer, name) = if is_named { self.client_of(id) } else { Default::default() };
         for (spec, took_ns, args) in timings {
-            self.metrics.command_times.add(spec, 0, took_ns, 1);
+            self.env.metrics.command_times.add(spec, 0, took_ns, 1);
             args.inspect(|args| self.enter_if_slow(spec, took_ns, args.all(), (&peer, &name)));
         }
         if is_shown {
-            let db = self.transaction(id).job.caller.db;
-            self.show_transaction(&monitored, unmonitored, &peer, is_exec.then_some(db));
+            let db = self.worker.transaction(id).job.caller.db;
+            self.worker.show_transaction(
+                &self.env,
+                &monitored,
+                unmonitored,
+                &peer,
+                is_exec.then_some(db),
+            );
         }
     }
 
     /// The address and the name of a transaction's client, if it is connected to this shard.
     fn client_of(&mut self, id: TransactionId) -> (String, String) {
-        let Transaction { client, recipient, .. } = self.transaction(id);
+        let Transaction { client, recipient, .. } = self.worker.transaction(id);
         match (client.clone(), *recipient) {
             (Some(client), _) => client,
             (None, Recipient::Client { conn, .. }) => {
-                let session = self.session(conn);
+                let session = self.worker.session(conn);
                 session
                     .map(|it| (it.profile.peer.clone(), it.profile.name.clone()))
                     .unwrap_or_default()
@@ -458,7 +469,8 @@ impl Shard {
     /// Records the time of a transaction that had to wait. It took as long as it had its locks. One
     /// that ends at its first poll is timed like any other command.
     fn time_transaction(&mut self, id: TransactionId, now_ns: u64) {
-        let Transaction { job, link, recipient, since_ns, blocking, .. } = self.transaction(id);
+        let Transaction { job, link, recipient, since_ns, blocking, .. } =
+            self.worker.transaction(id);
         let (job, recipient, since_ns) = (job.clone(), *recipient, *since_ns);
         let began_ns = link.get().began_ns.unwrap_or(now_ns);
         let has_waited = blocking.as_ref().is_some_and(|it| it.registered.is_some());
@@ -473,7 +485,7 @@ impl Shard {
         };
         let (queued_ns, took_ns) =
             (began_ns.saturating_sub(since_ns), now_ns.saturating_sub(began_ns));
-        self.metrics.command_times.add(spec, queued_ns, took_ns, 1);
+        self.env.metrics.command_times.add(spec, queued_ns, took_ns, 1);
         let Some(args) = args.filter(|_| !spec.flags.contains(flags::SKIP_SLOWLOG)) else { return };
         match recipient {
             Recipient::Shard { from, request } => {
@@ -489,15 +501,15 @@ impl Shard {
 
     /// Removes a transaction that has its reply. Returns who gets that.
     fn conclude(&mut self, id: TransactionId, reply: &Reply) -> Recipient {
-        let mut transaction = self.transactions.remove(id);
+        let mut transaction = self.worker.transactions.remove(id);
         if let Some(blocking) = transaction.blocking.take() {
-            self.unregister(&blocking, transaction.job.caller.client);
+            self.store.unregister(&mut self.env, &blocking, transaction.job.caller.client);
         }
         match &transaction.job.work {
-            Work::Command { spec, .. } => self.metrics.calls.record_reply(spec, &reply.bytes),
+            Work::Command { spec, .. } => self.env.metrics.calls.record_reply(spec, &reply.bytes),
             Work::Exec { watched, .. } => {
                 let spec = velodrome_protocol::command::find(b"exec").expect("it exists");
-                self.metrics.calls.record_reply(spec, &reply.bytes);
+                self.env.metrics.calls.record_reply(spec, &reply.bytes);
                 self.end_watch(watched, transaction.job.caller.client);
             }
             Work::Serve(_) => {}
@@ -508,7 +520,7 @@ impl Shard {
         {
             // The keys may have moved, or the client may have ended its watch too early.
             let watched = places_of(keys, &transaction.link.get().view.routes);
-            match self.session(conn) {
+            match self.worker.session(conn) {
                 Some(session) => session.watch(watched),
                 None => self.end_watch(&watched, transaction.job.caller.client),
             }
@@ -520,17 +532,18 @@ impl Shard {
     fn hand_over_reply(&mut self, id: TransactionId, mut reply: Reply, wire: &mut impl Wire) {
         match self.conclude(id, &reply) {
             Recipient::Client { conn, reply_index } => {
-                let Some(mut session) = self.take_session(conn) else { return };
+                let Some(mut session) = self.worker.take_session(conn) else { return };
                 (session.transaction, session.is_blocking) = (None, false);
                 session.replies.fill(reply_index.expect("it has waited"), reply);
                 flush_replies(&mut session, wire);
-                self.put_session(session);
-                self.wake(conn);
+                self.worker.put_session(session);
+                self.worker.wake(conn);
             }
             Recipient::Shard { from, request } => {
-                self.budget.add_output(reply.bytes.len());
+                self.env.budget.add_output(reply.bytes.len());
                 let bytes = reply.flatten();
-                self.answer(from, request.ticket, request.caller.proto, |out| out.encoded(bytes));
+                self.env
+                    .answer(from, request.ticket, request.caller.proto, |out| out.encoded(bytes));
             }
             Recipient::Nobody => {}
         }

@@ -48,17 +48,17 @@ impl Shard {
         let is_plain = !(queued.has_error || queued.needs_coordinator);
         let is_short = queued.commands.len() <= COMMANDS_PER_ROUND_MAX
             && queued.args.len_bytes() < HEAVY_VALUE_BYTES;
-        let is_own = |slot| self.routes.core(slot) == self.id;
+        let is_own = |slot| self.env.routes.core(slot) == self.env.id;
         is_plain
             && is_short
-            && !(self.restricted || self.replication.is_enabled() || self.awaits_log())
+            && !(self.worker.restricted || self.store.replication.is_enabled() || self.store.awaits_log())
             && session.tracking.is_none()
             && queued.slots().all(is_own)
-            && session.watching.iter().all(|(shard, slot)| *shard == self.id && is_own(*slot))
+            && session.watching.iter().all(|(shard, slot)| *shard == self.env.id && is_own(*slot))
             && self.is_in_order(session)
-            && self.engine.effects().transactions.locks.is_idle()
-            && !(queued.flags.contains(flags::WRITE) && self.is_tight(0))
-            && !(self.has_awaited_slots && queued.slots().any(|slot| self.is_awaited_slot(slot)))
+            && self.store.engine.effects().transactions.locks.is_idle()
+            && !(queued.flags.contains(flags::WRITE) && self.store.is_tight(0))
+            && !(self.worker.has_awaited_slots && queued.slots().any(|slot| self.is_awaited_slot(slot)))
             // The user's rights may have changed since the commands were queued.
             && (session.is_unrestricted || queued.requests().all(|it| session.may_run(Spec::lookup_valid(it), it)))
     }
@@ -67,8 +67,8 @@ impl Shard {
     pub(super) fn exec_inline(&mut self, session: &mut Session, wire: &mut impl Wire) {
         let Some(mut queued) = session.queued.take() else { return };
         let (position, mode) =
-            (self.mail.order.current(), Mode::of(queued.flags.contains(flags::WRITE)));
-        let locks = &mut self.participants().locks;
+            (self.env.mail.order.current(), Mode::of(queued.flags.contains(flags::WRITE)));
+        let locks = &mut self.store.participants().locks;
         session.watching.iter().for_each(|(_, slot)| locks.record(*slot, Mode::Shared, position));
         queued.slots().for_each(|slot| locks.record(slot, mode, position));
         if self.end_own_watch(session) {
@@ -77,12 +77,12 @@ impl Shard {
             for args in queued.requests() {
                 self.run_queued(session, args, &mut size, wire);
             }
-            self.count_changes();
+            self.store.count_changes(&mut self.env);
         } else {
             reply(session, wire, |out| out.null_array());
         }
         queued.clear();
-        self.sessions.spare_queue = Some(queued);
+        self.worker.sessions.spare_queue = Some(queued);
     }
 
     /// Ends the client's WATCH, whose keys are all here. Returns whether none of them has changed.
@@ -91,8 +91,8 @@ impl Shard {
             return true;
         }
         session.watching.clear();
-        let watch = &mut self.engine.effects_mut().watch;
-        let is_clean = watch.clean(session.id, self.ctx.now_ms);
+        let watch = &mut self.store.engine.effects_mut().watch;
+        let is_clean = watch.clean(session.id, self.env.ctx.now_ms);
         watch.forget(session.id);
         is_clean
     }
@@ -107,10 +107,10 @@ impl Shard {
     ) {
         let spec = Spec::lookup_valid(args).expect("it was decoded when it was queued");
         let command = &spec.decode(args).expect("it was decoded when it was queued");
-        self.metrics.calls.count(spec);
-        let weight = self.metrics.command_times.weight_of(spec, args, 0);
+        self.env.metrics.calls.count(spec);
+        let weight = self.env.metrics.command_times.weight_of(spec, args, 0);
         let timed = self.begin_timing(weight, wire);
-        let (ctx, db) = (self.context_of(&session.caller()), session.db);
+        let (ctx, db) = (self.env.context_of(&session.caller()), session.db);
         let has_memory = self.may_gather(size.copied_bytes, 0, wire)
             && ctx.result_limit.budget().check(size.values_bytes).is_ok();
         let mut executor = self.executor(spec, command, db, &ctx);

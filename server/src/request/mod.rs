@@ -3,7 +3,7 @@
 //! ```text
 //!  client's shard                                 shard that owns the key
 //!
-//!  gates ─► run ─┬───────────── here ───────────► serve ─► engine ─► answers ─► client
+//!  gates ─► run ─┬───────────── here ───────────► serve ─► engine ─►  reply  ─► client
 //!                ├─► send ─── batch, or link ──────┘                    │
 //!                └─► coordinate ◄── steps ──► participate               └─ deferred until the log
 //!                                                                          and replicas have it
@@ -15,14 +15,12 @@
 //! | `run` | brings a client's request to where it runs |
 //! | `send` | forwards it to another shard, of this node or of another |
 //! | `serve` | runs it where its keys are, whoever has sent it |
-//! | `answers` | sends the reply, once the log and enough replicas have the changes |
 //! | `multi`, `inline_exec` | `MULTI` and `WATCH`; a short `EXEC` on the client's shard |
 //! | `coordinate`, `blocked` | polls transactions; registers and wakes blocked clients |
 //! | `participate`, `operations` | locks, steps and commit; one operation of a step |
 //! | `remote` | steps from a coordinator on another node |
 //! | `timing` | latency statistics and the slow log |
 
-pub(crate) mod answers;
 mod blocked;
 mod coordinate;
 pub(crate) mod gates;

@@ -43,7 +43,7 @@ impl Shard {
             Command::Discard if !queueing => self.fail(session, DISCARD_ALONE, wire),
             Command::Watch { .. } if queueing => self.fail(session, LATE_WATCH, wire),
             Command::Multi => {
-                session.queued = Some(self.sessions.spare_queue.take().unwrap_or_default());
+                session.queued = Some(self.worker.sessions.spare_queue.take().unwrap_or_default());
                 reply(session, wire, |out| out.ok());
             }
             Command::Exec => self.exec(session, wire),
@@ -53,7 +53,7 @@ impl Shard {
                 reply(session, wire, |out| out.ok());
             }
             Command::Watch { keys } => {
-                session.watch(places_of(*keys, &self.routes));
+                session.watch(places_of(*keys, &self.env.routes));
                 self.transact(
                     session,
                     Work::Command { spec, args: ArgumentBuffer::of(args) },
@@ -76,7 +76,7 @@ impl Shard {
         args: Args<'_>,
         wire: &mut impl Wire,
     ) {
-        let queue_bytes_max = self.queue_bytes_max();
+        let queue_bytes_max = self.env.queue_bytes_max();
         let Some(queued) = session.queued.as_mut() else { return };
         // A command without a reply would leave a gap in EXEC's array.
         let mute = matches!(command, Some(Command::Client(ClientCommand::Reply { .. })));
@@ -107,7 +107,7 @@ impl Shard {
         }
         queued.flags = queued.flags.and(spec.flags);
         // It is timed when it runs.
-        self.metrics.runs_elsewhere = true;
+        self.env.metrics.runs_elsewhere = true;
         reply(session, wire, |out| out.simple("QUEUED"));
     }
 
@@ -117,7 +117,8 @@ impl Shard {
             return self.exec_inline(session, wire);
         }
         let Some(queued) = session.queued.take() else { return };
-        let has_other_nodes = self.routes.all_shards().len() > self.routes.local_shards().len();
+        let has_other_nodes =
+            self.env.routes.all_shards().len() > self.env.routes.local_shards().len();
         let spans_nodes = queued.spans_nodes && has_other_nodes && session.scope == Scope::Cluster;
         if spans_nodes || queued.has_error {
             self.unwatch(session);
@@ -139,10 +140,10 @@ impl Shard {
         shards.dedup();
         for shard in shards {
             // The client's next WATCH may run here before a message would arrive.
-            if shard == self.id {
-                self.engine.effects_mut().watch.forget(watcher);
-            } else if usize::from(shard) < self.mail.outbox.len() {
-                self.send(shard, Message::Unwatch { watcher });
+            if shard == self.env.id {
+                self.store.engine.effects_mut().watch.forget(watcher);
+            } else if usize::from(shard) < self.env.mail.outbox.len() {
+                self.env.send(shard, Message::Unwatch { watcher });
             }
         }
     }

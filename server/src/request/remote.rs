@@ -15,53 +15,59 @@ use crate::mail::batch::{
     BatchOp, LockRequest, Message, OpKind, Request, SlotSet, TransactionBatch, TransactionId,
 };
 use crate::mail::step::{Abort, Ending, Op, OpResult, Order, Step, Task};
-use crate::request::answers::Acknowledgements;
-use crate::request::serve::MOVES;
 use crate::session::wire::Wire;
 use crate::shard::Shard;
+use crate::shard::store::replies::Acknowledgements;
 use crate::transaction::job::locks_of;
+use crate::transaction::participant::MOVES;
 use crate::transaction::participant::{Participant, PendingStep, State};
 
 impl Shard {
     /// Takes a remote coordinator's request for locks.
     pub(crate) fn accept_lock(&mut self, request: LockRequest, wire: &mut impl Wire) {
         let LockRequest { transaction: id, slots, watcher, batch, keep_locks } = request;
-        let is_first = self.participants().get(id).is_none();
-        if is_first && self.participants().is_crowded() {
-            return self.send(id.shard, Message::LockQueueFull { transaction: id });
+        let is_first = self.store.participants().get(id).is_none();
+        if is_first && self.store.participants().is_crowded() {
+            return self.env.send(id.shard, Message::LockQueueFull { transaction: id });
         }
         let is_last = batch.is_some();
         let mut step = self.spelt_step(id, batch.unwrap_or_default(), keep_locks || !is_last);
         let only_reads = step.commits.is_some() && !step.step.ops.iter().any(writes);
         let reservations =
             if is_first && !is_last { self.reservations(&slots) } else { Vec::new() };
-        step.step.locks = self.locks_on(self.id, &slots, Mode::of(!only_reads));
+        step.step.locks = self.locks_on(self.env.id, &slots, Mode::of(!only_reads));
         (step.step.watcher, step.announces_lock) = (watcher, true);
-        let position = self.mail.order.advance();
+        let position = self.env.mail.order.advance();
         if reservations.is_empty() {
             // What was reserved for it is not requested again.
-            if self.participants().get(id).is_some_and(|it| it.has_requested(&step.step.locks)) {
+            if self
+                .store
+                .participants()
+                .get(id)
+                .is_some_and(|it| it.has_requested(&step.step.locks))
+            {
                 step.step.locks = LockSet::default();
             }
             self.add_step(id, position, step, wire);
-            return self.participants().register(id);
+            return self.store.participants().register(id);
         }
-        let mut participant = self.participants().create(position);
+        let mut participant = self.store.participants().create(position);
         participant.set_state(State::Unordered);
         participant.speaks_commands = true;
         participant.steps.push_back(step);
         participant.reserved = reservations.iter().map(|(shard, _)| *shard).collect();
-        self.participants().put(id, participant);
-        let offset = self.mail.order.next_offset();
-        for (shard, locks) in reservations.into_iter().chain([(self.id, LockSet::default())]) {
-            self.send(shard, Message::Reserve { transaction: id, locks, offset });
+        self.store.participants().put(id, participant);
+        let offset = self.env.mail.order.next_offset();
+        for (shard, locks) in reservations.into_iter().chain([(self.env.id, LockSet::default())]) {
+            self.env.send(shard, Message::Reserve { transaction: id, locks, offset });
         }
     }
 
     /// The locks to reserve on other shards for a transaction whose first request this is.
     fn reservations(&self, slots: &SlotSet) -> Vec<(u16, LockSet)> {
-        let higher = self.routes.local_shards().iter().copied().filter(|shard| *shard > self.id);
-        let lists_all = slots.listed().iter().any(|slot| self.owner_of(*slot) != self.id);
+        let higher =
+            self.env.routes.local_shards().iter().copied().filter(|shard| *shard > self.env.id);
+        let lists_all = slots.listed().iter().any(|slot| self.owner_of(*slot) != self.env.id);
         let slots = if lists_all { slots } else { &SlotSet::All };
         let all = higher.map(|shard| (shard, self.locks_on(shard, slots, Mode::Exclusive)));
         all.filter(|(_, locks)| !locks.is_empty()).collect()
@@ -69,8 +75,8 @@ impl Shard {
 
     /// The local shard whose lock on a slot counts. One that has moved away stays with this shard.
     fn owner_of(&self, slot: u16) -> u16 {
-        let shard = self.routes.core(slot % velodrome_ring::SLOT_COUNT as u16);
-        if self.routes.is_local(shard) { shard } else { self.id }
+        let shard = self.env.routes.core(slot % velodrome_ring::SLOT_COUNT as u16);
+        if self.env.routes.is_local(shard) { shard } else { self.env.id }
     }
 
     fn locks_on(&self, shard: u16, slots: &SlotSet, mode: Mode) -> LockSet {
@@ -90,9 +96,9 @@ impl Shard {
         (locks, position): (LockSet, Position),
         wire: &mut impl Wire,
     ) {
-        self.mail.order.move_to(position);
-        self.mail.ensure_outbox(id.shard);
-        if from != self.id {
+        self.env.mail.order.move_to(position);
+        self.env.mail.ensure_outbox(id.shard);
+        if from != self.env.id {
             let step = Step { locks, ..Step::new(id, Order::At(position)) };
             self.add_step(
                 id,
@@ -100,12 +106,12 @@ impl Shard {
                 PendingStep { is_silent: true, ..PendingStep::new(step) },
                 wire,
             );
-        } else if let Some(mut participant) = self.participants().take(id) {
+        } else if let Some(mut participant) = self.store.participants().take(id) {
             participant.journal_mut().position = position;
             participant.set_state(State::Idle);
             self.advance(id, participant, wire);
         }
-        self.participants().register(id);
+        self.store.participants().register(id);
     }
 
     /// Takes a batch of operations. One of a transaction without locks is a transaction by itself.
@@ -116,23 +122,28 @@ impl Shard {
         position: Option<Position>,
         wire: &mut impl Wire,
     ) {
-        let position = position.unwrap_or_else(|| self.mail.order.advance());
-        self.mail.order.move_to(position);
+        let position = position.unwrap_or_else(|| self.env.mail.order.advance());
+        self.env.mail.order.move_to(position);
         let mut step = self.spelt_step(id, batch, keep_locks);
-        if self.participants().get(id).is_none() {
-            let leader = self.routes.peer(id.shard).map(|peer| (peer.member, id));
-            if keep_locks || leader.is_some_and(|leader| self.links.abandoned.contains(&leader)) {
+        if self.store.participants().get(id).is_none() {
+            let remote = self.env.routes.peer(id.shard).map(|peer| (peer.member, id));
+            if keep_locks || remote.is_some_and(|remote| self.env.links.abandoned.contains(&remote))
+            {
                 for Op { request, .. } in &step.step.ops {
-                    self.answer(id.shard, request.ticket, request.caller.proto, |out| {
+                    self.env.answer(id.shard, request.ticket, request.caller.proto, |out| {
                         out.error(MOVES)
                     });
                 }
                 return;
             }
-            step.step.locks = locks_of_ops(&step.step);
+            // A script on another node may scan while it has locks there, and so must not wait here.
+            let is_scan = |op: &Op| op.spec.is_some_and(|spec| spec.name == "scan");
+            if remote.is_none() || !step.step.ops.iter().all(is_scan) {
+                step.step.locks = locks_of_ops(&step.step);
+            }
         }
         self.add_step(id, position, step, wire);
-        self.participants().register(id);
+        self.store.participants().register(id);
     }
 
     /// Ends a remote coordinator's transaction. It cannot ask for a rollback.
@@ -142,11 +153,11 @@ impl Shard {
         aof_shards: u16,
         wire: &mut impl Wire,
     ) {
-        if self.participants().get(id).is_some_and(|it| it.speaks_commands) {
+        if self.store.participants().get(id).is_some_and(|it| it.speaks_commands) {
             self.end_participant(id, Ending::Commit { aof_shards, acknowledgement: None }, wire);
         } else {
             // The log waits for every shard that the coordinator has counted.
-            self.share_changes(id, aof_shards);
+            self.store.share_changes(&self.env, id, aof_shards);
         }
     }
 
@@ -169,7 +180,7 @@ impl Shard {
         step.is_spelt
             && !participant.journal().has_written()
             && step.step.ops.iter().any(needs_memory)
-            && self.engine.is_full()
+            && self.store.engine.is_full()
     }
 
     /// Sends the replies of a step that is over, after its commit if it is the last. Returns whether
@@ -190,18 +201,22 @@ impl Shard {
                     }
                     _ => Message::LockQueueFull { transaction: id },
                 };
-                self.send(id.shard, refusal);
+                self.env.send(id.shard, refusal);
                 return true;
             }
             _ => {}
         }
         let first = step.step.ops.first().map(|op| op.request);
         let acks = match step.commits {
-            Some(aof_shards) => self.commit(id, participant, aof_shards, first.as_ref()),
+            Some(aof_shards) => {
+                self.store.commit(&mut self.env, id, participant, aof_shards, first.as_ref())
+            }
             None => {
                 let doubtful = std::mem::take(&mut participant.doubtful);
-                self.follow();
-                first.map(|request| self.acknowledgements(&request, |_| doubtful))
+                self.store.follow(&mut self.env);
+                first.map(|request| {
+                    self.store.acknowledgements(&mut self.env, &request, |_, _| doubtful)
+                })
             }
         };
         let mut results = std::mem::take(&mut step.results.results).into_iter().peekable();
@@ -227,7 +242,7 @@ impl Shard {
         result: OpResult,
         acks: &Acknowledgements,
     ) {
-        let replies = &mut self.mail.outbox[usize::from(to)].reply_bytes;
+        let replies = &mut self.env.mail.outbox[usize::from(to)].reply_bytes;
         let start = replies.len();
         let mut out = Encoder::new(replies, request.caller.proto);
         let mut large = None;
@@ -239,13 +254,13 @@ impl Shard {
             OpResult::Output(Ok(Output::Item(item))) => {
                 // The ticket names the transaction as its coordinator knows it.
                 let Some((transaction, part)) = request.ticket.transaction_part() else { return };
-                return self.send(to, Message::Fetched { transaction, part, item });
+                return self.env.send(to, Message::Fetched { transaction, part, item });
             }
             OpResult::Output(Ok(_)) => out.ok(),
             OpResult::Output(Err(failure)) => out.error(&failure),
             OpResult::LongValues | OpResult::Ready { .. } => unreachable!("it was not asked for"),
         }
-        self.reply_after(acks, to, request, start, large);
+        self.store.reply_after(&mut self.env, acks, to, request, start, large);
     }
 
     /// Remembers that a remote transaction was undone. If its node turns out to live, its further
@@ -254,10 +269,10 @@ impl Shard {
         let is_alone =
             participant.steps.front().is_some_and(|it| it.commits.is_some() && !it.announces_lock)
                 && participant.journal().locks.is_empty();
-        if let Some(peer) = self.routes.peer(id.shard).filter(|_| !is_alone) {
-            self.links.abandoned.push_back((peer.member, id));
-            if self.links.abandoned.len() > ABANDONED_MAX {
-                self.links.abandoned.pop_front();
+        if let Some(peer) = self.env.routes.peer(id.shard).filter(|_| !is_alone) {
+            self.env.links.abandoned.push_back((peer.member, id));
+            if self.env.links.abandoned.len() > ABANDONED_MAX {
+                self.env.links.abandoned.pop_front();
             }
         }
     }
@@ -265,13 +280,13 @@ impl Shard {
     /// Refuses remote lock requests that have waited too long. After slots have moved, one may be
     /// for a shard without a reservation, and wait for a transaction that waits for it.
     pub(crate) fn refuse_overdue_locks(&mut self, wire: &mut impl Wire) {
-        let now_ms = self.ctx.now_ms;
+        let now_ms = self.env.ctx.now_ms;
         let is_overdue = |_, it: &Participant| {
             matches!(it.state(), State::Locking { since_ms } if now_ms > since_ms + RETRY_WAIT_MS_MAX)
                 && it.steps.iter().any(|step| step.announces_lock)
         };
-        for id in self.participants().ids(is_overdue) {
-            self.send(id.shard, Message::LockQueueFull { transaction: id });
+        for id in self.store.participants().ids(is_overdue) {
+            self.env.send(id.shard, Message::LockQueueFull { transaction: id });
             self.end_participant(id, Ending::RollBack, wire);
         }
     }

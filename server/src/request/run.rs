@@ -4,7 +4,7 @@ use velodrome_access::audit::{is_audited, report};
 use velodrome_access::users::Edit;
 use velodrome_config::Consistency;
 use velodrome_control::Operation;
-use velodrome_data::{self as data, ExecContext};
+use velodrome_data::{self as data};
 use velodrome_engine::Key;
 use velodrome_protocol::command::{Command, CommandError, Keys, Route, Spec, flags};
 use velodrome_protocol::resp::{Args, ProtocolError};
@@ -14,16 +14,16 @@ use velodrome_ring::replication::Level;
 use crate::admin;
 use crate::admin::After;
 use crate::limits::{KEYS_PER_OP_MAX, VALUE_BYTES_PER_OP_MAX};
-use crate::mail::batch::{Caller, Request, Ticket};
+use crate::mail::batch::{Request, Ticket};
 use crate::mail::routes::NO_ADDRESS;
 use crate::pubsub::Publication;
 use crate::request::gates::Verdict;
-use crate::request::operations::keys_of;
 use crate::session::output::{flush_replies, push, reply, reply_with_tail};
 use crate::session::wire::Wire;
 use crate::session::{Postponed, ReplyMode, Session};
 use crate::shard::Shard;
 use crate::shard::input::LocatedKey;
+use crate::transaction::job::keys_of;
 use crate::transaction::job::{Work, locks_of, mode_of, sorts_by_other_slots};
 use velodrome_protocol::resp::{ArgumentBuffer, ArgumentRange, Proto};
 use velodrome_ring::slot;
@@ -44,12 +44,14 @@ impl Shard {
             && session.topics.is_none()
             && session.tracking.is_none()
             && !session.reads_replicas
-            && !self.restricted;
+            && !self.worker.restricted;
         match spec {
             Some(spec) if plain => {
-                self.metrics.calls.count(spec);
+                self.env.metrics.calls.count(spec);
                 match key {
-                    Some(key) if self.has_awaited_slots && self.is_awaited_slot(key.slot) => {
+                    Some(key)
+                        if self.worker.has_awaited_slots && self.is_awaited_slot(key.slot) =>
+                    {
                         self.decode_and_run(session, spec, args, None, wire);
                     }
                     // The shard that has the key decodes the request.
@@ -67,10 +69,10 @@ impl Shard {
         }
         if session.is_delayed || session.postponed == Postponed::This {
             // Nobody serves its keys at the moment, or earlier work must be done first.
-            spec.iter().for_each(|spec| self.metrics.calls.uncount(spec));
+            spec.iter().for_each(|spec| self.env.metrics.calls.uncount(spec));
             return false;
         }
-        if self.engine.effects().waiters.is_touched() {
+        if self.store.engine.effects().waiters.is_touched() {
             self.serve_touched_now(wire);
         }
         if session.reply_mode != ReplyMode::On {
@@ -142,7 +144,7 @@ impl Shard {
         args: Args<'_>,
         wire: &mut impl Wire,
     ) {
-        self.metrics.calls.count(spec);
+        self.env.metrics.calls.count(spec);
         // After READONLY, what is read may be old, and writes are as before.
         let is_relaxed = session.reads_replicas
             && session.consistency.is_none()
@@ -169,8 +171,8 @@ impl Shard {
         {
             tracking.caching = false;
         }
-        if self.sessions.monitor_buffer.is_enabled && !runs_later && !is_shown_later {
-            self.show(session, spec, args);
+        if self.worker.sessions.monitor_buffer.is_enabled && !runs_later && !is_shown_later {
+            self.worker.show(&self.env, session, spec, args);
         }
     }
 
@@ -206,7 +208,7 @@ impl Shard {
             }
             Route::Keys(keys) => self.run_on_keys(session, spec, command, args, keys, wire),
             Route::Slot(slot) => {
-                let core = self.routes.core(slot);
+                let core = self.env.routes.core(slot);
                 self.send_request(session, core, slot, spec, args);
             }
             Route::AllShards => {
@@ -225,7 +227,7 @@ impl Shard {
     fn forget_upkeep(&mut self, session: &Session, spec: &Spec) {
         // Commands that run later are taken back anyway.
         if session.profile.is_http && !session.is_delayed && session.postponed != Postponed::This {
-            self.metrics.calls.uncount(spec);
+            self.env.metrics.calls.uncount(spec);
         }
     }
 
@@ -246,20 +248,21 @@ impl Shard {
         else {
             return self.transact_command(session, spec, command, args, wire);
         };
-        let concerns_others = |(key, _)| self.concerns_others(session, spec, slot(key), key);
-        let runs_here = core == self.id
+        let concerns_others =
+            |(key, _)| self.store.concerns_others(&self.env, session, spec, slot(key), key);
+        let runs_here = core == self.env.id
             && self.is_in_order(session)
-            && self.engine.effects().transactions.locks.is_idle()
+            && self.store.engine.effects().transactions.locks.is_idle()
             && !self.is_observed(session)
-            && !(self.records_changes && keys.iter().any(concerns_others))
-            && !self.needs_admission(spec, args);
+            && !(self.store.records_changes && keys.iter().any(concerns_others))
+            && !self.store.needs_admission(spec, args);
         if !runs_here {
             return self.send_request(session, core, slot(keys.key(0)), spec, args);
         }
-        let position = self.mail.order.current();
-        let locks = &mut self.participants().locks;
+        let position = self.env.mail.order.current();
+        let locks = &mut self.store.participants().locks;
         keys.iter().for_each(|(key, _)| locks.record(slot(key), mode_of(spec), position));
-        let (ctx, db) = (self.context_of(&session.caller()), session.db);
+        let (ctx, db) = (self.env.context_of(&session.caller()), session.db);
         let mut executor = self.executor(spec, command, db, &ctx);
         reply_with_tail(session, wire, |out| {
             executor.run(out, |engine, out| {
@@ -272,28 +275,30 @@ impl Shard {
     /// Whether an MGET would decompress so much that it must be spread over turns. One that is
     /// refused because of its length is not spread.
     fn decompresses_much(&mut self, db: u8, command: &Command<'_>, core: u16) -> bool {
-        let (items, raw_bytes) = self.engine.compressed();
+        let (items, raw_bytes) = self.store.engine.compressed();
         let (Command::MGet { keys }, 1..) = (command, items) else { return false };
-        let (decompressed, all) = if core == self.id {
-            data::value_lengths(&mut self.engine, keys, db, self.ctx.now_ms)
+        let (decompressed, all) = if core == self.env.id {
+            data::value_lengths(&mut self.store.engine, keys, db, self.env.ctx.now_ms)
         } else {
             // Assumes that the values on other shards are like this shard's.
             let len = keys.len() * (raw_bytes / items) as usize;
             (len, len)
         };
-        decompressed > VALUE_BYTES_PER_OP_MAX && self.ctx.result_limit.budget().check(all).is_ok()
+        decompressed > VALUE_BYTES_PER_OP_MAX
+            && self.env.ctx.result_limit.budget().check(all).is_ok()
     }
 
     /// Whether a command may unblock a client whose own command uses further slots.
     fn may_unblock(&self, session: &Session, spec: &Spec, command: &Command<'_>) -> bool {
-        self.has_awaited_slots
+        self.worker.has_awaited_slots
             && spec.flags.contains(flags::WRITE)
             && !matches!(session.proto, Proto::Memcached(_))
             && keys_of(command).any(|key| self.is_awaited_slot(slot(key)))
     }
 
     pub(super) fn is_awaited_slot(&self, slot: u16) -> bool {
-        self.node_state.awaited_slots.contains(slot) && self.routes.is_local(self.routes.core(slot))
+        self.env.node_state.awaited_slots.contains(slot)
+            && self.env.routes.is_local(self.env.routes.core(slot))
     }
 
     /// Forwards a script to the shard that has its keys, or runs it as a transaction from here.
@@ -312,17 +317,19 @@ impl Shard {
                 wire,
             );
         };
-        let home = self.routes.core(first);
-        let is_with_home = |shard| match self.routes.is_local(home) {
+        let home = self.env.routes.core(first);
+        let is_with_home = |shard| match self.env.routes.is_local(home) {
             true => shard == home,
-            false => [home, shard].contains(&NO_ADDRESS) || self.routes.on_same_node(home, shard),
+            false => {
+                [home, shard].contains(&NO_ADDRESS) || self.env.routes.on_same_node(home, shard)
+            }
         };
-        let has_home = keys.iter().all(|(key, _)| is_with_home(self.routes.core(slot(key))));
+        let has_home = keys.iter().all(|(key, _)| is_with_home(self.env.routes.core(slot(key))));
         // Other shards know neither what the client may do, nor what it reads, nor its address.
         let is_plain = session.is_unrestricted
             && session.tracking.is_none()
-            && !self.sessions.monitor_buffer.is_enabled;
-        if home != self.id && has_home && is_plain {
+            && !self.worker.sessions.monitor_buffer.is_enabled;
+        if home != self.env.id && has_home && is_plain {
             self.send_request(session, home, first, spec, args);
             // The script may restart at a later position, and must still precede the next request.
             if session.postponed == Postponed::None {
@@ -347,7 +354,7 @@ impl Shard {
         let mut slots = keys_of(command).map(slot);
         if let Some(first) = slots.next()
             && let Some(text) = self.redirection(session, first)
-            && slots.all(|slot| self.routes.core(slot) == self.routes.core(first))
+            && slots.all(|slot| self.env.routes.core(slot) == self.env.routes.core(first))
         {
             return self.answer_own(session, &text);
         }
@@ -382,52 +389,58 @@ impl Shard {
             return;
         }
         if let Command::Cluster(command) = command
-            && self.config.is_clustered()
+            && self.env.config.is_clustered()
             && let Some(operation) = admin::operation_of(command)
         {
             let ticket = self.reserve_reply(session);
-            return self.operations.push((Some(ticket), operation));
+            return self.worker.operations.push((Some(ticket), operation));
         }
         // Another thread changes users and functions. The rest of a pipeline waits for it.
         if let Command::Acl(command) = command
             && let Some(edit) = Edit::of(command)
-            && (self.config.is_clustered() || edit.needs_disk())
+            && (self.env.config.is_clustered() || edit.needs_disk())
         {
             let ticket = self.reserve_reply(session);
             session.postponed = Postponed::Next;
-            return self.operations.push((Some(ticket), Operation::Users(edit)));
+            return self.worker.operations.push((Some(ticket), Operation::Users(edit)));
         }
         if let Some(change) = admin::change_of(self, session, command) {
             let ticket = self.reserve_reply(session);
             session.postponed = Postponed::Next;
             return match change {
-                Ok(change) => self.operations.push((Some(ticket), change)),
-                Err(text) => self.answer(self.id, ticket, session.proto, |out| out.error(&text)),
+                Ok(change) => self.worker.operations.push((Some(ticket), change)),
+                Err(text) => {
+                    self.env.answer(self.env.id, ticket, session.proto, |out| out.error(&text))
+                }
             };
         }
         if let Command::Publish { topic, channel, text } = *command {
             let ticket = self.reserve_reply(session);
             // Other shards only count the receivers, so it is timed here.
-            self.metrics.runs_elsewhere = false;
-            return self.send_message(self.id, ticket, &Publication::new(topic, channel, text));
+            self.env.metrics.runs_elsewhere = false;
+            return self.worker.send_message(
+                &mut self.env,
+                ticket,
+                &Publication::new(topic, channel, text),
+            );
         }
         if *command == Command::Save
-            && let Some(snapshots) = self.node_state.snapshots.clone()
+            && let Some(snapshots) = self.env.node_state.snapshots.clone()
         {
             let ticket = self.reserve_reply(session);
-            if snapshots.request_with_reply(self.id, ticket).is_err() {
-                self.answer(self.id, ticket, session.proto, |out| {
+            if snapshots.request_with_reply(self.env.id, ticket).is_err() {
+                self.env.answer(self.env.id, ticket, session.proto, |out| {
                     out.error(admin::SAVE_IN_PROGRESS)
                 });
             }
             return;
         }
-        let mut bytes = std::mem::take(&mut self.scratch);
+        let mut bytes = std::mem::take(&mut self.worker.scratch);
         bytes.clear();
         let mut out = velodrome_protocol::resp::Encoder::new(&mut bytes, session.proto);
         let after = admin::run_on_connection(self, session, command, &mut out);
         if let Some(spec) = session.last_command {
-            self.metrics.calls.record_reply(spec, &bytes);
+            self.env.metrics.calls.record_reply(spec, &bytes);
         }
         let confirms = matches!(command, Command::Subscribe { .. } | Command::Unsubscribe { .. })
             && !bytes.starts_with(b"-");
@@ -438,10 +451,10 @@ impl Shard {
             reply(session, wire, |out| out.encoded(&bytes));
         }
         bytes.shrink_to(crate::limits::BATCH_CAPACITY_KEPT_BYTES);
-        self.scratch = bytes;
+        self.worker.scratch = bytes;
         // The next command of a pipeline must see a change of users.
-        if self.follow_users(wire) {
-            self.renew(session, false, wire);
+        if self.worker.follow_users(&mut self.env, wire) {
+            self.worker.renew(&mut self.env, session, false, wire);
         }
         match after {
             After::Nothing => {}
@@ -450,7 +463,7 @@ impl Shard {
                 session.closing = true;
                 flush_replies(session, wire);
             }
-            After::Shutdown(shutdown) => self.shutdown_requested = Some(shutdown),
+            After::Shutdown(shutdown) => self.worker.shutdown_requested = Some(shutdown),
         }
     }
 
@@ -475,7 +488,7 @@ impl Shard {
         } else if let Some(queued) = &mut session.queued {
             queued.has_error = true;
         }
-        self.metrics.calls.rejected(spec, &text);
+        self.env.metrics.calls.rejected(spec, &text);
         reply(session, wire, |out| out.error(&text));
     }
 
@@ -496,7 +509,7 @@ impl Shard {
 
     /// Answers the current command, which has run, with an error.
     pub(crate) fn fail(&mut self, session: &mut Session, text: &str, wire: &mut impl Wire) {
-        let (calls, spec) = (&mut self.metrics.calls, session.last_command);
+        let (calls, spec) = (&mut self.env.metrics.calls, session.last_command);
         reply(session, wire, |out| {
             let start = out.written_len();
             out.error(text);
@@ -513,16 +526,10 @@ impl Shard {
         error: &ProtocolError,
         wire: &mut impl Wire,
     ) {
-        self.metrics.calls.rejected(None, "ERR Protocol error");
+        self.env.metrics.calls.rejected(None, "ERR Protocol error");
         reply(session, wire, |out| out.protocol_error(*error));
         session.closing = true;
         flush_replies(session, wire);
-    }
-
-    /// The time and the settings for a caller's command.
-    #[inline]
-    pub(crate) fn context_of(&self, caller: &Caller) -> ExecContext {
-        ExecContext { no_touch: caller.no_touch, ..self.ctx }
     }
 
     /// Runs a command on a key here, or sends it to the shard that has the key.
@@ -546,10 +553,10 @@ impl Shard {
         let key = if key.db == session.db {
             key
         } else {
-            selected = self.engine.hasher().key(session.db, key.slot, key.bytes);
+            selected = self.store.engine.hasher().key(session.db, key.slot, key.bytes);
             &selected
         };
-        if self.concerns_others(session, spec, key.slot, key.bytes) {
+        if self.store.concerns_others(&self.env, session, spec, key.slot, key.bytes) {
             return self.run_for_others(session, spec, command, args, key, wire);
         }
         self.run_on_key(session, spec, command, key, wire);
@@ -566,26 +573,30 @@ impl Shard {
         key: &Key<'_>,
         wire: &mut impl Wire,
     ) {
-        let level = session.consistency.unwrap_or(self.config.consistency);
-        let is_enough = !self.awaits_log()
-            && (!self.replication.is_enabled()
+        let level = session.consistency.unwrap_or(self.env.config.consistency);
+        let is_enough = !self.store.awaits_log()
+            && (!self.store.replication.is_enabled()
                 || level == Consistency::One
-                    && self.may_write_group(spec, group_of(key.slot), Level::One).is_ok());
+                    && self
+                        .store
+                        .may_write_group(&self.env, spec, group_of(key.slot), Level::One)
+                        .is_ok());
         if is_enough {
             self.run_on_key(session, spec, command, key, wire);
-            self.count_changes();
+            self.store.count_changes(&mut self.env);
             return;
         }
         let request = self.own_request(session, key.slot);
-        self.run_admitted(self.id, &request, (spec, command), args, Some(key));
+        self.run_admitted(self.env.id, &request, (spec, command), args, Some(key));
     }
 
     /// A request of an own client that this shard runs as if another one had sent it.
     fn own_request(&mut self, session: &mut Session, slot: u16) -> Request {
-        let place = session.replies.reserve(session.reply_mode != ReplyMode::On, self.id, false);
+        let place =
+            session.replies.reserve(session.reply_mode != ReplyMode::On, self.env.id, false);
         let (ticket, caller) =
             (Ticket::Reply { conn: session.conn, reply_index: place }, session.caller());
-        self.mail.outstanding += 1;
+        self.env.mail.outstanding += 1;
         Request { ticket, caller, slot, args: ArgumentRange::default() }
     }
 
@@ -598,7 +609,7 @@ impl Shard {
         key: &Key<'_>,
         wire: &mut impl Wire,
     ) {
-        let ctx = self.context_of(&session.caller());
+        let ctx = self.env.context_of(&session.caller());
         let mut executor = self.executor(spec, command, key.db, &ctx);
         reply_with_tail(session, wire, |out| {
             executor.run(out, |engine, out| data::on_key(engine, command, key, &ctx, out))

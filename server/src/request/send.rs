@@ -1,6 +1,6 @@
 //! Requests that run on another shard, of this node or of another.
 
-use velodrome_config::{Consistency, ReadPreference};
+use velodrome_config::Consistency;
 use velodrome_metrics::command_times::HEAVY_VALUE_BYTES;
 use velodrome_protocol::command::{Keys, Spec, flags};
 use velodrome_protocol::resp::Args;
@@ -10,17 +10,17 @@ use crate::mail::batch::{ForwardedRequest, Scope, Ticket};
 use crate::mail::routes::NO_ADDRESS;
 use crate::session::{Postponed, ReplyMode, Session};
 use crate::shard::Shard;
-use crate::shard::maintenance::value_len_of;
+use crate::shard::store::maintenance::value_len_of;
 use crate::transaction::coordinator::UNSERVED;
 use velodrome_protocol::resp::ArgumentRange;
 
 impl Shard {
     /// The shard that has all these keys, if there is one.
     pub(crate) fn only_shard_of(&self, keys: Keys<'_>) -> Option<u16> {
-        if self.routes.has_one_shard() {
-            return Some(self.id);
+        if self.env.routes.has_one_shard() {
+            return Some(self.env.id);
         }
-        let mut cores = keys.iter().map(|(key, _)| self.routes.core(velodrome_ring::slot(key)));
+        let mut cores = keys.iter().map(|(key, _)| self.env.routes.core(velodrome_ring::slot(key)));
         let first = cores.next()?;
         cores.all(|core| core == first).then_some(first)
     }
@@ -35,15 +35,15 @@ impl Shard {
         spec: &'static Spec,
         args: Args<'_>,
     ) {
-        if !self.routes.is_local(core) {
+        if !self.env.routes.is_local(core) {
             return self.send_abroad(session, core, slot, spec, args);
         }
         let place = session.replies.reserve(session.reply_mode != ReplyMode::On, core, false);
         let heavy = args.len() > 2 && value_len_of(args) >= HEAVY_VALUE_BYTES;
         let attached = if heavy { self.attach(core, args) } else { None };
-        let offset = self.mail.order.next_offset();
-        session.last_send = self.mail.order.outgoing();
-        let parcel = &mut self.mail.outbox[usize::from(core)];
+        let offset = self.env.mail.order.next_offset();
+        session.last_send = self.env.mail.order.outgoing();
+        let parcel = &mut self.env.mail.outbox[usize::from(core)];
         let args = attached.unwrap_or_else(|| parcel.args.push_received(args));
         let request = ForwardedRequest {
             spec: Some(spec),
@@ -54,9 +54,9 @@ impl Shard {
             is_large: heavy,
         };
         parcel.push_request(session.conn, session.caller(), request);
-        self.mail.outstanding += 1;
-        self.metrics.runs_elsewhere = true;
-        self.budget.record_forwarded();
+        self.env.mail.outstanding += 1;
+        self.env.metrics.runs_elsewhere = true;
+        self.env.budget.record_forwarded();
     }
 
     /// Sends a command to a shard of another node.
@@ -71,8 +71,8 @@ impl Shard {
     ) {
         if spec.flags.contains(flags::READONLY)
             && self.may_read_copies(session)
-            && let Some(copy) = self.copy_of(slot)
-            && (!self.reaches(to) || self.reads_nearby() && self.routes.is_local(copy))
+            && let Some(copy) = self.store.copy_of(&self.env, slot)
+            && (!self.env.reaches(to) || self.env.reads_nearby() && self.env.routes.is_local(copy))
         {
             session.waits_until_ms = None;
             let level = session.consistency.replace(Consistency::One);
@@ -86,16 +86,16 @@ impl Shard {
         if !self.may_send(session, to) {
             return;
         }
-        if let Some(refusal) = self.refusal_by_release(to, args) {
+        if let Some(refusal) = self.env.refusal_by_release(to, args) {
             return self.answer_own(session, &refusal);
         }
-        self.metrics.runs_elsewhere = true;
+        self.env.metrics.runs_elsewhere = true;
         let writes = spec.flags.contains(flags::WRITE);
         let place = session.replies.reserve(session.reply_mode != ReplyMode::On, to, writes);
-        let parcel = &mut self.mail.outbox[usize::from(to)];
+        let parcel = &mut self.env.mail.outbox[usize::from(to)];
         let before = parcel.args.len_bytes();
         let args = parcel.args.push_received(args);
-        let heavy = writes && parcel.args.len_bytes() - before >= self.links.chunk_bytes;
+        let heavy = writes && parcel.args.len_bytes() - before >= self.env.links.chunk_bytes;
         if heavy {
             session.postponed = Postponed::Next;
         }
@@ -112,31 +112,26 @@ impl Shard {
 
     /// The MOVED error for a cluster client, if another node serves the slot.
     pub(super) fn redirection(&self, session: &Session, slot: u16) -> Option<String> {
-        let to = self.routes.core(slot);
+        let to = self.env.routes.core(slot);
         let is_elsewhere =
-            session.scope != Scope::Cluster && to != NO_ADDRESS && !self.routes.is_local(to);
+            session.scope != Scope::Cluster && to != NO_ADDRESS && !self.env.routes.is_local(to);
         is_elsewhere.then(|| admin::moved(self, session, slot)).flatten()
-    }
-
-    /// Whether this node's copies answer reads that may be old.
-    pub(crate) fn reads_nearby(&self) -> bool {
-        self.config.read_preference == ReadPreference::Nearest
     }
 
     /// Whether a client is content with what any copy has, if the primary is gone.
     fn may_read_copies(&self, session: &Session) -> bool {
-        session.consistency.unwrap_or(self.config.consistency) == Consistency::One
+        session.consistency.unwrap_or(self.env.config.consistency) == Consistency::One
     }
 
     /// Whether a shard of another node can be reached. If not, the request waits for a while, and
     /// is then refused.
     fn may_send(&mut self, session: &mut Session, to: u16) -> bool {
-        if self.reaches(to) {
+        if self.env.reaches(to) {
             session.waits_until_ms = None;
             return true;
         }
-        let now_ms = self.ctx.now_ms;
-        let until_ms = now_ms + self.node_state.retry_timeout_ms();
+        let now_ms = self.env.ctx.now_ms;
+        let until_ms = now_ms + self.env.node_state.retry_timeout_ms();
         if *session.waits_until_ms.get_or_insert(until_ms) > now_ms {
             session.is_delayed = true;
         } else {
@@ -148,26 +143,27 @@ impl Shard {
 
     /// Reserves the place of a reply that comes later.
     pub(crate) fn reserve_reply(&mut self, session: &mut Session) -> Ticket {
-        let place = session.replies.reserve(session.reply_mode != ReplyMode::On, self.id, false);
-        self.mail.outstanding += 1;
-        self.metrics.runs_elsewhere = true;
+        let place =
+            session.replies.reserve(session.reply_mode != ReplyMode::On, self.env.id, false);
+        self.env.mail.outstanding += 1;
+        self.env.metrics.runs_elsewhere = true;
         Ticket::Reply { conn: session.conn, reply_index: place }
     }
 
     /// Answers the current request with an error, after all earlier ones.
     pub(crate) fn answer_own(&mut self, session: &mut Session, text: &str) {
         let ticket = self.reserve_reply(session);
-        self.answer(self.id, ticket, session.proto, |out| out.error(text));
+        self.env.answer(self.env.id, ticket, session.proto, |out| out.error(text));
     }
 
     /// Sends a long request to another shard in the buffer that received it, without a copy. `None`
     /// if the request is not in such a buffer.
     #[cold]
     fn attach(&mut self, core: u16, args: Args<'_>) -> Option<ArgumentRange> {
-        let collected = self.engine.offered()?;
+        let collected = self.store.engine.offered()?;
         let bytes = collected.memory_bytes();
-        let range = self.mail.outbox[usize::from(core)].attach(args, collected)?;
-        self.node_state.cross_shard_bytes.add(self.id, bytes);
+        let range = self.env.mail.outbox[usize::from(core)].attach(args, collected)?;
+        self.env.node_state.cross_shard_bytes.add(self.env.id, bytes);
         Some(range)
     }
 }

@@ -9,18 +9,15 @@ use velodrome_protocol::resp::{Args, ArgumentBuffer, Encoder};
 use crate::cluster::replication::Unavailable;
 use crate::limits::CHUNK_BYTES;
 use crate::mail::batch::Request;
-use crate::request::operations::keys_of;
 use crate::session::wire::Wire;
+use crate::shard::Shard;
 use crate::shard::budget::TurnBudget;
-use crate::shard::{Engine, Shard};
+use crate::shard::consumers::Engine;
+use crate::transaction::job::keys_of;
 use crate::transaction::job::{Job, Work, locks_of, mode_of};
 use crate::transaction::participant::CROWDED;
 use crate::transaction::participant::LockWaiter;
 use crate::transaction::table::Recipient;
-
-/// The reply to a part of a transaction whose keys have just moved.
-pub(super) const MOVES: &str =
-    "TRYAGAIN The keys of the transaction are moving to another node; try again";
 
 const LINK_FLOODED: &str =
     "TRYAGAIN Too many large replies are in transit to another node; pipeline fewer of them";
@@ -82,8 +79,8 @@ impl Shard {
         db: u8,
         ctx: &'s ExecContext,
     ) -> Executor<'s> {
-        let Self { engine, budget, metrics, .. } = self;
-        Executor { engine, budget, calls: &mut metrics.calls, spec, command, db, ctx }
+        let (engine, budget) = (&mut self.store.engine, &mut self.env.budget);
+        Executor { engine, budget, calls: &mut self.env.metrics.calls, spec, command, db, ctx }
     }
 
     /// Runs a forwarded request at the current position, or lets it wait for its locks. Either way
@@ -98,15 +95,15 @@ impl Shard {
         key: Option<&Key<'_>>,
         wire: &mut impl Wire,
     ) {
-        let position = self.mail.order.current();
-        let locks = &mut self.participants().locks;
+        let position = self.env.mail.order.current();
+        let locks = &mut self.store.participants().locks;
         if key.is_some() && spec.routes_by_key && locks.is_idle() {
             locks.record(request.slot, mode_of(spec), position);
         } else if !self.admit_request(from, request, (spec, command), args, wire) {
             return;
         }
         self.run_admitted(from, request, (spec, command), args, key);
-        if self.engine.effects().waiters.is_touched() {
+        if self.store.engine.effects().waiters.is_touched() {
             self.serve_touched(Some(position), wire);
         }
     }
@@ -122,14 +119,14 @@ impl Shard {
         args: Args<'_>,
         wire: &mut impl Wire,
     ) -> bool {
-        let position = self.mail.order.current();
+        let position = self.env.mail.order.current();
         let is_multi_key =
             matches!(command.route(), Route::Keys(_)) && command.block_ms().is_none();
         if matches!(command, Command::Eval { .. })
-            || is_multi_key && self.needs_admission(spec, args)
+            || is_multi_key && self.store.needs_admission(spec, args)
         {
-            if keys_of(command).next().is_some() && !self.serves(request.slot) {
-                self.detour(from, request, spec, args);
+            if keys_of(command).next().is_some() && !self.env.serves(request.slot) {
+                self.worker.detour(&mut self.env, from, request, spec, args);
                 return false;
             }
             let work = Work::Command { spec, args: ArgumentBuffer::of(args) };
@@ -142,7 +139,7 @@ impl Shard {
             );
             return false;
         }
-        let (wanted, participants) = (locks_of(spec, command), self.participants());
+        let (wanted, participants) = (locks_of(spec, command), self.store.participants());
         if participants.locks.admits(&wanted, |filter| filter.allows(spec, command)) {
             participants.locks.record_set(&wanted, position);
             return true;
@@ -155,21 +152,21 @@ impl Shard {
             LockWaiter::Request { from, request: *request, args: ArgumentBuffer::of(args) };
         let granted = participants.locks.acquire(position, wanted, waiter);
         assert!(granted.is_none(), "a request at the newest position waits for all that conflict");
-        self.metrics.runs_elsewhere = true;
+        self.env.metrics.runs_elsewhere = true;
         false
     }
 
     /// Answers another shard's request with an error.
     pub(crate) fn answer_error(&mut self, from: u16, request: &Request, spec: &Spec, text: &str) {
-        self.metrics.calls.failed(spec, text.as_bytes());
-        self.answer(from, request.ticket, request.caller.proto, |out| out.error(text));
+        self.env.metrics.calls.failed(spec, text.as_bytes());
+        self.env.answer(from, request.ticket, request.caller.proto, |out| out.error(text));
     }
 
     /// Answers a request of a later release, whose command or options this one lacks.
     #[cold]
     pub(crate) fn answer_unknown(&mut self, from: u16, request: &Request) {
-        self.metrics.calls.rejected(None, UNKNOWN);
-        self.answer(from, request.ticket, request.caller.proto, |out| out.error(UNKNOWN));
+        self.env.metrics.calls.rejected(None, UNKNOWN);
+        self.env.answer(from, request.ticket, request.caller.proto, |out| out.error(UNKNOWN));
     }
 
     /// Runs a request whose slots are free; `key` is its key if it was prefetched.
@@ -183,11 +180,13 @@ impl Shard {
     ) {
         match self.may_run(request, (spec, command)) {
             Ok(()) => {}
-            Err(Unavailable::Retry) => return self.detour(from, request, spec, args),
+            Err(Unavailable::Retry) => {
+                return self.worker.detour(&mut self.env, from, request, spec, args);
+            }
             Err(Unavailable::Error(text)) => return self.answer_error(from, request, spec, text),
         }
         let caller = request.caller;
-        if self.config.keyspace_events.is_enabled() || caller.tracks || caller.no_loop {
+        if self.env.config.keyspace_events.is_enabled() || caller.tracks || caller.no_loop {
             return self.run_observed(from, request, (spec, command), key);
         }
         self.run_now(from, request, (spec, command), key);
@@ -202,9 +201,9 @@ impl Shard {
         (spec, command): (&'static Spec, &Command<'_>),
         key: Option<&Key<'_>>,
     ) {
-        self.observe(from, &request.caller, spec, Some(command), keys_of(command));
+        self.store.observe(&self.env, from, &request.caller, spec, Some(command), keys_of(command));
         self.run_now(from, request, (spec, command), key);
-        self.engine.effects_mut().readers.set_writer(None);
+        self.store.engine.effects_mut().readers.set_writer(None);
     }
 
     #[inline]
@@ -215,11 +214,12 @@ impl Shard {
         (spec, command): (&'static Spec, &Command<'_>),
         key: Option<&Key<'_>>,
     ) {
-        let (ctx, db) = (&self.context_of(&request.caller), request.caller.db);
-        let replies = &mut self.mail.outbox[usize::from(from)].reply_bytes;
+        let (ctx, db) = (&self.env.context_of(&request.caller), request.caller.db);
+        let replies = &mut self.env.mail.outbox[usize::from(from)].reply_bytes;
         let start = replies.len();
         let mut out = Encoder::new(replies, request.caller.proto);
-        let (engine, budget, calls) = (&mut self.engine, &mut self.budget, &mut self.metrics.calls);
+        let (engine, budget, calls) =
+            (&mut self.store.engine, &mut self.env.budget, &mut self.env.metrics.calls);
         let mut is_data_command = true;
         let tail = Executor { engine, budget, calls, spec, command, db, ctx }.run(
             &mut out,
@@ -233,11 +233,11 @@ impl Shard {
             return self.scan_slot(from, request, command);
         }
         if (tail.is_some() || out.written_len() - start >= CHUNK_BYTES)
-            && !self.routes.is_local(from)
+            && !self.env.routes.is_local(from)
         {
             return self.finish_long_remote(from, request, (spec, command), start, tail);
         }
-        self.finish(from, request, command, start, tail);
+        self.store.finish(&mut self.env, from, request, command, start, tail);
     }
 
     /// SCAN with a slot, the only forwarded request that needs the shard's routes.
@@ -245,13 +245,14 @@ impl Shard {
     fn scan_slot(&mut self, from: u16, request: &Request, command: &Command<'_>) {
         let Command::Scan(scan) = command else { return self.answer_unknown(from, request) };
         let (mut page, caller) = (Vec::new(), &request.caller);
-        self.scan(
+        self.store.scan(
+            &self.env,
             caller,
             scan,
-            &self.context_of(caller),
+            &self.env.context_of(caller),
             &mut Encoder::new(&mut page, caller.proto),
         );
-        self.answer(from, request.ticket, caller.proto, |out| out.encoded(&page));
+        self.env.answer(from, request.ticket, caller.proto, |out| out.encoded(&page));
     }
 
     /// Ends a request of another node whose answer is long. All of it is copied into the link, so a read is refused
@@ -265,11 +266,11 @@ impl Shard {
         start: usize,
         tail: Option<ZeroCopyValue>,
     ) {
-        self.budget.add_output(tail.as_ref().map_or(0, |tail| tail.value.len()));
-        if self.is_flood(self.links.lanes_bytes) && spec.flags.contains(flags::READONLY) {
-            self.mail.outbox[usize::from(from)].reply_bytes.truncate(start);
+        self.env.budget.add_output(tail.as_ref().map_or(0, |tail| tail.value.len()));
+        if self.env.is_flood(self.env.links.lanes_bytes) && spec.flags.contains(flags::READONLY) {
+            self.env.mail.outbox[usize::from(from)].reply_bytes.truncate(start);
             return self.answer_error(from, request, spec, LINK_FLOODED);
         }
-        self.finish(from, request, command, start, tail);
+        self.store.finish(&mut self.env, from, request, command, start, tail);
     }
 }

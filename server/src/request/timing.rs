@@ -13,7 +13,7 @@ use crate::mail::batch::{Message, NO_SLOT, Request, Ticket};
 use crate::mail::step::Op;
 use crate::session::wire::Wire;
 use crate::shard::Shard;
-use crate::shard::maintenance::value_len_of;
+use crate::shard::store::maintenance::value_len_of;
 use velodrome_net::ConnId;
 use velodrome_protocol::resp::ArgumentBuffer;
 
@@ -48,16 +48,16 @@ impl Shard {
         wire: &impl Wire,
     ) -> Option<(&'static Spec, u64)> {
         let now_ns = wire.now_ns();
-        self.budget.check_time(now_ns);
-        let spec = Spec::of(args).ok().filter(|_| !self.metrics.runs_elsewhere)?;
+        self.env.budget.check_time(now_ns);
+        let spec = Spec::of(args).ok().filter(|_| !self.env.metrics.runs_elsewhere)?;
         let took_ns = now_ns.saturating_sub(timed.began_ns);
-        let times = &mut self.metrics.command_times;
+        let times = &mut self.env.metrics.command_times;
         let queued_ns = timed.began_ns.saturating_sub(times.since_ns);
         times.add(spec, queued_ns, took_ns, timed.weight);
         if let Some(client) = times.cost_client.filter(|_| spec.full_name != "client|cost") {
-            self.metrics.costs.add(client, queued_ns, took_ns);
+            self.env.metrics.costs.add(client, queued_ns, took_ns);
         }
-        if self.replication.is_enabled()
+        if self.store.replication.is_enabled()
             && let Some((key, _)) = spec.keys_in(args).next()
         {
             self.add_group_time(
@@ -69,7 +69,7 @@ impl Shard {
     }
 
     fn add_group_time(&self, slot: u16, ns: u64) {
-        self.node_state.group_ns[usize::from(group_of(slot))].fetch_add(ns, Ordering::Relaxed);
+        self.env.node_state.group_ns[usize::from(group_of(slot))].fetch_add(ns, Ordering::Relaxed);
     }
 
     /// Ends the timing of a transaction's operation. `is_separate` unless it runs within the timing
@@ -82,13 +82,13 @@ impl Shard {
         wire: &impl Wire,
     ) -> u64 {
         let now_ns = wire.now_ns();
-        self.budget.check_time(now_ns);
+        self.env.budget.check_time(now_ns);
         let took_ns = now_ns.saturating_sub(began_ns);
         let is_counted = is_separate && op.spec.is_some_and(|spec| spec.full_name != "client|cost");
         if let Some(client) = op.request.caller.cost_client().filter(|_| is_counted) {
-            self.metrics.costs.add(client, 0, took_ns);
+            self.env.metrics.costs.add(client, 0, took_ns);
         }
-        if is_counted && self.replication.is_enabled() && op.request.slot != NO_SLOT {
+        if is_counted && self.store.replication.is_enabled() && op.request.slot != NO_SLOT {
             self.add_group_time(op.request.slot, took_ns + REQUEST_NS);
         }
         took_ns
@@ -97,7 +97,7 @@ impl Shard {
     /// Whether a command that has taken this long belongs into the slow log or among the spikes.
     pub(super) fn is_slow(&self, took_ns: u64) -> bool {
         let (slow_us, spike_ms) =
-            (self.config.slowlog_slower_than_us, self.config.latency_threshold_ms);
+            (self.env.config.slowlog_slower_than_us, self.env.config.latency_threshold_ms);
         u64::try_from(slow_us).is_ok_and(|slow_us| took_ns / 1000 >= slow_us)
             || spike_ms > 0 && took_ns / 1_000_000 >= spike_ms
     }
@@ -112,8 +112,9 @@ impl Shard {
     ) {
         match request.ticket {
             _ if !self.is_slow(took_ns) => {}
-            Ticket::Reply { conn, .. } if self.routes.is_local(from) => {
-                self.send(from, Message::Slow { conn, took_ns, args: ArgumentBuffer::of(args) });
+            Ticket::Reply { conn, .. } if self.env.routes.is_local(from) => {
+                self.env
+                    .send(from, Message::Slow { conn, took_ns, args: ArgumentBuffer::of(args) });
             }
             _ => self.enter_slow_request(None, took_ns, args),
         }
@@ -126,7 +127,8 @@ impl Shard {
         took_ns: u64,
         args: Args<'_>,
     ) {
-        let profile = conn.and_then(|conn| self.session(conn)).map(|session| &session.profile);
+        let profile =
+            conn.and_then(|conn| self.worker.session(conn)).map(|session| &session.profile);
         let (peer, name) = profile.map(|it| (it.peer.clone(), it.name.clone())).unwrap_or_default();
         if let Ok(spec) = Spec::of(args) {
             self.enter_if_slow(spec, took_ns, args, (&peer, &name));
@@ -141,14 +143,14 @@ impl Shard {
         args: Args<'_>,
         client: (&str, &str),
     ) {
-        let (took_us, slow_us) = (took_ns / 1000, self.config.slowlog_slower_than_us);
-        let at_s = self.ctx.wall_ms() / 1000;
+        let (took_us, slow_us) = (took_ns / 1000, self.env.config.slowlog_slower_than_us);
+        let at_s = self.env.ctx.wall_ms() / 1000;
         if slow_us >= 0 && took_us >= slow_us as u64 && !spec.flags.contains(flags::SKIP_SLOWLOG) {
-            let id = self.node_state.next_slow_id();
+            let id = self.env.node_state.next_slow_id();
             let named = self.with_first_line(spec, args);
             let args = named.as_ref().map_or(args, ArgumentBuffer::all);
             let slow = SlowCommand { id, at_s, took_us, spec, args, client };
-            self.metrics.slow_log.record(&slow, self.config.slowlog_entries_max);
+            self.env.metrics.slow_log.record(&slow, self.env.config.slowlog_entries_max);
         }
         self.took(Spike::Command, took_us / 1000);
     }
@@ -156,7 +158,7 @@ impl Shard {
     /// EVALSHA with the beginning of its script behind the name, which says little to people.
     fn with_first_line(&self, spec: &Spec, args: Args<'_>) -> Option<ArgumentBuffer> {
         let sha1 = args.try_get(1).filter(|_| spec.name.starts_with("evalsha"))?;
-        let text = self.node_state.scripts.get(sha1, &self.node_state.script_store)?;
+        let text = self.env.node_state.scripts.get(sha1, &self.env.node_state.script_store)?;
         let line = text.split(|byte| *byte == b'\n').find(|line| !line.trim_ascii().is_empty())?;
         let named = [sha1, b": ", line.trim_ascii()].concat();
         let mut buffer = ArgumentBuffer::default();
@@ -176,9 +178,9 @@ impl Shard {
         wire: &mut W,
         run: impl FnOnce(&mut Self, &mut W),
     ) {
-        let weight = self.metrics.command_times.weight_of(spec, args, value_len_of(args));
+        let weight = self.env.metrics.command_times.weight_of(spec, args, value_len_of(args));
         let timed = self.begin_timing(weight, wire);
-        self.metrics.runs_elsewhere = false;
+        self.env.metrics.runs_elsewhere = false;
         run(self, wire);
         if let Some((_, took_ns)) = timed.and_then(|timed| self.record_time(timed, args, wire)) {
             self.report_if_slow(from, request, took_ns, args);
@@ -187,15 +189,15 @@ impl Shard {
 
     /// Ends a group of turns. `cpu_ns` is the processor time that the thread has used so far.
     pub(crate) fn turns_took(&mut self, cpu_ns: u64) {
-        self.metrics.poll_times.measure(cpu_ns);
-        let longest_us = self.metrics.turn_times.measure(cpu_ns);
+        self.env.metrics.poll_times.measure(cpu_ns);
+        let longest_us = self.env.metrics.turn_times.measure(cpu_ns);
         self.took(Spike::Turn, longest_us / 1000);
     }
 
     fn took(&mut self, spike: Spike, ms: u64) {
-        let threshold_ms = self.config.latency_threshold_ms;
+        let threshold_ms = self.env.config.latency_threshold_ms;
         if threshold_ms > 0 && ms >= threshold_ms {
-            self.metrics.latency_events.add(spike, self.ctx.wall_ms() / 1000, ms);
+            self.env.metrics.latency_events.add(spike, self.env.ctx.wall_ms() / 1000, ms);
         }
     }
 }

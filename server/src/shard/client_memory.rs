@@ -11,27 +11,19 @@
 //! - Above the limit, large requests are received one at a time, and clients that exceed their
 //!   share and make no progress are disconnected.
 
-use std::sync::atomic::Ordering;
-
-use velodrome_data::ResultLimit;
 use velodrome_net::ConnId;
 
 use crate::limits::{
-    ADMITTED_MS_MAX, CLIENT_SHARES, GATHERED_BYTES_ALWAYS, INPUT_STALL_BYTES,
-    MULTI_QUEUE_BYTES_MAX, OUTPUT_BYTES_PER_TURN_MAX, OUTPUT_STALL_BYTES, STUCK_MS_MIN,
+    ADMITTED_MS_MAX, CLIENT_SHARES, GATHERED_BYTES_ALWAYS, INPUT_STALL_BYTES, OUTPUT_STALL_BYTES,
+    STUCK_MS_MIN,
 };
 use crate::session::Session;
 use crate::session::wire::Wire;
 use crate::shard::Shard;
 
-/// How many maximum-size results may be unsent on one connection or to other nodes.
-const UNSENT_RESULTS_MAX: usize = 4;
-
 /// Memory accounting for one shard's clients.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct ClientMemory {
-    /// `--client-memory-max` of the whole node.
-    node_bytes_max: u64,
     /// Used by the sessions, as last counted.
     sessions_bytes: usize,
     /// Total client memory at the last tick.
@@ -66,35 +58,17 @@ impl Allowance {
     }
 }
 
-impl Default for ClientMemory {
-    fn default() -> Self {
-        Self { node_bytes_max: u64::MAX, sessions_bytes: 0, bytes: 0, admitted: None }
-    }
-}
-
 impl Shard {
-    /// Sets the node-wide client memory limit, and with it the limit on one command's result.
-    pub(crate) fn set_client_memory_max(&mut self, bytes: u64) {
-        self.sessions.memory.node_bytes_max = bytes;
-        let memory_bytes = self.node_state.memory_bytes_max.load(Ordering::Relaxed);
-        self.ctx.result_limit = ResultLimit::for_node(memory_bytes, bytes);
-    }
-
-    /// This shard's part of the limit.
-    fn client_bytes_max(&self) -> u64 {
-        self.sessions.memory.node_bytes_max / self.node_state.shard_count() as u64
-    }
-
     /// The memory that this shard's clients currently use.
     pub(crate) fn client_bytes(&self, wire: &impl Wire) -> usize {
-        let cross_shard_bytes = self.node_state.cross_shard_bytes.of(self.id);
-        let pinned = self.engine.pinned_bytes() as usize;
-        let table_bytes = self.transactions.reply_bytes()
-            + self.engine.effects().watch.memory_bytes()
-            + self.engine.effects().readers.memory_bytes()
-            + self.pubsub.subscriptions.memory_bytes()
-            + self.links.lanes_bytes;
-        self.sessions.memory.sessions_bytes
+        let cross_shard_bytes = self.env.node_state.cross_shard_bytes.of(self.env.id);
+        let pinned = self.store.engine.pinned_bytes() as usize;
+        let table_bytes = self.worker.transactions.reply_bytes()
+            + self.store.engine.effects().watch.memory_bytes()
+            + self.store.engine.effects().readers.memory_bytes()
+            + self.worker.pubsub.subscriptions.memory_bytes()
+            + self.env.links.lanes_bytes;
+        self.client_memory.sessions_bytes
             + table_bytes
             + wire.all_buffered_bytes()
             + cross_shard_bytes
@@ -103,13 +77,13 @@ impl Shard {
 
     /// How much each connection may currently buffer.
     pub(crate) fn allowance(&self, wire: &impl Wire) -> Allowance {
-        let bytes_max = self.client_bytes_max();
+        let bytes_max = self.env.client_bytes_max();
         let is_tight = self.client_bytes(wire) as u64 > bytes_max / 2;
         if !is_tight {
-            let unsent_bytes = self.unread_bytes_max();
+            let unsent_bytes = self.env.unread_bytes_max();
             return Allowance { unsent_bytes, unparsed_bytes: INPUT_STALL_BYTES, is_tight };
         }
-        let share = (bytes_max / CLIENT_SHARES) as usize / self.sessions.count.max(1);
+        let share = (bytes_max / CLIENT_SHARES) as usize / self.worker.sessions.count.max(1);
         Allowance {
             unsent_bytes: share.min(OUTPUT_STALL_BYTES),
             unparsed_bytes: share.min(INPUT_STALL_BYTES),
@@ -117,44 +91,12 @@ impl Shard {
         }
     }
 
-    /// The most unread reply bytes that one connection may have while memory is plentiful.
-    pub(crate) fn unread_bytes_max(&self) -> usize {
-        OUTPUT_STALL_BYTES.max((self.client_bytes_max() / 2) as usize)
-    }
-
-    /// Bytes of replies that one turn may produce.
-    pub(crate) fn output_of_a_turn_max(&self) -> usize {
-        let share = self.client_bytes_max() / CLIENT_SHARES;
-        share.min(OUTPUT_BYTES_PER_TURN_MAX as u64) as usize
-    }
-
-    /// The maximum size of a MULTI queue.
-    pub(crate) fn queue_bytes_max(&self) -> usize {
-        (self.client_bytes_max() / 2).min(MULTI_QUEUE_BYTES_MAX as u64) as usize
-    }
-
-    /// The maximum size of each of this shard's tables of watched keys, subscriptions and tracked
-    /// keys.
-    pub(crate) fn table_bytes_max(&self) -> usize {
-        (self.client_bytes_max() / 4) as usize
-    }
-
-    /// The maximum size of this shard's result for KEYS.
-    pub(crate) fn keys_bytes_max(&self) -> usize {
-        (self.client_bytes_max() / 2) as usize
-    }
-
     /// Whether a partly assembled reply of `current_len` bytes may grow by `more`. A small one
     /// always may, a large one only while there is memory for it.
     pub(crate) fn may_gather(&self, current_len: usize, more: usize, wire: &impl Wire) -> bool {
         current_len + more <= GATHERED_BYTES_ALWAYS
-            || (self.client_bytes(wire) + more) as u64 <= self.client_bytes_max()
+            || (self.client_bytes(wire) + more) as u64 <= self.env.client_bytes_max()
             || current_len + more <= self.allowance(wire).unsent_bytes
-    }
-
-    /// Whether this many unsent reply bytes are too many to add another large reply.
-    pub(crate) fn is_flood(&self, unsent_bytes: usize) -> bool {
-        self.ctx.result_limit.budget().check(unsent_bytes / UNSENT_RESULTS_MAX).is_err()
     }
 
     /// Disconnects a client that has fallen too far behind the replies from other shards, which
@@ -164,7 +106,7 @@ impl Shard {
         let conn = session.conn;
         let unsent = if is_local { wire.buffered_bytes(conn) } else { wire.unsent_bytes(conn) };
         let bytes = unsent + session.replies.ready_bytes();
-        if self.is_flood(bytes) {
+        if self.env.is_flood(bytes) {
             tracing::warn!(
                 bytes,
                 peer = session.profile.peer,
@@ -176,22 +118,22 @@ impl Shard {
 
     /// Recounts a session's memory.
     pub(crate) fn recount(&mut self, conn: ConnId) {
-        let Some(session) = self.session(conn) else { return };
+        let Some(session) = self.worker.session(conn) else { return };
         let bytes = session.memory_bytes();
         let before = std::mem::replace(&mut session.counted_bytes, bytes);
-        self.sessions.memory.sessions_bytes = self.sessions.memory.sessions_bytes + bytes - before;
+        self.client_memory.sessions_bytes = self.client_memory.sessions_bytes + bytes - before;
     }
 
     /// Subtracts a closed session's memory.
     pub(crate) fn discount(&mut self, session: &Session) {
-        self.sessions.memory.sessions_bytes -= session.counted_bytes;
+        self.client_memory.sessions_bytes -= session.counted_bytes;
     }
 
     /// Resumes reading from a connection once it is back within its allowance.
     pub(crate) fn read_on(&mut self, conn: ConnId, wire: &mut impl Wire) {
-        let now_ms = self.ctx.now_ms;
+        let now_ms = self.env.ctx.now_ms;
         let allowance = self.allowance(wire);
-        let Some(session) = self.session(conn) else { return };
+        let Some(session) = self.worker.session(conn) else { return };
         if session.paused
             && !session.awaits_memory
             && (session.awaits_bytes
@@ -206,15 +148,15 @@ impl Shard {
     /// Handles more bytes of an incomplete request, of which `received` bytes had already arrived.
     /// If clients are over the memory limit, one large request continues and the others are paused.
     pub(crate) fn received_long(&mut self, conn: ConnId, received: usize, wire: &mut impl Wire) {
-        let has_memory = self.client_bytes(wire) as u64 <= self.client_bytes_max();
+        let has_memory = self.client_bytes(wire) as u64 <= self.env.client_bytes_max();
         if has_memory || received <= self.allowance(wire).unparsed_bytes {
             return;
         }
-        let since_ms = self.ctx.now_ms;
-        if self.sessions.memory.admitted.get_or_insert(Admitted { conn, since_ms }).conn == conn {
+        let since_ms = self.env.ctx.now_ms;
+        if self.client_memory.admitted.get_or_insert(Admitted { conn, since_ms }).conn == conn {
             return;
         }
-        let Some(session) = self.session(conn) else { return };
+        let Some(session) = self.worker.session(conn) else { return };
         session.awaits_memory = true;
         if !session.paused {
             session.paused = true;
@@ -225,21 +167,21 @@ impl Shard {
     /// Resumes large requests: all of them if there is free memory, otherwise one at a time. A
     /// client that blocks the others by making no progress is disconnected.
     pub(crate) fn admit(&mut self, wire: &mut impl Wire) {
-        if self.client_bytes(wire) as u64 <= self.client_bytes_max() {
-            self.sessions.memory.admitted = None;
+        if self.client_bytes(wire) as u64 <= self.env.client_bytes_max() {
+            self.client_memory.admitted = None;
             let waiting: Vec<ConnId> =
-                self.sessions().filter(|it| it.awaits_memory).map(|it| it.conn).collect();
+                self.worker.sessions().filter(|it| it.awaits_memory).map(|it| it.conn).collect();
             return waiting.into_iter().for_each(|conn| self.let_on(conn, wire));
         }
-        let Some(Admitted { conn, since_ms }) = self.sessions.memory.admitted else {
+        let Some(Admitted { conn, since_ms }) = self.client_memory.admitted else {
             return self.admit_next(wire);
         };
-        let now_ms = self.ctx.now_ms;
-        let Some(session) = self.session(conn).filter(|it| it.awaits_bytes) else {
+        let now_ms = self.env.ctx.now_ms;
+        let Some(session) = self.worker.session(conn).filter(|it| it.awaits_bytes) else {
             return self.admit_next(wire);
         };
         let slow = session.is_stuck_mid_request(now_ms) || now_ms >= since_ms + ADMITTED_MS_MAX;
-        if slow && self.sessions().any(|it| it.awaits_memory) {
+        if slow && self.worker.sessions().any(|it| it.awaits_memory) {
             tracing::warn!(
                 "closed a client that sends too slowly while client-memory-max is reached"
             );
@@ -249,22 +191,22 @@ impl Shard {
 
     /// Called after a large request has run. If it was the admitted one, admits the next.
     pub(crate) fn done_long(&mut self, conn: ConnId, wire: &mut impl Wire) {
-        if self.sessions.memory.admitted.is_some_and(|it| it.conn == conn) {
+        if self.client_memory.admitted.is_some_and(|it| it.conn == conn) {
             self.admit_next(wire);
         }
     }
 
     /// Admits the large request that has received the most bytes.
     fn admit_next(&mut self, wire: &mut impl Wire) {
-        let waiting = self.sessions().filter(|it| it.awaits_memory);
+        let waiting = self.worker.sessions().filter(|it| it.awaits_memory);
         let next = waiting.max_by_key(|session| session.pending.len()).map(|session| session.conn);
-        self.sessions.memory.admitted =
-            next.map(|conn| Admitted { conn, since_ms: self.ctx.now_ms });
+        self.client_memory.admitted =
+            next.map(|conn| Admitted { conn, since_ms: self.env.ctx.now_ms });
         next.into_iter().for_each(|conn| self.let_on(conn, wire));
     }
 
     fn let_on(&mut self, conn: ConnId, wire: &mut impl Wire) {
-        if let Some(session) = self.session(conn) {
+        if let Some(session) = self.worker.session(conn) {
             session.awaits_memory = false;
         }
         self.read_on(conn, wire);
@@ -272,11 +214,11 @@ impl Shard {
 
     /// Bytes by which the admitted request may exceed the limit while it makes progress.
     fn admitted_bytes(&self) -> usize {
-        let now_ms = self.ctx.now_ms;
-        let find_session = |it: Admitted| self.sessions().find(|session| session.conn == it.conn);
+        let now_ms = self.env.ctx.now_ms;
+        let find_session =
+            |it: Admitted| self.worker.sessions().find(|session| session.conn == it.conn);
         let admitted = self
-            .sessions
-            .memory
+            .client_memory
             .admitted
             .and_then(find_session)
             .filter(|it| !it.is_stuck_mid_request(now_ms));
@@ -290,18 +232,18 @@ impl Shard {
         if !allowance.is_tight {
             return;
         }
-        self.sessions().for_each(|session| wire.trim(session.conn));
-        let allowed = self.client_bytes_max().saturating_add(self.admitted_bytes() as u64);
+        self.worker.sessions().for_each(|session| wire.trim(session.conn));
+        let allowed = self.env.client_bytes_max().saturating_add(self.admitted_bytes() as u64);
         let mut excess = (self.client_bytes(wire) as u64).saturating_sub(allowed);
         if excess == 0 {
             return;
         }
-        let now_ms = self.ctx.now_ms;
+        let now_ms = self.env.ctx.now_ms;
         let stuck = |session: &&Session| {
             let stuck = session.slow_since_ms.is_some_and(|it| now_ms >= it + STUCK_MS_MIN);
             stuck || session.is_stuck_mid_request(now_ms)
         };
-        let pinned = self.engine.pinned_bytes() as usize;
+        let pinned = self.store.engine.pinned_bytes() as usize;
         let memory_of = |session: &Session| {
             // A value sent directly from storage takes extra memory only once its key has been
             // overwritten.
@@ -310,6 +252,7 @@ impl Shard {
             copied + replaced + session.memory_bytes()
         };
         let mut slow: Vec<(usize, ConnId)> = self
+            .worker
             .sessions()
             .filter(stuck)
             .map(|session| (memory_of(session), session.conn))

@@ -18,6 +18,9 @@ use crate::transaction::waiters::Waiters;
 use crate::transaction::watch::WatchTable;
 use velodrome_transactions::Mode;
 
+/// A shard's storage engine, which reports every change to the [`Consumers`].
+pub(crate) type Engine = velodrome_engine::Engine<Consumers>;
+
 /// A change for replicas: its slot, and whether a client has requested it.
 pub(crate) type RecordedChange = (u16, replication::Change, bool);
 

@@ -15,8 +15,8 @@ use crate::session::Session;
 use crate::session::output::{flush_replies, send_ready};
 use crate::session::wire::Wire;
 use crate::shard::Shard;
-use crate::shard::forwarding::forwarding_conn;
 use crate::shard::input::recycle_vec;
+use crate::shard::worker::forwarding::forwarding_conn;
 use crate::tracking::Reader;
 use crate::transaction::exchange::LocalCommand;
 use crate::transaction::participant::CROWDED;
@@ -27,41 +27,41 @@ impl Shard {
     /// Draws a horizon and queues all batches below it, then those from other nodes. It does nothing
     /// while earlier ones are left. Returns whether there were any from this node.
     pub(crate) fn draw_horizon(&mut self, endpoint: &mut Endpoint) -> bool {
-        if self.has_undelivered() {
+        if self.env.has_undelivered() {
             return false;
         }
         let is_flushed = endpoint.is_flushed();
         let (horizon, deliveries) = endpoint.receive();
-        self.mail.order.set_horizon(horizon, is_flushed);
-        self.mail.undelivered.extend(deliveries);
-        self.has_awaited_slots = !self.node_state.awaited_slots.is_empty();
-        let has_arrived = self.has_undelivered();
-        self.mail.undelivered.extend(self.mail.remote.drain(..));
+        self.env.mail.order.set_horizon(horizon, is_flushed);
+        self.env.mail.undelivered.extend(deliveries);
+        self.worker.has_awaited_slots = !self.env.node_state.awaited_slots.is_empty();
+        let has_arrived = self.env.has_undelivered();
+        self.env.mail.undelivered.extend(self.env.mail.remote.drain(..));
         has_arrived
     }
 
     /// Processes batches in order, as far as this turn's budget allows.
     pub(crate) fn deliver_waiting(&mut self, wire: &mut impl Wire) {
         // Nothing published or pushed after a permission was revoked may reach the user.
-        self.follow_users(wire);
-        while let Some(mut delivery) = self.mail.undelivered.pop_front() {
+        self.worker.follow_users(&mut self.env, wire);
+        while let Some(mut delivery) = self.env.mail.undelivered.pop_front() {
             if !self.deliver_some(&mut delivery, wire) {
-                return self.mail.undelivered.push_front(delivery);
+                return self.env.mail.undelivered.push_front(delivery);
             }
-            if self.routes.is_local(delivery.from) {
+            if self.env.routes.is_local(delivery.from) {
                 delivery.batch.clear();
-                self.mail.pool.recycle(delivery.from, delivery.batch);
+                self.env.mail.pool.recycle(delivery.from, delivery.batch);
             }
         }
-        self.mail.order.advance();
+        self.env.mail.order.advance();
     }
 
     /// Processes a batch's entries; returns false if some are left for another turn.
     fn deliver_some(&mut self, delivery: &mut Delivery, wire: &mut impl Wire) -> bool {
         let Delivery { from, position: base, ref mut batch } = *delivery;
         // Moving quota does not count as work, or two full shards would keep each other awake.
-        self.served_other_shard |= batch.entries.iter().any(|entry| !entry.is_quota());
-        self.metrics.command_times.since_ns = batch.queued_ns;
+        self.worker.served_other_shard |= batch.entries.iter().any(|entry| !entry.is_quota());
+        self.env.metrics.command_times.since_ns = batch.queued_ns;
         while let Some(entry) = batch.entries.front() {
             match entry {
                 BatchEntry::Requests(_) => {
@@ -79,7 +79,7 @@ impl Shard {
                     }
                 }
                 BatchEntry::Message(message)
-                    if self.budget.is_exhausted()
+                    if self.env.budget.is_exhausted()
                         && matches!(**message, Message::Publish { .. }) =>
                 {
                     return false;
@@ -93,7 +93,7 @@ impl Shard {
                             if let Some((transaction, part)) = ticket.transaction_part() =>
                         {
                             let bytes = batch.next_reply(end).to_vec();
-                            self.budget.record_reply(bytes.len());
+                            self.env.budget.record_reply(bytes.len());
                             let result = OpResult::Reply { bytes, value: tail, took_ns: 0 };
                             self.take_result(transaction, part, result, wire);
                         }
@@ -113,10 +113,10 @@ impl Shard {
         batch: &mut MessageBatch,
         wire: &mut impl Wire,
     ) -> bool {
-        let is_lagging = self.mail.lagging.is_some_and(|(shard, _)| shard == from);
+        let is_lagging = self.env.mail.lagging.is_some_and(|(shard, _)| shard == from);
         if is_lagging
-            || self.budget.is_exhausted()
-            || batch.next_large().is_some_and(|args| !self.has_room_for(args))
+            || self.env.budget.is_exhausted()
+            || batch.next_large().is_some_and(|args| !self.store.has_room_for(&mut self.env, args))
         {
             return false;
         }
@@ -126,11 +126,11 @@ impl Shard {
         let is_full_batch = self.run_taken((from, base), batch, &runs, wire);
         self.batch_buffers.runs = runs;
         while let Some(large_request) = batch.take_attached() {
-            self.node_state.cross_shard_bytes.sub(from, large_request.memory_bytes());
-            self.engine.release_large(large_request);
+            self.env.node_state.cross_shard_bytes.sub(from, large_request.memory_bytes());
+            self.store.engine.release_large(large_request);
         }
         if is_full_batch {
-            self.budget.check_time(wire.now_ns());
+            self.env.budget.check_time(wire.now_ns());
         }
         true
     }
@@ -150,32 +150,32 @@ impl Shard {
             keys.extend(range.clone().map(|at| {
                 let forwarded = &batch.requests[at];
                 let bytes = forwarded.spec?.only_key(batch.args_of(at))?;
-                Some(self.engine.hasher().key(run.caller.db, forwarded.slot, bytes))
+                Some(self.store.engine.hasher().key(run.caller.db, forwarded.slot, bytes))
             }));
         }
-        self.engine.prefetch(keys.iter().flatten());
+        self.store.engine.prefetch(keys.iter().flatten());
         let (mut remaining_keys, mut first_unexecuted) = (keys.iter(), None);
         'runs: for (run, range) in runs {
-            self.metrics.command_times.begin_run(batch.queued_ns, run.caller.cost_client());
+            self.env.metrics.command_times.begin_run(batch.queued_ns, run.caller.cost_client());
             // One value for all requests: building one per request would stall on the stores.
             let mut request = Request::for_run(run);
             for (at, key) in range.clone().zip(&mut remaining_keys) {
                 let forwarded = &batch.requests[at];
                 request.reuse_for(run.conn, forwarded);
                 match base {
-                    Some(base) => self.mail.order.move_to(base.plus(forwarded.offset)),
-                    None => _ = self.mail.order.advance(),
+                    Some(base) => self.env.mail.order.move_to(base.plus(forwarded.offset)),
+                    None => _ = self.env.mail.order.advance(),
                 }
                 let large_request = batch.attached(at);
                 if let Some(large_request) = large_request {
-                    self.engine.offer(large_request);
+                    self.store.engine.offer(large_request);
                 }
                 let args = batch.args_of(at);
                 self.run_crossing(from, forwarded.spec, &request, args, key.as_ref(), wire);
                 if large_request.is_some() {
-                    self.engine.end_offer();
+                    self.store.engine.end_offer();
                 }
-                if self.budget.output_exhausted() {
+                if self.env.budget.output_exhausted() {
                     first_unexecuted = Some(at + 1);
                     break 'runs;
                 }
@@ -219,21 +219,21 @@ impl Shard {
         batch: &mut MessageBatch,
         wire: &mut impl Wire,
     ) {
-        let mut session = self.take_session(conn);
-        let is_local = self.routes.is_local(from);
+        let mut session = self.worker.take_session(conn);
+        let is_local = self.env.routes.is_local(from);
         if (!is_local || batch.reply_bytes.len() > REPLY_COPIED_BYTES_MAX)
             && let Some(session) = &session
         {
             self.close_if_flooded(session, is_local, wire);
         }
-        let cross_shard = u64::from(from != self.id);
+        let cross_shard = u64::from(from != self.env.id);
         loop {
             match batch.entries.front() {
                 Some(BatchEntry::Replies { conn: to, count }) if *to == conn => {
                     let count = *count;
                     batch.entries.pop_front();
-                    self.mail.count_replies(is_local, count);
-                    self.metrics.cross_shard_commands += cross_shard * u64::from(count);
+                    self.env.mail.count_replies(is_local, count);
+                    self.env.metrics.cross_shard_commands += cross_shard * u64::from(count);
                     self.take_answers(session.as_deref_mut(), count, batch, wire);
                 }
                 Some(BatchEntry::SingleReply {
@@ -249,9 +249,9 @@ impl Shard {
                     let bytes = batch.next_reply(end).to_vec();
                     let copied_bytes =
                         tail.as_ref().filter(|_| !is_local).map_or(0, |it| it.value.len());
-                    self.budget.record_reply(bytes.len() + copied_bytes);
-                    self.mail.count_replies(is_local, 1);
-                    self.metrics.cross_shard_commands += cross_shard;
+                    self.env.budget.record_reply(bytes.len() + copied_bytes);
+                    self.env.mail.count_replies(is_local, 1);
+                    self.env.metrics.cross_shard_commands += cross_shard;
                     if let Some(session) = &mut session {
                         let mut ready = Reply { bytes, values: Vec::new() };
                         ready.extend(b"", tail);
@@ -265,18 +265,18 @@ impl Shard {
         let Some(mut session) = session else { return };
         flush_replies(&mut session, wire);
         session.output_stalled &= !session.replies.is_empty();
-        self.put_session(session);
-        self.wake(conn);
+        self.worker.put_session(session);
+        self.worker.wake(conn);
     }
 
     /// Relays the next replies to requests that this shard forwarded.
     fn detours_over(&mut self, from: u16, batch: &mut MessageBatch) {
         match batch.entries.pop_front() {
             Some(BatchEntry::Replies { count, .. }) => {
-                self.mail.count_replies(self.routes.is_local(from), count);
+                self.env.mail.count_replies(self.env.routes.is_local(from), count);
                 for at in batch.take_replies(count) {
                     let (reply_index, bytes) = batch.reply(at);
-                    self.detour_over(reply_index, bytes, None);
+                    self.worker.detour_over(&mut self.env, reply_index, bytes, None);
                 }
             }
             Some(BatchEntry::SingleReply {
@@ -284,8 +284,8 @@ impl Shard {
                 end,
                 tail,
             }) => {
-                self.mail.count_replies(self.routes.is_local(from), 1);
-                self.detour_over(reply_index, batch.next_reply(end), tail);
+                self.env.mail.count_replies(self.env.routes.is_local(from), 1);
+                self.worker.detour_over(&mut self.env, reply_index, batch.next_reply(end), tail);
             }
             _ => unreachable!("the front is a reply"),
         }
@@ -301,7 +301,7 @@ impl Shard {
     ) {
         for at in batch.take_replies(count) {
             let (reply_index, bytes) = batch.reply(at);
-            self.budget.record_reply(bytes.len());
+            self.env.budget.record_reply(bytes.len());
             let Some(session) = &mut session else { continue };
             let out = wire.output(session.conn);
             if !out.is_some_and(|out| session.replies.write_in_order(reply_index, bytes, out)) {
@@ -312,15 +312,17 @@ impl Shard {
 
     /// The number of requests awaiting a reply from other local shards.
     pub(crate) fn awaited(&self) -> usize {
-        self.mail.outstanding - self.forwarding.local_count() - self.deferred_replies.local_count()
+        self.env.mail.outstanding
+            - self.worker.forwarding.local_count()
+            - self.store.deferred_replies.local_count()
     }
 
     /// Whether this shard is waiting for other shards: for replies, or for the next step of a
     /// transaction.
     pub(crate) fn awaits_siblings(&self) -> bool {
         self.awaited() > 0
-            || self.transactions.are_under_way()
-            || !self.engine.effects().transactions.is_idle()
+            || self.worker.transactions.are_under_way()
+            || !self.store.engine.effects().transactions.is_idle()
     }
 
     /// Handles a message. `base` is the position of its batch, if that is from this node.
@@ -371,59 +373,76 @@ impl Shard {
             Message::LockQueueFull { transaction } => {
                 self.take_lock_answer(transaction, Err(Abort::Refused(CROWDED)))
             }
-            Message::Monitor(lines) => self.shown(&lines, wire),
+            Message::Monitor(lines) => self.worker.shown(&self.env, &lines, wire),
             Message::Publish { publication, count } => {
-                self.take_publication(from, &publication, count, wire);
-                self.budget.check_time(wire.now_ns());
+                self.worker.take_publication(&mut self.env, from, &publication, count, wire);
+                self.env.budget.check_time(wire.now_ns());
             }
-            Message::Published { number, receivers } => self.count_receivers(number, receivers),
-            Message::Invalidate(invalidations) => self.invalidate(invalidations, wire),
+            Message::Published { number, receivers } => {
+                self.worker.count_receivers(&mut self.env, number, receivers)
+            }
+            Message::Invalidate(invalidations) => {
+                self.worker.invalidate(&mut self.env, invalidations, wire)
+            }
             Message::StopTracking { client } => {
-                self.engine.effects_mut().readers.forget(Reader { shard: from, client });
+                self.store.engine.effects_mut().readers.forget(Reader { shard: from, client });
             }
-            Message::TrackPrefixes(prefixes) => self.listen(from, prefixes),
-            Message::Park(parked) => self.add_local_waiter(&parked),
-            Message::Block(request) => self.add_remote_waiter(from, request),
-            Message::Unblock { client } => self.unblocked(from, client),
-            Message::KeyReady { conn, client, .. } => self.key_ready(conn, client, wire),
+            Message::TrackPrefixes(prefixes) => self.store.listen(&mut self.env, from, prefixes),
+            Message::Park(parked) => self.store.add_local_waiter(&self.env, &parked),
+            Message::Block(request) => self.store.add_remote_waiter(from, request),
+            Message::Unblock { client } => self.store.unblocked(&self.env, from, client),
+            Message::KeyReady { conn, client, .. } => {
+                self.worker.key_ready(&self.env, conn, client, wire)
+            }
             Message::Claim { blocked, ticket, is_servable } => {
                 self.claim(from, blocked, (ticket, is_servable), wire)
             }
-            Message::Release { blocked, reply } => self.release(blocked, reply),
+            Message::Release { blocked, reply } => self.worker.release(blocked, reply),
             Message::Slow { conn, took_ns, args } => {
                 self.enter_slow_request(Some(conn), took_ns, args.all())
             }
             // Already handled by the link.
             Message::Clock { .. } => {}
-            Message::LeaseRequest { requested_ms } => self.lease_wanted(from, requested_ms),
-            Message::LeaseGrant(promise) => self.lease_given(from, promise),
-            Message::RedirectInvalidation { from, to, key } => {
-                self.redirected((from, to), key.as_ref(), wire)
+            Message::LeaseRequest { requested_ms } => {
+                self.store.lease_wanted(&mut self.env, from, requested_ms)
             }
-            Message::RedirectBroken { from, to } => self.redirect_broken(from, to, wire),
-            Message::Unwatch { watcher } => self.engine.effects_mut().watch.forget(watcher),
+            Message::LeaseGrant(promise) => self.store.lease_given(&self.env, from, promise),
+            Message::RedirectInvalidation { from, to, key } => {
+                self.worker.redirected(&mut self.env, (from, to), key.as_ref(), wire)
+            }
+            Message::RedirectBroken { from, to } => self.worker.redirect_broken(from, to, wire),
+            Message::Unwatch { watcher } => self.store.engine.effects_mut().watch.forget(watcher),
             Message::Adopt { socket, listener } => {
-                self.sessions.pending_sockets.push((socket, listener))
+                self.worker.sessions.pending_sockets.push((socket, listener))
             }
             Message::Routes(routes) => self.reroute(routes),
             Message::Remote { from, batch } => {
-                self.mail.ensure_outbox(from);
-                self.mail.undelivered.push_back(Delivery { from, position: None, batch: *batch });
+                self.env.mail.ensure_outbox(from);
+                self.env.mail.undelivered.push_back(Delivery {
+                    from,
+                    position: None,
+                    batch: *batch,
+                });
             }
-            Message::MemoryShortage { bytes } => self.replica_is_short(from, bytes),
-            Message::Replication(messages) => self.receive_copies(from, messages),
-            Message::Slice(slice) => self.take_slice(from, &slice),
+            Message::MemoryShortage { bytes } => {
+                self.store.replica_is_short(&self.env, from, bytes)
+            }
+            Message::Replication(messages) => {
+                self.store.receive_copies(&mut self.env, from, messages)
+            }
+            Message::Slice(slice) => self.store.take_slice(from, &slice),
             Message::NodeLost(addresses) => self.lost(&addresses, wire),
-            Message::QuotaRequest(quota) => self.quota_wanted(from, quota),
-            Message::QuotaGrant(quota) => self.quota_given(from, quota),
+            Message::QuotaRequest(quota) => {
+                self.store.quota_wanted(&mut self.env, from, quota);
+                self.publish();
+            }
+            Message::QuotaGrant(quota) => {
+                self.store.quota_given(&mut self.env, from, quota);
+                self.publish();
+            }
             // Only a wake-up: every shard checks for memory requests at the end of its turn.
             Message::MemoryRequest => {}
         }
-    }
-
-    /// Sends a message to a shard, which may be this one.
-    pub(crate) fn send(&mut self, to: u16, message: Message) {
-        self.mail.outbox[usize::from(to)].entries.push_back(BatchEntry::Message(Box::new(message)));
     }
 }
 

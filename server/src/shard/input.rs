@@ -120,7 +120,7 @@ impl Shard {
     #[inline]
     pub(crate) fn locate<'a>(&self, db: u8, bytes: &'a [u8]) -> LocatedKey<'a> {
         let slot = velodrome_ring::slot(bytes);
-        LocatedKey { bytes, slot, core: self.routes.core(slot), db, local_key: None }
+        LocatedKey { bytes, slot, core: self.env.routes.core(slot), db, local_key: None }
     }
 
     /// Hashes a key if this shard owns it; other shards hash their own keys. A batch locates all
@@ -128,8 +128,8 @@ impl Shard {
     /// late.
     #[inline]
     pub(crate) fn hash(&self, located: &mut LocatedKey<'_>) {
-        if located.core == self.id {
-            let key = self.engine.hasher().key(located.db, located.slot, located.bytes);
+        if located.core == self.env.id {
+            let key = self.store.engine.hasher().key(located.db, located.slot, located.bytes);
             located.local_key = Some(key);
         }
     }
@@ -142,16 +142,16 @@ impl Shard {
         inputs: &mut Vec<Input>,
         wire: &mut impl Wire,
     ) {
-        let (now_ms, poll) = (self.ctx.now_ms, self.metrics.poll_times.latest);
-        self.sessions.input_bytes += chunk.len() as u64;
-        let Some(session) = self.session(conn) else { return };
+        let (now_ms, poll) = (self.env.ctx.now_ms, self.env.metrics.poll_times.latest);
+        self.worker.sessions.input_bytes += chunk.len() as u64;
+        let Some(session) = self.worker.session(conn) else { return };
         session.active_ms = now_ms;
         session.profile.activity.total.input_bytes += chunk.len() as u64;
         let received = session.input.map_or(&session.pending, |input| &inputs[input].bytes).len();
         if session.awaits_bytes && received > INPUT_BYTES_ALWAYS {
             self.received_long(conn, received, wire);
         }
-        let Some(session) = self.session(conn) else { return };
+        let Some(session) = self.worker.session(conn) else { return };
         if let Some(input) = session.input {
             return inputs[input].bytes.append(&chunk);
         }
@@ -175,12 +175,12 @@ impl Shard {
 
     /// Stops reading from a connection that has buffered more than its allowance.
     fn pause_if_full(&mut self, conn: ConnId, wire: &mut impl Wire) {
-        let Some(session) = self.session(conn) else { return };
+        let Some(session) = self.worker.session(conn) else { return };
         if session.paused || session.awaits_bytes || session.pending.len() <= INPUT_BYTES_ALWAYS {
             return;
         }
         let allowance = self.allowance(wire);
-        let Some(session) = self.session(conn) else { return };
+        let Some(session) = self.worker.session(conn) else { return };
         if session.pending.len() > allowance.input_bytes_max(session) {
             session.paused = true;
             wire.pause(conn);
@@ -203,11 +203,14 @@ impl Shard {
         let mut arguments = std::mem::take(&mut self.batch_buffers.arguments);
         let mut requests = std::mem::take(&mut self.batch_buffers.requests);
         let mut budget = COMMANDS_PER_TURN_MAX;
-        if self.served_other_shard {
-            self.budget.begin_slice(wire.now_ns());
+        if self.worker.served_other_shard {
+            self.env.budget.begin_slice(wire.now_ns());
         }
-        self.budget.set_produced_max(self.output_of_a_turn_max());
-        while budget > 0 && !self.budget.is_exhausted() && self.awaited() < self.budget.window() {
+        self.env.budget.set_produced_max(self.env.output_of_a_turn_max());
+        while budget > 0
+            && !self.env.budget.is_exhausted()
+            && self.awaited() < self.env.budget.window()
+        {
             arguments.clear();
             requests.clear();
             let batch_max = COMMANDS_PER_BATCH_MAX.min(budget);
@@ -218,7 +221,7 @@ impl Shard {
             budget -= requests.len();
             self.execute(inputs, &arguments, &requests, wire);
             if is_full(&requests, batch_max) {
-                self.budget.check_time(wire.now_ns());
+                self.env.budget.check_time(wire.now_ns());
             }
         }
         (self.batch_buffers.arguments, self.batch_buffers.requests) = (arguments, requests);
@@ -232,10 +235,10 @@ impl Shard {
     /// The connection that has waited longest comes first; a fixed order would starve the last
     /// ones.
     fn take_backlog(&mut self, inputs: &mut Vec<Input>, wire: &mut impl Wire) {
-        let poll = self.metrics.poll_times.latest;
-        for _ in 0..self.sessions.backlog.len() {
-            let Some(conn) = self.sessions.backlog.pop_front() else { break };
-            let Some(session) = self.session(conn) else { continue };
+        let poll = self.env.metrics.poll_times.latest;
+        for _ in 0..self.worker.sessions.backlog.len() {
+            let Some(conn) = self.worker.sessions.backlog.pop_front() else { break };
+            let Some(session) = self.worker.session(conn) else { continue };
             session.in_backlog = false;
             if session.is_stalled() {
                 continue;
@@ -260,11 +263,12 @@ impl Shard {
         wire: &mut impl Wire,
     ) {
         let allowance = self.allowance(wire);
-        let bytes_per_reply = if allowance.is_tight { self.budget.mean_reply_bytes() } else { 0 };
+        let bytes_per_reply =
+            if allowance.is_tight { self.env.budget.mean_reply_bytes() } else { 0 };
         let (authenticated, unauthenticated) =
             (self.request_limits(), RequestLimits::unauthenticated());
         for (index, input) in inputs.iter_mut().enumerate().filter(|(_, input)| !input.ended) {
-            let Some(session) = self.session(input.conn) else {
+            let Some(session) = self.worker.session(input.conn) else {
                 input.ended = true;
                 continue;
             };
@@ -310,21 +314,21 @@ impl Shard {
             .iter_mut()
             .filter_map(|request| request.key.as_mut())
             .for_each(|key| self.hash(key));
-        self.engine.prefetch(prepared.iter().filter_map(PreparedRequest::hashed_key));
+        self.store.engine.prefetch(prepared.iter().filter_map(PreparedRequest::hashed_key));
         let mut first = 0;
         for run in requests.chunk_by(|one, next| one.input == next.input) {
             // At least one command runs, even if the time slice has expired.
-            if first > 0 && self.budget.is_exhausted() {
+            if first > 0 && self.env.budget.is_exhausted() {
                 break;
             }
             let input = &inputs[run[0].input];
             let large_request = input.bytes.large_request();
             if let Some(large_request) = large_request {
-                self.engine.offer(large_request);
+                self.store.engine.offer(large_request);
             }
             self.execute_run(input, run, &prepared[first..], wire);
             if large_request.is_some() {
-                self.engine.end_offer();
+                self.store.engine.end_offer();
             }
             first += run.len();
         }
@@ -342,7 +346,7 @@ impl Shard {
         requests: &[ParsedRequest],
         prepared: &mut Vec<PreparedRequest<'a>>,
     ) {
-        let db = self.session(input.conn).map_or(0, |session| session.db);
+        let db = self.worker.session(input.conn).map_or(0, |session| session.db);
         let bytes = input.bytes.as_slice();
         for request in requests {
             let args = arguments.args_in(&bytes[request.start..request.end], request.spans.clone());
@@ -360,14 +364,14 @@ impl Shard {
         prepared: &[PreparedRequest<'_>],
         wire: &mut impl Wire,
     ) {
-        let Some(mut session) = self.take_session(input.conn) else { return };
-        self.budget.begin_run(self.allowance(wire).unsent_bytes);
+        let Some(mut session) = self.worker.take_session(input.conn) else { return };
+        self.env.budget.begin_run(self.allowance(wire).unsent_bytes);
         let cost_client = session.reports_cost.then_some(session.id);
-        self.metrics.command_times.begin_run(input.since_ns, cost_client);
+        self.env.metrics.command_times.begin_run(input.since_ns, cost_client);
         let mut last_executed = None;
         for (index, (request, prepared_request)) in requests.iter().zip(prepared).enumerate() {
             let is_next = input.executed_len.get() == request.start;
-            let is_over_budget = index > 0 && self.budget.run_exhausted();
+            let is_over_budget = index > 0 && self.env.budget.run_exhausted();
             session.set_reply_framing(&request.framing);
             if !is_next
                 || is_over_budget
@@ -382,7 +386,7 @@ impl Shard {
             input.framing.set(requests[index].framing);
             session.profile.activity.total.commands += index as u64 + 1;
         }
-        self.put_session(session);
+        self.worker.put_session(session);
     }
 
     /// Runs one request; false if it must wait for a later turn.
@@ -401,17 +405,17 @@ impl Shard {
         }
         let request_len = request.end - request.start;
         if request_len > HEAVY_VALUE_BYTES && !self.may_write(session, prepared) {
-            if self.memory_requests.has_waiting_write() {
+            if self.store.memory_requests.has_waiting_write() {
                 // Other shards are freeing memory, so this turn has time for other clients.
-                self.budget.begin_slice(wire.now_ns());
+                self.env.budget.begin_slice(wire.now_ns());
             }
             return false;
         }
         let timed = prepared.spec.and_then(|spec| {
-            let weight = self.metrics.command_times.weight_of(spec, prepared.args, request_len);
+            let weight = self.env.metrics.command_times.weight_of(spec, prepared.args, request_len);
             self.begin_timing(weight, wire)
         });
-        self.metrics.runs_elsewhere = false;
+        self.env.metrics.runs_elsewhere = false;
         if let Some(protocol_error) = &request.protocol_error {
             self.refuse_protocol(session, protocol_error, wire);
         } else if !self.run(session, prepared.spec, prepared.args, prepared.key.as_ref(), wire) {
@@ -429,21 +433,24 @@ impl Shard {
     #[cold]
     fn may_write(&mut self, session: &Session, prepared: &PreparedRequest<'_>) -> bool {
         let runs_here = session.queued.is_none() && prepared.hashed_key().is_some();
-        !runs_here || self.has_room_for(prepared.args)
+        !runs_here || self.store.has_room_for(&mut self.env, prepared.args)
     }
 
     /// Keeps what did not run for a later turn.
     fn keep_rest(&mut self, input: Input, wire: &mut impl Wire) {
-        let (conn, poll, turn) = (input.conn, self.metrics.poll_times.latest, self.budget.turn());
+        let (conn, poll, turn) =
+            (input.conn, self.env.metrics.poll_times.latest, self.env.budget.turn());
         // The connection may have been closed while its requests ran.
-        let Some(session) = self.session(conn) else { return self.let_go(input.bytes) };
+        let Some(session) = self.worker.session(conn) else {
+            return self.store.let_go(input.bytes);
+        };
         assert!(session.pending.is_empty(), "the input took all pending bytes");
         session.input = None;
         if !session.replies.is_empty() {
             cork_while_waiting(session, wire);
         }
         if session.closing {
-            return self.let_go(input.bytes);
+            return self.store.let_go(input.bytes);
         }
         if input.executed_len.get() < input.parsed_len {
             // The rest will be parsed again from its start.
@@ -462,11 +469,11 @@ impl Shard {
         session.pending = pending;
         session.awaits_bytes = awaits_bytes;
         if let Some(large_request) = large_request {
-            self.engine.release_large(large_request);
+            self.store.engine.release_large(large_request);
             self.done_long(conn, wire);
         }
         if !awaits_bytes || self.collect(conn, argument, wire) {
-            self.wake(conn);
+            self.worker.wake(conn);
         }
         self.recount(conn);
         self.pause_if_full(conn, wire);
@@ -481,12 +488,13 @@ impl Shard {
         argument: Option<(usize, usize)>,
         wire: &mut impl Wire,
     ) -> bool {
-        let inline_len_max = self.engine.inline_len_max();
+        let inline_len_max = self.store.engine.inline_len_max();
         let argument = argument.map(|(from, len)| from..from + len);
         if argument.as_ref().is_some_and(|it| it.len() > inline_len_max) {
-            self.sessions.large_request_until_ms = self.ctx.now_ms + LARGE_REQUEST_THROTTLE_MS;
+            self.worker.sessions.large_request_until_ms =
+                self.env.ctx.now_ms + LARGE_REQUEST_THROTTLE_MS;
         }
-        let Some(session) = self.session(conn) else { return false };
+        let Some(session) = self.worker.session(conn) else { return false };
         match session.pending.prepare_for_more(argument, inline_len_max) {
             Ok(moved) => moved,
             Err(error) => {
@@ -500,29 +508,28 @@ impl Shard {
     /// Whether receives should be throttled: either memory is low, or a large request is or
     /// recently was being assembled, which copies everything received.
     pub(crate) fn receives_little(&self, wire: &impl Wire) -> bool {
-        self.ctx.now_ms < self.sessions.large_request_until_ms || self.allowance(wire).is_tight
-    }
-
-    /// Puts a connection that may continue into the backlog.
-    pub(crate) fn wake(&mut self, conn: ConnId) {
-        let Some(session) = self.session(conn) else { return };
-        let has_work = session.paused || !session.pending.is_empty();
-        if has_work && !session.in_backlog && !session.is_stalled() {
-            session.in_backlog = true;
-            self.sessions.backlog.push_back(conn);
-        }
+        self.env.ctx.now_ms < self.worker.sessions.large_request_until_ms
+            || self.allowance(wire).is_tight
     }
 
     fn request_limits(&self) -> RequestLimits {
-        RequestLimits::authenticated(self.config.value_len_max)
+        RequestLimits::authenticated(self.env.config.value_len_max)
     }
 
-    /// The peer has read its replies; a connection that waited for this may continue.
-    pub(crate) fn sent(&mut self, conn: ConnId) {
-        if let Some(session) = self.session(conn) {
-            session.output_stalled = false;
-            self.wake(conn);
+    /// Cleans up after a closed connection.
+    pub(crate) fn closed(&mut self, conn: ConnId) {
+        let Some(mut session) = self.worker.take_session(conn) else { return };
+        self.unwatch(&mut session);
+        session.transaction.into_iter().for_each(|id| self.worker.end_wait(id, None));
+        self.discount(&session);
+        self.worker.end_monitoring(&self.env, &mut session);
+        self.worker.forget_subscriptions(&self.env, &mut session);
+        self.worker.end_tracking(&mut self.env, &mut session);
+        if session.profile.has_tracked {
+            self.worker.forget_reader(&mut self.env, session.id);
         }
+        self.store.let_go(std::mem::take(&mut session.pending));
+        self.worker.sessions.count -= 1;
     }
 }
 

@@ -6,12 +6,11 @@ use std::ops::Range;
 use velodrome_control::ControlRequest;
 use velodrome_control::features::Features;
 use velodrome_net::{Chunk, ConnId};
-use velodrome_protocol::resp::{Args, Proto};
+use velodrome_protocol::resp::Proto;
 use velodrome_ring::replication::{BYTES_PER_MS_MIN, Member};
 
 use crate::cluster::lane::{BulkLane, CHUNK};
 use crate::cluster::links::{HEADER_LEN, Link, node_lost_reply, write_frame};
-use crate::cluster::old_commands;
 use crate::limits::{
     FRAME_BYTES_MAX, LARGE_FRAME_BYTES, LINK_HEARTBEAT_MS, LINK_SILENCE_MS_MAX,
     LINK_UNSENT_BYTES_MAX,
@@ -19,6 +18,7 @@ use crate::limits::{
 use crate::mail::Delivery;
 use crate::mail::batch::{BatchEntry, Message, MessageBatch};
 use crate::session::output::flush_replies;
+use crate::tracking::Invalidation;
 
 use crate::session::wire::Wire;
 use crate::shard::Shard;
@@ -34,10 +34,10 @@ impl Shard {
         (peer, features): (Member, Features),
         number: u16,
     ) {
-        let (received_ms, sent_ms) = (self.ctx.now_ms, 0);
+        let (received_ms, sent_ms) = (self.env.ctx.now_ms, 0);
         let (received, chunks, is_full) = (Vec::new(), Vec::new(), false);
-        let lane = BulkLane::new(self.links.chunk_bytes);
-        self.links.all.push(Link {
+        let lane = BulkLane::new(self.env.links.chunk_bytes);
+        self.env.links.all.push(Link {
             conn,
             peer,
             features,
@@ -53,55 +53,28 @@ impl Shard {
             busy_until_ms: 0,
             is_full,
         });
-        self.links.older_nodes.retain(|node| *node != peer.node);
+        self.env.links.older_nodes.retain(|node| *node != peer.node);
         if !features.contains(Features::COMPOUND_CHANGES) {
-            self.links.older_nodes.push(peer.node);
+            self.env.links.older_nodes.push(peer.node);
         }
-        self.engine.effects_mut().has_older_nodes = !self.links.older_nodes.is_empty();
-        self.copies_reconnected(peer);
-        self.ask_for_leases();
-        self.repeat_prefixes();
-        self.register_waits_again(peer);
-        self.retry_detours();
-    }
-
-    /// Whether there is a link to the node at this address, even one whose send buffer is full.
-    pub(crate) fn has_link(&self, address: u16) -> bool {
-        let linked = |member| self.links.all.iter().any(|link| link.peer == member);
-        self.routes.peer(address).is_some_and(|peer| linked(peer.member))
-    }
-
-    /// The features of the node at this address, if there is a link to it.
-    pub(crate) fn features_of(&self, address: u16) -> Option<Features> {
-        let member = self.routes.peer(address)?.member;
-        self.links.all.iter().find(|link| link.peer == member).map(|link| link.features)
-    }
-
-    /// The error for a request that the node at this address is too old to support; `None` if it
-    /// may be sent.
-    #[inline]
-    pub(crate) fn refusal_by_release(&self, address: u16, args: Args<'_>) -> Option<String> {
-        if self.routes.is_local(address) {
-            return None;
-        }
-        old_commands::rejection(self.features_of(address)?, args)
-    }
-
-    /// Whether requests for this address can be sent at the moment.
-    pub(crate) fn reaches(&self, address: u16) -> bool {
-        let linked =
-            |member| self.links.all.iter().any(|link| link.peer == member && !link.is_full);
-        self.routes.peer(address).is_some_and(|peer| linked(peer.member))
+        self.store.engine.effects_mut().has_older_nodes = !self.env.links.older_nodes.is_empty();
+        self.store.copies_reconnected(&self.env, peer);
+        self.store.ask_for_leases(&mut self.env);
+        self.worker.repeat_prefixes(&mut self.env);
+        self.worker.register_waits_again(&self.env, peer);
+        self.worker.retry_detours(&mut self.env);
     }
 
     /// Handles bytes received over a link.
     pub(crate) fn receive_abroad(&mut self, conn: ConnId, chunk: &Chunk, wire: &mut impl Wire) {
-        let now_ms = self.ctx.now_ms;
-        let Some(link) = self.links.all.iter_mut().find(|link| link.conn == conn) else { return };
+        let now_ms = self.env.ctx.now_ms;
+        let Some(link) = self.env.links.all.iter_mut().find(|link| link.conn == conn) else {
+            return;
+        };
         link.received_ms = now_ms;
         link.first_received_ms.get_or_insert(now_ms);
         let peer = link.peer;
-        if self.routes.peers().iter().all(|route_peer| route_peer.member != peer) {
+        if self.env.routes.peers().iter().all(|route_peer| route_peer.member != peer) {
             // The routes will include the node shortly.
             return link.received.extend_from_slice(chunk);
         }
@@ -122,7 +95,7 @@ impl Shard {
             return wire.abort(conn);
         };
         received.drain(..consumed);
-        if let Some(link) = self.links.all.iter_mut().find(|link| link.conn == conn) {
+        if let Some(link) = self.env.links.all.iter_mut().find(|link| link.conn == conn) {
             link.received = received;
         }
     }
@@ -155,7 +128,7 @@ impl Shard {
     }
 
     fn take_piece(&mut self, (conn, peer): (ConnId, Member), chunk: &[u8]) -> Option<()> {
-        let mut links = self.links.all.iter_mut();
+        let mut links = self.env.links.all.iter_mut();
         let link = links.find(|it| it.conn == conn && it.features.contains(Features::CHUNKS))?;
         let mut frames = std::mem::take(&mut link.chunks);
         frames.extend_from_slice(chunk);
@@ -164,7 +137,7 @@ impl Shard {
             // Reallocate, to free the memory of a large frame.
             frames = frames[consumed..].to_vec();
         }
-        let mut links = self.links.all.iter_mut();
+        let mut links = self.env.links.all.iter_mut();
         links.find(|link| link.conn == conn)?.chunks = frames;
         Some(())
     }
@@ -176,15 +149,16 @@ impl Shard {
         bytes: &[u8],
     ) -> Option<()> {
         // The node is not a cluster member yet, or not any more.
-        let Some(route_peer) = self.routes.peers().iter().find(|it| it.member == peer) else {
+        let Some(route_peer) = self.env.routes.peers().iter().find(|it| it.member == peer) else {
             return Some(());
         };
         let from = route_peer.addresses.clone().nth(usize::from(from))?;
-        let mut batch = MessageBatch::read(bytes, from, to).filter(|_| self.routes.is_local(to))?;
-        batch.queued_ns = self.metrics.poll_times.latest.since_ns;
-        if let Some(link) = self.links.all.iter_mut().find(|link| link.conn == conn) {
+        let mut batch =
+            MessageBatch::read(bytes, from, to).filter(|_| self.env.routes.is_local(to))?;
+        batch.queued_ns = self.env.metrics.poll_times.latest.since_ns;
+        if let Some(link) = self.env.links.all.iter_mut().find(|link| link.conn == conn) {
             if let Some(peer_ms) = batch.take_clock() {
-                link.update_clock_offset(self.ctx.now_ms, peer_ms);
+                link.update_clock_offset(self.env.ctx.now_ms, peer_ms);
             }
             if let Some(clock_offset_ms) =
                 link.clock_offset_ms.filter(|clock_offset_ms| *clock_offset_ms != 0)
@@ -195,22 +169,22 @@ impl Shard {
         if batch.is_empty() {
             return Some(());
         }
-        if to == self.id {
-            self.mail.remote.push(Delivery { from, position: None, batch });
+        if to == self.env.id {
+            self.env.mail.remote.push(Delivery { from, position: None, batch });
         } else {
-            self.send(to, Message::Remote { from, batch: Box::new(batch) });
+            self.env.send(to, Message::Remote { from, batch: Box::new(batch) });
         }
         Some(())
     }
 
     /// Sends the turn's message batches to other nodes.
     pub(crate) fn post_abroad(&mut self, wire: &mut impl Wire) {
-        let now_ms = self.ctx.now_ms;
+        let now_ms = self.env.ctx.now_ms;
         // A single value must not fill a link.
-        let unsent_bytes_max = LINK_UNSENT_BYTES_MAX + self.config.value_len_max;
+        let unsent_bytes_max = LINK_UNSENT_BYTES_MAX + self.env.config.value_len_max;
         // The newest link of a node first: an older one may be dead.
-        for link in self.links.all.iter_mut().rev() {
-            let Some(peer) = self.routes.peers().iter().find(|peer| peer.member == link.peer)
+        for link in self.env.links.all.iter_mut().rev() {
+            let Some(peer) = self.env.routes.peers().iter().find(|peer| peer.member == link.peer)
             else {
                 continue;
             };
@@ -218,20 +192,25 @@ impl Shard {
             let before = out.len();
             if link.features.contains(Features::CLOCK)
                 && now_ms >= link.clock_sent_ms + CLOCK_SYNC_INTERVAL_MS
-                && let Some(first) = self.mail.outbox.get_mut(usize::from(peer.addresses.start))
+                && let Some(first) = self.env.mail.outbox.get_mut(usize::from(peer.addresses.start))
             {
                 link.clock_sent_ms = now_ms;
                 first.entries.push_front(BatchEntry::Message(Box::new(Message::Clock { now_ms })));
             }
             for (core, address) in peer.addresses.clone().enumerate() {
-                let Some(batch) = self.mail.outbox.get_mut(usize::from(address)) else { break };
+                let Some(batch) = self.env.mail.outbox.get_mut(usize::from(address)) else { break };
                 if !batch.is_empty() {
-                    link.post(batch, (core as u16, self.id), &mut self.links.sliced_count, out);
+                    link.post(
+                        batch,
+                        (core as u16, self.env.id),
+                        &mut self.env.links.sliced_count,
+                        out,
+                    );
                     batch.clear();
                 }
             }
             if out.len() == before && now_ms >= link.sent_ms + LINK_HEARTBEAT_MS {
-                write_frame(out, 0, self.id, |_| {});
+                write_frame(out, 0, self.env.id, |_| {});
             }
             let written = out.len() - before;
             if written > 0 {
@@ -240,8 +219,8 @@ impl Shard {
             let mut largest_write_bytes = written;
             if !link.lane.is_empty() {
                 largest_write_bytes =
-                    largest_write_bytes.max(link.lane.send(link.conn, self.id, wire));
-                self.replication.mark_sending(now_ms, link.peer, link.lane.groups());
+                    largest_write_bytes.max(link.lane.send(link.conn, self.env.id, wire));
+                self.store.replication.mark_sending(now_ms, link.peer, link.lane.groups());
             }
             if largest_write_bytes >= LARGE_FRAME_BYTES {
                 // Bytes that the other node has already read no longer count.
@@ -254,17 +233,18 @@ impl Shard {
                 link.is_full = unsent_bytes > unsent_bytes_max;
             }
         }
-        self.links.lanes_bytes = self.links.all.iter().map(|link| link.lane.len_bytes()).sum();
+        self.env.links.lanes_bytes =
+            self.env.links.all.iter().map(|link| link.lane.len_bytes()).sum();
     }
 
     /// Closes links on which nothing has been received for too long.
     pub(crate) fn check_links(&mut self, wire: &mut impl Wire) {
-        let now_ms = self.ctx.now_ms;
+        let now_ms = self.env.ctx.now_ms;
         // Time during which this shard itself was stalled does not count against its peers.
-        let stalled_ms = now_ms.saturating_sub(self.links.checked_ms + 2 * LINK_HEARTBEAT_MS);
-        self.links.checked_ms = now_ms;
+        let stalled_ms = now_ms.saturating_sub(self.env.links.checked_ms + 2 * LINK_HEARTBEAT_MS);
+        self.env.links.checked_ms = now_ms;
         let mut alive = Vec::new();
-        for link in &mut self.links.all {
+        for link in &mut self.env.links.all {
             link.received_ms = link.received_ms.saturating_add(stalled_ms).min(now_ms);
             if now_ms >= link.received_ms.max(link.busy_until_ms) + LINK_SILENCE_MS_MAX {
                 wire.abort(link.conn);
@@ -272,22 +252,22 @@ impl Shard {
                 alive.push(link.peer);
             }
         }
-        alive.into_iter().for_each(|peer| self.copies_heard(peer));
+        alive.into_iter().for_each(|peer| self.store.copies_heard(&self.env, peer));
     }
 
     /// Handles a closed link. Requests sent over it may have been lost, and so may replies that
     /// other shards were expecting.
     pub(crate) fn unlinked(&mut self, conn: ConnId, wire: &mut impl Wire) {
-        let Some(at) = self.links.all.iter().position(|link| link.conn == conn) else { return };
-        let Link { peer, number, .. } = self.links.all.remove(at);
-        self.control_requests.push(ControlRequest::LinkLost { peer, link: number });
-        let Some(route_peer) = self.routes.peers().iter().find(|it| it.member == peer) else {
+        let Some(at) = self.env.links.all.iter().position(|link| link.conn == conn) else { return };
+        let Link { peer, number, .. } = self.env.links.all.remove(at);
+        self.env.control_requests.push(ControlRequest::LinkLost { peer, link: number });
+        let Some(route_peer) = self.env.routes.peers().iter().find(|it| it.member == peer) else {
             return;
         };
         let addresses = route_peer.addresses.clone();
-        for shard in 0..self.node_state.shard_count() as u16 {
-            if shard != self.id {
-                self.send(shard, Message::NodeLost(addresses.clone()));
+        for shard in 0..self.env.node_state.shard_count() as u16 {
+            if shard != self.env.id {
+                self.env.send(shard, Message::NodeLost(addresses.clone()));
             }
         }
         self.lost(&addresses, wire);
@@ -298,24 +278,25 @@ impl Shard {
         // The other node may not have noticed yet, so it still gets its replies. Requests are
         // dropped: they must not arrive after their clients have received an error.
         for address in addresses.clone() {
-            if let Some(batch) = self.mail.outbox.get_mut(usize::from(address)) {
+            if let Some(batch) = self.env.mail.outbox.get_mut(usize::from(address)) {
                 batch.retain_replies();
             }
         }
         // Close all links to the node together. Otherwise it could reply to a later request over a
         // link that only this end knows to be dead, and chunked messages would arrive late too.
-        let peer = self.routes.peer(addresses.start).map(|peer| peer.member);
-        for link in self.links.all.iter().filter(|link| Some(link.peer) == peer) {
+        let peer = self.env.routes.peer(addresses.start).map(|peer| peer.member);
+        for link in self.env.links.all.iter().filter(|link| Some(link.peer) == peer) {
             wire.abort(link.conn);
         }
-        self.mail.undelivered.retain(|it| !addresses.contains(&it.from));
-        self.mail.remote.retain(|it| !addresses.contains(&it.from));
-        self.replication.partial_collections.retain(|(from, _), _| !addresses.contains(from));
-        self.lose_detours(addresses);
+        self.env.mail.undelivered.retain(|it| !addresses.contains(&it.from));
+        self.env.mail.remote.retain(|it| !addresses.contains(&it.from));
+        self.store.replication.partial_collections.retain(|(from, _), _| !addresses.contains(from));
+        self.worker.lose_detours(&mut self.env, addresses);
         let awaits_replies = |session: &&crate::session::Session| !session.replies.is_empty();
-        let conns: Vec<ConnId> = self.sessions().filter(awaits_replies).map(|it| it.conn).collect();
+        let conns: Vec<ConnId> =
+            self.worker.sessions().filter(awaits_replies).map(|it| it.conn).collect();
         for conn in conns {
-            let Some(mut session) = self.take_session(conn) else { continue };
+            let Some(mut session) = self.worker.take_session(conn) else { continue };
             let proto = session.proto;
             if session.replies.abandon(addresses, |writes| node_lost_reply(writes, proto)) {
                 match proto {
@@ -324,14 +305,25 @@ impl Shard {
                     _ => flush_replies(&mut session, wire),
                 }
             }
-            self.put_session(session);
-            self.wake(conn);
+            self.worker.put_session(session);
+            self.worker.wake(conn);
         }
         self.lose_coordinated(addresses);
         self.lose_participants(addresses, wire);
         self.lose_tracking(addresses, wire);
         // Otherwise elements would be kept for clients that never fetch them.
-        self.engine.effects_mut().waiters.remove_shards(addresses);
-        peer.into_iter().for_each(|peer| self.register_waits_again(peer));
+        self.store.engine.effects_mut().waiters.remove_shards(addresses);
+        peer.into_iter().for_each(|peer| self.worker.register_waits_again(&self.env, peer));
+    }
+
+    /// Invalidates everything after a link has closed, since messages may have been lost in both
+    /// directions.
+    fn lose_tracking(&mut self, addresses: &Range<u16>, wire: &mut impl Wire) {
+        self.worker.invalidate_all(&mut self.env, wire);
+        for shard in self.store.engine.effects().readers.tracking_shards() {
+            if addresses.contains(&shard) {
+                self.env.send_stale(shard, Invalidation::All);
+            }
+        }
     }
 }

@@ -328,8 +328,12 @@ fn shutdown_leaves_no_partial_transaction() {
         node.stop();
         let values = node.shards().zip(&keys).map(|(shard, key)| {
             let slot = velodrome_ring::slot(key.as_bytes());
-            let key = shard.engine.hasher().key(0, slot, key.as_bytes());
-            shard.engine.peek(&key, shard.ctx.now_ms).map(|item| item.value.as_bytes().into_owned())
+            let key = shard.store.engine.hasher().key(0, slot, key.as_bytes());
+            shard
+                .store
+                .engine
+                .peek(&key, shard.env.ctx.now_ms)
+                .map(|item| item.value.as_bytes().into_owned())
         });
         let values: Vec<_> = values.collect();
         assert!(values.iter().all(|value| *value == values[0]), "values differ: {values:?}");

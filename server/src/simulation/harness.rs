@@ -45,7 +45,8 @@ impl ShardHarness {
     pub(super) fn open(&mut self, conn_index: u32) -> ConnId {
         let conn = ConnId::new(1, conn_index);
         self.0.wire.open(conn);
-        self.0.shard.open(conn, Profile::default(), Scope::Cluster);
+        let shard = &mut self.0.shard;
+        shard.worker.open(&shard.env, conn, Profile::default(), Scope::Cluster);
         conn
     }
 
@@ -66,7 +67,7 @@ impl ShardHarness {
     pub(super) fn advance_time(&mut self, ms: u64) {
         let now_ns = self.0.wire.now_ns() + ms * 1_000_000;
         self.0.wire.set_time(now_ns, false);
-        self.0.shard.ctx.now_ms += ms;
+        self.0.shard.env.ctx.now_ms += ms;
     }
 
     /// The replies that a client has not read.

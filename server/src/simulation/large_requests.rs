@@ -14,7 +14,7 @@ const CHUNK_LEN: usize = 256 << 10;
 fn harness(client_memory_bytes_max: u64) -> ShardHarness {
     let mut harness =
         ShardHarness::new(SimConfig { quota_bytes: 64 << 20, ..SimConfig::default() });
-    harness.shard().set_client_memory_max(client_memory_bytes_max);
+    harness.shard().env.set_client_memory_max(client_memory_bytes_max);
     harness
 }
 
@@ -31,11 +31,11 @@ impl ShardHarness {
 
     /// Lets the shard free memory. Returns how many turns that took.
     fn drain_frees(&mut self) -> usize {
-        let now_ms = self.shard().ctx.now_ms;
-        let turns = (1..).find(|_| !self.shard().engine.maintain(now_ms, 1).more);
-        let longest = self.shard().engine.stats().longest_step.bytes;
+        let now_ms = self.shard().env.ctx.now_ms;
+        let turns = (1..).find(|_| !self.shard().store.engine.maintain(now_ms, 1).more);
+        let longest = self.shard().store.engine.stats().longest_step.bytes;
         assert!(longest <= STEP_BYTES_MAX, "{longest} bytes in a step");
-        assert_eq!(self.shard().engine.pinned_bytes(), 0);
+        assert_eq!(self.shard().store.engine.pinned_bytes(), 0);
         turns.expect("the loop ends")
     }
 }
@@ -54,7 +54,7 @@ fn partial_request_of_a_closed_client_is_accounted_and_freed_incrementally() {
             }
             harness.turn();
             harness.tick();
-            let counted = harness.shard().sessions.memory.bytes;
+            let counted = harness.shard().client_memory.bytes;
             // The turn in which the connection closes already frees some memory.
             let is_connected = number < CHUNKS || !closes_with_last_chunk;
             assert!(
@@ -69,14 +69,14 @@ fn partial_request_of_a_closed_client_is_accounted_and_freed_incrementally() {
         if !closes_with_last_chunk {
             harness.shard().closed(conn);
             harness.tick();
-            assert!(harness.shard().sessions.memory.bytes >= CHUNKS * CHUNK_LEN, "freed too early");
+            assert!(harness.shard().client_memory.bytes >= CHUNKS * CHUNK_LEN, "freed too early");
         }
         let turns = harness.drain_frees();
         let steps = CHUNKS * CHUNK_LEN / STEP_BYTES_MAX;
         assert!(closes_with_last_chunk || turns >= steps, "freed in {turns} steps");
         harness.tick();
-        assert_eq!(harness.shard().sessions.memory.bytes, 0);
-        assert_eq!(harness.shard().engine.stats().large_bytes, 0);
+        assert_eq!(harness.shard().client_memory.bytes, 0);
+        assert_eq!(harness.shard().store.engine.stats().large_bytes, 0);
     }
 }
 
@@ -102,13 +102,17 @@ fn stalled_client_is_closed_under_client_memory_pressure() {
     harness.tick();
     harness.turn();
     assert!(
-        harness.shard().sessions.memory.bytes <= 1 << 20,
+        harness.shard().client_memory.bytes <= 1 << 20,
         "{}",
-        harness.shard().sessions.memory.bytes
+        harness.shard().client_memory.bytes
     );
-    assert!(harness.shard().sessions.count >= 1, "nothing is evicted once the limit is met");
+    assert!(harness.shard().worker.sessions.count >= 1, "nothing is evicted once the limit is met");
     let left: Vec<ConnId> = conns.into_iter().filter(|conn| harness.is_reading(*conn)).collect();
-    assert_eq!(left.len(), harness.shard().sessions.count, "the remaining clients are read from");
+    assert_eq!(
+        left.len(),
+        harness.shard().worker.sessions.count,
+        "the remaining clients are read from"
+    );
 }
 
 #[test]
@@ -137,9 +141,9 @@ fn large_requests_are_admitted_one_by_one_under_client_memory_pressure() {
             harness.tick();
             let bytes_max = LIMIT + VALUE_LEN + (CLIENTS + 1) * CHUNK_LEN;
             assert!(
-                harness.shard().sessions.memory.bytes <= bytes_max,
+                harness.shard().client_memory.bytes <= bytes_max,
                 "{}",
-                harness.shard().sessions.memory.bytes
+                harness.shard().client_memory.bytes
             );
         }
         let has_reply = |conn: &ConnId| harness.replies(*conn) == b"+OK\r\n";
@@ -164,8 +168,8 @@ fn slow_sender_that_blocks_others_is_closed() {
     }
     let slow =
         *conns.iter().find(|conn| harness.is_reading(**conn)).expect("one client is admitted");
-    let until_ms = harness.shard().ctx.now_ms + ADMITTED_MS_MAX;
-    while harness.shard().ctx.now_ms <= until_ms {
+    let until_ms = harness.shard().env.ctx.now_ms + ADMITTED_MS_MAX;
+    while harness.shard().env.ctx.now_ms <= until_ms {
         assert_eq!(harness.reap(&conns), 0);
         harness.send(slow, b"v");
         harness.turn();

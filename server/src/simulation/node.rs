@@ -152,7 +152,7 @@ impl Shards {
             let config = Config { max_items: sim_config.items_max, ..Config::default() };
             let mut shard =
                 Shard::new(id as u16, engine, config, node_state.clone(), routes.clone());
-            shard.ctx.now_ms = started_ms;
+            shard.env.ctx.now_ms = started_ms;
             shard.set_lock_waiters_max(sim_config.waiters_max);
             if let Some(aof) = &node_state.aof {
                 enable_aof(&mut shard, aof);
@@ -171,8 +171,8 @@ impl Shards {
 /// Makes a shard log its changes, as after a start with `--appendonly yes`.
 fn enable_aof(shard: &mut Shard, aof: &Arc<Aof>) {
     aof.set_on(true);
-    shard.aof = Some(AofHandle::new(aof.clone(), shard.id));
-    let consumers = shard.engine.effects_mut();
+    shard.store.aof = Some(AofHandle::new(aof.clone(), shard.env.id));
+    let consumers = shard.store.engine.effects_mut();
     (consumers.is_recording, consumers.aof_records) = (true, Some(Records::default()));
 }
 
@@ -217,7 +217,7 @@ impl<A: Actor> Node<A> {
         let conn = ConnId::new(self.generation, conn_index);
         let Turn { wire, shard, .. } = &mut self.turns[shard];
         wire.open(conn);
-        shard.open(conn, Profile::default(), Scope::Cluster);
+        shard.worker.open(&shard.env, conn, Profile::default(), Scope::Cluster);
         conn
     }
 
@@ -252,7 +252,7 @@ impl<A: Actor> Node<A> {
         let next = (0..16384).map(|slot| (slot, (self.routes.core(slot) + 1) % count));
         let routes = Arc::new(self.routes.with_slots(next));
         self.routes = routes.clone();
-        self.shards_mut().for_each(|shard| shard.routes = routes.clone());
+        self.shards_mut().for_each(|shard| shard.env.routes = routes.clone());
     }
 
     fn is_quiescent(&self) -> bool {
@@ -321,7 +321,7 @@ impl<A: Actor> Node<A> {
         }
         for shard in self.shards_mut() {
             let leaked = shard.leaked_state();
-            assert!(leaked.is_empty(), "shard {} leaked {leaked:?}", shard.id);
+            assert!(leaked.is_empty(), "shard {} leaked {leaked:?}", shard.env.id);
         }
         assert!(self.turns.iter().all(|turn| turn.wire.len() == 0), "connections are left open");
         assert!(self.idle(), "{}", self.describe());
@@ -397,7 +397,7 @@ impl<A: Actor> Node<A> {
         self.routes = Arc::new(next);
         let sender = self.rng.random_range(0..self.turns.len());
         for to in 0..self.turns.len() as u16 {
-            self.turns[sender].shard.send(to, Message::Routes(self.routes.clone()));
+            self.turns[sender].shard.env.send(to, Message::Routes(self.routes.clone()));
         }
     }
 

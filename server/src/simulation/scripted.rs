@@ -10,7 +10,7 @@ use velodrome_ring::cluster::UserList;
 use super::actor::{Actor, Argv, Reply, argv};
 use super::node::{Node, SimConfig, key_on};
 use super::seeds::each_seed;
-use crate::shard::clients::ClientPause;
+use crate::shard::worker::clients::ClientPause;
 
 /// Sends its requests one by one or all at once, and compares the replies.
 struct ScriptedClient {
@@ -277,7 +277,7 @@ fn flush_does_not_invalidate_a_watch_on_a_missing_key() {
 fn write_pause_delays_a_writing_transaction() {
     let pause = |node: &mut Node<ScriptedClient>, until_ms| {
         for shard in node.shards_mut() {
-            shard.sessions.pause = ClientPause { until_ms, writes_only: true };
+            shard.worker.sessions.pause = ClientPause { until_ms, writes_only: true };
         }
     };
     for seed in 0..20 {
@@ -361,7 +361,7 @@ fn errors_are_counted_wherever_they_arise() {
         node.run();
         let sum = |counts: fn(&Calls) -> &Counts, name: &[u8]| -> u64 {
             let id = usize::from(find(name).expect("a command").id);
-            node.shards().map(|shard| counts(&shard.metrics.calls)[id]).sum()
+            node.shards().map(|shard| counts(&shard.env.metrics.calls)[id]).sum()
         };
         assert_eq!(sum(|calls| &calls.called, b"incr"), 4);
         assert_eq!(sum(|calls| &calls.failed, b"incr"), 4);
@@ -375,7 +375,7 @@ fn errors_are_counted_wherever_they_arise() {
             "per-shard operations do not count as calls"
         );
         let mut errors = String::new();
-        node.shards().for_each(|shard| shard.metrics.calls.write_errors(&mut errors));
+        node.shards().for_each(|shard| shard.env.metrics.calls.write_errors(&mut errors));
         let count = errors.split(' ').filter_map(|word| word.parse::<u64>().ok()).sum::<u64>();
         assert_eq!(count, 6, "{errors}");
     }
@@ -636,10 +636,11 @@ fn clients_are_disconnected_if_the_cluster_acl_rejects_their_password() {
         node.clients[0].actor.script(&[("SET k v", ok())]);
         node.run_clients();
         let users = UserList { revision: 1, rules: [("default".into(), rules.into())].into() };
-        node.turns[0].shard.node_state.users.apply_cluster_list(&users);
+        node.turns[0].shard.env.node_state.users.apply_cluster_list(&users);
         // One round to apply the change, and one to report the closed connection.
         (0..2).for_each(|_| node.round());
-        let sessions: usize = node.turns.iter().map(|turn| turn.shard.sessions().count()).sum();
+        let sessions: usize =
+            node.turns.iter().map(|turn| turn.shard.worker.sessions().count()).sum();
         assert_eq!(sessions, usize::from(stays), "{rules}");
     }
 }

@@ -58,15 +58,15 @@ impl TestClient {
         node_state.machine_memory_bytes = 1 << 30;
         let routes = Arc::new(Routes::standalone(1));
         let mut shard = Shard::new(0, engine, Config::default(), Arc::new(node_state), routes);
-        shard.ctx.now_ms = START_MS - 1_000;
+        shard.env.ctx.now_ms = START_MS - 1_000;
         let mut wire = SimulatedWire::new(1);
         for id in ids {
             let conn = ConnId::new(0, *id as u32);
             wire.open(conn);
-            shard.open(conn, client_info(*id), Scope::Cluster);
-            shard.session(conn).expect("the session was just opened").id = *id;
+            shard.worker.open(&shard.env, conn, client_info(*id), Scope::Cluster);
+            shard.worker.session(conn).expect("the session was just opened").id = *id;
         }
-        shard.ctx.now_ms = START_MS;
+        shard.env.ctx.now_ms = START_MS;
         Self {
             shard,
             wire,
@@ -77,7 +77,7 @@ impl TestClient {
 
     /// The session of the client that sends the requests.
     pub(crate) fn session(&mut self) -> &mut Session {
-        self.shard.session(self.conn).expect("the client is connected")
+        self.shard.worker.session(self.conn).expect("the client is connected")
     }
 
     /// Sends the requests in order and compares the replies. `@ n` advances the time by n
@@ -85,7 +85,7 @@ impl TestClient {
     pub(crate) fn check(&mut self, exchanges: &[(&str, &str)]) {
         for (request, expected) in exchanges {
             if let Some(ms) = request.strip_prefix("@ ") {
-                self.shard.ctx.now_ms += ms.parse::<u64>().expect("milliseconds");
+                self.shard.env.ctx.now_ms += ms.parse::<u64>().expect("milliseconds");
                 continue;
             }
             let truncated = request.get(..request.len().min(200)).unwrap_or(request);
@@ -103,7 +103,7 @@ impl TestClient {
     pub(crate) fn poll(&mut self) -> String {
         let Self { shard, wire, conn, endpoint } = self;
         for _ in 0..TURNS {
-            shard.budget.begin_slice(0);
+            shard.env.budget.begin_slice(0);
             shard.settle(wire);
             shard.post(endpoint, |_| {});
             shard.draw_horizon(endpoint);
@@ -120,12 +120,12 @@ impl TestClient {
         let parsed = RequestParser::new().next(line.as_bytes(), &mut arg_buf, &limits);
         assert!(matches!(parsed, Parsed::Command { .. }), "{request}: {parsed:?}");
         let args = arg_buf.args(line.as_bytes());
-        shard.begin_turn(shard.ctx.now_ms, 0, wire);
-        let mut session = shard.take_session(*conn).expect("the client is connected");
+        shard.begin_turn(shard.env.ctx.now_ms, 0, wire);
+        let mut session = shard.worker.take_session(*conn).expect("the client is connected");
         let spec = Spec::lookup_valid(args);
         session.last_command = spec;
         let ran = shard.run(&mut session, spec, args, None, wire);
-        shard.put_session(session);
+        shard.worker.put_session(session);
         assert!(ran, "{request}: the command did not run immediately");
         self.poll()
     }

@@ -233,7 +233,8 @@ async fn scan(
     reply: &mut Reply,
 ) -> Result<(), Failure> {
     attempt.rounds.require(&LockSet::whole(Mode::Shared));
-    let scope = scope_of(&call.command, call.source, &attempt.origin.caller);
+    // It promises no snapshot, so even in a script it covers other nodes.
+    let scope = attempt.origin.caller.scope;
     let (mut keys, mut count, mut width) = (Vec::new(), 0, 1);
     let mut runs = runs_from(attempt.rounds.view(), Cursor(options.cursor & CURSOR_MASK), scope, 1);
     while let Some(last) = runs.last().copied() {

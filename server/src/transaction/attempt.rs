@@ -8,8 +8,8 @@ use hashbrown::HashSet;
 use velodrome_access::user::User;
 use velodrome_data::{EachKey, ExecContext, Failure, Keyspace, Operation, Output, ZeroCopyValue};
 use velodrome_metrics::command_times::HEAVY_VALUE_BYTES;
-use velodrome_protocol::command::{Command, Keys, Route, flags};
-use velodrome_protocol::resp::{ArgumentBuffer, Encoded, Encoder, Proto};
+use velodrome_protocol::command::{Command, Keys, Route, Spec, flags};
+use velodrome_protocol::resp::{Args, ArgumentBuffer, Encoded, Encoder, Proto};
 use velodrome_ring::slot;
 use velodrome_scripts::ScriptRun;
 use velodrome_transactions::{Call, LockSet, Mode, Reply, Resume, Source, Transaction};
@@ -439,18 +439,14 @@ impl Transaction for Attempt {
         self.user.clone()
     }
 
-    fn is_full(&self, command: &Command<'_>) -> bool {
+    fn is_full(&self, spec: &'static Spec, args: Args<'_>) -> bool {
         let view = self.rounds.view();
-        let is_full = |key: &[u8]| {
-            let shard = self.shard_of(slot(key));
-            view.routes.is_local(shard) && self.host.is_full(shard)
-        };
-        view.is_starved
-            || match command.route() {
-                Route::Key(key) => is_full(key),
-                Route::Keys(keys) => keys.iter().any(|(key, _)| is_full(key)),
-                _ => self.host.is_full(view.shard),
-            }
+        if view.is_starved || !view.can_reject_writes {
+            return view.is_starved;
+        }
+        let mut shards = spec.keys_in(args).map(|(key, _)| self.shard_of(slot(key))).peekable();
+        let keyless = shards.peek().is_none().then_some(view.shard);
+        shards.chain(keyless).any(|shard| view.routes.is_local(shard) && self.host.is_full(shard))
     }
 
     fn has_one_owner(&self, command: &Command<'_>) -> bool {

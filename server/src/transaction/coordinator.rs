@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use velodrome_data::{self as data, OUT_OF_MEMORY};
 use velodrome_protocol::command::{Command, Route, flags};
-use velodrome_protocol::resp::ArgumentBuffer;
+use velodrome_protocol::resp::{Args, ArgumentBuffer};
 use velodrome_transactions::{
     Call, LockSet, Mode, Reply, Source, Transaction, exec, run_script, serve_blocked, try_blocking,
 };
@@ -17,6 +17,7 @@ use crate::limits::RESTARTS_MAX;
 use crate::mail::batch::{Message, TransactionId};
 use crate::mail::routes::NO_ADDRESS;
 use crate::mail::step::{Abort, BlockedCommand, DbKey, Parked, Rollback};
+use crate::planted::Bug;
 use crate::transaction::all_shards::{needs_all_primaries, scope_of, shards_within};
 pub(crate) use crate::transaction::attempt::Host;
 use crate::transaction::attempt::{Attempt, SCRIPT_SPANS_NODES, SORT_SPANS_NODES, failure_of};
@@ -169,6 +170,9 @@ impl Coordinator {
         let mut attempt = Attempt::new(self.link.clone(), self.host.clone(), self.id, job, rounds);
         let outcome = self.link.unless_aborted(self.execute(&mut attempt, job, &declared)).await;
         if outcome.is_err() {
+            if Bug::LeakedSideEffects.is_planted() {
+                self.link.push(Action::Commit(std::mem::take(&mut attempt.side_effects)));
+            }
             attempt.rounds.roll_back();
             let served = attempt.serving.served.iter().map(|(client, _)| client);
             served.chain(&attempt.serving.claimed).for_each(|client| attempt.release(client, None));
@@ -187,7 +191,8 @@ impl Coordinator {
         match &job.work {
             Work::Command { args, .. } => {
                 let call = Call::decode(args.all(), Source::Client).expect("it was decoded before");
-                if call.spec.flags.contains(flags::DENYOOM) && attempt.is_full(&call.command) {
+                if call.spec.flags.contains(flags::DENYOOM) && attempt.is_full(call.spec, call.args)
+                {
                     reply.encoder(job.caller.proto).error(OUT_OF_MEMORY);
                 } else if call.is_script() {
                     run_script(attempt, &call, &mut reply).await;
@@ -326,7 +331,7 @@ fn plan(
 /// The error if a queued command is refused for lack of memory, or its node is too old for it.
 fn refusal_of_exec<'a>(
     attempt: &Attempt,
-    queued: impl Iterator<Item = velodrome_protocol::resp::Args<'a>>,
+    queued: impl Iterator<Item = Args<'a>>,
 ) -> Option<String> {
     let features = match attempt.rounds.isolation() {
         Isolation::Node(home) if !attempt.rounds.is_local() => {
@@ -335,7 +340,7 @@ fn refusal_of_exec<'a>(
         _ => None,
     };
     queued.filter_map(|args| Call::decode(args, Source::Multi).ok()).find_map(|call| {
-        if call.spec.flags.contains(flags::DENYOOM) && attempt.is_full(&call.command) {
+        if call.spec.flags.contains(flags::DENYOOM) && attempt.is_full(call.spec, call.args) {
             return Some(format!("EXECABORT Transaction discarded because of: {OUT_OF_MEMORY}"));
         }
         old_commands::rejection(features?, call.args)

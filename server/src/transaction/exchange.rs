@@ -91,6 +91,8 @@ pub(crate) struct View {
     /// Replies to writes wait for the append-only log.
     pub(crate) awaits_log: bool,
     pub(crate) is_monitored: bool,
+    /// The eviction policy may leave a shard full.
+    pub(crate) can_reject_writes: bool,
     /// The memory limit is so low that every write is refused.
     pub(crate) is_starved: bool,
     /// A command that takes this long goes into the slow log.

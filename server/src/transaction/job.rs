@@ -9,7 +9,7 @@ use velodrome_protocol::command::{
 };
 use velodrome_protocol::resp::ArgumentBuffer;
 use velodrome_ring::slot;
-use velodrome_transactions::{Call, KeyFilter, LockSet, Mode, Source};
+use velodrome_transactions::{KeyFilter, LockSet, Mode};
 
 use crate::limits::KEYS_PER_OP_MAX;
 use crate::mail::batch::Caller;
@@ -192,13 +192,23 @@ pub(crate) fn locks_of(spec: &Spec, command: &Command<'_>) -> LockSet {
 
 /// The locks that it takes to serve a blocked client.
 pub(super) fn locks_of_blocked(client: &BlockedCommand) -> LockSet {
-    let call = Call::decode(client.args.all(), Source::Blocked).expect("it has run before");
-    locks_of(call.spec, &call.command)
+    let (spec, command) = client.decode();
+    locks_of(spec, &command)
 }
 
 /// The shard and the slot of each key.
 pub(crate) fn places_of(keys: Keys<'_>, routes: &Routes) -> Vec<(u16, u16)> {
     keys.iter().map(|(key, _)| slot(key)).map(|slot| (routes.core(slot), slot)).collect()
+}
+
+/// The keys by which a command is routed.
+pub(crate) fn keys_of<'a>(command: &Command<'a>) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+    let (one, many) = match command.route() {
+        Route::Key(key) => (Some(key), None),
+        Route::Keys(keys) => (None, Some(keys)),
+        _ => (None, None),
+    };
+    one.into_iter().chain(many.into_iter().flat_map(|keys| keys.iter().map(|(key, _)| key)))
 }
 
 /// The filter that lets commands on other keys pass while a large command has its locks.

@@ -26,6 +26,10 @@ use crate::transaction::sweep::Sweep;
 pub(crate) const CROWDED: &str =
     "TRYAGAIN Too many commands are waiting for a transaction on this key; try again";
 
+/// The reply to a part of a transaction whose keys have just moved.
+pub(crate) const MOVES: &str =
+    "TRYAGAIN The keys of the transaction are moving to another node; try again";
+
 /// The locks of one shard, and the transactions that hold them or wait for them.
 #[derive(Debug)]
 pub(crate) struct Participants {

@@ -31,12 +31,24 @@ impl Reply {
         self.values.extend(value.map(|value| (self.bytes.len(), value)));
     }
 
+    /// Its length with the large values.
+    #[must_use]
+    pub fn len_bytes(&self) -> usize {
+        self.bytes.len() + self.values.iter().map(|(_, large)| large.value.len()).sum::<usize>()
+    }
+
     /// Copies the large values into the bytes, and returns these.
     pub fn flatten(&mut self) -> &[u8] {
-        // Back to front, so that the remaining offsets stay valid.
-        for (end, ZeroCopyValue { value, trailing_len }) in self.values.drain(..).rev() {
-            let at = end - usize::from(trailing_len);
-            self.bytes.splice(at..at, value.iter().copied());
+        if !self.values.is_empty() {
+            let (mut flat, mut copied) = (Vec::with_capacity(self.len_bytes()), 0);
+            for (end, ZeroCopyValue { value, trailing_len }) in self.values.drain(..) {
+                let at = end - usize::from(trailing_len);
+                flat.extend_from_slice(&self.bytes[copied..at]);
+                flat.extend_from_slice(&value);
+                copied = at;
+            }
+            flat.extend_from_slice(&self.bytes[copied..]);
+            self.bytes = flat;
         }
         &self.bytes
     }

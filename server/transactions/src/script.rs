@@ -14,8 +14,6 @@ use crate::transaction::{Resume, Transaction};
 pub const NOT_FROM_SCRIPTS: &str = "ERR This Redis command is not allowed from script";
 const READ_ONLY: &str = "ERR Write commands are not allowed from read-only scripts.";
 const DECLARES_WRITES: &str = "ERR Can not execute a script with write flag using *_ro command.";
-const NEEDS_MEMORY: &str = "OOM allow-oom flag is not set on the script, can not run it when used \
-                            memory > 'maxmemory'";
 const TIMED_OUT: &str =
     "ERR Error running script: it has run for a minute and written nothing, so it was ended";
 
@@ -63,6 +61,7 @@ async fn interpret(
                         has_written |= called.spec.flags.contains(flags::WRITE);
                         permissions.is_admitted |= has_written;
                         run_called(transaction, &called, &mut answer).await;
+                        limit_copies(transaction, &mut answer);
                     }
                     Err(text) => answer.encoder(run.proto()).error(&text),
                 }
@@ -89,11 +88,11 @@ fn admit<'a>(
     user: Option<&'a User>,
 ) -> Result<Permissions<'a>, Failure> {
     let is_read_only_command = matches!(call.command, Command::Eval { read_only: true, .. });
+    if script.declares_writes && !script.allows_oom && transaction.is_full(call.spec, call.args) {
+        return Err(OUT_OF_MEMORY.into());
+    }
     if script.declares_writes && is_read_only_command {
         return Err(DECLARES_WRITES.into());
-    }
-    if script.declares_writes && !script.allows_oom && transaction.is_full(&call.command) {
-        return Err(NEEDS_MEMORY.into());
     }
     let is_read_only = is_read_only_command || script.read_only;
     Ok(Permissions { user, is_read_only, is_admitted: script.declares_writes })
@@ -128,11 +127,11 @@ fn check<'a>(
         };
         return Err(format!("ERR The user executing the script can't {what}").into());
     }
-    let command = spec.decode(args).map_err(|error| error.to_string())?;
     let needs_memory = !permissions.is_admitted && spec.flags.contains(flags::DENYOOM);
-    if needs_memory && transaction.is_full(&command) {
+    if needs_memory && transaction.is_full(spec, args) {
         return Err(OUT_OF_MEMORY.into());
     }
+    let command = spec.decode(args).map_err(|error| error.to_string())?;
     Ok(Call { spec, command, args, source: Source::Script })
 }
 
@@ -148,6 +147,15 @@ async fn run_called(transaction: &mut impl Transaction, call: &Call<'_>, answer:
         None => answer.encoder(proto).error(NO_DATABASE),
     }
     transaction.end_call(call, &answer.bytes);
+}
+
+/// Replaces a reply that repeats large values so often that the script cannot get its copy.
+fn limit_copies(transaction: &impl Transaction, answer: &mut Reply) {
+    if answer.values.len() > 1
+        && let Err(over) = transaction.context().result_limit.budget().check(answer.len_bytes())
+    {
+        *answer = Reply::of(transaction.proto(), |out| out.error(&over.to_string()));
+    }
 }
 
 /// `redis.acl_check_cmd`: whether the client may run a command.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use velodrome_access::user::User;
 use velodrome_data::{Keyspace, ZeroCopyValue};
-use velodrome_protocol::command::Command;
+use velodrome_protocol::command::{Command, Spec};
 use velodrome_protocol::resp::{Args, Proto};
 use velodrome_scripts::ScriptRun;
 
@@ -29,8 +29,8 @@ pub trait Transaction: Keyspace {
     /// The user whose permissions apply; `None` if the client may do everything.
     fn user(&self) -> Option<Arc<User>>;
 
-    /// Whether a command on these keys would be refused for lack of memory.
-    fn is_full(&self, command: &Command<'_>) -> bool;
+    /// Whether a command with these arguments would find a shard without free memory.
+    fn is_full(&self, spec: &'static Spec, args: Args<'_>) -> bool;
 
     /// Whether one shard owns all keys of a command and can run it in one step.
     fn has_one_owner(&self, command: &Command<'_>) -> bool;

@@ -40,7 +40,7 @@ fn commands_with_a_non_leading_key_are_routed_from_every_node() {
 fn a_script_may_declare_keys_of_several_shards_of_one_node() {
     let mut sims = (0..).map(SimCluster::<HistoryClient>::formed);
     let mut sim = sims.find(|sim| sim.shard_count > 1).expect("some have two shards");
-    let routes = sim.shards_of(0).next().expect("it has shards").routes.clone();
+    let routes = sim.shards_of(0).next().expect("it has shards").env.routes.clone();
     let [one, other] = [0, 1].map(|shard| {
         let mut keys = (0..).map(|number| format!("key:{number}"));
         keys.find(|key| routes.core(velodrome_ring::slot(key.as_bytes())) == shard)
@@ -99,7 +99,7 @@ fn blocked_clients_of_two_nodes_may_have_the_same_id() {
     for worker in workers {
         let shard =
             sim.shards_of(worker.node_index).nth(worker.shard).expect("the client's shard exists");
-        shard.session(worker.conn).expect("the connection is open").id = 77;
+        shard.worker.session(worker.conn).expect("the connection is open").id = 77;
         sim.send(worker, &format!("BLPOP {key} 0"));
         sim.advance_time(200);
     }
@@ -160,7 +160,7 @@ fn command_unsupported_by_an_old_node_is_rejected_before_forwarding() {
 fn command_of_a_newer_release_gets_an_error_and_keeps_the_link_open() {
     let mut sim = SimCluster::<HistoryClient>::formed(1);
     let client = sim.connect_to(0);
-    let session = sim.shards_of(0).nth(client.shard).and_then(|it| it.session(client.conn));
+    let session = sim.shards_of(0).nth(client.shard).and_then(|it| it.worker.session(client.conn));
     let caller = session.expect("the connection is open").caller();
     let (mut batch, mut args) = (MessageBatch::default(), ArgumentBuffer::default());
     args.push([&b"JSON.SET"[..], b"k"].into_iter());

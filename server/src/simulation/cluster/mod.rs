@@ -314,7 +314,7 @@ impl<A: Actor> SimCluster<A> {
         for (turn, aof) in node.shards.turns.iter_mut().zip(&aofs[at]) {
             let Turn { shard, .. } = turn;
             let positions = RefCell::new(LoggedPositions::new());
-            shard.engine.set_replica(0..SLOT_COUNT as u16, true, self.now_ms);
+            shard.store.engine.set_replica(0..SLOT_COUNT as u16, true, self.now_ms);
             for records in aof {
                 let on_marker = |on_marker: &[u8]| {
                     positions.borrow_mut().extend(LoggedPosition::read(on_marker))
@@ -322,13 +322,14 @@ impl<A: Actor> SimCluster<A> {
                 for effect in aof::effects(records, on_marker) {
                     let effect = effect.expect("the record is valid");
                     shard
+                        .store
                         .engine
                         .load(&effect, self.now_ms)
                         .expect("the data fitted before the restart");
                 }
             }
-            shard.replication.recovered = positions.into_inner();
-            let consumers = shard.engine.effects_mut();
+            shard.store.replication.recovered = positions.into_inner();
+            let consumers = shard.store.engine.effects_mut();
             (consumers.is_recording, consumers.aof_records) = (true, Some(Records::default()));
         }
     }
@@ -348,7 +349,7 @@ impl<A: Actor> SimCluster<A> {
         let mut shards = Shards::new(self.seed, &sim_config);
         let unserved = Arc::new(Routes::unserved(self.shard_count as u16));
         for Turn { shard, .. } in &mut shards.turns {
-            (shard.routes, shard.links.chunk_bytes) = (unserved.clone(), self.chunk_bytes);
+            (shard.env.routes, shard.env.links.chunk_bytes) = (unserved.clone(), self.chunk_bytes);
         }
         let member = Member { node: NodeId(at as u64 + 1), incarnation: self.cluster.revision + 1 };
         let free_conn_indexes = (0..self.shard_count).map(|_| (0..64).rev().collect()).collect();
@@ -550,14 +551,14 @@ impl<A: Actor> SimCluster<A> {
         turn.wire.set_time(now_ms * 1_000_000, now_ms % 50 < 5 || self.rng.random_ratio(1, 20));
         turn.turn();
         if let Some(aofs) = &mut self.aofs {
-            turn.shard.follow();
-            turn.shard.log_standings();
+            turn.shard.store.follow(&mut turn.shard.env);
+            turn.shard.store.log_standings(&turn.shard.env);
             let aof_records =
-                turn.shard.engine.effects_mut().aof_records.replace(Records::default());
+                turn.shard.store.engine.effects_mut().aof_records.replace(Records::default());
             let aof_records = aof_records.map(Records::into_bytes);
             aofs[at][shard].extend(aof_records.filter(|records| !records.is_empty()));
         }
-        for request in std::mem::take(&mut turn.shard.control_requests) {
+        for request in std::mem::take(&mut turn.shard.env.control_requests) {
             if let ControlRequest::Propose(commands) = request
                 && !self
                     .partitions
@@ -660,8 +661,8 @@ impl<A: Actor> SimCluster<A> {
         let conn = ConnId::new(self.generation, conn_index);
         let turn = &mut node.shards.turns[shard];
         turn.wire.open(conn);
-        turn.shard.open(conn, client_info, Scope::Cluster);
-        let session = turn.shard.session(conn).expect("the connection is open");
+        turn.shard.worker.open(&turn.shard.env, conn, client_info, Scope::Cluster);
+        let session = turn.shard.worker.session(conn).expect("the connection is open");
         session.consistency = self.consistency;
         (shard, conn)
     }
@@ -736,7 +737,7 @@ impl<A: Actor> SimCluster<A> {
                 let node = self.node_of(**replica).and_then(|at| self.nodes[at].as_ref());
                 node.is_some_and(|node| {
                     let mut shards = node.shards.turns.iter().map(|turn| &turn.shard);
-                    shards.any(|shard| shard.replication.is_complete(number, epoch))
+                    shards.any(|shard| shard.store.replication.is_complete(number, epoch))
                 })
             };
             let intact = replicas.iter().filter(is_intact).count();
@@ -795,11 +796,12 @@ impl<A: Actor> SimCluster<A> {
         for Turn { shard, .. } in
             &self.nodes[at].as_ref().expect("the node is running").shards.turns
         {
-            let (now_ms, slots) = (shard.ctx.now_ms, 0..SLOT_COUNT as u16);
-            let rest = shard.engine.export_range(slots, 0, usize::MAX, now_ms, &mut |key, item| {
-                let expires_at_ms = item.expires_at_ms.expect("every item has a TTL").get();
-                ttls_ms.insert(key.bytes.to_vec(), expires_at_ms - now_ms);
-            });
+            let (now_ms, slots) = (shard.env.ctx.now_ms, 0..SLOT_COUNT as u16);
+            let rest =
+                shard.store.engine.export_range(slots, 0, usize::MAX, now_ms, &mut |key, item| {
+                    let expires_at_ms = item.expires_at_ms.expect("every item has a TTL").get();
+                    ttls_ms.insert(key.bytes.to_vec(), expires_at_ms - now_ms);
+                });
             assert_eq!(rest, None, "one export covers all items");
         }
         ttls_ms
@@ -826,7 +828,7 @@ impl<A: Actor> SimCluster<A> {
         // With tiny chunks, one replica may lag many seconds behind the majority.
         self.run_until("the last chunks", |sim| {
             let mut turns = sim.nodes.iter().flatten().flat_map(|node| &node.shards.turns);
-            turns.all(|turn| turn.shard.links.lanes_bytes == 0)
+            turns.all(|turn| turn.shard.env.links.lanes_bytes == 0)
         });
         let settled_ms = self.now_ms + 3_000;
         self.run_until("replicas to settle", |sim| sim.now_ms >= settled_ms);
@@ -861,13 +863,14 @@ pub(super) type Items = BTreeMap<(u16, Vec<u8>), Vec<u8>>;
 pub(super) fn items(turns: &mut [Turn<SimulatedWire>]) -> Items {
     let mut items = Items::new();
     for Turn { shard, .. } in turns {
-        let now_ms = shard.ctx.now_ms;
+        let now_ms = shard.env.ctx.now_ms;
         let mut from = Some(0);
         while let Some(start) = from {
             let slots = 0..SLOT_COUNT as u16;
-            from = shard.engine.export_range(slots, start, 1 << 20, now_ms, &mut |key, item| {
-                items.insert((key.slot, key.bytes.to_vec()), item.value.as_bytes().to_vec());
-            });
+            from =
+                shard.store.engine.export_range(slots, start, 1 << 20, now_ms, &mut |key, item| {
+                    items.insert((key.slot, key.bytes.to_vec()), item.value.as_bytes().to_vec());
+                });
         }
     }
     items
@@ -1140,7 +1143,7 @@ fn local_replica_serves_reads_while_the_primary_is_paused() {
     sim.run_until("cluster formation", SimCluster::is_fully_replicated);
     let node = sim.nodes[0].as_mut().expect("the node is running");
     let turns = node.shards.turns.iter_mut();
-    turns.for_each(|turn| turn.shard.config.read_preference = ReadPreference::Nearest);
+    turns.for_each(|turn| turn.shard.env.config.read_preference = ReadPreference::Nearest);
     let has_local_replica = |group: u16| {
         let replicas = &sim.cluster.groups[usize::from(group)].configuration.copies;
         replicas[0].node != NodeId(1) && replicas.iter().any(|replica| replica.node == NodeId(1))
@@ -1201,7 +1204,7 @@ fn large_collections_are_replicated_in_slices() {
             format!(":{}\r\n:{}\r\n", 900 + 200 * sim.nodes.len(), 900 - 20 * sim.nodes.len());
         sim.exchange(0, false, "ZCARD sorted\r\nLLEN {k}list\r\n", &lens);
         let shards = sim.nodes.iter().flatten().flat_map(|node| &node.shards.turns);
-        let sliced: u64 = shards.map(|turn| turn.shard.links.sliced_count).sum();
+        let sliced: u64 = shards.map(|turn| turn.shard.env.links.sliced_count).sum();
         assert!(sliced > 0 || sim.old_node.is_some(), "no collection was sliced");
     });
 }

@@ -148,7 +148,7 @@ fn check(node: &Node, operation: &Operation, expiry_ms: u64) {
 }
 
 #[test]
-fn transaction_reads_the_clock_once() {
+pub(super) fn transaction_reads_the_clock_once() {
     each_node("expiry", 200, |node| {
         let mut fixture = Fixture::new(node);
         let connect = |_| {

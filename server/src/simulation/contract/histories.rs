@@ -205,7 +205,7 @@ fn check(node: &mut Node, mut workload: Workload, waiters: usize, pipeline_max: 
 }
 
 #[test]
-fn requests_are_strictly_serializable() {
+pub(super) fn requests_are_strictly_serializable() {
     each_node("serializability", 400, |node| {
         let workload = Workload::new(node, false);
         check(node, workload, 0, 1);
@@ -213,7 +213,7 @@ fn requests_are_strictly_serializable() {
 }
 
 #[test]
-fn pipelined_requests_take_effect_in_program_order() {
+pub(super) fn pipelined_requests_take_effect_in_program_order() {
     each_node("program order", 400, |node| {
         let workload = Workload::new(node, false);
         let pipeline_max = node.rng.random_range(2..=REQUESTS_PER_CLIENT);
@@ -222,7 +222,7 @@ fn pipelined_requests_take_effect_in_program_order() {
 }
 
 #[test]
-fn blocked_clients_are_served_in_order_by_the_commit() {
+pub(super) fn blocked_clients_are_served_in_order_by_the_commit() {
     each_node("blocked clients", 400, |node| {
         let workload = Workload::new(node, true);
         let waiters = node.rng.random_range(0..=3);

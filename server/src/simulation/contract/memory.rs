@@ -120,7 +120,7 @@ fn check_streams_drain(node: &mut Node, streams: &[String]) {
 }
 
 #[test]
-fn memory_is_admitted_once() {
+pub(super) fn memory_is_admitted_once() {
     each_node("full node", 200, |node| {
         let limit_bytes = SimConfig::default().quota_bytes * node.shard_count() as u64;
         let placement = Placement::new(node);

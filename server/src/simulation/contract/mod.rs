@@ -10,6 +10,8 @@
 //! | Blocked clients are served by the commit that makes their key ready. | [`histories`] |
 //! | A crash leaves all of a transaction or none. | [`recovery`] |
 //!
+//! [`planted`] shows that each test finds a bug that breaks its guarantee.
+//!
 //! The tests see only the bytes that clients send and receive. Seeds take turns at 1, 2, 16 and 64
 //! shards; `VELODROME_SHARDS=n` skips the seeds of the other sizes.
 
@@ -21,6 +23,7 @@ mod keys;
 mod memory;
 mod model;
 mod node;
+mod planted;
 mod recovery;
 mod request;
 mod side_effects;

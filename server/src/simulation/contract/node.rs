@@ -86,7 +86,7 @@ impl Node {
         let conn = ConnId::new(self.generation, number as u32);
         let turn = &mut self.turns[shard];
         turn.wire.open(conn);
-        turn.shard.open(conn, Profile::default(), Scope::Cluster);
+        turn.shard.worker.open(&turn.shard.env, conn, Profile::default(), Scope::Cluster);
         self.clients.push(Client::new(Recorder::new(requests, pipeline_max), shard, conn));
         number
     }

@@ -130,7 +130,7 @@ fn large_requests(keys: &Keys, rng: &mut SmallRng) -> Vec<Request> {
 fn restart(disk: &SimulatedDisk, producers: &[Producer]) -> Vec<Vec<Reply>> {
     let sim_config = SimConfig { shards: 1, quota_bytes: QUOTA_BYTES, ..SimConfig::default() };
     let mut node = Node::new(0, sim_config);
-    let engine = &mut node.turns[0].shard.engine;
+    let engine = &mut node.turns[0].shard.store.engine;
     let recovered = recover(disk, &mut |chunk, _| {
         for effect in chunk.effects(&|_| {}) {
             engine.load(&effect.expect("a valid record"), START_MS).expect("the data fits");
@@ -157,7 +157,7 @@ fn write_frame(
 /// Runs the node and its log until the clients finish or the disk crashes amid a frame.
 fn run_until_crash(node: &mut Node, producers: &[Producer]) {
     let disk = SimulatedDisk::default();
-    let aof = node.turns[0].shard.node_state.aof.clone().expect("the log is on");
+    let aof = node.turns[0].shard.env.node_state.aof.clone().expect("the log is on");
     let writer = Writer::new(disk.clone(), node.rng.random(), 1, FILE_BYTES_MAX);
     let mut aof_thread = AofThread::new(aof.clone(), writer);
     disk.schedule_fault(node.rng.random_range(0..100), Fault::Crash);
@@ -178,7 +178,7 @@ fn run_until_crash(node: &mut Node, producers: &[Producer]) {
 }
 
 #[test]
-fn crash_leaves_all_of_a_transaction_or_none() {
+pub(super) fn crash_leaves_all_of_a_transaction_or_none() {
     each_config("recovery", 60, |seed, sim_config| {
         let sim_config = SimConfig { has_aof: true, quota_bytes: QUOTA_BYTES, ..sim_config };
         let node = &mut Node::new(seed, sim_config);

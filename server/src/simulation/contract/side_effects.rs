@@ -187,7 +187,7 @@ fn differences(node: &mut Node, requests: &[Request], observers: [usize; 2]) -> 
 }
 
 #[test]
-fn side_effects_happen_once() {
+pub(super) fn side_effects_happen_once() {
     each_node("side effects", 200, |node| {
         let placement = Placement::new(node);
         let keys = Keys::new(&placement, "", &mut node.rng);

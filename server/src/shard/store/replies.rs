@@ -6,7 +6,7 @@ use smallvec::SmallVec;
 use velodrome_config::FsyncPolicy;
 use velodrome_data::ZeroCopyValue;
 use velodrome_protocol::command::Command;
-use velodrome_protocol::resp::{Encoder, Proto};
+use velodrome_protocol::resp::Encoder;
 use velodrome_ring::cluster::group_of;
 use velodrome_ring::replication::{Level, Outcome};
 
@@ -15,14 +15,15 @@ use crate::durability::handover::AwaitingFsync;
 use crate::durability::records::Records;
 use crate::mail::batch::{Request, Ticket};
 use crate::mail::deferred::DeferredReply;
-use crate::shard::Shard;
 use crate::shard::consumers::RecordedChange;
+use crate::shard::env::Env;
+use crate::shard::store::Store;
 
 /// The reply to a write whose changes found no room in the log.
 const MAY_NOT_LAST: &str =
     "MISCONF The append-only log's disk is full or has failed: the write may not be durable";
 
-pub(super) const UNCERTAIN: &str =
+pub(crate) const UNCERTAIN: &str =
     "UNCERTAIN Too few replicas acknowledged the command in time: it may or may not persist";
 
 const UNREAD: &str =
@@ -30,7 +31,7 @@ const UNREAD: &str =
 
 /// What a reply must wait for.
 #[derive(Debug)]
-pub(super) struct Acknowledgements {
+pub(crate) struct Acknowledgements {
     /// The groups whose replicas must confirm, and how many of them.
     groups: Groups,
     level: Level,
@@ -48,12 +49,13 @@ fn asked_groups(changes: &[RecordedChange]) -> Groups {
     groups
 }
 
-impl Shard {
+impl Store {
     /// Ends a request whose answer begins at `start` of the parcel to `to`. The answer may have to wait
     /// for the log or for copies on other nodes.
     #[inline]
     pub(crate) fn finish(
         &mut self,
+        env: &mut Env,
         to: u16,
         request: &Request,
         command: &Command<'_>,
@@ -61,39 +63,29 @@ impl Shard {
         tail: Option<ZeroCopyValue>,
     ) {
         if self.records_changes {
-            let acks = self.acknowledgements(request, |it| it.doubtful_groups(request, command));
-            return self.reply_after(&acks, to, request, start, tail);
+            let acks = self.acknowledgements(env, request, |it, env| {
+                it.doubtful_groups(env, request, command)
+            });
+            return self.reply_after(env, &acks, to, request, start, tail);
         }
-        self.mail.outbox[usize::from(to)].push_reply(request.ticket, tail);
-    }
-
-    /// Adds an answer to the parcel for `to`.
-    pub(crate) fn answer(
-        &mut self,
-        to: u16,
-        ticket: Ticket,
-        proto: Proto,
-        write: impl FnOnce(&mut Encoder<'_>),
-    ) {
-        let parcel = &mut self.mail.outbox[usize::from(to)];
-        write(&mut Encoder::new(&mut parcel.reply_bytes, proto));
-        parcel.push_reply(ticket, None);
+        env.mail.outbox[usize::from(to)].push_reply(request.ticket, tail);
     }
 
     /// Replicates the latest changes, and determines what the reply to their request waits for. If
     /// there are none, it waits for the `doubtful` groups that were read.
-    pub(super) fn acknowledgements(
+    pub(crate) fn acknowledgements(
         &mut self,
+        env: &mut Env,
         request: &Request,
-        doubtful: impl FnOnce(&Self) -> Groups,
+        doubtful: impl FnOnce(&Self, &Env) -> Groups,
     ) -> Acknowledgements {
         let mut groups = asked_groups(&self.engine.effects().recorded);
-        self.follow();
+        self.follow(env);
         let only_reads = groups.is_empty();
         if only_reads && self.replication.is_enabled() {
-            groups = doubtful(self);
+            groups = doubtful(self, env);
         }
-        let level = match self.level_of(request) {
+        let level = match env.level_of(request) {
             // The primary alone answers reads, so a majority is enough to keep what they have found.
             Level::All if only_reads && request.caller.consistency.is_none() => Level::Quorum,
             level => level,
@@ -101,13 +93,14 @@ impl Shard {
         if level == Level::One {
             groups.clear();
         }
-        let awaits_log = self.count_changes() && self.awaits_log();
+        let awaits_log = self.count_changes(env) && self.awaits_log();
         Acknowledgements { groups, level, only_reads, awaits_log }
     }
 
     /// Sends the reply that begins at `start` of the batch for `to`, once it has its acknowledgements.
-    pub(super) fn reply_after(
+    pub(crate) fn reply_after(
         &mut self,
+        env: &mut Env,
         acks: &Acknowledgements,
         to: u16,
         request: &Request,
@@ -117,9 +110,9 @@ impl Shard {
         let Acknowledgements { ref groups, level, only_reads, awaits_log: logs } = *acks;
         let left = groups.len() as u32 + u32::from(logs);
         if left == 0 {
-            return self.mail.outbox[usize::from(to)].push_reply(request.ticket, tail);
+            return env.mail.outbox[usize::from(to)].push_reply(request.ticket, tail);
         }
-        let replies = &mut self.mail.outbox[usize::from(to)].reply_bytes;
+        let replies = &mut env.mail.outbox[usize::from(to)].reply_bytes;
         let bytes = SmallVec::from_slice(&replies[start..]);
         replies.truncate(start);
         let doubt = if only_reads && !logs { UNREAD } else { UNCERTAIN };
@@ -128,16 +121,16 @@ impl Shard {
             tail,
             pending_acks: left,
             uncertain_error: doubt,
-            ..self.held_answer(to, request)
+            ..self.held_answer(env, to, request)
         };
         let number = self.deferred_replies.defer(answer);
         if logs {
             self.await_log(number);
         }
-        let now_ms = self.ctx.now_ms;
+        let now_ms = env.ctx.now_ms;
         for &group in groups {
             let asks =
-                only_reads && (request.caller.consistency.is_some() || !self.is_leased(group));
+                only_reads && (request.caller.consistency.is_some() || !self.is_leased(env, group));
             if asks {
                 // While the replicas owe an answer, their links do not count as a sign of life.
                 self.hear_copies(group);
@@ -148,16 +141,16 @@ impl Shard {
                     false => replica.confirm(now_ms, number, level).is_ok(),
                 });
             if !waits {
-                self.confirmed(number, Outcome::Uncertain);
+                self.confirmed(env, number, Outcome::Uncertain);
             }
         }
     }
 
     /// An empty answer that waits for one confirmation.
-    fn held_answer(&self, to: u16, request: &Request) -> DeferredReply {
+    fn held_answer(&self, env: &Env, to: u16, request: &Request) -> DeferredReply {
         let (ticket, proto) = (request.ticket, request.caller.proto);
         // Parts of an answer are counted by their transaction.
-        let is_own = to == self.id && matches!(ticket, Ticket::Reply { .. });
+        let is_own = to == env.id && matches!(ticket, Ticket::Reply { .. });
         let (bytes, tail, doubt) = (SmallVec::new(), None, UNCERTAIN);
         let (left, uncertain, counts) = (1, false, false);
         DeferredReply {
@@ -178,17 +171,18 @@ impl Shard {
     /// many have it when time is up. 0 waits for as long as it takes.
     pub(crate) fn wait_for_copies(
         &mut self,
+        env: &mut Env,
         to: u16,
         request: &Request,
         count: i64,
         timeout_ms: u64,
     ) {
-        let answer = DeferredReply { counts_replicas: true, ..self.held_answer(to, request) };
+        let answer = DeferredReply { counts_replicas: true, ..self.held_answer(env, to, request) };
         let number = self.deferred_replies.defer(answer);
         let count = usize::try_from(count).unwrap_or(0);
         let until_ms = match timeout_ms {
             0 => u64::MAX,
-            _ => self.ctx.now_ms.saturating_add(timeout_ms),
+            _ => env.ctx.now_ms.saturating_add(timeout_ms),
         };
         for group in 0..self.replication.replicas.len() as u16 {
             let Some(replica) = &self.replication.replicas[usize::from(group)] else { continue };
@@ -203,31 +197,31 @@ impl Shard {
                 }
             }
         }
-        self.confirmed(number, Outcome::Confirmed);
+        self.confirmed(env, number, Outcome::Confirmed);
     }
 
     /// Sends the answers that groups have decided. They are sorted first, because a client's answers cost least if they
     /// come together and in order.
-    pub(crate) fn answer_decided(&mut self) {
+    pub(super) fn answer_decided(&mut self, env: &mut Env) {
         if self.replication.outcomes.is_empty() {
             return;
         }
         let mut decided = std::mem::take(&mut self.replication.outcomes);
         decided.sort_unstable_by_key(|(number, _)| *number);
-        decided.drain(..).for_each(|(number, outcome)| self.confirmed(number, outcome));
+        decided.drain(..).for_each(|(number, outcome)| self.confirmed(env, number, outcome));
         self.replication.outcomes = decided;
     }
 
     /// Someone for whom an answer waits may never confirm it. The client hears `doubt` instead.
-    fn doubted(&mut self, number: u64, doubt: &'static str) {
+    fn doubted(&mut self, env: &mut Env, number: u64, doubt: &'static str) {
         if let Some(held) = self.deferred_replies.get_mut(number) {
             held.uncertain_error = doubt;
         }
-        self.confirmed(number, Outcome::Uncertain);
+        self.confirmed(env, number, Outcome::Uncertain);
     }
 
     /// Someone for whom an answer waits has confirmed it, or never will.
-    pub(crate) fn confirmed(&mut self, number: u64, outcome: Outcome) {
+    pub(super) fn confirmed(&mut self, env: &mut Env, number: u64, outcome: Outcome) {
         let Some(answer) = self.deferred_replies.acknowledge(number, outcome) else { return };
         let DeferredReply {
             to,
@@ -242,9 +236,9 @@ impl Shard {
         } = answer;
         if counts {
             let count = self.replication.replicas_in_sync() as i64;
-            return self.answer(to, ticket, proto, |out| out.integer(count));
+            return env.answer(to, ticket, proto, |out| out.integer(count));
         }
-        let parcel = &mut self.mail.outbox[usize::from(to)];
+        let parcel = &mut env.mail.outbox[usize::from(to)];
         if uncertain {
             Encoder::new(&mut parcel.reply_bytes, proto).error(doubt);
             return parcel.push_reply(ticket, None);
@@ -260,11 +254,11 @@ impl Shard {
 
     /// Counts what the command that has just run has changed. A turn ends early if that is a lot: a few
     /// bytes may change a long value, and the log gets all of it. Returns whether there was anything.
-    pub(crate) fn count_changes(&mut self) -> bool {
+    pub(crate) fn count_changes(&mut self, env: &mut Env) -> bool {
         let bytes = self.engine.effects().aof_records.as_ref().map_or(0, Records::len);
         let Some(end) = &mut self.aof else { return false };
         let changed = bytes.saturating_sub(std::mem::replace(&mut end.counted_bytes, bytes));
-        self.budget.add_output(changed);
+        env.budget.add_output(changed);
         changed > 0
     }
 
@@ -277,9 +271,9 @@ impl Shard {
     }
 
     /// How many buffers answers need not wait for. After CONFIG SET they may wait for none.
-    fn durable_buffers(&self) -> u64 {
+    fn durable_buffers(&self, env: &Env) -> u64 {
         match &self.aof {
-            Some(end) if end.aof.fsync_policy() == FsyncPolicy::Always => end.aof.durable(self.id),
+            Some(end) if end.aof.fsync_policy() == FsyncPolicy::Always => end.aof.durable(env.id),
             _ => u64::MAX,
         }
     }
@@ -291,35 +285,35 @@ impl Shard {
     }
 
     /// Whether answers can be sent that have waited.
-    pub(crate) fn has_durable(&self) -> bool {
+    pub(crate) fn has_durable(&self, env: &Env) -> bool {
         if self.waits_in_vain() {
             return true;
         }
         let AwaitingFsync { replies: answers, acks: confirmations, .. } = &self.awaiting_fsync;
         let first = answers.front().map(|(buffer, _)| *buffer);
         let first = first.into_iter().chain(confirmations.front().map(|(buffer, ..)| *buffer));
-        first.min().is_some_and(|buffer| buffer <= self.durable_buffers())
+        first.min().is_some_and(|buffer| buffer <= self.durable_buffers(env))
     }
 
     /// Sends the answers whose changes have become durable.
-    pub(crate) fn answer_durable(&mut self) {
-        let durable = self.durable_buffers();
+    pub(crate) fn answer_durable(&mut self, env: &mut Env) {
+        let durable = self.durable_buffers(env);
         loop {
             let AwaitingFsync { replies: answers, acks: confirmations, .. } =
                 &mut self.awaiting_fsync;
             if let Some((_, number)) = answers.pop_front_if(|(buffer, _)| *buffer <= durable) {
-                self.confirmed(number, Outcome::Confirmed);
+                self.confirmed(env, number, Outcome::Confirmed);
             } else if let Some((_, to, mail)) =
                 confirmations.pop_front_if(|(buffer, ..)| *buffer <= durable)
             {
-                self.send_copies(to, mail.0, mail.1);
+                self.send_copies(env, to, mail.0, mail.1);
             } else {
                 break;
             }
         }
         if self.waits_in_vain() {
             for (_, number) in std::mem::take(&mut self.awaiting_fsync.replies) {
-                self.doubted(number, MAY_NOT_LAST);
+                self.doubted(env, number, MAY_NOT_LAST);
             }
         }
     }

@@ -14,7 +14,8 @@ use crate::limits::{MONITOR_ARG_BYTES_MAX, MONITOR_BYTES_MAX};
 use crate::mail::batch::Message;
 use crate::session::Session;
 use crate::session::wire::Wire;
-use crate::shard::Shard;
+use crate::shard::env::Env;
+use crate::shard::worker::Worker;
 use crate::transaction::side_effects::Monitored;
 
 /// Commands recorded for monitors and not sent yet.
@@ -33,32 +34,32 @@ impl MonitorBuffer {
     }
 }
 
-impl Shard {
-    pub(crate) fn begin_to_monitor(&mut self, session: &mut Session) {
+impl Worker {
+    pub(crate) fn begin_to_monitor(&mut self, env: &Env, session: &mut Session) {
         session.is_monitor = true;
         self.sessions.monitor_buffer.is_enabled = true;
-        self.node_state.add_monitor(self.id);
+        env.node_state.add_monitor(env.id);
     }
 
     /// Ends MONITOR, if the client runs it.
-    pub(crate) fn end_monitoring(&mut self, session: &mut Session) {
+    pub(crate) fn end_monitoring(&mut self, env: &Env, session: &mut Session) {
         if std::mem::take(&mut session.is_monitor) {
-            self.node_state.remove_monitor(self.id);
+            env.node_state.remove_monitor(env.id);
         }
     }
 
     /// Records a command that has run, unless it is an admin command.
-    pub(crate) fn show(&mut self, session: &Session, spec: &Spec, args: Args<'_>) {
-        self.show_as(&session.profile.peer, session.db, spec, args);
+    pub(crate) fn show(&mut self, env: &Env, session: &Session, spec: &Spec, args: Args<'_>) {
+        self.show_as(env, &session.profile.peer, session.db, spec, args);
     }
 
-    fn show_as(&mut self, peer: &str, db: u8, spec: &Spec, args: Args<'_>) {
+    fn show_as(&mut self, env: &Env, peer: &str, db: u8, spec: &Spec, args: Args<'_>) {
         if spec.flags.contains(flags::ADMIN) {
             return;
         }
         let MonitorBuffer { lines, dropped, .. } = &mut self.sessions.monitor_buffer;
         let start = lines.len();
-        begin_line(lines, self.ctx.wall_ms(), db, peer);
+        begin_line(lines, env.ctx.wall_ms(), db, peer);
         let secret = first_secret_arg(spec, args);
         for (at, arg) in args.iter().enumerate() {
             // A request may have a million arguments.
@@ -77,6 +78,7 @@ impl Shard {
     /// `exec_db` is the database in which it began.
     pub(crate) fn show_transaction(
         &mut self,
+        env: &Env,
         commands: &[Monitored],
         dropped: usize,
         peer: &str,
@@ -86,54 +88,54 @@ impl Shard {
         for Monitored { spec, args, db, is_from_script } in commands {
             let mut db = *db;
             if let Ok(Command::Select { db: next }) = spec.decode(args.all()) {
-                db = self.ctx.database(next).unwrap_or(db);
+                db = env.ctx.database(next).unwrap_or(db);
             }
             selected = if *is_from_script { selected } else { Some(db) };
-            self.show_as(if *is_from_script { "lua" } else { peer }, db, spec, args.all());
+            self.show_as(env, if *is_from_script { "lua" } else { peer }, db, spec, args.all());
         }
         let buffer = &mut self.sessions.monitor_buffer;
         buffer.dropped += dropped;
         if let Some(db) = exec_db {
-            begin_line(&mut buffer.lines, self.ctx.wall_ms(), selected.unwrap_or(db), peer);
+            begin_line(&mut buffer.lines, env.ctx.wall_ms(), selected.unwrap_or(db), peer);
             buffer.lines.push_str(" \"EXEC\"\r\n");
         }
     }
 
     /// Sends the recorded commands once no shard with monitors has too many in transit.
-    pub(crate) fn hand_to_monitors(&mut self, wire: &mut impl Wire) {
+    pub(crate) fn hand_to_monitors(&mut self, env: &mut Env, wire: &mut impl Wire) {
         if self.sessions.monitor_buffer.is_empty() {
             return;
         }
-        let shards = 0..self.node_state.shard_count() as u16;
-        let to: Vec<u16> = shards.filter(|shard| self.node_state.monitors.of(*shard) > 0).collect();
-        if to.iter().any(|shard| self.node_state.monitor_bytes.of(*shard) > MONITOR_BYTES_MAX) {
+        let shards = 0..env.node_state.shard_count() as u16;
+        let to: Vec<u16> = shards.filter(|shard| env.node_state.monitors.of(*shard) > 0).collect();
+        if to.iter().any(|shard| env.node_state.monitor_bytes.of(*shard) > MONITOR_BYTES_MAX) {
             return;
         }
         let mut lines = std::mem::take(&mut self.sessions.monitor_buffer.lines);
         append_dropped_notice(
             &mut lines,
             &mut self.sessions.monitor_buffer.dropped,
-            self.ctx.wall_ms(),
+            env.ctx.wall_ms(),
         );
         for shard in to {
-            if shard == self.id {
-                self.write_to_monitors(&lines, wire);
+            if shard == env.id {
+                self.write_to_monitors(env, &lines, wire);
             } else {
-                self.node_state.monitor_bytes.add(shard, lines.len());
-                self.send(shard, Message::Monitor(lines.clone()));
+                env.node_state.monitor_bytes.add(shard, lines.len());
+                env.send(shard, Message::Monitor(lines.clone()));
             }
         }
     }
 
     /// Receives commands that ran on another shard.
-    pub(crate) fn shown(&mut self, lines: &str, wire: &mut impl Wire) {
-        self.node_state.monitor_bytes.sub(self.id, lines.len());
-        self.write_to_monitors(lines, wire);
+    pub(crate) fn shown(&mut self, env: &Env, lines: &str, wire: &mut impl Wire) {
+        env.node_state.monitor_bytes.sub(env.id, lines.len());
+        self.write_to_monitors(env, lines, wire);
     }
 
     /// Writes lines to the monitors that have read most of the earlier ones.
-    fn write_to_monitors(&mut self, lines: &str, wire: &mut impl Wire) {
-        let wall_ms = self.ctx.wall_ms();
+    fn write_to_monitors(&mut self, env: &Env, lines: &str, wire: &mut impl Wire) {
+        let wall_ms = env.ctx.wall_ms();
         for session in
             self.sessions.by_conn.iter_mut().flatten().filter(|session| session.is_monitor)
         {

@@ -13,69 +13,70 @@ use velodrome_ring::replication::{Action, Promise};
 use crate::cluster::replication::ReadLeases;
 use crate::mail::batch::Message;
 use crate::mail::replication::Change;
-use crate::shard::Shard;
+use crate::shard::env::Env;
+use crate::shard::store::Store;
 
 /// Whether a change affects a key.
 fn touches(change: &Change, key: &[u8]) -> bool {
     change.effects().any(|effect| effect.key().is_none_or(|changed| changed == key))
 }
 
-impl Shard {
+impl Store {
     /// Whether this shard's value of a key is the latest and cannot be lost. Always true on a
     /// standalone node.
     #[inline]
-    pub(crate) fn has_latest(&self, slot: u16, key: &[u8]) -> bool {
-        self.is_settled(group_of(slot)) || self.has_latest_of(group_of(slot), key)
+    pub(super) fn has_latest(&self, env: &Env, slot: u16, key: &[u8]) -> bool {
+        self.is_settled(env, group_of(slot)) || self.has_latest_of(env, group_of(slot), key)
     }
 
     /// Like `has_latest`, for all keys of a group.
     #[inline]
-    pub(crate) fn is_settled(&self, group: u16) -> bool {
-        self.ctx.now_ms < self.replication.read_leases.confirmed_until_ms[usize::from(group)]
+    pub(crate) fn is_settled(&self, env: &Env, group: u16) -> bool {
+        env.ctx.now_ms < self.replication.read_leases.confirmed_until_ms[usize::from(group)]
     }
 
     /// Like `has_latest`, while the key's group has unacknowledged changes, possibly to other keys.
     #[cold]
-    fn has_latest_of(&self, group: u16, key: &[u8]) -> bool {
+    fn has_latest_of(&self, env: &Env, group: u16, key: &[u8]) -> bool {
         let replica = self.replication.replicas.get(usize::from(group)).and_then(Option::as_ref);
-        self.is_leased(group)
+        self.is_leased(env, group)
             && replica.is_some_and(|it| it.is_confirmed() || !it.may_lose(|it| touches(it, key)))
     }
 
     /// Whether this shard has a lease on a group, so that no other can currently be its primary.
     #[inline]
-    pub(crate) fn is_leased(&self, group: u16) -> bool {
-        self.ctx.now_ms < self.replication.read_leases.leased_until_ms[usize::from(group)]
+    pub(crate) fn is_leased(&self, env: &Env, group: u16) -> bool {
+        env.ctx.now_ms < self.replication.read_leases.leased_until_ms[usize::from(group)]
     }
 
     /// After a cluster change, collects the shards that replicate the groups of which this shard is
     /// primary.
-    pub(super) fn look_for_lessors(&mut self, cluster: &Cluster) {
+    pub(crate) fn look_for_lessors(&mut self, env: &mut Env, cluster: &Cluster) {
         let mut grantors = Vec::new();
         for (group, state) in (0..).zip(&cluster.groups) {
             let replica = self.replication.replicas[usize::from(group)].as_ref();
             if replica.is_some_and(|replica| replica.is_primary()) {
                 let replicas = state.configuration.copies.iter();
                 grantors.extend(
-                    replicas.filter_map(|replica| self.routes.replica_address(group, *replica)),
+                    replicas.filter_map(|replica| env.routes.replica_address(group, *replica)),
                 );
             }
         }
         grantors.sort_unstable();
         grantors.dedup();
         self.replication.lease_grantors = grantors;
-        self.ask_for_leases();
+        self.ask_for_leases(env);
         self.replication.read_leases.are_stale = true;
     }
 
     /// Requests read leases. Must be called several times per lease duration.
-    pub(super) fn ask_for_leases(&mut self) {
-        let requested_ms = self.ctx.now_ms;
+    pub(crate) fn ask_for_leases(&mut self, env: &mut Env) {
+        let requested_ms = env.ctx.now_ms;
         for at in 0..self.replication.lease_grantors.len() {
             let grantor = self.replication.lease_grantors[at];
-            match self.features_of(grantor) {
+            match env.features_of(grantor) {
                 Some(features) if features.contains(Features::LEASES) => {
-                    self.send(grantor, Message::LeaseRequest { requested_ms });
+                    env.send(grantor, Message::LeaseRequest { requested_ms });
                 }
                 Some(_) => {
                     self.replication.leases.do_without(grantor);
@@ -87,57 +88,57 @@ impl Shard {
     }
 
     /// Grants a read lease to the primary at `from`.
-    pub(super) fn lease_wanted(&mut self, from: u16, requested_ms: u64) {
-        let Some(to) = self.routes.peer(from).map(|peer| peer.member) else { return };
-        let promise = self.replication.leases.promise(self.ctx.now_ms, to, requested_ms);
-        self.send(from, Message::LeaseGrant(promise));
+    pub(crate) fn lease_wanted(&mut self, env: &mut Env, from: u16, requested_ms: u64) {
+        let Some(to) = env.routes.peer(from).map(|peer| peer.member) else { return };
+        let promise = self.replication.leases.promise(env.ctx.now_ms, to, requested_ms);
+        env.send(from, Message::LeaseGrant(promise));
     }
 
     /// Records a lease: the shard at `from` will not help elect another primary until it expires.
-    pub(super) fn lease_given(&mut self, from: u16, promise: Promise) {
-        self.replication.leases.take(self.ctx.now_ms, from, promise);
+    pub(crate) fn lease_given(&mut self, env: &Env, from: u16, promise: Promise) {
+        self.replication.leases.take(env.ctx.now_ms, from, promise);
         self.replication.read_leases.are_stale = true;
     }
 
     /// Recomputes until when each group may serve reads, if the leases have changed.
-    pub(super) fn renew_reads(&mut self) {
+    pub(super) fn renew_reads(&mut self, env: &Env) {
         if !std::mem::take(&mut self.replication.read_leases.are_stale) {
             return;
         }
-        (0..GROUP_COUNT as u16).for_each(|group| self.renew_reads_of(group));
+        (0..GROUP_COUNT as u16).for_each(|group| self.renew_reads_of(env, group));
     }
 
     /// Updates a group's read state, since the end of a turn may have confirmed its changes, or
     /// gained or lost a lease.
     #[inline]
-    pub(super) fn settle_reads_of(&mut self, group: u16, actions: &[Action<Change>]) {
+    pub(super) fn settle_reads_of(&mut self, env: &Env, group: u16, actions: &[Action<Change>]) {
         let is_changing = actions.iter().any(|action| matches!(action, Action::Propose(_)));
-        if is_changing || !self.is_leased(group) {
-            return self.renew_reads_of(group);
+        if is_changing || !self.is_leased(env, group) {
+            return self.renew_reads_of(env, group);
         }
         let Some(replica) = &self.replication.replicas[usize::from(group)] else { return };
         let ReadLeases { leased_until_ms, confirmed_until_ms, .. } =
             &mut self.replication.read_leases;
-        let is_confirmed = replica.is_confirmed() || self.config.consistency == Consistency::One;
+        let is_confirmed = replica.is_confirmed() || env.config.consistency == Consistency::One;
         confirmed_until_ms[usize::from(group)] =
             if is_confirmed { leased_until_ms[usize::from(group)] } else { 0 };
     }
 
-    fn renew_reads_of(&mut self, group: u16) {
-        let was_leased = self.is_leased(group);
+    fn renew_reads_of(&mut self, env: &Env, group: u16) {
+        let was_leased = self.is_leased(env, group);
         let Some(replica) = &self.replication.replicas[usize::from(group)] else { return };
-        let leased_until_ms = match self.config.consistency {
+        let leased_until_ms = match env.config.consistency {
             Consistency::One => u64::MAX,
             _ => replica.leased_until_ms(|member| {
-                let grantor = self.routes.replica_address(group, member);
+                let grantor = env.routes.replica_address(group, member);
                 grantor.map_or(0, |grantor| self.replication.leases.lasts_until_ms(grantor))
             }),
         };
-        let is_confirmed = replica.is_confirmed() || self.config.consistency == Consistency::One;
+        let is_confirmed = replica.is_confirmed() || env.config.consistency == Consistency::One;
         let leases = &mut self.replication.read_leases;
         leases.leased_until_ms[usize::from(group)] = leased_until_ms;
         leases.confirmed_until_ms[usize::from(group)] =
             if is_confirmed { leased_until_ms } else { 0 };
-        leases.have_resumed |= !was_leased && self.ctx.now_ms < leased_until_ms;
+        leases.have_resumed |= !was_leased && env.ctx.now_ms < leased_until_ms;
     }
 }

@@ -12,8 +12,9 @@ use crate::limits::{
 };
 use crate::mail::batch::Message;
 use crate::session::wire::Wire;
-use crate::shard::Shard;
+use crate::shard::env::Env;
 use crate::shard::memory_pool::{PoolHandle, UnassignedBytes};
+use crate::shard::store::Store;
 
 /// A shard requests this many steps at once, because it evicts its own items until they arrive. The
 /// surplus becomes spare.
@@ -82,39 +83,39 @@ struct WaitingWrite {
     tried_ms: u64,
 }
 
-impl Shard {
+impl Store {
     /// Connects the shard to the memory pool and releases the memory that it does not need.
-    pub(crate) fn join_memory(&mut self) {
-        let memory_bytes = self.node_state.memory_bytes_max.load(Ordering::Relaxed);
-        let fair_share_bytes = memory_bytes / self.node_state.shard_count() as u64;
-        let pool = Arc::clone(&self.node_state.memory_pool);
+    pub(crate) fn join_memory(&mut self, env: &Env) {
+        let memory_bytes = env.node_state.memory_bytes_max.load(Ordering::Relaxed);
+        let fair_share_bytes = memory_bytes / env.node_state.shard_count() as u64;
+        let pool = Arc::clone(&env.node_state.memory_pool);
         self.engine.effects_mut().memory = PoolHandle::new(pool, fair_share_bytes);
-        self.spare_memory();
+        self.spare_memory(env);
     }
 
     /// Releases memory that this shard does not need, and frees some for a requesting shard.
     /// Returns whether that shard may want more in the next turn.
-    pub(crate) fn share_memory(&mut self, wire: &impl Wire) -> bool {
-        if self.node_state.shard_count() == 1 {
+    pub(crate) fn share_memory(&mut self, env: &mut Env, wire: &impl Wire) -> bool {
+        if env.node_state.shard_count() == 1 {
             return false;
         }
         let mut is_donating = false;
         let requester = self.engine.effects().memory.pool.requester();
-        if requester != Some(self.id) && self.memory_requests.request.take().is_some() {
+        if requester != Some(env.id) && self.memory_requests.request.take().is_some() {
             // Another shard has replaced this one's request, which had got nothing for a while.
-            self.memory_requests.backoff_until_ms = self.ctx.now_ms + TICK_MS;
+            self.memory_requests.backoff_until_ms = env.ctx.now_ms + TICK_MS;
         }
         match requester {
             None => self.memory_requests.promised = None,
-            Some(requester) if requester == self.id => self.take_given(),
-            Some(requester) => is_donating = self.help(requester, wire),
+            Some(requester) if requester == env.id => self.take_given(env),
+            Some(requester) => is_donating = self.help(env, requester, wire),
         }
-        if self.ctx.now_ms >= self.memory_requests.reserved_until_ms {
-            self.spare_memory();
+        if env.ctx.now_ms >= self.memory_requests.reserved_until_ms {
+            self.spare_memory(env);
         }
         self.memory_requests.is_short = self.engine.is_low_on_memory();
         self.count_as_donor();
-        is_donating || self.budget.is_paused()
+        is_donating || env.budget.is_paused()
     }
 
     /// Publishes whether this shard could free memory for other shards' busy collections.
@@ -131,12 +132,12 @@ impl Shard {
     }
 
     #[inline]
-    fn spare_memory(&mut self) {
+    fn spare_memory(&mut self, env: &Env) {
         let step_bytes = self.engine.effects().memory.step_bytes();
         let kept_bytes = (self.engine.accounted_bytes() + 2 * step_bytes).max(MEMORY_BYTES_MIN);
         let kept_bytes = kept_bytes.max(self.memory_requests.busy_limit_bytes);
         let surplus_bytes = self.engine.limits().memory_bytes_max.saturating_sub(kept_bytes);
-        if surplus_bytes >= step_bytes && self.node_state.shard_count() > 1 {
+        if surplus_bytes >= step_bytes && env.node_state.shard_count() > 1 {
             self.give_memory(surplus_bytes, |memory| &memory.pool.spare);
         }
     }
@@ -170,30 +171,30 @@ impl Shard {
 
     /// Requests memory if this shard is busy and low on memory, and the pool has none spare.
     #[inline]
-    pub(crate) fn call_if_short(&mut self) {
-        let needed_bytes = self.engine.limit_for_busy_collections(self.ctx.now_ms);
+    pub(crate) fn call_if_short(&mut self, env: &mut Env) {
+        let needed_bytes = self.engine.limit_for_busy_collections(env.ctx.now_ms);
         if needed_bytes.is_some() || self.memory_requests.busy_limit_bytes > 0 {
-            self.keep_margin(needed_bytes);
+            self.keep_margin(env, needed_bytes);
         }
-        if self.memory_requests.is_short && self.budget.is_busy() {
-            self.call_for_some();
+        if self.memory_requests.is_short && env.budget.is_busy() {
+            self.call_for_some(env);
         }
     }
 
     /// Requests the missing part of the margin for busy collections, and pauses requests if much is
     /// missing.
     #[inline(never)]
-    fn keep_margin(&mut self, needed_bytes: Option<u64>) {
-        let can_request = self.node_state.shard_count() > 1
+    fn keep_margin(&mut self, env: &mut Env, needed_bytes: Option<u64>) {
+        let can_request = env.node_state.shard_count() > 1
             && self.engine.policy() != Policy::NoEviction
-            && !self.node_state.is_loading();
+            && !env.node_state.is_loading();
         let margin_of =
             |bytes: u64| (bytes / MARGIN_SHARE).clamp(MARGIN_BYTES_MIN, MARGIN_BYTES_MAX);
         let (needed_bytes, margin_bytes) =
             needed_bytes.filter(|_| can_request).map_or((0, 0), |bytes| (bytes, margin_of(bytes)));
         // Keep more than the margin, so that requests are less frequent.
         self.memory_requests.busy_limit_bytes = needed_bytes + margin_bytes + margin_bytes / 2;
-        let (now_ms, memory) = (self.ctx.now_ms, &self.engine.effects().memory);
+        let (now_ms, memory) = (env.ctx.now_ms, &self.engine.effects().memory);
         let available_bytes = self.engine.limits().memory_bytes_max + memory.spare_bytes();
         let shortfall_bytes = (needed_bytes + margin_bytes).saturating_sub(available_bytes);
         let has_donors =
@@ -206,48 +207,48 @@ impl Shard {
                 self.memory_requests.request.as_ref().is_some_and(|request| request.is_urgent);
             if !is_requesting && (within_timeout || now_ms >= self.memory_requests.backoff_until_ms)
             {
-                self.call(shortfall_bytes + margin_bytes / 2, BUSY, true);
+                self.call(env, shortfall_bytes + margin_bytes / 2, BUSY, true);
             }
             must_wait = within_timeout && shortfall_bytes > margin_bytes / 4;
         } else {
             self.memory_requests.lacks_margin_since_ms = None;
         }
-        self.budget.set_paused(must_wait);
+        env.budget.set_paused(must_wait);
         self.engine.defer_eviction(must_wait);
     }
 
     #[cold]
-    fn call_for_some(&mut self) {
+    fn call_for_some(&mut self, env: &mut Env) {
         let memory = &self.engine.effects().memory;
         let (step_bytes, has_spare) = (memory.step_bytes(), memory.spare_bytes() > 0);
         let must_wait = self.memory_requests.request.is_some()
-            || self.ctx.now_ms < self.memory_requests.backoff_until_ms
-            || self.node_state.is_loading();
+            || env.ctx.now_ms < self.memory_requests.backoff_until_ms
+            || env.node_state.is_loading();
         if must_wait || has_spare {
             return;
         }
         // A shard that cannot evict anything would have to reject writes.
-        let estimate = self.outlook().unwrap_or(EvictionEstimate::BEST);
-        self.call(REQUEST_STEPS * step_bytes, estimate, false);
+        let estimate = self.outlook(env).unwrap_or(EvictionEstimate::BEST);
+        self.call(env, REQUEST_STEPS * step_bytes, estimate, false);
     }
 
     /// Requests memory, unless another shard is already requesting.
-    fn call(&mut self, bytes: u64, estimate: EvictionEstimate, is_urgent: bool) {
-        let (id, since_ms) = (self.id, self.ctx.now_ms);
+    fn call(&mut self, env: &mut Env, bytes: u64, estimate: EvictionEstimate, is_urgent: bool) {
+        let (id, since_ms) = (env.id, env.ctx.now_ms);
         if self.engine.effects().memory.pool.begin_request(id, bytes, estimate, since_ms) {
             self.memory_requests.request =
                 Some(MemoryRequest { bytes_left: bytes, since_ms, is_urgent });
             // Wake the other shards, which sleep if they have no clients.
             let other_shards =
-                (0..self.node_state.shard_count() as u16).filter(|shard| *shard != id);
-            other_shards.for_each(|shard| self.send(shard, Message::MemoryRequest));
+                (0..env.node_state.shard_count() as u16).filter(|shard| *shard != id);
+            other_shards.for_each(|shard| env.send(shard, Message::MemoryRequest));
         }
     }
 
     /// Takes the memory granted to this shard. The request ends when it is satisfied or the grants
     /// stop.
-    fn take_given(&mut self) {
-        let (now_ms, memory) = (self.ctx.now_ms, &self.engine.effects().memory);
+    fn take_given(&mut self, env: &Env) {
+        let (now_ms, memory) = (env.ctx.now_ms, &self.engine.effects().memory);
         let bytes = memory.pool.granted.take(memory.generation, u64::MAX);
         let mut request = self.memory_requests.request.take();
         if let Some(request) = request.as_mut().filter(|_| bytes > 0) {
@@ -260,7 +261,7 @@ impl Shard {
             request.bytes_left > 0 && now_ms < request.since_ms + MEMORY_REQUEST_MS_MAX
         };
         if !request.as_ref().is_some_and(is_active) {
-            memory.pool.end_request(self.id);
+            memory.pool.end_request(env.id);
             if request.take().is_some_and(|request| request.bytes_left > 0) {
                 self.memory_requests.backoff_until_ms = now_ms + TICK_MS;
             }
@@ -275,7 +276,7 @@ impl Shard {
     /// Frees memory for a requesting shard if the items here are less valuable than its own.
     /// Returns whether they are and it still needs memory.
     #[cold]
-    fn help(&mut self, requester: u16, wire: &impl Wire) -> bool {
+    fn help(&mut self, env: &mut Env, requester: u16, wire: &impl Wire) -> bool {
         let memory = &self.engine.effects().memory;
         let (step_bytes, mut min_bytes) = (memory.step_bytes(), memory.min_bytes());
         // Busy collections are evicted only for a write that would otherwise be rejected.
@@ -285,7 +286,7 @@ impl Shard {
         let donatable_bytes = self.engine.limits().memory_bytes_max.saturating_sub(min_bytes);
         let promised = self.memory_requests.promised.take().filter(|(to, _)| *to == requester);
         let mut bytes = promised.map_or(0, |(_, bytes)| bytes);
-        if bytes == 0 && donatable_bytes > 0 && self.yields(step_bytes) {
+        if bytes == 0 && donatable_bytes > 0 && self.yields(env, step_bytes) {
             let pool = &self.engine.effects().memory.pool;
             bytes = pool.promise(requester, (PROMISED_STEPS_MAX * step_bytes).min(donatable_bytes));
         }
@@ -293,12 +294,12 @@ impl Shard {
         if target_bytes == 0 {
             return false;
         }
-        self.budget.begin_maintenance(wire.now_ns());
+        env.budget.begin_maintenance(wire.now_ns());
         let mut free = 0;
         for _ in 0..BACKGROUND_STEPS_PER_TURN_MAX {
-            free = self.engine.free_for_other_shards(target_bytes, self.ctx.now_ms, 1);
-            self.budget.check_time(wire.now_ns());
-            if free == target_bytes || self.budget.slice_expired() {
+            free = self.engine.free_for_other_shards(target_bytes, env.ctx.now_ms, 1);
+            env.budget.check_time(wire.now_ns());
+            if free == target_bytes || env.budget.slice_expired() {
                 break;
             }
         }
@@ -311,15 +312,15 @@ impl Shard {
 
     /// Whether this shard has a step of free memory, or would evict items less valuable than the
     /// requester's.
-    fn yields(&mut self, step_bytes: u64) -> bool {
+    fn yields(&mut self, env: &Env, step_bytes: u64) -> bool {
         let requester_estimate = self.engine.effects().memory.pool.estimate();
-        self.engine.free_for_other_shards(step_bytes, self.ctx.now_ms, 0) == step_bytes
-            || self.outlook().is_some_and(|own| own.is_clearly_below(&requester_estimate))
+        self.engine.free_for_other_shards(step_bytes, env.ctx.now_ms, 0) == step_bytes
+            || self.outlook(env).is_some_and(|own| own.is_clearly_below(&requester_estimate))
     }
 
     /// The value of what this shard would evict next, recomputed at most ten times a second.
-    fn outlook(&mut self) -> Option<EvictionEstimate> {
-        let now_ms = self.ctx.now_ms;
+    fn outlook(&mut self, env: &Env) -> Option<EvictionEstimate> {
+        let now_ms = env.ctx.now_ms;
         if now_ms >= self.memory_requests.estimated_ms + TICK_MS {
             self.memory_requests.estimated_ms = now_ms;
             self.memory_requests.eviction_estimate = self.engine.eviction_estimate(now_ms);
@@ -329,13 +330,13 @@ impl Shard {
 
     /// Whether a write must wait for other shards to free memory, because its value is larger than
     /// this shard's quota.
-    pub(crate) fn awaits_room(&mut self, value_len: usize) -> bool {
+    pub(crate) fn awaits_room(&mut self, env: &mut Env, value_len: usize) -> bool {
         let shortfall_bytes = self.engine.shortfall_for(value_len);
-        if shortfall_bytes == 0 || self.node_state.shard_count() == 1 {
+        if shortfall_bytes == 0 || env.node_state.shard_count() == 1 {
             self.memory_requests.waiting.take_if(|waiting| waiting.len == value_len);
             return false;
         }
-        let (now_ms, memory) = (self.ctx.now_ms, &self.engine.effects().memory);
+        let (now_ms, memory) = (env.ctx.now_ms, &self.engine.effects().memory);
         let spare_bytes = memory.pool.spare.take(memory.generation, shortfall_bytes);
         if spare_bytes > 0 {
             self.gain_memory(spare_bytes);
@@ -347,7 +348,7 @@ impl Shard {
         let shortfall_bytes = shortfall_bytes - spare_bytes;
         if shortfall_bytes == 0
             || now_ms >= since_ms + MEMORY_WAIT_MS_MAX
-            || !self.siblings_have(shortfall_bytes)
+            || !self.siblings_have(env, shortfall_bytes)
         {
             self.memory_requests.waiting = None;
             return false;
@@ -357,18 +358,18 @@ impl Shard {
         let is_requesting =
             self.memory_requests.request.as_ref().is_some_and(|request| request.is_urgent);
         if !is_requesting {
-            self.call(shortfall_bytes, EvictionEstimate::BEST, true);
+            self.call(env, shortfall_bytes, EvictionEstimate::BEST, true);
         }
         true
     }
 
     /// Reserves the free memory for a write that is waiting for more.
-    pub(crate) fn keep_memory(&mut self) {
-        self.memory_requests.reserved_until_ms = self.ctx.now_ms + MEMORY_REQUEST_MS_MAX;
+    pub(super) fn keep_memory(&mut self, env: &Env) {
+        self.memory_requests.reserved_until_ms = env.ctx.now_ms + MEMORY_REQUEST_MS_MAX;
     }
 
     /// Whether the other shards could free this much, judging by their published metrics.
-    fn siblings_have(&self, bytes: u64) -> bool {
+    fn siblings_have(&self, env: &Env, bytes: u64) -> bool {
         let (policy, min_bytes) = (self.engine.policy(), self.engine.effects().memory.min_bytes());
         let reclaimable_bytes = |it: Snapshot| {
             let evictable: u64 = match policy {
@@ -382,8 +383,8 @@ impl Shard {
             free.min(it.quota_bytes.saturating_sub(min_bytes))
         };
         let other_shards =
-            (0..self.node_state.shard_count()).filter(|at| *at != usize::from(self.id));
-        other_shards.map(|at| reclaimable_bytes(self.node_state.gauges[at].snapshot())).sum::<u64>()
+            (0..env.node_state.shard_count()).filter(|at| *at != usize::from(env.id));
+        other_shards.map(|at| reclaimable_bytes(env.node_state.gauges[at].snapshot())).sum::<u64>()
             >= bytes
     }
 }

@@ -17,9 +17,10 @@ use velodrome_metrics::gauges::Snapshot;
 
 use crate::limits::LIMIT_CHANGES_MAX;
 use crate::mail::batch::{Message, Quota};
-use crate::shard::Shard;
+use crate::shard::env::Env;
 use crate::shard::memory_pool::Scale;
 use crate::shard::node_state::NodeState;
+use crate::shard::store::Store;
 
 /// The node's limits as this shard knows them, and the latest changes to the item limit.
 #[derive(Debug)]
@@ -65,27 +66,26 @@ impl NodeLimits {
     }
 }
 
-impl Shard {
+impl Store {
     /// Lets the coordinators on all shards know whether this one rejects writes.
     #[inline]
-    pub(crate) fn publish_fullness(&self) {
+    pub(crate) fn publish_fullness(&self, env: &Env) {
         let is_full = self.engine.policy().can_reject_writes() && self.engine.is_full();
-        let below =
-            if is_full { self.node_state.memory_pool.spare_bytes() as usize + 1 } else { 0 };
-        if self.node_state.full_below.of(self.id) != below {
-            self.node_state.full_below.set(self.id, below);
+        let below = if is_full { env.node_state.memory_pool.spare_bytes() as usize + 1 } else { 0 };
+        if env.node_state.full_below.of(env.id) != below {
+            env.node_state.full_below.set(env.id, below);
         }
     }
 
     /// Whether the memory limit is below what the shards need to work at all.
-    pub(crate) fn is_below_least(&self) -> bool {
-        self.node_limits.memory_bytes < self.node_state.shard_count() as u64 * MEMORY_BYTES_MIN
+    pub(super) fn is_below_least(&self, env: &Env) -> bool {
+        self.node_limits.memory_bytes < env.node_state.shard_count() as u64 * MEMORY_BYTES_MIN
     }
 
     /// This shard's quota if the node's limit were `memory_bytes`, but at least its minimum. All
     /// shards must agree on whether their engines accept a limit.
-    pub(crate) fn memory_quota(&self, memory_bytes: u64) -> u64 {
-        let shards = self.node_state.shard_count() as u64;
+    pub(crate) fn memory_quota(&self, env: &Env, memory_bytes: u64) -> u64 {
+        let shards = env.node_state.shard_count() as u64;
         let scale =
             Scale::new(shards, MEMORY_BYTES_MIN, self.node_limits.memory_bytes, memory_bytes);
         if scale.from == 0 || scale.to == 0 {
@@ -96,8 +96,8 @@ impl Shard {
 
     /// This shard's quota of items if the node's limit were `items`. It is 0 on every shard if
     /// there are fewer items than shards.
-    pub(crate) fn item_quota(&self, items: Option<u64>) -> Option<u64> {
-        let (shards, id) = (self.node_state.shard_count() as u64, u64::from(self.id));
+    pub(crate) fn item_quota(&self, env: &Env, items: Option<u64>) -> Option<u64> {
+        let (shards, id) = (env.node_state.shard_count() as u64, u64::from(env.id));
         let items = items?;
         if items < shards {
             return Some(0);
@@ -111,8 +111,13 @@ impl Shard {
     }
 
     /// Applies new limits of the node to this shard's quota.
-    pub(crate) fn limits_changed(&mut self, memory_bytes: Option<u64>, items: Option<Option<u64>>) {
-        let shards = self.node_state.shard_count() as u64;
+    pub(crate) fn limits_changed(
+        &mut self,
+        env: &Env,
+        memory_bytes: Option<u64>,
+        items: Option<Option<u64>>,
+    ) {
+        let shards = env.node_state.shard_count() as u64;
         let node_limits = &mut self.node_limits;
         if let Some(memory_bytes) = memory_bytes {
             let scale =
@@ -125,18 +130,17 @@ impl Shard {
             node_limits.record_change(Scale::new(shards, 1, from, to));
             node_limits.items = items;
         }
-        self.publish();
     }
 
     /// Requests item quota from the shard with the most unused. Normally it requests an eighth of
     /// its own quota once that is used up. If the policy rejects writes, it requests earlier, for
     /// half of the difference, so that all shards fill up at the same time.
-    pub(crate) fn balance_quota(&mut self) {
+    pub(crate) fn balance_quota(&mut self, env: &mut Env) {
         let Some(items_max) = self.engine.limits().items_max else { return };
         let is_proactive = self.engine.policy().can_reject_writes();
         let free_items = |it: &Snapshot| it.quota_items.saturating_sub(it.items);
         let local_free = items_max.saturating_sub(self.engine.stats().items);
-        let request = self.richest(free_items).and_then(|(donor, donor_free)| {
+        let request = self.richest(env, free_items).and_then(|(donor, donor_free)| {
             let items = if is_proactive {
                 half_difference(donor_free, local_free)
             } else {
@@ -147,47 +151,45 @@ impl Shard {
         });
         if let Some((donor, items)) = request {
             let generation = self.node_limits.item_generation;
-            self.send(donor, Message::QuotaRequest(Quota { items, generation }));
+            env.send(donor, Message::QuotaRequest(Quota { items, generation }));
         }
     }
 
     /// The other shard with the most `free_items`, and how many it has.
-    fn richest(&self, free_items: impl Fn(&Snapshot) -> u64) -> Option<(u16, u64)> {
+    fn richest(&self, env: &Env, free_items: impl Fn(&Snapshot) -> u64) -> Option<(u16, u64)> {
         let other_shards =
-            (0..self.node_state.shard_count()).filter(|at| *at != usize::from(self.id));
+            (0..env.node_state.shard_count()).filter(|at| *at != usize::from(env.id));
         let free_by_shard =
-            other_shards.map(|at| (at as u16, free_items(&self.node_state.gauges[at].snapshot())));
+            other_shards.map(|at| (at as u16, free_items(&env.node_state.gauges[at].snapshot())));
         free_by_shard.max_by_key(|(_, free_items)| *free_items)
     }
 
     /// Gives another shard what this one can spare.
-    pub(crate) fn quota_wanted(&mut self, from: u16, requested: Quota) {
+    pub(crate) fn quota_wanted(&mut self, env: &mut Env, from: u16, requested: Quota) {
         let mut limits = *self.engine.limits();
         let spare = limits.items_max.map_or(0, |max| max.saturating_sub(self.engine.stats().items));
         let items = self.node_limits.rescale(requested).min(spare / 2);
         limits.items_max = limits.items_max.map(|max| max - items);
         if items > 0 && self.engine.set_limits(limits).is_ok() {
             let generation = self.node_limits.item_generation;
-            self.send(from, Message::QuotaGrant(Quota { items, generation }));
+            env.send(from, Message::QuotaGrant(Quota { items, generation }));
         }
         // The requester may have acted on stale metrics.
-        self.publish();
     }
 
     /// Adds quota granted by another shard. Sends it back if it derives from a limit that this
     /// shard has not seen yet.
-    pub(crate) fn quota_given(&mut self, from: u16, granted: Quota) {
+    pub(crate) fn quota_given(&mut self, env: &mut Env, from: u16, granted: Quota) {
         if self.node_limits.is_behind(granted) {
-            return self.send(from, Message::QuotaGrant(granted));
+            return env.send(from, Message::QuotaGrant(granted));
         }
         let mut limits = *self.engine.limits();
         let items = self.node_limits.rescale(granted);
         limits.items_max = limits.items_max.map(|max| max + items);
         if self.engine.set_limits(limits).is_err() {
             let generation = self.node_limits.item_generation;
-            self.send(from, Message::QuotaGrant(Quota { items, generation }));
+            env.send(from, Message::QuotaGrant(Quota { items, generation }));
         }
-        self.publish();
     }
 }
 

@@ -18,16 +18,18 @@ use crate::limits::{
 };
 use crate::mail::batch::Message;
 use crate::mail::replication::Change;
-use crate::shard::Shard;
+use crate::shard::env::Env;
+use crate::shard::store::Store;
 
 /// For each report, a primary evicts the replica's shortfall divided by this. More reports are in
 /// flight, also to other primaries.
 const EVICTED_SHARE: u64 = 16;
 
-impl Shard {
+impl Store {
     /// Whether this shard can store the changes of a primary's message.
     pub(super) fn admits_replication(
         &mut self,
+        env: &Env,
         group: u16,
         message: &ReplicationMessage<Change>,
     ) -> bool {
@@ -62,7 +64,7 @@ impl Shard {
             _ => true,
         };
         let admits = fits && effects().all(is_storable);
-        if !admits && self.replication.shortages.may_warn(self.ctx.now_ms) {
+        if !admits && self.replication.shortages.may_warn(env.ctx.now_ms) {
             tracing::warn!(
                 group,
                 "this replica has too little memory for a key of its primary, and stays out of sync \
@@ -73,23 +75,23 @@ impl Shard {
     }
 
     /// Reports to the primary at `address` if this replica is low on memory.
-    pub(super) fn report_shortage(&mut self, address: u16) {
+    pub(super) fn report_shortage(&mut self, env: &mut Env, address: u16) {
         match self.lacking_bytes() {
-            0 => self.end_shortage(),
+            0 => self.end_shortage(env),
             bytes => {
                 self.replication.shortages.notify(address);
-                self.send(address, Message::MemoryShortage { bytes });
+                env.send(address, Message::MemoryShortage { bytes });
             }
         }
     }
 
     /// Notifies the primaries if a shortage is over.
     #[inline]
-    pub(crate) fn end_shortage(&mut self) {
+    pub(super) fn end_shortage(&mut self, env: &mut Env) {
         if self.replication.shortages.has_notified() && self.lacking_bytes() == 0 {
             for address in self.replication.shortages.end() {
-                if self.has_link(address) {
-                    self.send(address, Message::MemoryShortage { bytes: 0 });
+                if env.has_link(address) {
+                    env.send(address, Message::MemoryShortage { bytes: 0 });
                 }
             }
         }
@@ -103,8 +105,8 @@ impl Shard {
 
     /// Handles a report that the replica at `from` is low on memory, or has recovered. Only the
     /// primary may evict for it.
-    pub(crate) fn replica_is_short(&mut self, from: u16, shortfall_bytes: u64) {
-        let now_ms = self.ctx.now_ms;
+    pub(crate) fn replica_is_short(&mut self, env: &Env, from: u16, shortfall_bytes: u64) {
+        let now_ms = env.ctx.now_ms;
         self.replication.shortages.receive(from, shortfall_bytes > 0, now_ms);
         let mut evicted = 0;
         for _ in 0..REPLICA_EVICTION_STEPS_MAX {
@@ -119,23 +121,23 @@ impl Shard {
     /// Whether a write must be rejected because a replica of its group is low on memory and nothing
     /// can be evicted.
     #[inline]
-    pub(crate) fn replicas_refuse(&mut self, spec: &Spec, group: u16) -> bool {
-        self.replication.shortages.replicas(self.ctx.now_ms).next().is_some()
+    pub(super) fn replicas_refuse(&mut self, env: &Env, spec: &Spec, group: u16) -> bool {
+        self.replication.shortages.replicas(env.ctx.now_ms).next().is_some()
             && spec.flags.contains(flags::DENYOOM)
-            && self.has_full_replica(group)
+            && self.has_full_replica(env, group)
     }
 
     #[cold]
-    fn has_full_replica(&mut self, group: u16) -> bool {
+    fn has_full_replica(&mut self, env: &Env, group: u16) -> bool {
         // A transaction that has started writing runs to completion.
         let has_begun = self.participants().active().is_some_and(|journal| journal.has_written());
         let evicts = !self.engine.policy().can_reject_writes() || self.engine.evictable_items() > 0;
-        let Some(cluster) = self.routes.cluster.as_ref().filter(|_| !evicts) else { return false };
+        let Some(cluster) = env.routes.cluster.as_ref().filter(|_| !evicts) else { return false };
         let members = &cluster.groups[usize::from(group)].configuration.copies;
         let is_replica = |address| {
-            members.iter().any(|it| self.routes.replica_address(group, *it) == Some(address))
+            members.iter().any(|it| env.routes.replica_address(group, *it) == Some(address))
         };
-        !has_begun && self.replication.shortages.replicas(self.ctx.now_ms).any(is_replica)
+        !has_begun && self.replication.shortages.replicas(env.ctx.now_ms).any(is_replica)
     }
 }
 

@@ -10,12 +10,13 @@ use crate::session::description::write_line;
 use crate::session::output::flush_replies;
 use crate::session::wire::Wire;
 use crate::session::{Profile, Session};
-use crate::shard::Shard;
+use crate::shard::env::Env;
+use crate::shard::worker::Worker;
 
 /// The user of the HTTP thread's own connections.
 static HTTP_USER: LazyLock<Arc<User>> = LazyLock::new(|| User::unrestricted("http", None).into());
 
-impl Shard {
+impl Worker {
     /// The initial user of a new connection, if it needs no password.
     pub(crate) fn first_user(&self, profile: &Profile) -> Option<Arc<User>> {
         let anonymous_user = || self.access.users.anonymous_user().cloned();
@@ -24,10 +25,10 @@ impl Shard {
 
     /// Records a denial in the ACL log and the audit log.
     #[cold]
-    pub(crate) fn deny(&mut self, session: &Session, denial: &Denial<'_>) {
-        let now_ms = self.ctx.now_ms;
+    pub(crate) fn deny(&mut self, env: &Env, session: &Session, denial: &Denial<'_>) {
+        let now_ms = env.ctx.now_ms;
         let mut client = String::new();
-        write_line(&mut client, session, self.id, now_ms);
+        write_line(&mut client, session, env.id, now_ms);
         let denials = &mut self.access.denials;
         if denials.may_report(now_ms) {
             let Denial { user, command, reason, .. } = *denial;
@@ -35,7 +36,7 @@ impl Shard {
             let address = &session.profile.peer;
             tracing::warn!(target: "audit", user, %address, command, reason, "denied");
         }
-        denials.add(denial, self.node_state.users.next_denial_sequence(), client, now_ms);
+        denials.add(denial, env.node_state.users.next_denial_sequence(), client, now_ms);
     }
 
     /// ACL ACT: lets the HTTP thread run commands as a user. If the user does not exist or is
@@ -52,24 +53,24 @@ impl Shard {
     /// Applies ACL changes to all sessions except the one being served. Returns whether there were
     /// any.
     #[inline]
-    pub(crate) fn follow_users(&mut self, wire: &mut impl Wire) -> bool {
-        let have_changed = !self.node_state.users.is_latest(&self.access.users);
+    pub(crate) fn follow_users(&mut self, env: &mut Env, wire: &mut impl Wire) -> bool {
+        let have_changed = !env.node_state.users.is_latest(&self.access.users);
         if have_changed {
-            self.adopt_users(wire);
+            self.adopt_users(env, wire);
         }
         have_changed
     }
 
     #[cold]
-    fn adopt_users(&mut self, wire: &mut impl Wire) {
-        let users = self.node_state.users.get();
+    fn adopt_users(&mut self, env: &mut Env, wire: &mut impl Wire) {
+        let users = env.node_state.users.get();
         let have_joined = !self.access.users.is_cluster_wide() && users.is_cluster_wide();
         self.access.users = users;
         let conns: Vec<_> = self.sessions().map(|session| session.conn).collect();
         for conn in conns {
             let Some(mut session) = self.take_session(conn) else { continue };
-            self.renew(&mut session, have_joined, wire);
-            self.deny_blocked(&session);
+            self.renew(env, &mut session, have_joined, wire);
+            self.deny_blocked(env, &session);
             self.put_session(session);
         }
     }
@@ -77,7 +78,13 @@ impl Shard {
     /// Gives a connection its user's current permissions. Closes it if the user was deleted or has
     /// lost access to a subscribed channel, or if the node has just joined a cluster that does not
     /// accept its password.
-    pub(crate) fn renew(&mut self, session: &mut Session, have_joined: bool, wire: &mut impl Wire) {
+    pub(crate) fn renew(
+        &mut self,
+        env: &mut Env,
+        session: &mut Session,
+        have_joined: bool,
+        wire: &mut impl Wire,
+    ) {
         let Some(before) = &session.user else {
             return session.log_in(self.access.users.anonymous_user().cloned());
         };
@@ -91,17 +98,17 @@ impl Shard {
             user.as_ref().is_some_and(|user| topics.is_none_or(|it| it.are_allowed(user)));
         session.log_in(user);
         if !may_stay {
-            self.expel(session, wire);
+            self.expel(env, session, wire);
         }
     }
 
     /// Closes a connection after the replies to the commands that it has already run. It receives
     /// no more push messages.
-    fn expel(&mut self, session: &mut Session, wire: &mut impl Wire) {
+    fn expel(&mut self, env: &mut Env, session: &mut Session, wire: &mut impl Wire) {
         session.closing = true;
-        self.forget_subscriptions(session);
-        self.end_monitoring(session);
-        self.end_tracking(session);
+        self.forget_subscriptions(env, session);
+        self.end_monitoring(env, session);
+        self.end_tracking(env, session);
         if let Some(id) = session.transaction.filter(|_| session.is_blocking) {
             self.end_wait(id, None);
             return wire.abort(session.conn);

@@ -12,30 +12,31 @@ use crate::durability::records::Records;
 use crate::durability::snapshot::ItemChunk;
 use crate::limits::{SNAPSHOT_PAUSE_FACTOR, SNAPSHOT_STEP_BYTES, SNAPSHOT_STEPS_PER_TURN_MAX};
 use crate::session::wire::Wire;
-use crate::shard::Shard;
+use crate::shard::env::Env;
+use crate::shard::store::Store;
 use crate::transaction::participant::LockWaiter;
 
-impl Shard {
+impl Store {
     /// Writes items if a snapshot is in progress. Returns the delay in milliseconds until the next
     /// step.
-    pub(crate) fn write_items(&mut self, wire: &impl Wire) -> Option<u64> {
-        let mut in_ms = self.write_some_items(wire);
+    pub(crate) fn write_items(&mut self, env: &mut Env, wire: &impl Wire) -> Option<u64> {
+        let mut in_ms = self.write_some_items(env, wire);
         for _ in 1..SNAPSHOT_STEPS_PER_TURN_MAX {
             if in_ms != Some(0) || self.snapshot_cursor.owed_bytes <= 0 {
                 break;
             }
-            in_ms = self.write_some_items(wire);
+            in_ms = self.write_some_items(env, wire);
         }
         in_ms
     }
 
     /// Queues up for a slot with uncommitted changes, which a busy slot may always have when a turn ends.
-    fn await_slot(&mut self, slot: u16) {
-        if self.snapshot_cursor.awaits_lock || self.has_undelivered() {
+    fn await_slot(&mut self, env: &mut Env, slot: u16) {
+        if self.snapshot_cursor.awaits_lock || env.has_undelivered() {
             return;
         }
-        let (position, wanted) = (self.mail.order.advance(), LockSet::one(slot, Mode::Shared));
-        self.mail.order.advance();
+        let (position, wanted) = (env.mail.order.advance(), LockSet::one(slot, Mode::Shared));
+        env.mail.order.advance();
         match self.participants().locks.acquire(position, wanted, LockWaiter::Snapshot) {
             Some(_) => self.participants().release(position),
             None => self.snapshot_cursor.awaits_lock = true,
@@ -43,13 +44,13 @@ impl Shard {
     }
 
     /// Writes items at once, because it is the snapshot's turn for the slot that it waits for.
-    pub(crate) fn resume_snapshot(&mut self, wire: &impl Wire) {
+    pub(crate) fn resume_snapshot(&mut self, env: &mut Env, wire: &impl Wire) {
         (self.snapshot_cursor.awaits_lock, self.snapshot_cursor.paused_until_ns) = (false, 0);
-        self.write_some_items(wire);
+        self.write_some_items(env, wire);
     }
 
-    fn write_some_items(&mut self, wire: &impl Wire) -> Option<u64> {
-        let snapshots = self.node_state.snapshots.as_ref()?;
+    fn write_some_items(&mut self, env: &mut Env, wire: &impl Wire) -> Option<u64> {
+        let snapshots = env.node_state.snapshots.as_ref()?;
         let snapshot_id = snapshots.current_id();
         let is_done =
             self.snapshot_cursor.snapshot == snapshot_id && self.snapshot_cursor.next.is_none();
@@ -62,7 +63,7 @@ impl Shard {
         }
         let began_ns = wire.now_ns();
         let may_pause =
-            self.snapshot_cursor.owed_bytes <= 0 && self.budget.is_busy() && !snapshots.is_final();
+            self.snapshot_cursor.owed_bytes <= 0 && env.budget.is_busy() && !snapshots.is_final();
         if began_ns < self.snapshot_cursor.paused_until_ns && may_pause {
             return Some(1);
         }
@@ -74,10 +75,10 @@ impl Shard {
                 ..SnapshotCursor::default()
             };
         }
-        let from = self.snapshot_cursor.next.filter(|_| snapshots.has_capacity(self.id))?;
+        let from = self.snapshot_cursor.next.filter(|_| snapshots.has_capacity(env.id))?;
         let uncommitted = self.participants().first_uncommitted_slot(export_slot(from));
         if uncommitted == Some(export_slot(from)) {
-            self.await_slot(export_slot(from));
+            self.await_slot(env, export_slot(from));
             return Some(1);
         }
         let slots = 0..uncommitted.unwrap_or(SLOT_COUNT as u16);
@@ -87,7 +88,7 @@ impl Shard {
         if from == 0 && *databases != DatabaseMap::default() {
             items.push_database_map(databases);
         }
-        let ExecContext { now_ms, wall_offset_ms, .. } = self.ctx;
+        let ExecContext { now_ms, wall_offset_ms, .. } = env.ctx;
         self.snapshot_cursor.next = self
             .engine
             .export_stores(slots, from, SNAPSHOT_STEP_BYTES, now_ms, &mut |key, item| {
@@ -95,11 +96,11 @@ impl Shard {
             })
             .or(uncommitted.map(export_position));
         if self.snapshot_cursor.next.is_none() {
-            self.save_standings(items.bytes_mut());
+            self.save_standings(env, items.bytes_mut());
         }
         self.snapshot_cursor.owed_bytes -= items.len() as i64;
         let end = self.snapshot_cursor.next.is_none().then(|| self.logged_buffers());
-        snapshots.submit(self.id, ItemChunk { snapshot: snapshot_id, items, end });
+        snapshots.submit(env.id, ItemChunk { snapshot: snapshot_id, items, end });
         let now_ns = wire.now_ns();
         self.snapshot_cursor.paused_until_ns = now_ns + (now_ns - began_ns) * SNAPSHOT_PAUSE_FACTOR;
         self.snapshot_cursor.next.map(|_| 0)

@@ -16,7 +16,8 @@ use velodrome_protocol::resp::{Args, Proto};
 use crate::cluster::links::node_lost_reply;
 use crate::limits::RETRIES_WAITING_MAX;
 use crate::mail::batch::{ForwardedRequest, Request, Ticket};
-use crate::shard::Shard;
+use crate::shard::env::Env;
+use crate::shard::worker::Worker;
 use crate::tracking::Invalidation;
 use crate::transaction::combine::encoded;
 use crate::transaction::coordinator::UNSERVED;
@@ -83,27 +84,28 @@ impl Forwarding {
     }
 }
 
-impl Shard {
+impl Worker {
     /// Queues a request until its key is served again. `from` is the shard that expects the reply.
     #[cold]
     pub(crate) fn detour(
         &mut self,
+        env: &mut Env,
         from: u16,
         request: &Request,
         spec: &'static Spec,
         args: Args<'_>,
     ) {
-        self.forwarding.local_count += usize::from(self.is_awaited(from, request.ticket));
+        self.forwarding.local_count += usize::from(self.is_awaited(env, from, request.ticket));
         if self.forwarding.waiting.len() >= RETRIES_WAITING_MAX {
-            return self.refuse_detour(from, request, UNSERVED);
+            return self.refuse_detour(env, from, request, UNSERVED);
         }
         let request = *request;
         // Being requeued does not extend the deadline.
         let until_ms = match request.ticket {
-            Ticket::Reply { conn, reply_index } if from == self.id && conn == forwarding_conn() => {
+            Ticket::Reply { conn, reply_index } if from == env.id && conn == forwarding_conn() => {
                 self.forwarding.sent.get(&reply_index).map_or(0, |sent| sent.until_ms)
             }
-            _ => self.ctx.now_ms + self.node_state.retry_timeout_ms(),
+            _ => env.ctx.now_ms + env.node_state.retry_timeout_ms(),
         };
         let args = ArgumentBuffer::of(args);
         self.forwarding.waiting.push_back(WaitingRequest { until_ms, from, request, spec, args });
@@ -115,26 +117,26 @@ impl Shard {
     }
 
     /// Forwards the requests that have become routable, and rejects those that have timed out.
-    pub(crate) fn retry_detours(&mut self) {
+    pub(crate) fn retry_detours(&mut self, env: &mut Env) {
         self.resume_held();
         self.transactions.resume_delayed();
         for _ in 0..self.forwarding.waiting.len() {
             let Some(waiting) = self.forwarding.waiting.pop_front() else { return };
-            let to = self.routes.core(waiting.request.slot);
-            if self.ctx.now_ms >= waiting.until_ms {
-                self.refuse_detour(waiting.from, &waiting.request, UNSERVED);
-            } else if self.routes.is_local(to) || self.reaches(to) {
-                self.send_on(to, &waiting);
+            let to = env.routes.core(waiting.request.slot);
+            if env.ctx.now_ms >= waiting.until_ms {
+                self.refuse_detour(env, waiting.from, &waiting.request, UNSERVED);
+            } else if env.routes.is_local(to) || env.reaches(to) {
+                self.send_on(env, to, &waiting);
             } else {
                 self.forwarding.waiting.push_back(waiting);
             }
         }
     }
 
-    fn send_on(&mut self, to: u16, waiting: &WaitingRequest) {
+    fn send_on(&mut self, env: &mut Env, to: u16, waiting: &WaitingRequest) {
         let WaitingRequest { from, request, spec, until_ms, .. } = waiting;
-        if let Some(error) = self.refusal_by_release(to, waiting.args.all()) {
-            return self.refuse_detour(*from, request, &error);
+        if let Some(error) = env.refusal_by_release(to, waiting.args.all()) {
+            return self.refuse_detour(env, *from, request, &error);
         }
         let writes = spec.flags.contains(flags::WRITE);
         let (ticket, proto, tracks) = (request.ticket, request.caller.proto, request.caller.tracks);
@@ -143,8 +145,8 @@ impl Shard {
         let until_ms = *until_ms;
         let sent = SentRequest { from: *from, ticket, proto, to, writes, tracks, until_ms };
         self.forwarding.sent.insert(reply_index, sent);
-        let offset = self.mail.order.next_offset();
-        let batch = &mut self.mail.outbox[usize::from(to)];
+        let offset = env.mail.order.next_offset();
+        let batch = &mut env.mail.outbox[usize::from(to)];
         let args = batch.args.push_received(waiting.args.all());
         // Never chunked: its client may not wait for the reply, so its next request would overtake
         // it.
@@ -157,50 +159,58 @@ impl Shard {
             is_large: false,
         };
         batch.push_request(forwarding_conn(), request.caller, forwarded);
-        self.mail.outstanding += usize::from(self.routes.is_local(to));
+        env.mail.outstanding += usize::from(env.routes.is_local(to));
     }
 
     /// Handles the reply to a forwarded request.
     pub(crate) fn detour_over(
         &mut self,
+        env: &mut Env,
         reply_index: u32,
         reply: &[u8],
         tail: Option<ZeroCopyValue>,
     ) {
         if let Some(sent) = self.forwarding.sent.remove(&reply_index) {
-            self.end_detour(sent.from, sent.ticket, reply, tail);
+            self.end_detour(env, sent.from, sent.ticket, reply, tail);
             if sent.tracks {
                 // The shard that owns the key does not know the client, so it cannot send
                 // invalidations.
-                self.send_stale(sent.from, Invalidation::All);
+                env.send_stale(sent.from, Invalidation::All);
             }
         }
     }
 
-    fn end_detour(&mut self, from: u16, ticket: Ticket, reply: &[u8], tail: Option<ZeroCopyValue>) {
-        self.forwarding.local_count -= usize::from(self.is_awaited(from, ticket));
-        let batch = &mut self.mail.outbox[usize::from(from)];
+    fn end_detour(
+        &mut self,
+        env: &mut Env,
+        from: u16,
+        ticket: Ticket,
+        reply: &[u8],
+        tail: Option<ZeroCopyValue>,
+    ) {
+        self.forwarding.local_count -= usize::from(self.is_awaited(env, from, ticket));
+        let batch = &mut env.mail.outbox[usize::from(from)];
         batch.reply_bytes.extend_from_slice(reply);
         batch.push_reply(ticket, tail);
     }
 
     /// Fails the requests that were forwarded to shards that are now unreachable.
-    pub(crate) fn lose_detours(&mut self, addresses: &Range<u16>) {
+    pub(crate) fn lose_detours(&mut self, env: &mut Env, addresses: &Range<u16>) {
         let all = self.forwarding.sent.extract_if(|_, sent| addresses.contains(&sent.to));
         let lost: Vec<SentRequest> = all.map(|(_, sent)| sent).collect();
         for SentRequest { from, ticket, proto, writes, .. } in lost {
-            self.end_detour(from, ticket, &node_lost_reply(writes, proto), None);
+            self.end_detour(env, from, ticket, &node_lost_reply(writes, proto), None);
         }
     }
 
     /// Whether a local client's request counts as outstanding on other local shards. Parts of a
     /// split command do not.
-    fn is_awaited(&self, from: u16, ticket: Ticket) -> bool {
-        from == self.id && matches!(ticket, Ticket::Reply { .. })
+    fn is_awaited(&self, env: &Env, from: u16, ticket: Ticket) -> bool {
+        from == env.id && matches!(ticket, Ticket::Reply { .. })
     }
 
-    fn refuse_detour(&mut self, from: u16, request: &Request, text: &str) {
+    fn refuse_detour(&mut self, env: &mut Env, from: u16, request: &Request, text: &str) {
         let reply = encoded(request.caller.proto, |out| out.error(text));
-        self.end_detour(from, request.ticket, &reply, None);
+        self.end_detour(env, from, request.ticket, &reply, None);
     }
 }

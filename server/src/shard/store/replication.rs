@@ -26,8 +26,10 @@ use crate::durability::aof::Backpressure;
 use crate::limits::{COMMANDS_PER_BATCH_MAX, COMPOUND_CHANGE_BYTES_MAX, RANGE_BYTES_MAX};
 use crate::mail::batch::{BatchEntry, Message};
 use crate::mail::replication::{Change, GroupMessage, Slice};
+use crate::shard::consumers::Engine;
 use crate::shard::consumers::RecordedChange;
-use crate::shard::{Engine, Shard};
+use crate::shard::env::Env;
+use crate::shard::store::Store;
 
 /// The number of rounds over which the heartbeats of all idle groups are spread.
 const IDLE_HEARTBEAT_ROUNDS: u64 = 4;
@@ -37,31 +39,31 @@ fn slots_of(group: u16) -> Range<u16> {
     first..first + SLOTS_PER_GROUP as u16
 }
 
-impl Shard {
+impl Store {
     /// Takes on the replicas that the cluster state assigns to this shard.
-    pub(crate) fn adopt_copies(&mut self, cluster: &Cluster, me: Member) {
+    pub(crate) fn adopt_copies(&mut self, env: &mut Env, cluster: &Cluster, me: Member) {
         if self.replication.me != Some(me) {
             // A state that contains this incarnation is newer than any that an earlier incarnation
             // promised to obey.
             if !cluster.is_member(me) {
                 return;
             }
-            self.begin_anew(me, cluster);
+            self.begin_anew(env, me, cluster);
         }
         let mut leases = std::mem::take(&mut self.replication.leases);
         for (group, state) in (0..).zip(&cluster.groups) {
             let entry = &mut self.replication.replicas[usize::from(group)];
-            if entry.is_none() && state.core(me.node) == Some(self.id) {
+            if entry.is_none() && state.core(me.node) == Some(env.id) {
                 *entry = Some(Replica::new(me));
-                self.engine.set_replica(slots_of(group), true, self.ctx.now_ms);
+                self.engine.set_replica(slots_of(group), true, env.ctx.now_ms);
             }
-            self.step(group, |replica, _, actions| {
+            self.step(env, group, |replica, _, actions| {
                 replica.configure(&state.configuration, &leases, actions);
             });
-            if state.core(me.node) != Some(self.id)
+            if state.core(me.node) != Some(env.id)
                 && self.replication.replicas[usize::from(group)].take().is_some()
             {
-                self.clear_group(group);
+                self.clear_group(env, group);
                 self.replication.unlogged_positions.add(group);
             }
         }
@@ -71,11 +73,11 @@ impl Shard {
 
     /// Starts a new incarnation. This shard's data and promises are void, except for what was
     /// recovered from the append-only log.
-    fn begin_anew(&mut self, me: Member, cluster: &Cluster) {
-        self.answer_decided();
+    fn begin_anew(&mut self, env: &mut Env, me: Member, cluster: &Cluster) {
+        self.answer_decided(env);
         for id in self.deferred_replies.ids() {
             while self.deferred_replies.get_mut(id).is_some() {
-                self.confirmed(id, Outcome::Uncertain);
+                self.confirmed(env, id, Outcome::Uncertain);
             }
         }
         self.replication.me = Some(me);
@@ -88,14 +90,14 @@ impl Shard {
         for (group, state) in (0..).zip(&cluster.groups) {
             let replication_position =
                 recovered.get(&group).and_then(|logged| logged.within(cluster));
-            match replication_position.filter(|_| state.core(me.node) == Some(self.id)) {
+            match replication_position.filter(|_| state.core(me.node) == Some(env.id)) {
                 Some(replication_position) => {
                     let replica = Replica::returned(me, replication_position);
                     self.replication.replicas[usize::from(group)] = Some(replica);
                 }
-                None => self.clear_group(group),
+                None => self.clear_group(env, group),
             }
-            if core_in_order(group, self.node_state.shard_count() as u16) == self.id {
+            if core_in_order(group, env.node_state.shard_count() as u16) == env.id {
                 self.replication.unlogged_positions.add(group);
             }
         }
@@ -105,10 +107,11 @@ impl Shard {
     /// the turn.
     pub(crate) fn step(
         &mut self,
+        env: &mut Env,
         group: u16,
         update: impl FnOnce(&mut Replica<Change>, u64, &mut Vec<Action<Change>>),
     ) {
-        if self.act(group, update) {
+        if self.act(env, group, update) {
             self.replication.changed.add(group);
         }
     }
@@ -116,6 +119,7 @@ impl Shard {
     /// Returns whether this shard has the group.
     fn act(
         &mut self,
+        env: &mut Env,
         group: u16,
         update: impl FnOnce(&mut Replica<Change>, u64, &mut Vec<Action<Change>>),
     ) -> bool {
@@ -124,7 +128,7 @@ impl Shard {
         };
         let (was_primary, replication_position) = (replica.is_primary(), replica.standing());
         let mut actions = std::mem::take(&mut self.replication.actions);
-        update(replica, self.ctx.now_ms, &mut actions);
+        update(replica, env.ctx.now_ms, &mut actions);
         let is_primary = replica.is_primary();
         if replica.standing() != replication_position {
             self.replication.unlogged_positions.add(group);
@@ -132,7 +136,7 @@ impl Shard {
         for action in actions.drain(..) {
             // A range that fails halfway has removed data that the replica had acknowledged.
             let is_range = matches!(action, Action::Replace { .. });
-            if let Err(error) = self.carry_out(group, action) {
+            if let Err(error) = self.carry_out(env, group, action) {
                 self.rewind(
                     group,
                     if is_range { Version::default() } else { replication_position.position },
@@ -143,14 +147,14 @@ impl Shard {
         }
         self.replication.actions = actions;
         if is_primary != was_primary {
-            self.engine.set_replica(slots_of(group), !is_primary, self.ctx.now_ms);
+            self.engine.set_replica(slots_of(group), !is_primary, env.ctx.now_ms);
             if is_primary {
-                self.engine.bump_versions(slots_of(group), self.ctx.now_ms);
-                self.replication.promoted_ms = self.ctx.now_ms;
+                self.engine.bump_versions(slots_of(group), env.ctx.now_ms);
+                self.replication.promoted_ms = env.ctx.now_ms;
                 self.replication.newly_promoted.push(group);
             } else {
                 // Roll back uncommitted transactions, which the other replicas will never receive.
-                self.abort_changes_to(group);
+                self.abort_changes_to(env, group);
             }
         }
         true
@@ -162,14 +166,19 @@ impl Shard {
     }
 
     /// Executes an action of a group's replica. Only storing a primary's changes can fail.
-    fn carry_out(&mut self, group: u16, action: Action<Change>) -> Result<(), EngineError> {
-        let now_ms = self.ctx.now_ms;
+    fn carry_out(
+        &mut self,
+        env: &mut Env,
+        group: u16,
+        action: Action<Change>,
+    ) -> Result<(), EngineError> {
+        let now_ms = env.ctx.now_ms;
         match action {
             // The primary relies on an acknowledgement, so it must wait for the fsync.
             Action::Send(to, message @ ReplicationMessage::Ack { .. }) if self.awaits_log() => {
-                self.confirm_when_durable(to, (group, message));
+                self.confirm_when_durable(env, to, (group, message));
             }
-            Action::Send(to, message) => self.send_copies(to, group, message),
+            Action::Send(to, message) => self.send_copies(env, to, group, message),
             Action::SendRange { to, epoch, seq, after } => {
                 let mut items = Vec::new();
                 let mut scratch = Vec::new();
@@ -184,6 +193,7 @@ impl Shard {
                     },
                 );
                 self.send_copies(
+                    env,
                     to,
                     group,
                     ReplicationMessage::Range { epoch, seq, after, until, items },
@@ -191,28 +201,28 @@ impl Shard {
             }
             Action::Apply(_, change) => {
                 for effect in change.effects() {
-                    self.repeat(group, |engine| engine.apply(&effect, now_ms))?;
+                    self.repeat(env, group, |engine| engine.apply(&effect, now_ms))?;
                 }
             }
-            Action::Replace { after, until, items } => self.repeat(group, |engine| {
+            Action::Replace { after, until, items } => self.repeat(env, group, |engine| {
                 let items = items.iter().flat_map(|(_, change)| change.effects());
                 engine.replace_range(slots_of(group), after, until, items, now_ms)
             })?,
-            Action::Clear => self.clear_group(group),
+            Action::Clear => self.clear_group(env, group),
             Action::Answer(id, outcome) => self.replication.outcomes.push((id, outcome)),
-            Action::Propose(command) => match self.control_requests.last_mut() {
+            Action::Propose(command) => match env.control_requests.last_mut() {
                 Some(ControlRequest::Propose(commands)) => commands.push((group, command)),
-                _ => self.control_requests.push(ControlRequest::Propose(vec![(group, command)])),
+                _ => env.control_requests.push(ControlRequest::Propose(vec![(group, command)])),
             },
         }
         Ok(())
     }
 
-    fn clear_group(&mut self, group: u16) {
+    fn clear_group(&mut self, env: &mut Env, group: u16) {
         self.engine.effects_mut().applying_group = Some(group);
         slots_of(group).for_each(|slot| self.engine.drop_slot(slot));
         self.engine.effects_mut().applying_group = None;
-        self.count_changes();
+        self.count_changes(env);
     }
 
     /// Applies a change from a group's primary. Its effects go only to the append-only log. The
@@ -220,28 +230,30 @@ impl Shard {
     /// eviction does not free enough.
     fn repeat(
         &mut self,
+        env: &mut Env,
         group: u16,
         change: impl Fn(&mut Engine) -> Result<(), EngineError>,
     ) -> Result<(), EngineError> {
         self.engine.effects_mut().applying_group = Some(group);
         let result = change(&mut self.engine).or_else(|_| self.engine.without_limits(change));
         self.engine.effects_mut().applying_group = None;
-        self.count_changes();
+        self.count_changes(env);
         result
     }
 
-    pub(crate) fn send_copies(
+    pub(super) fn send_copies(
         &mut self,
+        env: &mut Env,
         to: Member,
         group: u16,
         message: ReplicationMessage<Change>,
     ) {
-        let Some(address) = self.routes.replica_address(group, to) else { return };
+        let Some(address) = env.routes.replica_address(group, to) else { return };
         // A message that cannot be sent now is retransmitted later.
-        if !self.reaches(address) {
+        if !env.reaches(address) {
             return;
         }
-        let entries = &mut self.mail.outbox[usize::from(address)].entries;
+        let entries = &mut env.mail.outbox[usize::from(address)].entries;
         if let Some(BatchEntry::Message(boxed)) = entries.back_mut()
             && let Message::Replication(messages) = &mut **boxed
         {
@@ -253,19 +265,24 @@ impl Shard {
     }
 
     /// Handles replication messages from another node.
-    pub(crate) fn receive_copies(&mut self, address: u16, messages: Vec<GroupMessage>) {
-        let Some(from) = self.routes.peer(address).map(|peer| peer.member) else { return };
+    pub(crate) fn receive_copies(
+        &mut self,
+        env: &mut Env,
+        address: u16,
+        messages: Vec<GroupMessage>,
+    ) {
+        let Some(from) = env.routes.peer(address).map(|peer| peer.member) else { return };
         let has_replicated =
             messages.iter().any(|(_, it)| !matches!(it, ReplicationMessage::Ack { .. }));
         let mut messages = messages.into_iter();
         while !messages.as_slice().is_empty() {
             let count = self.prefetch_changes(messages.as_slice());
             for (group, message) in messages.by_ref().take(count) {
-                self.receive_message((address, from), group, message);
+                self.receive_message(env, (address, from), group, message);
             }
         }
         if has_replicated {
-            self.report_shortage(address);
+            self.report_shortage(env, address);
         }
     }
 
@@ -288,6 +305,7 @@ impl Shard {
 
     fn receive_message(
         &mut self,
+        env: &mut Env,
         (address, from): (u16, Member),
         group: u16,
         mut message: ReplicationMessage<Change>,
@@ -302,8 +320,8 @@ impl Shard {
             return;
         }
         let mut has_to_send = false;
-        let is_admitted = self.admits_replication(group, &message);
-        let has_group = self.act(group, |replica, now_ms, actions| {
+        let is_admitted = self.admits_replication(env, group, &message);
+        let has_group = self.act(env, group, |replica, now_ms, actions| {
             match is_admitted {
                 true => replica.receive(now_ms, from, message, actions),
                 false => replica.decline(now_ms, from, message, actions),
@@ -314,7 +332,7 @@ impl Shard {
             self.replication.changed.add(group);
         }
         if has_group {
-            self.settle_reads_of(group, &[]);
+            self.settle_reads_of(env, group, &[]);
         }
     }
 
@@ -328,16 +346,16 @@ impl Shard {
     }
 
     /// Handles a new link to another node.
-    pub(crate) fn copies_reconnected(&mut self, to: Member) {
-        self.copies_heard(to);
+    pub(crate) fn copies_reconnected(&mut self, env: &Env, to: Member) {
+        self.copies_heard(env, to);
         self.replication.replicas.iter_mut().flatten().for_each(|replica| replica.reconnected(to));
         (0..self.replication.replicas.len() as u16)
             .for_each(|group| self.replication.active.add(group));
     }
 
     /// Records that another node is alive.
-    pub(crate) fn copies_heard(&mut self, from: Member) {
-        let now_ms = self.ctx.now_ms;
+    pub(crate) fn copies_heard(&mut self, env: &Env, from: Member) {
+        let now_ms = env.ctx.now_ms;
         match self.replication.alive.iter_mut().find(|(member, _)| *member == from) {
             Some((_, last_seen_ms)) => *last_seen_ms = now_ms,
             None => self.replication.alive.push((from, now_ms)),
@@ -345,7 +363,7 @@ impl Shard {
     }
 
     /// Passes node liveness on to a group, because an idle group receives no messages of its own.
-    pub(crate) fn hear_copies(&mut self, group: u16) {
+    pub(super) fn hear_copies(&mut self, group: u16) {
         let Replication { replicas, alive, .. } = &mut self.replication;
         if let Some(replica) = &mut replicas[usize::from(group)] {
             alive.iter().for_each(|(member, last_seen_ms)| replica.heard(*last_seen_ms, *member));
@@ -353,35 +371,35 @@ impl Shard {
     }
 
     /// A reachable shard that has a replica of a slot. Local shards are preferred.
-    pub(crate) fn copy_of(&self, slot: u16) -> Option<u16> {
-        let cluster = self.routes.cluster.as_ref()?;
+    pub(crate) fn copy_of(&self, env: &Env, slot: u16) -> Option<u16> {
+        let cluster = env.routes.cluster.as_ref()?;
         let addresses = cluster.holders(group_of(slot)).filter_map(|replica| {
             let core = cluster.group(slot).core(replica.node)?;
             if Some(replica) == self.replication.me {
                 return Some(core);
             }
-            self.routes
+            env.routes
                 .replica_address(group_of(slot), replica)
-                .filter(|address| self.reaches(*address))
+                .filter(|address| env.reaches(*address))
         });
         addresses.min()
     }
 
     /// Passes the latest changes to the replication state machines.
-    pub(crate) fn follow(&mut self) {
+    pub(crate) fn follow(&mut self, env: &mut Env) {
         let mut changes = std::mem::take(&mut self.engine.effects_mut().recorded);
         self.replication.effects += changes.len() as u64;
         if changes.len() > 1 && !self.engine.effects().has_older_nodes {
-            self.follow_together(&mut changes);
+            self.follow_together(env, &mut changes);
         }
         for (slot, change, is_requested) in changes.drain(..) {
-            self.replicate_change(group_of(slot), change, is_requested);
+            self.replicate_change(env, group_of(slot), change, is_requested);
         }
         self.engine.effects_mut().recorded = changes;
     }
 
     /// Replicates what one request changed in each group as one compound change.
-    fn follow_together(&mut self, changes: &mut Vec<RecordedChange>) {
+    fn follow_together(&mut self, env: &mut Env, changes: &mut Vec<RecordedChange>) {
         changes.sort_by_key(|(slot, ..)| group_of(*slot));
         for changes in changes.chunk_by(|one, other| group_of(one.0) == group_of(other.0)) {
             let group = group_of(changes[0].0);
@@ -389,27 +407,27 @@ impl Shard {
             let all = || changes.iter().map(|(_, change, _)| change);
             let bytes: usize = all().map(Weight::bytes).sum();
             if changes.len() > 1 && bytes <= COMPOUND_CHANGE_BYTES_MAX {
-                self.replicate_change(group, Change::compound(all()), is_requested);
+                self.replicate_change(env, group, Change::compound(all()), is_requested);
             } else {
-                all().for_each(|it| self.replicate_change(group, it.clone(), is_requested));
+                all().for_each(|it| self.replicate_change(env, group, it.clone(), is_requested));
             }
         }
         changes.clear();
     }
 
-    fn replicate_change(&mut self, group: u16, change: Change, is_requested: bool) {
+    fn replicate_change(&mut self, env: &mut Env, group: u16, change: Change, is_requested: bool) {
         if !is_requested || !self.replication.changed.contains(group.into()) {
             // From now on the replicas owe an acknowledgement, so a live link no longer proves that
             // they are healthy.
             self.hear_copies(group);
         }
         self.replication.read_leases.confirmed_until_ms[usize::from(group)] = 0;
-        self.step(group, |replica, now_ms, actions| replica.follow(now_ms, change, actions));
+        self.step(env, group, |replica, now_ms, actions| replica.follow(now_ms, change, actions));
     }
 
     /// Whether a group that this shard was promoted for has just become writable.
-    fn have_copies_joined(&mut self) -> bool {
-        let (before, now_ms) = (self.replication.newly_promoted.len(), self.ctx.now_ms);
+    fn have_copies_joined(&mut self, env: &Env) -> bool {
+        let (before, now_ms) = (self.replication.newly_promoted.len(), env.ctx.now_ms);
         let Replication { newly_promoted, replicas, .. } = &mut self.replication;
         newly_promoted.retain(|group| {
             let replica = replicas[usize::from(*group)].as_ref();
@@ -419,67 +437,65 @@ impl Shard {
     }
 
     /// Sends the turn's changes to the replicas, and releases the replies that they have
-    /// acknowledged.
-    pub(crate) fn replicate(&mut self) {
+    /// acknowledged. Returns whether requests that could not be served are worth another try.
+    pub(crate) fn replicate(&mut self, env: &mut Env) -> bool {
         if !self.replication.is_enabled() {
-            return;
+            return false;
         }
-        self.follow();
-        self.renew_reads();
-        self.end_shortage();
+        self.follow(env);
+        self.renew_reads(env);
+        self.end_shortage(env);
+        let mut has_beaten = false;
         if !self.replication.should_coalesce() {
-            self.mark_beats();
-            self.end_turn_of_groups();
+            has_beaten = self.mark_beats(env);
+            self.end_turn_of_groups(env);
         }
-        self.answer_decided();
-        let can_retry = self.have_copies_joined()
-            | std::mem::take(&mut self.replication.read_leases.have_resumed);
-        if can_retry && self.has_retries() {
-            self.retry_detours();
-        }
+        self.answer_decided(env);
+        // After an interval, a migration that has timed out no longer blocks requests.
+        has_beaten
+            | self.have_copies_joined(env)
+            | std::mem::take(&mut self.replication.read_leases.have_resumed)
     }
 
-    /// Marks the groups that may be due to send a heartbeat.
-    fn mark_beats(&mut self) {
-        if self.ctx.now_ms >= self.replication.heartbeat_ms + BEAT_MS {
-            self.replication.heartbeat_ms = self.ctx.now_ms;
+    /// Marks the groups that may be due to send a heartbeat. Returns whether an interval has passed.
+    fn mark_beats(&mut self, env: &Env) -> bool {
+        let is_due = env.ctx.now_ms >= self.replication.heartbeat_ms + BEAT_MS;
+        if is_due {
+            self.replication.heartbeat_ms = env.ctx.now_ms;
             while let Some(group) = self.replication.active.take() {
                 self.replication.changed.add(group);
             }
-            if self.has_retries() {
-                // A migration that timed out no longer blocks requests.
-                self.retry_detours();
-            }
         }
         // Batched, so that idle nodes seldom wake each other.
-        if self.ctx.now_ms >= self.replication.idle_ms + QUIET_BEAT_MS / IDLE_HEARTBEAT_ROUNDS {
-            self.replication.idle_ms = self.ctx.now_ms;
+        if env.ctx.now_ms >= self.replication.idle_ms + QUIET_BEAT_MS / IDLE_HEARTBEAT_ROUNDS {
+            self.replication.idle_ms = env.ctx.now_ms;
             for _ in 0..GROUP_COUNT / IDLE_HEARTBEAT_ROUNDS as usize {
                 self.replication.changed.add(self.replication.next_idle);
                 self.replication.next_idle = (self.replication.next_idle + 1) % GROUP_COUNT as u16;
             }
         }
+        is_due
     }
 
-    fn end_turn_of_groups(&mut self) {
+    fn end_turn_of_groups(&mut self, env: &mut Env) {
         let mut actions = std::mem::take(&mut self.replication.actions);
         while let Some(group) = self.replication.changed.take() {
             let Some(replica) = &mut self.replication.replicas[usize::from(group)] else {
                 continue;
             };
-            if replica.is_beat_due(self.ctx.now_ms) {
+            if replica.is_beat_due(env.ctx.now_ms) {
                 // After a heartbeat, the replicas owe an acknowledgement.
                 for (member, last_seen_ms) in &self.replication.alive {
                     replica.heard(*last_seen_ms, *member);
                 }
             }
-            replica.end_turn(self.ctx.now_ms, &mut actions);
+            replica.end_turn(env.ctx.now_ms, &mut actions);
             if !replica.is_quiet() {
                 self.replication.active.add(group);
             }
-            self.settle_reads_of(group, &actions);
+            self.settle_reads_of(env, group, &actions);
             for action in actions.drain(..) {
-                self.carry_out(group, action).expect("the end of a turn stores nothing");
+                self.carry_out(env, group, action).expect("the end of a turn stores nothing");
             }
         }
         self.replication.actions = actions;

@@ -12,13 +12,17 @@ use crate::limits::CPU_AFFINITY_SLACK_CONNECTIONS;
 use crate::mail::batch::Scope;
 use crate::mail::listener_kind::{ListenerKind, Service};
 use crate::session::output::flush_replies;
-use crate::session::received::Received;
 use crate::session::wire::Wire;
 use crate::session::{MultiQueue, Profile, Session};
-use crate::shard::Shard;
-use crate::shard::client_memory::ClientMemory;
-use crate::shard::monitors::MonitorBuffer;
+use crate::shard::env::Env;
 use crate::shard::node_state::NodeState;
+use crate::shard::worker::Worker;
+use crate::shard::worker::monitors::MonitorBuffer;
+use velodrome_access::audit::Denial;
+use velodrome_access::user::Denied;
+use velodrome_protocol::command::CommandError;
+use velodrome_protocol::command::Spec;
+use velodrome_protocol::resp::Args;
 
 /// The clients of one shard and their counters.
 #[derive(Debug, Default)]
@@ -43,7 +47,6 @@ pub(crate) struct Sessions {
     pub(crate) output_bytes: u64,
     /// Connections rejected at the connection limit.
     pub(crate) rejected: u64,
-    pub(crate) memory: ClientMemory,
     /// Until this time, receives are throttled because large requests are being assembled.
     pub(crate) large_request_until_ms: u64,
     /// Commands recorded for MONITOR clients.
@@ -57,13 +60,13 @@ pub(crate) struct ClientPause {
     pub(crate) writes_only: bool,
 }
 
-impl Shard {
+impl Worker {
     /// Creates the session for a new connection.
-    pub(crate) fn open(&mut self, conn: ConnId, mut profile: Profile, scope: Scope) {
-        profile.connected_ms = self.ctx.now_ms;
-        profile.activity = Activity::new(self.ctx.now_ms);
+    pub(crate) fn open(&mut self, env: &Env, conn: ConnId, mut profile: Profile, scope: Scope) {
+        profile.connected_ms = env.ctx.now_ms;
+        profile.activity = Activity::new(env.ctx.now_ms);
         let user = self.first_user(&profile);
-        let mut session = Session::new(conn, self.node_state.next_client_id(self.id), profile);
+        let mut session = Session::new(conn, env.node_state.next_client_id(env.id), profile);
         session.log_in(user);
         session.scope = scope;
         if self.sessions.by_conn.len() <= conn.index() {
@@ -73,29 +76,6 @@ impl Shard {
         assert!(before.is_none(), "the driver reused the index of an open connection");
         self.sessions.count += 1;
         self.sessions.accepted += 1;
-    }
-
-    /// Cleans up after a closed connection.
-    pub(crate) fn closed(&mut self, conn: ConnId) {
-        let Some(mut session) = self.take_session(conn) else { return };
-        self.unwatch(&mut session);
-        session.transaction.into_iter().for_each(|id| self.end_wait(id, None));
-        self.discount(&session);
-        self.end_monitoring(&mut session);
-        self.forget_subscriptions(&mut session);
-        self.end_tracking(&mut session);
-        if session.profile.has_tracked {
-            self.forget_reader(session.id);
-        }
-        self.let_go(std::mem::take(&mut session.pending));
-        self.sessions.count -= 1;
-    }
-
-    /// Frees received bytes. A large buffer is freed incrementally.
-    pub(crate) fn let_go(&mut self, received: Received) {
-        if let Some(large_request) = received.into_large_request() {
-            self.engine.release_large(large_request);
-        }
     }
 
     /// Stops running commands, because the node is draining.
@@ -131,6 +111,93 @@ impl Shard {
     pub(crate) fn session(&mut self, conn: ConnId) -> Option<&mut Session> {
         let session = self.sessions.by_conn.get_mut(conn.index())?.as_mut()?;
         (session.conn == conn).then_some(session)
+    }
+
+    /// Whether CLIENT PAUSE is in force.
+    pub(crate) fn pausing(&self, env: &Env) -> bool {
+        self.sessions.pause.until_ms > env.ctx.now_ms
+    }
+
+    /// Why a request may not run, if that is so. The denial is on record then. Only the client's own shard
+    /// asks this: other shards and nodes do not check again.
+    pub(crate) fn denial(
+        &mut self,
+        env: &Env,
+        session: &Session,
+        spec: &'static Spec,
+        args: Args<'_>,
+    ) -> Option<CommandError> {
+        let user = session.user.as_ref().filter(|_| !session.is_unrestricted)?;
+        let denied = user.check(spec, args, session.db).err()?;
+        let number;
+        let (reason, object) = match denied {
+            Denied::Command => ("command", spec.full_name.as_bytes()),
+            Denied::Key(key) => ("key", key),
+            Denied::Channel(channel) => ("channel", channel),
+            Denied::Database(db) => {
+                number = db.to_string();
+                ("database", number.as_bytes())
+            }
+        };
+        let context = if session.queued.is_some() { "multi" } else { "toplevel" };
+        let (user, command) = (&user.name, spec.full_name);
+        self.deny(env, session, &Denial { reason, context, object, user, command });
+        Some(match denied {
+            Denied::Command => CommandError::Formatted(
+                format!(
+                    "NOPERM this user has no permissions to run the '{}' command",
+                    spec.full_name
+                )
+                .into(),
+            ),
+            Denied::Key(_) => CommandError::Static(
+                "NOPERM this user has no permissions to access one of the keys used as arguments",
+            ),
+            Denied::Channel(_) => CommandError::Static(
+                "NOPERM this user has no permissions to access one of the channels used as arguments",
+            ),
+            Denied::Database(db) => CommandError::Formatted(
+                format!("NOPERM this user has no permissions to access database {db}").into(),
+            ),
+        })
+    }
+
+    /// Puts a connection that may continue into the backlog.
+    pub(crate) fn wake(&mut self, conn: ConnId) {
+        let Some(session) = self.session(conn) else { return };
+        let has_work = session.paused || !session.pending.is_empty();
+        if has_work && !session.in_backlog && !session.is_stalled() {
+            session.in_backlog = true;
+            self.sessions.backlog.push_back(conn);
+        }
+    }
+
+    /// The peer has read its replies; a connection that waited for this may continue.
+    pub(crate) fn sent(&mut self, conn: ConnId) {
+        if let Some(session) = self.session(conn) {
+            session.output_stalled = false;
+            self.wake(conn);
+        }
+    }
+
+    /// Resumes the commands that CLIENT PAUSE delayed, once it is over.
+    pub(crate) fn end_pause(&mut self, env: &Env) {
+        if self.sessions.pause.until_ms == 0 || self.sessions.pause.until_ms > env.ctx.now_ms {
+            return;
+        }
+        self.sessions.pause.until_ms = 0;
+        self.resume_held();
+    }
+
+    /// Retries delayed commands.
+    pub(crate) fn resume_held(&mut self) {
+        let delayed: Vec<_> = self.sessions().filter(|s| s.is_delayed).map(|s| s.conn).collect();
+        for conn in delayed {
+            if let Some(session) = self.session(conn) {
+                session.is_delayed = false;
+                self.wake(conn);
+            }
+        }
     }
 }
 

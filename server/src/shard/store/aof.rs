@@ -9,12 +9,13 @@ use crate::durability::records::Records;
 use crate::limits::ACKS_WAITING_MAX;
 use crate::mail::batch::TransactionId;
 use crate::mail::replication::GroupMessage;
-use crate::shard::Shard;
+use crate::shard::env::Env;
+use crate::shard::store::Store;
 
-impl Shard {
+impl Store {
     /// CONFIG SET appendonly: enables or disables the append-only log.
-    pub(crate) fn turn_log(&mut self, is_on: bool) {
-        let Some(aof) = self.node_state.aof.clone() else { return };
+    pub(crate) fn turn_log(&mut self, env: &mut Env, is_on: bool) {
+        let Some(aof) = env.node_state.aof.clone() else { return };
         if is_on == self.aof.is_some() {
             return;
         }
@@ -23,79 +24,76 @@ impl Shard {
             aof.record_enabled();
             let consumers = self.engine.effects_mut();
             (consumers.is_recording, consumers.aof_records) = (true, Some(Records::default()));
-            self.aof = Some(AofHandle::new(aof, self.id));
+            self.aof = Some(AofHandle::new(aof, env.id));
             return self.replication.mark_positions_unlogged();
         }
-        self.hand_over();
+        self.hand_over(env);
         let consumers = self.engine.effects_mut();
         (consumers.is_recording, consumers.aof_records) = (consumers.replicates, None);
         self.aof = None;
     }
 
-    /// Determines whether writes may run in this turn.
-    pub(crate) fn keep_pace(&mut self, now_ns: u64) {
+    /// Determines whether writes may run in this turn. Returns whether a delay has ended.
+    pub(crate) fn keep_pace(&mut self, env: &Env, now_ns: u64) -> bool {
         let is_final_snapshot =
-            self.node_state.snapshots.as_ref().is_some_and(|snapshots| snapshots.is_final());
+            env.node_state.snapshots.as_ref().is_some_and(|snapshots| snapshots.is_final());
         let backpressure = match &self.aof {
             _ if is_final_snapshot => Backpressure::Delay,
             Some(handle) => handle.aof.backpressure(now_ns),
             None => Backpressure::Admit,
         };
-        if std::mem::replace(&mut self.aof_backpressure, backpressure) == Backpressure::Delay
+        std::mem::replace(&mut self.aof_backpressure, backpressure) == Backpressure::Delay
             && backpressure != Backpressure::Delay
-        {
-            self.resume_held();
-        }
     }
 
     /// Sends a replica's acknowledgement to its primary once the changes are durable.
-    pub(crate) fn confirm_when_durable(&mut self, to: Member, ack: GroupMessage) {
+    pub(super) fn confirm_when_durable(&mut self, env: &mut Env, to: Member, ack: GroupMessage) {
         let buffer = self.logged_buffers();
         match &self.aof {
             // If too many are queued, drop it: the primary retransmits.
-            Some(handle) if handle.aof.durable(self.id) < buffer => {
+            Some(handle) if handle.aof.durable(env.id) < buffer => {
                 let acks = &mut self.awaiting_fsync.acks;
                 if acks.len() < ACKS_WAITING_MAX {
                     acks.push_back((buffer, to, ack));
                 }
             }
-            _ => self.send_copies(to, ack.0, ack.1),
+            _ => self.send_copies(env, to, ack.0, ack.1),
         }
     }
 
     /// Marks the end of a transaction that changed several shards, so that the append-only log
     /// writes all its changes atomically.
-    pub(crate) fn share_changes(&mut self, transaction: TransactionId, shards: u16) {
-        if shards > 0 && self.node_state.aof.is_some() {
+    pub(crate) fn share_changes(&mut self, env: &Env, transaction: TransactionId, shards: u16) {
+        if shards > 0 && env.node_state.aof.is_some() {
             self.awaiting_fsync.transactions.push(MultiShardTransaction { transaction, shards });
         }
     }
 
     /// The number of buffers that contain all of this shard's changes, including the current one.
-    pub(crate) fn logged_buffers(&self) -> u64 {
+    pub(super) fn logged_buffers(&self) -> u64 {
         let has_more =
             self.engine.effects().aof_records.as_ref().is_some_and(|records| !records.is_empty());
         self.aof.as_ref().map_or(0, |handle| handle.submitted + u64::from(has_more))
     }
 
     /// Hands the turn's changes to the append-only log. Returns whether it has accepted them.
-    pub(crate) fn hand_over(&mut self) -> bool {
+    pub(crate) fn hand_over(&mut self, env: &mut Env) -> bool {
         if self.engine.effects().is_replaying {
             return true;
         }
         if self.replication.is_enabled() && self.aof.is_some() {
             // The replication positions must cover all changes that go into the same buffer.
-            self.follow();
-            self.log_standings();
+            self.follow(env);
+            self.log_standings(env);
         }
         let (mut empty, transactions) = (Records::default(), &mut self.awaiting_fsync.transactions);
         let records = self.engine.effects_mut().aof_records.as_mut().unwrap_or(&mut empty);
         if records.is_empty() && transactions.is_empty() {
             return true;
         }
-        let Some(aof) = &self.node_state.aof else { return true };
+        let Some(aof) = &env.node_state.aof else { return true };
         let len = records.len();
-        let is_accepted = aof.submit(self.id, records, transactions);
+        let is_accepted = aof.submit(env.id, records, transactions);
         if let Some(handle) = self.aof.as_mut().filter(|_| is_accepted) {
             self.snapshot_cursor.owed_bytes += len as i64;
             handle.submitted += 1;
@@ -104,28 +102,28 @@ impl Shard {
         is_accepted
     }
 
-    fn push_standing(&self, group: u16, is_mixed: bool, records: &mut Vec<u8>) {
-        let Some(cluster) = &self.routes.cluster else { return };
+    fn push_standing(&self, env: &Env, group: u16, is_mixed: bool, records: &mut Vec<u8>) {
+        let Some(cluster) = &env.routes.cluster else { return };
         let mut position = self.replication.replication_position(group);
         position.is_mixed |= is_mixed;
         LoggedPosition { cluster: cluster.id as u64, state: position }.push(group, records);
     }
 
     /// Appends the replication positions that have changed to the pending records.
-    pub(crate) fn log_standings(&mut self) {
+    pub(crate) fn log_standings(&mut self, env: &Env) {
         let Some(mut records) = self.engine.effects_mut().aof_records.take() else { return };
         while let Some(group) = self.replication.unlogged_positions.take() {
-            self.push_standing(group, false, records.bytes_mut());
+            self.push_standing(env, group, false, records.bytes_mut());
         }
         self.engine.effects_mut().aof_records = Some(records);
     }
 
     /// Appends all replication positions to a snapshot whose last items have been written.
-    pub(crate) fn save_standings(&self, records: &mut Vec<u8>) {
+    pub(super) fn save_standings(&self, env: &Env, records: &mut Vec<u8>) {
         // Without an append-only log to replay after it, a snapshot is not point-in-time.
         let is_mixed = self.aof.is_none();
         for group in self.replication.groups() {
-            self.push_standing(group, is_mixed, records);
+            self.push_standing(env, group, is_mixed, records);
         }
     }
 }

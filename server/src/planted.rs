@@ -1,0 +1,40 @@
+//! Bugs that the simulation plants, one for each guarantee, to prove that it would find them.
+
+/// A way to break one guarantee of transactions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Bug {
+    /// A transaction takes a further lock although a later command has used the slot.
+    LateLock,
+    /// A command on the client's shard overtakes those that the client has sent to others.
+    Overtaking,
+    /// Each step reads the clock again.
+    RunningClock,
+    /// An admitted transaction stops at the memory limit.
+    NoOverdraft,
+    /// An attempt that is rolled back publishes its side effects.
+    LeakedSideEffects,
+    /// Blocked clients are served after the pushing command's commit.
+    LateServing,
+    /// Each shard logs its part of a transaction by itself.
+    SeparateLogging,
+}
+
+#[cfg(test)]
+thread_local! {
+    /// The bug in the nodes that this thread simulates.
+    pub(crate) static PLANTED: std::cell::Cell<Option<Bug>> = const { std::cell::Cell::new(None) };
+}
+
+impl Bug {
+    #[cfg(test)]
+    pub(crate) fn is_planted(self) -> bool {
+        PLANTED.get() == Some(self)
+    }
+
+    /// Never outside tests.
+    #[cfg(not(test))]
+    #[inline(always)]
+    pub(crate) fn is_planted(self) -> bool {
+        false
+    }
+}

@@ -1,0 +1,283 @@
+//! What a shard's worker and store both use: its view of the node, the clock, and its mail.
+
+use crate::cluster::links::Links;
+use crate::cluster::old_commands;
+use crate::limits::BATCH_CAPACITY_KEPT_BYTES;
+use crate::limits::CLIENT_SHARES;
+use crate::limits::INVALIDATIONS_WAITING_MAX;
+use crate::limits::MULTI_QUEUE_BYTES_MAX;
+use crate::limits::OUTPUT_BYTES_PER_TURN_MAX;
+use crate::limits::OUTPUT_STALL_BYTES;
+use crate::limits::PUBLISHED_BYTES_MAX;
+use crate::mail::Mail;
+use crate::mail::batch::BatchEntry;
+use crate::mail::batch::Caller;
+use crate::mail::batch::Message;
+use crate::mail::batch::MessageBatch;
+use crate::mail::batch::Request;
+use crate::mail::batch::Ticket;
+use crate::mail::routes::Routes;
+use crate::pubsub::Publication;
+use crate::shard::budget::TurnBudget;
+use crate::shard::node_state::NodeState;
+use crate::tracking::Invalidation;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use velodrome_config::Config;
+use velodrome_config::ReadPreference;
+use velodrome_control::ControlRequest;
+use velodrome_control::features::Features;
+use velodrome_data::ExecContext;
+use velodrome_data::ResultLimit;
+use velodrome_metrics::Metrics;
+use velodrome_protocol::resp::Args;
+use velodrome_protocol::resp::Encoder;
+use velodrome_protocol::resp::Proto;
+use velodrome_ring::replication::Level;
+
+/// How many maximum-size results may be unsent on one connection or to other nodes.
+const UNSENT_RESULTS_MAX: usize = 4;
+
+/// A shard's view of its node, its clock and budgets, and its messages to other shards and nodes.
+pub(crate) struct Env {
+    pub(crate) id: u16,
+    pub(crate) config: Config,
+    pub(crate) node_state: Arc<NodeState>,
+    pub(crate) routes: Arc<Routes>,
+    pub(crate) ctx: ExecContext,
+    pub(crate) budget: TurnBudget,
+    /// The node's limit on the memory of client buffers.
+    pub(crate) node_client_bytes_max: u64,
+    pub(crate) mail: Mail,
+    pub(crate) links: Links,
+    /// Requests for the control thread, sent at the end of the turn.
+    pub(crate) control_requests: Vec<ControlRequest>,
+    pub(crate) metrics: Metrics,
+}
+
+impl Env {
+    pub(super) fn new(
+        id: u16,
+        config: Config,
+        node_state: Arc<NodeState>,
+        routes: Arc<Routes>,
+    ) -> Self {
+        Self {
+            id,
+            ctx: ExecContext { databases: config.databases, ..ExecContext::default() },
+            budget: TurnBudget::default(),
+            node_client_bytes_max: u64::MAX,
+            mail: Mail::new(id, node_state.shard_count()),
+            links: Links::default(),
+            control_requests: Vec::new(),
+            metrics: Metrics::new(config.slowlog_slower_than_us),
+            config,
+            node_state,
+            routes,
+        }
+    }
+
+    /// Adds an answer to the parcel for `to`.
+    pub(crate) fn answer(
+        &mut self,
+        to: u16,
+        ticket: Ticket,
+        proto: Proto,
+        write: impl FnOnce(&mut Encoder<'_>),
+    ) {
+        let parcel = &mut self.mail.outbox[usize::from(to)];
+        write(&mut Encoder::new(&mut parcel.reply_bytes, proto));
+        parcel.push_reply(ticket, None);
+    }
+
+    pub(crate) fn level_of(&self, request: &Request) -> Level {
+        request.caller.consistency.unwrap_or(self.config.consistency).into()
+    }
+
+    /// The time and the settings for a caller's command.
+    #[inline]
+    pub(crate) fn context_of(&self, caller: &Caller) -> ExecContext {
+        ExecContext { no_touch: caller.no_touch, ..self.ctx }
+    }
+
+    /// Whether this node's copies answer reads that may be old.
+    pub(crate) fn reads_nearby(&self) -> bool {
+        self.config.read_preference == ReadPreference::Nearest
+    }
+
+    /// Sets the node-wide client memory limit, and with it the limit on one command's result.
+    pub(crate) fn set_client_memory_max(&mut self, bytes: u64) {
+        self.node_client_bytes_max = bytes;
+        let memory_bytes = self.node_state.memory_bytes_max.load(Ordering::Relaxed);
+        self.ctx.result_limit = ResultLimit::for_node(memory_bytes, bytes);
+    }
+
+    /// This shard's part of the limit.
+    pub(crate) fn client_bytes_max(&self) -> u64 {
+        self.node_client_bytes_max / self.node_state.shard_count() as u64
+    }
+
+    /// The most unread reply bytes that one connection may have while memory is plentiful.
+    pub(crate) fn unread_bytes_max(&self) -> usize {
+        OUTPUT_STALL_BYTES.max((self.client_bytes_max() / 2) as usize)
+    }
+
+    /// Bytes of replies that one turn may produce.
+    pub(crate) fn output_of_a_turn_max(&self) -> usize {
+        let share = self.client_bytes_max() / CLIENT_SHARES;
+        share.min(OUTPUT_BYTES_PER_TURN_MAX as u64) as usize
+    }
+
+    /// The maximum size of a MULTI queue.
+    pub(crate) fn queue_bytes_max(&self) -> usize {
+        (self.client_bytes_max() / 2).min(MULTI_QUEUE_BYTES_MAX as u64) as usize
+    }
+
+    /// The maximum size of each of this shard's tables of watched keys, subscriptions and tracked
+    /// keys.
+    pub(crate) fn table_bytes_max(&self) -> usize {
+        (self.client_bytes_max() / 4) as usize
+    }
+
+    /// The maximum size of this shard's result for KEYS.
+    pub(crate) fn keys_bytes_max(&self) -> usize {
+        (self.client_bytes_max() / 2) as usize
+    }
+
+    /// Whether this many unsent reply bytes are too many to add another large reply.
+    pub(crate) fn is_flood(&self, unsent_bytes: usize) -> bool {
+        self.ctx.result_limit.budget().check(unsent_bytes / UNSENT_RESULTS_MAX).is_err()
+    }
+
+    /// Sends a message to a shard, which may be this one.
+    pub(crate) fn send(&mut self, to: u16, message: Message) {
+        self.mail.outbox[usize::from(to)].entries.push_back(BatchEntry::Message(Box::new(message)));
+    }
+
+    /// Whether there is a link to the node at this address, even one whose send buffer is full.
+    pub(crate) fn has_link(&self, address: u16) -> bool {
+        let linked = |member| self.links.all.iter().any(|link| link.peer == member);
+        self.routes.peer(address).is_some_and(|peer| linked(peer.member))
+    }
+
+    /// The features of the node at this address, if there is a link to it.
+    pub(crate) fn features_of(&self, address: u16) -> Option<Features> {
+        let member = self.routes.peer(address)?.member;
+        self.links.all.iter().find(|link| link.peer == member).map(|link| link.features)
+    }
+
+    /// The error for a request that the node at this address is too old to support; `None` if it
+    /// may be sent.
+    #[inline]
+    pub(crate) fn refusal_by_release(&self, address: u16, args: Args<'_>) -> Option<String> {
+        if self.routes.is_local(address) {
+            return None;
+        }
+        old_commands::rejection(self.features_of(address)?, args)
+    }
+
+    /// Whether requests for this address can be sent at the moment.
+    pub(crate) fn reaches(&self, address: u16) -> bool {
+        let linked =
+            |member| self.links.all.iter().any(|link| link.peer == member && !link.is_full);
+        self.routes.peer(address).is_some_and(|peer| linked(peer.member))
+    }
+
+    /// Whether this shard serves the slot. Always true on a standalone node, whose shards never
+    /// disagree on routes.
+    #[inline]
+    pub(crate) fn serves(&self, slot: u16) -> bool {
+        self.routes.cluster.is_none() || self.routes.core(slot) == self.id
+    }
+
+    /// Whether received batches are still unprocessed. If so, further ones stay in the mailbox.
+    pub(crate) fn has_undelivered(&self) -> bool {
+        !self.mail.undelivered.is_empty()
+    }
+
+    /// Whether this shard has sent something to itself.
+    pub(crate) fn has_own_batch(&self) -> bool {
+        !self.mail.outbox[usize::from(self.id)].is_empty()
+    }
+
+    /// Takes the outgoing batch for a shard, unless it is empty.
+    pub(crate) fn take_batch(&mut self, to: u16) -> Option<MessageBatch> {
+        let batch = &mut self.mail.outbox[usize::from(to)];
+        (!batch.is_empty()).then(|| {
+            if batch.reply_bytes.len() > BATCH_CAPACITY_KEPT_BYTES {
+                let memory_bytes_max = self.node_state.memory_bytes_max.load(Ordering::Relaxed);
+                self.mail.remote_frees.add(batch.reply_bytes.len(), memory_bytes_max);
+            }
+            self.mail.pool.attach_returns(batch, to);
+            batch.queued_ns = self.metrics.poll_times.latest.since_ns;
+            std::mem::replace(batch, self.mail.pool.take())
+        })
+    }
+
+    /// Sends a message to all local shards with subscribers and to all other nodes. Returns how
+    /// many shards will report their receivers.
+    pub(crate) fn spread(
+        &mut self,
+        publication: &Publication,
+        is_event: bool,
+        count: Option<u32>,
+    ) -> usize {
+        self.send_to_other_nodes(&Publication {
+            is_foreign_event: is_event,
+            ..publication.clone()
+        });
+        // Publishers are delayed when too much is in transit. Writes are not, so their
+        // notifications are dropped.
+        let is_dropped =
+            is_event && self.node_state.cross_shard_bytes.of(self.id) > PUBLISHED_BYTES_MAX;
+        let shards = if is_dropped { Vec::new() } else { self.subscribed_shards() };
+        shards.iter().for_each(|shard| self.pass_on(*shard, publication.clone(), count));
+        shards.len()
+    }
+
+    /// The local shards with subscribers.
+    pub(crate) fn subscribed_shards(&self) -> Vec<u16> {
+        let shards = self.routes.local_shards().iter().copied();
+        shards.filter(|shard| self.node_state.subscribers.of(*shard) > 0).collect()
+    }
+
+    pub(crate) fn pass_on(&mut self, shard: u16, publication: Publication, count: Option<u32>) {
+        self.node_state.cross_shard_bytes.add(self.id, publication.len());
+        self.send(shard, Message::Publish { publication, count });
+    }
+
+    fn send_to_other_nodes(&mut self, publication: &Publication) {
+        let routes = self.routes.clone();
+        for peer in routes.peers() {
+            // Always the same shard, so that the messages of one publisher keep their order.
+            let at = usize::from(self.id) % peer.addresses.len().max(1);
+            if let Some(address) = peer.addresses.clone().nth(at).filter(|it| self.reaches(*it)) {
+                self.send(
+                    address,
+                    Message::Publish { publication: publication.clone(), count: None },
+                );
+            }
+        }
+    }
+
+    /// The shards of this node and of all nodes to which there is a link.
+    pub(crate) fn linked_shards(&self) -> Vec<u16> {
+        let is_linked = |shard: &u16| self.routes.is_local(*shard) || self.has_link(*shard);
+        (0..self.routes.end()).filter(is_linked).collect()
+    }
+
+    pub(crate) fn send_stale(&mut self, shard: u16, invalidation: Invalidation) {
+        let entries = &mut self.mail.outbox[usize::from(shard)].entries;
+        if let Some(BatchEntry::Message(message)) = entries.back_mut()
+            && let Message::Invalidate(pending) = &mut **message
+        {
+            if pending.len() < INVALIDATIONS_WAITING_MAX {
+                pending.push(invalidation);
+            } else {
+                *pending = vec![Invalidation::All];
+            }
+            return;
+        }
+        entries.push_back(BatchEntry::Message(Box::new(Message::Invalidate(vec![invalidation]))));
+    }
+}

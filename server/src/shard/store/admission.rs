@@ -1,0 +1,173 @@
+//! Whether a command may read or change its keys on this shard: memory, primaries and replicas.
+
+use crate::cluster::replication::Groups;
+use crate::cluster::replication::Replication;
+use crate::cluster::replication::Unavailable;
+use crate::limits::TIGHT_BYTES;
+use crate::mail::batch::Request;
+use crate::session::Session;
+use crate::shard::env::Env;
+use crate::shard::store::Store;
+use smallvec::smallvec;
+use velodrome_data as data;
+use velodrome_protocol::command::Command;
+use velodrome_protocol::command::Route;
+use velodrome_protocol::command::Spec;
+use velodrome_protocol::command::flags;
+use velodrome_protocol::resp::Args;
+use velodrome_ring::cluster::group_of;
+use velodrome_ring::replication::Level;
+use velodrome_ring::replication::Refusal;
+use velodrome_ring::replication::SILENCE_MS_MAX;
+
+const NO_QUORUM: &str = "NOQUORUM Too few replicas of this key are reachable; nothing was written";
+
+const ISOLATED: &str = "ISOLATED This node cannot reach the other nodes; nothing was written";
+
+const BUSY: &str =
+    "TRYAGAIN Too many writes are waiting for replicas of this key; nothing was written";
+
+/// The groups of a command's keys on this shard.
+pub(crate) fn groups_of(command: &Command<'_>, slot: u16) -> Groups {
+    match command.route() {
+        Route::Key(_) => smallvec![group_of(slot)],
+        Route::Keys(keys) => {
+            keys.iter().map(|(key, _)| group_of(velodrome_ring::slot(key))).collect()
+        }
+        _ => Groups::new(),
+    }
+}
+
+impl Store {
+    /// Whether writing this many bytes in several pieces might fail half way for lack of memory.
+    pub(crate) fn is_tight(&self, bytes: u64) -> bool {
+        let (engine, limits) = (&self.engine, self.engine.limits());
+        let available = || limits.memory_bytes_max + engine.effects().memory.spare_bytes();
+        engine.policy().can_reject_writes()
+            && (limits.items_max.is_some()
+                || engine.accounted_bytes() + bytes + TIGHT_BYTES > available())
+    }
+
+    /// Whether a multi-key command must run as a transaction, which is admitted or refused whole.
+    pub(crate) fn needs_admission(&self, spec: &Spec, args: Args<'_>) -> bool {
+        spec.flags.contains(flags::WRITE)
+            && self.engine.policy().can_reject_writes()
+            && self.is_tight(args.iter().map(|arg| arg.len() as u64).sum())
+    }
+
+    /// Whether the memory limit is below the node's minimum and nothing may be evicted. As in
+    /// Redis, all writes are refused then.
+    pub(crate) fn starves(&self, env: &Env) -> bool {
+        self.engine.policy().can_reject_writes() && self.is_below_least(env)
+    }
+
+    /// Whether a command on a key of this shard matters to others: it changes what the log or copies on other nodes
+    /// have, or these must agree with what it reads.
+    #[inline]
+    pub(crate) fn concerns_others(
+        &self,
+        env: &Env,
+        session: &Session,
+        spec: &Spec,
+        slot: u16,
+        key: &[u8],
+    ) -> bool {
+        self.records_changes
+            && (spec.flags.contains(flags::WRITE)
+                || session.consistency.is_some()
+                || !self.has_latest(env, slot, key))
+    }
+
+    /// Whether this shard may run a write command on a group now, and the group's replicas have memory for it.
+    pub(crate) fn may_write_group(
+        &mut self,
+        env: &Env,
+        spec: &Spec,
+        group: u16,
+        level: Level,
+    ) -> Result<(), Unavailable> {
+        self.may_change_group(env, group, level)?;
+        match self.replicas_refuse(env, spec, group) {
+            true => Err(Unavailable::Error(data::OUT_OF_MEMORY)),
+            false => Ok(()),
+        }
+    }
+
+    /// Whether this shard answers reads of a slot with its copy: the primary is gone, or farther away than wanted.
+    #[cold]
+    pub(crate) fn stands_in(&self, env: &Env, slot: u16) -> bool {
+        let may_stand_in = env.reads_nearby() || !env.reaches(env.routes.core(slot));
+        may_stand_in && self.copy_of(env, slot) == Some(env.id)
+    }
+
+    /// Whether this shard may write to a group now. The first write of a transaction decides for all of its others.
+    pub(super) fn may_change_group(
+        &mut self,
+        env: &Env,
+        group: u16,
+        level: Level,
+    ) -> Result<(), Unavailable> {
+        if let Some(decided) = self.participants().active().and_then(|it| it.decision(group)) {
+            return decided;
+        }
+        let decided = self.may_begin_to_change(env, group, level);
+        if let (Some(journal), Err(_)) = (self.participants().active(), decided) {
+            journal.decide(group, decided);
+        }
+        decided
+    }
+
+    fn may_begin_to_change(
+        &mut self,
+        env: &Env,
+        group: u16,
+        level: Level,
+    ) -> Result<(), Unavailable> {
+        let now_ms = env.ctx.now_ms;
+        let prepare = |copies: &Replication| {
+            let replica = copies.replicas[usize::from(group)].as_ref().ok_or(Unavailable::Retry)?;
+            Ok(replica.prepare(now_ms, level))
+        };
+        let mut prepared = prepare(&self.replication)?;
+        if matches!(prepared, Err(Refusal::NoQuorum | Refusal::Isolated)) {
+            self.hear_copies(group);
+            prepared = prepare(&self.replication)?;
+        }
+        match prepared {
+            Ok(_) => Ok(()),
+            Err(Refusal::NotPrimary | Refusal::Moving) => Err(Unavailable::Retry),
+            // The other copies have not answered the new primary yet.
+            Err(Refusal::NoQuorum | Refusal::Isolated)
+                if now_ms < self.replication.promoted_ms + SILENCE_MS_MAX =>
+            {
+                Err(Unavailable::Retry)
+            }
+            Err(Refusal::NoQuorum) => Err(Unavailable::Error(NO_QUORUM)),
+            Err(Refusal::Isolated) => Err(Unavailable::Error(ISOLATED)),
+            Err(Refusal::Busy) => Err(Unavailable::Error(BUSY)),
+        }
+    }
+
+    /// The groups that must confirm what a command has read before its answer leaves.
+    pub(crate) fn doubtful_groups(
+        &self,
+        env: &Env,
+        request: &Request,
+        command: &Command<'_>,
+    ) -> Groups {
+        if request.caller.consistency.is_some() {
+            return groups_of(command, request.slot);
+        }
+        match command.route() {
+            Route::Key(key) if self.has_latest(env, request.slot, key) => Groups::new(),
+            Route::Key(_) => smallvec![group_of(request.slot)],
+            Route::Keys(keys) => {
+                let doubtful = keys
+                    .iter()
+                    .filter(|(key, _)| !self.has_latest(env, velodrome_ring::slot(key), key));
+                doubtful.map(|(key, _)| group_of(velodrome_ring::slot(key))).collect()
+            }
+            _ => Groups::new(),
+        }
+    }
+}

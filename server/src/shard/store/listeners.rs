@@ -1,0 +1,128 @@
+//! Tells blocked clients, tracking clients and subscribers of changes to keys.
+
+use crate::mail::batch::BlockRequest;
+use crate::mail::batch::Message;
+use crate::mail::step::DbKey;
+use crate::mail::step::OpResult;
+use crate::mail::step::Parked;
+use crate::pubsub::Publication;
+use crate::pubsub::events::Event;
+use crate::shard::env::Env;
+use crate::shard::store::Store;
+use crate::tracking::Invalidation;
+use crate::tracking::SharedBytes;
+use crate::transaction::table::Blocking;
+use crate::transaction::waiters::RemoteWaiter;
+use crate::transaction::waiters::Waiter;
+use crate::transaction::waiters::WaiterId;
+use velodrome_data::wait_conditions;
+use velodrome_protocol::command::Topic;
+use velodrome_ring::slot;
+
+impl Store {
+    /// Removes the registrations of a client whose wait is over.
+    pub(crate) fn unregister(&mut self, env: &mut Env, blocking: &Blocking, client: u64) {
+        env.node_state.awaited_slots.remove(&blocking.announced);
+        for shard in blocking.registered.iter().flat_map(|(_, shards)| shards) {
+            self.send_unblock(env, *shard, client);
+        }
+    }
+
+    pub(crate) fn send_unblock(&mut self, env: &mut Env, to: u16, client: u64) {
+        if to == env.id {
+            self.unblocked(env, to, client);
+        } else if env.routes.is_local(to) || env.has_link(to) {
+            env.send(to, Message::Unblock { client });
+        }
+    }
+
+    /// Registers a client of this node with those of its keys that this shard owns.
+    pub(crate) fn add_local_waiter(&mut self, env: &Env, parked: &Parked) {
+        let conditions = wait_conditions(&parked.0.decode().1).into_iter();
+        let own = conditions.filter(|(key, _)| env.routes.core(slot(key)) == env.id);
+        let queues = own.map(|(key, it)| ((parked.0.caller.db, key.into()), it)).collect();
+        self.engine.effects_mut().waiters.add(&Waiter::Local(parked.clone()), queues);
+        self.engine.effects_mut().refresh_listeners();
+    }
+
+    /// Registers a client of another node.
+    pub(crate) fn add_remote_waiter(&mut self, shard: u16, request: BlockRequest) {
+        let BlockRequest { conn, client, db, keys, .. } = request;
+        let queues = keys.into_iter().map(|(key, it)| ((db, key.0[..].into()), it)).collect();
+        let waiter = Waiter::Remote(RemoteWaiter { shard, conn, client });
+        self.engine.effects_mut().waiters.add(&waiter, queues);
+        self.engine.effects_mut().refresh_listeners();
+    }
+
+    /// A client of the node of `shard` is no longer blocked.
+    pub(crate) fn unblocked(&mut self, env: &Env, shard: u16, client: u64) {
+        let is_local = env.routes.is_local(shard);
+        let id =
+            if is_local { WaiterId::Local { client } } else { WaiterId::Remote { shard, client } };
+        self.engine.effects_mut().waiters.remove(id);
+    }
+
+    /// Finds the clients that a key can serve, and wakes those of other nodes.
+    pub(crate) fn find_ready(
+        &mut self,
+        env: &mut Env,
+        key: &DbKey,
+        skipped: &[u64],
+        now_ms: u64,
+    ) -> OpResult {
+        let hashed = self.engine.hasher().key(key.0, slot(&key.1), &key.1);
+        let ctx = velodrome_data::ExecContext { now_ms, ..env.ctx };
+        let conditions = self.engine.effects().waiters.conditions(key);
+        let available: Vec<u64> =
+            conditions.map(|it| it.available(&self.engine, &hashed, &ctx)).collect();
+        let ready = self.engine.effects_mut().waiters.find_ready(key, &available, skipped);
+        for RemoteWaiter { shard, conn, client } in ready.remote {
+            env.send(shard, Message::KeyReady { conn, client, key: SharedBytes(key.1[..].into()) });
+        }
+        OpResult::Ready { clients: ready.local, has_more: ready.has_more }
+    }
+
+    /// Publishes this turn's keyspace notifications, and those caused by expiry and eviction since
+    /// the last turn.
+    pub(crate) fn tell_events(&mut self, env: &mut Env) {
+        for event in std::mem::take(&mut self.engine.effects_mut().events.pending) {
+            self.tell_event(env, &event);
+        }
+    }
+
+    /// Publishes one keyspace notification.
+    pub(crate) fn tell_event(&mut self, env: &mut Env, Event { db, name, key }: &Event) {
+        let classes = self.engine.effects().events.classes;
+        if classes.has('K') {
+            let channel = [format!("__keyspace@{db}__:").as_bytes(), key].concat();
+            env.spread(&Publication::new(Topic::Channel, &channel, name.as_bytes()), true, None);
+        }
+        if classes.has('E') {
+            let channel = format!("__keyevent@{db}__:{name}");
+            env.spread(&Publication::new(Topic::Channel, channel.as_bytes(), key), true, None);
+        }
+    }
+
+    /// Replaces the BCAST prefixes registered for a shard's clients.
+    pub(crate) fn listen(&mut self, env: &mut Env, shard: u16, prefixes: Vec<SharedBytes>) {
+        let prefixes = prefixes.into_iter().map(|prefix| prefix.0).collect();
+        let is_new = self.engine.effects_mut().readers.set_prefixes(shard, prefixes);
+        self.engine.effects_mut().refresh_listeners();
+        // Local shards send their prefixes before any read by their clients.
+        if is_new && !env.routes.is_local(shard) {
+            env.send_stale(shard, Invalidation::All);
+        }
+    }
+
+    /// Sends invalidations to the shards whose clients may have cached the changed keys.
+    pub(crate) fn tell_readers(&mut self, env: &mut Env) {
+        let (flushed_shards, invalidations) =
+            self.engine.effects_mut().readers.take_invalidations();
+        for shard in flushed_shards {
+            env.send_stale(shard, Invalidation::All);
+        }
+        for (shard, invalidations) in invalidations {
+            env.send_stale(shard, invalidations);
+        }
+    }
+}

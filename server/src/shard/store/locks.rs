@@ -1,0 +1,152 @@
+//! A participant's locks, and the commit or rollback of its changes.
+
+use crate::mail::batch::Message;
+use crate::mail::batch::Request;
+use crate::mail::batch::TransactionId;
+use crate::mail::step::Abort;
+use crate::mail::step::Step;
+use crate::planted::Bug;
+use crate::shard::env::Env;
+use crate::shard::store::Store;
+use crate::shard::store::replies::Acknowledgements;
+use crate::transaction::participant::LockWaiter;
+use crate::transaction::participant::MOVES;
+use crate::transaction::participant::Participant;
+use crate::transaction::participant::Participants;
+use crate::transaction::participant::PendingStep;
+use crate::transaction::participant::State;
+use velodrome_transactions::LockSet;
+
+impl Store {
+    #[inline]
+    pub(crate) fn participants(&mut self) -> &mut Participants {
+        &mut self.engine.effects_mut().transactions
+    }
+
+    /// Requests the locks of a participant's next step. Returns whether that can run, or has failed.
+    pub(crate) fn request_locks(
+        &mut self,
+        env: &mut Env,
+        id: TransactionId,
+        participant: &mut Participant,
+    ) -> bool {
+        let (latest, now_ms) = (env.mail.order.current(), env.ctx.now_ms);
+        let (position, locks) = (participant.journal().position, &mut self.participants().locks);
+        let Step { locks: wanted, now_ms: clock_ms, .. } = &participant.steps[0].step;
+        if wanted.is_empty() {
+            self.locks_granted(env, id, participant);
+        } else if locks.check_late(wanted, position, clock_ms.unwrap_or(u64::MAX), latest).is_err()
+            && !Bug::LateLock.is_planted()
+        {
+            participant.steps[0].results.end = Some(Err(Abort::TooLate));
+            participant.set_state(State::Running);
+        } else if locks.is_idle() && !participant.is_registered {
+            locks.record_set(wanted, position);
+            self.locks_granted(env, id, participant);
+        } else {
+            let wanted = wanted.clone();
+            participant.register(id, locks);
+            match locks.acquire(position, wanted, LockWaiter::Step(id)) {
+                Some(_) => self.locks_granted(env, id, participant),
+                None => participant.set_state(State::Locking { since_ms: now_ms }),
+            }
+        }
+        participant.state() == State::Running
+    }
+
+    /// Starts a participant's next step, which has its locks.
+    pub(crate) fn locks_granted(
+        &mut self,
+        env: &mut Env,
+        id: TransactionId,
+        participant: &mut Participant,
+    ) {
+        participant.set_state(State::Running);
+        let PendingStep { step, announces_lock, results, .. } = &mut participant.steps[0];
+        let now_ms = step
+            .now_ms
+            .or(participant.now_ms)
+            .filter(|_| !Bug::RunningClock.is_planted())
+            .unwrap_or(env.ctx.now_ms);
+        let watch = &self.engine.effects().watch;
+        let watch_ok = step.watcher.is_none_or(|watcher| watch.clean(watcher, now_ms));
+        if !watch_ok {
+            results.end = Some(Err(Abort::WatchedKeyChanged));
+        } else if *announces_lock {
+            env.send(id.shard, Message::Locked { transaction: id, watch_ok });
+        }
+        let granted: LockSet = std::mem::take(&mut step.locks);
+        participant.now_ms = Some(now_ms);
+        participant.journal_mut().locks.merge(&granted);
+    }
+
+    /// Hands a participant's effects to their consumers. Returns what a reply to `request` must
+    /// wait for.
+    pub(crate) fn commit(
+        &mut self,
+        env: &mut Env,
+        id: TransactionId,
+        participant: &mut Participant,
+        aof_shards: u16,
+        request: Option<&Request>,
+    ) -> Option<Acknowledgements> {
+        if self.records_changes {
+            // What was recorded before is not this transaction's.
+            self.follow(env);
+            self.count_changes(env);
+        }
+        self.engine.effects_mut().commit(participant.journal_mut());
+        self.share_changes(env, id, if Bug::SeparateLogging.is_planted() { 0 } else { aof_shards });
+        let doubtful = std::mem::take(&mut participant.doubtful);
+        let acks = request.map(|request| self.acknowledgements(env, request, |_, _| doubtful));
+        if self.records_changes {
+            self.follow(env);
+            self.count_changes(env);
+            self.resume_groups(env, participant);
+        }
+        acks
+    }
+
+    /// Undoes a participant's changes. If it has flushed a database, they stand instead.
+    pub(crate) fn roll_back(&mut self, env: &mut Env, participant: &mut Participant) {
+        if !participant.journal().has_written() {
+            return;
+        }
+        if !participant.undo.is_complete() {
+            self.engine.effects_mut().commit(participant.journal_mut());
+        } else {
+            let evicted: Vec<_> = participant.journal().evicted_keys().cloned().collect();
+            for (store, key) in &evicted {
+                participant.undo.forget(self.engine.effects().databases.database(*store), key);
+            }
+            let now_ms = participant.now_ms.unwrap_or(env.ctx.now_ms);
+            self.participants().activate(participant);
+            let restored = participant.undo.roll_back(&mut self.engine, now_ms);
+            self.participants().deactivate(participant);
+            if let Err(error) = restored {
+                tracing::error!(%error, "cannot roll back a transaction: the system has no memory");
+            }
+        }
+        self.resume_groups(env, participant);
+        participant.journal_mut().discard();
+    }
+
+    /// Lets the groups that a participant has changed resynchronise their replicas again.
+    fn resume_groups(&mut self, env: &mut Env, participant: &Participant) {
+        for group in participant.journal().changed_groups() {
+            let is_changed = self.participants().has_changed(group);
+            self.step(env, group, |replica, _, _| replica.hold_back(is_changed));
+        }
+    }
+
+    /// Undoes the transactions that have changed a group of which this shard is no longer the primary.
+    pub(super) fn abort_changes_to(&mut self, env: &mut Env, group: u16) {
+        let has_changed = |_, it: &Participant| it.journal().decision(group) == Some(Ok(()));
+        for id in self.participants().ids(has_changed) {
+            let mut participant = self.participants().take(id).expect("it was just listed");
+            self.roll_back(env, &mut participant);
+            participant.failure = Some(MOVES);
+            self.participants().put(id, participant);
+        }
+    }
+}

@@ -1,0 +1,112 @@
+//! Frees memory for large values, follows the wall clock, and runs delayed flushes.
+
+use crate::limits::RECLAIM_STEPS_PER_TURN_MAX;
+use crate::limits::RECLAIM_TURNS_MAX;
+use crate::session::received::Received;
+use crate::shard::env::Env;
+use crate::shard::store::Store;
+use std::num::NonZeroU64;
+use std::sync::atomic::Ordering;
+use velodrome_data::memcached_expiry_time;
+use velodrome_metrics::command_times::HEAVY_VALUE_BYTES;
+use velodrome_protocol::memcached::Expiry;
+use velodrome_protocol::resp::Args;
+
+/// Smaller differences between wall time and node time are noise: the clocks run at the same rate
+/// but cannot be read at the same instant.
+const WALL_STEP_MS_MIN: u64 = 10;
+
+/// A wall clock step of at least this much triggers a snapshot, to rewrite the expiry times on
+/// disk.
+const WALL_STEP_MS_SNAPSHOT: u64 = 1000;
+
+impl Store {
+    /// Frees received bytes. A large buffer is freed incrementally.
+    pub(crate) fn let_go(&mut self, received: Received) {
+        if let Some(large_request) = received.into_large_request() {
+            self.engine.release_large(large_request);
+        }
+    }
+
+    /// Frees memory for a large value that is about to be written, within a turn's budget. If it
+    /// returns false, the write waits for the next turn. The number of such turns is limited,
+    /// because other writes may keep taking the freed memory.
+    #[inline]
+    pub(super) fn has_room(&mut self, env: &mut Env, value_len: usize) -> bool {
+        value_len < HEAVY_VALUE_BYTES || self.make_room(env, value_len)
+    }
+
+    #[cold]
+    fn make_room(&mut self, env: &mut Env, value_len: usize) -> bool {
+        let now_ms = env.ctx.now_ms;
+        let awaits_memory = self.awaits_room(env, value_len);
+        let is_freed = !awaits_memory
+            && self.engine.prepare_large_write(value_len, now_ms, RECLAIM_STEPS_PER_TURN_MAX);
+        self.reclaim_turns =
+            if is_freed { 0 } else { self.reclaim_turns + u32::from(!awaits_memory) };
+        if self.reclaim_turns == RECLAIM_TURNS_MAX {
+            self.reclaim_turns = 0;
+            return true;
+        }
+        if !is_freed {
+            self.keep_memory(env);
+            env.budget.end_slice();
+        }
+        is_freed
+    }
+
+    /// [`Shard::has_room`] for the value in a request from another shard or a transaction.
+    pub(crate) fn has_room_for(&mut self, env: &mut Env, args: Args<'_>) -> bool {
+        self.has_room(env, value_len_of(args))
+    }
+
+    /// Updates the offset of the wall clock from node time.
+    pub(crate) fn wall_clock_is(&mut self, env: &mut Env, wall_offset_ms: i64) {
+        let step_ms = wall_offset_ms.saturating_sub(env.ctx.wall_offset_ms);
+        // Loading converts all expiry times with the offset at startup; they are corrected
+        // afterwards.
+        if step_ms.unsigned_abs() < WALL_STEP_MS_MIN || env.node_state.is_loading() {
+            return;
+        }
+        env.ctx.wall_offset_ms = wall_offset_ms;
+        self.engine.effects_mut().wall_offset_ms = wall_offset_ms;
+        self.engine.on_clock_step(step_ms);
+        if step_ms.unsigned_abs() >= WALL_STEP_MS_SNAPSHOT {
+            tracing::info!(
+                shard = env.id,
+                ahead_ms = wall_offset_ms,
+                "system clock stepped; TTLs are unchanged"
+            );
+            self.needs_snapshot = true;
+        }
+    }
+
+    /// memcached `flush_all`: removes all items in database 0, now or later.
+    pub(crate) fn flush_at(&mut self, env: &Env, at: Expiry) {
+        let now_ms = env.ctx.now_ms;
+        self.flush_at_ms =
+            Some(memcached_expiry_time(at, &env.ctx).map_or(now_ms, NonZeroU64::get));
+        self.flush_if_due(env);
+    }
+
+    pub(crate) fn flush_if_due(&mut self, env: &Env) {
+        if self.flush_at_ms.take_if(|at_ms| *at_ms <= env.ctx.now_ms).is_some() {
+            self.engine.flush(Some(0));
+        }
+    }
+
+    /// Whether the published memory usage is current. A shard without clients still expires and
+    /// frees items, and other shards request its memory only if they can see that it has some.
+    pub(crate) fn is_published(&self, env: &Env) -> bool {
+        let published = &env.node_state.gauges[usize::from(env.id)];
+        published.accounted_bytes.load(Ordering::Relaxed) == self.engine.accounted_bytes()
+            && published.items.load(Ordering::Relaxed) == self.engine.stats().items
+    }
+}
+
+/// Length of the value that a request for one key writes. Requests without a value return some
+/// small number.
+#[inline]
+pub(crate) fn value_len_of(args: Args<'_>) -> usize {
+    args.iter().skip(2).take(2).map(<[u8]>::len).max().unwrap_or(0)
+}

@@ -1,0 +1,333 @@
+//! Runs the operations of transactions against the engine.
+
+use crate::cluster::replication::Unavailable;
+use crate::limits::OVERDRAFT_BYTES_MIN;
+use crate::limits::OVERDRAFT_SHARE;
+use crate::limits::SCAN_STEP_ITEMS_MAX;
+use crate::limits::SWEEP_STEPS_PER_TURN_MAX;
+use crate::limits::UNCOMMITTED_BYTES_MAX;
+use crate::limits::VALUE_BYTES_PER_OP_MAX;
+use crate::mail::batch::Caller;
+use crate::mail::batch::Request;
+use crate::mail::step::Op;
+use crate::mail::step::OpResult;
+use crate::planted::Bug;
+use crate::session::wire::Wire;
+use crate::shard::consumers::Engine;
+use crate::shard::env::Env;
+use crate::shard::store::Store;
+use crate::tracking::Reader;
+use crate::tracking::ReaderLimits;
+use crate::transaction::participant::Participant;
+use crate::transaction::sweep::CURSOR_BITS;
+use crate::transaction::sweep::CURSOR_MASK;
+use crate::transaction::sweep::Found;
+use crate::transaction::sweep::Sweep;
+use velodrome_data as data;
+use velodrome_data::ExecContext;
+use velodrome_data::Failure;
+use velodrome_data::Operation;
+use velodrome_data::Output;
+use velodrome_engine::Cursor;
+use velodrome_engine::Item;
+use velodrome_engine::SLOT_COUNT;
+use velodrome_engine::Stats;
+use velodrome_protocol::command::Command;
+use velodrome_protocol::command::Keys;
+use velodrome_protocol::command::Scan;
+use velodrome_protocol::command::Spec;
+use velodrome_protocol::command::flags;
+use velodrome_protocol::resp::Encoder;
+use velodrome_ring::cluster::group_of;
+use velodrome_ring::slot;
+
+const TOO_LARGE: &str = "OOM the transaction was rolled back because it writes too much beyond \
+                         'maxmemory': write less at a time";
+
+const TOO_MANY_CHANGES: &str = "ERR the transaction was rolled back because its changes exceed \
+                                1 GiB on one shard: write less at a time";
+
+const PRIMARY_CHANGED: &str = "TRYAGAIN Some keys are moving to another node; try again";
+
+const TOO_MANY_KEYS: &str = "ERR KEYS found more than client-memory-max allows: use SCAN";
+
+const TREE_TOO_LARGE: &str =
+    "ERR KEYTREE found more than client-memory-max allows: use a smaller COUNT";
+
+/// Why an operation has no result now.
+pub(crate) enum Stop {
+    Paused,
+    /// Its reply follows under its ticket.
+    Deferred,
+    Unavailable(Unavailable),
+    Evicted,
+    Failed(Failure),
+}
+
+impl Store {
+    fn overdraft_bytes_max(&self) -> u64 {
+        (self.engine.limits().memory_bytes_max / OVERDRAFT_SHARE).max(OVERDRAFT_BYTES_MIN)
+    }
+
+    /// The error if a transaction has grown beyond what it may.
+    pub(crate) fn excess_of(&self, participant: &Participant) -> Option<&'static str> {
+        if participant.overdraft_bytes > self.overdraft_bytes_max() {
+            return Some(TOO_LARGE);
+        }
+        (participant.journal().entries_bytes() > UNCOMMITTED_BYTES_MAX).then_some(TOO_MANY_CHANGES)
+    }
+
+    /// Applies a part of a multi-key command.
+    pub(crate) fn apply(
+        &mut self,
+        env: &mut Env,
+        participant: &mut Participant,
+        op: &Op,
+        operation: &Operation<'_>,
+        (ctx, minds_eviction): (&ExecContext, bool),
+    ) -> Result<Result<Output, Failure>, Stop> {
+        let (Operation { db, key, .. }, caller) = (operation, op.request.caller);
+        if !self.has_room(env, operation.stored_len()) {
+            return Err(Stop::Paused);
+        }
+        let journal = participant.journal();
+        if minds_eviction
+            && journal.has_evictions()
+            && journal.was_evicted(self.engine.effects().databases.store(*db), key)
+        {
+            return Err(Stop::Evicted);
+        }
+        if self.replication.is_enabled() {
+            self.participants().activate(participant);
+            let admitted = self.may_apply(env, &op.request, op.spec, operation.writes());
+            self.participants().deactivate(participant);
+            admitted.map_err(Stop::Unavailable)?;
+            if caller.consistency.is_some() || !self.has_latest(env, op.request.slot, key) {
+                participant.doubtful.push(group_of(op.request.slot));
+            }
+        }
+        if operation.writes() {
+            participant.undo.save_key(&self.engine, *db, key);
+        }
+        if let Some(spec) = op.spec {
+            self.observe(env, op.client_shard, &caller, spec, None, [&key[..]].into_iter());
+        }
+        let run = |engine: &mut Engine| operation.apply(engine, ctx, caller.proto);
+        let lacks_memory =
+            |it: &Result<_, Failure>| it.as_ref().is_err_and(|it| it.starts_with("OOM"));
+        Ok(self.run_journaled(
+            env,
+            participant,
+            (operation.writes(), operation.writes()),
+            run,
+            lacks_memory,
+        ))
+    }
+
+    /// Runs an operation with its effects going to its transaction's journal. The transaction was
+    /// admitted, so it may exceed the memory limit.
+    pub(crate) fn run_journaled<R>(
+        &mut self,
+        env: &mut Env,
+        participant: &mut Participant,
+        (writes, may_expire): (bool, bool),
+        mut run: impl FnMut(&mut Engine) -> R,
+        lacks_memory: impl Fn(&R) -> bool,
+    ) -> R {
+        let groups_before = participant.journal().changed_groups().count();
+        participant.journal_mut().may_expire = may_expire;
+        self.participants().activate(participant);
+        let may_overdraw = writes
+ && !Bug::NoOverdraft.is_planted()
+            && (self.engine.policy().can_reject_writes() || self.replication.is_enabled())
+            // One that cannot be rolled back is refused from here on.
+            && participant.overdraft_bytes <= self.overdraft_bytes_max();
+        let within_limit =
+            (!(may_overdraw && self.engine.is_full())).then(|| run(&mut self.engine));
+        let result =
+            within_limit.filter(|it| !(may_overdraw && lacks_memory(it))).unwrap_or_else(|| {
+                let before = self.engine.accounted_bytes();
+                let result = self.engine.without_memory_limit(run);
+                participant.overdraft_bytes += self.engine.accounted_bytes().saturating_sub(before);
+                result
+            });
+        self.participants().deactivate(participant);
+        self.engine.effects_mut().readers.set_writer(None);
+        // A replica must not be sent items that may be rolled back.
+        for group in participant.journal().changed_groups().skip(groups_before) {
+            self.step(env, group, |replica, _, _| replica.hold_back(true));
+        }
+        result
+    }
+
+    /// Whether a part of a multi-key command may read or change its key here and now.
+    fn may_apply(
+        &mut self,
+        env: &Env,
+        request: &Request,
+        spec: Option<&Spec>,
+        writes: bool,
+    ) -> Result<(), Unavailable> {
+        let (group, level) = (group_of(request.slot), env.level_of(request));
+        match spec {
+            _ if !writes => env.serves(request.slot).then_some(()).ok_or(Unavailable::Retry),
+            Some(spec) => self.may_write_group(env, spec, group, level),
+            None => self.may_change_group(env, group, level),
+        }
+    }
+
+    /// Whether the values of these keys are too long for one operation.
+    pub(crate) fn are_long(&mut self, db: u8, keys: &Keys<'_>, now_ms: u64) -> bool {
+        let Stats { live_bytes, items, .. } = self.engine.stats();
+        let usual_bytes = (live_bytes / items.max(1)) as usize * keys.len();
+        (data::has_long_values(&self.engine) || usual_bytes > VALUE_BYTES_PER_OP_MAX)
+            && data::value_lengths(&mut self.engine, keys, db, now_ms).1 > VALUE_BYTES_PER_OP_MAX
+    }
+
+    /// Continues a sweep for a part of the time slice. Returns whether it has written its reply.
+    pub(crate) fn sweep(
+        &mut self,
+        env: &mut Env,
+        sweep: &mut Sweep,
+        db: u8,
+        now_ms: u64,
+        out: &mut Encoder<'_>,
+        wire: &impl Wire,
+    ) -> bool {
+        for _ in 0..SWEEP_STEPS_PER_TURN_MAX {
+            let mut visit =
+                |key: &[u8], item: &Item<'_>, bytes| sweep.found.visit(key, item, bytes);
+            let next = self.engine.scan(db, sweep.cursor, SCAN_STEP_ITEMS_MAX, now_ms, &mut visit);
+            match (&sweep.found, next) {
+                (found, _) if found.held_bytes() > env.keys_bytes_max() => {
+                    out.error(if let Found::Tree(_) = found {
+                        TREE_TOO_LARGE
+                    } else {
+                        TOO_MANY_KEYS
+                    });
+                }
+                (found, None) => found.answer(now_ms, out),
+                (_, Some(next)) => {
+                    sweep.cursor = next;
+                    env.budget.check_time(wire.now_ns());
+                    if env.budget.slice_expired() {
+                        break;
+                    }
+                    continue;
+                }
+            }
+            return true;
+        }
+        false
+    }
+
+    /// Starts to watch a key for a client; false if there is no memory for that.
+    pub(crate) fn begin_to_watch(
+        &mut self,
+        env: &Env,
+        caller: &Caller,
+        bytes: &[u8],
+        now_ms: u64,
+    ) -> bool {
+        let key = self.engine.hasher().key(caller.db, slot(bytes), bytes);
+        let found = self.engine.peek(&key, now_ms).map(|item| item.expires_at_ms);
+        let bytes_max = env.table_bytes_max();
+        let watch = &mut self.engine.effects_mut().watch;
+        watch.watch(caller.client, (caller.db, key.slot, bytes), found, bytes_max)
+    }
+
+    /// Writes a page of this shard's keys. If it was asked for a slot, the page ends at the first
+    /// slot of another shard, and its cursor means the same everywhere.
+    pub(crate) fn scan(
+        &mut self,
+        env: &Env,
+        caller: &Caller,
+        scan: &Scan<'_>,
+        ctx: &ExecContext,
+        out: &mut Encoder<'_>,
+    ) {
+        let from = Cursor(scan.cursor & CURSOR_MASK);
+        let mut page = data::scan_page(&mut self.engine, scan, from, caller.db, ctx);
+        let next = if scan.slot.is_some() {
+            let end = env.routes.end_of_run(from.slot().min(SLOT_COUNT - 1));
+            page.keys.retain(|key| usize::from(slot(key)) < end);
+            let next = page.next.map_or(Cursor::at(end), |next| next.min(Cursor::at(end)));
+            if next.slot() < SLOT_COUNT { next.0 } else { 0 }
+        } else {
+            // An old release expects the shard's index among all above the cursor.
+            let shards = env.routes.within(caller.scope, &env.id);
+            let at = shards.iter().position(|shard| *shard == env.id).unwrap_or(0) as u64;
+            match page.next {
+                Some(cursor) => (at << CURSOR_BITS) | cursor.0,
+                None if at + 1 < shards.len() as u64 => (at + 1) << CURSOR_BITS,
+                None => 0,
+            }
+        };
+        out.array(2);
+        out.bulk_str(&next.to_string());
+        out.array(page.keys.len());
+        page.keys.iter().for_each(|key| out.bulk(key));
+    }
+
+    /// Answers whether this shard is the primary of exactly these groups, in these epochs.
+    pub(crate) fn check_primary(
+        &mut self,
+        env: &mut Env,
+        from: u16,
+        request: &Request,
+        epochs: &[(u16, u32)],
+    ) -> Result<OpResult, Stop> {
+        if !self.replication.primary_epochs().eq(epochs.iter().copied()) {
+            return Err(Stop::Failed(PRIMARY_CHANGED.into()));
+        }
+        let replies = &mut env.mail.outbox[usize::from(from)].reply_bytes;
+        let start = replies.len();
+        Encoder::new(replies, request.caller.proto).ok();
+        // A flush that finds nothing must still wait for an earlier one that too few replicas have.
+        let groups = epochs.iter().map(|(group, _)| *group);
+        let doubtful =
+            |it: &Self, env: &Env| groups.filter(|group| !it.is_settled(env, *group)).collect();
+        let acks = self.acknowledgements(env, request, doubtful);
+        self.reply_after(env, &acks, from, request, start, None);
+        Err(Stop::Deferred)
+    }
+
+    /// Prepares the consumers of effects for a command, and tracks the keys that it reads.
+    #[inline]
+    pub(crate) fn observe<'a>(
+        &mut self,
+        env: &Env,
+        client_shard: u16,
+        caller: &Caller,
+        spec: &'static Spec,
+        command: Option<&Command<'_>>,
+        keys: impl Iterator<Item = &'a [u8]>,
+    ) {
+        let reader = Reader { shard: client_shard, client: caller.client };
+        if caller.tracks && spec.flags.contains(flags::READONLY) {
+            self.remember_reader(env, reader, keys);
+        }
+        let effects = self.engine.effects_mut();
+        if effects.events.classes.is_enabled() {
+            effects.events.begin(spec, command);
+        }
+        effects.readers.set_writer(caller.no_loop.then_some(reader));
+    }
+
+    /// Records that a client of this or another shard has read these keys.
+    fn remember_reader<'a>(
+        &mut self,
+        env: &Env,
+        reader: Reader,
+        keys: impl Iterator<Item = &'a [u8]>,
+    ) {
+        let keys_max = match env.config.tracking_keys_max {
+            0 => usize::MAX,
+            max => max.div_ceil(env.node_state.shard_count()),
+        };
+        let max = ReaderLimits { keys: keys_max, bytes: env.table_bytes_max() };
+        let readers = &mut self.engine.effects_mut().readers;
+        keys.for_each(|key| readers.record_read(key, reader, max));
+        self.engine.effects_mut().refresh_listeners();
+    }
+}

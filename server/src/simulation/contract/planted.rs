@@ -1,0 +1,48 @@
+//! Plants a bug for each guarantee, and expects the guarantee's test to fail.
+
+use std::panic::catch_unwind;
+
+use super::{expiry, histories, memory, recovery, side_effects};
+use crate::planted::{Bug, PLANTED};
+
+fn assert_found(bug: Bug, test: fn()) {
+    PLANTED.set(Some(bug));
+    let outcome = catch_unwind(test);
+    PLANTED.set(None);
+    assert!(outcome.is_err(), "no seed has found {bug:?}");
+}
+
+#[test]
+fn a_late_lock_is_found() {
+    assert_found(Bug::LateLock, histories::requests_are_strictly_serializable);
+}
+
+#[test]
+fn overtaking_is_found() {
+    assert_found(Bug::Overtaking, histories::pipelined_requests_take_effect_in_program_order);
+}
+
+#[test]
+fn a_running_clock_is_found() {
+    assert_found(Bug::RunningClock, expiry::transaction_reads_the_clock_once);
+}
+
+#[test]
+fn a_missing_overdraft_is_found() {
+    assert_found(Bug::NoOverdraft, memory::memory_is_admitted_once);
+}
+
+#[test]
+fn leaked_side_effects_are_found() {
+    assert_found(Bug::LeakedSideEffects, side_effects::side_effects_happen_once);
+}
+
+#[test]
+fn late_serving_is_found() {
+    assert_found(Bug::LateServing, histories::blocked_clients_are_served_in_order_by_the_commit);
+}
+
+#[test]
+fn separate_logging_is_found() {
+    assert_found(Bug::SeparateLogging, recovery::crash_leaves_all_of_a_transaction_or_none);
+}
