@@ -119,7 +119,7 @@ pub(crate) fn run_on_connection(
         // Redis does not reply to a client that is already monitoring.
         Command::Monitor if session.is_monitor => {}
         Command::Monitor => {
-            shard.worker.begin_to_monitor(&shard.env, session);
+            shard.worker.start_monitoring(&shard.env, session);
             out.ok();
         }
         Command::Shutdown(shutdown) if shutdown.abort => out.error("ERR No shutdown in progress."),

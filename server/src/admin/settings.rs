@@ -121,7 +121,7 @@ fn apply(shard: &mut Shard, config: Config) -> Result<(), String> {
     if config.log_level != shard.env.config.log_level {
         logging::set_level(config.log_level);
     }
-    shard.store.turn_log(&mut shard.env, config.appendonly);
+    shard.store.set_aof_enabled(&mut shard.env, config.appendonly);
     shard.store.aof.iter().for_each(|aof| aof.set_fsync_policy(config.appendfsync));
     shard.store.engine.effects_mut().events.classes = config.keyspace_events;
     shard.store.engine.effects_mut().refresh_listeners();

@@ -1,7 +1,6 @@
 //! Changes on their way from a shard to the disk.
 
-use velodrome_engine::aof;
-use velodrome_engine::{DatabaseMap, Effect, LongWrite};
+use velodrome_engine::{DatabaseMap, Effect, LongWrite, aof};
 
 use crate::limits::LARGE_COLLECTION_BYTES;
 

@@ -15,8 +15,9 @@ use velodrome_data::{ItemTransfer, WaitCondition, ZeroCopyValue};
 use velodrome_engine::LargeRequest;
 use velodrome_net::ConnId;
 use velodrome_protocol::command::Spec;
-use velodrome_protocol::resp::{Args, Proto};
+use velodrome_protocol::resp::{Args, ArgumentBuffer, ArgumentRange, Proto};
 use velodrome_ring::replication::Promise;
+use velodrome_transactions::{LockSet, Reply};
 
 use crate::limits::BATCH_CAPACITY_KEPT_BYTES;
 use crate::mail::listener_kind::ListenerKind;
@@ -25,8 +26,6 @@ use crate::mail::routes::Routes;
 use crate::mail::step::{Ending, Parked, Step, StepResults};
 use crate::pubsub::Publication;
 use crate::tracking::{Invalidation, SharedBytes};
-use velodrome_protocol::resp::{ArgumentBuffer, ArgumentRange};
-use velodrome_transactions::{LockSet, Reply};
 
 /// Placeholder slot of a request without a key. No decision may depend on it.
 pub(crate) const NO_SLOT: u16 = 0;

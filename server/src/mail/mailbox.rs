@@ -8,13 +8,13 @@ use std::sync::{Arc, OnceLock};
 use crossbeam_queue::ArrayQueue;
 use crossbeam_utils::CachePadded;
 use velodrome_net::Waker;
+use velodrome_transactions::Position;
 
 use crate::limits::{BATCHES_PER_MAILBOX_MAX, LAGGING_BATCHES_MIN, SHARD_EVENTS_MAX};
 use crate::mail::Delivery;
 use crate::mail::batch::MessageBatch;
 use crate::mail::event::ShardEvent;
 use crate::mail::order::{BatchNumber, Counter};
-use velodrome_transactions::Position;
 
 /// A batch with the number that it shares with those that were sent along with it.
 type Numbered = (Arc<BatchNumber>, MessageBatch);

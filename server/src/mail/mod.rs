@@ -17,11 +17,12 @@ pub(crate) mod step;
 
 use std::collections::VecDeque;
 
+use velodrome_transactions::Position;
+
 use crate::allocator::RemoteFrees;
 use crate::mail::batch::MessageBatch;
 use crate::mail::order::OrderCursor;
 use crate::mail::pool::BatchPool;
-use velodrome_transactions::Position;
 
 /// A batch that has been received.
 #[derive(Debug)]

@@ -13,7 +13,8 @@
 //! horizon. A receiver that finds one complete but not numbered draws the number itself, so no
 //! shard waits for another.
 
-use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::SeqCst;
 
 use crossbeam_utils::CachePadded;
 use velodrome_transactions::Position;

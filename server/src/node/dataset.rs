@@ -5,8 +5,7 @@ use velodrome_engine::{Config as EngineConfig, KeyHasher, StartError, Version};
 use velodrome_process::clock::boot_ns;
 
 use crate::allocator::MIMALLOC;
-use crate::shard::consumers::Consumers;
-use crate::shard::consumers::Engine;
+use crate::shard::consumers::{Consumers, Engine};
 use crate::shard::node_state::NodeState;
 
 /// The parameters from which each shard's dataset is created.

@@ -24,11 +24,9 @@ use sha2::{Digest, Sha256};
 use velodrome_access::users::LatestUsers;
 use velodrome_config::settings::CLIENTS_MAX;
 use velodrome_config::{Config, DriverChoice, Loaded, Origin as ConfigOrigin, rules};
-use velodrome_control::NodeMemory;
 use velodrome_control::scripts::ScriptStore;
-use velodrome_control::{self as control, Control, ControlConfig, ControlHandle};
-use velodrome_engine::Policy;
-use velodrome_engine::{KeyHasher, SLOT_COUNT};
+use velodrome_control::{self as control, Control, ControlConfig, ControlHandle, NodeMemory};
+use velodrome_engine::{KeyHasher, Policy, SLOT_COUNT};
 use velodrome_http::Http;
 use velodrome_monitoring::sample::MetricsReading;
 use velodrome_net::{Driver, DriverConfig, DriverKind, Limits};
@@ -51,10 +49,9 @@ use crate::durability::handover::AofHandle;
 use crate::durability::positions;
 use crate::durability::positions::LoggedPosition;
 use crate::durability::snapshot::Snapshots;
-use crate::limits::REPLICA_HEADROOM_SHARE;
 use crate::limits::{
     AOF_FILE_BYTES_MAX, HAND_OVER_MAX, ITEMS_PER_SHARD_MIN, LINGER, MEMORY_PER_SHARD_MIN,
-    REPLACE_AFTER_MS, TICK_MS,
+    REPLACE_AFTER_MS, REPLICA_HEADROOM_SHARE, TICK_MS,
 };
 use crate::mail::event::ShardEvent;
 use crate::mail::mailbox::Mailboxes;

@@ -32,8 +32,9 @@ use crate::node::compression_worker::CompressionWorker;
 use crate::node::replay::Replay;
 use crate::session::Profile;
 use crate::session::wire::Wire;
+use crate::shard::Shard;
 use crate::shard::input::Input;
-use crate::shard::{Shard, worker::clients};
+use crate::shard::worker::clients;
 
 /// How often a shard reads the wall clock, and how long a valid reading may take.
 const WALL_CHECK_INTERVAL_NS: u64 = 100_000_000;
@@ -110,17 +111,17 @@ impl Turn<Driver> {
         self.shard.env.metrics.turn_times.start(thread_cpu_ns());
         while !self.stopped() {
             let spins = !self.has_work()
-                && self.shard.awaits_siblings()
+                && self.shard.awaits_other_shards()
                 && self.spin.should_continue(mono_ns());
             let poll_now = spins || self.has_work();
             self.wire.poll(if poll_now { Wait::Now } else { Wait::Until(self.stop_at_ns) })?;
             self.turn();
         }
-        while !self.shard.store.hand_over(&mut self.shard.env)
+        while !self.shard.store.submit_to_aof(&mut self.shard.env)
             && self.shard.store.aof_backpressure != Backpressure::Reject
         {
             std::thread::yield_now();
-            _ = self.shard.store.keep_pace(&self.shard.env, self.wire.now_ns());
+            _ = self.shard.store.update_backpressure(&self.shard.env, self.wire.now_ns());
         }
         self.shard.publish();
         Ok(())
@@ -216,9 +217,9 @@ impl<W: Wire> Turn<W> {
             (self.tick_set, self.tick_due) = (false, false);
             self.shard.tick(&mut self.wire);
         }
-        self.shard.store.call_if_short(&mut self.shard.env);
+        self.shard.store.request_memory_if_low(&mut self.shard.env);
         self.close_finished();
-        self.shard.store.hand_over(&mut self.shard.env);
+        self.shard.store.submit_to_aof(&mut self.shard.env);
         self.send_batches();
         self.run_maintenance();
         self.end_turn();
@@ -230,7 +231,7 @@ impl<W: Wire> Turn<W> {
         // If the thread was preempted between the two clock reads, the next turn retries.
         if self.wire.now_ns() <= began_ns + WALL_CHECK_NS_MAX {
             self.wall_due_ns = began_ns + WALL_CHECK_INTERVAL_NS;
-            self.shard.store.wall_clock_is(&mut self.shard.env, offset_ms.cast_signed());
+            self.shard.store.set_wall_offset(&mut self.shard.env, offset_ms.cast_signed());
         }
     }
 
@@ -270,7 +271,7 @@ impl<W: Wire> Turn<W> {
         while let Some(event) = self.wire.next_event() {
             match event {
                 Event::Received { conn, bytes } if self.shard.env.links.contains(conn) => {
-                    self.shard.receive_abroad(conn, &bytes, &mut self.wire);
+                    self.shard.receive_from_link(conn, &bytes, &mut self.wire);
                 }
                 Event::Received { conn, bytes } => {
                     self.shard.receive(conn, bytes, &mut self.inputs, &mut self.wire);
@@ -375,7 +376,7 @@ impl<W: Wire> Turn<W> {
 
     fn replicate(&mut self) {
         if self.shard.store.replicate(&mut self.shard.env) && self.shard.worker.has_retries() {
-            self.shard.worker.retry_detours(&mut self.shard.env);
+            self.shard.worker.retry_requests(&mut self.shard.env);
         }
     }
 
@@ -420,7 +421,7 @@ impl<W: Wire> Turn<W> {
     fn send_batches(&mut self) {
         self.post_batches();
         let Self { shard, wire, .. } = self;
-        shard.post_abroad(wire);
+        shard.send_to_links(wire);
         if let Some(control) = &self.control {
             // Requests that do not fit are retried, because a lost link must be reported.
             let requests = std::mem::take(&mut shard.env.control_requests).into_iter();

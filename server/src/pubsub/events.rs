@@ -2,7 +2,7 @@
 //!
 //! Events derive from the effects of commands, expiry and eviction. Only a key's primary publishes
 //! them. While they are enabled, every command on keys takes the path of requests from other
-//! shards, so `Shard::run_admitted` is the only function that names them.
+//! shards, or of transactions, and `Store::observe` names them.
 
 use velodrome_config::EventClasses;
 use velodrome_engine::{Cause, Change, Effect};

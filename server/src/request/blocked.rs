@@ -111,7 +111,7 @@ impl Shard {
             wire.close(*conn);
             self.worker.end_wait(id, None);
         }
-        let is_pausing = self.worker.pausing(&self.env);
+        let is_pausing = self.worker.is_pausing(&self.env);
         let is_claimed = self.worker.transactions.get(id).is_some_and(|transaction| {
             // Another node's client may push while CLIENT PAUSE delays the writes of this one's.
             let may_run = is_servable && !(is_pausing && transaction.job.may_write());

@@ -116,7 +116,7 @@ impl Shard {
             awaits_log: self.store.awaits_log(),
             is_monitored: self.worker.sessions.monitor_buffer.is_enabled,
             can_reject_writes: self.store.engine.policy().can_reject_writes(),
-            is_starved: self.store.starves(&self.env),
+            is_starved: self.store.is_starved(&self.env),
             slow_ns: slow_us.saturating_mul(1000),
             retry_timeout_ms: self.env.node_state.retry_timeout_ms(),
         }
@@ -414,13 +414,13 @@ impl Shard {
             side_effects;
         if !messages.is_empty() {
             // Notifications of earlier commands come first.
-            self.store.tell_events(&mut self.env);
+            self.store.publish_events(&mut self.env);
         }
         for message in messages {
             match message {
-                Announcement::Event(event) => self.store.tell_event(&mut self.env, &event),
+                Announcement::Event(event) => self.store.publish_event(&mut self.env, &event),
                 Announcement::Publication(publication) => {
-                    _ = self.env.spread(&publication, false, None)
+                    _ = self.env.broadcast_publication(&publication, false, None)
                 }
             }
         }

@@ -1,8 +1,8 @@
 //! Whether a request may run now, and who must hear of it.
 //!
-//! A request passes three gates. Where its client is connected, [`Shard::judge`] looks at the client, the node and
+//! A request passes three gates. Where its client is connected, [`Shard::check_request`] looks at the client, the node and
 //! the disk, unless [`Shard::restrict`] has found that nobody needs that. On the shard that has its keys,
-//! transactions may hold their slots, and then [`Shard::may_run`] asks the copies.
+//! transactions may hold their slots, and then [`Shard::may_run`] asks the replicas.
 
 use velodrome_access::RateLimit;
 use velodrome_config::Consistency;
@@ -10,6 +10,7 @@ use velodrome_data as data;
 use velodrome_protocol::command::{Command, CommandError, Flags, Route, Spec, flags};
 use velodrome_protocol::resp::Args;
 use velodrome_ring::cluster::group_of;
+use velodrome_transactions::LockSet;
 
 use crate::cluster::replication::Unavailable;
 use crate::durability::aof::Backpressure;
@@ -21,7 +22,6 @@ use crate::session::Session;
 use crate::shard::Shard;
 use crate::shard::store::admission::groups_of;
 use crate::transaction::job::mode_of;
-use velodrome_transactions::LockSet;
 
 /// What becomes of a client's request.
 pub(crate) enum Verdict {
@@ -69,7 +69,7 @@ fn serves_listeners(command: Result<&Command<'_>, &CommandError>) -> bool {
 
 impl Shard {
     /// Decides what becomes of a client's request that needs checks. The first that applies counts.
-    pub(crate) fn judge(
+    pub(crate) fn check_request(
         &mut self,
         session: &Session,
         spec: &'static Spec,
@@ -92,11 +92,11 @@ impl Shard {
             Verdict::Refused(CommandError::Formatted(text.into()))
         } else if session.is_monitor && spec.touches_keys() {
             refused(MONITORS)
-        } else if self.store.starves(&self.env)
+        } else if self.store.is_starved(&self.env)
             && (queues && !spec.flags.contains(flags::NO_MULTI) || does.contains(flags::DENYOOM))
         {
             refused(data::OUT_OF_MEMORY)
-        } else if self.worker.pausing(&self.env) && self.holds_back(spec, command.ok(), does)
+        } else if self.worker.is_pausing(&self.env) && self.is_paused_for(spec, command.ok(), does)
             || self.store.aof_backpressure == Backpressure::Delay && does.contains(flags::WRITE)
             || session
                 .profile
@@ -105,7 +105,7 @@ impl Shard {
                 .is_some_and(|it| !it.try_acquire(self.env.ctx.now_ms))
         {
             Verdict::Waits
-        } else if let Some(excess) = self.excess(session, spec) {
+        } else if let Some(excess) = self.rate_limit_error(session, spec) {
             Verdict::Refused(excess)
         } else if self.store.aof_backpressure == Backpressure::Reject && does.contains(flags::WRITE)
         {
@@ -145,9 +145,9 @@ impl Shard {
 
     /// Determines whether commands must be checked one by one before they run, and whether reads remove expired keys.
     pub(crate) fn restrict(&mut self) {
-        self.store.engine.pause_expiry(self.worker.pausing(&self.env));
-        self.worker.restricted = self.worker.pausing(&self.env)
-            || self.store.starves(&self.env)
+        self.store.engine.pause_expiry(self.worker.is_pausing(&self.env));
+        self.worker.restricted = self.worker.is_pausing(&self.env)
+            || self.store.is_starved(&self.env)
             || self.worker.sessions.monitor_buffer.is_enabled
             || self.store.aof_backpressure != Backpressure::Admit
             || self.env.node_state.is_loading()
@@ -162,7 +162,7 @@ impl Shard {
 
     /// Whether CLIENT PAUSE delays a command. Those who watch over the node are never delayed: they would take it
     /// for dead.
-    fn holds_back(&mut self, spec: &Spec, command: Option<&Command<'_>>, does: Flags) -> bool {
+    fn is_paused_for(&mut self, spec: &Spec, command: Option<&Command<'_>>, does: Flags) -> bool {
         match self.worker.sessions.pause.writes_only {
             true if does.contains(flags::WRITE) => {
                 !command.is_some_and(|it| self.has_no_writes(it))
@@ -182,7 +182,7 @@ impl Shard {
     }
 
     /// Counts a request against its user's limit, and says so if it is one too many.
-    fn excess(&self, session: &Session, spec: &Spec) -> Option<CommandError> {
+    fn rate_limit_error(&self, session: &Session, spec: &Spec) -> Option<CommandError> {
         let user = session.user.as_ref()?;
         let rate = user.rate.as_ref().filter(|_| RateLimit::applies_to(spec))?;
         (!rate.try_acquire(self.env.ctx.now_ms)).then(|| {
@@ -229,7 +229,7 @@ impl Shard {
             let consistency = request.caller.consistency;
             let may_be_old = consistency == Some(Consistency::One);
             let is_whole = matches!(request.ticket, Ticket::Reply { .. });
-            // A lease comes soon, or another primary. A part of a command cannot wait, so the copies are asked.
+            // A lease comes soon, or another primary. A part of a command cannot wait, so the replicas are asked.
             let is_sure = |slot| {
                 !is_whole
                     || consistency.is_some()
@@ -240,7 +240,7 @@ impl Shard {
                 // What the client has written before may still wait for the next primary.
                 !(is_whole && self.worker.forwarding.has_waiting(client, slot))
                     && (self.env.serves(slot) && is_sure(slot)
-                        || may_be_old && self.store.stands_in(&self.env, slot))
+                        || may_be_old && self.store.serves_from_replica(&self.env, slot))
             };
             let served = match command.route() {
                 Route::Key(_) => serves(request.slot),

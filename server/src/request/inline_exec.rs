@@ -9,7 +9,6 @@ use velodrome_data::{self as data, ZeroCopyValue};
 use velodrome_metrics::command_times::HEAVY_VALUE_BYTES;
 use velodrome_protocol::command::{Spec, flags};
 use velodrome_protocol::resp::{Args, Encoder};
-
 use velodrome_transactions::{COMMANDS_PER_ROUND_MAX, Mode};
 
 use crate::request::coordinate::LEFT_OUT;

@@ -16,8 +16,7 @@ use crate::shard::consumers::Engine;
 use crate::shard::store::operations::Stop;
 use crate::transaction::combine::encoded;
 use crate::transaction::job::keys_of;
-use crate::transaction::participant::MOVES;
-use crate::transaction::participant::{Participant, PendingStep};
+use crate::transaction::participant::{MOVES, Participant, PendingStep};
 use crate::transaction::sweep::{Found, Sweep};
 
 const WATCHED_MUCH: &str = "ERR too many watched keys for client-memory-max; EXEC or UNWATCH";
@@ -273,7 +272,7 @@ impl Shard {
             }
             Command::Watch { keys } => {
                 let all = keys.iter().all(|(key, _)| {
-                    self.store.begin_to_watch(&self.env, &request.caller, key, ctx.now_ms)
+                    self.store.start_watching(&self.env, &request.caller, key, ctx.now_ms)
                 });
                 if all { out.ok() } else { out.error(WATCHED_MUCH) }
             }
@@ -282,7 +281,7 @@ impl Shard {
                 out.integer(self.worker.count_subscribers(*topic, channel) as i64);
             }
             Command::Wait { replicas, timeout_ms } => {
-                self.store.wait_for_copies(&mut self.env, from, request, *replicas, *timeout_ms);
+                self.store.wait_for_replicas(&mut self.env, from, request, *replicas, *timeout_ms);
                 return Err(Stop::Deferred);
             }
             _ => admin::run_on_every_shard(self, &request.caller, command, out),

@@ -19,8 +19,7 @@ use crate::session::wire::Wire;
 use crate::shard::Shard;
 use crate::shard::store::replies::Acknowledgements;
 use crate::transaction::job::locks_of;
-use crate::transaction::participant::MOVES;
-use crate::transaction::participant::{Participant, PendingStep, State};
+use crate::transaction::participant::{MOVES, Participant, PendingStep, State};
 
 impl Shard {
     /// Takes a remote coordinator's request for locks.
@@ -157,7 +156,7 @@ impl Shard {
             self.end_participant(id, Ending::Commit { aof_shards, acknowledgement: None }, wire);
         } else {
             // The log waits for every shard that the coordinator has counted.
-            self.store.share_changes(&self.env, id, aof_shards);
+            self.store.end_aof_transaction(&self.env, id, aof_shards);
         }
     }
 

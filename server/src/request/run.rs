@@ -4,12 +4,12 @@ use velodrome_access::audit::{is_audited, report};
 use velodrome_access::users::Edit;
 use velodrome_config::Consistency;
 use velodrome_control::Operation;
-use velodrome_data::{self as data};
+use velodrome_data as data;
 use velodrome_engine::Key;
 use velodrome_protocol::command::{Command, CommandError, Keys, Route, Spec, flags};
-use velodrome_protocol::resp::{Args, ProtocolError};
-use velodrome_ring::group_of;
+use velodrome_protocol::resp::{Args, ArgumentBuffer, ArgumentRange, Proto, ProtocolError};
 use velodrome_ring::replication::Level;
+use velodrome_ring::{group_of, slot};
 
 use crate::admin;
 use crate::admin::After;
@@ -23,10 +23,7 @@ use crate::session::wire::Wire;
 use crate::session::{Postponed, ReplyMode, Session};
 use crate::shard::Shard;
 use crate::shard::input::LocatedKey;
-use crate::transaction::job::keys_of;
-use crate::transaction::job::{Work, locks_of, mode_of, sorts_by_other_slots};
-use velodrome_protocol::resp::{ArgumentBuffer, ArgumentRange, Proto};
-use velodrome_ring::slot;
+use crate::transaction::job::{Work, keys_of, locks_of, mode_of, sorts_by_other_slots};
 
 impl Shard {
     /// Runs one request. `spec` is its row in the command table, `key` its key if it has one.
@@ -62,7 +59,7 @@ impl Shard {
                 }
             }
             _ => {
-                if !self.run_with_care(session, args, wire) {
+                if !self.run_with_checks(session, args, wire) {
                     return false;
                 }
             }
@@ -101,13 +98,13 @@ impl Shard {
                 }
                 _ => self.place(session, spec, command, args, wire),
             },
-            Err(refused) => self.misread(session, refused, wire),
+            Err(refused) => self.reject_arguments(session, refused, wire),
         }
     }
 
     /// Runs a request that needs checks first: the session is restricted or the command is unknown.
     #[inline(never)]
-    fn run_with_care(
+    fn run_with_checks(
         &mut self,
         session: &mut Session,
         args: Args<'_>,
@@ -121,8 +118,8 @@ impl Shard {
             }
         };
         let command = spec.decode(args);
-        match self.judge(session, spec, command.as_ref(), args) {
-            Verdict::Runs => self.run_with_traces(session, spec, command, args, wire),
+        match self.check_request(session, spec, command.as_ref(), args) {
+            Verdict::Runs => self.run_monitored(session, spec, command, args, wire),
             // Errors in the arguments are answered when the command runs, like its other errors.
             Verdict::Queues => self.queue(session, spec, command.ok().as_ref(), args, wire),
             Verdict::Waits => {
@@ -136,7 +133,7 @@ impl Shard {
     }
 
     /// Runs a request that may leave traces in its session and on the screens of monitors.
-    fn run_with_traces(
+    fn run_monitored(
         &mut self,
         session: &mut Session,
         spec: &'static Spec,
@@ -159,7 +156,7 @@ impl Shard {
         };
         match command {
             Ok(command) => self.place(session, spec, &command, args, wire),
-            Err(refused) => self.misread(session, &refused, wire),
+            Err(refused) => self.reject_arguments(session, &refused, wire),
         }
         if is_relaxed {
             session.consistency = None;
@@ -213,18 +210,18 @@ impl Shard {
             }
             Route::AllShards => {
                 self.run_on_all_shards(session, spec, command, args, wire);
-                self.forget_upkeep(session, spec);
+                self.uncount_internal(session, spec);
             }
             Route::Connection => {
-                self.run_here(session, command, wire);
-                self.forget_upkeep(session, spec);
+                self.run_connection_command(session, command, wire);
+                self.uncount_internal(session, spec);
             }
             Route::Transaction => self.run_multi_command(session, spec, command, args, wire),
         }
     }
 
     /// What the HTTP thread asks about the node, for the dashboard above all, is none of the users' commands.
-    fn forget_upkeep(&mut self, session: &Session, spec: &Spec) {
+    fn uncount_internal(&mut self, session: &Session, spec: &Spec) {
         // Commands that run later are taken back anyway.
         if session.profile.is_http && !session.is_delayed && session.postponed != Postponed::This {
             self.env.metrics.calls.uncount(spec);
@@ -249,7 +246,7 @@ impl Shard {
             return self.transact_command(session, spec, command, args, wire);
         };
         let concerns_others =
-            |(key, _)| self.store.concerns_others(&self.env, session, spec, slot(key), key);
+            |(key, _)| self.store.needs_acknowledgement(&self.env, session, spec, slot(key), key);
         let runs_here = core == self.env.id
             && self.is_in_order(session)
             && self.store.engine.effects().transactions.locks.is_idle()
@@ -336,7 +333,7 @@ impl Shard {
                 session.postponed = Postponed::Next;
             }
         } else if let Some(text) = self.redirection(session, first).filter(|_| has_home) {
-            self.answer_own(session, &text);
+            self.reply_with_error(session, &text);
         } else {
             self.transact(session, Work::Command { spec, args: ArgumentBuffer::of(args) }, wire);
         }
@@ -356,7 +353,7 @@ impl Shard {
             && let Some(text) = self.redirection(session, first)
             && slots.all(|slot| self.env.routes.core(slot) == self.env.routes.core(first))
         {
-            return self.answer_own(session, &text);
+            return self.reply_with_error(session, &text);
         }
         self.transact(session, Work::Command { spec, args: ArgumentBuffer::of(args) }, wire);
     }
@@ -382,7 +379,12 @@ impl Shard {
     }
 
     /// Runs a command about the connection or the node.
-    fn run_here(&mut self, session: &mut Session, command: &Command<'_>, wire: &mut impl Wire) {
+    fn run_connection_command(
+        &mut self,
+        session: &mut Session,
+        command: &Command<'_>,
+        wire: &mut impl Wire,
+    ) {
         session.postponed = Postponed::None;
         if self.postpones(session, command) {
             session.postponed = Postponed::This;
@@ -453,7 +455,7 @@ impl Shard {
         bytes.shrink_to(crate::limits::BATCH_CAPACITY_KEPT_BYTES);
         self.worker.scratch = bytes;
         // The next command of a pipeline must see a change of users.
-        if self.worker.follow_users(&mut self.env, wire) {
+        if self.worker.sync_users(&mut self.env, wire) {
             self.worker.renew(&mut self.env, session, false, wire);
         }
         match after {
@@ -494,14 +496,19 @@ impl Shard {
 
     /// Answers the current command, whose arguments make no sense.
     #[cold]
-    fn misread(&mut self, session: &mut Session, refused: &CommandError, wire: &mut impl Wire) {
+    fn reject_arguments(
+        &mut self,
+        session: &mut Session,
+        refused: &CommandError,
+        wire: &mut impl Wire,
+    ) {
         match refused {
             CommandError::CrossProtocol => self.hang_up(session, wire),
             _ => self.fail(session, &refused.to_string(), wire),
         }
     }
 
-    /// Leaves a browser without an answer. The rest of what it sent may be commands of another website.
+    /// Leaves a browser without a reply. The rest of what it sent may be commands of another website.
     fn hang_up(&mut self, session: &mut Session, wire: &mut impl Wire) {
         session.closing = true;
         wire.close(session.conn);
@@ -556,15 +563,15 @@ impl Shard {
             selected = self.store.engine.hasher().key(session.db, key.slot, key.bytes);
             &selected
         };
-        if self.store.concerns_others(&self.env, session, spec, key.slot, key.bytes) {
-            return self.run_for_others(session, spec, command, args, key, wire);
+        if self.store.needs_acknowledgement(&self.env, session, spec, key.slot, key.bytes) {
+            return self.run_acknowledged(session, spec, command, args, key, wire);
         }
         self.run_on_key(session, spec, command, key, wire);
     }
 
-    /// Runs such a command here. Its answer leaves at once if nobody has to confirm it.
+    /// Runs such a command here. Its reply leaves at once if nobody has to confirm it.
     #[inline(never)]
-    fn run_for_others(
+    fn run_acknowledged(
         &mut self,
         session: &mut Session,
         spec: &'static Spec,

@@ -3,7 +3,7 @@
 use velodrome_config::Consistency;
 use velodrome_metrics::command_times::HEAVY_VALUE_BYTES;
 use velodrome_protocol::command::{Keys, Spec, flags};
-use velodrome_protocol::resp::Args;
+use velodrome_protocol::resp::{Args, ArgumentRange};
 
 use crate::admin;
 use crate::mail::batch::{ForwardedRequest, Scope, Ticket};
@@ -12,7 +12,6 @@ use crate::session::{Postponed, ReplyMode, Session};
 use crate::shard::Shard;
 use crate::shard::store::maintenance::value_len_of;
 use crate::transaction::coordinator::UNSERVED;
-use velodrome_protocol::resp::ArgumentRange;
 
 impl Shard {
     /// The shard that has all these keys, if there is one.
@@ -36,15 +35,15 @@ impl Shard {
         args: Args<'_>,
     ) {
         if !self.env.routes.is_local(core) {
-            return self.send_abroad(session, core, slot, spec, args);
+            return self.send_to_other_node(session, core, slot, spec, args);
         }
         let place = session.replies.reserve(session.reply_mode != ReplyMode::On, core, false);
         let heavy = args.len() > 2 && value_len_of(args) >= HEAVY_VALUE_BYTES;
         let attached = if heavy { self.attach(core, args) } else { None };
         let offset = self.env.mail.order.next_offset();
         session.last_send = self.env.mail.order.outgoing();
-        let parcel = &mut self.env.mail.outbox[usize::from(core)];
-        let args = attached.unwrap_or_else(|| parcel.args.push_received(args));
+        let batch = &mut self.env.mail.outbox[usize::from(core)];
+        let args = attached.unwrap_or_else(|| batch.args.push_received(args));
         let request = ForwardedRequest {
             spec: Some(spec),
             reply_index: place,
@@ -53,7 +52,7 @@ impl Shard {
             offset,
             is_large: heavy,
         };
-        parcel.push_request(session.conn, session.caller(), request);
+        batch.push_request(session.conn, session.caller(), request);
         self.env.mail.outstanding += 1;
         self.env.metrics.runs_elsewhere = true;
         self.env.budget.record_forwarded();
@@ -61,7 +60,7 @@ impl Shard {
 
     /// Sends a command to a shard of another node.
     #[inline(never)]
-    fn send_abroad(
+    fn send_to_other_node(
         &mut self,
         session: &mut Session,
         to: u16,
@@ -70,9 +69,9 @@ impl Shard {
         args: Args<'_>,
     ) {
         if spec.flags.contains(flags::READONLY)
-            && self.may_read_copies(session)
-            && let Some(copy) = self.store.copy_of(&self.env, slot)
-            && (!self.env.reaches(to) || self.env.reads_nearby() && self.env.routes.is_local(copy))
+            && self.may_read_replicas(session)
+            && let Some(copy) = self.store.replica_of(&self.env, slot)
+            && (!self.env.reaches(to) || self.env.reads_nearest() && self.env.routes.is_local(copy))
         {
             session.waits_until_ms = None;
             let level = session.consistency.replace(Consistency::One);
@@ -81,21 +80,21 @@ impl Shard {
             return;
         }
         if let Some(text) = self.redirection(session, slot) {
-            return self.answer_own(session, &text);
+            return self.reply_with_error(session, &text);
         }
         if !self.may_send(session, to) {
             return;
         }
-        if let Some(refusal) = self.env.refusal_by_release(to, args) {
-            return self.answer_own(session, &refusal);
+        if let Some(refusal) = self.env.unsupported_error(to, args) {
+            return self.reply_with_error(session, &refusal);
         }
         self.env.metrics.runs_elsewhere = true;
         let writes = spec.flags.contains(flags::WRITE);
         let place = session.replies.reserve(session.reply_mode != ReplyMode::On, to, writes);
-        let parcel = &mut self.env.mail.outbox[usize::from(to)];
-        let before = parcel.args.len_bytes();
-        let args = parcel.args.push_received(args);
-        let heavy = writes && parcel.args.len_bytes() - before >= self.env.links.chunk_bytes;
+        let batch = &mut self.env.mail.outbox[usize::from(to)];
+        let before = batch.args.len_bytes();
+        let args = batch.args.push_received(args);
+        let heavy = writes && batch.args.len_bytes() - before >= self.env.links.chunk_bytes;
         if heavy {
             session.postponed = Postponed::Next;
         }
@@ -107,7 +106,7 @@ impl Shard {
             offset: 0,
             is_large: heavy,
         };
-        parcel.push_request(session.conn, session.caller(), request);
+        batch.push_request(session.conn, session.caller(), request);
     }
 
     /// The MOVED error for a cluster client, if another node serves the slot.
@@ -118,8 +117,8 @@ impl Shard {
         is_elsewhere.then(|| admin::moved(self, session, slot)).flatten()
     }
 
-    /// Whether a client is content with what any copy has, if the primary is gone.
-    fn may_read_copies(&self, session: &Session) -> bool {
+    /// Whether a client is content with what any replica has, if the primary is gone.
+    fn may_read_replicas(&self, session: &Session) -> bool {
         session.consistency.unwrap_or(self.env.config.consistency) == Consistency::One
     }
 
@@ -136,7 +135,7 @@ impl Shard {
             session.is_delayed = true;
         } else {
             session.waits_until_ms = None;
-            self.answer_own(session, UNSERVED);
+            self.reply_with_error(session, UNSERVED);
         }
         false
     }
@@ -151,7 +150,7 @@ impl Shard {
     }
 
     /// Answers the current request with an error, after all earlier ones.
-    pub(crate) fn answer_own(&mut self, session: &mut Session, text: &str) {
+    pub(crate) fn reply_with_error(&mut self, session: &mut Session, text: &str) {
         let ticket = self.reserve_reply(session);
         self.env.answer(self.env.id, ticket, session.proto, |out| out.error(text));
     }

@@ -13,10 +13,8 @@ use crate::session::wire::Wire;
 use crate::shard::Shard;
 use crate::shard::budget::TurnBudget;
 use crate::shard::consumers::Engine;
-use crate::transaction::job::keys_of;
-use crate::transaction::job::{Job, Work, locks_of, mode_of};
-use crate::transaction::participant::CROWDED;
-use crate::transaction::participant::LockWaiter;
+use crate::transaction::job::{Job, Work, keys_of, locks_of, mode_of};
+use crate::transaction::participant::{CROWDED, LockWaiter};
 use crate::transaction::table::Recipient;
 
 const LINK_FLOODED: &str =
@@ -126,7 +124,7 @@ impl Shard {
             || is_multi_key && self.store.needs_admission(spec, args)
         {
             if keys_of(command).next().is_some() && !self.env.serves(request.slot) {
-                self.worker.detour(&mut self.env, from, request, spec, args);
+                self.worker.queue_retry(&mut self.env, from, request, spec, args);
                 return false;
             }
             let work = Work::Command { spec, args: ArgumentBuffer::of(args) };
@@ -181,7 +179,7 @@ impl Shard {
         match self.may_run(request, (spec, command)) {
             Ok(()) => {}
             Err(Unavailable::Retry) => {
-                return self.worker.detour(&mut self.env, from, request, spec, args);
+                return self.worker.queue_retry(&mut self.env, from, request, spec, args);
             }
             Err(Unavailable::Error(text)) => return self.answer_error(from, request, spec, text),
         }
@@ -255,7 +253,7 @@ impl Shard {
         self.env.answer(from, request.ticket, caller.proto, |out| out.encoded(&page));
     }
 
-    /// Ends a request of another node whose answer is long. All of it is copied into the link, so a read is refused
+    /// Ends a request of another node whose reply is long. All of it is copied into the link, so a read is refused
     /// if the links are too far behind.
     #[cold]
     fn finish_long_remote(

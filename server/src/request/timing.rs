@@ -5,8 +5,9 @@ use std::sync::atomic::Ordering;
 use velodrome_metrics::command_times::TimingSample;
 use velodrome_metrics::latency_events::Spike;
 use velodrome_metrics::slow_log::SlowCommand;
+use velodrome_net::ConnId;
 use velodrome_protocol::command::{Spec, flags};
-use velodrome_protocol::resp::Args;
+use velodrome_protocol::resp::{Args, ArgumentBuffer};
 use velodrome_ring::group_of;
 
 use crate::mail::batch::{Message, NO_SLOT, Request, Ticket};
@@ -14,8 +15,6 @@ use crate::mail::step::Op;
 use crate::session::wire::Wire;
 use crate::shard::Shard;
 use crate::shard::store::maintenance::value_len_of;
-use velodrome_net::ConnId;
-use velodrome_protocol::resp::ArgumentBuffer;
 
 /// About what a request takes beside its command: its bytes come and go.
 const REQUEST_NS: u64 = 1000;

@@ -20,7 +20,7 @@ use velodrome_metrics::waits::Backlog;
 use velodrome_net::ConnId;
 use velodrome_protocol::command::{Flags, Spec};
 use velodrome_protocol::memcached::Framing;
-use velodrome_protocol::resp::{Args, Proto};
+use velodrome_protocol::resp::{Args, ArgumentBuffer, ArgumentRange, Proto};
 
 use crate::limits::{REPLIES_WAITING_MAX, STUCK_MS_MIN};
 use crate::mail::batch::{Caller, Scope, TransactionId};
@@ -29,7 +29,6 @@ use crate::session::parser::Parser;
 use crate::session::received::Received;
 use crate::session::replies::ReplyQueue;
 use crate::tracking::Tracking;
-use velodrome_protocol::resp::{ArgumentBuffer, ArgumentRange};
 
 /// CLIENT REPLY: which replies the client wants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

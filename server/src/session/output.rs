@@ -4,11 +4,11 @@
 use velodrome_data::ZeroCopyValue;
 use velodrome_net::ConnId;
 use velodrome_protocol::resp::Encoder;
+use velodrome_transactions::Reply;
 
 use crate::limits::REPLY_COPIED_BYTES_MAX;
 use crate::session::wire::Wire;
 use crate::session::{Postponed, ReplyMode, Session};
-use velodrome_transactions::Reply;
 
 /// Writes the reply to the current command.
 #[inline]

@@ -130,7 +130,7 @@ impl Shard {
     }
 
     /// Resumes reading from a connection once it is back within its allowance.
-    pub(crate) fn read_on(&mut self, conn: ConnId, wire: &mut impl Wire) {
+    pub(crate) fn resume_reading(&mut self, conn: ConnId, wire: &mut impl Wire) {
         let now_ms = self.env.ctx.now_ms;
         let allowance = self.allowance(wire);
         let Some(session) = self.worker.session(conn) else { return };
@@ -147,7 +147,12 @@ impl Shard {
 
     /// Handles more bytes of an incomplete request, of which `received` bytes had already arrived.
     /// If clients are over the memory limit, one large request continues and the others are paused.
-    pub(crate) fn received_long(&mut self, conn: ConnId, received: usize, wire: &mut impl Wire) {
+    pub(crate) fn throttle_large_request(
+        &mut self,
+        conn: ConnId,
+        received: usize,
+        wire: &mut impl Wire,
+    ) {
         let has_memory = self.client_bytes(wire) as u64 <= self.env.client_bytes_max();
         if has_memory || received <= self.allowance(wire).unparsed_bytes {
             return;
@@ -171,7 +176,7 @@ impl Shard {
             self.client_memory.admitted = None;
             let waiting: Vec<ConnId> =
                 self.worker.sessions().filter(|it| it.awaits_memory).map(|it| it.conn).collect();
-            return waiting.into_iter().for_each(|conn| self.let_on(conn, wire));
+            return waiting.into_iter().for_each(|conn| self.unthrottle(conn, wire));
         }
         let Some(Admitted { conn, since_ms }) = self.client_memory.admitted else {
             return self.admit_next(wire);
@@ -190,7 +195,7 @@ impl Shard {
     }
 
     /// Called after a large request has run. If it was the admitted one, admits the next.
-    pub(crate) fn done_long(&mut self, conn: ConnId, wire: &mut impl Wire) {
+    pub(crate) fn end_large_request(&mut self, conn: ConnId, wire: &mut impl Wire) {
         if self.client_memory.admitted.is_some_and(|it| it.conn == conn) {
             self.admit_next(wire);
         }
@@ -202,14 +207,14 @@ impl Shard {
         let next = waiting.max_by_key(|session| session.pending.len()).map(|session| session.conn);
         self.client_memory.admitted =
             next.map(|conn| Admitted { conn, since_ms: self.env.ctx.now_ms });
-        next.into_iter().for_each(|conn| self.let_on(conn, wire));
+        next.into_iter().for_each(|conn| self.unthrottle(conn, wire));
     }
 
-    fn let_on(&mut self, conn: ConnId, wire: &mut impl Wire) {
+    fn unthrottle(&mut self, conn: ConnId, wire: &mut impl Wire) {
         if let Some(session) = self.worker.session(conn) {
             session.awaits_memory = false;
         }
-        self.read_on(conn, wire);
+        self.resume_reading(conn, wire);
     }
 
     /// Bytes by which the admitted request may exceed the limit while it makes progress.

@@ -6,6 +6,7 @@
 use velodrome_data::{CommandEffects, MemcachedStats};
 use velodrome_engine::{Cause, Change, DatabaseMap, Effect, Effects, FIELDS_EXPIRED};
 use velodrome_ring::cluster::group_of;
+use velodrome_transactions::Mode;
 
 use crate::durability::records::Records;
 use crate::mail::replication;
@@ -16,7 +17,6 @@ use crate::tracking::Readers;
 use crate::transaction::participant::{Entry, Journal, Participants};
 use crate::transaction::waiters::Waiters;
 use crate::transaction::watch::WatchTable;
-use velodrome_transactions::Mode;
 
 /// A shard's storage engine, which reports every change to the [`Consumers`].
 pub(crate) type Engine = velodrome_engine::Engine<Consumers>;

@@ -1,10 +1,12 @@
 //! Processes batches from other shards: requests to run, replies to this shard's requests, and
 //! messages.
 
+use velodrome_data::Output;
 use velodrome_engine::Key;
 use velodrome_net::ConnId;
 use velodrome_protocol::command::Spec;
 use velodrome_protocol::resp::Args;
+use velodrome_transactions::{Position, Reply};
 
 use crate::limits::{COMMANDS_PER_BATCH_MAX, REPLY_COPIED_BYTES_MAX};
 use crate::mail::Delivery;
@@ -20,8 +22,6 @@ use crate::shard::worker::forwarding::forwarding_conn;
 use crate::tracking::Reader;
 use crate::transaction::exchange::LocalCommand;
 use crate::transaction::participant::CROWDED;
-use velodrome_data::Output;
-use velodrome_transactions::{Position, Reply};
 
 impl Shard {
     /// Draws a horizon and queues all batches below it, then those from other nodes. It does nothing
@@ -43,7 +43,7 @@ impl Shard {
     /// Processes batches in order, as far as this turn's budget allows.
     pub(crate) fn deliver_waiting(&mut self, wire: &mut impl Wire) {
         // Nothing published or pushed after a permission was revoked may reach the user.
-        self.worker.follow_users(&mut self.env, wire);
+        self.worker.sync_users(&mut self.env, wire);
         while let Some(mut delivery) = self.env.mail.undelivered.pop_front() {
             if !self.deliver_some(&mut delivery, wire) {
                 return self.env.mail.undelivered.push_front(delivery);
@@ -73,7 +73,7 @@ impl Shard {
                 | BatchEntry::SingleReply { ticket: Ticket::Reply { conn, .. }, .. } => {
                     let conn = *conn;
                     if conn == forwarding_conn() {
-                        self.detours_over(from, batch);
+                        self.relay_replies(from, batch);
                     } else {
                         self.answered(from, conn, batch, wire);
                     }
@@ -171,7 +171,7 @@ impl Shard {
                     self.store.engine.offer(large_request);
                 }
                 let args = batch.args_of(at);
-                self.run_crossing(from, forwarded.spec, &request, args, key.as_ref(), wire);
+                self.run_forwarded(from, forwarded.spec, &request, args, key.as_ref(), wire);
                 if large_request.is_some() {
                     self.store.engine.end_offer();
                 }
@@ -191,7 +191,7 @@ impl Shard {
 
     /// Runs one request of another shard's client.
     #[inline]
-    fn run_crossing(
+    fn run_forwarded(
         &mut self,
         from: u16,
         spec: Option<&'static Spec>,
@@ -234,7 +234,7 @@ impl Shard {
                     batch.entries.pop_front();
                     self.env.mail.count_replies(is_local, count);
                     self.env.metrics.cross_shard_commands += cross_shard * u64::from(count);
-                    self.take_answers(session.as_deref_mut(), count, batch, wire);
+                    self.take_replies_for(session.as_deref_mut(), count, batch, wire);
                 }
                 Some(BatchEntry::SingleReply {
                     ticket: Ticket::Reply { conn: to, reply_index },
@@ -270,13 +270,13 @@ impl Shard {
     }
 
     /// Relays the next replies to requests that this shard forwarded.
-    fn detours_over(&mut self, from: u16, batch: &mut MessageBatch) {
+    fn relay_replies(&mut self, from: u16, batch: &mut MessageBatch) {
         match batch.entries.pop_front() {
             Some(BatchEntry::Replies { count, .. }) => {
                 self.env.mail.count_replies(self.env.routes.is_local(from), count);
                 for at in batch.take_replies(count) {
                     let (reply_index, bytes) = batch.reply(at);
-                    self.worker.detour_over(&mut self.env, reply_index, bytes, None);
+                    self.worker.relay_reply(&mut self.env, reply_index, bytes, None);
                 }
             }
             Some(BatchEntry::SingleReply {
@@ -285,14 +285,14 @@ impl Shard {
                 tail,
             }) => {
                 self.env.mail.count_replies(self.env.routes.is_local(from), 1);
-                self.worker.detour_over(&mut self.env, reply_index, batch.next_reply(end), tail);
+                self.worker.relay_reply(&mut self.env, reply_index, batch.next_reply(end), tail);
             }
             _ => unreachable!("the front is a reply"),
         }
     }
 
     /// Takes `count` replies. Their connection may have been closed.
-    fn take_answers(
+    fn take_replies_for(
         &mut self,
         mut session: Option<&mut Session>,
         count: u32,
@@ -319,7 +319,7 @@ impl Shard {
 
     /// Whether this shard is waiting for other shards: for replies, or for the next step of a
     /// transaction.
-    pub(crate) fn awaits_siblings(&self) -> bool {
+    pub(crate) fn awaits_other_shards(&self) -> bool {
         self.awaited() > 0
             || self.worker.transactions.are_under_way()
             || !self.store.engine.effects().transactions.is_idle()
@@ -373,7 +373,7 @@ impl Shard {
             Message::LockQueueFull { transaction } => {
                 self.take_lock_answer(transaction, Err(Abort::Refused(CROWDED)))
             }
-            Message::Monitor(lines) => self.worker.shown(&self.env, &lines, wire),
+            Message::Monitor(lines) => self.worker.receive_monitor_lines(&self.env, &lines, wire),
             Message::Publish { publication, count } => {
                 self.worker.take_publication(&mut self.env, from, &publication, count, wire);
                 self.env.budget.check_time(wire.now_ns());
@@ -404,9 +404,9 @@ impl Shard {
             // Already handled by the link.
             Message::Clock { .. } => {}
             Message::LeaseRequest { requested_ms } => {
-                self.store.lease_wanted(&mut self.env, from, requested_ms)
+                self.store.grant_lease(&mut self.env, from, requested_ms)
             }
-            Message::LeaseGrant(promise) => self.store.lease_given(&self.env, from, promise),
+            Message::LeaseGrant(promise) => self.store.take_lease(&self.env, from, promise),
             Message::RedirectInvalidation { from, to, key } => {
                 self.worker.redirected(&mut self.env, (from, to), key.as_ref(), wire)
             }
@@ -428,16 +428,16 @@ impl Shard {
                 self.store.replica_is_short(&self.env, from, bytes)
             }
             Message::Replication(messages) => {
-                self.store.receive_copies(&mut self.env, from, messages)
+                self.store.receive_replication(&mut self.env, from, messages)
             }
             Message::Slice(slice) => self.store.take_slice(from, &slice),
             Message::NodeLost(addresses) => self.lost(&addresses, wire),
             Message::QuotaRequest(quota) => {
-                self.store.quota_wanted(&mut self.env, from, quota);
+                self.store.grant_quota(&mut self.env, from, quota);
                 self.publish();
             }
             Message::QuotaGrant(quota) => {
-                self.store.quota_given(&mut self.env, from, quota);
+                self.store.take_quota(&mut self.env, from, quota);
                 self.publish();
             }
             // Only a wake-up: every shard checks for memory requests at the end of its turn.

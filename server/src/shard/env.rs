@@ -1,39 +1,29 @@
 //! What a shard's worker and store both use: its view of the node, the clock, and its mail.
 
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use velodrome_config::{Config, ReadPreference};
+use velodrome_control::ControlRequest;
+use velodrome_control::features::Features;
+use velodrome_data::{ExecContext, ResultLimit};
+use velodrome_metrics::Metrics;
+use velodrome_protocol::resp::{Args, Encoder, Proto};
+use velodrome_ring::replication::Level;
+
 use crate::cluster::links::Links;
 use crate::cluster::old_commands;
-use crate::limits::BATCH_CAPACITY_KEPT_BYTES;
-use crate::limits::CLIENT_SHARES;
-use crate::limits::INVALIDATIONS_WAITING_MAX;
-use crate::limits::MULTI_QUEUE_BYTES_MAX;
-use crate::limits::OUTPUT_BYTES_PER_TURN_MAX;
-use crate::limits::OUTPUT_STALL_BYTES;
-use crate::limits::PUBLISHED_BYTES_MAX;
+use crate::limits::{
+    BATCH_CAPACITY_KEPT_BYTES, CLIENT_SHARES, INVALIDATIONS_WAITING_MAX, MULTI_QUEUE_BYTES_MAX,
+    OUTPUT_BYTES_PER_TURN_MAX, OUTPUT_STALL_BYTES, PUBLISHED_BYTES_MAX,
+};
 use crate::mail::Mail;
-use crate::mail::batch::BatchEntry;
-use crate::mail::batch::Caller;
-use crate::mail::batch::Message;
-use crate::mail::batch::MessageBatch;
-use crate::mail::batch::Request;
-use crate::mail::batch::Ticket;
+use crate::mail::batch::{BatchEntry, Caller, Message, MessageBatch, Request, Ticket};
 use crate::mail::routes::Routes;
 use crate::pubsub::Publication;
 use crate::shard::budget::TurnBudget;
 use crate::shard::node_state::NodeState;
 use crate::tracking::Invalidation;
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
-use velodrome_config::Config;
-use velodrome_config::ReadPreference;
-use velodrome_control::ControlRequest;
-use velodrome_control::features::Features;
-use velodrome_data::ExecContext;
-use velodrome_data::ResultLimit;
-use velodrome_metrics::Metrics;
-use velodrome_protocol::resp::Args;
-use velodrome_protocol::resp::Encoder;
-use velodrome_protocol::resp::Proto;
-use velodrome_ring::replication::Level;
 
 /// How many maximum-size results may be unsent on one connection or to other nodes.
 const UNSENT_RESULTS_MAX: usize = 4;
@@ -77,7 +67,7 @@ impl Env {
         }
     }
 
-    /// Adds an answer to the parcel for `to`.
+    /// Adds a reply to the batch for `to`.
     pub(crate) fn answer(
         &mut self,
         to: u16,
@@ -85,11 +75,12 @@ impl Env {
         proto: Proto,
         write: impl FnOnce(&mut Encoder<'_>),
     ) {
-        let parcel = &mut self.mail.outbox[usize::from(to)];
-        write(&mut Encoder::new(&mut parcel.reply_bytes, proto));
-        parcel.push_reply(ticket, None);
+        let batch = &mut self.mail.outbox[usize::from(to)];
+        write(&mut Encoder::new(&mut batch.reply_bytes, proto));
+        batch.push_reply(ticket, None);
     }
 
+    /// How many replicas must confirm a request.
     pub(crate) fn level_of(&self, request: &Request) -> Level {
         request.caller.consistency.unwrap_or(self.config.consistency).into()
     }
@@ -100,8 +91,8 @@ impl Env {
         ExecContext { no_touch: caller.no_touch, ..self.ctx }
     }
 
-    /// Whether this node's copies answer reads that may be old.
-    pub(crate) fn reads_nearby(&self) -> bool {
+    /// Whether this node's replicas answer reads that may be old.
+    pub(crate) fn reads_nearest(&self) -> bool {
         self.config.read_preference == ReadPreference::Nearest
     }
 
@@ -112,7 +103,7 @@ impl Env {
         self.ctx.result_limit = ResultLimit::for_node(memory_bytes, bytes);
     }
 
-    /// This shard's part of the limit.
+    /// This shard's part of the limit on client memory.
     pub(crate) fn client_bytes_max(&self) -> u64 {
         self.node_client_bytes_max / self.node_state.shard_count() as u64
     }
@@ -169,7 +160,7 @@ impl Env {
     /// The error for a request that the node at this address is too old to support; `None` if it
     /// may be sent.
     #[inline]
-    pub(crate) fn refusal_by_release(&self, address: u16, args: Args<'_>) -> Option<String> {
+    pub(crate) fn unsupported_error(&self, address: u16, args: Args<'_>) -> Option<String> {
         if self.routes.is_local(address) {
             return None;
         }
@@ -216,7 +207,7 @@ impl Env {
 
     /// Sends a message to all local shards with subscribers and to all other nodes. Returns how
     /// many shards will report their receivers.
-    pub(crate) fn spread(
+    pub(crate) fn broadcast_publication(
         &mut self,
         publication: &Publication,
         is_event: bool,
@@ -231,7 +222,7 @@ impl Env {
         let is_dropped =
             is_event && self.node_state.cross_shard_bytes.of(self.id) > PUBLISHED_BYTES_MAX;
         let shards = if is_dropped { Vec::new() } else { self.subscribed_shards() };
-        shards.iter().for_each(|shard| self.pass_on(*shard, publication.clone(), count));
+        shards.iter().for_each(|shard| self.send_publication(*shard, publication.clone(), count));
         shards.len()
     }
 
@@ -241,7 +232,12 @@ impl Env {
         shards.filter(|shard| self.node_state.subscribers.of(*shard) > 0).collect()
     }
 
-    pub(crate) fn pass_on(&mut self, shard: u16, publication: Publication, count: Option<u32>) {
+    pub(crate) fn send_publication(
+        &mut self,
+        shard: u16,
+        publication: Publication,
+        count: Option<u32>,
+    ) {
         self.node_state.cross_shard_bytes.add(self.id, publication.len());
         self.send(shard, Message::Publish { publication, count });
     }
@@ -266,7 +262,7 @@ impl Env {
         (0..self.routes.end()).filter(is_linked).collect()
     }
 
-    pub(crate) fn send_stale(&mut self, shard: u16, invalidation: Invalidation) {
+    pub(crate) fn send_invalidation(&mut self, shard: u16, invalidation: Invalidation) {
         let entries = &mut self.mail.outbox[usize::from(shard)].entries;
         if let Some(BatchEntry::Message(message)) = entries.back_mut()
             && let Message::Invalidate(pending) = &mut **message

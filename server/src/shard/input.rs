@@ -149,7 +149,7 @@ impl Shard {
         session.profile.activity.total.input_bytes += chunk.len() as u64;
         let received = session.input.map_or(&session.pending, |input| &inputs[input].bytes).len();
         if session.awaits_bytes && received > INPUT_BYTES_ALWAYS {
-            self.received_long(conn, received, wire);
+            self.throttle_large_request(conn, received, wire);
         }
         let Some(session) = self.worker.session(conn) else { return };
         if let Some(input) = session.input {
@@ -244,7 +244,7 @@ impl Shard {
                 continue;
             }
             if session.pending.is_empty() {
-                self.read_on(conn, wire);
+                self.resume_reading(conn, wire);
                 continue;
             }
             session.input = Some(inputs.len());
@@ -442,7 +442,7 @@ impl Shard {
             (input.conn, self.env.metrics.poll_times.latest, self.env.budget.turn());
         // The connection may have been closed while its requests ran.
         let Some(session) = self.worker.session(conn) else {
-            return self.store.let_go(input.bytes);
+            return self.store.release_input(input.bytes);
         };
         assert!(session.pending.is_empty(), "the input took all pending bytes");
         session.input = None;
@@ -450,7 +450,7 @@ impl Shard {
             cork_while_waiting(session, wire);
         }
         if session.closing {
-            return self.store.let_go(input.bytes);
+            return self.store.release_input(input.bytes);
         }
         if input.executed_len.get() < input.parsed_len {
             // The rest will be parsed again from its start.
@@ -470,14 +470,14 @@ impl Shard {
         session.awaits_bytes = awaits_bytes;
         if let Some(large_request) = large_request {
             self.store.engine.release_large(large_request);
-            self.done_long(conn, wire);
+            self.end_large_request(conn, wire);
         }
         if !awaits_bytes || self.collect(conn, argument, wire) {
             self.worker.wake(conn);
         }
         self.recount(conn);
         self.pause_if_full(conn, wire);
-        self.read_on(conn, wire);
+        self.resume_reading(conn, wire);
     }
 
     /// Reserves buffer space for the current argument of an incomplete request. Returns whether
@@ -528,7 +528,7 @@ impl Shard {
         if session.profile.has_tracked {
             self.worker.forget_reader(&mut self.env, session.id);
         }
-        self.store.let_go(std::mem::take(&mut session.pending));
+        self.store.release_input(std::mem::take(&mut session.pending));
         self.worker.sessions.count -= 1;
     }
 }

@@ -18,10 +18,9 @@ use crate::limits::{
 use crate::mail::Delivery;
 use crate::mail::batch::{BatchEntry, Message, MessageBatch};
 use crate::session::output::flush_replies;
-use crate::tracking::Invalidation;
-
 use crate::session::wire::Wire;
 use crate::shard::Shard;
+use crate::tracking::Invalidation;
 
 /// How often a node sends its clock over a link.
 const CLOCK_SYNC_INTERVAL_MS: u64 = 1000;
@@ -58,15 +57,15 @@ impl Shard {
             self.env.links.older_nodes.push(peer.node);
         }
         self.store.engine.effects_mut().has_older_nodes = !self.env.links.older_nodes.is_empty();
-        self.store.copies_reconnected(&self.env, peer);
-        self.store.ask_for_leases(&mut self.env);
+        self.store.replica_reconnected(&self.env, peer);
+        self.store.request_leases(&mut self.env);
         self.worker.repeat_prefixes(&mut self.env);
         self.worker.register_waits_again(&self.env, peer);
-        self.worker.retry_detours(&mut self.env);
+        self.worker.retry_requests(&mut self.env);
     }
 
     /// Handles bytes received over a link.
-    pub(crate) fn receive_abroad(&mut self, conn: ConnId, chunk: &Chunk, wire: &mut impl Wire) {
+    pub(crate) fn receive_from_link(&mut self, conn: ConnId, chunk: &Chunk, wire: &mut impl Wire) {
         let now_ms = self.env.ctx.now_ms;
         let Some(link) = self.env.links.all.iter_mut().find(|link| link.conn == conn) else {
             return;
@@ -118,7 +117,7 @@ impl Shard {
             let Some(batch) = rest.get(..len) else { break };
             let cores = (u16::from_le_bytes([to, to_high]), u16::from_le_bytes([from, from_high]));
             if cores.0 == CHUNK && !is_chunked {
-                self.take_piece(link, batch)?;
+                self.take_chunk(link, batch)?;
             } else if len > 0 {
                 self.take_frame(link, cores, batch)?;
             }
@@ -127,7 +126,7 @@ impl Shard {
         Some(at)
     }
 
-    fn take_piece(&mut self, (conn, peer): (ConnId, Member), chunk: &[u8]) -> Option<()> {
+    fn take_chunk(&mut self, (conn, peer): (ConnId, Member), chunk: &[u8]) -> Option<()> {
         let mut links = self.env.links.all.iter_mut();
         let link = links.find(|it| it.conn == conn && it.features.contains(Features::CHUNKS))?;
         let mut frames = std::mem::take(&mut link.chunks);
@@ -178,7 +177,7 @@ impl Shard {
     }
 
     /// Sends the turn's message batches to other nodes.
-    pub(crate) fn post_abroad(&mut self, wire: &mut impl Wire) {
+    pub(crate) fn send_to_links(&mut self, wire: &mut impl Wire) {
         let now_ms = self.env.ctx.now_ms;
         // A single value must not fill a link.
         let unsent_bytes_max = LINK_UNSENT_BYTES_MAX + self.env.config.value_len_max;
@@ -252,7 +251,7 @@ impl Shard {
                 alive.push(link.peer);
             }
         }
-        alive.into_iter().for_each(|peer| self.store.copies_heard(&self.env, peer));
+        alive.into_iter().for_each(|peer| self.store.record_liveness(&self.env, peer));
     }
 
     /// Handles a closed link. Requests sent over it may have been lost, and so may replies that
@@ -291,7 +290,7 @@ impl Shard {
         self.env.mail.undelivered.retain(|it| !addresses.contains(&it.from));
         self.env.mail.remote.retain(|it| !addresses.contains(&it.from));
         self.store.replication.partial_collections.retain(|(from, _), _| !addresses.contains(from));
-        self.worker.lose_detours(&mut self.env, addresses);
+        self.worker.fail_forwarded(&mut self.env, addresses);
         let awaits_replies = |session: &&crate::session::Session| !session.replies.is_empty();
         let conns: Vec<ConnId> =
             self.worker.sessions().filter(awaits_replies).map(|it| it.conn).collect();
@@ -322,7 +321,7 @@ impl Shard {
         self.worker.invalidate_all(&mut self.env, wire);
         for shard in self.store.engine.effects().readers.tracking_shards() {
             if addresses.contains(&shard) {
-                self.env.send_stale(shard, Invalidation::All);
+                self.env.send_invalidation(shard, Invalidation::All);
             }
         }
     }

@@ -23,7 +23,7 @@ impl Shard {
             return (true, None);
         }
         let now_ms = self.env.ctx.now_ms;
-        if self.worker.pausing(&self.env) {
+        if self.worker.is_pausing(&self.env) {
             // Nothing expires or is evicted during CLIENT PAUSE.
             return (false, Some(self.worker.sessions.pause.until_ms));
         }
@@ -69,12 +69,12 @@ impl Shard {
     /// Runs the periodic checks.
     pub(crate) fn tick(&mut self, wire: &mut impl Wire) {
         self.worker.served_other_shard = false;
-        if !self.worker.pausing(&self.env) {
+        if !self.worker.is_pausing(&self.env) {
             self.store.flush_if_due(&self.env);
         }
         self.check_links(wire);
-        self.store.ask_for_leases(&mut self.env);
-        self.worker.retry_detours(&mut self.env);
+        self.store.request_leases(&mut self.env);
+        self.worker.retry_requests(&mut self.env);
         self.worker.close_hung_up_waiters(wire);
         self.worker.retry_waits(&self.env, false);
         self.refuse_overdue_locks(wire);
@@ -115,12 +115,12 @@ impl Shard {
             session.profile.activity.total.output_bytes = session.sent_total;
             session.profile.activity.tick(self.env.ctx.now_ms);
         }
-        self.tell_unread(wire);
+        self.warn_of_unread_replies(wire);
         self.wake_unstalled(wire);
         self.admit(wire);
         self.shed(wire);
         // A lower quota would evict.
-        if !self.env.node_state.is_loading() && !self.worker.pausing(&self.env) {
+        if !self.env.node_state.is_loading() && !self.worker.is_pausing(&self.env) {
             self.store.balance_quota(&mut self.env);
         }
         self.store.engine.effects_mut().readers.cleanup_step();
@@ -131,7 +131,7 @@ impl Shard {
 
     /// Warns, once per client, about clients whose commands are stalled because they do not read
     /// their replies.
-    fn tell_unread(&mut self, wire: &impl Wire) {
+    fn warn_of_unread_replies(&mut self, wire: &impl Wire) {
         let now_ms = self.env.ctx.now_ms;
         let (mut clients, mut first) = (0, None);
         for session in self.worker.sessions.by_conn.iter_mut().flatten() {

@@ -85,7 +85,7 @@ impl Shard {
             || !self.worker.sessions.monitor_buffer.is_empty()
             || !self.store.engine.effects().events.is_empty()
             || self.store.engine.effects().readers.has_invalidations()
-            || self.store.has_durable(&self.env)
+            || self.store.has_durable_replies(&self.env)
             || self.store.replication.has_work()
             || self.env.has_own_batch()
     }
@@ -100,12 +100,12 @@ impl Shard {
     /// Starts a turn with the work that did not fit into the previous one.
     pub(crate) fn begin_turn(&mut self, now_ms: u64, now_ns: u64, wire: &mut impl Wire) {
         self.env.ctx.now_ms = now_ms;
-        self.worker.follow_users(&mut self.env, wire);
+        self.worker.sync_users(&mut self.env, wire);
         self.worker.sessions.monitor_buffer.is_enabled = self.env.node_state.is_monitored();
-        if self.store.keep_pace(&self.env, now_ns) {
-            self.worker.resume_held();
+        if self.store.update_backpressure(&self.env, now_ns) {
+            self.worker.resume_delayed_clients();
         }
-        self.store.answer_durable(&mut self.env);
+        self.store.send_durable_replies(&mut self.env);
         self.store.records_changes =
             self.store.replication.is_enabled() || self.store.aof.is_some();
         self.store.replication.begin_turn();
@@ -130,12 +130,12 @@ impl Shard {
                 self.serve_touched(None, wire);
             }
         }
-        self.worker.hand_to_monitors(&mut self.env, wire);
+        self.worker.send_to_monitors(&mut self.env, wire);
         if !self.store.engine.effects().events.is_empty() {
-            self.store.tell_events(&mut self.env);
+            self.store.publish_events(&mut self.env);
         }
         if self.store.engine.effects().readers.has_invalidations() {
-            self.store.tell_readers(&mut self.env);
+            self.store.send_invalidations(&mut self.env);
         }
     }
 
@@ -143,10 +143,10 @@ impl Shard {
     pub(crate) fn adopt_cluster(&mut self, cluster: Arc<Cluster>, me: Member) {
         self.env.links.older_nodes.retain(|node| cluster.nodes.contains_key(node));
         self.store.engine.effects_mut().has_older_nodes = !self.env.links.older_nodes.is_empty();
-        self.store.adopt_copies(&mut self.env, &cluster, me);
+        self.store.adopt_replicas(&mut self.env, &cluster, me);
         self.reroute(Arc::new(self.env.routes.next(me, cluster.clone())));
         if self.store.replication.is_enabled() {
-            self.store.look_for_lessors(&mut self.env, &cluster);
+            self.store.find_lease_grantors(&mut self.env, &cluster);
         }
     }
 
@@ -178,7 +178,7 @@ impl Shard {
         }
         self.env.routes = routes;
         self.worker.repeat_prefixes(&mut self.env);
-        self.worker.retry_detours(&mut self.env);
+        self.worker.retry_requests(&mut self.env);
         self.worker.retry_waits(&self.env, true);
     }
 

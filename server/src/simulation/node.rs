@@ -264,7 +264,7 @@ impl<A: Actor> Node<A> {
     /// Whether no shard has anything to do or to send.
     fn idle(&self) -> bool {
         self.turns.iter().all(|turn| {
-            !turn.has_work() && !turn.shard.awaits_siblings() && turn.wire.events.is_empty()
+            !turn.has_work() && !turn.shard.awaits_other_shards() && turn.wire.events.is_empty()
         })
     }
 

@@ -5,10 +5,10 @@
 
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
+use velodrome_transactions::Reply;
 
 use super::seeds::each_seed;
 use crate::session::replies::ReplyQueue;
-use velodrome_transactions::Reply;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Wait {

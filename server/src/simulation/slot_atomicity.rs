@@ -3,11 +3,11 @@
 
 use rand::Rng;
 use rand::rngs::SmallRng;
+use velodrome_transactions::COMMANDS_PER_ROUND_MAX;
 
 use super::actor::{Actor, Argv, Reply, argv};
 use super::cluster::SimCluster;
 use super::seeds::each_seed;
-use velodrome_transactions::COMMANDS_PER_ROUND_MAX;
 
 /// Number of key sets, each in its own slot.
 const SLOTS: usize = 4;

@@ -7,6 +7,7 @@ use std::task::{Context, Poll, Waker};
 
 use smallvec::SmallVec;
 use velodrome_net::ConnId;
+use velodrome_protocol::resp::ArgumentBuffer;
 use velodrome_transactions::Reply;
 
 use crate::limits::DRAIN_MS_MAX;
@@ -14,7 +15,6 @@ use crate::mail::batch::{Request, TransactionId};
 use crate::mail::step::Parked;
 use crate::transaction::exchange::Link;
 use crate::transaction::job::Job;
-use velodrome_protocol::resp::ArgumentBuffer;
 
 const UNKILLABLE: &str = "UNKILLABLE Sorry the script already executed write commands against the \
                           dataset. You can either wait the script termination or kill the server in \

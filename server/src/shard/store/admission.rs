@@ -1,24 +1,18 @@
 //! Whether a command may read or change its keys on this shard: memory, primaries and replicas.
 
-use crate::cluster::replication::Groups;
-use crate::cluster::replication::Replication;
-use crate::cluster::replication::Unavailable;
+use smallvec::smallvec;
+use velodrome_data as data;
+use velodrome_protocol::command::{Command, Route, Spec, flags};
+use velodrome_protocol::resp::Args;
+use velodrome_ring::cluster::group_of;
+use velodrome_ring::replication::{Level, Refusal, SILENCE_MS_MAX};
+
+use crate::cluster::replication::{Groups, Replication, Unavailable};
 use crate::limits::TIGHT_BYTES;
 use crate::mail::batch::Request;
 use crate::session::Session;
 use crate::shard::env::Env;
 use crate::shard::store::Store;
-use smallvec::smallvec;
-use velodrome_data as data;
-use velodrome_protocol::command::Command;
-use velodrome_protocol::command::Route;
-use velodrome_protocol::command::Spec;
-use velodrome_protocol::command::flags;
-use velodrome_protocol::resp::Args;
-use velodrome_ring::cluster::group_of;
-use velodrome_ring::replication::Level;
-use velodrome_ring::replication::Refusal;
-use velodrome_ring::replication::SILENCE_MS_MAX;
 
 const NO_QUORUM: &str = "NOQUORUM Too few replicas of this key are reachable; nothing was written";
 
@@ -57,14 +51,14 @@ impl Store {
 
     /// Whether the memory limit is below the node's minimum and nothing may be evicted. As in
     /// Redis, all writes are refused then.
-    pub(crate) fn starves(&self, env: &Env) -> bool {
-        self.engine.policy().can_reject_writes() && self.is_below_least(env)
+    pub(crate) fn is_starved(&self, env: &Env) -> bool {
+        self.engine.policy().can_reject_writes() && self.is_below_minimum(env)
     }
 
-    /// Whether a command on a key of this shard matters to others: it changes what the log or copies on other nodes
+    /// Whether a command on a key of this shard matters to others: it changes what the log or replicas on other nodes
     /// have, or these must agree with what it reads.
     #[inline]
-    pub(crate) fn concerns_others(
+    pub(crate) fn needs_acknowledgement(
         &self,
         env: &Env,
         session: &Session,
@@ -93,11 +87,11 @@ impl Store {
         }
     }
 
-    /// Whether this shard answers reads of a slot with its copy: the primary is gone, or farther away than wanted.
+    /// Whether this shard answers reads of a slot with its replica: the primary is gone, or farther away than wanted.
     #[cold]
-    pub(crate) fn stands_in(&self, env: &Env, slot: u16) -> bool {
-        let may_stand_in = env.reads_nearby() || !env.reaches(env.routes.core(slot));
-        may_stand_in && self.copy_of(env, slot) == Some(env.id)
+    pub(crate) fn serves_from_replica(&self, env: &Env, slot: u16) -> bool {
+        let may_stand_in = env.reads_nearest() || !env.reaches(env.routes.core(slot));
+        may_stand_in && self.replica_of(env, slot) == Some(env.id)
     }
 
     /// Whether this shard may write to a group now. The first write of a transaction decides for all of its others.
@@ -110,14 +104,14 @@ impl Store {
         if let Some(decided) = self.participants().active().and_then(|it| it.decision(group)) {
             return decided;
         }
-        let decided = self.may_begin_to_change(env, group, level);
+        let decided = self.may_start_changing(env, group, level);
         if let (Some(journal), Err(_)) = (self.participants().active(), decided) {
             journal.decide(group, decided);
         }
         decided
     }
 
-    fn may_begin_to_change(
+    fn may_start_changing(
         &mut self,
         env: &Env,
         group: u16,
@@ -130,13 +124,13 @@ impl Store {
         };
         let mut prepared = prepare(&self.replication)?;
         if matches!(prepared, Err(Refusal::NoQuorum | Refusal::Isolated)) {
-            self.hear_copies(group);
+            self.update_liveness(group);
             prepared = prepare(&self.replication)?;
         }
         match prepared {
             Ok(_) => Ok(()),
             Err(Refusal::NotPrimary | Refusal::Moving) => Err(Unavailable::Retry),
-            // The other copies have not answered the new primary yet.
+            // The other replicas have not answered the new primary yet.
             Err(Refusal::NoQuorum | Refusal::Isolated)
                 if now_ms < self.replication.promoted_ms + SILENCE_MS_MAX =>
             {
@@ -148,7 +142,7 @@ impl Store {
         }
     }
 
-    /// The groups that must confirm what a command has read before its answer leaves.
+    /// The groups that must confirm what a command has read before its reply leaves.
     pub(crate) fn doubtful_groups(
         &self,
         env: &Env,

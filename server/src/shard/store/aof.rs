@@ -14,7 +14,7 @@ use crate::shard::store::Store;
 
 impl Store {
     /// CONFIG SET appendonly: enables or disables the append-only log.
-    pub(crate) fn turn_log(&mut self, env: &mut Env, is_on: bool) {
+    pub(crate) fn set_aof_enabled(&mut self, env: &mut Env, is_on: bool) {
         let Some(aof) = env.node_state.aof.clone() else { return };
         if is_on == self.aof.is_some() {
             return;
@@ -27,14 +27,14 @@ impl Store {
             self.aof = Some(AofHandle::new(aof, env.id));
             return self.replication.mark_positions_unlogged();
         }
-        self.hand_over(env);
+        self.submit_to_aof(env);
         let consumers = self.engine.effects_mut();
         (consumers.is_recording, consumers.aof_records) = (consumers.replicates, None);
         self.aof = None;
     }
 
     /// Determines whether writes may run in this turn. Returns whether a delay has ended.
-    pub(crate) fn keep_pace(&mut self, env: &Env, now_ns: u64) -> bool {
+    pub(crate) fn update_backpressure(&mut self, env: &Env, now_ns: u64) -> bool {
         let is_final_snapshot =
             env.node_state.snapshots.as_ref().is_some_and(|snapshots| snapshots.is_final());
         let backpressure = match &self.aof {
@@ -57,13 +57,18 @@ impl Store {
                     acks.push_back((buffer, to, ack));
                 }
             }
-            _ => self.send_copies(env, to, ack.0, ack.1),
+            _ => self.send_replication(env, to, ack.0, ack.1),
         }
     }
 
     /// Marks the end of a transaction that changed several shards, so that the append-only log
     /// writes all its changes atomically.
-    pub(crate) fn share_changes(&mut self, env: &Env, transaction: TransactionId, shards: u16) {
+    pub(crate) fn end_aof_transaction(
+        &mut self,
+        env: &Env,
+        transaction: TransactionId,
+        shards: u16,
+    ) {
         if shards > 0 && env.node_state.aof.is_some() {
             self.awaiting_fsync.transactions.push(MultiShardTransaction { transaction, shards });
         }
@@ -77,14 +82,14 @@ impl Store {
     }
 
     /// Hands the turn's changes to the append-only log. Returns whether it has accepted them.
-    pub(crate) fn hand_over(&mut self, env: &mut Env) -> bool {
+    pub(crate) fn submit_to_aof(&mut self, env: &mut Env) -> bool {
         if self.engine.effects().is_replaying {
             return true;
         }
         if self.replication.is_enabled() && self.aof.is_some() {
             // The replication positions must cover all changes that go into the same buffer.
             self.follow(env);
-            self.log_standings(env);
+            self.log_positions(env);
         }
         let (mut empty, transactions) = (Records::default(), &mut self.awaiting_fsync.transactions);
         let records = self.engine.effects_mut().aof_records.as_mut().unwrap_or(&mut empty);
@@ -102,7 +107,7 @@ impl Store {
         is_accepted
     }
 
-    fn push_standing(&self, env: &Env, group: u16, is_mixed: bool, records: &mut Vec<u8>) {
+    fn push_position(&self, env: &Env, group: u16, is_mixed: bool, records: &mut Vec<u8>) {
         let Some(cluster) = &env.routes.cluster else { return };
         let mut position = self.replication.replication_position(group);
         position.is_mixed |= is_mixed;
@@ -110,20 +115,20 @@ impl Store {
     }
 
     /// Appends the replication positions that have changed to the pending records.
-    pub(crate) fn log_standings(&mut self, env: &Env) {
+    pub(crate) fn log_positions(&mut self, env: &Env) {
         let Some(mut records) = self.engine.effects_mut().aof_records.take() else { return };
         while let Some(group) = self.replication.unlogged_positions.take() {
-            self.push_standing(env, group, false, records.bytes_mut());
+            self.push_position(env, group, false, records.bytes_mut());
         }
         self.engine.effects_mut().aof_records = Some(records);
     }
 
     /// Appends all replication positions to a snapshot whose last items have been written.
-    pub(super) fn save_standings(&self, env: &Env, records: &mut Vec<u8>) {
+    pub(super) fn save_positions(&self, env: &Env, records: &mut Vec<u8>) {
         // Without an append-only log to replay after it, a snapshot is not point-in-time.
         let is_mixed = self.aof.is_none();
         for group in self.replication.groups() {
-            self.push_standing(env, group, is_mixed, records);
+            self.push_position(env, group, is_mixed, records);
         }
     }
 }

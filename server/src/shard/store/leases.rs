@@ -51,7 +51,7 @@ impl Store {
 
     /// After a cluster change, collects the shards that replicate the groups of which this shard is
     /// primary.
-    pub(crate) fn look_for_lessors(&mut self, env: &mut Env, cluster: &Cluster) {
+    pub(crate) fn find_lease_grantors(&mut self, env: &mut Env, cluster: &Cluster) {
         let mut grantors = Vec::new();
         for (group, state) in (0..).zip(&cluster.groups) {
             let replica = self.replication.replicas[usize::from(group)].as_ref();
@@ -65,12 +65,12 @@ impl Store {
         grantors.sort_unstable();
         grantors.dedup();
         self.replication.lease_grantors = grantors;
-        self.ask_for_leases(env);
+        self.request_leases(env);
         self.replication.read_leases.are_stale = true;
     }
 
     /// Requests read leases. Must be called several times per lease duration.
-    pub(crate) fn ask_for_leases(&mut self, env: &mut Env) {
+    pub(crate) fn request_leases(&mut self, env: &mut Env) {
         let requested_ms = env.ctx.now_ms;
         for at in 0..self.replication.lease_grantors.len() {
             let grantor = self.replication.lease_grantors[at];
@@ -88,14 +88,14 @@ impl Store {
     }
 
     /// Grants a read lease to the primary at `from`.
-    pub(crate) fn lease_wanted(&mut self, env: &mut Env, from: u16, requested_ms: u64) {
+    pub(crate) fn grant_lease(&mut self, env: &mut Env, from: u16, requested_ms: u64) {
         let Some(to) = env.routes.peer(from).map(|peer| peer.member) else { return };
         let promise = self.replication.leases.promise(env.ctx.now_ms, to, requested_ms);
         env.send(from, Message::LeaseGrant(promise));
     }
 
     /// Records a lease: the shard at `from` will not help elect another primary until it expires.
-    pub(crate) fn lease_given(&mut self, env: &Env, from: u16, promise: Promise) {
+    pub(crate) fn take_lease(&mut self, env: &Env, from: u16, promise: Promise) {
         self.replication.leases.take(env.ctx.now_ms, from, promise);
         self.replication.read_leases.are_stale = true;
     }

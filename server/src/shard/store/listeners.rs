@@ -1,23 +1,18 @@
 //! Tells blocked clients, tracking clients and subscribers of changes to keys.
 
-use crate::mail::batch::BlockRequest;
-use crate::mail::batch::Message;
-use crate::mail::step::DbKey;
-use crate::mail::step::OpResult;
-use crate::mail::step::Parked;
+use velodrome_data::wait_conditions;
+use velodrome_protocol::command::Topic;
+use velodrome_ring::slot;
+
+use crate::mail::batch::{BlockRequest, Message};
+use crate::mail::step::{DbKey, OpResult, Parked};
 use crate::pubsub::Publication;
 use crate::pubsub::events::Event;
 use crate::shard::env::Env;
 use crate::shard::store::Store;
-use crate::tracking::Invalidation;
-use crate::tracking::SharedBytes;
+use crate::tracking::{Invalidation, SharedBytes};
 use crate::transaction::table::Blocking;
-use crate::transaction::waiters::RemoteWaiter;
-use crate::transaction::waiters::Waiter;
-use crate::transaction::waiters::WaiterId;
-use velodrome_data::wait_conditions;
-use velodrome_protocol::command::Topic;
-use velodrome_ring::slot;
+use crate::transaction::waiters::{RemoteWaiter, Waiter, WaiterId};
 
 impl Store {
     /// Removes the registrations of a client whose wait is over.
@@ -84,22 +79,30 @@ impl Store {
 
     /// Publishes this turn's keyspace notifications, and those caused by expiry and eviction since
     /// the last turn.
-    pub(crate) fn tell_events(&mut self, env: &mut Env) {
+    pub(crate) fn publish_events(&mut self, env: &mut Env) {
         for event in std::mem::take(&mut self.engine.effects_mut().events.pending) {
-            self.tell_event(env, &event);
+            self.publish_event(env, &event);
         }
     }
 
     /// Publishes one keyspace notification.
-    pub(crate) fn tell_event(&mut self, env: &mut Env, Event { db, name, key }: &Event) {
+    pub(crate) fn publish_event(&mut self, env: &mut Env, Event { db, name, key }: &Event) {
         let classes = self.engine.effects().events.classes;
         if classes.has('K') {
             let channel = [format!("__keyspace@{db}__:").as_bytes(), key].concat();
-            env.spread(&Publication::new(Topic::Channel, &channel, name.as_bytes()), true, None);
+            env.broadcast_publication(
+                &Publication::new(Topic::Channel, &channel, name.as_bytes()),
+                true,
+                None,
+            );
         }
         if classes.has('E') {
             let channel = format!("__keyevent@{db}__:{name}");
-            env.spread(&Publication::new(Topic::Channel, channel.as_bytes(), key), true, None);
+            env.broadcast_publication(
+                &Publication::new(Topic::Channel, channel.as_bytes(), key),
+                true,
+                None,
+            );
         }
     }
 
@@ -110,19 +113,19 @@ impl Store {
         self.engine.effects_mut().refresh_listeners();
         // Local shards send their prefixes before any read by their clients.
         if is_new && !env.routes.is_local(shard) {
-            env.send_stale(shard, Invalidation::All);
+            env.send_invalidation(shard, Invalidation::All);
         }
     }
 
     /// Sends invalidations to the shards whose clients may have cached the changed keys.
-    pub(crate) fn tell_readers(&mut self, env: &mut Env) {
+    pub(crate) fn send_invalidations(&mut self, env: &mut Env) {
         let (flushed_shards, invalidations) =
             self.engine.effects_mut().readers.take_invalidations();
         for shard in flushed_shards {
-            env.send_stale(shard, Invalidation::All);
+            env.send_invalidation(shard, Invalidation::All);
         }
         for (shard, invalidations) in invalidations {
-            env.send_stale(shard, invalidations);
+            env.send_invalidation(shard, invalidations);
         }
     }
 }

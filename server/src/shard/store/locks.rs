@@ -1,21 +1,16 @@
 //! A participant's locks, and the commit or rollback of its changes.
 
-use crate::mail::batch::Message;
-use crate::mail::batch::Request;
-use crate::mail::batch::TransactionId;
-use crate::mail::step::Abort;
-use crate::mail::step::Step;
+use velodrome_transactions::LockSet;
+
+use crate::mail::batch::{Message, Request, TransactionId};
+use crate::mail::step::{Abort, Step};
 use crate::planted::Bug;
 use crate::shard::env::Env;
 use crate::shard::store::Store;
 use crate::shard::store::replies::Acknowledgements;
-use crate::transaction::participant::LockWaiter;
-use crate::transaction::participant::MOVES;
-use crate::transaction::participant::Participant;
-use crate::transaction::participant::Participants;
-use crate::transaction::participant::PendingStep;
-use crate::transaction::participant::State;
-use velodrome_transactions::LockSet;
+use crate::transaction::participant::{
+    LockWaiter, MOVES, Participant, Participants, PendingStep, State,
+};
 
 impl Store {
     #[inline]
@@ -96,7 +91,11 @@ impl Store {
             self.count_changes(env);
         }
         self.engine.effects_mut().commit(participant.journal_mut());
-        self.share_changes(env, id, if Bug::SeparateLogging.is_planted() { 0 } else { aof_shards });
+        self.end_aof_transaction(
+            env,
+            id,
+            if Bug::SeparateLogging.is_planted() { 0 } else { aof_shards },
+        );
         let doubtful = std::mem::take(&mut participant.doubtful);
         let acks = request.map(|request| self.acknowledgements(env, request, |_, _| doubtful));
         if self.records_changes {

@@ -1,16 +1,17 @@
 //! Frees memory for large values, follows the wall clock, and runs delayed flushes.
 
-use crate::limits::RECLAIM_STEPS_PER_TURN_MAX;
-use crate::limits::RECLAIM_TURNS_MAX;
-use crate::session::received::Received;
-use crate::shard::env::Env;
-use crate::shard::store::Store;
 use std::num::NonZeroU64;
 use std::sync::atomic::Ordering;
+
 use velodrome_data::memcached_expiry_time;
 use velodrome_metrics::command_times::HEAVY_VALUE_BYTES;
 use velodrome_protocol::memcached::Expiry;
 use velodrome_protocol::resp::Args;
+
+use crate::limits::{RECLAIM_STEPS_PER_TURN_MAX, RECLAIM_TURNS_MAX};
+use crate::session::received::Received;
+use crate::shard::env::Env;
+use crate::shard::store::Store;
 
 /// Smaller differences between wall time and node time are noise: the clocks run at the same rate
 /// but cannot be read at the same instant.
@@ -22,7 +23,7 @@ const WALL_STEP_MS_SNAPSHOT: u64 = 1000;
 
 impl Store {
     /// Frees received bytes. A large buffer is freed incrementally.
-    pub(crate) fn let_go(&mut self, received: Received) {
+    pub(crate) fn release_input(&mut self, received: Received) {
         if let Some(large_request) = received.into_large_request() {
             self.engine.release_large(large_request);
         }
@@ -55,13 +56,13 @@ impl Store {
         is_freed
     }
 
-    /// [`Shard::has_room`] for the value in a request from another shard or a transaction.
+    /// [`Store::has_room`] for the value in a request from another shard or a transaction.
     pub(crate) fn has_room_for(&mut self, env: &mut Env, args: Args<'_>) -> bool {
         self.has_room(env, value_len_of(args))
     }
 
     /// Updates the offset of the wall clock from node time.
-    pub(crate) fn wall_clock_is(&mut self, env: &mut Env, wall_offset_ms: i64) {
+    pub(crate) fn set_wall_offset(&mut self, env: &mut Env, wall_offset_ms: i64) {
         let step_ms = wall_offset_ms.saturating_sub(env.ctx.wall_offset_ms);
         // Loading converts all expiry times with the offset at startup; they are corrected
         // afterwards.

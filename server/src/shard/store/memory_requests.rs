@@ -107,7 +107,7 @@ impl Store {
         }
         match requester {
             None => self.memory_requests.promised = None,
-            Some(requester) if requester == env.id => self.take_given(env),
+            Some(requester) if requester == env.id => self.take_granted_memory(env),
             Some(requester) => is_donating = self.help(env, requester, wire),
         }
         if env.ctx.now_ms >= self.memory_requests.reserved_until_ms {
@@ -171,13 +171,13 @@ impl Store {
 
     /// Requests memory if this shard is busy and low on memory, and the pool has none spare.
     #[inline]
-    pub(crate) fn call_if_short(&mut self, env: &mut Env) {
+    pub(crate) fn request_memory_if_low(&mut self, env: &mut Env) {
         let needed_bytes = self.engine.limit_for_busy_collections(env.ctx.now_ms);
         if needed_bytes.is_some() || self.memory_requests.busy_limit_bytes > 0 {
             self.keep_margin(env, needed_bytes);
         }
         if self.memory_requests.is_short && env.budget.is_busy() {
-            self.call_for_some(env);
+            self.request_some_memory(env);
         }
     }
 
@@ -218,7 +218,7 @@ impl Store {
     }
 
     #[cold]
-    fn call_for_some(&mut self, env: &mut Env) {
+    fn request_some_memory(&mut self, env: &mut Env) {
         let memory = &self.engine.effects().memory;
         let (step_bytes, has_spare) = (memory.step_bytes(), memory.spare_bytes() > 0);
         let must_wait = self.memory_requests.request.is_some()
@@ -247,7 +247,7 @@ impl Store {
 
     /// Takes the memory granted to this shard. The request ends when it is satisfied or the grants
     /// stop.
-    fn take_given(&mut self, env: &Env) {
+    fn take_granted_memory(&mut self, env: &Env) {
         let (now_ms, memory) = (env.ctx.now_ms, &self.engine.effects().memory);
         let bytes = memory.pool.granted.take(memory.generation, u64::MAX);
         let mut request = self.memory_requests.request.take();
@@ -348,7 +348,7 @@ impl Store {
         let shortfall_bytes = shortfall_bytes - spare_bytes;
         if shortfall_bytes == 0
             || now_ms >= since_ms + MEMORY_WAIT_MS_MAX
-            || !self.siblings_have(env, shortfall_bytes)
+            || !self.can_others_free(env, shortfall_bytes)
         {
             self.memory_requests.waiting = None;
             return false;
@@ -369,7 +369,7 @@ impl Store {
     }
 
     /// Whether the other shards could free this much, judging by their published metrics.
-    fn siblings_have(&self, env: &Env, bytes: u64) -> bool {
+    fn can_others_free(&self, env: &Env, bytes: u64) -> bool {
         let (policy, min_bytes) = (self.engine.policy(), self.engine.effects().memory.min_bytes());
         let reclaimable_bytes = |it: Snapshot| {
             let evictable: u64 = match policy {

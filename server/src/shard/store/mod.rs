@@ -25,9 +25,7 @@ mod snapshot;
 
 use crate::cluster::replication::Replication;
 use crate::durability::aof::Backpressure;
-use crate::durability::handover::AofHandle;
-use crate::durability::handover::AwaitingFsync;
-use crate::durability::handover::SnapshotCursor;
+use crate::durability::handover::{AofHandle, AwaitingFsync, SnapshotCursor};
 use crate::mail::deferred::DeferredReplies;
 use crate::shard::consumers::Engine;
 use crate::shard::env::Env;

@@ -1,45 +1,27 @@
 //! Runs the operations of transactions against the engine.
 
+use velodrome_data::{self as data, ExecContext, Failure, Operation, Output};
+use velodrome_engine::{Cursor, Item, SLOT_COUNT, Stats};
+use velodrome_protocol::command::{Command, Keys, Scan, Spec, flags};
+use velodrome_protocol::resp::Encoder;
+use velodrome_ring::cluster::group_of;
+use velodrome_ring::slot;
+
 use crate::cluster::replication::Unavailable;
-use crate::limits::OVERDRAFT_BYTES_MIN;
-use crate::limits::OVERDRAFT_SHARE;
-use crate::limits::SCAN_STEP_ITEMS_MAX;
-use crate::limits::SWEEP_STEPS_PER_TURN_MAX;
-use crate::limits::UNCOMMITTED_BYTES_MAX;
-use crate::limits::VALUE_BYTES_PER_OP_MAX;
-use crate::mail::batch::Caller;
-use crate::mail::batch::Request;
-use crate::mail::step::Op;
-use crate::mail::step::OpResult;
+use crate::limits::{
+    OVERDRAFT_BYTES_MIN, OVERDRAFT_SHARE, SCAN_STEP_ITEMS_MAX, SWEEP_STEPS_PER_TURN_MAX,
+    UNCOMMITTED_BYTES_MAX, VALUE_BYTES_PER_OP_MAX,
+};
+use crate::mail::batch::{Caller, Request};
+use crate::mail::step::{Op, OpResult};
 use crate::planted::Bug;
 use crate::session::wire::Wire;
 use crate::shard::consumers::Engine;
 use crate::shard::env::Env;
 use crate::shard::store::Store;
-use crate::tracking::Reader;
-use crate::tracking::ReaderLimits;
+use crate::tracking::{Reader, ReaderLimits};
 use crate::transaction::participant::Participant;
-use crate::transaction::sweep::CURSOR_BITS;
-use crate::transaction::sweep::CURSOR_MASK;
-use crate::transaction::sweep::Found;
-use crate::transaction::sweep::Sweep;
-use velodrome_data as data;
-use velodrome_data::ExecContext;
-use velodrome_data::Failure;
-use velodrome_data::Operation;
-use velodrome_data::Output;
-use velodrome_engine::Cursor;
-use velodrome_engine::Item;
-use velodrome_engine::SLOT_COUNT;
-use velodrome_engine::Stats;
-use velodrome_protocol::command::Command;
-use velodrome_protocol::command::Keys;
-use velodrome_protocol::command::Scan;
-use velodrome_protocol::command::Spec;
-use velodrome_protocol::command::flags;
-use velodrome_protocol::resp::Encoder;
-use velodrome_ring::cluster::group_of;
-use velodrome_ring::slot;
+use crate::transaction::sweep::{CURSOR_BITS, CURSOR_MASK, Found, Sweep};
 
 const TOO_LARGE: &str = "OOM the transaction was rolled back because it writes too much beyond \
                          'maxmemory': write less at a time";
@@ -222,7 +204,7 @@ impl Store {
     }
 
     /// Starts to watch a key for a client; false if there is no memory for that.
-    pub(crate) fn begin_to_watch(
+    pub(crate) fn start_watching(
         &mut self,
         env: &Env,
         caller: &Caller,

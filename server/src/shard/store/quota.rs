@@ -78,7 +78,7 @@ impl Store {
     }
 
     /// Whether the memory limit is below what the shards need to work at all.
-    pub(super) fn is_below_least(&self, env: &Env) -> bool {
+    pub(super) fn is_below_minimum(&self, env: &Env) -> bool {
         self.node_limits.memory_bytes < env.node_state.shard_count() as u64 * MEMORY_BYTES_MIN
     }
 
@@ -165,7 +165,7 @@ impl Store {
     }
 
     /// Gives another shard what this one can spare.
-    pub(crate) fn quota_wanted(&mut self, env: &mut Env, from: u16, requested: Quota) {
+    pub(crate) fn grant_quota(&mut self, env: &mut Env, from: u16, requested: Quota) {
         let mut limits = *self.engine.limits();
         let spare = limits.items_max.map_or(0, |max| max.saturating_sub(self.engine.stats().items));
         let items = self.node_limits.rescale(requested).min(spare / 2);
@@ -179,7 +179,7 @@ impl Store {
 
     /// Adds quota granted by another shard. Sends it back if it derives from a limit that this
     /// shard has not seen yet.
-    pub(crate) fn quota_given(&mut self, env: &mut Env, from: u16, granted: Quota) {
+    pub(crate) fn take_quota(&mut self, env: &mut Env, from: u16, granted: Quota) {
         if self.node_limits.is_behind(granted) {
             return env.send(from, Message::QuotaGrant(granted));
         }

@@ -26,8 +26,7 @@ use crate::durability::aof::Backpressure;
 use crate::limits::{COMMANDS_PER_BATCH_MAX, COMPOUND_CHANGE_BYTES_MAX, RANGE_BYTES_MAX};
 use crate::mail::batch::{BatchEntry, Message};
 use crate::mail::replication::{Change, GroupMessage, Slice};
-use crate::shard::consumers::Engine;
-use crate::shard::consumers::RecordedChange;
+use crate::shard::consumers::{Engine, RecordedChange};
 use crate::shard::env::Env;
 use crate::shard::store::Store;
 
@@ -41,14 +40,14 @@ fn slots_of(group: u16) -> Range<u16> {
 
 impl Store {
     /// Takes on the replicas that the cluster state assigns to this shard.
-    pub(crate) fn adopt_copies(&mut self, env: &mut Env, cluster: &Cluster, me: Member) {
+    pub(crate) fn adopt_replicas(&mut self, env: &mut Env, cluster: &Cluster, me: Member) {
         if self.replication.me != Some(me) {
             // A state that contains this incarnation is newer than any that an earlier incarnation
             // promised to obey.
             if !cluster.is_member(me) {
                 return;
             }
-            self.begin_anew(env, me, cluster);
+            self.begin_incarnation(env, me, cluster);
         }
         let mut leases = std::mem::take(&mut self.replication.leases);
         for (group, state) in (0..).zip(&cluster.groups) {
@@ -73,8 +72,8 @@ impl Store {
 
     /// Starts a new incarnation. This shard's data and promises are void, except for what was
     /// recovered from the append-only log.
-    fn begin_anew(&mut self, env: &mut Env, me: Member, cluster: &Cluster) {
-        self.answer_decided(env);
+    fn begin_incarnation(&mut self, env: &mut Env, me: Member, cluster: &Cluster) {
+        self.send_decided_replies(env);
         for id in self.deferred_replies.ids() {
             while self.deferred_replies.get_mut(id).is_some() {
                 self.confirmed(env, id, Outcome::Uncertain);
@@ -178,7 +177,7 @@ impl Store {
             Action::Send(to, message @ ReplicationMessage::Ack { .. }) if self.awaits_log() => {
                 self.confirm_when_durable(env, to, (group, message));
             }
-            Action::Send(to, message) => self.send_copies(env, to, group, message),
+            Action::Send(to, message) => self.send_replication(env, to, group, message),
             Action::SendRange { to, epoch, seq, after } => {
                 let mut items = Vec::new();
                 let mut scratch = Vec::new();
@@ -192,7 +191,7 @@ impl Store {
                         items.push((Default::default(), change));
                     },
                 );
-                self.send_copies(
+                self.send_replication(
                     env,
                     to,
                     group,
@@ -241,7 +240,7 @@ impl Store {
         result
     }
 
-    pub(super) fn send_copies(
+    pub(super) fn send_replication(
         &mut self,
         env: &mut Env,
         to: Member,
@@ -265,7 +264,7 @@ impl Store {
     }
 
     /// Handles replication messages from another node.
-    pub(crate) fn receive_copies(
+    pub(crate) fn receive_replication(
         &mut self,
         env: &mut Env,
         address: u16,
@@ -346,15 +345,15 @@ impl Store {
     }
 
     /// Handles a new link to another node.
-    pub(crate) fn copies_reconnected(&mut self, env: &Env, to: Member) {
-        self.copies_heard(env, to);
+    pub(crate) fn replica_reconnected(&mut self, env: &Env, to: Member) {
+        self.record_liveness(env, to);
         self.replication.replicas.iter_mut().flatten().for_each(|replica| replica.reconnected(to));
         (0..self.replication.replicas.len() as u16)
             .for_each(|group| self.replication.active.add(group));
     }
 
     /// Records that another node is alive.
-    pub(crate) fn copies_heard(&mut self, env: &Env, from: Member) {
+    pub(crate) fn record_liveness(&mut self, env: &Env, from: Member) {
         let now_ms = env.ctx.now_ms;
         match self.replication.alive.iter_mut().find(|(member, _)| *member == from) {
             Some((_, last_seen_ms)) => *last_seen_ms = now_ms,
@@ -363,7 +362,7 @@ impl Store {
     }
 
     /// Passes node liveness on to a group, because an idle group receives no messages of its own.
-    pub(super) fn hear_copies(&mut self, group: u16) {
+    pub(super) fn update_liveness(&mut self, group: u16) {
         let Replication { replicas, alive, .. } = &mut self.replication;
         if let Some(replica) = &mut replicas[usize::from(group)] {
             alive.iter().for_each(|(member, last_seen_ms)| replica.heard(*last_seen_ms, *member));
@@ -371,7 +370,7 @@ impl Store {
     }
 
     /// A reachable shard that has a replica of a slot. Local shards are preferred.
-    pub(crate) fn copy_of(&self, env: &Env, slot: u16) -> Option<u16> {
+    pub(crate) fn replica_of(&self, env: &Env, slot: u16) -> Option<u16> {
         let cluster = env.routes.cluster.as_ref()?;
         let addresses = cluster.holders(group_of(slot)).filter_map(|replica| {
             let core = cluster.group(slot).core(replica.node)?;
@@ -390,7 +389,7 @@ impl Store {
         let mut changes = std::mem::take(&mut self.engine.effects_mut().recorded);
         self.replication.effects += changes.len() as u64;
         if changes.len() > 1 && !self.engine.effects().has_older_nodes {
-            self.follow_together(env, &mut changes);
+            self.replicate_compound(env, &mut changes);
         }
         for (slot, change, is_requested) in changes.drain(..) {
             self.replicate_change(env, group_of(slot), change, is_requested);
@@ -399,7 +398,7 @@ impl Store {
     }
 
     /// Replicates what one request changed in each group as one compound change.
-    fn follow_together(&mut self, env: &mut Env, changes: &mut Vec<RecordedChange>) {
+    fn replicate_compound(&mut self, env: &mut Env, changes: &mut Vec<RecordedChange>) {
         changes.sort_by_key(|(slot, ..)| group_of(*slot));
         for changes in changes.chunk_by(|one, other| group_of(one.0) == group_of(other.0)) {
             let group = group_of(changes[0].0);
@@ -419,14 +418,14 @@ impl Store {
         if !is_requested || !self.replication.changed.contains(group.into()) {
             // From now on the replicas owe an acknowledgement, so a live link no longer proves that
             // they are healthy.
-            self.hear_copies(group);
+            self.update_liveness(group);
         }
         self.replication.read_leases.confirmed_until_ms[usize::from(group)] = 0;
         self.step(env, group, |replica, now_ms, actions| replica.follow(now_ms, change, actions));
     }
 
     /// Whether a group that this shard was promoted for has just become writable.
-    fn have_copies_joined(&mut self, env: &Env) -> bool {
+    fn have_replicas_joined(&mut self, env: &Env) -> bool {
         let (before, now_ms) = (self.replication.newly_promoted.len(), env.ctx.now_ms);
         let Replication { newly_promoted, replicas, .. } = &mut self.replication;
         newly_promoted.retain(|group| {
@@ -447,18 +446,18 @@ impl Store {
         self.end_shortage(env);
         let mut has_beaten = false;
         if !self.replication.should_coalesce() {
-            has_beaten = self.mark_beats(env);
+            has_beaten = self.mark_heartbeats(env);
             self.end_turn_of_groups(env);
         }
-        self.answer_decided(env);
+        self.send_decided_replies(env);
         // After an interval, a migration that has timed out no longer blocks requests.
         has_beaten
-            | self.have_copies_joined(env)
+            | self.have_replicas_joined(env)
             | std::mem::take(&mut self.replication.read_leases.have_resumed)
     }
 
     /// Marks the groups that may be due to send a heartbeat. Returns whether an interval has passed.
-    fn mark_beats(&mut self, env: &Env) -> bool {
+    fn mark_heartbeats(&mut self, env: &Env) -> bool {
         let is_due = env.ctx.now_ms >= self.replication.heartbeat_ms + BEAT_MS;
         if is_due {
             self.replication.heartbeat_ms = env.ctx.now_ms;

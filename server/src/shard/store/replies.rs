@@ -1,6 +1,6 @@
-//! Answers on their way back.
+//! Replies on their way back.
 //!
-//! An answer leaves once the log and enough copies have what its request did, if the client or the node wants that.
+//! A reply leaves once the log and enough replicas have what its request did, if the client or the node wants that.
 
 use smallvec::SmallVec;
 use velodrome_config::FsyncPolicy;
@@ -50,8 +50,8 @@ fn asked_groups(changes: &[RecordedChange]) -> Groups {
 }
 
 impl Store {
-    /// Ends a request whose answer begins at `start` of the parcel to `to`. The answer may have to wait
-    /// for the log or for copies on other nodes.
+    /// Ends a request whose reply begins at `start` of the batch to `to`. The reply may have to wait
+    /// for the log or for replicas on other nodes.
     #[inline]
     pub(crate) fn finish(
         &mut self,
@@ -121,7 +121,7 @@ impl Store {
             tail,
             pending_acks: left,
             uncertain_error: doubt,
-            ..self.held_answer(env, to, request)
+            ..self.deferred_reply(env, to, request)
         };
         let number = self.deferred_replies.defer(answer);
         if logs {
@@ -132,8 +132,8 @@ impl Store {
             let asks =
                 only_reads && (request.caller.consistency.is_some() || !self.is_leased(env, group));
             if asks {
-                // While the replicas owe an answer, their links do not count as a sign of life.
-                self.hear_copies(group);
+                // While the replicas owe a reply, their links do not count as a sign of life.
+                self.update_liveness(group);
             }
             let waits =
                 self.replication.replica_for_wait(group).is_some_and(|replica| match asks {
@@ -146,10 +146,10 @@ impl Store {
         }
     }
 
-    /// An empty answer that waits for one confirmation.
-    fn held_answer(&self, env: &Env, to: u16, request: &Request) -> DeferredReply {
+    /// An empty reply that waits for one confirmation.
+    fn deferred_reply(&self, env: &Env, to: u16, request: &Request) -> DeferredReply {
         let (ticket, proto) = (request.ticket, request.caller.proto);
-        // Parts of an answer are counted by their transaction.
+        // Parts of a reply are counted by their transaction.
         let is_own = to == env.id && matches!(ticket, Ticket::Reply { .. });
         let (bytes, tail, doubt) = (SmallVec::new(), None, UNCERTAIN);
         let (left, uncertain, counts) = (1, false, false);
@@ -167,9 +167,9 @@ impl Store {
         }
     }
 
-    /// WAIT: answers once `count` copies besides the primaries have all that this shard wrote, or with how
+    /// WAIT: answers once `count` replicas besides the primaries have all that this shard wrote, or with how
     /// many have it when time is up. 0 waits for as long as it takes.
-    pub(crate) fn wait_for_copies(
+    pub(crate) fn wait_for_replicas(
         &mut self,
         env: &mut Env,
         to: u16,
@@ -177,7 +177,8 @@ impl Store {
         count: i64,
         timeout_ms: u64,
     ) {
-        let answer = DeferredReply { counts_replicas: true, ..self.held_answer(env, to, request) };
+        let answer =
+            DeferredReply { counts_replicas: true, ..self.deferred_reply(env, to, request) };
         let number = self.deferred_replies.defer(answer);
         let count = usize::try_from(count).unwrap_or(0);
         let until_ms = match timeout_ms {
@@ -186,7 +187,7 @@ impl Store {
         };
         for group in 0..self.replication.replicas.len() as u16 {
             let Some(replica) = &self.replication.replicas[usize::from(group)] else { continue };
-            // More copies than there are would never confirm.
+            // More replicas than there are would never confirm.
             let count = count.min(replica.lags().count());
             if replica.is_primary() && replica.copies_in_step() < count {
                 let replica = self.replication.replica_for_wait(group);
@@ -200,9 +201,9 @@ impl Store {
         self.confirmed(env, number, Outcome::Confirmed);
     }
 
-    /// Sends the answers that groups have decided. They are sorted first, because a client's answers cost least if they
+    /// Sends the replies that groups have decided. They are sorted first, because a client's replies cost least if they
     /// come together and in order.
-    pub(super) fn answer_decided(&mut self, env: &mut Env) {
+    pub(super) fn send_decided_replies(&mut self, env: &mut Env) {
         if self.replication.outcomes.is_empty() {
             return;
         }
@@ -212,15 +213,15 @@ impl Store {
         self.replication.outcomes = decided;
     }
 
-    /// Someone for whom an answer waits may never confirm it. The client hears `doubt` instead.
-    fn doubted(&mut self, env: &mut Env, number: u64, doubt: &'static str) {
+    /// Someone for whom a reply waits may never confirm it. The client hears `doubt` instead.
+    fn mark_uncertain(&mut self, env: &mut Env, number: u64, doubt: &'static str) {
         if let Some(held) = self.deferred_replies.get_mut(number) {
             held.uncertain_error = doubt;
         }
         self.confirmed(env, number, Outcome::Uncertain);
     }
 
-    /// Someone for whom an answer waits has confirmed it, or never will.
+    /// Someone for whom a reply waits has confirmed it, or never will.
     pub(super) fn confirmed(&mut self, env: &mut Env, number: u64, outcome: Outcome) {
         let Some(answer) = self.deferred_replies.acknowledge(number, outcome) else { return };
         let DeferredReply {
@@ -238,16 +239,16 @@ impl Store {
             let count = self.replication.replicas_in_sync() as i64;
             return env.answer(to, ticket, proto, |out| out.integer(count));
         }
-        let parcel = &mut env.mail.outbox[usize::from(to)];
+        let batch = &mut env.mail.outbox[usize::from(to)];
         if uncertain {
-            Encoder::new(&mut parcel.reply_bytes, proto).error(doubt);
-            return parcel.push_reply(ticket, None);
+            Encoder::new(&mut batch.reply_bytes, proto).error(doubt);
+            return batch.push_reply(ticket, None);
         }
-        parcel.reply_bytes.extend_from_slice(&bytes);
-        parcel.push_reply(ticket, tail);
+        batch.reply_bytes.extend_from_slice(&bytes);
+        batch.push_reply(ticket, tail);
     }
 
-    /// Whether answers to writes wait for the log.
+    /// Whether replies to writes wait for the log.
     pub(crate) fn awaits_log(&self) -> bool {
         self.aof.as_ref().is_some_and(|end| end.aof.fsync_policy() == FsyncPolicy::Always)
     }
@@ -262,7 +263,7 @@ impl Store {
         changed > 0
     }
 
-    /// Confirms a held answer once everything so far is durable.
+    /// Confirms a deferred reply once everything so far is durable.
     fn await_log(&mut self, number: u64) {
         if let Some(end) = &mut self.aof {
             let is_next = end.counted_bytes > 0;
@@ -270,7 +271,7 @@ impl Store {
         }
     }
 
-    /// How many buffers answers need not wait for. After CONFIG SET they may wait for none.
+    /// How many buffers replies need not wait for. After CONFIG SET they may wait for none.
     fn durable_buffers(&self, env: &Env) -> u64 {
         match &self.aof {
             Some(end) if end.aof.fsync_policy() == FsyncPolicy::Always => end.aof.durable(env.id),
@@ -278,15 +279,15 @@ impl Store {
         }
     }
 
-    /// Whether nobody knows if what answers wait for will ever be durable.
-    fn waits_in_vain(&self) -> bool {
+    /// Whether nobody knows if what replies wait for will ever be durable.
+    fn has_log_failed(&self) -> bool {
         !self.awaiting_fsync.replies.is_empty()
             && self.aof.as_ref().is_some_and(|end| end.aof.is_unwritable())
     }
 
-    /// Whether answers can be sent that have waited.
-    pub(crate) fn has_durable(&self, env: &Env) -> bool {
-        if self.waits_in_vain() {
+    /// Whether replies can be sent that have waited.
+    pub(crate) fn has_durable_replies(&self, env: &Env) -> bool {
+        if self.has_log_failed() {
             return true;
         }
         let AwaitingFsync { replies: answers, acks: confirmations, .. } = &self.awaiting_fsync;
@@ -295,8 +296,8 @@ impl Store {
         first.min().is_some_and(|buffer| buffer <= self.durable_buffers(env))
     }
 
-    /// Sends the answers whose changes have become durable.
-    pub(crate) fn answer_durable(&mut self, env: &mut Env) {
+    /// Sends the replies whose changes have become durable.
+    pub(crate) fn send_durable_replies(&mut self, env: &mut Env) {
         let durable = self.durable_buffers(env);
         loop {
             let AwaitingFsync { replies: answers, acks: confirmations, .. } =
@@ -306,14 +307,14 @@ impl Store {
             } else if let Some((_, to, mail)) =
                 confirmations.pop_front_if(|(buffer, ..)| *buffer <= durable)
             {
-                self.send_copies(env, to, mail.0, mail.1);
+                self.send_replication(env, to, mail.0, mail.1);
             } else {
                 break;
             }
         }
-        if self.waits_in_vain() {
+        if self.has_log_failed() {
             for (_, number) in std::mem::take(&mut self.awaiting_fsync.replies) {
-                self.doubted(env, number, MAY_NOT_LAST);
+                self.mark_uncertain(env, number, MAY_NOT_LAST);
             }
         }
     }

@@ -20,12 +20,12 @@ impl Store {
     /// Writes items if a snapshot is in progress. Returns the delay in milliseconds until the next
     /// step.
     pub(crate) fn write_items(&mut self, env: &mut Env, wire: &impl Wire) -> Option<u64> {
-        let mut in_ms = self.write_some_items(env, wire);
+        let mut in_ms = self.write_snapshot_step(env, wire);
         for _ in 1..SNAPSHOT_STEPS_PER_TURN_MAX {
             if in_ms != Some(0) || self.snapshot_cursor.owed_bytes <= 0 {
                 break;
             }
-            in_ms = self.write_some_items(env, wire);
+            in_ms = self.write_snapshot_step(env, wire);
         }
         in_ms
     }
@@ -46,10 +46,10 @@ impl Store {
     /// Writes items at once, because it is the snapshot's turn for the slot that it waits for.
     pub(crate) fn resume_snapshot(&mut self, env: &mut Env, wire: &impl Wire) {
         (self.snapshot_cursor.awaits_lock, self.snapshot_cursor.paused_until_ns) = (false, 0);
-        self.write_some_items(env, wire);
+        self.write_snapshot_step(env, wire);
     }
 
-    fn write_some_items(&mut self, env: &mut Env, wire: &impl Wire) -> Option<u64> {
+    fn write_snapshot_step(&mut self, env: &mut Env, wire: &impl Wire) -> Option<u64> {
         let snapshots = env.node_state.snapshots.as_ref()?;
         let snapshot_id = snapshots.current_id();
         let is_done =
@@ -96,7 +96,7 @@ impl Store {
             })
             .or(uncommitted.map(export_position));
         if self.snapshot_cursor.next.is_none() {
-            self.save_standings(env, items.bytes_mut());
+            self.save_positions(env, items.bytes_mut());
         }
         self.snapshot_cursor.owed_bytes -= items.len() as i64;
         let end = self.snapshot_cursor.next.is_none().then(|| self.logged_buffers());

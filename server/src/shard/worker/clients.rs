@@ -1,4 +1,4 @@
-//! The clients of a shard: connecting, closing and listing them.
+//! The clients of a shard: connecting, pausing, resuming and listing them.
 
 use std::collections::VecDeque;
 use std::os::fd::OwnedFd;
@@ -18,11 +18,6 @@ use crate::shard::env::Env;
 use crate::shard::node_state::NodeState;
 use crate::shard::worker::Worker;
 use crate::shard::worker::monitors::MonitorBuffer;
-use velodrome_access::audit::Denial;
-use velodrome_access::user::Denied;
-use velodrome_protocol::command::CommandError;
-use velodrome_protocol::command::Spec;
-use velodrome_protocol::resp::Args;
 
 /// The clients of one shard and their counters.
 #[derive(Debug, Default)]
@@ -114,52 +109,8 @@ impl Worker {
     }
 
     /// Whether CLIENT PAUSE is in force.
-    pub(crate) fn pausing(&self, env: &Env) -> bool {
+    pub(crate) fn is_pausing(&self, env: &Env) -> bool {
         self.sessions.pause.until_ms > env.ctx.now_ms
-    }
-
-    /// Why a request may not run, if that is so. The denial is on record then. Only the client's own shard
-    /// asks this: other shards and nodes do not check again.
-    pub(crate) fn denial(
-        &mut self,
-        env: &Env,
-        session: &Session,
-        spec: &'static Spec,
-        args: Args<'_>,
-    ) -> Option<CommandError> {
-        let user = session.user.as_ref().filter(|_| !session.is_unrestricted)?;
-        let denied = user.check(spec, args, session.db).err()?;
-        let number;
-        let (reason, object) = match denied {
-            Denied::Command => ("command", spec.full_name.as_bytes()),
-            Denied::Key(key) => ("key", key),
-            Denied::Channel(channel) => ("channel", channel),
-            Denied::Database(db) => {
-                number = db.to_string();
-                ("database", number.as_bytes())
-            }
-        };
-        let context = if session.queued.is_some() { "multi" } else { "toplevel" };
-        let (user, command) = (&user.name, spec.full_name);
-        self.deny(env, session, &Denial { reason, context, object, user, command });
-        Some(match denied {
-            Denied::Command => CommandError::Formatted(
-                format!(
-                    "NOPERM this user has no permissions to run the '{}' command",
-                    spec.full_name
-                )
-                .into(),
-            ),
-            Denied::Key(_) => CommandError::Static(
-                "NOPERM this user has no permissions to access one of the keys used as arguments",
-            ),
-            Denied::Channel(_) => CommandError::Static(
-                "NOPERM this user has no permissions to access one of the channels used as arguments",
-            ),
-            Denied::Database(db) => CommandError::Formatted(
-                format!("NOPERM this user has no permissions to access database {db}").into(),
-            ),
-        })
     }
 
     /// Puts a connection that may continue into the backlog.
@@ -186,11 +137,11 @@ impl Worker {
             return;
         }
         self.sessions.pause.until_ms = 0;
-        self.resume_held();
+        self.resume_delayed_clients();
     }
 
     /// Retries delayed commands.
-    pub(crate) fn resume_held(&mut self) {
+    pub(crate) fn resume_delayed_clients(&mut self) {
         let delayed: Vec<_> = self.sessions().filter(|s| s.is_delayed).map(|s| s.conn).collect();
         for conn in delayed {
             if let Some(session) = self.session(conn) {

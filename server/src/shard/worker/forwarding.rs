@@ -11,7 +11,7 @@ use hashbrown::HashMap;
 use velodrome_data::ZeroCopyValue;
 use velodrome_net::ConnId;
 use velodrome_protocol::command::{Spec, flags};
-use velodrome_protocol::resp::{Args, Proto};
+use velodrome_protocol::resp::{Args, ArgumentBuffer, Proto};
 
 use crate::cluster::links::node_lost_reply;
 use crate::limits::RETRIES_WAITING_MAX;
@@ -21,7 +21,6 @@ use crate::shard::worker::Worker;
 use crate::tracking::Invalidation;
 use crate::transaction::combine::encoded;
 use crate::transaction::coordinator::UNSERVED;
-use velodrome_protocol::resp::ArgumentBuffer;
 
 /// Requests that are waiting for a retry or have been forwarded.
 #[derive(Debug, Default)]
@@ -87,7 +86,7 @@ impl Forwarding {
 impl Worker {
     /// Queues a request until its key is served again. `from` is the shard that expects the reply.
     #[cold]
-    pub(crate) fn detour(
+    pub(crate) fn queue_retry(
         &mut self,
         env: &mut Env,
         from: u16,
@@ -97,7 +96,7 @@ impl Worker {
     ) {
         self.forwarding.local_count += usize::from(self.is_awaited(env, from, request.ticket));
         if self.forwarding.waiting.len() >= RETRIES_WAITING_MAX {
-            return self.refuse_detour(env, from, request, UNSERVED);
+            return self.refuse_retry(env, from, request, UNSERVED);
         }
         let request = *request;
         // Being requeued does not extend the deadline.
@@ -117,26 +116,26 @@ impl Worker {
     }
 
     /// Forwards the requests that have become routable, and rejects those that have timed out.
-    pub(crate) fn retry_detours(&mut self, env: &mut Env) {
-        self.resume_held();
+    pub(crate) fn retry_requests(&mut self, env: &mut Env) {
+        self.resume_delayed_clients();
         self.transactions.resume_delayed();
         for _ in 0..self.forwarding.waiting.len() {
             let Some(waiting) = self.forwarding.waiting.pop_front() else { return };
             let to = env.routes.core(waiting.request.slot);
             if env.ctx.now_ms >= waiting.until_ms {
-                self.refuse_detour(env, waiting.from, &waiting.request, UNSERVED);
+                self.refuse_retry(env, waiting.from, &waiting.request, UNSERVED);
             } else if env.routes.is_local(to) || env.reaches(to) {
-                self.send_on(env, to, &waiting);
+                self.forward_request(env, to, &waiting);
             } else {
                 self.forwarding.waiting.push_back(waiting);
             }
         }
     }
 
-    fn send_on(&mut self, env: &mut Env, to: u16, waiting: &WaitingRequest) {
+    fn forward_request(&mut self, env: &mut Env, to: u16, waiting: &WaitingRequest) {
         let WaitingRequest { from, request, spec, until_ms, .. } = waiting;
-        if let Some(error) = env.refusal_by_release(to, waiting.args.all()) {
-            return self.refuse_detour(env, *from, request, &error);
+        if let Some(error) = env.unsupported_error(to, waiting.args.all()) {
+            return self.refuse_retry(env, *from, request, &error);
         }
         let writes = spec.flags.contains(flags::WRITE);
         let (ticket, proto, tracks) = (request.ticket, request.caller.proto, request.caller.tracks);
@@ -163,7 +162,7 @@ impl Worker {
     }
 
     /// Handles the reply to a forwarded request.
-    pub(crate) fn detour_over(
+    pub(crate) fn relay_reply(
         &mut self,
         env: &mut Env,
         reply_index: u32,
@@ -171,16 +170,16 @@ impl Worker {
         tail: Option<ZeroCopyValue>,
     ) {
         if let Some(sent) = self.forwarding.sent.remove(&reply_index) {
-            self.end_detour(env, sent.from, sent.ticket, reply, tail);
+            self.end_forwarding(env, sent.from, sent.ticket, reply, tail);
             if sent.tracks {
                 // The shard that owns the key does not know the client, so it cannot send
                 // invalidations.
-                env.send_stale(sent.from, Invalidation::All);
+                env.send_invalidation(sent.from, Invalidation::All);
             }
         }
     }
 
-    fn end_detour(
+    fn end_forwarding(
         &mut self,
         env: &mut Env,
         from: u16,
@@ -195,11 +194,11 @@ impl Worker {
     }
 
     /// Fails the requests that were forwarded to shards that are now unreachable.
-    pub(crate) fn lose_detours(&mut self, env: &mut Env, addresses: &Range<u16>) {
+    pub(crate) fn fail_forwarded(&mut self, env: &mut Env, addresses: &Range<u16>) {
         let all = self.forwarding.sent.extract_if(|_, sent| addresses.contains(&sent.to));
         let lost: Vec<SentRequest> = all.map(|(_, sent)| sent).collect();
         for SentRequest { from, ticket, proto, writes, .. } in lost {
-            self.end_detour(env, from, ticket, &node_lost_reply(writes, proto), None);
+            self.end_forwarding(env, from, ticket, &node_lost_reply(writes, proto), None);
         }
     }
 
@@ -209,8 +208,8 @@ impl Worker {
         from == env.id && matches!(ticket, Ticket::Reply { .. })
     }
 
-    fn refuse_detour(&mut self, env: &mut Env, from: u16, request: &Request, text: &str) {
+    fn refuse_retry(&mut self, env: &mut Env, from: u16, request: &Request, text: &str) {
         let reply = encoded(request.caller.proto, |out| out.error(text));
-        self.end_detour(env, from, request.ticket, &reply, None);
+        self.end_forwarding(env, from, request.ticket, &reply, None);
     }
 }

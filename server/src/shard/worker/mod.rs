@@ -14,6 +14,12 @@ mod tracking;
 mod users;
 mod waits;
 
+use std::rc::Rc;
+
+use velodrome_access::Access;
+use velodrome_control::Operation;
+use velodrome_protocol::command::Shutdown;
+
 use crate::mail::batch::Ticket;
 use crate::shard::env::Env;
 use crate::shard::host::ShardHost;
@@ -22,10 +28,6 @@ use crate::shard::worker::forwarding::Forwarding;
 use crate::shard::worker::pubsub::PubSub;
 use crate::tracking::TrackingClients;
 use crate::transaction::table::Transactions;
-use std::rc::Rc;
-use velodrome_access::Access;
-use velodrome_control::Operation;
-use velodrome_protocol::command::Shutdown;
 
 /// A shard's clients, with their transactions, subscriptions and scripts.
 pub(crate) struct Worker {

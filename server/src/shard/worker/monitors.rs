@@ -35,7 +35,7 @@ impl MonitorBuffer {
 }
 
 impl Worker {
-    pub(crate) fn begin_to_monitor(&mut self, env: &Env, session: &mut Session) {
+    pub(crate) fn start_monitoring(&mut self, env: &Env, session: &mut Session) {
         session.is_monitor = true;
         self.sessions.monitor_buffer.is_enabled = true;
         env.node_state.add_monitor(env.id);
@@ -102,7 +102,7 @@ impl Worker {
     }
 
     /// Sends the recorded commands once no shard with monitors has too many in transit.
-    pub(crate) fn hand_to_monitors(&mut self, env: &mut Env, wire: &mut impl Wire) {
+    pub(crate) fn send_to_monitors(&mut self, env: &mut Env, wire: &mut impl Wire) {
         if self.sessions.monitor_buffer.is_empty() {
             return;
         }
@@ -128,7 +128,7 @@ impl Worker {
     }
 
     /// Receives commands that ran on another shard.
-    pub(crate) fn shown(&mut self, env: &Env, lines: &str, wire: &mut impl Wire) {
+    pub(crate) fn receive_monitor_lines(&mut self, env: &Env, lines: &str, wire: &mut impl Wire) {
         env.node_state.monitor_bytes.sub(env.id, lines.len());
         self.write_to_monitors(env, lines, wire);
     }

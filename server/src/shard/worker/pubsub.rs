@@ -1,4 +1,4 @@
-//! Pub/sub on a shard: subscriptions, PUBLISH and keyspace notifications.
+//! Pub/sub on a shard: subscriptions and PUBLISH.
 
 use hashbrown::HashMap;
 use velodrome_protocol::command::Topic;
@@ -116,7 +116,7 @@ impl Worker {
     ) {
         let number = self.pubsub.next_count;
         self.pubsub.next_count = number.wrapping_add(1);
-        let pending_shards = env.spread(publication, false, Some(number));
+        let pending_shards = env.broadcast_publication(publication, false, Some(number));
         let count = ReceiverCount { ticket, receivers: 0, pending_shards };
         if pending_shards == 0 {
             return self.answer_count(env, &count);
@@ -141,9 +141,9 @@ impl Worker {
             let other_shards: Vec<u16> = other_shards.collect();
             other_shards
                 .into_iter()
-                .for_each(|shard| env.pass_on(shard, publication.clone(), None));
+                .for_each(|shard| env.send_publication(shard, publication.clone(), None));
         }
-        let receivers = self.hand_out(env, publication, wire);
+        let receivers = self.write_to_subscribers(env, publication, wire);
         if let Some(number) = count {
             env.send(from, Message::Published { number, receivers });
         }
@@ -174,7 +174,12 @@ impl Worker {
 
     /// Writes a message to this shard's subscribers, and returns how many there are. Between turns
     /// a session's output ends on a reply boundary, so the message never lands inside a reply.
-    fn hand_out(&mut self, env: &mut Env, publication: &Publication, wire: &mut impl Wire) -> u32 {
+    fn write_to_subscribers(
+        &mut self,
+        env: &mut Env,
+        publication: &Publication,
+        wire: &mut impl Wire,
+    ) -> u32 {
         let (pubsub, sessions, budget) = (&self.pubsub, &self.sessions, &mut env.budget);
         let mut receivers = 0;
         for (conn, pattern) in

@@ -3,8 +3,9 @@
 use std::sync::{Arc, LazyLock};
 
 use velodrome_access::audit::{Denial, OBJECT_BYTES_MAX};
-use velodrome_access::user::User;
-use velodrome_protocol::resp::Encoder;
+use velodrome_access::user::{Denied, User};
+use velodrome_protocol::command::{CommandError, Spec};
+use velodrome_protocol::resp::{Args, Encoder};
 
 use crate::session::description::write_line;
 use crate::session::output::flush_replies;
@@ -21,6 +22,50 @@ impl Worker {
     pub(crate) fn first_user(&self, profile: &Profile) -> Option<Arc<User>> {
         let anonymous_user = || self.access.users.anonymous_user().cloned();
         if profile.is_http { Some(HTTP_USER.clone()) } else { anonymous_user() }
+    }
+
+    /// Why a request may not run, if that is so. The denial is on record then. Only the client's own shard
+    /// asks this: other shards and nodes do not check again.
+    pub(crate) fn denial(
+        &mut self,
+        env: &Env,
+        session: &Session,
+        spec: &'static Spec,
+        args: Args<'_>,
+    ) -> Option<CommandError> {
+        let user = session.user.as_ref().filter(|_| !session.is_unrestricted)?;
+        let denied = user.check(spec, args, session.db).err()?;
+        let number;
+        let (reason, object) = match denied {
+            Denied::Command => ("command", spec.full_name.as_bytes()),
+            Denied::Key(key) => ("key", key),
+            Denied::Channel(channel) => ("channel", channel),
+            Denied::Database(db) => {
+                number = db.to_string();
+                ("database", number.as_bytes())
+            }
+        };
+        let context = if session.queued.is_some() { "multi" } else { "toplevel" };
+        let (user, command) = (&user.name, spec.full_name);
+        self.deny(env, session, &Denial { reason, context, object, user, command });
+        Some(match denied {
+            Denied::Command => CommandError::Formatted(
+                format!(
+                    "NOPERM this user has no permissions to run the '{}' command",
+                    spec.full_name
+                )
+                .into(),
+            ),
+            Denied::Key(_) => CommandError::Static(
+                "NOPERM this user has no permissions to access one of the keys used as arguments",
+            ),
+            Denied::Channel(_) => CommandError::Static(
+                "NOPERM this user has no permissions to access one of the channels used as arguments",
+            ),
+            Denied::Database(db) => CommandError::Formatted(
+                format!("NOPERM this user has no permissions to access database {db}").into(),
+            ),
+        })
     }
 
     /// Records a denial in the ACL log and the audit log.
@@ -53,7 +98,7 @@ impl Worker {
     /// Applies ACL changes to all sessions except the one being served. Returns whether there were
     /// any.
     #[inline]
-    pub(crate) fn follow_users(&mut self, env: &mut Env, wire: &mut impl Wire) -> bool {
+    pub(crate) fn sync_users(&mut self, env: &mut Env, wire: &mut impl Wire) -> bool {
         let have_changed = !env.node_state.users.is_latest(&self.access.users);
         if have_changed {
             self.adopt_users(env, wire);

@@ -1,5 +1,9 @@
 //! Ends the waits of this shard's blocked clients, or lets them try again.
 
+use velodrome_net::ConnId;
+use velodrome_ring::replication::Member;
+use velodrome_transactions::Reply;
+
 use crate::limits::TICK_MS;
 use crate::mail::batch::TransactionId;
 use crate::session::Session;
@@ -8,12 +12,7 @@ use crate::shard::env::Env;
 use crate::shard::worker::Worker;
 use crate::transaction::exchange::Wake;
 use crate::transaction::job::Work;
-use crate::transaction::table::Claim;
-use crate::transaction::table::State;
-use crate::transaction::table::Transaction;
-use velodrome_net::ConnId;
-use velodrome_ring::replication::Member;
-use velodrome_transactions::Reply;
+use crate::transaction::table::{Claim, State, Transaction};
 
 const UNBLOCKED: &str = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
 
@@ -49,7 +48,7 @@ impl Worker {
     }
 
     fn try_again(&mut self, env: &Env, id: TransactionId, wake: Wake) {
-        let is_pausing = self.pausing(env);
+        let is_pausing = self.is_pausing(env);
         let transaction = self.transaction(id);
         if is_pausing && transaction.job.may_write() {
             return transaction.blocking.iter_mut().for_each(|blocking| blocking.must_poll = true);

@@ -2,6 +2,7 @@
 
 use velodrome_control::features::Features;
 use velodrome_net::{Chunk, Event as WireEvent};
+use velodrome_protocol::resp::ArgumentBuffer;
 
 use super::{HistoryClient, SimCluster};
 use crate::cluster::links::write_frame;
@@ -9,7 +10,6 @@ use crate::limits::CHUNK_BYTES;
 use crate::mail::batch::{ForwardedRequest, MessageBatch};
 use crate::session::wire::Wire;
 use crate::simulation::seeds::each_seed;
-use velodrome_protocol::resp::ArgumentBuffer;
 
 #[test]
 fn commands_with_a_non_leading_key_are_routed_from_every_node() {

@@ -552,7 +552,7 @@ impl<A: Actor> SimCluster<A> {
         turn.turn();
         if let Some(aofs) = &mut self.aofs {
             turn.shard.store.follow(&mut turn.shard.env);
-            turn.shard.store.log_standings(&turn.shard.env);
+            turn.shard.store.log_positions(&turn.shard.env);
             let aof_records =
                 turn.shard.store.engine.effects_mut().aof_records.replace(Records::default());
             let aof_records = aof_records.map(Records::into_bytes);
