@@ -70,6 +70,9 @@ impl Effects for Consumers {
         if let Change::Swapped { with } = effect.change {
             self.databases.swap(effect.db, with);
         }
+        if let Change::Removed { cause: Cause::Expired, .. } = effect.change {
+            self.transactions.expired(effect.slot);
+        }
         if self.transactions.has_locks() && self.withhold(effect) {
             return;
         }

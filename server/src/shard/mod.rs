@@ -109,7 +109,7 @@ impl Shard {
         self.store.records_changes =
             self.store.replication.is_enabled() || self.store.aof.is_some();
         self.store.replication.begin_turn();
-        self.store.participants().begin_turn();
+        self.store.participants().begin_turn(now_ms);
         self.restrict();
         self.env.budget.begin_turn(now_ns);
         self.env.metrics.poll_times.poll(now_ns);

@@ -44,6 +44,8 @@ pub(crate) struct Participants {
     active: Option<Box<Journal>>,
     /// Locks were released, so waiters may be next.
     has_released: bool,
+    /// The latest time with which anything has run on this shard.
+    latest_ms: u64,
     /// An ended participant, kept for its memory.
     spare: Option<Box<Participant>>,
 }
@@ -58,6 +60,7 @@ impl Default for Participants {
             paused: Vec::new(),
             active: None,
             has_released: false,
+            latest_ms: 0,
             spare: None,
         }
     }
@@ -274,7 +277,19 @@ impl Participants {
         !self.paused.is_empty()
     }
 
-    pub(crate) fn begin_turn(&mut self) {
+    /// Notes a clock with which commands are about to run.
+    pub(crate) fn see_time(&mut self, now_ms: u64) {
+        self.latest_ms = self.latest_ms.max(now_ms);
+    }
+
+    /// Notes that an expired key was removed, which a write does without asking.
+    #[cold]
+    pub(crate) fn expired(&mut self, slot: u16) {
+        self.locks.record_expiry(slot, self.latest_ms);
+    }
+
+    pub(crate) fn begin_turn(&mut self, now_ms: u64) {
+        self.see_time(now_ms);
         self.running.extend(self.paused.drain(..));
     }
 

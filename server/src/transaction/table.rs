@@ -97,6 +97,9 @@ pub(crate) struct Blocking {
     pub(crate) must_poll: bool,
     /// Its wait is over, with an error or with a null reply, unless it is being served.
     pub(crate) end: Option<Option<String>>,
+    /// It has timed out, but runs its command once more first. A push that was under way when it
+    /// announced its slots has committed without it, and may still be waiting to serve it.
+    pub(crate) has_last_try: bool,
 }
 
 /// Whether a transaction may serve a blocked client.

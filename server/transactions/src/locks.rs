@@ -237,13 +237,24 @@ impl<W> Locks<W> {
         latest: Position,
     ) -> Result<(), TooLate> {
         let is_late = match wanted.whole {
-            Some(_) => latest > at || self.stamps.any_expired_ms > now_ms,
+            Some(_) => latest > at,
             None => wanted.slots.iter().any(|&(slot, mode)| {
-                self.stamps.expired_ms[usize::from(slot)] > now_ms
-                    || mode.conflicting().any(|other| self.stamps.is_after(slot, other, at))
+                mode.conflicting().any(|other| self.stamps.is_after(slot, other, at))
             }),
         };
-        if is_late { Err(TooLate) } else { Ok(()) }
+        if is_late || self.has_expired_since(wanted, now_ms) { Err(TooLate) } else { Ok(()) }
+    }
+
+    /// Whether a key of these slots was removed as expired after `now_ms`. That can also happen
+    /// while a request waits, so it must be checked again when the locks are granted.
+    #[must_use]
+    pub fn has_expired_since(&self, wanted: &LockSet, now_ms: u64) -> bool {
+        let is_later =
+            |&(slot, _): &(u16, Mode)| self.stamps.expired_ms[usize::from(slot)] > now_ms;
+        match wanted.whole {
+            Some(_) => self.stamps.any_expired_ms > now_ms,
+            None => wanted.slots.iter().any(is_later),
+        }
     }
 
     /// Requests locks for the owner at `at`, which may hold others. They are granted all at once,

@@ -65,7 +65,11 @@ impl Store {
             .unwrap_or(env.ctx.now_ms);
         let watch = &self.engine.effects().watch;
         let watch_ok = step.watcher.is_none_or(|watcher| watch.clean(watcher, now_ms));
-        if !watch_ok {
+        let participants = self.participants();
+        participants.see_time(now_ms);
+        if step.now_ms.is_some() && participants.locks.has_expired_since(&step.locks, now_ms) {
+            results.end = Some(Err(Abort::TooLate));
+        } else if !watch_ok {
             results.end = Some(Err(Abort::WatchedKeyChanged));
         } else if *announces_lock {
             env.send(id.shard, Message::Locked { transaction: id, watch_ok });
