@@ -10,6 +10,8 @@ WRONG_TYPE = b"-WRONGTYPE Operation against a key holding the wrong kind of valu
 NO_GROUP = b"-NOGROUP No such key 's' or consumer group 'g' in XREADGROUP with GROUP option"
 # What Redis 7.0 returns instead when the stream is deleted or replaced.
 GONE = b"-UNBLOCKED the stream key no longer exists"
+# As in Redis 8 and Valkey. Redis 7.0 serves the key that became ready first.
+FIRST_KEY_WINS = "of several ready keys, the one that the client named first is served"
 WAIT_MAX_S = 5
 # Each step is (client, request, expected reply). A step without a reply blocks the client, and a later step
 # without a request gives the reply that it then receives.
@@ -22,13 +24,13 @@ SCENARIOS = {
         ("b", None, [b"q", b"3"]),
         ("c", "LRANGE q 0 -1", [b"2"]),
     ],
-    "keys are served in the order in which they became ready": [
+    FIRST_KEY_WINS: [
         ("a", "BLPOP {k}1 {k}2 0"),
         ("c", "MULTI", b"+OK"),
         ("c", "RPUSH {k}2 b", b"+QUEUED"),
         ("c", "RPUSH {k}1 a", b"+QUEUED"),
         ("c", "EXEC", [1, 1]),
-        ("a", None, [b"{k}2", b"b"]),
+        ("a", None, [b"{k}1", b"a"]),
     ],
     "BLMOVE wakes a client blocked on its destination": [
         ("a", "BLMOVE q next LEFT RIGHT 0"),
@@ -99,6 +101,8 @@ def wait_until_blocked(client, count):
 @check
 def blocked_clients_are_served_in_order(node):
     for name, steps in SCENARIOS.items():
+        if name == FIRST_KEY_WINS and not node.is_velodrome:
+            continue
         clients = {client_name: RawClient(node) for client_name in "abc"}
         clients["c"].call("FLUSHALL")
         blocked = 0

@@ -31,6 +31,8 @@ pub(crate) struct Step {
     /// The transaction's clock. `None` until its first locks are granted.
     pub(crate) now_ms: Option<u64>,
     pub(crate) rollback: Rollback,
+    /// The participant commits at once, unless that has further consequences.
+    pub(crate) may_commit: bool,
     pub(crate) args: ArgumentBuffer,
     pub(crate) ops: Vec<Op>,
 }
@@ -50,6 +52,7 @@ impl Step {
             watcher: None,
             now_ms: None,
             rollback: Rollback::Never,
+            may_commit: false,
             args: ArgumentBuffer::default(),
             ops: Vec::new(),
         }
@@ -157,6 +160,8 @@ pub(crate) struct StepEnd {
     pub(crate) now_ms: u64,
     /// The transaction has changes here for the append-only log or for replicas.
     pub(crate) has_changes: bool,
+    /// It has committed, and expects nothing more.
+    pub(crate) has_committed: bool,
 }
 
 /// Why an attempt of a transaction ends without a commit.

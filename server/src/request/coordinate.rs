@@ -410,8 +410,8 @@ impl Shard {
     }
 
     fn publish_side_effects(&mut self, id: TransactionId, side_effects: SideEffects) {
-        let SideEffects { messages, calls, errors, timings, monitored, unmonitored, .. } =
-            side_effects;
+        side_effects.add_calls_to(&mut self.env.metrics.calls);
+        let SideEffects { messages, timings, monitored, unmonitored, .. } = side_effects;
         if !messages.is_empty() {
             // Notifications of earlier commands come first.
             self.store.publish_events(&mut self.env);
@@ -423,12 +423,6 @@ impl Shard {
                     _ = self.env.broadcast_publication(&publication, false, None)
                 }
             }
-        }
-        for (spec, count) in calls {
-            self.env.metrics.calls.count_many(spec, count);
-        }
-        for (spec, code, count) in errors {
-            (0..count).for_each(|_| self.env.metrics.calls.failed(spec, &code));
         }
         let is_exec = matches!(self.worker.transaction(id).job.work, Work::Exec { .. });
         let is_shown =

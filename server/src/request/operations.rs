@@ -187,7 +187,7 @@ impl Shard {
     }
 
     /// Runs a command on data. `None` if it is of another kind.
-    fn run_data_command(
+    pub(super) fn run_data_command(
         &mut self,
         participant: &mut Participant,
         op: &Op,
@@ -222,6 +222,7 @@ impl Shard {
         if writes {
             participant.undo.save(&self.store.engine, command, caller.db);
         }
+        self.store.participants().activate(participant);
         self.store.observe(
             &self.env,
             op.client_shard,
@@ -230,6 +231,7 @@ impl Shard {
             Some(command),
             keys_of(command),
         );
+        self.store.participants().deactivate(participant);
         let run = |engine: &mut Engine| {
             out.bytes().clear();
             let ran = data::run(engine, command, None, caller.db, ctx, out);

@@ -142,6 +142,10 @@ impl Shard {
                 if is_over && self.end_spelt_step(id, participant, &mut step) {
                     return Next::Ended;
                 }
+            } else if is_over && step.can_commit() {
+                self.store.commit(&mut self.env, id, participant, 0, None);
+                self.report(participant, &mut step, is_over, wire);
+                return Next::Ended;
             } else {
                 self.report(participant, &mut step, is_over, wire);
             }
@@ -193,7 +197,7 @@ impl Shard {
         is_over: bool,
         wire: &impl Wire,
     ) {
-        let id = step.step.transaction;
+        let (id, has_committed) = (step.step.transaction, is_over && step.can_commit());
         let mut report = std::mem::replace(&mut step.results, StepResults::new(id));
         if is_over {
             let (journal, now_ms) = (participant.journal(), participant.now_ms.unwrap_or_default());
@@ -202,9 +206,13 @@ impl Shard {
                 position: journal.position,
                 now_ms,
                 has_changes,
+                has_committed,
             }));
         } else if report.results.is_empty() {
             return;
+        } else {
+            // These results may have consequences that the last report does not show.
+            step.step.may_commit = false;
         }
         match id.shard == self.env.id {
             true => self.take_step_results(self.env.id, report, wire),

@@ -18,7 +18,7 @@ use crate::mail::batch::{Request, Ticket};
 use crate::mail::routes::NO_ADDRESS;
 use crate::pubsub::Publication;
 use crate::request::gates::Verdict;
-use crate::session::output::{flush_replies, push, reply, reply_with_tail};
+use crate::session::output::{flush_replies, push, reply, reply_with, reply_with_tail};
 use crate::session::wire::Wire;
 use crate::session::{Postponed, ReplyMode, Session};
 use crate::shard::Shard;
@@ -307,6 +307,12 @@ impl Shard {
         args: Args<'_>,
         wire: &mut impl Wire,
     ) {
+        if session.is_unrestricted
+            && self.is_in_order(session)
+            && let Some(reply) = self.run_script_inline(session.caller(), spec, args)
+        {
+            return reply_with(session, wire, reply);
+        }
         let Some(first) = keys.iter().next().map(|(key, _)| slot(key)) else {
             return self.transact(
                 session,

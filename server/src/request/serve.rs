@@ -107,7 +107,7 @@ impl Shard {
     }
 
     /// Returns true if a request may run now. Otherwise it waits for its locks, has become a
-    /// transaction, or has been refused.
+    /// transaction, or has its reply.
     #[inline(never)]
     fn admit_request(
         &mut self,
@@ -118,6 +118,17 @@ impl Shard {
         wire: &mut impl Wire,
     ) -> bool {
         let position = self.env.mail.order.current();
+        if matches!(command, Command::Eval { .. })
+            && let Some(reply) = self.run_script_inline(request.caller, spec, args)
+        {
+            self.env.answer(from, request.ticket, request.caller.proto, |out| {
+                out.encoded(&reply.bytes)
+            });
+            if self.store.engine.effects().waiters.is_touched() {
+                self.serve_touched(Some(position), wire);
+            }
+            return false;
+        }
         let is_multi_key =
             matches!(command.route(), Route::Keys(_)) && command.block_ms().is_none();
         if matches!(command, Command::Eval { .. })

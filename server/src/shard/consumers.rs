@@ -13,7 +13,7 @@ use crate::mail::replication;
 use crate::mail::step::DbKey;
 use crate::pubsub::Events;
 use crate::shard::memory_pool::PoolHandle;
-use crate::tracking::Readers;
+use crate::tracking::{Reader, ReaderLimits, Readers};
 use crate::transaction::participant::{Entry, Journal, Participants};
 use crate::transaction::waiters::Waiters;
 use crate::transaction::watch::WatchTable;
@@ -141,6 +141,19 @@ impl Consumers {
             self.events.classes.is_enabled() || !self.readers.is_idle() || !self.waiters.is_empty();
     }
 
+    /// Records that a client with CLIENT TRACKING has read a key.
+    pub(crate) fn track_read(&mut self, key: &[u8], reader: Reader, limits: ReaderLimits) {
+        match self.transactions.active().filter(|journal| journal.has_written()) {
+            Some(journal) => {
+                let readers = journal.reads.entry(key.into()).or_default();
+                readers.retain(|(other, _)| *other != reader);
+                readers.push((reader, limits));
+            }
+            None => self.readers.record_read(key, reader, limits),
+        }
+        self.refresh_listeners();
+    }
+
     /// Puts an effect into the journal of the running transaction. Returns false if it is not that
     /// transaction's, like an eviction, and takes effect at once.
     #[inline(never)]
@@ -155,6 +168,12 @@ impl Consumers {
         else {
             return false;
         };
+        // This write must invalidate what the transaction has read before it.
+        if let Some((key, reads)) = effect.key().and_then(|key| journal.reads.remove_entry(key)) {
+            reads.into_iter().for_each(|(reader, max)| self.readers.record_read(&key, reader, max));
+        } else if effect.key().is_none() {
+            register_reads(journal, &mut self.readers);
+        }
         let has_consumers = self.is_recording || !self.watch.is_empty() || !self.readers.is_idle();
         journal.record(has_consumers.then(|| Entry {
             change: replication::Change::of(effect, &mut self.scratch),
@@ -191,6 +210,10 @@ impl Consumers {
         }
         self.watch.sleeps = false;
         self.readers.set_writer(None);
+        if !journal.reads.is_empty() {
+            register_reads(journal, &mut self.readers);
+            self.refresh_listeners();
+        }
         self.events.pending.append(&mut journal.events);
         self.waiters.touch(journal.ready_keys.drain(..));
     }
@@ -239,6 +262,12 @@ impl Consumers {
             || self.events.name_override == [FIELDS_EXPIRED];
         let change = replication::Change::of(effect, &mut self.scratch);
         self.recorded.push((effect.slot, change, !is_background));
+    }
+}
+
+fn register_reads(journal: &mut Journal, readers: &mut Readers) {
+    for (key, reads) in std::mem::take(&mut journal.reads) {
+        reads.into_iter().for_each(|(reader, max)| readers.record_read(&key, reader, max));
     }
 }
 

@@ -32,7 +32,9 @@ pub(super) async fn run(
     call: &Call<'_>,
     reply: &mut Reply,
 ) -> Result<(), Failure> {
-    attempt.rounds.lock().await;
+    if !matches!(call.command, Command::Watch { .. }) {
+        attempt.rounds.lock().await;
+    }
     let is_local = call.command.route() != Route::AllShards;
     // What scripts may call about the node changes nothing.
     if is_irrevocable(&call.command) && !(is_local && call.source == Source::Script) {

@@ -12,7 +12,7 @@ use velodrome_protocol::command::{Command, Keys, Route, Spec, flags};
 use velodrome_protocol::resp::{Args, ArgumentBuffer, Encoded, Encoder, Proto};
 use velodrome_ring::slot;
 use velodrome_scripts::ScriptRun;
-use velodrome_transactions::{Call, LockSet, Mode, Reply, Resume, Source, Transaction};
+use velodrome_transactions::{Call, LockSet, Mode, Reply, Resume, Source, Transaction, Unblocking};
 
 use crate::limits::{CLAIMS_PER_ROUND_MAX, KEYS_PER_OP_MAX, SCRIPT_MS_MAX};
 use crate::mail::batch::{Caller, Message, NO_SLOT, Ticket, TransactionId};
@@ -425,8 +425,6 @@ impl Keyspace for Attempt {
 }
 
 impl Transaction for Attempt {
-    type Blocked = Parked;
-
     fn proto(&self) -> Proto {
         self.origin.caller.proto
     }
@@ -552,6 +550,10 @@ impl Transaction for Attempt {
             _ => Resume::Continue,
         }
     }
+}
+
+impl Unblocking for Attempt {
+    type Blocked = Parked;
 
     async fn find_ready(&mut self) -> Vec<Parked> {
         loop {

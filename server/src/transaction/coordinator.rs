@@ -201,6 +201,7 @@ impl Coordinator {
                         attempt.expect_last_round();
                     }
                     if job.blocks() {
+                        attempt.rounds.expect_blocking();
                         match Box::pin(try_blocking(attempt, &call)).await {
                             Ok(found) => reply = found,
                             Err(args) => parked = Some(self.parked(job, args)),

@@ -305,6 +305,7 @@ impl Exchange {
                 self.start = Some((end.position, now_ms));
                 let participant = self.participants.iter_mut().find(|it| it.shard == from);
                 participant.expect("it was sent a step").has_changes = end.has_changes;
+                self.participants.retain(|it| it.shard != from || !end.has_committed);
                 self.answer(Ok(()));
             }
         }

@@ -154,7 +154,8 @@ impl Declared {
         if is_script {
             self.remote_lock = self.remote_lock.max(Some(mode_of(spec)));
         }
-        self.locks_first |= is_script || !matches!(command.route(), Route::Key(_) | Route::Keys(_));
+        let has_keys = matches!(command.route(), Route::Key(_) | Route::Keys(_));
+        self.locks_first |= is_script || !(has_keys || matches!(command, Command::Watch { .. }));
     }
 }
 

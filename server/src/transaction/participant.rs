@@ -4,7 +4,7 @@
 //! append-only log, replicas, `WATCH` and client tracking get them all together. At rollback, the
 //! old items are restored and nobody hears of anything.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use hashbrown::HashMap;
 use velodrome_engine::{Change as EngineChange, Effect};
@@ -17,9 +17,9 @@ use crate::cluster::replication::{Groups, Unavailable};
 use crate::limits::LOCK_WAITERS_MAX;
 use crate::mail::batch::{Request, TransactionId};
 use crate::mail::replication::Change;
-use crate::mail::step::{DbKey, Step, StepResults};
+use crate::mail::step::{DbKey, OpResult, Step, StepResults};
 use crate::pubsub::events::Event;
-use crate::tracking::Reader;
+use crate::tracking::{Reader, ReaderLimits};
 use crate::transaction::sweep::Sweep;
 
 /// The reply to a command on a locked slot if too many are already waiting.
@@ -143,6 +143,17 @@ pub(crate) struct PendingStep {
 }
 
 impl PendingStep {
+    /// Whether a step that is over may commit: no further round can follow, and no notification has
+    /// to be published under its locks.
+    pub(crate) fn can_commit(&self) -> bool {
+        let StepResults { results, events, ready_keys, end, .. } = &self.results;
+        self.step.may_commit
+            && end.is_none()
+            && events.is_empty()
+            && ready_keys.is_empty()
+            && !results.iter().any(|(_, result)| matches!(result, OpResult::LongValues))
+    }
+
     pub(crate) fn new(step: Step) -> Self {
         Self {
             results: StepResults::new(step.transaction),
@@ -174,6 +185,9 @@ pub(crate) struct Journal {
     evicted: HashMap<(u8, Box<[u8]>), usize>,
     pub(crate) events: Vec<Event>,
     pub(crate) ready_keys: Vec<DbKey>,
+    /// Keys that tracking clients have read after its first write. They are registered after the
+    /// earlier writes have been committed, which would end their tracking.
+    pub(crate) reads: BTreeMap<Box<[u8]>, Vec<(Reader, ReaderLimits)>>,
     /// The groups that it has changed, and those that have refused it.
     groups: Vec<(u16, Result<(), Unavailable>)>,
 }

@@ -60,6 +60,8 @@ pub(super) struct Rounds {
     rollback: Rollback,
     has_written: bool,
     is_last_round: bool,
+    /// Its client may have to be registered before the locks are released.
+    may_block: bool,
     /// The current round, by shard.
     steps: SmallVec<[(u16, Step); 1]>,
     /// How to read the replies to this round's typed operations on other nodes, by their index.
@@ -87,6 +89,7 @@ impl Rounds {
             rollback,
             has_written: false,
             is_last_round: false,
+            may_block: false,
             steps: SmallVec::new(),
             decoders: Vec::new(),
             len: 0,
@@ -137,6 +140,10 @@ impl Rounds {
 
     pub(super) fn expect_last_round(&mut self) {
         self.is_last_round = true;
+    }
+
+    pub(super) fn expect_blocking(&mut self) {
+        self.may_block = true;
     }
 
     pub(super) fn mark_written(&mut self) {
@@ -289,9 +296,13 @@ impl Rounds {
         let unsent = if first.is_none() { self.link.get().hold_round() } else { 0 };
         if self.is_local() {
             self.link.get().participants.extend(participants);
+            // A hot key would otherwise stay locked for a further round trip.
+            let is_acknowledged = self.view.is_replicated || self.view.awaits_log;
+            let may_commit = self.is_last_round && !self.may_block && !is_acknowledged;
             let steps = declared.into_iter().map(|(shard, locks)| {
                 self.link.get().open();
-                let step = first.take().unwrap_or_else(|| Step::new(self.id, Order::Offset(0)));
+                let step = first.take().map(|step| Step { may_commit, ..step });
+                let step = step.unwrap_or_else(|| Step::new(self.id, Order::Offset(0)));
                 (shard, Step { locks, watcher: self.watcher, rollback: self.rollback, ..step })
             });
             let steps = steps.collect();

@@ -2,6 +2,7 @@
 //! commit, so an attempt that is rolled back leaves no trace.
 
 use smallvec::SmallVec;
+use velodrome_metrics::calls::Calls;
 use velodrome_protocol::command::Spec;
 use velodrome_protocol::resp::ArgumentBuffer;
 use velodrome_transactions::{Call, Source};
@@ -17,9 +18,9 @@ pub(crate) struct SideEffects {
     pub(crate) messages: Vec<Announcement>,
     messages_bytes: usize,
     /// How often each command was called by `EXEC` or by a script.
-    pub(crate) calls: SmallVec<[(&'static Spec, u64); 4]>,
+    calls: SmallVec<[(&'static Spec, u64); 4]>,
     /// How often each command failed with each error code.
-    pub(crate) errors: Vec<(&'static Spec, Vec<u8>, u64)>,
+    errors: Vec<(&'static Spec, Vec<u8>, u64)>,
     /// The time that each command of `EXEC` took, with its arguments if that was long.
     pub(crate) timings: Vec<(&'static Spec, u64, Option<ArgumentBuffer>)>,
     /// The commands for `MONITOR`, and how many more did not fit.
@@ -74,16 +75,25 @@ impl SideEffects {
     }
 
     /// Counts a command that has ended with this reply.
-    pub(super) fn count(&mut self, spec: &'static Spec, reply: &[u8]) {
+    pub(crate) fn count(&mut self, spec: &'static Spec, reply: &[u8]) {
         match self.calls.iter_mut().find(|(other, _)| other.id == spec.id) {
             Some((_, count)) => *count += 1,
             None => self.calls.push((spec, 1)),
         }
         let Some(error) = reply.strip_prefix(b"-") else { return };
-        let code = error.split(u8::is_ascii_whitespace).next().unwrap_or_default();
+        // With the space that ends it, as the statistics expect.
+        let code = error.split_inclusive(u8::is_ascii_whitespace).next().unwrap_or_default();
         match self.errors.iter_mut().find(|it| it.0.id == spec.id && it.1 == code) {
             Some((.., count)) => *count += 1,
             None => self.errors.push((spec, code.to_vec(), 1)),
+        }
+    }
+
+    /// Adds the commands that were called, and their errors, to the statistics.
+    pub(crate) fn add_calls_to(&self, calls: &mut Calls) {
+        self.calls.iter().for_each(|(spec, count)| calls.count_many(spec, *count));
+        for (spec, code, count) in &self.errors {
+            (0..*count).for_each(|_| calls.failed(spec, code));
         }
     }
 

@@ -9,7 +9,7 @@ use velodrome_protocol::resp::{Args, ArgumentBuffer};
 
 use crate::call::{Call, Source};
 use crate::reply::Reply;
-use crate::transaction::{BlockedClient, Transaction};
+use crate::transaction::{BlockedClient, Transaction, Unblocking};
 
 /// With the option `TELLLAST`, an `XREAD` that finds nothing replies with this prefix and the last
 /// ID of each stream.
@@ -38,7 +38,7 @@ pub async fn try_blocking(
 
 /// Serves the clients for which the transaction has made keys ready, first come first served.
 /// Serving one can make further keys ready, as `BLMOVE` does.
-pub async fn serve_blocked(transaction: &mut impl Transaction) {
+pub async fn serve_blocked(transaction: &mut impl Unblocking) {
     loop {
         let ready = transaction.find_ready().await;
         if ready.is_empty() {

@@ -17,9 +17,6 @@ use crate::reply::Reply;
 /// dropped at the point where it waits.
 #[expect(async_fn_in_trait, reason = "the futures never leave their thread")]
 pub trait Transaction: Keyspace {
-    /// A client that is blocked on keys.
-    type Blocked: BlockedClient;
-
     /// The protocol in which the following commands reply.
     fn proto(&self) -> Proto;
 
@@ -63,13 +60,20 @@ pub trait Transaction: Keyspace {
     /// Lets other clients run while the script of `call` keeps its locks.
     async fn yield_script(&mut self, run: &ScriptRun, call: &Call<'_>, has_written: bool)
     -> Resume;
+}
+
+/// A transaction that serves the clients which it has unblocked.
+#[expect(async_fn_in_trait, reason = "the futures never leave their thread")]
+pub trait Unblocking: Transaction {
+    /// A client that is blocked on keys.
+    type Blocked: BlockedClient;
 
     /// Returns blocked clients for which this transaction has made a key ready, longest-waiting
     /// first. Empty if there are no more.
     async fn find_ready(&mut self) -> Vec<Self::Blocked>;
 
     /// Locks the keys of these clients, and returns those that are still waiting. They cannot time
-    /// out until [`Transaction::answer`] is called for them.
+    /// out until [`Unblocking::answer`] is called for them.
     async fn claim(&mut self, clients: Vec<Self::Blocked>) -> Vec<Self::Blocked>;
 
     /// Runs the following commands on behalf of a claimed client.

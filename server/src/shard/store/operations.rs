@@ -92,7 +92,9 @@ impl Store {
             participant.undo.save_key(&self.engine, *db, key);
         }
         if let Some(spec) = op.spec {
+            self.participants().activate(participant);
             self.observe(env, op.client_shard, &caller, spec, None, [&key[..]].into_iter());
+            self.participants().deactivate(participant);
         }
         let run = |engine: &mut Engine| operation.apply(engine, ctx, caller.proto);
         let lacks_memory =
@@ -308,8 +310,6 @@ impl Store {
             max => max.div_ceil(env.node_state.shard_count()),
         };
         let max = ReaderLimits { keys: keys_max, bytes: env.table_bytes_max() };
-        let readers = &mut self.engine.effects_mut().readers;
-        keys.for_each(|key| readers.record_read(key, reader, max));
-        self.engine.effects_mut().refresh_listeners();
+        keys.for_each(|key| self.engine.effects_mut().track_read(key, reader, max));
     }
 }
