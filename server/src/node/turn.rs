@@ -202,7 +202,7 @@ impl<W: Wire> Turn<W> {
             self.shard.env.mail.lagging = None;
         }
         self.shard.begin_turn(self.clock.ms_at(began_ns), began_ns, &mut self.wire);
-        self.shard.worker.end_overdue_waits(&self.shard.env);
+        self.shard.end_overdue_waits(&mut self.wire);
         self.take_shard_events();
         self.take_driver_events();
         if !self.inputs.is_empty() || self.has_work() {

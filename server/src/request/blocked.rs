@@ -15,7 +15,7 @@ use velodrome_ring::slot;
 use velodrome_transactions::{Position, Reply};
 
 use crate::mail::batch::{BlockRequest, Caller, Message, Ticket, TransactionId};
-use crate::mail::step::{OpResult, Parked};
+use crate::mail::step::{DbKey, OpResult, Parked};
 use crate::planted::Bug;
 use crate::session::wire::Wire;
 use crate::shard::Shard;
@@ -82,7 +82,7 @@ impl Shard {
         if !keys.is_empty() {
             let position = position.filter(|_| !Bug::LateServing.is_planted());
             let job = Job::serve(keys, self.env.id);
-            self.transact_for(Recipient::Nobody, job, position, wire);
+            self.transact_for(Recipient::Nobody { timed_out: None }, job, position, wire);
         }
     }
 
@@ -94,6 +94,33 @@ impl Shard {
             self.serve_touched(Some(position), wire);
             self.env.mail.order.advance();
         }
+    }
+
+    /// Ends the waits whose time is up.
+    pub(crate) fn end_overdue_waits(&mut self, wire: &mut impl Wire) {
+        while let Some(id) = self.worker.transactions.take_overdue(self.env.ctx.now_ms) {
+            // A push that was under way when the client announced its slots has committed without
+            // it, and may still be waiting for the locks to serve it.
+            let keys = self.announced_keys(id);
+            if keys.is_empty() {
+                self.worker.end_wait(id, None);
+            } else {
+                let job = Job::serve(keys, self.env.id);
+                self.transact_for(Recipient::Nobody { timed_out: Some(id) }, job, None, wire);
+            }
+        }
+    }
+
+    /// The keys of this node that a client is blocked on, if it has announced their slots.
+    fn announced_keys(&mut self, id: TransactionId) -> Vec<DbKey> {
+        let blocking = self.worker.transaction(id).blocking.as_ref();
+        let announced = blocking.filter(|it| !it.announced.is_empty());
+        let Some((Parked(client), _)) = announced.and_then(|it| it.registered.as_ref()) else {
+            return Vec::new();
+        };
+        let (routes, conditions) = (&self.env.routes, wait_conditions(&client.decode().1));
+        let local = conditions.iter().filter(|(key, _)| routes.is_local(routes.core(slot(key))));
+        local.map(|(key, _)| (client.caller.db, Box::from(*key))).collect()
     }
 
     /// Answers a transaction that wants to serve a client of this shard.

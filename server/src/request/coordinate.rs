@@ -72,7 +72,9 @@ impl Shard {
         let id = self.create(job, recipient);
         match self.drive(id, position, wire) {
             Some(reply) => self.hand_over_reply(id, reply, wire),
-            None => self.env.metrics.runs_elsewhere |= !matches!(recipient, Recipient::Nobody),
+            None => {
+                self.env.metrics.runs_elsewhere |= !matches!(recipient, Recipient::Nobody { .. })
+            }
         }
     }
 
@@ -539,7 +541,9 @@ impl Shard {
                 self.env
                     .answer(from, request.ticket, request.caller.proto, |out| out.encoded(bytes));
             }
-            Recipient::Nobody => {}
+            Recipient::Nobody { timed_out } => {
+                timed_out.into_iter().for_each(|id| self.worker.end_wait(id, None))
+            }
         }
     }
 }

@@ -72,8 +72,8 @@ pub(super) struct Serving {
     /// Clients that are claimed and have no answer yet.
     pub(super) claimed: VecDeque<Parked>,
     pub(super) served: Vec<(Parked, Reply)>,
-    /// The keys were changed by a command that has committed, and the attempt has taken no further
-    /// locks. It must not risk a restart once it has clients to serve: others could come first.
+    /// The keys were changed by a command that has committed, and the attempt has used no further
+    /// slots. It must not risk a restart once it has clients to serve: others could come first.
     pub(super) avoids_restart: bool,
     /// Keys whose remaining clients are therefore left to another transaction.
     pub(super) left_over: Vec<DbKey>,
@@ -626,11 +626,10 @@ impl Unblocking for Attempt {
 }
 
 impl Attempt {
-    /// Cuts off the clients from the first one on that needs further locks, if a restart would
+    /// Cuts off the clients from the first one on that uses further slots, if a restart would
     /// take the turn of earlier ones.
     fn leave_over(&mut self, clients: &mut Vec<Parked>) {
-        let needs_locks =
-            |Parked(client): &Parked| !self.rounds.has_locks(&locks_of_blocked(client));
+        let needs_locks = |Parked(client): &Parked| locks_of_blocked(client).slots().len() > 1;
         match clients.iter().take_while(|_| self.serving.avoids_restart).position(needs_locks) {
             None => {}
             Some(0) if self.serving.served.is_empty() => self.serving.avoids_restart = false,

@@ -155,10 +155,6 @@ impl Rounds {
         self.rollback = Rollback::Never;
     }
 
-    pub(super) fn has_locks(&self, locks: &LockSet) -> bool {
-        locks.slots().iter().all(|(slot, mode)| self.locks.covers(*slot, *mode))
-    }
-
     /// Adds the locks that the attempt does not have yet to the next round.
     pub(super) fn require(&mut self, locks: &LockSet) {
         if !self.is_local() {

@@ -64,8 +64,8 @@ pub(crate) enum Recipient {
     Client { conn: ConnId, reply_index: Option<u32> },
     /// The shard that has forwarded a script.
     Shard { from: u16, request: Request },
-    /// It only serves blocked clients.
-    Nobody,
+    /// It only serves blocked clients. Afterwards, the one that has `timed_out` stops waiting.
+    Nobody { timed_out: Option<TransactionId> },
 }
 
 /// What a transaction is waiting for.
@@ -97,9 +97,6 @@ pub(crate) struct Blocking {
     pub(crate) must_poll: bool,
     /// Its wait is over, with an error or with a null reply, unless it is being served.
     pub(crate) end: Option<Option<String>>,
-    /// It has timed out, but runs its command once more first. A push that was under way when it
-    /// announced its slots has committed without it, and may still be waiting to serve it.
-    pub(crate) has_last_try: bool,
 }
 
 /// Whether a transaction may serve a blocked client.

@@ -61,7 +61,6 @@ impl Worker {
     pub(crate) fn end_wait(&mut self, id: TransactionId, error: Option<String>) {
         if let Some(blocking) = self.transactions.get(id).and_then(|it| it.blocking.as_mut()) {
             blocking.end.get_or_insert(error);
-            blocking.has_last_try = false;
             self.wake_if_due(id);
         }
     }
@@ -75,9 +74,7 @@ impl Worker {
         if blocking.claim == Claim::Claimed || blocking.end.is_none() && exchange.wake.is_none() {
             return;
         }
-        if std::mem::take(&mut blocking.has_last_try) {
-            exchange.wake.get_or_insert(Wake::Retry);
-        } else if let Some(end) = &blocking.end
+        if let Some(end) = &blocking.end
             && !matches!(exchange.wake, Some(Wake::Reply(_)))
         {
             exchange.wake =
@@ -122,19 +119,6 @@ impl Worker {
             let blocking =
                 self.transaction(id).blocking.as_mut().expect("it was selected for that");
             blocking.must_poll |= blocking.registered.iter().flat_map(|it| &it.1).any(is_there);
-        }
-    }
-
-    /// Ends the waits whose time is up.
-    pub(crate) fn end_overdue_waits(&mut self, env: &Env) {
-        while let Some(id) = self.transactions.take_overdue(env.ctx.now_ms) {
-            let may_run = !self.is_pausing(env);
-            let blocking = self.transaction(id).blocking.as_mut().expect("it has a deadline");
-            let mut shards = blocking.announced.iter().map(|slot| env.routes.core(*slot));
-            blocking.has_last_try =
-                may_run && blocking.end.is_none() && shards.any(|it| env.routes.is_local(it));
-            blocking.end.get_or_insert(None);
-            self.wake_if_due(id);
         }
     }
 
