@@ -113,7 +113,7 @@ impl ModelShard {
         records
     }
 
-    /// Writes a few items to a snapshot, as `Shard::write_items` does. `turns` is the number of
+    /// Writes a few items to a snapshot, as `Store::write_items` does. `turns` is the number of
     /// turns handed to the append-only log.
     fn write_items(&mut self, snapshots: &Snapshots, turns: u64) {
         let requested = snapshots.current_id();

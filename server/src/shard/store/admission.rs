@@ -118,8 +118,9 @@ impl Store {
         level: Level,
     ) -> Result<(), Unavailable> {
         let now_ms = env.ctx.now_ms;
-        let prepare = |copies: &Replication| {
-            let replica = copies.replicas[usize::from(group)].as_ref().ok_or(Unavailable::Retry)?;
+        let prepare = |replication: &Replication| {
+            let replica =
+                replication.replicas[usize::from(group)].as_ref().ok_or(Unavailable::Retry)?;
             Ok(replica.prepare(now_ms, level))
         };
         let mut prepared = prepare(&self.replication)?;
