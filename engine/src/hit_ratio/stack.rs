@@ -14,7 +14,7 @@ const ENTRIES_MAX: usize = 2944;
 const KEYS_MAX: usize = ENTRIES_MAX / 2;
 /// Entries per block. Each block caches the sum of its entries.
 const BLOCK_LEN: usize = 64;
-const CELLS: usize = 4096;
+const LOOKUP_CELLS: usize = 4096;
 const NO_ENTRY: u16 = u16::MAX;
 const ALL_HASHES: u32 = 1 << FRAGMENT_BITS;
 /// Maximum number of evicted keys. Keys that never return would otherwise thin out the sample
@@ -24,7 +24,7 @@ const EVICTED_MAX: usize = KEYS_MAX - KEYS_MAX / 16;
 /// The memory of a stack.
 pub(super) const BYTES: usize = ENTRIES_MAX * size_of::<Entry>()
     + ENTRIES_MAX / BLOCK_LEN * size_of::<Size>()
-    + CELLS * size_of::<u16>();
+    + LOOKUP_CELLS * size_of::<u16>();
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Size {
@@ -37,9 +37,9 @@ pub(super) struct Stack {
     threshold: u32,
     /// Oldest first.
     entries: Vec<Entry>,
-    blocks: Box<[Size]>,
-    /// A hash table with the index of each key's latest entry.
-    cells: Box<[u16]>,
+    block_sums: Box<[Size]>,
+    /// A hash table (linear probing) from each key to the index of its latest entry.
+    lookup: Box<[u16]>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -59,8 +59,8 @@ impl Default for Stack {
         Self {
             threshold: ALL_HASHES,
             entries: Vec::with_capacity(ENTRIES_MAX),
-            blocks: [Size::default(); ENTRIES_MAX / BLOCK_LEN].into(),
-            cells: [NO_ENTRY; CELLS].into(),
+            block_sums: [Size::default(); ENTRIES_MAX / BLOCK_LEN].into(),
+            lookup: [NO_ENTRY; LOOKUP_CELLS].into(),
         }
     }
 }
@@ -78,7 +78,7 @@ impl Stack {
 
     /// The size of a cache that would contain all keys.
     pub(super) fn total(&self) -> Size {
-        self.blocks.iter().copied().fold(Size::default(), Size::plus).scaled(self.weight())
+        self.block_sums.iter().copied().fold(Size::default(), Size::plus).scaled(self.weight())
     }
 
     /// The key's reuse distance: the smallest LRU cache that would still contain it. `None` if, as
@@ -88,7 +88,7 @@ impl Stack {
             .find(hash)
             .filter(|at| is_cached || self.entries[*at].is_unexpired_ghost(now_ms))?;
         let in_block = self.entries[at..].iter().take(BLOCK_LEN - at % BLOCK_LEN).skip(1);
-        let blocks = self.blocks[at / BLOCK_LEN + 1..].iter().copied();
+        let blocks = self.block_sums[at / BLOCK_LEN + 1..].iter().copied();
         let others = in_block.map(Entry::size).chain(blocks).fold(Size::default(), Size::plus);
         Some(others.scaled(self.weight()).plus(self.entries[at].size()))
     }
@@ -164,8 +164,8 @@ impl Stack {
                 (u64::from(self.threshold) * KEYS_MAX as u64 / self.entries.len() as u64) as u32;
             self.entries.retain(|entry| entry.fragment < self.threshold);
         }
-        self.blocks.fill(Size::default());
-        self.cells.fill(NO_ENTRY);
+        self.block_sums.fill(Size::default());
+        self.lookup.fill(NO_ENTRY);
         (0..self.entries.len()).for_each(|at| self.index_entry(at));
     }
 
@@ -173,28 +173,28 @@ impl Stack {
     #[inline(always)]
     fn index_entry(&mut self, at: usize) {
         let entry = self.entries[at];
-        self.cells[self.cell_of(entry.hash())] = at as u16;
-        self.blocks[at / BLOCK_LEN] = self.blocks[at / BLOCK_LEN].plus(entry.size());
+        self.lookup[self.cell_of(entry.hash())] = at as u16;
+        self.block_sums[at / BLOCK_LEN] = self.block_sums[at / BLOCK_LEN].plus(entry.size());
     }
 
     fn clear_entry(&mut self, at: usize) -> &Entry {
-        let (entry, block) = (&mut self.entries[at], &mut self.blocks[at / BLOCK_LEN]);
+        let (entry, block) = (&mut self.entries[at], &mut self.block_sums[at / BLOCK_LEN]);
         block.items -= 1;
         block.bytes -= u64::from(core::mem::take(&mut entry.bytes));
         entry
     }
 
     fn find(&self, hash: KeyHash) -> Option<usize> {
-        let at = usize::from(self.cells[self.cell_of(hash)]);
+        let at = usize::from(self.lookup[self.cell_of(hash)]);
         self.entries.get(at).is_some_and(|entry| entry.bytes > 0).then_some(at)
     }
 
     /// The cell that contains this key, or a free one. There are more cells than entries, so
     /// probing terminates.
     fn cell_of(&self, hash: KeyHash) -> usize {
-        let mut cell = (hash.fragment as usize ^ usize::from(hash.slot)) % CELLS;
-        while self.entries.get(usize::from(self.cells[cell])).is_some_and(|it| it.hash() != hash) {
-            cell = (cell + 1) % CELLS;
+        let mut cell = (hash.fragment as usize ^ usize::from(hash.slot)) % LOOKUP_CELLS;
+        while self.entries.get(usize::from(self.lookup[cell])).is_some_and(|it| it.hash() != hash) {
+            cell = (cell + 1) % LOOKUP_CELLS;
         }
         cell
     }
