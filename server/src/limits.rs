@@ -351,10 +351,10 @@ pub(crate) const REPLAY_CHUNKS_WAITING_MAX: usize = 2;
 
 /// A shard's buffers, one per turn, that may be queued for the append-only log. Beyond that, later
 /// turns share a buffer.
-pub(crate) const AOF_BUFFERS_WAITING_MAX: usize = 1024;
+pub(crate) const AOF_QUEUED_BUFFERS_MAX: usize = 1024;
 
 /// Writes are delayed while this many bytes are queued for the append-only log.
-pub(crate) const AOF_WAITING_BYTES_MAX: u64 = 128 << 20;
+pub(crate) const AOF_QUEUED_BYTES_MAX: u64 = 128 << 20;
 
 /// Without `--appendfsync always`, changes are batched for this long.
 ///

@@ -193,7 +193,7 @@ pub(crate) fn persistence(text: &mut String, context: &InfoContext<'_>) {
     field(text, "aof_last_write_status", status(aof.is_some_and(Aof::is_unwritable)));
     if let Some(aof) = aof {
         field(text, "aof_written_bytes", aof.written_bytes());
-        field(text, "aof_buffer_length", aof.waiting_bytes());
+        field(text, "aof_buffer_length", aof.queued_bytes());
     }
     field(text, "snapshot_bytes", of_last(|last| &last.bytes));
 }
@@ -298,14 +298,14 @@ pub(crate) fn modules(text: &mut String, _: &InfoContext<'_>) {
     heading(text, "Modules");
 }
 
-pub(crate) fn errors(text: &mut String, context: &InfoContext<'_>) {
+pub(crate) fn errorstats(text: &mut String, context: &InfoContext<'_>) {
     heading(text, "Errorstats");
     for (code, count) in context.errors {
         field(text, &format!("errorstat_{code}"), format_args!("count={count}"));
     }
 }
 
-pub(crate) fn calls(text: &mut String, context: &InfoContext<'_>) {
+pub(crate) fn commandstats(text: &mut String, context: &InfoContext<'_>) {
     heading(text, "Commandstats");
     for command in called_or_rejected(&context.node_state.gauges) {
         let CommandStats { spec, calls, failed, rejected, took_us, .. } = command;
@@ -318,7 +318,7 @@ pub(crate) fn calls(text: &mut String, context: &InfoContext<'_>) {
     }
 }
 
-pub(crate) fn latencies(text: &mut String, context: &InfoContext<'_>) {
+pub(crate) fn latencystats(text: &mut String, context: &InfoContext<'_>) {
     heading(text, "Latencystats");
     for CommandStats { spec, executed, total, .. } in by_command(&context.node_state.gauges) {
         if executed.calls() == 0 {

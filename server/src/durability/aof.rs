@@ -31,7 +31,7 @@ use velodrome_storage::writer::{WriteError, Writer};
 
 use crate::durability::records::Records;
 use crate::limits::{
-    AOF_BATCH_DELAY, AOF_BUFFERS_WAITING_MAX, AOF_WAITING_BYTES_MAX, DISK_FULL_RETRY,
+    AOF_BATCH_DELAY, AOF_QUEUED_BUFFERS_MAX, AOF_QUEUED_BYTES_MAX, DISK_FULL_RETRY,
     FRAME_BYTES_TARGET, SYNC_EVERY, SYNC_LAG_MAX,
 };
 use crate::mail::batch::TransactionId;
@@ -60,7 +60,7 @@ pub(crate) struct Aof {
     /// The `FsyncPolicy`.
     fsync_policy: AtomicU8,
     /// Bytes that were handed over and are not in the file yet.
-    waiting_bytes: AtomicU64,
+    queued_bytes: AtomicU64,
     /// A shard has a large buffer that it cannot hand over.
     is_backlogged: AtomicBool,
     /// When the oldest unsynced change was written; 0 if there is none.
@@ -122,9 +122,9 @@ impl Aof {
         mailboxes: Arc<Mailboxes>,
     ) -> Arc<Self> {
         let queue = || ShardQueue {
-            buffers: ArrayQueue::new(AOF_BUFFERS_WAITING_MAX),
+            buffers: ArrayQueue::new(AOF_QUEUED_BUFFERS_MAX),
             submitted: AtomicU64::new(0),
-            free_buffers: ArrayQueue::new(AOF_BUFFERS_WAITING_MAX),
+            free_buffers: ArrayQueue::new(AOF_QUEUED_BUFFERS_MAX),
             durable: AtomicU64::new(0),
         };
         Arc::new(Self {
@@ -133,7 +133,7 @@ impl Aof {
             is_on: AtomicBool::new(false),
             enable_count: AtomicU64::new(0),
             fsync_policy: AtomicU8::new(fsync_policy as u8),
-            waiting_bytes: AtomicU64::new(0),
+            queued_bytes: AtomicU64::new(0),
             is_backlogged: AtomicBool::new(false),
             unsynced_since_ns: AtomicU64::new(0),
             is_disk_full: AtomicBool::new(false),
@@ -201,7 +201,7 @@ impl Aof {
         assert!(queue.buffers.push(buffer).is_ok(), "only this shard fills the queue");
         queue.submitted.fetch_add(1, Ordering::Relaxed);
         *records = queue.free_buffers.pop().unwrap_or_default().into();
-        self.waiting_bytes.fetch_add(len, Ordering::Relaxed);
+        self.queued_bytes.fetch_add(len, Ordering::Relaxed);
         self.wake();
         true
     }
@@ -278,7 +278,7 @@ impl Aof {
         let is_lagging = self.fsync_policy() == FsyncPolicy::EverySec
             && lag_ns > (SYNC_EVERY + SYNC_LAG_MAX).as_nanos() as u64;
         let is_backlogged = self.is_backlogged.load(Ordering::Relaxed);
-        match is_lagging || is_backlogged || self.waiting_bytes() > AOF_WAITING_BYTES_MAX {
+        match is_lagging || is_backlogged || self.queued_bytes() > AOF_QUEUED_BYTES_MAX {
             true => Backpressure::Delay,
             false => Backpressure::Admit,
         }
@@ -323,8 +323,8 @@ impl Aof {
     }
 
     /// Bytes that shards have handed over and that have not been written yet.
-    pub(crate) fn waiting_bytes(&self) -> u64 {
-        self.waiting_bytes.load(Ordering::Relaxed)
+    pub(crate) fn queued_bytes(&self) -> u64 {
+        self.queued_bytes.load(Ordering::Relaxed)
     }
 
     fn is_idle(&self) -> bool {
@@ -353,7 +353,7 @@ pub(crate) struct AofThread<D: Disk> {
     /// What goes into the next frame.
     batch: Vec<(usize, Vec<u8>)>,
     /// How many buffers of each shard are in the file.
-    written: Vec<u64>,
+    written_buffers: Vec<u64>,
     synced_ns: u64,
     /// How many times logging was enabled.
     eras: u64,
@@ -361,10 +361,10 @@ pub(crate) struct AofThread<D: Disk> {
 
 impl<D: Disk> AofThread<D> {
     pub(crate) fn new(aof: Arc<Aof>, writer: Writer<D>) -> Self {
-        let written = vec![0; aof.queues.len()];
+        let written_buffers = vec![0; aof.queues.len()];
         aof.next_frame.store(writer.next_frame(), Ordering::Release);
-        let pending = written.iter().map(|_| VecDeque::new()).collect();
-        Self { aof, writer, pending, batch: Vec::new(), written, synced_ns: 0, eras: 0 }
+        let pending = written_buffers.iter().map(|_| VecDeque::new()).collect();
+        Self { aof, writer, pending, batch: Vec::new(), written_buffers, synced_ns: 0, eras: 0 }
     }
 
     fn run(&mut self) -> io::Result<()> {
@@ -397,7 +397,7 @@ impl<D: Disk> AofThread<D> {
     /// tail.
     pub(crate) fn end(&mut self) -> io::Result<()> {
         self.sync().map_err(into_io_error)?;
-        let has_written = self.written.iter().any(|count| *count > 0);
+        let has_written = self.written_buffers.iter().any(|count| *count > 0);
         if has_written
             && !self.aof.is_incomplete()
             && let Err(error) = self.writer.write_end_marker()
@@ -435,7 +435,7 @@ impl<D: Disk> AofThread<D> {
     /// snapshot covers the gap.
     fn begin_era(&mut self) {
         let (enable_count, shards) =
-            (self.aof.enable_count.load(Ordering::SeqCst), self.written.len() as u64);
+            (self.aof.enable_count.load(Ordering::SeqCst), self.written_buffers.len() as u64);
         if self.eras < enable_count.div_ceil(shards) {
             self.eras += 1;
             self.writer.begin_era();
@@ -534,9 +534,9 @@ impl<D: Disk> AofThread<D> {
             for Buffer { records, .. } in self.pending[shard].drain(..count) {
                 let expected = records.len();
                 let records = records.into_bytes();
-                // `waiting_bytes` was based on an estimate.
+                // `queued_bytes` was based on an estimate.
                 let more = (records.len() - expected) as u64;
-                self.aof.waiting_bytes.fetch_add(more, Ordering::Relaxed);
+                self.aof.queued_bytes.fetch_add(more, Ordering::Relaxed);
                 self.batch.push((shard, records));
             }
         }
@@ -583,7 +583,7 @@ impl<D: Disk> AofThread<D> {
         let mut bytes = 0;
         for (shard, mut records) in self.batch.drain(..) {
             bytes += records.len() as u64;
-            self.written[shard] += 1;
+            self.written_buffers[shard] += 1;
             records.clear();
             if records.capacity() <= AOF_BUFFER_KEPT_BYTES {
                 // If the shard has enough buffers, this one is freed.
@@ -591,7 +591,7 @@ impl<D: Disk> AofThread<D> {
             }
         }
         self.aof.next_frame.store(self.writer.next_frame(), Ordering::Release);
-        self.aof.waiting_bytes.fetch_sub(bytes, Ordering::Relaxed);
+        self.aof.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
         self.aof.written_bytes.fetch_add(bytes, Ordering::Relaxed);
         if self.aof.unsynced_since_ns.load(Ordering::Relaxed) == 0 {
             self.aof.unsynced_since_ns.store(now_ns, Ordering::Relaxed);
@@ -608,7 +608,7 @@ impl<D: Disk> AofThread<D> {
         }
         self.aof.unsynced_since_ns.store(0, Ordering::Relaxed);
         self.aof.synced_frame.store(self.writer.synced(), Ordering::Release);
-        for (shard, written) in self.written.iter().enumerate() {
+        for (shard, written) in self.written_buffers.iter().enumerate() {
             let durable = &self.aof.queues[shard].durable;
             if durable.load(Ordering::Relaxed) < *written {
                 durable.store(*written, Ordering::Release);
