@@ -70,8 +70,8 @@ struct Finding {
 
 pub(crate) fn run(doctor: &Doctor) -> ExitCode {
     let render = if doctor.json { json } else { report };
-    let examined = run_checks(&doctor.node);
-    let output = examined.map(|(found, denied)| (render(&found, &denied), found.is_empty()));
+    let result = run_checks(&doctor.node);
+    let output = result.map(|(findings, denied)| (render(&findings, &denied), findings.is_empty()));
     finish_with_status("doctor", output.map_err(|failure| Failure { code: EXIT_USAGE, ..failure }))
 }
 

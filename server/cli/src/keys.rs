@@ -154,6 +154,7 @@ fn big_table(keys: &[BigKey], bars: bool) -> String {
 struct TreeLevel {
     prefix: String,
     separator: String,
+    /// The child prefixes, without their trailing separator.
     folders: Vec<TreeEntry>,
     /// Keys with no further separator after the prefix.
     keys: Vec<TreeEntry>,
@@ -204,20 +205,21 @@ impl TreeLevel {
             let mut omitted = KeyTotals::of(more.items())?;
             omitted.add(&KeyTotals::of(rest.items())?);
             let (prefix, separator) = (prefix.to_owned(), separator.to_owned());
-            Some(Self { prefix, separator, folders: named(prefixes)?, keys: named(keys)?, omitted })
+            let (folders, keys) = (parse_entries(prefixes)?, parse_entries(keys)?);
+            Some(Self { prefix, separator, folders, keys, omitted })
         })
     }
 
     /// Formats the largest entries as a table.
     fn table(&self, count: usize, bars: bool) -> String {
         let mut all: Vec<TreeEntry> = self.keys.clone();
-        all.extend(self.folders.iter().map(|group| TreeEntry {
-            name: format!("{}{}", group.name, self.separator),
-            sum: group.sum.clone(),
+        all.extend(self.folders.iter().map(|child| TreeEntry {
+            name: format!("{}{}", child.name, self.separator),
+            sum: child.sum.clone(),
         }));
-        all.sort_by_key(|named| Reverse(named.sum.bytes));
+        all.sort_by_key(|entry| Reverse(entry.sum.bytes));
         let mut total = self.omitted.clone();
-        all.iter().for_each(|named| total.add(&named.sum));
+        all.iter().for_each(|entry| total.add(&entry.sum));
         if total.keys == 0 {
             return match self.prefix.as_str() {
                 "" => "There are no keys.\n".into(),
@@ -225,7 +227,7 @@ impl TreeLevel {
             };
         }
         let mut others = self.omitted.clone();
-        all.iter().skip(count).for_each(|named| others.add(&named.sum));
+        all.iter().skip(count).for_each(|entry| others.add(&entry.sum));
         let mut rows =
             vec![["memory", "share", "keys", "expiring", "next in", "name", ""].map(str::to_owned)];
         let row = |name: String, sum: &KeyTotals| {
@@ -252,7 +254,7 @@ impl TreeLevel {
 }
 
 /// Parses a list of prefixes or keys from the reply to KEYTREE.
-fn named(list: &Value<'_>) -> Option<Vec<TreeEntry>> {
+fn parse_entries(list: &Value<'_>) -> Option<Vec<TreeEntry>> {
     let read = |entry: &Value<'_>| {
         let [name, fields @ ..] = entry.items() else { return None };
         Some(TreeEntry { name: name_of(name)?, sum: KeyTotals::of(fields)? })
