@@ -1,4 +1,4 @@
-//! Random rows, for SPOP, SRANDMEMBER, HRANDFIELD and ZRANDMEMBER.
+//! Random sampling of rows (members or hash fields): SPOP, SRANDMEMBER, HRANDFIELD and ZRANDMEMBER.
 
 use std::collections::HashMap;
 
