@@ -36,6 +36,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("server/monitoring", "config engine metrics process protocol ring"),
     ("server/process", "config engine tuning"),
     ("server/storage", "engine process"),
+    ("server/sync", ""),
     ("server/tls", "config"),
     ("server/transactions", "access data engine protocol ring scripts"),
     ("tests/launcher", "net"),

@@ -8,22 +8,36 @@ use std::sync::{Arc, OnceLock};
 use crossbeam_queue::ArrayQueue;
 use crossbeam_utils::CachePadded;
 use velodrome_net::Waker;
+use velodrome_sync::{AtomicShardSet, BatchNumber, Counter, ShardSet, TurnCounter};
 use velodrome_transactions::Position;
 
 use crate::limits::{BATCHES_PER_MAILBOX_MAX, LAGGING_BATCHES_MIN, SHARD_EVENTS_MAX};
 use crate::mail::Delivery;
 use crate::mail::batch::MessageBatch;
 use crate::mail::event::ShardEvent;
-use crate::mail::order::{BatchNumber, Counter};
 
 /// A batch with the number that it shares with those that were sent along with it.
 type Numbered = (Arc<BatchNumber>, MessageBatch);
+
+const _: () = assert!(velodrome_tuning::limits::SHARDS_MAX <= ShardSet::CAPACITY);
+
+/// What tells a shard that it has work, without a look at every queue.
+#[derive(Default)]
+struct Signals {
+    /// The shards whose queues to this one may have batches.
+    senders: AtomicShardSet,
+    /// Something that it has waited for has happened.
+    is_nudged: AtomicBool,
+}
 
 pub(crate) struct Mailboxes {
     count: usize,
     /// `queues[to * count + from]`, so the queues of one receiver are adjacent.
     queues: Vec<CachePadded<ArrayQueue<Numbered>>>,
     counter: Counter,
+    signals: Vec<CachePadded<Signals>>,
+    /// A turn lasts until the batches that it has assembled are numbered.
+    turns: Vec<CachePadded<TurnCounter>>,
     wakers: Vec<OnceLock<Waker>>,
     /// Events from other threads, by shard.
     events: Vec<ArrayQueue<ShardEvent>>,
@@ -44,6 +58,8 @@ impl Mailboxes {
             count,
             queues: (0..count * count).map(|_| queue()).collect(),
             counter: Counter::default(),
+            signals: (0..count).map(|_| CachePadded::default()).collect(),
+            turns: (0..count).map(|_| CachePadded::default()).collect(),
             wakers: (0..count).map(|_| OnceLock::new()).collect(),
             events: (0..count).map(|_| ArrayQueue::new(SHARD_EVENTS_MAX)).collect(),
             stopping: AtomicBool::new(false),
@@ -69,11 +85,35 @@ impl Mailboxes {
         is_backed_up(from, to) && !is_backed_up(to, from)
     }
 
-    /// Whether a batch or an event is queued for this shard.
+    /// Whether a batch, an event or a nudge is pending for this shard.
     fn has_pending(&self, to: u16) -> bool {
-        let first = usize::from(to) * self.count;
-        self.queues[first..first + self.count].iter().any(|queue| !queue.is_empty())
+        let Signals { senders, is_nudged, .. } = &*self.signals[usize::from(to)];
+        !senders.is_empty()
+            || is_nudged.load(Ordering::Relaxed)
             || !self.events[usize::from(to)].is_empty()
+    }
+
+    /// Makes a shard run a turn, in which it retries what has waited for another shard.
+    pub(crate) fn nudge(&self, shard: u16, wake: impl FnOnce(&Waker)) {
+        self.signals[usize::from(shard)].is_nudged.store(true, Ordering::Release);
+        if let Some(waker) = self.waker(shard) {
+            wake(waker);
+        }
+    }
+
+    /// Whether a shard was nudged since the last call.
+    pub(crate) fn take_nudge(&self, shard: u16) -> bool {
+        let is_nudged = &self.signals[usize::from(shard)].is_nudged;
+        is_nudged.load(Ordering::Relaxed) && is_nudged.swap(false, Ordering::Acquire)
+    }
+
+    pub(crate) fn turns_of(&self, shard: u16) -> &TurnCounter {
+        &self.turns[usize::from(shard)]
+    }
+
+    /// The shards that are in a turn, each with that turn.
+    pub(crate) fn current_turns(&self) -> impl Iterator<Item = (u16, u64)> {
+        TurnCounter::current(self.turns.iter().map(|turns| &**turns))
     }
 
     /// Sends an event to a shard and wakes it. Returns the event if the queue is full because the
@@ -171,6 +211,7 @@ impl Endpoint {
         {
             let pushed = mailboxes.queue(*id, to).push((number.clone(), batch));
             assert!(pushed.is_ok(), "only this shard fills the queue");
+            mailboxes.signals[usize::from(to)].senders.insert(*id);
         }
         let is_other = |to: &u16| to != id;
         if !self.unsent.is_empty() {
@@ -183,9 +224,9 @@ impl Endpoint {
 
     /// Draws a horizon, and returns it with all batches that are numbered below it, in order.
     pub(crate) fn receive(&mut self) -> (u64, impl Iterator<Item = Delivery>) {
-        let Mailboxes { counter, count, .. } = &*self.mailboxes;
+        let Mailboxes { counter, signals, .. } = &*self.mailboxes;
         let horizon = counter.draw();
-        for from in 0..*count as u16 {
+        for from in signals[usize::from(self.id)].senders.take() {
             let queue = self.mailboxes.queue(from, self.id);
             // Bounded, although the sender may refill the queue meanwhile.
             let batches = std::iter::from_fn(|| queue.pop()).take(queue.capacity());

@@ -7,6 +7,7 @@ pub(crate) mod event;
 pub(crate) mod listener_kind;
 pub(crate) mod mailbox;
 pub(crate) mod order;
+pub(crate) mod outbox;
 pub(crate) mod pool;
 #[cfg(test)]
 mod released;
@@ -22,6 +23,7 @@ use velodrome_transactions::Position;
 use crate::allocator::RemoteFrees;
 use crate::mail::batch::MessageBatch;
 use crate::mail::order::OrderCursor;
+use crate::mail::outbox::Outbox;
 use crate::mail::pool::BatchPool;
 
 /// A batch that has been received.
@@ -38,7 +40,7 @@ pub(crate) struct Delivery {
 pub(crate) struct Mail {
     /// The batches that this turn will send, by receiver address. The batch addressed to this shard
     /// is processed in the same turn.
-    pub(crate) outbox: Vec<MessageBatch>,
+    pub(crate) outbox: Outbox,
     /// Empty batches whose buffers are reused.
     pub(crate) pool: BatchPool,
     /// Reply buffers that are too large to pool and are freed by their receivers.
@@ -58,7 +60,7 @@ pub(crate) struct Mail {
 impl Mail {
     pub(crate) fn new(id: u16, shards: usize) -> Self {
         Self {
-            outbox: (0..shards).map(|_| MessageBatch::default()).collect(),
+            outbox: Outbox::new(shards),
             pool: BatchPool::new(id, shards),
             remote_frees: RemoteFrees::default(),
             lagging: None,
@@ -67,13 +69,6 @@ impl Mail {
             order: OrderCursor::default(),
             outstanding: 0,
         }
-    }
-
-    /// Grows the outbox to cover `address`. Another local shard may learn of a new address before
-    /// this one does.
-    pub(crate) fn ensure_outbox(&mut self, address: u16) {
-        let len = self.outbox.len().max(usize::from(address) + 1);
-        self.outbox.resize_with(len, MessageBatch::default);
     }
 
     /// Subtracts received replies from the outstanding forwarded requests. Requests to other nodes

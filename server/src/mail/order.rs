@@ -3,77 +3,10 @@
 //! All message batches that a shard sends in one go share a number from a node-wide counter, and
 //! every shard runs its batches in the order of their numbers. Commands on different shards thus
 //! take effect as if they ran one after the other, each connection's in the order it sent them.
-//!
-//! ```text
-//! sender    enqueue all batches ─► mark them complete ─► draw their number
-//! receiver  draw a horizon ─► run all batches numbered below it ─► run own clients' commands
-//! ```
-//!
-//! A batch that is not complete when a receiver looks will be numbered above that receiver's
-//! horizon. A receiver that finds one complete but not numbered draws the number itself, so no
-//! shard waits for another.
+//! A shard draws a horizon, runs all batches below it, and then its own clients' commands.
+//! `server/sync/src/order.rs` has the protocol.
 
-use std::sync::atomic::AtomicU64;
-use std::sync::atomic::Ordering::SeqCst;
-
-use crossbeam_utils::CachePadded;
 use velodrome_transactions::Position;
-
-const INCOMPLETE: u64 = 0;
-const COMPLETE: u64 = 1;
-const FIRST_NUMBER: u64 = 2;
-
-/// The node-wide counter.
-#[derive(Debug)]
-pub(crate) struct Counter(CachePadded<AtomicU64>);
-
-impl Default for Counter {
-    fn default() -> Self {
-        Self(AtomicU64::new(FIRST_NUMBER).into())
-    }
-}
-
-impl Counter {
-    /// A number above all that were drawn before.
-    pub(crate) fn draw(&self) -> u64 {
-        self.0.fetch_add(1, SeqCst)
-    }
-}
-
-/// The number of the batches that were sent together.
-#[derive(Debug)]
-pub(crate) struct BatchNumber(AtomicU64);
-
-impl Default for BatchNumber {
-    fn default() -> Self {
-        Self(AtomicU64::new(INCOMPLETE))
-    }
-}
-
-impl BatchNumber {
-    /// Numbers the batches, all of which must be in their mailboxes.
-    pub(crate) fn complete(&self, counter: &Counter) {
-        self.0.store(COMPLETE, SeqCst);
-        self.get(counter);
-    }
-
-    pub(crate) fn is_complete(&self) -> bool {
-        self.0.load(SeqCst) != INCOMPLETE
-    }
-
-    /// The number; `None` while the sender has not enqueued all batches.
-    pub(crate) fn get(&self, counter: &Counter) -> Option<u64> {
-        match self.0.load(SeqCst) {
-            INCOMPLETE => None,
-            COMPLETE => {
-                let drawn = counter.draw();
-                let first = self.0.compare_exchange(COMPLETE, drawn, SeqCst, SeqCst);
-                Some(first.map_or_else(|earlier| earlier, |_| drawn))
-            }
-            number => Some(number),
-        }
-    }
-}
 
 /// One shard's place in the order.
 #[derive(Debug, Default)]
@@ -135,6 +68,11 @@ impl OrderCursor {
         (self.sends, self.outgoing_offset) = (self.sends + 1, 0);
     }
 
+    /// Whether all batches that have left come before everything that runs here from now on.
+    pub(crate) fn are_all_ordered(&self) -> bool {
+        self.ordered_sends == self.sends
+    }
+
     /// Whether batches that were outgoing then come before everything that runs here from now on.
     #[inline]
     pub(crate) fn is_ordered(&self, outgoing: u64) -> bool {
@@ -145,17 +83,6 @@ impl OrderCursor {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_receiver_numbers_complete_batches_whose_sender_is_preempted() {
-        let (counter, number) = (Counter::default(), BatchNumber::default());
-        assert_eq!(number.get(&counter), None);
-        let horizon = counter.draw();
-        number.0.store(COMPLETE, SeqCst);
-        let drawn = number.get(&counter);
-        assert!(drawn > Some(horizon));
-        assert_eq!(number.get(&counter), drawn, "the sender finds the same number");
-    }
 
     #[test]
     fn sent_batches_are_ordered_by_the_next_horizon_after_they_are_numbered() {

@@ -673,7 +673,14 @@ fn build(
         }
     }
     node_state.set_driver(driver.kind().name(), driver.fallback_reason().unwrap_or_default());
-    let mut shard = Shard::new(id, engine, config.clone(), node_state.clone(), routes.clone());
+    let mut shard = Shard::new(
+        id,
+        engine,
+        config.clone(),
+        node_state.clone(),
+        routes.clone(),
+        mailboxes.clone(),
+    );
     let aof = node_state.aof.clone().filter(|aof| aof.is_on());
     shard.store.aof = aof.map(|aof| AofHandle::new(aof, id));
     shard.env.ctx.now_ms = clock.now_ms();
@@ -681,7 +688,7 @@ fn build(
     shard.env.set_client_memory_max(node_state.client_memory_bytes_max(config, *memory_bytes_max));
     // Other shards read these metrics when they need quota, even before this one has clients.
     shard.publish();
-    let mut turn = Turn::new(shard, driver, mailboxes.clone(), compression.clone(), *clock);
+    let mut turn = Turn::new(shard, driver, compression.clone(), *clock);
     (turn.control, turn.blocking_tasks) = (control_handle.clone(), blocking_tasks.clone());
     mailboxes.set_waker(id, turn.wire.waker());
     for Listener { name, socket, kind } in listeners {

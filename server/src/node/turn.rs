@@ -132,10 +132,10 @@ impl<W: Wire> Turn<W> {
     pub(crate) fn new(
         shard: Shard,
         wire: W,
-        mailboxes: Arc<Mailboxes>,
         compression: Arc<CompressionWorker>,
         clock: Clock,
     ) -> Self {
+        let mailboxes = shard.env.mailboxes.clone();
         Self {
             endpoint: Endpoint::new(shard.env.id, mailboxes.clone()),
             ended_ns: wire.now_ns(),
@@ -192,6 +192,7 @@ impl<W: Wire> Turn<W> {
 
     /// Runs one iteration of the event loop, within its time and output budgets.
     pub(crate) fn turn(&mut self) {
+        self.mailboxes.turns_of(self.shard.env.id).begin();
         let began_ns = self.wire.now_ns();
         if began_ns >= self.wall_due_ns {
             self.check_wall_clock(began_ns);
@@ -202,7 +203,7 @@ impl<W: Wire> Turn<W> {
             self.shard.env.mail.lagging = None;
         }
         self.shard.begin_turn(self.clock.ms_at(began_ns), began_ns, &mut self.wire);
-        self.shard.end_overdue_waits(&mut self.wire);
+        self.shard.worker.end_overdue_waits(&self.shard.env);
         self.take_shard_events();
         self.take_driver_events();
         if !self.inputs.is_empty() || self.has_work() {
@@ -221,6 +222,7 @@ impl<W: Wire> Turn<W> {
         self.close_finished();
         self.shard.store.submit_to_aof(&mut self.shard.env);
         self.send_batches();
+        self.end_grace_periods();
         self.run_maintenance();
         self.end_turn();
     }
@@ -429,6 +431,15 @@ impl<W: Wire> Turn<W> {
                 .env
                 .control_requests
                 .extend(requests.filter_map(|request| control.send(request).err()));
+        }
+    }
+
+    /// Tells the shards that wait for this turn's batches that these have their positions.
+    fn end_grace_periods(&mut self) {
+        if self.endpoint.is_flushed() {
+            for shard in self.mailboxes.turns_of(self.shard.env.id).end() {
+                self.mailboxes.nudge(shard, |waker| self.wire.wake(waker));
+            }
         }
     }
 

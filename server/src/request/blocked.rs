@@ -10,23 +10,72 @@
 use smallvec::SmallVec;
 use velodrome_control::features::Features;
 use velodrome_data::wait_conditions;
+use velodrome_protocol::command::{Command, Spec};
 use velodrome_protocol::resp::Proto;
 use velodrome_ring::slot;
 use velodrome_transactions::{Position, Reply};
 
 use crate::mail::batch::{BlockRequest, Caller, Message, Ticket, TransactionId};
-use crate::mail::step::{DbKey, OpResult, Parked};
+use crate::mail::step::{OpResult, Parked};
 use crate::planted::Bug;
 use crate::session::wire::Wire;
 use crate::shard::Shard;
 use crate::tracking::SharedBytes;
 use crate::transaction::job::{Job, locks_of};
-use crate::transaction::table::{Claim, Recipient, Transaction};
+use crate::transaction::table::{Blocking, Claim, Recipient, Transaction};
 
 impl Shard {
+    /// The state of a client whose command blocks for up to `ms`; 0 means for ever.
+    ///
+    /// If the command uses several slots, serving it takes further locks, which only a transaction
+    /// can get. So its slots are announced, and writes to them become transactions. A shard that is
+    /// in a turn may have missed that, and the client does not park before those turns have ended.
+    pub(super) fn begin_blocking(
+        &mut self,
+        spec: &Spec,
+        command: &Command<'_>,
+        ms: u64,
+    ) -> Blocking {
+        let since_ms = self.env.ctx.now_ms;
+        let until_ms = (ms > 0).then(|| since_ms.saturating_add(ms));
+        let mut blocking = Blocking { since_ms, until_ms, ..Blocking::default() };
+        if locks_of(spec, command).slots().len() > 1 {
+            blocking.announced =
+                wait_conditions(command).iter().map(|(key, _)| slot(key)).collect();
+            self.env.node_state.awaited_slots.add(&blocking.announced);
+            self.worker.has_awaited_slots = true;
+            let mail = &self.env.mail;
+            let has_unordered = mail.outbox.has_local() || !mail.order.are_all_ordered();
+            let turns = self.env.mailboxes.current_turns();
+            blocking.unaware_turns =
+                turns.filter(|it| it.0 != self.env.id || has_unordered).collect();
+        }
+        blocking
+    }
+
+    /// Decides whether the next attempt of a transaction may park its client.
+    pub(super) fn check_announcement(&mut self, id: TransactionId) {
+        let Transaction { blocking: Some(blocking), link, .. } = self.worker.transaction(id) else {
+            return;
+        };
+        let mailboxes = &self.env.mailboxes;
+        blocking.unaware_turns.retain(|(shard, turn)| !mailboxes.turns_of(*shard).has_ended(*turn));
+        link.get().may_park = blocking.unaware_turns.is_empty();
+    }
+
+    /// Has this shard nudged when a turn ends that may have missed a client's announcement. Returns
+    /// false if all have ended.
+    pub(super) fn await_announcement(&mut self, id: TransactionId) -> bool {
+        let blocking = self.worker.transaction(id).blocking.as_ref().expect("it blocks");
+        let watch = |(shard, turn): &(u16, u64)| {
+            self.env.mailboxes.turns_of(*shard).watch(*turn, self.env.id)
+        };
+        blocking.unaware_turns.iter().any(watch)
+    }
+
     /// Registers a client on the shards of its keys, while its transaction still has their locks.
     pub(super) fn park(&mut self, id: TransactionId, parked: Parked) {
-        let (spec, command) = parked.0.decode();
+        let (_, command) = parked.0.decode();
         let conditions = wait_conditions(&command);
         let mut shards: SmallVec<[u16; 2]> =
             conditions.iter().map(|(key, _)| self.env.routes.core(slot(key))).collect();
@@ -41,12 +90,6 @@ impl Shard {
             .iter()
             .filter(|it| !shards.contains(it))
             .for_each(|it| self.store.send_unblock(&mut self.env, *it, client));
-        // Serving it takes further locks, which only a transaction can get.
-        if blocking.announced.is_empty() && locks_of(spec, &command).slots().len() > 1 {
-            blocking.announced = conditions.iter().map(|(key, _)| slot(key)).collect();
-            self.env.node_state.awaited_slots.add(&blocking.announced);
-            self.worker.has_awaited_slots = true;
-        }
         blocking.must_poll = false;
         for &shard in &shards {
             if shard == self.env.id {
@@ -82,7 +125,7 @@ impl Shard {
         if !keys.is_empty() {
             let position = position.filter(|_| !Bug::LateServing.is_planted());
             let job = Job::serve(keys, self.env.id);
-            self.transact_for(Recipient::Nobody { timed_out: None }, job, position, wire);
+            self.transact_for(Recipient::Nobody, job, position, wire);
         }
     }
 
@@ -94,33 +137,6 @@ impl Shard {
             self.serve_touched(Some(position), wire);
             self.env.mail.order.advance();
         }
-    }
-
-    /// Ends the waits whose time is up.
-    pub(crate) fn end_overdue_waits(&mut self, wire: &mut impl Wire) {
-        while let Some(id) = self.worker.transactions.take_overdue(self.env.ctx.now_ms) {
-            // A push that was under way when the client announced its slots has committed without
-            // it, and may still be waiting for the locks to serve it.
-            let keys = self.announced_keys(id);
-            if keys.is_empty() {
-                self.worker.end_wait(id, None);
-            } else {
-                let job = Job::serve(keys, self.env.id);
-                self.transact_for(Recipient::Nobody { timed_out: Some(id) }, job, None, wire);
-            }
-        }
-    }
-
-    /// The keys of this node that a client is blocked on, if it has announced their slots.
-    fn announced_keys(&mut self, id: TransactionId) -> Vec<DbKey> {
-        let blocking = self.worker.transaction(id).blocking.as_ref();
-        let announced = blocking.filter(|it| !it.announced.is_empty());
-        let Some((Parked(client), _)) = announced.and_then(|it| it.registered.as_ref()) else {
-            return Vec::new();
-        };
-        let (routes, conditions) = (&self.env.routes, wait_conditions(&client.decode().1));
-        let local = conditions.iter().filter(|(key, _)| routes.is_local(routes.core(slot(key))));
-        local.map(|(key, _)| (client.caller.db, Box::from(*key))).collect()
     }
 
     /// Answers a transaction that wants to serve a client of this shard.

@@ -23,7 +23,7 @@ use crate::transaction::coordinator::Coordinator;
 use crate::transaction::exchange::{Action, Exchange, Link, LocalCommand, View};
 use crate::transaction::job::{Job, Work, places_of};
 use crate::transaction::side_effects::{Announcement, SideEffects};
-use crate::transaction::table::{Blocking, Recipient, State, Transaction};
+use crate::transaction::table::{Recipient, State, Transaction};
 
 pub(super) const LEFT_OUT: &str = "ERR the reply was dropped because client buffers exceed \
                                    client-memory-max: request less at a time";
@@ -72,9 +72,7 @@ impl Shard {
         let id = self.create(job, recipient);
         match self.drive(id, position, wire) {
             Some(reply) => self.hand_over_reply(id, reply, wire),
-            None => {
-                self.env.metrics.runs_elsewhere |= !matches!(recipient, Recipient::Nobody { .. })
-            }
+            None => self.env.metrics.runs_elsewhere |= !matches!(recipient, Recipient::Nobody),
         }
     }
 
@@ -82,8 +80,10 @@ impl Shard {
         let (id, job) = (self.worker.transactions.next_id(self.env.id), Rc::new(job));
         let link = Link::new(Exchange::new(self.view()));
         let coordinator = Coordinator::new(link.clone(), self.worker.host.clone(), id);
-        let block_ms = job.blocks().then(|| job.command()?.1.block_ms()).flatten();
-        let mut transaction = match block_ms {
+        let blocking = job.blocks().then(|| job.command()).flatten().and_then(|(spec, command)| {
+            Some(self.begin_blocking(spec, &command, command.block_ms()?))
+        });
+        let mut transaction = match blocking {
             Some(_) => {
                 let future = Box::pin(coordinator.block(job.clone()));
                 Transaction::new(id, job, link, recipient, future)
@@ -93,14 +93,10 @@ impl Shard {
                 Transaction::new(id, job, link, recipient, future)
             }
         };
-        let since_ms = self.env.ctx.now_ms;
-        transaction.since_ns = self.env.metrics.command_times.since_ns;
-        transaction.blocking = block_ms.map(|ms| Blocking {
-            since_ms,
-            until_ms: (ms > 0).then(|| since_ms.saturating_add(ms)),
-            ..Blocking::default()
-        });
+        (transaction.since_ns, transaction.blocking) =
+            (self.env.metrics.command_times.since_ns, blocking);
         self.worker.transactions.insert(transaction);
+        self.check_announcement(id);
         id
     }
 
@@ -132,6 +128,7 @@ impl Shard {
             if std::mem::take(&mut self.worker.transaction(id).is_between_attempts) {
                 let view = self.view();
                 self.worker.transaction(id).link.get().view = view;
+                self.check_announcement(id);
             }
             let now_ns = match self.drive(id, None, wire) {
                 Some(reply) => {
@@ -187,7 +184,13 @@ impl Shard {
         position: &mut Option<Position>,
         wire: &mut impl Wire,
     ) -> Option<State> {
-        if matches!(action, Action::Restart | Action::Delay | Action::WaitForKeys { .. }) {
+        if matches!(
+            action,
+            Action::Restart
+                | Action::Delay
+                | Action::AwaitAnnouncement
+                | Action::WaitForKeys { .. }
+        ) {
             self.worker.transaction(id).is_between_attempts = true;
         }
         match action {
@@ -218,7 +221,10 @@ impl Shard {
                 self.env.budget.end_slice();
                 return Some(State::Runnable);
             }
-            Action::Restart => return Some(State::Runnable),
+            Action::AwaitAnnouncement if self.await_announcement(id) => {
+                return Some(State::Delayed);
+            }
+            Action::Restart | Action::AwaitAnnouncement => return Some(State::Runnable),
             Action::Delay => return Some(State::Delayed),
             Action::WaitForKeys { is_registered } => {
                 let blocking = self.worker.transaction(id).blocking.as_mut().expect("it blocks");
@@ -541,9 +547,7 @@ impl Shard {
                 self.env
                     .answer(from, request.ticket, request.caller.proto, |out| out.encoded(bytes));
             }
-            Recipient::Nobody { timed_out } => {
-                timed_out.into_iter().for_each(|id| self.worker.end_wait(id, None))
-            }
+            Recipient::Nobody => {}
         }
     }
 }

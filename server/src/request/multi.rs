@@ -142,7 +142,7 @@ impl Shard {
             // The client's next WATCH may run here before a message would arrive.
             if shard == self.env.id {
                 self.store.engine.effects_mut().watch.forget(watcher);
-            } else if usize::from(shard) < self.env.mail.outbox.len() {
+            } else if self.env.mail.outbox.get_mut(shard).is_some() {
                 self.env.send(shard, Message::Unwatch { watcher });
             }
         }

@@ -244,7 +244,7 @@ impl Shard {
                     acknowledgement.as_ref(),
                 );
                 if let Some((request, acks)) = acknowledgement.zip(acks) {
-                    let bytes = &mut self.env.mail.outbox[usize::from(id.shard)].reply_bytes;
+                    let bytes = &mut self.env.mail.outbox[id.shard].reply_bytes;
                     let start = bytes.len();
                     let mut out = Encoder::new(bytes, request.caller.proto);
                     if participant.failure.is_some() {

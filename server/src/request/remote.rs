@@ -96,7 +96,7 @@ impl Shard {
         wire: &mut impl Wire,
     ) {
         self.env.mail.order.move_to(position);
-        self.env.mail.ensure_outbox(id.shard);
+        self.env.mail.outbox.cover(id.shard);
         if from != self.env.id {
             let step = Step { locks, ..Step::new(id, Order::At(position)) };
             self.add_step(
@@ -241,7 +241,7 @@ impl Shard {
         result: OpResult,
         acks: &Acknowledgements,
     ) {
-        let replies = &mut self.env.mail.outbox[usize::from(to)].reply_bytes;
+        let replies = &mut self.env.mail.outbox[to].reply_bytes;
         let start = replies.len();
         let mut out = Encoder::new(replies, request.caller.proto);
         let mut large = None;

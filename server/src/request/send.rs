@@ -42,7 +42,7 @@ impl Shard {
         let attached = if heavy { self.attach(core, args) } else { None };
         let offset = self.env.mail.order.next_offset();
         session.last_send = self.env.mail.order.outgoing();
-        let batch = &mut self.env.mail.outbox[usize::from(core)];
+        let batch = &mut self.env.mail.outbox[core];
         let args = attached.unwrap_or_else(|| batch.args.push_received(args));
         let request = ForwardedRequest {
             spec: Some(spec),
@@ -91,7 +91,7 @@ impl Shard {
         self.env.metrics.runs_elsewhere = true;
         let writes = spec.flags.contains(flags::WRITE);
         let place = session.replies.reserve(session.reply_mode != ReplyMode::On, to, writes);
-        let batch = &mut self.env.mail.outbox[usize::from(to)];
+        let batch = &mut self.env.mail.outbox[to];
         let before = batch.args.len_bytes();
         let args = batch.args.push_received(args);
         let heavy = writes && batch.args.len_bytes() - before >= self.env.links.chunk_bytes;
@@ -161,7 +161,7 @@ impl Shard {
     fn attach(&mut self, core: u16, args: Args<'_>) -> Option<ArgumentRange> {
         let collected = self.store.engine.offered()?;
         let bytes = collected.memory_bytes();
-        let range = self.env.mail.outbox[usize::from(core)].attach(args, collected)?;
+        let range = self.env.mail.outbox[core].attach(args, collected)?;
         self.env.node_state.cross_shard_bytes.add(self.env.id, bytes);
         Some(range)
     }

@@ -224,7 +224,7 @@ impl Shard {
         key: Option<&Key<'_>>,
     ) {
         let (ctx, db) = (&self.env.context_of(&request.caller), request.caller.db);
-        let replies = &mut self.env.mail.outbox[usize::from(from)].reply_bytes;
+        let replies = &mut self.env.mail.outbox[from].reply_bytes;
         let start = replies.len();
         let mut out = Encoder::new(replies, request.caller.proto);
         let (engine, budget, calls) =
@@ -277,7 +277,7 @@ impl Shard {
     ) {
         self.env.budget.add_output(tail.as_ref().map_or(0, |tail| tail.value.len()));
         if self.env.is_flood(self.env.links.lanes_bytes) && spec.flags.contains(flags::READONLY) {
-            self.env.mail.outbox[usize::from(from)].reply_bytes.truncate(start);
+            self.env.mail.outbox[from].reply_bytes.truncate(start);
             return self.answer_error(from, request, spec, LINK_FLOODED);
         }
         self.store.finish(&mut self.env, from, request, command, start, tail);

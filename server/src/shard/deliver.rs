@@ -417,7 +417,7 @@ impl Shard {
             }
             Message::Routes(routes) => self.reroute(routes),
             Message::Remote { from, batch } => {
-                self.env.mail.ensure_outbox(from);
+                self.env.mail.outbox.cover(from);
                 self.env.mail.undelivered.push_back(Delivery {
                     from,
                     position: None,

@@ -19,6 +19,7 @@ use crate::limits::{
 };
 use crate::mail::Mail;
 use crate::mail::batch::{BatchEntry, Caller, Message, MessageBatch, Request, Ticket};
+use crate::mail::mailbox::Mailboxes;
 use crate::mail::routes::Routes;
 use crate::pubsub::Publication;
 use crate::shard::budget::TurnBudget;
@@ -39,6 +40,7 @@ pub(crate) struct Env {
     /// The node's limit on the memory of client buffers.
     pub(crate) node_client_bytes_max: u64,
     pub(crate) mail: Mail,
+    pub(crate) mailboxes: Arc<Mailboxes>,
     pub(crate) links: Links,
     /// Requests for the control thread, sent at the end of the turn.
     pub(crate) control_requests: Vec<ControlRequest>,
@@ -51,6 +53,7 @@ impl Env {
         config: Config,
         node_state: Arc<NodeState>,
         routes: Arc<Routes>,
+        mailboxes: Arc<Mailboxes>,
     ) -> Self {
         Self {
             id,
@@ -58,6 +61,7 @@ impl Env {
             budget: TurnBudget::default(),
             node_client_bytes_max: u64::MAX,
             mail: Mail::new(id, node_state.shard_count()),
+            mailboxes,
             links: Links::default(),
             control_requests: Vec::new(),
             metrics: Metrics::new(config.slowlog_slower_than_us),
@@ -75,7 +79,7 @@ impl Env {
         proto: Proto,
         write: impl FnOnce(&mut Encoder<'_>),
     ) {
-        let batch = &mut self.mail.outbox[usize::from(to)];
+        let batch = &mut self.mail.outbox[to];
         write(&mut Encoder::new(&mut batch.reply_bytes, proto));
         batch.push_reply(ticket, None);
     }
@@ -142,7 +146,7 @@ impl Env {
 
     /// Sends a message to a shard, which may be this one.
     pub(crate) fn send(&mut self, to: u16, message: Message) {
-        self.mail.outbox[usize::from(to)].entries.push_back(BatchEntry::Message(Box::new(message)));
+        self.mail.outbox[to].entries.push_back(BatchEntry::Message(Box::new(message)));
     }
 
     /// Whether there is a link to the node at this address, even one whose send buffer is full.
@@ -188,12 +192,12 @@ impl Env {
 
     /// Whether this shard has sent something to itself.
     pub(crate) fn has_own_batch(&self) -> bool {
-        !self.mail.outbox[usize::from(self.id)].is_empty()
+        !self.mail.outbox[self.id].is_empty()
     }
 
     /// Takes the outgoing batch for a shard, unless it is empty.
     pub(crate) fn take_batch(&mut self, to: u16) -> Option<MessageBatch> {
-        let batch = &mut self.mail.outbox[usize::from(to)];
+        let batch = &mut self.mail.outbox[to];
         (!batch.is_empty()).then(|| {
             if batch.reply_bytes.len() > BATCH_CAPACITY_KEPT_BYTES {
                 let memory_bytes_max = self.node_state.memory_bytes_max.load(Ordering::Relaxed);
@@ -263,7 +267,7 @@ impl Env {
     }
 
     pub(crate) fn send_invalidation(&mut self, shard: u16, invalidation: Invalidation) {
-        let entries = &mut self.mail.outbox[usize::from(shard)].entries;
+        let entries = &mut self.mail.outbox[shard].entries;
         if let Some(BatchEntry::Message(message)) = entries.back_mut()
             && let Message::Invalidate(pending) = &mut **message
         {

@@ -191,13 +191,13 @@ impl Shard {
             let before = out.len();
             if link.features.contains(Features::CLOCK)
                 && now_ms >= link.clock_sent_ms + CLOCK_SYNC_INTERVAL_MS
-                && let Some(first) = self.env.mail.outbox.get_mut(usize::from(peer.addresses.start))
+                && let Some(first) = self.env.mail.outbox.get_mut(peer.addresses.start)
             {
                 link.clock_sent_ms = now_ms;
                 first.entries.push_front(BatchEntry::Message(Box::new(Message::Clock { now_ms })));
             }
             for (core, address) in peer.addresses.clone().enumerate() {
-                let Some(batch) = self.env.mail.outbox.get_mut(usize::from(address)) else { break };
+                let Some(batch) = self.env.mail.outbox.get_mut(address) else { break };
                 if !batch.is_empty() {
                     link.post(
                         batch,
@@ -277,7 +277,7 @@ impl Shard {
         // The other node may not have noticed yet, so it still gets its replies. Requests are
         // dropped: they must not arrive after their clients have received an error.
         for address in addresses.clone() {
-            if let Some(batch) = self.env.mail.outbox.get_mut(usize::from(address)) {
+            if let Some(batch) = self.env.mail.outbox.get_mut(address) {
                 batch.retain_replies();
             }
         }

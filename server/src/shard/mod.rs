@@ -34,8 +34,8 @@ use velodrome_ring::cluster::Cluster;
 use velodrome_ring::replication::Member;
 
 use crate::limits::{LARGE_BATCH_BYTES_MIN, SELF_DELIVERY_ROUNDS_MAX};
-use crate::mail::batch::{MessageBatch, Ticket};
-use crate::mail::mailbox::Endpoint;
+use crate::mail::batch::Ticket;
+use crate::mail::mailbox::{Endpoint, Mailboxes};
 use crate::mail::routes::Routes;
 use crate::session::Postponed;
 use crate::session::wire::Wire;
@@ -64,8 +64,9 @@ impl Shard {
         config: Config,
         node_state: Arc<NodeState>,
         routes: Arc<Routes>,
+        mailboxes: Arc<Mailboxes>,
     ) -> Self {
-        let env = Env::new(id, config, node_state, routes);
+        let env = Env::new(id, config, node_state, routes, mailboxes);
         Self {
             store: Store::new(&env, engine),
             worker: Worker::new(&env),
@@ -104,6 +105,9 @@ impl Shard {
         self.worker.sessions.monitor_buffer.is_enabled = self.env.node_state.is_monitored();
         if self.store.update_backpressure(&self.env, now_ns) {
             self.worker.resume_delayed_clients();
+        }
+        if self.env.mailboxes.take_nudge(self.env.id) {
+            self.worker.transactions.resume_delayed();
         }
         self.store.send_durable_replies(&mut self.env);
         self.store.records_changes =
@@ -160,7 +164,7 @@ impl Shard {
 
     /// Switches to new routes and retries the requests that were waiting for them.
     pub(crate) fn reroute(&mut self, routes: Arc<Routes>) {
-        self.env.mail.ensure_outbox(routes.end() - 1);
+        self.env.mail.outbox.cover(routes.end() - 1);
         let moves = |slot: &u16| self.env.routes.core(*slot) != routes.core(*slot);
         let moving: Vec<u16> = (0..SLOT_COUNT as u16).filter(moves).collect();
         if moving.iter().any(|slot| self.env.routes.core(*slot) == self.env.id) {
@@ -204,18 +208,17 @@ impl Shard {
     ) -> Option<u16> {
         self.store.publish_fullness(&self.env);
         endpoint.flush(&mut wake);
-        let shards = self.env.node_state.shard_count();
-        if !endpoint.is_flushed()
-            || self.env.mail.outbox[..shards].iter().all(MessageBatch::is_empty)
-        {
+        if !endpoint.is_flushed() || !self.env.mail.outbox.has_local() {
             return None;
         }
+        let receivers = self.env.mail.outbox.written();
         let is_large = |to: &u16| {
             *to != self.env.id
-                && self.env.mail.outbox[usize::from(*to)].reply_bytes.len() >= LARGE_BATCH_BYTES_MIN
+                && self.env.mail.outbox[*to].reply_bytes.len() >= LARGE_BATCH_BYTES_MIN
         };
-        let large_to = (0..shards as u16).rfind(is_large);
-        endpoint.send((0..shards as u16).filter_map(|to| Some((to, self.env.take_batch(to)?))));
+        let large_to = receivers.filter(is_large).last();
+        endpoint.send(receivers.filter_map(|to| Some((to, self.env.take_batch(to)?))));
+        self.env.mail.outbox.mark_taken();
         self.env.mail.order.sent();
         endpoint.flush(wake);
         large_to

@@ -5,7 +5,7 @@ use crate::shard::Shard;
 impl Shard {
     /// Lists the state that a shard without clients should not have. Empty if nothing has leaked.
     pub(crate) fn leaked_state(&mut self) -> Vec<String> {
-        let outgoing = self.env.mail.outbox.iter().filter(|batch| !batch.is_empty()).count();
+        let outgoing = self.env.mail.outbox.unsent();
         let watched = usize::from(!self.store.engine.effects_mut().watch.is_empty());
         let counts = [
             ("slot locks or waiters", usize::from(!self.store.participants().is_idle())),

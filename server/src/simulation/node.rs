@@ -150,8 +150,14 @@ impl Shards {
             config.compression = sim_config.compression;
             let engine = Engine::new(config, Consumers::default()).expect("2 MiB are enough");
             let config = Config { max_items: sim_config.items_max, ..Config::default() };
-            let mut shard =
-                Shard::new(id as u16, engine, config, node_state.clone(), routes.clone());
+            let mut shard = Shard::new(
+                id as u16,
+                engine,
+                config,
+                node_state.clone(),
+                routes.clone(),
+                mailboxes.clone(),
+            );
             shard.env.ctx.now_ms = started_ms;
             shard.set_lock_waiters_max(sim_config.waiters_max);
             if let Some(aof) = &node_state.aof {
@@ -162,7 +168,7 @@ impl Shards {
                 .with_clock_step(id as u64 * CLOCK_STEP_NS);
             wire.wall_offset_ms = sim_config.wall_offset_ms;
             let clock = Clock::anchored(started_ms, 0);
-            Turn::new(shard, wire, mailboxes.clone(), compression_worker.clone(), clock)
+            Turn::new(shard, wire, compression_worker.clone(), clock)
         };
         Self { turns: (0..count).map(turn).collect(), mailboxes, compression_worker }
     }

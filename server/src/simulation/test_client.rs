@@ -57,7 +57,9 @@ impl TestClient {
         node_state.memory_bytes_max = MEMORY_BYTES.into();
         node_state.machine_memory_bytes = 1 << 30;
         let routes = Arc::new(Routes::standalone(1));
-        let mut shard = Shard::new(0, engine, Config::default(), Arc::new(node_state), routes);
+        let (node_state, mailboxes) = (Arc::new(node_state), Arc::new(Mailboxes::new(1)));
+        let mut shard =
+            Shard::new(0, engine, Config::default(), node_state, routes, mailboxes.clone());
         shard.env.ctx.now_ms = START_MS - 1_000;
         let mut wire = SimulatedWire::new(1);
         for id in ids {
@@ -70,7 +72,7 @@ impl TestClient {
         Self {
             shard,
             wire,
-            endpoint: Endpoint::new(0, Arc::new(Mailboxes::new(1))),
+            endpoint: Endpoint::new(0, mailboxes),
             conn: ConnId::new(0, ids[0] as u32),
         }
     }

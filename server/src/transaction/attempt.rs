@@ -72,11 +72,6 @@ pub(super) struct Serving {
     /// Clients that are claimed and have no answer yet.
     pub(super) claimed: VecDeque<Parked>,
     pub(super) served: Vec<(Parked, Reply)>,
-    /// The keys were changed by a command that has committed, and the attempt has used no further
-    /// slots. It must not risk a restart once it has clients to serve: others could come first.
-    pub(super) avoids_restart: bool,
-    /// Keys whose remaining clients are therefore left to another transaction.
-    pub(super) left_over: Vec<DbKey>,
 }
 
 impl Attempt {
@@ -580,7 +575,6 @@ impl Unblocking for Attempt {
             clients.truncate(CLAIMS_PER_ROUND_MAX);
             self.serving.current.iter_mut().for_each(|(_, has_more)| *has_more = true);
         }
-        self.leave_over(&mut clients);
         let mut parted = HashSet::new();
         for Parked(client) in &clients {
             let locks = locks_of_blocked(client);
@@ -626,23 +620,6 @@ impl Unblocking for Attempt {
 }
 
 impl Attempt {
-    /// Cuts off the clients from the first one on that uses further slots, if a restart would
-    /// take the turn of earlier ones.
-    fn leave_over(&mut self, clients: &mut Vec<Parked>) {
-        let needs_locks = |Parked(client): &Parked| locks_of_blocked(client).slots().len() > 1;
-        match clients.iter().take_while(|_| self.serving.avoids_restart).position(needs_locks) {
-            None => {}
-            Some(0) if self.serving.served.is_empty() => self.serving.avoids_restart = false,
-            Some(first) => {
-                clients.truncate(first);
-                self.serving
-                    .left_over
-                    .extend(self.serving.current.iter().map(|(key, _)| key.clone()));
-                self.serving.current.iter_mut().for_each(|(_, has_more)| *has_more = false);
-            }
-        }
-    }
-
     /// Ends the claim on a blocked client, with its reply if it was served.
     pub(super) fn release(&self, Parked(client): &Parked, reply: Option<Reply>) {
         let message = Message::Release { blocked: client.transaction, reply };

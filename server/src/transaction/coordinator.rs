@@ -16,7 +16,7 @@ use crate::cluster::old_commands;
 use crate::limits::RESTARTS_MAX;
 use crate::mail::batch::{Message, TransactionId};
 use crate::mail::routes::NO_ADDRESS;
-use crate::mail::step::{Abort, BlockedCommand, DbKey, Parked, Rollback};
+use crate::mail::step::{Abort, BlockedCommand, Parked, Rollback};
 use crate::planted::Bug;
 use crate::transaction::all_shards::{needs_all_primaries, scope_of, shards_within};
 pub(crate) use crate::transaction::attempt::Host;
@@ -50,8 +50,6 @@ enum Outcome {
     Reply(Reply),
     /// The client is blocked with this command.
     Parked(Parked),
-    /// These keys have further blocked clients to serve.
-    LeftOver(Vec<DbKey>),
 }
 
 impl Coordinator {
@@ -60,15 +58,10 @@ impl Coordinator {
     }
 
     /// Runs a job to its end, and returns its reply.
-    pub(crate) async fn run(self, mut job: Rc<Job>) -> Reply {
-        loop {
-            match self.transact(&job).await {
-                Outcome::Reply(reply) => return reply,
-                Outcome::LeftOver(keys) => job = Rc::new(Job::serve(keys, job.client_shard)),
-                Outcome::Parked(_) => unreachable!("only `block` runs blocking commands"),
-            }
-            self.link.push(Action::Restart);
-            self.link.flush().await;
+    pub(crate) async fn run(self, job: Rc<Job>) -> Reply {
+        match self.transact(&job).await {
+            Outcome::Reply(reply) => reply,
+            Outcome::Parked(_) => unreachable!("only `block` runs blocking commands"),
         }
     }
 
@@ -80,9 +73,13 @@ impl Coordinator {
             let is_registered = match Box::pin(self.transact(&job)).await {
                 Outcome::Parked(Parked(blocked)) => {
                     job = Rc::new(job.with_args(ArgumentBuffer::of(blocked.args.all())));
+                    if !self.link.get().may_park {
+                        self.link.push(Action::AwaitAnnouncement);
+                        self.link.flush().await;
+                        continue;
+                    }
                     true
                 }
-                Outcome::LeftOver(_) => unreachable!("a command may restart"),
                 Outcome::Reply(reply) => {
                     let is_wrong_type = reply.bytes.starts_with(b"-WRONGTYPE");
                     let passes = PASSING.iter().any(|code| reply.bytes.starts_with(code));
@@ -215,10 +212,7 @@ impl Coordinator {
                 Some(text) => reply.encoder(job.caller.proto).error(&text),
                 None => Box::pin(exec(attempt, queued.requests(), &mut reply)).await,
             },
-            Work::Serve(keys) => {
-                attempt.serving.avoids_restart = true;
-                attempt.add_ready_keys(keys.iter().cloned());
-            }
+            Work::Serve(keys) => attempt.add_ready_keys(keys.iter().cloned()),
         }
         if attempt.has_ready_keys() {
             Box::pin(serve_blocked(attempt)).await;
@@ -228,8 +222,7 @@ impl Coordinator {
                 Outcome::Reply(Reply::of(job.caller.proto, |out| out.error(&error)))
             }
             (None, Some(parked)) => Outcome::Parked(parked),
-            (None, None) if attempt.serving.left_over.is_empty() => Outcome::Reply(reply),
-            (None, None) => Outcome::LeftOver(std::mem::take(&mut attempt.serving.left_over)),
+            (None, None) => Outcome::Reply(reply),
         }
     }
 
@@ -250,7 +243,9 @@ impl Coordinator {
         }
         // All of this reaches the participants before they release their locks.
         self.link.push(Action::Commit(std::mem::take(&mut attempt.side_effects)));
-        parked.into_iter().for_each(|parked| self.link.push(Action::Park(parked.clone())));
+        if let Some(parked) = parked.filter(|_| self.link.get().may_park) {
+            self.link.push(Action::Park(parked.clone()));
+        }
         for (Parked(client), _) in &attempt.serving.served {
             let locks = locks_of_blocked(client);
             for shard in attempt.rounds.view().routes.shards_of(locks.slots()) {

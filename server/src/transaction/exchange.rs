@@ -47,6 +47,8 @@ pub(crate) enum Action {
     Yield,
     /// Waits until the routes or the links may have changed, and renews the [`View`].
     Delay,
+    /// Waits until all shards know that writes to the client's slots must be transactions.
+    AwaitAnnouncement,
     /// Renews the [`View`] for another attempt.
     Restart,
     /// Waits for a [`Wake`]. A client that is not registered with its keys polls.
@@ -145,6 +147,8 @@ pub(crate) struct Exchange {
     pub(crate) actions: VecDeque<Action>,
     pub(crate) script: Option<LongScript>,
     pub(crate) wake: Option<Wake>,
+    /// The current attempt may park its client; see [`Action::AwaitAnnouncement`].
+    pub(crate) may_park: bool,
     /// The database and the protocol of the connection after a local command.
     pub(crate) connection: Option<(u8, Proto)>,
     pub(super) participants: SmallVec<[Participant; 2]>,
@@ -184,6 +188,7 @@ impl Exchange {
             actions: VecDeque::new(),
             script: None,
             wake: None,
+            may_park: false,
             connection: None,
             participants: SmallVec::new(),
             start: None,

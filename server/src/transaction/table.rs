@@ -29,7 +29,7 @@ pub(crate) struct Transactions {
     serial: u32,
     /// Those that can go on, oldest first.
     runnable: VecDeque<TransactionId>,
-    /// Those that wait for the routes or the links to change.
+    /// Those that wait for the routes or the links to change, or for other shards' turns to end.
     delayed: Vec<TransactionId>,
     /// When blocked clients time out.
     deadlines: BTreeSet<(u64, TransactionId)>,
@@ -64,8 +64,8 @@ pub(crate) enum Recipient {
     Client { conn: ConnId, reply_index: Option<u32> },
     /// The shard that has forwarded a script.
     Shard { from: u16, request: Request },
-    /// It only serves blocked clients. Afterwards, the one that has `timed_out` stops waiting.
-    Nobody { timed_out: Option<TransactionId> },
+    /// It only serves blocked clients.
+    Nobody,
 }
 
 /// What a transaction is waiting for.
@@ -77,7 +77,7 @@ pub(crate) enum State {
     Runnable,
     /// Answers to its messages.
     Awaiting,
-    /// New routes or links.
+    /// New routes or links, or the end of other shards' turns.
     Delayed,
     /// A key that becomes ready.
     Parked,
@@ -93,6 +93,8 @@ pub(crate) struct Blocking {
     pub(crate) registered: Option<(Parked, SmallVec<[u16; 2]>)>,
     /// The slots whose writers it has told to become transactions.
     pub(crate) announced: SmallVec<[u16; 2]>,
+    /// The shards, each with its turn, that may send such writes without knowing that.
+    pub(crate) unaware_turns: Vec<(u16, u64)>,
     /// No shard would tell it of a ready key, so it tries again at every tick.
     pub(crate) must_poll: bool,
     /// Its wait is over, with an error or with a null reply, unless it is being served.

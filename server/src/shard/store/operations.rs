@@ -264,7 +264,7 @@ impl Store {
         if !self.replication.primary_epochs().eq(epochs.iter().copied()) {
             return Err(Stop::Failed(PRIMARY_CHANGED.into()));
         }
-        let replies = &mut env.mail.outbox[usize::from(from)].reply_bytes;
+        let replies = &mut env.mail.outbox[from].reply_bytes;
         let start = replies.len();
         Encoder::new(replies, request.caller.proto).ok();
         // A flush that finds nothing must still wait for an earlier one that too few replicas have.

@@ -252,7 +252,7 @@ impl Store {
         if !env.reaches(address) {
             return;
         }
-        let entries = &mut env.mail.outbox[usize::from(address)].entries;
+        let entries = &mut env.mail.outbox[address].entries;
         if let Some(BatchEntry::Message(boxed)) = entries.back_mut()
             && let Message::Replication(messages) = &mut **boxed
         {

@@ -68,7 +68,7 @@ impl Store {
             });
             return self.reply_after(env, &acks, to, request, start, tail);
         }
-        env.mail.outbox[usize::from(to)].push_reply(request.ticket, tail);
+        env.mail.outbox[to].push_reply(request.ticket, tail);
     }
 
     /// Replicates the latest changes, and determines what the reply to their request waits for. If
@@ -110,9 +110,9 @@ impl Store {
         let Acknowledgements { ref groups, level, only_reads, awaits_log: logs } = *acks;
         let left = groups.len() as u32 + u32::from(logs);
         if left == 0 {
-            return env.mail.outbox[usize::from(to)].push_reply(request.ticket, tail);
+            return env.mail.outbox[to].push_reply(request.ticket, tail);
         }
-        let replies = &mut env.mail.outbox[usize::from(to)].reply_bytes;
+        let replies = &mut env.mail.outbox[to].reply_bytes;
         let bytes = SmallVec::from_slice(&replies[start..]);
         replies.truncate(start);
         let doubt = if only_reads && !logs { UNREAD } else { UNCERTAIN };
@@ -239,7 +239,7 @@ impl Store {
             let count = self.replication.replicas_in_sync() as i64;
             return env.answer(to, ticket, proto, |out| out.integer(count));
         }
-        let batch = &mut env.mail.outbox[usize::from(to)];
+        let batch = &mut env.mail.outbox[to];
         if uncertain {
             Encoder::new(&mut batch.reply_bytes, proto).error(doubt);
             return batch.push_reply(ticket, None);

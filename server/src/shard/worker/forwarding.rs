@@ -145,7 +145,7 @@ impl Worker {
         let sent = SentRequest { from: *from, ticket, proto, to, writes, tracks, until_ms };
         self.forwarding.sent.insert(reply_index, sent);
         let offset = env.mail.order.next_offset();
-        let batch = &mut env.mail.outbox[usize::from(to)];
+        let batch = &mut env.mail.outbox[to];
         let args = batch.args.push_received(waiting.args.all());
         // Never chunked: its client may not wait for the reply, so its next request would overtake
         // it.
@@ -188,7 +188,7 @@ impl Worker {
         tail: Option<ZeroCopyValue>,
     ) {
         self.forwarding.local_count -= usize::from(self.is_awaited(env, from, ticket));
-        let batch = &mut env.mail.outbox[usize::from(from)];
+        let batch = &mut env.mail.outbox[from];
         batch.reply_bytes.extend_from_slice(reply);
         batch.push_reply(ticket, tail);
     }

@@ -57,6 +57,13 @@ impl Worker {
         self.wake_if_due(id);
     }
 
+    /// Ends the waits whose time is up.
+    pub(crate) fn end_overdue_waits(&mut self, env: &Env) {
+        while let Some(id) = self.transactions.take_overdue(env.ctx.now_ms) {
+            self.end_wait(id, None);
+        }
+    }
+
     /// Ends a client's wait with an error or a null reply, unless it is being served.
     pub(crate) fn end_wait(&mut self, id: TransactionId, error: Option<String>) {
         if let Some(blocking) = self.transactions.get(id).and_then(|it| it.blocking.as_mut()) {

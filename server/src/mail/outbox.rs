@@ -1,0 +1,78 @@
+//! The batches that a shard assembles during a turn.
+
+use std::ops::{Index, IndexMut};
+
+use velodrome_sync::ShardSet;
+
+use crate::mail::batch::MessageBatch;
+
+/// One batch for each receiver address. It remembers which were written, so that sending costs
+/// nothing for idle shards.
+#[derive(Debug)]
+pub(crate) struct Outbox {
+    batches: Vec<MessageBatch>,
+    local_count: usize,
+    /// The local shards whose batches may have entries.
+    written: ShardSet,
+}
+
+impl Outbox {
+    /// An outbox for a node with this many shards.
+    pub(crate) fn new(local_count: usize) -> Self {
+        let batches = (0..local_count).map(|_| MessageBatch::default()).collect();
+        Self { batches, local_count, written: ShardSet::default() }
+    }
+
+    /// Grows to cover `address`. Another local shard may learn of a new address before this one.
+    pub(crate) fn cover(&mut self, address: u16) {
+        let len = self.batches.len().max(usize::from(address) + 1);
+        self.batches.resize_with(len, MessageBatch::default);
+    }
+
+    /// The batch for an address, unless that is not covered yet.
+    pub(crate) fn get_mut(&mut self, address: u16) -> Option<&mut MessageBatch> {
+        (usize::from(address) < self.batches.len()).then(|| &mut self[address])
+    }
+
+    /// Whether there is anything for a shard of this node.
+    #[inline]
+    pub(crate) fn has_local(&self) -> bool {
+        !self.written.is_empty() && { self.written }.any(|shard| !self[shard].is_empty())
+    }
+
+    /// The local shards whose batches may have entries.
+    pub(crate) fn written(&self) -> ShardSet {
+        self.written
+    }
+
+    /// Records that all local batches have been taken.
+    pub(crate) fn mark_taken(&mut self) {
+        debug_assert!(!self.has_local());
+        self.written = ShardSet::default();
+    }
+
+    /// How many batches have entries.
+    #[cfg(test)]
+    pub(crate) fn unsent(&self) -> usize {
+        self.batches.iter().filter(|batch| !batch.is_empty()).count()
+    }
+}
+
+impl Index<u16> for Outbox {
+    type Output = MessageBatch;
+
+    #[inline]
+    fn index(&self, address: u16) -> &MessageBatch {
+        &self.batches[usize::from(address)]
+    }
+}
+
+impl IndexMut<u16> for Outbox {
+    #[inline]
+    fn index_mut(&mut self, address: u16) -> &mut MessageBatch {
+        if usize::from(address) < self.local_count {
+            self.written.insert(address);
+        }
+        &mut self.batches[usize::from(address)]
+    }
+}

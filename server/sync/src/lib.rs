@@ -1,0 +1,17 @@
+//! The lock-free protocols between the shards of a node.
+//!
+//! In this crate's tests the atomics are loom's, so each test covers all interleavings of its
+//! threads, and the reorderings of weakly ordered CPUs such as ARM64.
+
+mod order;
+mod shard_set;
+mod turns;
+
+#[cfg(not(test))]
+use std::sync::atomic;
+
+#[cfg(test)]
+use loom::sync::atomic;
+pub use order::{BatchNumber, Counter};
+pub use shard_set::{AtomicShardSet, ShardSet};
+pub use turns::TurnCounter;

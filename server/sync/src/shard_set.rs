@@ -1,0 +1,100 @@
+//! Sets of a node's shards, as bitmaps.
+
+use crate::atomic::AtomicU64;
+use crate::atomic::Ordering::{Acquire, Relaxed, Release};
+
+const WORD_BITS: usize = u64::BITS as usize;
+const WORDS: usize = 4;
+
+/// A set of shards. It iterates in ascending order.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ShardSet([u64; WORDS]);
+
+impl ShardSet {
+    /// The most shards that a node can have.
+    pub const CAPACITY: usize = WORDS * WORD_BITS;
+
+    /// Adds a shard.
+    ///
+    /// # Panics
+    /// If it is not below [`ShardSet::CAPACITY`].
+    #[inline]
+    pub fn insert(&mut self, shard: u16) {
+        let (word, bit) = place_of(shard);
+        self.0[word] |= bit;
+    }
+
+    /// Adds all shards of another set.
+    #[inline]
+    pub fn merge(&mut self, other: Self) {
+        self.0.iter_mut().zip(other.0).for_each(|(own, other)| *own |= other);
+    }
+
+    /// Whether it has no shard.
+    #[inline]
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.0.iter().fold(0, |all, word| all | word) == 0
+    }
+}
+
+impl Iterator for ShardSet {
+    type Item = u16;
+
+    #[inline]
+    fn next(&mut self) -> Option<u16> {
+        let (index, word) = self.0.iter_mut().enumerate().find(|(_, word)| **word != 0)?;
+        let shard = index * WORD_BITS + word.trailing_zeros() as usize;
+        *word &= *word - 1;
+        Some(shard as u16)
+    }
+}
+
+/// A set that any thread adds to, and one thread empties.
+#[derive(Debug, Default)]
+pub struct AtomicShardSet([AtomicU64; WORDS]);
+
+impl AtomicShardSet {
+    /// Adds a shard. The thread that takes it sees what this one has written before.
+    #[inline]
+    pub fn insert(&self, shard: u16) {
+        let (word, bit) = place_of(shard);
+        self.0[word].fetch_or(bit, Release);
+    }
+
+    /// Removes and returns all shards. An empty set is not written, so its cache line stays shared.
+    #[inline]
+    pub fn take(&self) -> ShardSet {
+        let take =
+            |word: &AtomicU64| if word.load(Relaxed) == 0 { 0 } else { word.swap(0, Acquire) };
+        ShardSet(self.0.each_ref().map(take))
+    }
+
+    /// Whether it has no shard.
+    #[inline]
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.0.iter().all(|word| word.load(Relaxed) == 0)
+    }
+}
+
+#[inline]
+fn place_of(shard: u16) -> (usize, u64) {
+    (usize::from(shard) / WORD_BITS, 1 << (usize::from(shard) % WORD_BITS))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn shards_come_out_once_in_ascending_order() {
+        loom::model(|| {
+            let set = AtomicShardSet::default();
+            [255, 64, 0, 63, 64].into_iter().for_each(|shard| set.insert(shard));
+            assert!(!set.is_empty());
+            assert_eq!(set.take().collect::<Vec<_>>(), [0, 63, 64, 255]);
+            assert!(set.is_empty() && set.take().is_empty());
+        });
+    }
+}
