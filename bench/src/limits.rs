@@ -32,6 +32,9 @@ pub const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
 /// Highest pipeline depth.
 pub const PIPELINE_MAX: usize = 65_536;
 
+/// Most keys in one MGET or MSET of the load generator.
+pub const KEYS_PER_COMMAND_MAX: u64 = 10_000;
+
 /// Highest pipeline depth while preloading, reached with short values.
 pub const PRELOAD_PIPELINE_MAX: usize = 64;
 

@@ -31,6 +31,7 @@ fn memcached_passes_in_all_its_protocols() {
 #[test]
 fn redis_passes_every_command() {
     load(Kind::Redis, None, "get=5,set=2,delete=1,incr=1,mget=1,mset=1");
+    load(Kind::Redis, None, "multi,lock-script,two-key-script,job-script");
 }
 
 #[test]

@@ -169,7 +169,7 @@ impl Plan {
     }
 
     /// Validates the flags, and that `protocol` supports every command in the mix.
-    fn check(&self, protocol: Protocol) -> Result<()> {
+    pub(crate) fn check(&self, protocol: Protocol) -> Result<()> {
         let within = |what, value, max| {
             ensure!((1..=max).contains(&value), "--{what} must be 1 to {max}, not {value}");
             Ok(())
@@ -307,6 +307,7 @@ mod tests {
         check("-t 11", Protocol::Resp, "--threads must be 1 to 10");
         check("-P 0", Protocol::Resp, "--pipeline");
         check("--mix mset", Protocol::MemcachedText, "no mset");
+        check("--mix job-script", Protocol::MemcachedMeta, "no job-script");
         check("--mix incr", Protocol::Http, "no incr");
     }
 }

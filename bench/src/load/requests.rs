@@ -1,7 +1,7 @@
 //! Encodes requests and verifies their replies.
 
-use crate::protocol::{Command, Protocol, Reply, Request};
-use crate::workload::{Generator, MULTI_KEY_COUNT, Workload, write_value};
+use crate::protocol::{Command, Protocol, Reply, Request, atomic};
+use crate::workload::{Generator, Workload, write_value};
 
 /// A request that is awaiting its reply.
 #[derive(Clone, Copy, Debug)]
@@ -88,6 +88,16 @@ impl<'a> Requests<'a> {
                 };
                 protocol.encode(&request, out);
             }
+            Command::Multi => {
+                write_value(spec.key, spec.value_len, value);
+                atomic::encode_transaction(key, value, out);
+            }
+            Command::LockScript => atomic::encode_lock_script(key, out),
+            Command::TwoKeyScript => atomic::encode_two_key_script(key, out),
+            Command::JobScript => {
+                write_value(spec.key, spec.value_len, value);
+                atomic::encode_job_script(value, out);
+            }
         }
         InFlight { command: spec.command, key: spec.key, at_ns }
     }
@@ -100,10 +110,16 @@ impl<'a> Requests<'a> {
                 self.workload.is_value(request.key, bytes, &mut self.value)
             }
             (Command::Get | Command::Incr, Reply::Missing) => return Verdict::Missing,
-            (Command::Set | Command::Mset, Reply::Done) => true,
+            (Command::Set | Command::Mset | Command::Multi, Reply::Done) => true,
             (Command::Delete, Reply::Number(0 | 1) | Reply::Missing) => true,
-            (Command::Incr, Reply::Number(count)) => *count >= 1,
-            (Command::Mget, Reply::Values(values)) if values.len() as u64 == MULTI_KEY_COUNT => {
+            (Command::Incr | Command::TwoKeyScript | Command::JobScript, Reply::Number(count)) => {
+                *count >= 1
+            }
+            // No request takes a lock, so there is never one to release.
+            (Command::LockScript, Reply::Number(0)) => true,
+            (Command::Mget, Reply::Values(values))
+                if values.len() as u64 == self.workload.keys_per_command =>
+            {
                 return self.verify_values(request.key, values);
             }
             (Command::Mget, Reply::KeyedValues(named)) => {
@@ -127,11 +143,13 @@ impl<'a> Requests<'a> {
 
     /// Verifies a memcached multi-get reply, which omits missing keys.
     fn verify_keyed_values(&mut self, first: u64, named: &[(&[u8], &[u8])]) -> Verdict {
-        let value_of = |number| {
+        let value_of = |(at, number)| {
             self.workload.write_key(number, &mut self.key);
-            named.iter().find(|(name, _)| *name == self.key).map(|(_, value)| *value)
+            // Without misses each value is at its key's position, which avoids a quadratic search.
+            let mut candidates = named.get(at).into_iter().chain(named);
+            candidates.find(|(name, _)| *name == self.key).map(|(_, value)| *value)
         };
-        let values: Vec<_> = self.workload.multi_keys(first).map(value_of).collect();
+        let values: Vec<_> = self.workload.multi_keys(first).enumerate().map(value_of).collect();
         if values.iter().flatten().count() < named.len() {
             return Verdict::Wrong;
         }
@@ -168,6 +186,12 @@ mod tests {
         check(Command::Delete, Reply::Missing, Verdict::Correct);
         check(Command::Delete, Reply::Number(2), Verdict::Wrong);
         check(Command::Incr, Reply::Number(0), Verdict::Wrong);
+        check(Command::Multi, Reply::Done, Verdict::Correct);
+        check(Command::Multi, Reply::Error(b"EXECABORT"), Verdict::Wrong);
+        check(Command::LockScript, Reply::Number(0), Verdict::Correct);
+        check(Command::LockScript, Reply::Number(1), Verdict::Wrong);
+        check(Command::JobScript, Reply::Number(7), Verdict::Correct);
+        check(Command::TwoKeyScript, Reply::Missing, Verdict::Wrong);
 
         let all: Vec<Option<&[u8]>> = own.iter().map(|value| Some(&value[..])).collect();
         let (mut some, mut swapped) = (all.clone(), all.clone());

@@ -2,6 +2,7 @@
 //!
 //! The request and reply types are protocol-independent. This module does no I/O.
 
+pub mod atomic;
 mod http;
 mod memcached_binary;
 mod memcached_meta;
@@ -50,6 +51,14 @@ pub enum Command {
     Mget,
     /// Write many values.
     Mset,
+    /// Store a session in a transaction on two keys.
+    Multi,
+    /// Release a lock with a script.
+    LockScript,
+    /// Increment two counters with a script.
+    TwoKeyScript,
+    /// Add a job to a queue and take one off, with a script that also accesses undeclared keys.
+    JobScript,
 }
 
 /// One request.
@@ -103,8 +112,18 @@ impl InvalidReply {
 
 impl Command {
     /// All commands, in the order in which reports list them.
-    pub const ALL: [Command; 6] =
-        [Command::Get, Command::Set, Command::Delete, Command::Incr, Command::Mget, Command::Mset];
+    pub const ALL: [Command; 10] = [
+        Command::Get,
+        Command::Set,
+        Command::Delete,
+        Command::Incr,
+        Command::Mget,
+        Command::Mset,
+        Command::Multi,
+        Command::LockScript,
+        Command::TwoKeyScript,
+        Command::JobScript,
+    ];
 
     /// The command's name in flags and reports.
     pub fn name(self) -> &'static str {
@@ -115,6 +134,10 @@ impl Command {
             Command::Incr => "incr",
             Command::Mget => "mget",
             Command::Mset => "mset",
+            Command::Multi => "multi",
+            Command::LockScript => "lock-script",
+            Command::TwoKeyScript => "two-key-script",
+            Command::JobScript => "job-script",
         }
     }
 }
@@ -134,13 +157,14 @@ impl Protocol {
 
     /// Whether the protocol has this command.
     pub fn supports(self, command: Command) -> bool {
+        use Command::{Delete, Get, Incr, Mget, Set};
         match self {
             Protocol::Resp => true,
-            Protocol::MemcachedText => command != Command::Mset,
+            Protocol::MemcachedText => matches!(command, Get | Set | Delete | Incr | Mget),
             Protocol::MemcachedMeta | Protocol::MemcachedBinary => {
-                !matches!(command, Command::Mget | Command::Mset)
+                matches!(command, Get | Set | Delete | Incr)
             }
-            Protocol::Http => matches!(command, Command::Get | Command::Set | Command::Delete),
+            Protocol::Http => matches!(command, Get | Set | Delete),
         }
     }
 
@@ -199,6 +223,7 @@ impl ProtocolParser {
         command: Command,
     ) -> Result<Option<(usize, Reply<'a>)>, InvalidReply> {
         match self {
+            ProtocolParser::Resp(_) if command == Command::Multi => atomic::next_transaction(bytes),
             ProtocolParser::Resp(parser) => resp::next(parser, bytes),
             ProtocolParser::MemcachedText(parser) => parser.next(bytes, command),
             ProtocolParser::MemcachedMeta(parser) => parser.next(bytes, command),

@@ -9,7 +9,7 @@ use std::ops::RangeInclusive;
 use std::path::Path;
 use std::sync::Arc;
 
-use clap::Args;
+use clap::{Args, value_parser};
 use rand::rngs::SmallRng;
 use rand::{Rng, RngCore, SeedableRng};
 use rand_distr::{Distribution, Zipf};
@@ -17,12 +17,11 @@ use velodrome_engine::SLOT_COUNT;
 
 pub use mix::Mix;
 
+use crate::limits::KEYS_PER_COMMAND_MAX;
 use crate::protocol::Command;
 use crate::trace::{Format, Trace};
 use crate::units::{count, lengths, ttl};
 
-/// Number of keys in one MGET or MSET.
-pub const MULTI_KEY_COUNT: u64 = 10;
 /// A prime above every number of keys. Multiplying by it, modulo that number, permutes the keys.
 const PRIME: u64 = 0x9e37_79b1_85eb_ca87;
 
@@ -45,10 +44,13 @@ pub struct Workload {
     /// Fraction of reads, 0 to 1; the rest are writes
     #[arg(long, default_value = "0.7", value_parser = share)]
     pub read: f64,
-    /// Weighted command mix instead of --read, such as get=80,set=15,delete=4,incr=1; mget and mset
-    /// use ten keys each
+    /// Weighted command mix instead of --read, such as get=80,set=15,delete=4,incr=1; also mget,
+    /// mset, multi, lock-script, two-key-script and job-script
     #[arg(long, value_parser = Mix::parse)]
     pub mix: Option<Mix>,
+    /// Number of keys in one mget or mset
+    #[arg(long, default_value_t = 10, value_parser = value_parser!(u64).range(1..=KEYS_PER_COMMAND_MAX))]
+    pub keys_per_command: u64,
     /// TTL of written keys, such as 60s or 10s-1m [default: no expiry]
     #[arg(long, value_parser = ttl)]
     pub ttl: Option<RangeInclusive<u32>>,
@@ -162,7 +164,7 @@ impl Workload {
     /// The keys of an MGET or MSET that begins with key `first`.
     pub fn multi_keys(&self, first: u64) -> impl Iterator<Item = u64> + use<> {
         let count = self.key_count();
-        (first..first + MULTI_KEY_COUNT).map(move |number| number % count)
+        (first..first + self.keys_per_command).map(move |number| number % count)
     }
 }
 
@@ -214,11 +216,11 @@ impl Generator<'_> {
         }
     }
 
-    /// Builds a request, drawing a random value length and TTL for SET and MSET.
+    /// Builds a request, drawing a random value length and TTL for commands that write a value.
     #[inline]
     fn spec(&mut self, command: Command, key: u64) -> RequestSpec {
         let mut spec = RequestSpec { command, key, value_len: 0, ttl_s: 0, is_counter: false };
-        if matches!(command, Command::Set | Command::Mset) {
+        if matches!(command, Command::Set | Command::Mset | Command::Multi | Command::JobScript) {
             spec.value_len = self.rng.random_range(self.workload.size.clone()) as usize;
             let ttl = self.workload.ttl.clone();
             spec.ttl_s = ttl.map_or(0, |range| self.rng.random_range(range));
