@@ -90,7 +90,7 @@ impl Collections {
         );
         let servers = self.start()?;
         servers.iter().try_for_each(|server| self.preload(server))?;
-        let peer = format!("{:?}", self.peer).to_lowercase();
+        let peer = self.peer.name();
         let title =
             format!("ns/op of commands on {} elements, pipeline {}", self.elements, self.pipeline);
         let columns = ["command", "velodrome", &peer, "ratio", "range", "goal"];

@@ -110,7 +110,7 @@ impl Commands {
             Client::connect(server, 1, 1)?.exchange(&preload, 16)?;
         }
         let mut rng = SmallRng::seed_from_u64(1);
-        let peer = format!("{:?}", self.peer).to_lowercase();
+        let peer = self.peer.name();
         let columns =
             ["command", "keys", "ns/key", &peer, "ratio", "range", "goal", "max stall µs", &peer];
         let mut table = Table::new(&format!("Commands on {} strings", self.keys), columns);

@@ -236,9 +236,7 @@ impl Compare {
                 ["two shards", "one shard"].map(|it| (it.to_owned(), builds[0].1.clone())).into();
         }
         let builds = builds.into_iter().map(|(name, program)| (Kind::Velodrome, name, program));
-        let peers = peers
-            .into_iter()
-            .map(|kind| (kind, format!("{kind:?}").to_lowercase(), kind.program().into()));
+        let peers = peers.into_iter().map(|kind| (kind, kind.name(), kind.program().into()));
         let mut servers = Vec::new();
         for (kind, name, program) in builds.chain(peers) {
             let flags = if kind == Kind::Velodrome { &self.velodrome_arg[..] } else { &[] };

@@ -41,6 +41,7 @@ pub enum Kind {
     Valkey,
     Memcached,
     Dragonfly,
+    Pogocache,
 }
 
 impl Kind {
@@ -52,7 +53,13 @@ impl Kind {
             Kind::Valkey => "valkey-server",
             Kind::Memcached => "memcached",
             Kind::Dragonfly => "dragonfly",
+            Kind::Pogocache => "pogocache",
         }
+    }
+
+    /// The name in flags and reports.
+    pub fn name(self) -> String {
+        format!("{self:?}").to_lowercase()
     }
 
     pub fn is_installed(self) -> bool {
@@ -66,17 +73,17 @@ impl Kind {
         if self == Kind::Memcached { Protocol::MemcachedText } else { Protocol::Resp }
     }
 
-    /// The command line that runs this server on loopback without persistence. Velodrome gets one
-    /// shard per core; the others get one thread.
+    /// The command line that runs this server on loopback without persistence. Redis and Valkey get
+    /// one thread; the others get one per core.
     fn flags(self, protocol: Protocol, port: u16, cores: &str) -> String {
-        let shards = cores.split(',').count();
+        let threads = cores.split(',').count();
         match self {
             Kind::Velodrome => {
                 let is_resp = protocol == Protocol::Resp;
                 let (resp, memcached) = if is_resp { (port, 0) } else { (0, port) };
                 format!(
                     "--bind 127.0.0.1 --resp-port {resp} --memcached-port {memcached} \
-                     --shards {shards} --cores {cores}"
+                     --shards {threads} --cores {cores}"
                 )
             }
             // `--save` takes the empty argument after the last space.
@@ -84,10 +91,15 @@ impl Kind {
                 format!("--bind 127.0.0.1 --port {port} --appendonly no --save ")
             }
             Kind::Memcached => {
-                format!("-l 127.0.0.1 -p {port} -t 1 -m {MEMCACHED_MEMORY_MIB} -c 20000 -u root")
+                format!(
+                    "-l 127.0.0.1 -p {port} -t {threads} -m {MEMCACHED_MEMORY_MIB} -c 20000 -u root"
+                )
             }
             Kind::Dragonfly => {
-                format!("--bind 127.0.0.1 --port {port} --proactor_threads 1 --dbfilename=")
+                format!("--bind 127.0.0.1 --port {port} --proactor_threads {threads} --dbfilename=")
+            }
+            Kind::Pogocache => {
+                format!("-h 127.0.0.1 -p {port} --threads {threads} --maxconns 10000")
             }
         }
     }
@@ -174,7 +186,7 @@ impl Server {
         extra_flags: &[String],
     ) -> Result<Server> {
         ensure!(
-            kind.protocol() == Protocol::Resp && kind != Kind::Dragonfly,
+            matches!(kind, Kind::Velodrome | Kind::Redis | Kind::Valkey),
             "{name} cannot be benchmarked with --tls"
         );
         let address = free_address()?;
@@ -252,6 +264,19 @@ pub fn query(node: SocketAddr, words: &[&[u8]]) -> Result<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn multi_threaded_servers_get_one_thread_per_core() {
+        for (kind, expected) in [
+            (Kind::Velodrome, "--shards 3 "),
+            (Kind::Memcached, "-t 3 "),
+            (Kind::Dragonfly, "--proactor_threads 3 "),
+            (Kind::Pogocache, "--threads 3 "),
+        ] {
+            let flags = kind.flags(kind.protocol(), 7000, "0,2,4");
+            assert!(flags.contains(expected), "{flags}");
+        }
+    }
 
     #[test]
     fn reports_a_missing_program_and_an_early_exit() {
