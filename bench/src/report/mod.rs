@@ -23,13 +23,17 @@ use anyhow::{Context, Result};
 use clap::Args;
 use serde::{Deserialize, Serialize};
 
-pub use plot::{Line, Plot};
+pub use plot::{Axis, Line, Plot};
 pub use table::{Cell, Table};
 
 const BEGIN: &str = "<!-- begin ";
 const END: &str = "<!-- end -->";
 /// The column of development targets. Records keep it; documents show only what was measured.
 const GOAL_COLUMN: &str = "goal";
+/// The style of the HTML page: two plots per row if the window is wide enough.
+const STYLE: &str = "body { font-family: sans-serif; max-width: 1720px } \
+    svg { width: 100%; max-width: 860px; height: auto } \
+    .plots { display: grid; grid-template-columns: repeat(auto-fill, minmax(min(600px, 100%), 1fr)) }";
 
 /// The results of a run and its provenance.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -40,6 +44,9 @@ pub struct Record {
     /// The commit of the working tree, with a + if files were changed.
     pub commit: String,
     pub host: String,
+    /// Caveats that a reader needs to interpret the results.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub notes: Vec<String>,
     pub tables: Vec<Table>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub plots: Vec<Plot>,
@@ -121,11 +128,13 @@ impl Record {
     fn html(&self) -> String {
         let escape = |text: &str| text.replace('&', "&amp;").replace('<', "&lt;");
         let (title, provenance) = (escape(&self.command), escape(&self.provenance()));
-        let tables: String = self.tables.iter().map(|table| escape(&table.to_string())).collect();
+        let notes: String = self.notes.iter().map(|it| format!("<li>{}", escape(it))).collect();
+        let tables: String = self.tables.iter().map(|it| escape(&format!("{it}\n"))).collect();
         let plots: String = self.plots.iter().filter_map(Plot::svg).collect();
         format!(
             "<!doctype html><meta charset=\"utf-8\"><title>{title}</title>\n\
-             <body style=\"font-family: sans-serif\"><p>{provenance}\n<pre>{tables}</pre>\n{plots}\n"
+             <style>{STYLE}</style>\n<p>{provenance}\n<ul>{notes}</ul>\n\
+             <div class=\"plots\">{plots}</div>\n<pre>{tables}</pre>\n"
         )
     }
 
@@ -133,6 +142,9 @@ impl Record {
     /// `path`.
     fn markdown(&self, path: &Path, dir: &Path) -> Result<String> {
         let mut text = format!("{}\n", self.provenance());
+        for note in &self.notes {
+            write!(text, "\n{note}\n")?;
+        }
         for table in &self.tables {
             write!(text, "\n{table}")?;
         }
@@ -149,16 +161,26 @@ impl Record {
 }
 
 impl Output {
-    /// Prints the tables and writes the requested files.
+    /// These flags, with `path` as the default of `--html`.
+    pub fn with_default_html(&self, path: &str) -> Output {
+        Output { html: self.html.clone().or_else(|| Some(path.into())), ..self.clone() }
+    }
+
+    /// Prints the tables and notes, and writes the requested files.
     ///
     /// # Errors
     /// If a file cannot be written.
     pub fn write(&self, record: &Record) -> Result<()> {
         record.tables.iter().for_each(|table| println!("{table}"));
+        record.notes.iter().for_each(|note| println!("{note}"));
         if let Some(path) = &self.json {
             write_file(path, &(serde_json::to_string_pretty(record)? + "\n"))?;
         }
-        self.html.as_ref().map_or(Ok(()), |path| write_file(path, &record.html()))
+        if let Some(path) = &self.html {
+            write_file(path, &record.html())?;
+            eprintln!("wrote {}", path.display());
+        }
+        Ok(())
     }
 }
 
@@ -252,7 +274,8 @@ mod tests {
 
     #[test]
     fn html_page_is_self_contained_and_escaped() {
-        let page = record().html();
+        let page = Record { notes: vec!["c<d".to_owned()], ..record() }.html();
+        assert!(page.contains("<li>c&lt;d"));
         assert!(page.contains("a&lt;b") && page.contains("<svg"));
         assert!(!page.contains("src=") && !page.contains("href="));
     }

@@ -20,6 +20,8 @@ const COLOURS: [RGBColor; 6] = [
 const LOG_SCALE_RATIO: f64 = 20.0;
 /// With fewer points, a table is easier to read than a plot.
 const POINTS_MIN: usize = 3;
+/// Over a count, such as of cores, the slope from one point to the next is already the result.
+const COUNT_POINTS_MIN: usize = 2;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Plot {
@@ -28,6 +30,21 @@ pub struct Plot {
     pub x: String,
     pub y: String,
     pub lines: Vec<Line>,
+    #[serde(default, skip_serializing_if = "Axis::is_auto")]
+    pub x_axis: Axis,
+    #[serde(default, skip_serializing_if = "Axis::is_auto")]
+    pub y_axis: Axis,
+}
+
+/// The scale of an axis.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Axis {
+    /// Logarithmic if the values span a wide range, otherwise linear.
+    #[default]
+    Auto,
+    Linear,
+    /// Linear, with labels only at whole numbers.
+    Count,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -36,19 +53,32 @@ pub struct Line {
     pub points: Vec<(f64, f64)>,
 }
 
+impl Axis {
+    fn is_auto(&self) -> bool {
+        *self == Axis::Auto
+    }
+
+    fn label(self, value: f64) -> String {
+        let is_fraction = (value - value.round()).abs() > 1e-6;
+        if self == Axis::Count && is_fraction { String::new() } else { format_compact(value) }
+    }
+}
+
 impl Plot {
     pub fn new(title: &str, x: &str, y: &str, mut lines: Vec<Line>) -> Plot {
         // Unknown values are not drawn, and JSON cannot represent them.
         for line in &mut lines {
             line.points.retain(|(x, y)| x.is_finite() && y.is_finite());
         }
-        Plot { title: title.to_owned(), x: x.to_owned(), y: y.to_owned(), lines }
+        let (title, x, y) = (title.to_owned(), x.to_owned(), y.to_owned());
+        Plot { title, x, y, lines, x_axis: Axis::Auto, y_axis: Axis::Auto }
     }
 
     /// The plot as SVG; `None` if there are too few points.
     pub fn svg(&self) -> Option<String> {
         let points = || self.lines.iter().flat_map(|line| &line.points);
-        if self.lines.iter().all(|line| line.points.len() < POINTS_MIN) {
+        let points_min = if self.x_axis == Axis::Count { COUNT_POINTS_MIN } else { POINTS_MIN };
+        if self.lines.iter().all(|line| line.points.len() < points_min) {
             return None;
         }
         let range = |of: fn(&(f64, f64)) -> f64| {
@@ -61,7 +91,7 @@ impl Plot {
         let mut svg = String::new();
         let area = SVGBackend::with_string(&mut svg, SIZE).into_drawing_area();
         let (x, y) = (0.0..x_max, 0.0..y_max * 1.05);
-        let drawn = match (x_is_wide, y_is_wide) {
+        let drawn = match (x_is_wide && self.x_axis.is_auto(), y_is_wide && self.y_axis.is_auto()) {
             (false, false) => self.draw(&area, x, y),
             (false, true) => self.draw(&area, x, (y_min..y_max * 1.1).log_scale()),
             (true, false) => self.draw(&area, (x_min..x_max).log_scale(), y),
@@ -98,8 +128,8 @@ impl Plot {
             .light_line_style(TRANSPARENT)
             .x_desc(&self.x)
             .y_desc(&self.y)
-            .x_label_formatter(&|value| format_compact(*value))
-            .y_label_formatter(&|value| format_compact(*value))
+            .x_label_formatter(&|value| self.x_axis.label(*value))
+            .y_label_formatter(&|value| self.y_axis.label(*value))
             .draw()?;
         let lines = self.lines.iter().zip(COLOURS.iter().cycle());
         for ((line, colour), y) in lines.zip((44..).step_by(20)) {
@@ -140,5 +170,13 @@ mod tests {
             assert!(svg.contains("<polyline") && svg.contains("a&lt;b"), "{svg}");
         }
         assert_eq!(svg(&[(1.0, 1.0), (2.0, 2.0)]), None);
+    }
+
+    #[test]
+    fn a_count_axis_draws_two_points_and_labels_whole_numbers() {
+        let line = Line { name: "a".to_owned(), points: vec![(1.0, 500.0), (2.0, 900.0)] };
+        let plot = Plot { x_axis: Axis::Count, ..Plot::new("t", "cores", "k/s", vec![line]) };
+        let svg = plot.svg().unwrap();
+        assert!(svg.contains("\n2\n") && !svg.contains("\n1.2\n"), "{svg}");
     }
 }
