@@ -13,6 +13,7 @@ use velodrome_bench::durability::Durability;
 use velodrome_bench::load::Load;
 use velodrome_bench::micro::Micro;
 use velodrome_bench::report::Report;
+use velodrome_bench::scale::Scale;
 use velodrome_bench::signals;
 use velodrome_bench::suite::Suite;
 use velodrome_bench::trace::Replay;
@@ -22,14 +23,21 @@ use velodrome_bench::web::Web;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Load generator and benchmarks for Velodrome, Redis, Valkey, memcached and Dragonfly
+/// Load generator and benchmarks for Velodrome, Redis, Valkey, memcached, Dragonfly and Pogocache
 #[derive(Parser)]
 #[command(name = "velodrome-bench", version, max_term_width = 100)]
 enum Command {
     /// Generate load on a running server, verify every reply, and report throughput and latency
     Load(Box<Load>),
-    /// Benchmark Velodrome against the installed Redis, Valkey, memcached and Dragonfly
+    /// Benchmark Velodrome against the installed Redis, Valkey, memcached, Dragonfly and
+    /// Pogocache
     Compare(Box<Compare>),
+    /// Measure throughput and p99 latency on 1 to N cores, against the installed servers
+    ///
+    /// Runs GET, SET, MGET, transactions and scripts on Velodrome and on each of Valkey, Redis,
+    /// memcached, Dragonfly and Pogocache that is installed. Writes plots to scale.html, or to the
+    /// file given with --html. To use only some of the machine's CPUs, run it under taskset.
+    Scale(Box<Scale>),
     /// Benchmark MGET, DEL and other string commands, with up to 100,000 keys, against another
     /// server
     Commands(Commands),
@@ -60,6 +68,7 @@ fn main() -> ExitCode {
     let result = signals::watch().map_err(Into::into).and_then(|()| match command {
         Command::Load(it) => it.run(),
         Command::Compare(it) => it.run(),
+        Command::Scale(it) => it.run(),
         Command::Commands(it) => it.run(),
         Command::Collections(it) => it.run(),
         Command::Cluster(it) => it.run(),

@@ -74,6 +74,10 @@ fn failures_print_a_message_and_set_the_exit_code() {
     check("load --mix lpush=1", 2, "commands are get");
     check("suite --only fast", 1, "expected one of get-32-p1");
     check("trace /nowhere/x --items 5", 1, "cannot read the trace /nowhere/x");
+    check("scale --only fast", 2, "mget-100");
+    check("scale --peers mongo", 2, "valkey");
+    check("scale --cores 100000", 1, "--cores must be 1 to");
+    check("scale --cores 1 --velodrome /nowhere/x", 1, "cannot run /nowhere/x");
     check("trace /nowhere/x", 1, "--items or --bytes");
 }
 
