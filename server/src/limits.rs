@@ -136,6 +136,19 @@ pub(crate) const FREE_BATCHES_PER_SHARD_MAX: usize = 2;
 /// Empty message batches that may wait to be returned to each other shard.
 pub(crate) const RETURN_BATCHES_MAX: usize = 4;
 
+/// How often a request waits for a busy store before it is sent to the store's owner.
+pub(crate) const STORE_RETRIES_MAX: u8 = 6;
+/// How long a short transaction waits for its slots to be unlocked before it queues for their locks.
+pub(crate) const LOCK_PATIENCE_MS: u64 = 20;
+/// Maintenance steps that a borrower does for a store that it has changed.
+pub(crate) const MAINTENANCE_STEPS_PER_LOAN_MAX: usize = 2;
+/// Once a shard has had this many more turns with a conflict over a store than without one, all
+/// shards forward commands on one key for `FORWARDING_MS`.
+pub(crate) const CONFLICT_SCORE_MAX: u32 = 16;
+pub(crate) const FORWARDING_MS: u64 = 100;
+/// How long a shard spins for its own store before its thread parks.
+pub(crate) const RECLAIM_SPIN_NS_MAX: u64 = 3_000;
+
 /// Message batches that may wait in the mailbox between two shards, per direction.
 pub(crate) const BATCHES_PER_MAILBOX_MAX: usize = 64;
 

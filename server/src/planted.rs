@@ -7,6 +7,8 @@ pub(crate) enum Bug {
     LateLock,
     /// A command on the client's shard overtakes those that the client has sent to others.
     Overtaking,
+    /// A borrower overtakes the batches that are in transit to the store.
+    SkippedMail,
     /// Each step reads the clock again.
     RunningClock,
     /// An admitted transaction stops at the memory limit.

@@ -111,11 +111,19 @@ impl Index {
     /// begin.
     #[inline]
     pub(crate) fn prefetch(&self, hashes: impl Iterator<Item = KeyHash> + Clone) {
-        hashes.clone().filter_map(|hash| self.tree(hash.store, hash.slot)).for_each(prefetch);
-        for hash in hashes {
-            if let Some(tree) = self.tree(hash.store, hash.slot) {
-                tree.leaf(hash.fragment).0.prefetch_home(hash.fragment);
-            }
+        hashes.clone().for_each(|hash| self.prefetch_slot(hash));
+        hashes.for_each(|hash| self.prefetch_bucket(hash));
+    }
+
+    #[inline]
+    pub(crate) fn prefetch_slot(&self, hash: KeyHash) {
+        self.tree(hash.store, hash.slot).into_iter().for_each(prefetch);
+    }
+
+    #[inline]
+    pub(crate) fn prefetch_bucket(&self, hash: KeyHash) {
+        if let Some(tree) = self.tree(hash.store, hash.slot) {
+            tree.leaf(hash.fragment).0.prefetch_home(hash.fragment);
         }
     }
 

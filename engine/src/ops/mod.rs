@@ -44,9 +44,31 @@ impl<E: Effects> Engine<E> {
             let Some(at) = self.index.find(key.hash(), |_| true) else { continue };
             self.segments.prefetch(at);
         }
-        if self.segments.totals().live_bytes > self.index.items() * LONG_RECORD_LEN {
+        if self.has_long_records() {
             self.prefetch_long(keys);
         }
+    }
+
+    /// Like [`Engine::prefetch`], for keys of several engines whose items are alike.
+    #[inline]
+    pub fn prefetch_across<'k>(keys: impl Iterator<Item = (&'k Self, &'k Key<'k>)> + Clone)
+    where
+        E: 'k,
+    {
+        keys.clone().for_each(|(engine, key)| engine.index.prefetch_slot(key.hash()));
+        keys.clone().for_each(|(engine, key)| engine.index.prefetch_bucket(key.hash()));
+        for (engine, key) in keys.clone() {
+            let Some(at) = engine.index.find(key.hash(), |_| true) else { continue };
+            engine.segments.prefetch(at);
+        }
+        if keys.clone().next().is_some_and(|(engine, _)| engine.has_long_records()) {
+            keys.for_each(|(engine, key)| engine.prefetch_long([key].into_iter()));
+        }
+    }
+
+    #[inline]
+    fn has_long_records(&self) -> bool {
+        self.segments.totals().live_bytes > self.index.items() * LONG_RECORD_LEN
     }
 
     /// Prefetches the beginnings of records that will be read one after the other.

@@ -51,8 +51,8 @@ pub use dump::{
 pub use keyspace::{Page, on_shard, scan_page};
 pub use memcached::{ONLY_MEMCACHED, is_placeholder, memcached_expiry_time};
 pub use multi_key::{
-    Action, EachKey, Failure, Keyspace, Operation, Output, PairLimits, WireOperation, WireReply,
-    has_independent_keys, has_long_values, is_bulk, on_keys, run_on_keys, value_lengths,
+    Action, EachKey, Engines, Failure, Keyspace, Operation, Output, PairLimits, WireOperation,
+    WireReply, has_independent_keys, has_long_values, is_bulk, on_keys, run_on_keys, value_lengths,
     written_keys,
 };
 pub use ranking::{combine_big, combine_hot};

@@ -138,6 +138,12 @@ impl CommandTimes {
         self.time_all = self.always_time_all | cost_client.is_some();
     }
 
+    /// Whether a call takes little time, whatever the data.
+    #[must_use]
+    pub fn is_fast(&self, spec: &Spec, args: Args<'_>) -> bool {
+        args.len() <= self.fast_args_max[usize::from(spec.id)].into()
+    }
+
     /// The sampling weight of this call; 0 if it is not timed.
     #[inline]
     pub fn weight_of(&mut self, spec: &Spec, args: Args<'_>, request_len: usize) -> u32 {

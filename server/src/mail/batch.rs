@@ -433,6 +433,24 @@ pub(crate) enum BatchEntry {
     Message(Box<Message>),
 }
 
+impl Message {
+    /// Whether it may read or change the receiver's store, so that no borrower may overtake it.
+    fn concerns_store(&self) -> bool {
+        !matches!(
+            self,
+            Self::StepResults(_)
+                | Self::Claim { .. }
+                | Self::Release { .. }
+                | Self::Publish { .. }
+                | Self::Published { .. }
+                | Self::Invalidate(_)
+                | Self::Slow { .. }
+                | Self::Adopt { .. }
+                | Self::MemoryRequest
+        )
+    }
+}
+
 impl BatchEntry {
     /// Whether the entry only rebalances quota or memory.
     pub(crate) fn is_quota(&self) -> bool {
@@ -475,12 +493,25 @@ pub(crate) struct MessageBatch {
     pub(crate) queued_ns: u64,
     #[serde(skip)]
     replies_taken: usize,
+    #[serde(skip)]
+    has_store_message: bool,
 }
 
 impl MessageBatch {
     #[inline]
     pub(crate) fn is_empty(&self) -> bool {
         self.entries.is_empty()
+    }
+
+    /// Whether anything in it may read or change the receiver's store.
+    #[inline]
+    pub(crate) fn concerns_store(&self) -> bool {
+        self.has_store_message || !self.requests.is_empty()
+    }
+
+    pub(crate) fn push_message(&mut self, message: Message) {
+        self.has_store_message |= message.concerns_store();
+        self.entries.push_back(BatchEntry::Message(Box::new(message)));
     }
 
     /// Adds a forwarded request. Consecutive requests of one connection share a batch entry.
@@ -629,5 +660,6 @@ impl MessageBatch {
         self.reply_spans.shrink_to(BATCH_CAPACITY_KEPT_BYTES / size_of::<ReplySpan>());
         (self.reply_bytes_taken, self.requests_taken, self.replies_taken) = (0, 0, 0);
         self.entries.clear();
+        self.has_store_message = false;
     }
 }

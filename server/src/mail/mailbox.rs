@@ -28,6 +28,8 @@ struct Signals {
     senders: AtomicShardSet,
     /// Something that it has waited for has happened.
     is_nudged: AtomicBool,
+    /// Batches for its store that are being sent or have not been received.
+    store_mail: AtomicUsize,
 }
 
 pub(crate) struct Mailboxes {
@@ -107,6 +109,18 @@ impl Mailboxes {
         is_nudged.load(Ordering::Relaxed) && is_nudged.swap(false, Ordering::Acquire)
     }
 
+    /// Whether a batch for a shard's store is in transit. That covers all batches whose numbers
+    /// are below one that the caller has drawn.
+    #[inline]
+    pub(crate) fn has_store_mail(&self, shard: u16) -> bool {
+        self.signals[usize::from(shard)].store_mail.load(Ordering::Acquire) > 0
+    }
+
+    /// A number above those of all batches so far.
+    pub(crate) fn draw_number(&self) -> u64 {
+        self.counter.draw()
+    }
+
     pub(crate) fn turns_of(&self, shard: u16) -> &TurnCounter {
         &self.turns[usize::from(shard)]
     }
@@ -173,17 +187,28 @@ pub(crate) struct Endpoint {
     unsent: Vec<(u16, MessageBatch)>,
     /// Batches that have left the mailboxes but are not numbered below the horizon.
     early: Vec<(u16, Numbered)>,
+    /// The shards whose mailboxes this one has filled.
+    filled: Vec<u16>,
 }
 
 impl Endpoint {
     pub(crate) fn new(id: u16, mailboxes: Arc<Mailboxes>) -> Self {
         let (receivers, unsent, early) = (Vec::new(), Vec::new(), Vec::new());
-        Self { id, mailboxes, sending: None, receivers, unsent, early }
+        Self { id, mailboxes, sending: None, receivers, unsent, early, filled: Vec::new() }
     }
 
     /// Whether all batches that were sent have their number.
     pub(crate) fn is_flushed(&self) -> bool {
         self.sending.is_none()
+    }
+
+    /// Whether the next batches are sure to fit into their mailboxes.
+    #[inline]
+    pub(crate) fn has_room(&mut self) -> bool {
+        if !self.filled.is_empty() {
+            self.filled.retain(|to| self.mailboxes.queue(self.id, *to).is_full());
+        }
+        self.filled.is_empty() && self.is_flushed()
     }
 
     /// Whether there is something to receive, or a batch waits for room in a mailbox.
@@ -197,7 +222,12 @@ impl Endpoint {
     pub(crate) fn send(&mut self, batches: impl Iterator<Item = (u16, MessageBatch)>) {
         assert!(self.is_flushed(), "batches are numbered in the order in which they are sent");
         self.unsent.extend(batches);
-        self.receivers.extend(self.unsent.iter().map(|(to, _)| *to));
+        for (to, batch) in &self.unsent {
+            self.receivers.push(*to);
+            if batch.concerns_store() {
+                self.mailboxes.signals[usize::from(*to)].store_mail.fetch_add(1, Ordering::Release);
+            }
+        }
         self.sending = (!self.unsent.is_empty()).then(Arc::default);
     }
 
@@ -205,13 +235,16 @@ impl Endpoint {
     /// must look into their mailboxes.
     pub(crate) fn flush(&mut self, wake: impl FnMut(u16)) {
         let Some(number) = &self.sending else { return };
-        let Self { id, mailboxes, .. } = self;
+        let Self { id, mailboxes, filled, .. } = self;
         for (to, batch) in
             self.unsent.extract_if(.., |(to, _)| !mailboxes.queue(*id, *to).is_full())
         {
             let pushed = mailboxes.queue(*id, to).push((number.clone(), batch));
             assert!(pushed.is_ok(), "only this shard fills the queue");
             mailboxes.signals[usize::from(to)].senders.insert(*id);
+            if mailboxes.queue(*id, to).is_full() && !filled.contains(&to) {
+                filled.push(to);
+            }
         }
         let is_other = |to: &u16| to != id;
         if !self.unsent.is_empty() {
@@ -238,6 +271,10 @@ impl Endpoint {
         };
         self.early.sort_by_key(number_of);
         let ready = self.early.partition_point(|it| number_of(it) < horizon);
+        let for_store = self.early[..ready].iter().filter(|it| it.1.1.concerns_store()).count();
+        if for_store > 0 {
+            signals[usize::from(self.id)].store_mail.fetch_sub(for_store, Ordering::Release);
+        }
         let deliveries = self.early.drain(..ready).map(move |it| {
             let position = Some(Position::first_of(number_of(&it)));
             Delivery { from: it.0, position, batch: it.1.1 }

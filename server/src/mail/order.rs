@@ -28,6 +28,12 @@ impl OrderCursor {
         self.current
     }
 
+    /// The position from which this shard's own commands continue.
+    #[inline]
+    pub(crate) fn latest(&self) -> Position {
+        self.own
+    }
+
     /// Moves to a request or step of a numbered batch.
     #[inline]
     pub(crate) fn move_to(&mut self, position: Position) {

@@ -9,6 +9,7 @@
 use std::sync::Arc;
 
 use velodrome_data::{Failure, Operation, Output, ZeroCopyValue};
+use velodrome_metrics::command_times::HEAVY_VALUE_BYTES;
 use velodrome_protocol::command::{Command, Spec};
 use velodrome_protocol::resp::{Args, ArgumentBuffer};
 use velodrome_transactions::{BlockedClient, LockSet, Position};
@@ -41,6 +42,21 @@ impl Step {
     /// How much work the operation at `index` is, counting about one for each key or pair.
     pub(crate) fn weight_of(&self, index: usize) -> usize {
         (self.args.get(self.ops[index].request.args).len() / 2).max(1)
+    }
+
+    /// Whether it needs nothing of its shard but the store, so that a borrower can run it.
+    pub(crate) fn needs_only_store(&self) -> bool {
+        let is_on_keys =
+            |spec: &Spec| spec.touches_keys() && !spec.keys.is_empty() || spec.name == "watch";
+        let is_light = |op: &Op| match &op.task {
+            Task::Run => op.spec.is_some_and(is_on_keys),
+            Task::Apply(operation) => operation.stored_len() < HEAVY_VALUE_BYTES,
+            Task::FindReady { .. } => true,
+            Task::CheckPrimary(_) => false,
+        };
+        self.locks.whole_mode().is_none()
+            && self.args.len_bytes() < HEAVY_VALUE_BYTES
+            && self.ops.iter().all(is_light)
     }
 
     /// A step without locks or operations.

@@ -63,6 +63,7 @@ use crate::node::listeners::Listener;
 use crate::node::replay::{Replay, ReplayEvent};
 use crate::node::turn::{BlockingTask, Turn};
 use crate::shard::Shard;
+use crate::shard::loans::Lending;
 use crate::shard::node_state::NodeState;
 
 /// A running node.
@@ -99,6 +100,7 @@ struct ShardParams {
     routes: Arc<Routes>,
     clock: Clock,
     hasher: KeyHasher,
+    lending: Arc<Lending>,
     memory_bytes_max: u64,
     control_handle: Option<ControlHandle>,
     blocking_tasks: Option<Sender<BlockingTask>>,
@@ -580,6 +582,7 @@ fn shard_params(
         mailboxes,
         routes: Arc::new(routes),
         clock,
+        lending: Arc::new(Lending::new(shards)),
         hasher: KeyHasher::new(secrets),
         memory_bytes_max,
         control_handle: None,
@@ -679,7 +682,7 @@ fn build(
         config.clone(),
         node_state.clone(),
         routes.clone(),
-        mailboxes.clone(),
+        (mailboxes.clone(), shard_params.lending.clone()),
     );
     let aof = node_state.aof.clone().filter(|aof| aof.is_on());
     shard.store.aof = aof.map(|aof| AofHandle::new(aof, id));

@@ -21,7 +21,7 @@ use velodrome_ring::programs::Lesson;
 use crate::durability::aof::Backpressure;
 use crate::durability::positions::LoggedPositions;
 use crate::limits::{
-    DRAIN_MS_MAX, LAGGING_WAIT_NS_MAX, LINK_HEARTBEAT_MS, LOADING_GRACE_MS,
+    DRAIN_MS_MAX, LAGGING_WAIT_NS_MAX, LINK_HEARTBEAT_MS, LOADING_GRACE_MS, RECLAIM_SPIN_NS_MAX,
     SELF_DELIVERY_ROUNDS_MAX, SPIN_US_MAX, TICK_MS,
 };
 use crate::mail::batch::{Message, Scope, Ticket};
@@ -34,6 +34,7 @@ use crate::session::Profile;
 use crate::session::wire::Wire;
 use crate::shard::Shard;
 use crate::shard::input::Input;
+use crate::shard::store::handover::Alarms;
 use crate::shard::worker::clients;
 
 /// How often a shard reads the wall clock, and how long a valid reading may take.
@@ -114,7 +115,9 @@ impl Turn<Driver> {
                 && self.shard.awaits_other_shards()
                 && self.spin.should_continue(mono_ns());
             let poll_now = spins || self.has_work();
+            self.lend_store();
             self.wire.poll(if poll_now { Wait::Now } else { Wait::Until(self.stop_at_ns) })?;
+            self.await_store();
             self.turn();
         }
         while !self.shard.store.submit_to_aof(&mut self.shard.env)
@@ -125,6 +128,18 @@ impl Turn<Driver> {
         }
         self.shard.publish();
         Ok(())
+    }
+
+    /// Takes the store back. A borrower has it for the rest of one turn at most.
+    fn await_store(&mut self) {
+        let mut parks_ns = None;
+        while !self.shard.reclaim_store() {
+            let now_ns = mono_ns();
+            match now_ns < *parks_ns.get_or_insert(now_ns + RECLAIM_SPIN_NS_MAX) {
+                true => std::hint::spin_loop(),
+                false => std::thread::park(),
+            }
+        }
     }
 }
 
@@ -190,8 +205,31 @@ impl<W: Wire> Turn<W> {
         self.shard.has_work() || self.has_pending_maintenance || self.endpoint.has_work()
     }
 
+    /// Lends the store until the next turn, unless this shard is behind with its work.
+    pub(crate) fn lend_store(&mut self) {
+        let is_behind = self.has_pending_maintenance
+            || !self.endpoint.is_flushed()
+            || self.shard.env.budget.is_paused()
+            || self.stop_at_ns.is_some();
+        let alarms = Alarms { due_ms: self.due_set_ms, is_ticking: self.tick_set };
+        self.shard.lend_store((!is_behind).then_some(alarms), &mut self.wire);
+    }
+
+    /// Whether another thread has given this shard work.
+    #[cfg(test)]
+    pub(crate) fn is_signalled(&self) -> bool {
+        self.endpoint.has_work()
+    }
+
     /// Runs one iteration of the event loop, within its time and output budgets.
     pub(crate) fn turn(&mut self) {
+        self.receive();
+        self.execute();
+        self.send();
+    }
+
+    /// The first phase of a turn: takes its events, and runs other shards' requests.
+    pub(crate) fn receive(&mut self) {
         self.mailboxes.turns_of(self.shard.env.id).begin();
         let began_ns = self.wire.now_ns();
         if began_ns >= self.wall_due_ns {
@@ -203,14 +241,24 @@ impl<W: Wire> Turn<W> {
             self.shard.env.mail.lagging = None;
         }
         self.shard.begin_turn(self.clock.ms_at(began_ns), began_ns, &mut self.wire);
+        self.allow_loans();
         self.shard.worker.end_overdue_waits(&self.shard.env);
         self.take_shard_events();
         self.take_driver_events();
-        if !self.inputs.is_empty() || self.has_work() {
+        let is_behind_store = self.shard.store.position() > self.shard.env.mail.order.latest();
+        if !self.inputs.is_empty() || is_behind_store || self.has_work() {
             self.receive_batches();
         }
+    }
+
+    /// The second phase: runs the requests of this shard's clients.
+    pub(crate) fn execute(&mut self) {
         self.shard.serve(&mut self.inputs, &mut self.wire);
         self.wire.throttle_receives(self.shard.receives_little(&self.wire));
+    }
+
+    /// The last phase: continues transactions, sends, and does maintenance.
+    pub(crate) fn send(&mut self) {
         self.replicate();
         self.settle();
         self.replicate();
@@ -225,6 +273,12 @@ impl<W: Wire> Turn<W> {
         self.end_grace_periods();
         self.run_maintenance();
         self.end_turn();
+    }
+
+    /// Lets the shard borrow stores if it will be able to send its batches, which ends the loans.
+    fn allow_loans(&mut self) {
+        let may_borrow = self.shard.shares_stores() && self.endpoint.has_room();
+        self.shard.loans.allow(may_borrow, self.shard.env.ctx.now_ms);
     }
 
     /// Detects a step of the wall clock.
@@ -385,6 +439,10 @@ impl<W: Wire> Turn<W> {
     /// Continues transactions, and processes what this shard sends to itself.
     fn settle(&mut self) {
         if self.shard.has_work() {
+            if self.shard.loans.has_any() && self.shard.has_transaction_work() {
+                // A long transaction should hold up only the stores that it uses.
+                self.post_batches();
+            }
             self.shard.env.budget.begin_slice(self.wire.now_ns());
         }
         self.shard.settle(&mut self.wire);
@@ -401,7 +459,7 @@ impl<W: Wire> Turn<W> {
         }
     }
 
-    /// Sends message batches to this node's shards and wakes those that are asleep.
+    /// Sends message batches to this node's shards, wakes those that are asleep, and ends all loans.
     ///
     /// Waking at the end of every turn, rather than when the sender goes idle, lowers the CPU time
     /// of two shards from 1.68 to 1.61 times that of one. A wake-up costs 12 µs in a virtual
@@ -417,6 +475,10 @@ impl<W: Wire> Turn<W> {
         if let Some(to) = shard.post(endpoint, wake) {
             shard.env.mail.lagging = Some((to, wire.now_ns() + LAGGING_WAIT_NS_MAX));
         }
+        if shard.loans.has_any() {
+            shard.loans.give_back(&mut shard.env, None, wire);
+        }
+        self.allow_loans();
     }
 
     /// Sends everything that is meant for other shards, nodes and threads.
@@ -437,9 +499,7 @@ impl<W: Wire> Turn<W> {
     /// Tells the shards that wait for this turn's batches that these have their positions.
     fn end_grace_periods(&mut self) {
         if self.endpoint.is_flushed() {
-            for shard in self.mailboxes.turns_of(self.shard.env.id).end() {
-                self.mailboxes.nudge(shard, |waker| self.wire.wake(waker));
-            }
+            self.shard.nudge(self.mailboxes.turns_of(self.shard.env.id).end(), &mut self.wire);
         }
     }
 
@@ -532,9 +592,12 @@ impl<W: Wire> Turn<W> {
         }
     }
 
-    /// Records the turn's duration. Once per series of turns it also reads the thread's CPU time
+    /// Wakes the shards that have waited for locks, and records the turn's duration. Once per series of turns it also reads the thread's CPU time
     /// for the latency metrics.
     fn end_turn(&mut self) {
+        let watchers = self.shard.store.take_lock_watchers();
+        self.shard.nudge(watchers, &mut self.wire);
+        self.shard.loans.end_turn(self.shard.env.ctx.now_ms);
         self.shard.env.metrics.turns += 1;
         let began_ns = std::mem::replace(&mut self.ended_ns, self.wire.now_ns());
         self.shard.env.metrics.poll_times.turn_ended(self.ended_ns);

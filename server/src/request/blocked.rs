@@ -13,7 +13,7 @@ use velodrome_data::wait_conditions;
 use velodrome_protocol::command::{Command, Spec};
 use velodrome_protocol::resp::Proto;
 use velodrome_ring::slot;
-use velodrome_transactions::{Position, Reply};
+use velodrome_transactions::Reply;
 
 use crate::mail::batch::{BlockRequest, Caller, Message, Ticket, TransactionId};
 use crate::mail::step::{OpResult, Parked};
@@ -22,7 +22,7 @@ use crate::session::wire::Wire;
 use crate::shard::Shard;
 use crate::tracking::SharedBytes;
 use crate::transaction::job::{Job, locks_of};
-use crate::transaction::table::{Blocking, Claim, Recipient, Transaction};
+use crate::transaction::table::{Blocking, Claim, Recipient, Start, Transaction};
 
 impl Shard {
     /// The state of a client whose command blocks for up to `ms`; 0 means for ever.
@@ -92,8 +92,9 @@ impl Shard {
             .for_each(|it| self.store.send_unblock(&mut self.env, *it, client));
         blocking.must_poll = false;
         for &shard in &shards {
-            if shard == self.env.id {
-                self.store.add_local_waiter(&self.env, &parked);
+            if self.hold(shard).is_ok() {
+                let store = self.loans.get_mut(shard).unwrap_or(&mut self.store);
+                store.add_local_waiter(&self.env, &parked);
             } else if self.env.routes.is_local(shard) {
                 self.env.send(shard, Message::Park(parked.clone()));
             } else if self
@@ -115,17 +116,17 @@ impl Shard {
         self.worker.transaction(id).blocking = Some(blocking);
     }
 
-    /// Serves the clients whose keys a command outside a transaction has changed. With the command's
-    /// `position`, they are served before anything that comes after it.
+    /// Serves the clients whose keys a command outside a transaction has changed. Unless they `start`
+    /// later, they are served before anything that comes after that command.
     #[cold]
-    pub(crate) fn serve_touched(&mut self, position: Option<Position>, wire: &mut impl Wire) {
+    pub(crate) fn serve_touched(&mut self, start: Start, wire: &mut impl Wire) {
         let mut keys = self.store.engine.effects_mut().waiters.take_touched();
         // The waiters of a key that has moved register again on its new shard.
-        keys.retain(|(_, key)| self.env.routes.core(slot(key)) == self.env.id);
+        let is_served = |shard| shard == self.env.id || self.loans.get(shard).is_some();
+        keys.retain(|(_, key)| is_served(self.env.routes.core(slot(key))));
         if !keys.is_empty() {
-            let position = position.filter(|_| !Bug::LateServing.is_planted());
-            let job = Job::serve(keys, self.env.id);
-            self.transact_for(Recipient::Nobody, job, position, wire);
+            let start = if Bug::LateServing.is_planted() { Start::Later } else { start };
+            self.transact_for(Recipient::Nobody, Job::serve(keys, self.env.id), start, wire);
         }
     }
 
@@ -133,9 +134,7 @@ impl Shard {
     #[cold]
     pub(super) fn serve_touched_now(&mut self, wire: &mut impl Wire) {
         if !self.env.has_undelivered() {
-            let position = self.env.mail.order.advance();
-            self.serve_touched(Some(position), wire);
-            self.env.mail.order.advance();
+            self.serve_touched(Start::Now, wire);
         }
     }
 

@@ -9,11 +9,11 @@ use smallvec::SmallVec;
 use velodrome_data::{CommandEffects as _, Event, PairLimits};
 use velodrome_protocol::command::{Command, flags};
 use velodrome_protocol::resp::{ArgumentBuffer, Encoded, Proto};
-use velodrome_transactions::{NOT_FROM_SCRIPTS, Position, Reply};
+use velodrome_transactions::{NOT_FROM_SCRIPTS, Reply};
 
 use crate::admin::{self, After};
 use crate::mail::batch::{Message, TransactionId};
-use crate::mail::step::{Abort, OpResult, Order, Step, StepResults};
+use crate::mail::step::{Abort, Ending, OpResult, Order, Step, StepResults};
 use crate::session::output::{flush_replies, reply_with};
 use crate::session::wire::Wire;
 use crate::session::{ReplyMode, Session};
@@ -23,7 +23,7 @@ use crate::transaction::coordinator::Coordinator;
 use crate::transaction::exchange::{Action, Exchange, Link, LocalCommand, View};
 use crate::transaction::job::{Job, Work, places_of};
 use crate::transaction::side_effects::{Announcement, SideEffects};
-use crate::transaction::table::{Recipient, State, Transaction};
+use crate::transaction::table::{Recipient, Start, State, Transaction};
 
 pub(super) const LEFT_OUT: &str = "ERR the reply was dropped because client buffers exceed \
                                    client-memory-max: request less at a time";
@@ -41,12 +41,8 @@ impl Shard {
         if self.worker.sessions.monitor_buffer.is_enabled || is_exec {
             self.worker.transaction(id).client = Some((profile.peer.clone(), profile.name.clone()));
         }
-        let position = self.is_in_order(session).then(|| self.env.mail.order.advance());
-        let ended = self.drive(id, position, wire);
-        if position.is_some() {
-            self.env.mail.order.advance();
-        }
-        let Some(reply) = ended else {
+        let start = if self.is_in_order(session) { Start::Now } else { Start::Later };
+        let Some(reply) = self.drive(id, start, wire) else {
             let is_silent = session.reply_mode != ReplyMode::On;
             let reply_index = Some(session.replies.reserve(is_silent, self.env.id, false));
             self.worker.transaction(id).recipient = Recipient::Client { conn, reply_index };
@@ -60,17 +56,16 @@ impl Shard {
         reply_with(session, wire, reply);
     }
 
-    /// Runs a job that has no connection here. It begins at `position`, which must be free, if all
-    /// its keys are on this shard.
+    /// Runs a job that has no connection here.
     pub(super) fn transact_for(
         &mut self,
         recipient: Recipient,
         job: Job,
-        position: Option<Position>,
+        start: Start,
         wire: &mut impl Wire,
     ) {
         let id = self.create(job, recipient);
-        match self.drive(id, position, wire) {
+        match self.drive(id, start, wire) {
             Some(reply) => self.hand_over_reply(id, reply, wire),
             None => self.env.metrics.runs_elsewhere |= !matches!(recipient, Recipient::Nobody),
         }
@@ -130,7 +125,7 @@ impl Shard {
                 self.worker.transaction(id).link.get().view = view;
                 self.check_announcement(id);
             }
-            let now_ns = match self.drive(id, None, wire) {
+            let now_ns = match self.drive(id, Start::Later, wire) {
                 Some(reply) => {
                     let now_ns = wire.now_ns();
                     self.time_transaction(id, now_ns);
@@ -147,7 +142,7 @@ impl Shard {
     fn drive(
         &mut self,
         id: TransactionId,
-        mut position: Option<Position>,
+        mut start: Start,
         wire: &mut impl Wire,
     ) -> Option<Reply> {
         let link = self.worker.transaction(id).link.clone();
@@ -158,13 +153,14 @@ impl Shard {
             let polled = self.worker.transaction(id).poll();
             let mut next = State::Awaiting;
             while let Some(action) = link.next_action() {
-                next = self.carry_out_action(id, action, &mut position, wire).unwrap_or(next);
+                next = self.carry_out_action(id, action, &mut start, wire).unwrap_or(next);
             }
             if let Poll::Ready(reply) = polled {
                 return Some(reply);
             }
             if next != State::Awaiting || !link.get().is_answered() {
-                self.store.engine.effects_mut().transactions.register(id);
+                self.store.participants().register(id);
+                self.loans.for_each(|store| store.participants().register(id));
                 self.worker.transactions.set_state(id, next);
                 self.worker.transactions.update(id);
                 self.worker.wake_if_due(id);
@@ -181,7 +177,7 @@ impl Shard {
         &mut self,
         id: TransactionId,
         action: Action,
-        position: &mut Option<Position>,
+        start: &mut Start,
         wire: &mut impl Wire,
     ) -> Option<State> {
         if matches!(
@@ -194,11 +190,12 @@ impl Shard {
             self.worker.transaction(id).is_between_attempts = true;
         }
         match action {
-            Action::Begin(steps) => self.send_first_steps(steps, position.take(), wire),
-            Action::Step(to, step) if to == self.env.id => self.accept_own_step(step, wire),
+            Action::Begin(steps) => {
+                self.send_first_steps(steps, std::mem::replace(start, Start::Later), wire)
+            }
+            Action::Step(to, step) if self.can_run(to, &step) => self.run_held_step(to, step, wire),
             Action::Step(to, step) => self.env.send(to, Message::Step(step)),
-            Action::End(to, ending) if to == self.env.id => self.end_participant(id, ending, wire),
-            Action::End(to, ending) => self.env.send(to, Message::End { transaction: id, ending }),
+            Action::End(to, ending) => self.send_ending(id, to, ending, wire),
             Action::Send(to, message) => self.send_for(id, to, message, wire),
             Action::Local { part, command } => {
                 match (*command, self.worker.transaction(id).recipient) {
@@ -235,18 +232,41 @@ impl Shard {
         None
     }
 
-    /// Gives an attempt its position: the current one if only this shard takes part, otherwise one
-    /// in the batches that leave next.
+    /// Whether this shard can run a step itself, in the store of `shard`.
+    fn can_run(&mut self, shard: u16, step: &Step) -> bool {
+        shard == self.env.id || step.needs_only_store() && self.hold(shard).is_ok()
+    }
+
+    fn send_ending(&mut self, id: TransactionId, to: u16, ending: Ending, wire: &mut impl Wire) {
+        if self.hold(to).is_ok() {
+            return self.with_store(to, |it| it.end_participant(id, ending, wire));
+        }
+        self.loans.get_mut(to).into_iter().for_each(|store| store.participants().register(id));
+        self.env.send(to, Message::End { transaction: id, ending });
+    }
+
+    /// Gives an attempt its position, and runs or sends its first steps.
     fn send_first_steps(
         &mut self,
-        mut steps: SmallVec<[(u16, Step); 1]>,
-        position: Option<Position>,
+        steps: SmallVec<[(u16, Step); 1]>,
+        start: Start,
         wire: &mut impl Wire,
     ) {
         let is_own = matches!(steps[..], [(shard, _)] if shard == self.env.id);
-        if let Some(position) = position.filter(|_| is_own) {
-            let (_, step) = steps.remove(0);
-            return self.accept_own_step(Step { order: Order::At(position), ..step }, wire);
+        let position = match start {
+            Start::At(position) if is_own => Some(position),
+            Start::Now if steps.iter().all(|(shard, step)| self.can_run(*shard, step)) => {
+                let position = self.env.mail.order.advance();
+                self.env.mail.order.advance();
+                Some(position)
+            }
+            _ => None,
+        };
+        if let Some(position) = position {
+            for (shard, step) in steps {
+                self.run_held_step(shard, Step { order: Order::At(position), ..step }, wire);
+            }
+            return;
         }
         self.env.metrics.cross_shard_commands += u64::from(!is_own);
         let order = Order::Offset(self.env.mail.order.next_offset());
@@ -257,9 +277,11 @@ impl Shard {
 
     fn send_for(&mut self, id: TransactionId, to: u16, mut message: Message, wire: &mut impl Wire) {
         match &mut message {
-            Message::Unblock { .. } | Message::Claim { .. } | Message::Release { .. }
-                if to == self.env.id =>
-            {
+            Message::Unblock { client } if self.hold(to).is_ok() => {
+                let store = self.loans.get_mut(to).unwrap_or(&mut self.store);
+                return store.unblocked(&self.env, self.env.id, *client);
+            }
+            Message::Claim { .. } | Message::Release { .. } if to == self.env.id => {
                 return self.take_message(to, None, message, wire);
             }
             Message::Run { offset, .. } => *offset = self.env.mail.order.next_offset(),

@@ -10,7 +10,6 @@ use velodrome_data as data;
 use velodrome_protocol::command::{Command, CommandError, Flags, Route, Spec, flags};
 use velodrome_protocol::resp::Args;
 use velodrome_ring::cluster::group_of;
-use velodrome_transactions::LockSet;
 
 use crate::cluster::replication::Unavailable;
 use crate::durability::aof::Backpressure;
@@ -135,10 +134,10 @@ impl Shard {
             return false;
         }
         let (position, mode) = (self.env.mail.order.current(), mode_of(spec));
-        let locks = &mut self.store.participants().locks;
-        let may_run = locks.is_idle() || locks.admits(&LockSet::one(slot, mode), |_| false);
+        let store = &mut *self.store;
+        let may_run = store.is_unlocked(slot, mode);
         if may_run {
-            locks.record(slot, mode, position);
+            store.participants().locks.record(slot, mode, position);
         }
         may_run
     }

@@ -1,4 +1,4 @@
-//! EXEC of a short transaction whose keys are all on the client's shard.
+//! EXEC of a short transaction in stores that this shard holds.
 //!
 //! It runs to its end within one step, so it needs no locks, no plan and no messages. This is what redis-py's
 //! `pipeline()` sends.
@@ -7,15 +7,19 @@ use std::sync::Arc;
 
 use velodrome_data::{self as data, ZeroCopyValue};
 use velodrome_metrics::command_times::HEAVY_VALUE_BYTES;
-use velodrome_protocol::command::{Spec, flags};
+use velodrome_protocol::command::{Command, Route, Spec, flags};
 use velodrome_protocol::resp::{Args, Encoder};
+use velodrome_ring::slot;
+use velodrome_sync::ShardSet;
 use velodrome_transactions::{COMMANDS_PER_ROUND_MAX, Mode};
 
+use crate::mail::batch::Caller;
 use crate::request::coordinate::LEFT_OUT;
 use crate::session::output::{reply, reply_with_tail};
 use crate::session::wire::Wire;
 use crate::session::{MultiQueue, Session};
 use crate::shard::Shard;
+use crate::shard::loans::Obstacle;
 
 /// A reply up to this length is never left out. It may have the only copy of a popped element.
 const KEPT_REPLY_BYTES_MAX: usize = 16 << 10;
@@ -42,41 +46,70 @@ impl ReplySize {
 }
 
 impl Shard {
-    /// Whether a transaction can run at once, and its reply leave without waiting for replicas or the disk.
-    pub(super) fn may_exec_inline(&self, session: &Session, queued: &MultiQueue) -> bool {
+    /// Gets hold of the stores of a transaction that can run at once, and whose reply need not wait
+    /// for replicas or the disk. Returns the shards of its commands' keys.
+    pub(super) fn hold_for_exec(
+        &mut self,
+        session: &Session,
+        queued: &MultiQueue,
+    ) -> Result<ShardSet, Obstacle> {
+        if !self.may_exec_inline(session, queued) {
+            return Err(Obstacle::Other);
+        }
+        let (writes, mut shards) = (queued.flags.contains(flags::WRITE), ShardSet::default());
+        for slot in queued.slots() {
+            shards.insert(self.hold_slot(slot, Mode::of(writes))?);
+        }
+        for (_, slot) in &session.watching {
+            self.hold_slot(*slot, Mode::Shared)?;
+        }
+        let is_tight = writes && { shards }.any(|shard| self.held(shard).is_tight(0));
+        if is_tight { Err(Obstacle::Other) } else { Ok(shards) }
+    }
+
+    fn may_exec_inline(&self, session: &Session, queued: &MultiQueue) -> bool {
         let is_plain = !(queued.has_error || queued.needs_coordinator);
         let is_short = queued.commands.len() <= COMMANDS_PER_ROUND_MAX
             && queued.args.len_bytes() < HEAVY_VALUE_BYTES;
-        let is_own = |slot| self.env.routes.core(slot) == self.env.id;
         is_plain
             && is_short
             && !(self.worker.restricted || self.store.replication.is_enabled() || self.store.awaits_log())
             && session.tracking.is_none()
-            && queued.slots().all(is_own)
-            && session.watching.iter().all(|(shard, slot)| *shard == self.env.id && is_own(*slot))
+            && session.watching.iter().all(|(shard, slot)| self.env.routes.core(*slot) == *shard)
             && self.is_in_order(session)
-            && self.store.engine.effects().transactions.locks.is_idle()
-            && !(queued.flags.contains(flags::WRITE) && self.store.is_tight(0))
+            && !(queued.has_multi_key && queued.requests().any(|args| self.needs_rounds(args)))
             && !(self.worker.has_awaited_slots && queued.slots().any(|slot| self.is_awaited_slot(slot)))
             // The user's rights may have changed since the commands were queued.
             && (session.is_unrestricted || queued.requests().all(|it| session.may_run(Spec::lookup_valid(it), it)))
     }
 
-    /// Runs the client's transaction unless a watched key has changed.
-    pub(super) fn exec_inline(&mut self, session: &mut Session, wire: &mut impl Wire) {
+    /// Whether a queued command moves data between shards, which only a coordinator can undo.
+    fn needs_rounds(&self, args: Args<'_>) -> bool {
+        let command = Command::decode(args).expect("it was decoded when it was queued");
+        matches!(command.route(), Route::Keys(keys) if self.only_shard_of(keys).is_none())
+            && !data::is_bulk(&command)
+    }
+
+    /// Runs the client's transaction in the stores of `shards`, unless a watched key has changed.
+    pub(super) fn exec_inline(
+        &mut self,
+        session: &mut Session,
+        shards: ShardSet,
+        wire: &mut impl Wire,
+    ) {
         let Some(mut queued) = session.queued.take() else { return };
-        let (position, mode) =
-            (self.env.mail.order.current(), Mode::of(queued.flags.contains(flags::WRITE)));
-        let locks = &mut self.store.participants().locks;
-        session.watching.iter().for_each(|(_, slot)| locks.record(*slot, Mode::Shared, position));
-        queued.slots().for_each(|slot| locks.record(slot, mode, position));
-        if self.end_own_watch(session) {
+        let writes = queued.flags.contains(flags::WRITE);
+        session.watching.iter().for_each(|(_, slot)| self.stamp(*slot, Mode::Shared));
+        queued.slots().for_each(|slot| self.stamp(slot, Mode::of(writes)));
+        if self.end_held_watch(session) {
             reply(session, wire, |out| out.array(queued.commands.len()));
             let mut size = ReplySize::default();
             for args in queued.requests() {
                 self.run_queued(session, args, &mut size, wire);
             }
-            self.store.count_changes(&mut self.env);
+            if writes {
+                self.finish_writes(shards);
+            }
         } else {
             reply(session, wire, |out| out.null_array());
         }
@@ -84,16 +117,40 @@ impl Shard {
         self.worker.sessions.spare_queue = Some(queued);
     }
 
-    /// Ends the client's WATCH, whose keys are all here. Returns whether none of them has changed.
-    fn end_own_watch(&mut self, session: &mut Session) -> bool {
-        if session.watching.is_empty() {
-            return true;
+    /// Ends the client's WATCH in the stores of its keys. Returns whether none of them has changed.
+    fn end_held_watch(&mut self, session: &mut Session) -> bool {
+        let (now_ms, mut is_clean) = (self.env.ctx.now_ms, true);
+        for (shard, _) in session.watching.drain(..) {
+            let watch = &mut self.held(shard).engine.effects_mut().watch;
+            is_clean &= watch.clean(session.id, now_ms);
+            watch.forget(session.id);
         }
-        session.watching.clear();
-        let watch = &mut self.store.engine.effects_mut().watch;
-        let is_clean = watch.clean(session.id, self.env.ctx.now_ms);
-        watch.forget(session.id);
         is_clean
+    }
+
+    /// Runs a command in the stores of its keys.
+    fn run_in_held_stores(
+        &mut self,
+        spec: &'static Spec,
+        command: &Command<'_>,
+        caller: &Caller,
+        out: &mut Encoder<'_>,
+    ) -> Option<ZeroCopyValue> {
+        let bytes = match command.route() {
+            Route::Key(bytes) => bytes,
+            Route::Keys(keys) => {
+                self.run_on_held_keys(spec, command, self.only_shard_of(keys), caller, out);
+                return None;
+            }
+            route => unreachable!("a coordinator runs commands with {route:?}"),
+        };
+        let key = self.store.engine.hasher().key(caller.db, slot(bytes), bytes);
+        let ctx = self.env.context_of(caller);
+        self.with_store(self.env.routes.core(key.slot), |shard| {
+            shard.executor(spec, command, key.db, &ctx).run(out, |engine, out| {
+                data::run(engine, command, Some(&key), key.db, &ctx, out).flatten()
+            })
+        })
     }
 
     /// Runs one command, and appends its reply if there is memory for that.
@@ -109,16 +166,12 @@ impl Shard {
         self.env.metrics.calls.count(spec);
         let weight = self.env.metrics.command_times.weight_of(spec, args, 0);
         let timed = self.begin_timing(weight, wire);
-        let (ctx, db) = (self.env.context_of(&session.caller()), session.db);
+        let caller = session.caller();
         let has_memory = self.may_gather(size.copied_bytes, 0, wire)
-            && ctx.result_limit.budget().check(size.values_bytes).is_ok();
-        let mut executor = self.executor(spec, command, db, &ctx);
+            && self.env.ctx.result_limit.budget().check(size.values_bytes).is_ok();
         let mut run = |out: &mut Encoder<'_>| {
             let start = out.written_len();
-            let tail = executor.run(out, |engine, out| {
-                let ran = data::run(engine, command, None, db, &ctx, out);
-                ran.expect("a command on keys is answered by the engine")
-            });
+            let tail = self.run_in_held_stores(spec, command, &caller, out);
             size.add(out.written_len() - start, tail.as_ref());
             tail
         };

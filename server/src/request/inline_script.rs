@@ -1,4 +1,4 @@
-//! A short script whose keys are all on this shard.
+//! A short script in stores that this shard holds.
 //!
 //! It runs to its end within one step, so it needs no locks and no messages. Nobody knows in advance
 //! whether a script is of this kind. If it needs anything else, it is rolled back unnoticed and
@@ -7,21 +7,25 @@
 use std::sync::Arc;
 use std::task::{Context, Waker};
 
+use smallvec::SmallVec;
 use velodrome_access::user::User;
 use velodrome_data::{EachKey, ExecContext, Failure, Keyspace, Operation, Output, ZeroCopyValue};
 use velodrome_metrics::command_times::HEAVY_VALUE_BYTES;
 use velodrome_protocol::command::{Command, Keys, Route, Spec};
-use velodrome_protocol::resp::{Args, ArgumentRange, Encoder, Proto};
+use velodrome_protocol::resp::{Args, ArgumentBuffer, ArgumentRange, Encoded, Encoder, Proto};
 use velodrome_ring::slot;
 use velodrome_scripts::ScriptRun;
-use velodrome_transactions::{Call, Reply, Resume, Source, Transaction, run_script};
+use velodrome_sync::ShardSet;
+use velodrome_transactions::{Call, Mode, Reply, Resume, Source, Transaction, run_script};
 
 use crate::admin;
 use crate::limits::KEYS_PER_OP_MAX;
 use crate::mail::batch::{Caller, NO_SLOT, Request, Ticket, TransactionId};
 use crate::mail::step::{Op, Task};
 use crate::shard::Shard;
+use crate::shard::loans::Obstacle;
 use crate::shard::store::maintenance::value_len_of;
+use crate::shard::store::operations::Stop;
 use crate::transaction::coordinator::Host;
 use crate::transaction::job::{keys_of, mode_of, sorts_by_other_slots};
 use crate::transaction::participant::Participant;
@@ -30,54 +34,78 @@ use crate::transaction::side_effects::SideEffects;
 /// No other shard hears of it, so it needs no id of its own.
 const ID: TransactionId = TransactionId { shard: 0, table_index: u32::MAX, serial: 0 };
 
+/// The stores that a script may use.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Reach {
+    /// This shard's only, because the script has a position in a batch.
+    Shard,
+    /// Also those that it can borrow.
+    Node,
+}
+
 /// A transaction that gives up wherever an ordinary one would wait.
 struct Inline<'s> {
     shard: &'s mut Shard,
-    participant: &'s mut Participant,
+    reach: Reach,
+    now_ms: u64,
+    /// Its part in each store that it has used.
+    participants: SmallVec<[(u16, Box<Participant>); 4]>,
     caller: Caller,
     side_effects: SideEffects,
+    /// Why it has given up, if it has.
+    obstacle: Obstacle,
 }
 
 impl Shard {
-    /// Runs a script of an unrestricted client at the current position, and returns its reply.
-    /// `None` if it must run as a transaction; nothing has happened then.
+    /// Runs a script of an unrestricted client at the current position, and returns its reply. After
+    /// an error, nothing has happened.
     pub(super) fn run_script_inline(
         &mut self,
         caller: Caller,
-        spec: &'static Spec,
-        args: Args<'_>,
-    ) -> Option<Reply> {
-        let call = Call { spec, command: spec.decode(args).ok()?, args, source: Source::Client };
-        let Command::Eval { keys, .. } = call.command else { return None };
-        let (env, store) = (&mut self.env, &mut self.store);
+        (spec, args): (&'static Spec, Args<'_>),
+        reach: Reach,
+    ) -> Result<Reply, Obstacle> {
+        let command = spec.decode(args).map_err(|_| Obstacle::Other)?;
+        let Command::Eval { keys, .. } = command else { return Err(Obstacle::Other) };
         let is_observed = self.worker.restricted || caller.tracks || caller.no_loop;
-        let is_acknowledged = store.replication.is_enabled() || store.awaits_log();
-        let is_plain = !(is_observed || is_acknowledged || store.is_tight(0))
-            && store.participants().is_idle()
-            && keys.iter().all(|(key, _)| env.routes.core(slot(key)) == env.id);
-        if !is_plain {
-            return None;
+        let is_acknowledged = self.store.replication.is_enabled() || self.store.awaits_log();
+        if is_observed || is_acknowledged || self.store.is_tight(0) {
+            return Err(Obstacle::Other);
         }
-        let mut participant = store.participants().create(env.mail.order.current());
-        participant.now_ms = Some(env.ctx.now_ms);
-        let side_effects = SideEffects::default();
-        let mut inline =
-            Inline { shard: self, participant: &mut participant, caller, side_effects };
-        let mut reply = Reply::default();
+        for (key, _) in keys.iter() {
+            self.hold_for_script(slot(key), mode_of(spec), reach)?;
+        }
+        let mut inline = Inline {
+            now_ms: self.env.ctx.now_ms,
+            shard: self,
+            reach,
+            participants: SmallVec::new(),
+            caller,
+            side_effects: SideEffects::default(),
+            obstacle: Obstacle::Other,
+        };
+        let (call, mut reply) =
+            (Call { spec, command, args, source: Source::Client }, Reply::default());
         let has_ended = std::pin::pin!(run_script(&mut inline, &call, &mut reply))
             .poll(&mut Context::from_waker(Waker::noop()))
             .is_ready();
-        let Inline { side_effects, .. } = inline;
-        if has_ended {
-            self.store.commit(&mut self.env, ID, &mut participant, 0, None);
-            side_effects.add_calls_to(&mut self.env.metrics.calls);
-            self.env.metrics.calls.record_reply(spec, &reply.bytes);
-            self.env.budget.add_output(reply.bytes.len());
-        } else {
-            self.store.roll_back(&mut self.env, &mut participant);
+        if !has_ended {
+            return Err(inline.roll_back());
         }
-        self.store.participants().retire(participant);
-        has_ended.then_some(reply)
+        inline.commit();
+        self.env.metrics.calls.record_reply(spec, &reply.bytes);
+        self.env.budget.add_output(reply.bytes.len());
+        Ok(reply)
+    }
+
+    /// Gets hold of the store of a slot that a script may use at once, and returns its shard.
+    fn hold_for_script(&mut self, slot: u16, mode: Mode, reach: Reach) -> Result<u16, Obstacle> {
+        let is_in_reach = reach == Reach::Node || self.env.routes.core(slot) == self.env.id;
+        if !is_in_reach {
+            return Err(Obstacle::Other);
+        }
+        let shard = self.hold_slot(slot, mode)?;
+        if self.held(shard).is_tight(0) { Err(Obstacle::Other) } else { Ok(shard) }
     }
 }
 
@@ -87,30 +115,110 @@ async fn give_up<T>() -> T {
 }
 
 impl Inline<'_> {
-    /// Runs a command on this shard's keys. Returns false if the script must give up.
-    fn run(&mut self, call: &Call<'_>, reply: &mut Reply) -> bool {
-        let Self { shard, participant, caller, .. } = self;
-        let (position, mode) = (participant.journal().position, mode_of(call.spec));
-        for slot in keys_of(&call.command).map(slot) {
-            let is_awaited = shard.worker.has_awaited_slots && shard.is_awaited_slot(slot);
-            if shard.env.routes.core(slot) != shard.env.id || is_awaited {
-                return false;
+    fn commit(&mut self) {
+        let (shard, mut written) = (&mut *self.shard, ShardSet::default());
+        for (owner, mut participant) in self.participants.drain(..) {
+            // Only now is the position final.
+            let locks = participant.journal().locks.slots();
+            locks.iter().for_each(|(slot, mode)| shard.stamp(*slot, *mode));
+            if participant.journal().has_written() {
+                written.insert(owner);
             }
-            participant.journal_mut().locks.add(slot, mode);
-            shard.store.participants().locks.record(slot, mode, position);
+            let store = shard.loans.get_mut(owner).unwrap_or(&mut shard.store);
+            store.commit(&mut shard.env, ID, &mut participant, 0, None);
+            store.participants().retire(participant);
         }
+        shard.finish_writes(written);
+        self.side_effects.add_calls_to(&mut shard.env.metrics.calls);
+    }
+
+    fn roll_back(&mut self) -> Obstacle {
+        let Shard { env, store, loans, .. } = &mut *self.shard;
+        for (owner, mut participant) in self.participants.drain(..) {
+            let store = loans.get_mut(owner).unwrap_or(store);
+            store.roll_back(env, &mut participant);
+            store.participants().retire(participant);
+        }
+        self.obstacle
+    }
+
+    /// Claims a slot for the script, and returns the index of its participant.
+    fn enter(&mut self, slot: u16, mode: Mode) -> Result<usize, Obstacle> {
+        let Self { shard, participants, .. } = self;
+        if shard.worker.has_awaited_slots && shard.is_awaited_slot(slot) {
+            return Err(Obstacle::Other);
+        }
+        let owner = shard.hold_for_script(slot, mode, self.reach)?;
+        if shard.env.ctx.now_ms != self.now_ms {
+            // The store has seen a later time, which the next try has too.
+            return Err(Obstacle::Busy(owner));
+        }
+        let at = participants.iter().position(|it| it.0 == owner).unwrap_or_else(|| {
+            let position = shard.env.mail.order.current();
+            let mut participant = shard.held(owner).participants().create(position);
+            participant.now_ms = Some(self.now_ms);
+            participants.push((owner, participant));
+            participants.len() - 1
+        });
+        participants[at].1.journal_mut().locks.add(slot, mode);
+        Ok(at)
+    }
+
+    /// Runs an operation of the participant at index `at`, in its store.
+    fn operate<R>(
+        &mut self,
+        at: usize,
+        spec: Option<&'static Spec>,
+        run: impl FnOnce(&mut Shard, &mut Participant, &Op, &ExecContext) -> Result<R, Stop>,
+    ) -> Result<R, Obstacle> {
         let ticket = Ticket::TransactionPart { transaction: ID, part: 0 };
         let request =
-            Request { ticket, caller: *caller, slot: NO_SLOT, args: ArgumentRange::default() };
-        let (spec, client_shard) = (Some(call.spec), shard.env.id);
-        let op = Op { request, spec, client_shard, is_timed: false, task: Task::Run };
-        let (ctx, command) = (shard.env.context_of(caller), (call.spec, &call.command));
-        let out = &mut reply.encoder(caller.proto);
-        let ran = shard.run_data_command(participant, &op, command, (&ctx, true), out);
-        let Ok(Some(value)) = ran else { return false };
-        reply.extend(b"", value);
-        self.side_effects.count(call.spec, &reply.bytes);
-        shard.store.excess_of(participant).is_none()
+            Request { ticket, caller: self.caller, slot: NO_SLOT, args: ArgumentRange::default() };
+        let op =
+            Op { request, spec, client_shard: self.shard.env.id, is_timed: false, task: Task::Run };
+        let (ctx, (owner, participant)) = (self.context(), &mut self.participants[at]);
+        self.shard.with_store(*owner, |shard| {
+            let result = run(shard, participant, &op, &ctx).ok();
+            result.filter(|_| shard.store.excess_of(participant).is_none()).ok_or(Obstacle::Other)
+        })
+    }
+
+    /// Runs a command whose keys share a shard.
+    fn run(&mut self, call: &Call<'_>, reply: &mut Reply) -> Result<(), Obstacle> {
+        let mut at = 0;
+        for key in keys_of(&call.command) {
+            at = self.enter(slot(key), mode_of(call.spec))?;
+        }
+        let (command, out) = ((call.spec, &call.command), &mut reply.encoder(self.caller.proto));
+        let value = self.operate(at, Some(call.spec), |shard, participant, op, ctx| {
+            shard.run_data_command(participant, op, command, (ctx, true), out)
+        })?;
+        reply.extend(b"", value.ok_or(Obstacle::Other)?);
+        Ok(())
+    }
+
+    fn apply_now(
+        &mut self,
+        operation: &Operation<'_>,
+    ) -> Result<Result<Output, Failure>, Obstacle> {
+        if operation.stored_len() >= HEAVY_VALUE_BYTES {
+            return Err(Obstacle::Other);
+        }
+        let at = self.enter(slot(&operation.key), Mode::of(operation.writes()))?;
+        self.operate(at, None, |shard, participant, op, ctx| {
+            shard.store.apply(&mut shard.env, participant, op, operation, (ctx, true))
+        })
+    }
+
+    /// Gives up if there is an obstacle.
+    async fn unless_blocked<T>(&mut self, result: Result<T, Obstacle>) -> T {
+        match result {
+            Ok(value) => value,
+            Err(obstacle) => {
+                self.obstacle = obstacle;
+                give_up().await
+            }
+        }
     }
 }
 
@@ -129,14 +237,33 @@ impl Keyspace for Inline<'_> {
 
     async fn apply<'a>(
         &mut self,
-        _: impl Iterator<Item = Operation<'a>>,
-        _: impl FnMut(Output) -> Result<(), Failure>,
+        operations: impl Iterator<Item = Operation<'a>>,
+        mut receive: impl FnMut(Output) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
-        give_up().await
+        for operation in operations {
+            let applied = self.apply_now(&operation);
+            receive(self.unless_blocked(applied).await?)?;
+        }
+        Ok(())
     }
 
-    async fn for_each(&mut self, _: EachKey, _: Keys<'_>) -> Result<i64, Failure> {
-        give_up().await
+    async fn for_each(&mut self, action: EachKey, keys: Keys<'_>) -> Result<i64, Failure> {
+        let name: &[u8] = match action {
+            _ if keys.len() > KEYS_PER_OP_MAX => give_up().await,
+            EachKey::Delete => b"DEL",
+            EachKey::Exists => b"EXISTS",
+            EachKey::Touch => b"TOUCH",
+            EachKey::Set(_) => give_up().await,
+        };
+        let (mut args, mut count) = (ArgumentBuffer::default(), 0);
+        for (key, _) in keys.iter() {
+            let (range, mut reply) = (args.push([name, key].into_iter()), Reply::default());
+            let call = Call::decode(args.get(range), Source::Script).expect("it takes one key");
+            let ran = self.run(&call, &mut reply);
+            self.unless_blocked(ran).await;
+            count += Encoded(&reply.bytes).integer();
+        }
+        Ok(count)
     }
 
     async fn write_values(&mut self, _: Keys<'_>, _: &mut Encoder<'_>) -> Result<(), Failure> {
@@ -157,13 +284,19 @@ impl Transaction for Inline<'_> {
         None
     }
 
-    /// The shard had free memory when the script began. Other shards' keys make it give up.
+    /// It gives up at a store that is short of memory.
     fn is_full(&self, _: &'static Spec, _: Args<'_>) -> bool {
         false
     }
 
     fn has_one_owner(&self, command: &Command<'_>) -> bool {
-        matches!(command.route(), Route::Key(_) | Route::Keys(_))
+        match command.route() {
+            Route::Key(_) => true,
+            Route::Keys(keys) => {
+                sorts_by_other_slots(command) || self.shard.only_shard_of(keys).is_some()
+            }
+            _ => false,
+        }
     }
 
     async fn run_on_owners(&mut self, calls: &[Call<'_>], reply: &mut Reply) {
@@ -172,9 +305,10 @@ impl Transaction for Inline<'_> {
                 && !matches!(call.command.route(), Route::Keys(keys) if keys.len() > KEYS_PER_OP_MAX)
                 && !sorts_by_other_slots(&call.command)
         };
-        if !matches!(calls, [call] if is_short(call) && self.run(call, reply)) {
-            give_up::<()>().await;
-        }
+        let [call] = calls else { return give_up().await };
+        let ran = if is_short(call) { self.run(call, reply) } else { Err(Obstacle::Other) };
+        self.unless_blocked(ran).await;
+        self.side_effects.count(call.spec, &reply.bytes);
     }
 
     async fn run_on_node(&mut self, call: &Call<'_>, reply: &mut Reply) {

@@ -15,8 +15,8 @@
 //! | `run` | brings a client's request to where it runs |
 //! | `send` | forwards it to another shard, of this node or of another |
 //! | `serve` | runs it where its keys are, whoever has sent it |
-//! | `multi`, `inline_exec` | `MULTI` and `WATCH`; a short `EXEC` on the client's shard |
-//! | `inline_script` | a short script on the keys of one shard |
+//! | `multi` | `MULTI` and `WATCH` |
+//! | `inline_command`, `inline_exec`, `inline_script` | short transactions in stores that this shard holds |
 //! | `coordinate`, `blocked` | polls transactions; registers and wakes blocked clients |
 //! | `participate`, `operations` | locks, steps and commit; one operation of a step |
 //! | `remote` | steps from a coordinator on another node |
@@ -25,6 +25,7 @@
 mod blocked;
 mod coordinate;
 pub(crate) mod gates;
+mod inline_command;
 mod inline_exec;
 mod inline_script;
 mod multi;

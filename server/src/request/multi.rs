@@ -97,6 +97,7 @@ impl Shard {
             Some((_, Route::Key(key))) => queued.touch(slot(key)),
             Some((command, Route::Keys(keys))) => {
                 keys.iter().for_each(|(key, _)| queued.touch(slot(key)));
+                queued.has_multi_key |= keys.len() > 1 && !velodrome_data::is_bulk(command);
                 queued.needs_coordinator |=
                     keys.len() > KEYS_PER_OP_MAX || sorts_by_other_slots(command);
             }
@@ -113,8 +114,10 @@ impl Shard {
 
     fn exec(&mut self, session: &mut Session, wire: &mut impl Wire) {
         let Some(queued) = session.queued.as_ref() else { return };
-        if self.may_exec_inline(session, queued) {
-            return self.exec_inline(session, wire);
+        match self.hold_for_exec(session, queued) {
+            Ok(shards) => return self.exec_inline(session, shards, wire),
+            Err(obstacle) if self.postpone(session, obstacle) => return,
+            Err(_) => {}
         }
         let Some(queued) = session.queued.take() else { return };
         let has_other_nodes =
@@ -140,8 +143,8 @@ impl Shard {
         shards.dedup();
         for shard in shards {
             // The client's next WATCH may run here before a message would arrive.
-            if shard == self.env.id {
-                self.store.engine.effects_mut().watch.forget(watcher);
+            if self.hold(shard).is_ok() {
+                self.held(shard).engine.effects_mut().watch.forget(watcher);
             } else if self.env.mail.outbox.get_mut(shard).is_some() {
                 self.env.send(shard, Message::Unwatch { watcher });
             }

@@ -15,6 +15,7 @@ use crate::session::wire::Wire;
 use crate::shard::Shard;
 use crate::shard::store::replies::UNCERTAIN;
 use crate::transaction::participant::{LockWaiter, Participant, PendingStep, State};
+use crate::transaction::table::Start;
 
 /// Where a participant stands after it has run for a while.
 enum Next {
@@ -39,11 +40,13 @@ impl Shard {
         self.store.participants().register(id);
     }
 
-    /// Takes a step from the transaction that this shard is polling. Until that has to wait,
-    /// nothing else runs, so its locks need not be in the table.
-    pub(super) fn accept_own_step(&mut self, step: Step, wire: &mut impl Wire) {
+    /// Runs a step of the transaction that this shard is polling, in a store that it holds. Until
+    /// the transaction has to wait, nothing else runs, so its locks need not be in the table.
+    pub(super) fn run_held_step(&mut self, shard: u16, step: Step, wire: &mut impl Wire) {
         let Order::At(position) = step.order else { unreachable!("it has its position") };
-        self.add_step(step.transaction, position, PendingStep::new(step), wire);
+        self.with_store(shard, |it| {
+            it.add_step(step.transaction, position, PendingStep::new(step), wire)
+        });
     }
 
     pub(super) fn add_step(
@@ -96,7 +99,7 @@ impl Shard {
                     self.run_timed(from, &request, spec, args.all(), wire, |shard, wire| {
                         shard.run_admitted(from, &request, (spec, &command), args.all(), None);
                         if shard.store.engine.effects().waiters.is_touched() {
-                            shard.serve_touched(Some(position), wire);
+                            shard.serve_touched(Start::At(position), wire);
                         }
                     });
                 }
@@ -215,7 +218,7 @@ impl Shard {
             step.step.may_commit = false;
         }
         match id.shard == self.env.id {
-            true => self.take_step_results(self.env.id, report, wire),
+            true => self.take_step_results(self.store.id, report, wire),
             false => self.env.send(id.shard, Message::StepResults(report)),
         }
     }
@@ -272,7 +275,7 @@ impl Shard {
         let (position, serves) = (participant.journal().position, participant.speaks_commands);
         self.store.participants().retire(participant);
         if serves && self.store.engine.effects().waiters.is_touched() {
-            self.serve_touched(Some(position), wire);
+            self.serve_touched(Start::At(position), wire);
         }
     }
 

@@ -6,6 +6,7 @@ use velodrome_config::Consistency;
 use velodrome_control::Operation;
 use velodrome_data as data;
 use velodrome_engine::Key;
+use velodrome_metrics::command_times::HEAVY_VALUE_BYTES;
 use velodrome_protocol::command::{Command, CommandError, Keys, Route, Spec, flags};
 use velodrome_protocol::resp::{Args, ArgumentBuffer, ArgumentRange, Proto, ProtocolError};
 use velodrome_ring::replication::Level;
@@ -18,11 +19,14 @@ use crate::mail::batch::{Request, Ticket};
 use crate::mail::routes::NO_ADDRESS;
 use crate::pubsub::Publication;
 use crate::request::gates::Verdict;
+use crate::request::inline_script::Reach;
 use crate::session::output::{flush_replies, push, reply, reply_with, reply_with_tail};
 use crate::session::wire::Wire;
 use crate::session::{Postponed, ReplyMode, Session};
 use crate::shard::Shard;
 use crate::shard::input::LocatedKey;
+use crate::shard::loans::Obstacle;
+use crate::shard::store::maintenance::value_len_of;
 use crate::transaction::job::{Work, keys_of, locks_of, mode_of, sorts_by_other_slots};
 
 impl Shard {
@@ -51,9 +55,12 @@ impl Shard {
                     {
                         self.decode_and_run(session, spec, args, None, wire);
                     }
-                    // The shard that has the key decodes the request.
-                    Some(LocatedKey { slot, core, local_key: None, .. }) if spec.routes_by_key => {
-                        self.send_request(session, *core, *slot, spec, args);
+                    Some(key) if key.core != self.env.id && spec.routes_by_key => {
+                        match self.loans.serves_keys() {
+                            true => self.run_borrowed(session, spec, args, key, wire),
+                            // The shard that has the key decodes the request.
+                            false => self.send_request(session, key.core, key.slot, spec, args),
+                        }
                     }
                     _ => self.decode_and_run(session, spec, args, key, wire),
                 }
@@ -64,7 +71,7 @@ impl Shard {
                 }
             }
         }
-        if session.is_delayed || session.postponed == Postponed::This {
+        if session.must_retry() {
             // Nobody serves its keys at the moment, or earlier work must be done first.
             spec.iter().for_each(|spec| self.env.metrics.calls.uncount(spec));
             return false;
@@ -76,6 +83,44 @@ impl Shard {
             session.reply_mode = session.reply_mode.after_command();
         }
         true
+    }
+
+    /// Runs a command on another shard's key in that shard's store, or else forwards it.
+    #[inline(never)]
+    fn run_borrowed(
+        &mut self,
+        session: &mut Session,
+        spec: &'static Spec,
+        args: Args<'_>,
+        located: &LocatedKey<'_>,
+        wire: &mut impl Wire,
+    ) {
+        let LocatedKey { bytes, slot, core, db, .. } = *located;
+        // The owner frees memory for a large value, and takes it over without a copy.
+        let is_heavy = args.len() > 2 && value_len_of(args) >= HEAVY_VALUE_BYTES;
+        let held = match self.is_in_order(session) && !is_heavy {
+            true => self.loans.borrow(&mut self.env, core),
+            false => Err(Obstacle::Other),
+        };
+        if let Err(obstacle) = held {
+            if !self.postpone(session, obstacle) {
+                self.send_request(session, core, slot, spec, args);
+            }
+            return;
+        }
+        let hashed;
+        let located = if located.local_key.is_some() {
+            located
+        } else {
+            let local_key = Some(self.store.engine.hasher().key(db, slot, bytes));
+            hashed = LocatedKey { local_key, ..*located };
+            &hashed
+        };
+        self.with_store(core, |shard| match &spec.decode(args) {
+            Ok(command) => shard.run_located(session, spec, command, args, located, wire),
+            Err(refused) => shard.reject_arguments(session, refused, wire),
+        });
+        self.adopt_touched_keys(core);
     }
 
     /// Runs a request here, or sends it to where it belongs if it is valid.
@@ -161,7 +206,7 @@ impl Shard {
         if is_relaxed {
             session.consistency = None;
         }
-        let runs_later = session.is_delayed || session.postponed == Postponed::This;
+        let runs_later = session.must_retry();
         if let Some(tracking) = &mut session.tracking
             && session.queued.is_none()
             && !(runs_later || spec.full_name.starts_with("client|"))
@@ -223,7 +268,7 @@ impl Shard {
     /// What the HTTP thread asks about the node, for the dashboard above all, is none of the users' commands.
     fn uncount_internal(&mut self, session: &Session, spec: &Spec) {
         // Commands that run later are taken back anyway.
-        if session.profile.is_http && !session.is_delayed && session.postponed != Postponed::This {
+        if session.profile.is_http && !session.must_retry() {
             self.env.metrics.calls.uncount(spec);
         }
     }
@@ -241,6 +286,12 @@ impl Shard {
     ) {
         let is_short = keys.len() <= KEYS_PER_OP_MAX && !sorts_by_other_slots(command);
         let only = self.only_shard_of(keys).filter(|_| is_short);
+        if is_short && only != Some(self.env.id) && self.loans.may_borrow() {
+            match self.run_inline(session, spec, (command, args), (keys, only), wire) {
+                Err(obstacle) if !self.postpone(session, obstacle) => {}
+                _ => return,
+            }
+        }
         let Some(core) = only.filter(|core| !self.decompresses_much(session.db, command, *core))
         else {
             return self.transact_command(session, spec, command, args, wire);
@@ -259,14 +310,11 @@ impl Shard {
         let position = self.env.mail.order.current();
         let locks = &mut self.store.participants().locks;
         keys.iter().for_each(|(key, _)| locks.record(slot(key), mode_of(spec), position));
-        let (ctx, db) = (self.env.context_of(&session.caller()), session.db);
-        let mut executor = self.executor(spec, command, db, &ctx);
-        reply_with_tail(session, wire, |out| {
-            executor.run(out, |engine, out| {
-                data::on_keys(engine, command, db, &ctx, out);
-                None
-            })
-        });
+        if !data::is_bulk(command) {
+            self.shed_loans(core, wire);
+        }
+        let caller = session.caller();
+        reply(session, wire, |out| self.run_on_own_keys(spec, command, &caller, out));
     }
 
     /// Whether an MGET would decompress so much that it must be spread over turns. One that is
@@ -307,11 +355,12 @@ impl Shard {
         args: Args<'_>,
         wire: &mut impl Wire,
     ) {
-        if session.is_unrestricted
-            && self.is_in_order(session)
-            && let Some(reply) = self.run_script_inline(session.caller(), spec, args)
-        {
-            return reply_with(session, wire, reply);
+        if session.is_unrestricted && self.is_in_order(session) {
+            match self.run_script_inline(session.caller(), (spec, args), Reach::Node) {
+                Ok(reply) => return reply_with(session, wire, reply),
+                Err(obstacle) if self.postpone(session, obstacle) => return,
+                Err(_) => {}
+            }
         }
         let Some(first) = keys.iter().next().map(|(key, _)| slot(key)) else {
             return self.transact(

@@ -9,13 +9,14 @@ use velodrome_protocol::resp::{Args, ArgumentBuffer, Encoder};
 use crate::cluster::replication::Unavailable;
 use crate::limits::CHUNK_BYTES;
 use crate::mail::batch::Request;
+use crate::request::inline_script::Reach;
 use crate::session::wire::Wire;
 use crate::shard::Shard;
 use crate::shard::budget::TurnBudget;
 use crate::shard::consumers::Engine;
 use crate::transaction::job::{Job, Work, keys_of, locks_of, mode_of};
 use crate::transaction::participant::{CROWDED, LockWaiter};
-use crate::transaction::table::Recipient;
+use crate::transaction::table::{Recipient, Start};
 
 const LINK_FLOODED: &str =
     "TRYAGAIN Too many large replies are in transit to another node; pipeline fewer of them";
@@ -102,7 +103,7 @@ impl Shard {
         }
         self.run_admitted(from, request, (spec, command), args, key);
         if self.store.engine.effects().waiters.is_touched() {
-            self.serve_touched(Some(position), wire);
+            self.serve_touched(Start::At(position), wire);
         }
     }
 
@@ -119,13 +120,13 @@ impl Shard {
     ) -> bool {
         let position = self.env.mail.order.current();
         if matches!(command, Command::Eval { .. })
-            && let Some(reply) = self.run_script_inline(request.caller, spec, args)
+            && let Ok(reply) = self.run_script_inline(request.caller, (spec, args), Reach::Shard)
         {
             self.env.answer(from, request.ticket, request.caller.proto, |out| {
                 out.encoded(&reply.bytes)
             });
             if self.store.engine.effects().waiters.is_touched() {
-                self.serve_touched(Some(position), wire);
+                self.serve_touched(Start::At(position), wire);
             }
             return false;
         }
@@ -143,7 +144,7 @@ impl Shard {
             self.transact_for(
                 Recipient::Shard { from, request: *request },
                 job,
-                Some(position),
+                Start::At(position),
                 wire,
             );
             return false;

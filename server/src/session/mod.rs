@@ -54,15 +54,26 @@ impl ReplyMode {
     }
 }
 
-/// Which command waits for all earlier replies, if there are any.
+/// Why a connection's next command waits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Postponed {
     None,
-    /// The current one, which has not run.
-    This,
-    /// The next one: it could overtake the current one, which is a forwarded script, or large and
-    /// in transit to another node.
+    /// It could overtake the current one, which is a forwarded script, or large and in transit to
+    /// another node. So it waits for all earlier replies.
     Next,
+    /// The current one has not run, and waits for all earlier replies.
+    This,
+    /// The current one has not run, and waits for a store.
+    Store,
+}
+
+/// How long a connection's next command has waited for stores.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Waited {
+    /// How often it has found one busy.
+    pub(crate) retries: u8,
+    /// When it first met a lock.
+    pub(crate) since_ms: Option<u64>,
 }
 
 /// The commands queued between MULTI and EXEC.
@@ -74,6 +85,8 @@ pub(crate) struct MultiQueue {
     slots: Vec<u16>,
     /// Some command is a script, names no key, or is too long for one step.
     pub(crate) needs_coordinator: bool,
+    /// Some command has several keys, and runs without a coordinator only if they share a shard.
+    pub(crate) has_multi_key: bool,
     /// Some command touches the keys of all nodes.
     pub(crate) spans_nodes: bool,
     /// The combined flags of all commands.
@@ -197,6 +210,7 @@ pub(crate) struct Session {
     /// not served.
     pub(crate) is_delayed: bool,
     pub(crate) postponed: Postponed,
+    pub(crate) waited: Waited,
     /// The deadline for the next command's keys to be served.
     pub(crate) waits_until_ms: Option<u64>,
     /// The connection closes after its last reply.
@@ -263,6 +277,7 @@ impl Session {
             is_monitor: false,
             is_delayed: false,
             postponed: Postponed::None,
+            waited: Waited::default(),
             waits_until_ms: None,
             closing: false,
             paused: false,
@@ -335,12 +350,19 @@ impl Session {
         self.watching.dedup();
     }
 
+    /// Whether the current command has not run, and will be tried again.
+    #[inline]
+    pub(crate) fn must_retry(&self) -> bool {
+        self.is_delayed || matches!(self.postponed, Postponed::This | Postponed::Store)
+    }
+
     /// Whether the connection's next command must wait.
     pub(crate) fn is_stalled(&self) -> bool {
         self.transaction.is_some()
             || self.output_stalled
             || self.is_delayed
-            || self.postponed != Postponed::None && !self.replies.is_empty()
+            || self.postponed != Postponed::None
+                && (self.postponed == Postponed::Store || !self.replies.is_empty())
             || self.closing
             || self.replies.len() >= REPLIES_WAITING_MAX
     }

@@ -154,6 +154,18 @@ impl TurnBudget {
         }
     }
 
+    /// Takes the cumulative codec time of the engine that [`TurnBudget::record_codec_time`] is
+    /// given from now on.
+    #[inline]
+    pub(crate) fn rebase_codec_time(&mut self, codec_ns: u64) {
+        self.codec_ns = codec_ns;
+    }
+
+    /// Notes that other shards have produced replies from this one's store since its last turn.
+    pub(crate) fn mark_busy(&mut self, now_ns: u64) {
+        self.last_reply_ns = Some(now_ns);
+    }
+
     /// Ends the current time slice early.
     pub(crate) fn end_slice(&mut self) {
         self.slice_expired = true;

@@ -36,6 +36,8 @@ pub(crate) struct Consumers {
     /// Whether `events`, `readers` or `waiters` has listeners; see
     /// [`Consumers::refresh_listeners`].
     has_listeners: bool,
+    /// There has been an effect since the store last changed hands.
+    pub(crate) has_changed: bool,
     /// Whether changes are recorded, for the append-only log or for replicas.
     pub(crate) is_recording: bool,
     /// Changes not yet handed to the append-only log; `None` if that is disabled.
@@ -67,6 +69,7 @@ pub(crate) struct Consumers {
 impl Effects for Consumers {
     #[inline]
     fn emit(&mut self, effect: &Effect<'_>) {
+        self.has_changed = true;
         if let Change::Swapped { with } = effect.change {
             self.databases.swap(effect.db, with);
         }

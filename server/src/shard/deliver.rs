@@ -322,6 +322,7 @@ impl Shard {
     pub(crate) fn awaits_other_shards(&self) -> bool {
         self.awaited() > 0
             || self.worker.transactions.are_under_way()
+            || !self.worker.sessions.awaiting_stores.is_empty()
             || !self.store.engine.effects().transactions.is_idle()
     }
 

@@ -146,7 +146,7 @@ impl Env {
 
     /// Sends a message to a shard, which may be this one.
     pub(crate) fn send(&mut self, to: u16, message: Message) {
-        self.mail.outbox[to].entries.push_back(BatchEntry::Message(Box::new(message)));
+        self.mail.outbox[to].push_message(message);
     }
 
     /// Whether there is a link to the node at this address, even one whose send buffer is full.

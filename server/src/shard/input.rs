@@ -6,6 +6,7 @@
 
 use std::cell::Cell;
 
+use velodrome_data::Engines;
 use velodrome_engine::Key;
 use velodrome_metrics::command_times::HEAVY_VALUE_BYTES;
 use velodrome_net::{Chunk, ConnId};
@@ -18,10 +19,10 @@ use crate::limits::{
     COMMANDS_PER_TURN_MAX, INPUT_BYTES_ALWAYS, LARGE_REQUEST_THROTTLE_MS,
 };
 use crate::mail::batch::TakenRun;
-use crate::session::Session;
 use crate::session::output::cork_while_waiting;
 use crate::session::received::Received;
 use crate::session::wire::Wire;
+use crate::session::{Session, Waited};
 use crate::shard::Shard;
 
 /// One connection's input for a turn.
@@ -67,7 +68,7 @@ pub(crate) struct LocatedKey<'a> {
     pub(crate) core: u16,
     /// The database that was selected when the batch was parsed.
     pub(crate) db: u8,
-    /// The hashed key, if this shard owns it.
+    /// The hashed key, if this shard owns it or has borrowed its store.
     pub(crate) local_key: Option<Key<'a>>,
 }
 
@@ -82,7 +83,7 @@ struct PreparedRequest<'a> {
 }
 
 impl<'a> PreparedRequest<'a> {
-    /// The request's key with its hash, if this shard owns the key.
+    /// The request's key with its hash, if this shard holds its store.
     fn hashed_key(&self) -> Option<&Key<'a>> {
         self.key.as_ref().and_then(|located| located.local_key.as_ref())
     }
@@ -314,7 +315,11 @@ impl Shard {
             .iter_mut()
             .filter_map(|request| request.key.as_mut())
             .for_each(|key| self.hash(key));
-        self.store.engine.prefetch(prepared.iter().filter_map(PreparedRequest::hashed_key));
+        if self.loans.may_borrow() {
+            self.borrow_and_prefetch(&mut prepared);
+        } else {
+            self.store.engine.prefetch(prepared.iter().filter_map(PreparedRequest::hashed_key));
+        }
         let mut first = 0;
         for run in requests.chunk_by(|one, next| one.input == next.input) {
             // At least one command runs, even if the time slice has expired.
@@ -336,6 +341,20 @@ impl Shard {
         for input in inputs {
             input.ended |= input.executed_len.get() < input.parsed_len;
         }
+    }
+
+    /// Borrows the stores that a batch needs, as far as they are free, and prefetches in all.
+    #[inline(never)]
+    fn borrow_and_prefetch(&mut self, prepared: &mut [PreparedRequest<'_>]) {
+        let keys = prepared.iter_mut().filter_map(|request| request.key.as_mut());
+        let mut foreign = keys.filter(|key| key.local_key.is_none()).peekable();
+        if foreign.peek().is_some() && self.loans.serves_keys() {
+            let hasher = self.store.engine.hasher();
+            for key in foreign.filter(|key| self.loans.borrow(&mut self.env, key.core).is_ok()) {
+                key.local_key = Some(hasher.key(key.db, key.slot, key.bytes));
+            }
+        }
+        self.held_stores().prefetch(prepared.iter().filter_map(PreparedRequest::hashed_key));
     }
 
     /// Finds the data that the requests of one connection will touch.
@@ -384,6 +403,7 @@ impl Shard {
         }
         if let Some(index) = last_executed {
             input.framing.set(requests[index].framing);
+            session.waited = Waited::default();
             session.profile.activity.total.commands += index as u64 + 1;
         }
         self.worker.put_session(session);
@@ -415,6 +435,9 @@ impl Shard {
             let weight = self.env.metrics.command_times.weight_of(spec, prepared.args, request_len);
             self.begin_timing(weight, wire)
         });
+        if timed.is_some() && self.loans.has_any() {
+            self.shed_loans_if_slow(prepared, wire);
+        }
         self.env.metrics.runs_elsewhere = false;
         if let Some(protocol_error) = &request.protocol_error {
             self.refuse_protocol(session, protocol_error, wire);
@@ -429,10 +452,22 @@ impl Shard {
         true
     }
 
+    /// Keeps a command on one key that may take long from stalling the owners of other stores.
+    #[cold]
+    fn shed_loans_if_slow(&mut self, prepared: &PreparedRequest<'_>, wire: &mut impl Wire) {
+        if let PreparedRequest { args, spec: Some(spec), key: Some(key) } = prepared
+            && spec.routes_by_key
+            && !self.env.metrics.command_times.is_fast(spec, *args)
+        {
+            self.shed_loans(key.core, wire);
+        }
+    }
+
     /// Whether there is enough free memory for what a large request may write on this shard.
     #[cold]
     fn may_write(&mut self, session: &Session, prepared: &PreparedRequest<'_>) -> bool {
-        let runs_here = session.queued.is_none() && prepared.hashed_key().is_some();
+        let runs_here = session.queued.is_none()
+            && prepared.key.as_ref().is_some_and(|key| key.core == self.env.id);
         !runs_here || self.store.has_room_for(&mut self.env, prepared.args)
     }
 

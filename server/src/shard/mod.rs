@@ -8,6 +8,7 @@
 //! [`Wire`], and outgoing batches wait in the outbox. A test can therefore run a whole node in one
 //! thread from one seed. Every request gets exactly one reply, in request order for its connection.
 
+mod borrow;
 pub(crate) mod budget;
 pub(crate) mod client_memory;
 pub(crate) mod consumers;
@@ -17,6 +18,7 @@ mod functions;
 pub(crate) mod host;
 pub(crate) mod input;
 pub(crate) mod links;
+pub(crate) mod loans;
 pub(crate) mod maintenance;
 pub(crate) mod memory_pool;
 pub(crate) mod node_state;
@@ -43,14 +45,16 @@ use crate::shard::client_memory::ClientMemory;
 use crate::shard::consumers::Engine;
 use crate::shard::env::Env;
 use crate::shard::input::BatchBuffers;
+use crate::shard::loans::{CurrentStore, Lending, Loans};
 use crate::shard::node_state::NodeState;
 use crate::shard::store::Store;
 use crate::shard::worker::Worker;
-use crate::transaction::table::State;
+use crate::transaction::table::{Start, State};
 
 pub(crate) struct Shard {
     pub(crate) env: Env,
-    pub(crate) store: Store,
+    pub(crate) store: CurrentStore,
+    pub(crate) loans: Loans,
     pub(crate) worker: Worker,
     pub(crate) client_memory: ClientMemory,
     batch_buffers: BatchBuffers,
@@ -64,11 +68,12 @@ impl Shard {
         config: Config,
         node_state: Arc<NodeState>,
         routes: Arc<Routes>,
-        mailboxes: Arc<Mailboxes>,
+        (mailboxes, lending): (Arc<Mailboxes>, Arc<Lending>),
     ) -> Self {
         let env = Env::new(id, config, node_state, routes, mailboxes);
         Self {
-            store: Store::new(&env, engine),
+            store: CurrentStore::new(Store::new(&env, engine)),
+            loans: Loans::new(lending),
             worker: Worker::new(&env),
             env,
             client_memory: ClientMemory::default(),
@@ -79,28 +84,27 @@ impl Shard {
     /// Whether there is work that needs no event to continue.
     pub(crate) fn has_work(&self) -> bool {
         !self.worker.sessions.backlog.is_empty()
-            || self.has_transaction_work()
-            || self.store.engine.effects().transactions.has_paused()
+            || self.worker.transactions.has_runnable()
             || !self.env.mail.remote.is_empty()
             || !self.env.mail.undelivered.is_empty()
             || !self.worker.sessions.monitor_buffer.is_empty()
-            || !self.store.engine.effects().events.is_empty()
-            || self.store.engine.effects().readers.has_invalidations()
-            || self.store.has_durable_replies(&self.env)
-            || self.store.replication.has_work()
+            || self.store.has_work()
             || self.env.has_own_batch()
     }
 
-    fn has_transaction_work(&self) -> bool {
-        let consumers = self.store.engine.effects();
-        self.worker.transactions.has_runnable()
-            || consumers.transactions.has_work()
-            || consumers.waiters.is_touched()
+    pub(crate) fn has_transaction_work(&self) -> bool {
+        self.worker.transactions.has_runnable() || self.store.has_transaction_work()
     }
 
     /// Starts a turn with the work that did not fit into the previous one.
     pub(crate) fn begin_turn(&mut self, now_ms: u64, now_ns: u64, wire: &mut impl Wire) {
+        let now_ms = now_ms.max(self.store.now_ms());
         self.env.ctx.now_ms = now_ms;
+        if self.store.take_was_borrowed() {
+            self.worker.served_other_shard = true;
+            self.env.budget.mark_busy(now_ns);
+            self.env.budget.rebase_codec_time(self.store.engine.codec_ns());
+        }
         self.worker.sync_users(&mut self.env, wire);
         self.worker.sessions.monitor_buffer.is_enabled = self.env.node_state.is_monitored();
         if self.store.update_backpressure(&self.env, now_ns) {
@@ -108,6 +112,7 @@ impl Shard {
         }
         if self.env.mailboxes.take_nudge(self.env.id) {
             self.worker.transactions.resume_delayed();
+            self.worker.resume_awaiting_stores();
         }
         self.store.send_durable_replies(&mut self.env);
         self.store.records_changes =
@@ -131,7 +136,7 @@ impl Shard {
             self.run_transactions(wire);
             self.run_participants(wire);
             if self.store.engine.effects().waiters.is_touched() {
-                self.serve_touched(None, wire);
+                self.serve_touched(Start::Later, wire);
             }
         }
         self.worker.send_to_monitors(&mut self.env, wire);

@@ -23,6 +23,7 @@ use crate::session::Profile;
 use crate::session::wire::Wire;
 use crate::shard::Shard;
 use crate::shard::consumers::Consumers;
+use crate::shard::loans::Lending;
 use crate::shard::node_state::NodeState;
 
 /// Wall time at the start of every node.
@@ -137,6 +138,7 @@ impl Shards {
         node_state.aof = sim_config.has_aof.then(aof);
         let (node_state, routes) = (Arc::new(node_state), routes_of(count));
         let compression_worker = CompressionWorker::without_thread(count, Arc::clone(&mailboxes));
+        let lending = Arc::new(Lending::new(count));
         let turn = |id: usize| {
             let hasher = KeyHasher::new([seed, 9]);
             let mut config = velodrome_engine::Config::for_memory(
@@ -156,7 +158,7 @@ impl Shards {
                 config,
                 node_state.clone(),
                 routes.clone(),
-                mailboxes.clone(),
+                (mailboxes.clone(), lending.clone()),
             );
             shard.env.ctx.now_ms = started_ms;
             shard.set_lock_waiters_max(sim_config.waiters_max);
@@ -429,10 +431,27 @@ impl<A: Actor> Node<A> {
         wire.set_time(self.now_ms * 1_000_000, timers);
         let ended: Vec<usize> =
             (0..self.clients.len()).filter(|it| self.report_closed(*it, at)).collect();
-        self.turns[at].turn();
+        self.turn_with_loans(at);
         ended.into_iter().for_each(|number| self.reconnect(number));
         if self.rng.random_ratio(1, 3) {
             self.compression_worker.compress_one(&mut self.compressor);
+        }
+    }
+
+    /// Runs a turn during which most other shards lend their stores. Tests look into the stores
+    /// between turns, so each is reclaimed afterwards.
+    fn turn_with_loans(&mut self, at: usize) {
+        for shard in (0..self.turns.len()).filter(|shard| *shard != at) {
+            if self.rng.random_ratio(3, 4) {
+                self.turns[shard].lend_store();
+            }
+        }
+        self.turns[at].turn();
+        for turn in &mut self.turns {
+            assert!(turn.shard.reclaim_store(), "a loan ends with its turn");
+            // A busy shard lends its store sooner or later, which wakes those that wait for it.
+            turn.lend_store();
+            assert!(turn.shard.reclaim_store());
         }
     }
 

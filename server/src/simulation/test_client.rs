@@ -19,6 +19,7 @@ use crate::mail::routes::Routes;
 use crate::session::{Profile, Session};
 use crate::shard::Shard;
 use crate::shard::consumers::Consumers;
+use crate::shard::loans::Lending;
 use crate::shard::node_state::NodeState;
 
 /// The wall time at which every test starts.
@@ -58,8 +59,14 @@ impl TestClient {
         node_state.machine_memory_bytes = 1 << 30;
         let routes = Arc::new(Routes::standalone(1));
         let (node_state, mailboxes) = (Arc::new(node_state), Arc::new(Mailboxes::new(1)));
-        let mut shard =
-            Shard::new(0, engine, Config::default(), node_state, routes, mailboxes.clone());
+        let mut shard = Shard::new(
+            0,
+            engine,
+            Config::default(),
+            node_state,
+            routes,
+            (mailboxes.clone(), Arc::new(Lending::new(1))),
+        );
         shard.env.ctx.now_ms = START_MS - 1_000;
         let mut wire = SimulatedWire::new(1);
         for id in ids {

@@ -44,6 +44,8 @@ pub(crate) struct Participants {
     active: Option<Box<Journal>>,
     /// Locks were released, so waiters may be next.
     has_released: bool,
+    /// Locks were released since [`Participants::take_has_unlocked`].
+    has_unlocked: bool,
     /// The latest time with which anything has run on this shard.
     latest_ms: u64,
     /// An ended participant, kept for its memory.
@@ -60,6 +62,7 @@ impl Default for Participants {
             paused: Vec::new(),
             active: None,
             has_released: false,
+            has_unlocked: false,
             latest_ms: 0,
             spare: None,
         }
@@ -262,6 +265,13 @@ impl Participants {
     pub(crate) fn release(&mut self, position: Position) {
         self.locks.release(position);
         self.has_released |= self.locks.waiting() > 0;
+        self.has_unlocked = true;
+    }
+
+    /// Whether locks were released since the last call.
+    #[inline]
+    pub(crate) fn take_has_unlocked(&mut self) -> bool {
+        std::mem::take(&mut self.has_unlocked)
     }
 
     /// The next waiter that gets its locks.

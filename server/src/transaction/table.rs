@@ -8,7 +8,7 @@ use std::task::{Context, Poll, Waker};
 use smallvec::SmallVec;
 use velodrome_net::ConnId;
 use velodrome_protocol::resp::ArgumentBuffer;
-use velodrome_transactions::Reply;
+use velodrome_transactions::{Position, Reply};
 
 use crate::limits::DRAIN_MS_MAX;
 use crate::mail::batch::{Request, TransactionId};
@@ -66,6 +66,17 @@ pub(crate) enum Recipient {
     Shard { from: u16, request: Request },
     /// It only serves blocked clients.
     Nobody,
+}
+
+/// Where a transaction begins in the node's order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Start {
+    /// At the newest position, if this shard can get hold of all its stores.
+    Now,
+    /// At this position, which must be free, if all its keys are on this shard.
+    At(Position),
+    /// In the batches that leave next.
+    Later,
 }
 
 /// What a transaction is waiting for.
@@ -184,6 +195,12 @@ impl Transactions {
         });
         self.serial = self.serial.wrapping_add(1);
         TransactionId { shard, table_index, serial: self.serial }
+    }
+
+    /// An id for a transaction that never waits, and so is not in this table.
+    pub(crate) fn unused_id(&mut self, shard: u16) -> TransactionId {
+        self.serial = self.serial.wrapping_add(1);
+        TransactionId { shard, table_index: u32::MAX, serial: self.serial }
     }
 
     pub(crate) fn insert(&mut self, transaction: Transaction) {

@@ -3,6 +3,7 @@
 //! In this crate's tests the atomics are loom's, so each test covers all interleavings of its
 //! threads, and the reorderings of weakly ordered CPUs such as ARM64.
 
+mod loan;
 mod order;
 mod shard_set;
 mod turns;
@@ -10,6 +11,7 @@ mod turns;
 #[cfg(not(test))]
 use std::sync::atomic;
 
+pub use loan::{LoanCell, Returned, Unavailable};
 #[cfg(test)]
 use loom::sync::atomic;
 pub use order::{BatchNumber, Counter};

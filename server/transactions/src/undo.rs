@@ -11,7 +11,9 @@ use std::ops::Range;
 use hashbrown::{DefaultHashBuilder, HashTable};
 use smallvec::{SmallVec, smallvec};
 use velodrome_data::CommandEffects;
-use velodrome_engine::{DATABASES_MAX, Engine, EngineError, Item, Key, SavedItem, ValueRef};
+use velodrome_engine::{
+    DATABASES_MAX, Engine, EngineError, Item, Key, SavedItem, ValueRef, Version,
+};
 use velodrome_protocol::command::{BitAction, BitField, Command, Expiry, MemcachedCommand, Route};
 
 /// Up to this many keys are searched linearly.
@@ -204,8 +206,11 @@ impl Undo {
 /// A large string that is edited in place. Edits only overwrite and extend it.
 #[derive(Debug)]
 struct EditedString {
-    /// The original item without its value.
-    header: Item<'static>,
+    /// The original item's metadata.
+    version: Version,
+    expires_at_ms: Option<NonZeroU64>,
+    client_flags: u32,
+    tag: u8,
     /// The original length.
     len: usize,
     /// The offset and the old bytes of each overwritten range, oldest first.
@@ -219,9 +224,23 @@ struct EditedString {
 impl EditedString {
     fn of(item: &Item<'_>) -> Self {
         let Item { value, version, expires_at_ms, client_flags, tag } = *item;
-        let header =
-            Item { value: ValueRef::Inline(b""), version, expires_at_ms, client_flags, tag };
-        Self { header, len: value.len(), overwritten: Vec::new(), saved_len: 0, result: None }
+        let (len, overwritten) = (value.len(), Vec::new());
+        Self {
+            version,
+            expires_at_ms,
+            client_flags,
+            tag,
+            len,
+            overwritten,
+            saved_len: 0,
+            result: None,
+        }
+    }
+
+    /// The original item, with these bytes as its value.
+    fn item<'a>(&self, bytes: &'a [u8]) -> Item<'a> {
+        let Self { version, expires_at_ms, client_flags, tag, .. } = *self;
+        Item { value: ValueRef::Inline(bytes), version, expires_at_ms, client_flags, tag }
     }
 
     /// Saves the part of `range` that lies within the original.
@@ -241,13 +260,13 @@ impl EditedString {
         now_ms: u64,
     ) -> Result<(), EngineError> {
         let current = engine.peek(key, 0);
-        if current.is_some_and(|item| item.version == self.header.version) {
+        if current.is_some_and(|item| item.version == self.version) {
             return Ok(());
         }
-        if self.header.expires_at_ms.is_some_and(|at_ms| at_ms.get() <= now_ms) {
+        if self.expires_at_ms.is_some_and(|at_ms| at_ms.get() <= now_ms) {
             // The first edit may have removed the string as expired. Its bytes are gone, but an
             // item must remain, expired by any clock, so that replicas are sent its removal.
-            let expired = Item { expires_at_ms: Some(NonZeroU64::MIN), ..self.header };
+            let expired = Item { expires_at_ms: Some(NonZeroU64::MIN), ..self.item(b"") };
             return engine.restore(key, Some(&expired), now_ms);
         }
         let edited = match &self.result {
@@ -255,8 +274,7 @@ impl EditedString {
             None => current,
         };
         let original = edited.and_then(|item| self.original(item.value, bytes));
-        let item =
-            original.as_ref().map(|value| Item { value: ValueRef::Inline(value), ..self.header });
+        let item = original.as_ref().map(|value| self.item(value));
         engine.restore(key, item.as_ref(), now_ms)
     }
 

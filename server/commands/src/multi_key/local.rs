@@ -1,4 +1,4 @@
-//! The keyspace of a single shard.
+//! The keyspace of engines that answer at once.
 //!
 //! The keys of MGET, MSET, DEL and related commands are hashed and prefetched in batches, so that
 //! their cache misses overlap.
@@ -11,8 +11,9 @@ use velodrome_engine::limits::SEGMENT_LEN_BYTES_MAX;
 use velodrome_engine::{Condition, Engine, EngineError, ExpiryUpdate, Key, ValueRef, Write};
 use velodrome_protocol::command::{Command, Keys};
 use velodrome_protocol::resp::{Encoder, Proto};
+use velodrome_ring::slot;
 
-use super::{EachKey, Failure, Keyspace, Operation, Output, expiry_of_pairs, run_on_keys};
+use super::{EachKey, Engines, Failure, Keyspace, Operation, Output, expiry_of_pairs, run_on_keys};
 use crate::get::{read, write_copied};
 use crate::transfer::hash_key;
 use crate::{CommandEffects, ExecContext, TOO_LONG, engine_failure};
@@ -22,18 +23,19 @@ const PREFETCH_BATCH_LEN: usize = 32;
 /// No value is longer, unless it is large or compressed.
 const SHORT_VALUE_LEN_MAX: usize = SEGMENT_LEN_BYTES_MAX / 8;
 
-/// Runs a command whose keys are all on this shard.
+/// Runs a command whose keys are all in these engines.
 ///
 /// # Panics
-/// If the command's route is neither `Route::Keys` nor a single key of such a command.
+/// If the command's route is neither `Route::Keys` nor a single key of such a command, or if it
+/// renames a key from one engine to another.
 pub fn on_keys(
-    engine: &mut Engine<impl CommandEffects>,
+    engines: &mut impl Engines,
     command: &Command<'_>,
     db: u8,
     ctx: &ExecContext,
     out: &mut Encoder<'_>,
 ) {
-    let mut keyspace = LocalKeyspace { engine, db, ctx, proto: out.proto() };
+    let mut keyspace = LocalKeyspace { engines, db, ctx, proto: out.proto() };
     complete(run_on_keys(&mut keyspace, command, out));
 }
 
@@ -43,15 +45,15 @@ pub(super) fn complete(command: impl Future<Output = ()>) {
     assert!(poll.is_ready(), "an engine answers at once");
 }
 
-/// An engine that has all keys of a command.
-pub(super) struct LocalKeyspace<'a, L: CommandEffects> {
-    pub(super) engine: &'a mut Engine<L>,
+/// Engines that have all keys of a command.
+pub(super) struct LocalKeyspace<'a, E> {
+    pub(super) engines: &'a mut E,
     pub(super) db: u8,
     pub(super) ctx: &'a ExecContext,
     pub(super) proto: Proto,
 }
 
-impl<L: CommandEffects> Keyspace for LocalKeyspace<'_, L> {
+impl<E: Engines> Keyspace for LocalKeyspace<'_, E> {
     fn context(&self) -> ExecContext {
         *self.ctx
     }
@@ -61,7 +63,7 @@ impl<L: CommandEffects> Keyspace for LocalKeyspace<'_, L> {
     }
 
     fn collection_seed(&self) -> u64 {
-        self.engine.collection_seed()
+        self.engines.any().collection_seed()
     }
 
     async fn apply<'a>(
@@ -69,34 +71,35 @@ impl<L: CommandEffects> Keyspace for LocalKeyspace<'_, L> {
         mut operations: impl Iterator<Item = Operation<'a>>,
         mut receive: impl FnMut(Output) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
-        operations.try_for_each(|it| receive(it.apply(self.engine, self.ctx, self.proto)?))
+        operations.try_for_each(|it| {
+            receive(it.apply(self.engines.of_mut(slot(&it.key)), self.ctx, self.proto)?)
+        })
     }
 
     async fn for_each(&mut self, action: EachKey, keys: Keys<'_>) -> Result<i64, Failure> {
-        let (engine, db, now_ms) = (&mut *self.engine, self.db, self.ctx.now_ms);
+        let (engines, db, now_ms) = (&mut *self.engines, self.db, self.ctx.now_ms);
         Ok(match action {
-            EachKey::Delete => count(engine, &keys, db, |engine, key| engine.delete(key, now_ms)),
+            EachKey::Delete => count(engines, &keys, db, |engine, key| engine.delete(key, now_ms)),
             EachKey::Exists => {
-                count(engine, &keys, db, |engine, key| engine.peek(key, now_ms).is_some())
+                count(engines, &keys, db, |engine, key| engine.peek(key, now_ms).is_some())
             }
-            EachKey::Touch => count(engine, &keys, db, |engine, key| engine.touch(key, now_ms)),
+            EachKey::Touch => count(engines, &keys, db, |engine, key| engine.touch(key, now_ms)),
             EachKey::Set(expiry) => {
-                write_all(engine, &keys, expiry_of_pairs(expiry, self.ctx)?, db, self.ctx)
-                    .map_err(|error| engine_failure(engine, &error))?;
+                write_all(engines, &keys, expiry_of_pairs(expiry, self.ctx)?, db, self.ctx)?;
                 keys.len() as i64
             }
         })
     }
 
     async fn write_values(&mut self, keys: Keys<'_>, out: &mut Encoder<'_>) -> Result<(), Failure> {
-        let (engine, db, ctx) = (&mut *self.engine, self.db, self.ctx);
+        let (engines, db, ctx) = (&mut *self.engines, self.db, self.ctx);
         // Looking up every key twice is only worth it if the values can be too long at all.
         let budget = ctx.result_limit.budget();
-        if has_long_values(engine) || budget.check(keys.len() * SHORT_VALUE_LEN_MAX).is_err() {
-            budget.check(value_lengths(engine, &keys, db, ctx.now_ms).1)?;
+        if has_long_values(engines) || budget.check(keys.len() * SHORT_VALUE_LEN_MAX).is_err() {
+            budget.check(value_lengths(engines, &keys, db, ctx.now_ms).1)?;
         }
         out.array(keys.len());
-        for_each_key(engine, &keys, db, |engine, key, _| match read(engine, key, ctx) {
+        for_each_key(engines, &keys, db, |engine, key, _| match read(engine, key, ctx) {
             Some(item) if !Kind::is_collection_tag(item.tag) => write_copied(item.value, out),
             _ => out.null(),
         });
@@ -104,7 +107,8 @@ impl<L: CommandEffects> Keyspace for LocalKeyspace<'_, L> {
     }
 
     async fn rename(&mut self, from: &[u8], to: &[u8]) -> Result<bool, Failure> {
-        let (engine, now_ms) = (&mut *self.engine, self.ctx.now_ms);
+        assert!(std::ptr::eq(self.engines.of(slot(from)), self.engines.of(slot(to))));
+        let (engine, now_ms) = (self.engines.of_mut(slot(from)), self.ctx.now_ms);
         let (from, to) = (hash_key(engine, self.db, from), hash_key(engine, self.db, to));
         // A missing source is reported before an invalid destination.
         if engine.peek(&from, now_ms).is_none() {
@@ -115,21 +119,20 @@ impl<L: CommandEffects> Keyspace for LocalKeyspace<'_, L> {
 }
 
 /// Whether some values are large or compressed.
-pub fn has_long_values(engine: &Engine<impl CommandEffects>) -> bool {
-    let stats = engine.stats();
-    stats.large_bytes + stats.compressed_items > 0
+pub fn has_long_values(engines: &impl Engines) -> bool {
+    engines.all().map(Engine::stats).any(|stats| stats.large_bytes + stats.compressed_items > 0)
 }
 
 /// Returns the uncompressed length of the compressed values among these keys, and the length of all
 /// values.
 pub fn value_lengths(
-    engine: &mut Engine<impl CommandEffects>,
+    engines: &mut impl Engines,
     keys: &Keys<'_>,
     db: u8,
     now_ms: u64,
 ) -> (usize, usize) {
     let (mut decompressed, mut all) = (0, 0);
-    for_each_key(engine, keys, db, |engine, key, _| {
+    for_each_key(engines, keys, db, |engine, key, _| {
         if let Some(item) =
             engine.peek(key, now_ms).filter(|item| !Kind::is_collection_tag(item.tag))
         {
@@ -174,56 +177,58 @@ impl PairLimits {
 
 /// Writes every pair, or none if one of them can never be stored.
 fn write_all(
-    engine: &mut Engine<impl CommandEffects>,
+    engines: &mut impl Engines,
     pairs: &Keys<'_>,
     item_expiry: ExpiryUpdate,
     db: u8,
     ctx: &ExecContext,
-) -> Result<(), EngineError> {
+) -> Result<(), Failure> {
     for (key, value) in pairs.iter() {
-        engine.check(key.len(), value.map_or(0, <[u8]>::len))?;
+        let engine = engines.of(slot(key));
+        let fits = engine.check(key.len(), value.map_or(0, <[u8]>::len));
+        fits.map_err(|error| engine_failure(engine, &error))?;
     }
     let mut outcome = Ok(());
-    for_each_key(engine, pairs, db, |engine, key, value| {
+    for_each_key(engines, pairs, db, |engine, key, value| {
         let value = value.expect("pairs have values");
         let write =
             Write { expiry: item_expiry, condition: Condition::Always, ..Write::plain(value) };
         if let (Ok(()), Err(error)) = (&outcome, engine.set(key, write, ctx.now_ms)) {
-            outcome = Err(error);
+            outcome = Err(engine_failure(engine, &error));
         }
     });
     outcome
 }
 
 /// Counts the keys for which `run` returns true.
-fn count<L: CommandEffects>(
-    engine: &mut Engine<L>,
+fn count<E: Engines>(
+    engines: &mut E,
     keys: &Keys<'_>,
     db: u8,
-    mut run: impl FnMut(&mut Engine<L>, &Key<'_>) -> bool,
+    mut run: impl FnMut(&mut Engine<E::Effects>, &Key<'_>) -> bool,
 ) -> i64 {
     let mut count = 0;
-    for_each_key(engine, keys, db, |engine, key, _| count += i64::from(run(engine, key)));
+    for_each_key(engines, keys, db, |engine, key, _| count += i64::from(run(engine, key)));
     count
 }
 
 /// Calls `run` for every key, with its value if there is one, in the order of the request.
-fn for_each_key<L: CommandEffects>(
-    engine: &mut Engine<L>,
+fn for_each_key<E: Engines>(
+    engines: &mut E,
     keys: &Keys<'_>,
     db: u8,
-    mut run: impl FnMut(&mut Engine<L>, &Key<'_>, Option<&[u8]>),
+    mut run: impl FnMut(&mut Engine<E::Effects>, &Key<'_>, Option<&[u8]>),
 ) {
-    let mut batch = [engine.hasher().key(db, 0, b""); PREFETCH_BATCH_LEN];
+    let mut batch = [engines.any().hasher().key(db, 0, b""); PREFETCH_BATCH_LEN];
     for first in (0..keys.len()).step_by(PREFETCH_BATCH_LEN) {
         let batch = &mut batch[..PREFETCH_BATCH_LEN.min(keys.len() - first)];
         for (entry, index) in batch.iter_mut().zip(first..) {
             let bytes = keys.key(index);
-            *entry = engine.hasher().key(db, velodrome_ring::slot(bytes), bytes);
+            *entry = engines.any().hasher().key(db, slot(bytes), bytes);
         }
-        engine.prefetch(batch.iter());
+        engines.prefetch(batch.iter());
         for (key, index) in batch.iter().zip(first..) {
-            run(engine, key, keys.value(index));
+            run(engines.of_mut(key.slot), key, keys.value(index));
         }
     }
 }

@@ -4,6 +4,7 @@
 //! single-key [`Operation`]s and does not know where its keys are. If one shard has them all, the
 //! future completes at its first poll.
 
+mod engines;
 mod keyspace;
 mod local;
 mod operation;
@@ -13,6 +14,7 @@ mod wire;
 
 use std::ops::Range;
 
+pub use engines::Engines;
 pub use keyspace::{EachKey, Failure, Keyspace};
 pub use local::{PairLimits, has_long_values, on_keys, value_lengths};
 pub(crate) use operation::owned;

@@ -84,7 +84,7 @@ struct RemoteKeyspace<'a>(&'a mut TestClient);
 impl RemoteKeyspace<'_> {
     fn local(&mut self) -> impl Keyspace {
         let TestClient { engine, ctx, db, proto } = self.0;
-        LocalKeyspace { engine, db: *db, ctx, proto: *proto }
+        LocalKeyspace { engines: engine, db: *db, ctx, proto: *proto }
     }
 
     fn send(&mut self, operation: Operation<'static>) -> Result<Output, Failure> {

@@ -98,7 +98,7 @@ impl Store {
         }
         let Some(aof) = &env.node_state.aof else { return true };
         let len = records.len();
-        let is_accepted = aof.submit(env.id, records, transactions);
+        let is_accepted = aof.submit(self.id, records, transactions);
         if let Some(handle) = self.aof.as_mut().filter(|_| is_accepted) {
             self.snapshot_cursor.owed_bytes += len as i64;
             handle.submitted += 1;

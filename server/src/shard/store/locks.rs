@@ -1,6 +1,6 @@
 //! A participant's locks, and the commit or rollback of its changes.
 
-use velodrome_transactions::LockSet;
+use velodrome_transactions::{LockSet, Mode};
 
 use crate::mail::batch::{Message, Request, TransactionId};
 use crate::mail::step::{Abort, Step};
@@ -16,6 +16,13 @@ impl Store {
     #[inline]
     pub(crate) fn participants(&mut self) -> &mut Participants {
         &mut self.engine.effects_mut().transactions
+    }
+
+    /// Whether a command at the newest position may use a slot without waiting.
+    #[inline]
+    pub(crate) fn is_unlocked(&self, slot: u16, mode: Mode) -> bool {
+        let locks = &self.engine.effects().transactions.locks;
+        locks.is_idle() || locks.admits(&LockSet::one(slot, mode), |_| false)
     }
 
     /// Requests the locks of a participant's next step. Returns whether that can run, or has failed.

@@ -15,7 +15,7 @@ use crate::shard::store::Store;
 
 /// Smaller differences between wall time and node time are noise: the clocks run at the same rate
 /// but cannot be read at the same instant.
-const WALL_STEP_MS_MIN: u64 = 10;
+pub(super) const WALL_STEP_MS_MIN: u64 = 10;
 
 /// A wall clock step of at least this much triggers a snapshot, to rewrite the expiry times on
 /// disk.

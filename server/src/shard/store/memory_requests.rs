@@ -83,6 +83,11 @@ struct WaitingWrite {
     tried_ms: u64,
 }
 
+/// The margin for busy collections that need this many bytes.
+fn margin_of(bytes: u64) -> u64 {
+    (bytes / MARGIN_SHARE).clamp(MARGIN_BYTES_MIN, MARGIN_BYTES_MAX)
+}
+
 impl Store {
     /// Connects the shard to the memory pool and releases the memory that it does not need.
     pub(crate) fn join_memory(&mut self, env: &Env) {
@@ -181,6 +186,18 @@ impl Store {
         }
     }
 
+    /// Whether the owner would request memory, or collect some, if it had a turn now.
+    pub(super) fn has_memory_to_request(&self, env: &Env) -> bool {
+        let (now_ms, requests) = (env.ctx.now_ms, &self.memory_requests);
+        let spare_bytes = self.engine.effects().memory.spare_bytes();
+        let available_bytes = self.engine.limits().memory_bytes_max + spare_bytes;
+        let lacks_margin = |bytes: u64| bytes + margin_of(bytes) > available_bytes;
+        let is_short = spare_bytes == 0 && self.engine.is_low_on_memory();
+        requests.request.is_some()
+            || is_short && now_ms >= requests.backoff_until_ms
+            || self.engine.limit_for_busy_collections(now_ms).is_some_and(lacks_margin)
+    }
+
     /// Requests the missing part of the margin for busy collections, and pauses requests if much is
     /// missing.
     #[inline(never)]
@@ -188,8 +205,6 @@ impl Store {
         let can_request = env.node_state.shard_count() > 1
             && self.engine.policy() != Policy::NoEviction
             && !env.node_state.is_loading();
-        let margin_of =
-            |bytes: u64| (bytes / MARGIN_SHARE).clamp(MARGIN_BYTES_MIN, MARGIN_BYTES_MAX);
         let (needed_bytes, margin_bytes) =
             needed_bytes.filter(|_| can_request).map_or((0, 0), |bytes| (bytes, margin_of(bytes)));
         // Keep more than the margin, so that requests are less frequent.

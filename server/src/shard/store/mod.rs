@@ -7,10 +7,12 @@
 //! | `listeners` | blocked clients, client tracking and keyspace notifications |
 //! | `quota`, `memory_requests`, `maintenance` | its share of the node's memory |
 //! | `replication`, `leases`, `replica_memory` | its replicas |
+//! | `handover` | passes from its owner to a borrower and back |
 //! | `aof`, `snapshot` | its files |
 
 pub(crate) mod admission;
 mod aof;
+pub(crate) mod handover;
 mod leases;
 mod listeners;
 mod locks;
@@ -29,11 +31,15 @@ use crate::durability::handover::{AofHandle, AwaitingFsync, SnapshotCursor};
 use crate::mail::deferred::DeferredReplies;
 use crate::shard::consumers::Engine;
 use crate::shard::env::Env;
+use crate::shard::store::handover::Handover;
 use crate::shard::store::memory_requests::MemoryRequests;
 use crate::shard::store::quota::NodeLimits;
 
 /// A shard's data, with its locks, its memory quota, its replicas and its files.
 pub(crate) struct Store {
+    /// The shard that owns it.
+    pub(crate) id: u16,
+    handover: Handover,
     pub(crate) engine: Engine,
     /// When a delayed memcached `flush_all` is due.
     pub(crate) flush_at_ms: Option<u64>,
@@ -61,6 +67,8 @@ impl Store {
         engine.effects_mut().events.classes = env.config.keyspace_events;
         engine.effects_mut().refresh_listeners();
         let mut store = Self {
+            id: env.id,
+            handover: Handover::default(),
             engine,
             flush_at_ms: None,
             needs_snapshot: false,
@@ -77,5 +85,23 @@ impl Store {
         };
         store.join_memory(env);
         store
+    }
+
+    /// Whether it has work for its owner that needs no event to continue.
+    #[inline]
+    pub(crate) fn has_work(&self) -> bool {
+        let consumers = self.engine.effects();
+        self.has_transaction_work()
+            || consumers.transactions.has_paused()
+            || !consumers.events.is_empty()
+            || consumers.readers.has_invalidations()
+            || self.has_durable_replies()
+            || self.replication.has_work()
+    }
+
+    /// Whether transactions can continue here, or blocked clients be served.
+    #[inline]
+    pub(crate) fn has_transaction_work(&self) -> bool {
+        self.engine.effects().transactions.has_work() || self.engine.effects().waiters.is_touched()
     }
 }

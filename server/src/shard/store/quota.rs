@@ -72,8 +72,8 @@ impl Store {
     pub(crate) fn publish_fullness(&self, env: &Env) {
         let is_full = self.engine.policy().can_reject_writes() && self.engine.is_full();
         let below = if is_full { env.node_state.memory_pool.spare_bytes() as usize + 1 } else { 0 };
-        if env.node_state.full_below.of(env.id) != below {
-            env.node_state.full_below.set(env.id, below);
+        if env.node_state.full_below.of(self.id) != below {
+            env.node_state.full_below.set(self.id, below);
         }
     }
 

@@ -121,7 +121,7 @@ impl Store {
             tail,
             pending_acks: left,
             uncertain_error: doubt,
-            ..self.deferred_reply(env, to, request)
+            ..self.deferred_reply(to, request)
         };
         let number = self.deferred_replies.defer(answer);
         if logs {
@@ -147,10 +147,10 @@ impl Store {
     }
 
     /// An empty reply that waits for one confirmation.
-    fn deferred_reply(&self, env: &Env, to: u16, request: &Request) -> DeferredReply {
+    fn deferred_reply(&self, to: u16, request: &Request) -> DeferredReply {
         let (ticket, proto) = (request.ticket, request.caller.proto);
         // Parts of a reply are counted by their transaction.
-        let is_own = to == env.id && matches!(ticket, Ticket::Reply { .. });
+        let is_own = to == self.id && matches!(ticket, Ticket::Reply { .. });
         let (bytes, tail, doubt) = (SmallVec::new(), None, UNCERTAIN);
         let (left, uncertain, counts) = (1, false, false);
         DeferredReply {
@@ -177,8 +177,7 @@ impl Store {
         count: i64,
         timeout_ms: u64,
     ) {
-        let answer =
-            DeferredReply { counts_replicas: true, ..self.deferred_reply(env, to, request) };
+        let answer = DeferredReply { counts_replicas: true, ..self.deferred_reply(to, request) };
         let number = self.deferred_replies.defer(answer);
         let count = usize::try_from(count).unwrap_or(0);
         let until_ms = match timeout_ms {
@@ -272,9 +271,9 @@ impl Store {
     }
 
     /// How many buffers replies need not wait for. After CONFIG SET they may wait for none.
-    fn durable_buffers(&self, env: &Env) -> u64 {
+    fn durable_buffers(&self) -> u64 {
         match &self.aof {
-            Some(end) if end.aof.fsync_policy() == FsyncPolicy::Always => end.aof.durable(env.id),
+            Some(end) if end.aof.fsync_policy() == FsyncPolicy::Always => end.aof.durable(self.id),
             _ => u64::MAX,
         }
     }
@@ -286,19 +285,19 @@ impl Store {
     }
 
     /// Whether replies can be sent that have waited.
-    pub(crate) fn has_durable_replies(&self, env: &Env) -> bool {
+    pub(crate) fn has_durable_replies(&self) -> bool {
         if self.has_log_failed() {
             return true;
         }
         let AwaitingFsync { replies: answers, acks: confirmations, .. } = &self.awaiting_fsync;
         let first = answers.front().map(|(buffer, _)| *buffer);
         let first = first.into_iter().chain(confirmations.front().map(|(buffer, ..)| *buffer));
-        first.min().is_some_and(|buffer| buffer <= self.durable_buffers(env))
+        first.min().is_some_and(|buffer| buffer <= self.durable_buffers())
     }
 
     /// Sends the replies whose changes have become durable.
     pub(crate) fn send_durable_replies(&mut self, env: &mut Env) {
-        let durable = self.durable_buffers(env);
+        let durable = self.durable_buffers();
         loop {
             let AwaitingFsync { replies: answers, acks: confirmations, .. } =
                 &mut self.awaiting_fsync;

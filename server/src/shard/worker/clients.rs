@@ -13,7 +13,7 @@ use crate::mail::batch::Scope;
 use crate::mail::listener_kind::{ListenerKind, Service};
 use crate::session::output::flush_replies;
 use crate::session::wire::Wire;
-use crate::session::{MultiQueue, Profile, Session};
+use crate::session::{MultiQueue, Postponed, Profile, Session};
 use crate::shard::env::Env;
 use crate::shard::node_state::NodeState;
 use crate::shard::worker::Worker;
@@ -33,6 +33,8 @@ pub(crate) struct Sessions {
     pub(crate) spare_queue: Option<Box<MultiQueue>>,
     /// Connections with work left from an earlier turn.
     pub(crate) backlog: VecDeque<ConnId>,
+    /// Connections whose next request waits for a store; see `Shard::postpone`.
+    pub(crate) awaiting_stores: Vec<ConnId>,
     /// Connections that CLIENT KILL closes at the end of the turn.
     pub(crate) to_kill: Vec<ConnId>,
     /// Connections accepted since the start, and the bytes received from them.
@@ -149,6 +151,19 @@ impl Worker {
                 self.wake(conn);
             }
         }
+    }
+
+    /// Lets the requests try again that have waited for a store.
+    pub(crate) fn resume_awaiting_stores(&mut self) {
+        for at in 0..self.sessions.awaiting_stores.len() {
+            let conn = self.sessions.awaiting_stores[at];
+            if let Some(session) = self.session(conn).filter(|it| it.postponed == Postponed::Store)
+            {
+                session.postponed = Postponed::None;
+                self.wake(conn);
+            }
+        }
+        self.sessions.awaiting_stores.clear();
     }
 }
 

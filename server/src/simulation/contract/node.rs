@@ -26,10 +26,24 @@ const SLEEP_MS_MAX: u64 = 200;
 /// How far each read advances the clock. The largest step makes turns exceed their time budget.
 const CLOCK_STEPS_NS: [u64; 3] = [1_000, 4_000, 40_000];
 
+/// Where a shard is in its event loop. Others may run between any two phases of a turn.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    /// Between two turns, with its store lent or withheld.
+    Polling {
+        has_work: bool,
+    },
+    Received,
+    Executed,
+}
+
 pub(super) struct Node {
     pub(super) rng: SmallRng,
     pub(super) turns: Vec<Turn<SimulatedWire>>,
     clients: Vec<Client<Recorder>>,
+    phases: Vec<Phase>,
+    /// In how many of four turns a shard lends its store, so that requests also go by message.
+    lending_quarters: u32,
     /// A shard that does not run although it has work.
     preempted: Option<usize>,
     generation: u32,
@@ -44,6 +58,8 @@ impl Node {
             rng: SmallRng::seed_from_u64(seed),
             turns: Shards::new(seed, &sim_config).turns,
             clients: Vec::new(),
+            phases: vec![Phase::Polling { has_work: true }; sim_config.shards],
+            lending_quarters: 0,
             preempted: None,
             generation: 0,
             now_ns: 0,
@@ -56,6 +72,7 @@ impl Node {
 
     pub(super) fn reseed(&mut self, seed: u64) {
         (self.rng, self.steps, self.sleeps) = (SmallRng::seed_from_u64(seed), 0, 0);
+        self.lending_quarters = [0, 3, 4, 4][self.rng.random_range(0..4)];
         let step_ns = CLOCK_STEPS_NS[self.rng.random_range(0..CLOCK_STEPS_NS.len())];
         for turn in &mut self.turns {
             turn.wire = std::mem::take(&mut turn.wire).with_clock_step(step_ns);
@@ -168,7 +185,9 @@ impl Node {
         self.query(&["FLUSHALL"]);
         self.disconnect_all();
         for (number, turn) in self.turns.iter_mut().enumerate() {
+            assert!(turn.shard.reclaim_store(), "shard {number}'s store was not given back");
             let leaked = turn.shard.leaked_state();
+            turn.lend_store();
             assert!(leaked.is_empty(), "shard {number} leaked {leaked:?}");
         }
     }
@@ -208,6 +227,10 @@ impl Node {
 
     fn read_replies(&mut self, number: usize) -> bool {
         let client = &mut self.clients[number];
+        if !matches!(self.phases[client.shard], Phase::Polling { .. }) {
+            // Replies leave after the turn.
+            return false;
+        }
         let wire = &mut self.turns[client.shard].wire;
         let bytes = wire.take(client.conn, usize::MAX);
         if !bytes.is_empty() {
@@ -226,7 +249,7 @@ impl Node {
         can_send
     }
 
-    /// Runs a turn of a shard that is awake, or preempts it.
+    /// Continues a shard that is awake, or preempts it.
     fn step_shard(&mut self) -> bool {
         let count = self.shard_count();
         // An odd stride visits every shard, because their number is a power of two.
@@ -238,18 +261,49 @@ impl Node {
             self.preempted = Some(shard);
             return true;
         }
-        let turn = &mut self.turns[shard];
-        turn.wire.set_time(self.now_ns, false);
-        turn.turn();
-        turn.wire.report_sent();
-        self.now_ns = turn.wire.now_ns();
+        self.turns[shard].wire.set_time(self.now_ns, false);
+        while self.run_phase(shard) && self.rng.random_ratio(2, 3) {}
+        self.now_ns = self.turns[shard].wire.now_ns();
         true
+    }
+
+    /// Runs the next phase of a shard's turn. Returns whether there is another.
+    fn run_phase(&mut self, shard: usize) -> bool {
+        let turn = &mut self.turns[shard];
+        self.phases[shard] = match self.phases[shard] {
+            Phase::Polling { .. } => {
+                turn.receive();
+                Phase::Received
+            }
+            Phase::Received => {
+                turn.execute();
+                Phase::Executed
+            }
+            Phase::Executed => {
+                turn.send();
+                let has_work = turn.has_work();
+                match self.rng.random_ratio(self.lending_quarters, 4) {
+                    true => turn.lend_store(),
+                    false => turn.shard.lend_store(None, &mut turn.wire),
+                }
+                turn.wire.report_sent();
+                Phase::Polling { has_work }
+            }
+        };
+        !matches!(self.phases[shard], Phase::Polling { .. })
     }
 
     fn can_run(&mut self, shard: usize) -> bool {
         let turn = &mut self.turns[shard];
         turn.wire.fire_due_timers(self.now_ns);
-        self.preempted != Some(shard) && (!turn.wire.events.is_empty() || turn.has_work())
+        match self.phases[shard] {
+            _ if self.preempted == Some(shard) => false,
+            Phase::Polling { has_work } => {
+                let is_awake = has_work || !turn.wire.events.is_empty() || turn.is_signalled();
+                is_awake && turn.shard.reclaim_store()
+            }
+            Phase::Received | Phase::Executed => true,
+        }
     }
 
     /// The shard of each client.

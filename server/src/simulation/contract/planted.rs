@@ -23,6 +23,11 @@ fn overtaking_is_found() {
 }
 
 #[test]
+fn skipped_mail_is_found() {
+    assert_found(Bug::SkippedMail, histories::pipelined_requests_take_effect_in_program_order);
+}
+
+#[test]
 fn a_running_clock_is_found() {
     assert_found(Bug::RunningClock, expiry::transaction_reads_the_clock_once);
 }

@@ -1,0 +1,165 @@
+//! A shard as a lender and as a borrower; `loans.rs` describes the mechanism.
+
+use velodrome_sync::ShardSet;
+use velodrome_transactions::Mode;
+
+use crate::limits::{LOCK_PATIENCE_MS, STORE_RETRIES_MAX};
+use crate::session::wire::Wire;
+use crate::session::{Postponed, Session};
+use crate::shard::Shard;
+use crate::shard::loans::{HeldStores, Obstacle};
+use crate::shard::store::Store;
+use crate::shard::store::handover::Alarms;
+
+impl Shard {
+    /// Whether this shard takes part in lending. In a cluster, a write needs the links of its
+    /// store's owner. While commands are checked or observed, their shards do that.
+    #[inline]
+    pub(crate) fn shares_stores(&self) -> bool {
+        self.env.node_state.shard_count() > 1
+            && !self.worker.restricted
+            && !self.env.routes.is_clustered()
+    }
+
+    /// Lends the store between two turns. Without `alarms` it is kept.
+    pub(crate) fn lend_store(&mut self, alarms: Option<Alarms>, wire: &mut impl Wire) {
+        let waiters = match alarms.filter(|_| self.shares_stores() && !self.env.has_undelivered()) {
+            Some(alarms) => {
+                self.store.begin_lending(&self.env, alarms);
+                self.loans.lend(&mut self.store)
+            }
+            None => self.loans.withhold(self.env.id),
+        };
+        self.nudge(waiters, wire);
+    }
+
+    /// Takes the store back for a turn. If this returns false, its borrower will unpark the thread.
+    #[inline]
+    pub(crate) fn reclaim_store(&mut self) -> bool {
+        self.loans.reclaim(self.env.id, &mut self.store)
+    }
+
+    /// Makes these shards retry what has waited for this one.
+    #[inline]
+    pub(crate) fn nudge(&self, shards: ShardSet, wire: &mut impl Wire) {
+        if !shards.is_empty() {
+            shards.for_each(|shard| self.env.mailboxes.nudge(shard, |waker| wire.wake(waker)));
+        }
+    }
+
+    /// Gets hold of a shard's store, which may be this one's. It may advance position and clock.
+    #[inline]
+    pub(crate) fn hold(&mut self, shard: u16) -> Result<(), Obstacle> {
+        if shard == self.env.id { Ok(()) } else { self.loans.borrow(&mut self.env, shard) }
+    }
+
+    /// Gets hold of a slot's store, if the slot may be used without a lock. Returns its shard.
+    #[inline]
+    pub(crate) fn hold_slot(&mut self, slot: u16, mode: Mode) -> Result<u16, Obstacle> {
+        let shard = self.env.routes.core(slot);
+        self.hold(shard)?;
+        self.held(shard).is_unlocked(slot, mode).then_some(shard).ok_or(Obstacle::Locked(shard))
+    }
+
+    /// Records an access without a lock to a slot whose store this shard holds.
+    #[inline]
+    pub(crate) fn stamp(&mut self, slot: u16, mode: Mode) {
+        let position = self.env.mail.order.current();
+        self.held(self.env.routes.core(slot)).participants().locks.record(slot, mode, position);
+    }
+
+    /// A store that this shard holds.
+    #[inline]
+    pub(crate) fn held(&mut self, shard: u16) -> &mut Store {
+        match shard == self.env.id {
+            true => &mut self.store,
+            false => self.loans.get_mut(shard).expect("the store is borrowed"),
+        }
+    }
+
+    /// All stores that this shard holds.
+    #[inline]
+    pub(crate) fn held_stores(&mut self) -> HeldStores<'_> {
+        HeldStores { own: &mut self.store, loans: &mut self.loans, routes: &self.env.routes }
+    }
+
+    /// Makes a store that this shard holds the current one while `run` runs. Calls do not nest.
+    #[inline(always)]
+    pub(crate) fn with_store<R>(&mut self, shard: u16, run: impl FnOnce(&mut Self) -> R) -> R {
+        debug_assert_eq!(self.store.id, self.env.id);
+        let is_borrowed = shard != self.env.id;
+        if is_borrowed {
+            self.swap_store(shard);
+        }
+        let result = run(self);
+        if is_borrowed {
+            self.swap_store(shard);
+        }
+        result
+    }
+
+    #[inline(always)]
+    fn swap_store(&mut self, shard: u16) {
+        self.loans.swap(shard, &mut self.store);
+        let store = &mut *self.store;
+        store.participants().see_time(self.env.ctx.now_ms);
+        self.env.budget.rebase_codec_time(store.engine.codec_ns());
+    }
+
+    /// Takes over the serving of clients that a command has unblocked in a borrowed store.
+    #[inline]
+    pub(crate) fn adopt_touched_keys(&mut self, shard: u16) {
+        let store = self.loans.get_mut(shard);
+        if let Some(store) = store.filter(|store| store.engine.effects().waiters.is_touched()) {
+            let keys = store.engine.effects_mut().waiters.take_touched();
+            self.store.engine.effects_mut().waiters.touch(keys);
+        }
+    }
+
+    /// Ends a write to several stores that was not a coordinated transaction.
+    pub(crate) fn finish_writes(&mut self, shards: ShardSet) {
+        let is_logged_together = self.store.aof.is_some() && shards.count() > 1;
+        let id = is_logged_together.then(|| self.worker.transactions.unused_id(self.env.id));
+        for shard in shards {
+            let store = self.loans.get_mut(shard).unwrap_or(&mut self.store);
+            id.inspect(|id| store.end_aof_transaction(&self.env, *id, shards.count() as u16));
+            store.count_changes(&mut self.env);
+            self.adopt_touched_keys(shard);
+        }
+    }
+
+    /// Gives back the stores that a command, which may take long, does not need.
+    #[cold]
+    pub(crate) fn shed_loans(&mut self, needed: u16, wire: &mut impl Wire) {
+        if self.loans.has_any() && !self.env.mail.outbox.has_local() {
+            self.loans.give_back(&mut self.env, Some(needed), wire);
+        }
+    }
+
+    /// Makes a client's request wait until an obstacle may be gone. Returns false if it has waited
+    /// enough, and must go by message.
+    ///
+    /// Messages would be the next obstacle for other shards, and a coordinator's locks for other
+    /// transactions. Under load, a node that never waited would never find back to borrowing.
+    #[cold]
+    pub(crate) fn postpone(&mut self, session: &mut Session, obstacle: Obstacle) -> bool {
+        let (now_ms, id, waited) = (self.env.ctx.now_ms, self.env.id, &mut session.waited);
+        match obstacle {
+            _ if !self.loans.may_borrow() || self.loans.is_contended() => return false,
+            Obstacle::Busy(shard) if waited.retries < STORE_RETRIES_MAX => {
+                waited.retries += 1;
+                self.loans.await_store(&self.env, shard);
+            }
+            Obstacle::Locked(shard)
+                if now_ms < *waited.since_ms.get_or_insert(now_ms) + LOCK_PATIENCE_MS =>
+            {
+                waited.retries = 0;
+                self.held(shard).watch_locks(id);
+            }
+            _ => return false,
+        }
+        session.postponed = Postponed::Store;
+        self.worker.sessions.awaiting_stores.push(session.conn);
+        true
+    }
+}

@@ -1,0 +1,347 @@
+//! Borrowed stores: how a shard uses other shards' keys without waking them.
+//!
+//! A shard needs its store only during a turn, and lends it while it is in the kernel or asleep.
+//! Another shard may take it with one atomic swap, and then owns it until it has sent the batches of
+//! its own turn. One thread at a time has a store, so the engine needs no atomics.
+//!
+//! A borrower runs commands at its own position in the node's order (`mail/order.rs`). So that is
+//! moved past all that the store has run, and no batch for the store may be in transit.
+
+use std::ops::{Deref, DerefMut};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::thread::Thread;
+
+use crossbeam_utils::CachePadded;
+use velodrome_data::Engines;
+use velodrome_sync::{LoanCell, ShardSet, Unavailable};
+
+use crate::limits::{CONFLICT_SCORE_MAX, FORWARDING_MS};
+use crate::mail::routes::Routes;
+use crate::planted::Bug;
+use crate::session::wire::Wire;
+use crate::shard::consumers::{Consumers, Engine};
+use crate::shard::env::Env;
+use crate::shard::store::Store;
+
+/// Where the shards of a node leave their stores.
+pub(crate) struct Lending {
+    cells: Vec<CachePadded<LoanCell<Store>>>,
+    /// The thread of each shard that has had to wait for its store.
+    owners: Vec<OnceLock<Thread>>,
+    /// Until then, commands on one key are forwarded, because loans have conflicted too often.
+    forwards_until_ms: CachePadded<AtomicU64>,
+}
+
+impl Lending {
+    pub(crate) fn new(shards: usize) -> Self {
+        Self {
+            cells: (0..shards).map(|_| CachePadded::default()).collect(),
+            owners: (0..shards).map(|_| OnceLock::new()).collect(),
+            forwards_until_ms: CachePadded::default(),
+        }
+    }
+
+    #[inline]
+    fn cell(&self, shard: u16) -> &LoanCell<Store> {
+        &self.cells[usize::from(shard)]
+    }
+}
+
+/// The store that commands run on: the shard's own, or a borrowed one within
+/// [`Shard::with_store`](crate::shard::Shard::with_store). There is none between turns.
+pub(crate) struct CurrentStore(Option<Box<Store>>);
+
+impl CurrentStore {
+    pub(super) fn new(store: Store) -> Self {
+        Self(Some(Box::new(store)))
+    }
+}
+
+impl Deref for CurrentStore {
+    type Target = Store;
+
+    #[inline(always)]
+    fn deref(&self) -> &Store {
+        self.0.as_deref().expect("the store is not lent during a turn")
+    }
+}
+
+impl DerefMut for CurrentStore {
+    #[inline(always)]
+    fn deref_mut(&mut self) -> &mut Store {
+        self.0.as_deref_mut().expect("the store is not lent during a turn")
+    }
+}
+
+/// Why a command cannot run at once on the stores of its keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Obstacle {
+    /// This shard's store is in use, or has messages to process first.
+    Busy(u16),
+    /// A transaction has a conflicting lock in this shard's store.
+    Locked(u16),
+    /// Waiting would not help.
+    Other,
+}
+
+/// The stores that one shard has borrowed.
+pub(crate) struct Loans {
+    lending: Arc<Lending>,
+    /// Indexed by their owners.
+    stores: Vec<Option<Box<Store>>>,
+    borrowed: Vec<u16>,
+    may_borrow: bool,
+    /// The node forwards commands on one key during this turn.
+    forwards_keys: bool,
+    contention: Contention,
+}
+
+/// Detects that commands on one key would be better off in batches to their owners.
+#[derive(Debug, Default)]
+struct Contention {
+    /// This turn has wanted a store for such a command.
+    is_relevant: bool,
+    /// This turn has waited for its own store, or found another in use.
+    has_conflict: bool,
+    /// Relevant turns with a conflict, less those without.
+    score: u32,
+}
+
+impl Loans {
+    pub(super) fn new(lending: Arc<Lending>) -> Self {
+        Self {
+            stores: lending.cells.iter().map(|_| None).collect(),
+            lending,
+            borrowed: Vec::new(),
+            may_borrow: false,
+            forwards_keys: false,
+            contention: Contention::default(),
+        }
+    }
+
+    /// Offers the shard's own store until [`Loans::reclaim`]. Returns the shards to nudge.
+    #[inline]
+    pub(super) fn lend(&self, own: &mut CurrentStore) -> ShardSet {
+        let store = own.0.take().expect("the store is lent once");
+        self.lending.cell(store.id).lend(store)
+    }
+
+    /// Keeps the shard's own store until its next turn. Returns the shards to nudge.
+    pub(super) fn withhold(&self, id: u16) -> ShardSet {
+        self.lending.cell(id).withhold()
+    }
+
+    /// Takes the shard's own store back. If it is on loan, this returns false, and the borrower will
+    /// unpark this thread.
+    #[inline]
+    pub(super) fn reclaim(&mut self, id: u16, own: &mut CurrentStore) -> bool {
+        if own.0.is_none() {
+            self.lending.owners[usize::from(id)].get_or_init(std::thread::current);
+            own.0 = self.lending.cell(id).recall();
+            self.contention.has_conflict |= own.0.is_none();
+        }
+        own.0.is_some()
+    }
+
+    /// Sets whether stores may be borrowed from now on.
+    #[inline]
+    pub(crate) fn allow(&mut self, may_borrow: bool, now_ms: u64) {
+        self.may_borrow = may_borrow;
+        self.forwards_keys =
+            may_borrow && now_ms < self.lending.forwards_until_ms.load(Ordering::Relaxed);
+    }
+
+    #[inline]
+    pub(crate) fn may_borrow(&self) -> bool {
+        self.may_borrow
+    }
+
+    /// Whether stores are contended, so that waiting for one is not worthwhile.
+    #[inline]
+    pub(crate) fn is_contended(&self) -> bool {
+        self.forwards_keys
+    }
+
+    /// Whether a command on one key should run in a borrowed store rather than be forwarded.
+    #[inline]
+    pub(crate) fn serves_keys(&mut self) -> bool {
+        let serves = self.may_borrow && !self.forwards_keys;
+        self.contention.is_relevant |= serves;
+        serves
+    }
+
+    /// Borrows another shard's store unless this one has it. That may advance this shard's
+    /// position and its clock.
+    #[inline]
+    pub(crate) fn borrow(&mut self, env: &mut Env, shard: u16) -> Result<(), Obstacle> {
+        match self.stores.get(usize::from(shard)) {
+            None => Err(Obstacle::Other),
+            Some(_) if !self.may_borrow => Err(Obstacle::Other),
+            Some(_) if env.mail.outbox[shard].concerns_store() => Err(Obstacle::Busy(shard)),
+            Some(Some(_)) => Ok(()),
+            Some(None) => self.begin(env, shard),
+        }
+    }
+
+    #[inline(never)]
+    fn begin(&mut self, env: &mut Env, shard: u16) -> Result<(), Obstacle> {
+        let store = match self.lending.cell(shard).borrow() {
+            Ok(store) => store,
+            Err(Unavailable::Withheld) => return Err(Obstacle::Other),
+            Err(Unavailable::Busy) => {
+                self.contention.has_conflict = true;
+                return Err(Obstacle::Busy(shard));
+            }
+        };
+        let is_current = store.has_wall_clock_of(env);
+        let is_in_order = is_current && self.move_past(env, &store);
+        if !is_in_order {
+            let (waiters, recalled) = self.put_back(store);
+            self.unpark(recalled);
+            waiters.for_each(|waiter| env.mailboxes.nudge(waiter, |waker| waker.wake()));
+            return Err(if is_current { Obstacle::Busy(shard) } else { Obstacle::Other });
+        }
+        env.ctx.now_ms = env.ctx.now_ms.max(store.now_ms());
+        self.stores[usize::from(shard)] = Some(store);
+        self.borrowed.push(shard);
+        Ok(())
+    }
+
+    /// Moves this shard's position past all that a store has run. Returns false if that store, or
+    /// one that this shard has already, would skip a batch.
+    fn move_past(&self, env: &mut Env, store: &Store) -> bool {
+        let has_mail =
+            |shard: &u16| env.mailboxes.has_store_mail(*shard) && !Bug::SkippedMail.is_planted();
+        if store.position() <= env.mail.order.latest() {
+            return !has_mail(&store.id);
+        }
+        let horizon = env.mailboxes.draw_number();
+        if self.borrowed.iter().chain(&[env.id, store.id]).any(has_mail) {
+            return false;
+        }
+        env.mail.order.set_horizon(horizon, false);
+        env.mail.order.advance();
+        true
+    }
+
+    /// Has this shard nudged when a busy store may have become available.
+    pub(crate) fn await_store(&self, env: &Env, shard: u16) {
+        let is_in_use = self.lending.cell(shard).wait(env.id);
+        // A store with mail is lent anew after its owner has processed that.
+        let has_mail =
+            env.mailboxes.has_store_mail(shard) || env.mail.outbox[shard].concerns_store();
+        if !is_in_use && !has_mail {
+            env.mailboxes.nudge(env.id, |_| {});
+        }
+    }
+
+    /// Whether this shard has borrowed any store.
+    #[inline]
+    pub(crate) fn has_any(&self) -> bool {
+        !self.borrowed.is_empty()
+    }
+
+    /// A borrowed store.
+    #[inline]
+    pub(crate) fn get(&self, shard: u16) -> Option<&Store> {
+        self.stores.get(usize::from(shard))?.as_deref()
+    }
+
+    /// A borrowed store.
+    #[inline]
+    pub(crate) fn get_mut(&mut self, shard: u16) -> Option<&mut Store> {
+        self.stores.get_mut(usize::from(shard))?.as_deref_mut()
+    }
+
+    /// Calls `visit` for each borrowed store.
+    pub(crate) fn for_each(&mut self, mut visit: impl FnMut(&mut Store)) {
+        for shard in &self.borrowed {
+            self.stores[usize::from(*shard)].iter_mut().for_each(|store| visit(store));
+        }
+    }
+
+    /// Exchanges the current store with the one that is kept for `shard`.
+    #[inline]
+    pub(super) fn swap(&mut self, shard: u16, current: &mut CurrentStore) {
+        std::mem::swap(&mut self.stores[usize::from(shard)], &mut current.0);
+    }
+
+    /// Gives back all stores but `kept`, and wakes the shards that need them. What this shard has
+    /// to send must have its position, or the next user's messages could overtake it.
+    pub(crate) fn give_back(&mut self, env: &mut Env, kept: Option<u16>, wire: &mut impl Wire) {
+        let (mut nudged, mut recalled) = (ShardSet::default(), ShardSet::default());
+        let mut borrowed = std::mem::take(&mut self.borrowed);
+        for shard in borrowed.extract_if(.., |shard| Some(*shard) != kept) {
+            let mut store = self.stores[usize::from(shard)].take().expect("it is borrowed");
+            nudged.merge(store.end_loan(env));
+            let (waiters, owner) = self.put_back(store);
+            nudged.merge(waiters);
+            recalled.merge(owner);
+        }
+        self.borrowed = borrowed;
+        // Only now, because a woken thread may preempt this one.
+        self.unpark(recalled);
+        nudged.for_each(|shard| env.mailboxes.nudge(shard, |waker| wire.wake(waker)));
+    }
+
+    /// Returns the shards that have waited to borrow a store, and its owner if that waits.
+    fn put_back(&self, store: Box<Store>) -> (ShardSet, ShardSet) {
+        let (id, mut recalled) = (store.id, ShardSet::default());
+        let returned = self.lending.cell(id).give_back(store);
+        if returned.is_recalled {
+            recalled.insert(id);
+        }
+        (returned.waiters, recalled)
+    }
+
+    fn unpark(&self, owners: ShardSet) {
+        owners.filter_map(|id| self.lending.owners[usize::from(id)].get()).for_each(Thread::unpark);
+    }
+
+    /// Counts a turn's conflicts. If most turns have one, the shards are busy enough to fill batches
+    /// for each other, and would only take turns if they went on borrowing.
+    #[inline]
+    pub(crate) fn end_turn(&mut self, now_ms: u64) {
+        let Contention { is_relevant, has_conflict, score } = &mut self.contention;
+        let has_conflict = std::mem::take(has_conflict);
+        if std::mem::take(is_relevant) {
+            *score = if has_conflict { *score + 1 } else { score.saturating_sub(1) };
+            if *score == CONFLICT_SCORE_MAX {
+                *score = 0;
+                self.lending.forwards_until_ms.store(now_ms + FORWARDING_MS, Ordering::Relaxed);
+            }
+        }
+    }
+}
+
+/// A shard's own store with those that it has borrowed.
+pub(crate) struct HeldStores<'a> {
+    pub(crate) own: &'a mut Store,
+    pub(crate) loans: &'a mut Loans,
+    pub(crate) routes: &'a Routes,
+}
+
+impl Engines for HeldStores<'_> {
+    type Effects = Consumers;
+
+    #[inline]
+    fn any(&self) -> &Engine {
+        &self.own.engine
+    }
+
+    fn all(&self) -> impl Iterator<Item = &Engine> {
+        let borrowed = self.loans.borrowed.iter().filter_map(|shard| self.loans.get(*shard));
+        borrowed.chain([&*self.own]).map(|store| &store.engine)
+    }
+
+    #[inline]
+    fn of(&self, slot: u16) -> &Engine {
+        &self.loans.get(self.routes.core(slot)).unwrap_or(self.own).engine
+    }
+
+    #[inline]
+    fn of_mut(&mut self, slot: u16) -> &mut Engine {
+        &mut self.loans.get_mut(self.routes.core(slot)).unwrap_or(self.own).engine
+    }
+}

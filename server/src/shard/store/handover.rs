@@ -1,0 +1,109 @@
+//! What the threads that use a store one after the other must know of each other.
+
+use velodrome_sync::ShardSet;
+use velodrome_transactions::Position;
+
+use crate::limits::MAINTENANCE_STEPS_PER_LOAN_MAX;
+use crate::shard::env::Env;
+use crate::shard::store::Store;
+use crate::shard::store::maintenance::WALL_STEP_MS_MIN;
+
+/// When a store's owner will next wake by itself.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Alarms {
+    /// Its timer for maintenance.
+    pub(crate) due_ms: u64,
+    /// Whether a tick is coming, which publishes the store's metrics.
+    pub(crate) is_ticking: bool,
+}
+
+/// What a store's last user has left for the next.
+#[derive(Debug, Default)]
+pub(super) struct Handover {
+    /// Nothing has run at a later position, or with a later clock.
+    position: Position,
+    now_ms: u64,
+    alarms: Alarms,
+    /// It was borrowed since its owner last had it.
+    was_borrowed: bool,
+    /// The shards with requests that wait until a lock is released.
+    lock_watchers: ShardSet,
+}
+
+impl Store {
+    pub(crate) fn position(&self) -> Position {
+        self.handover.position
+    }
+
+    #[inline]
+    pub(crate) fn now_ms(&self) -> u64 {
+        self.handover.now_ms
+    }
+
+    /// Whether the store converts expiry times as this shard does. A sleeping owner notices a step
+    /// of the system clock late.
+    pub(crate) fn has_wall_clock_of(&self, env: &Env) -> bool {
+        self.engine.effects().wall_offset_ms.abs_diff(env.ctx.wall_offset_ms)
+            <= 2 * WALL_STEP_MS_MIN
+    }
+
+    /// Prepares the store for being lent.
+    #[inline]
+    pub(crate) fn begin_lending(&mut self, env: &Env, alarms: Alarms) {
+        self.handover.alarms = alarms;
+        self.engine.effects_mut().has_changed = false;
+        self.hand_over(env);
+    }
+
+    /// Whether the store was borrowed since the last call.
+    #[inline]
+    pub(crate) fn take_was_borrowed(&mut self) -> bool {
+        std::mem::take(&mut self.handover.was_borrowed)
+    }
+
+    /// Does for a borrowed store what its owner does at the end of a turn. Returns the shards to
+    /// wake, among them the owner if there is work left for it.
+    pub(crate) fn end_loan(&mut self, env: &mut Env) -> ShardSet {
+        self.handover.was_borrowed = true;
+        self.hand_over(env);
+        let needs_upkeep = self.engine.effects().has_changed && self.follow_up_changes(env);
+        let is_logged = self.submit_to_aof(env);
+        let mut woken = self.take_lock_watchers();
+        if needs_upkeep || !is_logged || !self.handover.alarms.is_ticking || self.has_work() {
+            woken.insert(self.id);
+        }
+        woken
+    }
+
+    /// Does a little maintenance. Returns whether the owner must do more, or sooner than it plans.
+    fn follow_up_changes(&mut self, env: &Env) -> bool {
+        self.participants().see_time(env.ctx.now_ms);
+        let progress = self.engine.maintain(env.ctx.now_ms, MAINTENANCE_STEPS_PER_LOAN_MAX);
+        self.engine.effects_mut().has_changed = false;
+        self.publish_fullness(env);
+        progress.more
+            || progress.next_due_ms.is_some_and(|due_ms| due_ms < self.handover.alarms.due_ms)
+            || self.engine.has_compression_jobs()
+            || self.has_memory_to_request(env)
+    }
+
+    #[inline]
+    fn hand_over(&mut self, env: &Env) {
+        self.handover.position = env.mail.order.latest();
+        self.handover.now_ms = env.ctx.now_ms;
+    }
+
+    /// Has a shard woken when a lock is next released.
+    pub(crate) fn watch_locks(&mut self, shard: u16) {
+        self.handover.lock_watchers.insert(shard);
+    }
+
+    /// The shards to wake because a lock has been released.
+    #[inline]
+    pub(crate) fn take_lock_watchers(&mut self) -> ShardSet {
+        match self.participants().take_has_unlocked() {
+            true => std::mem::take(&mut self.handover.lock_watchers),
+            false => ShardSet::default(),
+        }
+    }
+}
