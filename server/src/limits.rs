@@ -136,16 +136,16 @@ pub(crate) const FREE_BATCHES_PER_SHARD_MAX: usize = 2;
 /// Empty message batches that may wait to be returned to each other shard.
 pub(crate) const RETURN_BATCHES_MAX: usize = 4;
 
-/// How often a request waits for a busy store before it is sent to the store's owner.
-pub(crate) const STORE_RETRIES_MAX: u8 = 6;
+/// How often a request waits for busy stores before it goes by message: this, and once for each shard.
+pub(crate) const STORE_RETRIES_MAX: usize = 8;
 /// How long a short transaction waits for its slots to be unlocked before it queues for their locks.
 pub(crate) const LOCK_PATIENCE_MS: u64 = 20;
 /// Maintenance steps that a borrower does for a store that it has changed.
-pub(crate) const MAINTENANCE_STEPS_PER_LOAN_MAX: usize = 2;
-/// Once a shard has had this many more turns with a conflict over a store than without one, all
-/// shards forward commands on one key for `FORWARDING_MS`.
-pub(crate) const CONFLICT_SCORE_MAX: u32 = 16;
-pub(crate) const FORWARDING_MS: u64 = 100;
+pub(crate) const MAINTENANCE_STEPS_PER_LOAN_MAX: usize = 4;
+/// Shards that have lost a shared CPU to another program for longer than this do not yield it again
+/// for `YIELD_PAUSE_FACTOR` times as long.
+pub(crate) const YIELD_NS_MAX: u64 = 1_000_000;
+pub(crate) const YIELD_PAUSE_FACTOR: u64 = 8;
 /// How long a shard spins for its own store before its thread parks.
 pub(crate) const RECLAIM_SPIN_NS_MAX: u64 = 3_000;
 

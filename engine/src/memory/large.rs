@@ -16,7 +16,7 @@ use velodrome_collections::Collection;
 use crate::error::EngineError;
 use crate::limits::STEP_BYTES_MAX;
 use crate::memory::busy::{BusyBytes, BusyMark};
-use crate::memory::defragment::Defragmenter;
+use crate::memory::defragment::Pass;
 use crate::memory::mapping::{Mapping, page_len};
 use crate::memory::segments::Address;
 
@@ -257,7 +257,7 @@ pub(crate) struct LargeValues {
     stored: Vec<Entry>,
     free: BTreeSet<u32>,
     busy: BusyBytes,
-    pub(super) defragmenter: Option<Box<Defragmenter>>,
+    pub(super) defragmentation: Option<Box<Pass>>,
     /// The part of `bytes` used by collections, stored or retired.
     collection_bytes: u64,
     /// Cumulative bytes by which collections have grown, shrunk or been freed.

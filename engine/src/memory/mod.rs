@@ -15,7 +15,7 @@ mod page_sizes;
 mod record;
 mod segments;
 
-pub use defragment::{Allocator, HeapPage};
+pub use defragment::{HeapMap, HeapPage, HeapUsage};
 pub use large::{LargeRequest, LargeValue};
 pub(crate) use large::{
     LargeValues, OutOfLine, grown_mapping_len, is_value_of, mapping_slack_max, pages,

@@ -4,7 +4,7 @@ use std::num::NonZeroU64;
 
 use velodrome_collections::{Edits, Kind, Row};
 use velodrome_engine::{
-    Allocator, Config, Engine, EngineError, ExpiryUpdate, HeapPage, Limits, Policy, ValueRef, Write,
+    Config, Engine, EngineError, ExpiryUpdate, HeapMap, HeapPage, Limits, Policy, ValueRef, Write,
 };
 
 use crate::support::{START_MS, check_bounds, config, content, key};
@@ -139,9 +139,6 @@ fn collections_are_not_evicted_first_when_scores_are_equal() {
 #[test]
 fn defragmentation_moves_collections_and_changes_neither_rows_nor_accounting() {
     let mut engine = engine(Policy::Lru);
-    let all_memory =
-        || vec![HeapPage { addresses: 0..1 << 56, resident_bytes: 1 << 56, used_bytes: 1 << 50 }];
-    engine.enable_defragmentation(Allocator { purge: || (), partial_pages: all_memory });
     let name = |number: usize| format!("c:{number}").into_bytes();
     for (number, kind) in Kind::ALL.into_iter().cycle().take(400).enumerate() {
         add(&mut engine, &name(number), kind, 0..if number < 395 { 4 } else { 500 }).expect("fits");
@@ -161,6 +158,9 @@ fn defragmentation_moves_collections_and_changes_neither_rows_nor_accounting() {
         (addresses, memory)
     };
     let (rows, (addresses, memory)) = (content(&mut engine, 0, START_MS), positions(&engine));
+    let all_memory =
+        HeapPage { addresses: 0..1 << 56, resident_bytes: 1 << 56, used_bytes: 1 << 50 };
+    engine.defragment(HeapMap::new(vec![all_memory]).into());
     run_maintenance(&mut engine);
     assert_eq!(content(&mut engine, 0, START_MS), rows);
     let after = positions(&engine);

@@ -179,9 +179,9 @@ pub(crate) fn error_message(lua: &Stack<'_>) -> String {
 /// Pushes a list of strings.
 pub(crate) fn push_list<'a>(
     lua: &mut Stack<'_>,
-    items: impl Iterator<Item = &'a [u8]>,
+    items: impl ExactSizeIterator<Item = &'a [u8]>,
 ) -> Result<()> {
-    let list = lua.push_table(items.size_hint().0, 0)?;
+    let list = lua.push_table(items.len(), 0)?;
     for (item, key) in items.zip(1..) {
         lua.push_bytes(item)?;
         lua.set_item(list, key)?;

@@ -194,8 +194,8 @@ impl LuaVm {
     pub fn start<'a>(
         &mut self,
         script: &Script,
-        keys: impl Iterator<Item = &'a [u8]>,
-        args: impl Iterator<Item = &'a [u8]>,
+        keys: impl ExactSizeIterator<Item = &'a [u8]>,
+        args: impl ExactSizeIterator<Item = &'a [u8]>,
     ) -> Result<ScriptRun, String> {
         let mut fiber = Fiber::new(&self.runtime, |lua| lua.call(3, 1)).map_err(out_of_memory)?;
         let lua = &mut fiber.stack();

@@ -26,8 +26,8 @@ const _: () = assert!(velodrome_tuning::limits::SHARDS_MAX <= ShardSet::CAPACITY
 struct Signals {
     /// The shards whose queues to this one may have batches.
     senders: AtomicShardSet,
-    /// Something that it has waited for has happened.
-    is_nudged: AtomicBool,
+    /// The shards at which something has happened that it has waited for.
+    nudges: AtomicShardSet,
     /// Batches for its store that are being sent or have not been received.
     store_mail: AtomicUsize,
 }
@@ -89,24 +89,20 @@ impl Mailboxes {
 
     /// Whether a batch, an event or a nudge is pending for this shard.
     fn has_pending(&self, to: u16) -> bool {
-        let Signals { senders, is_nudged, .. } = &*self.signals[usize::from(to)];
-        !senders.is_empty()
-            || is_nudged.load(Ordering::Relaxed)
-            || !self.events[usize::from(to)].is_empty()
+        let Signals { senders, nudges, .. } = &*self.signals[usize::from(to)];
+        !senders.is_empty() || !nudges.is_empty() || !self.events[usize::from(to)].is_empty()
     }
 
-    /// Makes a shard run a turn, in which it retries what has waited for another shard.
-    pub(crate) fn nudge(&self, shard: u16, wake: impl FnOnce(&Waker)) {
-        self.signals[usize::from(shard)].is_nudged.store(true, Ordering::Release);
-        if let Some(waker) = self.waker(shard) {
-            wake(waker);
-        }
+    /// Makes a shard run a turn, in which it retries what has waited for shard `about`. The caller
+    /// wakes it.
+    pub(crate) fn nudge(&self, shard: u16, about: u16) {
+        self.signals[usize::from(shard)].nudges.insert(about);
     }
 
-    /// Whether a shard was nudged since the last call.
-    pub(crate) fn take_nudge(&self, shard: u16) -> bool {
-        let is_nudged = &self.signals[usize::from(shard)].is_nudged;
-        is_nudged.load(Ordering::Relaxed) && is_nudged.swap(false, Ordering::Acquire)
+    /// The shards about which a shard was nudged since the last call.
+    #[inline]
+    pub(crate) fn take_nudges(&self, shard: u16) -> ShardSet {
+        self.signals[usize::from(shard)].nudges.take()
     }
 
     /// Whether a batch for a shard's store is in transit. That covers all batches whose numbers
@@ -189,12 +185,43 @@ pub(crate) struct Endpoint {
     early: Vec<(u16, Numbered)>,
     /// The shards whose mailboxes this one has filled.
     filled: Vec<u16>,
+    #[cfg(test)]
+    pub(crate) received: Traffic,
+}
+
+/// What an endpoint has received.
+#[cfg(test)]
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Traffic {
+    pub(crate) batches: u64,
+    pub(crate) requests: u64,
+    pub(crate) messages: u64,
+}
+
+#[cfg(test)]
+impl Traffic {
+    fn add(&mut self, batch: &MessageBatch) {
+        let is_message = |it: &&_| matches!(it, crate::mail::batch::BatchEntry::Message(_));
+        self.batches += 1;
+        self.requests += batch.requests.len() as u64;
+        self.messages += batch.entries.iter().filter(is_message).count() as u64;
+    }
 }
 
 impl Endpoint {
     pub(crate) fn new(id: u16, mailboxes: Arc<Mailboxes>) -> Self {
         let (receivers, unsent, early) = (Vec::new(), Vec::new(), Vec::new());
-        Self { id, mailboxes, sending: None, receivers, unsent, early, filled: Vec::new() }
+        Self {
+            id,
+            mailboxes,
+            sending: None,
+            receivers,
+            unsent,
+            early,
+            filled: Vec::new(),
+            #[cfg(test)]
+            received: Traffic::default(),
+        }
     }
 
     /// Whether all batches that were sent have their number.
@@ -275,6 +302,8 @@ impl Endpoint {
         if for_store > 0 {
             signals[usize::from(self.id)].store_mail.fetch_sub(for_store, Ordering::Release);
         }
+        #[cfg(test)]
+        self.early[..ready].iter().for_each(|(_, (_, batch))| self.received.add(batch));
         let deliveries = self.early.drain(..ready).map(move |it| {
             let position = Some(Position::first_of(number_of(&it)));
             Delivery { from: it.0, position, batch: it.1.1 }

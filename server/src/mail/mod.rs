@@ -20,7 +20,7 @@ use std::collections::VecDeque;
 
 use velodrome_transactions::Position;
 
-use crate::allocator::RemoteFrees;
+use crate::allocator::mimalloc::RemoteFrees;
 use crate::mail::batch::MessageBatch;
 use crate::mail::order::OrderCursor;
 use crate::mail::outbox::Outbox;

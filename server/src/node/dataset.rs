@@ -4,7 +4,6 @@ use velodrome_config::Config;
 use velodrome_engine::{Config as EngineConfig, KeyHasher, StartError, Version};
 use velodrome_process::clock::boot_ns;
 
-use crate::allocator::MIMALLOC;
 use crate::shard::consumers::{Consumers, Engine};
 use crate::shard::node_state::NodeState;
 
@@ -34,9 +33,7 @@ pub(crate) fn engine(id: u16, params: &DatasetParams<'_>) -> Result<Engine, Star
     engine.clock_ns = boot_ns;
     engine.start = Version::at_start(node_state.started_ms);
     engine.seed = u64::from(id) + 1;
-    let mut engine = Engine::new(engine, Consumers::default())?;
-    engine.enable_defragmentation(MIMALLOC);
-    Ok(engine)
+    Engine::new(engine, Consumers::default())
 }
 
 /// Part `index` when `total` is divided into `shares` parts that differ by at most 1.

@@ -6,6 +6,7 @@ pub(crate) mod compression_worker;
 pub(crate) mod dataset;
 mod http;
 mod listeners;
+mod pacing;
 pub(crate) mod replay;
 pub(crate) mod turn;
 
@@ -44,6 +45,8 @@ use velodrome_storage::writer::Writer;
 use velodrome_tls::CertificateWatcher;
 use velodrome_tuning::{self as tuning, Host, Plan};
 
+use crate::allocator::mimalloc::MIMALLOC;
+use crate::allocator::survey::ShardHeap;
 use crate::durability::aof::Aof;
 use crate::durability::handover::AofHandle;
 use crate::durability::positions;
@@ -60,6 +63,7 @@ use crate::node::compression_worker::CompressionWorker;
 use crate::node::dataset::DatasetParams;
 use crate::node::http::HttpBackend;
 use crate::node::listeners::Listener;
+use crate::node::pacing::CpuSharing;
 use crate::node::replay::{Replay, ReplayEvent};
 use crate::node::turn::{BlockingTask, Turn};
 use crate::shard::Shard;
@@ -101,6 +105,7 @@ struct ShardParams {
     clock: Clock,
     hasher: KeyHasher,
     lending: Arc<Lending>,
+    cpu_sharing: Option<Arc<CpuSharing>>,
     memory_bytes_max: u64,
     control_handle: Option<ControlHandle>,
     blocking_tasks: Option<Sender<BlockingTask>>,
@@ -583,6 +588,7 @@ fn shard_params(
         routes: Arc::new(routes),
         clock,
         lending: Arc::new(Lending::new(shards)),
+        cpu_sharing: CpuSharing::of(&plan.shard_cpus).map(Arc::new),
         hasher: KeyHasher::new(secrets),
         memory_bytes_max,
         control_handle: None,
@@ -633,7 +639,7 @@ fn run_shard(
     // If another shard has failed to start, the receiver is already gone.
     let _ = ready_tx.send(outcome);
     let Some(turn) = turn else { return };
-    if let Err(error) = turn.run() {
+    if let Err(error) = turn.run(shard_params.cpu_sharing.as_deref()) {
         tracing::error!(%error, shard = id, "a shard's event loop failed");
         signals::request_stop();
         panic!("shard {id}: {error}");
@@ -693,6 +699,7 @@ fn build(
     shard.publish();
     let mut turn = Turn::new(shard, driver, compression.clone(), *clock);
     (turn.control, turn.blocking_tasks) = (control_handle.clone(), blocking_tasks.clone());
+    turn.heap = Some(ShardHeap::new(MIMALLOC));
     mailboxes.set_waker(id, turn.wire.waker());
     for Listener { name, socket, kind } in listeners {
         let listening = turn.wire.listen(socket, kind.number());

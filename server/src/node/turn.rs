@@ -18,17 +18,19 @@ use velodrome_process::failure::Failure;
 use velodrome_process::signals;
 use velodrome_ring::programs::Lesson;
 
+use crate::allocator::survey::ShardHeap;
 use crate::durability::aof::Backpressure;
 use crate::durability::positions::LoggedPositions;
 use crate::limits::{
     DRAIN_MS_MAX, LAGGING_WAIT_NS_MAX, LINK_HEARTBEAT_MS, LOADING_GRACE_MS, RECLAIM_SPIN_NS_MAX,
-    SELF_DELIVERY_ROUNDS_MAX, SPIN_US_MAX, TICK_MS,
+    SELF_DELIVERY_ROUNDS_MAX, TICK_MS,
 };
 use crate::mail::batch::{Message, Scope, Ticket};
 use crate::mail::event::ShardEvent;
 use crate::mail::listener_kind::ListenerKind;
 use crate::mail::mailbox::{Endpoint, Mailboxes};
 use crate::node::compression_worker::CompressionWorker;
+use crate::node::pacing::{CpuSharing, Spin};
 use crate::node::replay::Replay;
 use crate::session::Profile;
 use crate::session::wire::Wire;
@@ -64,6 +66,8 @@ pub(crate) struct Turn<W> {
     inputs: Vec<Input>,
     endpoint: Endpoint,
     spin: Spin,
+    /// `None` in simulations, because defragmentation depends on addresses.
+    pub(crate) heap: Option<ShardHeap>,
     /// Connections whose peers have stopped sending but may still wait for replies.
     half_closed: Vec<ConnId>,
     tick_set: bool,
@@ -104,7 +108,7 @@ impl Turn<Driver> {
     }
 
     /// Runs the shard's event loop until the node stops.
-    pub(crate) fn run(mut self) -> io::Result<()> {
+    pub(super) fn run(mut self, sharing: Option<&CpuSharing>) -> io::Result<()> {
         while let Some(timeout) = self.loading_grace_left() {
             // `Node::start` wakes this thread when all shards have loaded.
             std::thread::park_timeout(timeout);
@@ -116,6 +120,9 @@ impl Turn<Driver> {
                 && self.spin.should_continue(mono_ns());
             let poll_now = spins || self.has_work();
             self.lend_store();
+            if let Some(sharing) = sharing {
+                sharing.take_turns(rustix::thread::sched_getcpu(), mono_ns, std::thread::yield_now);
+            }
             self.wire.poll(if poll_now { Wait::Now } else { Wait::Until(self.stop_at_ns) })?;
             self.await_store();
             self.turn();
@@ -132,13 +139,15 @@ impl Turn<Driver> {
 
     /// Takes the store back. A borrower has it for the rest of one turn at most.
     fn await_store(&mut self) {
-        let mut parks_ns = None;
+        if self.shard.reclaim_store() {
+            return;
+        }
+        let parks_ns = mono_ns() + RECLAIM_SPIN_NS_MAX;
+        while !self.shard.loans.is_back(self.shard.env.id) && mono_ns() < parks_ns {
+            std::hint::spin_loop();
+        }
         while !self.shard.reclaim_store() {
-            let now_ns = mono_ns();
-            match now_ns < *parks_ns.get_or_insert(now_ns + RECLAIM_SPIN_NS_MAX) {
-                true => std::hint::spin_loop(),
-                false => std::thread::park(),
-            }
+            std::thread::park();
         }
     }
 }
@@ -164,6 +173,7 @@ impl<W: Wire> Turn<W> {
             blocking_tasks: None,
             inputs: Vec::new(),
             spin: Spin::default(),
+            heap: None,
             half_closed: Vec::new(),
             tick_set: false,
             tick_due: false,
@@ -208,6 +218,7 @@ impl<W: Wire> Turn<W> {
     /// Lends the store until the next turn, unless this shard is behind with its work.
     pub(crate) fn lend_store(&mut self) {
         let is_behind = self.has_pending_maintenance
+            || self.shard.has_long_work()
             || !self.endpoint.is_flushed()
             || self.shard.env.budget.is_paused()
             || self.stop_at_ns.is_some();
@@ -215,10 +226,9 @@ impl<W: Wire> Turn<W> {
         self.shard.lend_store((!is_behind).then_some(alarms), &mut self.wire);
     }
 
-    /// Whether another thread has given this shard work.
     #[cfg(test)]
-    pub(crate) fn is_signalled(&self) -> bool {
-        self.endpoint.has_work()
+    pub(crate) fn endpoint(&self) -> &Endpoint {
+        &self.endpoint
     }
 
     /// Runs one iteration of the event loop, within its time and output budgets.
@@ -562,6 +572,7 @@ impl<W: Wire> Turn<W> {
     fn run_maintenance(&mut self) {
         self.shard.worker.end_pause(&self.shard.env);
         let (more, next_due_ms) = self.shard.maintain(&self.wire);
+        let more = more | self.survey_heap();
         let snapshot_in_ms = self.shard.store.write_items(&mut self.shard.env, &self.wire);
         self.has_pending_maintenance =
             more | self.compression.exchange(&mut self.shard) | (snapshot_in_ms == Some(0));
@@ -592,6 +603,21 @@ impl<W: Wire> Turn<W> {
         }
     }
 
+    /// Takes part in defragmentation, which wakes all shards for each of its stages. Returns
+    /// whether this shard has blocks to move.
+    fn survey_heap(&mut self) -> bool {
+        let Shard { env, store, .. } = &mut self.shard;
+        if self
+            .heap
+            .as_mut()
+            .is_some_and(|heap| heap.follow(&env.node_state.heap_survey, &mut store.engine))
+        {
+            let all = env.routes.local_shards().iter().copied().collect();
+            self.shard.nudge(all, &mut self.wire);
+        }
+        self.shard.store.engine.is_defragmenting() && !self.shard.worker.is_pausing(&self.shard.env)
+    }
+
     /// Wakes the shards that have waited for locks, and records the turn's duration. Once per series of turns it also reads the thread's CPU time
     /// for the latency metrics.
     fn end_turn(&mut self) {
@@ -604,73 +630,5 @@ impl<W: Wire> Turn<W> {
         if self.shard.env.metrics.turn_times.add(self.ended_ns.saturating_sub(began_ns)) {
             self.shard.turns_took(thread_cpu_ns());
         }
-    }
-}
-
-/// Adaptive spinning: how long a shard polls for replies from other shards before it sleeps.
-#[derive(Debug)]
-pub(crate) struct Spin {
-    /// When the current spin ends; `None` if there is none.
-    until_ns: Option<u64>,
-    /// How long the next spin may last.
-    us: u64,
-}
-
-impl Default for Spin {
-    fn default() -> Self {
-        Self { until_ns: None, us: SPIN_US_MAX }
-    }
-}
-
-impl Spin {
-    /// Whether to keep busy-polling for other shards' replies instead of sleeping. A spin that
-    /// times out halves the length of the next.
-    pub(crate) fn should_continue(&mut self, now_ns: u64) -> bool {
-        let should_continue =
-            now_ns < *self.until_ns.get_or_insert(now_ns.saturating_add(self.us * 1000));
-        if !should_continue {
-            // Nothing arrived: the other shard may not even be running.
-            self.us = (self.us / 2).max(1);
-        }
-        should_continue
-    }
-
-    /// Ends the busy-polling because a message batch has arrived, and lengthens the next spin.
-    pub(crate) fn record_arrival(&mut self) {
-        if self.until_ns.take().is_some() {
-            self.us = (self.us + 1).min(SPIN_US_MAX);
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Spins from `now_ns` on and returns for how many microseconds.
-    fn spun_us(spin: &mut Spin, now_ns: u64) -> u64 {
-        (0..).find(|us| !spin.should_continue(now_ns + us * 1000)).expect("it ends")
-    }
-
-    #[test]
-    fn spin_length_adapts_to_recent_success() {
-        let mut spin = Spin::default();
-        assert_eq!(spun_us(&mut spin, 5), SPIN_US_MAX);
-        spin.record_arrival();
-        let shorter = spun_us(&mut spin, 5);
-        assert_eq!(
-            shorter,
-            SPIN_US_MAX / 2 + 1,
-            "a useless spin halves the next one, a useful one lengthens it"
-        );
-        for _ in 0..10 {
-            assert!(!spin.should_continue(u64::MAX), "no new spin begins before a batch arrives");
-        }
-        for _ in 0..2 * SPIN_US_MAX {
-            spin.record_arrival();
-            assert!(spin.should_continue(5));
-        }
-        spin.record_arrival();
-        assert_eq!(spun_us(&mut spin, 5), SPIN_US_MAX, "never longer");
     }
 }

@@ -56,7 +56,7 @@ impl Shard {
                         self.decode_and_run(session, spec, args, None, wire);
                     }
                     Some(key) if key.core != self.env.id && spec.routes_by_key => {
-                        match self.loans.serves_keys() {
+                        match self.loans.may_borrow() {
                             true => self.run_borrowed(session, spec, args, key, wire),
                             // The shard that has the key decodes the request.
                             false => self.send_request(session, key.core, key.slot, spec, args),
@@ -108,6 +108,7 @@ impl Shard {
             }
             return;
         }
+        self.loans.contention.count_foreign_keys(1);
         let hashed;
         let located = if located.local_key.is_some() {
             located
@@ -357,7 +358,12 @@ impl Shard {
     ) {
         if session.is_unrestricted && self.is_in_order(session) {
             match self.run_script_inline(session.caller(), (spec, args), Reach::Node) {
-                Ok(reply) => return reply_with(session, wire, reply),
+                Ok(reply) => {
+                    if keys.len() == 1 && self.loans.has_any() {
+                        self.loans.contention.count_foreign_keys(1);
+                    }
+                    return reply_with(session, wire, reply);
+                }
                 Err(obstacle) if self.postpone(session, obstacle) => return,
                 Err(_) => {}
             }

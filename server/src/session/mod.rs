@@ -71,7 +71,7 @@ pub(crate) enum Postponed {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Waited {
     /// How often it has found one busy.
-    pub(crate) retries: u8,
+    pub(crate) retries: u16,
     /// When it first met a lock.
     pub(crate) since_ms: Option<u64>,
 }

@@ -43,7 +43,8 @@ impl Shard {
     #[inline]
     pub(crate) fn nudge(&self, shards: ShardSet, wire: &mut impl Wire) {
         if !shards.is_empty() {
-            shards.for_each(|shard| self.env.mailboxes.nudge(shard, |waker| wire.wake(waker)));
+            shards.for_each(|shard| self.env.mailboxes.nudge(shard, self.env.id));
+            shards.filter_map(|shard| self.env.mailboxes.waker(shard)).for_each(|it| wire.wake(it));
         }
     }
 
@@ -144,22 +145,27 @@ impl Shard {
     #[cold]
     pub(crate) fn postpone(&mut self, session: &mut Session, obstacle: Obstacle) -> bool {
         let (now_ms, id, waited) = (self.env.ctx.now_ms, self.env.id, &mut session.waited);
-        match obstacle {
-            _ if !self.loans.may_borrow() || self.loans.is_contended() => return false,
-            Obstacle::Busy(shard) if waited.retries < STORE_RETRIES_MAX => {
+        let shard = match obstacle {
+            _ if !self.loans.may_borrow() => return false,
+            Obstacle::Busy(shard)
+                if usize::from(waited.retries)
+                    < STORE_RETRIES_MAX + self.env.node_state.shard_count() =>
+            {
                 waited.retries += 1;
                 self.loans.await_store(&self.env, shard);
+                shard
             }
             Obstacle::Locked(shard)
                 if now_ms < *waited.since_ms.get_or_insert(now_ms) + LOCK_PATIENCE_MS =>
             {
                 waited.retries = 0;
                 self.held(shard).watch_locks(id);
+                shard
             }
             _ => return false,
-        }
+        };
         session.postponed = Postponed::Store;
-        self.worker.sessions.awaiting_stores.push(session.conn);
+        self.worker.sessions.awaiting_stores.push((session.conn, shard));
         true
     }
 }

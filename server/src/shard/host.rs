@@ -50,7 +50,7 @@ impl Host for ShardHost {
         };
         let (script, mut scripts) = (self.script_of(command)?, self.scripts());
         let machine = scripts.machine(&self.node_state.scripts)?;
-        machine.start(&script, keys.iter().map(|(key, _)| key), args.iter())
+        machine.start(&script, (0..keys.len()).map(|at| keys.key(at)), args.iter())
     }
 
     fn is_full(&self, shard: u16) -> bool {

@@ -22,7 +22,7 @@ use crate::mail::batch::TakenRun;
 use crate::session::output::cork_while_waiting;
 use crate::session::received::Received;
 use crate::session::wire::Wire;
-use crate::session::{Session, Waited};
+use crate::session::{Postponed, Session, Waited};
 use crate::shard::Shard;
 
 /// One connection's input for a turn.
@@ -347,11 +347,9 @@ impl Shard {
     #[inline(never)]
     fn borrow_and_prefetch(&mut self, prepared: &mut [PreparedRequest<'_>]) {
         let keys = prepared.iter_mut().filter_map(|request| request.key.as_mut());
-        let mut foreign = keys.filter(|key| key.local_key.is_none()).peekable();
-        if foreign.peek().is_some() && self.loans.serves_keys() {
-            let hasher = self.store.engine.hasher();
-            for key in foreign.filter(|key| self.loans.borrow(&mut self.env, key.core).is_ok()) {
-                key.local_key = Some(hasher.key(key.db, key.slot, key.bytes));
+        for key in keys.filter(|key| key.local_key.is_none()) {
+            if self.loans.borrow(&mut self.env, key.core).is_ok() {
+                key.local_key = Some(self.store.engine.hasher().key(key.db, key.slot, key.bytes));
             }
         }
         self.held_stores().prefetch(prepared.iter().filter_map(PreparedRequest::hashed_key));
@@ -400,6 +398,11 @@ impl Shard {
             }
             input.executed_len.set(request.end);
             last_executed = Some(index);
+        }
+        if session.postponed == Postponed::Store && session.queued.is_none() {
+            let waiting = &prepared[last_executed.map_or(0, |index| index + 1)..requests.len()];
+            let keys = waiting.iter().filter(|request| request.key.is_some()).count();
+            self.loans.contention.count_foreign_keys(keys as u32);
         }
         if let Some(index) = last_executed {
             input.framing.set(requests[index].framing);

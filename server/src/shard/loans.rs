@@ -8,19 +8,19 @@
 //! moved past all that the store has run, and no batch for the store may be in transit.
 
 use std::ops::{Deref, DerefMut};
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::thread::Thread;
 
 use crossbeam_utils::CachePadded;
 use velodrome_data::Engines;
+use velodrome_net::Waker;
 use velodrome_sync::{LoanCell, ShardSet, Unavailable};
 
-use crate::limits::{CONFLICT_SCORE_MAX, FORWARDING_MS};
 use crate::mail::routes::Routes;
 use crate::planted::Bug;
 use crate::session::wire::Wire;
 use crate::shard::consumers::{Consumers, Engine};
+use crate::shard::contention::{BorrowingPause, Contention};
 use crate::shard::env::Env;
 use crate::shard::store::Store;
 
@@ -29,8 +29,7 @@ pub(crate) struct Lending {
     cells: Vec<CachePadded<LoanCell<Store>>>,
     /// The thread of each shard that has had to wait for its store.
     owners: Vec<OnceLock<Thread>>,
-    /// Until then, commands on one key are forwarded, because loans have conflicted too often.
-    forwards_until_ms: CachePadded<AtomicU64>,
+    pause: CachePadded<BorrowingPause>,
 }
 
 impl Lending {
@@ -38,7 +37,7 @@ impl Lending {
         Self {
             cells: (0..shards).map(|_| CachePadded::default()).collect(),
             owners: (0..shards).map(|_| OnceLock::new()).collect(),
-            forwards_until_ms: CachePadded::default(),
+            pause: CachePadded::default(),
         }
     }
 
@@ -92,20 +91,7 @@ pub(crate) struct Loans {
     stores: Vec<Option<Box<Store>>>,
     borrowed: Vec<u16>,
     may_borrow: bool,
-    /// The node forwards commands on one key during this turn.
-    forwards_keys: bool,
-    contention: Contention,
-}
-
-/// Detects that commands on one key would be better off in batches to their owners.
-#[derive(Debug, Default)]
-struct Contention {
-    /// This turn has wanted a store for such a command.
-    is_relevant: bool,
-    /// This turn has waited for its own store, or found another in use.
-    has_conflict: bool,
-    /// Relevant turns with a conflict, less those without.
-    score: u32,
+    pub(crate) contention: Contention,
 }
 
 impl Loans {
@@ -115,7 +101,6 @@ impl Loans {
             lending,
             borrowed: Vec::new(),
             may_borrow: false,
-            forwards_keys: false,
             contention: Contention::default(),
         }
     }
@@ -139,36 +124,27 @@ impl Loans {
         if own.0.is_none() {
             self.lending.owners[usize::from(id)].get_or_init(std::thread::current);
             own.0 = self.lending.cell(id).recall();
-            self.contention.has_conflict |= own.0.is_none();
+            if own.0.is_none() {
+                self.contention.note_conflict();
+            }
         }
         own.0.is_some()
+    }
+
+    /// Whether a shard's store is lent and not on loan.
+    pub(crate) fn is_back(&self, id: u16) -> bool {
+        self.lending.cell(id).is_filled()
     }
 
     /// Sets whether stores may be borrowed from now on.
     #[inline]
     pub(crate) fn allow(&mut self, may_borrow: bool, now_ms: u64) {
-        self.may_borrow = may_borrow;
-        self.forwards_keys =
-            may_borrow && now_ms < self.lending.forwards_until_ms.load(Ordering::Relaxed);
+        self.may_borrow = may_borrow && !self.lending.pause.is_on(now_ms);
     }
 
     #[inline]
     pub(crate) fn may_borrow(&self) -> bool {
         self.may_borrow
-    }
-
-    /// Whether stores are contended, so that waiting for one is not worthwhile.
-    #[inline]
-    pub(crate) fn is_contended(&self) -> bool {
-        self.forwards_keys
-    }
-
-    /// Whether a command on one key should run in a borrowed store rather than be forwarded.
-    #[inline]
-    pub(crate) fn serves_keys(&mut self) -> bool {
-        let serves = self.may_borrow && !self.forwards_keys;
-        self.contention.is_relevant |= serves;
-        serves
     }
 
     /// Borrows another shard's store unless this one has it. That may advance this shard's
@@ -186,20 +162,24 @@ impl Loans {
 
     #[inline(never)]
     fn begin(&mut self, env: &mut Env, shard: u16) -> Result<(), Obstacle> {
-        let store = match self.lending.cell(shard).borrow() {
+        let cell = self.lending.cell(shard);
+        if has_mail(env, shard) && cell.availability() != Err(Unavailable::Withheld) {
+            return Err(Obstacle::Busy(shard));
+        }
+        let store = match cell.borrow() {
             Ok(store) => store,
             Err(Unavailable::Withheld) => return Err(Obstacle::Other),
             Err(Unavailable::Busy) => {
-                self.contention.has_conflict = true;
+                self.contention.note_conflict();
                 return Err(Obstacle::Busy(shard));
             }
         };
         let is_current = store.has_wall_clock_of(env);
         let is_in_order = is_current && self.move_past(env, &store);
         if !is_in_order {
-            let (waiters, recalled) = self.put_back(store);
-            self.unpark(recalled);
-            waiters.for_each(|waiter| env.mailboxes.nudge(waiter, |waker| waker.wake()));
+            let mut woken = Woken::default();
+            self.put_back(env, store, ShardSet::default(), &mut woken);
+            self.wake(env, woken, Waker::wake);
             return Err(if is_current { Obstacle::Busy(shard) } else { Obstacle::Other });
         }
         env.ctx.now_ms = env.ctx.now_ms.max(store.now_ms());
@@ -211,13 +191,11 @@ impl Loans {
     /// Moves this shard's position past all that a store has run. Returns false if that store, or
     /// one that this shard has already, would skip a batch.
     fn move_past(&self, env: &mut Env, store: &Store) -> bool {
-        let has_mail =
-            |shard: &u16| env.mailboxes.has_store_mail(*shard) && !Bug::SkippedMail.is_planted();
         if store.position() <= env.mail.order.latest() {
-            return !has_mail(&store.id);
+            return !has_mail(env, store.id);
         }
         let horizon = env.mailboxes.draw_number();
-        if self.borrowed.iter().chain(&[env.id, store.id]).any(has_mail) {
+        if self.borrowed.iter().chain(&[env.id, store.id]).any(|shard| has_mail(env, *shard)) {
             return false;
         }
         env.mail.order.set_horizon(horizon, false);
@@ -232,7 +210,7 @@ impl Loans {
         let has_mail =
             env.mailboxes.has_store_mail(shard) || env.mail.outbox[shard].concerns_store();
         if !is_in_use && !has_mail {
-            env.mailboxes.nudge(env.id, |_| {});
+            env.mailboxes.nudge(env.id, shard);
         }
     }
 
@@ -270,49 +248,54 @@ impl Loans {
     /// Gives back all stores but `kept`, and wakes the shards that need them. What this shard has
     /// to send must have its position, or the next user's messages could overtake it.
     pub(crate) fn give_back(&mut self, env: &mut Env, kept: Option<u16>, wire: &mut impl Wire) {
-        let (mut nudged, mut recalled) = (ShardSet::default(), ShardSet::default());
-        let mut borrowed = std::mem::take(&mut self.borrowed);
+        let (mut borrowed, mut woken) = (std::mem::take(&mut self.borrowed), Woken::default());
         for shard in borrowed.extract_if(.., |shard| Some(*shard) != kept) {
             let mut store = self.stores[usize::from(shard)].take().expect("it is borrowed");
-            nudged.merge(store.end_loan(env));
-            let (waiters, owner) = self.put_back(store);
-            nudged.merge(waiters);
-            recalled.merge(owner);
+            let nudged = store.end_loan(env);
+            self.put_back(env, store, nudged, &mut woken);
         }
         self.borrowed = borrowed;
         // Only now, because a woken thread may preempt this one.
-        self.unpark(recalled);
-        nudged.for_each(|shard| env.mailboxes.nudge(shard, |waker| wire.wake(waker)));
+        self.wake(env, woken, |waker| wire.wake(waker));
     }
 
-    /// Returns the shards that have waited to borrow a store, and its owner if that waits.
-    fn put_back(&self, store: Box<Store>) -> (ShardSet, ShardSet) {
-        let (id, mut recalled) = (store.id, ShardSet::default());
+    /// Ends a loan, and nudges the shards that have waited for it and those in `nudged`.
+    fn put_back(&self, env: &Env, store: Box<Store>, mut nudged: ShardSet, woken: &mut Woken) {
+        let id = store.id;
         let returned = self.lending.cell(id).give_back(store);
         if returned.is_recalled {
-            recalled.insert(id);
+            woken.recalling.insert(id);
         }
-        (returned.waiters, recalled)
+        nudged.merge(returned.waiters);
+        if !nudged.is_empty() {
+            nudged.for_each(|shard| env.mailboxes.nudge(shard, id));
+            woken.nudged.merge(nudged);
+        }
     }
 
-    fn unpark(&self, owners: ShardSet) {
-        owners.filter_map(|id| self.lending.owners[usize::from(id)].get()).for_each(Thread::unpark);
+    fn wake(&self, env: &Env, woken: Woken, wake: impl FnMut(&Waker)) {
+        let parked = woken.recalling.filter_map(|id| self.lending.owners[usize::from(id)].get());
+        parked.for_each(Thread::unpark);
+        woken.nudged.filter_map(|shard| env.mailboxes.waker(shard)).for_each(wake);
     }
 
-    /// Counts a turn's conflicts. If most turns have one, the shards are busy enough to fill batches
-    /// for each other, and would only take turns if they went on borrowing.
+    /// Counts a turn's conflicts.
     #[inline]
     pub(crate) fn end_turn(&mut self, now_ms: u64) {
-        let Contention { is_relevant, has_conflict, score } = &mut self.contention;
-        let has_conflict = std::mem::take(has_conflict);
-        if std::mem::take(is_relevant) {
-            *score = if has_conflict { *score + 1 } else { score.saturating_sub(1) };
-            if *score == CONFLICT_SCORE_MAX {
-                *score = 0;
-                self.lending.forwards_until_ms.store(now_ms + FORWARDING_MS, Ordering::Relaxed);
-            }
-        }
+        self.contention.end_turn(&self.lending.pause, now_ms);
     }
+}
+
+fn has_mail(env: &Env, shard: u16) -> bool {
+    env.mailboxes.has_store_mail(shard) && !Bug::SkippedMail.is_planted()
+}
+
+/// The shards to wake after loans have ended.
+#[derive(Clone, Copy, Default)]
+struct Woken {
+    nudged: ShardSet,
+    /// Owners whose threads are parked.
+    recalling: ShardSet,
 }
 
 /// A shard's own store with those that it has borrowed.

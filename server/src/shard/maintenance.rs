@@ -75,7 +75,7 @@ impl Shard {
         self.check_links(wire);
         self.store.request_leases(&mut self.env);
         self.worker.retry_requests(&mut self.env);
-        self.worker.resume_awaiting_stores();
+        self.worker.resume_awaiting_stores(|_| true);
         self.worker.close_hung_up_waiters(wire);
         self.worker.retry_waits(&self.env, false);
         self.refuse_overdue_locks(wire);

@@ -12,6 +12,7 @@ mod borrow;
 pub(crate) mod budget;
 pub(crate) mod client_memory;
 pub(crate) mod consumers;
+mod contention;
 pub(crate) mod deliver;
 pub(crate) mod env;
 mod functions;
@@ -92,6 +93,12 @@ impl Shard {
             || self.env.has_own_batch()
     }
 
+    /// Whether a transaction has used up its time slice, and goes on in the next turn.
+    pub(crate) fn has_long_work(&self) -> bool {
+        self.worker.transactions.has_runnable()
+            || self.store.engine.effects().transactions.has_paused()
+    }
+
     pub(crate) fn has_transaction_work(&self) -> bool {
         self.worker.transactions.has_runnable() || self.store.has_transaction_work()
     }
@@ -110,9 +117,10 @@ impl Shard {
         if self.store.update_backpressure(&self.env, now_ns) {
             self.worker.resume_delayed_clients();
         }
-        if self.env.mailboxes.take_nudge(self.env.id) {
+        let nudges = self.env.mailboxes.take_nudges(self.env.id);
+        if !nudges.is_empty() {
             self.worker.transactions.resume_delayed();
-            self.worker.resume_awaiting_stores();
+            self.worker.resume_awaiting_stores(|shard| nudges.contains(shard));
         }
         self.store.send_durable_replies(&mut self.env);
         self.store.records_changes =

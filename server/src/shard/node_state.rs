@@ -21,6 +21,7 @@ use velodrome_ring::replication::Member;
 use velodrome_ring::{GROUP_COUNT, NodeId};
 use velodrome_tls::Certificates;
 
+use crate::allocator::survey::HeapSurvey;
 use crate::durability::aof::Aof;
 use crate::durability::snapshot::{SnapshotHost, Snapshots};
 use crate::limits::{MAPPINGS_DEFAULT, NO_QUORUM_WAIT_MS_MAX, RETRY_WAIT_MS_MAX};
@@ -100,6 +101,7 @@ pub(crate) struct NodeState {
     /// A shard rejects writes while the spare memory is less than this.
     pub(crate) full_below: PerShard,
     pub(crate) awaited_slots: AwaitedSlots,
+    pub(crate) heap_survey: HeapSurvey,
     client_ids: AtomicU64,
     slow_ids: AtomicU64,
     /// In a cluster, the time spent executing requests, by the group of their first key.
@@ -149,6 +151,7 @@ impl NodeState {
             subscribers: PerShard::new(shards),
             full_below: PerShard::new(shards),
             awaited_slots: AwaitedSlots::default(),
+            heap_survey: HeapSurvey::new(shards),
             client_ids: AtomicU64::new(1),
             slow_ids: AtomicU64::new(0),
             group_ns: (0..GROUP_COUNT).map(|_| AtomicU64::new(0)).collect(),

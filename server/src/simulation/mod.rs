@@ -9,6 +9,7 @@ mod atomicity;
 mod bursts;
 mod cluster;
 mod contract;
+mod costs;
 mod crashes;
 mod disk;
 mod fairness;

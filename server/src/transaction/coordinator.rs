@@ -163,7 +163,10 @@ impl Coordinator {
     ) -> Result<Outcome, Abort> {
         let mut declared = job.declared();
         let plan = plan(job, &mut declared, learnt, &self.link.get().view)?;
-        let rounds = Rounds::new(self.link.clone(), self.id, plan, job.watcher(), rollback);
+        let mut rounds = Rounds::new(self.link.clone(), self.id, plan, job.watcher(), rollback);
+        if learnt.is_empty() {
+            rounds.allow_guessed_clock();
+        }
         let mut attempt = Attempt::new(self.link.clone(), self.host.clone(), self.id, job, rounds);
         let outcome = self.link.unless_aborted(self.execute(&mut attempt, job, &declared)).await;
         if outcome.is_err() {

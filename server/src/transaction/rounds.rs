@@ -62,6 +62,8 @@ pub(super) struct Rounds {
     is_last_round: bool,
     /// Its client may have to be registered before the locks are released.
     may_block: bool,
+    /// It may guess its clock, and restart if a key has expired since.
+    may_guess_clock: bool,
     /// The current round, by shard.
     steps: SmallVec<[(u16, Step); 1]>,
     /// How to read the replies to this round's typed operations on other nodes, by their index.
@@ -90,6 +92,7 @@ impl Rounds {
             has_written: false,
             is_last_round: false,
             may_block: false,
+            may_guess_clock: false,
             steps: SmallVec::new(),
             decoders: Vec::new(),
             len: 0,
@@ -144,6 +147,10 @@ impl Rounds {
 
     pub(super) fn expect_blocking(&mut self) {
         self.may_block = true;
+    }
+
+    pub(super) fn allow_guessed_clock(&mut self) {
+        self.may_guess_clock = true;
     }
 
     pub(super) fn mark_written(&mut self) {
@@ -220,7 +227,7 @@ impl Rounds {
     /// Takes the declared locks, unless it has them, and reads the clock.
     pub(super) async fn lock(&mut self) {
         if self.is_unused() {
-            self.request_declared(None).await;
+            self.request_declared(SmallVec::new()).await;
         }
     }
 
@@ -231,8 +238,15 @@ impl Rounds {
         if self.is_unused() {
             // With one participant, its clock is the transaction's, so one trip does both.
             let is_only = |shard| self.declared().iter().map(|it| it.0).eq([shard]);
-            let first = matches!(&steps[..], [(shard, _)] if is_only(*shard)).then(|| steps.pop());
-            self.request_declared(first.flatten().map(|(_, step)| step)).await;
+            let mut first = SmallVec::new();
+            if matches!(&steps[..], [(shard, _)] if is_only(*shard)) {
+                first = std::mem::take(&mut steps);
+            } else if self.reads_in_one_trip(&steps) {
+                let now_ms = self.link.get().now_ms;
+                first = std::mem::take(&mut steps);
+                first.iter_mut().for_each(|(_, step)| step.now_ms = Some(now_ms));
+            }
+            self.request_declared(first).await;
         }
         if !steps.is_empty() {
             let is_last = self.is_last_round && !self.is_local();
@@ -250,6 +264,23 @@ impl Rounds {
         self.is_last_round = false;
         self.decode_replies();
         std::mem::take(&mut self.len)
+    }
+
+    /// Whether each shard may commit its step at once, without a word from the others.
+    fn commits_with_step(&self) -> bool {
+        let is_acknowledged = self.view.is_replicated || self.view.awaits_log;
+        self.is_last_round && !self.may_block && !is_acknowledged
+    }
+
+    /// Whether the only round of a transaction on several shards can travel with its locks. Its
+    /// position makes it atomic, and it has nothing to undo if a shard refuses its clock.
+    fn reads_in_one_trip(&self, steps: &[(u16, Step)]) -> bool {
+        self.may_guess_clock
+            && !self.has_written
+            && self.is_local()
+            && self.commits_with_step()
+            && self.watcher.is_none()
+            && steps.len() == self.declared().len()
     }
 
     /// Takes a result of the last round.
@@ -282,22 +313,22 @@ impl Rounds {
         shards.into_iter().zip(shares.into_iter().map(locks_of)).collect()
     }
 
-    /// Requests the declared locks. `first` has operations for the only participant.
-    async fn request_declared(&mut self, mut first: Option<Step>) {
+    /// Requests the declared locks. `first` has operations for all participants, or is empty.
+    async fn request_declared(&mut self, mut first: SmallVec<[(u16, Step); 1]>) {
+        first.sort_unstable_by_key(|(shard, _)| std::cmp::Reverse(*shard));
         self.stage = Stage::Locked;
         let declared = self.declared();
         let participants =
             declared.iter().map(|it| Participant { shard: it.0, has_changes: false });
         // Operations that were added are not sent yet, so only the locks are awaited.
-        let unsent = if first.is_none() { self.link.get().hold_round() } else { 0 };
+        let unsent = if first.is_empty() { self.link.get().hold_round() } else { 0 };
         if self.is_local() {
             self.link.get().participants.extend(participants);
             // A hot key would otherwise stay locked for a further round trip.
-            let is_acknowledged = self.view.is_replicated || self.view.awaits_log;
-            let may_commit = self.is_last_round && !self.may_block && !is_acknowledged;
+            let may_commit = self.commits_with_step();
             let steps = declared.into_iter().map(|(shard, locks)| {
                 self.link.get().open();
-                let step = first.take().map(|step| Step { may_commit, ..step });
+                let step = first.pop().map(|(_, step)| Step { may_commit, ..step });
                 let step = step.unwrap_or_else(|| Step::new(self.id, Order::Offset(0)));
                 (shard, Step { locks, watcher: self.watcher, rollback: self.rollback, ..step })
             });
@@ -311,7 +342,8 @@ impl Rounds {
                 let slots = SlotSet::of(if at == 0 { &self.locks } else { &declared[at].1 });
                 // A batch, even an empty one, tells the node that no further request follows.
                 let empty = || Step::new(self.id, Order::Offset(0));
-                let last = (at + 1 == declared.len()).then(|| first.take().unwrap_or_else(empty));
+                let last = (at + 1 == declared.len())
+                    .then(|| first.pop().map_or_else(empty, |(_, step)| step));
                 self.lock_remote(participant, slots, last);
                 self.link.flush().await;
             }

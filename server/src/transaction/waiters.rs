@@ -172,7 +172,7 @@ impl Waiters {
 
     /// Records keys that may have become ready outside a transaction.
     pub(crate) fn touch(&mut self, keys: impl IntoIterator<Item = DbKey>) {
-        self.touched.extend(keys);
+        keys.into_iter().for_each(|key| _ = self.touched.insert(key));
         self.is_touched |= !self.touched.is_empty();
     }
 

@@ -7,8 +7,12 @@ use std::ptr;
 use std::sync::Mutex;
 
 use crate::atomic::Ordering::{Acquire, Relaxed, Release, SeqCst};
-use crate::atomic::{AtomicBool, AtomicPtr, fence};
+use crate::atomic::{AtomicBool, AtomicPtr, AtomicU8, fence};
 use crate::{AtomicShardSet, ShardSet};
+
+/// An owner that has missed its value this often gets it before any borrower. Until then others may
+/// use it, because a woken thread can take long to run.
+const RECALLS_MAX: u8 = 3;
 
 /// Holds a value while no thread uses it. No method waits: a thread that finds the cell empty
 /// registers, and the one that fills it learns whom to wake.
@@ -18,8 +22,8 @@ pub struct LoanCell<T> {
     value: AtomicPtr<T>,
     /// The owner kept the value when it last had the choice.
     is_withheld: AtomicBool,
-    /// The owner waits for the value, so no further loan begins.
-    is_recalled: AtomicBool,
+    /// How often in a row the owner has found the value on loan.
+    recalls: AtomicU8,
     waiters: AtomicShardSet,
     /// Like a mutex, the cell is `Sync` only if `T` is `Send`.
     owns: PhantomData<Mutex<Box<T>>>,
@@ -49,7 +53,7 @@ impl<T> Default for LoanCell<T> {
         Self {
             value: AtomicPtr::new(ptr::null_mut()),
             is_withheld: AtomicBool::new(true),
-            is_recalled: AtomicBool::new(false),
+            recalls: AtomicU8::new(0),
             waiters: AtomicShardSet::default(),
             owns: PhantomData,
         }
@@ -78,12 +82,18 @@ impl<T> LoanCell<T> {
     #[inline]
     pub fn recall(&self) -> Option<Box<T>> {
         let value = self.take().or_else(|| {
-            self.is_recalled.store(true, Relaxed);
+            self.recalls.store(self.recalls.load(Relaxed).saturating_add(1), Relaxed);
             fence(SeqCst);
             self.take()
         })?;
-        self.is_recalled.store(false, Relaxed);
+        self.recalls.store(0, Relaxed);
         Some(value)
+    }
+
+    /// Whether the value is in the cell.
+    #[inline]
+    pub fn is_filled(&self) -> bool {
+        !self.value.load(Relaxed).is_null()
     }
 
     /// Begins a loan.
@@ -102,7 +112,7 @@ impl<T> LoanCell<T> {
         let before = self.value.swap(Box::into_raw(value), Release);
         assert!(before.is_null(), "a cell has one value");
         fence(SeqCst);
-        Returned { is_recalled: self.is_recalled.load(Relaxed), waiters: self.waiters.take() }
+        Returned { is_recalled: self.recalls.load(Relaxed) > 0, waiters: self.waiters.take() }
     }
 
     /// Registers a shard to be woken when the value is next put into the cell or withheld. Returns
@@ -121,7 +131,7 @@ impl<T> LoanCell<T> {
     pub fn availability(&self) -> Result<(), Unavailable> {
         if self.is_withheld.load(Relaxed) {
             Err(Unavailable::Withheld)
-        } else if self.is_recalled.load(Relaxed) || self.value.load(Relaxed).is_null() {
+        } else if self.recalls.load(Relaxed) >= RECALLS_MAX || !self.is_filled() {
             Err(Unavailable::Busy)
         } else {
             Ok(())
@@ -186,7 +196,7 @@ mod tests {
             let cell = Arc::new(LoanCell::default());
             cell.lend(Box::new(Value::new(0)));
             let borrower = spawn(&cell, use_once);
-            let value = cell.recall().inspect(|value| value.set(9));
+            let value = (0..RECALLS_MAX).find_map(|_| cell.recall()).inspect(|value| value.set(9));
             let returned = borrower.join().unwrap();
             if value.is_none() {
                 assert!(returned.expect("it had the value").is_recalled);

@@ -30,11 +30,27 @@ impl ShardSet {
         self.0.iter_mut().zip(other.0).for_each(|(own, other)| *own |= other);
     }
 
+    /// Whether it has this shard.
+    #[inline]
+    #[must_use]
+    pub fn contains(&self, shard: u16) -> bool {
+        let (word, bit) = place_of(shard);
+        self.0[word] & bit != 0
+    }
+
     /// Whether it has no shard.
     #[inline]
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.iter().fold(0, |all, word| all | word) == 0
+    }
+}
+
+impl FromIterator<u16> for ShardSet {
+    fn from_iter<I: IntoIterator<Item = u16>>(shards: I) -> Self {
+        let mut set = Self::default();
+        shards.into_iter().for_each(|shard| set.insert(shard));
+        set
     }
 }
 

@@ -33,8 +33,8 @@ pub(crate) struct Sessions {
     pub(crate) spare_queue: Option<Box<MultiQueue>>,
     /// Connections with work left from an earlier turn.
     pub(crate) backlog: VecDeque<ConnId>,
-    /// Connections whose next request waits for a store; see `Shard::postpone`.
-    pub(crate) awaiting_stores: Vec<ConnId>,
+    /// Connections whose next request waits for the store of a shard; see `Shard::postpone`.
+    pub(crate) awaiting_stores: Vec<(ConnId, u16)>,
     /// Connections that CLIENT KILL closes at the end of the turn.
     pub(crate) to_kill: Vec<ConnId>,
     /// Connections accepted since the start, and the bytes received from them.
@@ -153,17 +153,17 @@ impl Worker {
         }
     }
 
-    /// Lets the requests try again that have waited for a store.
-    pub(crate) fn resume_awaiting_stores(&mut self) {
-        for at in 0..self.sessions.awaiting_stores.len() {
-            let conn = self.sessions.awaiting_stores[at];
+    /// Lets the requests try again that have waited for the stores of these shards.
+    pub(crate) fn resume_awaiting_stores(&mut self, is_due: impl Fn(u16) -> bool) {
+        let mut awaiting = std::mem::take(&mut self.sessions.awaiting_stores);
+        for (conn, _) in awaiting.extract_if(.., |(_, shard)| is_due(*shard)) {
             if let Some(session) = self.session(conn).filter(|it| it.postponed == Postponed::Store)
             {
                 session.postponed = Postponed::None;
                 self.wake(conn);
             }
         }
-        self.sessions.awaiting_stores.clear();
+        self.sessions.awaiting_stores = awaiting;
     }
 }
 

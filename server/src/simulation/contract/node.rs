@@ -299,7 +299,8 @@ impl Node {
         match self.phases[shard] {
             _ if self.preempted == Some(shard) => false,
             Phase::Polling { has_work } => {
-                let is_awake = has_work || !turn.wire.events.is_empty() || turn.is_signalled();
+                let is_awake =
+                    has_work || !turn.wire.events.is_empty() || turn.endpoint().has_work();
                 is_awake && turn.shard.reclaim_store()
             }
             Phase::Received | Phase::Executed => true,

@@ -7,7 +7,9 @@ use std::ffi::c_void;
 use libmimalloc_sys::{
     mi_collect, mi_heap_area_t, mi_heap_get_default, mi_heap_t, mi_heap_visit_blocks,
 };
-use velodrome_engine::{Allocator, HeapPage};
+use velodrome_engine::HeapPage;
+
+use crate::allocator::survey::Allocator;
 
 pub(crate) const MIMALLOC: Allocator = Allocator { purge, partial_pages };
 

@@ -1,0 +1,4 @@
+//! Returns the heap memory that is no longer used to the system.
+
+pub(crate) mod mimalloc;
+pub(crate) mod survey;

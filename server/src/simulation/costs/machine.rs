@@ -1,0 +1,237 @@
+//! A machine with one CPU for each shard. Each has a virtual clock, which its work advances by
+//! nominal costs, and the one that is furthest behind goes next.
+
+use std::collections::VecDeque;
+
+use rand::SeedableRng;
+use rand::rngs::SmallRng;
+use velodrome_net::{Chunk, ConnId, Event};
+
+use crate::limits::{RECLAIM_SPIN_NS_MAX, SPIN_US_MAX};
+use crate::mail::batch::Scope;
+use crate::node::turn::Turn;
+use crate::session::Profile;
+use crate::simulation::node::{Shards, SimConfig};
+use crate::simulation::wire::SimulatedWire;
+
+/// A poll, and what the kernel takes to receive one request and send its reply.
+const POLL_NS: u64 = 800;
+const SOCKET_NS: u64 = 5_000;
+const WAKE_UP_NS: u64 = 12_000;
+/// A command, or a call of a script, with its cache misses.
+const COMMAND_NS: u64 = 400;
+const LOAN_NS: u64 = 300;
+/// What the receiver pays for a batch, and for each request and each other message in it.
+const BATCH_NS: u64 = 300;
+const REQUEST_NS: u64 = 200;
+const MESSAGE_NS: u64 = 1_000;
+const STEPS_MAX: u64 = 20_000_000;
+
+/// Closed-loop clients, spread evenly over the shards.
+pub(super) struct Load<F> {
+    pub(super) clients: usize,
+    /// The time between a reply and the client's next request.
+    pub(super) pause_ns: u64,
+    /// Makes a pipeline of commands.
+    pub(super) pipeline: F,
+}
+
+/// What the shards have done beyond serving their own clients.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Counts {
+    pub(super) pipelines: u64,
+    /// How often a shard was woken by another.
+    pub(super) wake_ups: u64,
+    pub(super) batches: u64,
+    pub(super) elapsed_ns: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    /// In the kernel, which it leaves at once if it has work. It spins until the time given.
+    Polling {
+        has_work: bool,
+        spins_until_ns: u64,
+    },
+    Woken,
+    /// Its store is on loan. It has waited since the time given.
+    Recalling(u64),
+    Received,
+    Executed,
+    Sent,
+}
+
+struct Cpu {
+    turn: Turn<SimulatedWire>,
+    phase: Phase,
+    /// When it takes its next step; `None` while it sleeps.
+    next_ns: Option<u64>,
+    clients: Vec<ConnId>,
+    /// The clients that will send, and when.
+    arrivals: VecDeque<(u64, ConnId)>,
+    /// Its nominal work so far.
+    work_ns: u64,
+}
+
+pub(super) struct Machine<F> {
+    cpus: Vec<Cpu>,
+    load: Load<F>,
+    rng: SmallRng,
+    now_ns: u64,
+    counts: Counts,
+}
+
+impl<F: Fn(&mut SmallRng) -> Vec<String>> Machine<F> {
+    pub(super) fn new(shards: usize, load: Load<F>) -> Self {
+        let sim_config = SimConfig {
+            shards,
+            mailbox_batches: 64,
+            quota_bytes: 32 << 20,
+            ..SimConfig::default()
+        };
+        let cpu = |(id, mut turn): (usize, Turn<SimulatedWire>)| {
+            turn.wire = SimulatedWire::new(1);
+            turn.shard.env.set_client_memory_max(1 << 40);
+            let numbers = (id..load.clients).step_by(shards);
+            let clients: Vec<_> = numbers.map(|it| ConnId::new(1, (it / shards) as u32)).collect();
+            for conn in &clients {
+                turn.wire.open(*conn);
+                turn.shard.worker.open(&turn.shard.env, *conn, Profile::default(), Scope::Cluster);
+            }
+            let arrivals = clients.iter().map(|conn| (load.pause_ns, *conn)).collect();
+            Cpu { turn, phase: Phase::Woken, next_ns: Some(0), clients, arrivals, work_ns: 0 }
+        };
+        let cpus = Shards::new(1, &sim_config).turns.into_iter().enumerate().map(cpu).collect();
+        Self { cpus, load, rng: SmallRng::seed_from_u64(1), now_ns: 0, counts: Counts::default() }
+    }
+
+    /// Runs until this many pipelines have their replies.
+    pub(super) fn run(&mut self, pipelines: u64) -> Counts {
+        let (began_ns, batches) = (self.now_ns, self.batches());
+        self.counts = Counts::default();
+        for _ in 0..STEPS_MAX {
+            if self.counts.pipelines >= pipelines {
+                let (elapsed_ns, batches) = (self.now_ns - began_ns, self.batches() - batches);
+                return Counts { elapsed_ns, batches, ..self.counts };
+            }
+            let due = self.cpus.iter().zip(0..).filter_map(|(cpu, id)| Some((cpu.due_ns()?, id)));
+            let (due_ns, id) = due.min().expect("a client waits, but all shards sleep");
+            self.now_ns = self.now_ns.max(due_ns);
+            if self.step(id) {
+                self.wake_others();
+            }
+        }
+        panic!("the load does not end: {:?}", self.counts);
+    }
+
+    fn batches(&self) -> u64 {
+        self.cpus.iter().map(|cpu| cpu.turn.endpoint().received.batches).sum()
+    }
+
+    /// Lets a shard do the next phase of its turn. Returns whether it may have woken others.
+    fn step(&mut self, id: usize) -> bool {
+        let (now_ns, cpu) = (self.now_ns, &mut self.cpus[id]);
+        cpu.turn.wire.set_time(now_ns, false);
+        let (phase, duration_ns) = match cpu.phase {
+            Phase::Polling { .. } if cpu.next_ns.is_none() => (Phase::Woken, WAKE_UP_NS),
+            Phase::Polling { has_work: false, .. } if !cpu.is_signalled(now_ns) => {
+                cpu.next_ns = None;
+                return false;
+            }
+            Phase::Polling { .. } | Phase::Woken | Phase::Recalling(_) => {
+                if !cpu.turn.shard.reclaim_store() {
+                    (cpu.phase, cpu.next_ns) = (Phase::Recalling(now_ns), None);
+                    return false;
+                }
+                cpu.take_requests(now_ns, || (self.load.pipeline)(&mut self.rng));
+                cpu.turn.receive();
+                (Phase::Received, cpu.new_work_ns())
+            }
+            Phase::Received => {
+                cpu.turn.execute();
+                let mut loans = 0;
+                cpu.turn.shard.loans.for_each(|_| loans += 1);
+                (Phase::Executed, cpu.new_work_ns() + loans * LOAN_NS)
+            }
+            Phase::Executed => {
+                cpu.turn.send();
+                (Phase::Sent, cpu.new_work_ns())
+            }
+            Phase::Sent => {
+                let (has_work, spins) = (cpu.turn.has_work(), cpu.turn.shard.awaits_other_shards());
+                cpu.turn.lend_store();
+                let answered = cpu.send_replies(now_ns, self.load.pause_ns);
+                self.counts.pipelines += answered;
+                let duration_ns = POLL_NS + answered * SOCKET_NS;
+                let spins_until_ns = now_ns + duration_ns + u64::from(spins) * SPIN_US_MAX * 1000;
+                (Phase::Polling { has_work, spins_until_ns }, duration_ns)
+            }
+        };
+        (cpu.phase, cpu.next_ns) = (phase, Some(now_ns + duration_ns));
+        phase != Phase::Woken
+    }
+
+    fn wake_others(&mut self) {
+        let now_ns = self.now_ns;
+        for (id, cpu) in (0..).zip(&mut self.cpus).filter(|(_, cpu)| cpu.next_ns.is_none()) {
+            let spins_until_ns = match cpu.phase {
+                Phase::Polling { spins_until_ns, .. } if cpu.turn.endpoint().has_work() => {
+                    spins_until_ns
+                }
+                Phase::Recalling(since_ns) if cpu.turn.shard.loans.is_back(id) => {
+                    since_ns + RECLAIM_SPIN_NS_MAX
+                }
+                _ => continue,
+            };
+            let sleeps = now_ns > spins_until_ns;
+            self.counts.wake_ups += u64::from(sleeps);
+            (cpu.phase, cpu.next_ns) =
+                (Phase::Woken, Some(now_ns + if sleeps { WAKE_UP_NS } else { 0 }));
+        }
+    }
+}
+
+impl Cpu {
+    fn due_ns(&self) -> Option<u64> {
+        let wakes_for_input = matches!(self.phase, Phase::Polling { .. });
+        self.next_ns.or(self.arrivals.front().filter(|_| wakes_for_input).map(|(at_ns, _)| *at_ns))
+    }
+
+    fn is_signalled(&self, now_ns: u64) -> bool {
+        self.turn.endpoint().has_work() || self.arrivals.front().is_some_and(|it| it.0 <= now_ns)
+    }
+
+    /// Receives the pipelines that have arrived. Each ends with a mark, to recognise its last reply.
+    fn take_requests(&mut self, now_ns: u64, mut pipeline: impl FnMut() -> Vec<String>) {
+        while let Some((_, conn)) = self.arrivals.pop_front_if(|(at_ns, _)| *at_ns <= now_ns) {
+            let text = pipeline().join("\r\n") + "\r\nPING\r\n";
+            let bytes = Chunk::copied(text.as_bytes());
+            self.turn.wire.events.push_back(Event::Received { conn, bytes });
+        }
+    }
+
+    /// Returns how many clients have all their replies now.
+    fn send_replies(&mut self, now_ns: u64, pause_ns: u64) -> u64 {
+        let mut answered = 0;
+        for conn in &self.clients {
+            let bytes = self.turn.wire.take(*conn, usize::MAX);
+            let is_error = |line: &[u8]| line.starts_with(b"-");
+            assert!(!bytes.split(|it| *it == b'\n').any(is_error), "{}", bytes.escape_ascii());
+            if bytes.ends_with(b"+PONG\r\n") {
+                answered += 1;
+                self.arrivals.push_back((now_ns + answered * SOCKET_NS + pause_ns, *conn));
+            }
+        }
+        answered
+    }
+
+    /// The nominal duration of what the shard has done since the last call.
+    fn new_work_ns(&mut self) -> u64 {
+        let received = self.turn.endpoint().received;
+        let work_ns = self.turn.shard.env.metrics.calls.sum() * COMMAND_NS
+            + received.batches * BATCH_NS
+            + received.requests * REQUEST_NS
+            + received.messages * MESSAGE_NS;
+        work_ns - std::mem::replace(&mut self.work_ns, work_ns)
+    }
+}

@@ -1,0 +1,125 @@
+//! What crossing shards costs on a machine with many cores, in wake-ups and message batches.
+//!
+//! The counts repeat exactly. `--nocapture` shows them, with the rate at the machine's nominal costs.
+
+mod machine;
+
+use rand::Rng;
+use rand::rngs::SmallRng;
+
+use self::machine::{Counts, Load, Machine};
+
+const KEYS: u32 = 20_000;
+const WORKLOADS: [&str; 9] =
+    ["get", "get-16", "set-16", "mget-10", "mget-100", "multi", "lock-16", "two-keys", "job"];
+
+type Ceilings = [u64; WORKLOADS.len()];
+
+const LOCK: &str = "if redis.call('get', KEYS[1]) == ARGV[1] then redis.call('del', KEYS[1]) end";
+const TWO_KEYS: &str = "redis.call('incr', KEYS[1]) return redis.call('incr', KEYS[2])";
+/// Enqueues and finishes a job, whose own key is not declared.
+const JOB: &str = "local id = redis.call('incr', KEYS[1]) local job = ARGV[1] .. id \
+    redis.call('hset', job, 'state', 'new') redis.call('rpush', KEYS[2], id) \
+    redis.call('zadd', KEYS[3], 1, 'ready') redis.call('lpop', KEYS[2]) redis.call('del', job)";
+
+#[derive(Clone, Copy, Debug)]
+enum Popularity {
+    Uniform,
+    /// With an exponent of 1.2.
+    Zipf,
+}
+
+impl Popularity {
+    fn draw(self, rng: &mut SmallRng) -> u32 {
+        match self {
+            Self::Uniform => rng.random_range(0..KEYS),
+            // Inverts the continuous distribution.
+            Self::Zipf => rng.random_range(f64::from(KEYS).powf(-0.2)..1.0).powi(-5) as u32,
+        }
+    }
+}
+
+fn pipeline(workload: &str, popularity: Popularity, rng: &mut SmallRng) -> Vec<String> {
+    let mut key = || popularity.draw(rng);
+    let (name, count) = workload.rsplit_once('-').unwrap_or((workload, "1"));
+    let each = 0..count.parse().unwrap_or(1);
+    match name {
+        "get" => each.map(|_| format!("GET k:{}", key())).collect(),
+        "set" => each.map(|_| format!("SET k:{} v", key())).collect(),
+        "mget" => vec![each.fold("MGET".to_owned(), |text, _| format!("{text} k:{}", key()))],
+        "multi" => vec![format!("MULTI\r\nINCR a:{}\r\nINCR b:{}\r\nEXEC", key(), key())],
+        "lock" => each.map(|_| format!("EVAL \"{LOCK}\" 1 lock:{} me", key())).collect(),
+        "two" => vec![format!("EVAL \"{TWO_KEYS}\" 2 a:{} b:{}", key(), key())],
+        _ => {
+            let queue = format!("q{}", key() % 64);
+            vec![format!("EVAL \"{JOB}\" 3 {queue}:id {queue}:wait {queue}:marker {queue}:")]
+        }
+    }
+}
+
+/// Runs a workload, and returns its counts after a warm-up of the same length.
+fn measure(
+    (workload, popularity): (&str, Popularity),
+    shards: usize,
+    (clients, pause_ns): (usize, u64),
+    pipelines: u64,
+) -> Counts {
+    let pipeline = |rng: &mut SmallRng| pipeline(workload, popularity, rng);
+    let mut machine = Machine::new(shards, Load { clients, pause_ns, pipeline });
+    machine.run(pipelines);
+    let counts = machine.run(pipelines);
+    let each = |count: u64| count as f64 / counts.pipelines as f64;
+    println!(
+        "{workload:9} {popularity:?}, {shards} shards, {clients} clients: {:.2} wake-ups and {:.2} \
+         batches a pipeline, {:.0} k/s",
+        each(counts.wake_ups),
+        each(counts.batches),
+        1e6 / each(counts.elapsed_ns),
+    );
+    counts
+}
+
+#[test]
+fn a_light_load_wakes_no_other_shard_and_sends_no_message() {
+    for workload in WORKLOADS {
+        for (shards, popularity) in [(16, Popularity::Zipf), (64, Popularity::Uniform)] {
+            let counts = measure((workload, popularity), shards, (1, 20_000), 600);
+            assert_eq!((counts.wake_ups, counts.batches), (0, 0), "{workload} on {shards} shards");
+        }
+    }
+}
+
+/// Sixteen clients for each shard keep it busy. The ceilings are for a hundred pipelines of each
+/// workload.
+fn check_saturated(shards: usize, popularity: Popularity, wake_ups: Ceilings, batches: Ceilings) {
+    let exceeds = |(workload, (wake_ups, batches)): &(&str, (u64, u64))| {
+        let pipelines = 50 * shards as u64;
+        let counts = measure((workload, popularity), shards, (16 * shards, 50_000), pipelines);
+        100 * counts.wake_ups > wake_ups * counts.pipelines
+            || 100 * counts.batches > batches * counts.pipelines
+    };
+    let ceilings = wake_ups.into_iter().zip(batches);
+    let exceeded: Vec<_> = WORKLOADS.into_iter().zip(ceilings).filter(exceeds).collect();
+    assert!(exceeded.is_empty(), "these ceilings are exceeded: {exceeded:?}");
+}
+
+#[test]
+fn sixteen_saturated_shards_stay_within_their_ceilings() {
+    let wake_ups = [20, 10, 10, 10, 10, 40, 10, 60, 30];
+    let batches = [10, 680, 680, 1680, 3150, 480, 2980, 130, 2080];
+    check_saturated(16, Popularity::Uniform, wake_ups, batches);
+}
+
+#[test]
+fn hot_keys_stay_within_their_ceilings() {
+    let wake_ups = [20, 10, 10, 10, 10, 40, 20, 40, 160];
+    let batches = [10, 660, 660, 1440, 3160, 220, 2970, 200, 340];
+    check_saturated(16, Popularity::Zipf, wake_ups, batches);
+}
+
+#[test]
+fn sixty_four_saturated_shards_stay_within_their_ceilings() {
+    let wake_ups = [20, 10, 10, 10, 10, 70, 10, 60, 180];
+    let batches = [10, 1990, 1990, 2360, 12250, 130, 3680, 80, 1420];
+    check_saturated(64, Popularity::Uniform, wake_ups, batches);
+}
