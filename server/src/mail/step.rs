@@ -49,6 +49,7 @@ impl Step {
         let is_on_keys =
             |spec: &Spec| spec.touches_keys() && !spec.keys.is_empty() || spec.name == "watch";
         let is_light = |op: &Op| match &op.task {
+            _ if op.request.caller.reports_cost => false,
             Task::Run => op.spec.is_some_and(is_on_keys),
             Task::Apply(operation) => operation.stored_len() < HEAVY_VALUE_BYTES,
             Task::FindReady { .. } => true,

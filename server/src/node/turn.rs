@@ -423,6 +423,10 @@ impl<W: Wire> Turn<W> {
 
     /// Processes message batches from other shards.
     fn receive_batches(&mut self) {
+        if self.shard.loans.has_any() {
+            // A borrowed store may have batches below the next horizon.
+            self.post_batches();
+        }
         if self.shard.draw_horizon(&mut self.endpoint) {
             self.spin.record_arrival();
         }

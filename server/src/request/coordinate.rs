@@ -281,8 +281,11 @@ impl Shard {
                 let store = self.loans.get_mut(to).unwrap_or(&mut self.store);
                 return store.unblocked(&self.env, self.env.id, *client);
             }
-            Message::Claim { .. } | Message::Release { .. } if to == self.env.id => {
-                return self.take_message(to, None, message, wire);
+            Message::Claim { blocked, ticket, is_servable } if to == self.env.id => {
+                return self.claim(to, *blocked, (*ticket, *is_servable), wire);
+            }
+            Message::Release { blocked, reply } if to == self.env.id => {
+                return self.worker.release(*blocked, reply.take());
             }
             Message::Run { offset, .. } => *offset = self.env.mail.order.next_offset(),
             _ => {}

@@ -127,6 +127,12 @@ impl Shard {
                     && self.worker.forwarding.is_empty())
     }
 
+    /// Whether a client is blocked on this slot of this node, with a command that uses further ones.
+    pub(super) fn is_awaited_slot(&self, slot: u16) -> bool {
+        self.env.node_state.awaited_slots.contains(slot)
+            && self.env.routes.is_local(self.env.routes.core(slot))
+    }
+
     /// Whether a client's command on one slot of this shard may run at once. If so, it must.
     #[inline]
     pub(super) fn may_run_now(&mut self, session: &Session, slot: u16, spec: &Spec) -> bool {

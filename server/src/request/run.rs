@@ -24,8 +24,8 @@ use crate::session::output::{flush_replies, push, reply, reply_with, reply_with_
 use crate::session::wire::Wire;
 use crate::session::{Postponed, ReplyMode, Session};
 use crate::shard::Shard;
-use crate::shard::input::LocatedKey;
 use crate::shard::loans::Obstacle;
+use crate::shard::parsed::LocatedKey;
 use crate::shard::store::maintenance::value_len_of;
 use crate::transaction::job::{Work, keys_of, locks_of, mode_of, sorts_by_other_slots};
 
@@ -99,7 +99,7 @@ impl Shard {
         // The owner frees memory for a large value, and takes it over without a copy.
         let is_heavy = args.len() > 2 && value_len_of(args) >= HEAVY_VALUE_BYTES;
         let held = match self.is_in_order(session) && !is_heavy {
-            true => self.loans.borrow(&mut self.env, core),
+            true => self.hold(core),
             false => Err(Obstacle::Other),
         };
         if let Err(obstacle) = held {
@@ -340,11 +340,6 @@ impl Shard {
             && spec.flags.contains(flags::WRITE)
             && !matches!(session.proto, Proto::Memcached(_))
             && keys_of(command).any(|key| self.is_awaited_slot(slot(key)))
-    }
-
-    pub(super) fn is_awaited_slot(&self, slot: u16) -> bool {
-        self.env.node_state.awaited_slots.contains(slot)
-            && self.env.routes.is_local(self.env.routes.core(slot))
     }
 
     /// Forwards a script to the shard that has its keys, or runs it as a transaction from here.

@@ -10,10 +10,29 @@ use crate::mail::batch::{ForwardedRequest, Scope, Ticket};
 use crate::mail::routes::NO_ADDRESS;
 use crate::session::{Postponed, ReplyMode, Session};
 use crate::shard::Shard;
+use crate::shard::parsed::LocatedKey;
 use crate::shard::store::maintenance::value_len_of;
 use crate::transaction::coordinator::UNSERVED;
 
 impl Shard {
+    /// Finds the shard of a key.
+    #[inline]
+    pub(crate) fn locate<'a>(&self, db: u8, bytes: &'a [u8]) -> LocatedKey<'a> {
+        let slot = velodrome_ring::slot(bytes);
+        LocatedKey { bytes, slot, core: self.env.routes.core(slot), db, local_key: None }
+    }
+
+    /// Hashes a key if this shard owns it; other shards hash their own keys. A batch locates all
+    /// its keys before hashing any, because the ownership branch is hard to predict and resolves
+    /// late.
+    #[inline]
+    pub(crate) fn hash(&self, located: &mut LocatedKey<'_>) {
+        if located.core == self.env.id {
+            let key = self.store.engine.hasher().key(located.db, located.slot, located.bytes);
+            located.local_key = Some(key);
+        }
+    }
+
     /// The shard that has all these keys, if there is one.
     pub(crate) fn only_shard_of(&self, keys: Keys<'_>) -> Option<u16> {
         if self.env.routes.has_one_shard() {

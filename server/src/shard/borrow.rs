@@ -51,7 +51,11 @@ impl Shard {
     /// Gets hold of a shard's store, which may be this one's. It may advance position and clock.
     #[inline]
     pub(crate) fn hold(&mut self, shard: u16) -> Result<(), Obstacle> {
-        if shard == self.env.id { Ok(()) } else { self.loans.borrow(&mut self.env, shard) }
+        if shard == self.env.id {
+            Ok(())
+        } else {
+            self.loans.borrow(&mut self.env, &mut self.store, shard)
+        }
     }
 
     /// Gets hold of a slot's store, if the slot may be used without a lock. Returns its shard.
@@ -102,9 +106,7 @@ impl Shard {
     #[inline(always)]
     fn swap_store(&mut self, shard: u16) {
         self.loans.swap(shard, &mut self.store);
-        let store = &mut *self.store;
-        store.participants().see_time(self.env.ctx.now_ms);
-        self.env.budget.rebase_codec_time(store.engine.codec_ns());
+        self.env.budget.rebase_codec_time(self.store.engine.codec_ns());
     }
 
     /// Takes over the serving of clients that a command has unblocked in a borrowed store.

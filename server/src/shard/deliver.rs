@@ -17,7 +17,7 @@ use crate::session::Session;
 use crate::session::output::{flush_replies, send_ready};
 use crate::session::wire::Wire;
 use crate::shard::Shard;
-use crate::shard::input::recycle_vec;
+use crate::shard::parsed::recycle_vec;
 use crate::shard::worker::forwarding::forwarding_conn;
 use crate::tracking::Reader;
 use crate::transaction::exchange::LocalCommand;
@@ -27,6 +27,7 @@ impl Shard {
     /// Draws a horizon and queues all batches below it, then those from other nodes. It does nothing
     /// while earlier ones are left. Returns whether there were any from this node.
     pub(crate) fn draw_horizon(&mut self, endpoint: &mut Endpoint) -> bool {
+        assert!(!self.loans.has_any(), "loans end before the next horizon");
         if self.env.has_undelivered() {
             return false;
         }

@@ -7,23 +7,22 @@
 use std::cell::Cell;
 
 use velodrome_data::Engines;
-use velodrome_engine::Key;
 use velodrome_metrics::command_times::HEAVY_VALUE_BYTES;
 use velodrome_net::{Chunk, ConnId};
 use velodrome_protocol::command::Spec;
 use velodrome_protocol::memcached::Framing;
-use velodrome_protocol::resp::{ArgBuf, Args, Parsed, ProtocolError, RequestLimits};
+use velodrome_protocol::resp::{ArgBuf, Parsed, RequestLimits};
 
 use crate::limits::{
     ARGUMENTS_PER_BATCH_MAX, COMMANDS_PER_BATCH_MAX, COMMANDS_PER_CONNECTION_PER_TURN_MAX,
     COMMANDS_PER_TURN_MAX, INPUT_BYTES_ALWAYS, LARGE_REQUEST_THROTTLE_MS,
 };
-use crate::mail::batch::TakenRun;
 use crate::session::output::cork_while_waiting;
 use crate::session::received::Received;
 use crate::session::wire::Wire;
 use crate::session::{Postponed, Session, Waited};
 use crate::shard::Shard;
+use crate::shard::parsed::{ParsedRequest, PreparedRequest, recycle_vec};
 
 /// One connection's input for a turn.
 #[derive(Debug)]
@@ -48,66 +47,6 @@ pub(crate) struct Input {
     ended: bool,
 }
 
-#[derive(Debug)]
-struct ParsedRequest {
-    input: usize,
-    start: usize,
-    end: usize,
-    spans: std::ops::Range<usize>,
-    protocol_error: Option<ProtocolError>,
-    /// The parser's framing state after this request.
-    framing: Framing,
-}
-
-/// A key with its slot and owning shard.
-#[derive(Debug)]
-pub(crate) struct LocatedKey<'a> {
-    pub(crate) bytes: &'a [u8],
-    pub(crate) slot: u16,
-    /// The shard that owns the key.
-    pub(crate) core: u16,
-    /// The database that was selected when the batch was parsed.
-    pub(crate) db: u8,
-    /// The hashed key, if this shard owns it or has borrowed its store.
-    pub(crate) local_key: Option<Key<'a>>,
-}
-
-/// A request whose data is being prefetched.
-#[derive(Debug)]
-struct PreparedRequest<'a> {
-    args: Args<'a>,
-    /// The command's row in the table; `None` for an unknown command.
-    spec: Option<&'static Spec>,
-    /// The key, if the request has exactly one.
-    key: Option<LocatedKey<'a>>,
-}
-
-impl<'a> PreparedRequest<'a> {
-    /// The request's key with its hash, if this shard holds its store.
-    fn hashed_key(&self) -> Option<&Key<'a>> {
-        self.key.as_ref().and_then(|located| located.local_key.as_ref())
-    }
-}
-
-/// Scratch vectors for a batch, kept to reuse their allocations; empty between batches.
-#[derive(Debug, Default)]
-pub(crate) struct BatchBuffers {
-    arguments: ArgBuf,
-    requests: Vec<ParsedRequest>,
-    prepared: Vec<PreparedRequest<'static>>,
-    /// Requests from other shards, and their keys.
-    pub(crate) runs: Vec<TakenRun>,
-    pub(crate) keys: Vec<Option<Key<'static>>>,
-}
-
-/// Reuses a vector's allocation for the next batch, because a fresh one would not be in the CPU
-/// cache.
-pub(crate) fn recycle_vec<Old, New>(mut list: Vec<Old>) -> Vec<New> {
-    list.clear();
-    // Both types have the same size and alignment, so `collect` keeps the memory.
-    list.into_iter().map(|_| unreachable!("the list is empty")).collect()
-}
-
 /// Whether a batch of parsed requests is full. Requests that a turn has no time for are parsed
 /// again in the next.
 #[inline]
@@ -117,24 +56,6 @@ fn is_full(requests: &[ParsedRequest], requests_max: usize) -> bool {
 }
 
 impl Shard {
-    /// Finds the shard of a key.
-    #[inline]
-    pub(crate) fn locate<'a>(&self, db: u8, bytes: &'a [u8]) -> LocatedKey<'a> {
-        let slot = velodrome_ring::slot(bytes);
-        LocatedKey { bytes, slot, core: self.env.routes.core(slot), db, local_key: None }
-    }
-
-    /// Hashes a key if this shard owns it; other shards hash their own keys. A batch locates all
-    /// its keys before hashing any, because the ownership branch is hard to predict and resolves
-    /// late.
-    #[inline]
-    pub(crate) fn hash(&self, located: &mut LocatedKey<'_>) {
-        if located.core == self.env.id {
-            let key = self.store.engine.hasher().key(located.db, located.slot, located.bytes);
-            located.local_key = Some(key);
-        }
-    }
-
     /// Accepts what a connection sent. [`Shard::serve`] runs it in this turn.
     pub(crate) fn receive(
         &mut self,
@@ -348,7 +269,7 @@ impl Shard {
     fn borrow_and_prefetch(&mut self, prepared: &mut [PreparedRequest<'_>]) {
         let keys = prepared.iter_mut().filter_map(|request| request.key.as_mut());
         for key in keys.filter(|key| key.local_key.is_none()) {
-            if self.loans.borrow(&mut self.env, key.core).is_ok() {
+            if self.hold(key.core).is_ok() {
                 key.local_key = Some(self.store.engine.hasher().key(key.db, key.slot, key.bytes));
             }
         }
@@ -385,6 +306,8 @@ impl Shard {
         self.env.budget.begin_run(self.allowance(wire).unsent_bytes);
         let cost_client = session.reports_cost.then_some(session.id);
         self.env.metrics.command_times.begin_run(input.since_ns, cost_client);
+        // CLIENT COST reports the time on each key's own shard.
+        let resumes_loans = session.reports_cost && self.loans.suspend();
         let mut last_executed = None;
         for (index, (request, prepared_request)) in requests.iter().zip(prepared).enumerate() {
             let is_next = input.executed_len.get() == request.start;
@@ -398,6 +321,9 @@ impl Shard {
             }
             input.executed_len.set(request.end);
             last_executed = Some(index);
+        }
+        if resumes_loans {
+            self.loans.allow(true, self.env.ctx.now_ms);
         }
         if session.postponed == Postponed::Store && session.queued.is_none() {
             let waiting = &prepared[last_executed.map_or(0, |index| index + 1)..requests.len()];

@@ -142,6 +142,11 @@ impl Loans {
         self.may_borrow = may_borrow && !self.lending.pause.is_on(now_ms);
     }
 
+    /// Forbids borrowing, and returns whether it was allowed.
+    pub(super) fn suspend(&mut self) -> bool {
+        std::mem::take(&mut self.may_borrow)
+    }
+
     #[inline]
     pub(crate) fn may_borrow(&self) -> bool {
         self.may_borrow
@@ -150,23 +155,28 @@ impl Loans {
     /// Borrows another shard's store unless this one has it. That may advance this shard's
     /// position and its clock.
     #[inline]
-    pub(crate) fn borrow(&mut self, env: &mut Env, shard: u16) -> Result<(), Obstacle> {
+    pub(super) fn borrow(
+        &mut self,
+        env: &mut Env,
+        own: &mut CurrentStore,
+        shard: u16,
+    ) -> Result<(), Obstacle> {
         match self.stores.get(usize::from(shard)) {
             None => Err(Obstacle::Other),
             Some(_) if !self.may_borrow => Err(Obstacle::Other),
             Some(_) if env.mail.outbox[shard].concerns_store() => Err(Obstacle::Busy(shard)),
             Some(Some(_)) => Ok(()),
-            Some(None) => self.begin(env, shard),
+            Some(None) => self.begin(env, own, shard),
         }
     }
 
     #[inline(never)]
-    fn begin(&mut self, env: &mut Env, shard: u16) -> Result<(), Obstacle> {
+    fn begin(&mut self, env: &mut Env, own: &mut Store, shard: u16) -> Result<(), Obstacle> {
         let cell = self.lending.cell(shard);
         if has_mail(env, shard) && cell.availability() != Err(Unavailable::Withheld) {
             return Err(Obstacle::Busy(shard));
         }
-        let store = match cell.borrow() {
+        let mut store = match cell.borrow() {
             Ok(store) => store,
             Err(Unavailable::Withheld) => return Err(Obstacle::Other),
             Err(Unavailable::Busy) => {
@@ -182,7 +192,12 @@ impl Loans {
             self.wake(env, woken, Waker::wake);
             return Err(if is_current { Obstacle::Busy(shard) } else { Obstacle::Other });
         }
-        env.ctx.now_ms = env.ctx.now_ms.max(store.now_ms());
+        if store.now_ms() > env.ctx.now_ms {
+            env.ctx.now_ms = store.now_ms();
+            own.participants().see_time(env.ctx.now_ms);
+            self.for_each(|other| other.participants().see_time(env.ctx.now_ms));
+        }
+        store.participants().see_time(env.ctx.now_ms);
         self.stores[usize::from(shard)] = Some(store);
         self.borrowed.push(shard);
         Ok(())

@@ -4,8 +4,10 @@
 //! the [`Store`] owns keys. Both get the [`Env`] as an argument. What needs both halves is a method
 //! of [`Shard`]: here input, deliveries, links and the tick, and in `request/` the request path.
 //!
+//! Between turns the store may be lent to other shards (`loans.rs`).
+//!
 //! The shard does no I/O. Bytes, message batches and the time come in as arguments, replies go to a
-//! [`Wire`], and outgoing batches wait in the outbox. A test can therefore run a whole node in one
+//! [`Wire`](crate::session::wire::Wire), and outgoing batches wait in the outbox. A test can therefore run a whole node in one
 //! thread from one seed. Every request gets exactly one reply, in request order for its connection.
 
 mod borrow;
@@ -16,6 +18,7 @@ mod contention;
 pub(crate) mod deliver;
 pub(crate) mod env;
 mod functions;
+mod gauges;
 pub(crate) mod host;
 pub(crate) mod input;
 pub(crate) mod links;
@@ -23,6 +26,8 @@ pub(crate) mod loans;
 pub(crate) mod maintenance;
 pub(crate) mod memory_pool;
 pub(crate) mod node_state;
+pub(crate) mod parsed;
+mod phases;
 pub(crate) mod scripts;
 pub(crate) mod store;
 pub(crate) mod worker;
@@ -36,21 +41,20 @@ use velodrome_ring::SLOT_COUNT;
 use velodrome_ring::cluster::Cluster;
 use velodrome_ring::replication::Member;
 
-use crate::limits::{LARGE_BATCH_BYTES_MIN, SELF_DELIVERY_ROUNDS_MAX};
+use crate::limits::LARGE_BATCH_BYTES_MIN;
 use crate::mail::batch::Ticket;
 use crate::mail::mailbox::{Endpoint, Mailboxes};
 use crate::mail::routes::Routes;
 use crate::session::Postponed;
-use crate::session::wire::Wire;
 use crate::shard::client_memory::ClientMemory;
 use crate::shard::consumers::Engine;
 use crate::shard::env::Env;
-use crate::shard::input::BatchBuffers;
 use crate::shard::loans::{CurrentStore, Lending, Loans};
 use crate::shard::node_state::NodeState;
+use crate::shard::parsed::BatchBuffers;
 use crate::shard::store::Store;
 use crate::shard::worker::Worker;
-use crate::transaction::table::{Start, State};
+use crate::transaction::table::State;
 
 pub(crate) struct Shard {
     pub(crate) env: Env,
@@ -101,59 +105,6 @@ impl Shard {
 
     pub(crate) fn has_transaction_work(&self) -> bool {
         self.worker.transactions.has_runnable() || self.store.has_transaction_work()
-    }
-
-    /// Starts a turn with the work that did not fit into the previous one.
-    pub(crate) fn begin_turn(&mut self, now_ms: u64, now_ns: u64, wire: &mut impl Wire) {
-        let now_ms = now_ms.max(self.store.now_ms());
-        self.env.ctx.now_ms = now_ms;
-        if self.store.take_was_borrowed() {
-            self.worker.served_other_shard = true;
-            self.env.budget.mark_busy(now_ns);
-            self.env.budget.rebase_codec_time(self.store.engine.codec_ns());
-        }
-        self.worker.sync_users(&mut self.env, wire);
-        self.worker.sessions.monitor_buffer.is_enabled = self.env.node_state.is_monitored();
-        if self.store.update_backpressure(&self.env, now_ns) {
-            self.worker.resume_delayed_clients();
-        }
-        let nudges = self.env.mailboxes.take_nudges(self.env.id);
-        if !nudges.is_empty() {
-            self.worker.transactions.resume_delayed();
-            self.worker.resume_awaiting_stores(|shard| nudges.contains(shard));
-        }
-        self.store.send_durable_replies(&mut self.env);
-        self.store.records_changes =
-            self.store.replication.is_enabled() || self.store.aof.is_some();
-        self.store.replication.begin_turn();
-        self.store.participants().begin_turn(now_ms);
-        self.restrict();
-        self.env.budget.begin_turn(now_ns);
-        self.env.metrics.poll_times.poll(now_ns);
-        if self.env.has_undelivered() {
-            self.deliver_waiting(wire);
-        }
-    }
-
-    /// Continues transactions, and queues the messages that this turn's commands have caused.
-    pub(crate) fn settle(&mut self, wire: &mut impl Wire) {
-        for _ in 0..SELF_DELIVERY_ROUNDS_MAX {
-            if !self.has_transaction_work() || self.env.budget.slice_expired() {
-                break;
-            }
-            self.run_transactions(wire);
-            self.run_participants(wire);
-            if self.store.engine.effects().waiters.is_touched() {
-                self.serve_touched(Start::Later, wire);
-            }
-        }
-        self.worker.send_to_monitors(&mut self.env, wire);
-        if !self.store.engine.effects().events.is_empty() {
-            self.store.publish_events(&mut self.env);
-        }
-        if self.store.engine.effects().readers.has_invalidations() {
-            self.store.send_invalidations(&mut self.env);
-        }
     }
 
     /// Applies a new cluster state.

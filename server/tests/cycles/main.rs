@@ -20,7 +20,7 @@ use sources::{Module, Sources, imports, read_modules};
 
 /// Maximum number of files in one cycle of imports and calls. Lower it when the largest cycle
 /// shrinks; never raise it.
-const CYCLE_FILES_MAX: usize = 20;
+const CYCLE_FILES_MAX: usize = 11;
 
 /// Maximum number of files in one cycle of imports alone.
 const IMPORT_CYCLE_FILES_MAX: usize = 10;

@@ -77,7 +77,6 @@ impl Store {
 
     /// Does a little maintenance. Returns whether the owner must do more, or sooner than it plans.
     fn follow_up_changes(&mut self, env: &Env) -> bool {
-        self.participants().see_time(env.ctx.now_ms);
         let progress = self.engine.maintain(env.ctx.now_ms, MAINTENANCE_STEPS_PER_LOAN_MAX);
         self.engine.effects_mut().has_changed = false;
         self.publish_fullness(env);

@@ -1,0 +1,42 @@
+//! What a shard publishes about itself.
+
+use velodrome_metrics::gauges::Snapshot;
+
+use crate::shard::Shard;
+
+impl Shard {
+    /// Publishes this shard's metrics to the rest of the node.
+    pub(crate) fn publish(&mut self) {
+        let snapshot = Snapshot {
+            // The HTTP thread's connections do not count as clients.
+            sessions: self.worker.sessions().filter(|session| !session.profile.is_http).count()
+                as u64,
+            accepted: self.worker.sessions.accepted,
+            rejected: self.worker.sessions.rejected,
+            blocked: (self.worker.sessions().filter(|it| it.is_delayed).count()
+                + self.worker.transactions.parked()) as u64,
+            tracking: self.worker.tracking.len() as u64,
+            tracked_keys: self.store.engine.effects().readers.len() as u64,
+            watching: self.worker.sessions().filter(|session| !session.watching.is_empty()).count()
+                as u64,
+            commands: self.env.metrics.calls.sum(),
+            client_bytes: self.client_memory.bytes as u64,
+            input_bytes: self.worker.sessions.input_bytes,
+            output_bytes: self.worker.sessions.output_bytes,
+            turns: self.env.metrics.turns,
+            waiting: self.store.engine.effects().transactions.locks.waiting() as u64,
+            gathers: (self.worker.transactions.len() - self.worker.transactions.parked()) as u64,
+            replicated_effects: self.store.replication.effects,
+            unconfirmed_effects: self.store.replication.unconfirmed(),
+            crossed: self.env.metrics.cross_shard_commands,
+            queued_us: self.env.metrics.command_times.queued_ns / 1000,
+            cpu_us: self.env.metrics.poll_times.cpu_ns / 1000,
+            total: self.env.metrics.command_times.latencies.total,
+            executed: self.env.metrics.command_times.latencies.executed,
+            ..Snapshot::from_engine(&self.store.engine)
+        };
+        let gauges = &self.env.node_state.gauges[usize::from(self.env.id)];
+        gauges.publish(&snapshot, self.env.ctx.now_ms);
+        gauges.publish_commands(&self.env.metrics.calls, &self.env.metrics.command_times);
+    }
+}

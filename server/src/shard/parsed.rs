@@ -1,0 +1,69 @@
+//! A batch of requests between parsing and execution.
+
+use velodrome_engine::Key;
+use velodrome_protocol::command::Spec;
+use velodrome_protocol::memcached::Framing;
+use velodrome_protocol::resp::{ArgBuf, Args, ProtocolError};
+
+use crate::mail::batch::TakenRun;
+
+/// Where a request is in the input of a turn.
+#[derive(Debug)]
+pub(super) struct ParsedRequest {
+    pub(super) input: usize,
+    pub(super) start: usize,
+    pub(super) end: usize,
+    pub(super) spans: std::ops::Range<usize>,
+    pub(super) protocol_error: Option<ProtocolError>,
+    /// The parser's framing state after this request.
+    pub(super) framing: Framing,
+}
+
+/// A key with its slot and owning shard.
+#[derive(Debug)]
+pub(crate) struct LocatedKey<'a> {
+    pub(crate) bytes: &'a [u8],
+    pub(crate) slot: u16,
+    /// The shard that owns the key.
+    pub(crate) core: u16,
+    /// The database that was selected when the batch was parsed.
+    pub(crate) db: u8,
+    /// The hashed key, if this shard owns it or has borrowed its store.
+    pub(crate) local_key: Option<Key<'a>>,
+}
+
+/// A request whose data is being prefetched.
+#[derive(Debug)]
+pub(super) struct PreparedRequest<'a> {
+    pub(super) args: Args<'a>,
+    /// The command's row in the table; `None` for an unknown command.
+    pub(super) spec: Option<&'static Spec>,
+    /// The key, if the request has exactly one.
+    pub(super) key: Option<LocatedKey<'a>>,
+}
+
+impl<'a> PreparedRequest<'a> {
+    /// The request's key with its hash, if this shard holds its store.
+    pub(super) fn hashed_key(&self) -> Option<&Key<'a>> {
+        self.key.as_ref().and_then(|located| located.local_key.as_ref())
+    }
+}
+
+/// Scratch vectors for a batch, kept to reuse their allocations; empty between batches.
+#[derive(Debug, Default)]
+pub(crate) struct BatchBuffers {
+    pub(super) arguments: ArgBuf,
+    pub(super) requests: Vec<ParsedRequest>,
+    pub(super) prepared: Vec<PreparedRequest<'static>>,
+    /// Requests from other shards, and their keys.
+    pub(crate) runs: Vec<TakenRun>,
+    pub(crate) keys: Vec<Option<Key<'static>>>,
+}
+
+/// Reuses a vector's allocation for the next batch, because a fresh one would not be in the CPU
+/// cache.
+pub(crate) fn recycle_vec<Old, New>(mut list: Vec<Old>) -> Vec<New> {
+    list.clear();
+    // Both types have the same size and alignment, so `collect` keeps the memory.
+    list.into_iter().map(|_| unreachable!("the list is empty")).collect()
+}

@@ -1,0 +1,61 @@
+//! The shard's own steps at the beginning and the end of a turn.
+
+use crate::limits::SELF_DELIVERY_ROUNDS_MAX;
+use crate::session::wire::Wire;
+use crate::shard::Shard;
+use crate::transaction::table::Start;
+
+impl Shard {
+    /// Starts a turn with the work that did not fit into the previous one.
+    pub(crate) fn begin_turn(&mut self, now_ms: u64, now_ns: u64, wire: &mut impl Wire) {
+        let now_ms = now_ms.max(self.store.now_ms());
+        self.env.ctx.now_ms = now_ms;
+        if self.store.take_was_borrowed() {
+            self.worker.served_other_shard = true;
+            self.env.budget.mark_busy(now_ns);
+            self.env.budget.rebase_codec_time(self.store.engine.codec_ns());
+        }
+        self.worker.sync_users(&mut self.env, wire);
+        self.worker.sessions.monitor_buffer.is_enabled = self.env.node_state.is_monitored();
+        if self.store.update_backpressure(&self.env, now_ns) {
+            self.worker.resume_delayed_clients();
+        }
+        let nudges = self.env.mailboxes.take_nudges(self.env.id);
+        if !nudges.is_empty() {
+            self.worker.transactions.resume_delayed();
+            self.worker.resume_awaiting_stores(|shard| nudges.contains(shard));
+        }
+        self.store.send_durable_replies(&mut self.env);
+        self.store.records_changes =
+            self.store.replication.is_enabled() || self.store.aof.is_some();
+        self.store.replication.begin_turn();
+        self.store.participants().begin_turn(now_ms);
+        self.restrict();
+        self.env.budget.begin_turn(now_ns);
+        self.env.metrics.poll_times.poll(now_ns);
+        if self.env.has_undelivered() {
+            self.deliver_waiting(wire);
+        }
+    }
+
+    /// Continues transactions, and queues the messages that this turn's commands have caused.
+    pub(crate) fn settle(&mut self, wire: &mut impl Wire) {
+        for _ in 0..SELF_DELIVERY_ROUNDS_MAX {
+            if !self.has_transaction_work() || self.env.budget.slice_expired() {
+                break;
+            }
+            self.run_transactions(wire);
+            self.run_participants(wire);
+            if self.store.engine.effects().waiters.is_touched() {
+                self.serve_touched(Start::Later, wire);
+            }
+        }
+        self.worker.send_to_monitors(&mut self.env, wire);
+        if !self.store.engine.effects().events.is_empty() {
+            self.store.publish_events(&mut self.env);
+        }
+        if self.store.engine.effects().readers.has_invalidations() {
+            self.store.send_invalidations(&mut self.env);
+        }
+    }
+}
