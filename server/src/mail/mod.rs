@@ -53,6 +53,8 @@ pub(crate) struct Mail {
     /// Batches from other nodes, which are processed after the next horizon.
     pub(crate) remote: Vec<Delivery>,
     pub(crate) order: OrderCursor,
+    /// The shard's clock when it drew the last horizon.
+    pub(crate) horizon_ms: u64,
     /// Requests forwarded to local shards that have no reply yet.
     pub(crate) outstanding: usize,
 }
@@ -67,6 +69,7 @@ impl Mail {
             undelivered: VecDeque::new(),
             remote: Vec::new(),
             order: OrderCursor::default(),
+            horizon_ms: 0,
             outstanding: 0,
         }
     }

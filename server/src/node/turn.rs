@@ -252,11 +252,9 @@ impl<W: Wire> Turn<W> {
         }
         self.shard.begin_turn(self.clock.ms_at(began_ns), began_ns, &mut self.wire);
         self.allow_loans();
-        self.shard.worker.end_overdue_waits(&self.shard.env);
         self.take_shard_events();
         self.take_driver_events();
-        let is_behind_store = self.shard.store.position() > self.shard.env.mail.order.latest();
-        if !self.inputs.is_empty() || is_behind_store || self.has_work() {
+        if !self.inputs.is_empty() || self.has_work() || self.shard.needs_horizon() {
             self.receive_batches();
         }
     }

@@ -24,6 +24,15 @@ use crate::transaction::exchange::LocalCommand;
 use crate::transaction::participant::CROWDED;
 
 impl Shard {
+    /// Whether a turn without requests must draw a horizon: a borrower has moved the store past this
+    /// shard's position, or a blocked client's time is up.
+    #[inline]
+    pub(crate) fn needs_horizon(&self) -> bool {
+        let deadline_ms = self.worker.transactions.next_deadline_ms();
+        self.store.position() > self.env.mail.order.latest()
+            || deadline_ms.is_some_and(|deadline_ms| deadline_ms <= self.env.ctx.now_ms)
+    }
+
     /// Draws a horizon and queues all batches below it, then those from other nodes. It does nothing
     /// while earlier ones are left. Returns whether there were any from this node.
     pub(crate) fn draw_horizon(&mut self, endpoint: &mut Endpoint) -> bool {
@@ -34,6 +43,7 @@ impl Shard {
         let is_flushed = endpoint.is_flushed();
         let (horizon, deliveries) = endpoint.receive();
         self.env.mail.order.set_horizon(horizon, is_flushed);
+        self.env.mail.horizon_ms = self.env.ctx.now_ms;
         self.env.mail.undelivered.extend(deliveries);
         self.worker.has_awaited_slots = !self.env.node_state.awaited_slots.is_empty();
         let has_arrived = self.env.has_undelivered();
@@ -55,6 +65,8 @@ impl Shard {
             }
         }
         self.env.mail.order.advance();
+        // Only now, because a push that was answered in time may have claimed the client in these batches.
+        self.worker.end_overdue_waits(self.env.mail.horizon_ms);
     }
 
     /// Processes a batch's entries; returns false if some are left for another turn.

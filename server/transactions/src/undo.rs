@@ -405,7 +405,7 @@ mod tests {
         fn contents(&self) -> Contents {
             let mut contents = Contents::new();
             let mut visit = |key: &Key<'_>, item: &Item<'_>| {
-                let header = format!("{:?}", EditedString::of(item).header);
+                let header = format!("{:?}", EditedString::of(item).item(b""));
                 let value = item.value.as_bytes().into_owned();
                 contents.insert((key.db, key.bytes.to_vec()), (header, value));
             };

@@ -58,8 +58,8 @@ impl Worker {
     }
 
     /// Ends the waits whose time is up.
-    pub(crate) fn end_overdue_waits(&mut self, env: &Env) {
-        while let Some(id) = self.transactions.take_overdue(env.ctx.now_ms) {
+    pub(crate) fn end_overdue_waits(&mut self, now_ms: u64) {
+        while let Some(id) = self.transactions.take_overdue(now_ms) {
             self.end_wait(id, None);
         }
     }

@@ -32,6 +32,8 @@ pub(super) struct Load<F> {
     pub(super) clients: usize,
     /// The time between a reply and the client's next request.
     pub(super) pause_ns: u64,
+    /// Whether the shards lend their stores.
+    pub(super) lends: bool,
     /// Makes a pipeline of commands.
     pub(super) pipeline: F,
 }
@@ -159,7 +161,9 @@ impl<F: Fn(&mut SmallRng) -> Vec<String>> Machine<F> {
             }
             Phase::Sent => {
                 let (has_work, spins) = (cpu.turn.has_work(), cpu.turn.shard.awaits_other_shards());
-                cpu.turn.lend_store();
+                if self.load.lends {
+                    cpu.turn.lend_store();
+                }
                 let answered = cpu.send_replies(now_ns, self.load.pause_ns);
                 self.counts.pipelines += answered;
                 let duration_ns = POLL_NS + answered * SOCKET_NS;

@@ -8,6 +8,7 @@ use rand::Rng;
 use rand::rngs::SmallRng;
 
 use self::machine::{Counts, Load, Machine};
+use super::node::key_on;
 
 const KEYS: u32 = 20_000;
 const WORKLOADS: [&str; 9] =
@@ -65,7 +66,7 @@ fn measure(
     pipelines: u64,
 ) -> Counts {
     let pipeline = |rng: &mut SmallRng| pipeline(workload, popularity, rng);
-    let mut machine = Machine::new(shards, Load { clients, pause_ns, pipeline });
+    let mut machine = Machine::new(shards, Load { clients, pause_ns, lends: true, pipeline });
     machine.run(pipelines);
     let counts = machine.run(pipelines);
     let each = |count: u64| count as f64 / counts.pipelines as f64;
@@ -87,6 +88,17 @@ fn a_light_load_wakes_no_other_shard_and_sends_no_message() {
             assert_eq!((counts.wake_ups, counts.batches), (0, 0), "{workload} on {shards} shards");
         }
     }
+}
+
+#[test]
+fn a_read_by_message_takes_one_round_trip() {
+    const SHARDS: usize = 16;
+    let keys: Vec<_> = (0..SHARDS).map(|shard| key_on(SHARDS, shard, "k")).collect();
+    let pipeline = |_: &mut SmallRng| vec![format!("MGET {}", keys.join(" "))];
+    let load = Load { clients: 1, pause_ns: 20_000, lends: false, pipeline };
+    let counts = Machine::new(SHARDS, load).run(10);
+    // The client's shard answers itself without a batch.
+    assert_eq!(counts.batches, 10 * (2 * SHARDS as u64 - 1));
 }
 
 /// Sixteen clients for each shard keep it busy. The ceilings are for a hundred pipelines of each
