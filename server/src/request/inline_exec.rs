@@ -104,8 +104,8 @@ impl Shard {
         if self.end_held_watch(session) {
             reply(session, wire, |out| out.array(queued.commands.len()));
             let mut size = ReplySize::default();
-            for args in queued.requests() {
-                self.run_queued(session, args, &mut size, wire);
+            for (spec, range) in &queued.commands {
+                self.run_queued(session, spec, queued.args.get(*range), &mut size, wire);
             }
             if writes {
                 self.finish_writes(shards);
@@ -157,11 +157,11 @@ impl Shard {
     fn run_queued(
         &mut self,
         session: &mut Session,
+        spec: &'static Spec,
         args: Args<'_>,
         size: &mut ReplySize,
         wire: &mut impl Wire,
     ) {
-        let spec = Spec::lookup_valid(args).expect("it was decoded when it was queued");
         let command = &spec.decode(args).expect("it was decoded when it was queued");
         self.env.metrics.calls.count(spec);
         let weight = self.env.metrics.command_times.weight_of(spec, args, 0);

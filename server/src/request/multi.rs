@@ -91,7 +91,7 @@ impl Shard {
             return self.reject(session, Some(spec), &refused, wire);
         }
         let range = queued.args.push_received(args);
-        queued.commands.push(range);
+        queued.commands.push((spec, range));
         match command.map(|command| (command, command.route())) {
             Some((Command::Eval { .. }, _)) | None => queued.needs_coordinator = true,
             Some((_, Route::Key(key))) => queued.touch(slot(key)),

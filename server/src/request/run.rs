@@ -66,7 +66,7 @@ impl Shard {
                 }
             }
             _ => {
-                if !self.run_with_checks(session, args, wire) {
+                if !self.run_with_checks(session, spec, args, wire) {
                     return false;
                 }
             }
@@ -153,10 +153,11 @@ impl Shard {
     fn run_with_checks(
         &mut self,
         session: &mut Session,
+        spec: Option<&'static Spec>,
         args: Args<'_>,
         wire: &mut impl Wire,
     ) -> bool {
-        let spec = match Spec::of(args) {
+        let spec = match spec.map_or_else(|| Spec::of(args), Ok) {
             Ok(spec) => spec,
             Err(refused) => {
                 self.reject(session, Spec::lookup(args), &refused, wire);

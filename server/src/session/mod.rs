@@ -80,7 +80,7 @@ pub(crate) struct Waited {
 #[derive(Debug, Default)]
 pub(crate) struct MultiQueue {
     pub(crate) args: ArgumentBuffer,
-    pub(crate) commands: Vec<ArgumentRange>,
+    pub(crate) commands: Vec<(&'static Spec, ArgumentRange)>,
     /// The slots that they touch, in their order. A slot may occur several times.
     slots: Vec<u16>,
     /// Some command is a script, names no key, or is too long for one step.
@@ -110,13 +110,13 @@ impl MultiQueue {
 
     /// The arguments of each command queued by MULTI.
     pub(crate) fn requests(&self) -> impl ExactSizeIterator<Item = Args<'_>> {
-        self.commands.iter().map(|range| self.args.get(*range))
+        self.commands.iter().map(|(_, range)| self.args.get(*range))
     }
 
     /// The MULTI queue's memory usage.
     pub(crate) fn memory_bytes(&self) -> usize {
         self.args.memory_bytes()
-            + self.commands.capacity() * size_of::<ArgumentRange>()
+            + self.commands.capacity() * size_of::<(&Spec, ArgumentRange)>()
             + self.slots.capacity() * size_of::<u16>()
     }
 
