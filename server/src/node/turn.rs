@@ -114,17 +114,20 @@ impl Turn<Driver> {
             std::thread::park_timeout(timeout);
         }
         self.shard.env.metrics.turn_times.start(thread_cpu_ns());
+        let has_siblings = self.shard.env.node_state.shard_count() > 1;
         while !self.stopped() {
-            let spins = !self.has_work()
-                && self.shard.awaits_other_shards()
-                && self.spin.should_continue(mono_ns());
-            let poll_now = spins || self.has_work();
-            self.lend_store();
+            let poll_now = self.has_work()
+                || self.shard.awaits_other_shards() && self.spin.should_continue(mono_ns());
+            if has_siblings {
+                self.lend_store();
+            }
             if let Some(sharing) = sharing {
                 sharing.take_turns(rustix::thread::sched_getcpu(), mono_ns, std::thread::yield_now);
             }
             self.wire.poll(if poll_now { Wait::Now } else { Wait::Until(self.stop_at_ns) })?;
-            self.await_store();
+            if has_siblings {
+                self.await_store();
+            }
             self.turn();
         }
         while !self.shard.store.submit_to_aof(&mut self.shard.env)
@@ -623,9 +626,11 @@ impl<W: Wire> Turn<W> {
     /// Wakes the shards that have waited for locks, and records the turn's duration. Once per series of turns it also reads the thread's CPU time
     /// for the latency metrics.
     fn end_turn(&mut self) {
-        let watchers = self.shard.store.take_lock_watchers();
-        self.shard.nudge(watchers, &mut self.wire);
-        self.shard.loans.end_turn(self.shard.env.ctx.now_ms);
+        if self.shard.env.node_state.shard_count() > 1 {
+            let watchers = self.shard.store.take_lock_watchers();
+            self.shard.nudge(watchers, &mut self.wire);
+            self.shard.loans.end_turn(self.shard.env.ctx.now_ms);
+        }
         self.shard.env.metrics.turns += 1;
         let began_ns = std::mem::replace(&mut self.ended_ns, self.wire.now_ns());
         self.shard.env.metrics.poll_times.turn_ended(self.ended_ns);
