@@ -8,7 +8,7 @@ use velodrome_protocol::resp::Encoder;
 use crate::admin;
 use crate::cluster::replication::Unavailable;
 use crate::mail::batch::Request;
-use crate::mail::step::{Abort, Op, OpResult, Rollback, Task};
+use crate::mail::step::{Abort, Op, OpResult, Order, Rollback, Task};
 use crate::request::serve::UNKNOWN;
 use crate::session::wire::Wire;
 use crate::shard::Shard;
@@ -168,16 +168,12 @@ impl Shard {
                 None
             }
         };
-        let took_ns = if is_timed {
-            self.op_took(
-                began_ns,
-                op,
-                participant.is_registered || participant.speaks_commands || from != self.env.id,
-                wire,
-            )
-        } else {
-            0
-        };
+        let came_in_batch = matches!(step.step.order, Order::Offset(_));
+        let is_separate = came_in_batch
+            || participant.is_registered
+            || participant.speaks_commands
+            || from != self.env.id;
+        let took_ns = if is_timed { self.op_took(began_ns, op, is_separate, wire) } else { 0 };
         let is_copied = !self.env.routes.is_local(from);
         step.reply_bytes +=
             bytes.len() + value.as_ref().filter(|_| is_copied).map_or(0, |it| it.value.len());
