@@ -98,6 +98,16 @@ impl Shard {
         self.env.mail.order.move_to(position);
         self.env.mail.outbox.cover(id.shard);
         if from != self.env.id {
+            // A retry has the same id, and can overtake the `Unlock` of the attempt before it,
+            // which would then release this reservation.
+            let is_earlier = |it: &mut Participant| it.journal().position < position;
+            if self.store.participants().get(id).is_some_and(is_earlier) {
+                self.end_participant(
+                    id,
+                    Ending::Commit { aof_shards: 0, acknowledgement: None },
+                    wire,
+                );
+            }
             let step = Step { locks, ..Step::new(id, Order::At(position)) };
             self.add_step(
                 id,

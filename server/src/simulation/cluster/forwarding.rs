@@ -3,11 +3,15 @@
 use velodrome_control::features::Features;
 use velodrome_net::{Chunk, Event as WireEvent};
 use velodrome_protocol::resp::ArgumentBuffer;
+use velodrome_transactions::{LockSet, Mode};
 
 use super::{HistoryClient, SimCluster};
 use crate::cluster::links::write_frame;
 use crate::limits::CHUNK_BYTES;
-use crate::mail::batch::{ForwardedRequest, MessageBatch};
+use crate::mail::batch::{
+    ForwardedRequest, LockRequest, MessageBatch, SlotSet, TransactionBatch, TransactionId,
+};
+use crate::node::turn::Turn;
 use crate::session::wire::Wire;
 use crate::simulation::seeds::each_seed;
 
@@ -181,4 +185,34 @@ fn command_of_a_newer_release_gets_an_error_and_keeps_the_link_open() {
     assert!(!turn.wire.has_hung_up(conn));
     let sent = turn.wire.take(conn, usize::MAX);
     assert!(String::from_utf8_lossy(&sent).contains("-ERR this command involves a node"));
+}
+
+#[test]
+fn a_late_unlock_does_not_release_the_reservation_of_a_retry() {
+    let mut sims = (0..).map(SimCluster::<HistoryClient>::formed);
+    let mut sim = sims.find(|sim| sim.shard_count > 1).expect("some have two shards");
+    let Turn { shard, wire, .. } = &mut sim.nodes[0].as_mut().expect("it runs").shards.turns[1];
+    let routes = shard.env.routes.clone();
+    let slot = (0..).find(|slot| routes.core(*slot) == 1).expect("the shard has slots");
+    let coordinator = (0..).map(|slot| routes.core(slot)).find(|it| !routes.is_local(*it));
+    let id =
+        TransactionId { shard: coordinator.expect("it is a cluster"), table_index: 0, serial: 1 };
+    let lock = || LockRequest {
+        transaction: id,
+        slots: SlotSet::One(slot),
+        watcher: None,
+        batch: Some(TransactionBatch::default()),
+        keep_locks: true,
+    };
+
+    shard.accept_lock(lock(), wire);
+    let reserved = shard.env.mail.order.advance();
+    shard.accept_reservation(0, id, (LockSet::one(slot, Mode::Exclusive), reserved), wire);
+    shard.accept_unlock(id, 0, wire);
+    assert!(!shard.store.is_unlocked(slot, Mode::Shared));
+
+    shard.accept_lock(lock(), wire);
+    assert_eq!(shard.store.participants().get(id).map(|it| it.journal().position), Some(reserved));
+    shard.accept_unlock(id, 0, wire);
+    assert!(shard.store.is_unlocked(slot, Mode::Exclusive));
 }
