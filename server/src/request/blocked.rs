@@ -46,7 +46,10 @@ impl Shard {
             self.worker.has_awaited_slots = true;
             let mail = &self.env.mail;
             let has_unordered = mail.outbox.has_local() || !mail.order.are_all_ordered();
-            let turns = self.env.mailboxes.current_turns();
+            let is_local = |slot: &u16| self.env.routes.is_local(self.env.routes.core(*slot));
+            // Another node's shards do not see the announcement, and only wake the client.
+            let concerns_node = blocking.announced.iter().any(is_local);
+            let turns = self.env.mailboxes.current_turns().filter(|_| concerns_node);
             blocking.unaware_turns =
                 turns.filter(|it| it.0 != self.env.id || has_unordered).collect();
         }
