@@ -136,9 +136,11 @@ pub(crate) const FREE_BATCHES_PER_SHARD_MAX: usize = 2;
 /// Empty message batches that may wait to be returned to each other shard.
 pub(crate) const RETURN_BATCHES_MAX: usize = 4;
 
-/// How often a request waits for busy stores before it goes by message: this, and once for each shard.
+/// How often a request waits for busy stores before it goes by message: this, and once for each
+/// shard.
 pub(crate) const STORE_RETRIES_MAX: usize = 8;
-/// How long a short transaction waits for its slots to be unlocked before it queues for their locks.
+/// How long a short transaction waits for its slots to be unlocked before it queues for their
+/// locks.
 pub(crate) const LOCK_PATIENCE_MS: u64 = 20;
 /// Maintenance steps that a borrower does for a store that it has changed.
 pub(crate) const MAINTENANCE_STEPS_PER_LOAN_MAX: usize = 4;

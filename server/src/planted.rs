@@ -8,7 +8,7 @@ pub(crate) enum Bug {
     /// A command on the client's shard overtakes those that the client has sent to others.
     Overtaking,
     /// A borrower overtakes the batches that are in transit to the store.
-    SkippedMail,
+    SkippedBatches,
     /// Each step reads the clock again.
     RunningClock,
     /// An admitted transaction stops at the memory limit.

@@ -1,4 +1,5 @@
-//! Active defragmentation: a pass over all collections that reallocates their blocks on sparse pages.
+//! Active defragmentation: a pass over all collections that reallocates their blocks on sparse
+//! pages.
 //!
 //! The new blocks fill other sparse pages, which become dense and keep their blocks. So one pass
 //! suffices, and it needs no extra memory. The engine's user decides when a pass is worthwhile.

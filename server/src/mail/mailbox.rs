@@ -29,7 +29,7 @@ struct Signals {
     /// The shards at which something has happened that it has waited for.
     nudges: AtomicShardSet,
     /// Batches for its store that are being sent or have not been received.
-    store_mail: AtomicUsize,
+    store_batches: AtomicUsize,
 }
 
 pub(crate) struct Mailboxes {
@@ -108,8 +108,8 @@ impl Mailboxes {
     /// Whether a batch for a shard's store is in transit. That covers all batches whose numbers
     /// are below one that the caller has drawn.
     #[inline]
-    pub(crate) fn has_store_mail(&self, shard: u16) -> bool {
-        self.signals[usize::from(shard)].store_mail.load(Ordering::Acquire) > 0
+    pub(crate) fn has_store_batches(&self, shard: u16) -> bool {
+        self.signals[usize::from(shard)].store_batches.load(Ordering::Acquire) > 0
     }
 
     /// A number above those of all batches so far.
@@ -252,7 +252,9 @@ impl Endpoint {
         for (to, batch) in &self.unsent {
             self.receivers.push(*to);
             if batch.concerns_store() {
-                self.mailboxes.signals[usize::from(*to)].store_mail.fetch_add(1, Ordering::Release);
+                self.mailboxes.signals[usize::from(*to)]
+                    .store_batches
+                    .fetch_add(1, Ordering::Release);
             }
         }
         self.sending = (!self.unsent.is_empty()).then(Arc::default);
@@ -300,7 +302,7 @@ impl Endpoint {
         let ready = self.early.partition_point(|it| number_of(it) < horizon);
         let for_store = self.early[..ready].iter().filter(|it| it.1.1.concerns_store()).count();
         if for_store > 0 {
-            signals[usize::from(self.id)].store_mail.fetch_sub(for_store, Ordering::Release);
+            signals[usize::from(self.id)].store_batches.fetch_sub(for_store, Ordering::Release);
         }
         #[cfg(test)]
         self.early[..ready].iter().for_each(|(_, (_, batch))| self.received.add(batch));

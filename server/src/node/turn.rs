@@ -474,7 +474,8 @@ impl<W: Wire> Turn<W> {
         }
     }
 
-    /// Sends message batches to this node's shards, wakes those that are asleep, and ends all loans.
+    /// Sends message batches to this node's shards, wakes those that are asleep, and ends all
+    /// loans.
     ///
     /// Waking at the end of every turn, rather than when the sender goes idle, lowers the CPU time
     /// of two shards from 1.68 to 1.61 times that of one. A wake-up costs 12 µs in a virtual
@@ -623,8 +624,8 @@ impl<W: Wire> Turn<W> {
         self.shard.store.engine.is_defragmenting() && !self.shard.worker.is_pausing(&self.shard.env)
     }
 
-    /// Wakes the shards that have waited for locks, and records the turn's duration. Once per series of turns it also reads the thread's CPU time
-    /// for the latency metrics.
+    /// Wakes the shards that have waited for locks, and records the turn's duration. Once per
+    /// series of turns it also reads the thread's CPU time for the latency metrics.
     fn end_turn(&mut self) {
         if self.shard.env.node_state.shard_count() > 1 {
             let watchers = self.shard.store.take_lock_watchers();

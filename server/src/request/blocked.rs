@@ -95,7 +95,7 @@ impl Shard {
             .for_each(|it| self.store.send_unblock(&mut self.env, *it, client));
         blocking.must_poll = false;
         for &shard in &shards {
-            if self.hold(shard).is_ok() {
+            if self.acquire_store(shard).is_ok() {
                 let store = self.loans.get_mut(shard).unwrap_or(&mut self.store);
                 store.add_local_waiter(&self.env, &parked);
             } else if self.env.routes.is_local(shard) {
@@ -119,8 +119,8 @@ impl Shard {
         self.worker.transaction(id).blocking = Some(blocking);
     }
 
-    /// Serves the clients whose keys a command outside a transaction has changed. Unless they `start`
-    /// later, they are served before anything that comes after that command.
+    /// Serves the clients whose keys a command outside a transaction has changed. Unless they
+    /// `start` later, they are served before anything that comes after that command.
     #[cold]
     pub(crate) fn serve_touched(&mut self, start: Start, wire: &mut impl Wire) {
         let mut keys = self.store.engine.effects_mut().waiters.take_touched();

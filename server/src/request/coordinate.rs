@@ -193,7 +193,7 @@ impl Shard {
             Action::Begin(steps) => {
                 self.send_first_steps(steps, std::mem::replace(start, Start::Later), wire)
             }
-            Action::Step(to, step) if self.can_run(to, &step) => self.run_held_step(to, step, wire),
+            Action::Step(to, step) if self.can_run(to, &step) => self.run_step_in(to, step, wire),
             Action::Step(to, step) => self.env.send(to, Message::Step(step)),
             Action::End(to, ending) => self.send_ending(id, to, ending, wire),
             Action::Send(to, message) => self.send_for(id, to, message, wire),
@@ -234,11 +234,11 @@ impl Shard {
 
     /// Whether this shard can run a step itself, in the store of `shard`.
     fn can_run(&mut self, shard: u16, step: &Step) -> bool {
-        shard == self.env.id || step.needs_only_store() && self.hold(shard).is_ok()
+        shard == self.env.id || step.needs_only_store() && self.acquire_store(shard).is_ok()
     }
 
     fn send_ending(&mut self, id: TransactionId, to: u16, ending: Ending, wire: &mut impl Wire) {
-        if self.hold(to).is_ok() {
+        if self.acquire_store(to).is_ok() {
             return self.with_store(to, |it| it.end_participant(id, ending, wire));
         }
         self.loans.get_mut(to).into_iter().for_each(|store| store.participants().register(id));
@@ -264,7 +264,7 @@ impl Shard {
         };
         if let Some(position) = position {
             for (shard, step) in steps {
-                self.run_held_step(shard, Step { order: Order::At(position), ..step }, wire);
+                self.run_step_in(shard, Step { order: Order::At(position), ..step }, wire);
             }
             return;
         }
@@ -277,7 +277,7 @@ impl Shard {
 
     fn send_for(&mut self, id: TransactionId, to: u16, mut message: Message, wire: &mut impl Wire) {
         match &mut message {
-            Message::Unblock { client } if self.hold(to).is_ok() => {
+            Message::Unblock { client } if self.acquire_store(to).is_ok() => {
                 let store = self.loans.get_mut(to).unwrap_or(&mut self.store);
                 return store.unblocked(&self.env, self.env.id, *client);
             }

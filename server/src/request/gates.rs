@@ -127,7 +127,8 @@ impl Shard {
                     && self.worker.forwarding.is_empty())
     }
 
-    /// Whether a client is blocked on this slot of this node, with a command that uses further ones.
+    /// Whether a client is blocked on this slot of this node, with a command that uses further
+    /// ones.
     pub(super) fn is_awaited_slot(&self, slot: u16) -> bool {
         self.env.node_state.awaited_slots.contains(slot)
             && self.env.routes.is_local(self.env.routes.core(slot))

@@ -1,4 +1,4 @@
-//! A short command on several keys, in stores that this shard holds.
+//! A short command on several keys, in stores that this shard has acquired.
 //!
 //! It runs to its end within one step, so it needs no locks and no messages.
 
@@ -19,8 +19,8 @@ use crate::shard::loans::Obstacle;
 use crate::transaction::job::mode_of;
 
 impl Shard {
-    /// Runs a client's command on keys of other shards in their stores. `only` is the shard that has
-    /// them all, if there is one. After an error, nothing has happened.
+    /// Runs a client's command on keys of other shards in their stores. `only` is the shard that
+    /// has them all, if there is one. After an error, nothing has happened.
     pub(super) fn run_inline(
         &mut self,
         session: &mut Session,
@@ -42,9 +42,10 @@ impl Shard {
         let (mut slots, mut shards) = ([0; KEYS_PER_OP_MAX], ShardSet::default());
         for (entry, (key, _)) in slots.iter_mut().zip(keys.iter()) {
             *entry = slot(key);
-            shards.insert(self.hold_slot(*entry, mode_of(spec))?);
+            shards.insert(self.acquire_store_of(*entry, mode_of(spec))?);
         }
-        if writes && { shards }.any(|shard| self.held(shard).is_tight(HEAVY_VALUE_BYTES as u64))
+        if writes && { shards }
+            .any(|shard| self.acquired_store(shard).is_tight(HEAVY_VALUE_BYTES as u64))
             || self.reads_much(command, session.db)
         {
             return Err(Obstacle::Other);
@@ -64,7 +65,7 @@ impl Shard {
     /// Whether a command is an `MGET` whose values are better read in pieces, or sent in place.
     fn reads_much(&mut self, command: &Command<'_>, db: u8) -> bool {
         let Command::MGet { keys } = command else { return false };
-        let (now_ms, stores) = (self.env.ctx.now_ms, &mut self.held_stores());
+        let (now_ms, stores) = (self.env.ctx.now_ms, &mut self.acquired_stores());
         data::has_long_values(stores)
             && data::value_lengths(stores, keys, db, now_ms).1 > VALUE_BYTES_PER_OP_MAX
     }
@@ -82,7 +83,7 @@ impl Shard {
             return self.with_store(shard, |it| it.run_on_own_keys(spec, command, caller, out));
         }
         let (ctx, start) = (self.env.context_of(caller), out.written_len());
-        data::on_keys(&mut self.held_stores(), command, caller.db, &ctx, out);
+        data::on_keys(&mut self.acquired_stores(), command, caller.db, &ctx, out);
         self.env.metrics.calls.record_reply(spec, out.written_from(start));
         self.env.budget.add_output(out.written_len() - start);
     }

@@ -1,4 +1,4 @@
-//! EXEC of a short transaction in stores that this shard holds.
+//! EXEC of a short transaction in stores that this shard has acquired.
 //!
 //! It runs to its end within one step, so it needs no locks, no plan and no messages. This is what redis-py's
 //! `pipeline()` sends.
@@ -46,7 +46,7 @@ impl ReplySize {
 }
 
 impl Shard {
-    /// Gets hold of the stores of a transaction that can run at once, and whose reply need not wait
+    /// Acquires the stores of a transaction that can run at once, and whose reply need not wait
     /// for replicas or the disk. Returns the shards of its commands' keys.
     pub(super) fn hold_for_exec(
         &mut self,
@@ -58,12 +58,12 @@ impl Shard {
         }
         let (writes, mut shards) = (queued.flags.contains(flags::WRITE), ShardSet::default());
         for slot in queued.slots() {
-            shards.insert(self.hold_slot(slot, Mode::of(writes))?);
+            shards.insert(self.acquire_store_of(slot, Mode::of(writes))?);
         }
         for (_, slot) in &session.watching {
-            self.hold_slot(*slot, Mode::Shared)?;
+            self.acquire_store_of(*slot, Mode::Shared)?;
         }
-        let is_tight = writes && { shards }.any(|shard| self.held(shard).is_tight(0));
+        let is_tight = writes && { shards }.any(|shard| self.acquired_store(shard).is_tight(0));
         if is_tight { Err(Obstacle::Other) } else { Ok(shards) }
     }
 
@@ -121,7 +121,7 @@ impl Shard {
     fn end_held_watch(&mut self, session: &mut Session) -> bool {
         let (now_ms, mut is_clean) = (self.env.ctx.now_ms, true);
         for (shard, _) in session.watching.drain(..) {
-            let watch = &mut self.held(shard).engine.effects_mut().watch;
+            let watch = &mut self.acquired_store(shard).engine.effects_mut().watch;
             is_clean &= watch.clean(session.id, now_ms);
             watch.forget(session.id);
         }

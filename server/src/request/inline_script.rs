@@ -1,4 +1,4 @@
-//! A short script in stores that this shard holds.
+//! A short script in stores that this shard has acquired.
 //!
 //! It runs to its end within one step, so it needs no locks and no messages. Nobody knows in advance
 //! whether a script is of this kind. If it needs anything else, it is rolled back unnoticed and
@@ -57,8 +57,8 @@ struct Inline<'s> {
 }
 
 impl Shard {
-    /// Runs a script of an unrestricted client at the current position, and returns its reply. After
-    /// an error, nothing has happened.
+    /// Runs a script of an unrestricted client at the current position, and returns its reply.
+    /// After an error, nothing has happened.
     pub(super) fn run_script_inline(
         &mut self,
         caller: Caller,
@@ -98,14 +98,14 @@ impl Shard {
         Ok(reply)
     }
 
-    /// Gets hold of the store of a slot that a script may use at once, and returns its shard.
+    /// Acquires the store of a slot that a script may use at once, and returns its shard.
     fn hold_for_script(&mut self, slot: u16, mode: Mode, reach: Reach) -> Result<u16, Obstacle> {
         let is_in_reach = reach == Reach::Node || self.env.routes.core(slot) == self.env.id;
         if !is_in_reach {
             return Err(Obstacle::Other);
         }
-        let shard = self.hold_slot(slot, mode)?;
-        if self.held(shard).is_tight(0) { Err(Obstacle::Other) } else { Ok(shard) }
+        let shard = self.acquire_store_of(slot, mode)?;
+        if self.acquired_store(shard).is_tight(0) { Err(Obstacle::Other) } else { Ok(shard) }
     }
 }
 
@@ -155,7 +155,7 @@ impl Inline<'_> {
         }
         let at = participants.iter().position(|it| it.0 == owner).unwrap_or_else(|| {
             let position = shard.env.mail.order.current();
-            let mut participant = shard.held(owner).participants().create(position);
+            let mut participant = shard.acquired_store(owner).participants().create(position);
             participant.now_ms = Some(self.now_ms);
             participants.push((owner, participant));
             participants.len() - 1

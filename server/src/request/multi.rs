@@ -143,8 +143,8 @@ impl Shard {
         shards.dedup();
         for shard in shards {
             // The client's next WATCH may run here before a message would arrive.
-            if self.hold(shard).is_ok() {
-                self.held(shard).engine.effects_mut().watch.forget(watcher);
+            if self.acquire_store(shard).is_ok() {
+                self.acquired_store(shard).engine.effects_mut().watch.forget(watcher);
             } else if self.env.mail.outbox.get_mut(shard).is_some() {
                 self.env.send(shard, Message::Unwatch { watcher });
             }

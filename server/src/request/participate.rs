@@ -40,9 +40,9 @@ impl Shard {
         self.store.participants().register(id);
     }
 
-    /// Runs a step of the transaction that this shard is polling, in a store that it holds. Until
-    /// the transaction has to wait, nothing else runs, so its locks need not be in the table.
-    pub(super) fn run_held_step(&mut self, shard: u16, step: Step, wire: &mut impl Wire) {
+    /// Runs a step of the transaction that this shard is polling, in a store that it has acquired.
+    /// Until the transaction has to wait, nothing else runs, so its locks need not be in the table.
+    pub(super) fn run_step_in(&mut self, shard: u16, step: Step, wire: &mut impl Wire) {
         let Order::At(position) = step.order else { unreachable!("it has its position") };
         self.with_store(shard, |it| {
             it.add_step(step.transaction, position, PendingStep::new(step), wire)

@@ -99,7 +99,7 @@ impl Shard {
         // The owner frees memory for a large value, and takes it over without a copy.
         let is_heavy = args.len() > 2 && value_len_of(args) >= HEAVY_VALUE_BYTES;
         let held = match self.is_in_order(session) && !is_heavy {
-            true => self.hold(core),
+            true => self.acquire_store(core),
             false => Err(Obstacle::Other),
         };
         if let Err(obstacle) = held {

@@ -7,7 +7,7 @@ use crate::limits::{LOCK_PATIENCE_MS, STORE_RETRIES_MAX};
 use crate::session::wire::Wire;
 use crate::session::{Postponed, Session};
 use crate::shard::Shard;
-use crate::shard::loans::{HeldStores, Obstacle};
+use crate::shard::loans::{AcquiredStores, Obstacle};
 use crate::shard::store::Store;
 use crate::shard::store::handover::Alarms;
 
@@ -48,9 +48,9 @@ impl Shard {
         }
     }
 
-    /// Gets hold of a shard's store, which may be this one's. It may advance position and clock.
+    /// Borrows a shard's store unless it is this one's. That may advance position and clock.
     #[inline]
-    pub(crate) fn hold(&mut self, shard: u16) -> Result<(), Obstacle> {
+    pub(crate) fn acquire_store(&mut self, shard: u16) -> Result<(), Obstacle> {
         if shard == self.env.id {
             Ok(())
         } else {
@@ -58,37 +58,44 @@ impl Shard {
         }
     }
 
-    /// Gets hold of a slot's store, if the slot may be used without a lock. Returns its shard.
+    /// Acquires a slot's store, if the slot may be used without a lock. Returns its shard.
     #[inline]
-    pub(crate) fn hold_slot(&mut self, slot: u16, mode: Mode) -> Result<u16, Obstacle> {
+    pub(crate) fn acquire_store_of(&mut self, slot: u16, mode: Mode) -> Result<u16, Obstacle> {
         let shard = self.env.routes.core(slot);
-        self.hold(shard)?;
-        self.held(shard).is_unlocked(slot, mode).then_some(shard).ok_or(Obstacle::Locked(shard))
+        self.acquire_store(shard)?;
+        self.acquired_store(shard)
+            .is_unlocked(slot, mode)
+            .then_some(shard)
+            .ok_or(Obstacle::Locked(shard))
     }
 
-    /// Records an access without a lock to a slot whose store this shard holds.
+    /// Records an access without a lock to a slot whose store this shard has acquired.
     #[inline]
     pub(crate) fn stamp(&mut self, slot: u16, mode: Mode) {
         let position = self.env.mail.order.current();
-        self.held(self.env.routes.core(slot)).participants().locks.record(slot, mode, position);
+        self.acquired_store(self.env.routes.core(slot))
+            .participants()
+            .locks
+            .record(slot, mode, position);
     }
 
-    /// A store that this shard holds.
+    /// A store that this shard has acquired.
     #[inline]
-    pub(crate) fn held(&mut self, shard: u16) -> &mut Store {
+    pub(crate) fn acquired_store(&mut self, shard: u16) -> &mut Store {
         match shard == self.env.id {
             true => &mut self.store,
             false => self.loans.get_mut(shard).expect("the store is borrowed"),
         }
     }
 
-    /// All stores that this shard holds.
+    /// All stores that this shard has acquired.
     #[inline]
-    pub(crate) fn held_stores(&mut self) -> HeldStores<'_> {
-        HeldStores { own: &mut self.store, loans: &mut self.loans, routes: &self.env.routes }
+    pub(crate) fn acquired_stores(&mut self) -> AcquiredStores<'_> {
+        AcquiredStores { own: &mut self.store, loans: &mut self.loans, routes: &self.env.routes }
     }
 
-    /// Makes a store that this shard holds the current one while `run` runs. Calls do not nest.
+    /// Makes a store that this shard has acquired the current one while `run` runs. Calls do not
+    /// nest.
     #[inline(always)]
     pub(crate) fn with_store<R>(&mut self, shard: u16, run: impl FnOnce(&mut Self) -> R) -> R {
         debug_assert_eq!(self.store.id, self.env.id);
@@ -143,7 +150,7 @@ impl Shard {
     /// enough, and must go by message.
     ///
     /// Messages would be the next obstacle for other shards, and a coordinator's locks for other
-    /// transactions. Under load, a node that never waited would never find back to borrowing.
+    /// transactions. Without this wait, a loaded node would never return to borrowing.
     #[cold]
     pub(crate) fn postpone(&mut self, session: &mut Session, obstacle: Obstacle) -> bool {
         let (now_ms, id, waited) = (self.env.ctx.now_ms, self.env.id, &mut session.waited);
@@ -161,7 +168,7 @@ impl Shard {
                 if now_ms < *waited.since_ms.get_or_insert(now_ms) + LOCK_PATIENCE_MS =>
             {
                 waited.retries = 0;
-                self.held(shard).watch_locks(id);
+                self.acquired_store(shard).watch_locks(id);
                 shard
             }
             _ => return false,

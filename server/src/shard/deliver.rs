@@ -24,8 +24,8 @@ use crate::transaction::exchange::LocalCommand;
 use crate::transaction::participant::CROWDED;
 
 impl Shard {
-    /// Whether a turn without requests must draw a horizon: a borrower has moved the store past this
-    /// shard's position, or a blocked client's time is up.
+    /// Whether a turn without requests must draw a horizon: a borrower has moved the store past
+    /// this shard's position, or a blocked client's time is up.
     #[inline]
     pub(crate) fn needs_horizon(&self) -> bool {
         let deadline_ms = self.worker.transactions.next_deadline_ms();
@@ -65,7 +65,7 @@ impl Shard {
             }
         }
         self.env.mail.order.advance();
-        // Only now, because a push that was answered in time may have claimed the client in these batches.
+        // After the batches, because a push in them may have claimed a client before its timeout.
         self.worker.end_overdue_waits(self.env.mail.horizon_ms);
     }
 

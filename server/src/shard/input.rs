@@ -269,11 +269,11 @@ impl Shard {
     fn borrow_and_prefetch(&mut self, prepared: &mut [PreparedRequest<'_>]) {
         let keys = prepared.iter_mut().filter_map(|request| request.key.as_mut());
         for key in keys.filter(|key| key.local_key.is_none()) {
-            if self.hold(key.core).is_ok() {
+            if self.acquire_store(key.core).is_ok() {
                 key.local_key = Some(self.store.engine.hasher().key(key.db, key.slot, key.bytes));
             }
         }
-        self.held_stores().prefetch(prepared.iter().filter_map(PreparedRequest::hashed_key));
+        self.acquired_stores().prefetch(prepared.iter().filter_map(PreparedRequest::hashed_key));
     }
 
     /// Finds the data that the requests of one connection will touch.

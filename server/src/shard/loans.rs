@@ -1,8 +1,8 @@
 //! Borrowed stores: how a shard uses other shards' keys without waking them.
 //!
 //! A shard needs its store only during a turn, and lends it while it is in the kernel or asleep.
-//! Another shard may take it with one atomic swap, and then owns it until it has sent the batches of
-//! its own turn. One thread at a time has a store, so the engine needs no atomics.
+//! Another shard may take it with one atomic swap, and then owns it until it has sent the batches
+//! of its own turn. One thread at a time has a store, so the engine needs no atomics.
 //!
 //! A borrower runs commands at its own position in the node's order (`mail/order.rs`). So that is
 //! moved past all that the store has run, and no batch for the store may be in transit.
@@ -117,8 +117,8 @@ impl Loans {
         self.lending.cell(id).withhold()
     }
 
-    /// Takes the shard's own store back. If it is on loan, this returns false, and the borrower will
-    /// unpark this thread.
+    /// Takes the shard's own store back. If it is on loan, this returns false, and the borrower
+    /// will unpark this thread.
     #[inline]
     pub(super) fn reclaim(&mut self, id: u16, own: &mut CurrentStore) -> bool {
         if own.0.is_none() {
@@ -173,7 +173,7 @@ impl Loans {
     #[inline(never)]
     fn begin(&mut self, env: &mut Env, own: &mut Store, shard: u16) -> Result<(), Obstacle> {
         let cell = self.lending.cell(shard);
-        if has_mail(env, shard) && cell.availability() != Err(Unavailable::Withheld) {
+        if has_pending_batches(env, shard) && cell.availability() != Err(Unavailable::Withheld) {
             return Err(Obstacle::Busy(shard));
         }
         let mut store = match cell.borrow() {
@@ -207,10 +207,15 @@ impl Loans {
     /// one that this shard has already, would skip a batch.
     fn move_past(&self, env: &mut Env, store: &Store) -> bool {
         if store.position() <= env.mail.order.latest() {
-            return !has_mail(env, store.id);
+            return !has_pending_batches(env, store.id);
         }
         let horizon = env.mailboxes.draw_number();
-        if self.borrowed.iter().chain(&[env.id, store.id]).any(|shard| has_mail(env, *shard)) {
+        if self
+            .borrowed
+            .iter()
+            .chain(&[env.id, store.id])
+            .any(|shard| has_pending_batches(env, *shard))
+        {
             return false;
         }
         env.mail.order.set_horizon(horizon, false);
@@ -221,10 +226,10 @@ impl Loans {
     /// Has this shard nudged when a busy store may have become available.
     pub(crate) fn await_store(&self, env: &Env, shard: u16) {
         let is_in_use = self.lending.cell(shard).wait(env.id);
-        // A store with mail is lent anew after its owner has processed that.
-        let has_mail =
-            env.mailboxes.has_store_mail(shard) || env.mail.outbox[shard].concerns_store();
-        if !is_in_use && !has_mail {
+        // The owner lends its store again after it has processed the pending batches.
+        let has_pending_batches =
+            env.mailboxes.has_store_batches(shard) || env.mail.outbox[shard].concerns_store();
+        if !is_in_use && !has_pending_batches {
             env.mailboxes.nudge(env.id, shard);
         }
     }
@@ -301,8 +306,8 @@ impl Loans {
     }
 }
 
-fn has_mail(env: &Env, shard: u16) -> bool {
-    env.mailboxes.has_store_mail(shard) && !Bug::SkippedMail.is_planted()
+fn has_pending_batches(env: &Env, shard: u16) -> bool {
+    env.mailboxes.has_store_batches(shard) && !Bug::SkippedBatches.is_planted()
 }
 
 /// The shards to wake after loans have ended.
@@ -314,13 +319,13 @@ struct Woken {
 }
 
 /// A shard's own store with those that it has borrowed.
-pub(crate) struct HeldStores<'a> {
+pub(crate) struct AcquiredStores<'a> {
     pub(crate) own: &'a mut Store,
     pub(crate) loans: &'a mut Loans,
     pub(crate) routes: &'a Routes,
 }
 
-impl Engines for HeldStores<'_> {
+impl Engines for AcquiredStores<'_> {
     type Effects = Consumers;
 
     #[inline]

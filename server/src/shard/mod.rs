@@ -7,8 +7,9 @@
 //! Between turns the store may be lent to other shards (`loans.rs`).
 //!
 //! The shard does no I/O. Bytes, message batches and the time come in as arguments, replies go to a
-//! [`Wire`](crate::session::wire::Wire), and outgoing batches wait in the outbox. A test can therefore run a whole node in one
-//! thread from one seed. Every request gets exactly one reply, in request order for its connection.
+//! [`Wire`](crate::session::wire::Wire), and outgoing batches wait in the outbox. A test can
+//! therefore run a whole node in one thread from one seed. Every request gets exactly one reply, in
+//! request order for its connection.
 
 mod borrow;
 pub(crate) mod budget;

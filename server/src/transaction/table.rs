@@ -71,7 +71,7 @@ pub(crate) enum Recipient {
 /// Where a transaction begins in the node's order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Start {
-    /// At the newest position, if this shard can get hold of all its stores.
+    /// At the newest position, if this shard can acquire all its stores.
     Now,
     /// At this position, which must be free, if all its keys are on this shard.
     At(Position),

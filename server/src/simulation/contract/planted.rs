@@ -24,7 +24,7 @@ fn overtaking_is_found() {
 
 #[test]
 fn skipped_mail_is_found() {
-    assert_found(Bug::SkippedMail, histories::pipelined_requests_take_effect_in_program_order);
+    assert_found(Bug::SkippedBatches, histories::pipelined_requests_take_effect_in_program_order);
 }
 
 #[test]

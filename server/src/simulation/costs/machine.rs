@@ -205,7 +205,8 @@ impl Cpu {
         self.turn.endpoint().has_work() || self.arrivals.front().is_some_and(|it| it.0 <= now_ns)
     }
 
-    /// Receives the pipelines that have arrived. Each ends with a mark, to recognise its last reply.
+    /// Receives the pipelines that have arrived. Each ends with a mark, to recognise its last
+    /// reply.
     fn take_requests(&mut self, now_ns: u64, mut pipeline: impl FnMut() -> Vec<String>) {
         while let Some((_, conn)) = self.arrivals.pop_front_if(|(at_ns, _)| *at_ns <= now_ns) {
             let text = pipeline().join("\r\n") + "\r\nPING\r\n";

@@ -1,6 +1,7 @@
 //! What crossing shards costs on a machine with many cores, in wake-ups and message batches.
 //!
-//! The counts repeat exactly. `--nocapture` shows them, with the rate at the machine's nominal costs.
+//! The counts repeat exactly. `--nocapture` shows them, with the rate at the machine's nominal
+//! costs.
 
 mod machine;
 
