@@ -90,6 +90,8 @@ pub(crate) const ABANDONED_MAX: usize = 1000;
 
 /// After this many restarts, a transaction locks its whole node and can no longer be too late.
 pub(crate) const RESTARTS_MAX: u32 = 3;
+/// The same for a transaction that would lock the whole cluster.
+pub(crate) const CLUSTER_RESTARTS_MAX: u32 = 8;
 
 /// Blocked clients that a transaction claims in one round.
 pub(crate) const CLAIMS_PER_ROUND_MAX: usize = 256;
@@ -103,7 +105,8 @@ pub(crate) const OVERDRAFT_BYTES_MIN: u64 = 16 << 20;
 pub(crate) const TIGHT_BYTES: u64 = 4 << 20;
 
 /// Changes of one transaction that a shard buffers for the append-only log and for replicas.
-pub(crate) const UNCOMMITTED_BYTES_MAX: usize = 1 << 30;
+/// A prepared record with all of them must fit into a frame.
+pub(crate) const UNCOMMITTED_BYTES_MAX: usize = FRAME_BYTES_MAX - (1 << 20);
 
 /// Unsent bytes that a connection may have before its next command waits. Less is allowed when
 /// memory is low, and more when client memory is large.
@@ -262,6 +265,19 @@ pub(crate) const RANGE_BYTES_MAX: usize = 256 << 10;
 
 /// How long a request waits for its key to be served again.
 pub(crate) const RETRY_WAIT_MS_MAX: u64 = 5_000;
+/// What a connection keeps of its reads on other nodes. Older ones cannot be repeated.
+pub(crate) const SENT_READS_BYTES_MAX: usize = 256 << 10;
+/// The capacity that it keeps for them while none is outstanding.
+pub(crate) const SENT_READS_KEPT_BYTES: usize = 4 << 10;
+/// How long a coordinator asks for the outcome of a commit whose replies it has lost.
+pub(crate) const DOUBT_MS_MAX: u64 = 8_000;
+/// How long a committed record stays if its coordinator does not remove it.
+pub(crate) const FORGET_MS: u64 = 2 * DOUBT_MS_MAX;
+/// How often a primary tries to resolve a record that its coordinator has left.
+pub(crate) const INQUIRY_INTERVAL_MS: u64 = 200;
+/// A participant that has had locks for this long asks its remote coordinator whether they are
+/// still needed.
+pub(crate) const PROBE_AFTER_MS: u64 = 500;
 
 /// The same limit while too few nodes remain to commit a failover.
 pub(crate) const NO_QUORUM_WAIT_MS_MAX: u64 = 300;

@@ -19,6 +19,12 @@ pub(crate) enum Bug {
     LateServing,
     /// Each shard logs its part of a transaction by itself.
     SeparateLogging,
+    /// A transaction on several groups commits in each by itself.
+    SkippedPrepare,
+    /// A group that learns of a commit from the others does not apply its changes.
+    LostRedo,
+    /// A slot serves requests while the outcome of a prepared change to it is unknown.
+    ServingInDoubt,
 }
 
 #[cfg(test)]

@@ -146,7 +146,7 @@ class Comparison:
         # Cluster clients send FUNCTION DELETE to every node, so a repeat must succeed after the first has deleted it.
         is_repeated = cell.client == "cluster" and ours == OK and _is_error(theirs, b"ERR Library not found")
         is_excused |= is_repeated
-        if not (is_excused or may_be_rejected and _is_error(ours, b"CROSSSLOT", b"ERR SORT: BY and GET")):
+        if not (is_excused or may_be_rejected and _is_error(ours, b"CROSSSLOT")):
             self._fail(cell, instance, Aspect.REPLY, str(request), ours, theirs, request.command)
         return False
 

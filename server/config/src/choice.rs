@@ -112,6 +112,16 @@ choice! {
     }
 }
 
+choice! {
+    /// What a plain client gets when the outcome of its request is unknown.
+    OnUncertain {
+        /// Its connection is closed.
+        Close = "close",
+        /// The error `UNCERTAIN`.
+        Error = "error",
+    }
+}
+
 impl From<Consistency> for Level {
     fn from(consistency: Consistency) -> Level {
         match consistency {

@@ -34,7 +34,7 @@ pub use address::Address;
 pub use address::{parse_bind, parse_peers, show_peers};
 pub use choice::{
     ClientCertificates, ClusterMode, CompressionChoice, Consistency, DriverChoice, FsyncPolicy,
-    LogFormat, LogLevel, ReadPreference, RecoveryMode,
+    LogFormat, LogLevel, OnUncertain, ReadPreference, RecoveryMode,
 };
 pub use error::{ConfigError, Origin};
 pub use error::{distance, nearest};
@@ -163,6 +163,8 @@ pub struct Config {
     pub consistency: Consistency,
     /// Where reads at `Consistency::One` are served.
     pub read_preference: ReadPreference,
+    /// What a plain client gets when the outcome of its request is unknown.
+    pub on_uncertain: OnUncertain,
     /// The failure domain: nodes in one zone are assumed to fail together.
     pub zone: Option<String>,
     /// The address advertised to cluster clients.
@@ -252,6 +254,7 @@ impl Default for Config {
             replicas: 3,
             consistency: Consistency::Quorum,
             read_preference: ReadPreference::Primary,
+            on_uncertain: OnUncertain::Close,
             zone: None,
             announce: None,
             cluster_mode: ClusterMode::Forward,

@@ -571,6 +571,7 @@ mod tests {
                 "cluster-secret-file" => "secret",
                 "consistency" => "all",
                 "read-preference" => "nearest",
+                "on-uncertain" => "error",
                 "requirepass" => "secret",
                 "eviction" => "lru",
                 "compression" => "zstd",

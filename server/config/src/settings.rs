@@ -13,7 +13,7 @@ use super::address::{
 };
 use super::choice::{
     self, ClientCertificates, ClusterMode, CompressionChoice, Consistency, DriverChoice,
-    FsyncPolicy, LogFormat, LogLevel, ReadPreference, RecoveryMode,
+    FsyncPolicy, LogFormat, LogLevel, OnUncertain, ReadPreference, RecoveryMode,
 };
 use super::events::EventClasses;
 use super::save::SaveRules;
@@ -406,7 +406,7 @@ const CPU: [Setting; 4] = [
     ),
 ];
 
-const CLUSTER: [Setting; 17] = [
+const CLUSTER: [Setting; 18] = [
     Setting::new(
         "peers",
         "LIST",
@@ -483,6 +483,14 @@ const CLUSTER: [Setting; 17] = [
          or nearest to use this node's replica if it has one",
         |c, text| ReadPreference::parse(text).map(|preference| c.read_preference = preference),
         |c| c.read_preference.name().into(),
+    ),
+    Setting::new(
+        "on-uncertain",
+        "ACTION",
+        "What a client gets when a failover leaves the outcome of its request unknown: close to \
+         close its connection, or error for the error UNCERTAIN",
+        |c, text| OnUncertain::parse(text).map(|action| c.on_uncertain = action),
+        |c| c.on_uncertain.name().into(),
     ),
     Setting::new(
         "zone",

@@ -56,8 +56,11 @@ impl Features {
     pub const PRIMARY_CHECKS: Features = Features(1 << 14);
     /// Changes of users and functions wait for all nodes: `Request::CatchUp`.
     pub const CATCH_UP: Features = Features(1 << 15);
+    /// Transactions span nodes and commit atomically: the server's `mail/distributed.rs`.
+    pub const TRANSACTIONS: Features = Features(1 << 16);
+
     /// The features of this release: all of the above.
-    pub const SUPPORTED: Features = Features((1 << 16) - 1);
+    pub const SUPPORTED: Features = Features((1 << 17) - 1);
 
     /// The features of both sets.
     #[must_use]

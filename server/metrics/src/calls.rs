@@ -87,7 +87,7 @@ impl Calls {
     }
 
     /// Counts an error by its code (the first word), for INFO errorstats.
-    fn error(&mut self, error: &[u8]) {
+    pub fn error(&mut self, error: &[u8]) {
         let start = &error[..error.len().min(CODE_LEN_MAX)];
         let code = start.split(|byte| *byte == b' ').next().unwrap_or_default();
         let code = if code.len() < start.len() { code } else { b"ERR" };

@@ -46,9 +46,6 @@ pub(super) fn acl(
         AclCommand::Help => container_help(b"acl", out),
         AclCommand::Act { name } => shard.worker.act_as(session, name, out),
         _ => match Edit::of(command) {
-            Some(_) if shard.env.config.is_clustered() => {
-                out.error("ERR In a cluster, users can only be changed outside a transaction");
-            }
             Some(edit) => match shard.env.node_state.users.edit(&edit) {
                 Ok(done) => done.write(out),
                 Err(reason) => out.error(&format!("ERR {reason}")),

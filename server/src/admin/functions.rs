@@ -27,10 +27,6 @@ pub(super) fn function(shard: &mut Shard, command: &FunctionCommand<'_>, out: &m
             Ok(())
         }
         _ => match script_change_of(shard, command) {
-            Ok(_) if shard.env.config.is_clustered() => {
-                Err("ERR In a cluster, functions can only be changed outside a transaction"
-                    .to_owned())
-            }
             Ok((change, reply)) => match shard.env.node_state.script_store.apply(change) {
                 Ok(()) => {
                     reply.write(out);

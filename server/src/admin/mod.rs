@@ -349,11 +349,6 @@ pub(crate) fn run_on_every_shard(
             }
         }
         Command::Function(_) => functions::stats(shard, out),
-        Command::SwapDb { .. } if shard.store.replication.is_enabled() => {
-            out.error(
-                "ERR SWAPDB needs a standalone node: a cluster cannot swap databases atomically",
-            );
-        }
         Command::SwapDb { dbs } => {
             swap_databases(shard, *dbs, out);
             // With an append-only log, the swap is replayed after a snapshot that is in progress.

@@ -31,6 +31,7 @@ use crate::mail::batch::{
     BatchEntry, ForwardedRequest, LockRequest, Message, MessageBatch, OpKind, Ticket,
     TransactionBatch,
 };
+use crate::mail::distributed::RemoteStep;
 use crate::mail::replication::{GroupMessage, Slice};
 use crate::session::wire::Wire;
 
@@ -274,9 +275,9 @@ impl BulkLane {
     /// must stay in order.
     fn accepts_message(&self, message: &Message) -> bool {
         let len = match message {
-            Message::Lock(LockRequest { batch: Some(batch), .. }) | Message::Run { batch, .. } => {
-                payload_len(batch)
-            }
+            Message::Lock(LockRequest { batch: Some(batch), .. })
+            | Message::Run { batch, .. }
+            | Message::RemoteStep(RemoteStep { batch, .. }) => payload_len(batch),
             Message::Fetched { item: Some(item), .. } => item.value_len(),
             Message::Publish { publication, .. } if self.is_queued(PUBSUB) => return true,
             Message::Publish { publication, .. } => publication.len(),

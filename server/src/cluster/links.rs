@@ -26,7 +26,8 @@ use crate::mail::batch::{MessageBatch, TransactionId};
 pub(crate) const HEADER_LEN: usize = 8;
 const LOST_WRITE: &str = "UNCERTAIN The node that has this key stopped responding: the command \
     may or may not have run";
-const LOST_READ: &str = "TRYAGAIN The node that has this key stopped responding; try again";
+pub(crate) const LOST_READ: &str =
+    "TRYAGAIN The node that has this key stopped responding; try again";
 
 /// The links that end at one shard.
 #[derive(Debug)]
@@ -34,6 +35,8 @@ pub(crate) struct Links {
     pub(crate) all: Vec<Link>,
     /// Peers known to run an older release.
     pub(crate) older_nodes: Vec<NodeId>,
+    /// Peers known to lack `Features::TRANSACTIONS`.
+    pub(crate) nodes_without_transactions: Vec<NodeId>,
     /// When this shard last checked the links for timeouts.
     pub(crate) checked_ms: u64,
     /// Payloads of at least this size are sent in chunks of this size.
@@ -51,6 +54,7 @@ impl Default for Links {
         Self {
             all: Vec::new(),
             older_nodes: Vec::new(),
+            nodes_without_transactions: Vec::new(),
             checked_ms: 0,
             chunk_bytes: CHUNK_BYTES,
             lanes_bytes: 0,

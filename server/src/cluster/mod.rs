@@ -5,6 +5,7 @@
 //! and bypass the control thread.
 
 pub(crate) mod lane;
+pub(crate) mod ledger;
 pub(crate) mod links;
 pub(crate) mod old_commands;
 pub(crate) mod replication;

@@ -9,6 +9,7 @@ use velodrome_ring::replication::{Action, Leases, Member, Outcome, Replica, Stan
 use crate::cluster::shortages::Shortages;
 use crate::durability::positions::LoggedPositions;
 use crate::limits::{COALESCE_CHANGES_MIN, COALESCE_TURNS_MAX};
+use crate::mail::groups::GroupSet;
 use crate::mail::replication::Change;
 
 /// The groups that one request touches.
@@ -100,37 +101,6 @@ impl ReadLeases {
     }
 }
 
-/// A bitset of groups.
-#[derive(Debug, Default)]
-pub(crate) struct GroupSet([u64; GROUP_COUNT / 64]);
-
-impl GroupSet {
-    pub(crate) fn add(&mut self, group: u16) {
-        self.0[usize::from(group / 64)] |= 1 << (group % 64);
-    }
-
-    /// Removes and returns the lowest group. Ascending order walks memory sequentially, which suits
-    /// the hardware prefetcher.
-    pub(crate) fn take(&mut self) -> Option<u16> {
-        let at = self.0.iter().position(|word| *word != 0)?;
-        let bit = self.0[at].trailing_zeros();
-        self.0[at] &= self.0[at] - 1;
-        Some((at * 64) as u16 + bit as u16)
-    }
-
-    pub(crate) fn len(&self) -> usize {
-        self.0.iter().map(|word| word.count_ones() as usize).sum()
-    }
-
-    fn is_empty(&self) -> bool {
-        self.0.iter().all(|word| *word == 0)
-    }
-
-    pub(crate) fn contains(&self, group: usize) -> bool {
-        self.0[group / 64] & 1 << (group % 64) != 0
-    }
-}
-
 impl Replication {
     /// Whether this shard's data may be replicated to other nodes.
     #[inline]
@@ -154,6 +124,10 @@ impl Replication {
     /// Whether there are messages to send or replies to release.
     pub(crate) fn has_work(&self) -> bool {
         self.is_enabled() && !(self.changed.is_empty() && self.outcomes.is_empty())
+    }
+
+    pub(crate) fn replica(&self, group: u16) -> Option<&Replica<Change>> {
+        self.replicas.get(usize::from(group))?.as_ref()
     }
 
     /// The replica of a group, for deferring a reply on it. Marks the group as changed.

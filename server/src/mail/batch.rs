@@ -20,6 +20,8 @@ use velodrome_ring::replication::Promise;
 use velodrome_transactions::{LockSet, Reply};
 
 use crate::limits::BATCH_CAPACITY_KEPT_BYTES;
+use crate::mail::distributed::{CommitRequest, LockShards, RemoteStep, Veto};
+use crate::mail::groups::GroupSet;
 use crate::mail::listener_kind::ListenerKind;
 use crate::mail::replication::{GroupMessage, Slice};
 use crate::mail::routes::Routes;
@@ -294,6 +296,18 @@ pub(crate) enum Message {
     KeyReady { conn: ConnId, client: u64, key: SharedBytes },
     /// Part of a large collection, sent ahead of the replication message that writes it.
     Slice(Slice),
+    /// Locks and operations of a distributed transaction.
+    RemoteStep(RemoteStep),
+    /// Locks of a distributed transaction on shards of the receiver's node.
+    LockShards(LockShards),
+    /// Reply to both, from each shard: the groups that the transaction has changed there so far.
+    StepEnded { transaction: TransactionId, outcome: Result<GroupSet, Veto> },
+    /// A phase of an atomic commit.
+    Commit(CommitRequest),
+    /// Ends a distributed transaction on the receiver.
+    Finish { transaction: TransactionId, commits: bool },
+    /// The sender has locks for this attempt. If that is over, the reply is [`Message::Finish`].
+    Probe { transaction: TransactionId },
     // Add new inter-node messages here (see `server/control-plane/src/features.rs`).
     // The variants below never leave the node. Skipped variants must come last, because serde
     // numbers the others differently when serialising and deserialising.

@@ -3,7 +3,9 @@
 
 pub(crate) mod batch;
 pub(crate) mod deferred;
+pub(crate) mod distributed;
 pub(crate) mod event;
+pub(crate) mod groups;
 pub(crate) mod listener_kind;
 pub(crate) mod mailbox;
 pub(crate) mod order;

@@ -12,6 +12,7 @@ use velodrome_protocol::resp::Args;
 use crate::mail::batch::{
     BatchEntry, Caller, LockRequest, Message, MessageBatch, NO_SLOT, OpKind, TransactionBatch,
 };
+use crate::mail::distributed::{LockShards, RemoteStep};
 use crate::mail::replication::Change;
 use crate::tracking::Invalidation;
 
@@ -107,15 +108,21 @@ impl MessageBatch {
                     item_transfer.shift_expiry(offset_ms)
                 }
                 Message::Lock(LockRequest { batch: Some(batch), .. })
-                | Message::Run { batch, .. } => {
-                    for op in &mut batch.ops {
-                        if let OpKind::Put(item_transfer) = &mut op.kind {
-                            item_transfer.shift_expiry(offset_ms);
-                        }
-                    }
+                | Message::Run { batch, .. } => shift_items(batch, offset_ms),
+                Message::RemoteStep(RemoteStep { batch, now_ms, .. }) => {
+                    *now_ms = now_ms.map(|now_ms| now_ms.saturating_add_signed(offset_ms));
+                    shift_items(batch, offset_ms);
                 }
                 _ => {}
             }
+        }
+    }
+}
+
+fn shift_items(batch: &mut TransactionBatch, offset_ms: i64) {
+    for op in &mut batch.ops {
+        if let OpKind::Put(item_transfer) = &mut op.kind {
+            item_transfer.shift_expiry(offset_ms);
         }
     }
 }
@@ -134,7 +141,17 @@ fn validate_message(message: &mut Message, from: u16, to: u16) -> bool {
             transaction.shard = from;
             validate_transaction_batch(batch, from)
         }
-        Message::Unlock { transaction, .. } => {
+        Message::RemoteStep(RemoteStep { transaction, watcher, batch, .. }) => {
+            transaction.shard = from;
+            *watcher = watcher.map(|watcher| remote_client_id(watcher, from));
+            validate_transaction_batch(batch, from)
+        }
+        Message::LockShards(LockShards { transaction, watcher, .. }) => {
+            transaction.shard = from;
+            *watcher = watcher.map(|watcher| remote_client_id(watcher, from));
+            true
+        }
+        Message::Unlock { transaction, .. } | Message::Finish { transaction, .. } => {
             transaction.shard = from;
             true
         }
@@ -158,6 +175,8 @@ fn validate_message(message: &mut Message, from: u16, to: u16) -> bool {
         }
         Message::Locked { transaction, .. }
         | Message::LockQueueFull { transaction }
+        | Message::StepEnded { transaction, .. }
+        | Message::Probe { transaction }
         | Message::Fetched { transaction, .. } => {
             transaction.shard = to;
             true

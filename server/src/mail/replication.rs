@@ -15,6 +15,10 @@ const COMPOUND: [u8; 4] = (1u32 << 23).to_le_bytes();
 /// Prefix of a collection write whose slices were sent ahead. The transfer number follows it.
 const SLICED: [u8; 4] = (1u32 << 23 | 1).to_le_bytes();
 
+/// Prefix of a commit record (`cluster/ledger.rs`). The length of its header follows, then the
+/// header, then a compound change.
+const RECORD: [u8; 4] = (1u32 << 23 | 2).to_le_bytes();
+
 /// One entry of a group's replication stream. Clones share the payload, so lagging replicas need no
 /// duplicates.
 #[derive(Clone, Debug)]
@@ -49,7 +53,26 @@ impl Change {
         Self::Bytes(bytes.into())
     }
 
-    fn as_bytes(&self) -> Cow<'_, [u8]> {
+    /// A commit record. Its `changes` are only stored, so it has no effects.
+    pub(crate) fn record<'a>(header: &[u8], changes: impl Iterator<Item = &'a Change>) -> Self {
+        let (len, changes) = ((header.len() as u32).to_le_bytes(), Self::compound(changes));
+        Self::Bytes([&RECORD[..], &len, header, &changes.as_bytes()].concat().into())
+    }
+
+    /// The commit records that it is or contains.
+    #[inline]
+    pub(crate) fn records(&self) -> impl Iterator<Item = Self> {
+        self.parts().filter(|part| part.starts_with(&RECORD)).map(|part| Self::Bytes(part.into()))
+    }
+
+    /// The header and the encoded changes of a commit record.
+    pub(crate) fn split_record(&self) -> Option<(&[u8], &[u8])> {
+        let Self::Bytes(bytes) = self else { return None };
+        let (len, rest) = bytes.strip_prefix(&RECORD)?.split_first_chunk::<4>()?;
+        rest.split_at_checked(u32::from_le_bytes(*len) as usize)
+    }
+
+    pub(crate) fn as_bytes(&self) -> Cow<'_, [u8]> {
         match self {
             Self::Bytes(bytes) => Cow::Borrowed(bytes),
             Self::Large(write) => {
@@ -62,10 +85,14 @@ impl Change {
 
     /// The decoded effects. Malformed ones are skipped.
     pub(crate) fn effects(&self) -> impl Iterator<Item = Effect<'_>> {
-        let (bytes, large) = match self {
-            Self::Bytes(bytes) => (&bytes[..], None),
-            Self::Large(write) => (&b""[..], Some(write.effect())),
-        };
+        let large = if let Self::Large(write) = self { Some(write.effect()) } else { None };
+        large.into_iter().chain(self.parts().filter_map(Effect::decode))
+    }
+
+    /// The encoded changes that it consists of.
+    #[inline]
+    fn parts(&self) -> impl Iterator<Item = &[u8]> {
+        let bytes = if let Self::Bytes(bytes) = self { &bytes[..] } else { &b""[..] };
         let compound_body = bytes.strip_prefix(&COMPOUND[..]);
         let single = compound_body.is_none().then_some(bytes);
         let mut rest = compound_body.unwrap_or_default();
@@ -75,7 +102,7 @@ impl Change {
             rest = more;
             Some(effect)
         });
-        large.into_iter().chain(single.into_iter().chain(several).filter_map(Effect::decode))
+        single.into_iter().chain(several)
     }
 
     /// Translates expiry times to the clock of a node that is `offset_ms` ahead.
@@ -83,6 +110,10 @@ impl Change {
         // A change that has just been received is always `Bytes`.
         let Self::Bytes(bytes) = self else { return };
         let bytes = Arc::make_mut(bytes);
+        let header_len =
+            |bytes: &[u8]| Some(u32::from_le_bytes(*bytes.strip_prefix(&RECORD)?.first_chunk()?));
+        let skipped_len = header_len(bytes).map_or(0, |len| RECORD.len() + 4 + len as usize);
+        let bytes = bytes.get_mut(skipped_len..).unwrap_or_default();
         if bytes.starts_with(&SLICED) {
             return Effect::shift_encoded(
                 bytes.get_mut(SLICED_HEADER_LEN..).unwrap_or_default(),

@@ -8,6 +8,7 @@
 
 use std::sync::Arc;
 
+use serde::{Deserialize, Serialize};
 use velodrome_data::{Failure, Operation, Output, ZeroCopyValue};
 use velodrome_metrics::command_times::HEAVY_VALUE_BYTES;
 use velodrome_protocol::command::{Command, Spec};
@@ -15,6 +16,7 @@ use velodrome_protocol::resp::{Args, ArgumentBuffer};
 use velodrome_transactions::{BlockedClient, LockSet, Position};
 
 use crate::mail::batch::{Caller, Request, TransactionId};
+use crate::mail::groups::GroupSet;
 use crate::pubsub::events::Event;
 
 /// A key with its database.
@@ -32,6 +34,8 @@ pub(crate) struct Step {
     /// The transaction's clock. `None` until its first locks are granted.
     pub(crate) now_ms: Option<u64>,
     pub(crate) rollback: Rollback,
+    /// It may wait for its locks. Otherwise a conflict aborts the attempt.
+    pub(crate) may_wait: bool,
     /// The participant commits at once, unless that has further consequences.
     pub(crate) may_commit: bool,
     pub(crate) args: ArgumentBuffer,
@@ -69,6 +73,7 @@ impl Step {
             watcher: None,
             now_ms: None,
             rollback: Rollback::Never,
+            may_wait: true,
             may_commit: false,
             args: ArgumentBuffer::default(),
             ops: Vec::new(),
@@ -86,13 +91,13 @@ pub(crate) enum Order {
 }
 
 /// When a participant may abort the transaction instead of failing one operation.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Rollback {
     /// Also if one of its keys was evicted while it was locked.
     AlsoForEviction,
     /// If it cannot go on: a key is not served, or it has grown too large.
     IfStuck,
-    /// Never: it has done something that cannot be undone, or its coordinator is on another node.
+    /// Never: it has done something that cannot be undone, or its coordinator cannot restart.
     Never,
 }
 
@@ -177,6 +182,8 @@ pub(crate) struct StepEnd {
     pub(crate) now_ms: u64,
     /// The transaction has changes here for the append-only log or for replicas.
     pub(crate) has_changes: bool,
+    /// The groups that it has changed here.
+    pub(crate) changed_groups: GroupSet,
     /// It has committed, and expects nothing more.
     pub(crate) has_committed: bool,
 }
@@ -186,6 +193,8 @@ pub(crate) struct StepEnd {
 pub(crate) enum Abort {
     /// It needs a slot that a later command has used already.
     TooLate,
+    /// It needs a lock that another has, and may not wait because it has locks on several nodes.
+    Conflict,
     /// One of its keys was evicted.
     Evicted,
     /// A key is not served at the moment.
@@ -195,6 +204,8 @@ pub(crate) enum Abort {
     NodeLost,
     /// The client gets this error.
     Refused(&'static str),
+    /// The client gets the error that another node has sent.
+    Vetoed,
 }
 
 /// How a transaction ends on a participant.

@@ -20,6 +20,7 @@ use velodrome_ring::cluster::SLOTS_PER_GROUP;
 use velodrome_storage::disk::DataDir;
 use velodrome_storage::recovery::{Damage, FrameChunk, Recovered, clean, recover};
 
+use crate::cluster::ledger::Record;
 use crate::durability::positions::{LoggedPosition, LoggedPositions};
 use crate::durability::records::Records;
 use crate::limits::{
@@ -168,10 +169,14 @@ impl Replay {
         chunk: &FrameChunk,
         now_ms: u64,
     ) -> Result<(), Failure> {
+        let records = RefCell::new(Vec::new());
         let on_metadata = |on_metadata: &[u8]| {
             let owns_slot = |group: u16| (self.owns_slot)(group * SLOTS_PER_GROUP as u16);
             let logged = LoggedPosition::read(on_metadata).filter(|(group, _)| owns_slot(*group));
             self.positions.borrow_mut().extend(logged);
+            records
+                .borrow_mut()
+                .extend(Record::read(on_metadata).filter(|it| owns_slot(it.group())));
             if let Some(databases) = aof::database_map(on_metadata) {
                 self.databases.set(databases);
             }
@@ -188,6 +193,7 @@ impl Replay {
                 local_effects.push(for_replay(effect));
             }
         }
+        records.take().into_iter().for_each(|record| engine.effects_mut().ledger.apply(record));
         for batch in local_effects.chunks(COMMANDS_PER_BATCH_MAX) {
             // Prefetch, so that the cache misses overlap.
             let keys = batch.iter().filter_map(|effect| written_key(effect, engine.hasher()));

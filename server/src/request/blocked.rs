@@ -21,7 +21,7 @@ use crate::planted::Bug;
 use crate::session::wire::Wire;
 use crate::shard::Shard;
 use crate::tracking::SharedBytes;
-use crate::transaction::job::{Job, locks_of};
+use crate::transaction::job::{Job, Work, locks_of};
 use crate::transaction::table::{Blocking, Claim, Recipient, Start, Transaction};
 
 impl Shard {
@@ -129,7 +129,12 @@ impl Shard {
         keys.retain(|(_, key)| is_served(self.env.routes.core(slot(key))));
         if !keys.is_empty() {
             let start = if Bug::LateServing.is_planted() { Start::Later } else { start };
-            self.transact_for(Recipient::Nobody, Job::serve(keys, self.env.id), start, wire);
+            self.transact_for(
+                Recipient::Nobody,
+                Job::internal(Work::Serve(keys), self.env.id),
+                start,
+                wire,
+            );
         }
     }
 

@@ -6,22 +6,28 @@ use std::rc::Rc;
 use std::task::Poll;
 
 use smallvec::SmallVec;
+use velodrome_access::users::Edit;
+use velodrome_control::Operation;
 use velodrome_data::{CommandEffects as _, Event, PairLimits};
 use velodrome_protocol::command::{Command, flags};
 use velodrome_protocol::resp::{ArgumentBuffer, Encoded, Proto};
 use velodrome_transactions::{NOT_FROM_SCRIPTS, Reply};
 
 use crate::admin::{self, After};
-use crate::mail::batch::{Message, TransactionId};
+use crate::cluster::ledger;
+use crate::mail::batch::{Message, Ticket, TransactionId};
+use crate::mail::distributed::Veto;
+use crate::mail::groups::GroupSet;
 use crate::mail::step::{Abort, Ending, OpResult, Order, Step, StepResults};
 use crate::session::output::{flush_replies, reply_with};
 use crate::session::wire::Wire;
 use crate::session::{ReplyMode, Session};
 use crate::shard::Shard;
+use crate::shard::worker::lost_replies::{close_instead, is_lost};
 use crate::transaction::combine::Combine;
 use crate::transaction::coordinator::Coordinator;
 use crate::transaction::exchange::{Action, Exchange, Link, LocalCommand, View};
-use crate::transaction::job::{Job, Work, places_of};
+use crate::transaction::job::{Job, Resolution, Work, places_of};
 use crate::transaction::side_effects::{Announcement, SideEffects};
 use crate::transaction::table::{Recipient, Start, State, Transaction};
 
@@ -71,9 +77,22 @@ impl Shard {
         }
     }
 
+    /// Resolves the commit records that their coordinators have left.
+    pub(crate) fn resolve_due_records(&mut self, wire: &mut impl Wire) {
+        for (commit, state) in self.store.take_due_records(&self.env) {
+            let commits = (state == ledger::State::Committed).then_some(true);
+            self.resolve(Resolution { commit, commits }, wire);
+        }
+    }
+
+    fn resolve(&mut self, resolution: Resolution, wire: &mut impl Wire) {
+        let job = Job::internal(Work::Resolve(Box::new(resolution)), self.env.id);
+        self.transact_for(Recipient::Nobody, job, Start::Later, wire);
+    }
+
     fn create(&mut self, job: Job, recipient: Recipient) -> TransactionId {
         let (id, job) = (self.worker.transactions.next_id(self.env.id), Rc::new(job));
-        let link = Link::new(Exchange::new(self.view()));
+        let link = Link::new(Exchange::new(id, self.view()));
         let coordinator = Coordinator::new(link.clone(), self.worker.host.clone(), id);
         let blocking = job.blocks().then(|| job.command()).flatten().and_then(|(spec, command)| {
             Some(self.begin_blocking(spec, &command, command.block_ms()?))
@@ -106,6 +125,9 @@ impl Shard {
             collection_seed: self.store.engine.collection_seed(),
             pair_limits: PairLimits::of(&self.store.engine),
             is_replicated: self.store.replication.is_enabled(),
+            member: self.store.replication.me,
+            is_distributed: self.env.distributes_transactions(),
+            consistency: self.env.config.consistency,
             awaits_log: self.store.awaits_log(),
             is_monitored: self.worker.sessions.monitor_buffer.is_enabled,
             can_reject_writes: self.store.engine.policy().can_reject_writes(),
@@ -121,8 +143,10 @@ impl Shard {
             && let Some(id) = self.worker.transactions.next_runnable()
         {
             if std::mem::take(&mut self.worker.transaction(id).is_between_attempts) {
-                let view = self.view();
-                self.worker.transaction(id).link.get().view = view;
+                let (view, attempt) = (self.view(), self.worker.transactions.next_attempt(id));
+                let link = &self.worker.transaction(id).link;
+                link.get().view = view;
+                link.get().next_attempt = attempt;
                 self.check_announcement(id);
             }
             let now_ns = match self.drive(id, Start::Later, wire) {
@@ -159,8 +183,9 @@ impl Shard {
                 return Some(reply);
             }
             if next != State::Awaiting || !link.get().is_answered() {
-                self.store.participants().register(id);
-                self.loans.for_each(|store| store.participants().register(id));
+                let attempt = link.get().attempt;
+                self.store.participants().register(attempt);
+                self.loans.for_each(|store| store.participants().register(attempt));
                 self.worker.transactions.set_state(id, next);
                 self.worker.transactions.update(id);
                 self.worker.wake_if_due(id);
@@ -195,7 +220,8 @@ impl Shard {
             }
             Action::Step(to, step) if self.can_run(to, &step) => self.run_step_in(to, step, wire),
             Action::Step(to, step) => self.env.send(to, Message::Step(step)),
-            Action::End(to, ending) => self.send_ending(id, to, ending, wire),
+            Action::End(to, attempt, ending) => self.send_ending(attempt, to, ending, wire),
+            Action::Resolve(resolution) => self.resolve(resolution, wire),
             Action::Send(to, message) => self.send_for(id, to, message, wire),
             Action::Local { part, command } => {
                 match (*command, self.worker.transaction(id).recipient) {
@@ -304,14 +330,12 @@ impl Shard {
         mut report: StepResults,
         wire: &impl Wire,
     ) {
-        let id = report.transaction;
+        let Some(id) = self.worker.transactions.of_attempt(report.transaction) else { return };
         for (part, result) in std::mem::take(&mut report.results) {
             self.fill_result(id, part, result, wire);
         }
-        if let Some(transaction) = self.worker.transactions.get(id) {
-            transaction.link.get().take_report(from, report);
-            self.worker.transactions.update(id);
-        }
+        self.worker.transaction(id).link.get().take_report(from, report);
+        self.worker.transactions.update(id);
     }
 
     /// Takes the result of one operation.
@@ -350,9 +374,22 @@ impl Shard {
     }
 
     /// Takes another node's answer to a lock request.
-    pub(crate) fn take_lock_answer(&mut self, id: TransactionId, outcome: Result<(), Abort>) {
-        if let Some(transaction) = self.worker.transactions.get(id) {
-            transaction.link.get().answer(outcome);
+    pub(crate) fn take_lock_answer(&mut self, attempt: TransactionId, outcome: Result<(), Abort>) {
+        if let Some(id) = self.worker.transactions.of_attempt(attempt) {
+            self.worker.transaction(id).link.get().answer(outcome);
+            self.worker.transactions.update(id);
+        }
+    }
+
+    /// Takes the end of a step on another node.
+    pub(crate) fn take_step_end(
+        &mut self,
+        from: u16,
+        attempt: TransactionId,
+        outcome: Result<GroupSet, Veto>,
+    ) {
+        if let Some(id) = self.worker.transactions.of_attempt(attempt) {
+            self.worker.transaction(id).link.get().take_step_end(from, outcome);
             self.worker.transactions.update(id);
         }
     }
@@ -378,7 +415,12 @@ impl Shard {
             return;
         }
         match command {
-            LocalCommand::OnConnection(args) => self.run_for_exec(id, &args, &mut reply),
+            LocalCommand::OnConnection(args) => {
+                if let Some(operation) = self.run_for_exec(id, &args, &mut reply) {
+                    let ticket = Ticket::TransactionPart { transaction: id, part };
+                    return self.worker.operations.push((Some(ticket), operation));
+                }
+            }
             LocalCommand::ForScript { args, proto, now_ms } => {
                 let command = Command::decode(args.all()).expect("the script's call was decoded");
                 let now_ms = std::mem::replace(&mut self.env.ctx.now_ms, now_ms);
@@ -395,21 +437,42 @@ impl Shard {
         self.take_result(id, part, OpResult::reply(reply.bytes), wire);
     }
 
-    /// Runs a queued command about the connection, unless the client has disconnected.
-    fn run_for_exec(&mut self, id: TransactionId, args: &ArgumentBuffer, reply: &mut Reply) {
-        let Recipient::Client { conn, .. } = self.worker.transaction(id).recipient else { return };
-        let Some(mut session) = self.worker.take_session(conn) else { return };
+    /// Runs a queued command about the connection, unless the client has disconnected. A change of a
+    /// cluster's users or functions is returned instead, for the control thread.
+    fn run_for_exec(
+        &mut self,
+        id: TransactionId,
+        args: &ArgumentBuffer,
+        reply: &mut Reply,
+    ) -> Option<Operation> {
+        let Recipient::Client { conn, .. } = self.worker.transaction(id).recipient else {
+            return None;
+        };
+        let mut session = self.worker.take_session(conn)?;
         let link = self.worker.transaction(id).link.clone();
         let command = Command::decode(args.all()).expect("the queued command was decoded");
-        let now_ms = link.get().clock_ms().unwrap_or(self.env.ctx.now_ms);
+        let now_ms = link.get().clock_ms.unwrap_or(self.env.ctx.now_ms);
         let now_ms = if command == Command::Time { now_ms } else { self.env.ctx.now_ms };
         let now_ms = std::mem::replace(&mut self.env.ctx.now_ms, now_ms);
         let mut out = reply.encoder(session.proto);
-        session.closing |=
-            admin::run_on_connection(self, &mut session, &command, &mut out) == After::Close;
+        let change = match &command {
+            _ if !self.env.config.is_clustered() => None,
+            Command::Acl(command) => Edit::of(command).map(|edit| Ok(Operation::Users(edit))),
+            Command::Function(_) => admin::change_of(self, &session, &command),
+            _ => None,
+        };
+        match &change {
+            None => {
+                session.closing |= admin::run_on_connection(self, &mut session, &command, &mut out)
+                    == After::Close;
+            }
+            Some(Err(text)) => out.error(text),
+            Some(Ok(_)) => {}
+        }
         self.env.ctx.now_ms = now_ms;
         link.get().connection = Some((session.db, session.proto));
         self.worker.put_session(session);
+        change?.ok()
     }
 
     /// Writes a reply from all shards' parts and this shard's state.
@@ -508,7 +571,7 @@ impl Shard {
             Work::Exec { .. } => {
                 (velodrome_protocol::command::find(b"exec").expect("it exists"), None)
             }
-            Work::Serve(_) => return,
+            Work::Serve(_) | Work::Resolve(_) => return,
         };
         let (queued_ns, took_ns) =
             (began_ns.saturating_sub(since_ns), now_ns.saturating_sub(began_ns));
@@ -539,7 +602,7 @@ impl Shard {
                 self.env.metrics.calls.record_reply(spec, &reply.bytes);
                 self.end_watch(watched, transaction.job.caller.client);
             }
-            Work::Serve(_) => {}
+            Work::Serve(_) | Work::Resolve(_) => {}
         }
         if let Recipient::Client { conn, reply_index: Some(_) } = transaction.recipient
             && matches!(transaction.job.work, Work::Command { spec, .. } if spec.name == "watch")
@@ -561,7 +624,10 @@ impl Shard {
             Recipient::Client { conn, reply_index } => {
                 let Some(mut session) = self.worker.take_session(conn) else { return };
                 (session.transaction, session.is_blocking) = (None, false);
-                session.replies.fill(reply_index.expect("it has waited"), reply);
+                let reply_index = reply_index.expect("it has waited");
+                if !(is_lost(&reply.bytes) && close_instead(&self.env, &mut session, reply_index)) {
+                    session.replies.fill(reply_index, reply);
+                }
                 flush_replies(&mut session, wire);
                 self.worker.put_session(session);
                 self.worker.wake(conn);

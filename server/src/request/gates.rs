@@ -20,7 +20,7 @@ use crate::planted::Bug;
 use crate::session::Session;
 use crate::shard::Shard;
 use crate::shard::store::admission::groups_of;
-use crate::transaction::job::mode_of;
+use crate::transaction::job::{keys_of, mode_of};
 
 /// What becomes of a client's request.
 pub(crate) enum Verdict {
@@ -245,7 +245,7 @@ impl Shard {
             let serves = |slot| {
                 // What the client has written before may still wait for the next primary.
                 !(is_whole && self.worker.forwarding.has_waiting(client, slot))
-                    && (self.env.serves(slot) && is_sure(slot)
+                    && (self.store.serves(&self.env, slot) && is_sure(slot)
                         || may_be_old && self.store.serves_from_replica(&self.env, slot))
             };
             let served = match command.route() {
@@ -257,6 +257,14 @@ impl Shard {
             return if served { Ok(()) } else { Err(Unavailable::Retry) };
         }
         let level = self.env.level_of(request);
+        let is_in_doubt = match command.route() {
+            Route::Key(_) => self.store.ledger().is_in_doubt(request.slot),
+            _ => keys_of(command)
+                .any(|key| self.store.ledger().is_in_doubt(velodrome_ring::slot(key))),
+        };
+        if is_in_doubt {
+            return Err(Unavailable::Retry);
+        }
         if let Route::Key(_) = command.route() {
             return self.store.may_write_group(&self.env, spec, group_of(request.slot), level);
         }

@@ -19,11 +19,14 @@
 //! | `inline_command`, `inline_exec`, `inline_script` | short transactions in stores that this shard has acquired |
 //! | `coordinate`, `blocked` | polls transactions; registers and wakes blocked clients |
 //! | `participate`, `operations` | locks, steps and commit; one operation of a step |
-//! | `remote` | steps from a coordinator on another node |
+//! | `distributed`, `atomic_commit` | steps from a coordinator on another node; commit across groups |
+//! | `remote` | operations spelt as commands, and the locking of the previous release |
 //! | `timing` | latency statistics and the slow log |
 
+mod atomic_commit;
 mod blocked;
 mod coordinate;
+mod distributed;
 pub(crate) mod gates;
 mod inline_command;
 mod inline_exec;

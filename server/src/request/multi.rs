@@ -14,6 +14,7 @@ use crate::session::output::reply;
 use crate::session::wire::Wire;
 use crate::shard::Shard;
 use crate::transaction::job::{Work, concerns_keys, places_of, sorts_by_other_slots};
+use crate::transaction::plan::SPANS_NODES;
 
 const NESTED_MULTI: &str = "ERR MULTI calls can not be nested";
 const EXEC_ALONE: &str = "ERR EXEC without MULTI";
@@ -22,8 +23,6 @@ const LATE_WATCH: &str = "ERR WATCH inside MULTI is not allowed";
 const ABORTED: &str = "EXECABORT Transaction discarded because of previous errors.";
 const NOT_IN_MULTI: CommandError =
     CommandError::Static("ERR Command not allowed inside a transaction");
-const SPREAD_MULTI: &str = "CROSSSLOT A command of this transaction spans the keys of all nodes: run it \
-                            without MULTI";
 const QUEUE_FULL: CommandError =
     CommandError::Static("ERR the transaction's queue is full; EXEC or DISCARD");
 
@@ -122,10 +121,13 @@ impl Shard {
         let Some(queued) = session.queued.take() else { return };
         let has_other_nodes =
             self.env.routes.all_shards().len() > self.env.routes.local_shards().len();
-        let spans_nodes = queued.spans_nodes && has_other_nodes && session.scope == Scope::Cluster;
+        let spans_nodes = queued.spans_nodes
+            && has_other_nodes
+            && session.scope == Scope::Cluster
+            && !self.env.distributes_transactions();
         if spans_nodes || queued.has_error {
             self.unwatch(session);
-            return self.fail(session, if spans_nodes { SPREAD_MULTI } else { ABORTED }, wire);
+            return self.fail(session, if spans_nodes { SPANS_NODES } else { ABORTED }, wire);
         }
         let watched = std::mem::take(&mut session.watching);
         self.transact(session, Work::Exec { queued, watched }, wire);

@@ -129,6 +129,22 @@ impl Shard {
         if !self.store.has_room_for(&mut self.env, args) {
             return Err(Stop::Paused);
         }
+        if let Command::SwapDb { dbs } = command
+            && self.store.replication.is_enabled()
+        {
+            if participant.speaks_commands && participant.enlisted_ms.is_none() {
+                // The coordinator cannot commit it atomically.
+                return Err(Stop::Failed(UNKNOWN.into()));
+            }
+            self.store.swap_keys(
+                &mut self.env,
+                participant,
+                (op, *dbs),
+                (&ctx, &mut step.swap),
+                wire,
+            )?;
+            return Ok(OpResult::reply(encoded(op.request.caller.proto, |out| out.ok())));
+        }
         if let Command::MGet { keys } = command
             && keys.len() > 1
             && !participant.speaks_commands

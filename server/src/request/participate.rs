@@ -36,6 +36,10 @@ impl Shard {
                 (step.transaction, base.plus(offset))
             }
         };
+        if !self.env.routes.is_local(id.shard) {
+            // Another shard has passed it on.
+            return self.enlist(position, PendingStep::new(step), wire);
+        }
         self.add_step(id, position, PendingStep::new(step), wire);
         self.store.participants().register(id);
     }
@@ -141,6 +145,10 @@ impl Shard {
             let is_over = step.results.end.is_some() || self.run_ops(participant, &mut step, wire);
             if step.is_silent {
                 // A reservation.
+            } else if participant.enlisted_ms.is_some() {
+                if is_over && self.end_remote_step(id, participant, &mut step) {
+                    return Next::Ended;
+                }
             } else if participant.speaks_commands {
                 if is_over && self.end_spelt_step(id, participant, &mut step) {
                     return Next::Ended;
@@ -209,6 +217,7 @@ impl Shard {
                 position: journal.position,
                 now_ms,
                 has_changes,
+                changed_groups: journal.changed_groups().collect(),
                 has_committed,
             }));
         } else if report.results.is_empty() {

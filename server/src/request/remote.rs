@@ -1,7 +1,9 @@
 //! Steps that arrive as `Lock`, `Run` and `Unlock`, with their operations spelt as commands.
 //!
-//! Coordinators on other nodes send these, and so does one whose command needs no locks across
-//! shards. A remote coordinator locks shard after shard in ascending order, and cannot restart. So
+//! Coordinators on other nodes send these while the previous release is in the cluster, and so does
+//! one whose command needs no locks across shards.
+//!
+//! A remote coordinator locks shard after shard in ascending order, and cannot restart. So
 //! that it never waits for a later transaction, the first shard reserves all its locks at one
 //! position: the slots that the request lists or, if it may not list all, the higher shards whole.
 
@@ -10,6 +12,7 @@ use velodrome_protocol::command::{Spec, find, flags};
 use velodrome_protocol::resp::{ArgumentBuffer, Encoder};
 use velodrome_transactions::{LockSet, Mode, Position};
 
+use crate::cluster::replication::Groups;
 use crate::limits::{ABANDONED_MAX, RETRY_WAIT_MS_MAX};
 use crate::mail::batch::{
     BatchOp, LockRequest, Message, OpKind, Request, SlotSet, TransactionBatch, TransactionId,
@@ -170,7 +173,7 @@ impl Shard {
         }
     }
 
-    fn spelt_step(
+    pub(super) fn spelt_step(
         &self,
         id: TransactionId,
         batch: TransactionBatch,
@@ -180,13 +183,13 @@ impl Shard {
         let ops = ops.into_iter().map(|op| typed(op, &args, id.shard)).collect();
         let step = Step { args, ops, ..Step::new(id, Order::Offset(0)) };
         let commits = (!keep_locks).then_some(aof_shards);
-        PendingStep { is_spelt: true, commits, ..PendingStep::new(step) }
+        PendingStep { is_spelt: true, needs_admission: true, commits, ..PendingStep::new(step) }
     }
 
     /// Whether a step must be refused as a whole, as the first to write on a full shard.
     pub(super) fn refuses_step(&self, participant: &Participant, step: &PendingStep) -> bool {
         let needs_memory = |op: &Op| op.spec.is_some_and(|it| it.flags.contains(flags::DENYOOM));
-        step.is_spelt
+        step.needs_admission
             && !participant.journal().has_written()
             && step.step.ops.iter().any(needs_memory)
             && self.store.engine.is_full()
@@ -221,7 +224,13 @@ impl Shard {
                 self.store.commit(&mut self.env, id, participant, aof_shards, first.as_ref())
             }
             None => {
-                let doubtful = std::mem::take(&mut participant.doubtful);
+                // A distributed transaction's reads are validated when it commits.
+                let is_validated = participant.enlisted_ms.is_some();
+                let doubtful = if is_validated {
+                    Groups::new()
+                } else {
+                    std::mem::take(&mut participant.doubtful)
+                };
                 self.store.follow(&mut self.env);
                 first.map(|request| {
                     self.store.acknowledgements(&mut self.env, &request, |_, _| doubtful)

@@ -22,6 +22,7 @@ use crate::request::gates::Verdict;
 use crate::request::inline_script::Reach;
 use crate::session::output::{flush_replies, push, reply, reply_with, reply_with_tail};
 use crate::session::wire::Wire;
+use crate::session::write_order::WriteOrder;
 use crate::session::{Postponed, ReplyMode, Session};
 use crate::shard::Shard;
 use crate::shard::loans::Obstacle;
@@ -40,6 +41,12 @@ impl Shard {
         key: Option<&LocatedKey<'_>>,
         wire: &mut impl Wire,
     ) -> bool {
+        if self.store.replication.is_enabled()
+            && spec.is_some_and(|spec| !keeps_write_order(session, spec, args, key))
+        {
+            session.postponed = Postponed::This;
+            return false;
+        }
         let plain = (session.is_unrestricted || session.may_run(spec, args))
             && session.queued.is_none()
             && session.topics.is_none()
@@ -287,7 +294,9 @@ impl Shard {
         wire: &mut impl Wire,
     ) {
         let is_short = keys.len() <= KEYS_PER_OP_MAX && !sorts_by_other_slots(command);
-        let only = self.only_shard_of(keys).filter(|_| is_short);
+        let only = self
+            .only_shard_of(keys)
+            .filter(|_| is_short && !self.writes_several_groups(spec, keys));
         if is_short && only != Some(self.env.id) && self.loans.may_borrow() {
             match self.run_inline(session, spec, (command, args), (keys, only), wire) {
                 Err(obstacle) if !self.postpone(session, obstacle) => {}
@@ -317,6 +326,14 @@ impl Shard {
         }
         let caller = session.caller();
         reply(session, wire, |out| self.run_on_own_keys(spec, command, &caller, out));
+    }
+
+    /// Whether a command needs an atomic commit, even if its keys are on one shard.
+    fn writes_several_groups(&self, spec: &Spec, keys: Keys<'_>) -> bool {
+        let group = |key| group_of(slot(key));
+        spec.flags.contains(flags::WRITE)
+            && self.env.distributes_transactions()
+            && keys.iter().any(|(key, _)| group(key) != group(keys.key(0)))
     }
 
     /// Whether an MGET would decompress so much that it must be spread over turns. One that is
@@ -641,6 +658,7 @@ impl Shard {
         let is_enough = !self.store.awaits_log()
             && (!self.store.replication.is_enabled()
                 || level == Consistency::One
+                    && !self.store.ledger().is_in_doubt(key.slot)
                     && self
                         .store
                         .may_write_group(&self.env, spec, group_of(key.slot), Level::One)
@@ -679,4 +697,25 @@ impl Shard {
             executor.run(out, |engine, out| data::on_key(engine, command, key, &ctx, out))
         });
     }
+}
+
+/// Whether a command in a cluster may run before its connection's earlier ones have their replies.
+#[inline(never)]
+fn keeps_write_order(
+    session: &mut Session,
+    spec: &'static Spec,
+    args: Args<'_>,
+    key: Option<&LocatedKey<'_>>,
+) -> bool {
+    if session.replies.is_empty() {
+        session.write_order = WriteOrder::default();
+    }
+    let only_slot = || {
+        let mut slots = spec.keys_in(args).map(|(key, _)| slot(key));
+        // A script may use keys that it does not declare.
+        let is_script = spec.flags.contains(flags::NOSCRIPT);
+        slots.next().filter(|first| !is_script && slots.all(|slot| slot == *first))
+    };
+    let is_queued = session.queued.is_some() && spec.name != "exec";
+    is_queued || session.write_order.admit(spec, args, || key.map(|it| it.slot).or_else(only_slot))
 }

@@ -8,6 +8,7 @@ use velodrome_protocol::resp::{Args, ArgumentRange};
 use crate::admin;
 use crate::mail::batch::{ForwardedRequest, Scope, Ticket};
 use crate::mail::routes::NO_ADDRESS;
+use crate::session::sent_reads::SentRead;
 use crate::session::{Postponed, ReplyMode, Session};
 use crate::shard::Shard;
 use crate::shard::parsed::LocatedKey;
@@ -110,6 +111,16 @@ impl Shard {
         self.env.metrics.runs_elsewhere = true;
         let writes = spec.flags.contains(flags::WRITE);
         let place = session.replies.reserve(session.reply_mode != ReplyMode::On, to, writes);
+        if !writes {
+            let read = SentRead {
+                reply_index: place,
+                spec,
+                slot,
+                caller: session.caller(),
+                args: ArgumentRange::default(),
+            };
+            session.sent_reads.push(read, args, session.replies.len() == 1);
+        }
         let batch = &mut self.env.mail.outbox[to];
         let before = batch.args.len_bytes();
         let args = batch.args.push_received(args);
@@ -170,6 +181,7 @@ impl Shard {
 
     /// Answers the current request with an error, after all earlier ones.
     pub(crate) fn reply_with_error(&mut self, session: &mut Session, text: &str) {
+        self.env.metrics.calls.error(text.as_bytes());
         let ticket = self.reserve_reply(session);
         self.env.answer(self.env.id, ticket, session.proto, |out| out.error(text));
     }

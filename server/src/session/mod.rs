@@ -8,7 +8,9 @@ pub(crate) mod output;
 pub(crate) mod parser;
 pub(crate) mod received;
 pub(crate) mod replies;
+pub(crate) mod sent_reads;
 pub(crate) mod wire;
+pub(crate) mod write_order;
 
 use std::sync::Arc;
 
@@ -28,6 +30,8 @@ use crate::pubsub::Topics;
 use crate::session::parser::Parser;
 use crate::session::received::Received;
 use crate::session::replies::ReplyQueue;
+use crate::session::sent_reads::SentReads;
+use crate::session::write_order::WriteOrder;
 use crate::tracking::Tracking;
 
 /// CLIENT REPLY: which replies the client wants.
@@ -176,6 +180,8 @@ pub(crate) struct Session {
     /// Its position among this turn's inputs.
     pub(crate) input: Option<usize>,
     pub(crate) replies: ReplyQueue,
+    pub(crate) write_order: WriteOrder,
+    pub(crate) sent_reads: SentReads,
     pub(crate) proto: Proto,
     pub(crate) db: u8,
     /// `None` until the client has authenticated.
@@ -258,6 +264,8 @@ impl Session {
             served_turn: 0,
             input: None,
             replies: ReplyQueue::default(),
+            write_order: WriteOrder::default(),
+            sent_reads: SentReads::default(),
             proto,
             db: 0,
             user: None,

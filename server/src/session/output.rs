@@ -123,7 +123,10 @@ pub(crate) fn flush_replies(session: &mut Session, wire: &mut impl Wire) {
         session.postponed = Postponed::None;
     }
     cork_while_waiting(session, wire);
-    if session.closing && session.replies.is_empty() && session.transaction.is_none() {
+    if session.closing
+        && (session.replies.is_empty() && session.transaction.is_none()
+            || session.replies.is_cut_off())
+    {
         wire.close(session.conn);
     }
 }
@@ -131,7 +134,7 @@ pub(crate) fn flush_replies(session: &mut Session, wire: &mut impl Wire) {
 /// Corks the output while a later reply is outstanding, so that both are sent together: a send
 /// costs more than the delay. The reply to a blocking command may take for ever.
 pub(crate) fn cork_while_waiting(session: &Session, wire: &mut impl Wire) {
-    if session.replies.len() <= usize::from(session.is_blocking) {
+    if session.replies.len() <= usize::from(session.is_blocking) || session.replies.is_cut_off() {
         wire.uncork(session.conn);
     } else {
         wire.cork(session.conn);

@@ -30,6 +30,8 @@ enum Entry {
     Buffered { len: usize, tail: Option<ZeroCopyValue> },
     /// The reply arrived out of order.
     Early(Reply),
+    /// No reply will come. The connection closes when this entry is next.
+    Lost,
 }
 
 /// The outstanding replies of one connection, oldest first.
@@ -69,25 +71,41 @@ impl ReplyQueue {
         index
     }
 
-    /// Fails every entry that is waiting for one of the `lost` shards. `error_reply` is passed
-    /// whether the request may have changed data. Returns whether there was any such entry.
-    pub(crate) fn abandon(
-        &mut self,
-        lost: &Range<u16>,
-        error_reply: impl Fn(bool) -> Vec<u8>,
-    ) -> bool {
-        let mut any = false;
-        for entry in &mut self.entries {
-            if let Entry::Waiting { silent, from, writes } = *entry
-                && lost.contains(&from)
-            {
-                let bytes = if silent { Vec::new() } else { error_reply(writes) };
-                self.ready_bytes += bytes.len();
-                *entry = Entry::Early(Reply { bytes, values: Vec::new() });
-                any = true;
+    /// The outstanding replies of the `lost` shards: their indexes, and whether their requests may have
+    /// changed data.
+    pub(crate) fn awaited_from(&self, lost: &Range<u16>) -> Vec<(u32, bool)> {
+        let awaited = |(at, entry): (u32, &Entry)| match entry {
+            Entry::Waiting { from, writes, .. } if lost.contains(from) => {
+                Some((self.front.wrapping_add(at), *writes))
             }
+            _ => None,
+        };
+        (0..).zip(&self.entries).filter_map(awaited).collect()
+    }
+
+    /// Expects a reply from another shard than before.
+    pub(crate) fn redirect(&mut self, index: u32, to: u16) {
+        if let Some(Entry::Waiting { from, .. }) = self.entry(index) {
+            *from = to;
         }
-        any
+    }
+
+    /// Records that a reply will never come. Returns whether the client expects it.
+    pub(crate) fn lose(&mut self, index: u32) -> bool {
+        let Some(entry @ Entry::Waiting { silent: false, .. }) = self.entry(index) else {
+            return false;
+        };
+        *entry = Entry::Lost;
+        true
+    }
+
+    /// Whether the next reply will never come.
+    pub(crate) fn is_cut_off(&self) -> bool {
+        matches!(self.entries.front(), Some(Entry::Lost))
+    }
+
+    fn entry(&mut self, index: u32) -> Option<&mut Entry> {
+        self.entries.get_mut(index.wrapping_sub(self.front) as usize)
     }
 
     /// The buffer for a reply that is ready but must wait for earlier ones; call `push` after

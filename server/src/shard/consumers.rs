@@ -8,6 +8,7 @@ use velodrome_engine::{Cause, Change, DatabaseMap, Effect, Effects, FIELDS_EXPIR
 use velodrome_ring::cluster::group_of;
 use velodrome_transactions::Mode;
 
+use crate::cluster::ledger::Ledger;
 use crate::durability::records::Records;
 use crate::mail::replication;
 use crate::mail::step::DbKey;
@@ -59,6 +60,8 @@ pub(crate) struct Consumers {
     pub(crate) applying_group: Option<u16>,
     /// Changes that have not been replicated.
     pub(crate) recorded: Vec<RecordedChange>,
+    /// The commit records of distributed transactions.
+    pub(crate) ledger: Ledger,
     scratch: Vec<u8>,
     /// Statistics for memcached requests.
     pub(crate) memcached: MemcachedStats,
@@ -113,7 +116,8 @@ impl Effects for Consumers {
     }
 
     fn may_expire(&mut self, slot: u16, now_ms: u64) -> bool {
-        self.transactions.may_expire(slot, now_ms)
+        // A prepared change may extend the TTL.
+        !self.ledger.is_in_doubt(slot) && self.transactions.may_expire(slot, now_ms)
     }
 
     #[inline]

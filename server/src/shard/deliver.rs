@@ -19,6 +19,7 @@ use crate::session::wire::Wire;
 use crate::shard::Shard;
 use crate::shard::parsed::recycle_vec;
 use crate::shard::worker::forwarding::forwarding_conn;
+use crate::shard::worker::lost_replies::{close_instead, is_lost};
 use crate::tracking::Reader;
 use crate::transaction::exchange::LocalCommand;
 use crate::transaction::participant::CROWDED;
@@ -265,7 +266,9 @@ impl Shard {
                     self.env.budget.record_reply(bytes.len() + copied_bytes);
                     self.env.mail.count_replies(is_local, 1);
                     self.env.metrics.cross_shard_commands += cross_shard;
-                    if let Some(session) = &mut session {
+                    if let Some(session) = &mut session
+                        && !(is_lost(&bytes) && self.hides_lost_reply(session, reply_index, &bytes))
+                    {
                         let mut ready = Reply { bytes, values: Vec::new() };
                         ready.extend(b"", tail);
                         session.replies.fill(reply_index, ready);
@@ -316,11 +319,21 @@ impl Shard {
             let (reply_index, bytes) = batch.reply(at);
             self.env.budget.record_reply(bytes.len());
             let Some(session) = &mut session else { continue };
+            if is_lost(bytes) && self.hides_lost_reply(session, reply_index, bytes) {
+                continue;
+            }
             let out = wire.output(session.conn);
             if !out.is_some_and(|out| session.replies.write_in_order(reply_index, bytes, out)) {
                 store_reply(session, reply_index, bytes, wire);
             }
         }
+    }
+
+    /// Counts an error that no command has caused. Returns whether the connection closes instead.
+    #[cold]
+    fn hides_lost_reply(&mut self, session: &mut Session, reply_index: u32, reply: &[u8]) -> bool {
+        self.env.metrics.calls.error(&reply[1..]);
+        close_instead(&self.env, session, reply_index)
     }
 
     /// The number of requests awaiting a reply from other local shards.
@@ -355,6 +368,16 @@ impl Shard {
             Message::OnConnection { transaction, part, args } => {
                 self.run_local_command(transaction, part, LocalCommand::OnConnection(args), wire);
             }
+            Message::RemoteStep(step) => self.accept_remote_step(step, wire),
+            Message::LockShards(request) => self.accept_lock_shards(request),
+            Message::StepEnded { transaction, outcome } => {
+                self.take_step_end(from, transaction, outcome)
+            }
+            Message::Commit(request) => self.accept_commit(from, request, wire),
+            Message::Finish { transaction, commits } => {
+                self.accept_finish(transaction, commits, wire)
+            }
+            Message::Probe { transaction } => self.accept_probe(from, transaction),
             Message::Lock(request) => self.accept_lock(request, wire),
             Message::Reserve { transaction, locks, offset } => {
                 self.accept_reservation(

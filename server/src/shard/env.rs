@@ -178,6 +178,15 @@ impl Env {
         self.routes.peer(address).is_some_and(|peer| linked(peer.member))
     }
 
+    /// Whether this node is in a cluster whose members all take part in distributed transactions.
+    pub(crate) fn distributes_transactions(&self) -> bool {
+        let older = &self.links.nodes_without_transactions;
+        match &self.routes.cluster {
+            Some(cluster) => !older.iter().any(|node| cluster.nodes.contains_key(node)),
+            None => self.routes.is_clustered(),
+        }
+    }
+
     /// Whether this shard serves the slot. Always true on a standalone node, whose shards never
     /// disagree on routes.
     #[inline]

@@ -6,18 +6,18 @@ use std::ops::Range;
 use velodrome_control::ControlRequest;
 use velodrome_control::features::Features;
 use velodrome_net::{Chunk, ConnId};
-use velodrome_protocol::resp::Proto;
+
 use velodrome_ring::replication::{BYTES_PER_MS_MIN, Member};
 
 use crate::cluster::lane::{BulkLane, CHUNK};
-use crate::cluster::links::{HEADER_LEN, Link, node_lost_reply, write_frame};
+use crate::cluster::links::{HEADER_LEN, Link, write_frame};
 use crate::limits::{
     FRAME_BYTES_MAX, LARGE_FRAME_BYTES, LINK_HEARTBEAT_MS, LINK_SILENCE_MS_MAX,
     LINK_UNSENT_BYTES_MAX,
 };
 use crate::mail::Delivery;
 use crate::mail::batch::{BatchEntry, Message, MessageBatch};
-use crate::session::output::flush_replies;
+
 use crate::session::wire::Wire;
 use crate::shard::Shard;
 use crate::tracking::Invalidation;
@@ -55,6 +55,10 @@ impl Shard {
         self.env.links.older_nodes.retain(|node| *node != peer.node);
         if !features.contains(Features::COMPOUND_CHANGES) {
             self.env.links.older_nodes.push(peer.node);
+        }
+        self.env.links.nodes_without_transactions.retain(|node| *node != peer.node);
+        if !features.contains(Features::TRANSACTIONS) {
+            self.env.links.nodes_without_transactions.push(peer.node);
         }
         self.store.engine.effects_mut().has_older_nodes = !self.env.links.older_nodes.is_empty();
         self.store.replica_reconnected(&self.env, peer);
@@ -291,22 +295,7 @@ impl Shard {
         self.env.mail.remote.retain(|it| !addresses.contains(&it.from));
         self.store.replication.partial_collections.retain(|(from, _), _| !addresses.contains(from));
         self.worker.fail_forwarded(&mut self.env, addresses);
-        let awaits_replies = |session: &&crate::session::Session| !session.replies.is_empty();
-        let conns: Vec<ConnId> =
-            self.worker.sessions().filter(awaits_replies).map(|it| it.conn).collect();
-        for conn in conns {
-            let Some(mut session) = self.worker.take_session(conn) else { continue };
-            let proto = session.proto;
-            if session.replies.abandon(addresses, |writes| node_lost_reply(writes, proto)) {
-                match proto {
-                    // A memcached client could mistake the rest of a reply for the next one.
-                    Proto::Memcached(_) => wire.abort(conn),
-                    _ => flush_replies(&mut session, wire),
-                }
-            }
-            self.worker.put_session(session);
-            self.worker.wake(conn);
-        }
+        self.worker.lose_replies(&mut self.env, addresses, wire);
         self.lose_coordinated(addresses);
         self.lose_participants(addresses, wire);
         self.lose_tracking(addresses, wire);

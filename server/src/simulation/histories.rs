@@ -19,8 +19,10 @@ const CLIENTS: usize = 4;
 const OPERATIONS: usize = 7;
 
 /// A client that records its requests and replies.
-struct HistoryClient {
+pub(super) struct HistoryClient {
     keys: Vec<String>,
+    /// Requests may fail, and those on all keys are atomic only within `EXEC`.
+    is_clustered: bool,
     operations_left: usize,
     history: Rc<RefCell<Vec<Event>>>,
     /// For each outstanding reply, its index in the history, or `None` for MULTI and queued
@@ -29,6 +31,14 @@ struct HistoryClient {
 }
 
 impl HistoryClient {
+    pub(super) fn new(
+        keys: Vec<String>,
+        history: Rc<RefCell<Vec<Event>>>,
+        is_clustered: bool,
+    ) -> Self {
+        Self { keys, is_clustered, operations_left: OPERATIONS, history, pending: VecDeque::new() }
+    }
+
     fn some_keys(&self, rng: &mut SmallRng) -> Vec<usize> {
         let mut keys: Vec<usize> = (0..self.keys.len()).collect();
         for at in (1..keys.len()).rev() {
@@ -51,6 +61,7 @@ impl HistoryClient {
             7 => Operation::Delete(keys),
             8 if within_exec => Operation::Count,
             9 => Operation::Move(keys[0]),
+            10 | 11 if self.is_clustered => Operation::GetMany(keys),
             10 => Operation::Swap,
             8 => Operation::SetIfNone(pairs()),
             11 if rng.random_ratio(1, 3) => Operation::Flush,
@@ -99,6 +110,9 @@ impl HistoryClient {
 
 impl Actor for HistoryClient {
     fn next_requests(&mut self, rng: &mut SmallRng, at: u64) -> Option<Vec<Argv>> {
+        if self.is_clustered && !self.pending.is_empty() {
+            return Some(Vec::new());
+        }
         if self.operations_left == 0 {
             return None;
         }
@@ -124,12 +138,19 @@ impl Actor for HistoryClient {
 
     fn on_reply(&mut self, reply: Reply, at: u64) {
         match self.pending.pop_front().expect("a reply to a request") {
+            Some(_) if matches!(&reply, Reply::Error(text) if text.starts_with("UNCERTAIN")) => {
+                self.on_disconnect(at)
+            }
             Some(number) => self.history.borrow_mut()[number].response = Some((at, reply)),
             None => assert!(matches!(reply, Reply::Simple(_)), "{reply:?}"),
         }
     }
 
     fn on_disconnect(&mut self, _: u64) {
+        if self.is_clustered && !self.pending.is_empty() {
+            // The search is exponential in the number of operations without a reply.
+            self.operations_left /= 2;
+        }
         self.pending.clear();
     }
 
@@ -144,13 +165,7 @@ fn check(seed: u64, sim_config: SimConfig) {
     let keys: Vec<_> =
         (0..sim_config.shards).map(|s| key_on(sim_config.shards, s, "shared")).collect();
     for _ in 0..CLIENTS {
-        let (keys, history) = (keys.clone(), history.clone());
-        node.connect(HistoryClient {
-            keys,
-            operations_left: OPERATIONS,
-            history,
-            pending: VecDeque::new(),
-        });
+        node.connect(HistoryClient::new(keys.clone(), history.clone(), false));
     }
     node.run();
     let events = history.borrow();

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use velodrome_control::features::Features;
 use velodrome_data::{self as data, Failure};
 use velodrome_engine::{Cursor, SLOT_COUNT};
-use velodrome_protocol::command::{Command, MemcachedCommand, Route, Scan, ScriptCommand, flags};
+use velodrome_protocol::command::{Command, Route, Scan, flags};
 use velodrome_protocol::resp::{ArgumentBuffer, Encoded, Proto};
 use velodrome_ring::cluster::SLOTS_PER_GROUP;
 use velodrome_ring::slot;
@@ -13,14 +13,15 @@ use velodrome_transactions::{Call, LockSet, Mode, Reply, Source, Transaction};
 
 use crate::limits::PUBLISHED_BYTES_MAX;
 use crate::mail::batch::{Caller, NO_SLOT, Scope};
-use crate::mail::routes::Routes;
+
 use crate::mail::step::{Abort, Task};
 use crate::pubsub::Publication;
 use crate::transaction::attempt::{Attempt, failure_of};
 use crate::transaction::combine::{Combine, combine};
 use crate::transaction::exchange::{Action, LocalCommand, View};
-use crate::transaction::job::{concerns_keys, is_irrevocable, locks_of};
-use crate::transaction::rounds::{Isolation, Origin};
+use crate::transaction::job::{is_irrevocable, locks_of, needs_all_primaries, scope_of};
+use crate::transaction::plan::{Isolation, SPANS_NODES};
+use crate::transaction::rounds::Origin;
 use crate::transaction::sweep::CURSOR_MASK;
 
 const PUBLISHED_TOO_MUCH: &str =
@@ -36,8 +37,14 @@ pub(super) async fn run(
         attempt.rounds.lock().await;
     }
     let is_local = call.command.route() != Route::AllShards;
-    // What scripts may call about the node changes nothing.
-    if is_irrevocable(&call.command) && !(is_local && call.source == Source::Script) {
+
+    let is_swap =
+        matches!(call.command, Command::SwapDb { .. }) && attempt.rounds.view().is_replicated;
+    if is_swap && !attempt.rounds.view().is_distributed {
+        return Err(SPANS_NODES.into());
+    }
+    // What scripts may call about the node changes nothing. In a cluster, SWAPDB can be undone.
+    if is_irrevocable(&call.command) && !(is_local && call.source == Source::Script) && !is_swap {
         if call.source != Source::Client {
             attempt.rounds.require(&LockSet::whole(Mode::Exclusive));
             attempt.run_round().await;
@@ -100,42 +107,6 @@ async fn compose(attempt: &mut Attempt, how: Combine, parts: Vec<Vec<u8>>, reply
     combine(&parts, &how, proto, &mut reply.bytes);
 }
 
-/// The part of the cluster that a command on all shards covers.
-pub(super) fn scope_of(command: &Command<'_>, source: Source, caller: &Caller) -> Scope {
-    // A script reaches one node only.
-    let seen = if source == Source::Script { Scope::Node } else { caller.scope };
-    match command {
-        Command::Cluster(_) | Command::Script(ScriptCommand::Load { .. }) => Scope::Cluster,
-        // Cluster clients ask each node, and add up themselves.
-        Command::PubSub(_) => seen,
-        // Clients that see the cluster as one server could otherwise write through the other nodes.
-        _ if command.is_pause() && seen == Scope::Cluster && source == Source::Client => seen,
-        _ if concerns_keys(command) => seen,
-        _ => Scope::Node,
-    }
-}
-
-/// The shards within a scope that can be reached.
-pub(super) fn shards_within(view: &View, scope: Scope) -> Vec<u16> {
-    let shards = view.routes.within(scope, &view.shard).iter().copied();
-    shards.filter(|shard| view.reaches(*shard)).collect()
-}
-
-/// Whether the reply to a command would be wrong if one group of the cluster were missing.
-pub(super) fn needs_all_primaries(command: &Command<'_>, scope: Scope, routes: &Routes) -> bool {
-    let is_exact = matches!(
-        command,
-        Command::DbSize
-            | Command::Keys { .. }
-            | Command::KeyTree(_)
-            | Command::RandomKey
-            | Command::FlushAll { .. }
-            | Command::FlushDb { .. }
-            | Command::Memcached(MemcachedCommand::Flush { .. })
-    );
-    is_exact && scope == Scope::Cluster && routes.is_clustered()
-}
-
 /// Runs a command on every shard in its scope, and merges the replies.
 async fn gather(attempt: &mut Attempt, call: &Call<'_>, reply: &mut Reply) -> Result<(), Failure> {
     let is_memcached = matches!(attempt.proto(), Proto::Memcached(_));
@@ -145,20 +116,32 @@ async fn gather(attempt: &mut Attempt, call: &Call<'_>, reply: &mut Reply) -> Re
     // The parts are numbers and errors, which are easier to merge in RESP.
     let proto = if is_memcached { Proto::Resp2 } else { attempt.proto() };
     let caller = Caller { proto, ..attempt.origin.caller };
-    let scope = scope_of(&call.command, call.source, &caller);
+    let mut scope = scope_of(&call.command, call.source, &caller);
+    if call.source == Source::Script
+        && scope == Scope::Cluster
+        && !attempt.rounds.view().is_distributed
+        && !matches!(call.command, Command::Cluster(_))
+    {
+        // Until the rolling upgrade is finished, a script reaches one node only.
+        scope = Scope::Node;
+    }
     let locks = locks_of(call.spec, &call.command);
     let shards = match attempt.rounds.isolation() {
         Isolation::Node(_) if !locks.is_empty() && scope != Scope::Core => {
-            attempt.rounds.node_shards()
+            attempt.rounds.lockable_shards()
         }
-        _ => shards_within(attempt.rounds.view(), scope),
+        _ => attempt.rounds.view().shards_within(scope),
     };
     attempt.rounds.require(&locks);
     if call.spec.flags.contains(flags::WRITE) {
         attempt.rounds.mark_written();
     }
-    let is_checked = call.source == Source::Client
-        && needs_all_primaries(&call.command, scope, &attempt.rounds.view().routes);
+    let (routes, isolation) = (attempt.rounds.view().routes.clone(), attempt.rounds.isolation());
+    let is_checked = (call.source == Source::Client || matches!(isolation, Isolation::Cluster(_)))
+        && needs_all_primaries(&call.command, scope, &routes);
+    if is_checked && !routes.primaries().all(|shard| shards.contains(&shard)) {
+        return attempt.rounds.abort(Abort::Unserved).await;
+    }
     let parts = match is_checked {
         true => gather_from_primaries(attempt, &shards, call, caller).await?,
         false => attempt.broadcast(&shards, call, caller).await,

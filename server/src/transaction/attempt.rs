@@ -20,14 +20,9 @@ use crate::mail::step::{Abort, DbKey, OpResult, Parked, Task};
 use crate::transaction::all_shards;
 use crate::transaction::exchange::{Action, Link, LongScript};
 use crate::transaction::job::{Job, locks_of, locks_of_blocked, mode_of, sorts_by_other_slots};
+use crate::transaction::plan::SPANS_NODES;
 use crate::transaction::rounds::{Origin, Rounds};
 use crate::transaction::side_effects::SideEffects;
-
-/// The reply to a script that needs a key of another node.
-pub(crate) const SCRIPT_SPANS_NODES: &str = "CROSSSLOT This script uses keys of several nodes: give \
-    them the same {hash tag}, and name one of them as its first key";
-pub(super) const SORT_SPANS_NODES: &str =
-    "ERR SORT: BY and GET name keys of several nodes: give them the hash tag of the sorted key";
 
 /// What an attempt needs of its node without waiting.
 pub(crate) trait Host {
@@ -146,8 +141,7 @@ impl Attempt {
     fn owner(&mut self, slot: u16, mode: Mode) -> Result<(u16, u16), Failure> {
         let shard = self.shard_of(slot);
         if !self.rounds.may_lock(shard) {
-            let is_sort = self.origin.spec.is_some_and(|spec| spec.name.starts_with("sort"));
-            return Err(if is_sort { SORT_SPANS_NODES } else { SCRIPT_SPANS_NODES }.into());
+            return Err(SPANS_NODES.into());
         }
         self.rounds.require_slot(slot, mode);
         if mode == Mode::Exclusive {
@@ -156,7 +150,7 @@ impl Attempt {
         Ok((shard, slot))
     }
 
-    /// Adds a command that one shard runs. It fails if that shard is on another node.
+    /// Adds a command that one shard runs. It fails if the attempt cannot lock that shard.
     fn add_call(&mut self, call: &Call<'_>) -> Result<(), Failure> {
         self.origin.spec = Some(call.spec);
         let place = match call.command.route() {
@@ -184,15 +178,16 @@ impl Attempt {
         let keys_max = if self.rounds.view().is_replicated { 1 } else { KEYS_PER_OP_MAX };
         let mut pieces: Vec<Piece> = Vec::new();
         let mut open: Vec<Option<usize>> = vec![None; self.rounds.view().routes.end().into()];
+        let mut unserved = None;
         let locks: LockSet = keys.iter().map(|(key, _)| (slot(key), mode)).collect();
         for (index, (key, value)) in (0..).zip(keys.iter()) {
             let (slot, bytes) = (slot(key), value.map_or(0, <[u8]>::len));
             let shard = self.shard_of(slot);
-            let (Some(open), true) =
-                (open.get_mut(usize::from(shard)), self.rounds.may_lock(shard))
-            else {
-                return Err(SCRIPT_SPANS_NODES.into());
-            };
+            if !self.rounds.may_lock(shard) {
+                return Err(SPANS_NODES.into());
+            }
+            // A slot without a primary has no address, and aborts the round.
+            let open = open.get_mut(usize::from(shard)).unwrap_or(&mut unserved);
             // A long value is the first of its piece, where the shard looks for what must fit.
             let has_room = |at: &usize| {
                 let Piece { indices, value_bytes, .. } = &pieces[*at];
@@ -556,6 +551,10 @@ impl Unblocking for Attempt {
             let current = self.serving.current.take().filter(|it| it.1 && has_progress);
             let next = current.map(|(key, _)| key).or_else(|| self.serving.keys.pop_front());
             let Some(key) = next else { return Vec::new() };
+            if !self.rounds.view().routes.is_local(self.shard_of(slot(&key.1))) {
+                // It has moved, and its waiters register again.
+                continue;
+            }
             // A key that was only evicted or found expired is not locked yet.
             let Ok(place) = self.owner(slot(&key.1), Mode::Exclusive) else { continue };
             let task = Task::FindReady { key: key.clone(), skipped: self.serving.finished.clone() };
@@ -578,8 +577,10 @@ impl Unblocking for Attempt {
         let mut parted = HashSet::new();
         for Parked(client) in &clients {
             let locks = locks_of_blocked(client);
-            if locks.slots().iter().any(|(slot, _)| !self.rounds.may_lock(self.shard_of(*slot))) {
-                // Its keys have parted. It finds that out when it tries again.
+            let is_in_reach =
+                |shard| self.rounds.may_lock(shard) && self.rounds.view().reaches(shard);
+            if !locks.slots().iter().all(|(slot, _)| is_in_reach(self.shard_of(*slot))) {
+                // It finds out why when it tries again.
                 parted.insert(client.transaction);
             } else {
                 self.rounds.require(&locks);

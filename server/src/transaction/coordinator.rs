@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use velodrome_data::{self as data, OUT_OF_MEMORY};
-use velodrome_protocol::command::{Command, Route, flags};
+use velodrome_protocol::command::{Command, flags};
 use velodrome_protocol::resp::{Args, ArgumentBuffer};
 use velodrome_transactions::{
     Call, LockSet, Mode, Reply, Source, Transaction, exec, run_script, serve_blocked, try_blocking,
@@ -13,24 +13,24 @@ use velodrome_transactions::{
 
 use crate::cluster::links::node_lost_reply;
 use crate::cluster::old_commands;
-use crate::limits::RESTARTS_MAX;
+use crate::limits::{CLUSTER_RESTARTS_MAX, RESTARTS_MAX};
 use crate::mail::batch::{Message, TransactionId};
-use crate::mail::routes::NO_ADDRESS;
+
 use crate::mail::step::{Abort, BlockedCommand, Parked, Rollback};
 use crate::planted::Bug;
-use crate::transaction::all_shards::{needs_all_primaries, scope_of, shards_within};
+
+use crate::transaction::atomic_commit::AtomicCommit;
 pub(crate) use crate::transaction::attempt::Host;
-use crate::transaction::attempt::{Attempt, SCRIPT_SPANS_NODES, SORT_SPANS_NODES, failure_of};
-use crate::transaction::exchange::{Action, Link, View, Wake};
-use crate::transaction::job::{
-    Declared, Job, Work, filter_of, locks_of_blocked, sorts_by_other_slots,
-};
-use crate::transaction::rounds::{Isolation, Rounds};
+use crate::transaction::attempt::{Attempt, failure_of};
+use crate::transaction::exchange::{Action, Link, Wake};
+use crate::transaction::job::{Declared, Job, Resolution, Work, locks_of_blocked};
+use crate::transaction::plan::{Isolation, Locking, plan};
+use crate::transaction::rounds::Rounds;
 
 /// The reply when no node serves a key in time.
 pub(crate) const UNSERVED: &str = "CLUSTERDOWN No node serves this key at the moment; try again";
-const SPANS_NODES: &str =
-    "CROSSSLOT The keys of this command are on several nodes: give them the same {hash tag}";
+const IN_DOUBT: &str = "UNCERTAIN Some keys of the transaction have no reachable primary: it may or \
+                        may not have committed";
 const INCOMPLETE_READ: &str =
     "CLUSTERDOWN Some keys have no reachable primary at the moment; try again";
 const INCOMPLETE_WRITE: &str = "UNCERTAIN Some keys have no reachable primary at the moment: the \
@@ -59,6 +59,10 @@ impl Coordinator {
 
     /// Runs a job to its end, and returns its reply.
     pub(crate) async fn run(self, job: Rc<Job>) -> Reply {
+        if let Work::Resolve(resolution) = &job.work {
+            Box::pin(AtomicCommit::resolve(&self.link, self.id, **resolution)).await;
+            return Reply::default();
+        }
         match self.transact(&job).await {
             Outcome::Reply(reply) => reply,
             Outcome::Parked(_) => unreachable!("only `block` runs blocking commands"),
@@ -106,22 +110,25 @@ impl Coordinator {
     /// Makes attempts until one commits, or the job fails.
     async fn transact(&self, job: &Job) -> Outcome {
         let (mut learnt, mut restarts, mut deadline_ms) = (LockSet::default(), 0, None);
-        let mut has_lost_key = false;
+        let (mut has_lost_key, mut locking) = (false, Locking::AtOnce);
         loop {
             self.link.get().begin_attempt();
             let rollback = match has_lost_key || job.has_independent_keys() {
                 true => Rollback::IfStuck,
                 false => Rollback::AlsoForEviction,
             };
-            let abort = match self.attempt(job, &mut learnt, rollback).await {
+            let abort = match self.attempt(job, (&mut learnt, locking), rollback).await {
                 Ok(outcome) => return outcome,
                 Err(abort) => abort,
             };
-            let error = |text| Outcome::Reply(Reply::of(job.caller.proto, |out| out.error(text)));
+            let error =
+                |text: &str| Outcome::Reply(Reply::of(job.caller.proto, |out| out.error(text)));
             let next = match abort {
-                Abort::TooLate => {
-                    restarts += 1;
-                    if restarts == RESTARTS_MAX {
+                Abort::TooLate | Abort::Conflict => {
+                    (restarts, locking) = (restarts + 1, Locking::InOrder);
+                    let is_distributed = self.link.get().view.is_distributed;
+                    if restarts >= if is_distributed { CLUSTER_RESTARTS_MAX } else { RESTARTS_MAX }
+                    {
                         learnt = LockSet::whole(Mode::Exclusive);
                     }
                     Action::Restart
@@ -148,6 +155,7 @@ impl Coordinator {
                     return Outcome::Reply(Reply::of(job.caller.proto, |out| out.null_array()));
                 }
                 Abort::Refused(text) => return error(text),
+                Abort::Vetoed => return error(&self.link.get().veto),
             };
             self.link.push(next);
             self.link.flush().await;
@@ -158,22 +166,27 @@ impl Coordinator {
     async fn attempt(
         &self,
         job: &Job,
-        learnt: &mut LockSet,
+        (learnt, locking): (&mut LockSet, Locking),
         rollback: Rollback,
     ) -> Result<Outcome, Abort> {
         let mut declared = job.declared();
-        let plan = plan(job, &mut declared, learnt, &self.link.get().view)?;
+        let plan = plan(job, &mut declared, (learnt, locking), &self.link.get().view)?;
         let mut rounds = Rounds::new(self.link.clone(), self.id, plan, job.watcher(), rollback);
         if learnt.is_empty() {
             rounds.allow_guessed_clock();
         }
         let mut attempt = Attempt::new(self.link.clone(), self.host.clone(), self.id, job, rounds);
-        let outcome = self.link.unless_aborted(self.execute(&mut attempt, job, &declared)).await;
+        let outcome =
+            match self.link.unless_aborted(self.execute(&mut attempt, job, &declared)).await {
+                Ok(outcome) => self.commit(&mut attempt, job, outcome).await,
+                aborted => aborted,
+            };
+        let outcome = outcome.map_err(|abort| attempt.rounds.consequence_of(abort));
         if outcome.is_err() {
             if Bug::LeakedSideEffects.is_planted() {
                 self.link.push(Action::Commit(std::mem::take(&mut attempt.side_effects)));
             }
-            attempt.rounds.roll_back();
+            attempt.rounds.finish(false);
             let served = attempt.serving.served.iter().map(|(client, _)| client);
             served.chain(&attempt.serving.claimed).for_each(|client| attempt.release(client, None));
             *learnt = attempt.rounds.into_locks();
@@ -181,7 +194,7 @@ impl Coordinator {
         outcome
     }
 
-    /// Runs the job's commands, serves the clients that they unblock, and commits.
+    /// Runs the job's commands, and serves the clients that they unblock.
     async fn execute(&self, attempt: &mut Attempt, job: &Job, declared: &Declared) -> Outcome {
         if declared.locks_first {
             attempt.rounds.lock().await;
@@ -216,39 +229,79 @@ impl Coordinator {
                 None => Box::pin(exec(attempt, queued.requests(), &mut reply)).await,
             },
             Work::Serve(keys) => attempt.add_ready_keys(keys.iter().cloned()),
+            Work::Resolve(_) => unreachable!("it makes no attempts"),
         }
         if attempt.has_ready_keys() {
             Box::pin(serve_blocked(attempt)).await;
         }
-        match (self.commit(attempt, job, parked.as_ref()).await, parked) {
-            (Some(error), _) => {
-                Outcome::Reply(Reply::of(job.caller.proto, |out| out.error(&error)))
-            }
-            (None, Some(parked)) => Outcome::Parked(parked),
-            (None, None) => Outcome::Reply(reply),
-        }
+        parked.map_or(Outcome::Reply(reply), Outcome::Parked)
     }
 
     fn parked(&self, job: &Job, args: ArgumentBuffer) -> Parked {
         Parked(Arc::new(BlockedCommand { transaction: self.id, caller: job.caller, args }))
     }
 
-    /// Commits an attempt. Returns the error if its changes may not last.
+    /// Commits an attempt. If its changes may not last, the outcome becomes an error.
     async fn commit(
         &self,
         attempt: &mut Attempt,
         job: &Job,
-        parked: Option<&Parked>,
-    ) -> Option<data::Failure> {
+        outcome: Outcome,
+    ) -> Result<Outcome, Abort> {
         // A job that was refused before it ran has nothing to commit.
         if attempt.rounds.is_unused() {
-            return None;
+            return Ok(outcome);
         }
-        // All of this reaches the participants before they release their locks.
+        attempt.origin.caller = job.caller;
+        let failure = if attempt.rounds.needs_atomic_commit() {
+            Box::pin(self.commit_atomically(attempt, &outcome)).await?
+        } else {
+            self.announce(attempt, &outcome);
+            let committed = self.link.unless_aborted(attempt.rounds.commit(attempt.origin));
+            committed.await?.and_then(|reply| failure_of(&reply))
+        };
+        let error = |proto| failure.as_ref().map(|text| Reply::of(proto, |out| out.error(text)));
+        for (client, reply) in std::mem::take(&mut attempt.serving.served) {
+            attempt.release(&client, Some(error(client.0.caller.proto).unwrap_or(reply)));
+        }
+        Ok(error(job.caller.proto).map_or(outcome, Outcome::Reply))
+    }
+
+    /// Commits across groups. Returns the error if the outcome is unknown.
+    async fn commit_atomically(
+        &self,
+        attempt: &mut Attempt,
+        outcome: &Outcome,
+    ) -> Result<Option<data::Failure>, Abort> {
+        let (commit, commits) = attempt.rounds.decide(attempt.origin.caller).await?;
+        match commits {
+            Some(true) => self.announce(attempt, outcome),
+            Some(false) => {}
+            None => self.unblock_served(attempt),
+        }
+        attempt.rounds.finish(commits == Some(true));
+        if commits.is_some() && !commit.groups.is_empty() {
+            self.link.push(Action::Resolve(Resolution { commit, commits }));
+        }
+        match commits {
+            Some(true) => Ok(None),
+            Some(false) => Err(Abort::Unserved),
+            None => Ok(Some(IN_DOUBT.into())),
+        }
+    }
+
+    /// Sends what must reach the participants before they release their locks.
+    fn announce(&self, attempt: &mut Attempt, outcome: &Outcome) {
         self.link.push(Action::Commit(std::mem::take(&mut attempt.side_effects)));
-        if let Some(parked) = parked.filter(|_| self.link.get().may_park) {
+        if let Outcome::Parked(parked) = outcome
+            && self.link.get().may_park
+        {
             self.link.push(Action::Park(parked.clone()));
         }
+        self.unblock_served(attempt);
+    }
+
+    fn unblock_served(&self, attempt: &Attempt) {
         for (Parked(client), _) in &attempt.serving.served {
             let locks = locks_of_blocked(client);
             for shard in attempt.rounds.view().routes.shards_of(locks.slots()) {
@@ -256,75 +309,7 @@ impl Coordinator {
                 self.link.push(Action::Send(shard, unblock));
             }
         }
-        attempt.origin.caller = job.caller;
-        let failure = attempt.rounds.commit(attempt.origin).await.and_then(|it| failure_of(&it));
-        for (client, mut reply) in std::mem::take(&mut attempt.serving.served) {
-            if let Some(text) = &failure {
-                reply = Reply::of(client.0.caller.proto, |out| out.error(text));
-            }
-            attempt.release(&client, Some(reply));
-        }
-        failure
     }
-}
-
-/// Decides where a job takes its locks, and which.
-fn plan(
-    job: &Job,
-    declared: &mut Declared,
-    learnt: &LockSet,
-    view: &View,
-) -> Result<(Isolation, LockSet), Abort> {
-    let (routes, mut locks) = (&view.routes, std::mem::take(&mut declared.locks));
-    let command = job.command().map(|(_, command)| command);
-    if let Some(command) = command.as_ref().filter(|it| it.route() == Route::AllShards) {
-        let scope = scope_of(command, Source::Client, &job.caller);
-        let is_reached = |shard| shard != NO_ADDRESS && view.reaches(shard);
-        if needs_all_primaries(command, scope, routes) && !routes.primaries().all(is_reached) {
-            return Err(Abort::Unserved);
-        }
-        let shards = shards_within(view, scope);
-        let is_whole_node = shards == routes.local_shards() && !matches!(command, Command::Scan(_));
-        let is_atomic = is_whole_node && !locks.is_empty();
-        return Ok((
-            if is_atomic { Isolation::Node(view.shard) } else { Isolation::PerShard },
-            locks,
-        ));
-    }
-    let shards = routes.shards_of(locks.slots());
-    if !shards.iter().all(|shard| view.reaches(*shard)) {
-        return Err(Abort::Unserved);
-    }
-    if let Work::Exec { watched, .. } = &job.work
-        && watched.iter().any(|(shard, slot)| routes.core(*slot) != *shard)
-    {
-        // The key may have changed on its new shard.
-        return Err(Abort::WatchedKeyChanged);
-    }
-    let home = shards.first().copied().unwrap_or(view.shard);
-    if !shards.iter().all(|shard| routes.on_same_node(home, *shard)) {
-        return match command {
-            _ if job.has_independent_keys() && !job.blocks() => Ok((Isolation::PerShard, locks)),
-            Some(Command::Eval { .. }) => Err(Abort::Refused(SCRIPT_SPANS_NODES)),
-            _ => Err(Abort::Refused(SPANS_NODES)),
-        };
-    }
-    let has_other_nodes = routes.all_shards().len() > routes.local_shards().len();
-    if has_other_nodes && command.as_ref().is_some_and(sorts_by_other_slots) {
-        return Err(Abort::Refused(SORT_SPANS_NODES));
-    }
-    if !routes.is_local(home) {
-        declared.remote_lock.into_iter().for_each(|mode| locks.merge(&LockSet::whole(mode)));
-    } else if !learnt.is_empty() {
-        // Slots that have moved to another node meanwhile fail when they are used.
-        let is_here = |(slot, _): &&(u16, Mode)| routes.is_local(routes.core(*slot));
-        locks.merge(&learnt.slots().iter().filter(is_here).copied().collect());
-        learnt.whole_mode().into_iter().for_each(|mode| locks.merge(&LockSet::whole(mode)));
-    } else if !view.is_replicated {
-        // Replicas get a transaction's changes late, so nothing may change its slots before.
-        locks = locks.with_filter(command.as_ref().and_then(filter_of));
-    }
-    Ok((Isolation::Node(home), locks))
 }
 
 /// The error if a queued command is refused for lack of memory, or its node is too old for it.
@@ -333,7 +318,7 @@ fn refusal_of_exec<'a>(
     queued: impl Iterator<Item = Args<'a>>,
 ) -> Option<String> {
     let features = match attempt.rounds.isolation() {
-        Isolation::Node(home) if !attempt.rounds.is_local() => {
+        Isolation::Node(home) if !attempt.rounds.can_restart() => {
             attempt.rounds.view().features_of(home)
         }
         _ => None,

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use smallvec::SmallVec;
+use velodrome_config::Consistency;
 use velodrome_control::features::Features;
 use velodrome_data::{ExecContext, OverBudget, PairLimits};
 use velodrome_protocol::resp::{ArgumentBuffer, Proto};
@@ -19,11 +20,14 @@ use velodrome_ring::replication::Member;
 use velodrome_scripts::Script;
 use velodrome_transactions::{Position, Reply};
 
-use crate::mail::batch::Message;
+use crate::mail::batch::{Message, Scope, TransactionId};
+use crate::mail::distributed::Veto;
+use crate::mail::groups::GroupSet;
 use crate::mail::routes::Routes;
 use crate::mail::step::{Abort, DbKey, Ending, OpResult, Parked, Step, StepResults};
 use crate::pubsub::events::Event;
 use crate::transaction::combine::Combine;
+use crate::transaction::job::Resolution;
 use crate::transaction::side_effects::SideEffects;
 
 /// What a future asks of the event loop.
@@ -32,7 +36,7 @@ pub(crate) enum Action {
     /// Sends an attempt's first steps. They get its position.
     Begin(SmallVec<[(u16, Step); 1]>),
     Step(u16, Step),
-    End(u16, Ending),
+    End(u16, TransactionId, Ending),
     Send(u16, Message),
     /// Runs a command about the connection or the node. The reply is operation `part`.
     Local {
@@ -43,6 +47,8 @@ pub(crate) enum Action {
     Park(Parked),
     /// Publishes the side effects of the attempt that commits.
     Commit(SideEffects),
+    /// Has another transaction finish an atomic commit.
+    Resolve(Resolution),
     /// Lets other work run first.
     Yield,
     /// Waits until the routes or the links may have changed, and renews the [`View`].
@@ -90,6 +96,12 @@ pub(crate) struct View {
     pub(crate) collection_seed: u64,
     pub(crate) pair_limits: PairLimits,
     pub(crate) is_replicated: bool,
+    /// This node, once it has joined its cluster.
+    pub(crate) member: Option<Member>,
+    /// All members of its cluster take part in distributed transactions.
+    pub(crate) is_distributed: bool,
+    /// The node's default consistency level.
+    pub(crate) consistency: Consistency,
     /// Replies to writes wait for the append-only log.
     pub(crate) awaits_log: bool,
     pub(crate) is_monitored: bool,
@@ -116,6 +128,12 @@ impl View {
     pub(super) fn reaches(&self, shard: u16) -> bool {
         self.features_of(shard).is_some()
     }
+
+    /// The shards within a scope that can be reached.
+    pub(super) fn shards_within(&self, scope: Scope) -> Vec<u16> {
+        let shards = self.routes.within(scope, &self.shard).iter().copied();
+        shards.filter(|shard| self.reaches(*shard)).collect()
+    }
 }
 
 /// A script that has yielded, as `SCRIPT KILL` and `FUNCTION STATS` see it.
@@ -133,11 +151,22 @@ pub(crate) struct LongScript {
 pub(super) struct Participant {
     pub(super) shard: u16,
     pub(super) has_changes: bool,
+    pub(super) changed_groups: GroupSet,
+}
+
+impl Participant {
+    pub(super) fn new(shard: u16) -> Self {
+        Self { shard, has_changes: false, changed_groups: GroupSet::default() }
+    }
 }
 
 /// The state that a transaction's future shares with the event loop.
 #[derive(Debug)]
 pub(crate) struct Exchange {
+    /// The ids by which participants know the current attempt, and the next. They differ, so that a
+    /// late message cannot reach a later attempt.
+    pub(crate) attempt: TransactionId,
+    pub(crate) next_attempt: TransactionId,
     pub(crate) view: View,
     /// The shard's clocks as of the current poll.
     pub(crate) now_ms: u64,
@@ -152,9 +181,13 @@ pub(crate) struct Exchange {
     /// The database and the protocol of the connection after a local command.
     pub(crate) connection: Option<(u8, Proto)>,
     pub(super) participants: SmallVec<[Participant; 2]>,
-    /// The attempt's position and clock, once its first steps have ended.
-    pub(super) start: Option<(Position, u64)>,
+    /// The attempt's position on this node, once its first steps here have ended.
+    pub(super) position: Option<Position>,
+    /// The time that the attempt sees, once it has its locks.
+    pub(crate) clock_ms: Option<u64>,
     pub(super) abort: Option<Abort>,
+    /// The error of [`Abort::Vetoed`].
+    pub(super) veto: String,
     pub(super) events: Vec<(u32, Event)>,
     pub(super) ready_keys: Vec<(u32, DbKey)>,
     /// The results of the current round. Operations are numbered through all rounds and attempts,
@@ -179,8 +212,10 @@ struct ReplyMemory {
 }
 
 impl Exchange {
-    pub(crate) fn new(view: View) -> Self {
+    pub(crate) fn new(id: TransactionId, view: View) -> Self {
         Self {
+            attempt: id,
+            next_attempt: id,
             now_ms: view.ctx.now_ms,
             view,
             now_ns: 0,
@@ -191,8 +226,10 @@ impl Exchange {
             may_park: false,
             connection: None,
             participants: SmallVec::new(),
-            start: None,
+            position: None,
+            clock_ms: None,
             abort: None,
+            veto: String::new(),
             events: Vec::new(),
             ready_keys: Vec::new(),
             results: Vec::new(),
@@ -204,11 +241,6 @@ impl Exchange {
         }
     }
 
-    /// The time that the current attempt sees, once it has its locks.
-    pub(crate) fn clock_ms(&self) -> Option<u64> {
-        self.start.map(|(_, now_ms)| now_ms)
-    }
-
     /// Rolls the current attempt back when it is next polled; the client gets this error.
     pub(crate) fn refuse(&mut self, text: &'static str) {
         self.abort.get_or_insert(Abort::Refused(text));
@@ -217,7 +249,8 @@ impl Exchange {
     /// Forgets the previous attempt.
     pub(super) fn begin_attempt(&mut self) {
         assert!(self.participants.is_empty(), "the previous attempt has ended everywhere");
-        (self.start, self.abort, self.script, self.began_ns) = (None, None, None, None);
+        (self.position, self.clock_ms, self.began_ns) = (None, None, None);
+        (self.attempt, self.abort, self.script, self.open) = (self.next_attempt, None, None, 0);
         self.events.clear();
         self.ready_keys.clear();
         self.remote_shards.clear();
@@ -242,6 +275,28 @@ impl Exchange {
     /// Takes the result of this round's operation at `index`.
     pub(super) fn take_result(&mut self, index: usize) -> OpResult {
         self.results[index].take().expect("the round is over, and a result is taken once")
+    }
+
+    /// The replies of the current round.
+    pub(super) fn replies(&self) -> impl Iterator<Item = &[u8]> {
+        self.results.iter().filter_map(|result| match result {
+            Some(OpResult::Reply { bytes, .. }) => Some(&bytes[..]),
+            _ => None,
+        })
+    }
+
+    /// Begins a round that only the loss of its own receivers cuts short.
+    pub(super) fn begin_lone_round(&mut self) {
+        self.remote_shards.clear();
+        self.abort = None;
+        self.begin_round();
+    }
+
+    /// Takes the results of such a round; `None` for those that were lost.
+    pub(super) fn take_lone_results(&mut self) -> Vec<Option<OpResult>> {
+        let results = self.results.iter_mut().map(Option::take).collect();
+        self.begin_lone_round();
+        results
     }
 
     /// Replaces a result that was taken.
@@ -306,14 +361,36 @@ impl Exchange {
             Some(Err(abort)) => self.answer(Err(abort)),
             Some(Ok(end)) => {
                 // Once all declared locks are held, no shard has seen a later time than this.
-                let now_ms = self.start.map_or(0, |(_, now_ms)| now_ms).max(end.now_ms);
-                self.start = Some((end.position, now_ms));
-                let participant = self.participants.iter_mut().find(|it| it.shard == from);
-                participant.expect("it was sent a step").has_changes = end.has_changes;
+                self.clock_ms = self.clock_ms.max(Some(end.now_ms));
+                self.position = Some(end.position);
+                // The loss of a node ends an attempt before its other steps are answered.
+                for participant in self.participants.iter_mut().filter(|it| it.shard == from) {
+                    (participant.has_changes, participant.changed_groups) =
+                        (end.has_changes, end.changed_groups);
+                }
                 self.participants.retain(|it| it.shard != from || !end.has_committed);
                 self.answer(Ok(()));
             }
         }
+    }
+
+    /// Takes the end of a step on another node.
+    pub(crate) fn take_step_end(&mut self, from: u16, outcome: Result<GroupSet, Veto>) {
+        let outcome = outcome.map_err(|veto| match veto {
+            Veto::Conflict => Abort::Conflict,
+            Veto::Evicted => Abort::Evicted,
+            Veto::Unserved => Abort::Unserved,
+            Veto::WatchedKeyChanged => Abort::WatchedKeyChanged,
+            Veto::Refused(text) => {
+                self.veto = text;
+                Abort::Vetoed
+            }
+        });
+        let participant = self.participants.iter_mut().find(|it| it.shard == from);
+        if let Some((participant, groups)) = participant.zip(outcome.ok()) {
+            participant.changed_groups = groups;
+        }
+        self.answer(outcome.map(|_| ()));
     }
 
     /// Records the answer to a step or a lock request.

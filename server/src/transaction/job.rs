@@ -5,14 +5,16 @@ use std::sync::Arc;
 use velodrome_access::user::User;
 use velodrome_data as data;
 use velodrome_protocol::command::{
-    ClientCommand, Command, ConfigCommand, Keys, MemcachedCommand, Route, Spec, flags,
+    ClientCommand, Command, ConfigCommand, Keys, MemcachedCommand, Route, ScriptCommand, Spec,
+    flags,
 };
 use velodrome_protocol::resp::ArgumentBuffer;
 use velodrome_ring::slot;
-use velodrome_transactions::{KeyFilter, LockSet, Mode};
+use velodrome_transactions::{KeyFilter, LockSet, Mode, Source};
 
 use crate::limits::KEYS_PER_OP_MAX;
-use crate::mail::batch::Caller;
+use crate::mail::batch::{Caller, Scope};
+use crate::mail::distributed::Commit;
 use crate::mail::routes::Routes;
 use crate::mail::step::{BlockedCommand, DbKey};
 use crate::session::MultiQueue;
@@ -36,6 +38,16 @@ pub(crate) enum Work {
     Exec { queued: Box<MultiQueue>, watched: Vec<(u16, u16)> },
     /// Serves the clients that are blocked on keys which a plain command has just changed.
     Serve(Vec<DbKey>),
+    /// Finishes another transaction's atomic commit.
+    Resolve(Box<Resolution>),
+}
+
+/// An atomic commit that is not finished, and what is known of it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Resolution {
+    pub(crate) commit: Commit,
+    /// Whether it has committed; `None` if the groups must be asked.
+    pub(crate) commits: Option<bool>,
 }
 
 /// What a job is known to need before it runs.
@@ -80,6 +92,7 @@ impl Job {
             Work::Serve(keys) => {
                 declared.locks = keys.iter().map(|(_, key)| (slot(key), Mode::Exclusive)).collect();
             }
+            Work::Resolve(_) => {}
         }
         declared
     }
@@ -95,7 +108,7 @@ impl Job {
         match &self.work {
             Work::Command { spec, .. } => spec.flags.contains(flags::WRITE),
             Work::Exec { queued, .. } => queued.flags.contains(flags::WRITE),
-            Work::Serve(_) => true,
+            Work::Serve(_) | Work::Resolve(_) => true,
         }
     }
 
@@ -125,14 +138,9 @@ impl Job {
         })
     }
 
-    /// A job that serves the clients which are blocked on these keys.
-    pub(crate) fn serve(keys: Vec<DbKey>, shard: u16) -> Self {
-        Self {
-            work: Work::Serve(keys),
-            caller: Caller::internal(),
-            client_shard: shard,
-            user: None,
-        }
+    /// A job that no client has asked for.
+    pub(crate) fn internal(work: Work, shard: u16) -> Self {
+        Self { work, caller: Caller::internal(), client_shard: shard, user: None }
     }
 
     /// The same job for the same command with other arguments.
@@ -273,4 +281,36 @@ pub(crate) fn concerns_keys(command: &Command<'_>) -> bool {
             | Command::Wait { .. }
             | Command::Memcached(MemcachedCommand::Flush { .. })
     )
+}
+
+/// The part of the cluster that a command on all shards covers.
+pub(super) fn scope_of(command: &Command<'_>, source: Source, caller: &Caller) -> Scope {
+    let seen = caller.scope;
+    match command {
+        Command::Cluster(_)
+        | Command::Script(ScriptCommand::Load { .. })
+        | Command::SwapDb { .. } => Scope::Cluster,
+        // Cluster clients ask each node, and add up themselves.
+        Command::PubSub(_) => seen,
+        // Clients that see the cluster as one server could otherwise write through the other nodes.
+        _ if command.is_pause() && seen == Scope::Cluster && source == Source::Client => seen,
+        _ if concerns_keys(command) => seen,
+        _ => Scope::Node,
+    }
+}
+
+/// Whether the reply to a command would be wrong if one group of the cluster were missing.
+pub(super) fn needs_all_primaries(command: &Command<'_>, scope: Scope, routes: &Routes) -> bool {
+    let is_exact = matches!(
+        command,
+        Command::DbSize
+            | Command::Keys { .. }
+            | Command::KeyTree(_)
+            | Command::RandomKey
+            | Command::SwapDb { .. }
+            | Command::FlushAll { .. }
+            | Command::FlushDb { .. }
+            | Command::Memcached(MemcachedCommand::Flush { .. })
+    );
+    is_exact && scope == Scope::Cluster && routes.is_clustered()
 }

@@ -10,27 +10,35 @@
 //! is met. If a later command has used its slot already, the transaction is rolled back, and
 //! restarts at a new position with that key declared.
 //!
+//! In a cluster, a transaction that has locks on several nodes never waits for a further one. After
+//! a conflict it restarts, and takes the locks that it has learnt node by node, in one order.
+//!
 //! | module | side | job |
 //! |---|---|---|
 //! | `job` | coordinator | what to run, and the locks that it declares |
 //! | `coordinator` | coordinator | attempts, restarts, commit, and waiting for keys |
+//! | `plan` | coordinator | how an attempt is isolated, and what it locks first |
 //! | `attempt` | coordinator | what commands run against |
 //! | `all_shards`, `combine` | coordinator | commands on all shards, and merging their replies |
-//! | `rounds` | coordinator | the messages of an attempt, to this node or another |
+//! | `rounds`, `spelling` | coordinator | the messages of an attempt, to this node or another |
+//! | `atomic_commit` | coordinator | commit across replication groups, and its recovery |
 //! | `side_effects` | coordinator | what clients and statistics see at commit |
 //! | `exchange`, `table` | coordinator | the futures, and their link to the event loop |
 //! | `participant` | participant | locks, undo and uncommitted changes |
 //! | `waiters`, `watch`, `sweep` | participant | blocked clients, `WATCH`, `KEYS` |
 
 mod all_shards;
+mod atomic_commit;
 mod attempt;
 pub(crate) mod combine;
 pub(crate) mod coordinator;
 pub(crate) mod exchange;
 pub(crate) mod job;
 pub(crate) mod participant;
+pub(crate) mod plan;
 mod rounds;
 pub(crate) mod side_effects;
+mod spelling;
 pub(crate) mod sweep;
 pub(crate) mod table;
 pub(crate) mod waiters;

@@ -16,11 +16,12 @@ use velodrome_transactions::{LockSet, Locks, Mode, Position, Undo};
 use crate::cluster::replication::{Groups, Unavailable};
 use crate::limits::LOCK_WAITERS_MAX;
 use crate::mail::batch::{Request, TransactionId};
+use crate::mail::distributed::CommitId;
 use crate::mail::replication::Change;
 use crate::mail::step::{DbKey, OpResult, Step, StepResults};
 use crate::pubsub::events::Event;
 use crate::tracking::{Reader, ReaderLimits};
-use crate::transaction::sweep::Sweep;
+use crate::transaction::sweep::{Swap, Sweep};
 
 /// The reply to a command on a locked slot if too many are already waiting.
 pub(crate) const CROWDED: &str =
@@ -104,11 +105,19 @@ pub(crate) struct Participant {
     pub(crate) overdraft_bytes: u64,
     /// The error for all that follows, because its changes here had to be undone.
     pub(crate) failure: Option<&'static str>,
-    /// Its coordinator sends `Lock`, `Run` and `Unlock`, and leaves notifications and blocked
-    /// clients to this shard.
+    /// Its coordinator spells operations as commands, and leaves notifications and blocked clients
+    /// to this shard.
     pub(crate) speaks_commands: bool,
     /// The other shards on which this one has reserved locks for it.
     pub(crate) reserved: Vec<u16>,
+    /// One of its groups has changed its primary, or has changed under its locks.
+    has_void_locks: bool,
+    /// Its changes are in prepared records with this id.
+    pub(crate) prepared: Option<CommitId>,
+    /// When a distributed transaction's coordinator on another node first sent it a step.
+    pub(crate) enlisted_ms: Option<u64>,
+    /// It has got or used its transaction's clock.
+    pub(crate) has_clock: bool,
 }
 
 /// What a participant is doing.
@@ -133,10 +142,14 @@ pub(crate) struct PendingStep {
     pub(crate) results: StepResults,
     /// The current operation, if it looks at every key.
     pub(crate) sweep: Option<Box<Sweep>>,
+    /// The current operation, if it is `SWAPDB` in a cluster.
+    pub(crate) swap: Option<Box<Swap>>,
     /// Bytes of its replies so far.
     pub(crate) reply_bytes: usize,
-    /// It has come as `Lock` or `Run`, with its operations spelt as commands.
+    /// Its operations are spelt as commands.
     pub(crate) is_spelt: bool,
+    /// It is refused as a whole if it needs memory that its shard lacks.
+    pub(crate) needs_admission: bool,
     /// It only reserves locks, and nobody expects its results.
     pub(crate) is_silent: bool,
     /// The coordinator expects `Locked` before the replies.
@@ -163,8 +176,10 @@ impl PendingStep {
             step,
             next_op: 0,
             sweep: None,
+            swap: None,
             reply_bytes: 0,
             is_spelt: false,
+            needs_admission: false,
             is_silent: false,
             announces_lock: false,
             commits: None,
@@ -368,6 +383,15 @@ impl Participants {
         }
     }
 
+    /// Keeps the transactions that have locks in a group from committing across groups.
+    pub(crate) fn void_locks(&mut self, group: u16) {
+        for participant in self.by_id.values_mut() {
+            let locks = &participant.journal().locks;
+            participant.has_void_locks |= locks.whole_mode().is_some()
+                || locks.slots().iter().any(|(slot, _)| group_of(*slot) == group);
+        }
+    }
+
     /// Whether a transaction has uncommitted changes in a group.
     pub(crate) fn has_changed(&self, group: u16) -> bool {
         self.by_id.values().any(|it| it.journal().decision(group) == Some(Ok(())))
@@ -409,6 +433,11 @@ impl Participant {
 
     pub(crate) fn journal_mut(&mut self) -> &mut Journal {
         self.journal.as_mut().expect("no operation of it runs")
+    }
+
+    /// Whether it has all its changes, and its locks have kept all other writers out.
+    pub(crate) fn is_intact(&self) -> bool {
+        self.failure.is_none() && !self.has_void_locks && self.steps.is_empty()
     }
 
     /// Whether it holds all these locks, or waits for them.

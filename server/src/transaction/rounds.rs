@@ -1,30 +1,33 @@
 //! The messages of one attempt: rounds of operations, then a commit or a rollback.
 //!
-//! Shards of this node get typed steps (`mail/step.rs`). Shards of another node get `Lock`, `Run`
-//! and `Unlock` with operations spelt as commands, which is what release 1398903 understands.
+//! Shards of this node get typed steps (`mail/step.rs`), and those of other nodes get remote steps
+//! (`mail/distributed.rs`). While release 1398903 is in the cluster, a transaction stays on one
+//! node, and another node gets `Lock`, `Run` and `Unlock`.
 
 use smallvec::SmallVec;
-use velodrome_data::{Output, WireOperation, WireReply};
 use velodrome_protocol::command::Spec;
 use velodrome_protocol::resp::{ArgumentRange, Proto};
-use velodrome_transactions::{LockSet, Mode, Reply};
+use velodrome_ring::cluster::group_of;
+use velodrome_transactions::{LockSet, Mode};
 
-use crate::cluster::old_commands;
 use crate::mail::batch::{
-    BatchOp, Caller, LockRequest, Message, NO_SLOT, OpKind, Request, SlotSet, Ticket,
-    TransactionBatch, TransactionId,
+    Caller, LockRequest, Message, NO_SLOT, Request, SlotSet, Ticket, TransactionBatch,
+    TransactionId,
 };
+use crate::mail::distributed::{Commit, CommitId, LockShards, RemoteStage, RemoteStep};
+use crate::mail::groups::GroupSet;
 use crate::mail::step::{Abort, Ending, Op, OpResult, Order, Rollback, Step, Task};
+use crate::transaction::atomic_commit::AtomicCommit;
 use crate::transaction::exchange::{Action, Link, Participant, View};
+use crate::transaction::plan::{Isolation, Locking};
+use crate::transaction::spelling::Spelling;
 
-/// How an attempt is isolated from others.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Isolation {
-    /// It holds its locks until it ends. They are all on the node of this shard.
-    Node(u16),
-    /// Each shard runs its part of a round as a transaction of its own.
-    PerShard,
-}
+/// The reply when a transaction that cannot be repeated loses a lock or a participant.
+const INTERRUPTED: &str = "UNCERTAIN The transaction was interrupted after a command that cannot be \
+                           undone: it may have run in part";
+
+/// The steps of a round, by shard.
+type Steps = SmallVec<[(u16, Step); 1]>;
 
 /// On whose behalf an operation runs.
 #[derive(Clone, Copy, Debug)]
@@ -51,6 +54,8 @@ enum Stage {
 pub(super) struct Rounds {
     link: Link,
     id: TransactionId,
+    /// The id by which participants know it.
+    attempt: TransactionId,
     view: View,
     isolation: Isolation,
     stage: Stage,
@@ -65,9 +70,10 @@ pub(super) struct Rounds {
     /// It may guess its clock, and restart if a key has expired since.
     may_guess_clock: bool,
     /// The current round, by shard.
-    steps: SmallVec<[(u16, Step); 1]>,
-    /// How to read the replies to this round's typed operations on other nodes, by their index.
-    decoders: Vec<(usize, WireReply)>,
+    steps: Steps,
+    spelling: Spelling,
+    /// It has written in an earlier round.
+    is_admitted: bool,
     len: usize,
 }
 
@@ -80,9 +86,11 @@ impl Rounds {
         rollback: Rollback,
     ) -> Self {
         let view = link.get().view.clone();
+        let attempt = link.get().attempt;
         Self {
             link,
             id,
+            attempt,
             view,
             isolation,
             stage: Stage::Unlocked,
@@ -94,7 +102,8 @@ impl Rounds {
             may_block: false,
             may_guess_clock: false,
             steps: SmallVec::new(),
-            decoders: Vec::new(),
+            spelling: Spelling::default(),
+            is_admitted: false,
             len: 0,
         }
     }
@@ -112,25 +121,45 @@ impl Rounds {
         self.locks
     }
 
-    /// Whether the locks are on this node, where an attempt can grow, roll back and restart.
-    pub(super) fn is_local(&self) -> bool {
-        matches!(self.isolation, Isolation::Node(home) if self.view.routes.is_local(home))
+    /// Whether the attempt can take further locks, roll back and restart.
+    pub(super) fn can_restart(&self) -> bool {
+        match self.isolation {
+            Isolation::Node(home) => self.view.routes.is_local(home),
+            Isolation::Cluster(_) => true,
+            Isolation::PerShard => false,
+        }
+    }
+
+    fn is_in_one_group(&self) -> bool {
+        let groups = [self.locks.slots().first(), self.locks.slots().last()]
+            .map(|it| it.map(|(slot, _)| group_of(*slot)));
+        self.locks.whole_mode().is_none() && groups[0] == groups[1]
+    }
+
+    fn has_remote_participants(&self) -> bool {
+        self.link.get().participants.iter().any(|it| !self.view.routes.is_local(it.shard))
     }
 
     /// Whether an attempt with locks could lock this shard.
     pub(super) fn may_lock(&self, shard: u16) -> bool {
         match self.isolation {
             Isolation::Node(home) => self.view.routes.on_same_node(home, shard),
-            Isolation::PerShard => true,
+            Isolation::Cluster(_) | Isolation::PerShard => true,
         }
     }
 
-    /// The shards of the node that has the locks; this node's if there are none.
-    pub(super) fn node_shards(&self) -> Vec<u16> {
+    /// The shards that a lock on all keys covers.
+    pub(super) fn lockable_shards(&self) -> Vec<u16> {
         let routes = &self.view.routes;
         match self.isolation {
             Isolation::Node(home) if let Some(peer) = routes.peer(home) => {
                 peer.addresses.clone().collect()
+            }
+            Isolation::Cluster(_) => {
+                let mut shards = [routes.local_shards(), routes.all_shards()].concat();
+                shards.sort_unstable();
+                shards.dedup();
+                shards
             }
             _ => routes.local_shards().to_vec(),
         }
@@ -164,19 +193,21 @@ impl Rounds {
 
     /// Adds the locks that the attempt does not have yet to the next round.
     pub(super) fn require(&mut self, locks: &LockSet) {
-        if !self.is_local() {
+        if !self.can_restart() {
             return;
         }
         if let Some(mode) = locks.whole_mode().filter(|it| self.locks.whole_mode() < Some(*it)) {
             let whole = LockSet::whole(mode);
             self.locks.merge(&whole);
-            self.node_shards().into_iter().for_each(|shard| self.step(shard).locks.merge(&whole));
+            self.lockable_shards()
+                .into_iter()
+                .for_each(|shard| self.step(shard).locks.merge(&whole));
         }
         locks.slots().iter().for_each(|(slot, mode)| self.require_slot(*slot, *mode));
     }
 
     pub(super) fn require_slot(&mut self, slot: u16, mode: Mode) {
-        if self.is_local() && !self.locks.covers(slot, mode) {
+        if self.can_restart() && !self.locks.covers(slot, mode) {
             self.locks.add(slot, mode);
             self.step(self.view.routes.core(slot)).locks.add(slot, mode);
         }
@@ -218,7 +249,7 @@ impl Rounds {
     /// This round's step for a shard.
     fn step(&mut self, shard: u16) -> &mut Step {
         let at = self.steps.iter().rposition(|(other, _)| *other == shard).unwrap_or_else(|| {
-            self.steps.push((shard, Step::new(self.id, Order::Offset(0))));
+            self.steps.push((shard, Step::new(self.attempt, Order::Offset(0))));
             self.steps.len() - 1
         });
         &mut self.steps[at].1
@@ -226,7 +257,18 @@ impl Rounds {
 
     /// Takes the declared locks, unless it has them, and reads the clock.
     pub(super) async fn lock(&mut self) {
-        if self.is_unused() {
+        if self.is_unused() && self.begins_on_other_nodes() {
+            let steps = Box::pin(self.lock_across_nodes(Steps::new())).await;
+            let may_wait = steps.len() == 1;
+            if !steps.is_empty() {
+                self.send_in_cluster(steps);
+                self.link.flush().await;
+            }
+            if may_wait {
+                self.link.get().clock_ms = None;
+                self.read_clock();
+            }
+        } else if self.is_unused() {
             self.request_declared(SmallVec::new()).await;
         }
     }
@@ -234,8 +276,15 @@ impl Rounds {
     /// Runs the round. Returns the number of its results, which [`Rounds::take`] hands out.
     pub(super) async fn run(&mut self) -> usize {
         assert!(self.stage != Stage::Committed, "no round follows the last one");
+        if matches!(self.isolation, Isolation::Cluster(_))
+            && !self.steps.iter().all(|(shard, _)| self.view.reaches(*shard))
+        {
+            return self.abort(Abort::Unserved).await;
+        }
         let mut steps = std::mem::take(&mut self.steps);
-        if self.is_unused() {
+        if self.is_unused() && self.begins_on_other_nodes() {
+            steps = Box::pin(self.lock_across_nodes(steps)).await;
+        } else if self.is_unused() {
             // With one participant, its clock is the transaction's, so one trip does both.
             let is_only = |shard| self.declared().iter().map(|it| it.0).eq([shard]);
             let mut first = SmallVec::new();
@@ -248,8 +297,10 @@ impl Rounds {
             }
             self.request_declared(first).await;
         }
-        if !steps.is_empty() {
-            let is_last = self.is_last_round && !self.is_local();
+        if let Isolation::Cluster(_) = self.isolation {
+            self.send_in_cluster(steps);
+        } else if !steps.is_empty() {
+            let is_last = self.is_last_round && !self.can_restart();
             let unused = |it: &Participant| steps.iter().all(|(shard, _)| *shard != it.shard);
             // A participant without operations would not hear of the commit.
             let commits = is_last && !self.link.get().participants.iter().any(unused);
@@ -261,8 +312,14 @@ impl Rounds {
         if !self.link.get().is_answered() {
             self.link.flush().await;
         }
-        self.is_last_round = false;
-        self.decode_replies();
+        if self.stage == Stage::Committed && matches!(self.isolation, Isolation::Cluster(_)) {
+            let doubt = self.doubt_in_replies();
+            if let Some(abort) = doubt {
+                return self.abort(abort).await;
+            }
+        }
+        (self.is_last_round, self.is_admitted) = (false, self.has_written);
+        self.spelling.decode_replies(&self.link);
         std::mem::take(&mut self.len)
     }
 
@@ -277,7 +334,7 @@ impl Rounds {
     fn reads_in_one_trip(&self, steps: &[(u16, Step)]) -> bool {
         self.may_guess_clock
             && !self.has_written
-            && self.is_local()
+            && self.can_restart()
             && self.commits_with_step()
             && self.watcher.is_none()
             && steps.len() == self.declared().len()
@@ -290,10 +347,21 @@ impl Rounds {
 
     /// The declared locks, by shard in ascending order.
     fn declared(&self) -> SmallVec<[(u16, LockSet); 1]> {
-        let Isolation::Node(home) = self.isolation else { return SmallVec::new() };
+        let home = match self.isolation {
+            Isolation::Node(home) => home,
+            Isolation::Cluster(_) => self.view.shard,
+            Isolation::PerShard => return SmallVec::new(),
+        };
         let (routes, slots) = (&self.view.routes, self.locks.slots());
         let shards: SmallVec<[u16; 8]> = match self.locks.whole_mode() {
-            Some(_) => self.node_shards().into(),
+            Some(_) => {
+                // A slot's node may have been declared down before its groups have moved.
+                let mut shards = routes.shards_of(slots);
+                shards.extend(self.lockable_shards());
+                shards.sort_unstable();
+                shards.dedup();
+                shards
+            }
             None if slots.is_empty() => SmallVec::from_slice(&[home]),
             None => routes.shards_of(slots),
         };
@@ -314,22 +382,21 @@ impl Rounds {
     }
 
     /// Requests the declared locks. `first` has operations for all participants, or is empty.
-    async fn request_declared(&mut self, mut first: SmallVec<[(u16, Step); 1]>) {
+    async fn request_declared(&mut self, mut first: Steps) {
         first.sort_unstable_by_key(|(shard, _)| std::cmp::Reverse(*shard));
         self.stage = Stage::Locked;
         let declared = self.declared();
-        let participants =
-            declared.iter().map(|it| Participant { shard: it.0, has_changes: false });
+        let participants = declared.iter().map(|it| Participant::new(it.0));
         // Operations that were added are not sent yet, so only the locks are awaited.
         let unsent = if first.is_empty() { self.link.get().hold_round() } else { 0 };
-        if self.is_local() {
+        if self.can_restart() {
             self.link.get().participants.extend(participants);
             // A hot key would otherwise stay locked for a further round trip.
             let may_commit = self.commits_with_step();
             let steps = declared.into_iter().map(|(shard, locks)| {
                 self.link.get().open();
                 let step = first.pop().map(|(_, step)| Step { may_commit, ..step });
-                let step = step.unwrap_or_else(|| Step::new(self.id, Order::Offset(0)));
+                let step = step.unwrap_or_else(|| Step::new(self.attempt, Order::Offset(0)));
                 (shard, Step { locks, watcher: self.watcher, rollback: self.rollback, ..step })
             });
             let steps = steps.collect();
@@ -341,17 +408,157 @@ impl Rounds {
             for (at, participant) in participants.enumerate() {
                 let slots = SlotSet::of(if at == 0 { &self.locks } else { &declared[at].1 });
                 // A batch, even an empty one, tells the node that no further request follows.
-                let empty = || Step::new(self.id, Order::Offset(0));
+                let empty = || Step::new(self.attempt, Order::Offset(0));
                 let last = (at + 1 == declared.len())
                     .then(|| first.pop().map_or_else(empty, |(_, step)| step));
                 self.lock_remote(participant, slots, last);
                 self.link.flush().await;
             }
         }
-        let mut exchange = self.link.get();
-        exchange.resume_round(unsent);
+        self.link.get().resume_round(unsent);
+        self.read_clock();
+    }
+
+    /// Fixes the time that the attempt sees.
+    fn read_clock(&mut self) {
+        let exchange = &mut *self.link.get();
         exchange.began_ns = Some(exchange.now_ns);
-        self.view.ctx.now_ms = exchange.start.map_or(exchange.now_ms, |(_, now_ms)| now_ms);
+        self.view.ctx.now_ms = *exchange.clock_ms.get_or_insert(exchange.now_ms);
+    }
+
+    fn begins_on_other_nodes(&self) -> bool {
+        matches!(self.isolation, Isolation::Cluster(_))
+            && self.declared().iter().any(|(shard, _)| !self.view.routes.is_local(*shard))
+    }
+
+    /// Takes the declared locks node by node, or adds them to the first round, which it returns.
+    async fn lock_across_nodes(&mut self, round: Steps) -> Steps {
+        let mut declared = self.declared();
+        if !declared.iter().all(|(shard, _)| self.view.reaches(*shard)) {
+            return self.abort(Abort::Unserved).await;
+        }
+        self.steps = round;
+        if self.isolation == Isolation::Cluster(Locking::InOrder) && declared.len() > 1 {
+            let routes = self.view.routes.clone();
+            declared.sort_by_key(|(shard, _)| {
+                routes.peer(*shard).map(|it| it.member).or(self.view.member)
+            });
+            let unsent = self.link.get().hold_round();
+            for locks in declared.chunk_by(|one, other| routes.on_same_node(one.0, other.0)) {
+                self.lock_node(locks);
+                self.link.flush().await;
+            }
+            let mut exchange = self.link.get();
+            exchange.resume_round(unsent);
+            exchange.clock_ms = exchange.clock_ms.max(Some(exchange.now_ms));
+        } else {
+            for (shard, locks) in declared {
+                let (watcher, step) = (self.watcher, self.step(shard));
+                (step.locks, step.watcher) = (locks, watcher);
+            }
+        }
+        self.stage = Stage::Locked;
+        self.read_clock();
+        std::mem::take(&mut self.steps)
+    }
+
+    /// Requests locks on shards of one node. They wait, all at one position.
+    fn lock_node(&self, locks: &[(u16, LockSet)]) {
+        let (transaction, watcher, mut exchange) = (self.attempt, self.watcher, self.link.get());
+        for (shard, _) in locks {
+            exchange.participants.push(Participant::new(*shard));
+            exchange.open();
+        }
+        let first = locks[0].0;
+        if self.view.routes.is_local(first) {
+            let step = |locks| Step { locks, watcher, ..Step::new(transaction, Order::Offset(0)) };
+            let steps = locks.iter().map(|(shard, locks)| (*shard, step(locks.clone())));
+            return exchange.actions.push_back(Action::Begin(steps.collect()));
+        }
+        let start = self.view.routes.peer(first).expect("it is reached").addresses.start;
+        let locks = locks.iter().map(|(shard, locks)| (shard - start, locks.into())).collect();
+        exchange.send(first, Message::LockShards(LockShards { transaction, watcher, locks }));
+    }
+
+    /// Sends a round to any nodes. A step waits for locks only if that cannot deadlock: the attempt
+    /// is all on this node, or has nothing but this step.
+    fn send_in_cluster(&mut self, steps: Steps) {
+        let is_lone = steps.len() == 1 && self.link.get().participants.is_empty();
+        let is_here = steps.iter().all(|(shard, _)| self.view.routes.is_local(*shard));
+        let may_wait = is_lone || is_here && !self.has_remote_participants();
+        // It does not know yet when it will have its locks.
+        let now_ms = (!is_lone).then_some(self.view.ctx.now_ms);
+        let mut first_here = Steps::new();
+        for (shard, step) in steps {
+            let is_first = self.link.get().participants.iter().all(|it| it.shard != shard);
+            self.link.get().participants.extend(is_first.then(|| Participant::new(shard)));
+            self.link.get().open();
+            let (step, position) = (
+                Step { may_wait, now_ms, rollback: self.rollback, ..step },
+                self.link.get().position,
+            );
+            if !self.view.routes.is_local(shard) {
+                // A blocking pop takes a commit record, or a failover could lose its element.
+                let may_commit = self.is_last_round && !self.may_block && self.is_in_one_group();
+                let stage = match is_first {
+                    true if is_lone && may_commit => RemoteStage::Only,
+                    true => RemoteStage::First,
+                    false => RemoteStage::Further,
+                };
+                self.send_remote_step(shard, step, stage);
+            } else if let Some(position) = position {
+                self.link.push(Action::Step(shard, Step { order: Order::At(position), ..step }));
+            } else {
+                first_here.push((shard, step));
+            }
+        }
+        if !first_here.is_empty() {
+            self.link.push(Action::Begin(first_here));
+        }
+    }
+
+    fn send_remote_step(&mut self, shard: u16, step: Step, stage: RemoteStage) {
+        if stage == RemoteStage::Only {
+            self.stage = Stage::Committed;
+        }
+        let Step { transaction, watcher, now_ms, rollback, may_wait, .. } = step;
+        let (locks, is_admitted) = ((&step.locks).into(), self.is_admitted);
+        let batch = self.batch_of(shard, step);
+        let step = RemoteStep {
+            transaction,
+            stage,
+            locks,
+            may_wait,
+            watcher,
+            now_ms,
+            rollback,
+            is_admitted,
+            batch,
+        };
+        self.link.get().send(shard, Message::RemoteStep(step));
+    }
+
+    /// The abort if replicas have not confirmed a step that has committed at once.
+    fn doubt_in_replies(&self) -> Option<Abort> {
+        self.link.get().replies().find_map(|reply| match reply {
+            _ if reply.starts_with(b"-UNCERTAIN") => Some(Abort::NodeLost),
+            _ if reply.starts_with(b"-TRYAGAIN") => Some(Abort::Unserved),
+            _ => None,
+        })
+    }
+
+    /// What an abort means for the job. Only an attempt that has left no trace may be repeated.
+    pub(super) fn consequence_of(&self, abort: Abort) -> Abort {
+        let is_final =
+            matches!(abort, Abort::Refused(_) | Abort::Vetoed | Abort::WatchedKeyChanged);
+        match abort {
+            _ if is_final || !matches!(self.isolation, Isolation::Cluster(_)) => abort,
+            _ if self.rollback == Rollback::Never => Abort::Refused(INTERRUPTED),
+            Abort::NodeLost if self.stage != Stage::Committed || !self.has_written => {
+                Abort::Unserved
+            }
+            _ => abort,
+        }
     }
 
     fn lock_remote(&mut self, participant: Participant, slots: SlotSet, last: Option<Step>) {
@@ -361,7 +568,7 @@ impl Rounds {
         if !keep_locks {
             self.stage = Stage::Committed;
         }
-        let (transaction, watcher) = (self.id, self.watcher);
+        let (transaction, watcher) = (self.attempt, self.watcher);
         let mut exchange = self.link.get();
         exchange.participants.push(participant);
         exchange.open();
@@ -371,81 +578,64 @@ impl Rounds {
 
     fn send(&mut self, shard: u16, mut step: Step, commits: bool) {
         let is_participant = self.link.get().participants.iter().any(|it| it.shard == shard);
-        if !(self.is_local() && self.view.routes.is_local(shard)) {
+        if !(self.can_restart() && self.view.routes.is_local(shard)) {
             let (batch, keep_locks) = (self.batch_of(shard, step), is_participant && !commits);
-            let message = Message::Run { transaction: self.id, batch, keep_locks, offset: 0 };
+            let message = Message::Run { transaction: self.attempt, batch, keep_locks, offset: 0 };
             return self.link.get().send(shard, message);
         }
         let mut exchange = self.link.get();
         if !is_participant {
-            exchange.participants.push(Participant { shard, has_changes: false });
+            exchange.participants.push(Participant::new(shard));
         }
-        let (position, now_ms) = exchange.start.expect("the declared locks are held");
+        let position = exchange.position.expect("the declared locks are held");
         (step.order, step.now_ms, step.rollback) =
-            (Order::At(position), Some(now_ms), self.rollback);
+            (Order::At(position), exchange.clock_ms, self.rollback);
         exchange.open();
         exchange.actions.push_back(Action::Step(shard, step));
     }
 
-    /// Spells a step's operations as commands. Those that the shard's release lacks fail at once.
     fn batch_of(&mut self, shard: u16, step: Step) -> TransactionBatch {
-        let Step { mut args, ops, .. } = step;
-        let mut batch_ops = Vec::with_capacity(ops.len());
-        for Op { mut request, spec, task, .. } in ops {
-            let part = request.ticket.part().expect("operations are numbered");
-            let kind = match task {
-                Task::Run => OpKind::Run,
-                Task::CheckPrimary(epochs) => {
-                    request.args = args.push([&b""[..]].into_iter());
-                    OpKind::CheckPrimary(epochs)
-                }
-                Task::Apply(operation) => {
-                    let (key, name) = (operation.key.to_vec(), spec.map_or("", |it| it.name));
-                    let (wire, decoder) = operation.into_wire();
-                    self.decoders.push((self.link.get().index_of(part), decoder));
-                    let named = || vec![key.clone(), name.into()];
-                    let (kind, words) = match wire {
-                        WireOperation::Fetch => (OpKind::Fetch, vec![key.clone()]),
-                        WireOperation::Put(item) => (OpKind::Put(item), named()),
-                        WireOperation::Remove => (OpKind::Remove, named()),
-                        WireOperation::Command(words) => (OpKind::Run, words),
-                    };
-                    request.args = args.push(words.iter().map(Vec::as_slice));
-                    kind
-                }
-                Task::FindReady { .. } => unreachable!("other nodes serve their own waiters"),
-            };
-            let features = self.view.features_of(shard).filter(|_| kind.is_command());
-            match features.and_then(|it| old_commands::rejection(it, args.get(request.args))) {
-                Some(text) => {
-                    let error = Reply::of(request.caller.proto, |out| out.error(&text));
-                    self.link.get().fill(part, OpResult::reply(error.bytes));
-                }
-                None => batch_ops.push(BatchOp { request, kind }),
-            }
-        }
-        // Nodes are never locked together, so their logs have nothing to write atomically.
+        let mut batch = self.spelling.spell(&self.link, step, self.view.features_of(shard));
+        // Only shards of one node have a log to write together.
         let participants = self.link.get().participants.len();
-        let is_shared = self.has_written && participants > 1 && !self.is_local();
-        let aof_shards = if is_shared && self.may_lock(shard) { participants as u16 } else { 0 };
-        TransactionBatch { aof_shards, args, ops: batch_ops }
+        if self.has_written && participants > 1 && !self.can_restart() && self.may_lock(shard) {
+            batch.aof_shards = participants as u16;
+        }
+        batch
     }
 
-    /// Turns the replies to typed operations on other nodes into their outputs.
-    fn decode_replies(&mut self) {
-        let mut exchange = self.link.get();
-        for (index, decoder) in self.decoders.drain(..) {
-            let output: Result<Output, _> = match exchange.take_result(index) {
-                OpResult::Reply { bytes, value, .. } => {
-                    let mut reply = Reply::default();
-                    reply.extend(&bytes, value);
-                    decoder.decode(reply.flatten())
-                }
-                OpResult::Output(output) => output,
-                other => unreachable!("no other node sends {other:?}"),
-            };
-            exchange.put_back(index, OpResult::Output(output));
-        }
+    /// Whether its commit involves several groups or another node, and so takes [`Rounds::decide`].
+    pub(super) fn needs_atomic_commit(&self) -> bool {
+        let is_open =
+            matches!(self.isolation, Isolation::Cluster(_)) && self.stage == Stage::Locked;
+        is_open && (!self.is_in_one_group() || self.has_remote_participants())
+    }
+
+    /// Commits atomically, without releasing the locks. Returns the commit, and whether it has
+    /// succeeded; `None` if that is unknown.
+    pub(super) async fn decide(&self, caller: Caller) -> Result<(Commit, Option<bool>), Abort> {
+        let participants = self.link.get().participants.clone();
+        let groups: GroupSet =
+            participants.iter().flat_map(|it| it.changed_groups.iter()).collect();
+        let is_read = |(slot, _): &&(u16, Mode)| !groups.contains(group_of(*slot).into());
+        let read: Vec<_> = self.locks.slots().iter().filter(is_read).copied().collect();
+        let readers = self.view.routes.shards_of(&read);
+        let has_read =
+            |it: &&Participant| self.locks.whole_mode().is_some() || readers.contains(&it.shard);
+        let readers =
+            participants.iter().filter(has_read).map(|it| (it.shard, GroupSet::default()));
+        let writers = participants.iter().filter(|it| !it.changed_groups.is_empty());
+        let writers = writers.map(|it| (it.shard, groups)).collect();
+
+        let coordinator = self.view.member.ok_or(Abort::Unserved)?;
+        let commit = Commit { id: CommitId { coordinator, attempt: self.attempt }, groups };
+        let atomic = AtomicCommit {
+            link: &self.link,
+            asker: self.id,
+            commit,
+            consistency: caller.consistency,
+        };
+        Ok((commit, atomic.decide(readers.collect(), writers).await))
     }
 
     /// Commits on all participants. Returns the error reply if the changes may not last.
@@ -454,7 +644,7 @@ impl Rounds {
         let participants = self.link.get().participants.clone();
         match self.stage {
             Stage::Committed => {}
-            _ if self.is_local() => self.commit_locally(&participants, origin.caller),
+            _ if self.can_restart() => self.commit_locally(&participants, origin.caller),
             _ if self.has_written => {
                 // `Unlock` has no reply, but a last batch is answered once its changes will last.
                 for Participant { shard, .. } in participants {
@@ -462,7 +652,7 @@ impl Rounds {
                 }
                 self.expect_last_round();
             }
-            _ => self.roll_back(),
+            _ => self.finish(false),
         }
         // Nothing can fail the attempt now, other than the loss of a participant's node.
         let len = if self.len > 0 { self.run().await } else { 0 };
@@ -475,7 +665,7 @@ impl Rounds {
 
     fn commit_locally(&mut self, participants: &[Participant], caller: Caller) {
         let writers = participants.iter().filter(|it| it.has_changes).count() as u16;
-        for Participant { shard, has_changes } in participants {
+        for Participant { shard, has_changes, .. } in participants {
             // A replicated shard also confirms that what was read is current.
             let must_wait = self.view.is_replicated || self.view.awaits_log && *has_changes;
             let acknowledgement = must_wait.then(|| {
@@ -484,21 +674,28 @@ impl Rounds {
                 Request { ticket, caller, slot: NO_SLOT, args: ArgumentRange::default() }
             });
             let aof_shards = if *has_changes && writers > 1 { writers } else { 0 };
-            self.link.push(Action::End(*shard, Ending::Commit { aof_shards, acknowledgement }));
+            self.link.push(Action::End(
+                *shard,
+                self.attempt,
+                Ending::Commit { aof_shards, acknowledgement },
+            ));
         }
     }
 
-    /// Releases the locks. On this node, that also undoes all changes.
-    pub(super) fn roll_back(&mut self) {
-        let mut exchange = self.link.get();
+    /// Ends the attempt on all participants, without a reply. The previous release cannot roll back.
+    pub(super) fn finish(&mut self, commits: bool) {
+        let (transaction, mut exchange) = (self.attempt, self.link.get());
+        let commit = Ending::Commit { aof_shards: 0, acknowledgement: None };
         for Participant { shard, .. } in std::mem::take(&mut exchange.participants) {
-            match self.is_local() {
-                true => exchange.actions.push_back(Action::End(shard, Ending::RollBack)),
-                false => {
-                    let unlock = Message::Unlock { transaction: self.id, aof_shards: 0 };
-                    exchange.actions.push_back(Action::Send(shard, unlock));
+            exchange.actions.push_back(match self.view.routes.is_local(shard) {
+                _ if !self.can_restart() => {
+                    Action::Send(shard, Message::Unlock { transaction, aof_shards: 0 })
                 }
-            }
+                true => {
+                    Action::End(shard, transaction, if commits { commit } else { Ending::RollBack })
+                }
+                false => Action::Send(shard, Message::Finish { transaction, commits }),
+            });
         }
     }
 

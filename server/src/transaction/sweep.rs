@@ -1,4 +1,6 @@
-//! Commands in progress that look at every item of a shard: KEYS and KEYTREE.
+//! Commands in progress that look at every item of a shard: KEYS, KEYTREE, and SWAPDB in a cluster.
+
+use std::collections::BTreeSet;
 
 use velodrome_data::TreeLevel;
 use velodrome_engine::{Cursor, Item};
@@ -15,6 +17,15 @@ pub(crate) const CURSOR_MASK: u64 = (1 << CURSOR_BITS) - 1;
 pub(crate) struct Sweep {
     pub(crate) cursor: Cursor,
     pub(crate) found: Found,
+}
+
+/// `SWAPDB` in a cluster, which exchanges keys slot by slot.
+#[derive(Debug, Default)]
+pub(crate) struct Swap {
+    /// The slot after that of `keys`.
+    pub(crate) next_slot: u16,
+    /// Keys that are in either database, and have not been exchanged.
+    pub(crate) keys: BTreeSet<Box<[u8]>>,
 }
 
 /// What a sweep looks for, and what it has found so far.

@@ -64,7 +64,7 @@ pub(crate) enum Recipient {
     Client { conn: ConnId, reply_index: Option<u32> },
     /// The shard that has forwarded a script.
     Shard { from: u16, request: Request },
-    /// It only serves blocked clients.
+    /// It only serves blocked clients, or resolves a commit.
     Nobody,
 }
 
@@ -195,6 +195,18 @@ impl Transactions {
         });
         self.serial = self.serial.wrapping_add(1);
         TransactionId { shard, table_index, serial: self.serial }
+    }
+
+    /// The id for another attempt of a transaction.
+    pub(crate) fn next_attempt(&mut self, id: TransactionId) -> TransactionId {
+        self.serial = self.serial.wrapping_add(1);
+        TransactionId { serial: self.serial, ..id }
+    }
+
+    /// The transaction whose current attempt this is.
+    pub(crate) fn of_attempt(&self, attempt: TransactionId) -> Option<TransactionId> {
+        let transaction = self.entries.get(attempt.table_index as usize)?.as_deref()?;
+        (transaction.link.get().attempt == attempt).then_some(transaction.id)
     }
 
     /// An id for a transaction that never waits, and so is not in this table.

@@ -204,6 +204,13 @@ impl<W> Locks<W> {
         })
     }
 
+    /// Whether no other owner than the one at `at` holds or waits for a conflicting lock. That
+    /// owner may then acquire `wanted` however late it is, provided that it never waits again.
+    #[must_use]
+    pub fn is_free(&self, wanted: &LockSet, at: Position) -> bool {
+        self.queues.conflicting(wanted).flat_map(Positions::iter).all(|other| other == at)
+    }
+
     /// Stamps an access that takes no lock. `at` must be the newest position, or that of the
     /// request that has just been granted this slot.
     #[inline]
@@ -261,7 +268,8 @@ impl<W> Locks<W> {
     /// and stamped, when no conflicting request at an earlier position holds or waits. Returns
     /// `work` if that is now; otherwise [`Locks::next_granted`] returns it later.
     ///
-    /// Unless `at` is the newest position, [`Locks::check_late`] must have passed.
+    /// Unless `at` is the newest position, [`Locks::check_late`] or [`Locks::is_free`] must
+    /// have passed.
     ///
     /// # Panics
     /// If the owner already has a waiting request.

@@ -87,6 +87,12 @@ impl Store {
         }
     }
 
+    /// Whether this shard serves a slot, and no prepared change to it is in doubt.
+    #[inline]
+    pub(crate) fn serves(&self, env: &Env, slot: u16) -> bool {
+        env.serves(slot) && !self.ledger().is_in_doubt(slot)
+    }
+
     /// Whether this shard answers reads of a slot with its replica: the primary is gone, or farther away than wanted.
     #[cold]
     pub(crate) fn serves_from_replica(&self, env: &Env, slot: u16) -> bool {

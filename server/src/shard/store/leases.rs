@@ -26,7 +26,7 @@ impl Store {
     /// standalone node.
     #[inline]
     pub(super) fn has_latest(&self, env: &Env, slot: u16, key: &[u8]) -> bool {
-        self.is_settled(env, group_of(slot)) || self.has_latest_of(env, group_of(slot), key)
+        self.is_settled(env, group_of(slot)) || self.has_latest_of(env, slot, key)
     }
 
     /// Like `has_latest`, for all keys of a group.
@@ -37,9 +37,11 @@ impl Store {
 
     /// Like `has_latest`, while the key's group has unacknowledged changes, possibly to other keys.
     #[cold]
-    fn has_latest_of(&self, env: &Env, group: u16, key: &[u8]) -> bool {
+    fn has_latest_of(&self, env: &Env, slot: u16, key: &[u8]) -> bool {
+        let group = group_of(slot);
         let replica = self.replication.replicas.get(usize::from(group)).and_then(Option::as_ref);
-        self.is_leased(env, group)
+        !self.ledger().is_in_doubt(slot)
+            && self.is_leased(env, group)
             && replica.is_some_and(|it| it.is_confirmed() || !it.may_lose(|it| touches(it, key)))
     }
 
@@ -119,12 +121,13 @@ impl Store {
         let Some(replica) = &self.replication.replicas[usize::from(group)] else { return };
         let ReadLeases { leased_until_ms, confirmed_until_ms, .. } =
             &mut self.replication.read_leases;
-        let is_confirmed = replica.is_confirmed() || env.config.consistency == Consistency::One;
+        let is_confirmed = (replica.is_confirmed() || env.config.consistency == Consistency::One)
+            && !self.engine.effects().ledger.has_doubt(group);
         confirmed_until_ms[usize::from(group)] =
             if is_confirmed { leased_until_ms[usize::from(group)] } else { 0 };
     }
 
-    fn renew_reads_of(&mut self, env: &Env, group: u16) {
+    pub(super) fn renew_reads_of(&mut self, env: &Env, group: u16) {
         let was_leased = self.is_leased(env, group);
         let Some(replica) = &self.replication.replicas[usize::from(group)] else { return };
         let leased_until_ms = match env.config.consistency {
@@ -134,7 +137,8 @@ impl Store {
                 grantor.map_or(0, |grantor| self.replication.leases.lasts_until_ms(grantor))
             }),
         };
-        let is_confirmed = replica.is_confirmed() || env.config.consistency == Consistency::One;
+        let is_confirmed = (replica.is_confirmed() || env.config.consistency == Consistency::One)
+            && !self.engine.effects().ledger.has_doubt(group);
         let leases = &mut self.replication.read_leases;
         leases.leased_until_ms[usize::from(group)] = leased_until_ms;
         leases.confirmed_until_ms[usize::from(group)] =

@@ -34,10 +34,14 @@ impl Store {
     ) -> bool {
         let (latest, now_ms) = (env.mail.order.current(), env.ctx.now_ms);
         let (position, locks) = (participant.journal().position, &mut self.participants().locks);
-        let Step { locks: wanted, now_ms: clock_ms, .. } = &participant.steps[0].step;
+        let Step { locks: wanted, now_ms: clock_ms, may_wait, .. } = &participant.steps[0].step;
         if wanted.is_empty() {
             self.locks_granted(env, id, participant);
-        } else if locks.check_late(wanted, position, clock_ms.unwrap_or(u64::MAX), latest).is_err()
+        } else if !*may_wait && !locks.is_free(wanted, position) {
+            participant.steps[0].results.end = Some(Err(Abort::Conflict));
+            participant.set_state(State::Running);
+        } else if *may_wait
+            && locks.check_late(wanted, position, clock_ms.unwrap_or(u64::MAX), latest).is_err()
             && !Bug::LateLock.is_planted()
         {
             participant.steps[0].results.end = Some(Err(Abort::TooLate));
@@ -71,7 +75,11 @@ impl Store {
             .filter(|_| !Bug::RunningClock.is_planted())
             .unwrap_or(env.ctx.now_ms);
         let watch = &self.engine.effects().watch;
-        let watch_ok = step.watcher.is_none_or(|watcher| watch.clean(watcher, now_ms));
+        // A prepared change may be to a watched key.
+        let is_in_doubt = |(slot, _): &(u16, Mode)| self.ledger().is_in_doubt(*slot);
+        let watch_ok = step.watcher.is_none_or(|watcher| {
+            watch.clean(watcher, now_ms) && !step.locks.slots().iter().any(is_in_doubt)
+        });
         let participants = self.participants();
         participants.see_time(now_ms);
         if step.now_ms.is_some() && participants.locks.has_expired_since(&step.locks, now_ms) {
@@ -102,6 +110,7 @@ impl Store {
             self.count_changes(env);
         }
         self.engine.effects_mut().commit(participant.journal_mut());
+        self.commit_records(participant);
         self.end_aof_transaction(
             env,
             id,
@@ -122,6 +131,7 @@ impl Store {
         if !participant.journal().has_written() {
             return;
         }
+        self.unlock_records(env, participant);
         if !participant.undo.is_complete() {
             self.engine.effects_mut().commit(participant.journal_mut());
         } else {

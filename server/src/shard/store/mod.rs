@@ -2,11 +2,12 @@
 //!
 //! | module | job |
 //! |---|---|
-//! | `admission`, `locks`, `operations` | whether a command may run, locks and commit, running it |
+//! | `admission`, `locks`, `operations`, `swap` | whether a command may run, locks and commit, running it |
 //! | `replies` | defers replies until the log and enough replicas have the changes |
 //! | `listeners` | blocked clients, client tracking and keyspace notifications |
 //! | `quota`, `memory_requests`, `maintenance` | its share of the node's memory |
 //! | `replication`, `leases`, `replica_memory` | its replicas |
+//! | `ledger` | its part in atomic commits across groups |
 //! | `handover` | passes from its owner to a borrower and back |
 //! | `aof`, `snapshot` | its files |
 
@@ -14,6 +15,7 @@ pub(crate) mod admission;
 mod aof;
 pub(crate) mod handover;
 mod leases;
+mod ledger;
 mod listeners;
 mod locks;
 pub(crate) mod maintenance;
@@ -24,6 +26,7 @@ mod replica_memory;
 mod replication;
 pub(crate) mod replies;
 mod snapshot;
+mod swap;
 
 use crate::cluster::replication::Replication;
 use crate::durability::aof::Backpressure;

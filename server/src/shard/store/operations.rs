@@ -154,6 +154,7 @@ impl Store {
     ) -> Result<(), Unavailable> {
         let (group, level) = (group_of(request.slot), env.level_of(request));
         match spec {
+            _ if self.ledger().is_in_doubt(request.slot) => Err(Unavailable::Retry),
             _ if !writes => env.serves(request.slot).then_some(()).ok_or(Unavailable::Retry),
             Some(spec) => self.may_write_group(env, spec, group, level),
             None => self.may_change_group(env, group, level),
@@ -261,7 +262,9 @@ impl Store {
         request: &Request,
         epochs: &[(u16, u32)],
     ) -> Result<OpResult, Stop> {
-        if !self.replication.primary_epochs().eq(epochs.iter().copied()) {
+        if !self.replication.primary_epochs().eq(epochs.iter().copied())
+            || epochs.iter().any(|(group, _)| self.ledger().has_doubt(*group))
+        {
             return Err(Stop::Failed(PRIMARY_CHANGED.into()));
         }
         let replies = &mut env.mail.outbox[from].reply_bytes;

@@ -146,6 +146,8 @@ impl Store {
         }
         self.replication.actions = actions;
         if is_primary != was_primary {
+            self.participants().void_locks(group);
+            self.update_doubt(env, group);
             self.engine.set_replica(slots_of(group), !is_primary, env.ctx.now_ms);
             if is_primary {
                 self.engine.bump_versions(slots_of(group), env.ctx.now_ms);
@@ -191,6 +193,10 @@ impl Store {
                         items.push((Default::default(), change));
                     },
                 );
+                if until.is_none() {
+                    let records = self.ledger().of_group(group);
+                    items.extend(records.map(|record| (Default::default(), record.encoded())));
+                }
                 self.send_replication(
                     env,
                     to,
@@ -202,11 +208,22 @@ impl Store {
                 for effect in change.effects() {
                     self.repeat(env, group, |engine| engine.apply(&effect, now_ms))?;
                 }
+                // During a resynchronisation, the records stay as of the position that the replica
+                // would report, until the last range replaces them.
+                if !self.replication.replication_position(group).is_mixed {
+                    self.take_records(group, &change);
+                }
             }
-            Action::Replace { after, until, items } => self.repeat(env, group, |engine| {
-                let items = items.iter().flat_map(|(_, change)| change.effects());
-                engine.replace_range(slots_of(group), after, until, items, now_ms)
-            })?,
+            Action::Replace { after, until, items } => {
+                self.repeat(env, group, |engine| {
+                    let items = items.iter().flat_map(|(_, change)| change.effects());
+                    engine.replace_range(slots_of(group), after, until, items, now_ms)
+                })?;
+                if until.is_none() {
+                    self.clear_records(group);
+                    items.iter().for_each(|(_, change)| self.take_records(group, change));
+                }
+            }
             Action::Clear => self.clear_group(env, group),
             Action::Answer(id, outcome) => self.replication.outcomes.push((id, outcome)),
             Action::Propose(command) => match env.control_requests.last_mut() {
@@ -218,6 +235,8 @@ impl Store {
     }
 
     fn clear_group(&mut self, env: &mut Env, group: u16) {
+        self.clear_records(group);
+        self.update_doubt(env, group);
         self.engine.effects_mut().applying_group = Some(group);
         slots_of(group).for_each(|slot| self.engine.drop_slot(slot));
         self.engine.effects_mut().applying_group = None;

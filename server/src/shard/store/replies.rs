@@ -15,6 +15,7 @@ use crate::durability::handover::AwaitingFsync;
 use crate::durability::records::Records;
 use crate::mail::batch::{Request, Ticket};
 use crate::mail::deferred::DeferredReply;
+use crate::mail::groups::GroupSet;
 use crate::shard::consumers::RecordedChange;
 use crate::shard::env::Env;
 use crate::shard::store::Store;
@@ -26,7 +27,7 @@ const MAY_NOT_LAST: &str =
 pub(crate) const UNCERTAIN: &str =
     "UNCERTAIN Too few replicas acknowledged the command in time: it may or may not persist";
 
-const UNREAD: &str =
+pub(crate) const UNREAD: &str =
     "TRYAGAIN Too few replicas confirmed in time that this value is current; try again";
 
 /// What a reply must wait for.
@@ -38,6 +39,14 @@ pub(crate) struct Acknowledgements {
     /// Nothing was changed, so the replicas only confirm that what was read is current.
     only_reads: bool,
     awaits_log: bool,
+}
+
+impl Acknowledgements {
+    /// Those that prove that this shard is the primary of these groups, and that their state lasts.
+    pub(crate) fn of_groups(groups: GroupSet, level: Level, awaits_log: bool) -> Self {
+        let groups = groups.iter().filter(|_| level != Level::One).collect();
+        Self { groups, level, only_reads: true, awaits_log }
+    }
 }
 
 /// The groups that a request has changed, each once.

@@ -209,6 +209,7 @@ impl Worker {
     }
 
     fn refuse_retry(&mut self, env: &mut Env, from: u16, request: &Request, text: &str) {
+        env.metrics.calls.error(text.as_bytes());
         let reply = encoded(request.caller.proto, |out| out.error(text));
         self.end_forwarding(env, from, request.ticket, &reply, None);
     }

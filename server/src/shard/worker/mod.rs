@@ -4,10 +4,12 @@
 //! |---|---|
 //! | `clients`, `users` | sessions and their permissions |
 //! | `waits`, `forwarding` | clients that wait for an element, or for a primary |
+//! | `lost_replies` | clients whose replies a failover has taken |
 //! | `pubsub`, `tracking`, `monitors` | messages that clients have not asked for one by one |
 
 pub(crate) mod clients;
 pub(crate) mod forwarding;
+pub(crate) mod lost_replies;
 mod monitors;
 mod pubsub;
 mod tracking;

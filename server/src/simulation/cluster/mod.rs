@@ -8,6 +8,7 @@
 mod forwarding;
 mod full_replicas;
 mod keyspace;
+mod transactions;
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
@@ -33,6 +34,7 @@ use super::seeds::each_seed;
 use super::serial_order::{Event, Operation, is_serializable};
 use super::wire::SimulatedWire;
 use crate::cluster::lane::CHUNK;
+use crate::cluster::ledger::Record;
 use crate::durability::positions::{LoggedPosition, LoggedPositions};
 use crate::durability::records::Records;
 use crate::limits::CHUNK_BYTES;
@@ -314,10 +316,12 @@ impl<A: Actor> SimCluster<A> {
         for (turn, aof) in node.shards.turns.iter_mut().zip(&aofs[at]) {
             let Turn { shard, .. } = turn;
             let positions = RefCell::new(LoggedPositions::new());
+            let mut commit_records = Vec::new();
             shard.store.engine.set_replica(0..SLOT_COUNT as u16, true, self.now_ms);
             for records in aof {
-                let on_marker = |on_marker: &[u8]| {
-                    positions.borrow_mut().extend(LoggedPosition::read(on_marker))
+                let on_marker = |metadata: &[u8]| {
+                    positions.borrow_mut().extend(LoggedPosition::read(metadata));
+                    commit_records.extend(Record::read(metadata));
                 };
                 for effect in aof::effects(records, on_marker) {
                     let effect = effect.expect("the record is valid");
@@ -330,6 +334,7 @@ impl<A: Actor> SimCluster<A> {
             }
             shard.store.replication.recovered = positions.into_inner();
             let consumers = shard.store.engine.effects_mut();
+            commit_records.into_iter().for_each(|record| consumers.ledger.apply(record));
             (consumers.is_recording, consumers.aof_records) = (true, Some(Records::default()));
         }
     }
@@ -614,8 +619,12 @@ impl<A: Actor> SimCluster<A> {
             return self.reconnect(number);
         };
         let wire = &mut host.shards.turns[client.shard].wire;
+        if client.state == ConnState::Open && wire.reap(client.conn) {
+            wire.events.push_back(WireEvent::Closed { conn: client.conn });
+            host.free_conn_indexes[client.shard].insert(0, client.conn.index() as u32);
+        }
         if client.state == ConnState::Open && !wire.contains(client.conn) {
-            // The node has restarted since the client connected.
+            // The node has closed the connection, or has restarted since the client connected.
             client.state = ConnState::Dropped;
             client.disconnect(at_ms);
         }
@@ -661,6 +670,7 @@ impl<A: Actor> SimCluster<A> {
         let conn = ConnId::new(self.generation, conn_index);
         let turn = &mut node.shards.turns[shard];
         turn.wire.open(conn);
+        turn.shard.env.node_state.connections.add(shard as u16, 1);
         turn.shard.worker.open(&turn.shard.env, conn, client_info, Scope::Cluster);
         let session = turn.shard.worker.session(conn).expect("the connection is open");
         session.consistency = self.consistency;

@@ -1,0 +1,261 @@
+//! The commit records of a shard's groups.
+//!
+//! A record is part of its group's state, like an item: it is replicated, resynchronised, logged
+//! and saved in snapshots. `transaction/atomic_commit.rs` has the protocol.
+//!
+//! ```text
+//!            ┌─► Committed ─► Forgotten    once all groups have committed
+//! Prepared ──┤
+//!            └──────────────► Forgotten    aborted
+//! ```
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+use velodrome_engine::aof;
+use velodrome_ring::cluster::{GROUP_COUNT, group_of};
+
+use crate::limits::{FORGET_MS, INQUIRY_INTERVAL_MS};
+use crate::mail::distributed::{Commit, CommitId};
+
+use crate::mail::replication::Change;
+
+/// The records of all groups that have a replica on this shard.
+#[derive(Debug, Default)]
+pub(crate) struct Ledger {
+    entries: BTreeMap<u16, BTreeMap<CommitId, Entry>>,
+    /// By group of which this shard is the primary: the slots that a prepared record would change,
+    /// whose participant is gone. They serve nothing until its outcome is known.
+    in_doubt: BTreeMap<u16, BTreeSet<u16>>,
+}
+
+#[derive(Debug)]
+struct Entry {
+    record: Record,
+    /// A participant on this shard has the locks of its changes.
+    is_locked: bool,
+    /// When the primary next tries to resolve it.
+    due_ms: Option<u64>,
+}
+
+/// What one group knows of one transaction.
+#[derive(Clone, Debug)]
+pub(crate) struct Record {
+    header: Header,
+    encoded: Change,
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+struct Header {
+    group: u16,
+    state: State,
+    commit: Commit,
+}
+
+/// How far a transaction has come in one group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum State {
+    /// The record has the changes, which replicas have not applied.
+    Prepared,
+    /// The changes are applied. Other groups may still ask.
+    Committed,
+    /// It removes the record.
+    Forgotten,
+}
+
+impl Ledger {
+    pub(crate) fn get(&self, group: u16, id: CommitId) -> Option<&Record> {
+        Some(&self.entries.get(&group)?.get(&id)?.record)
+    }
+
+    /// The records of a group.
+    pub(crate) fn of_group(&self, group: u16) -> impl Iterator<Item = &Record> {
+        self.entries.get(&group).into_iter().flat_map(BTreeMap::values).map(|it| &it.record)
+    }
+
+    #[cfg(test)]
+    pub(crate) fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
+    /// Stores or removes a record.
+    pub(crate) fn apply(&mut self, record: Record) {
+        let Header { group, state, commit } = record.header;
+        let entries = self.entries.entry(group).or_default();
+        match state {
+            State::Forgotten => entries.remove(&commit.id),
+            _ => entries.insert(commit.id, Entry { record, is_locked: false, due_ms: None }),
+        };
+        if entries.is_empty() {
+            self.entries.remove(&group);
+        }
+    }
+
+    /// Records whether a participant has the locks of a prepared record.
+    pub(crate) fn set_locked(&mut self, group: u16, id: CommitId, is_locked: bool) {
+        if let Some(entry) = self.entries.get_mut(&group).and_then(|it| it.get_mut(&id)) {
+            entry.is_locked = is_locked;
+        }
+    }
+
+    #[inline]
+    pub(crate) fn is_in_doubt(&self, slot: u16) -> bool {
+        self.in_doubt.get(&group_of(slot)).is_some_and(|slots| slots.contains(&slot))
+    }
+
+    /// Whether any slot of a group is in doubt.
+    #[inline]
+    pub(crate) fn has_doubt(&self, group: u16) -> bool {
+        self.in_doubt.contains_key(&group)
+    }
+
+    /// Determines which slots of a group are in doubt. Returns whether that has changed.
+    pub(crate) fn update_doubt(&mut self, group: u16, is_primary: bool) -> bool {
+        let entries = self.entries.get(&group).into_iter().flat_map(BTreeMap::values);
+        let mut slots = BTreeSet::new();
+        for entry in entries.filter(|it| is_primary && !it.is_locked) {
+            slots.extend(entry.record.changes().effects().map(|effect| effect.slot));
+        }
+        let before = self.in_doubt.remove(&group).unwrap_or_default();
+        let has_changed = before != slots;
+        if !slots.is_empty() {
+            self.in_doubt.insert(group, slots);
+        }
+        has_changed
+    }
+
+    /// The transactions that their coordinators have left unfinished, and that are due for another
+    /// try, each once.
+    pub(crate) fn take_due(
+        &mut self,
+        now_ms: u64,
+        is_primary: impl Fn(u16) -> bool,
+    ) -> Vec<(Commit, State)> {
+        let mut due = BTreeMap::new();
+        let led = self.entries.iter_mut().filter(|(group, _)| is_primary(**group));
+        for entry in led.flat_map(|(_, it)| it.values_mut()).filter(|it| !it.is_locked) {
+            let Header { state, commit, .. } = entry.record.header;
+            // A coordinator in doubt must find a committed record for as long as it asks.
+            let first_ms = if state == State::Committed { now_ms + FORGET_MS } else { now_ms };
+            if *entry.due_ms.get_or_insert(first_ms) <= now_ms {
+                entry.due_ms = Some(now_ms + INQUIRY_INTERVAL_MS);
+                due.insert(commit.id, (commit, state));
+            }
+        }
+        due.into_values().collect()
+    }
+}
+
+impl Record {
+    /// A group's record of a transaction that would make these changes to it.
+    pub(crate) fn prepared(group: u16, commit: Commit, changes: &[Change]) -> Self {
+        Self::new(Header { group, state: State::Prepared, commit }, changes)
+    }
+
+    /// The record that follows this one.
+    pub(crate) fn next(&self, state: State) -> Self {
+        Self::new(Header { state, ..self.header }, &[])
+    }
+
+    fn new(header: Header, changes: &[Change]) -> Self {
+        let bytes = postcard::to_extend(&header, Vec::new()).expect("a header has only numbers");
+        Self { header, encoded: Change::record(&bytes, changes.iter()) }
+    }
+
+    /// `None` if the change is no valid record.
+    pub(crate) fn decode(encoded: Change) -> Option<Self> {
+        let header: Header = postcard::from_bytes(encoded.split_record()?.0).ok()?;
+        (usize::from(header.group) < GROUP_COUNT).then_some(Self { header, encoded })
+    }
+
+    /// Decodes a metadata record of the append-only log or of a snapshot, if it is a commit record.
+    pub(crate) fn read(metadata: &[u8]) -> Option<Self> {
+        Self::decode(Change::Bytes(metadata.into()))
+    }
+
+    /// Appends it to the records of the append-only log or of a snapshot.
+    pub(crate) fn write(&self, wall_offset_ms: i64, records: &mut Vec<u8>) {
+        let mut encoded = self.encoded.clone();
+        if wall_offset_ms != 0 {
+            encoded.shift_expiry(wall_offset_ms);
+        }
+        aof::push_metadata(&encoded.as_bytes(), records);
+    }
+
+    pub(crate) fn group(&self) -> u16 {
+        self.header.group
+    }
+
+    pub(crate) fn state(&self) -> State {
+        self.header.state
+    }
+
+    /// The record as replicas get it.
+    pub(crate) fn encoded(&self) -> Change {
+        self.encoded.clone()
+    }
+
+    /// What a prepared transaction changes in the group.
+    pub(crate) fn changes(&self) -> Change {
+        Change::Bytes(self.encoded.split_record().expect("it was decoded").1.into())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::num::NonZeroU64;
+
+    use velodrome_engine::{Change as What, Effect, Version};
+    use velodrome_ring::replication::Member;
+
+    use super::*;
+    use crate::durability::positions::LoggedPosition;
+    use crate::mail::batch::TransactionId;
+
+    fn commit() -> Commit {
+        let attempt = TransactionId { shard: 0, table_index: 0, serial: 1 };
+        let id = CommitId { coordinator: Member::default(), attempt };
+        Commit { id, groups: [0, 9].into_iter().collect() }
+    }
+
+    fn expiry(at_ms: u64) -> Effect<'static> {
+        let change = What::ExpirySet { key: b"k", expires_at_ms: NonZeroU64::new(at_ms) };
+        Effect { slot: 1, db: 0, version: Version(7), change }
+    }
+
+    #[test]
+    fn a_record_keeps_its_changes_in_the_log_and_has_no_effects() {
+        let record = Record::prepared(0, commit(), &[Change::of(&expiry(500), &mut Vec::new())]);
+        assert_eq!(record.encoded().effects().count(), 0);
+        let (mut log, mut read) = (Vec::new(), Vec::new());
+        record.write(20, &mut log);
+        record.next(State::Forgotten).write(20, &mut log);
+        assert_eq!(aof::effects(&log, |metadata| read.push(metadata)).count(), 0);
+        assert!(read.iter().all(|metadata| LoggedPosition::read(metadata).is_none()));
+        assert!(read[1].starts_with(b"\x02\0\x80\0\x10\0\0\0\0\x02"), "the format changed");
+        let read: Vec<_> = read.into_iter().filter_map(Record::read).collect();
+        assert_eq!(read[0].changes().effects().collect::<Vec<_>>(), [expiry(520)]);
+        assert_eq!(read[1].state(), State::Forgotten);
+    }
+
+    #[test]
+    fn only_a_primary_without_the_locks_is_in_doubt() {
+        let (mut ledger, record) = (
+            Ledger::default(),
+            Record::prepared(0, commit(), &[Change::of(&expiry(5), &mut Vec::new())]),
+        );
+        ledger.apply(record.clone());
+        assert!(!ledger.update_doubt(0, false));
+        ledger.set_locked(0, commit().id, true);
+        assert!(!ledger.update_doubt(0, true) && ledger.take_due(0, |_| true).is_empty());
+        ledger.set_locked(0, commit().id, false);
+        assert!(ledger.update_doubt(0, true) && ledger.is_in_doubt(1) && !ledger.is_in_doubt(2));
+        assert_eq!(ledger.take_due(0, |_| true), [(commit(), State::Prepared)]);
+
+        ledger.apply(record.next(State::Committed));
+        assert!(ledger.update_doubt(0, true) && ledger.take_due(1, |_| true).is_empty());
+        assert_eq!(ledger.take_due(1 + FORGET_MS, |_| true), [(commit(), State::Committed)]);
+        ledger.apply(record.next(State::Forgotten));
+        assert!(ledger.is_empty());
+    }
+}

@@ -1,0 +1,48 @@
+//! A set of replication groups.
+
+use serde::{Deserialize, Serialize};
+use velodrome_ring::cluster::GROUP_COUNT;
+
+/// A bitset of groups.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct GroupSet([u64; GROUP_COUNT / 64]);
+
+impl GroupSet {
+    pub(crate) fn add(&mut self, group: u16) {
+        self.0[usize::from(group / 64)] |= 1 << (group % 64);
+    }
+
+    /// Removes and returns the lowest group. Ascending order walks memory sequentially, which suits
+    /// the hardware prefetcher.
+    pub(crate) fn take(&mut self) -> Option<u16> {
+        let at = self.0.iter().position(|word| *word != 0)?;
+        let bit = self.0[at].trailing_zeros();
+        self.0[at] &= self.0[at] - 1;
+        Some((at * 64) as u16 + bit as u16)
+    }
+
+    /// The groups in ascending order.
+    pub(crate) fn iter(mut self) -> impl Iterator<Item = u16> {
+        std::iter::from_fn(move || self.take())
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.0.iter().map(|word| word.count_ones() as usize).sum()
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.iter().all(|word| *word == 0)
+    }
+
+    pub(crate) fn contains(&self, group: usize) -> bool {
+        self.0[group / 64] & 1 << (group % 64) != 0
+    }
+}
+
+impl FromIterator<u16> for GroupSet {
+    fn from_iter<I: IntoIterator<Item = u16>>(groups: I) -> Self {
+        let mut set = Self::default();
+        groups.into_iter().for_each(|group| set.add(group));
+        set
+    }
+}

@@ -1,0 +1,98 @@
+//! The phases of an atomic commit, on the shards that a coordinator asks.
+//!
+//! `transaction/atomic_commit.rs` has the protocol.
+
+use velodrome_protocol::resp::{ArgumentRange, Proto};
+use velodrome_ring::replication::Level;
+
+use crate::mail::batch::{Caller, NO_SLOT, Request, TransactionId};
+use crate::mail::distributed::{Commit, CommitRequest, Phase, Vote};
+use crate::mail::groups::GroupSet;
+use crate::mail::step::Ending;
+use crate::session::wire::Wire;
+use crate::shard::Shard;
+use crate::shard::store::replies::Acknowledgements;
+use crate::transaction::participant::MOVES;
+
+impl Shard {
+    /// Runs one phase, and answers once a quorum has confirmed the answer.
+    pub(crate) fn accept_commit(&mut self, from: u16, asked: CommitRequest, wire: &mut impl Wire) {
+        let CommitRequest { id, phase, groups, ticket, consistency } = asked;
+        let caller = Caller { consistency, ..Caller::internal() };
+        let request = Request { ticket, caller, slot: NO_SLOT, args: ArgumentRange::default() };
+        let participant =
+            self.store.replication.me.and_then(|me| id.participant(me, &self.env.routes));
+        let refused = (Vote::No, GroupSet::default());
+        let (vote, confirming) = match phase {
+            Phase::Validate => {
+                participant.and_then(|it| self.validate_participant(it)).unwrap_or(refused)
+            }
+            Phase::Prepare => participant
+                .and_then(|it| self.prepare_participant(it, Commit { id, groups }))
+                .unwrap_or(refused),
+            Phase::Forget => return self.store.forget_records(&mut self.env, id, groups),
+            _ if !groups.iter().all(|group| self.store.is_primary(group)) => {
+                return self.env.answer(from, ticket, Proto::Resp2, |out| out.error(MOVES));
+            }
+            Phase::Inquire => {
+                participant.into_iter().for_each(|it| self.fence(it));
+                (self.store.vote(id, groups), groups)
+            }
+            Phase::Settle { commits } => {
+                let commit = Ending::Commit { aof_shards: 0, acknowledgement: None };
+                let ending = if commits { commit } else { Ending::RollBack };
+                participant.into_iter().for_each(|it| self.end_participant(it, ending, wire));
+                groups
+                    .iter()
+                    .for_each(|group| self.store.settle_record(&mut self.env, group, id, commits));
+                (Vote::Yes, groups)
+            }
+        };
+        // Only what the client waits for may be at its own level.
+        let level = match (phase, self.env.level_of(&request)) {
+            (Phase::Prepare, level) | (Phase::Validate, level @ Level::One) => level,
+            _ => Level::Quorum,
+        };
+        self.store.count_changes(&mut self.env);
+        let awaits_log = phase != Phase::Validate && self.store.awaits_log();
+        let acks = Acknowledgements::of_groups(confirming, level, awaits_log);
+        let replies = &mut self.env.mail.outbox[from].reply_bytes;
+        let start = replies.len();
+        replies.extend_from_slice(vote.reply());
+        self.store.reply_after(&mut self.env, &acks, from, &request, start, None);
+    }
+
+    /// The vote, and the groups that must confirm it; `None` if the participant's reads are void.
+    fn validate_participant(&mut self, id: TransactionId) -> Option<(Vote, GroupSet)> {
+        let participant = self.store.participants().take(id)?;
+        let groups = self.store.groups_to_validate(&self.env, &participant);
+        self.store.participants().put(id, participant);
+        Some((Vote::Yes, groups?))
+    }
+
+    /// The vote, and the groups that must confirm it; `None` if the participant cannot commit.
+    fn prepare_participant(
+        &mut self,
+        id: TransactionId,
+        commit: Commit,
+    ) -> Option<(Vote, GroupSet)> {
+        let mut participant = self.store.participants().take(id)?;
+        let is_intact = participant.is_intact();
+        if is_intact {
+            self.store.prepare(&mut self.env, &mut participant, commit);
+        }
+        let groups = participant.journal().changed_groups().collect();
+        self.store.participants().put(id, participant);
+        is_intact.then_some((Vote::Yes, groups))
+    }
+
+    /// Keeps a participant that has not prepared from ever doing so.
+    fn fence(&mut self, id: TransactionId) {
+        let Some(mut participant) = self.store.participants().take(id) else { return };
+        if participant.prepared.is_none() {
+            self.store.roll_back(&mut self.env, &mut participant);
+            participant.failure = Some(MOVES);
+        }
+        self.store.participants().put(id, participant);
+    }
+}

@@ -1,0 +1,131 @@
+//! Participants whose coordinator is on another node.
+//!
+//! Their operations are spelt as commands (`remote.rs`). Each step is answered with `StepEnded`.
+//! A step that fails rolls the participant back, and the coordinator restarts or gives up.
+
+use velodrome_transactions::Position;
+
+use crate::limits::PROBE_AFTER_MS;
+use crate::mail::batch::{Message, TransactionId};
+use crate::mail::distributed::{LockShards, RemoteStage, RemoteStep};
+use crate::mail::groups::GroupSet;
+use crate::mail::step::{Abort, Ending, Order, Step};
+use crate::session::wire::Wire;
+use crate::shard::Shard;
+use crate::shard::env::Env;
+use crate::transaction::participant::{CROWDED, Participant, PendingStep};
+
+/// Tells a coordinator on another node how a step has ended.
+pub(super) fn report_end(
+    env: &mut Env,
+    transaction: TransactionId,
+    outcome: Result<GroupSet, Abort>,
+) {
+    let outcome = outcome.map_err(Into::into);
+    env.send(transaction.shard, Message::StepEnded { transaction, outcome });
+}
+
+impl Shard {
+    /// Takes a step from a coordinator on another node.
+    pub(crate) fn accept_remote_step(&mut self, remote: RemoteStep, wire: &mut impl Wire) {
+        let RemoteStep { transaction: id, stage, locks, batch, .. } = remote;
+        let mut step = self.spelt_step(id, batch, stage != RemoteStage::Only);
+        step.needs_admission = !remote.is_admitted;
+        step.step = Step {
+            locks: locks.into(),
+            watcher: remote.watcher,
+            now_ms: remote.now_ms.map(|now_ms| now_ms.min(self.env.ctx.now_ms)),
+            rollback: remote.rollback,
+            may_wait: remote.may_wait,
+            ..step.step
+        };
+        if stage == RemoteStage::Further {
+            let participant = self.store.participants().get(id).filter(|it| it.is_intact());
+            let Some(participant) = participant else {
+                return report_end(&mut self.env, id, Err(Abort::Unserved));
+            };
+            // The estimate of the other node's clock may have changed since.
+            step.step.now_ms =
+                participant.now_ms.filter(|_| participant.has_clock).or(step.step.now_ms);
+            participant.has_clock = true;
+            let position = participant.journal().position;
+            self.add_step(id, position, step, wire);
+            return self.store.participants().register(id);
+        }
+        let position = self.env.mail.order.advance();
+        self.enlist(position, step, wire);
+    }
+
+    /// Passes lock requests on to this node's shards. They share the position of this shard's
+    /// batches, so they wait only for earlier transactions.
+    pub(crate) fn accept_lock_shards(&mut self, request: LockShards) {
+        let order = Order::Offset(self.env.mail.order.next_offset());
+        for (shard, locks) in request.locks {
+            let step = Step::new(request.transaction, order);
+            let step = Step { locks: locks.into(), watcher: request.watcher, ..step };
+            if self.env.routes.is_local(shard) {
+                self.env.send(shard, Message::Step(step));
+            }
+        }
+    }
+
+    /// Creates the participant for the first step of a coordinator on another node.
+    pub(super) fn enlist(&mut self, position: Position, step: PendingStep, wire: &mut impl Wire) {
+        let id = step.step.transaction;
+        self.env.mail.outbox.cover(id.shard);
+        if self.store.participants().is_crowded() || self.store.participants().get(id).is_some() {
+            return report_end(&mut self.env, id, Err(Abort::Refused(CROWDED)));
+        }
+        let mut participant = self.store.participants().create(position);
+        (participant.speaks_commands, participant.enlisted_ms) = (true, Some(self.env.ctx.now_ms));
+        participant.has_clock = step.step.now_ms.is_some() || !step.step.ops.is_empty();
+        self.store.participants().put(id, participant);
+        self.add_step(id, position, step, wire);
+        self.store.participants().register(id);
+    }
+
+    /// Answers a step that is over. Returns whether the transaction has ended here.
+    pub(super) fn end_remote_step(
+        &mut self,
+        id: TransactionId,
+        participant: &mut Participant,
+        step: &mut PendingStep,
+    ) -> bool {
+        if let Some(Err(abort)) = step.results.end {
+            self.store.roll_back(&mut self.env, participant);
+            report_end(&mut self.env, id, Err(abort));
+            return true;
+        }
+        report_end(&mut self.env, id, Ok(participant.journal().changed_groups().collect()));
+        self.end_spelt_step(id, participant, step)
+    }
+
+    /// Ends a participant as its coordinator on another node has decided.
+    pub(crate) fn accept_finish(&mut self, id: TransactionId, commits: bool, wire: &mut impl Wire) {
+        let commit = Ending::Commit { aof_shards: 0, acknowledgement: None };
+        self.end_participant(id, if commits { commit } else { Ending::RollBack }, wire);
+    }
+
+    /// Makes sure that no lock outlives its owner. A step may have arrived after its coordinator
+    /// was lost, or after the message that should have ended it.
+    pub(crate) fn probe_coordinators(&mut self, wire: &mut impl Wire) {
+        let now_ms = self.env.ctx.now_ms;
+        let is_old =
+            |_, it: &Participant| it.enlisted_ms.is_some_and(|ms| now_ms >= ms + PROBE_AFTER_MS);
+        for transaction in self.store.participants().ids(is_old) {
+            if self.env.has_link(transaction.shard) {
+                self.env.send(transaction.shard, Message::Probe { transaction });
+            } else {
+                report_end(&mut self.env, transaction, Err(Abort::Unserved));
+                self.end_participant(transaction, Ending::RollBack, wire);
+            }
+        }
+    }
+
+    /// Answers a participant on another node, if the attempt is over.
+    pub(crate) fn accept_probe(&mut self, from: u16, transaction: TransactionId) {
+        if self.worker.transactions.of_attempt(transaction).is_none() {
+            self.env.send(from, Message::Finish { transaction, commits: false });
+        }
+    }
+}

@@ -1,0 +1,93 @@
+//! What a client sees when a failover takes its reply.
+//!
+//! A read is repeated. If the outcome of a request stays unknown, a plain client's connection is
+//! closed after the earlier replies: that means the same as the error `UNCERTAIN`, and every client
+//! library handles it.
+
+use std::ops::Range;
+
+use velodrome_config::OnUncertain;
+use velodrome_net::ConnId;
+use velodrome_protocol::resp::Proto;
+use velodrome_transactions::Reply;
+
+use crate::cluster::links::{LOST_READ, node_lost_reply};
+use crate::mail::batch::{Request, Ticket};
+use crate::session::output::flush_replies;
+use crate::session::wire::Wire;
+use crate::session::{Postponed, Session};
+use crate::shard::env::Env;
+use crate::shard::store::replies::UNREAD;
+use crate::shard::worker::Worker;
+
+/// Whether a reply says that no answer could be had.
+#[inline]
+pub(crate) fn is_lost(reply: &[u8]) -> bool {
+    let is_lost = |text: &[u8]| {
+        ["UNCERTAIN ", LOST_READ, UNREAD].iter().any(|it| text.starts_with(it.as_bytes()))
+    };
+    reply.strip_prefix(b"-").is_some_and(is_lost)
+}
+
+/// Closes the connection in place of a reply that [`is_lost`], unless the client has asked for such
+/// errors. Returns whether it does.
+#[cold]
+pub(crate) fn close_instead(env: &Env, session: &mut Session, reply_index: u32) -> bool {
+    let is_plain = !session.profile.is_http && session.consistency.is_none();
+    let closes = is_plain
+        && env.routes.is_clustered()
+        && env.config.on_uncertain == OnUncertain::Close
+        && session.replies.lose(reply_index);
+    session.closing |= closes;
+    closes
+}
+
+impl Worker {
+    /// Repeats or fails the requests that this shard's clients have sent to these shards.
+    pub(crate) fn lose_replies(&mut self, env: &mut Env, lost: &Range<u16>, wire: &mut impl Wire) {
+        let waiting = self.sessions().filter(|it| !it.replies.is_empty());
+        for conn in waiting.map(|it| it.conn).collect::<Vec<ConnId>>() {
+            let Some(mut session) = self.take_session(conn) else { continue };
+            // A read must not be repeated after a later write.
+            if session.replies.awaited_from(lost).iter().all(|(_, writes)| !writes) {
+                self.repeat_reads(env, &mut session, lost);
+            }
+            for (reply_index, writes) in session.replies.awaited_from(lost) {
+                env.metrics.calls.error(&node_lost_reply(writes, Proto::Resp2)[1..]);
+                if let Proto::Memcached(_) = session.proto {
+                    // A memcached client could mistake the rest of a reply for the next one.
+                    wire.abort(conn);
+                }
+                if !close_instead(env, &mut session, reply_index) {
+                    let bytes = node_lost_reply(writes, session.proto);
+                    session.replies.fill(reply_index, Reply { bytes, values: Vec::new() });
+                }
+            }
+            flush_replies(&mut session, wire);
+            self.put_session(session);
+            self.wake(conn);
+        }
+    }
+
+    fn repeat_reads(&mut self, env: &mut Env, session: &mut Session, lost: &Range<u16>) {
+        let mut awaited = session.replies.awaited_from(lost).into_iter().map(|it| it.0).peekable();
+        for (read, args) in session.sent_reads.iter() {
+            // Those before the oldest that was kept cannot be repeated.
+            while awaited
+                .next_if(|index| read.reply_index.wrapping_sub(*index).cast_signed() > 0)
+                .is_some()
+            {}
+            if awaited.next_if_eq(&read.reply_index).is_some() {
+                let ticket = Ticket::Reply { conn: session.conn, reply_index: read.reply_index };
+                let request =
+                    Request { ticket, caller: read.caller, slot: read.slot, args: read.args };
+                env.mail.outstanding += 1;
+                self.queue_retry(env, env.id, &request, read.spec, args);
+                session.replies.redirect(read.reply_index, env.id);
+                if session.postponed == Postponed::None {
+                    session.postponed = Postponed::Next;
+                }
+            }
+        }
+    }
+}

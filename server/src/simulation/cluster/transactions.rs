@@ -1,0 +1,202 @@
+//! Transactions on keys of several nodes, under crashes, pauses, partitions and migrations.
+
+use std::cell::RefCell;
+use std::panic::catch_unwind;
+use std::rc::Rc;
+
+use rand::Rng;
+use rand::rngs::SmallRng;
+use velodrome_config::Consistency;
+
+use super::{CLIENTS, SimCluster, chunk_bytes_for};
+use crate::limits::FORGET_MS;
+use crate::planted::{Bug, PLANTED};
+use crate::simulation::actor::{Actor, Argv, Reply, argv};
+use crate::simulation::histories::HistoryClient;
+use crate::simulation::seeds::each_seed;
+use crate::simulation::serial_order::is_serializable;
+
+const ACCOUNTS: usize = 5;
+const FAULTY_MS: u64 = 4_000;
+/// Moves `ARGV[3]` between two undeclared accounts, and counts that in a third key.
+const TRANSFER: &str = "redis.call('DECRBY',ARGV[1],ARGV[3]);redis.call('INCRBY',ARGV[2],ARGV[3]);\
+                        return{redis.call('INCR',ARGV[4])}";
+
+/// A cluster of the current release. Every other one has append-only logs.
+fn cluster<A: Actor>(seed: u64) -> SimCluster<A> {
+    let mut sim = SimCluster::with_options(seed, seed % 2 == 1, chunk_bytes_for(seed).max(200));
+    sim.old_node = None;
+    // These clients get `UNCERTAIN`, and their reads are confirmed without leases.
+    sim.consistency = (seed % 5 == 4).then_some(Consistency::Quorum);
+    sim.run_until("cluster formation", SimCluster::is_fully_replicated);
+    sim
+}
+
+/// Runs the clients under faults and, with append-only logs, through a total power loss.
+fn run_with_faults<A: Actor>(sim: &mut SimCluster<A>) {
+    if sim.aofs.is_some() {
+        sim.faults_enabled = true;
+        let ms = sim.rng.random_range(100..1_000);
+        sim.advance_time(ms);
+        sim.power_off_all();
+        (sim.faults_enabled, sim.partitions) = (false, Vec::new());
+        sim.run_until("the restart", SimCluster::is_fully_replicated);
+    }
+    sim.run_with_faults(FAULTY_MS);
+    sim.recover_and_check_replicas();
+}
+
+#[test]
+fn multi_key_histories_are_strictly_serializable() {
+    each_seed("distributed histories", 12, |seed| {
+        let (mut sim, history) = (cluster(seed), Rc::new(RefCell::new(Vec::new())));
+        let keys: Vec<_> = (0..4).map(|key| format!("key:{seed}:{key}")).collect();
+        for _ in 0..CLIENTS {
+            sim.connect(HistoryClient::new(keys.clone(), history.clone(), true));
+        }
+        run_with_faults(&mut sim);
+        let events = history.borrow();
+        assert!(is_serializable(&events, keys.len()), "no serial order explains {events:#?}");
+    });
+}
+
+/// A client that moves money between accounts, and audits them.
+struct Teller {
+    number: usize,
+    until_ms: u64,
+    /// The transfers that it has made at least and at most.
+    transfers: (i64, i64),
+    /// How many replies are outstanding, and whether the last is that of a transfer.
+    pending: (usize, bool),
+}
+
+impl Teller {
+    fn counter(&self) -> String {
+        format!("transfers:{}", self.number)
+    }
+
+    fn check_transfers(&mut self, count: i64) {
+        let (min, max) = (std::mem::replace(&mut self.transfers.0, count), self.transfers.1);
+        assert!((min..=max).contains(&count), "{count} transfers instead of {min} to {max}");
+    }
+}
+
+fn accounts() -> String {
+    (0..ACCOUNTS).map(|account| format!("account:{account}")).collect::<Vec<_>>().join(" ")
+}
+
+fn number(reply: &Reply) -> i64 {
+    match reply {
+        Reply::Bulk(text) => text.parse().unwrap(),
+        Reply::Integer(number) => *number,
+        Reply::Null => 0,
+        other => panic!("{other:?} is no number"),
+    }
+}
+
+impl Actor for Teller {
+    fn next_requests(&mut self, rng: &mut SmallRng, now_ms: u64) -> Option<Vec<Argv>> {
+        if self.pending.0 > 0 {
+            return Some(Vec::new());
+        }
+        if now_ms >= self.until_ms {
+            return None;
+        }
+        let [from, to] = [(); 2].map(|()| format!("account:{}", rng.random_range(0..ACCOUNTS)));
+        let (amount, counter, kind) =
+            (rng.random_range(1..1000), self.counter(), rng.random_range(0..6));
+        let requests = match kind {
+            0 => format!("MGET {}", accounts()),
+            1 => format!("EVAL return(redis.call('MGET',unpack(ARGV))) 0 {}", accounts()),
+            2 => format!("EVAL {TRANSFER} 1 {from} {from} {to} {amount} {counter}"),
+            _ => {
+                format!("MULTI\nDECRBY {from} {amount}\nINCRBY {to} {amount}\nINCR {counter}\nEXEC")
+            }
+        };
+        self.pending = (requests.lines().count(), kind >= 2);
+        self.transfers.1 += i64::from(self.pending.1);
+        Some(requests.lines().map(argv).collect())
+    }
+
+    fn on_reply(&mut self, reply: Reply, _: u64) {
+        self.pending.0 -= 1;
+        match (reply, self.pending) {
+            (Reply::Simple(_), (1.., _)) => {}
+            (Reply::Array(replies), (0, true)) => {
+                self.transfers.0 += 1;
+                self.check_transfers(number(replies.last().unwrap()));
+            }
+            (Reply::Array(balances), (0, false)) => {
+                assert_eq!(balances.iter().map(number).sum::<i64>(), 0, "{balances:?}");
+            }
+            (Reply::Error(text), (0, is_transfer)) => {
+                let code = text.split(' ').next().unwrap();
+                let passing = ["UNCERTAIN", "CLUSTERDOWN", "NOQUORUM", "TRYAGAIN"];
+                assert!(passing.contains(&code), "{text}");
+                self.transfers.1 -= i64::from(is_transfer && code != "UNCERTAIN");
+            }
+            other => panic!("{other:?}"),
+        }
+    }
+
+    fn on_disconnect(&mut self, _: u64) {
+        self.pending.0 = 0;
+    }
+
+    fn has_all_replies(&self) -> bool {
+        self.pending.0 == 0
+    }
+}
+
+fn run_bank(seed: u64) -> SimCluster<Teller> {
+    let mut sim = cluster(seed);
+    for number in 0..CLIENTS {
+        let until_ms = sim.now_ms + FAULTY_MS;
+        sim.connect(Teller { number, until_ms, transfers: (0, 0), pending: (0, false) });
+    }
+    run_with_faults(&mut sim);
+    let auditor = sim.connect_to(0);
+    let read = |sim: &mut SimCluster<_>, key: &str| -> i64 {
+        sim.request(auditor, &format!("INCRBY {key} 0"))[1..].parse().unwrap()
+    };
+    assert_eq!(accounts().split(' ').map(|key| read(&mut sim, key)).sum::<i64>(), 0);
+    for client in 0..CLIENTS {
+        let counter = sim.clients[client].1.actor.counter();
+        let count = read(&mut sim, &counter);
+        sim.clients[client].1.actor.check_transfers(count);
+    }
+    sim
+}
+
+#[test]
+fn transfers_happen_wholly_and_once() {
+    each_seed("transfers", 12, |seed| _ = run_bank(seed));
+}
+
+#[test]
+fn no_lock_and_no_record_outlives_its_transaction() {
+    each_seed("records", 4, |seed| {
+        let mut sim = run_bank(seed);
+        assert!(sim.clients.iter().any(|(_, client)| client.actor.transfers.0 > 0));
+        sim.advance_time(FORGET_MS);
+        for at in 0..sim.nodes.len() {
+            for shard in sim.shards_of(at) {
+                assert!(shard.store.ledger().is_empty(), "{:?}", shard.store.ledger());
+                assert!(
+                    shard.store.participants().is_idle() && shard.worker.transactions.len() == 0
+                );
+            }
+        }
+    });
+}
+
+#[test]
+fn planted_bugs_are_found() {
+    for bug in [Bug::SkippedPrepare, Bug::LostRedo, Bug::ServingInDoubt] {
+        PLANTED.set(Some(bug));
+        let found = (0..200).find(|seed| catch_unwind(|| _ = run_bank(*seed)).is_err());
+        PLANTED.set(None);
+        println!("{bug:?} is found by seed {found:?}");
+        assert!(found.is_some(), "no seed has found {bug:?}");
+    }
+}

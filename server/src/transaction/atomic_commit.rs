@@ -1,0 +1,151 @@
+//! Atomic commit across replication groups, which elect their primaries independently.
+//!
+//! Each group that a transaction writes replicates its changes as a *prepared* record, which names
+//! all those groups (`cluster/ledger.rs`). **The transaction is committed once every one of them has
+//! its record on a quorum.** So the reply takes one round of replication, and the outcome does not
+//! depend on the coordinator:
+//!
+//! 1. *Validate.* Groups that were locked but not written confirm that they still have the locks.
+//! 2. *Prepare.* The others replicate their records. The client gets its reply.
+//! 3. *Finish.* Participants commit and unlock. Their records become *committed*.
+//! 4. *Settle*, then *forget*. Once all groups have that on a quorum, the records are removed.
+//!
+//! A coordinator that lacks a vote *inquires*, and so does a primary that has a prepared record
+//! without its participant. A group that has no record is fenced, so that it never gets one, and
+//! the transaction is aborted. All who inquire therefore reach the same outcome.
+
+use std::collections::BTreeMap;
+
+use velodrome_config::Consistency;
+use velodrome_ring::cluster::SLOTS_PER_GROUP;
+
+use crate::limits::DOUBT_MS_MAX;
+use crate::mail::batch::{Message, Ticket, TransactionId};
+use crate::mail::distributed::{Commit, CommitRequest, Phase, Vote};
+use crate::mail::groups::GroupSet;
+use crate::mail::step::OpResult;
+use crate::planted::Bug;
+use crate::transaction::exchange::{Action, Link};
+use crate::transaction::job::Resolution;
+
+/// Shards, each with the groups that a phase concerns there.
+pub(super) type Voters = Vec<(u16, GroupSet)>;
+
+/// One atomic commit, as a transaction of this shard drives it.
+pub(super) struct AtomicCommit<'a> {
+    pub(super) link: &'a Link,
+    /// The transaction that gets the votes.
+    pub(super) asker: TransactionId,
+    pub(super) commit: Commit,
+    pub(super) consistency: Option<Consistency>,
+}
+
+impl AtomicCommit<'_> {
+    /// Validates `readers`, and prepares `writers`. Returns whether the transaction has committed;
+    /// `None` if that cannot be found out in time.
+    pub(super) async fn decide(&self, readers: Voters, writers: Voters) -> Option<bool> {
+        if !self.ask(Phase::Validate, readers).await.iter().all(|it| *it == Some(Vote::Yes)) {
+            return Some(false);
+        }
+        if Bug::SkippedPrepare.is_planted() {
+            return Some(true);
+        }
+        let until_ms = self.link.get().now_ms + DOUBT_MS_MAX;
+        let mut commits = outcome(&self.ask(Phase::Prepare, writers).await);
+        while commits.is_none() {
+            commits = self.inquire().await;
+            if self.link.get().now_ms >= until_ms {
+                // By now, a group may have no record because it has forgotten the commit.
+                return commits.filter(|commits| *commits);
+            }
+            if commits.is_none() {
+                self.link.push(Action::Delay);
+                self.link.flush().await;
+            }
+        }
+        commits
+    }
+
+    /// Tries once to finish the commit. The primaries that keep a record try again.
+    pub(super) async fn resolve(link: &Link, asker: TransactionId, resolution: Resolution) {
+        let this = AtomicCommit { link, asker, commit: resolution.commit, consistency: None };
+        let commits = match resolution.commits {
+            None => this.inquire().await,
+            known => known,
+        };
+        let Some(commits) = commits else { return };
+        let votes = this.ask(Phase::Settle { commits }, this.primaries()).await;
+        // After an inquiry the records stay, because the coordinator may still be asking.
+        if resolution.commits == Some(true) && votes.iter().all(Option::is_some) {
+            for (shard, groups) in this.primaries() {
+                link.push(Action::Send(shard, this.request(Phase::Forget, groups, 0)));
+            }
+        }
+    }
+
+    async fn inquire(&self) -> Option<bool> {
+        outcome(&self.ask(Phase::Inquire, self.primaries()).await)
+    }
+
+    /// The current primaries of the written groups.
+    fn primaries(&self) -> Voters {
+        let (routes, mut primaries) =
+            (&self.link.get().view.routes, BTreeMap::<u16, GroupSet>::new());
+        for group in self.commit.groups.iter() {
+            primaries.entry(routes.core(group * SLOTS_PER_GROUP as u16)).or_default().add(group);
+        }
+        primaries.into_iter().collect()
+    }
+
+    /// Runs a phase. Returns a vote for each voter, in any order; `None` for one that has failed
+    /// or cannot be reached.
+    async fn ask(&self, phase: Phase, voters: Voters) -> Vec<Option<Vote>> {
+        let count = voters.len();
+        self.link.get().begin_lone_round();
+        for (shard, groups) in voters {
+            let mut exchange = self.link.get();
+            if exchange.view.reaches(shard) {
+                let request = self.request(phase, groups, exchange.add_part());
+                exchange.send(shard, request);
+            }
+        }
+        if !self.link.get().is_answered() {
+            self.link.flush().await;
+        }
+        let vote_of = |result| match result {
+            Some(OpResult::Reply { bytes, .. }) => Vote::of_reply(&bytes),
+            _ => None,
+        };
+        let results = self.link.get().take_lone_results();
+        results.into_iter().map(vote_of).chain(std::iter::repeat(None)).take(count).collect()
+    }
+
+    fn request(&self, phase: Phase, groups: GroupSet, part: u32) -> Message {
+        let (id, consistency) = (self.commit.id, self.consistency);
+        let ticket = Ticket::TransactionPart { transaction: self.asker, part };
+        Message::Commit(CommitRequest { id, phase, groups, ticket, consistency })
+    }
+}
+
+/// Whether a transaction has committed, by the votes of all its groups.
+fn outcome(votes: &[Option<Vote>]) -> Option<bool> {
+    if votes.contains(&Some(Vote::Committed)) || votes.iter().all(|it| *it == Some(Vote::Yes)) {
+        return Some(true);
+    }
+    votes.contains(&Some(Vote::No)).then_some(false)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_missing_vote_matters_only_while_all_others_are_prepared() {
+        let [yes, committed, no] = [Vote::Yes, Vote::Committed, Vote::No].map(Some);
+        assert_eq!(outcome(&[yes, yes]), Some(true));
+        assert_eq!(outcome(&[yes, None]), None);
+        assert_eq!(outcome(&[no, None]), Some(false));
+        assert_eq!(outcome(&[committed, None]), Some(true));
+        assert_eq!(outcome(&[committed, no]), Some(true), "one group has forgotten it already");
+    }
+}

@@ -1,0 +1,119 @@
+//! How an attempt is isolated from others, and which locks it takes first.
+
+use velodrome_config::Consistency;
+use velodrome_protocol::command::{Command, Route};
+use velodrome_protocol::resp::Proto;
+use velodrome_transactions::{LockSet, Mode, Source};
+
+use crate::mail::batch::Scope;
+use crate::mail::routes::NO_ADDRESS;
+use crate::mail::step::Abort;
+use crate::transaction::exchange::View;
+use crate::transaction::job::{
+    Declared, Job, Work, filter_of, needs_all_primaries, scope_of, sorts_by_other_slots,
+};
+
+/// The reply to a transaction on keys of several nodes, while one member cannot take part.
+pub(crate) const SPANS_NODES: &str = "CROSSSLOT These keys are on several nodes, and one node runs an \
+    older release without distributed transactions: finish the rolling upgrade, or give the keys the \
+    same {hash tag}";
+
+/// How an attempt is isolated from others.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Isolation {
+    /// It holds its locks until it ends. They are all on the node of this shard.
+    Node(u16),
+    /// It holds its locks until it ends, on any nodes, and commits atomically.
+    Cluster(Locking),
+    /// Each shard runs its part of a round as a transaction of its own.
+    PerShard,
+}
+
+/// How an attempt takes declared locks on several nodes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Locking {
+    /// Together with its first round, without waiting.
+    AtOnce,
+    /// Node by node, in an order on which all agree, so that it may wait.
+    InOrder,
+}
+
+/// Decides where a job takes its locks, and which.
+pub(super) fn plan(
+    job: &Job,
+    declared: &mut Declared,
+    (learnt, locking): (&LockSet, Locking),
+    view: &View,
+) -> Result<(Isolation, LockSet), Abort> {
+    let (routes, mut locks) = (&view.routes, std::mem::take(&mut declared.locks));
+    let command = job.command().map(|(_, command)| command);
+    if let Some(command) = command.as_ref().filter(|it| it.route() == Route::AllShards) {
+        let scope = scope_of(command, Source::Client, &job.caller);
+        let is_reached = |shard| shard != NO_ADDRESS && view.reaches(shard);
+        if needs_all_primaries(command, scope, routes) && !routes.primaries().all(is_reached) {
+            return Err(Abort::Unserved);
+        }
+        let is_relaxed = job.caller.consistency.unwrap_or(view.consistency) == Consistency::One;
+        let is_snapshot = matches!(command, Command::DbSize | Command::Keys { .. })
+            && scope == Scope::Cluster
+            && !is_relaxed;
+        if view.is_distributed && (is_snapshot || matches!(command, Command::SwapDb { .. })) {
+            // Under load, a lock on all keys is never free at once.
+            return Ok((Isolation::Cluster(Locking::InOrder), locks));
+        }
+        let shards = view.shards_within(scope);
+        let is_whole_node = shards == routes.local_shards() && !matches!(command, Command::Scan(_));
+        let is_atomic = is_whole_node && !locks.is_empty();
+        return Ok((
+            if is_atomic { Isolation::Node(view.shard) } else { Isolation::PerShard },
+            locks,
+        ));
+    }
+    let shards = routes.shards_of(locks.slots());
+    if !shards.iter().all(|shard| view.reaches(*shard)) {
+        return Err(Abort::Unserved);
+    }
+    if let Work::Exec { watched, .. } = &job.work
+        && watched.iter().any(|(shard, slot)| routes.core(*slot) != *shard)
+    {
+        // The key may have changed on its new shard.
+        return Err(Abort::WatchedKeyChanged);
+    }
+    if view.is_distributed && !is_per_shard(job, view) {
+        locks.merge(learnt);
+        let locking = if locks.whole_mode().is_some() { Locking::InOrder } else { locking };
+        return Ok((Isolation::Cluster(locking), locks));
+    }
+    let home = shards.first().copied().unwrap_or(view.shard);
+    if !shards.iter().all(|shard| routes.on_same_node(home, *shard)) {
+        return match job.has_independent_keys() && !job.blocks() {
+            true => Ok((Isolation::PerShard, locks)),
+            false => Err(Abort::Refused(SPANS_NODES)),
+        };
+    }
+    let has_other_nodes = routes.all_shards().len() > routes.local_shards().len();
+    if has_other_nodes && command.as_ref().is_some_and(sorts_by_other_slots) {
+        return Err(Abort::Refused(SPANS_NODES));
+    }
+    if !routes.is_local(home) {
+        declared.remote_lock.into_iter().for_each(|mode| locks.merge(&LockSet::whole(mode)));
+    } else if !learnt.is_empty() {
+        // Slots that have moved to another node meanwhile fail when they are used.
+        let is_here = |(slot, _): &&(u16, Mode)| routes.is_local(routes.core(*slot));
+        locks.merge(&learnt.slots().iter().filter(is_here).copied().collect());
+        learnt.whole_mode().into_iter().for_each(|mode| locks.merge(&LockSet::whole(mode)));
+    } else if !view.is_replicated {
+        // Replicas get a transaction's changes late, so nothing may change its slots before.
+        locks = locks.with_filter(command.as_ref().and_then(filter_of));
+    }
+    Ok((Isolation::Node(home), locks))
+}
+
+/// Whether a job needs no isolation across nodes: `WATCH`, memcached's `get`, and commands on
+/// independent keys at consistency level `one`.
+fn is_per_shard(job: &Job, view: &View) -> bool {
+    let is_relaxed = job.caller.consistency.unwrap_or(view.consistency) == Consistency::One
+        || matches!(job.caller.proto, Proto::Memcached(_))
+        || matches!(job.work, Work::Command { spec, .. } if spec.name == "watch");
+    is_relaxed && job.has_independent_keys() && !job.blocks()
+}

@@ -1,0 +1,81 @@
+//! Operations for another node, which are spelt as commands.
+
+use velodrome_control::features::Features;
+use velodrome_data::{Output, WireOperation, WireReply};
+use velodrome_transactions::Reply;
+
+use crate::cluster::old_commands;
+use crate::mail::batch::{BatchOp, OpKind, TransactionBatch};
+use crate::mail::step::{Op, OpResult, Step, Task};
+use crate::transaction::exchange::Link;
+
+/// The typed operations of a round that have gone to other nodes.
+#[derive(Debug, Default)]
+pub(super) struct Spelling {
+    /// How to read their replies, by their index in the round.
+    decoders: Vec<(usize, WireReply)>,
+}
+
+impl Spelling {
+    /// Spells a step's operations as commands. Those that the shard's release lacks fail at once.
+    pub(super) fn spell(
+        &mut self,
+        link: &Link,
+        step: Step,
+        features: Option<Features>,
+    ) -> TransactionBatch {
+        let Step { mut args, ops, .. } = step;
+        let mut batch_ops = Vec::with_capacity(ops.len());
+        for Op { mut request, spec, task, .. } in ops {
+            let part = request.ticket.part().expect("operations are numbered");
+            let kind = match task {
+                Task::Run => OpKind::Run,
+                Task::CheckPrimary(epochs) => {
+                    request.args = args.push([&b""[..]].into_iter());
+                    OpKind::CheckPrimary(epochs)
+                }
+                Task::Apply(operation) => {
+                    let (key, name) = (operation.key.to_vec(), spec.map_or("", |it| it.name));
+                    let (wire, decoder) = operation.into_wire();
+                    self.decoders.push((link.get().index_of(part), decoder));
+                    let named = || vec![key.clone(), name.into()];
+                    let (kind, words) = match wire {
+                        WireOperation::Fetch => (OpKind::Fetch, vec![key.clone()]),
+                        WireOperation::Put(item) => (OpKind::Put(item), named()),
+                        WireOperation::Remove => (OpKind::Remove, named()),
+                        WireOperation::Command(words) => (OpKind::Run, words),
+                    };
+                    request.args = args.push(words.iter().map(Vec::as_slice));
+                    kind
+                }
+                Task::FindReady { .. } => unreachable!("other nodes serve their own waiters"),
+            };
+            let features = features.filter(|_| kind.is_command());
+            match features.and_then(|it| old_commands::rejection(it, args.get(request.args))) {
+                Some(text) => {
+                    let error = Reply::of(request.caller.proto, |out| out.error(&text));
+                    link.get().fill(part, OpResult::reply(error.bytes));
+                }
+                None => batch_ops.push(BatchOp { request, kind }),
+            }
+        }
+        TransactionBatch { aof_shards: 0, args, ops: batch_ops }
+    }
+
+    /// Turns the replies to typed operations on other nodes into their outputs.
+    pub(super) fn decode_replies(&mut self, link: &Link) {
+        let mut exchange = link.get();
+        for (index, decoder) in self.decoders.drain(..) {
+            let output: Result<Output, _> = match exchange.take_result(index) {
+                OpResult::Reply { bytes, value, .. } => {
+                    let mut reply = Reply::default();
+                    reply.extend(&bytes, value);
+                    decoder.decode(reply.flatten())
+                }
+                OpResult::Output(output) => output,
+                other => unreachable!("no other node sends {other:?}"),
+            };
+            exchange.put_back(index, OpResult::Output(output));
+        }
+    }
+}
