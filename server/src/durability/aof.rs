@@ -436,13 +436,13 @@ impl<D: Disk> AofThread<D> {
     fn begin_era(&mut self) {
         let (enable_count, shards) =
             (self.aof.enable_count.load(Ordering::SeqCst), self.written_buffers.len() as u64);
-        if self.eras < enable_count.div_ceil(shards) {
+        while self.eras < enable_count.div_ceil(shards) {
             self.eras += 1;
             self.writer.begin_era();
             self.aof.next_frame.store(self.writer.next_frame(), Ordering::Release);
             self.aof.gaps.fetch_add(1, Ordering::SeqCst);
         }
-        if self.aof.eras.load(Ordering::SeqCst) < enable_count / shards {
+        while self.aof.eras.load(Ordering::SeqCst) < enable_count / shards {
             self.aof.gaps.fetch_add(1, Ordering::SeqCst);
             self.aof.eras.fetch_add(1, Ordering::SeqCst);
         }
@@ -451,11 +451,12 @@ impl<D: Disk> AofThread<D> {
     /// Writes the waiting changes as one frame, and syncs if that is due. An error means that
     /// changes may be lost.
     fn write(&mut self, now_ns: u64) -> io::Result<NextStep> {
+        // Taken first, because the request also announces a new era.
+        let is_requested = self.aof.is_sync_requested.swap(false, Ordering::SeqCst);
         if self.batch.is_empty() {
             self.begin_era();
         }
         let fsync_policy = self.aof.fsync_policy();
-        let is_requested = self.aof.is_sync_requested.swap(false, Ordering::SeqCst);
         let more = self.batch.is_empty() && self.collect_batch();
         let wrote = !self.batch.is_empty();
         if wrote {
