@@ -3,27 +3,16 @@
 //! Their operations are spelt as commands (`remote.rs`). Each step is answered with `StepEnded`.
 //! A step that fails rolls the participant back, and the coordinator restarts or gives up.
 
-use velodrome_transactions::Position;
-
 use crate::limits::PROBE_AFTER_MS;
 use crate::mail::batch::{Message, TransactionId};
 use crate::mail::distributed::{LockShards, RemoteStage, RemoteStep};
-use crate::mail::groups::GroupSet;
+
 use crate::mail::step::{Abort, Ending, Order, Step};
+use crate::request::remote::report_end;
 use crate::session::wire::Wire;
 use crate::shard::Shard;
-use crate::shard::env::Env;
-use crate::transaction::participant::{CROWDED, Participant, PendingStep};
 
-/// Tells a coordinator on another node how a step has ended.
-pub(super) fn report_end(
-    env: &mut Env,
-    transaction: TransactionId,
-    outcome: Result<GroupSet, Abort>,
-) {
-    let outcome = outcome.map_err(Into::into);
-    env.send(transaction.shard, Message::StepEnded { transaction, outcome });
-}
+use crate::transaction::participant::Participant;
 
 impl Shard {
     /// Takes a step from a coordinator on another node.
@@ -67,37 +56,6 @@ impl Shard {
                 self.env.send(shard, Message::Step(step));
             }
         }
-    }
-
-    /// Creates the participant for the first step of a coordinator on another node.
-    pub(super) fn enlist(&mut self, position: Position, step: PendingStep, wire: &mut impl Wire) {
-        let id = step.step.transaction;
-        self.env.mail.outbox.cover(id.shard);
-        if self.store.participants().is_crowded() || self.store.participants().get(id).is_some() {
-            return report_end(&mut self.env, id, Err(Abort::Refused(CROWDED)));
-        }
-        let mut participant = self.store.participants().create(position);
-        (participant.speaks_commands, participant.enlisted_ms) = (true, Some(self.env.ctx.now_ms));
-        participant.has_clock = step.step.now_ms.is_some() || !step.step.ops.is_empty();
-        self.store.participants().put(id, participant);
-        self.add_step(id, position, step, wire);
-        self.store.participants().register(id);
-    }
-
-    /// Answers a step that is over. Returns whether the transaction has ended here.
-    pub(super) fn end_remote_step(
-        &mut self,
-        id: TransactionId,
-        participant: &mut Participant,
-        step: &mut PendingStep,
-    ) -> bool {
-        if let Some(Err(abort)) = step.results.end {
-            self.store.roll_back(&mut self.env, participant);
-            report_end(&mut self.env, id, Err(abort));
-            return true;
-        }
-        report_end(&mut self.env, id, Ok(participant.journal().changed_groups().collect()));
-        self.end_spelt_step(id, participant, step)
     }
 
     /// Ends a participant as its coordinator on another node has decided.

@@ -11,10 +11,11 @@ use crate::limits::OPS_PER_SLICE_MAX;
 use crate::mail::batch::{Message, TransactionId};
 use crate::mail::step::{Abort, Ending, Order, Step, StepEnd, StepResults};
 use crate::request::operations::Progress;
+use crate::request::remote::report_end;
 use crate::session::wire::Wire;
 use crate::shard::Shard;
 use crate::shard::store::replies::UNCERTAIN;
-use crate::transaction::participant::{LockWaiter, Participant, PendingStep, State};
+use crate::transaction::participant::{CROWDED, LockWaiter, Participant, PendingStep, State};
 use crate::transaction::table::Start;
 
 /// Where a participant stands after it has run for a while.
@@ -41,6 +42,21 @@ impl Shard {
             return self.enlist(position, PendingStep::new(step), wire);
         }
         self.add_step(id, position, PendingStep::new(step), wire);
+        self.store.participants().register(id);
+    }
+
+    /// Creates the participant for the first step of a coordinator on another node.
+    pub(super) fn enlist(&mut self, position: Position, step: PendingStep, wire: &mut impl Wire) {
+        let id = step.step.transaction;
+        self.env.mail.outbox.cover(id.shard);
+        if self.store.participants().is_crowded() || self.store.participants().get(id).is_some() {
+            return report_end(&mut self.env, id, Err(Abort::Refused(CROWDED)));
+        }
+        let mut participant = self.store.participants().create(position);
+        (participant.speaks_commands, participant.enlisted_ms) = (true, Some(self.env.ctx.now_ms));
+        participant.has_clock = step.step.now_ms.is_some() || !step.step.ops.is_empty();
+        self.store.participants().put(id, participant);
+        self.add_step(id, position, step, wire);
         self.store.participants().register(id);
     }
 

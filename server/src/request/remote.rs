@@ -17,12 +17,24 @@ use crate::limits::{ABANDONED_MAX, RETRY_WAIT_MS_MAX};
 use crate::mail::batch::{
     BatchOp, LockRequest, Message, OpKind, Request, SlotSet, TransactionBatch, TransactionId,
 };
+use crate::mail::groups::GroupSet;
 use crate::mail::step::{Abort, Ending, Op, OpResult, Order, Step, Task};
 use crate::session::wire::Wire;
 use crate::shard::Shard;
+use crate::shard::env::Env;
 use crate::shard::store::replies::Acknowledgements;
 use crate::transaction::job::locks_of;
 use crate::transaction::participant::{MOVES, Participant, PendingStep, State};
+
+/// Tells a coordinator on another node how a step has ended.
+pub(super) fn report_end(
+    env: &mut Env,
+    transaction: TransactionId,
+    outcome: Result<GroupSet, Abort>,
+) {
+    let outcome = outcome.map_err(Into::into);
+    env.send(transaction.shard, Message::StepEnded { transaction, outcome });
+}
 
 impl Shard {
     /// Takes a remote coordinator's request for locks.
@@ -193,6 +205,22 @@ impl Shard {
             && !participant.journal().has_written()
             && step.step.ops.iter().any(needs_memory)
             && self.store.engine.is_full()
+    }
+
+    /// Answers a step that is over. Returns whether the transaction has ended here.
+    pub(super) fn end_remote_step(
+        &mut self,
+        id: TransactionId,
+        participant: &mut Participant,
+        step: &mut PendingStep,
+    ) -> bool {
+        if let Some(Err(abort)) = step.results.end {
+            self.store.roll_back(&mut self.env, participant);
+            report_end(&mut self.env, id, Err(abort));
+            return true;
+        }
+        report_end(&mut self.env, id, Ok(participant.journal().changed_groups().collect()));
+        self.end_spelt_step(id, participant, step)
     }
 
     /// Sends the replies of a step that is over, after its commit if it is the last. Returns whether

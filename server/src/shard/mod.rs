@@ -14,6 +14,7 @@
 mod borrow;
 pub(crate) mod budget;
 pub(crate) mod client_memory;
+mod commit_records;
 pub(crate) mod consumers;
 mod contention;
 pub(crate) mod deliver;

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use velodrome_ring::cluster::{SLOTS_PER_GROUP, group_of};
+use velodrome_ring::cluster::group_of;
 use velodrome_ring::replication::Replica;
 
-use crate::cluster::ledger::{Ledger, Record, State};
+use crate::cluster::ledger::{Record, State};
 use crate::mail::distributed::{Commit, CommitId, Vote};
 use crate::mail::groups::GroupSet;
 use crate::mail::replication::Change;
@@ -15,15 +15,6 @@ use crate::shard::store::Store;
 use crate::transaction::participant::Participant;
 
 impl Store {
-    #[inline]
-    pub(crate) fn ledger(&self) -> &Ledger {
-        &self.engine.effects().ledger
-    }
-
-    pub(crate) fn is_primary(&self, group: u16) -> bool {
-        self.replication.replica(group).is_some_and(Replica::is_primary)
-    }
-
     /// The groups that must confirm a participant's locks and reads. `None` if they are void.
     pub(crate) fn groups_to_validate(
         &self,
@@ -59,30 +50,11 @@ impl Store {
         }
         self.follow(env);
         for (group, changes) in changes {
-            self.write_record(Record::prepared(group, commit, &changes));
+            self.engine.effects_mut().write_record(Record::prepared(group, commit, &changes));
             self.engine.effects_mut().ledger.set_locked(group, commit.id, true);
         }
         self.follow(env);
         participant.prepared = Some(commit.id);
-    }
-
-    /// Marks a participant's records as committed. They travel with its effects, which must have
-    /// been recorded just before.
-    pub(super) fn commit_records(&mut self, participant: &mut Participant) {
-        let Some(id) = participant.prepared.take() else { return };
-        for group in participant.journal().changed_groups() {
-            self.advance_record(group, id, State::Committed);
-        }
-    }
-
-    /// Leaves the records of a participant that is rolled back. Only the other groups know whether
-    /// its transaction has committed.
-    pub(super) fn unlock_records(&mut self, env: &Env, participant: &mut Participant) {
-        let Some(id) = participant.prepared.take() else { return };
-        for group in participant.journal().changed_groups() {
-            self.engine.effects_mut().ledger.set_locked(group, id, false);
-            self.update_doubt(env, group);
-        }
     }
 
     /// What these groups know of a transaction.
@@ -103,7 +75,11 @@ impl Store {
         if commits && !Bug::LostRedo.is_planted() {
             self.redo(env, group, &changes);
         }
-        self.advance_record(group, id, if commits { State::Committed } else { State::Forgotten });
+        self.engine.effects_mut().advance_record(
+            group,
+            id,
+            if commits { State::Committed } else { State::Forgotten },
+        );
         self.follow(env);
         self.update_doubt(env, group);
     }
@@ -125,7 +101,7 @@ impl Store {
         for group in groups.iter() {
             let state = self.ledger().get(group, id).map(Record::state);
             if self.is_primary(group) && state == Some(State::Committed) {
-                self.advance_record(group, id, State::Forgotten);
+                self.engine.effects_mut().advance_record(group, id, State::Forgotten);
             }
         }
         self.follow(env);
@@ -135,50 +111,5 @@ impl Store {
     pub(crate) fn take_due_records(&mut self, env: &Env) -> Vec<(Commit, State)> {
         let is_primary = |group| self.replication.replica(group).is_some_and(Replica::is_primary);
         self.engine.effects_mut().ledger.take_due(env.ctx.now_ms, is_primary)
-    }
-
-    /// Stops or resumes slots after their group's records or its role have changed.
-    pub(super) fn update_doubt(&mut self, env: &Env, group: u16) {
-        let is_primary = self.is_primary(group) && !Bug::ServingInDoubt.is_planted();
-        if self.engine.effects_mut().ledger.update_doubt(group, is_primary) {
-            self.renew_reads_of(env, group);
-            self.replication.read_leases.have_resumed = true;
-        }
-    }
-
-    fn advance_record(&mut self, group: u16, id: CommitId, state: State) {
-        if let Some(record) = self.ledger().get(group, id).map(|it| it.next(state)) {
-            self.write_record(record);
-        }
-    }
-
-    /// Stores a record as the primary, and queues it for the replicas.
-    fn write_record(&mut self, record: Record) {
-        let slot = record.group() * SLOTS_PER_GROUP as u16;
-        self.engine.effects_mut().recorded.push((slot, record.encoded(), true));
-        self.store_record(record);
-    }
-
-    /// Stores the records that a group's primary has sent.
-    #[inline]
-    pub(super) fn take_records(&mut self, group: u16, change: &Change) {
-        for record in change.records().filter_map(Record::decode).filter(|it| it.group() == group) {
-            self.store_record(record);
-        }
-    }
-
-    /// Removes all records of a group.
-    pub(super) fn clear_records(&mut self, group: u16) {
-        let all: Vec<_> =
-            self.ledger().of_group(group).map(|it| it.next(State::Forgotten)).collect();
-        all.into_iter().for_each(|record| self.store_record(record));
-    }
-
-    fn store_record(&mut self, record: Record) {
-        let consumers = self.engine.effects_mut();
-        if let Some(records) = &mut consumers.aof_records {
-            record.write(consumers.wall_offset_ms, records.bytes_mut());
-        }
-        consumers.ledger.apply(record);
     }
 }

@@ -13,6 +13,7 @@ use velodrome_ring::replication::{Action, Promise};
 use crate::cluster::replication::ReadLeases;
 use crate::mail::batch::Message;
 use crate::mail::replication::Change;
+use crate::planted::Bug;
 use crate::shard::env::Env;
 use crate::shard::store::Store;
 
@@ -144,5 +145,14 @@ impl Store {
         leases.confirmed_until_ms[usize::from(group)] =
             if is_confirmed { leased_until_ms } else { 0 };
         leases.have_resumed |= !was_leased && env.ctx.now_ms < leased_until_ms;
+    }
+
+    /// Stops or resumes slots after their group's records or its role have changed.
+    pub(super) fn update_doubt(&mut self, env: &Env, group: u16) {
+        let is_primary = self.is_primary(group) && !Bug::ServingInDoubt.is_planted();
+        if self.engine.effects_mut().ledger.update_doubt(group, is_primary) {
+            self.renew_reads_of(env, group);
+            self.replication.read_leases.have_resumed = true;
+        }
     }
 }

@@ -2,6 +2,7 @@
 
 use velodrome_transactions::{LockSet, Mode};
 
+use crate::cluster::ledger;
 use crate::mail::batch::{Message, Request, TransactionId};
 use crate::mail::step::{Abort, Step};
 use crate::planted::Bug;
@@ -167,6 +168,25 @@ impl Store {
             self.roll_back(env, &mut participant);
             participant.failure = Some(MOVES);
             self.participants().put(id, participant);
+        }
+    }
+
+    /// Marks a participant's records as committed. They travel with its effects, which must have
+    /// been recorded just before.
+    fn commit_records(&mut self, participant: &mut Participant) {
+        let Some(id) = participant.prepared.take() else { return };
+        for group in participant.journal().changed_groups() {
+            self.engine.effects_mut().advance_record(group, id, ledger::State::Committed);
+        }
+    }
+
+    /// Leaves the records of a participant that is rolled back. Only the other groups know whether
+    /// its transaction has committed.
+    fn unlock_records(&mut self, env: &Env, participant: &mut Participant) {
+        let Some(id) = participant.prepared.take() else { return };
+        for group in participant.journal().changed_groups() {
+            self.engine.effects_mut().ledger.set_locked(group, id, false);
+            self.update_doubt(env, group);
         }
     }
 }

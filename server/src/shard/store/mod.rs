@@ -7,15 +7,15 @@
 //! | `listeners` | blocked clients, client tracking and keyspace notifications |
 //! | `quota`, `memory_requests`, `maintenance` | its share of the node's memory |
 //! | `replication`, `leases`, `replica_memory` | its replicas |
-//! | `ledger` | its part in atomic commits across groups |
+//! | `atomic_commit` | its part in atomic commits across groups |
 //! | `handover` | passes from its owner to a borrower and back |
 //! | `aof`, `snapshot` | its files |
 
 pub(crate) mod admission;
 mod aof;
+mod atomic_commit;
 pub(crate) mod handover;
 mod leases;
-mod ledger;
 mod listeners;
 mod locks;
 pub(crate) mod maintenance;
@@ -28,6 +28,7 @@ pub(crate) mod replies;
 mod snapshot;
 mod swap;
 
+use crate::cluster::ledger::Ledger;
 use crate::cluster::replication::Replication;
 use crate::durability::aof::Backpressure;
 use crate::durability::handover::{AofHandle, AwaitingFsync, SnapshotCursor};
@@ -106,5 +107,10 @@ impl Store {
     #[inline]
     pub(crate) fn has_transaction_work(&self) -> bool {
         self.engine.effects().transactions.has_work() || self.engine.effects().waiters.is_touched()
+    }
+
+    #[inline]
+    pub(crate) fn ledger(&self) -> &Ledger {
+        &self.engine.effects().ledger
     }
 }

@@ -211,7 +211,7 @@ impl Store {
                 // During a resynchronisation, the records stay as of the position that the replica
                 // would report, until the last range replaces them.
                 if !self.replication.replication_position(group).is_mixed {
-                    self.take_records(group, &change);
+                    self.engine.effects_mut().take_records(group, &change);
                 }
             }
             Action::Replace { after, until, items } => {
@@ -220,8 +220,10 @@ impl Store {
                     engine.replace_range(slots_of(group), after, until, items, now_ms)
                 })?;
                 if until.is_none() {
-                    self.clear_records(group);
-                    items.iter().for_each(|(_, change)| self.take_records(group, change));
+                    self.engine.effects_mut().clear_records(group);
+                    items.iter().for_each(|(_, change)| {
+                        self.engine.effects_mut().take_records(group, change)
+                    });
                 }
             }
             Action::Clear => self.clear_group(env, group),
@@ -235,7 +237,7 @@ impl Store {
     }
 
     fn clear_group(&mut self, env: &mut Env, group: u16) {
-        self.clear_records(group);
+        self.engine.effects_mut().clear_records(group);
         self.update_doubt(env, group);
         self.engine.effects_mut().applying_group = Some(group);
         slots_of(group).for_each(|slot| self.engine.drop_slot(slot));
@@ -517,5 +519,9 @@ impl Store {
             }
         }
         self.replication.actions = actions;
+    }
+
+    pub(crate) fn is_primary(&self, group: u16) -> bool {
+        self.replication.replica(group).is_some_and(Replica::is_primary)
     }
 }

@@ -8,6 +8,7 @@
 mod forwarding;
 mod full_replicas;
 mod keyspace;
+mod plain_clients;
 mod transactions;
 
 use std::cell::RefCell;

@@ -1,0 +1,44 @@
+//! Passes commit records to the ledger, the replicas and the append-only log.
+
+use velodrome_ring::cluster::SLOTS_PER_GROUP;
+
+use crate::cluster::ledger::{Record, State};
+use crate::mail::distributed::CommitId;
+use crate::mail::replication::Change;
+use crate::shard::consumers::Consumers;
+
+impl Consumers {
+    pub(super) fn advance_record(&mut self, group: u16, id: CommitId, state: State) {
+        if let Some(record) = self.ledger.get(group, id).map(|it| it.next(state)) {
+            self.write_record(record);
+        }
+    }
+
+    /// Stores a record as the primary, and queues it for the replicas.
+    pub(super) fn write_record(&mut self, record: Record) {
+        let slot = record.group() * SLOTS_PER_GROUP as u16;
+        self.recorded.push((slot, record.encoded(), true));
+        self.store_record(record);
+    }
+
+    /// Stores the records that a group's primary has sent.
+    #[inline]
+    pub(super) fn take_records(&mut self, group: u16, change: &Change) {
+        for record in change.records().filter_map(Record::decode).filter(|it| it.group() == group) {
+            self.store_record(record);
+        }
+    }
+
+    /// Removes all records of a group.
+    pub(super) fn clear_records(&mut self, group: u16) {
+        let all: Vec<_> = self.ledger.of_group(group).map(|it| it.next(State::Forgotten)).collect();
+        all.into_iter().for_each(|record| self.store_record(record));
+    }
+
+    fn store_record(&mut self, record: Record) {
+        if let Some(records) = &mut self.aof_records {
+            record.write(self.wall_offset_ms, records.bytes_mut());
+        }
+        self.ledger.apply(record);
+    }
+}

@@ -1,0 +1,135 @@
+//! What a client sees that treats the cluster as one Redis: order, blocking and failovers.
+
+use velodrome_config::Consistency;
+
+use super::{HistoryClient, SimCluster, TestConn};
+use crate::limits::CHUNK_BYTES;
+use crate::simulation::seeds::each_seed;
+
+type Sim = SimCluster<HistoryClient>;
+
+/// Longer than any failover.
+const FAILOVER_MS: u64 = 10_000;
+
+fn kill(sim: &mut Sim, at: usize) {
+    (sim.nodes[at], sim.restart_at_ms[at]) = (None, u64::MAX);
+}
+
+fn pause(sim: &mut Sim, at: usize, ms: u64) {
+    sim.nodes[at].as_mut().unwrap().paused_until_ms = sim.now_ms + ms;
+}
+
+/// Sends requests, and kills a node that has received but not run them.
+fn lose_requests(sim: &mut Sim, client: TestConn, requests: &str, victim: usize) {
+    pause(sim, victim, FAILOVER_MS);
+    sim.send(client, requests);
+    sim.advance_time(100);
+    kill(sim, victim);
+}
+
+#[test]
+fn a_lost_read_is_repeated() {
+    let mut sim = Sim::formed(1);
+    let (key, client) = (sim.key_on_node(1), sim.connect_to(0));
+    assert_eq!(sim.request(client, &format!("SET {key} a")), "+OK");
+    lose_requests(&mut sim, client, &format!("GET {key}\nSTRLEN {key}"), 1);
+    assert_eq!(sim.replies(client), "$1 a :1");
+}
+
+#[test]
+fn a_lost_write_closes_the_connection_after_the_earlier_replies() {
+    let mut sim = Sim::formed(1);
+    let (here, there, client) = (sim.key_on_node(0), sim.key_on_node(1), sim.connect_to(0));
+    lose_requests(&mut sim, client, &format!("INCR {here}\nINCR {there}"), 1);
+    sim.advance_time(FAILOVER_MS);
+    assert_eq!(sim.wire_of(client).take(client.conn, usize::MAX), b":1\r\n");
+    assert!(sim.wire_of(client).reap(client.conn));
+    let client = sim.connect_to(0);
+    assert!(sim.request(client, "INFO errorstats").contains("errorstat_UNCERTAIN:count=1"));
+}
+
+#[test]
+fn a_lost_write_is_an_error_for_a_client_that_chose_its_consistency() {
+    let mut sim = Sim::formed(1);
+    sim.consistency = Some(Consistency::Quorum);
+    let (key, client) = (sim.key_on_node(1), sim.connect_to(0));
+    lose_requests(&mut sim, client, &format!("INCR {key}"), 1);
+    assert!(sim.replies(client).starts_with("-UNCERTAIN"));
+}
+
+#[test]
+fn a_transaction_runs_once_whenever_a_participant_dies() {
+    each_seed("dying participants", 12, |seed| {
+        let mut sim = Sim::formed(seed);
+        let (one, other, client) = (sim.key_on_node(1), sim.key_on_node(2), sim.connect_to(0));
+        sim.send(client, &format!("MULTI\nINCR {one}\nINCR {other}\nEXEC\nMGET {one} {other}"));
+        sim.advance_time(seed % 12 * sim.delay_ms_max.max(4) / 3);
+        kill(&mut sim, 1);
+        assert_eq!(sim.replies(client), "+OK +QUEUED +QUEUED *2 :1 :1 *2 $1 1 $1 1");
+    });
+}
+
+#[test]
+fn a_blocking_pop_loses_no_element_whenever_the_primary_dies() {
+    each_seed("dying queues", 12, |seed| {
+        let mut sim = Sim::formed(seed);
+        let (key, client) = (sim.key_on_node(1), sim.connect_to(0));
+        assert_eq!(sim.request(client, &format!("RPUSH {key} a b")), ":2");
+        sim.send(client, &format!("BLPOP {key} 0\nLLEN {key}"));
+        sim.advance_time(seed % 12 * sim.delay_ms_max.max(4) / 3);
+        kill(&mut sim, 1);
+        assert!(sim.replies(client).ends_with("$1 a :1"));
+    });
+}
+
+#[test]
+fn a_client_blocked_on_keys_of_several_nodes_follows_them_through_a_failover() {
+    each_seed("parted keys", 3, |seed| {
+        let mut sim = Sim::formed(seed);
+        let (one, other) = (sim.key_on_node(1), sim.key_on_node(2));
+        let (worker, pusher) = (sim.connect_to(0), sim.connect_to(2));
+        sim.send(worker, &format!("BLPOP {one} {other} 0"));
+        sim.advance_time(500);
+        kill(&mut sim, 1);
+        sim.advance_time(FAILOVER_MS);
+        assert_eq!(sim.request(pusher, &format!("RPUSH {one} a")), ":1");
+        assert!(sim.replies(worker).ends_with(&format!("{one} $1 a")));
+    });
+}
+
+#[test]
+fn a_push_waits_for_the_writes_before_it() {
+    let mut sim = Sim::formed(1);
+    let (data, queue) = (sim.key_on_node(1), sim.key_on_node(0));
+    let (producer, consumer) = (sim.connect_to(0), sim.connect_to(0));
+    pause(&mut sim, 1, 400);
+    sim.send(producer, &format!("SET {data} a\nRPUSH {queue} 1"));
+    sim.advance_time(100);
+    assert_eq!(sim.request(consumer, &format!("LLEN {queue}")), ":0");
+    assert_eq!(sim.replies(producer), "+OK :1");
+}
+
+#[test]
+fn swapdb_covers_all_nodes() {
+    let mut sim = Sim::formed(1);
+    let (one, other, client) = (sim.key_on_node(1), sim.key_on_node(2), sim.connect_to(0));
+    let requests = format!("MSET {one} a {other} b\nSWAPDB 0 1\nDBSIZE\nSELECT 1");
+    assert_eq!(sim.request(client, &requests), "+OK +OK :0 +OK");
+    kill(&mut sim, 1);
+    assert_eq!(sim.request(client, &format!("MGET {one} {other}")), "*2 $1 a $1 b");
+}
+
+#[test]
+fn only_independent_keys_span_nodes_beside_an_old_node() {
+    let mut sim = Sim::with_options(1, false, CHUNK_BYTES);
+    sim.old_node = Some(1);
+    sim.run_until("cluster formation", SimCluster::is_fully_replicated);
+    sim.advance_time(1_000);
+    let (one, other, client) = (sim.key_on_node(0), sim.key_on_node(2), sim.connect_to(0));
+    let requests = format!("MSET {one} a {other} b\nMGET {one} {other}");
+    assert_eq!(sim.request(client, &requests), "+OK *2 $1 a $1 b");
+    let since_ms = sim.now_ms;
+    let reply = sim.request(client, &format!("RENAME {one} {other}"));
+    assert!(reply.starts_with("-CROSSSLOT") && reply.contains("older release"), "{reply}");
+    assert!(sim.now_ms < since_ms + 100);
+}
