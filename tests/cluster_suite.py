@@ -1,6 +1,6 @@
 """Real clients against a three-node cluster, including failover, rolling restart and rolling upgrade.
 
-The checks share one cluster, and each must leave it healthy. Takes about three minutes, most of it in
+The checks share one cluster, and each must leave it healthy. Takes about five minutes, most of it in
 `failover.py` and `rolling_upgrade.py`.
 """
 
@@ -16,7 +16,9 @@ import time
 sys.path.insert(0, str(pathlib.Path(__file__).parent))
 
 import failover
+from checks import backends, celery_results, frameworks
 from harness import Skipped, Tally, equal, eventually
+from job_queues import FRAMEWORKS
 from node import Cluster
 from raw_client import RawClient, encode, parsed
 from rolling_upgrade import rolling_upgrade_causes_no_errors
@@ -161,6 +163,21 @@ def invalidations_across_nodes(cluster):
     cluster.wait_until_healthy()
 
 
+def frameworks_work_as_on_one_node(cluster):
+    for check in (
+        backends.node_backends,
+        backends.tagged_caches_of_laravel_and_symfony,
+        backends.rq_jobs,
+        celery_results.tasks_return_results,
+        frameworks.django_cache,
+        frameworks.limits_windows,
+        frameworks.aiocache_optimistic_lock,
+        frameworks.node_packages,
+    ):
+        check(cluster[0])
+        equal(cluster[0].client().flushall(), True)
+
+
 def cluster_cli(cluster):
     def velodrome(*words):
         command = [cluster[0].config.velodrome, "cluster", *words, "--connect", f"127.0.0.1:{cluster[0].port}"]
@@ -277,6 +294,8 @@ CHECKS = {
     "hashes and locks across nodes": hashes_and_locks_across_nodes,
     "functions": functions_reach_all_nodes,
     "pub/sub across nodes": pubsub_across_nodes,
+    "frameworks": frameworks_work_as_on_one_node,
+    **{f"jobs of {name} survive a failover": it.survives_failover for name, it in FRAMEWORKS.items()},
     "client-side caching": invalidations_across_nodes,
     "cluster CLI": cluster_cli,
     "redis-cli": redis_cli_cluster_check,

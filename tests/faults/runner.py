@@ -56,7 +56,8 @@ class Runner:
         nodes = [node for node in cluster.running() if node != leader or not scenario.spares_leader]
         load = Load(cluster, self.name, number, nodes, seed=self.seed, **scenario.load)
         try:
-            workloads = Workloads(load) if scenario.has_workloads else None
+            spans_nodes = not scenario.starts_on_previous_release
+            workloads = Workloads(load, spans_nodes=spans_nodes) if scenario.has_workloads else None
             time.sleep(scenario.warmup_s)
             scenario.inject(cluster, load, self.rng)
             cluster.require_healthy()

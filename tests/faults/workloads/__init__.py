@@ -24,14 +24,14 @@ CLIENTS = 3
 class Workloads:
     """All workloads of one round. Their clients stop when `load` does."""
 
-    def __init__(self, load: Load) -> None:
+    def __init__(self, load: Load, *, spans_nodes: bool) -> None:
         self._load = load
         self._query = functools.partial(call_with_retry, load)
         shared: list[Workload] = [
-            Queues(load.name),
+            Queues(load.name, spans_nodes=spans_nodes),
             Streams(load.name),
             Counters(load.name),
-            Transfers(load.name),
+            Transfers(load.name, spans_nodes=spans_nodes),
         ]
         # Their models need a single writer.
         large: list[Workload] = [

@@ -5,7 +5,7 @@ import dataclasses
 import math
 from collections.abc import Iterator
 
-from workloads.session import TAGS, Call, Query, Session, Violation, Words
+from workloads.session import Call, Query, Session, Violation, Words, key_prefixes
 
 BLOCK_S = 0.05
 
@@ -70,10 +70,10 @@ class Queue:
 
 
 class Queues:
-    def __init__(self, name: str) -> None:
-        tags = [f"{{{name}:q{number}}}" for number in range(TAGS)]
-        self._queues = [Queue(f"{tag}popped") for tag in tags]
-        self._queues += [Queue(f"{tag}source", f"{tag}destination") for tag in tags]
+    def __init__(self, name: str, *, spans_nodes: bool) -> None:
+        prefixes = key_prefixes(f"{name}:q", spans_nodes=spans_nodes)
+        self._queues = [Queue(f"{it}popped") for it in prefixes]
+        self._queues += [Queue(f"{it}source", f"{it}destination") for it in prefixes]
 
     def prepare(self, query: Query) -> None:
         """Lists begin empty."""

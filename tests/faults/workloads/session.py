@@ -15,6 +15,7 @@ PAUSE_S, PAUSE_AFTER_ERROR_S = 0.01, 0.05
 RETRY_S_MAX = 60
 # Hash tags per workload: enough that every node is primary for some.
 TAGS = 6
+TAGS_BESIDE_UNTAGGED = 3
 
 Words: TypeAlias = Sequence[str | float]
 # Kind and description.
@@ -51,6 +52,13 @@ class Call:
     @property
     def is_unknown(self) -> bool:
         return self.outcome is Outcome.UNKNOWN
+
+
+def key_prefixes(name: str, *, spans_nodes: bool) -> list[str]:
+    """Prefixes for keys that are used together. With `spans_nodes`, most are not hash tags."""
+    tagged = [f"{{{name}{number}}}" for number in range(TAGS)]
+    untagged = [f"{name}{number}:" for number in range(TAGS)]
+    return tagged[:TAGS_BESIDE_UNTAGGED] + untagged if spans_nodes else tagged
 
 
 class Session:

@@ -1,10 +1,10 @@
-"""Scripts and transactions on three keys with one hash tag: each must be atomic."""
+"""Scripts and transactions on three keys, with and without a hash tag: each must be atomic."""
 
 import collections
 import dataclasses
 from collections.abc import Iterator
 
-from workloads.session import TAGS, Call, Query, Session, Violation, Words
+from workloads.session import Call, Query, Session, Violation, Words, key_prefixes
 
 TRANSFER = """
 redis.call('hincrby', KEYS[1], 'n', -ARGV[1])
@@ -53,9 +53,9 @@ class Account:
 
 
 class Transfers:
-    def __init__(self, name: str) -> None:
-        tags = [f"{{{name}:t{number}}}" for number in range(TAGS)]
-        self._accounts = [Account(f"{tag}debit", f"{tag}credit", f"{tag}ledger") for tag in tags]
+    def __init__(self, name: str, *, spans_nodes: bool) -> None:
+        prefixes = key_prefixes(f"{name}:t", spans_nodes=spans_nodes)
+        self._accounts = [Account(f"{it}debit", f"{it}credit", f"{it}ledger") for it in prefixes]
 
     def prepare(self, query: Query) -> None:
         """Accounts begin at zero."""
