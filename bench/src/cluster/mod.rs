@@ -34,6 +34,9 @@ use ownership::Ownership;
 const GET: &str = "-c 50 -P 16 --size 32 --read 1";
 const SET: &str = "-c 50 -P 16 --size 32 --read 0";
 const SET_UNPIPELINED: &str = "-c 1 -P 1 --size 32 --read 0";
+const MULTI: &str = "-c 1 -P 1 --size 32 --mix multi";
+const JOB_SCRIPT: &str = "-c 1 -P 1 --size 32 --mix job-script";
+const TAGGED_JOB_SCRIPT: &str = "-c 1 -P 1 --size 32 --mix tagged-job-script";
 /// The memory limit of the nodes that are overfilled.
 const FULL_BYTES: u64 = 64 << 20;
 
@@ -133,6 +136,14 @@ impl Cluster {
                 Ok(servers.map(|to| self.side(to, &keys[node], flags, &[to])))
             }
         };
+        // A transaction and a SET through one node, wherever their keys are.
+        let all_keys = &all_keys;
+        let transaction = |name, goal, flags| Row {
+            by_latency: true,
+            ..Row::new([name, "SET of any key at QUORUM"], goal, move |_| {
+                Ok([flags, SET_UNPIPELINED].map(|flags| self.side(two, all_keys, flags, &[two])))
+            })
+        };
         let mut rows = vec![
             Row::new(["GET, forwarded", "GET on the primary"], 2.5, |[keys, _]| {
                 Ok([two, one].map(|to| self.side(to, keys, GET, &[one, two])))
@@ -156,6 +167,9 @@ impl Cluster {
                     both([two, standalone], 1, SET_UNPIPELINED),
                 )
             },
+            transaction("MULTI on two keys, no tag", 3.0, MULTI),
+            transaction("job script, no tag", f64::NAN, JOB_SCRIPT),
+            transaction("job script, one tag", f64::NAN, TAGGED_JOB_SCRIPT),
             Row::new(["GET, two shards, port per core", "one shard"], 1.15, |[keys, _]| {
                 Ok([
                     self.shard_by_shard(two_shards, keys)?,

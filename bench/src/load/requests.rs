@@ -94,9 +94,10 @@ impl<'a> Requests<'a> {
             }
             Command::LockScript => atomic::encode_lock_script(key, out),
             Command::TwoKeyScript => atomic::encode_two_key_script(key, out),
-            Command::JobScript => {
+            Command::JobScript | Command::TaggedJobScript => {
                 write_value(spec.key, spec.value_len, value);
-                atomic::encode_job_script(value, out);
+                let queue = if spec.command == Command::JobScript { "queue" } else { "{queue}" };
+                atomic::encode_job_script(queue, value, out);
             }
         }
         InFlight { command: spec.command, key: spec.key, at_ns }
@@ -112,9 +113,13 @@ impl<'a> Requests<'a> {
             (Command::Get | Command::Incr, Reply::Missing) => return Verdict::Missing,
             (Command::Set | Command::Mset | Command::Multi, Reply::Done) => true,
             (Command::Delete, Reply::Number(0 | 1) | Reply::Missing) => true,
-            (Command::Incr | Command::TwoKeyScript | Command::JobScript, Reply::Number(count)) => {
-                *count >= 1
-            }
+            (
+                Command::Incr
+                | Command::TwoKeyScript
+                | Command::JobScript
+                | Command::TaggedJobScript,
+                Reply::Number(count),
+            ) => *count >= 1,
             // No request takes a lock, so there is never one to release.
             (Command::LockScript, Reply::Number(0)) => true,
             (Command::Mget, Reply::Values(values))

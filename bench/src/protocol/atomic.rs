@@ -52,9 +52,10 @@ pub fn encode_two_key_script(key: &[u8], out: &mut Vec<u8>) {
 }
 
 /// All requests use the same queue, as the producers and workers of one application do.
-pub fn encode_job_script(data: &[u8], out: &mut Vec<u8>) {
-    let (id, waiting, marker) = (b"queue:id", b"queue:waiting", b"queue:marker");
-    encode_command(out, &[b"EVAL", JOB_SCRIPT, b"3", id, waiting, marker, b"queue:job:", data]);
+pub fn encode_job_script(queue: &str, data: &[u8], out: &mut Vec<u8>) {
+    let [id, waiting, marker, job] =
+        ["id", "waiting", "marker", "job:"].map(|name| format!("{queue}:{name}").into_bytes());
+    encode_command(out, &[b"EVAL", JOB_SCRIPT, b"3", &id, &waiting, &marker, &job, data]);
 }
 
 /// Parses the replies from `MULTI` to `EXEC` as one: the first that is a failure, or else

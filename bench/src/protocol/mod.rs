@@ -59,6 +59,8 @@ pub enum Command {
     TwoKeyScript,
     /// Add a job to a queue and take one off, with a script that also accesses undeclared keys.
     JobScript,
+    /// The same on keys with one hash tag.
+    TaggedJobScript,
 }
 
 /// One request.
@@ -112,7 +114,7 @@ impl InvalidReply {
 
 impl Command {
     /// All commands, in the order in which reports list them.
-    pub const ALL: [Command; 10] = [
+    pub const ALL: [Command; 11] = [
         Command::Get,
         Command::Set,
         Command::Delete,
@@ -123,6 +125,7 @@ impl Command {
         Command::LockScript,
         Command::TwoKeyScript,
         Command::JobScript,
+        Command::TaggedJobScript,
     ];
 
     /// The command's name in flags and reports.
@@ -138,6 +141,7 @@ impl Command {
             Command::LockScript => "lock-script",
             Command::TwoKeyScript => "two-key-script",
             Command::JobScript => "job-script",
+            Command::TaggedJobScript => "tagged-job-script",
         }
     }
 }

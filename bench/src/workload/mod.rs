@@ -45,7 +45,7 @@ pub struct Workload {
     #[arg(long, default_value = "0.7", value_parser = share)]
     pub read: f64,
     /// Weighted command mix instead of --read, such as get=80,set=15,delete=4,incr=1; also mget,
-    /// mset, multi, lock-script, two-key-script and job-script
+    /// mset, multi, lock-script, two-key-script, job-script and tagged-job-script
     #[arg(long, value_parser = Mix::parse)]
     pub mix: Option<Mix>,
     /// Number of keys in one mget or mset
@@ -220,7 +220,14 @@ impl Generator<'_> {
     #[inline]
     fn spec(&mut self, command: Command, key: u64) -> RequestSpec {
         let mut spec = RequestSpec { command, key, value_len: 0, ttl_s: 0, is_counter: false };
-        if matches!(command, Command::Set | Command::Mset | Command::Multi | Command::JobScript) {
+        if matches!(
+            command,
+            Command::Set
+                | Command::Mset
+                | Command::Multi
+                | Command::JobScript
+                | Command::TaggedJobScript
+        ) {
             spec.value_len = self.rng.random_range(self.workload.size.clone()) as usize;
             let ttl = self.workload.ttl.clone();
             spec.ttl_s = ttl.map_or(0, |range| self.rng.random_range(range));
