@@ -249,18 +249,6 @@ def read_differences(commands: dict[str, Command]) -> list[tuple[set[str], str, 
     return differences
 
 
-def read_known_failures() -> list[tuple[str, set[str]]]:
-    """Each comment in tests/matrix/known_failures.txt that precedes entries, with the commands of those entries."""
-    text = (ROOT / "tests/matrix/known_failures.txt").read_text()
-    failures = []
-    for comment, entries in re.findall(r"((?:^#.*\n)+)((?:^[^#\n].*\n)+)", text, re.MULTILINE):
-        rows = [entry.split(" | ") for entry in entries.splitlines()]
-        # The aspect "contents" names the commands of a test that observes the gap, not those that have it.
-        names = {name for row in rows if row[3] != "contents" for name in row[-1].split()}
-        failures.append((re.sub(r"^# ?", "", comment, flags=re.MULTILINE), names))
-    return failures
-
-
 def missing_options(command: Command, peer: PeerCommand, accepted: set[str]) -> list[str]:
     """One sentence for each server that has options which `command` lacks."""
     known = command.options | accepted
@@ -273,7 +261,7 @@ def missing_options(command: Command, peer: PeerCommand, accepted: set[str]) -> 
 
 
 def commands_page(commands: dict[str, Command], notes: Notes) -> str:
-    peers, differences, failures = read_peers(), read_differences(commands), read_known_failures()
+    peers, differences = read_peers(), read_differences(commands)
     noted = {name for note in notes["note"] for name in note["commands"].split()}
     without_notes = set(notes["without_notes"].split())
     require_same("command", commands, noted | without_notes)
@@ -285,7 +273,7 @@ def commands_page(commands: dict[str, Command], notes: Notes) -> str:
     for name, options in accepted.items():
         if name not in commands or options & commands[name].options:
             raise OutOfDate(f"update undocumented_options of {name}")
-    differences_heading, failures_heading = "Deliberate differences from Redis 7.0", "Known gaps in transactions"
+    differences_heading = "Deliberate differences from Redis 7.0"
 
     def row(command: Command) -> list[str]:
         own_notes = [note for note in notes["note"] if command.name in note["commands"].split()]
@@ -299,11 +287,8 @@ def commands_page(commands: dict[str, Command], notes: Notes) -> str:
         remarks += [f"[Unlike Redis 7.0]({anchor(differences_heading)}): {reason}." for reason in reasons]
         # Following a later Redis is not an incompatibility.
         is_different = any(not re.search(r"Redis (7\.[1-9]|[89])", reason) for reason in reasons)
-        has_gap = any(command.name in names for _, names in failures)
-        if has_gap:
-            remarks.append(f"See {link(failures_heading)}.")
         stated = [note["support"] for note in own_notes if "support" in note]
-        derived = "extension" if not peer else "partial" if lacking or has_gap else "differs" if is_different else "yes"
+        derived = "extension" if not peer else "partial" if lacking else "differs" if is_different else "yes"
         return [f"`{command.syntax}`", command.summary, (*stated, derived)[0], " ".join(remarks)]
 
     sections = {}
@@ -316,16 +301,6 @@ def commands_page(commands: dict[str, Command], notes: Notes) -> str:
     sections[differences_heading] = paragraphs(
         notes["differences"],
         table(["Example", "Difference"], ([f"`{example}`", sentence(reason)] for _, example, reason in differences)),
-    )
-    sections[failures_heading] = paragraphs(
-        notes["known_failures"],
-        table(
-            ["Gap", "Commands"],
-            (
-                [text, "any" if "*" in names else code_list(map(display_name, sorted(names)))]
-                for text, names in failures
-            ),
-        ),
     )
     sections["Limits"] = paragraphs(table(["Limit", "Value"], notes["limits"]), notes["limits_text"])
     return page("Commands", notes["introduction"], sections)
