@@ -30,6 +30,12 @@ pub const JOIN_MS_MAX: u64 = 10_000;
 /// A node that handed over its primaries but is still running after this time gets them back.
 pub const YIELD_MS_MAX: u64 = 60_000;
 
+/// After a node has been down for this long, its groups are spread evenly over their other replicas.
+/// A failover picks the most advanced replica, which tends to be the same node for all of them.
+const SPREAD_AFTER_MS: u64 = 5_000;
+/// Adjacent groups that are spread to the same node, which keeps slot ranges long.
+const SPREAD_GROUPS: u16 = 4;
+
 /// Plans cluster changes. Its only state is timers, so a new leader can start with a fresh one.
 #[derive(Debug)]
 pub struct Planner {
@@ -101,7 +107,9 @@ impl Planner {
                     view.initial_proposal().filter(|_| is_complete)
                 }
                 None => self.elect(now_ms, &view, &mut plan.lost),
-                Some(primary) => view.next_proposal(primary, &mut limiter),
+                Some(primary) => {
+                    view.next_proposal(primary, self.spreads(now_ms, &view), &mut limiter)
+                }
             };
             proposals.extend(proposal.map(|proposal| (group, proposal)));
         }
@@ -109,6 +117,17 @@ impl Planner {
             plan.changes.push(Change::Groups(proposals));
         }
         plan
+    }
+
+    /// Whether a group's target primary will be away for long.
+    fn spreads(&self, now_ms: u64, view: &GroupView) -> bool {
+        view.targets.first().is_some_and(|target| {
+            view.is_lost(*target)
+                || self
+                    .down_since_ms
+                    .get(target)
+                    .is_some_and(|since_ms| now_ms >= since_ms + SPREAD_AFTER_MS)
+        })
     }
 
     /// Plans the per-node changes: replaces nodes that have been down too long, ends expired
@@ -247,7 +266,12 @@ impl<'a> GroupView<'a> {
 
     /// The next reconfiguration of a group that has a primary: failover, handover, or a change to
     /// its replica set.
-    fn next_proposal(&self, primary: Member, limiter: &mut MigrationLimiter) -> Option<Proposal> {
+    fn next_proposal(
+        &self,
+        primary: Member,
+        spreads: bool,
+        limiter: &mut MigrationLimiter,
+    ) -> Option<Proposal> {
         let Configuration { revision, wanted: designated, learner, .. } = *self.configuration;
         // With this many replicas permanently lost there is no quorum, even if the primary is
         // alive.
@@ -261,7 +285,7 @@ impl<'a> GroupView<'a> {
                 None => Proposal::Seal { revision },
             });
         }
-        let desired_primary = self.desired_primary(primary);
+        let desired_primary = self.desired_primary(primary, spreads);
         let yields = !self.may_be_primary(primary);
         // A move would restart the learner's synchronisation, so it waits for the learner.
         if desired_primary != primary
@@ -286,14 +310,19 @@ impl<'a> GroupView<'a> {
         admitted.then_some(Proposal::Learn { revision, learner })
     }
 
-    /// The replica that should be primary now.
-    fn desired_primary(&self, primary: Member) -> Member {
+    /// The replica that should be primary now. With `spreads`, the current one has no precedence.
+    fn desired_primary(&self, primary: Member, spreads: bool) -> Member {
         let eligible = |&replica: &Member| {
             self.configuration.copies.contains(&replica) && self.may_be_primary(replica)
         };
         let first = self.targets.first().copied().filter(eligible);
-        let current = Some(primary).filter(eligible);
-        let target = || self.targets.iter().copied().find(eligible);
+        let current = Some(primary).filter(|it| eligible(it) && !spreads);
+        let target = || {
+            let targets = self.targets.iter().copied().filter(eligible);
+            let at =
+                usize::from(self.group / SPREAD_GROUPS).checked_rem(targets.clone().count())?;
+            targets.clone().nth(at)
+        };
         let any_replica = || self.configuration.copies.iter().copied().find(eligible);
         first.or(current).or_else(target).or_else(any_replica).unwrap_or(primary)
     }

@@ -566,6 +566,48 @@ fn node_that_restarts_while_synchronising_starts_over() {
     }
 }
 
+#[test]
+fn survivors_share_the_groups_of_a_dead_node() {
+    let layout = Layout { copies: 3, virtual_nodes: 150 };
+    let mut cluster = Cluster::new(layout);
+    cluster.apply(Change::Begin { id: 1, layout });
+    (1..=3).for_each(|node| join(&mut cluster, node, 1));
+    let member = |node| Member { node: NodeId(node), incarnation: 1 };
+    let mut planner = Planner::new(3, 30_000);
+    for now_ms in (0..10_000).step_by(100) {
+        let changes = planner.plan(now_ms, &cluster).changes;
+        changes.into_iter().for_each(|change| _ = cluster.apply(change));
+        cluster.apply(Change::Down { member: member(3), is_down: true });
+        // Both survivors are equally advanced.
+        let mut proposals = Vec::new();
+        for (group, state) in (0..).zip(&cluster.groups) {
+            let (epoch, revision) = (state.configuration.epoch, state.configuration.revision);
+            if state.configuration.primary.is_none() {
+                let report = |node| Proposal::Report {
+                    epoch,
+                    copy: member(node),
+                    position: Version::new(epoch - 1, 0),
+                };
+                proposals.extend([(group, report(1)), (group, report(2))]);
+            } else if state.configuration.wanted.is_some() {
+                proposals.push((group, Proposal::Seal { revision }));
+            }
+        }
+        cluster.apply(Change::Groups(proposals));
+    }
+    for node in [1, 2] {
+        let led = cluster
+            .groups
+            .iter()
+            .filter(|it| it.configuration.primary == Some(member(node)))
+            .count();
+        assert!(
+            (GROUP_COUNT * 45 / 100..GROUP_COUNT * 55 / 100).contains(&led),
+            "node {node} leads {led} groups"
+        );
+    }
+}
+
 /// A replica set may briefly contain two incarnations of one node: a dead one, and one that
 /// replaced another replica. If all nodes stop then, the node's next incarnation must count as only
 /// one replica.
