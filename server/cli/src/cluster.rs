@@ -106,6 +106,21 @@ fn restart_blocker(status: &Status) -> Option<String> {
             "{} are still being replicated or migrated",
             percent(status.groups_misplaced)
         )),
+        _ => redundancy_blocker(status),
+    }
+}
+
+/// Returns why this cluster cannot do without one node even when it is healthy, if it cannot.
+fn redundancy_blocker(status: &Status) -> Option<String> {
+    let replicas =
+        status.nodes.iter().map(|node| node.replicas).sum::<usize>() / status.groups.max(1);
+    let voters = status.nodes.iter().filter(|node| node.is_voter).count();
+    match status.nodes.len() {
+        ..=1 => None,
+        _ if replicas < 3 => Some(format!(
+            "a quorum survives that only with three replicas, and each key has {replicas}"
+        )),
+        _ if voters < 3 => Some("fewer than three nodes are Raft voters".to_owned()),
         _ => None,
     }
 }
@@ -203,6 +218,14 @@ mod tests {
         assert!(text.ends_with("All keys are served.\n"), "{text}");
         let mut decoded: Status = serde_json::from_str(&json_reply).unwrap();
         assert_eq!(restart_blocker(&decoded), None);
+        let mut larger: Status = serde_json::from_str(&json_reply).unwrap();
+        larger.leader = Some("n1".to_owned());
+        for expected in ["each key has 2", "Raft voters"] {
+            larger.nodes.extend(serde_json::from_str::<Status>(&json_reply).unwrap().nodes);
+            assert!(restart_blocker(&larger).unwrap().contains(expected));
+        }
+        larger.nodes.iter_mut().for_each(|node| node.is_voter = true);
+        assert_eq!(restart_blocker(&larger), None);
         decoded.groups_misplaced = 128;
         assert_eq!(
             restart_blocker(&decoded).unwrap(),
