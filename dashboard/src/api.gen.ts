@@ -462,8 +462,8 @@ export interface paths {
             cookie?: never;
         };
         /**
-         * Liveness probe: checks that every shard of this node responds. If other nodes are down, the status
-         *     is `degraded` instead of `healthy`. Requires no authentication.
+         * Liveness probe: checks that every shard of this node responds. If other nodes are down or this one
+         *     is not ready, the status is `degraded` instead of `healthy`. Requires no authentication.
          */
         get: operations["get_health"];
         put?: never;

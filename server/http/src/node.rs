@@ -66,8 +66,8 @@ struct Health {
     healthy_nodes: usize,
 }
 
-/// Liveness probe: checks that every shard of this node responds. If other nodes are down, the status
-/// is `degraded` instead of `healthy`. Requires no authentication.
+/// Liveness probe: checks that every shard of this node responds. If other nodes are down or this one
+/// is not ready, the status is `degraded` instead of `healthy`. Requires no authentication.
 #[utoipa::path(get, path = "/health", tag = "Node",
     responses((status = 200, body = Health), (status = 503, body = Problem)))]
 async fn health(State(app): State<AppState>) -> Result<Json<Health>, Problem> {
@@ -77,7 +77,8 @@ async fn health(State(app): State<AppState>) -> Result<Json<Health>, Problem> {
         ));
     }
     let health = Health::now(&app, "healthy");
-    let is_degraded = health.healthy_nodes < health.total_nodes;
+    let is_degraded =
+        health.healthy_nodes < health.total_nodes || !app.backend.is_ready(&app.config);
     Ok(Json(Health { status: if is_degraded { "degraded" } else { "healthy" }, ..health }))
 }
 
