@@ -240,7 +240,8 @@ impl Shard {
             self.env.links.all.iter().map(|link| link.lane.len_bytes()).sum();
     }
 
-    /// Closes links on which nothing has been received for too long.
+    /// Closes links on which nothing has been received for too long, and those of a node's earlier
+    /// incarnation. Its process may keep them alive, but no longer answers for what was begun on them.
     pub(crate) fn check_links(&mut self, wire: &mut impl Wire) {
         let now_ms = self.env.ctx.now_ms;
         // Time during which this shard itself was stalled does not count against its peers.
@@ -249,7 +250,12 @@ impl Shard {
         let mut alive = Vec::new();
         for link in &mut self.env.links.all {
             link.received_ms = link.received_ms.saturating_add(stalled_ms).min(now_ms);
-            if now_ms >= link.received_ms.max(link.busy_until_ms) + LINK_SILENCE_MS_MAX {
+            let current =
+                self.env.routes.cluster.as_ref().and_then(|it| it.nodes.get(&link.peer.node));
+            let is_superseded = current.is_some_and(|node| node.info.member > link.peer);
+            if is_superseded
+                || now_ms >= link.received_ms.max(link.busy_until_ms) + LINK_SILENCE_MS_MAX
+            {
                 wire.abort(link.conn);
             } else if now_ms < link.received_ms + 2 * LINK_HEARTBEAT_MS {
                 alive.push(link.peer);

@@ -1,6 +1,7 @@
 //! What a client sees that treats the cluster as one Redis: order, blocking and failovers.
 
 use velodrome_config::Consistency;
+use velodrome_ring::cluster::Change;
 
 use super::{HistoryClient, SimCluster, TestConn};
 use crate::limits::CHUNK_BYTES;
@@ -107,6 +108,23 @@ fn a_push_waits_for_the_writes_before_it() {
     sim.advance_time(100);
     assert_eq!(sim.request(consumer, &format!("LLEN {queue}")), ":0");
     assert_eq!(sim.replies(producer), "+OK :1");
+}
+
+#[test]
+fn links_of_an_earlier_incarnation_are_closed() {
+    let mut sim = Sim::formed(1);
+    let mut info = sim.cluster.nodes.values().nth(1).unwrap().info.clone();
+    let earlier = info.member;
+    let links = |sim: &mut Sim| -> Vec<_> {
+        let all = sim.shards_of(0).flat_map(|shard| &shard.env.links.all);
+        all.filter(|link| link.peer == earlier).map(|link| link.conn).collect()
+    };
+    let before = links(&mut sim);
+    // The process and its links stay alive.
+    info.member.incarnation += 1_000;
+    sim.commit(Change::Join(info));
+    sim.advance_time(1_000);
+    assert!(!before.is_empty() && links(&mut sim).iter().all(|conn| !before.contains(conn)));
 }
 
 #[test]
