@@ -208,6 +208,18 @@ class NamespacedCluster:
         if self.wait_until_healthy(wait_max_s) is None:
             raise RecoveryTimeout(f"the cluster is not healthy after {wait_max_s} s: {self.summary()}")
 
+    def require_failover(self, dead, wait_max_s):
+        """Waits until every group has a primary that is not one of these nodes."""
+        names = {f"n{node}" for node in dead}
+
+        def has_failed_over():
+            status = self.status()
+            is_served = status is not None and not status["groups_unserved"]
+            return is_served and not any(it["primaries"] for it in status["nodes"] if it["name"] in names)
+
+        if self.wait_until(has_failed_over, wait_max_s) is None:
+            raise RecoveryTimeout(f"no failover within {wait_max_s} s: {self.summary()}")
+
     def summary(self):
         """The state of the groups and nodes, as the first running node reports it."""
         status = self.status()

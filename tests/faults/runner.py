@@ -38,6 +38,10 @@ class Runner:
             self.options["previous_binary"] = extract_previous_release(directory / "data-released")
         if self.scenario.has_clock_skew:
             self.options["prefixes"] = {0: clock_skew_prefix("+2s"), 1: clock_skew_prefix("-2s")}
+        if self.scenario.has_slow_disks:
+            self.options["prefixes"] = dict.fromkeys(range(3), slow_disk_prefix(directory))
+        if zones := self.scenario.zones:
+            self.options["prefixes"] = {node: ["env", f"VELODROME_ZONE={it}"] for node, it in enumerate(zones)}
         if self.scenario.has_small_disk:
             (directory / "data-1").mkdir()
             run("mount", "-t", "tmpfs", "-o", "size=64m", "tmpfs", directory / "data-1")
@@ -103,6 +107,13 @@ def clock_skew_prefix(offset):
     """A command prefix that shifts the wall clock by `offset`."""
     library = next(pathlib.Path("/usr/lib").glob("*/faketime/libfaketime.so.1"))
     return ["env", f"LD_PRELOAD={library}", f"FAKETIME={offset}", "FAKETIME_DONT_FAKE_MONOTONIC=1"]
+
+
+def slow_disk_prefix(directory):
+    """A command prefix that delays every fdatasync while `directory` has a file named slow."""
+    library = directory / "slow_sync.so"
+    run("cc", "-shared", "-fPIC", "-o", library, pathlib.Path(__file__).with_name("slow_sync.c"))
+    return ["env", f"LD_PRELOAD={library}", f"SLOW_SYNC_IF={directory / 'slow'}"]
 
 
 def main():

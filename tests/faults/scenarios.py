@@ -14,6 +14,8 @@ AOF = ("--appendonly",)
 AOF_FSYNC_ALWAYS = ("--appendonly", "--appendfsync=always")
 # Limit for failover after a node failure.
 FAILOVER_S_MAX = 5
+# The same with slow disks.
+SLOW_FAILOVER_S_MAX = 45
 
 
 @dataclasses.dataclass(frozen=True)
@@ -34,6 +36,9 @@ class Scenario:
     starts_on_previous_release: bool = False
     has_clock_skew: bool = False
     has_small_disk: bool = False
+    has_slow_disks: bool = False
+    # The zone of each node, as one letter.
+    zones: str = ""
 
     @property
     def has_workloads(self):
@@ -342,6 +347,36 @@ def disk_full(cluster, load, rng):
     os.truncate(filler, 0)
     filler.unlink()
     time.sleep(3)
+
+
+@scenario(has_slow_disks=True)
+def slow_disks(cluster, load, rng):
+    """Every disk sync takes a second while the Raft leader is killed."""
+    leader = cluster.leader()
+    load.mark_faulty(leader)
+    (cluster.directory / "slow").touch()
+    cluster.stop([leader])
+    cluster.require_failover([leader], SLOW_FAILOVER_S_MAX)
+    time.sleep(2)
+    (cluster.directory / "slow").unlink()
+    cluster.start(leader)
+
+
+@scenario(zones="abcaa")
+def zone_loss(cluster, load, rng):
+    """Three of five nodes share a zone, and are killed at once."""
+    for node in (3, 4):
+        cluster.join(node)
+    lost = [0, 3, 4]
+    load.mark_faulty(*lost)
+    cluster.stop(lost)
+    cluster.require_failover(lost, FAILOVER_S_MAX)
+    time.sleep(2)
+    for node in lost:
+        cluster.start(node)
+    cluster.require_healthy()
+    for node in (3, 4):
+        cluster.leave(node)
 
 
 # Membership changes.

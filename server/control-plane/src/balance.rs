@@ -41,7 +41,7 @@ pub(crate) async fn balance_load(local: &Arc<LocalNode>, context: &RaftContext) 
         {
             let groups = assignments.len();
             tracing::info!(groups, "a node is overloaded: swapping primaries with other nodes");
-            if let Err(error) = context.write(Change::Lead(assignments).into()).await {
+            if let Err(error) = context.write(local, Change::Lead(assignments).into()).await {
                 tracing::debug!(%error, "could not rebalance primaries");
             }
         }

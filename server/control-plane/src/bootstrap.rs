@@ -18,10 +18,10 @@ use super::handshake::{Hello, Purpose};
 use super::local::{LocalNode, RaftContext, strip_scheme};
 use super::message::{HAS_LEFT, LeaderCommand, Request, Response};
 use super::peer::connect;
-use super::raft;
 use super::raft_log::{Owner, RaftLog};
 use super::recovery::{self, RecoveryAction};
 use super::state_machine::{Proposal, RaftNode, StateMachine};
+use super::{election, raft};
 
 /// The interval between probes of the peers.
 const PROBE_INTERVAL: Duration = Duration::from_millis(250);
@@ -247,13 +247,13 @@ async fn create_cluster(
         context.raft.wait(Some(JOIN_TIMEOUT)).current_leader(FOUNDER, "cluster creation").await;
     elected.map_err(|error| failed(std::io::Error::other(error.to_string())))?;
     let begin_change = Change::Begin { id: cluster, layout: local.config.layout };
-    context.write(begin_change.into()).await.map_err(failed)?;
+    context.write(local, begin_change.into()).await.map_err(failed)?;
     let join = Proposal { change: Change::Join(info), raft_id: Some(FOUNDER) };
-    context.member.incarnation = context.write(join).await.map_err(failed)?;
+    context.member.incarnation = context.write(local, join).await.map_err(failed)?;
     let users = Change::Users(local.config.users.get().to_cluster());
-    context.write(users.into()).await.map_err(failed)?;
+    context.write(local, users.into()).await.map_err(failed)?;
     for change in local.config.scripts.get().lessons() {
-        context.write(Change::Teach(change).into()).await.map_err(failed)?;
+        context.write(local, Change::Teach(change).into()).await.map_err(failed)?;
     }
     tracing::info!("created a new cluster");
     Ok(context)
@@ -284,7 +284,18 @@ async fn start_raft(
         machine.map_err(|error| format!("the cluster's state cannot be read: {error}"))?;
     local.set_cluster_id(cluster);
     let raft = raft::start(local, cluster, raft_id, raft_log.clone(), machine.clone()).await?;
-    Ok(RaftContext { cluster, member, raft_id, raft, machine, raft_log, nodes_expected: 0 })
+    let context = RaftContext {
+        cluster,
+        member,
+        is_rejoining: false,
+        raft_id,
+        raft,
+        machine,
+        raft_log,
+        nodes_expected: 0,
+    };
+    tokio::spawn(election::run(local.clone(), context.clone()));
+    Ok(context)
 }
 
 /// Loads this node's Raft log from its data directory.
@@ -312,6 +323,7 @@ async fn resume(
     if let Some(own_id) = context.machine.cluster().nodes.get(&local.node()) {
         context.member = own_id.info.member;
     }
+    context.is_rejoining = true;
     tracing::info!("waiting for the other nodes of the cluster");
     // Start voting first: no node can rejoin until there is a leader.
     local.set_context(Some(context.clone()));
@@ -324,7 +336,7 @@ async fn resume(
     loop {
         let action = tokio::select! {
             member = rejoin(local, raft_id) => {
-                return Ok(Some(RaftContext { member: member?, ..context }));
+                return Ok(Some(RaftContext { member: member?, is_rejoining: false, ..context }));
             }
             action = recovery::wait_until_needed(local, &context) => action,
             reason = &mut discover => return Err(reason),

@@ -58,9 +58,11 @@ impl Features {
     pub const CATCH_UP: Features = Features(1 << 15);
     /// Transactions span nodes and commit atomically: the server's `mail/distributed.rs`.
     pub const TRANSACTIONS: Features = Features(1 << 16);
+    /// A node that is forgotten without a leader is announced to all others: `Request::Abandon`.
+    pub const ABANDON: Features = Features(1 << 17);
 
     /// The features of this release: all of the above.
-    pub const SUPPORTED: Features = Features((1 << 17) - 1);
+    pub const SUPPORTED: Features = Features((1 << 18) - 1);
 
     /// The features of both sets.
     #[must_use]

@@ -1,25 +1,20 @@
-//! The Raft leader's duties: admitting nodes, choosing voters, marking nodes down, and committing
+//! The Raft leader's duties: admitting nodes, marking nodes down, and committing
 //! the planner's changes.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::{ChangeMembers, RaftMetrics};
 use tokio::time::{Instant, timeout};
-use velodrome_ring::NodeId;
 use velodrome_ring::cluster::{Change, Cluster, NodeInfo};
 use velodrome_ring::planner::{Planner, Progress};
 
-use super::balance;
 use super::handshake::{Process, Purpose};
 use super::local::{LocalNode, RaftContext};
 use super::message::{HAS_LEFT, LeaderCommand, Response};
 use super::peer::connect;
-use super::state_machine::{Proposal, RaftNode};
+use super::state_machine::Proposal;
+use super::{balance, voters};
 
-/// Maximum number of voters. More would slow down every commit without a useful gain in safety.
-const VOTERS_MAX: usize = 5;
 /// The interval of the leader's periodic checks, unless an event wakes it earlier.
 const TICK_INTERVAL: Duration = Duration::from_millis(200);
 /// A node that gossip suspects is marked down after being unresponsive to the leader for this long.
@@ -27,16 +22,10 @@ const SUSPECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// After this long a node is marked down regardless of gossip, which can miss a failure.
 const DOWN_TIMEOUT: Duration = Duration::from_secs(2);
 /// A leader that has had no quorum acknowledgement for this long makes no decisions.
-const QUORUM_LOSS_MS_MAX: u64 = 1000;
-/// A new node may become a voter once it lags by at most this many entries.
-const LAG_MAX: u64 = 100;
+const QUORUM_LOSS_MAX: Duration = Duration::from_secs(1);
 /// How long to wait for an existing process that still uses a joining node's name.
 const NAME_CHECK_TIMEOUT: Duration = Duration::from_millis(500);
 const RETIRE_ATTEMPTS: usize = 20;
-/// The timeout for a Raft membership change.
-const VOTERS_TIMEOUT: Duration = Duration::from_secs(2);
-
-type Metrics = RaftMetrics<u64, RaftNode>;
 
 /// Executes a request that only the Raft leader can: admitting a node, committing cluster changes,
 /// or removing a voter.
@@ -51,7 +40,7 @@ pub(crate) async fn execute(
         }
         LeaderCommand::Commit(changes) => {
             for change in changes {
-                if let Err(error) = context.write(change.into()).await {
+                if let Err(error) = context.write(local, change.into()).await {
                     return Response::Failed(error.to_string());
                 }
             }
@@ -59,14 +48,14 @@ pub(crate) async fn execute(
         }
         LeaderCommand::Retire { raft_id } => {
             local.retire(raft_id);
-            let mut outcome = reconcile_voters(local, context).await;
+            let mut outcome = voters::reconcile(local, context).await;
             // Another membership change may be in progress.
             for _ in 0..RETIRE_ATTEMPTS {
                 if outcome.is_ok() {
                     return Response::Done;
                 }
                 tokio::time::sleep(Duration::from_millis(50)).await;
-                outcome = reconcile_voters(local, context).await;
+                outcome = voters::reconcile(local, context).await;
             }
             outcome.map_or_else(Response::Failed, |()| Response::Done)
         }
@@ -110,7 +99,7 @@ async fn join(
         }
     }
     let (mut member, name) = (info.member, info.name.clone());
-    match context.write(Proposal { change: Change::Join(info), raft_id }).await {
+    match context.write(local, Proposal { change: Change::Join(info), raft_id }).await {
         Ok(index) => {
             if member.incarnation == 0 {
                 member.incarnation = index;
@@ -130,23 +119,12 @@ pub(crate) async fn serve(local: Arc<LocalNode>, context: RaftContext) {
         tracing::info!("this node is now the Raft leader");
         // Run these concurrently: a slow membership change must not delay failover.
         tokio::select! {
-            () = maintain_voters(&local, &context) => {}
+            () = voters::maintain(&local, &context) => {}
             () = maintain_groups(&local, &context) => {}
             () = balance::balance_load(&local, &context) => {}
             _ = metrics.wait_for(|metrics| !metrics.state.is_leader()) => {}
         }
         tracing::info!("this node is no longer the Raft leader");
-    }
-}
-
-/// Keeps the Raft membership in line with the cluster's members while this node is the leader.
-async fn maintain_voters(local: &LocalNode, context: &RaftContext) {
-    let mut changes = context.machine.changes();
-    loop {
-        if let Err(error) = reconcile_voters(local, context).await {
-            tracing::debug!(error, "could not change the Raft voters");
-        }
-        let _ = timeout(TICK_INTERVAL, changes.changed()).await;
     }
 }
 
@@ -180,13 +158,15 @@ struct Term {
 /// One round of the Raft leader's checks: marks nodes down or up, and commits the planner's
 /// failovers and migrations. Does nothing without a recent quorum acknowledgement.
 async fn tick(local: &Arc<LocalNode>, context: &RaftContext, term: &mut Term) {
-    let since_quorum_ms = context.raft.metrics().borrow().millis_since_quorum_ack;
-    if since_quorum_ms.is_some_and(|since_quorum_ms| since_quorum_ms > QUORUM_LOSS_MS_MAX) {
+    if !local.has_leader(context, QUORUM_LOSS_MAX) {
         return;
     }
     let cluster = context.machine.cluster();
     let mut changes = health_changes(local, &cluster, term.since);
-    if term.settled_revision != Some(cluster.revision) {
+    // A new cluster becomes ready with its first replicas, and must survive a failure by then.
+    let is_new = cluster.groups.iter().all(|group| group.configuration.copies.is_empty());
+    let awaits_voters = is_new && !voters::are_complete(context, &cluster);
+    if term.settled_revision != Some(cluster.revision) && !awaits_voters {
         let plan = term.planner.plan(term.since.elapsed().as_millis() as u64, &cluster);
         if !plan.lost.is_empty() {
             let groups = plan.lost.len();
@@ -200,7 +180,7 @@ async fn tick(local: &Arc<LocalNode>, context: &RaftContext, term: &mut Term) {
         changes.extend(plan.changes);
     }
     for change in changes {
-        if let Err(error) = context.write(change.into()).await {
+        if let Err(error) = context.write(local, change.into()).await {
             tracing::warn!(%error, "could not commit a cluster change");
             return;
         }
@@ -229,87 +209,4 @@ fn health_changes(local: &LocalNode, cluster: &Cluster, since: Instant) -> Vec<C
         }
     }
     changes
-}
-
-/// Reconciles the Raft membership with the cluster's members, one step at a time.
-async fn reconcile_voters(local: &LocalNode, context: &RaftContext) -> Result<(), String> {
-    let cluster = context.machine.cluster();
-    let raft_ids = context.machine.raft_ids();
-    for _ in 0..4 {
-        let metrics = context.raft.metrics().borrow().clone();
-        let Some((step, retain)) = next_step(&metrics, &cluster, &raft_ids, &local.retired())
-        else {
-            return Ok(());
-        };
-        tracing::debug!(?step, "changing the Raft membership");
-        let change = context.raft.change_membership(step, retain);
-        let changed = timeout(VOTERS_TIMEOUT, change).await;
-        let changed = changed.map_err(|_| "too few nodes are reachable".to_owned())?;
-        changed.map_err(|error| error.to_string())?;
-    }
-    Ok(())
-}
-
-/// The next Raft membership change, and whether removed voters stay on as learners.
-fn next_step(
-    metrics: &Metrics,
-    cluster: &Cluster,
-    raft_ids: &BTreeMap<NodeId, u64>,
-    retired: &BTreeSet<u64>,
-) -> Option<(ChangeMembers<u64, RaftNode>, bool)> {
-    let membership = metrics.membership_config.membership();
-    let desired: BTreeMap<u64, RaftNode> = raft_ids
-        .iter()
-        .filter(|(_, raft_id)| !retired.contains(raft_id))
-        .filter_map(|(&node, &raft_id)| {
-            let address = cluster.nodes.get(&node)?.info.peer_address.clone();
-            Some((raft_id, RaftNode { node, address }))
-        })
-        .collect();
-    let is_new = |(raft_id, node): &(&u64, &RaftNode)| membership.get_node(raft_id) != Some(node);
-    let new: BTreeMap<_, _> =
-        desired.iter().filter(is_new).map(|(&id, node)| (id, node.clone())).collect();
-    if !new.is_empty() {
-        return Some((ChangeMembers::SetNodes(new), true));
-    }
-    let voters: BTreeSet<u64> = membership.voter_ids().collect();
-    let chosen = choose_voters(metrics, &voters, &desired, cluster);
-    if chosen != voters {
-        return Some((ChangeMembers::ReplaceAllVoters(chosen), true));
-    }
-    let removed = membership.nodes().map(|(&raft_id, _)| raft_id);
-    let removed: BTreeSet<u64> =
-        removed.filter(|id| !desired.contains_key(id) && !voters.contains(id)).collect();
-    (!removed.is_empty()).then_some((ChangeMembers::RemoveNodes(removed), true))
-}
-
-/// Chooses an odd number of voters, since an even number tolerates no more failures. Live nodes are
-/// preferred. A voter that has lost its Raft state stays a voter until another node is ready to
-/// replace it.
-fn choose_voters(
-    metrics: &Metrics,
-    voters: &BTreeSet<u64>,
-    desired: &BTreeMap<u64, RaftNode>,
-    cluster: &Cluster,
-) -> BTreeSet<u64> {
-    let is_ready = |raft_id: &u64| {
-        let replicated = metrics.replication.as_ref().and_then(|all| all.get(raft_id).copied());
-        let matched = replicated.flatten().map_or(0, |log_id| log_id.index);
-        matched > 0 && matched + LAG_MAX >= metrics.last_log_index.unwrap_or_default()
-    };
-    let mut candidates: Vec<(bool, bool, bool, bool, u64)> = Vec::new();
-    for &raft_id in voters.union(&desired.keys().copied().collect()) {
-        let state = desired.get(&raft_id).and_then(|node| cluster.nodes.get(&node.node));
-        let is_up = state.is_some_and(|state| !state.is_down && !state.is_leaving);
-        let is_voter = voters.contains(&raft_id);
-        if is_voter || is_up && is_ready(&raft_id) {
-            let is_leader = raft_id == metrics.id && is_up;
-            candidates.push((!is_leader, !is_up, state.is_none(), !is_voter, raft_id));
-        }
-    }
-    candidates.sort_unstable();
-    let odd = |count: usize| count.saturating_sub(1) / 2 * 2 + 1;
-    let members = desired.len().clamp(1, VOTERS_MAX);
-    let count = odd(members).min(odd(candidates.len()));
-    candidates.into_iter().take(count).map(|(.., raft_id)| raft_id).collect()
 }

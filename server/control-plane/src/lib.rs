@@ -6,7 +6,9 @@
 //! |---|---|
 //! | `bootstrap` | discovers or creates the cluster |
 //! | `raft`, `state_machine`, `raft_log`, `journal` | replicate the cluster state |
-//! | `leader` | chooses voters, marks nodes down and plans migrations |
+//! | `election` | triggers heartbeats and elections |
+//! | `voters` | chooses the Raft voters |
+//! | `leader` | admits nodes, marks nodes down and plans migrations |
 //! | `balance` | moves primaries off overloaded nodes |
 //! | `metrics` | broadcasts this node's metrics |
 //! | `recovery` | recovers from the loss of a Raft quorum |
@@ -28,6 +30,7 @@ mod balance;
 mod bootstrap;
 mod capacity;
 mod catch_up;
+mod election;
 mod event;
 pub mod features;
 mod gossip;
@@ -53,6 +56,7 @@ mod state_machine;
 pub mod status;
 #[cfg(test)]
 mod tests;
+mod voters;
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -86,8 +90,8 @@ use self::scripts::ScriptStore;
 const REQUESTS_MAX: usize = 1024;
 /// Capacity of the queue of proposal batches. Shards resend lost proposals.
 const PROPOSALS_MAX: usize = 256;
-/// Maximum Raft entries with shard proposals in flight.
-const ENTRIES_MAX: usize = 8;
+/// Maximum Raft entries with shard proposals in flight. Each takes a disk sync of its own.
+const ENTRIES_MAX: usize = 2;
 /// How long to batch proposals into one Raft entry, and cluster changes into one event.
 const BATCH_DELAY: Duration = Duration::from_millis(1);
 /// How long to wait for Raft to shut down when the node stops.
@@ -451,11 +455,12 @@ async fn serve(
 async fn propose(local: Arc<LocalNode>, mut proposed: mpsc::Receiver<Vec<(u16, Proposal)>>) {
     let entries = Arc::new(Semaphore::new(ENTRIES_MAX));
     while let Some(mut batch) = proposed.recv().await {
+        let Ok(permit) = entries.clone().acquire_owned().await else { return };
         tokio::time::sleep(BATCH_DELAY).await;
         while let Ok(more) = proposed.try_recv() {
             batch.extend(more);
         }
-        let Ok(permit) = entries.clone().acquire_owned().await else { return };
+
         let local = local.clone();
         tokio::spawn(async move {
             if let Err(error) = local.commit(vec![Change::Groups(batch)]).await {

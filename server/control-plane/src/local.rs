@@ -26,6 +26,14 @@ use crate::features::Features;
 /// The timeout for committing a change.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// How long a slow disk sync or append extends the timeouts.
+const LAG_MEMORY: Duration = Duration::from_secs(10);
+/// Longer waits are failures, not slowness.
+const LAG_MAX: Duration = Duration::from_millis(1500);
+/// A timeout allows for this many slow steps: the leader and its followers sync one after the other,
+/// each behind other entries.
+const LAGS_PER_TIMEOUT: u32 = 6;
+
 pub(crate) struct LocalNode {
     pub(crate) config: ControlConfig,
     pub(crate) secret: Vec<u8>,
@@ -52,6 +60,8 @@ pub(crate) struct LocalNode {
     pub(crate) requests: mpsc::Sender<ControlRequest>,
     /// When the last Raft message from a leader arrived.
     leader_seen: Mutex<Option<Instant>>,
+    /// The longest recent wait for a disk or a follower, and when it ended.
+    lag: Mutex<Option<(Duration, Instant)>>,
     /// Orders SCRIPT FLUSH (write lock) after script loads (read lock), which SCRIPT LOAD commits
     /// in the background.
     pub(crate) script_load_lock: tokio::sync::RwLock<()>,
@@ -89,6 +99,8 @@ struct Discovered {
 pub(crate) struct RaftContext {
     pub(crate) cluster: u128,
     pub(crate) member: Member,
+    /// `member` is the incarnation of an earlier process, because this one has not been admitted yet.
+    pub(crate) is_rejoining: bool,
     pub(crate) raft_id: u64,
     pub(crate) raft: Raft<Types>,
     pub(crate) machine: StateMachine,
@@ -122,6 +134,7 @@ impl LocalNode {
             abandoned: Mutex::default(),
             requests,
             leader_seen: Mutex::default(),
+            lag: Mutex::default(),
             script_load_lock: tokio::sync::RwLock::default(),
             is_loaded: Notify::new(),
             suspicion: Notify::new(),
@@ -305,9 +318,33 @@ impl LocalNode {
         *lock(&self.leader_seen) = Some(Instant::now());
     }
 
+    /// When the last Raft message from a leader arrived.
+    pub(crate) fn leader_seen_at(&self) -> Option<Instant> {
+        *lock(&self.leader_seen)
+    }
+
+    /// Records how long Raft has waited for this node's disk, or for a follower.
+    pub(crate) fn record_lag(&self, lag: Duration) {
+        if (self.lag()..LAG_MAX).contains(&lag) {
+            *lock(&self.lag) = Some((lag, Instant::now()));
+        }
+    }
+
+    fn lag(&self) -> Duration {
+        lock(&self.lag)
+            .filter(|(_, at)| at.elapsed() < LAG_MEMORY)
+            .map_or(Duration::ZERO, |(lag, _)| lag)
+    }
+
+    /// Extends the timeout of something that waits for Raft, while disks or the network are slow.
+    pub(crate) fn extend(&self, timeout: Duration) -> Duration {
+        timeout + self.lag() * LAGS_PER_TIMEOUT
+    }
+
     /// Whether this node has had a live leader during the last `within`. Raft itself keeps
     /// reporting the last known leader indefinitely.
     pub(crate) fn has_leader(&self, context: &RaftContext, within: Duration) -> bool {
+        let within = self.extend(within);
         let metrics = context.raft.metrics();
         let metrics = metrics.borrow();
         if metrics.current_leader == Some(context.raft_id) {
@@ -396,7 +433,7 @@ impl LocalNode {
             response = peer.call(request) => response.unwrap_or_else(|error| {
                 Response::Failed(format!("the leader cannot be reached: {error}"))
             }),
-            () = tokio::time::sleep(COMMIT_TIMEOUT) => failed("the leader is not responding"),
+            () = tokio::time::sleep(self.extend(COMMIT_TIMEOUT)) => failed("the leader is not responding"),
             // Fail early: waiting on a stalled leader would delay proposals that the new one needs.
             _ = metrics.wait_for(|metrics| metrics.current_leader != Some(leader)) => {
                 failed("the leader has just changed")
@@ -416,8 +453,8 @@ impl RaftContext {
     }
 
     /// Commits an entry, if this node is the leader. Returns its index.
-    pub(crate) async fn write(&self, proposal: Proposal) -> io::Result<u64> {
-        match timeout(COMMIT_TIMEOUT, self.raft.client_write(proposal)).await {
+    pub(crate) async fn write(&self, local: &LocalNode, proposal: Proposal) -> io::Result<u64> {
+        match timeout(local.extend(COMMIT_TIMEOUT), self.raft.client_write(proposal)).await {
             Ok(Ok(written)) => Ok(written.log_id.index),
             Ok(Err(error)) => Err(io::Error::other(error.to_string())),
             Err(_) => Err(io::Error::other(

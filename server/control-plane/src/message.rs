@@ -11,6 +11,7 @@ use openraft::raft::{
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use velodrome_ring::NodeId;
 use velodrome_ring::cluster::{Change, NodeInfo};
 use velodrome_ring::replication::Member;
 
@@ -42,6 +43,8 @@ pub(crate) enum Request {
     Metrics(Vec<u8>),
     /// The response is sent once the users and functions of this cluster revision are in effect.
     CatchUp { revision: u64 },
+    /// The operator has declared this node permanently lost, and no leader can commit that.
+    Abandon(NodeId),
 }
 
 /// A message of the Raft protocol.

@@ -3,15 +3,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::task::JoinSet;
 use tokio::time::timeout;
 use velodrome_access::users::{Edit, Users};
 use velodrome_protocol::resp::SimpleReply;
 use velodrome_ring::NodeId;
-use velodrome_ring::cluster::{Change, Cluster, NodeState};
+use velodrome_ring::cluster::{Change, Cluster, NodeInfo, NodeState};
 use velodrome_ring::programs::Lesson;
 use velodrome_ring::replication::Member;
 
 use super::local::{LocalNode, RaftContext};
+use super::message::Request;
 use super::{capacity, catch_up, metrics, recovery};
 use crate::event::Operation;
 use crate::features::Features;
@@ -21,6 +23,8 @@ use crate::status::{RaftStatus, WAITING, leave_plan, status, with_unreachable};
 const USERS_TRIES_MAX: usize = 10;
 /// How long to wait for a committed change to be applied on this node.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long to wait for a survivor to learn that a node is lost.
+const ABANDON_TIMEOUT: Duration = Duration::from_secs(1);
 const NOT_APPLIED: &str = "the change is committed, but this node has not applied it yet";
 
 /// Executes an administrative operation: cluster status, failover, decommissioning, or a change to
@@ -97,7 +101,7 @@ pub(crate) async fn run(
             if has_leader && local.commit(vec![Change::Forget(node)]).await.is_ok() {
                 format!("node {name} is no longer a member")
             } else {
-                local.abandon(node);
+                abandon(local, &cluster, node).await;
                 format!("the remaining nodes will recover without {name} if they can")
             }
         }
@@ -107,6 +111,23 @@ pub(crate) async fn run(
         }
     };
     Ok(SimpleReply::Text(text))
+}
+
+/// Tells all survivors that a node is lost, because any of them may be the one that must recover.
+async fn abandon(local: &Arc<LocalNode>, cluster: &Cluster, lost: NodeId) {
+    local.abandon(lost);
+    let mut calls = JoinSet::new();
+    for NodeInfo { member, peer_address, .. } in cluster.nodes.values().map(|node| &node.info) {
+        if ![lost, local.node()].contains(&member.node)
+            && local.all_support([*member].into_iter(), Features::ABANDON)
+        {
+            let peer = local.peer(member.node, peer_address);
+            calls.spawn(async move {
+                timeout(ABANDON_TIMEOUT, peer.call(Request::Abandon(lost))).await
+            });
+        }
+    }
+    calls.join_all().await;
 }
 
 /// Fails unless every member is known to support `feature`.

@@ -156,7 +156,8 @@ async fn run_connection(
         let (local, pending) = (local.clone(), pending.clone());
         async move {
             while let Ok((id, response)) = message::receive::<Response>(&mut incoming).await {
-                if !matches!(response, Response::MetricsAck) {
+                // A failure may come from a namesake in another cluster, at the node's address.
+                if !matches!(response, Response::MetricsAck | Response::Failed(_)) {
                     local.record_contact(node);
                 }
                 let requester = pending.lock().unwrap_or_else(PoisonError::into_inner).remove(&id);

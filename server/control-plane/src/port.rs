@@ -13,7 +13,7 @@ use velodrome_tls::peers::PeerStream;
 
 use super::handshake::{self, HandshakeError, Hello, Purpose};
 use super::local::LocalNode;
-use super::message::{self, Request, Response};
+use super::message::{self, Request, Response, Rpc};
 use super::peer::configure_socket;
 use super::{links, raft, recovery, relay};
 use crate::event::ControlRequest;
@@ -84,7 +84,7 @@ fn authorise(local: &LocalNode, other: &Hello) -> Result<(), HandshakeError> {
     let Purpose::Link { from, to, .. } = other.purpose else { return Ok(()) };
     let context = local
         .context()
-        .filter(|context| context.member == to)
+        .filter(|context| context.member == to && !context.is_rejoining)
         .ok_or(HandshakeError::UnknownMember)?;
     let cluster = context.machine.cluster();
     let known = cluster.nodes.get(&from.node).filter(|node| node.info.member == from);
@@ -118,11 +118,10 @@ async fn handle_request(local: &Arc<LocalNode>, sender: NodeId, request: Request
     match request {
         Request::Raft { cluster, to, rpc } => match local.context() {
             Some(context) if context.cluster == cluster && context.raft_id == to => {
-                let response = raft::handle_rpc(&context, rpc).await;
-                if matches!(response, Response::Append(_) | Response::Snapshot(_)) {
+                if !matches!(rpc, Rpc::Vote(_)) {
                     local.leader_seen();
                 }
-                response
+                raft::handle_rpc(&context, rpc).await
             }
             _ => Response::Failed("the node's Raft id has changed".to_owned()),
         },
@@ -132,6 +131,10 @@ async fn handle_request(local: &Arc<LocalNode>, sender: NodeId, request: Request
             None => Response::Failed("this node has not joined yet".to_owned()),
         },
         Request::CatchUp { revision } => crate::catch_up::respond(local, revision).await,
+        Request::Abandon(node) => {
+            local.abandon(node);
+            Response::Done
+        }
         Request::Costs => Response::Costs(local.shards.costs_us()),
         Request::Metrics(metrics) => {
             local.shards.record_metrics(sender, metrics);

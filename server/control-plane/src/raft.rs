@@ -12,16 +12,19 @@ use openraft::raft::{
     VoteRequest, VoteResponse,
 };
 use openraft::{Config, Raft, SnapshotPolicy};
+use tokio::time::Instant;
 
 use super::local::{LocalNode, RaftContext};
 use super::message::{Request, Response, Rpc};
 use super::raft_log::RaftLog;
 use super::state_machine::{RaftNode, StateMachine, Types};
 
-/// The leader's heartbeat interval, which is the control thread's shortest periodic timer.
-const HEARTBEAT_MS: u64 = 100;
-/// The range of the randomised election timeout.
-const ELECTION_MS: std::ops::Range<u64> = 300..600;
+/// How long a follower may take to persist an append. openraft calls this its heartbeat interval.
+const APPEND_MS_MAX: u64 = 4000;
+/// How long a vote that was canvassed before may take.
+const VOTE_MS_MAX: u64 = 500;
+/// Voters reject candidates for this long after a heartbeat.
+const LEADER_LEASE_MS: u64 = 600;
 /// Raft's backoff for an unreachable node. The default of 500 ms would delay elections and rejoins.
 const UNREACHABLE_BACKOFF: Duration = Duration::from_millis(100);
 /// A snapshot is taken after this many Raft log entries.
@@ -39,10 +42,13 @@ pub(crate) async fn start(
 ) -> Result<Raft<Types>, String> {
     let config = Config {
         cluster_name: "velodrome".to_owned(),
-        heartbeat_interval: HEARTBEAT_MS,
-        election_timeout_min: ELECTION_MS.start,
-        election_timeout_max: ELECTION_MS.end,
-        install_snapshot_timeout: 2000,
+        // See `election.rs`.
+        enable_elect: false,
+        enable_heartbeat: false,
+        heartbeat_interval: APPEND_MS_MAX,
+        election_timeout_min: VOTE_MS_MAX,
+        election_timeout_max: LEADER_LEASE_MS,
+        install_snapshot_timeout: APPEND_MS_MAX,
         snapshot_policy: SnapshotPolicy::LogsSinceLast(ENTRIES_PER_SNAPSHOT),
         max_in_snapshot_log_to_keep: ENTRIES_PER_SNAPSHOT / 5,
         ..Config::default()
@@ -121,7 +127,10 @@ impl RaftNetwork<Types> for RaftClient {
         request: AppendEntriesRequest<Types>,
         _option: RPCOption,
     ) -> Result<AppendEntriesResponse<u64>, Error> {
-        match self.send(Rpc::Append(request)).await? {
+        let since = Instant::now();
+        let response = self.send(Rpc::Append(request)).await?;
+        self.local.record_lag(since.elapsed());
+        match response {
             Response::Append(response) => Ok(response),
             _ => Err(unexpected_response()),
         }

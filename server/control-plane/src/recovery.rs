@@ -21,7 +21,7 @@ use super::message::{Request, Response};
 use super::reach::{HEAD_START, PeerConnection, reach};
 use super::state_machine::RaftNode;
 
-/// How long a node may be leaderless before recovery starts. Elections take up to 1.2 s.
+/// How long a node may be leaderless before recovery starts. Elections take up to 1 s.
 pub(super) const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Keeps a crash-looping Raft from monopolising the thread.
@@ -174,6 +174,7 @@ async fn start(local: &Arc<LocalNode>, context: &RaftContext) -> Result<RaftCont
     let raft =
         super::raft::start(local, context.cluster, context.raft_id, raft_log, machine).await?;
     let context = RaftContext { raft, ..context.clone() };
+    tokio::spawn(super::election::run(local.clone(), context.clone()));
     local.set_context(Some(context.clone()));
     Ok(context)
 }

@@ -293,11 +293,12 @@ fn three_nodes() -> Vec<Node> {
     nodes.iter().for_each(|node| {
         node.wait_cluster("whole cluster", |cluster| is_served_by(cluster, 3));
     });
-    let started = Instant::now();
+    let status = nodes[0].status();
     let votes = |node: &serde_json::Value| node["is_voter"] == true;
-    while !nodes[0].status()["nodes"].as_array().is_some_and(|nodes| nodes.iter().all(votes)) {
-        assert!(started.elapsed() < DEADLINE, "not all nodes are voters: {}", nodes[0].status());
-    }
+    assert!(
+        status["nodes"].as_array().unwrap().iter().all(votes),
+        "served, but not all nodes vote: {status}"
+    );
     nodes
 }
 
@@ -387,6 +388,31 @@ fn all_nodes_have_the_same_functions() {
     }
     let other = Lesson::Load { libraries: libraries("other"), before: Before::Stay };
     assert_eq!(submit(&late, &other), Err("Library 'lib' already exists".to_owned()));
+}
+
+#[test]
+fn one_survivor_can_forget_a_majority_for_all() {
+    let mut nodes = three_nodes();
+    let join = vec![nodes[0].address()];
+    nodes.push(Node::start("d", 0, |setup| setup.join = join));
+    let cluster = nodes[3].wait_cluster("four nodes", |cluster| is_served_by(cluster, 4));
+    nodes[3].wait("links", |it| (it.links.len() >= 2 * (cluster.nodes.len() - 1)).then_some(()));
+    nodes[..2].iter_mut().for_each(Node::kill);
+    // Only the node with the most complete Raft log can recover, so ask the other one.
+    let log_of = |node: &&Node| {
+        let local = &node.control.as_ref().unwrap().local;
+        (local.context().unwrap().raft_log.last(), std::cmp::Reverse(local.node()))
+    };
+    let asked = nodes[2..].iter().min_by_key(log_of).unwrap();
+    for name in ["a", "b"] {
+        let started = Instant::now();
+        while asked.operate(Operation::Forget { node: name.to_owned() }).is_err() {
+            assert!(started.elapsed() < DEADLINE, "gossip does not notice the death of {name}");
+        }
+    }
+    asked.wait_cluster("cluster of the survivors", |cluster| {
+        cluster.nodes.values().filter(|it| !it.is_down).count() == 2
+    });
 }
 
 #[test]
