@@ -19,6 +19,9 @@ pub struct Cgroup {
     pub version: Option<u8>,
     /// CPU time per wall time, in thousandths of a CPU: 1500 is one and a half CPUs.
     pub cpu_quota_milli: Option<u64>,
+    /// In a Kubernetes pod, the container's CPU request in thousandths of a CPU. It is derived from the
+    /// group's weight, which newer runtimes compute differently: for them it is only the right magnitude.
+    pub cpu_request_milli: Option<u64>,
     /// Memory in bytes.
     pub memory_bytes_max: Option<u64>,
     /// The CPUs the group may run on.
@@ -41,6 +44,12 @@ impl Cgroup {
                 _ => {}
             }
         }
+        let is_pod = groups.contains("kubepods")
+            || tree.has("var/run/secrets/kubernetes.io")
+            || tree
+                .read("proc/self/environ")
+                .is_some_and(|it| it.contains("KUBERNETES_SERVICE_HOST="));
+        found.cpu_request_milli.take_if(|_| !is_pod);
         found
     }
 
@@ -51,6 +60,11 @@ impl Cgroup {
         for group in ancestor_dirs(mount, path) {
             self.bound_quota(tree.read(&format!("{group}/cpu.max")).and_then(|max| quota_v2(&max)));
             self.bound_memory(tree.number(&format!("{group}/memory.max")));
+            // The kubelet's mapping of 2..=262144 shares to weights of 1..=10000.
+            self.set_shares(
+                tree.number(&format!("{group}/cpu.weight"))
+                    .map(|weight| 2 + weight.saturating_sub(1).saturating_mul(262_142) / 9_999),
+            );
             self.set_cpus(tree.read(&format!("{group}/cpuset.cpus.effective")));
             // A `member` cgroup inherits its parent's partition.
             match tree.read(&format!("{group}/cpuset.cpus.partition")).as_deref() {
@@ -80,6 +94,7 @@ impl Cgroup {
             let period = tree.number(&format!("{group}/cpu.cfs_period_us"));
             self.bound_quota(quota.zip(period).and_then(|(quota, period)| milli(quota, period)));
             self.bound_memory(tree.number(&format!("{group}/memory.limit_in_bytes")));
+            self.set_shares(tree.number(&format!("{group}/cpu.shares")));
             let effective = tree.read(&format!("{group}/cpuset.effective_cpus"));
             self.set_cpus(effective.or_else(|| tree.read(&format!("{group}/cpuset.cpus"))));
         }
@@ -88,6 +103,13 @@ impl Cgroup {
     /// Lowers the CPU quota (in thousandths of a CPU) to `milli`, if that is tighter.
     fn bound_quota(&mut self, milli: Option<u64>) {
         self.cpu_quota_milli = min_limit(self.cpu_quota_milli, milli);
+    }
+
+    /// Takes the innermost group's CPU shares for its request. One CPU is 1024, and no request is 2.
+    fn set_shares(&mut self, shares: Option<u64>) {
+        if let Some(shares) = shares {
+            self.cpu_request_milli = (shares > 2).then(|| shares.saturating_mul(1000) / 1024);
+        }
     }
 
     /// Lowers the memory limit to `bytes`, if that is tighter.

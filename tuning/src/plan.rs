@@ -4,7 +4,8 @@
 //! gets a shard, except the last one if there are several. That one is left for the kernel's
 //! network work, the node's other threads, and clients on the same machine. With a single CPU, or
 //! if `cores` is given, these share the last shard's CPU at lower priority. A control group's quota
-//! is rounded to whole CPUs, at least one. `shards` overrides the number of shards: with fewer, the
+//! is rounded to whole CPUs, at least one; a pod without a quota counts its CPU request instead.
+//! `shards` overrides the number of shards: with fewer, the
 //! remaining CPUs stay unused; with more, CPUs are used several times.
 //!
 //! Pinning keeps a shard's CPU caches warm, but a pinned shard cannot migrate when something else
@@ -89,7 +90,9 @@ pub fn plan_shards(
     let has_spare_cpus = spare.is_some() && pool.len() >= CPUS_TO_PIN_MIN;
     let pinned = cores.is_some()
         || host.cgroup.is_isolated
-        || has_spare_cpus && host.cgroup.cpu_quota_milli.is_none();
+        || has_spare_cpus
+            && host.cgroup.cpu_quota_milli.is_none()
+            && requested_cpus(host, &pool).is_none();
     if !pinned {
         notes.push(
             "shards are not pinned to CPUs, because other programs use these CPUs too".into(),
@@ -131,10 +134,24 @@ fn quota_cpus(host: &Host) -> Option<usize> {
     host.cgroup.cpu_quota_milli.map(|milli| (milli / 1000).max(1) as usize)
 }
 
+/// The CPU request of a pod without a CPU limit, in whole CPUs, if it shares `pool` with other pods.
+fn requested_cpus(host: &Host, pool: &[usize]) -> Option<usize> {
+    let milli = host.cgroup.cpu_request_milli.filter(|_| host.cgroup.cpu_quota_milli.is_none())?;
+    Some((milli.saturating_add(500) / 1000).max(1) as usize).filter(|cpus| *cpus < pool.len())
+}
+
 /// The default number of shards, which leaves one of several CPUs free. On two CPUs shared with the
 /// load generator, at pipeline depth 16, one shard reaches 1.9 to 2.4 times the throughput of Redis
 /// 7 and two shards only 1.25 to 1.38 times.
 fn default_count(pool: &[usize], cores_given: bool, host: &Host, notes: &mut Vec<String>) -> usize {
+    if let Some(cpus) = requested_cpus(host, pool).filter(|_| !cores_given) {
+        let count = (cpus - 1).clamp(1, SHARDS_MAX);
+        notes.push(format!(
+            "shards: {count}, because the pod requests about {cpus} of {} CPUs",
+            pool.len()
+        ));
+        return count;
+    }
     let quota_milli = host.cgroup.cpu_quota_milli.unwrap_or(u64::MAX);
     let usable_milli = quota_milli.min(1000 * pool.len() as u64);
     let usable = usable_milli.div_ceil(1000) as usize;

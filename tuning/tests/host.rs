@@ -108,6 +108,7 @@ fn cgroup_v2_uses_the_tightest_limit_of_all_ancestors() {
     let expected = Cgroup {
         version: Some(2),
         cpu_quota_milli: Some(1500),
+        cpu_request_milli: None,
         memory_bytes_max: Some(2048 * MIB),
         cpus,
         is_isolated: false,
@@ -155,6 +156,7 @@ fn cgroup_v1_has_one_hierarchy_per_controller() {
     let expected = Cgroup {
         version: Some(1),
         cpu_quota_milli: Some(3500),
+        cpu_request_milli: None,
         memory_bytes_max: Some(1024 * MIB),
         cpus: CpuSet::parse("0-3").ok(),
         is_isolated: false,

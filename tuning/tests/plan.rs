@@ -174,3 +174,17 @@ fn the_affinity_mask_overrides_contradicting_files() {
         .file("sys/fs/cgroup/cpuset.cpus.effective", "0-3");
     check(&foreign_group.read("4-5"), "", None, (&[4], 5, false));
 }
+
+#[test]
+fn a_pod_without_a_limit_gets_shards_for_its_request() {
+    let pod = |environment: &str, weight: &str| {
+        let host = Fake::machine(64, 1, 1).file("sys/fs/cgroup/cgroup.controllers", "cpu");
+        let host =
+            host.file("sys/fs/cgroup/cpu.weight", weight).file("proc/self/environ", environment);
+        let plan = plan(&host.read(""), "", None);
+        (plan.shard_cpus.len(), plan.pinned)
+    };
+    assert_eq!(pod("KUBERNETES_SERVICE_HOST=10.0.0.1", "79"), (1, false), "two CPUs");
+    assert_eq!(pod("KUBERNETES_SERVICE_HOST=10.0.0.1", "313"), (7, false), "eight CPUs");
+    assert_eq!(pod("HOME=/", "100"), (63, true), "the weight of a service is no request");
+}
