@@ -137,7 +137,7 @@ impl<E: Effects> Engine<E> {
             replica_items,
             working_set_bytes: stack.total().bytes,
             working_set_items: stack.total().items,
-            prefixes: prefixes.report(stack),
+            prefixes: prefixes.report(stack, &self.biggest_items(0).collect::<Vec<_>>()),
         }
     }
 

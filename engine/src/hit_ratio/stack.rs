@@ -145,8 +145,11 @@ impl Stack {
     }
 
     /// The prefix and size of each sampled item that is cached.
-    pub(super) fn items(&self) -> impl Iterator<Item = (u8, Size)> {
-        self.entries.iter().filter(|it| !it.is_evicted()).map(|it| (it.prefix, it.size()))
+    pub(super) fn items(&self) -> impl Iterator<Item = (KeyHash, u8, Size)> {
+        self.entries
+            .iter()
+            .filter(|it| !it.is_evicted())
+            .map(|it| (it.hash(), it.prefix, it.size()))
     }
 
     pub(super) fn renumber_prefixes(&mut self, numbers: &[u8]) {

@@ -50,17 +50,25 @@ impl<E: Effects> Engine<E> {
 
     /// Up to `count` keys whose items take the most memory, biggest first, excluding replica slots.
     pub fn big_keys(&self, count: usize, now_ms: u64) -> Vec<BigKey> {
-        let primary_hashes =
-            self.big_keys.hashes().filter(|hash| !self.index.is_replica(hash.slot));
-        let listed = primary_hashes.filter_map(|hash| {
-            let at = self.find_live_by_hash(hash, now_ms)?;
-            let (db, key) = (self.hasher.database(hash.store), self.segments.record(at).key());
-            Some(BigKey { db, key: key.into(), bytes: self.bytes_at(at) })
+        let listed = self.biggest_items(now_ms).map(|(hash, key, bytes)| BigKey {
+            db: self.hasher.database(hash.store),
+            key: key.into(),
+            bytes,
         });
         let mut keys: Vec<BigKey> = listed.collect();
         keys.sort_by_key(|it| Reverse(it.bytes));
         keys.truncate(count);
         keys
+    }
+
+    /// The hash, the key and the memory of the listed big items, excluding replica slots.
+    pub(crate) fn biggest_items(&self, now_ms: u64) -> impl Iterator<Item = (KeyHash, &[u8], u64)> {
+        let primary_hashes =
+            self.big_keys.hashes().filter(|hash| !self.index.is_replica(hash.slot));
+        primary_hashes.filter_map(move |hash| {
+            let at = self.find_live_by_hash(hash, now_ms)?;
+            Some((hash, self.segments.record(at).key(), self.bytes_at(at)))
+        })
     }
 
     /// Memory that an item takes: its record, its share of the index and a large value's mapping.
