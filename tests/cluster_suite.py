@@ -16,6 +16,7 @@ import time
 sys.path.insert(0, str(pathlib.Path(__file__).parent))
 
 import failover
+import operating
 from checks import backends, celery_results, frameworks
 from harness import Skipped, Tally, equal, eventually
 from job_queues import FRAMEWORKS
@@ -309,6 +310,9 @@ CHECKS = {
 # These start their own clusters.
 ISOLATED_CHECKS = {
     "port per core": port_per_core,
+    "operating: nodes of different sizes": operating.nodes_get_shares_by_size,
+    "operating: probes": operating.survivors_keep_serving,
+    "operating: queue metrics": operating.queues_are_in_the_metrics,
     "rolling upgrade": rolling_upgrade_causes_no_errors,
 }
 

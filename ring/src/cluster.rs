@@ -18,6 +18,7 @@ use crate::placement::Placement;
 use crate::programs::{Lesson, Programs};
 use crate::replication::{Configuration, Member, Proposal};
 pub use crate::slot::{GROUP_COUNT, SLOTS_PER_GROUP, group_of};
+use crate::weights::Weights;
 
 /// What a node advertises when it joins.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -46,8 +47,6 @@ pub struct NodeInfo {
     pub cores: u16,
     /// The node persists its data. Its groups then map to cores in a fixed order, regardless of
     /// which it is the primary of, so that it can load them before it has the cluster state.
-    ///
-    /// With four cores, the busiest is then the primary of about 10 % more groups than the mean.
     pub is_durable: bool,
     /// Nodes in the same zone are expected to fail together.
     pub zone: Option<String>,
@@ -118,6 +117,9 @@ pub struct Cluster {
     /// support them.
     #[serde(skip)]
     pub programs: Programs,
+    /// The sizes of the nodes. Serialised separately, like `programs`.
+    #[serde(skip)]
+    pub weights: Weights,
 }
 
 /// A change to the cluster state, committed through Raft.
@@ -164,6 +166,8 @@ pub enum Change {
     Teach(Lesson),
     /// Sets the target primary of each of these groups to one of its owners.
     Lead(Vec<(u16, NodeId)>),
+    /// Sets the sizes of the nodes, by which groups are placed from now on.
+    Weigh(Weights),
 }
 
 impl Cluster {
@@ -179,6 +183,7 @@ impl Cluster {
             groups: vec![Group::default(); GROUP_COUNT],
             users: UserList::default(),
             programs: Programs::default(),
+            weights: Weights::new(),
         }
     }
 
@@ -258,6 +263,10 @@ impl Cluster {
                     self.users = users;
                 }
                 fits
+            }
+            Change::Weigh(weights) => {
+                self.weights = weights;
+                self.update_placement()
             }
             Change::Teach(lesson) => self.programs.learn(lesson).is_ok(),
             Change::Lead(assignments) => {
@@ -388,8 +397,9 @@ impl Cluster {
         let members = staying.iter().map(|info| (info.member.node, zone(info)));
         let is_new = self.groups.iter().all(|group| group.configuration.copies.is_empty());
         let previous = if is_new { &Placement::default() } else { &self.placement };
-        let placement = Circle::of(self.layout.virtual_nodes, members)
-            .and_then(|circle| previous.rebalance(&circle, self.layout.copies));
+        let placement = Circle::of(self.layout.virtual_nodes, members).and_then(|circle| {
+            previous.rebalance_weighted(&circle, self.layout.copies, &self.weights)
+        });
         if let Ok(placement) = placement {
             self.placement = placement;
         }

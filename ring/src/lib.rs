@@ -10,6 +10,8 @@
 
 // Plans the Raft leader's next cluster changes.
 pub mod planner;
+// Balances primaries over the cores of each node.
+mod cores;
 // The replicated cluster state.
 pub mod cluster;
 // Cluster-wide function libraries and scripts.
@@ -20,6 +22,8 @@ mod spread;
 pub mod replication;
 // Assigns slots to nodes with bounded loads.
 mod placement;
+// Shares for nodes of different sizes.
+mod weights;
 // The consistent-hash ring.
 mod circle;
 // Error types.
@@ -34,8 +38,10 @@ mod slot;
 pub mod limits;
 
 pub use circle::{Circle, slot_point};
+pub use cores::even_out_cores;
 pub use error::RingError;
 pub use node::NodeId;
 pub use placement::Placement;
 pub use slot::{GROUP_COUNT, SLOT_COUNT, SLOTS_PER_GROUP, crc16, group_of, hash_tag, slot};
-pub use spread::spread;
+pub use spread::{spread, spread_weighted};
+pub use weights::{Weight, Weights};

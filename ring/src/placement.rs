@@ -10,7 +10,8 @@
 //! - When one of N nodes joins or leaves, at most about 1/N of the groups change primary.
 //! - The replicas of a group are in different zones, or cover every zone if there are fewer zones.
 //!
-//! Replicas are also spread evenly, as far as the zone constraint permits.
+//! Replicas are also spread evenly, as far as the zone constraint permits. Nodes of different sizes
+//! get different shares instead (`weights.rs`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,6 +22,7 @@ use crate::error::RingError;
 use crate::limits::{COPIES_MAX, LOAD_PERCENT_MAX};
 use crate::node::NodeId;
 use crate::slot::{GROUP_COUNT, SLOTS_PER_GROUP};
+use crate::weights::{Loads, Weights};
 
 /// The target slot assignment: the primary and replica nodes of every replication group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -52,6 +54,23 @@ impl Placement {
         let mut draft = Draft::new(circle, self);
         draft.fill(1);
         draft.fill(replicas.min(circle.len()));
+        Ok(Placement { members: draft.zones.into_keys().collect(), owners: draft.owners })
+    }
+
+    /// Like [`Placement::rebalance`], for nodes of different sizes.
+    pub(crate) fn rebalance_weighted(
+        &self,
+        circle: &Circle,
+        replicas: usize,
+        weights: &Weights,
+    ) -> Result<Placement, RingError> {
+        let by_ring = self.rebalance(circle, replicas)?;
+        if weights.is_empty() {
+            return Ok(by_ring);
+        }
+        let mut draft = Draft::new(circle, if self.members.is_empty() { &by_ring } else { self });
+        draft.fill_by_memory(replicas.min(circle.len()), weights);
+        draft.lead_by_cores(weights);
         Ok(Placement { members: draft.zones.into_keys().collect(), owners: draft.owners })
     }
 
@@ -144,6 +163,63 @@ impl<'a> Draft<'a> {
                 self.assign(group, least_loaded.expect("there are enough nodes"));
             }
         }
+    }
+
+    /// Gives every group `replicas` owners: its previous ones, unless they have left or are overloaded.
+    fn fill_by_memory(&mut self, replicas: usize, weights: &Weights) {
+        let (previous, nodes) = (self.previous, self.zones.keys().copied().collect::<Vec<_>>());
+        let mut loads = Loads::new(nodes.iter().copied(), weights, |it| it.memory_mib);
+        for group in 0..GROUP_COUNT as u16 {
+            self.offer(group, replicas, GROUP_COUNT, previous.group_owners(group).iter().copied());
+            self.owners[usize::from(group)].iter().for_each(|node| loads.add(*node));
+        }
+        for group in 0..GROUP_COUNT as u16 {
+            while self.owners[usize::from(group)].len() < replicas {
+                let eligible = nodes.iter().copied().filter(|node| self.may_own(group, *node));
+                let node = loads.lightest(eligible).expect("there are enough nodes");
+                self.owners[usize::from(group)].push(node);
+                loads.add(node);
+            }
+        }
+        let mut has_moved = true;
+        while std::mem::take(&mut has_moved) {
+            // Followers go first, because a primary's move also takes a handover.
+            for (at, group) in
+                (0..replicas).rev().flat_map(|at| (0..GROUP_COUNT).map(move |it| (at, it)))
+            {
+                let from = self.owners[group].remove(at);
+                let zone_count = |with: NodeId| {
+                    self.count_zones(self.owners[group].iter().copied().chain([with]))
+                };
+                let is_eligible = |node: &NodeId| {
+                    !self.owners[group].contains(node) && zone_count(*node) >= zone_count(from)
+                };
+                let to = loads.shed(from, nodes.iter().copied().filter(is_eligible));
+                has_moved |= to.is_some();
+                self.owners[group].insert(at, to.unwrap_or(from));
+            }
+        }
+    }
+
+    /// Chooses each group's primary among its owners.
+    fn lead_by_cores(&mut self, weights: &Weights) {
+        let mut loads = Loads::new(self.zones.keys().copied(), weights, |it| it.cores.into());
+        self.owners.iter().for_each(|owners| loads.add(owners[0]));
+        let mut has_moved = true;
+        while std::mem::take(&mut has_moved) {
+            for owners in &mut self.owners {
+                if let Some(to) = loads.shed(owners[0], owners[1..].iter().copied()) {
+                    owners.sort_by_key(|owner| *owner != to);
+                    has_moved = true;
+                }
+            }
+        }
+    }
+
+    /// The number of failure domains among these nodes.
+    fn count_zones(&self, nodes: impl Iterator<Item = NodeId>) -> usize {
+        let domains = nodes.map(|node| self.zones[&node].ok_or(node));
+        domains.collect::<BTreeSet<_>>().len()
     }
 
     /// Assigns `group` to the eligible `nodes` that own fewer than `load_max` groups, in order,

@@ -758,7 +758,7 @@ fn truncated_aof_is_detected() {
         Node::spawn_with_args(&["data", task, dir.path().to_str().expect("valid UTF-8")])
             .wait_with_output()
     };
-    assert!(data("verify").stdout.contains("no data"));
+    data("verify").assert_failed(5, &["no data"]);
     let node = Node::start(Topology::DEFAULT, &args);
     for n in 0..100 {
         node.connect().set::<_, _, ()>(n, "value").expect("SET");

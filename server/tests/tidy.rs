@@ -22,7 +22,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("server/acl", "config data protocol ring"),
     (
         "server/cli",
-        "access config control data engine monitoring net process protocol ring storage tls tuning",
+        "access config control data engine metrics monitoring net process protocol ring storage tls tuning",
     ),
     ("server/commands", "collections engine protocol ring"),
     ("server/config", "engine protocol ring tuning"),

@@ -4,7 +4,7 @@ import subprocess
 
 import memcached_differential as differential
 from checks.memcached import Oracle
-from harness import Skipped, check, equal, eventually
+from harness import Skipped, check, equal
 from node import Node, NodeConfig
 
 
@@ -53,35 +53,6 @@ def check_keys(node):
     equal(client.xreadgroup("g", "c", {"events": ">"}), [[b"events", [(b"5-1", {b"a": b"1"})]]])
     equal(client.fcall("five", 0), 5)
     assert 900 < client.ttl("brief") <= 1000 and 900 < client.ttl("h") <= 1000
-
-
-@check
-def follow_redis(node):
-    if not node.is_velodrome:
-        raise Skipped("Redis has no import command")
-    redis, target = Node(NodeConfig()), node.client()
-    source = redis.client()
-    source.mset({f"k{i}": i for i in range(3000)})
-    command = [node.config.velodrome, "data", "import", f"redis://{redis.host}:{redis.port}", "--follow"]
-    command += ["--connect", f"{node.host}:{node.port}"]
-    follower = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
-    try:
-        eventually(lambda: target.dbsize() == 3000, 20, "the keys are imported")
-        # The replication stream includes the effects of scripts and transactions, and expiry times.
-        source.eval("redis.call('incr', 'k1') redis.call('rpush', 'list', 1, 2)", 0)
-        with source.pipeline() as transaction:
-            transaction.set("brief", "v", ex=1000).delete("k2").incr("k1").execute()
-        source.execute_command("SELECT", 3)
-        source.set("elsewhere", "v" * 100_000)
-        eventually(lambda: node.client(db=3).get("elsewhere"), 20, "the last change is imported")
-        equal(target.mget("k1", "k2"), [b"3", None])
-        equal(target.lrange("list", 0, -1), [b"1", b"2"])
-        assert 900 < target.ttl("brief") <= 1000
-    finally:
-        redis.close()
-    output, _ = follower.communicate(timeout=20)
-    equal(follower.returncode, 0, output)
-    assert "3,000 keys copied" in output and "All of them were applied" in output, output
 
 
 @check

@@ -202,6 +202,8 @@ pub enum Command<'a> {
     Copy { keys: Keys<'a>, db: Option<i64>, replace: bool },
     /// `DUMP key`
     Dump { key: &'a [u8] },
+    /// `DUMPITEM key` (Velodrome extension): returns the `DUMP` payload, the expiry time and the client flags.
+    DumpItem { key: &'a [u8] },
     /// `RESTORE key ttl payload …`
     Restore { key: &'a [u8], restore: Restore<'a> },
     /// `MOVE key index`
@@ -246,6 +248,8 @@ pub enum Command<'a> {
     BigKeys { count: u64 },
     /// `KEYTREE [PREFIX prefix] [SEPARATOR separator] [COUNT count]` (Velodrome extension).
     KeyTree(KeyTree<'a>),
+    /// `QUEUES [LOCAL]` (Velodrome extension).
+    Queues { is_local: bool },
     /// `GAUGES` (Velodrome extension).
     Gauges,
     /// `INFO [section…]`

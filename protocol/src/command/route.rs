@@ -65,6 +65,7 @@ impl<'a> Command<'a> {
             | Self::SetMembers { key, .. }
             | Self::Stream { key, .. }
             | Self::Dump { key }
+            | Self::DumpItem { key }
             | Self::Geo { key, .. }
             | Self::PfAdd { key, .. }
             | Self::Restore { key, .. }
@@ -127,7 +128,7 @@ impl<'a> Command<'a> {
             )
             | Self::Acl(AclCommand::Log { .. } | AclCommand::ResetLog)
             | Self::Config(ConfigCommand::Set { .. } | ConfigCommand::ResetStat)
-            | Self::Cluster(ClusterCommand::Stats)
+            | Self::Cluster(ClusterCommand::Stats | ClusterCommand::Call { .. })
             | Self::Script(ScriptCommand::Load { .. } | ScriptCommand::Kill)
             | Self::Function(FunctionCommand::Kill | FunctionCommand::Stats)
             | Self::Keys { .. }
@@ -140,6 +141,7 @@ impl<'a> Command<'a> {
             | Self::Wait { .. }
             | Self::HotKeys { .. }
             | Self::BigKeys { .. }
+            | Self::Queues { .. }
             | Self::KeyTree(_)
             | Self::Info { .. }
             | Self::Slowlog(_)

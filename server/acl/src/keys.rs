@@ -24,7 +24,7 @@ pub enum Role {
 }
 
 /// The read-only commands of the `@dangerous` category.
-const READ_ONLY_ADMIN_RULES: &str = "+info +role +lastsave +gauges +keytree +hotkeys +bigkeys +memory|map +client|list \
+const READ_ONLY_ADMIN_RULES: &str = "+info +role +lastsave +gauges +keytree +hotkeys +bigkeys +queues +memory|map +client|list \
                      +slowlog|get +slowlog|len +latency -latency|reset";
 
 impl Role {

@@ -1,11 +1,13 @@
 //! `velodrome cluster`: inspects or changes a cluster through one of its nodes.
 
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 use velodrome_control::status::{Location, ReplicaLocation, Status};
 
 use crate::connection::NodeOptions;
+use crate::data::backup::{backup, restore};
 use crate::table::table;
 use crate::{Failure, finish_with_status};
 
@@ -14,11 +16,11 @@ Connect to any node of the cluster. If it requires a password, set VELODROME_REQ
 --password-file.
 
 Exit codes: 0 on success, 1 if the node rejects the request, 2 if the arguments are invalid or the
-node is unreachable.";
+node is unreachable, 4 if a backup is damaged, 5 if its directory is unusable.";
 
 #[derive(Parser)]
 #[command(
-    about = "Show cluster status, locate keys, fail over and remove nodes",
+    about = "Show cluster status, locate keys, fail over and remove nodes, back up and restore",
     after_help = AFTER_HELP
 )]
 pub(crate) struct Cluster {
@@ -52,6 +54,15 @@ enum Action {
     Forget { node: String },
     /// Check whether it is safe to restart a node now; exit with 1 if not
     RestartCheck,
+    /// Write all keys, users, functions and scripts to a directory, while the cluster serves
+    Backup { directory: PathBuf },
+    /// Load a backup into a cluster of any size, or into a single node
+    Restore {
+        directory: PathBuf,
+        /// Accept a target that has keys, and overwrite those that are in the backup
+        #[arg(long)]
+        merge: bool,
+    },
 }
 
 pub(crate) fn run(cluster: &Cluster) -> ExitCode {
@@ -61,7 +72,13 @@ pub(crate) fn run(cluster: &Cluster) -> ExitCode {
 /// Returns the output, and whether to exit with success.
 fn execute(cluster: &Cluster) -> Result<(String, bool), Failure> {
     let Cluster { action, node, json } = cluster;
+    let done = |text: String| match json {
+        true => (format!("{}\n", serde_json::json!({ "done": text.trim_end() })), true),
+        false => (format!("{}\n", text.trim_end()), true),
+    };
     let args = match action {
+        Action::Backup { directory } => return backup(node, directory).map(done),
+        Action::Restore { directory, merge } => return restore(node, directory, *merge).map(done),
         Action::Status | Action::RestartCheck => vec!["CLUSTER", "STATUS"],
         Action::Locate { key } => vec!["CLUSTER", "LOCATE", key],
         Action::Failover { node } => vec!["CLUSTER", "FAILOVER", node],
@@ -83,8 +100,7 @@ fn execute(cluster: &Cluster) -> Result<(String, bool), Failure> {
         Action::Status if !json => status(&serde_json::from_str(&reply)?),
         Action::Locate { .. } if !json => location(&serde_json::from_str(&reply)?),
         Action::Status | Action::Locate { .. } => format!("{reply}\n"),
-        _ if *json => format!("{}\n", serde_json::json!({ "done": reply })),
-        _ => format!("{reply}\n"),
+        _ => return Ok(done(reply)),
     };
     Ok((text, true))
 }

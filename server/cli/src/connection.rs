@@ -28,7 +28,7 @@ pub(crate) struct NodeOptions {
     connect: Option<String>,
     /// ACL user to authenticate as
     #[arg(long, value_name = "NAME", default_value = "default", global = true)]
-    user: String,
+    pub(crate) user: String,
     /// File containing the user's password
     #[arg(long, value_name = "FILE", global = true)]
     password_file: Option<PathBuf>,
@@ -174,6 +174,8 @@ pub(crate) struct Connection {
     address: String,
     /// Whether the peer address is a loopback address.
     pub(crate) is_local: bool,
+    /// The socket under `stream`.
+    socket: TcpStream,
     stream: Box<dyn Stream>,
     received: Vec<u8>,
 }
@@ -235,6 +237,7 @@ impl Connection {
     pub(crate) fn open(address: &str, trust: Option<&TlsOptions>) -> Result<Self, RequestError> {
         let io_error = |error| RequestError::Io { address: address.to_owned(), error };
         let stream = connect_tcp(address).map_err(io_error)?;
+        let socket = stream.try_clone().map_err(io_error)?;
         let peer = stream.peer_addr();
         let is_local = peer.is_ok_and(|address| address.ip().to_canonical().is_loopback());
         let stream = match trust {
@@ -242,7 +245,11 @@ impl Connection {
             Some(trust) => trust.wrap_stream(address, stream).map_err(io_error)?,
         };
         let (address, received) = (address.to_owned(), Vec::new());
-        Ok(Self { address, is_local, stream, received })
+        Ok(Self { address, is_local, socket, stream, received })
+    }
+
+    pub(crate) fn set_read_timeout(&self, timeout: Duration) -> Result<(), RequestError> {
+        self.socket.set_read_timeout(Some(timeout)).map_err(|error| self.io_error(error))
     }
 
     /// Returns the stream and the bytes that were received but not yet parsed.
@@ -259,10 +266,10 @@ impl Connection {
     /// reply.
     pub(crate) fn call_with<T>(
         &mut self,
-        args: &[&str],
+        args: &[impl AsRef<[u8]>],
         parse: impl FnOnce(&Value<'_>) -> Option<T>,
     ) -> Result<T, RequestError> {
-        let args: Vec<&[u8]> = args.iter().map(|word| word.as_bytes()).collect();
+        let args: Vec<&[u8]> = args.iter().map(AsRef::as_ref).collect();
         let mut request = Vec::new();
         encode_command(&mut request, &args);
         self.send(&request)?;
@@ -307,9 +314,12 @@ impl Connection {
                 self.received.drain(..len);
                 return Ok(reply);
             }
-            match self.stream.read(&mut chunk)? {
-                0 => return Err(io::ErrorKind::UnexpectedEof.into()),
-                len => self.received.extend_from_slice(&chunk[..len]),
+            match self.stream.read(&mut chunk) {
+                Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
+                Ok(len) => self.received.extend_from_slice(&chunk[..len]),
+                // A read with a timeout is not restarted after a signal.
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                Err(error) => return Err(error),
             }
         }
     }

@@ -8,7 +8,11 @@ use clap::Parser;
 use serde::Serialize;
 use velodrome_config::{Config, redis_names};
 use velodrome_control::status::{Status, WAITING};
+use velodrome_engine::Policy;
+use velodrome_metrics::gauges::Snapshot;
 use velodrome_monitoring::by_command::CommandLatency;
+use velodrome_monitoring::cluster_stats::ClusterStats;
+use velodrome_monitoring::queues::{EVICTION_CURE, eviction_problem};
 use velodrome_monitoring::sizes::SizingReport;
 use velodrome_protocol::resp::Value;
 use velodrome_tuning::{self as tuning, Verdict};
@@ -21,6 +25,8 @@ use crate::{EXIT_USAGE, Failure, finish_with_status, tune};
 const CALLS_MIN: u64 = 1000;
 /// Usage at or above this percentage of a limit is reported.
 const NEAR_PERCENT: u64 = 90;
+/// A cluster that can use less than this percentage of its memory is reported.
+const USABLE_PERCENT_MIN: u64 = 80;
 /// A certificate that expires sooner than this is reported.
 const CERTIFICATE_DAYS_MIN: u64 = 14;
 /// Line width and indentation of the report, in columns.
@@ -108,6 +114,8 @@ struct NodeInfo {
     cluster: Option<Status>,
     /// The node has not joined its cluster yet.
     is_waiting: bool,
+    /// The metrics of all nodes, if the user may read them.
+    stats: Option<ClusterStats>,
     commands: Vec<CommandLatency>,
     /// The lines of MEMORY DOCTOR.
     memory: String,
@@ -147,6 +155,10 @@ impl NodeInfo {
             info,
             cluster,
             is_waiting,
+            stats: connection
+                .call(&["CLUSTER", "STATS"])
+                .ok()
+                .and_then(|it| serde_json::from_str(&it).ok()),
             commands: commands.map_or(Ok(Vec::new()), |text| serde_json::from_str(&text))?,
             memory: permitted(memory, "MEMORY DOCTOR", &mut denied)?.unwrap_or_default(),
             sizes: connection.call_with(&["MEMORY", "FORECAST"], SizingReport::from_reply).ok(),
@@ -195,7 +207,9 @@ fn diagnose(node_info: &NodeInfo) -> Vec<Finding> {
         unserved,
         nodes_down,
         certificate,
+        queue_eviction,
         memory_full,
+        smallest_node,
         clients,
         exposed_without_password,
         misplaced,
@@ -262,6 +276,46 @@ fn certificate(node_info: &NodeInfo) -> Option<Finding> {
         problem,
         "Replace the certificate files: the node reloads them automatically.",
     ))
+}
+
+fn queue_eviction(node_info: &NodeInfo) -> Option<Finding> {
+    let sum = Snapshot {
+        evicted: node_info.info_number("evicted_keys"),
+        evicted_queues: node_info.info_number("evicted_queues"),
+        queue_reads: node_info.info_number("queue_reads"),
+        ..Snapshot::default()
+    };
+    let mut config = Config {
+        eviction: Policy::from_name(node_info.setting("maxmemory-policy"))?,
+        ..Config::default()
+    };
+    config.alerts.queue_eviction = node_info.setting("alert-queue-eviction") != "no";
+    Some(finding(Severity::Severe, eviction_problem(&sum, &config)?, EVICTION_CURE))
+}
+
+/// Reports a node that fills up long before the others, because placement cannot give it fewer groups.
+fn smallest_node(node_info: &NodeInfo) -> Option<Finding> {
+    let cluster = node_info.cluster.as_ref().filter(|it| it.groups_misplaced == 0)?;
+    let nodes = node_info.stats.as_ref()?.nodes.iter().filter_map(|stats| {
+        let groups = cluster.nodes.iter().find(|it| it.name == stats.name)?.replicas as u64;
+        Some((stats.counters.as_ref()?.memory_max_bytes, groups, &stats.name))
+            .filter(|_| groups > 0)
+    });
+    let (limit, groups, name) = nodes.clone().min_by_key(|(limit, groups, _)| limit / groups)?;
+    let usable = limit / groups * nodes.clone().map(|(_, groups, _)| groups).sum::<u64>();
+    let all: u64 = nodes.map(|(limit, ..)| limit).sum();
+    (usable * 100 < all * USABLE_PERCENT_MIN).then(|| {
+        finding(
+            Severity::Serious,
+            format!(
+                "Node {name}, with {}, limits the cluster: only {} of all nodes' {} can be used.",
+                bytes(limit),
+                bytes(usable),
+                bytes(all)
+            ),
+            format!("Raise maxmemory on {name}, or add a node, in the same zone if you use zones."),
+        )
+    })
 }
 
 fn memory_full(node_info: &NodeInfo) -> Option<Finding> {

@@ -25,6 +25,7 @@ mod memcached;
 mod multi_key;
 mod object;
 mod patch;
+mod queue;
 mod ranking;
 mod set;
 pub mod shared;
@@ -55,6 +56,7 @@ pub use multi_key::{
     WireReply, has_independent_keys, has_long_values, is_bulk, on_keys, run_on_keys, value_lengths,
     written_keys,
 };
+pub use queue::{Backlog, GroupBacklog, backlog};
 pub use ranking::{combine_big, combine_hot};
 pub use transfer::{ItemTransfer, NO_DATABASE, NO_KEY};
 pub use tree::{TreeLevel, combine as combine_tree};
@@ -179,6 +181,7 @@ fn on_key_cold(
         }
         Command::Persist { .. } => expire::persist(engine, key, ctx, out),
         Command::Dump { .. } => dump::dump(engine, key, ctx, out),
+        Command::DumpItem { .. } => dump::dump_item(engine, key, ctx, out),
         Command::Restore { restore, .. } => dump::restore(engine, key, restore, ctx, out),
         Command::Type { .. } => object::type_name(engine, key, ctx, out),
         Command::Object(command) => object::object(engine, command, key, ctx, out),

@@ -369,7 +369,14 @@ impl Layers {
     ) {
         self.config.eviction = velodrome_engine::Policy::NoEviction;
         let (mut unused, mut save) = (Vec::new(), None);
-        for directive in redis_conf::read(path, text, read_file, &mut self.problems) {
+        let directives = redis_conf::read(path, text, read_file, &mut self.problems);
+        let sets_password =
+            directives.iter().any(|it| it.name == "requirepass" && !it.words.concat().is_empty());
+        for directive in directives {
+            // It only repeats what `requirepass` says.
+            if redis_conf::unrestricted_default_user(&directive) == Some(sets_password) {
+                continue;
+            }
             let origin = directive.origin;
             match redis_conf::translate(&directive.name, &directive.words) {
                 // `save` lines accumulate, and an empty one clears the earlier rules.
@@ -394,6 +401,11 @@ impl Layers {
         }
         if config.data_dir.is_none() && (config.appendonly || !config.save.0.is_empty()) {
             config.data_dir = Some(PathBuf::from("."));
+        }
+        if save.is_none() && config.data_dir.is_none() {
+            self.warnings.push(format!(
+                "{path} has neither save nor dir: Redis would write snapshots, but this node does not. Add a dir line to keep the data"
+            ));
         }
         self.report_ignored(path, unused);
     }
@@ -584,7 +596,7 @@ mod tests {
                 "log-format" => "json",
                 "log-level" => "debug",
                 "max-memory" | "client-memory-max" => "8mb",
-                "metrics-redis-names" | "metrics-key-names" => "no",
+                "metrics-redis-names" | "metrics-key-names" | "alert-queue-eviction" => "no",
                 "notify-keyspace-events" => "AKE",
                 "alert-hit-ratio" | "alert-memory" => "0.5",
                 _ => "7",

@@ -34,7 +34,7 @@ pub(crate) struct Directive {
 
 /// Redis's default snapshot schedule.
 pub(crate) const SAVE_DEFAULT: &str = "3600 1 300 100 60 10000";
-/// Maximum number of `include` directives followed.
+/// Maximum depth of `include` directives.
 const INCLUDES_MAX: usize = 8;
 
 /// Unsupported directives and their alternatives. `no`, `0` and an empty value are always accepted.
@@ -110,23 +110,57 @@ fn parse_into(
             found.push(Directive { name, words, origin });
             continue;
         }
-        let included = words.join(" ");
-        let relative_path = Path::new(path).parent().unwrap_or(Path::new("")).join(&included);
-        let text = read_file(Path::new(&included)).or_else(|error| {
-            if Path::new(&included).is_absolute() { Err(error) } else { read_file(&relative_path) }
-        });
-        match text {
-            Ok(_) if *includes_left == 0 => {
-                problems.push(origin.error_message("too many includes; check for a cycle"))
+        for included in expand(&words.join(" ")) {
+            let relative_path = Path::new(path).parent().unwrap_or(Path::new("")).join(&included);
+            let text = read_file(Path::new(&included)).or_else(|error| {
+                if Path::new(&included).is_absolute() {
+                    Err(error)
+                } else {
+                    read_file(&relative_path)
+                }
+            });
+            match text {
+                Ok(_) if *includes_left == 0 => {
+                    problems.push(origin.error_message("too many includes; check for a cycle"))
+                }
+                // A cycle with several files in each step would take exponential time.
+                Ok(_) if problems.last().is_some_and(|it| it.contains("too many includes")) => {}
+                Ok(text) => parse_into(
+                    &included,
+                    &text,
+                    read_file,
+                    &mut (*includes_left - 1, problems),
+                    found,
+                ),
+                Err(error) => problems
+                    .push(origin.error_message(&format!("'{included}' cannot be read: {error}"))),
             }
-            Ok(text) => {
-                *includes_left -= 1;
-                parse_into(&included, &text, read_file, &mut (*includes_left, problems), found);
-            }
-            Err(error) => problems
-                .push(origin.error_message(&format!("'{included}' cannot be read: {error}"))),
         }
     }
+}
+
+/// The files that an `include` names, in alphabetical order. As in Redis, wildcards may match nothing.
+fn expand(pattern: &str) -> Vec<String> {
+    match glob::glob(pattern) {
+        Ok(paths) if pattern.contains(['*', '?', '[']) => {
+            paths.flatten().map(|path| path.display().to_string()).collect()
+        }
+        _ => vec![pattern.to_owned()],
+    }
+}
+
+/// Recognises the line that CONFIG REWRITE adds for an unrestricted default user. Returns whether it has a password.
+pub(crate) fn unrestricted_default_user(directive: &Directive) -> Option<bool> {
+    let (name, rules) = directive.words.split_first().filter(|_| directive.name == "user")?;
+    let is_irrelevant = |rule: &&str| {
+        rule.starts_with('#') || ["nopass", "sanitize-payload", "alldbs"].contains(rule)
+    };
+    let permissions: Vec<&str> =
+        rules.iter().map(String::as_str).filter(|rule| !is_irrelevant(rule)).collect();
+    let passwords = rules.iter().filter(|rule| rule.starts_with('#')).count();
+    let has_one_way_in = passwords + usize::from(rules.iter().any(|rule| rule == "nopass")) == 1;
+    (name == "default" && permissions == ["on", "~*", "&*", "+@all"] && has_one_way_in)
+        .then_some(passwords == 1)
 }
 
 /// Whether `name` is a Redis directive that this crate recognises.
@@ -215,6 +249,20 @@ mod tests {
             let name = line.split(' ').next().unwrap();
             let words: Vec<_> = line.split(' ').skip(1).map(str::to_owned).collect();
             assert!(matches!(translate(name, &words), Translation::Rejected(_)), "{line}");
+        }
+    }
+
+    #[test]
+    fn only_an_unrestricted_default_user_is_recognised() {
+        for (line, expected) in [
+            ("user default on nopass sanitize-payload ~* &* +@all", Some(false)),
+            ("user default on sanitize-payload #5e88 ~* &* +@all", Some(true)),
+            ("user default on nopass ~* &* +@all -flushall", None),
+            ("user default on ~* &* +@all", None),
+            ("user ann on nopass ~* &* +@all", None),
+        ] {
+            let directives = read("redis.conf", line, &|_| Ok(String::new()), &mut Vec::new());
+            assert_eq!(unrestricted_default_user(&directives[0]), expected, "{line}");
         }
     }
 

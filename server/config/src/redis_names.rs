@@ -43,6 +43,7 @@ static PARAMETERS: &[(&str, Parameter)] = &[
     ("alert-memory", Mutable("alert-memory")),
     ("alert-node-down", Mutable("alert-node-down")),
     ("alert-rebalance", Mutable("alert-rebalance")),
+    ("alert-queue-eviction", Mutable("alert-queue-eviction")),
     ("bind", Immutable("bind")),
     ("port", Immutable("resp-port")),
     ("memcached-port", Immutable("memcached-port")),

@@ -607,7 +607,7 @@ const PERSISTENCE: [Setting; 5] = [
     ),
 ];
 
-const OBSERVABILITY: [Setting; 9] = [
+const OBSERVABILITY: [Setting; 10] = [
     Setting::new(
         "log-format",
         "FORMAT",
@@ -658,6 +658,13 @@ const OBSERVABILITY: [Setting; 9] = [
         "Alert if rebalancing has been running for this long; 0 disables the alert",
         |c, text| parse_ms(text, 1000).map(|ms| c.alerts.rebalance_ms = ms),
         |c| show_seconds(c.alerts.rebalance_ms),
+    ),
+    Setting::new(
+        "alert-queue-eviction",
+        "yes|no",
+        "Alert if keys are evicted while the node is used as a job queue",
+        |c, text| parse_bool(text).map(|on| c.alerts.queue_eviction = on),
+        |c| if c.alerts.queue_eviction { "yes".into() } else { "no".into() },
     ),
     Setting::new(
         "metrics-redis-names",

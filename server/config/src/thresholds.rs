@@ -13,6 +13,8 @@ pub struct Thresholds {
     pub node_down_ms: u64,
     /// How long rebalancing may take, in milliseconds.
     pub rebalance_ms: u64,
+    /// Whether evictions on a node with queues raise an alert.
+    pub queue_eviction: bool,
 }
 
 impl Default for Thresholds {
@@ -23,6 +25,7 @@ impl Default for Thresholds {
             memory_permille: 900,
             node_down_ms: 30_000,
             rebalance_ms: 300_000,
+            queue_eviction: true,
         }
     }
 }

@@ -1,5 +1,5 @@
 //! Load balancing: the leader collects each group's CPU time from all nodes and moves primaries off
-//! an overloaded node.
+//! an overloaded node, or off an overloaded core.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use tokio::time::{Instant, timeout};
 use velodrome_ring::cluster::{Change, Cluster, GROUP_COUNT};
 use velodrome_ring::limits::CORES_MAX;
 use velodrome_ring::planner::Progress;
-use velodrome_ring::{NodeId, spread};
+use velodrome_ring::{NodeId, even_out_cores, spread_weighted};
 
 use super::local::{LocalNode, RaftContext};
 use super::message::{Request, Response};
@@ -28,10 +28,20 @@ struct LoadSample {
 
 /// Periodically checks for an overloaded node and rebalances primaries.
 pub(crate) async fn balance_load(local: &Arc<LocalNode>, context: &RaftContext) {
-    let mut before = None;
+    let (mut before, mut evened_for) = (None, None);
     loop {
         tokio::time::sleep(PERIOD).await;
         let cluster = context.machine.cluster();
+        // Only once for these nodes, or it would undo the swaps by measured load below.
+        let nodes = Some((cluster.placement.members().to_vec(), cluster.weights.clone()));
+        if is_stable(local, &cluster) && evened_for != nodes {
+            let assignments = even_out_cores(&cluster);
+            if assignments.is_empty()
+                || context.write(local, Change::Lead(assignments).into()).await.is_ok()
+            {
+                evened_for = nodes;
+            }
+        }
         let now = match is_stable(local, &cluster) {
             true => sample_load(local, &cluster).await,
             false => None,
@@ -103,5 +113,6 @@ fn assignments(
         let spent_us = now_us.saturating_sub(*before_us).min(took_us * CORES_MAX as u64);
         *cost = spent_us * 1_000_000 / took_us;
     }
-    Some(spread(&cluster.placement, &per_second)).filter(|assignments| !assignments.is_empty())
+    Some(spread_weighted(&cluster.placement, &per_second, &cluster.weights))
+        .filter(|assignments| !assignments.is_empty())
 }

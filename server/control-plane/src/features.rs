@@ -61,8 +61,13 @@ impl Features {
     /// A node that is forgotten without a leader is announced to all others: `Request::Abandon`.
     pub const ABANDON: Features = Features(1 << 17);
 
+    /// Groups are placed by the sizes of the nodes: `Change::Weigh`.
+    pub const WEIGHTS: Features = Features(1 << 18);
+    /// A node without subscribers is not sent published messages: the server's `pubsub/interest.rs`.
+    pub const INTEREST: Features = Features(1 << 19);
+
     /// The features of this release: all of the above.
-    pub const SUPPORTED: Features = Features((1 << 18) - 1);
+    pub const SUPPORTED: Features = Features((1 << 20) - 1);
 
     /// The features of both sets.
     #[must_use]

@@ -13,7 +13,7 @@ use super::local::{LocalNode, RaftContext};
 use super::message::{HAS_LEFT, LeaderCommand, Response};
 use super::peer::connect;
 use super::state_machine::Proposal;
-use super::{balance, voters};
+use super::{balance, voters, weights};
 
 /// The interval of the leader's periodic checks, unless an event wakes it earlier.
 const TICK_INTERVAL: Duration = Duration::from_millis(200);
@@ -122,6 +122,7 @@ pub(crate) async fn serve(local: Arc<LocalNode>, context: RaftContext) {
             () = voters::maintain(&local, &context) => {}
             () = maintain_groups(&local, &context) => {}
             () = balance::balance_load(&local, &context) => {}
+            () = weights::maintain(&local, &context) => {}
             _ = metrics.wait_for(|metrics| !metrics.state.is_leader()) => {}
         }
         tracing::info!("this node is no longer the Raft leader");

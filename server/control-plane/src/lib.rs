@@ -10,6 +10,7 @@
 //! | `voters` | chooses the Raft voters |
 //! | `leader` | admits nodes, marks nodes down and plans migrations |
 //! | `balance` | moves primaries off overloaded nodes |
+//! | `weights` | places groups by the sizes of the nodes |
 //! | `metrics` | broadcasts this node's metrics |
 //! | `recovery` | recovers from the loss of a Raft quorum |
 //! | `gossip` | detects unresponsive nodes |
@@ -57,6 +58,7 @@ pub mod status;
 #[cfg(test)]
 mod tests;
 mod voters;
+mod weights;
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -156,6 +158,8 @@ pub trait Shards: Send + Sync {
     /// its keys are evictable.
     fn memory_of(&self, node: NodeId) -> Option<NodeMemory>;
 
+    /// A node's memory limit in bytes, according to its latest metrics.
+    fn memory_limit_of(&self, node: NodeId) -> Option<u64>;
     /// Called when the node has left the cluster on request, or with an error that explains why it
     /// can never join and what to change.
     fn on_exit(&self, outcome: Result<(), String>);

@@ -130,7 +130,8 @@ impl State {
         let ((mut cluster, raft_ids), rest) =
             postcard::take_from_bytes::<(Cluster, BTreeMap<_, _>)>(snapshot)?;
         let (left, rest) = read_optional(rest)?;
-        (cluster.programs, _) = read_optional(rest)?;
+        let (programs, rest) = read_optional(rest)?;
+        (cluster.programs, cluster.weights) = (programs, read_optional(rest)?.0);
         (self.cluster, self.raft_ids, self.left) = (Arc::new(cluster), raft_ids, left);
         self.applied = meta.last_log_id;
         self.membership = meta.last_membership.clone();
@@ -238,9 +239,14 @@ impl RaftSnapshotBuilder<Types> for StateMachine {
     async fn build_snapshot(&mut self) -> Result<Snapshot<Types>, StorageError<u64>> {
         let state = self.state();
         let cluster = &*state.cluster;
-        let bytes =
-            postcard::to_stdvec(&(cluster, &state.raft_ids, &state.left, &cluster.programs))
-                .map_err(|error| StorageIOError::read_state_machine(&error))?;
+        let bytes = postcard::to_stdvec(&(
+            cluster,
+            &state.raft_ids,
+            &state.left,
+            &cluster.programs,
+            &cluster.weights,
+        ))
+        .map_err(|error| StorageIOError::read_state_machine(&error))?;
         let meta = SnapshotMeta {
             last_log_id: state.applied,
             last_membership: state.membership.clone(),

@@ -50,6 +50,10 @@ struct Observed {
 }
 
 impl Shards for MockShards {
+    fn memory_limit_of(&self, _: NodeId) -> Option<u64> {
+        None
+    }
+
     fn count(&self) -> u16 {
         2
     }

@@ -9,6 +9,7 @@ use crossbeam_utils::CachePadded;
 use velodrome_access::users::LatestUsers;
 use velodrome_config::Config;
 use velodrome_metrics::gauges::Gauges;
+use velodrome_monitoring::alerts::Alert;
 use velodrome_monitoring::prometheus::Identity;
 use velodrome_monitoring::sample::MetricsReading;
 use velodrome_ring::NodeId;
@@ -67,6 +68,9 @@ pub trait Backend: Send + Sync {
 
     /// Takes the encoded readings that other nodes have sent since the last call.
     fn take_reports(&self) -> BTreeMap<NodeId, Vec<u8>>;
+
+    /// Sets the alerts that this node reports to the others.
+    fn share_alerts(&self, alerts: Vec<Alert>);
 
     /// The number of shards.
     fn shard_count(&self) -> usize {

@@ -1,4 +1,4 @@
-//! Routes that list, throttle and disconnect this node's clients.
+//! Routes that list, throttle and disconnect clients.
 
 use axum::Json;
 use axum::extract::State;
@@ -13,8 +13,9 @@ use velodrome_protocol::resp::Value;
 
 use crate::AppState;
 use crate::backend::CLIENT_ADDRESS;
-use crate::body::{JsonBody, PathParams};
-use crate::gateway::Reply;
+use crate::body::{JsonBody, PathParams, QueryParams};
+use crate::gateway::text;
+use crate::nodes::{Nodes, OneNode};
 use crate::problem::Problem;
 
 pub(crate) fn routes() -> OpenApiRouter<AppState> {
@@ -29,6 +30,8 @@ struct Clients {
 #[derive(Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 struct Client {
+    /// The node that it is connected to. Ids are unique only within a node.
+    node: String,
     id: u64,
     address: String,
     name: String,
@@ -61,16 +64,27 @@ struct UsageShare {
     share: f64,
 }
 
-/// Lists this node's Redis and memcached client connections.
-#[utoipa::path(get, path = "/clients", tag = "Node", responses((status = 200, body = Clients)))]
-async fn clients(State(app): State<AppState>) -> Result<Json<Clients>, Problem> {
-    let lines = app.gateway.call_text(&[b"CLIENT", b"LIST"]).await?;
+/// Lists this node's or the cluster's Redis and memcached client connections.
+#[utoipa::path(get, path = "/clients", tag = "Node", params(Nodes),
+    responses((status = 200, body = Clients), (status = 400, body = Problem)))]
+async fn clients(
+    State(app): State<AppState>,
+    QueryParams(nodes): QueryParams<Nodes>,
+) -> Result<Json<Clients>, Problem> {
+    let lists = nodes
+        .call(&app, &[b"CLIENT", b"LIST"], |node, list| parse_clients(node, &text(Some(list))))
+        .await?;
+    Ok(Json(Clients { clients: lists.into_iter().flatten().collect() }))
+}
+
+fn parse_clients(node: &str, lines: &str) -> Vec<Client> {
     let clients = lines.lines().map(|line| {
         let fields: HashMap<&str, &str> =
             line.split(' ').filter_map(|field| field.split_once('=')).collect();
         let text = |name| fields.get(name).copied().unwrap_or_default().to_owned();
         let number = |name| fields.get(name).and_then(|it| it.parse().ok()).unwrap_or(0);
         Client {
+            node: node.to_owned(),
             id: number("id"),
             address: text("addr"),
             name: text("name"),
@@ -91,8 +105,7 @@ async fn clients(State(app): State<AppState>) -> Result<Json<Clients>, Problem> 
         }
     });
     // Hide the HTTP thread's own connections.
-    let clients = clients.filter(|client| client.address != CLIENT_ADDRESS);
-    Ok(Json(Clients { clients: clients.collect() }))
+    clients.filter(|client| client.address != CLIENT_ADDRESS).collect()
 }
 
 /// Parses `get:80,set:20`.
@@ -114,34 +127,43 @@ struct Throttle {
 }
 
 /// Throttles a connection.
-#[utoipa::path(patch, path = "/clients/{id}", tag = "Node", params(("id" = u64, Path)),
+#[utoipa::path(patch, path = "/clients/{id}", tag = "Node", params(("id" = u64, Path), OneNode),
     request_body = Throttle, responses((status = 204), (status = 404, body = Problem)))]
 async fn throttle(
     State(app): State<AppState>,
     PathParams(id): PathParams<u64>,
+    QueryParams(node): QueryParams<OneNode>,
     JsonBody(throttle): JsonBody<Throttle>,
 ) -> Result<StatusCode, Problem> {
     let (id, rate) = (id.to_string(), throttle.commands_per_s_max.to_string());
-    status_of_reply(
-        &id,
-        &app.gateway.call(&[b"CLIENT", b"THROTTLE", id.as_bytes(), rate.as_bytes()]).await?,
-    )
+    change(&app, &node, &id, &[b"CLIENT", b"THROTTLE", id.as_bytes(), rate.as_bytes()]).await
 }
 
 /// Closes a connection.
-#[utoipa::path(delete, path = "/clients/{id}", tag = "Node", params(("id" = u64, Path)),
+#[utoipa::path(delete, path = "/clients/{id}", tag = "Node", params(("id" = u64, Path), OneNode),
     responses((status = 204), (status = 404, body = Problem)))]
 async fn disconnect(
     State(app): State<AppState>,
     PathParams(id): PathParams<u64>,
+    QueryParams(node): QueryParams<OneNode>,
 ) -> Result<StatusCode, Problem> {
     let id = id.to_string();
-    status_of_reply(&id, &app.gateway.call(&[b"CLIENT", b"KILL", b"ID", id.as_bytes()]).await?)
+    change(&app, &node, &id, &[b"CLIENT", b"KILL", b"ID", id.as_bytes()]).await
 }
 
-fn status_of_reply(id: &str, reply: &Reply) -> Result<StatusCode, Problem> {
-    match reply.value() {
-        Value::Integer(1..) => Ok(StatusCode::NO_CONTENT),
-        _ => Err(Problem::new(StatusCode::NOT_FOUND, format!("There is no client {id}"))),
+/// Runs a request that counts the clients which it has changed.
+async fn change(
+    app: &AppState,
+    node: &OneNode,
+    id: &str,
+    request: &[&[u8]],
+) -> Result<StatusCode, Problem> {
+    let found = app
+        .gateway
+        .call_on(node.name(app), request, |_, count| matches!(count, Value::Integer(1..)))
+        .await?;
+    match found.contains(&true) {
+        true => Ok(StatusCode::NO_CONTENT),
+        false => Err(Problem::new(StatusCode::NOT_FOUND, format!("There is no client {id}"))),
     }
 }

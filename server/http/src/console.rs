@@ -19,8 +19,9 @@ use crate::problem::Problem;
 /// Maximum number of commands per request.
 const COMMANDS_MAX: usize = 10_000;
 /// Commands that need a persistent connection, or that do not produce exactly one reply.
-const UNSUPPORTED: [&str; 14] = [
+const UNSUPPORTED: [&str; 15] = [
     "acl|act",
+    "cluster|call",
     "auth",
     "hello",
     "monitor",
@@ -53,8 +54,28 @@ pub(crate) fn routes() -> OpenApiRouter<AppState> {
     OpenApiRouter::new().routes(routes!(command)).routes(routes!(commands)).routes(routes!(binary))
 }
 
-/// Adds a client-supplied command to the batch, unless it is unsupported over HTTP.
-pub(crate) fn add(batch: &mut Batch, args: &[impl AsRef<[u8]>]) -> Result<(), Problem> {
+/// Adds a client's commands to the batch. A transaction must end within them, because the next request gets
+/// another connection, on which its commands would run at once.
+pub(crate) fn add_all(
+    batch: &mut Batch,
+    commands: &[Vec<impl AsRef<[u8]>>],
+) -> Result<(), Problem> {
+    let delimits =
+        |args: &&Vec<_>| ["multi", "exec", "discard"].iter().any(|name| is_command(args, name));
+    if commands.iter().rfind(delimits).is_some_and(|args| is_command(args, "multi")) {
+        let text =
+            "MULTI needs its EXEC in the same request: send the transaction to /redis/multi-exec";
+        return Err(Problem::bad_request(text));
+    }
+    commands.iter().try_for_each(|args| add(batch, args))
+}
+
+fn is_command(args: &[impl AsRef<[u8]>], name: &str) -> bool {
+    args.first().is_some_and(|first| first.as_ref().eq_ignore_ascii_case(name.as_bytes()))
+}
+
+/// Adds a command, unless it is unsupported over HTTP.
+fn add(batch: &mut Batch, args: &[impl AsRef<[u8]>]) -> Result<(), Problem> {
     let args: Vec<&[u8]> = args.iter().map(AsRef::as_ref).collect();
     if args.is_empty() {
         return Err(Problem::bad_request("The command is empty"));
@@ -74,6 +95,9 @@ struct Request {
     /// The command and its arguments.
     #[schema(example = json!(["GET", "visits"]))]
     args: Vec<String>,
+    /// With `EXEC`: the commands of the transaction.
+    #[serde(default)]
+    queued: Vec<Vec<String>>,
     /// The database; defaults to 0.
     db: Option<u8>,
 }
@@ -107,7 +131,7 @@ struct Execution {
         (status = 403, body = Problem)))]
 async fn command(
     State(app): State<AppState>,
-    JsonBody(Request { args, db }): JsonBody<Request>,
+    JsonBody(Request { args, queued, db }): JsonBody<Request>,
 ) -> Result<Json<CommandResponse>, Problem> {
     let (db, databases) = (db.unwrap_or(0), app.config.databases);
     if db >= databases {
@@ -122,11 +146,19 @@ async fn command(
     batch.add_setup(&[b"CLIENT", b"COST", b"ON"]);
     // Discard the cost of the preceding setup commands.
     batch.add_setup(&[b"CLIENT", b"COST", b"GET"]);
-    add(&mut batch, &args)?;
+    if queued.len() > COMMANDS_MAX || !queued.is_empty() && !is_command(&args, "exec") {
+        return Err(Problem::bad_request(format!(
+            "queued: expected at most {COMMANDS_MAX} commands, and EXEC in args"
+        )));
+    }
+    let multi = (!queued.is_empty()).then(|| vec!["MULTI".to_owned()]);
+    add_all(&mut batch, &multi.into_iter().chain(queued).chain([args]).collect::<Vec<_>>())?;
     batch.add(&[b"CLIENT", b"COST", b"GET"]);
     batch.add(&[b"CLIENT", b"INFO"]);
     let replies = app.gateway.run(batch).await?;
-    let [reply, cost, client] = &replies[..] else { return Err(Problem::bad_reply()) };
+    let [queued @ .., reply, cost, client] = &replies[..] else { return Err(Problem::bad_reply()) };
+    // The first error is more informative than EXECABORT.
+    let reply = queued.iter().find(|it| it.checked().is_err()).unwrap_or(reply);
     let cost = cost.value();
     let runs = cost.items().iter().map(Value::items).map(|run| Execution {
         node: text(run.first()),
@@ -221,10 +253,9 @@ async fn binary(
     let not_base64 =
         |_| Problem::bad_request("Invalid Base64: encode every argument and the command name");
     let mut batch = Batch::default();
-    for args in commands {
-        let args: Result<Vec<_>, _> = args.iter().map(|it| BASE64_STANDARD.decode(it)).collect();
-        add(&mut batch, &args.map_err(not_base64)?)?;
-    }
+    let decoded =
+        commands.iter().map(|args| args.iter().map(|it| BASE64_STANDARD.decode(it)).collect());
+    add_all(&mut batch, &decoded.collect::<Result<Vec<Vec<_>>, _>>().map_err(not_base64)?)?;
     let replies = app.gateway.run(batch).await?;
     let replies = replies.iter().map(|reply| in_base64(&reply.value())).collect();
     Ok(Json(BinaryReplies { replies }))

@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use axum::http::StatusCode;
 use bytes::{Bytes, BytesMut};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
@@ -20,7 +21,7 @@ use tokio::time::timeout;
 use velodrome_access::audit;
 use velodrome_access::user::User;
 use velodrome_config::Consistency;
-use velodrome_protocol::command::{Spec, find};
+use velodrome_protocol::command::{Spec, find, find_full};
 use velodrome_protocol::resp::{ReplyParser, Value, encode_command};
 
 use crate::backend::Backend;
@@ -63,6 +64,8 @@ pub(crate) struct Batch {
     setup_end: usize,
     /// The commands to record in the audit log.
     audited: Vec<&'static Spec>,
+    /// The caller's permissions have been checked already.
+    is_permitted: bool,
 }
 
 tokio::task_local! {
@@ -217,6 +220,58 @@ impl Gateway {
         Ok(reply)
     }
 
+    /// Runs a command on behalf of a caller who has the permission for another one, given by its full name.
+    pub(crate) async fn call_permitted_as(
+        &self,
+        permission: &str,
+        args: &[&[u8]],
+    ) -> Result<Reply, Problem> {
+        let (user, address) = CALLER.get();
+        if !user.may_run(permission) {
+            let name = permission.replace('|', " ").to_ascii_uppercase();
+            return Err(Problem::new(
+                StatusCode::FORBIDDEN,
+                format!("'{}' has no permission to run {name}", user.name),
+            ));
+        }
+        find_full(permission.as_bytes())
+            .into_iter()
+            .filter(|spec| audit::is_audited(spec))
+            .for_each(|spec| audit::report(spec, &user.name, &address));
+        let mut batch = Batch { is_permitted: true, ..Batch::default() };
+        batch.add(args);
+        let reply = self.run(batch).await?.pop().ok_or_else(Problem::bad_reply)?;
+        reply.checked()?;
+        Ok(reply)
+    }
+
+    /// Runs a request about clients or the slow log on a node, or on all for `*`. `read` gets the replies, each with
+    /// the name of its node.
+    pub(crate) async fn call_on<T>(
+        &self,
+        node: &str,
+        request: &[&[u8]],
+        read: impl Fn(&str, &Value<'_>) -> T,
+    ) -> Result<Vec<T>, Problem> {
+        let own = self.backend.identity().name;
+        if node == own {
+            return Ok(vec![read(own, &self.call(request).await?.value())]);
+        }
+        let permission = spec_of(request).ok_or_else(Problem::bad_reply)?.full_name;
+        let reply = self
+            .call_permitted_as(
+                permission,
+                &[&[&b"CLUSTER"[..], b"CALL", node.as_bytes()], request].concat(),
+            )
+            .await?;
+        let value = reply.value();
+        let replies = value
+            .items()
+            .iter()
+            .filter_map(|shard| Some(read(&text(shard.items().first()), shard.items().get(1)?)));
+        Ok(replies.collect())
+    }
+
     /// Runs a command that returns a string.
     pub(crate) async fn call_text(&self, args: &[&[u8]]) -> Result<String, Problem> {
         let reply = self.call(args).await?;
@@ -227,6 +282,9 @@ impl Gateway {
     /// Runs a pipeline on one connection. Error replies are returned like any other.
     pub(crate) async fn run(&self, mut batch: Batch) -> Result<Vec<Reply>, Problem> {
         let _ = CALLER.try_with(|(user, address)| {
+            if batch.is_permitted {
+                return;
+            }
             let audited = batch.audited.iter().filter(|spec| user.may_call(spec));
             audited.for_each(|spec| audit::report(spec, &user.name, address));
             if !user.is_unrestricted() || user.rate.is_some() {

@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
 use axum::Extension;
-use axum::extract::{FromRequestParts, Request, State};
+use axum::extract::{FromRequestParts, MatchedPath, Request, State};
 use axum::http::header::AsHeaderName;
 use axum::http::request::Parts;
 use axum::http::{Extensions, HeaderMap, HeaderValue, Method, StatusCode, header};
@@ -102,6 +102,7 @@ pub(crate) async fn wrap_request(
     let started = Instant::now();
     let id = RequestId::of(request.headers());
     let (method, path) = (request.method().clone(), request.uri().path().to_owned());
+    let route = request.extensions().get::<MatchedPath>().cloned();
     let peer = address(request.extensions());
     request.extensions_mut().insert(id.clone());
     let mut response = match app.rate_limits.check(peer) {
@@ -129,9 +130,14 @@ pub(crate) async fn wrap_request(
         headers.insert(REQUEST_ID, id);
     }
     let (status, took_us) = (response.status().as_u16(), started.elapsed().as_micros() as u64);
-    app.http_counters.count(response.status().is_server_error(), took_us);
-    // A 503 from the readiness probe is normal during startup.
-    if response.status().is_server_error() && path != "/ready" {
+    app.http_counters.count(
+        method.as_str(),
+        route.as_ref().map_or("other", MatchedPath::as_str),
+        status,
+        took_us,
+    );
+    // A 503 from a readiness probe is normal during startup.
+    if response.status().is_server_error() && !["/ready", "/serving"].contains(&&*path) {
         tracing::warn!(id = id.0, %peer, %method, path, status, took_us, detail, "HTTP request failed");
     } else if [StatusCode::UNAUTHORIZED, StatusCode::FORBIDDEN].contains(&response.status()) {
         tracing::warn!(id = id.0, %peer, %method, path, status, detail, "HTTP request denied");

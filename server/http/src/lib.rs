@@ -11,6 +11,8 @@
 //! | `cache`, `keyspace` | single-key and multi-key routes |
 //! | `cluster`, `node` | status and administration |
 //! | `clients` | lists, throttles and disconnects clients |
+//! | `queues` | lists and streams with their backlog |
+//! | `nodes` | lets a route cover other nodes |
 //! | `invitation` | invites standalone nodes into the cluster |
 //! | `console`, `upstash` | arbitrary commands, for the dashboard and for Upstash clients |
 //! | `snapshots`, `json_snapshot` | saves and loads snapshots, including legacy JSON files |
@@ -37,10 +39,12 @@ mod json_snapshot;
 mod keyspace;
 mod listener;
 mod node;
+mod nodes;
 mod observer;
 mod pages;
 mod parse_error;
 mod problem;
+mod queues;
 mod snapshots;
 mod ttl;
 mod upstash;
@@ -170,9 +174,11 @@ fn run(runtime: &Runtime, app: &AppState, sockets: Vec<(OwnedFd, bool)>) {
             Err(error) => return tracing::error!(%error, "cannot serve the HTTP port"),
         };
         let observing = tokio::spawn(observer::observe(app.clone()));
+        let watching = tokio::spawn(observer::watch_nodes(app.clone()));
         let inviting = tokio::spawn(invitation::invite_local_peers(app.clone()));
         listener::serve(listeners, router(app), app.stop.clone()).await;
         observing.abort();
+        watching.abort();
         inviting.abort();
     });
 }
@@ -236,6 +242,7 @@ fn api(app: &AppState) -> (Router<AppState>, OpenApi) {
         .merge(cluster::routes())
         .merge(node::routes())
         .merge(clients::routes())
+        .merge(queues::routes())
         .merge(snapshots::routes())
         .merge(console::routes())
         .merge(upstash::routes())

@@ -23,11 +23,13 @@ use velodrome_monitoring::prometheus::Identity;
 use velodrome_monitoring::sizes::SizingReport;
 use velodrome_process::clock::wall_ms;
 use velodrome_protocol::resp::Value;
+use velodrome_ring::GROUP_COUNT;
 use velodrome_ring::replication::Member;
 
-use crate::body::JsonBody;
+use crate::body::{JsonBody, QueryParams};
 use crate::gateway::{integer, text};
 use crate::guard::ClientIp;
+use crate::nodes::Nodes;
 use crate::problem::Problem;
 use crate::{AppState, cluster, guard};
 
@@ -35,6 +37,7 @@ pub(crate) fn public_routes() -> OpenApiRouter<AppState> {
     OpenApiRouter::new()
         .routes(routes!(health))
         .routes(routes!(ready))
+        .routes(routes!(serving))
         .routes(routes!(begin_session, end_session))
 }
 
@@ -42,7 +45,7 @@ pub(crate) fn routes() -> OpenApiRouter<AppState> {
     OpenApiRouter::new()
         .routes(routes!(node))
         .routes(routes!(stats))
-        .routes(routes!(slow_log))
+        .routes(routes!(slow_log, reset_slow_log))
         .routes(routes!(memory_map))
         .routes(routes!(memory_sizes))
         .routes(routes!(show_settings, change_settings))
@@ -87,6 +90,25 @@ async fn health(State(app): State<AppState>) -> Result<Json<Health>, Problem> {
 #[utoipa::path(get, path = "/ready", tag = "Node",
     responses((status = 200, body = Health), (status = 503, body = Problem)))]
 async fn ready(State(app): State<AppState>) -> Result<Json<Health>, Problem> {
+    if served_groups(&app)? < GROUP_COUNT {
+        return Err(unavailable("Some keys cannot be served: their primary is down"));
+    }
+    Ok(Json(Health::now(&app, "ready")))
+}
+
+/// Probe for load balancers: like `/ready`, but succeeds as long as this node can serve most keys. An outage of
+/// some keys therefore does not take all nodes out of rotation. Requires no authentication.
+#[utoipa::path(get, path = "/serving", tag = "Node",
+    responses((status = 200, body = Health), (status = 503, body = Problem)))]
+async fn serving(State(app): State<AppState>) -> Result<Json<Health>, Problem> {
+    if served_groups(&app)? <= GROUP_COUNT / 2 {
+        return Err(unavailable("This node cannot reach the primaries of most keys"));
+    }
+    Ok(Json(Health::now(&app, "serving")))
+}
+
+/// The number of groups with a live primary. Fails until the node has started completely.
+fn served_groups(app: &AppState) -> Result<usize, Problem> {
     if app.backend.is_loading() {
         return Err(unavailable("The node is loading its data"));
     }
@@ -98,10 +120,7 @@ async fn ready(State(app): State<AppState>) -> Result<Json<Health>, Problem> {
         let node = primary.and_then(|primary| cluster.nodes.get(&primary.node));
         node.is_some_and(|node| !node.is_down)
     };
-    if !cluster.groups.iter().all(|group| is_served(group.configuration.primary)) {
-        return Err(unavailable("Some keys cannot be served: their primary is down"));
-    }
-    Ok(Json(Health::now(&app, "ready")))
+    Ok(cluster.groups.iter().filter(|group| is_served(group.configuration.primary)).count())
 }
 
 fn unavailable(text: &str) -> Problem {
@@ -298,6 +317,8 @@ struct SlowLog {
 #[derive(Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 struct SlowCommand {
+    /// The node that ran it. Ids are unique only within a node.
+    node: String,
     id: u64,
     at_ms: u64,
     took_us: u64,
@@ -306,14 +327,16 @@ struct SlowCommand {
     client: String,
 }
 
-/// Returns the slow log.
-#[utoipa::path(get, path = "/slow-log", tag = "Node", responses((status = 200, body = SlowLog)))]
-async fn slow_log(State(app): State<AppState>) -> Result<Json<SlowLog>, Problem> {
-    let reply = app.gateway.call(&[b"SLOWLOG", b"GET", b"-1"]).await?;
-    let value = reply.value();
-    let entries = value.items().iter().map(|entry| {
-        let fields = entry.items();
-        SlowCommand {
+/// Returns the slow log of the node or the cluster.
+#[utoipa::path(get, path = "/slow-log", tag = "Node", params(Nodes),
+    responses((status = 200, body = SlowLog), (status = 400, body = Problem)))]
+async fn slow_log(
+    State(app): State<AppState>,
+    QueryParams(nodes): QueryParams<Nodes>,
+) -> Result<Json<SlowLog>, Problem> {
+    let read = |node: &str, log: &Value<'_>| {
+        let entries = log.items().iter().map(Value::items).map(|fields| SlowCommand {
+            node: node.to_owned(),
             id: integer(fields.first()),
             at_ms: integer(fields.get(1)) * 1000,
             took_us: integer(fields.get(2)),
@@ -324,9 +347,23 @@ async fn slow_log(State(app): State<AppState>) -> Result<Json<SlowLog>, Problem>
                 .map(|arg| text(Some(arg)))
                 .collect(),
             client: text(fields.get(4)),
-        }
-    });
-    Ok(Json(SlowLog { entries: entries.collect() }))
+        });
+        entries.collect::<Vec<_>>()
+    };
+    let logs = nodes.call(&app, &[b"SLOWLOG", b"GET", b"-1"], read).await?;
+    let mut entries: Vec<_> = logs.into_iter().flatten().collect();
+    entries.sort_by_key(|entry| std::cmp::Reverse((entry.at_ms, entry.id)));
+    Ok(Json(SlowLog { entries }))
+}
+
+/// Empties the slow log of the node or the cluster.
+#[utoipa::path(delete, path = "/slow-log", tag = "Node", params(Nodes),
+    responses((status = 204), (status = 400, body = Problem)))]
+async fn reset_slow_log(
+    State(app): State<AppState>,
+    QueryParams(nodes): QueryParams<Nodes>,
+) -> Result<StatusCode, Problem> {
+    nodes.call(&app, &[b"SLOWLOG", b"RESET"], |_, _| ()).await.map(|_| StatusCode::NO_CONTENT)
 }
 
 #[derive(Serialize, ToSchema)]

@@ -1,6 +1,7 @@
 //! Samples node and cluster metrics once a second, keeps 24 hours of history, and streams events to
 //! subscribers.
 
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, UNIX_EPOCH};
@@ -24,18 +25,21 @@ use velodrome_monitoring::history::History;
 use velodrome_monitoring::minute::Minute;
 use velodrome_monitoring::prometheus;
 use velodrome_monitoring::prometheus::{PersistenceState, Scrape};
+use velodrome_monitoring::queues::eviction_problem;
 use velodrome_monitoring::sample::{MetricsReading, Sample};
-use velodrome_monitoring::totals::Totals;
+use velodrome_monitoring::totals::{Report, Totals};
 use velodrome_process::usage::Process;
 use velodrome_ring::NodeId;
 use velodrome_ring::planner::Progress;
 use velodrome_storage::saved;
 
 use crate::body::QueryParams;
+use crate::nodes::Nodes;
 use crate::problem::Problem;
 use crate::{AppState, cluster, guard, keyspace, node, stopped};
 
 const INTERVAL: Duration = Duration::from_secs(1);
+const NODES_INTERVAL: Duration = Duration::from_millis(200);
 /// Maximum number of concurrent `/live` subscribers.
 const SUBSCRIBERS_MAX: usize = 64;
 /// How many events a subscriber may lag before it misses some.
@@ -58,6 +62,8 @@ pub(crate) struct Observer {
     cluster_history: Mutex<History>,
     totals: Mutex<Totals>,
     alerts: Mutex<Alerts>,
+    /// The firing alerts in the latest report of each other node.
+    peer_alerts: Mutex<BTreeMap<NodeId, Vec<Alert>>>,
     events: broadcast::Sender<Event>,
 }
 
@@ -69,6 +75,7 @@ impl Default for Observer {
             cluster_history: Mutex::default(),
             totals: Mutex::default(),
             alerts: Mutex::default(),
+            peer_alerts: Mutex::default(),
             events,
         }
     }
@@ -88,7 +95,7 @@ pub(crate) async fn observe(app: AppState) {
         clock.tick().await;
         let now = app.backend.reading(app.clock.now_ms());
         let sample = Sample::between(&before, &now);
-        evaluate_alerts(&app, &sample);
+        evaluate_alerts(&app, &sample, &now);
         app.observer.broadcast("sample", &sample);
         locked(&app.observer.history).push(&sample);
         update_cluster_totals(&app, &now);
@@ -104,8 +111,11 @@ pub(crate) async fn observe(app: AppState) {
 /// Merges the other nodes' reports with this node's reading into the cluster totals.
 fn update_cluster_totals(app: &AppState, own: &MetricsReading) {
     let others = app.backend.take_reports().into_iter();
-    let others =
-        others.filter_map(|(node, json)| Some((node, serde_json::from_slice(&json).ok()?)));
+    let others = others.filter_map(|(node, json)| {
+        let Report { reading, alerts } = serde_json::from_slice(&json).ok()?;
+        locked(&app.observer.peer_alerts).insert(node, alerts);
+        Some((node, reading))
+    });
     let mut totals = locked(&app.observer.totals);
     totals.update(own.at_ms, others.chain([(app.backend.id(), own.summed())]));
     if app.config.is_clustered() {
@@ -118,16 +128,54 @@ fn update_cluster_totals(app: &AppState, own: &MetricsReading) {
         let sample = totals.cluster_sample(own.at_ms);
         app.observer.broadcast("cluster", &sample);
         locked(&app.observer.cluster_history).push(&sample);
+        locked(&app.observer.peer_alerts).retain(|node, _| totals.node_sample(*node).is_some());
+        app.observer.broadcast("cluster-alerts", &cluster_alerts(app));
+    }
+}
+
+/// The firing alerts of all nodes. Those about the whole cluster, which every node has, appear once.
+fn cluster_alerts(app: &AppState) -> Vec<Alert> {
+    let (cluster, mut all) = (app.backend.cluster(&app.config), Vec::<Alert>::new());
+    let own = (app.backend.id(), locked(&app.observer.alerts).active().cloned().collect());
+    for (node, alerts) in [own].into_iter().chain(locked(&app.observer.peer_alerts).clone()) {
+        for alert in alerts {
+            if !alert.is_about_cluster() {
+                all.push(Alert {
+                    node: cluster.nodes.get(&node).map(|it| it.info.name.clone()),
+                    ..alert
+                });
+            } else if all.iter().all(|known| known.name != alert.name) {
+                all.push(alert);
+            }
+        }
+    }
+    all
+}
+
+/// Tells subscribers at once when a node goes down or comes back.
+pub(crate) async fn watch_nodes(app: AppState) {
+    let mut down = Vec::new();
+    while app.config.is_clustered() {
+        tokio::time::sleep(NODES_INTERVAL).await;
+        let before = std::mem::replace(&mut down, cluster::down_nodes(&app));
+        if down != before {
+            app.observer.broadcast("nodes-down", &down);
+        }
     }
 }
 
 /// Evaluates the alerts, then logs and broadcasts any transitions.
-fn evaluate_alerts(app: &AppState, sample: &Sample) {
+fn evaluate_alerts(app: &AppState, sample: &Sample, reading: &MetricsReading) {
+    let queue_problem = reading
+        .summed()
+        .shards
+        .first()
+        .and_then(|sum| eviction_problem(sum, &app.backend.config()));
     let mut alerts = locked(&app.observer.alerts);
     let changes = alerts.evaluate(
         sample.at_ms,
         sample,
-        &cluster_health(app),
+        &ClusterHealth { queue_problem, ..cluster_health(app) },
         &app.backend.config().alert_thresholds(),
     );
     for change in &changes {
@@ -138,6 +186,7 @@ fn evaluate_alerts(app: &AppState, sample: &Sample) {
             }
         }
     }
+    app.backend.share_alerts(alerts.active().cloned().collect());
     if !changes.is_empty() {
         app.observer.broadcast("alerts", &alerts.active().collect::<Vec<_>>());
     }
@@ -152,6 +201,7 @@ fn cluster_health(app: &AppState) -> ClusterHealth {
         nodes: cluster.nodes.len(),
         down: cluster::down_nodes(app),
         misplaced: Progress::of(&cluster).misplaced,
+        queue_problem: None,
     }
 }
 
@@ -174,7 +224,8 @@ impl Observer {
 
 /// Streams server-sent events: `sample` once a second, and `alerts` when they change.
 ///
-/// In a cluster, each `sample` is followed by a `cluster` event with the totals of all nodes.
+/// In a cluster, each `sample` is followed by a `cluster` event with the totals of all nodes, and by
+/// `cluster-alerts`. `nodes-down` has the names of the nodes that are down, whenever they change.
 #[utoipa::path(get, path = "/live", tag = "Metrics",
     responses((status = 200, description = "Server-sent events", content_type = "text/event-stream"),
         (status = 503, body = Problem)))]
@@ -253,12 +304,20 @@ struct AllAlerts {
     recent: Vec<PastAlert>,
 }
 
-/// Lists firing and recently resolved alerts.
-#[utoipa::path(get, path = "/alerts", tag = "Metrics", responses((status = 200, body = AllAlerts)))]
-async fn alerts(State(app): State<AppState>) -> Json<AllAlerts> {
+/// Lists the firing alerts of the node or the cluster, and the node's recently resolved ones.
+#[utoipa::path(get, path = "/alerts", tag = "Metrics", params(Nodes),
+    responses((status = 200, body = AllAlerts), (status = 400, body = Problem)))]
+async fn alerts(
+    State(app): State<AppState>,
+    QueryParams(nodes): QueryParams<Nodes>,
+) -> Json<AllAlerts> {
+    let of_cluster = nodes.is_cluster(&app).then(|| cluster_alerts(&app));
     let alerts = locked(&app.observer.alerts);
     let (active, recent) = (alerts.active().cloned(), alerts.recent().cloned());
-    Json(AllAlerts { active: active.collect(), recent: recent.collect() })
+    Json(AllAlerts {
+        active: of_cluster.unwrap_or_else(|| active.collect()),
+        recent: recent.collect(),
+    })
 }
 
 /// Returns all metrics in the Prometheus text format.
@@ -278,11 +337,13 @@ async fn metrics_as_json(State(app): State<AppState>) -> Json<serde_json::Value>
 
 /// Collects the metrics for a Prometheus scrape and formats them with `render`.
 async fn scrape<T>(app: &AppState, render: fn(&Scrape<'_>) -> T) -> T {
-    // These two need the shards. If they time out, still export the other metrics.
+    // These need the shards. If they time out, still export the other metrics.
     let hot_keys = tokio::time::timeout(INTERVAL, keyspace::hottest(app, None)).await;
     let hot_keys = hot_keys.ok().and_then(Result::ok).unwrap_or_default();
     let sizes = tokio::time::timeout(INTERVAL, node::sizes(app)).await;
     let sizes = sizes.ok().and_then(Result::ok).unwrap_or_default();
+    let queues = tokio::time::timeout(INTERVAL, crate::queues::of_node(app)).await;
+    let queues = queues.ok().and_then(Result::ok).unwrap_or_default();
     let directory = app.config.data_dir.clone().filter(|_| app.backend.has_snapshots());
     let state = tokio::task::spawn_blocking(move || directory.map(|it| saved::state(&it)));
     let (saved_at, aof_bytes) = match state.await {
@@ -303,6 +364,7 @@ async fn scrape<T>(app: &AppState, render: fn(&Scrape<'_>) -> T) -> T {
         cluster: &cluster_health(app),
         process: &Process::read(),
         hot_keys: &hot_keys,
+        queues: &queues,
         sizes: &sizes,
         http_counters: &app.http_counters,
         persistence: saved,

@@ -90,10 +90,9 @@ fn batch_of(commands: Vec<Vec<AnyJson>>) -> Result<Batch, Problem> {
         )));
     }
     let mut batch = Batch::default();
-    for args in commands {
-        let args: Vec<String> = args.into_iter().map(AnyJson::into_argument).collect();
-        console::add(&mut batch, &args)?;
-    }
+    let commands =
+        commands.into_iter().map(|args| args.into_iter().map(AnyJson::into_argument).collect());
+    console::add_all(&mut batch, &commands.collect::<Vec<Vec<String>>>())?;
     Ok(batch)
 }
 

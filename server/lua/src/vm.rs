@@ -324,7 +324,8 @@ fn parse_shebang(text: &[u8]) -> Result<(&[u8], Flags), String> {
             match flag {
                 "no-writes" => declared.read_only = true,
                 "allow-oom" => declared.allows_oom = true,
-                "allow-stale" | "no-cluster" | "allow-cross-slot-keys" => {}
+                // The last one is Upstash's.
+                "allow-stale" | "no-cluster" | "allow-cross-slot-keys" | "allow-key-locking" => {}
                 _ => return Err(format!("ERR Unexpected flag in script shebang: {flag}")),
             }
         }

@@ -136,9 +136,15 @@ metrics! {
     expired,
     /// Items evicted to free memory.
     evicted,
+    /// Of those, lists and streams.
+    evicted_queues,
+    /// Calls of commands with which workers wait for jobs.
+    queue_reads,
+    /// Published messages sent to other nodes, once for each node.
+    published_to_nodes,
     /// Effects that this shard has written as the primary of a replicated slot.
     replicated_effects,
-    /// Replicated effects that a quorum has not acknowledged yet.
+    /// Replicated effects that some replica has not acknowledged yet.
     unconfirmed_effects,
     /// Items stored in all databases, including replica slots. `keys` is per database and excludes
     /// replica slots, so only `keys` counts each key once when summed over a cluster.
@@ -210,6 +216,8 @@ metrics! {
     ;
     /// Unix time of publication, in milliseconds.
     published_ms,
+    /// Age of the oldest effect that a replica has not acknowledged, in milliseconds.
+    replication_lag_ms,
     /// Maximum items touched by one step of background work.
     step_items,
     /// Maximum bytes copied or freed by one step.

@@ -27,6 +27,8 @@ pub struct Metrics {
     pub calls: Calls,
     /// Those that ran wholly or partly on other shards.
     pub cross_shard_commands: u64,
+    /// Published messages sent to other nodes, once for each node.
+    pub published_to_nodes: u64,
     /// The current command runs elsewhere or later, so it cannot be timed now.
     pub runs_elsewhere: bool,
     /// Turns of the shard's loop.
@@ -51,6 +53,7 @@ impl Metrics {
         Self {
             calls: Calls::default(),
             cross_shard_commands: 0,
+            published_to_nodes: 0,
             runs_elsewhere: false,
             turns: 0,
             poll_times: PollTimes::default(),

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use velodrome_config::Thresholds;
 
+use crate::queues::EVICTION_CURE;
 use crate::sample::Sample;
 
 /// How long a metric must breach its threshold before the alert fires.
@@ -51,6 +52,16 @@ pub struct Alert {
     pub value: f64,
     /// The configured threshold.
     pub threshold: f64,
+    /// The node that has the alert; only in lists that cover the cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node: Option<String>,
+}
+
+impl Alert {
+    /// Whether it describes the whole cluster, and so fires on every node.
+    pub fn is_about_cluster(&self) -> bool {
+        ["node-down", "rebalance"].contains(&self.name.as_str())
+    }
 }
 
 /// A resolved alert.
@@ -73,7 +84,7 @@ pub enum Transition {
     Resolved(PastAlert),
 }
 
-/// The cluster state that alerts and metrics depend on.
+/// What alerts and metrics depend on, apart from the samples.
 #[derive(Clone, Debug, Default)]
 pub struct ClusterHealth {
     /// The number of nodes, this one included.
@@ -82,6 +93,8 @@ pub struct ClusterHealth {
     pub down: Vec<String>,
     /// The number of groups that have not reached their target placement.
     pub misplaced: usize,
+    /// How eviction endangers this node's queues, if it does.
+    pub queue_problem: Option<String>,
 }
 
 /// The alert state of a node.
@@ -113,6 +126,7 @@ impl Alerts {
             memory(sample, thresholds),
             self.nodes_down(at_ms, cluster, thresholds),
             self.rebalance(at_ms, cluster, thresholds),
+            queue_eviction(sample, cluster, thresholds),
         ];
         let mut changes = Vec::new();
         for measurement in measurements {
@@ -239,6 +253,26 @@ fn memory(sample: &Sample, thresholds: &Thresholds) -> Measurement {
     }
 }
 
+/// Fires at the first eviction that endangers a queue, and stays until the policy is changed.
+fn queue_eviction(
+    sample: &Sample,
+    cluster: &ClusterHealth,
+    thresholds: &Thresholds,
+) -> Measurement {
+    let problem = cluster.queue_problem.as_ref();
+    Measurement {
+        name: "queue-eviction",
+        severity: Severity::Critical,
+        text: problem.map_or_else(String::new, |problem| format!("{problem} {EVICTION_CURE}")),
+        value: sample.evicted as f64,
+        threshold: u8::from(thresholds.queue_eviction).into(),
+        is_breached: problem.is_some(),
+        is_recovered: problem.is_none(),
+        fire_after_ms: 0,
+        lasted_ms: 0,
+    }
+}
+
 /// A metric's current value, compared with its threshold.
 struct Measurement {
     name: &'static str,
@@ -292,7 +326,8 @@ impl Condition {
                 .filter(|ms| at_ms.saturating_sub(*ms) >= measurement.fire_after_ms)?;
             let since_ms = since_ms.saturating_sub(measurement.lasted_ms);
             let Measurement { name, severity, text, value, threshold, .. } = measurement;
-            let alert = Alert { name: name.into(), severity, text, since_ms, value, threshold };
+            let alert =
+                Alert { name: name.into(), severity, text, since_ms, value, threshold, node: None };
             (self.since_ms, self.alert) = (None, Some(alert.clone()));
             return Some(Transition::Fired(alert));
         };
@@ -394,6 +429,7 @@ mod tests {
     fn node_down_and_rebalance_alerts_fire_after_their_grace_periods() {
         let mut alerts = Alerts::default();
         let cluster = |down: &[&str], misplaced| ClusterHealth {
+            queue_problem: None,
             nodes: 3,
             down: down.iter().map(|name| (*name).to_owned()).collect(),
             misplaced,

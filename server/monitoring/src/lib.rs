@@ -6,6 +6,7 @@ pub mod cluster_stats;
 pub mod history;
 pub mod minute;
 pub mod prometheus;
+pub mod queues;
 pub mod sample;
 pub mod sizes;
 pub mod totals;

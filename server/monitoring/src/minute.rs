@@ -54,6 +54,7 @@ impl Minute {
             total: peak.total.into_iter().chain(second.total).reduce(slowest),
             executed: peak.executed.into_iter().chain(second.executed).reduce(slowest),
             replication_lag: peak.replication_lag.max(second.replication_lag),
+            replication_lag_ms: peak.replication_lag_ms.max(second.replication_lag_ms),
             cores: Cores {
                 cpu: self.rows(&peak.cores.cpu, &second.cores.cpu),
                 ops: self.rows(&peak.cores.ops, &second.cores.ops),

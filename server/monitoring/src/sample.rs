@@ -128,6 +128,9 @@ pub struct Sample {
     pub executed: Option<Latency>,
     /// Writes not yet acknowledged by enough replicas.
     pub replication_lag: u64,
+    /// The age of the oldest of those writes, in milliseconds.
+    #[serde(default)]
+    pub replication_lag_ms: u64,
     /// Per-shard metrics. Empty in cluster totals.
     pub cores: Cores,
 }
@@ -175,6 +178,7 @@ impl Sample {
             total: Latency::of(&total),
             executed: Latency::of(&executed),
             replication_lag: sum.unconfirmed_effects,
+            replication_lag_ms: sum.replication_lag_ms,
             cores: Cores {
                 cpu: deltas.iter().map(ShardDelta::busy).collect(),
                 ops: deltas.iter().map(|it| it.per_s(|it| it.commands).round() as u64).collect(),

@@ -1,17 +1,30 @@
 //! Cluster-wide metrics, aggregated from the reports that each node sends once a second.
 //!
-//! A report is a [`MetricsReading`] in JSON, so that releases can add and remove metrics. It carries counters
+//! A [`Report`] is JSON, so that releases can add and remove metrics. It carries counters
 //! rather than rates, so a lost report loses no requests, and histograms rather than percentiles, which
 //! cannot be merged.
 
 use std::collections::BTreeMap;
 
+use serde::{Deserialize, Serialize};
 use velodrome_ring::NodeId;
 
+use crate::alerts::Alert;
 use crate::sample::{Cores, MetricsReading, Sample};
 
 /// How long a report stays valid if the next one is late.
 const REPORT_AGE_MS_MAX: u64 = 3_500;
+
+/// What a node sends to the others.
+#[derive(Serialize, Deserialize)]
+pub struct Report {
+    /// Its metrics.
+    #[serde(flatten)]
+    pub reading: MetricsReading,
+    /// Its firing alerts.
+    #[serde(default)]
+    pub alerts: Vec<Alert>,
+}
 
 /// The latest reports of each node that has reported recently.
 #[derive(Debug, Default)]

@@ -381,6 +381,7 @@ pub(crate) fn cluster(
         ClusterCommand::Help => container_help(b"cluster", out),
         ClusterCommand::CountKeysInSlot { .. }
         | ClusterCommand::GetKeysInSlot { .. }
+        | ClusterCommand::Call { .. }
         | ClusterCommand::Stats => {
             unreachable!("it involves other shards")
         }

@@ -28,7 +28,7 @@ use velodrome_protocol::command::{
     LatencyCommand, MemcachedCommand, MemoryCommand, ObjectCommand, PubSubCommand, ScriptCommand,
     SentinelCommand, Shutdown, SlowlogCommand, find, help, metadata,
 };
-use velodrome_protocol::resp::{Encoder, SimpleReply};
+use velodrome_protocol::resp::{Args, Encoder, SimpleReply};
 use velodrome_ring::programs::Lesson;
 
 use crate::mail::batch::Caller;
@@ -225,6 +225,11 @@ fn run_on_node(shard: &Shard, command: &Command<'_>, out: &mut Encoder<'_>) {
             };
             sha1s.iter().for_each(|sha1| out.integer(has(sha1).into()));
         }
+        Command::Script(ScriptCommand::Dump) => {
+            let sources = shard.env.node_state.scripts.loaded(&shard.env.node_state.script_store);
+            out.array(sources.len());
+            sources.values().for_each(|source| out.bulk(source));
+        }
         Command::Script(ScriptCommand::Help) => container_help(b"script", out),
         Command::StreamHelp { groups: true } => container_help(b"xgroup", out),
         Command::StreamHelp { groups: false } => container_help(b"xinfo", out),
@@ -290,6 +295,28 @@ fn swap_databases(shard: &mut Shard, dbs: [i64; 2], out: &mut Encoder<'_>) {
     out.ok();
 }
 
+/// This shard's part of CLUSTER CALL: a list with the node's name and the shard's reply, or an empty list if
+/// another node is meant.
+fn call(shard: &mut Shard, caller: &Caller, node: &[u8], request: Args<'_>, out: &mut Encoder<'_>) {
+    let command = match Command::decode(request) {
+        Ok(
+            command @ (Command::Client(
+                ClientCommand::List(_) | ClientCommand::Kill(_) | ClientCommand::Throttle { .. },
+            )
+            | Command::Slowlog(_)),
+        ) => command,
+        Ok(_) => return out.error("ERR CLUSTER CALL cannot run this command"),
+        Err(error) => return out.error(&error.to_string()),
+    };
+    if node != b"*" && node != shard.env.node_state.name.as_bytes() {
+        return out.array(0);
+    }
+    out.array(1);
+    out.array(2);
+    out.bulk_str(&shard.env.node_state.name);
+    run_on_every_shard(shard, caller, &command, out);
+}
+
 /// Writes the HELP of a command with sub-commands.
 fn container_help(name: &[u8], out: &mut Encoder<'_>) {
     help::encode(out, find(name).expect("every container is in the table"));
@@ -330,6 +357,16 @@ pub(crate) fn run_on_every_shard(
         }
         Command::Memory(command) => memory(shard, *command, out),
         Command::Cluster(ClusterCommand::Stats) => out.bulk_str(&cluster_stats::of_shard(shard)),
+        Command::Cluster(ClusterCommand::Call { node, request }) => {
+            call(shard, caller, node, *request, out)
+        }
+        Command::Queues { .. } => {
+            let queues = shard.store.queues(&shard.env);
+            out.array(queues.len());
+            queues.iter().for_each(|queue| {
+                out.bulk_str(&serde_json::to_string(queue).expect("names and numbers are JSON"))
+            });
+        }
         Command::Client(command) => client::run_on_every_shard(shard, caller, command, out),
         Command::Config(ConfigCommand::Set { pairs }) => settings::set(shard, *pairs, out),
         Command::Config(ConfigCommand::ResetStat) => settings::reset_stats(shard, out),

@@ -212,6 +212,8 @@ pub(crate) fn stats(text: &mut String, context: &InfoContext<'_>) {
     field(text, "sync_partial_err", 0);
     field(text, "expired_keys", sum.expired);
     field(text, "evicted_keys", sum.evicted);
+    field(text, "evicted_queues", sum.evicted_queues);
+    field(text, "queue_reads", sum.queue_reads);
     field(text, "evicted_clients", 0);
     field(text, "keyspace_hits", sum.hits);
     field(text, "keyspace_misses", sum.misses);
@@ -219,6 +221,7 @@ pub(crate) fn stats(text: &mut String, context: &InfoContext<'_>) {
     field(text, "pubsub_channels", channels);
     field(text, "pubsub_patterns", patterns);
     field(text, "pubsubshard_channels", shard_channels);
+    field(text, "pubsub_messages_to_nodes", sum.published_to_nodes);
     field(text, "tracking_total_keys", context.sum.tracked_keys);
     field(text, "latest_fork_usec", 0);
     field(text, "total_forks", 0);
@@ -279,6 +282,7 @@ pub(crate) fn replication(text: &mut String, context: &InfoContext<'_>) {
     field(text, "master_replid2", "0".repeat(40));
     field(text, "master_repl_offset", context.sum.replicated_effects);
     field(text, "unconfirmed_effects", context.sum.unconfirmed_effects);
+    field(text, "replication_lag_ms", context.sum.replication_lag_ms);
     field(text, "second_repl_offset", -1);
     field(text, "repl_backlog_active", 0);
     field(text, "repl_backlog_size", 0);

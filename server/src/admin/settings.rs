@@ -152,6 +152,7 @@ fn memory_bytes_max(shard: &Shard, config: &Config) -> u64 {
 
 /// Runs this shard's part of CONFIG RESETSTAT.
 pub(crate) fn reset_stats(shard: &mut Shard, out: &mut Encoder<'_>) {
+    shard.store.engine.effects_mut().queues.reset_evicted();
     shard.store.engine.reset_stats();
     shard.env.metrics.calls = Calls::default();
     shard.env.metrics.turn_times.reset();

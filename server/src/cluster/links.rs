@@ -22,6 +22,7 @@ use velodrome_ring::replication::Member;
 use crate::cluster::lane::BulkLane;
 use crate::limits::CHUNK_BYTES;
 use crate::mail::batch::{MessageBatch, TransactionId};
+use crate::pubsub::interest::Interest;
 
 pub(crate) const HEADER_LEN: usize = 8;
 const LOST_WRITE: &str = "UNCERTAIN The node that has this key stopped responding: the command \
@@ -89,6 +90,7 @@ pub(crate) struct Link {
     pub(crate) busy_until_ms: u64,
     /// The peer is not reading, and the output buffer is full.
     pub(crate) is_full: bool,
+    pub(crate) interest: Interest,
 }
 
 impl Link {

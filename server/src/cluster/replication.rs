@@ -65,6 +65,10 @@ pub(crate) struct Replication {
     pub(crate) heartbeat_ms: u64,
     /// Changes replicated since startup.
     pub(crate) effects: u64,
+    /// For groups with a replica that lags: a version that it lacks, and when that was first seen.
+    lagging: HashMap<usize, (u64, u64)>,
+    /// The age of the oldest of those versions at the last sample.
+    pub(crate) lag_ms: u64,
 }
 
 /// By group: until when reads may be served without contacting replicas. Unlimited on a standalone
@@ -144,6 +148,24 @@ impl Replication {
             self.replicas.iter().enumerate().filter(|(group, _)| self.active.contains(*group));
         let replicas = active.filter_map(|(_, replica)| replica.as_ref());
         replicas.filter_map(|it| it.lags().filter_map(|(_, lag)| lag).max()).sum()
+    }
+
+    /// Measures the replication lag as a time. It is short by at most the interval between two calls.
+    pub(crate) fn sample_lag(&mut self, now_ms: u64) {
+        let before = std::mem::take(&mut self.lagging);
+        for (group, replica) in self.replicas.iter().enumerate() {
+            let Some(replica) = replica else { continue };
+            let Some(lag @ 1..) = replica.lags().filter_map(|(_, lag)| lag).max() else { continue };
+            let latest = replica.standing().position.0;
+            let still_lacked = before.get(&group).filter(|(version, _)| *version > latest - lag);
+            self.lagging.insert(group, still_lacked.copied().unwrap_or((latest, now_ms)));
+        }
+        self.lag_ms = self
+            .lagging
+            .values()
+            .map(|(_, since_ms)| now_ms.saturating_sub(*since_ms))
+            .max()
+            .unwrap_or(0);
     }
 
     /// The lowest number of in-sync replicas, excluding the primary, among the groups that this

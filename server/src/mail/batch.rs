@@ -308,6 +308,10 @@ pub(crate) enum Message {
     Finish { transaction: TransactionId, commits: bool },
     /// The sender has locks for this attempt. If that is over, the reply is [`Message::Finish`].
     Probe { transaction: TransactionId },
+    /// Asks whether the receiver's node has subscribers. Only a node without any replies.
+    HasSubscribers { asked_ms: u64 },
+    /// Reply to [`Message::HasSubscribers`].
+    NoSubscribers { asked_ms: u64 },
     // Add new inter-node messages here (see `server/control-plane/src/features.rs`).
     // The variants below never leave the node. Skipped variants must come last, because serde
     // numbers the others differently when serialising and deserialising.

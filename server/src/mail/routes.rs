@@ -7,8 +7,8 @@
 //!   shard   │ local │ node b│ node c│
 //! ```
 //!
-//! Addresses are never reused. Each incarnation of a node gets new ones, so a reply to an earlier
-//! incarnation is never delivered to its successor.
+//! Each incarnation of a node gets addresses of its own, so a reply to an earlier incarnation is never
+//! delivered to its successor. They are reused only after hundreds of later incarnations have departed too.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -24,6 +24,11 @@ use crate::mail::batch::Scope;
 /// The address of a slot that currently has no primary.
 pub(crate) const NO_ADDRESS: u16 = u16::MAX;
 
+/// Departed incarnations keep their addresses until there are more than this many, or with more than
+/// this many addresses. Everything that was begun with the oldest has ended long before.
+const DEPARTED_MAX: usize = 256;
+const DEPARTED_ADDRESSES_MAX: usize = 16_384;
+
 /// An immutable routing table. Each cluster change produces a new one.
 #[derive(Clone, Debug)]
 pub(crate) struct Routes {
@@ -32,7 +37,9 @@ pub(crate) struct Routes {
     /// Number of local shards.
     shards: u16,
     addresses: Box<[u16; SLOT_COUNT]>,
+    /// The members, then the departed incarnations from the latest to the earliest.
     peers: Vec<Peer>,
+    end: u16,
     /// The addresses of the local shards.
     local_shards: Vec<u16>,
     /// The shards of all live nodes, in an order on which the nodes agree.
@@ -58,7 +65,15 @@ impl Routes {
         {
             let local_shards: Vec<u16> = (0..shards).collect();
             let all_shards = local_shards.clone();
-            Self { cluster: None, shards, addresses, peers: Vec::new(), local_shards, all_shards }
+            Self {
+                cluster: None,
+                shards,
+                addresses,
+                peers: Vec::new(),
+                end: shards,
+                local_shards,
+                all_shards,
+            }
         }
     }
 
@@ -76,19 +91,28 @@ impl Routes {
             if node.member == me || peers.iter().any(|peer| peer.member == node.member) {
                 continue;
             }
-            let first = peers.last().map_or(self.shards, |last| last.addresses.end);
-            match first.checked_add(node.cores).filter(|end| *end < NO_ADDRESS) {
-                Some(end) => peers.push(Peer {
+
+            match free_addresses(&peers, self.shards, node.cores) {
+                Some(addresses) => peers.push(Peer {
                     member: node.member,
-                    addresses: first..end,
+                    addresses,
                     replica_addresses: Box::new([NO_ADDRESS; GROUP_COUNT]),
                 }),
                 None => tracing::error!(
                     node = node.name,
-                    "out of shard addresses for new peers: restart this node"
+                    "this node cannot address more shards: remove nodes"
                 ),
             }
         }
+        peers.sort_by_key(|peer| !cluster.is_member(peer.member));
+        let members = peers.partition_point(|peer| cluster.is_member(peer.member));
+        let mut departed_addresses = 0;
+        let kept = peers[members..].iter().take(DEPARTED_MAX).take_while(|peer| {
+            departed_addresses += peer.addresses.len();
+            departed_addresses <= DEPARTED_ADDRESSES_MAX
+        });
+        peers.truncate(members + kept.count());
+        let end = peers.iter().map(|peer| peer.addresses.end).fold(self.end, u16::max);
         for Peer { member, addresses, replica_addresses } in &mut peers {
             for (address, group) in replica_addresses.iter_mut().zip(&cluster.groups) {
                 *address =
@@ -115,7 +139,7 @@ impl Routes {
             }
         }
         let (local_shards, shards) = (self.local_shards.clone(), self.shards);
-        Self { cluster: Some(cluster), shards, addresses, peers, local_shards, all_shards }
+        Self { cluster: Some(cluster), shards, addresses, peers, end, local_shards, all_shards }
     }
 
     /// The address of the shard that serves a slot.
@@ -191,7 +215,7 @@ impl Routes {
         }
     }
 
-    /// Every peer incarnation that this node has seen, including departed ones.
+    /// The other members, then recently departed incarnations.
     pub(crate) fn peers(&self) -> &[Peer] {
         &self.peers
     }
@@ -207,9 +231,9 @@ impl Routes {
         Some(peer.replica_addresses[usize::from(group)]).filter(|address| *address != NO_ADDRESS)
     }
 
-    /// One more than the highest shard address, local or remote.
+    /// One more than the highest shard address that has been in use.
     pub(crate) fn end(&self) -> u16 {
-        self.peers.last().map_or(self.shards, |last| last.addresses.end)
+        self.end
     }
 
     /// A clone in which these slots have other addresses.
@@ -218,5 +242,44 @@ impl Routes {
         let mut next = self.clone();
         slots.for_each(|(slot, address)| next.addresses[usize::from(slot)] = address);
         next
+    }
+}
+
+/// The lowest `count` adjacent addresses from `first` on that no peer has.
+fn free_addresses(peers: &[Peer], mut first: u16, count: u16) -> Option<Range<u16>> {
+    let mut taken: Vec<&Range<u16>> = peers.iter().map(|peer| &peer.addresses).collect();
+    taken.sort_unstable_by_key(|range| range.start);
+    for range in taken {
+        if range.start - first >= count {
+            break;
+        }
+        first = range.end;
+    }
+    first.checked_add(count).filter(|end| *end < NO_ADDRESS).map(|end| first..end)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn addresses_are_reused_long_after_a_restart() {
+        use velodrome_ring::cluster::{Change, Layout, NodeInfo};
+        let member = |node, incarnation| Member { node: velodrome_ring::NodeId(node), incarnation };
+        let mut cluster = Cluster::new(Layout { copies: 1, virtual_nodes: 1 });
+        let (mut routes, mut last_used) = (Routes::unserved(64), std::collections::BTreeMap::new());
+        for restart in 1..1_200 {
+            let peer = member(2, restart);
+            cluster.apply(Change::Join(NodeInfo {
+                member: peer,
+                cores: 64,
+                ..NodeInfo::default()
+            }));
+            routes = routes.next(member(1, 1), Arc::new(cluster.clone()));
+            assert_eq!(routes.peers()[0].member, peer);
+            let before = last_used.insert(routes.peers()[0].addresses.start, restart);
+            assert!(before.is_none_or(|before| restart - before > DEPARTED_MAX as u64));
+        }
+        assert!(usize::from(routes.end()) <= 64 * (DEPARTED_MAX + 3));
     }
 }

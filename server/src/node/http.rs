@@ -11,6 +11,7 @@ use velodrome_access::users::LatestUsers;
 use velodrome_config::Config;
 use velodrome_http::Backend;
 use velodrome_metrics::gauges::Gauges;
+use velodrome_monitoring::alerts::Alert;
 use velodrome_monitoring::prometheus::Identity;
 use velodrome_ring::NodeId;
 use velodrome_ring::cluster::Cluster;
@@ -97,6 +98,10 @@ impl Backend for HttpBackend {
 
     fn gauges(&self) -> &[CachePadded<Gauges>] {
         &self.node_state.gauges
+    }
+
+    fn share_alerts(&self, alerts: Vec<Alert>) {
+        *self.node_state.alerts.lock().unwrap_or_else(std::sync::PoisonError::into_inner) = alerts;
     }
 
     fn take_reports(&self) -> BTreeMap<NodeId, Vec<u8>> {

@@ -30,6 +30,7 @@ use velodrome_control::{self as control, Control, ControlConfig, ControlHandle, 
 use velodrome_engine::{KeyHasher, Policy, SLOT_COUNT};
 use velodrome_http::Http;
 use velodrome_monitoring::sample::MetricsReading;
+use velodrome_monitoring::totals::Report;
 use velodrome_net::{Driver, DriverConfig, DriverKind, Limits};
 use velodrome_process::clock::Clock;
 use velodrome_process::failure::{Failure, UNUSABLE};
@@ -321,6 +322,15 @@ struct ShardNotifier {
     clock: Clock,
 }
 
+impl ShardNotifier {
+    fn reading_of(&self, node: NodeId) -> Option<MetricsReading> {
+        match node == self.node_state.node {
+            true => Some(self.node_state.read_metrics(self.clock.now_ms())),
+            false => serde_json::from_slice(&self.node_state.peer_metrics_of(node)?).ok(),
+        }
+    }
+}
+
 impl control::Shards for ShardNotifier {
     fn count(&self) -> u16 {
         self.node_state.shard_count() as u16
@@ -346,7 +356,8 @@ impl control::Shards for ShardNotifier {
 
     fn metrics(&self) -> Vec<u8> {
         let reading = self.node_state.read_metrics(self.clock.now_ms());
-        serde_json::to_vec(&reading.summed()).unwrap_or_default()
+        let alerts = self.node_state.alerts.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        serde_json::to_vec(&Report { reading: reading.summed(), alerts }).unwrap_or_default()
     }
 
     fn record_metrics(&self, node: NodeId, metrics: Vec<u8>) {
@@ -354,12 +365,11 @@ impl control::Shards for ShardNotifier {
     }
 
     fn memory_of(&self, node: NodeId) -> Option<control::NodeMemory> {
-        let report = if node == self.node_state.node {
-            self.metrics()
-        } else {
-            self.node_state.peer_metrics_of(node)?
-        };
-        memory_demand(&serde_json::from_slice(&report).ok()?, self.node_state.config().eviction)
+        memory_demand(&self.reading_of(node)?, self.node_state.config().eviction)
+    }
+
+    fn memory_limit_of(&self, node: NodeId) -> Option<u64> {
+        self.reading_of(node).map(|reading| reading.memory_max_bytes)
     }
 
     fn on_exit(&self, outcome: Result<(), String>) {

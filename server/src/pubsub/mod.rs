@@ -1,8 +1,8 @@
 //! Pub/sub across shards and nodes.
 //!
 //! Each shard stores its own clients' subscriptions. A message goes from the publisher's shard to
-//! all local shards that have subscribers, and to one shard of every other node, which relays it to
-//! the other shards there.
+//! all local shards that have subscribers, and to one shard of every other node that may have some
+//! (`interest.rs`), which relays it to the other shards there.
 //!
 //! ```text
 //!   PUBLISH ─► shard 0 ─┬─► shards 0, 1, … ─► subscribers        and back: the receiver count
@@ -14,6 +14,7 @@
 //! or full, or if the subscriber has disconnected.
 
 pub(crate) mod events;
+pub(crate) mod interest;
 mod subscriptions;
 
 use std::sync::Arc;

@@ -97,6 +97,7 @@ impl Shard {
             refused(data::OUT_OF_MEMORY)
         } else if self.worker.is_pausing(&self.env) && self.is_paused_for(spec, command.ok(), does)
             || self.store.aof_backpressure == Backpressure::Delay && does.contains(flags::WRITE)
+            || command.is_ok_and(|it| self.awaits_publishers(it))
             || session
                 .profile
                 .throttle
@@ -114,6 +115,12 @@ impl Shard {
         } else {
             Verdict::Runs
         }
+    }
+
+    /// Whether a subscription must wait until all other nodes send their messages here again.
+    pub(super) fn awaits_publishers(&self, command: &Command<'_>) -> bool {
+        matches!(command, Command::Subscribe { .. })
+            && !self.env.node_state.silence.end(self.env.ctx.now_ms)
     }
 
     /// Whether a client's next command may take the current position: everything below the horizon

@@ -7,7 +7,9 @@ use velodrome_control::Operation;
 use velodrome_data as data;
 use velodrome_engine::Key;
 use velodrome_metrics::command_times::HEAVY_VALUE_BYTES;
-use velodrome_protocol::command::{Command, CommandError, Keys, Route, Spec, flags};
+use velodrome_protocol::command::{
+    ClusterCommand, Command, CommandError, Keys, Route, Spec, flags,
+};
 use velodrome_protocol::resp::{Args, ArgumentBuffer, ArgumentRange, Proto, ProtocolError};
 use velodrome_ring::replication::Level;
 use velodrome_ring::{group_of, slot};
@@ -440,6 +442,16 @@ impl Shard {
         args: Args<'_>,
         wire: &mut impl Wire,
     ) {
+        // The HTTP thread checks the permissions for the command within.
+        if matches!(command, Command::Cluster(ClusterCommand::Call { .. }))
+            && !session.profile.is_http
+        {
+            return self.fail(
+                session,
+                "ERR CLUSTER CALL is internal: send the command to that node",
+                wire,
+            );
+        }
         // Without locks, it could overtake an earlier request that waits for its own.
         let overtakes = !session.replies.is_empty() && locks_of(spec, command).is_empty();
         session.postponed = if overtakes { Postponed::This } else { Postponed::None };
@@ -462,6 +474,10 @@ impl Shard {
         session.postponed = Postponed::None;
         if self.postpones(session, command) {
             session.postponed = Postponed::This;
+            return;
+        }
+        if self.awaits_publishers(command) {
+            session.is_delayed = true;
             return;
         }
         if let Command::Cluster(command) = command

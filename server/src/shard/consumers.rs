@@ -14,6 +14,7 @@ use crate::mail::replication;
 use crate::mail::step::DbKey;
 use crate::pubsub::Events;
 use crate::shard::memory_pool::PoolHandle;
+use crate::shard::queues::Queues;
 use crate::tracking::{Reader, ReaderLimits, Readers};
 use crate::transaction::participant::{Entry, Journal, Participants};
 use crate::transaction::waiters::Waiters;
@@ -32,6 +33,7 @@ pub(crate) struct Consumers {
     pub(crate) events: Events,
     pub(crate) readers: Readers,
     pub(crate) waiters: Waiters,
+    pub(crate) queues: Queues,
     /// Transactions keep their effects from all the others until they commit.
     pub(crate) transactions: Participants,
     /// Whether `events`, `readers` or `waiters` has listeners; see
@@ -73,6 +75,7 @@ impl Effects for Consumers {
     #[inline]
     fn emit(&mut self, effect: &Effect<'_>) {
         self.has_changed = true;
+        self.queues.record(effect);
         if let Change::Swapped { with } = effect.change {
             self.databases.swap(effect.db, with);
         }

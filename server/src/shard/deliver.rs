@@ -415,6 +415,8 @@ impl Shard {
                 self.worker.take_publication(&mut self.env, from, &publication, count, wire);
                 self.env.budget.check_time(wire.now_ns());
             }
+            Message::HasSubscribers { asked_ms } => self.env.answer_interest(from, asked_ms),
+            Message::NoSubscribers { asked_ms } => self.env.record_no_subscribers(from, asked_ms),
             Message::Published { number, receivers } => {
                 self.worker.count_receivers(&mut self.env, number, receivers)
             }

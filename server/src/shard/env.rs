@@ -218,7 +218,7 @@ impl Env {
         })
     }
 
-    /// Sends a message to all local shards with subscribers and to all other nodes. Returns how
+    /// Sends a message to all local shards with subscribers and to the other nodes that may have some. Returns how
     /// many shards will report their receivers.
     pub(crate) fn broadcast_publication(
         &mut self,
@@ -256,23 +256,66 @@ impl Env {
     }
 
     fn send_to_other_nodes(&mut self, publication: &Publication) {
-        let routes = self.routes.clone();
+        let (routes, now_ms) = (self.routes.clone(), self.ctx.now_ms);
         for peer in routes.peers() {
+            let Some(link) = self.links.all.iter_mut().rfind(|link| link.peer == peer.member)
+            else {
+                continue;
+            };
+            let may_ask =
+                link.features.contains(Features::INTEREST) && link.interest.should_ask(now_ms);
+            let is_wanted = link.interest.is_possible(now_ms);
             // Always the same shard, so that the messages of one publisher keep their order.
-            let at = usize::from(self.id) % peer.addresses.len().max(1);
-            if let Some(address) = peer.addresses.clone().nth(at).filter(|it| self.reaches(*it)) {
+            let address = peer.addresses.start + self.id % peer.addresses.len() as u16;
+            if !self.reaches(address) {
+                continue;
+            }
+            if is_wanted {
+                self.metrics.published_to_nodes += 1;
                 self.send(
                     address,
                     Message::Publish { publication: publication.clone(), count: None },
                 );
             }
+            if may_ask {
+                self.send(address, Message::HasSubscribers { asked_ms: now_ms });
+            }
         }
+    }
+
+    /// Promises another node's shard that there will be no subscribers here for a while, if that is so.
+    pub(crate) fn answer_interest(&mut self, from: u16, asked_ms: u64) {
+        let has_subscribers = || {
+            self.routes
+                .local_shards()
+                .iter()
+                .any(|shard| self.node_state.subscribers.of(*shard) > 0)
+        };
+        if self.node_state.silence.promise(self.ctx.now_ms, has_subscribers) {
+            self.send(from, Message::NoSubscribers { asked_ms });
+        }
+    }
+
+    /// Records another node's promise that it has no subscribers.
+    pub(crate) fn record_no_subscribers(&mut self, from: u16, asked_ms: u64) {
+        let peer = self.routes.peer(from).map(|peer| peer.member);
+        let links = self.links.all.iter_mut().filter(|link| Some(link.peer) == peer);
+        links.for_each(|link| link.interest.record_promise(asked_ms));
     }
 
     /// The shards of this node and of all nodes to which there is a link.
     pub(crate) fn linked_shards(&self) -> Vec<u16> {
-        let is_linked = |shard: &u16| self.routes.is_local(*shard) || self.has_link(*shard);
-        (0..self.routes.end()).filter(is_linked).collect()
+        let linked = self
+            .routes
+            .peers()
+            .iter()
+            .filter(|peer| self.links.all.iter().any(|link| link.peer == peer.member));
+        self.routes
+            .local_shards()
+            .iter()
+            .copied()
+            .chain(linked.flat_map(|peer| peer.addresses.clone()))
+            .collect()
     }
 
     pub(crate) fn send_invalidation(&mut self, shard: u16, invalidation: Invalidation) {

@@ -1,8 +1,17 @@
 //! What a shard publishes about itself.
 
+use std::sync::LazyLock;
+
 use velodrome_metrics::gauges::Snapshot;
+use velodrome_protocol::command::find;
 
 use crate::shard::Shard;
+
+/// The commands with which workers fetch jobs, by `Spec::id`.
+static QUEUE_READS: LazyLock<Vec<usize>> = LazyLock::new(|| {
+    let names = "blpop brpop blmove brpoplpush blmpop bzpopmin bzpopmax bzmpop xreadgroup rpoplpush lmove lpop rpop";
+    names.split(' ').filter_map(|name| find(name.as_bytes())).map(|spec| spec.id.into()).collect()
+});
 
 impl Shard {
     /// Publishes this shard's metrics to the rest of the node.
@@ -28,6 +37,10 @@ impl Shard {
             gathers: (self.worker.transactions.len() - self.worker.transactions.parked()) as u64,
             replicated_effects: self.store.replication.effects,
             unconfirmed_effects: self.store.replication.unconfirmed(),
+            replication_lag_ms: self.store.replication.lag_ms,
+            evicted_queues: self.store.engine.effects().queues.evicted(),
+            queue_reads: QUEUE_READS.iter().map(|id| self.env.metrics.calls.called[*id]).sum(),
+            published_to_nodes: self.env.metrics.published_to_nodes,
             crossed: self.env.metrics.cross_shard_commands,
             queued_us: self.env.metrics.command_times.queued_ns / 1000,
             cpu_us: self.env.metrics.poll_times.cpu_ns / 1000,

@@ -17,6 +17,7 @@ use crate::limits::{
 };
 use crate::mail::Delivery;
 use crate::mail::batch::{BatchEntry, Message, MessageBatch};
+use crate::pubsub::interest::Interest;
 
 use crate::session::wire::Wire;
 use crate::shard::Shard;
@@ -50,6 +51,7 @@ impl Shard {
             clock_sent_ms: 0,
             clock_offset_ms: None,
             busy_until_ms: 0,
+            interest: Interest::default(),
             is_full,
         });
         self.env.links.older_nodes.retain(|node| *node != peer.node);

@@ -127,8 +127,10 @@ impl Shard {
         }
         self.store.engine.effects_mut().readers.cleanup_step();
         self.env.metrics.command_times.tick();
+        self.store.replication.sample_lag(self.env.ctx.now_ms);
         self.client_memory.bytes = self.client_bytes(wire);
         self.publish();
+        self.store.check_queues(&self.env);
     }
 
     /// Warns, once per client, about clients whose commands are stalled because they do not read

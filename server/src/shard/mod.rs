@@ -30,6 +30,7 @@ pub(crate) mod memory_pool;
 pub(crate) mod node_state;
 pub(crate) mod parsed;
 mod phases;
+mod queues;
 pub(crate) mod scripts;
 pub(crate) mod store;
 pub(crate) mod worker;
@@ -113,6 +114,7 @@ impl Shard {
     pub(crate) fn adopt_cluster(&mut self, cluster: Arc<Cluster>, me: Member) {
         self.env.links.older_nodes.retain(|node| cluster.nodes.contains_key(node));
         self.store.engine.effects_mut().has_older_nodes = !self.env.links.older_nodes.is_empty();
+        self.store.replication.alive.retain(|(member, _)| cluster.is_member(*member));
         self.store.adopt_replicas(&mut self.env, &cluster, me);
         self.reroute(Arc::new(self.env.routes.next(me, cluster.clone())));
         if self.store.replication.is_enabled() {
@@ -131,6 +133,12 @@ impl Shard {
     /// Switches to new routes and retries the requests that were waiting for them.
     pub(crate) fn reroute(&mut self, routes: Arc<Routes>) {
         self.env.mail.outbox.cover(routes.end() - 1);
+        // Unsent replies to a forgotten incarnation must not reach the next one with its addresses.
+        for peer in
+            self.env.routes.peers().iter().filter(|it| routes.peer(it.addresses.start).is_none())
+        {
+            peer.addresses.clone().for_each(|address| self.env.mail.outbox[address].clear());
+        }
         let moves = |slot: &u16| self.env.routes.core(*slot) != routes.core(*slot);
         let moving: Vec<u16> = (0..SLOT_COUNT as u16).filter(moves).collect();
         if moving.iter().any(|slot| self.env.routes.core(*slot) == self.env.id) {

@@ -25,9 +25,11 @@ use crate::allocator::survey::HeapSurvey;
 use crate::durability::aof::Aof;
 use crate::durability::snapshot::{SnapshotHost, Snapshots};
 use crate::limits::{MAPPINGS_DEFAULT, NO_QUORUM_WAIT_MS_MAX, RETRY_WAIT_MS_MAX};
+use crate::pubsub::interest::Silence;
 use crate::shard::memory_pool::Pool;
 use crate::shard::scripts::ScriptSources;
 use crate::transaction::waiters::AwaitedSlots;
+use velodrome_monitoring::alerts::Alert;
 
 /// State shared by all threads of a node.
 pub(crate) struct NodeState {
@@ -98,6 +100,11 @@ pub(crate) struct NodeState {
     pub(crate) monitor_bytes: PerShard,
     /// Clients with subscriptions.
     pub(crate) subscribers: PerShard,
+    pub(crate) silence: Silence,
+    /// The alerts that are firing, for the other nodes.
+    pub(crate) alerts: Mutex<Vec<Alert>>,
+    /// The server log has warned that queues may be evicted.
+    pub(crate) has_warned_of_queues: AtomicBool,
     /// A shard rejects writes while the spare memory is less than this.
     pub(crate) full_below: PerShard,
     pub(crate) awaited_slots: AwaitedSlots,
@@ -149,6 +156,9 @@ impl NodeState {
             monitors_total: AtomicU32::new(0),
             monitor_bytes: PerShard::new(shards),
             subscribers: PerShard::new(shards),
+            silence: Silence::default(),
+            alerts: Mutex::default(),
+            has_warned_of_queues: AtomicBool::new(false),
             full_below: PerShard::new(shards),
             awaited_slots: AwaitedSlots::default(),
             heap_survey: HeapSurvey::new(shards),

@@ -2,7 +2,7 @@
 //!
 //! The node stores the sources, and each shard compiles those that it runs.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -70,6 +70,18 @@ impl ScriptSources {
             return cached;
         }
         store.get().scripts.get(&sha1).map(|source| source[..].into())
+    }
+
+    /// The scripts that are kept until SCRIPT FLUSH, by SHA-1.
+    pub(crate) fn loaded(&self, store: &ScriptStore) -> BTreeMap<String, Arc<[u8]>> {
+        let mut names: Vec<String> = store.get().scripts.keys().cloned().collect();
+        let table = self.table();
+        names.extend(table.sources.keys().filter(|sha1| !table.evaluated.contains(sha1)).cloned());
+        drop(table);
+        names
+            .into_iter()
+            .filter_map(|sha1| self.get(sha1.as_bytes(), store).map(|source| (sha1, source)))
+            .collect()
     }
 
     /// Caches the source of a script sent with EVAL.

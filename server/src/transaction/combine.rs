@@ -85,7 +85,10 @@ impl Combine {
             }
             Command::Script(_) => Self::Any,
             Command::Function(_) => Self::Longest,
-            Command::Keys { .. } | Command::Client(ClientCommand::CostGet) => Self::Concat,
+            Command::Keys { .. }
+            | Command::Queues { .. }
+            | Command::Cluster(ClusterCommand::Call { .. })
+            | Command::Client(ClientCommand::CostGet) => Self::Concat,
             Command::Slowlog(SlowlogCommand::Get { count }) => {
                 Self::Newest(count.map_or(usize::MAX, |count| count as usize))
             }

@@ -277,6 +277,7 @@ pub(crate) fn concerns_keys(command: &Command<'_>) -> bool {
             | Command::FlushDb { .. }
             | Command::HotKeys { .. }
             | Command::BigKeys { .. }
+            | Command::Queues { is_local: false }
             | Command::KeyTree(_)
             | Command::Wait { .. }
             | Command::Memcached(MemcachedCommand::Flush { .. })

@@ -156,6 +156,22 @@ impl Waiters {
         self.keys.get_key_value(&BorrowedKey(db, key)).map(|(key, _)| key.clone())
     }
 
+    /// The keys that clients are blocked on.
+    pub(crate) fn keys(&self) -> impl Iterator<Item = (u8, &[u8])> {
+        self.keys.keys().map(|(db, key)| (*db, &**key))
+    }
+
+    /// How many clients are blocked on a key, and whether any waits for a list.
+    pub(crate) fn blocked_on(&self, db: u8, key: &[u8]) -> (u64, bool) {
+        let Some(queues) = self.keys.get(&BorrowedKey(db, key)) else { return (0, false) };
+        let count: usize =
+            queues.values().map(|queue| queue.parked.len() + queue.woken.len()).sum();
+        (
+            count as u64,
+            queues.contains_key(&WaitCondition::Element(velodrome_collections::Kind::List.tag())),
+        )
+    }
+
     /// Records that all keys of a database may have changed.
     pub(crate) fn flush(&mut self, db: u8) {
         self.flushed.insert(db);

@@ -1,6 +1,6 @@
 //! CLUSTER and related commands.
 
-use crate::command::flags::{ADMIN, FAST, LOADING, NO_ASYNC_LOADING, NO_MULTI, STALE};
+use crate::command::flags::{ADMIN, FAST, LOADING, NO_ASYNC_LOADING, NO_MULTI, NOSCRIPT, STALE};
 use crate::command::spec::{Arg, Spec};
 use crate::command::tokens::{integer, is};
 use crate::command::{Command, CommandError, Decoded};
@@ -36,6 +36,8 @@ pub enum ClusterCommand<'a> {
     Status,
     /// `STATS` (Velodrome extension).
     Stats,
+    /// `CALL node request…` (internal): runs a request about clients or the slow log on a node, or on all for `*`.
+    Call { node: &'a [u8], request: Args<'a> },
     /// `LOCATE key`
     Locate { key: &'a [u8] },
     /// `FAILOVER node`
@@ -128,6 +130,12 @@ const CLUSTER: &[Spec] = &[
     .doc("7.2.4", "Returns aggregated metrics for each node, as JSON")
     .complexity("O(N) with N the number of shards")
     .tips(&["nondeterministic_output"]),
+    Spec::new("cluster|call", -5, ADMIN.and(STALE).and(NO_MULTI).and(NOSCRIPT), |args| {
+        Ok(Command::Cluster(ClusterCommand::Call { node: args.get(2), request: args.slice(3) }))
+    })
+    .doc("7.4.0", "Internal: the HTTP API manages the clients and slow logs of other nodes with it")
+    .complexity("O(N) with N the number of shards")
+    .args(&[Arg::string("node"), Arg::string("command"), Arg::string("arg").multiple()]),
     Spec::new("cluster|locate", 3, STALE, |args| {
         Ok(Command::Cluster(ClusterCommand::Locate { key: args.get(2) }))
     })

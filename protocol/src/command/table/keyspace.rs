@@ -195,6 +195,12 @@ pub(super) const SPECS: &[Spec] = &[
         .tips(&["nondeterministic_output"])
         .keys(&[KeySpec::one(1, &["RO", "access"])])
         .args(&[KEY]),
+    Spec::new("dumpitem", 2, READONLY, |args| Ok(Command::DumpItem { key: args.get(1) }))
+        .doc("7.4.0", "Returns a key's serialised value with its expiry time and client flags")
+        .complexity("O(N) with N the bytes of the value")
+        .tips(&["nondeterministic_output"])
+        .keys(&[KeySpec::one(1, &["RO", "access"])])
+        .args(&[KEY]),
     Spec::new("restore", -4, WRITE.and(DENYOOM), restore)
         .doc("2.6.0", "Creates a key from a DUMP payload")
         .complexity("O(N log N) with N the elements of a sorted set, O(N) for other types")

@@ -1,8 +1,8 @@
 //! Scripting commands.
 
 use crate::command::flags::{
-    ALLOW_BUSY, Flags, LOADING, NO_MANDATORY_KEYS, NOSCRIPT, READONLY, RUNS_SCRIPT, SKIP_MONITOR,
-    STALE, WRITE,
+    ADMIN, ALLOW_BUSY, Flags, LOADING, NO_MANDATORY_KEYS, NOSCRIPT, READONLY, RUNS_SCRIPT,
+    SKIP_MONITOR, STALE, WRITE,
 };
 use crate::command::spec::{Arg, Decode, KEY, KeySpec, Spec};
 use crate::command::tokens::integer;
@@ -22,6 +22,8 @@ pub enum ScriptCommand<'a> {
     Exists { sha1s: Args<'a> },
     /// `FLUSH [ASYNC|SYNC]`
     Flush { mode: FlushMode },
+    /// `DUMP` (Velodrome extension).
+    Dump,
     /// `KILL`
     Kill,
     /// `HELP`
@@ -107,6 +109,10 @@ const SCRIPT: &[Spec] = &[
     .complexity("O(N) with N the number of scripts")
     .tips(&["request_policy:all_shards", "response_policy:agg_logical_and"])
     .args(&[Arg::string("sha1").multiple()]),
+    Spec::new("script|dump", 2, NOSCRIPT.and(ADMIN), |_| Ok(Command::Script(ScriptCommand::Dump)))
+        .doc("7.4.0", "Returns the sources of the scripts that were loaded with SCRIPT LOAD")
+        .complexity("O(N) with N the length of the scripts")
+        .tips(&["nondeterministic_output_order"]),
     Spec::new("script|flush", -2, NOSCRIPT, flush)
         .doc("2.6.0", "Empties the script cache")
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])

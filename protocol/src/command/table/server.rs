@@ -199,6 +199,15 @@ pub(super) const SPECS: &[Spec] = &[
     .doc("7.2.4", "Lists the keys with more than 1 % of the last minute's traffic")
     .tips(RANKING_TIPS)
     .args(COUNT),
+    Spec::new("queues", -1, ADMIN.and(READONLY), |args| match args.len() {
+        1 => Ok(Command::Queues { is_local: false }),
+        2 if is(args.get(1), "LOCAL") => Ok(Command::Queues { is_local: true }),
+        _ => Err(CommandError::Syntax),
+    })
+    .doc("7.4.0", "Lists the lists and streams in use, with their backlog and consumers, as JSON")
+    .complexity("O(N) with N the number of shards")
+    .tips(RANKING_TIPS)
+    .args(&[Arg::pure_token("LOCAL").optional()]),
     Spec::new("bigkeys", -1, ADMIN.and(READONLY), |args| {
         Ok(Command::BigKeys { count: count(args)? })
     })

@@ -99,7 +99,7 @@ pub(super) fn execute(action: Action, directory: &Path) -> Result<String, Failur
                 damage.name, damage.frame
             ),
         }),
-        (Action::Verify, None) => Ok(summary(directory, &recovered, changes)),
+        (Action::Verify, None) => summary(directory, &recovered, changes),
         (Action::Dump, None) => Ok(String::new()),
     }
 }
@@ -115,13 +115,12 @@ fn last_database_map(data_dir: &DataDir) -> io::Result<DatabaseMap> {
     Ok(last.get())
 }
 
-fn summary(directory: &Path, recovered: &Recovered, changes: u64) -> String {
+fn summary(directory: &Path, recovered: &Recovered, changes: u64) -> Result<String, Failure> {
     let Recovered { next, aof_bytes, snapshot_bytes, torn_bytes, .. } = recovered;
     if snapshot_bytes + aof_bytes == 0 {
-        return format!(
-            "{} has no data: neither a snapshot nor an append-only log\n",
-            directory.display()
-        );
+        let text =
+            format!("{} has no data: no snapshot, append-only log or backup", directory.display());
+        return Err(Failure { code: UNUSABLE, text });
     }
     let torn = match torn_bytes {
         0 => String::new(),
@@ -129,11 +128,11 @@ fn summary(directory: &Path, recovered: &Recovered, changes: u64) -> String {
             "; the last {torn_bytes} bytes are an incomplete write and will be truncated at startup"
         ),
     };
-    format!(
+    Ok(format!(
         "nothing is missing: {changes} items and changes up to frame {}, {snapshot_bytes} \
          bytes in the snapshot and {aof_bytes} in the append-only log{torn}\n",
         next - 1
-    )
+    ))
 }
 
 fn effect_json(effect: &Effect<'_>) -> serde_json::Value {

@@ -3,9 +3,9 @@
 //! Keys are copied page by page. A position is checkpointed only after the node has acknowledged all
 //! keys before it, so a resumed import misses no key, though it may copy some twice.
 
-use std::io::{self, IsTerminal, Write};
+use std::io;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use std::{fs, thread};
 
 use clap::Args;
@@ -15,17 +15,12 @@ use velodrome_config::Address;
 
 use super::follow::follow;
 use super::memcached::Memcached;
+use super::progress::Progress;
 use super::rdb::Rdb;
 use super::redis::{Position, Redis};
 use super::target::Target;
 use crate::connection::NodeOptions;
-use crate::table::{duration, number};
 use crate::{EXIT_USAGE, Failure};
-
-/// Interval between progress reports on a terminal. A checkpoint is written with each report.
-const TERMINAL_REPORT_INTERVAL: Duration = Duration::from_millis(500);
-/// Interval between progress reports when standard error is not a terminal.
-const NON_TERMINAL_REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
 const AFTER_HELP: &str = "\
 Examples:
@@ -37,7 +32,9 @@ Examples:
   velodrome data import /var/lib/redis/dump.rdb
 
 TTLs are preserved. The source can stay in use, but writes to a key that has already been copied
-are missed unless you pass --follow. For a Redis Cluster, import from every primary.";
+are missed unless you pass --follow. For a Redis Cluster, import from every primary.
+
+The exit code is 0 only if no key was skipped, rejected or evicted.";
 
 /// Import keys from a running Redis or memcached, or from an RDB file, into a node
 #[derive(Args)]
@@ -109,8 +106,7 @@ pub(super) fn execute(import: &Import) -> Result<String, Failure> {
     if import.follow {
         return match &url {
             Some(url) if url.is_redis && url.database.is_none() => {
-                let mut target = Target::new(import.node.open()?, false);
-                follow(url, &import.node.trust, &mut target)
+                follow(url, &import.node.trust, Target::open(&import.node, false)?)
             }
             _ => Err(usage_error(
                 "--follow needs a running Redis and replicates all databases: use redis://HOST:PORT".into(),
@@ -150,7 +146,7 @@ pub(super) fn execute(import: &Import) -> Result<String, Failure> {
             ));
         }
     };
-    let mut target = Target::new(import.node.open()?, import.keep);
+    let mut target = Target::open(&import.node, import.keep)?;
     let mut progress = Progress::new(source.count()?);
     let mut has_more = true;
     while has_more {
@@ -173,7 +169,7 @@ pub(super) fn execute(import: &Import) -> Result<String, Failure> {
         // A short import never writes a checkpoint.
         let _ = fs::remove_file(path);
     }
-    target.tally.report(progress.started.elapsed())
+    target.finish(progress.started.elapsed())
 }
 
 pub(super) fn usage_error(text: String) -> Failure {
@@ -243,58 +239,6 @@ impl Checkpoint {
     }
 }
 
-/// Reports progress on standard error.
-struct Progress {
-    started: Instant,
-    reported: Instant,
-    total: u64,
-    on_terminal: bool,
-}
-
-impl Progress {
-    fn new(total: u64) -> Self {
-        let now = Instant::now();
-        Self { started: now, reported: now, total, on_terminal: io::stderr().is_terminal() }
-    }
-
-    /// Prints a report if one is due, and returns whether it did.
-    fn report_if_due(&mut self, handled: u64) -> bool {
-        let interval =
-            if self.on_terminal { TERMINAL_REPORT_INTERVAL } else { NON_TERMINAL_REPORT_INTERVAL };
-        if self.reported.elapsed() < interval {
-            return false;
-        }
-        self.reported = Instant::now();
-        let line = describe(handled, self.total, self.started.elapsed());
-        let (before, after) = if self.on_terminal { ("\r\x1b[K", "") } else { ("", "\n") };
-        let mut out = io::stderr().lock();
-        // A closed standard error must not abort the import.
-        let _ = write!(out, "{before}{line}{after}").and_then(|()| out.flush());
-        true
-    }
-
-    fn clear(&self) {
-        if self.on_terminal {
-            let _ = write!(io::stderr(), "\r\x1b[K");
-        }
-    }
-}
-
-/// Formats the import's progress line: keys handled, rate and estimated time remaining.
-fn describe(handled: u64, total: u64, elapsed: Duration) -> String {
-    let rate = handled as f64 / elapsed.as_secs_f64().max(0.001);
-    let total = total.max(handled);
-    let left_ms = (total - handled) as f64 / rate.max(1.0) * 1000.0;
-    format!(
-        "{} of about {} keys ({} %), {} keys/s, {} left",
-        number(handled),
-        number(total),
-        handled * 100 / total.max(1),
-        number(rate as u64),
-        duration(left_ms as u64)
-    )
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -321,12 +265,5 @@ mod tests {
         ] {
             assert_eq!(Url::parse(wrong), None, "{wrong}");
         }
-    }
-
-    #[test]
-    fn progress_shows_rate_and_remaining_time() {
-        let line = describe(250_000, 1_000_000, Duration::from_secs(5));
-        assert_eq!(line, "250,000 of about 1,000,000 keys (25 %), 50,000 keys/s, 15 s left");
-        assert!(describe(0, 0, Duration::ZERO).starts_with("0 of about 0 keys (0 %)"));
     }
 }

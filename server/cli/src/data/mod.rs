@@ -1,9 +1,13 @@
-//! `velodrome data`: imports data into a node, and inspects or repairs a data directory offline.
+//! `velodrome data`: imports, exports and backs up data, and inspects or repairs a data directory offline.
 
+pub(crate) mod backup;
 mod directory;
+mod export;
 mod follow;
 mod import;
+mod keyspace;
 mod memcached;
+mod progress;
 mod rdb;
 mod redis;
 mod target;
@@ -19,12 +23,13 @@ const AFTER_HELP: &str = "\
 Stop the node before running verify, dump or repair on its directory. `dump` prints one JSON object
 per line: the items of the latest snapshot, then the changes in the append-only log.
 
-Exit codes: 0 on success, 1 if keys were rejected, 2 if the arguments are invalid or a server is
-unreachable, 3 if the directory is in use, 4 if data is lost, 5 if the directory is unreadable.";
+Exit codes: 0 on success, 1 if keys were skipped, rejected or evicted, 2 if the arguments are invalid
+or a server is unreachable, 3 if the directory is in use, 4 if data is lost, 5 if the directory is
+unreadable or has no data.";
 
 #[derive(Parser)]
 #[command(
-    about = "Import keys from Redis or memcached; verify, dump or repair a data directory",
+    about = "Import keys from Redis or memcached, or export them; verify, dump or repair a data directory",
     after_help = AFTER_HELP
 )]
 pub(super) struct Data {
@@ -35,7 +40,8 @@ pub(super) struct Data {
 #[derive(Subcommand)]
 enum Action {
     Import(Box<import::Import>),
-    /// Check the snapshot and the append-only log in a data directory for lost data
+    Export(Box<export::Export>),
+    /// Check a data directory or a backup for lost data
     Verify {
         directory: PathBuf,
     },
@@ -54,9 +60,12 @@ pub(super) fn run(data: &Data) -> ExitCode {
         "data",
         match &data.action {
             Action::Import(import) => import::execute(import),
-            Action::Verify { directory } => {
-                directory::execute(directory::Action::Verify, directory)
-            }
+            Action::Export(export) => export::execute(export),
+            Action::Verify { directory } => match backup::file_in(directory) {
+                Some(path) => backup::verify(&path)
+                    .map(|contents| format!("the backup is complete: {contents}\n")),
+                None => directory::execute(directory::Action::Verify, directory),
+            },
             Action::Dump { directory } => directory::execute(directory::Action::Dump, directory),
             Action::Repair { directory } => {
                 directory::execute(directory::Action::Repair, directory)

@@ -1,12 +1,11 @@
-//! Import source: an RDB file (`dump.rdb`) written by Redis or Valkey.
+//! Reads an RDB file: a `dump.rdb` of Redis or Valkey, the snapshot for a replica, or a backup.
 
 use std::fs::File;
 use std::io::Read;
 use std::path::Path;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use velodrome_data::file::{Checksum, HEADER_LEN, MAGICS, RdbRecord, parse_record};
-use velodrome_data::restore_payloads_from_rdb;
+use velodrome_process::failure::DAMAGED;
 use velodrome_protocol::glob;
 
 use super::import::{Source, usage_error};
@@ -17,6 +16,11 @@ use crate::Failure;
 const READ_BYTES: usize = 4 << 20;
 /// Keys between progress and rate-limit checks.
 const PAGE_KEYS: usize = 500;
+/// Files of earlier versions end without a checksum.
+const FIRST_HEADER_WITH_CHECKSUM: &[u8] = b"REDIS0005";
+
+const AOF_CURE: &str =
+    "Start redis-server --appendonly yes on its directory, and import from that server";
 
 pub(super) struct Rdb<'a> {
     /// The name used in error messages.
@@ -29,6 +33,7 @@ pub(super) struct Rdb<'a> {
     /// The file offset of the start of the buffer.
     buffer_offset: u64,
     checksum: Checksum,
+    has_checksum: bool,
     /// The size of the first database, according to the file's resize hint.
     keys: u64,
 }
@@ -47,21 +52,37 @@ impl<'a> Rdb<'a> {
         pattern: Option<String>,
     ) -> Result<Self, Failure> {
         let (buffer, checksum) = (Vec::new(), Checksum::default());
-        let mut rdb =
-            Self { name, file, pattern, buffer, at: 0, buffer_offset: 0, checksum, keys: 0 };
+        let mut rdb = Self {
+            name,
+            file,
+            pattern,
+            buffer,
+            at: 0,
+            buffer_offset: 0,
+            checksum,
+            has_checksum: true,
+            keys: 0,
+        };
         rdb.read_more()?;
         let has_magic = MAGICS.iter().any(|start| rdb.buffer.starts_with(start));
         if !has_magic || rdb.buffer.len() < HEADER_LEN {
+            if rdb.buffer.starts_with(b"*") {
+                return Err(usage_error(format!(
+                    "{} is an append-only file. {AOF_CURE}",
+                    rdb.name
+                )));
+            }
             let text = "is not an RDB file: it does not begin with REDIS or VALKEY";
             return Err(usage_error(format!("{} {text}", rdb.name)));
         }
         rdb.at = HEADER_LEN;
+        rdb.has_checksum = rdb.buffer[..HEADER_LEN] >= *FIRST_HEADER_WITH_CHECKSUM;
         let mut rest = &rdb.buffer[HEADER_LEN..];
         while let Some((record, len)) = parse_record(rest) {
             match record {
                 RdbRecord::Keys(keys) => rdb.keys = keys,
                 RdbRecord::Key { .. } | RdbRecord::End => break,
-                RdbRecord::Database(_) | RdbRecord::Function(_) | RdbRecord::Other => {}
+                _ => {}
             }
             rest = &rest[len..];
         }
@@ -80,15 +101,51 @@ impl<'a> Rdb<'a> {
         Ok(read > 0)
     }
 
-    /// Flushes the keys before the corruption, then fails with its offset.
-    fn fail_corrupt(&self, target: &mut Target) -> Result<bool, Failure> {
-        target.flush()?;
-        let (name, at) = (&self.name, self.buffer_offset + self.at as u64);
-        let text = format!(
-            "{name} is corrupt at byte {at}, or was written by a newer version. The keys \
-             before that offset were imported"
-        );
-        Err(Failure { code: 4, text })
+    /// Passes the next records to `visit`. Returns whether more remain.
+    pub(super) fn read_page(
+        &mut self,
+        mut visit: impl FnMut(&RdbRecord<'_>) -> Result<(), Failure>,
+    ) -> Result<bool, Failure> {
+        let mut keys = 0;
+        while keys < PAGE_KEYS {
+            let Some((record, len)) = parse_record(&self.buffer[self.at..]) else {
+                if self.read_more()? {
+                    continue;
+                }
+                return Err(
+                    self.damaged("is cut off or corrupt, or was written by a newer version,")
+                );
+            };
+            self.at += len;
+            if matches!(record, RdbRecord::End) {
+                return self.check_end().map(|()| false);
+            }
+            keys += usize::from(matches!(record, RdbRecord::Key { .. }));
+            visit(&record)?;
+        }
+        Ok(true)
+    }
+
+    fn check_end(&mut self) -> Result<(), Failure> {
+        self.read_more()?;
+        let rest = match self.buffer.split_first_chunk() {
+            _ if !self.has_checksum => &self.buffer[..],
+            Some((stored, rest)) if self.checksum.matches(*stored) => rest,
+            _ => return Err(self.damaged("has a wrong checksum")),
+        };
+        if rest.starts_with(b"*") {
+            let text = format!(
+                "{} is an append-only file, and only its snapshot was read. {AOF_CURE}",
+                self.name
+            );
+            return Err(text.into());
+        }
+        Ok(())
+    }
+
+    fn damaged(&self, what: &str) -> Failure {
+        let at = self.buffer_offset + self.at as u64;
+        Failure::new(DAMAGED, format!("{} {what} at byte {at}", self.name))
     }
 }
 
@@ -98,48 +155,17 @@ impl Source for Rdb<'_> {
     }
 
     fn copy_page(&mut self, target: &mut Target) -> Result<bool, Failure> {
-        let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
-        let mut keys = 0;
-        while keys < PAGE_KEYS {
-            let Some((record, len)) = parse_record(&self.buffer[self.at..]) else {
-                if self.read_more()? {
-                    continue;
-                }
-                return self.fail_corrupt(target);
-            };
-            match record {
-                RdbRecord::Database(database) => target.select(database)?,
-                RdbRecord::Function(text) => target.load_library(&text)?,
-                RdbRecord::Keys(_) | RdbRecord::Other => {}
-                RdbRecord::Key { name, expires_at_ms, kind, object } => {
-                    keys += 1;
-                    let is_expired = expires_at_ms.is_some_and(|at_ms| u128::from(at_ms) <= now_ms);
-                    let matches = |pattern: &String| glob::matches(pattern.as_bytes(), &name);
-                    match object {
-                        _ if is_expired || !self.pattern.as_ref().is_none_or(matches) => {}
-                        Some(object) => {
-                            let Some(payloads) = restore_payloads_from_rdb(kind, object) else {
-                                return self.fail_corrupt(target);
-                            };
-                            target.restore(&name, &payloads, expires_at_ms)?;
-                        }
-                        None => target.skip("Velodrome does not support module types".into()),
-                    }
-                }
-                RdbRecord::End => {
-                    self.at += len;
-                    self.checksum.update(&self.buffer[..self.at]);
-                    let stored_checksum = self.buffer[self.at..].first_chunk();
-                    if stored_checksum
-                        .is_some_and(|stored_checksum| !self.checksum.matches(*stored_checksum))
-                    {
-                        return self.fail_corrupt(target);
-                    }
-                    return Ok(false);
-                }
-            }
-            self.at += len;
-        }
-        Ok(true)
+        let pattern = self.pattern.clone();
+        let is_wanted =
+            |name: &[u8]| pattern.as_ref().is_none_or(|it| glob::matches(it.as_bytes(), name));
+        let page = self.read_page(|record| match record {
+            RdbRecord::Key { name, .. } if !is_wanted(name) => target.load(&RdbRecord::Other),
+            record => target.load(record),
+        });
+        target.flush()?;
+        page.map_err(|Failure { code, text }| match code {
+            DAMAGED => Failure::new(code, text + ". The keys before that offset were imported"),
+            _ => Failure::new(code, text),
+        })
     }
 }

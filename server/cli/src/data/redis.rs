@@ -4,17 +4,17 @@ use std::collections::VecDeque;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use serde::{Deserialize, Serialize};
+use velodrome_data::file::split_payload;
 use velodrome_data::{parse_functions, restore_payloads_from_rdb};
 use velodrome_protocol::resp::{Value, encode_command};
 
 use super::import::{Source, Url};
+use super::keyspace::scan;
 use super::target::Target;
 use crate::Failure;
 use crate::connection::{Connection, RequestError, TlsOptions, lossy_string};
 
 const PORT: u16 = 6379;
-/// The COUNT argument of SCAN.
-const PAGE_KEYS: &str = "500";
 
 /// A resumable scan position: the remaining databases, the current one first, and the SCAN cursor.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -99,17 +99,6 @@ impl Redis {
         };
         let (selected, functions_copied) = (None, false);
         Ok(Self { connection, pattern, position, selected, functions_copied, has_field_expiry })
-    }
-
-    /// Runs one SCAN on the source. Returns the next cursor and the keys.
-    fn page(&mut self) -> Result<(String, Vec<Vec<u8>>), RequestError> {
-        let args = ["SCAN", &self.position.cursor, "MATCH", &self.pattern, "COUNT", PAGE_KEYS];
-        self.connection.call_with(&args, |reply| {
-            let Value::Array(fields) = reply else { return None };
-            let [cursor, Value::Array(names)] = &fields[..] else { return None };
-            let names = names.iter().map(|name| name.as_bytes().map(<[u8]>::to_vec));
-            Some((lossy_string(cursor.as_bytes()?), names.collect::<Option<_>>()?))
-        })
     }
 
     fn copy_functions(&mut self, target: &mut Target) -> Result<(), Failure> {
@@ -233,7 +222,8 @@ impl Source for Redis {
             target.select(database)?;
             self.selected = Some(database);
         }
-        let (cursor, names) = self.page().map_err(source_error)?;
+        let (cursor, names) = scan(&mut self.connection, &self.position.cursor, &self.pattern)
+            .map_err(source_error)?;
         self.copy(names, target)?;
         if cursor == "0" {
             self.position.databases.pop_front();
@@ -260,11 +250,10 @@ pub(super) fn connect(url: &Url, tls: &TlsOptions) -> Result<Connection, Failure
     Ok(connection)
 }
 
-/// Splits a DUMP payload into RESTORE chunks. The payload ends with a 2-byte version and an 8-byte
-/// checksum.
+/// Splits a DUMP payload into RESTORE chunks.
 fn split_dump(payload: &[u8]) -> Option<Vec<Vec<u8>>> {
-    let (kind, object) = payload.get(..payload.len().checked_sub(10)?)?.split_first()?;
-    restore_payloads_from_rdb(*kind, object)
+    let (kind, object) = split_payload(payload)?;
+    restore_payloads_from_rdb(kind, object)
 }
 
 /// Returns the non-empty databases with their key counts.
@@ -278,7 +267,7 @@ fn databases(connection: &mut Connection) -> Result<Vec<(u64, u64)>, Failure> {
 }
 
 /// Converts a failed request to the source into an error for the user.
-fn source_error(failure: RequestError) -> Failure {
+pub(super) fn source_error(failure: RequestError) -> Failure {
     match failure {
         RequestError::Io { address, error } => {
             super::import::usage_error(format!("cannot reach Redis at {address}: {error}"))

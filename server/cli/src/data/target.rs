@@ -3,10 +3,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use velodrome_data::file::{CLIENT_FLAGS_FIELD, RdbRecord, string_value};
+use velodrome_data::restore_payloads_from_rdb;
+use velodrome_monitoring::cluster_stats::ClusterStats;
+use velodrome_process::clock::wall_ms;
 use velodrome_protocol::resp::{Value, encode_command};
 
 use crate::Failure;
-use crate::connection::{Connection, RequestError};
+use crate::connection::{Connection, NodeOptions, RequestError, lossy_string};
 use crate::table::number;
 
 /// The pipeline is flushed when it reaches this size.
@@ -17,12 +21,16 @@ const ROWS_PER_REQUEST: usize = 1000;
 
 /// A pipelined connection to the target node, with the results so far.
 pub(super) struct Target {
-    connection: Connection,
+    pub(super) connection: Connection,
     /// Do not overwrite existing keys.
     keep: bool,
     requests: Vec<u8>,
     /// The number of outstanding replies for each key.
     replies_due: Vec<usize>,
+    /// The client flags of the next key of an RDB file.
+    client_flags: u32,
+    /// The evictions in the cluster before the first write; `None` if the user may not ask.
+    evictions_before: Option<u64>,
     pub(super) tally: Tally,
 }
 
@@ -34,6 +42,8 @@ pub(super) struct Tally {
     libraries: u64,
     /// Keys that already existed and were not overwritten.
     kept: u64,
+    /// Keys of a file whose expiry time has passed.
+    expired: u64,
     /// Keys that could not be copied, by reason.
     skipped: BTreeMap<String, u64>,
     rejected: u64,
@@ -41,9 +51,77 @@ pub(super) struct Tally {
 }
 
 impl Target {
-    pub(super) fn new(connection: Connection, keep: bool) -> Self {
-        let (requests, replies_due) = (Vec::new(), Vec::new());
-        Self { connection, keep, requests, replies_due, tally: Tally::default() }
+    pub(super) fn open(node: &NodeOptions, keep: bool) -> Result<Self, Failure> {
+        let mut connection = node.open()?;
+        let evictions_before = evictions(&mut connection)?;
+        if evictions_before.is_none() {
+            eprintln!(
+                "This user may not run CLUSTER STATS, so keys that do not fit would go unnoticed."
+            );
+        }
+        let (requests, replies_due, tally) = (Vec::new(), Vec::new(), Tally::default());
+        Ok(Self {
+            connection,
+            keep,
+            requests,
+            replies_due,
+            client_flags: 0,
+            evictions_before,
+            tally,
+        })
+    }
+
+    /// Applies a record of an RDB file.
+    pub(super) fn load(&mut self, record: &RdbRecord<'_>) -> Result<(), Failure> {
+        let client_flags = std::mem::take(&mut self.client_flags);
+        match record {
+            RdbRecord::Database(database) => return self.select(*database),
+            RdbRecord::Function(text) => return self.load_library(text),
+            RdbRecord::Field { name, value } if name == CLIENT_FLAGS_FIELD => {
+                self.client_flags = lossy_string(value).parse().unwrap_or(0);
+            }
+            RdbRecord::Key { name, expires_at_ms, kind, object } => {
+                let ttl_ms = expires_at_ms.map(|at_ms| at_ms.saturating_sub(wall_ms()));
+                let Some(object) = object else {
+                    self.skip("Velodrome does not support module types".into());
+                    return Ok(());
+                };
+                if ttl_ms == Some(0) {
+                    self.tally.expired += 1;
+                } else if let Some(value) =
+                    (client_flags != 0).then(|| string_value(object)).flatten()
+                {
+                    return self.set(name, &value, ttl_ms, client_flags);
+                } else if let Some(payloads) = restore_payloads_from_rdb(*kind, object) {
+                    return self.restore(name, &payloads, *expires_at_ms);
+                } else {
+                    self.skip("the value is corrupt, or longer than 2 GiB".into());
+                }
+            }
+            RdbRecord::Field { .. } | RdbRecord::Keys(_) | RdbRecord::Other | RdbRecord::End => {}
+        }
+        Ok(())
+    }
+
+    /// Fails if any node has evicted keys since the first write.
+    pub(super) fn check_evictions(&mut self) -> Result<(), Failure> {
+        self.flush()?;
+        let counts = evictions(&mut self.connection)?.zip(self.evictions_before);
+        match counts.map_or(0, |(now, before)| now.saturating_sub(before)) {
+            0 => Ok(()),
+            evicted => Err(format!(
+                "the data does not fit: {} keys were evicted while it was copied. Raise --max-memory or add \
+                 nodes, and run this command again",
+                number(evicted)
+            )
+            .into()),
+        }
+    }
+
+    /// Returns the summary, as an error unless every key has arrived, and starts a new tally.
+    pub(super) fn finish(&mut self, elapsed: Duration) -> Result<String, Failure> {
+        self.check_evictions()?;
+        std::mem::take(&mut self.tally).report(elapsed)
     }
 
     /// Selects the database for subsequent keys.
@@ -156,7 +234,7 @@ impl Target {
         Ok(self.connection.receive(|reply| Some(*reply == Value::Integer(1)))?)
     }
 
-    /// Queues the requests for one key or one replicated write.
+    /// Queues the requests for one key.
     pub(super) fn send(&mut self, requests: &[&[&[u8]]]) -> Result<(), Failure> {
         requests.iter().for_each(|args| encode_command(&mut self.requests, args));
         self.replies_due.push(requests.len());
@@ -190,6 +268,17 @@ impl Target {
     }
 }
 
+/// The evictions on all nodes that reply. `None` if the user may not ask.
+fn evictions(connection: &mut Connection) -> Result<Option<u64>, Failure> {
+    let stats: ClusterStats = match connection.call(&["CLUSTER", "STATS"]) {
+        Err(RequestError::Rejected(text)) if !text.starts_with("NOAUTH") => return Ok(None),
+        reply => serde_json::from_str(&reply?)?,
+    };
+    Ok(Some(
+        stats.nodes.iter().filter_map(|node| node.counters.as_ref()).map(|it| it.evictions).sum(),
+    ))
+}
+
 impl Tally {
     fn record_rejection(&mut self, text: String) {
         if self.rejected == 0 {
@@ -198,13 +287,13 @@ impl Tally {
         self.rejected += 1;
     }
 
-    /// The number of keys processed so far: copied, kept, rejected or skipped.
+    /// The number of keys processed so far: copied, kept, expired, rejected or skipped.
     pub(super) fn handled(&self) -> u64 {
-        self.copied + self.kept + self.rejected + self.skipped.values().sum::<u64>()
+        self.copied + self.kept + self.expired + self.rejected + self.skipped.values().sum::<u64>()
     }
 
-    /// Returns the summary, as an error if any key was rejected.
-    pub(super) fn report(&self, elapsed: Duration) -> Result<String, Failure> {
+    /// Returns the summary, as an error if any key was rejected or skipped.
+    fn report(&self, elapsed: Duration) -> Result<String, Failure> {
         let seconds = elapsed.as_secs_f64();
         let keys = if self.copied == 1 { "key" } else { "keys" };
         let mut text = format!("{} {keys} copied in {seconds:.1} s.\n", number(self.copied));
@@ -218,19 +307,19 @@ impl Tally {
                 number(self.kept)
             );
         }
+        if self.expired > 0 {
+            text += &format!("{} had expired.\n", number(self.expired));
+        }
         for (reason, count) in &self.skipped {
             text += &format!("{} skipped: {reason}.\n", number(*count));
         }
-        match self.rejections() {
-            None => Ok(text),
-            Some(rejections) => Err(Failure { code: 1, text: text + &rejections }),
+        if self.rejected > 0 {
+            let (rejected, reason) = (number(self.rejected), &self.first_rejection);
+            text += &format!("{rejected} rejected by the node. The first error was: {reason}");
         }
-    }
-
-    /// Describes the keys or changes that the node rejected, if any.
-    pub(super) fn rejections(&self) -> Option<String> {
-        let (rejected, reason) = (number(self.rejected), &self.first_rejection);
-        let text = format!("{rejected} rejected by the node. The first error was: {reason}");
-        (self.rejected > 0).then_some(text)
+        match self.rejected == 0 && self.skipped.is_empty() {
+            true => Ok(text),
+            false => Err(text.trim_end().into()),
+        }
     }
 }

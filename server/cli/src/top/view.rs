@@ -397,6 +397,7 @@ mod tests {
     fn sample(cores: usize) -> Sample {
         Sample {
             at_ms: 0,
+            replication_lag_ms: 0,
             ops: 1234,
             hits: 3,
             misses: 1,

@@ -7,6 +7,8 @@ use super::compact::int_le;
 use super::read::{Object, Reader};
 use crate::Budget;
 
+pub use super::file_writer::{Dialect, RdbWriter};
+
 /// The magic strings of an RDB file. A version of four or three digits follows.
 pub const MAGICS: [&[u8]; 2] = [b"REDIS", b"VALKEY"];
 /// Combined length of the magic string and the version.
@@ -18,12 +20,15 @@ pub(super) const FUNCTION: u8 = 0xf5;
 const MODULE_AUX: u8 = 0xf7;
 const IDLE: u8 = 0xf8;
 const FREQUENCY: u8 = 0xf9;
-const AUX: u8 = 0xfa;
-const RESIZE_DB: u8 = 0xfb;
-const EXPIRE_TIME_MS: u8 = 0xfc;
+pub(super) const AUX: u8 = 0xfa;
+pub(super) const RESIZE_DB: u8 = 0xfb;
+pub(super) const EXPIRE_TIME_MS: u8 = 0xfc;
 const EXPIRE_TIME: u8 = 0xfd;
-const SELECT_DB: u8 = 0xfe;
-const EOF: u8 = 0xff;
+pub(super) const SELECT_DB: u8 = 0xfe;
+pub(super) const EOF: u8 = 0xff;
+
+/// The auxiliary field with the memcached client flags of the next key.
+pub const CLIENT_FLAGS_FIELD: &[u8] = b"velodrome-client-flags";
 
 /// Maximum decompressed length of a key or a function library.
 const STRING_LEN_MAX: u32 = 1 << 29;
@@ -46,7 +51,11 @@ impl Checksum {
     /// Whether the file's trailing checksum matches. All zeros means that the file has none.
     #[must_use]
     pub fn matches(&self, stored: [u8; 8]) -> bool {
-        stored == [0; 8] || self.0.clone().finalize().to_le_bytes() == stored
+        stored == [0; 8] || self.value() == stored
+    }
+
+    pub(super) fn value(&self) -> [u8; 8] {
+        self.0.clone().finalize().to_le_bytes()
     }
 }
 
@@ -70,6 +79,13 @@ pub enum RdbRecord<'a> {
     },
     /// The source of a function library.
     Function(Vec<u8>),
+    /// An auxiliary field. Readers ignore those that they do not know.
+    Field {
+        /// Its name.
+        name: Vec<u8>,
+        /// Its value.
+        value: Vec<u8>,
+    },
     /// A record that is ignored.
     Other,
     /// End of file. The checksum follows, or eight zero bytes.
@@ -107,9 +123,7 @@ pub fn parse_record(bytes: &[u8]) -> Option<(RdbRecord<'_>, usize)> {
                 RdbRecord::Keys(keys)
             }
             AUX => {
-                from.string()?;
-                from.string()?;
-                RdbRecord::Other
+                RdbRecord::Field { name: read_string(&mut from)?, value: read_string(&mut from)? }
             }
             FUNCTION => RdbRecord::Function(read_string(&mut from)?),
             SLOT_INFO => {
@@ -138,6 +152,30 @@ pub fn parse_record(bytes: &[u8]) -> Option<(RdbRecord<'_>, usize)> {
         };
     };
     Some((record, bytes.len() - from.0.len()))
+}
+
+/// The value of a string key. `None` if it is corrupt.
+#[must_use]
+pub fn string_value(object: &[u8]) -> Option<Vec<u8>> {
+    read_string(&mut Reader(object))
+}
+
+/// When the first field of a hash expires, as Unix time in milliseconds. `None` for any other value.
+#[must_use]
+pub fn first_field_expiry_ms(kind: u8, object: &[u8]) -> Option<u64> {
+    match Object::parse(kind, &mut Reader(object))? {
+        Object::ExpiringHash(fields) => {
+            fields.map(|(_, _, at_ms)| at_ms).filter(|at_ms| *at_ms > 0).min()
+        }
+        Object::ExpiringHashListpack(_) => u64::try_from(Reader(object).int_le()?).ok(),
+        _ => None,
+    }
+}
+
+/// The type and the value in a DUMP payload. `None` if its checksum is wrong.
+#[must_use]
+pub fn split_payload(payload: &[u8]) -> Option<(u8, &[u8])> {
+    super::strip_footer(payload)?.split_first().map(|(kind, object)| (*kind, object))
 }
 
 fn read_string(from: &mut Reader<'_>) -> Option<Vec<u8>> {

@@ -6,6 +6,7 @@
 
 pub(crate) mod compact;
 pub mod file;
+mod file_writer;
 mod functions;
 pub(crate) mod read;
 #[cfg(test)]
@@ -14,7 +15,7 @@ pub(crate) mod write;
 
 use crc::{CRC_64_REDIS, Crc, Table};
 use velodrome_collections::{Collection, Edits, Kind, Row, Rows, View, flat};
-use velodrome_engine::{Engine, Key, Write};
+use velodrome_engine::{Engine, Item, Key, Write};
 use velodrome_protocol::command::{Expiry, Restore};
 use velodrome_protocol::resp::Encoder;
 
@@ -50,19 +51,44 @@ pub(crate) fn dump(
     ctx: &ExecContext,
     out: &mut Encoder<'_>,
 ) {
-    let Some(item) = read(engine, key, ctx) else { return out.null() };
-    let payload = match Kind::of(item.tag) {
-        Some(kind) => match CollectionRef::of(Some(item), kind, 0) {
-            Ok(found) => dump_collection(&found.at(ctx).view()),
-            Err(_) => return out.null(),
-        },
-        None => {
-            let mut object = vec![0];
-            write::push_string(&item.value.as_bytes(), &mut object);
-            add_footer(object)
-        }
+    match read(engine, key, ctx).and_then(|item| payload_of(item, ctx)) {
+        Some(payload) => out.bulk(&payload),
+        None => out.null(),
+    }
+}
+
+/// DUMPITEM: the payload, the expiry time or -1, and the client flags. It counts as no access.
+pub(crate) fn dump_item(
+    engine: &Engine<impl CommandEffects>,
+    key: &Key<'_>,
+    ctx: &ExecContext,
+    out: &mut Encoder<'_>,
+) {
+    let is_placeholder = |item: &Item<'_>| {
+        !Kind::is_collection_tag(item.tag)
+            && item.tag != 0
+            && crate::is_placeholder(item.tag, &item.value.as_bytes())
     };
+    let Some(item) = engine.peek(key, ctx.now_ms).filter(|item| !is_placeholder(item)) else {
+        return out.null_array();
+    };
+    let Item { expires_at_ms, client_flags, .. } = item;
+    let Some(payload) = payload_of(item, ctx) else { return out.null_array() };
+    out.array(3);
     out.bulk(&payload);
+    out.integer(expires_at_ms.map_or(-1, |at_ms| ctx.to_wall_ms(at_ms.get()) as i64));
+    out.integer(client_flags.into());
+}
+
+/// `None` for a hash whose fields have all expired.
+fn payload_of(item: Item<'_>, ctx: &ExecContext) -> Option<Vec<u8>> {
+    let Some(kind) = Kind::of(item.tag) else {
+        let mut object = vec![0];
+        write::push_string(&item.value.as_bytes(), &mut object);
+        return Some(add_footer(object));
+    };
+    let found = CollectionRef::of(Some(item), kind, 0).ok()?.at(ctx);
+    Some(found.view()).filter(|view| !view.is_empty()).map(|view| dump_collection(&view))
 }
 
 fn dump_collection(view: &View<'_>) -> Vec<u8> {

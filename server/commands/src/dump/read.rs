@@ -241,7 +241,9 @@ impl<'a> Object<'a> {
                 Some(Self::Elements(Kind::List, nodes?))
             }
             20 => compact(from, Kind::Set, Encoding::Listpack),
-            15 | 19 | 21 | 26 => RdbStream::parse(kind, from).map(|it| Self::Stream(Box::new(it))),
+            15 | 19 | 21 | 26 | 27 => {
+                RdbStream::parse(kind, from).map(|it| Self::Stream(Box::new(it)))
+            }
             // Valkey writes each expiry time after the value, with -1 for none.
             22 => {
                 let field = |from: &mut Reader<'a>| {

@@ -8,6 +8,7 @@
 //! | `quota`, `memory_requests`, `maintenance` | its share of the node's memory |
 //! | `replication`, `leases`, `replica_memory` | its replicas |
 //! | `atomic_commit` | its part in atomic commits across groups |
+//! | `queues` | reports lists and streams |
 //! | `handover` | passes from its owner to a borrower and back |
 //! | `aof`, `snapshot` | its files |
 
@@ -21,6 +22,7 @@ mod locks;
 pub(crate) mod maintenance;
 mod memory_requests;
 pub(crate) mod operations;
+mod queues;
 mod quota;
 mod replica_memory;
 mod replication;

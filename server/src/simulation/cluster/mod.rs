@@ -9,10 +9,12 @@ mod forwarding;
 mod full_replicas;
 mod keyspace;
 mod plain_clients;
+mod size;
 mod transactions;
 
 use std::cell::RefCell;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, HashSet, VecDeque};
+use std::ops::RangeInclusive;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -275,8 +277,18 @@ impl<A: Actor> SimCluster<A> {
     }
 
     fn with_options(seed: u64, is_durable: bool, chunk_bytes: usize) -> Self {
+        Self::with_size(seed, is_durable, chunk_bytes, 3..=5, 1..=2)
+    }
+
+    fn with_size(
+        seed: u64,
+        is_durable: bool,
+        chunk_bytes: usize,
+        nodes: RangeInclusive<usize>,
+        shards: RangeInclusive<usize>,
+    ) -> Self {
         let mut rng = SmallRng::seed_from_u64(seed);
-        let count = rng.random_range(3..=5);
+        let count = rng.random_range(nodes);
         let replicas = 3;
         let mut sim = Self {
             now_ms: 1,
@@ -291,7 +303,7 @@ impl<A: Actor> SimCluster<A> {
             clients: Vec::new(),
             delay_ms_max: [1, 5, 30][rng.random_range(0..3)],
             faults_enabled: false,
-            shard_count: rng.random_range(1..=2),
+            shard_count: rng.random_range(shards),
             consistency: None,
             rng,
             seed,
@@ -418,25 +430,25 @@ impl<A: Actor> SimCluster<A> {
 
     /// Links every pair of nodes that is not partitioned.
     fn connect_links(&mut self) {
+        let open = self.links.iter().filter(|link| !link.is_cut);
+        let linked: HashSet<_> = open
+            .map(|Link { ends, .. }| (ends[0].shard, [ends[0].member, ends[1].member]))
+            .collect();
         for one in 0..self.nodes.len() {
             for other in one + 1..self.nodes.len() {
-                for number in 0..self.shard_count {
-                    self.link(one, other, number);
+                let (Some(left), Some(right)) = (&self.nodes[one], &self.nodes[other]) else {
+                    continue;
+                };
+                let members = [left.member, right.member];
+                for number in (0..self.shard_count).filter(|it| !linked.contains(&(*it, members))) {
+                    self.link([one, other], members, number);
                 }
             }
         }
     }
 
-    fn link(&mut self, one: usize, other: usize, number: usize) {
-        let (Some(left), Some(right)) = (&self.nodes[one], &self.nodes[other]) else { return };
-        let members = [left.member, right.member];
-        let is_same_link = |link: &Link| {
-            !link.is_cut
-                && link.ends[0].shard == number
-                && [link.ends[0].member, link.ends[1].member] == members
-        };
-        let is_partitioned = self.partitions.contains(&(members[0].node, members[1].node));
-        if is_partitioned || self.links.iter().any(is_same_link) {
+    fn link(&mut self, [one, other]: [usize; 2], members: [Member; 2], number: usize) {
+        if self.partitions.contains(&(members[0].node, members[1].node)) {
             return;
         }
         let features = match self.old_node {

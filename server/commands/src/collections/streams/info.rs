@@ -9,7 +9,9 @@ use super::{
     CONSUMER, CONSUMER_PENDING, ENTRY, GROUP, PENDING, Stream, id_of, name, number, write_entry,
 };
 use crate::ExecContext;
+use crate::queue::{Backlog, GroupBacklog};
 use crate::transfer::NO_KEY;
+use velodrome_collections::View;
 
 /// Entries per radix tree node in Redis.
 const ENTRIES_PER_NODE: u64 = 100;
@@ -137,6 +139,27 @@ pub(super) fn groups(stream: &Stream<'_>, out: &mut Encoder<'_>) {
         count(out, "entries-read", found.entries_read());
         count(out, "lag", found.lag(stream).map(|lag| lag as u64));
     }
+}
+
+/// The backlog of a stream and of its first groups.
+pub(crate) fn backlog(view: View<'_>, listed_max: usize, ctx: &ExecContext) -> Backlog {
+    let stream = Stream::of(view);
+    let groups = stream.rows(&[GROUP]).take(listed_max).map(|row| {
+        let group = group_of(row.name);
+        let consumers = stream.rows(&name(CONSUMER, &[&group])).take(listed_max).map(|row| {
+            let consumer = consumer_of(&row, &group);
+            let pending = stream.count(&name(CONSUMER_PENDING, &[&group, &consumer]));
+            (consumer, pending, ctx.wall_ms().saturating_sub(number(row.value, 0)))
+        });
+        GroupBacklog {
+            lag: stream.len_after(ConsumerGroup::read(&row).last),
+            pending: stream.count(&name(PENDING, &[&group])),
+            consumer_count: stream.count(&name(CONSUMER, &[&group])),
+            consumers: consumers.collect(),
+            name: group,
+        }
+    });
+    Backlog { len: stream.len(), groups: Some(groups.collect()) }
 }
 
 /// XINFO CONSUMERS.

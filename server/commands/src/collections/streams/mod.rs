@@ -29,6 +29,7 @@ use velodrome_engine::{Engine, Key};
 use velodrome_protocol::command::{NewId, StreamCommand, StreamId, Trim, TrimTo};
 use velodrome_protocol::resp::{Args, Encoder};
 
+pub(crate) use self::info::backlog;
 use super::{apply_or_replace_reply, look_up_for_read, look_up_for_write, wrong_type};
 use crate::transfer::NO_KEY;
 use crate::{CommandEffects, ExecContext};

@@ -21,10 +21,11 @@ const ENTRIES_PER_NODE: usize = 100;
 /// Entry flags: deleted, and same fields as the node's master entry.
 const DELETED: i64 = 1;
 const SAME_FIELDS: i64 = 2;
-/// The RDB types of Redis 7.0, 7.2 and 8.6; that of Redis 5 is 15.
+/// The RDB types of Redis 7.0, 7.2, 8.6 and 8.8; that of Redis 5 is 15.
 const WITH_COUNTS: u8 = 19;
 const WITH_ACTIVE_TIMES: u8 = 21;
 const WITH_PRODUCERS: u8 = 26;
+const WITH_RELEASED: u8 = 27;
 
 /// An RDB stream that has been delimited but not yet decoded.
 pub(crate) struct RdbStream<'a> {
@@ -114,6 +115,16 @@ impl<'a> RdbGroup<'a> {
             let pending = from.read_counted(|from| from.take(16).map(id_of))?;
             Some(RdbConsumer { name, seen_ms, active_ms, pending })
         })?;
+        // Entries that XNACK has released have no consumer. Redis reports an empty name for them.
+        let mut released = None;
+        if kind >= WITH_RELEASED {
+            let is_empty = { *from }.number()? == 0;
+            let pending = from.read_counted(|from| from.take(16).map(id_of))?;
+            let nobody =
+                RdbConsumer { name: RawString::Plain(b""), seen_ms: 0, active_ms: 0, pending };
+            released = (!is_empty).then_some(nobody);
+        }
+        let consumers = Box::new(consumers.chain(released));
         Some(Self { name, group: ConsumerGroup { last, entries_read }, pending, consumers })
     }
 }

@@ -6,15 +6,15 @@
 //! `prometheus-client` supports neither summaries nor counters without `_total`, so the format is
 //! written by hand.
 
-use std::fmt::Write;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+mod family;
+mod http;
+mod queues;
 
 use crossbeam_utils::CachePadded;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 use utoipa::ToSchema;
 use velodrome_config::Config;
-use velodrome_metrics::buckets::{Buckets, lower_bound_us};
 use velodrome_metrics::calls::{DELETES, SETS};
 use velodrome_metrics::gauges::Gauges;
 use velodrome_metrics::gauges::Snapshot;
@@ -23,8 +23,13 @@ use velodrome_process::usage::Process;
 use velodrome_protocol::REDIS_VERSION;
 use velodrome_protocol::command::flags;
 
+use self::family::Kind::{Counter, Gauge, Histogram, Summary};
+use self::family::{Family, Kind, Labels};
+pub use self::http::HttpCounters;
+use self::http::HttpTotals;
 use crate::alerts::ClusterHealth;
 use crate::by_command::{CommandStats, called_or_rejected};
+use crate::queues::Queue;
 use crate::sample::MetricsReading;
 use crate::sizes::SizingReport;
 
@@ -66,6 +71,8 @@ pub struct Scrape<'a> {
     pub process: &'a Process,
     /// The most frequently accessed keys.
     pub hot_keys: &'a [HotKey],
+    /// The longest queues that this node is the primary of.
+    pub queues: &'a [Queue],
     /// The hit-ratio curve.
     pub sizes: &'a SizingReport,
     /// The HTTP request counters.
@@ -81,24 +88,6 @@ pub struct PersistenceState {
     pub snapshot_at_s: Option<u64>,
     /// The size of the append-only log, if it is enabled.
     pub aof_bytes: Option<u64>,
-}
-
-/// HTTP request counters.
-#[derive(Debug, Default)]
-pub struct HttpCounters {
-    requests: AtomicU64,
-    /// Responses with a 5xx status.
-    failed: AtomicU64,
-    took_us: AtomicU64,
-}
-
-impl HttpCounters {
-    /// Records one response.
-    pub fn count(&self, has_failed: bool, took_us: u64) {
-        self.requests.fetch_add(1, Relaxed);
-        self.failed.fetch_add(has_failed.into(), Relaxed);
-        self.took_us.fetch_add(took_us, Relaxed);
-    }
 }
 
 /// A key that receives a disproportionate share of accesses.
@@ -122,7 +111,7 @@ pub fn text(scrape: &Scrape<'_>) -> String {
 }
 
 /// Renders the body of `GET /metrics/json`: a number for each metric or, if it has labels, a list. The
-/// legacy fields `cache`, `http`, `system`, `uptime` and `timestamp` are included.
+/// legacy fields `cache`, `http`, `system`, `uptime` and `timestamp` are included, and the HTTP totals.
 pub fn json(scrape: &Scrape<'_>) -> Value {
     let exported = families(scrape).into_iter().filter(|family| family.kind != Kind::Histogram);
     let mut all: Map<String, Value> =
@@ -133,140 +122,24 @@ pub fn json(scrape: &Scrape<'_>) -> Value {
     });
     let cache: Map<String, Value> = cache.collect();
     all.insert("cache".to_owned(), cache.into());
-    let HttpCounters { requests, failed, took_us } = scrape.http_counters;
-    let count = requests.load(Relaxed);
-    let average_ms = took_us.load(Relaxed) as f64 / 1000.0 / count.max(1) as f64;
+    let HttpTotals { requests: count, failed, took_us } = scrape.http_counters.totals();
+    let average_ms = took_us as f64 / 1000.0 / count.max(1) as f64;
     let Process { resident_bytes, user_s, system_s, .. } = scrape.process;
     let legacy_fields = [
-        (
-            "http",
-            json!({ "count": count, "average_time_ms": average_ms, "errors": failed.load(Relaxed) }),
-        ),
+        ("http", json!({ "count": count, "average_time_ms": average_ms, "errors": failed })),
         (
             "system",
             json!({ "memory_bytes": resident_bytes, "cpu_seconds": user_s + system_s,
                 "cores": scrape.gauges.len() }),
         ),
+        ("request_count", json!(count)),
+        ("error_count", json!(failed)),
+        ("avg_response_time_ms", json!(average_ms)),
         ("uptime", json!(uptime_s(scrape))),
         ("timestamp", json!(wall_ms())),
     ];
     all.extend(legacy_fields.map(|(name, values)| (name.to_owned(), values)));
     all.into()
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kind {
-    Counter,
-    Gauge,
-    Histogram,
-    Summary,
-}
-use Kind::{Counter, Gauge, Histogram, Summary};
-
-type Labels = Vec<(&'static str, String)>;
-
-/// A metric family: all series that share a name.
-struct Family {
-    name: &'static str,
-    kind: Kind,
-    help: &'static str,
-    /// The name suffix, labels and value of each series.
-    points: Vec<(&'static str, Labels, f64)>,
-}
-
-impl Family {
-    fn new(name: &'static str, kind: Kind, help: &'static str) -> Self {
-        Self { name, kind, help, points: Vec::new() }
-    }
-
-    /// A metric family with a single, unlabelled series.
-    fn one(name: &'static str, kind: Kind, help: &'static str, value: f64) -> Self {
-        Self::new(name, kind, help).with([(Vec::new(), value)])
-    }
-
-    fn with(mut self, points: impl IntoIterator<Item = (Labels, f64)>) -> Self {
-        self.points.extend(points.into_iter().map(|(labels, value)| ("", labels, value)));
-        self
-    }
-
-    /// Adds a histogram that exposes every `step`th bucket boundary, in units of `unit_us`.
-    fn add_histogram(
-        &mut self,
-        labels: &[(&'static str, String)],
-        times: &Buckets,
-        sum: f64,
-        step: usize,
-        unit_us: f64,
-    ) {
-        let with = |value: String| [labels, &[("le", value)]].concat();
-        let mut calls = 0;
-        for (bucket, in_bucket) in times.0.iter().enumerate() {
-            let low_us = lower_bound_us(bucket) as f64;
-            if bucket > 0 && bucket % step == 0 {
-                self.points.push(("_bucket", with((low_us / unit_us).to_string()), calls as f64));
-            }
-            calls += in_bucket;
-        }
-        self.points.push(("_bucket", with("+Inf".into()), calls as f64));
-        self.points.push(("_sum", labels.to_vec(), sum));
-        self.points.push(("_count", labels.to_vec(), calls as f64));
-    }
-
-    /// Adds a Prometheus summary of the latency histogram `times`, in units of `unit_us`.
-    fn add_summary(
-        &mut self,
-        labels: &[(&'static str, String)],
-        times: &Buckets,
-        sum: f64,
-        quantiles: &[(&str, f64)],
-        unit_us: f64,
-    ) {
-        for (name, share) in quantiles {
-            let labels = [labels, &[("quantile", (*name).to_owned())]].concat();
-            self.points.push(("", labels, times.quantile_us(*share) as f64 / unit_us));
-        }
-        self.points.push(("_sum", labels.to_vec(), sum));
-        self.points.push(("_count", labels.to_vec(), times.calls() as f64));
-    }
-
-    /// Writes the metric family in the Prometheus text format.
-    fn write(&self, out: &mut String) {
-        let kind = match self.kind {
-            Counter => "counter",
-            Gauge => "gauge",
-            Histogram => "histogram",
-            Summary => "summary",
-        };
-        // Writing to a string cannot fail.
-        let _ = writeln!(out, "# HELP {} {}\n# TYPE {} {kind}", self.name, self.help, self.name);
-        for (suffix, labels, number) in &self.points {
-            let _ = write!(out, "{}{suffix}", self.name);
-            for (at, (name, value)) in labels.iter().enumerate() {
-                let before = if at == 0 { '{' } else { ',' };
-                let value = value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
-                let _ = write!(out, "{before}{name}=\"{value}\"");
-            }
-            let _ = writeln!(out, "{} {number}", if labels.is_empty() { "" } else { "}" });
-        }
-    }
-
-    /// The family as JSON: a number if it is one unlabelled series, otherwise a list of series.
-    fn json(self) -> Value {
-        if let [(_, labels, number)] = &self.points[..]
-            && labels.is_empty()
-        {
-            return json!(number);
-        }
-        let point = |(_, labels, number): (&str, Labels, f64)| {
-            let labels = labels.into_iter().map(|(name, value)| (name.to_owned(), value.into()));
-            Value::Object(
-                labels.chain([("value".to_owned(), json!(number))]).collect::<Map<_, _>>(),
-            )
-        };
-        // Omit the `_sum` and `_count` series of summaries.
-        let points = self.points.into_iter().filter(|(suffix, ..)| suffix.is_empty());
-        Value::Array(points.map(point).collect())
-    }
 }
 
 /// All Prometheus metric families of one scrape.
@@ -280,6 +153,8 @@ fn families(scrape: &Scrape<'_>) -> Vec<Family> {
     all.extend(shard_families(&scrape.reading.shards));
     all.extend(command_families(&sum, &commands));
     all.extend(failures);
+    all.extend(scrape.http_counters.families());
+    all.extend(queues::families(scrape.queues, scrape.config.metrics_key_names));
     all.extend(legacy_families(scrape, &sum, &commands));
     if scrape.config.metrics_redis_names {
         all.extend(redis_families(scrape, &sum, &commands));
@@ -365,6 +240,18 @@ fn node_families(scrape: &Scrape<'_>, sum: &Snapshot) -> Vec<Family> {
             "velodrome_replication_lag_writes",
             "Writes not yet acknowledged by enough replicas",
             sum.unconfirmed_effects,
+        ),
+        Family::one(
+            "velodrome_replication_lag_seconds",
+            Gauge,
+            "Age of the oldest write that a replica has not acknowledged",
+            sum.replication_lag_ms as f64 / 1000.0,
+        ),
+        Family::one(
+            "velodrome_evicted_queues_total",
+            Counter,
+            "Lists and streams evicted to free memory",
+            sum.evicted_queues as f64,
         ),
         one("velodrome_nodes", "Nodes in the cluster, up or down", cluster.nodes as u64),
         one("velodrome_nodes_down", "Cluster nodes that are down", cluster.down.len() as u64),
@@ -546,7 +433,7 @@ fn failure_families(scrape: &Scrape<'_>, commands: &[CommandStats]) -> [Family; 
             "velodrome_http_failures_total",
             Counter,
             "HTTP responses with a 5xx status",
-            scrape.http_counters.failed.load(Relaxed) as f64,
+            scrape.http_counters.totals().failed as f64,
         ),
     ]
 }
@@ -738,7 +625,7 @@ fn legacy_families(scrape: &Scrape<'_>, sum: &Snapshot, commands: &[CommandStats
         counter(
             "http_requests_total",
             "HTTP requests served",
-            scrape.http_counters.requests.load(Relaxed),
+            scrape.http_counters.totals().requests,
         ),
         gauge(
             "system_memory_bytes",
@@ -814,8 +701,14 @@ mod tests {
             certificate_expires_s: None,
             config: &Config { metrics_redis_names: redis_names, ..Config::default() },
             reading: &MetricsReading::take(&gauges, 0, 61_000),
-            cluster: &ClusterHealth { nodes: 3, down: vec!["b".into()], misplaced: 2 },
+            cluster: &ClusterHealth {
+                nodes: 3,
+                down: vec!["b".into()],
+                misplaced: 2,
+                queue_problem: None,
+            },
             process: &Process::read(),
+            queues: &[],
             hot_keys: &[hot],
             sizes: &SizingReport { by_bytes, ..SizingReport::default() },
             http_counters: &HttpCounters::default(),
@@ -872,8 +765,8 @@ mod tests {
     #[test]
     fn alert_rules_and_dashboard_use_only_existing_metrics() {
         let sources = [
-            include_str!("../../../deploy/prometheus/rules.yml"),
-            include_str!("../../../deploy/grafana/velodrome.json"),
+            include_str!("../../../../deploy/prometheus/rules.yml"),
+            include_str!("../../../../deploy/grafana/velodrome.json"),
         ];
         scraped(false, |scrape| {
             let text = text(scrape);

@@ -1,0 +1,237 @@
+//! `data export`: writes the keys of a node or a whole cluster to an RDB file, while it serves.
+//!
+//! Each key is read atomically, but not all at the same time. The file gets its name when it is complete.
+
+use std::collections::HashSet;
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use clap::{Args, ValueEnum};
+use velodrome_data::file::{Dialect, RdbWriter};
+use velodrome_data::parse_functions;
+use velodrome_process::failure::UNUSABLE;
+use velodrome_protocol::resp::{Value, encode_command};
+
+use super::import::usage_error;
+use super::keyspace::{Fingerprinter, key_counts, scan, unsigned};
+use super::progress::Progress;
+use crate::Failure;
+use crate::connection::{Connection, NodeOptions, RequestError};
+use crate::table::number;
+
+/// Requests in one pipeline: at most this many, and fewer if their replies might exceed the size.
+const PIPELINE_KEYS_MAX: usize = 256;
+const PIPELINE_BYTES: usize = 16 << 20;
+/// Errors that a failover ends.
+const TRANSIENT_ERRORS: [&str; 5] = ["TRYAGAIN", "CLUSTERDOWN", "NOQUORUM", "ISOLATED", "LOADING"];
+const FAILOVER_MAX: Duration = Duration::from_secs(30);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+/// Enough keys that some belong to another node.
+const PROBE_KEYS: usize = 32;
+
+/// Write the keys and functions of a node or a whole cluster to an RDB file
+#[derive(Args)]
+pub(super) struct Export {
+    /// The file to write, such as dump.rdb
+    file: PathBuf,
+    /// The server that will load the file
+    #[arg(long = "for", value_name = "SERVER", default_value = "redis7")]
+    reader: Reader,
+    #[command(flatten)]
+    node: NodeOptions,
+}
+
+#[derive(Clone, Copy, ValueEnum)]
+enum Reader {
+    /// Redis 7.0 or later, or any Valkey; hash fields lose their TTLs
+    Redis7,
+    /// Redis 7.4 or later
+    Redis8,
+    /// Valkey 9 or later
+    Valkey,
+}
+
+pub(super) fn execute(export: &Export) -> Result<String, Failure> {
+    let rdb = RdbWriter::new(match export.reader {
+        Reader::Redis7 => Dialect::Redis7,
+        Reader::Redis8 => Dialect::Redis8,
+        Reader::Valkey => Dialect::Valkey,
+    });
+    write_file(&mut export.node.open()?, rdb, &export.file)
+}
+
+/// Appends the functions and keys to `rdb`, stores it at `path`, and returns a summary.
+pub(super) fn write_file(
+    connection: &mut Connection,
+    rdb: RdbWriter,
+    path: &Path,
+) -> Result<String, Failure> {
+    require_whole_keyspace(connection)?;
+    let databases = retrying(|| key_counts(connection))?;
+    let partial = path.with_added_extension("partial");
+    let unusable =
+        |error: io::Error| Failure::new(UNUSABLE, format!("{}: {error}", path.display()));
+    // Only the owner may read the data.
+    let file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&partial);
+    let mut exporter = Exporter {
+        connection,
+        rdb,
+        file: file.map_err(unusable)?,
+        path,
+        progress: Progress::new(databases.iter().map(|(_, keys)| keys).sum()),
+        keys: 0,
+        largest_bytes: PIPELINE_BYTES / 16,
+    };
+    let copied = exporter.copy_all(&databases);
+    let Exporter { rdb, mut file, progress, keys, .. } = exporter;
+    progress.clear();
+    let hashes_made_persistent = rdb.hashes_made_persistent;
+    let stored = copied.and_then(|()| {
+        file.write_all(&rdb.finish()).and_then(|()| commit(&file, &partial, path)).map_err(unusable)
+    });
+    stored.inspect_err(|_| _ = fs::remove_file(&partial))?;
+    let seconds = progress.started.elapsed().as_secs_f64();
+    let text = format!("{} keys written to {} in {seconds:.1} s.\n", number(keys), path.display());
+    match hashes_made_persistent {
+        0 => Ok(text),
+        hashes => Err(format!(
+            "{text}The fields of {} hashes have lost their TTLs: to keep them, pass --for redis8 or --for valkey",
+            number(hashes)
+        )
+        .into()),
+    }
+}
+
+/// Gives the file its final name, durably.
+fn commit(file: &File, partial: &Path, path: &Path) -> io::Result<()> {
+    file.sync_all()?;
+    fs::rename(partial, path)?;
+    File::open(std::path::absolute(path)?.parent().unwrap_or(Path::new("/")))?.sync_all()
+}
+
+/// On the port for cluster-aware clients, SCAN would silently return one node's keys.
+fn require_whole_keyspace(connection: &mut Connection) -> Result<(), Failure> {
+    for key in 0..PROBE_KEYS {
+        match retrying(|| connection.call_with(&["EXISTS", &key.to_string()], unsigned)) {
+            Err(RequestError::Rejected(text)) if text.starts_with("MOVED") => {
+                let text =
+                    "this port serves only one node's keys: connect to the node's --resp-port";
+                return Err(usage_error(text.into()));
+            }
+            reply => reply?,
+        };
+    }
+    Ok(())
+}
+
+/// Repeats a request while a failover is in progress.
+fn retrying<T>(mut request: impl FnMut() -> Result<T, RequestError>) -> Result<T, RequestError> {
+    let started = Instant::now();
+    loop {
+        match request() {
+            Err(RequestError::Rejected(text))
+                if TRANSIENT_ERRORS.iter().any(|code| text.starts_with(code))
+                    && started.elapsed() < FAILOVER_MAX =>
+            {
+                thread::sleep(RETRY_DELAY);
+            }
+            result => return result,
+        }
+    }
+}
+
+struct Exporter<'a> {
+    connection: &'a mut Connection,
+    rdb: RdbWriter,
+    file: File,
+    path: &'a Path,
+    progress: Progress,
+    keys: u64,
+    /// The size of recent large values.
+    largest_bytes: usize,
+}
+
+impl Exporter<'_> {
+    fn copy_all(&mut self, databases: &[(u64, u64)]) -> Result<(), Failure> {
+        let libraries = self
+            .connection
+            .call_with(&["FUNCTION", "DUMP"], |reply| parse_functions(reply.as_bytes()?))?;
+        libraries.iter().for_each(|source| self.rdb.function(source));
+        for &(database, keys) in databases {
+            self.connection.call(&["SELECT", &database.to_string()])?;
+            self.rdb.database(database, keys);
+            self.copy_database()?;
+        }
+        Ok(())
+    }
+
+    fn copy_database(&mut self) -> Result<(), Failure> {
+        // SCAN may repeat a key, and Redis refuses a file that does.
+        let (fingerprinter, mut seen) = (Fingerprinter::default(), HashSet::new());
+        let mut cursor = "0".to_owned();
+        loop {
+            let (next, mut names) = retrying(|| scan(self.connection, &cursor, "*"))?;
+            names.retain(|name| seen.insert(fingerprinter.of(name)));
+            while !names.is_empty() {
+                let count =
+                    (PIPELINE_BYTES / self.largest_bytes.max(1)).clamp(1, PIPELINE_KEYS_MAX);
+                self.copy_keys(&names.split_off(names.len().saturating_sub(count)))?;
+            }
+            self.progress.report_if_due(self.keys);
+            if next == "0" {
+                return Ok(());
+            }
+            cursor = next;
+        }
+    }
+
+    fn copy_keys(&mut self, names: &[Vec<u8>]) -> Result<(), Failure> {
+        self.largest_bytes /= 2;
+        let mut failed = Vec::new();
+        self.request(names)?;
+        for name in names {
+            match self.receive(name) {
+                Err(RequestError::Rejected(_)) => failed.push(name),
+                received => received?,
+            }
+        }
+        for name in failed {
+            let copied = retrying(|| {
+                self.request(std::slice::from_ref(name)).and_then(|()| self.receive(name))
+            });
+            copied.map_err(|error| {
+                let Failure { code, text } = error.into();
+                Failure::new(code, format!("cannot read the key {}: {text}", name.escape_ascii()))
+            })?;
+        }
+        let written = self.file.write_all(&self.rdb.take());
+        written.map_err(|error| Failure::new(UNUSABLE, format!("{}: {error}", self.path.display())))
+    }
+
+    fn request(&mut self, names: &[Vec<u8>]) -> Result<(), RequestError> {
+        let mut requests = Vec::new();
+        names.iter().for_each(|name| encode_command(&mut requests, &[b"DUMPITEM", name]));
+        self.connection.send(&requests)
+    }
+
+    fn receive(&mut self, name: &[u8]) -> Result<(), RequestError> {
+        self.connection.receive(|reply| match reply.items() {
+            [Value::Bulk(payload), expiry, client_flags] => {
+                self.keys += 1;
+                self.largest_bytes = self.largest_bytes.max(payload.len());
+                self.rdb.key(
+                    name,
+                    payload,
+                    unsigned(expiry),
+                    u32::try_from(unsigned(client_flags)?).ok()?,
+                )
+            }
+            // The key was deleted after the scan.
+            _ => (*reply == Value::Null).then_some(()),
+        })
+    }
+}

@@ -1,0 +1,376 @@
+//! `data import --follow`: attaches to a Redis server as a replica and forwards its replication stream.
+//!
+//! A forwarded write can go wrong: the target may reject it, or may already have expired its key. Such a key is repaired.
+//! It is read from the source together with the replication offset, and written when the stream reaches that offset.
+
+mod copied;
+mod link;
+mod source;
+
+use std::collections::BTreeSet;
+use std::io::{self, IsTerminal};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
+use signal_hook::flag;
+use velodrome_data::file::{RdbRecord, split_payload};
+use velodrome_data::restore_payloads_from_rdb;
+use velodrome_process::clock::wall_ms;
+use velodrome_protocol::command::{find, keys_of};
+use velodrome_protocol::resp::{Args, Span, Value, encode_command};
+
+use self::copied::CopiedKeys;
+use self::link::{Command, Link, Position};
+use self::source::{Copies, Key, KeyCopy, Source};
+use super::import::{Source as _, Url, usage_error};
+use super::keyspace::scan;
+use super::progress::Progress;
+use super::rdb::Rdb;
+use super::target::Target;
+use crate::Failure;
+use crate::connection::{RequestError, TlsOptions, lossy_string};
+use crate::table::number;
+
+/// Interval between progress reports: on a terminal, and otherwise.
+const REPORT_INTERVALS: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(60)];
+const EVICTION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const RECONNECT_MAX: Duration = Duration::from_secs(10);
+const RECONNECT_DELAY: Duration = Duration::from_millis(200);
+/// The follower gives up after this many links in a row that were lost before they became stable.
+const UNSTABLE_LINKS_MAX: u32 = 10;
+const STABLE_AFTER: Duration = Duration::from_secs(60);
+/// Keys in one transaction of the source.
+const REPAIR_KEYS_MAX: usize = 500;
+/// After a repair, the source gets this many times its duration for other work.
+const REPAIR_PAUSE_FACTOR: u32 = 4;
+/// How long keys may keep needing repair after the signal to stop.
+const STOP_MAX: Duration = Duration::from_secs(30);
+
+struct Follower<'a> {
+    source: Source<'a>,
+    target: Target,
+    copied: CopiedKeys,
+    /// The database that the stream has selected.
+    database: u64,
+    /// Changes that have not been sent, and for each its number of commands and its keys.
+    requests: Vec<u8>,
+    replies_due: Vec<(usize, Vec<Key>)>,
+    /// Keys that need repair.
+    doubtful: BTreeSet<Key>,
+    /// Repairs that wait for their offset.
+    repairs: Option<Copies>,
+    next_repair: Instant,
+    /// Where to resume; `None` if a snapshot is needed.
+    position: Option<Position>,
+    changes: u64,
+    is_stopped: Arc<AtomicBool>,
+}
+
+/// Imports a snapshot, then forwards writes until a signal arrives. Succeeds only if the target then has them all.
+pub(super) fn follow(url: &Url, tls: &TlsOptions, target: Target) -> Result<String, Failure> {
+    let mut follower = Follower {
+        source: Source::new(url, tls),
+        target,
+        copied: CopiedKeys::default(),
+        database: 0,
+        requests: Vec::new(),
+        replies_due: Vec::new(),
+        doubtful: BTreeSet::new(),
+        repairs: None,
+        next_repair: Instant::now(),
+        position: None,
+        changes: 0,
+        is_stopped: Arc::default(),
+    };
+    let mut link = Link::open(follower.source.connect()?, None)?;
+    for signal in [SIGHUP, SIGINT, SIGTERM] {
+        // The second signal ends the process at once.
+        let registered =
+            flag::register_conditional_shutdown(signal, 1, follower.is_stopped.clone())
+                .and_then(|_| flag::register(signal, follower.is_stopped.clone()));
+        registered.map_err(|error| format!("cannot handle signals: {error}"))?;
+    }
+    let mut unstable_links = 0;
+    while unstable_links < UNSTABLE_LINKS_MAX {
+        let opened = Instant::now();
+        if follower.follow_link(&mut link)? {
+            follower.target.check_evictions()?;
+            return Ok(format!(
+                "Stopped after {} changes. The node has every write so far.\n",
+                number(follower.changes)
+            ));
+        }
+        unstable_links = if opened.elapsed() < STABLE_AFTER { unstable_links + 1 } else { 0 };
+        eprintln!("The replication link was lost. Reconnecting.");
+        drop(link);
+        link = follower.reconnect()?;
+    }
+    Err("the source keeps disconnecting this replica, so writes are missing. Raise its limit, for example with \
+         CONFIG SET client-output-buffer-limit 'replica 0 0 0', and run this command again"
+        .into())
+}
+
+impl Follower<'_> {
+    fn reconnect(&mut self) -> Result<Link, Failure> {
+        let started = Instant::now();
+        loop {
+            match self
+                .source
+                .connect()
+                .and_then(|connection| Link::open(connection, self.position.as_ref()))
+            {
+                Ok(link) => return Ok(link),
+                Err(_) if started.elapsed() < RECONNECT_MAX => thread::sleep(RECONNECT_DELAY),
+                Err(Failure { text, .. }) => {
+                    let changes = number(self.changes);
+                    return Err(format!("the source is gone after {changes} changes, and its last writes may be missing: {text}").into());
+                }
+            }
+        }
+    }
+
+    /// Returns true if it was stopped and has caught up, and false if it needs a new link.
+    fn follow_link(&mut self, link: &mut Link) -> Result<bool, Failure> {
+        if link.has_snapshot() {
+            match self.load_snapshot(link) {
+                Err(_) if link.is_lost => return Ok(false),
+                loaded => eprintln!(
+                    "{}Now following: writes are replicated until you stop this command.",
+                    loaded?
+                ),
+            }
+        }
+        let is_terminal = io::stderr().is_terminal();
+        let (mut reported, mut checked, mut stopped) =
+            (Instant::now(), Instant::now(), None::<Instant>);
+        loop {
+            while let Some(change) = link.next_change()? {
+                // It would move the keys that wait for their repair.
+                if change.iter().any(|it| it[0] == b"SWAPDB") && !self.is_repaired()? {
+                    self.position = None;
+                    return Ok(false);
+                }
+                self.queue(&change)?;
+                self.repair_if_due(link.position.offset)?;
+            }
+            self.flush()?;
+            self.position = Some(link.position.clone());
+            link.acknowledge();
+            if link.is_lost {
+                return Ok(false);
+            }
+            match stopped {
+                // Even without keys, a repair waits for the source's current offset.
+                None if self.is_stopped.load(Ordering::Relaxed) && self.repairs.is_none() => {
+                    stopped = Some(Instant::now());
+                    self.begin_repair()?;
+                }
+                Some(_) if self.is_repaired()? => return Ok(true),
+                Some(at) if at.elapsed() > STOP_MAX => {
+                    return Err("the source is still being written, and some keys may differ: stop its clients first".into());
+                }
+                _ if self.repairs.is_none() && !self.doubtful.is_empty() => self.begin_repair()?,
+                _ => link.receive(),
+            }
+            self.repair_if_due(link.position.offset)?;
+            if checked.elapsed() >= EVICTION_CHECK_INTERVAL {
+                checked = Instant::now();
+                self.target.check_evictions()?;
+            }
+            if reported.elapsed() >= REPORT_INTERVALS[usize::from(!is_terminal)] {
+                reported = Instant::now();
+                eprint!(
+                    "{} changes copied{}",
+                    number(self.changes),
+                    if is_terminal { '\r' } else { '\n' }
+                );
+            }
+        }
+    }
+
+    /// Returns the summary.
+    fn load_snapshot(&mut self, link: &mut Link) -> Result<String, Failure> {
+        (self.position, self.repairs, self.database) = (None, None, 0);
+        self.target.flush()?;
+        self.target.tally = Default::default();
+        self.doubtful.clear();
+        self.copied.begin_snapshot();
+        let mut rdb = Rdb::from_reader("the snapshot".into(), Box::new(link), None)?;
+        let (mut progress, mut database) = (Progress::new(rdb.count()?), 0);
+        while rdb.read_page(|record| {
+            match record {
+                RdbRecord::Database(number) => database = *number,
+                // A source that is itself a replica does not begin its stream with SELECT.
+                RdbRecord::Field { name, value } if name == b"repl-stream-db" => {
+                    self.database = lossy_string(value).parse().unwrap_or(0);
+                }
+                _ => self.copied.record_copy(database, record),
+            }
+            self.target.load(record)
+        })? {
+            progress.report_if_due(self.target.tally.handled());
+        }
+        progress.clear();
+        let summary = self.target.finish(progress.started.elapsed())?;
+        self.delete_stale_keys()?;
+        self.target.select(self.database)?;
+        Ok(summary)
+    }
+
+    /// Deletes what the source deleted while the link was down. Keys that only applications wrote to the target stay.
+    fn delete_stale_keys(&mut self) -> Result<(), Failure> {
+        for database in self.copied.databases_with_stale_keys() {
+            self.target.select(database)?;
+            let mut cursor = Some("0".to_owned());
+            while let Some(from) = cursor {
+                let (next, names) = scan(&mut self.target.connection, &from, "*")?;
+                for name in names.iter().filter(|name| self.copied.is_stale(database, name)) {
+                    self.target.send(&[&[b"UNLINK", name]])?;
+                }
+                self.target.flush()?;
+                cursor = (next != "0").then_some(next);
+            }
+        }
+        self.copied.forget_stale_keys();
+        Ok(())
+    }
+
+    /// Adds a command or transaction to the pipeline.
+    fn queue(&mut self, change: &[Command]) -> Result<(), Failure> {
+        let (database_before, mut all_keys) = (self.database, Vec::new());
+        for command in change {
+            let args: Vec<&[u8]> = command.iter().map(Vec::as_slice).collect();
+            encode_command(&mut self.requests, &args);
+            let names = match find(args[0]) {
+                Some(_) => names_of_keys(&args),
+                None => self.source.keys_of(command)?,
+            };
+            let parse = |number: &[u8]| lossy_string(number).parse().unwrap_or(0);
+            match args[..] {
+                [b"SELECT", database] => self.database = parse(database),
+                // The repair notes the key in its new database.
+                [b"MOVE", name, database] => {
+                    _ = self.doubtful.insert((parse(database), name.into()))
+                }
+                [b"COPY", _, name, ref options @ ..] => {
+                    let databases =
+                        options.windows(2).filter(|it| it[0].eq_ignore_ascii_case(b"DB"));
+                    self.doubtful.extend(databases.map(|it| (parse(it[1]), name.into())));
+                }
+                _ => {}
+            }
+            let is_doubtful = self.copied.record_write(self.database, command, &names, wall_ms());
+            let keys: Vec<Key> = names.into_iter().map(|name| (self.database, name)).collect();
+            // A value that is derived from a wrong one is wrong.
+            let is_derived = keys.len() > 1 && keys.iter().any(|key| self.needs_repair(key));
+            if is_doubtful || is_derived {
+                self.doubtful.extend(keys.iter().cloned());
+            }
+            all_keys.extend(keys);
+        }
+        self.changes += u64::from(change.first().is_some_and(|it| it[0] != b"SELECT"));
+        self.replies_due.push((change.len(), all_keys));
+        // An aborted transaction would not select its database.
+        if change.len() > 1 && self.database != database_before {
+            self.queue(&[vec![b"SELECT".to_vec(), self.database.to_string().into_bytes()]])?;
+        }
+        Ok(())
+    }
+
+    /// Sends the pipeline. The keys of a rejected change need repair.
+    fn flush(&mut self) -> Result<(), Failure> {
+        let connection = &mut self.target.connection;
+        connection.send(&std::mem::take(&mut self.requests))?;
+        let mut has_rejection = false;
+        for (commands, keys) in std::mem::take(&mut self.replies_due) {
+            // Later changes may have read what a rejected one should have written.
+            let mut is_doubtful = has_rejection
+                && keys.len() > 1
+                && keys.iter().any(|key| self.doubtful.contains(key));
+            for _ in 0..commands {
+                match connection.receive(|reply| {
+                    Some(reply.items().iter().any(|it| matches!(it, Value::Error(_))))
+                }) {
+                    Ok(has_error) => is_doubtful |= has_error,
+                    Err(RequestError::Rejected(_)) if !keys.is_empty() => is_doubtful = true,
+                    Err(RequestError::Rejected(text)) => {
+                        return Err(format!("the node rejected a change: {text}").into());
+                    }
+                    Err(failure) => return Err(failure.into()),
+                }
+            }
+            if is_doubtful {
+                has_rejection = true;
+                self.doubtful.extend(keys);
+            }
+        }
+        Ok(())
+    }
+
+    fn needs_repair(&self, key: &Key) -> bool {
+        self.doubtful.contains(key)
+            || self.repairs.iter().flat_map(|it| &it.keys).any(|copy| copy.key == *key)
+    }
+
+    fn is_repaired(&mut self) -> Result<bool, Failure> {
+        self.flush()?;
+        Ok(self.doubtful.is_empty() && self.repairs.is_none())
+    }
+
+    fn begin_repair(&mut self) -> Result<(), Failure> {
+        thread::sleep(self.next_repair.saturating_duration_since(Instant::now()));
+        let keys: Vec<Key> =
+            std::iter::from_fn(|| self.doubtful.pop_first()).take(REPAIR_KEYS_MAX).collect();
+        let started = Instant::now();
+        self.repairs = Some(self.source.copy(&keys)?);
+        self.next_repair = Instant::now() + started.elapsed() * REPAIR_PAUSE_FACTOR;
+        Ok(())
+    }
+
+    fn repair_if_due(&mut self, offset: u64) -> Result<(), Failure> {
+        let Some(repairs) = self.repairs.take_if(|it| it.offset <= offset) else { return Ok(()) };
+        self.flush()?;
+        let mut selected = self.database;
+        for KeyCopy { key, payload, expires_at_ms } in repairs.keys {
+            self.doubtful.remove(&key);
+            let (database, name) = key;
+            if std::mem::replace(&mut selected, database) != database {
+                self.target.select(database)?;
+            }
+            let Some(payload) = payload else {
+                self.target.send(&[&[b"UNLINK", &name]])?;
+                continue;
+            };
+            let invalid = || {
+                usage_error(format!("the source sent an invalid DUMP of {}", name.escape_ascii()))
+            };
+            let (kind, object) = split_payload(&payload).ok_or_else(invalid)?;
+            let payloads = restore_payloads_from_rdb(kind, object).ok_or_else(invalid)?;
+            self.target.restore(&name, &payloads, expires_at_ms)?;
+            self.copied.record_copy(
+                database,
+                &RdbRecord::Key { name, expires_at_ms, kind, object: Some(object) },
+            );
+        }
+        self.target.select(self.database)?;
+        self.target.finish(Duration::ZERO).map(drop)
+    }
+}
+
+/// The keys of a command that Velodrome knows.
+fn names_of_keys(args: &[&[u8]]) -> Vec<Vec<u8>> {
+    let (bytes, mut end) = (args.concat(), 0);
+    let span = |arg: &&[u8]| {
+        end += arg.len();
+        Span::of_request(end - arg.len(), arg.len())
+    };
+    let spans: Vec<Span> = args.iter().map(span).collect();
+    keys_of(Args::new(&bytes, &spans))
+        .into_iter()
+        .flatten()
+        .map(|(name, _)| name.to_vec())
+        .collect()
+}

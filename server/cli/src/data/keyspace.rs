@@ -1,0 +1,56 @@
+//! Enumerates the keys of a server.
+
+use std::hash::{BuildHasher, RandomState};
+
+use velodrome_protocol::resp::Value;
+
+use crate::connection::{Connection, RequestError, lossy_string};
+
+/// The COUNT argument of SCAN.
+const PAGE_KEYS: &str = "500";
+
+/// Runs one SCAN. Returns the next cursor and the keys.
+pub(super) fn scan(
+    connection: &mut Connection,
+    cursor: &str,
+    pattern: &str,
+) -> Result<(String, Vec<Vec<u8>>), RequestError> {
+    connection.call_with(&["SCAN", cursor, "MATCH", pattern, "COUNT", PAGE_KEYS], |reply| {
+        let [cursor, Value::Array(names)] = reply.items() else { return None };
+        let names = names.iter().map(|name| name.as_bytes().map(<[u8]>::to_vec));
+        Some((lossy_string(cursor.as_bytes()?), names.collect::<Option<_>>()?))
+    })
+}
+
+/// The databases that have keys, each with their number. Unlike INFO, it covers all nodes of a cluster.
+pub(super) fn key_counts(connection: &mut Connection) -> Result<Vec<(u64, u64)>, RequestError> {
+    let mut counts = Vec::new();
+    for database in 0..=u64::from(u8::MAX) {
+        match connection.call(&["SELECT", &database.to_string()]) {
+            Err(RequestError::Rejected(text)) if database > 0 && text.starts_with("ERR") => break,
+            selected => selected?,
+        };
+        let keys = connection.call_with(&["DBSIZE"], unsigned)?;
+        counts.extend((keys > 0).then_some((database, keys)));
+    }
+    connection.call(&["SELECT", "0"])?;
+    Ok(counts)
+}
+
+/// An integer reply that is not negative.
+pub(super) fn unsigned(reply: &Value<'_>) -> Option<u64> {
+    if let Value::Integer(number) = reply { u64::try_from(*number).ok() } else { None }
+}
+
+/// Stands for a key in a set of all keys. With 128 bits, two keys do not collide in practice.
+pub(super) type Fingerprint = [u64; 2];
+
+/// Makes fingerprints that no choice of keys can collide.
+#[derive(Default)]
+pub(super) struct Fingerprinter([RandomState; 2]);
+
+impl Fingerprinter {
+    pub(super) fn of(&self, key: &[u8]) -> Fingerprint {
+        self.0.each_ref().map(|state| state.hash_one(key))
+    }
+}

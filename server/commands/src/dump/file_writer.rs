@@ -1,0 +1,132 @@
+//! Builds an RDB file from the payloads of DUMP.
+
+use super::file::{
+    AUX, CLIENT_FLAGS_FIELD, Checksum, EOF, EXPIRE_TIME_MS, FUNCTION, RESIZE_DB, SELECT_DB,
+    split_payload,
+};
+use super::read::{Object, RawString, Reader};
+use super::write::{EXPIRING_HASH, push_number, push_string};
+
+const HASH: u8 = 4;
+const VALKEY_EXPIRING_HASH: u8 = 22;
+
+/// Who reads the file. They disagree only about hash fields that expire.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Dialect {
+    /// Redis 7.0 and every later Redis or Valkey. Fields lose their expiry times.
+    Redis7,
+    /// Redis 7.4 and later.
+    Redis8,
+    /// Valkey 9 and later.
+    Valkey,
+}
+
+/// The part of a file that has not been taken yet.
+pub struct RdbWriter {
+    dialect: Dialect,
+    bytes: Vec<u8>,
+    checksum: Checksum,
+    /// Hashes whose fields have lost their expiry times.
+    pub hashes_made_persistent: u64,
+}
+
+impl RdbWriter {
+    /// Begins a file.
+    #[must_use]
+    pub fn new(dialect: Dialect) -> Self {
+        let header = match dialect {
+            Dialect::Redis7 => b"REDIS0010",
+            Dialect::Redis8 => b"REDIS0012",
+            Dialect::Valkey => b"VALKEY080",
+        };
+        Self {
+            dialect,
+            bytes: header.to_vec(),
+            checksum: Checksum::default(),
+            hashes_made_persistent: 0,
+        }
+    }
+
+    /// Adds an auxiliary field.
+    pub fn field(&mut self, name: &[u8], value: &[u8]) {
+        self.bytes.push(AUX);
+        push_string(name, &mut self.bytes);
+        push_string(value, &mut self.bytes);
+    }
+
+    /// Adds a function library.
+    pub fn function(&mut self, source: &[u8]) {
+        self.bytes.push(FUNCTION);
+        push_string(source, &mut self.bytes);
+    }
+
+    /// Begins a database of about this many keys.
+    pub fn database(&mut self, number: u64, keys: u64) {
+        self.bytes.push(SELECT_DB);
+        push_number(number, &mut self.bytes);
+        self.bytes.push(RESIZE_DB);
+        push_number(keys, &mut self.bytes);
+        push_number(0, &mut self.bytes);
+    }
+
+    /// Adds a key. Returns `None` unless Velodrome has produced the payload.
+    pub fn key(
+        &mut self,
+        name: &[u8],
+        payload: &[u8],
+        expires_at_ms: Option<u64>,
+        client_flags: u32,
+    ) -> Option<()> {
+        let (kind, object) = split_payload(payload)?;
+        if client_flags != 0 {
+            self.field(CLIENT_FLAGS_FIELD, client_flags.to_string().as_bytes());
+        }
+        if let Some(at_ms) = expires_at_ms {
+            self.bytes.push(EXPIRE_TIME_MS);
+            self.bytes.extend(at_ms.to_le_bytes());
+        }
+        if kind == EXPIRING_HASH && self.dialect != Dialect::Redis8 {
+            return self.convert_hash(name, object);
+        }
+        self.bytes.push(kind);
+        push_string(name, &mut self.bytes);
+        self.bytes.extend_from_slice(object);
+        Some(())
+    }
+
+    fn convert_hash(&mut self, name: &[u8], object: &[u8]) -> Option<()> {
+        let Object::ExpiringHash(fields) = Object::parse(EXPIRING_HASH, &mut Reader(object))?
+        else {
+            return None;
+        };
+        let (fields, keeps_times) = (fields.collect::<Vec<_>>(), self.dialect == Dialect::Valkey);
+        self.hashes_made_persistent += u64::from(!keeps_times);
+        self.bytes.push(if keeps_times { VALKEY_EXPIRING_HASH } else { HASH });
+        push_string(name, &mut self.bytes);
+        push_number(fields.len() as u64, &mut self.bytes);
+        for field in fields {
+            let (RawString::Plain(name), RawString::Plain(value), at_ms) = field else {
+                return None;
+            };
+            push_string(name, &mut self.bytes);
+            push_string(value, &mut self.bytes);
+            if keeps_times {
+                self.bytes.extend(if at_ms == 0 { -1 } else { at_ms as i64 }.to_le_bytes());
+            }
+        }
+        Some(())
+    }
+
+    /// Takes the bytes added since the last call.
+    pub fn take(&mut self) -> Vec<u8> {
+        self.checksum.update(&self.bytes);
+        std::mem::take(&mut self.bytes)
+    }
+
+    /// Ends the file, and returns its last bytes.
+    #[must_use]
+    pub fn finish(mut self) -> Vec<u8> {
+        self.bytes.push(EOF);
+        [self.take(), self.checksum.value().to_vec()].concat()
+    }
+}

@@ -1,0 +1,118 @@
+//! Reports the queues of a store.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+use std::sync::atomic::Ordering::Relaxed;
+
+use velodrome_data::{self as data, Backlog, GroupBacklog};
+use velodrome_metrics::gauges::Snapshot;
+use velodrome_monitoring::queues::{
+    Consumer, ConsumerGroup, EVICTION_CURE, Queue, eviction_problem,
+};
+use velodrome_ring::slot;
+
+use super::Store;
+use crate::shard::env::Env;
+
+/// The queues that one shard reports, and the groups and consumers of each.
+const REPORTED_MAX: usize = 100;
+const GROUPS_MAX: usize = 32;
+
+impl Store {
+    /// This shard's part of QUEUES: those with blocked clients or consumer groups, then the longest.
+    pub(crate) fn queues(&self, env: &Env) -> Vec<Queue> {
+        let effects = self.engine.effects();
+        let keys: BTreeSet<_> = effects.queues.keys().chain(effects.waiters.keys()).collect();
+        let found =
+            keys.into_iter().filter(|(_, key)| env.serves(slot(key))).filter_map(|(db, key)| {
+                let (blocked, awaits_list) = effects.waiters.blocked_on(db, key);
+                let backlog = self
+                    .backlog(env, db, key, 1)
+                    .or(awaits_list.then_some(Backlog { len: 0, groups: None }))?;
+                let has_consumers =
+                    blocked > 0 || backlog.groups.as_ref().is_some_and(|it| !it.is_empty());
+                Some((Reverse((has_consumers, backlog.len)), db, key, blocked))
+            });
+        let ranked: BTreeSet<_> = found.collect();
+        let queues = ranked.into_iter().take(REPORTED_MAX).map(
+            |(Reverse((_, length)), db, key, blocked_clients)| {
+                let groups = self.backlog(env, db, key, GROUPS_MAX).and_then(|it| it.groups);
+                Queue {
+                    key: text(key),
+                    db,
+                    type_name: if groups.is_some() { "stream" } else { "list" }.to_owned(),
+                    node: env.node_state.name.clone(),
+                    length,
+                    blocked_clients,
+                    groups: groups.into_iter().flatten().map(group_of).collect(),
+                }
+            },
+        );
+        queues.collect()
+    }
+
+    /// Makes room for further queues, and warns once if eviction endangers them.
+    pub(crate) fn check_queues(&mut self, env: &Env) {
+        let queues = &self.engine.effects().queues;
+        if queues.is_full() {
+            let len = |db, key| {
+                self.backlog(env, db, key, 1)
+                    .map(|it| (it.groups.is_some_and(|it| !it.is_empty()), it.len))
+            };
+            let mut ranked: Vec<_> =
+                queues.keys().map(|(db, key)| (len(db, key), db, key.to_vec())).collect();
+            ranked.sort_unstable();
+            let dropped = ranked.partition_point(|(len, ..)| len.is_none()).max(ranked.len() / 2);
+            ranked[..dropped]
+                .iter()
+                .for_each(|(_, db, key)| _ = self.engine.effects_mut().queues.remove(*db, key));
+        }
+        let node_state = &env.node_state;
+        if node_state.gauges[usize::from(env.id)].evicted.load(Relaxed) == 0
+            || node_state.has_warned_of_queues.load(Relaxed)
+        {
+            return;
+        }
+        let mut sum = Snapshot::default();
+        for gauges in &node_state.gauges {
+            sum.evicted += gauges.evicted.load(Relaxed);
+            sum.evicted_queues += gauges.evicted_queues.load(Relaxed);
+            sum.queue_reads += gauges.queue_reads.load(Relaxed);
+        }
+        if let Some(problem) = eviction_problem(&sum, &env.config)
+            && !node_state.has_warned_of_queues.swap(true, Relaxed)
+        {
+            tracing::warn!("{problem} {EVICTION_CURE}");
+        }
+    }
+
+    fn backlog(&self, env: &Env, db: u8, key: &[u8], listed_max: usize) -> Option<Backlog> {
+        data::backlog(
+            &self.engine,
+            &self.engine.hasher().key(db, slot(key), key),
+            listed_max,
+            &env.ctx,
+        )
+    }
+}
+
+fn group_of(group: GroupBacklog) -> ConsumerGroup {
+    let GroupBacklog { name, lag, pending, consumer_count, consumers } = group;
+    let consumers = consumers.into_iter().map(|(name, pending, idle_ms)| Consumer {
+        name: text(&name),
+        pending,
+        idle_ms,
+    });
+    ConsumerGroup {
+        name: text(&name),
+        lag,
+        pending,
+        consumer_count,
+        consumers: consumers.collect(),
+    }
+}
+
+/// A name for display. Distinct names stay distinct, as Prometheus requires of labels.
+fn text(name: &[u8]) -> String {
+    str::from_utf8(name).map_or_else(|_| name.escape_ascii().to_string(), str::to_owned)
+}
