@@ -66,7 +66,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** Lists firing and recently resolved alerts. */
+        /** Lists the firing alerts of the node or the cluster, and the node's recently resolved ones. */
         get: operations["get_alerts"];
         put?: never;
         post?: never;
@@ -222,7 +222,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** Lists this node's Redis and memcached client connections. */
+        /** Lists this node's or the cluster's Redis and memcached client connections. */
         get: operations["get_clients"];
         put?: never;
         post?: never;
@@ -636,7 +636,8 @@ export interface paths {
         };
         /**
          * Streams server-sent events: `sample` once a second, and `alerts` when they change.
-         * @description In a cluster, each `sample` is followed by a `cluster` event with the totals of all nodes.
+         * @description In a cluster, each `sample` is followed by a `cluster` event with the totals of all nodes, and by
+         *     `cluster-alerts`. `nodes-down` has the names of the nodes that are down, whenever they change.
          */
         get: operations["get_live"];
         put?: never;
@@ -790,6 +791,23 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/queues": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Lists the cluster's lists and streams, with their backlog and consumers. */
+        get: operations["get_queues"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/ready": {
         parameters: {
             query?: never;
@@ -879,6 +897,26 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/serving": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /**
+         * Probe for load balancers: like `/ready`, but succeeds as long as this node can serve most keys. An outage of
+         *     some keys therefore does not take all nodes out of rotation. Requires no authentication.
+         */
+        get: operations["get_serving"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/session": {
         parameters: {
             query?: never;
@@ -940,11 +978,12 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** Returns the slow log. */
+        /** Returns the slow log of the node or the cluster. */
         get: operations["get_slow_log"];
         put?: never;
         post?: never;
-        delete?: never;
+        /** Empties the slow log of the node or the cluster. */
+        delete: operations["delete_slow_log"];
         options?: never;
         head?: never;
         patch?: never;
@@ -1052,6 +1091,8 @@ export interface components {
         Alert: {
             /** @description The kind of alert. At most one alert of each kind is active. */
             name: string;
+            /** @description The node that has the alert; only in lists that cover the cluster. */
+            node?: string | null;
             /** @description How urgent the alert is. */
             severity: components["schemas"]["Severity"];
             /**
@@ -1148,6 +1189,8 @@ export interface components {
             /** Format: int64 */
             memoryBytes: number;
             name: string;
+            /** @description The node that it is connected to. Ids are unique only within a node. */
+            node: string;
             /** Format: int64 */
             outputBytesPerS: number;
             /** @description The client's most frequent commands in the last few seconds. */
@@ -1237,6 +1280,43 @@ export interface components {
             ttlMs?: components["schemas"]["Span"] | null;
             value: components["schemas"]["AnyJson"] | null;
             version?: components["schemas"]["Value"] | null;
+        };
+        /** @description A member of a consumer group. */
+        Consumer: {
+            /**
+             * Format: int64
+             * @description The time since it last asked for entries.
+             */
+            idleMs: number;
+            /** @description Its name. */
+            name: string;
+            /**
+             * Format: int64
+             * @description Entries that it has not acknowledged.
+             */
+            pending: number;
+        };
+        /** @description A consumer group of a stream. */
+        ConsumerGroup: {
+            /**
+             * Format: int64
+             * @description The number of its consumers.
+             */
+            consumerCount: number;
+            /** @description Its first consumers, by name. */
+            consumers: components["schemas"]["Consumer"][];
+            /**
+             * Format: int64
+             * @description Entries that have not been delivered to it.
+             */
+            lag: number;
+            /** @description Its name. */
+            name: string;
+            /**
+             * Format: int64
+             * @description Entries that were delivered and not acknowledged.
+             */
+            pending: number;
         };
         /** @description The node that handled this request. */
         Coordinator: {
@@ -1880,6 +1960,36 @@ export interface components {
             /** @description The key's current version, if a precondition failed. */
             version?: string | null;
         };
+        /** @description A list or stream that is in use. */
+        Queue: {
+            /**
+             * Format: int64
+             * @description Clients that are blocked on it.
+             */
+            blockedClients: number;
+            /**
+             * Format: int32
+             * @description Its database.
+             */
+            db: number;
+            /** @description The first consumer groups of a stream. */
+            groups: components["schemas"]["ConsumerGroup"][];
+            /** @description Its key. */
+            key: string;
+            /**
+             * Format: int64
+             * @description Its elements or entries.
+             */
+            length: number;
+            /** @description The node that is its primary. */
+            node: string;
+            /** @description `list` or `stream`. */
+            type: string;
+        };
+        Queues: {
+            /** @description Those with blocked clients or consumer groups, then the longest. */
+            queues: components["schemas"]["Queue"][];
+        };
         Removed: {
             key: string;
             message: string;
@@ -1898,6 +2008,8 @@ export interface components {
              * @description The database; defaults to 0.
              */
             db?: number | null;
+            /** @description With `EXEC`: the commands of the transaction. */
+            queued?: string[][];
         };
         Ring: {
             /** @description The URLs of the nodes that are up. */
@@ -2004,6 +2116,11 @@ export interface components {
              * @description Writes not yet acknowledged by enough replicas.
              */
             replicationLag: number;
+            /**
+             * Format: int64
+             * @description The age of the oldest of those writes, in milliseconds.
+             */
+            replicationLagMs?: number;
             total?: components["schemas"]["Latency"] | null;
         };
         Saved: {
@@ -2128,6 +2245,8 @@ export interface components {
             client: string;
             /** Format: int64 */
             id: number;
+            /** @description The node that ran it. Ids are unique only within a node. */
+            node: string;
             /** Format: int64 */
             tookUs: number;
         };
@@ -2408,7 +2527,10 @@ export interface operations {
     };
     get_alerts: {
         parameters: {
-            query?: never;
+            query?: {
+                /** @description `true` covers all nodes that are up. */
+                cluster?: boolean;
+            };
             header?: never;
             path?: never;
             cookie?: never;
@@ -2422,6 +2544,15 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["AllAlerts"];
+                };
+            };
+            /** @description Bad Request */
+            400: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
                 };
             };
             /** @description An error, with its cause and fix */
@@ -2987,7 +3118,10 @@ export interface operations {
     };
     get_clients: {
         parameters: {
-            query?: never;
+            query?: {
+                /** @description `true` covers all nodes that are up. */
+                cluster?: boolean;
+            };
             header?: never;
             path?: never;
             cookie?: never;
@@ -3003,6 +3137,15 @@ export interface operations {
                     "application/json": components["schemas"]["Clients"];
                 };
             };
+            /** @description Bad Request */
+            400: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
             /** @description An error, with its cause and fix */
             default: {
                 headers: {
@@ -3016,7 +3159,10 @@ export interface operations {
     };
     delete_clients_id: {
         parameters: {
-            query?: never;
+            query?: {
+                /** @description The name of the node that has the client; by default this one. */
+                node?: string;
+            };
             header?: never;
             path: {
                 id: number;
@@ -3054,7 +3200,10 @@ export interface operations {
     };
     patch_clients_id: {
         parameters: {
-            query?: never;
+            query?: {
+                /** @description The name of the node that has the client; by default this one. */
+                node?: string;
+            };
             header?: never;
             path: {
                 id: number;
@@ -4309,6 +4458,44 @@ export interface operations {
             };
         };
     };
+    get_queues: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description OK */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Queues"];
+                };
+            };
+            /** @description Forbidden */
+            403: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+            /** @description An error, with its cause and fix */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
     get_ready: {
         parameters: {
             query?: never;
@@ -4597,6 +4784,44 @@ export interface operations {
             };
         };
     };
+    get_serving: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description OK */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Health"];
+                };
+            };
+            /** @description Service Unavailable */
+            503: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+            /** @description An error, with its cause and fix */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
     post_session: {
         parameters: {
             query?: never;
@@ -4833,7 +5058,10 @@ export interface operations {
     };
     get_slow_log: {
         parameters: {
-            query?: never;
+            query?: {
+                /** @description `true` covers all nodes that are up. */
+                cluster?: boolean;
+            };
             header?: never;
             path?: never;
             cookie?: never;
@@ -4847,6 +5075,54 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["SlowLog"];
+                };
+            };
+            /** @description Bad Request */
+            400: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+            /** @description An error, with its cause and fix */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    delete_slow_log: {
+        parameters: {
+            query?: {
+                /** @description `true` covers all nodes that are up. */
+                cluster?: boolean;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description No Content */
+            204: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content?: never;
+            };
+            /** @description Bad Request */
+            400: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
                 };
             };
             /** @description An error, with its cause and fix */

@@ -43,6 +43,8 @@ export type PrefixStats = Schemas["PrefixWorth"];
 
 export type Client = Schemas["Client"];
 export type SlowEntry = Schemas["SlowCommand"];
+export type Queue = Schemas["Queue"];
+export type ConsumerGroup = Schemas["ConsumerGroup"];
 export type Setting = Schemas["Setting"];
 
 export type ClusterNode = Schemas["NodeState"];

@@ -2,6 +2,7 @@ import { create } from "zustand";
 import type { Alert, Sample } from "./api";
 import { merge } from "./history";
 import { get } from "./http";
+import { refresh } from "./resource";
 
 const RETRY_MS = 2000;
 /** A host that loses power does not close its connections, so only a timeout detects it. */
@@ -14,6 +15,7 @@ type Live = Record<Scope, Sample[]> & {
   state: "connecting" | "live" | "lost";
   /** The node does not respond at all. False if it only rejects the event stream. */
   unreachable: boolean;
+  /** In a cluster, the alerts of all nodes. */
   alerts: Alert[];
 };
 
@@ -64,8 +66,15 @@ export function startLive(): void {
     };
     stream.onerror = onStreamLost;
     stream.addEventListener("sample", resetTimeout);
-    stream.addEventListener("alerts", (event) => {
-      useLive.setState({ alerts: JSON.parse(event.data) });
+    const showAlerts = (event: MessageEvent) => useLive.setState({ alerts: JSON.parse(event.data) });
+    stream.addEventListener("alerts", showAlerts);
+    stream.addEventListener("cluster-alerts", (event) => {
+      stream.removeEventListener("alerts", showAlerts);
+      showAlerts(event);
+    });
+    stream.addEventListener("nodes-down", () => {
+      refresh("/node");
+      refresh("/cluster/overview");
     });
   };
 

@@ -10,6 +10,8 @@ const NOT_LOADED: Resource<never> = { fetchedMs: 0 };
 const CACHED_MAX = 200;
 /** Polling uses at most this fraction of the node's time, so slow routes are polled less often. */
 const DUTY_CYCLE_MAX = 0.05;
+/** These are slow only while a node is failing, when they matter most. */
+const URGENT_PATHS = ["/node", "/cluster/overview"];
 
 const cache = create<Record<string, Resource<unknown>>>(() => ({}));
 
@@ -58,7 +60,7 @@ function subscribe(path: string, everyMs: number): () => void {
   const poll = async () => {
     const startMs = performance.now();
     if (!document.hidden) await refresh(path);
-    const tookMs = performance.now() - startMs;
+    const tookMs = URGENT_PATHS.includes(path) ? 0 : performance.now() - startMs;
     if (entry.subscribers > 0 && everyMs > 0)
       entry.timer = window.setTimeout(poll, Math.max(everyMs, tookMs / DUTY_CYCLE_MAX));
   };

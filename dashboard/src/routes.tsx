@@ -22,6 +22,7 @@ const tree = root.addChildren([
   page("/clients", () => import("./pages/Clients")),
   page("/slow-log", () => import("./pages/SlowLog")),
   page("/configuration", () => import("./pages/Configuration")),
+  page("/queues", () => import("./pages/Queues")),
   page("/sizes", () => import("./pages/Sizing")),
 ]);
 

@@ -25,6 +25,7 @@ const PAGES = [
   "slow-log",
   "configuration",
   "sizes",
+  "queues",
 ];
 
 await check("a node with a key shows charts", async (page) => {
@@ -118,6 +119,43 @@ await check("a dangerous command requires confirmation, and Cancel aborts it", a
   await see(page, "Cancelled.");
   const found = await api(page, "GET", `/cache/${encodeURIComponent(`${FOLDER}precious`)}`);
   if (!found.ok()) throw new Error("The key was deleted.");
+});
+
+await check("a transaction in the console runs only at EXEC", async (page) => {
+  await open(page, "test");
+  await put(page, `${FOLDER}queued`, "1");
+  for (const line of [
+    "MULTI",
+    `DEL ${FOLDER}queued`,
+    "DISCARD",
+    "MULTI",
+    `INCRBY ${FOLDER}queued 76`,
+    "EXEC",
+  ]) {
+    await page.locator("#prompt").fill(line);
+    await page.locator("#prompt").press("Enter");
+  }
+  await see(page, "1) (integer) 77");
+});
+
+await check("a key is created, and an existing one is kept", async (page) => {
+  await command(page, "DEL", `${FOLDER}created`);
+  for (const [type, outcome] of [
+    ["list", "1 of 1 element"],
+    ["string", "This key already exists."],
+  ]) {
+    await open(page, "keys");
+    await click(page, "New key…");
+    await page.getByRole("dialog").getByLabel("Name").fill(`${FOLDER}created`);
+    await page.getByRole("dialog").getByLabel("Type").selectOption(type);
+    await page.getByRole("dialog").getByRole("textbox", { name: "Value" }).fill("job");
+    await click(page, "Create");
+    await see(page, outcome);
+  }
+  await open(page, "queues");
+  await page.getByRole("searchbox").fill(`${FOLDER}created`);
+  await page.getByRole("cell", { name: `${FOLDER}created` }).waitFor();
+  await command(page, "DEL", `${FOLDER}created`);
 });
 
 await check("a key is located", async (page) => {

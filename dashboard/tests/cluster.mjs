@@ -3,10 +3,26 @@
 //     node tests/cluster.mjs http://127.0.0.1:8080           all nodes are up
 //     node tests/cluster.mjs http://127.0.0.1:8080 NAME PID  kills node NAME, whose process ID is PID
 import assert from "node:assert/strict";
-import { api, base, check, click, finish, open, see } from "./browser.mjs";
+import { connect } from "node:net";
+import { api, base, check, click, command, finish, open, see } from "./browser.mjs";
 import { DISPLAYS, watchLayout } from "./layout.mjs";
 
 const [dead, pid] = process.argv.slice(3);
+
+const NOTICE_MS_MAX = 3000;
+
+/** The HTTP URL, name and RESP port of a node other than the one that serves the page. */
+async function otherNode(page) {
+  const { nodes } = await (await api(page, "GET", "/cluster/overview")).json();
+  const { url, name } = nodes.find((node) => node.url !== base);
+  const { respPort } = await (await page.request.get(`${url}/node`)).json();
+  const run = (...args) => page.request.post(`${url}/command`, { data: { args } });
+  return { name, respPort, run };
+}
+
+/** With SCREENSHOTS set to a directory, saves the page there. */
+const capture = (page, name) =>
+  process.env.SCREENSHOTS && page.screenshot({ path: `${process.env.SCREENSHOTS}/${name}.png` });
 
 if (dead) {
   const phone = DISPLAYS[1];
@@ -15,7 +31,12 @@ if (dead) {
     const { nodes } = await (await api(page, "GET", "/cluster/overview")).json();
     await page.goto(`${nodes.find(({ name }) => name === dead).url}/ui/?last=5`);
     await see(page, /^now, /);
+    const survivor = await page.context().newPage();
+    await open(survivor, "?last=5");
+    await see(survivor, "3 of 3 nodes up.");
     process.kill(Number(pid), "SIGKILL");
+    await survivor.getByText("2 of 3 nodes up.").waitFor({ timeout: NOTICE_MS_MAX });
+    await survivor.close();
     const banner = page.getByRole("alert").filter({ hasText: `${dead} is not responding.` });
     await banner.waitFor();
     assert.deepEqual(await findLayoutIssues("unreachable"), []);
@@ -39,6 +60,83 @@ if (dead) {
     await click(page, "Cancel");
   });
 } else {
+  await check("clients and slow commands of another node are listed and managed", async (page) => {
+    const { name, respPort, run } = await otherNode(page);
+    const client = connect(respPort, "127.0.0.1").resume();
+    const ended = new Promise((resolve) => client.on("close", resolve).on("error", resolve));
+    client.write("CLIENT SETNAME elsewhere\r\n");
+    await open(page, "clients?filter=elsewhere");
+    await page.getByRole("cell", { name, exact: true }).waitFor();
+    await click(page, /^Inspect/);
+    await click(page, "Disconnect");
+    await ended;
+    await run("CONFIG", "SET", "slowlog-log-slower-than", "0");
+    await run("ECHO", "slow-elsewhere");
+    await run("CONFIG", "SET", "slowlog-log-slower-than", "10000000");
+    await open(page, "slow-log?filter=slow-elsewhere");
+    await page.getByRole("cell", { name, exact: true }).waitFor();
+    await click(page, "Reset slow log");
+    await page.getByRole("cell", { name, exact: true }).waitFor({ state: "detached" });
+  });
+
+  await check("queues show their backlog, consumers and blocked clients", async (page) => {
+    const worker = connect((await otherNode(page)).respPort, "127.0.0.1").resume();
+    worker.write("BLPOP mails 0\r\n");
+    await command(page, "RPUSH", "thumbnails", "a", "b");
+    for (const id of ["1-1", "1-2", "1-3"]) await command(page, "XADD", "orders", id, "item", "bell");
+    await command(page, "XGROUP", "CREATE", "orders", "billing", "0");
+    await command(page, "XREADGROUP", "GROUP", "billing", "ann", "COUNT", "1", "STREAMS", "orders", ">");
+    await open(page, "queues");
+    for (const name of [
+      /^orders stream \S+ 3 0 billing 2 1 ann \(1 pending/,
+      /^thumbnails list \S+ 2 0/,
+      /^mails list \S+ 0 1/,
+    ])
+      await page.getByRole("row", { name }).waitFor();
+    await capture(page, "queues");
+    worker.destroy();
+  });
+
+  await check("a sorted set opens at its highest score, or at any other", async (page) => {
+    await open(page, "keys");
+    await click(page, "New key…");
+    await page.getByRole("dialog").getByLabel("Name").fill("scores");
+    await page.getByRole("dialog").getByLabel("Type").selectOption("zset");
+    await page.getByRole("dialog").getByLabel("Member").fill("m0");
+    await page.getByRole("dialog").getByRole("textbox", { name: "Score" }).fill("0");
+    await capture(page, "new-key");
+    await click(page, "Create");
+    await see(page, "1 of 1 member");
+    await command(
+      page,
+      "EVAL",
+      "for i = 1, 500 do redis.call('ZADD', KEYS[1], i, 'm' .. i) end",
+      "1",
+      "scores",
+    );
+    const first = page.getByRole("table", { name: "Elements" }).getByRole("row").nth(1);
+    await page.getByText("Highest first").click();
+    await first.getByText("m500").waitFor();
+    await page.getByLabel("Go to a score").fill("250.5");
+    await first.getByText("m250").waitFor();
+    await capture(page, "scores");
+  });
+
+  await check("an alert of another node is shown with its name", async (page) => {
+    const { name, run } = await otherNode(page);
+    await run("CONFIG", "SET", "maxmemory", "20mb");
+    for (let i = 0; i < 300; i++) await command(page, "SETRANGE", `filler:${i}`, "100000", "x");
+    await open(page, "?last=5");
+    await page.locator("main summary").first().click();
+    await page
+      .getByRole("listitem")
+      .filter({ hasText: new RegExp(`^${name}: .*jobs`) })
+      .waitFor();
+    await capture(page, "alerts");
+    await command(page, "FLUSHALL");
+    await run("CONFIG", "RESETSTAT");
+  });
+
   await check("manual failover works, and removing a node requires confirmation", async (page) => {
     await open(page, "cluster");
     const topology = await (await api(page, "GET", "/cluster/topology")).json();

@@ -5,16 +5,21 @@ import { Notice } from "../components/Notice";
 import { Table } from "../components/Table";
 import { byteRate, bytes, duration, rate } from "../format";
 import { useResource } from "../resource";
+import { useNodeColumn } from "../shell/node";
 import { useView } from "../view";
 import { Details, TopList } from "./clients/Details";
 
+/** Ids are unique only within a node. */
+const idOf = ({ node, id }: Client) => `${node} ${id}`;
+
 export default function Clients() {
   const [view] = useView();
-  const [selectedId, select] = useState<number>();
-  const { data, error } = useResource<{ clients: Client[] }>("/clients", 2000);
+  const [selectedId, select] = useState<string>();
+  const { data, error } = useResource<{ clients: Client[] }>("/clients?cluster=true", 2000);
+  const nodeColumn = useNodeColumn<Client>();
   const all = data?.clients;
   const rows = all?.filter((c) => matches(view.filter, searchableText(c)));
-  const selected = all?.find(({ id }) => id === selectedId);
+  const selected = all?.find((client) => idOf(client) === selectedId);
   return (
     <>
       <Filter shown={rows?.length ?? 0} all={all?.length} what="clients" />
@@ -22,11 +27,12 @@ export default function Clients() {
       <Table<Client>
         label="Clients"
         rows={rows}
-        id={({ id }) => id}
+        id={idOf}
         sort="-commands"
         empty={all?.length ? "No clients match the filter." : "No clients are connected."}
         columns={[
           { name: "address", value: (c) => c.address, show: (c) => <code>{c.address}</code> },
+          ...nodeColumn,
           { name: "name", value: (c) => c.name },
           { name: "user", value: (c) => c.user, minor: true },
           { name: "library", value: (c) => c.library, minor: true },
@@ -71,8 +77,8 @@ export default function Clients() {
           { name: "memory", value: (c) => c.memoryBytes, show: (c) => bytes(c.memoryBytes), minor: true },
         ]}
         // Rows are reordered every two seconds, so a misclick must be harmless: no destructive action here.
-        actions={({ id, address }) => (
-          <button type="button" aria-label={`Inspect ${address}`} onClick={() => select(id)}>
+        actions={(client) => (
+          <button type="button" aria-label={`Inspect ${client.address}`} onClick={() => select(idOf(client))}>
             Inspect
           </button>
         )}
@@ -84,5 +90,5 @@ export default function Clients() {
 
 function searchableText(c: Client): string[] {
   const topNames = [...c.topCommands, ...c.topKeys].map(({ name }) => name);
-  return [c.address, c.name, c.user, c.command, c.library, ...topNames];
+  return [c.address, c.node, c.name, c.user, c.command, c.library, ...topNames];
 }

@@ -18,7 +18,7 @@ const REPLY_CHARS_MAX = 100_000;
 export default function Console() {
   const [view, setView] = useView();
   const { data } = useResource<{ commands: CommandHelp[] }>("/commands", 0);
-  const { entries } = useConsole();
+  const { entries, queued } = useConsole();
   const [line, setLine] = useState("");
   const commands = data?.commands ?? [];
   const db = Number(view.db ?? 0);
@@ -35,7 +35,7 @@ export default function Console() {
     if (args?.length === 0) return;
     setLine("");
     if (!args) print({ line, failure: "Unbalanced quotes, or no space after a closing quote." });
-    else if (args[0].toUpperCase() === "SELECT" && Number(args[1]) < DATABASES) {
+    else if (!queued && args[0].toUpperCase() === "SELECT" && Number(args[1]) < DATABASES) {
       setView({ db: String(Number(args[1])) });
       print({ line, note: `Selected database ${Number(args[1])}.` });
     } else if (args[0].toUpperCase() === "CLEAR") clear();
@@ -107,7 +107,7 @@ type PromptProps = {
 };
 
 function Prompt({ line, setLine, submit, commands, db }: PromptProps) {
-  const history = useConsole((state) => state.history);
+  const { history, queued } = useConsole();
   /** Offset from the end of the history; 0 for a new line. */
   const [historyOffset, setHistoryOffset] = useState(0);
   const typed = line.trimStart().toUpperCase();
@@ -137,7 +137,10 @@ function Prompt({ line, setLine, submit, commands, db }: PromptProps) {
         submit();
       }}
     >
-      <label htmlFor="prompt">db{db}&gt;</label>
+      <label htmlFor="prompt">
+        db{db}
+        {queued && "(TX)"}&gt;
+      </label>
       <input
         id="prompt"
         data-search

@@ -1,4 +1,4 @@
-import type { CommandResult, SlowEntry } from "../api";
+import type { SlowEntry } from "../api";
 import { Action } from "../components/Action";
 import { Filter, matches } from "../components/Filter";
 import { Notice } from "../components/Notice";
@@ -6,18 +6,20 @@ import { Table } from "../components/Table";
 import { micros } from "../format";
 import { send } from "../http";
 import { refresh, useResource } from "../resource";
+import { useNodeColumn } from "../shell/node";
 import { useView } from "../view";
 import { joinArgs } from "./console/args";
 
-const PATH = "/slow-log";
+const PATH = "/slow-log?cluster=true";
 
 export default function SlowLog() {
   const [view] = useView();
   const { data, error } = useResource<{ entries: SlowEntry[] }>(PATH, 3000);
+  const nodeColumn = useNodeColumn<SlowEntry>();
   const all = data?.entries;
-  const rows = all?.filter((entry) => matches(view.filter, [joinArgs(entry.args), entry.client]));
+  const rows = all?.filter((entry) => matches(view.filter, [joinArgs(entry.args), entry.client, entry.node]));
   const clear = async () => {
-    await send<CommandResult>("POST", "/command", { args: ["SLOWLOG", "RESET"] });
+    await send("DELETE", PATH);
     await refresh(PATH);
   };
   return (
@@ -27,7 +29,7 @@ export default function SlowLog() {
       <Table<SlowEntry>
         label="Slow commands"
         rows={rows}
-        id={({ id }) => id}
+        id={({ node, id }) => `${node} ${id}`}
         sort="-time"
         empty={
           all?.length
@@ -47,6 +49,7 @@ export default function SlowLog() {
             value: (e) => joinArgs(e.args),
             show: (e) => <code title={joinArgs(e.args)}>{joinArgs(e.args)}</code>,
           },
+          ...nodeColumn,
           { name: "client", value: (e) => e.client, show: (e) => <code>{e.client}</code>, minor: true },
         ]}
       />

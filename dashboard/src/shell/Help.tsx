@@ -1,7 +1,7 @@
 import { Dialog } from "../components/Dialog";
 import dialogCss from "../components/Dialog.module.css";
 import css from "./Help.module.css";
-import { PAGES } from "./pages";
+import { digitOf, PAGES } from "./pages";
 
 export function Help({ close }: { close: () => void }) {
   return (
@@ -12,7 +12,7 @@ export function Help({ close }: { close: () => void }) {
             <tr key={page.path}>
               <th scope="row">{page.name}</th>
               <td>
-                <kbd>{i + 1}</kbd> or <kbd>g</kbd> <kbd>{page.letter}</kbd>
+                <kbd>{digitOf(i)}</kbd> or <kbd>g</kbd> <kbd>{page.letter}</kbd>
               </td>
             </tr>
           ))}

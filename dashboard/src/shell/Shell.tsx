@@ -6,7 +6,7 @@ import { Confirmation } from "./Confirmation";
 import { Help } from "./Help";
 import { Login, logOut } from "./Login";
 import { useNode } from "./node";
-import { PAGES } from "./pages";
+import { digitOf, PAGES } from "./pages";
 import css from "./Shell.module.css";
 import { StatusBar } from "./StatusBar";
 import { UnreachableBanner } from "./UnreachableBanner";
@@ -93,7 +93,7 @@ function useShortcuts(openHelp: () => void) {
       const typing = target.closest("input:not([type=radio]), textarea, select, dialog");
       if (typing || event.ctrlKey || event.metaKey || event.altKey) return;
       const followsG = event.timeStamp - gPressedMs.current < 1000;
-      const page = followsG ? PAGES.find(({ letter }) => letter === event.key) : PAGES[Number(event.key) - 1];
+      const page = PAGES.find(({ letter }, i) => (followsG ? letter : digitOf(i)) === event.key);
       gPressedMs.current = event.key === "g" ? event.timeStamp : Number.NEGATIVE_INFINITY;
       if (page) navigate({ to: page.path, search: searchFor(page.path) });
       else if (event.key === "?") openHelp();

@@ -1,4 +1,5 @@
 import type { Addresses, ClusterOverview, NodeInfo, Role } from "../api";
+import type { Column } from "../components/Table";
 import { useResource, useResources } from "../resource";
 
 const RANK: Record<Role, number> = { read: 0, write: 1, admin: 2 };
@@ -23,4 +24,9 @@ export function usePermissionError(role: Role): string | null {
   const { data } = useNode();
   if (!data || RANK[data.role] >= RANK[role]) return null;
   return `This requires the “${role}” role; your API key has “${data.role}”.`;
+}
+
+/** The table column that names a row's node; none on a standalone node. */
+export function useNodeColumn<T extends { node: string }>(): Column<T>[] {
+  return useNode().data?.clustered ? [{ name: "node", value: ({ node }) => node }] : [];
 }

@@ -9,4 +9,8 @@ export const PAGES = [
   { path: "/slow-log", name: "Slow log", letter: "s" },
   { path: "/configuration", name: "Configuration", letter: "f" },
   { path: "/sizes", name: "Sizing", letter: "z" },
+  { path: "/queues", name: "Queues", letter: "q" },
 ] as const;
+
+/** The number key of the page at this index: 0 follows 9, as on a keyboard. */
+export const digitOf = (index: number) => String((index + 1) % 10);

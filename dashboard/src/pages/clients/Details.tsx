@@ -4,22 +4,22 @@ import { Action } from "../../components/Action";
 import { Dialog } from "../../components/Dialog";
 import { byteRate, bytes, duration, percent, rate, trimZeros } from "../../format";
 import { send } from "../../http";
-import { refresh } from "../../resource";
+import { refreshAll } from "../../resource";
 import css from "./Details.module.css";
 
 /** Details of one connection, with actions to throttle or disconnect it. */
 export function Details({ client, close }: { client: Client; close: () => void }) {
   const [limit, setLimit] = useState("100");
   const change = async (method: "PATCH" | "DELETE", body?: object) => {
-    await send(method, `/clients/${client.id}`, body);
-    await refresh("/clients");
+    await send(method, `/clients/${client.id}?node=${encodeURIComponent(client.node)}`, body);
+    await refreshAll("/clients");
   };
   const throttle = (commandsPerSMax: number) => change("PATCH", { commandsPerSMax });
   const properties = {
     name: client.name || "–",
     user: client.user || "–",
     library: client.library || "–",
-    connected: `for ${duration(client.ageMs)}, to shard ${client.core} and database ${client.db}`,
+    connected: `for ${duration(client.ageMs)}, to shard ${client.core} of ${client.node} and database ${client.db}`,
     memory: bytes(client.memoryBytes),
     traffic: `${byteRate(client.inputBytesPerS)} in, ${byteRate(client.outputBytesPerS)} out`,
     commands: `${rate(client.commandsPerS)}, last command ${client.command}`,

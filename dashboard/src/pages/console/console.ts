@@ -15,8 +15,16 @@ const HISTORY_MAX = 100;
 /** The history is in sessionStorage, not localStorage, because commands may contain secrets. */
 const STORAGE_KEY = "velodrome-console";
 
+type ConsoleState = {
+  entries: Entry[];
+  history: string[];
+  /** The commands since MULTI. Each HTTP request has its own connection, so they are sent together with EXEC. */
+  queued: string[][] | null;
+};
+
 /** Global state, so that the output survives navigation to another page. */
-export const useConsole = create<{ entries: Entry[]; history: string[] }>(() => ({
+export const useConsole = create<ConsoleState>(() => ({
+  queued: null,
   entries: [],
   history: JSON.parse(sessionStorage.getItem(STORAGE_KEY) ?? "[]"),
 }));
@@ -41,13 +49,30 @@ function addToHistory(line: string): void {
 export async function run(args: string[], db: number, commands: CommandHelp[]): Promise<void> {
   const line = joinArgs(args);
   addToHistory(line);
+  const { queued } = useConsole.getState();
+  const command = args[0].toUpperCase();
+  const acknowledge = (note: string, next: string[][] | null) => {
+    useConsole.setState({ queued: next });
+    print({ line, note });
+  };
+  if (command === "MULTI" && queued) return print({ line, failure: "MULTI calls can not be nested." });
+  if (command === "MULTI") return acknowledge("OK", []);
+  if (command === "DISCARD" && queued) return acknowledge("OK", null);
+  if (command === "EXEC" && queued?.length === 0) return acknowledge("(empty list)", null);
+  if (command === "WATCH")
+    return print({ line, failure: "WATCH needs a connection of its own: use redis-cli." });
   const warning = warningFor(args, db, useLive.getState().node.at(-1), helpFor(args, commands));
   if (warning && !(await confirm({ title: `Run ${line}?`, text: warning, action: "Run it" }))) {
     print({ line, note: "Cancelled." });
     return;
   }
+  if (queued && command !== "EXEC") return acknowledge("QUEUED", [...queued, args]);
+  useConsole.setState({ queued: null });
   try {
-    print({ line, result: await send<CommandResult>("POST", "/command", { args, db }) });
+    print({
+      line,
+      result: await send<CommandResult>("POST", "/command", { args, db, queued: queued ?? [] }),
+    });
   } catch (error) {
     print({ line, failure: errorMessage(error) });
   }

@@ -19,7 +19,6 @@ export function ElementForm({ item, collection, old, close }: Props) {
   const [failure, setFailure] = useState("");
   const [noun] = collection.noun;
   const isImmutable = !!old && !collection.change;
-  const isScore = collection.value === "Score";
 
   const attempt = async (change: () => unknown) => {
     try {
@@ -60,7 +59,7 @@ export function ElementForm({ item, collection, old, close }: Props) {
         <label>
           {collection.value}
           <textarea
-            rows={isScore ? 1 : 8}
+            rows={collection.isScored ? 1 : 8}
             spellCheck={false}
             readOnly={isImmutable}
             value={value}

@@ -1,11 +1,12 @@
 import { useEffect, useRef, useState } from "react";
 import type { KeyInfo } from "../../api";
 import { Action } from "../../components/Action";
+import { Choice } from "../../components/Choice";
 import { exact } from "../../format";
 import { errorMessage } from "../../http";
 import { refresh } from "../../resource";
 import { labelOf } from "./bytes";
-import type { Collection, Element, Page } from "./collections";
+import type { Collection, Element, Page, ScoreRange } from "./collections";
 import { type Key, keyInfoRoute, runOnKey } from "./database";
 import { ElementForm } from "./ElementForm";
 import css from "./KeyDetails.module.css";
@@ -19,16 +20,22 @@ const ROW_CHARS_MAX = 200;
 
 type Props = { item: Key; info: KeyInfo; collection: Collection };
 /** The search text, and the start cursors of the second to the current page. */
-type Position = { search: string; starts: string[] };
+type Position = ScoreRange & { search: string; starts: string[] };
 
 /** A paginated view of a collection's elements. */
 export function Elements({ item, info, collection }: Props) {
-  const [position, setPosition] = useState<Position>({ search: "", starts: [] });
+  const [position, setPosition] = useState<Position>({
+    search: "",
+    starts: [],
+    isReversed: false,
+    score: "",
+  });
   const [opened, setOpened] = useState<Element | "new">();
   const { page, failure, isLoading } = usePage({ item, info, collection }, position);
   const { search, starts } = position;
   const [one, many] = collection.noun;
 
+  const restart = (change: Partial<Position>) => setPosition({ ...position, ...change, starts: [] });
   const close = () => {
     setOpened(undefined);
     setPosition({ ...position });
@@ -42,12 +49,31 @@ export function Elements({ item, info, collection }: Props) {
           aria-label={collection.search}
           placeholder={collection.search}
           value={search}
-          onChange={(event) => setPosition({ search: event.target.value, starts: [] })}
+          onChange={(event) => restart({ search: event.target.value })}
         />
         <Action needs="write" run={() => setOpened("new")}>
           Add {one}…
         </Action>
       </div>
+      {collection.isScored && !search && (
+        <div className={css.bar}>
+          <input
+            aria-label="Go to a score"
+            placeholder="Go to a score"
+            value={position.score}
+            onChange={(event) => restart({ score: event.target.value })}
+          />
+          <Choice
+            label="Order"
+            value={position.isReversed ? "highest" : "lowest"}
+            choices={[
+              ["lowest", "Lowest first"],
+              ["highest", "Highest first"],
+            ]}
+            choose={(order) => restart({ isReversed: order === "highest" })}
+          />
+        </div>
+      )}
       {failure && (
         <p role="alert" className="bad">
           {failure}
@@ -87,7 +113,7 @@ export function Elements({ item, info, collection }: Props) {
             <button
               type="button"
               disabled={starts.length === 0}
-              onClick={() => setPosition({ search, starts: starts.slice(0, -1) })}
+              onClick={() => setPosition({ ...position, starts: starts.slice(0, -1) })}
             >
               Previous
             </button>{" "}
@@ -95,7 +121,7 @@ export function Elements({ item, info, collection }: Props) {
               type="button"
               aria-disabled={isLoading || !page?.next}
               onClick={() =>
-                !isLoading && page?.next && setPosition({ search, starts: [...starts, page.next] })
+                !isLoading && page?.next && setPosition({ ...position, starts: [...starts, page.next] })
               }
             >
               Next
@@ -133,7 +159,7 @@ function usePage({ item, info, collection }: Props, position: Position) {
     const read = async () => {
       const length = await runOnKey<number>(item, collection.length);
       const count = Math.min(PAGE_ELEMENTS, Math.floor((PAGE_BYTES * length) / bytes.current) + 1);
-      const request = { from: position.starts.at(-1), search: position.search, count, length, signal };
+      const request = { ...position, from: position.starts.at(-1), count, length, signal };
       return { ...(await collection.read(item, request)), length };
     };
     read().then(

@@ -3,6 +3,7 @@ import { labelOf, nameOf } from "./bytes";
 import { Export } from "./Export";
 import { Import } from "./Import";
 import css from "./Keys.module.css";
+import { NewKey } from "./NewKey";
 import { patternOfFolder } from "./pattern";
 import { useKeysView } from "./view";
 
@@ -47,6 +48,7 @@ export function FolderBar() {
           what={folder ? `all keys with prefix ${folder}` : `all keys in database ${db}`}
         />
         <Import />
+        <NewKey />
       </div>
     </div>
   );

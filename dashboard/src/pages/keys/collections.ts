@@ -7,7 +7,15 @@ import { patternOf } from "./pattern";
 export type Element = { name: Bytes; value: string };
 /** `next` is the cursor of the next page, if there may be one. */
 export type Page = { elements: Element[]; next?: string };
-type PageRequest = { from?: string; search: string; count: number; length: number; signal: AbortSignal };
+/** The order of a sorted set, and the score at which it begins; empty for the first. */
+export type ScoreRange = { isReversed: boolean; score: string };
+type PageRequest = ScoreRange & {
+  from?: string;
+  search: string;
+  count: number;
+  length: number;
+  signal: AbortSignal;
+};
 
 export type Collection = {
   /** Singular and plural. */
@@ -17,6 +25,8 @@ export type Collection = {
   value: string;
   /** Whether the user enters a name for a new element. */
   isNamed?: boolean;
+  /** Whether reading takes a `ScoreRange`. */
+  isScored?: boolean;
   search: string;
   /** Help text for adding an element. */
   hint?: string;
@@ -91,12 +101,19 @@ const zset: Collection = {
   value: "Score",
   isNamed: true,
   search: "Find members",
+  isScored: true,
   length: "ZCARD",
   async read(key, request) {
     if (request.search) return scan(key, "ZSCAN", request, pairs);
-    const start = Number(request.from ?? 0);
+    const start = request.from ? Number(request.from) : await rankOfScore(key, request);
     const end = start + request.count;
-    const values = await runOnKey<Bytes[]>(key, "ZRANGE", start, end - 1, "WITHSCORES");
+    const values = await runOnKey<Bytes[]>(
+      key,
+      request.isReversed ? "ZREVRANGE" : "ZRANGE",
+      start,
+      end - 1,
+      "WITHSCORES",
+    );
     return { elements: pairs(values), next: cursorIfBefore(end, request.length) };
   },
   add: (key, { name, value }) => runOnKey(key, "ZADD", "NX", scoreOf(value), name),
@@ -172,6 +189,13 @@ function ifUnchanged(key: Key, readCommand: string, old: Element, change: string
     ${change}
     return 1`;
   return run(key.db, "EVAL", script, 1, key.name, old.name, unescaped(old.value), unescaped(value));
+}
+
+/** The number of members before the range. */
+async function rankOfScore(key: Key, { isReversed, score }: ScoreRange): Promise<number> {
+  if (/^[-+.]*$/.test(score.trim())) return 0;
+  const bound = `(${scoreOf(score)}`;
+  return runOnKey<number>(key, "ZCOUNT", ...(isReversed ? [bound, "+inf"] : ["-inf", bound]));
 }
 
 function scoreOf(text: string): string {

@@ -1,11 +1,13 @@
-import type { Alerts as AlertLog } from "../../api";
+import type { Alert, Alerts as AlertLog } from "../../api";
 import { clock, dayOf } from "../../format";
 import { useLive } from "../../live";
 import { useResource } from "../../resource";
 import { downText, useNode } from "../../shell/node";
 import css from "./Overview.module.css";
 
-/** Shows the most severe alert; expands to all active and recent alerts. */
+const describe = ({ node, text }: Alert) => (node ? `${node}: ${text}` : text);
+
+/** Shows the most severe alert of any node; expands to all active alerts and this node's recent ones. */
 export function Alerts() {
   const active = useLive((live) => live.alerts);
   const { data } = useResource<AlertLog>("/alerts", 10_000);
@@ -16,13 +18,13 @@ export function Alerts() {
   return (
     <details className={css.alerts}>
       <summary className={down || worst?.severity === "critical" ? "bad" : worst ? "warn" : "dim"}>
-        {worst?.severity === "critical" ? worst.text : down || worst?.text || "No alerts"}
+        {down || (worst && describe(worst)) || "No alerts"}
         {active.length > 1 && `, and ${active.length - 1} more`}
       </summary>
       <ul>
         {active.map((alert) => (
-          <li key={alert.name} className={alert.severity === "critical" ? "bad" : "warn"}>
-            {alert.text} <span className="dim">since {dayOf(alert.sinceMs) + clock(alert.sinceMs)}</span>
+          <li key={`${alert.node} ${alert.name}`} className={alert.severity === "critical" ? "bad" : "warn"}>
+            {describe(alert)} <span className="dim">since {dayOf(alert.sinceMs) + clock(alert.sinceMs)}</span>
           </li>
         ))}
         {recent.map((alert) => (

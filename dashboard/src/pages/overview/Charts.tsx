@@ -133,6 +133,14 @@ const PANELS: Panel[] = [
     clusterOnly: true,
     series: [{ name: "", colour: "accent", select: (s) => s.replicationLag }],
   },
+  {
+    title: "Replication delay",
+    hint: "How long the oldest of those writes has waited",
+    format: (ms) => micros(ms * 1000),
+    top: 10,
+    clusterOnly: true,
+    series: [{ name: "", colour: "accent", select: (s) => s.replicationLagMs ?? null }],
+  },
 ];
 
 /** All charts, stacked on a shared time axis. */
