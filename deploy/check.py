@@ -1,9 +1,9 @@
-"""Checks compose.yaml and the container and Kubernetes files, without a Docker daemon or a Kubernetes cluster.
+"""Checks compose.yaml and the container files, the manifest and the Helm chart, without a Docker daemon or a Kubernetes cluster.
 
 The files must be valid, nodes must accept their settings, a node must run in a container, and a StatefulSet must
 survive a rolling update.
 
-    python deploy/check.py VELODROME        as root; needs kubernetes-validate, docker-compose and crun
+    python deploy/check.py VELODROME        as root; needs kubernetes-validate, helm, docker-compose and crun
 """
 
 import json
@@ -12,11 +12,18 @@ import pathlib
 import re
 import subprocess
 import sys
+import tempfile
 
 import yaml
 
 HERE = pathlib.Path(__file__).parent
 MANIFEST = HERE / "kubernetes" / "velodrome.yaml"
+CHART = HERE / "helm" / "velodrome"
+# Values that turn on every part of the chart.
+ALL_VALUES = (
+    "replicas=5,persistence.enabled=true,persistence.storageClass=fast,zones.enabled=true,serviceMonitor.enabled=true,"
+    "existingSecret=mine,tls.existingSecret=certificate,settings.maxclients=1000000"
+)
 SANDBOX = HERE.parent / "tests" / "sandbox"
 # Stands in for the secrets that the operator supplies.
 SECRET = "0123456789abcdef"
@@ -40,10 +47,22 @@ def compose_settings(secrets):
     return [{name: value for name, value in node["environment"].items() if value} for node in nodes]
 
 
-def pod_settings():
-    validator = pathlib.Path(sys.executable).parent / "kubernetes-validate"
-    subprocess.run([validator, "--strict", "--quiet", MANIFEST], check=True)
-    (pods,) = [document for document in yaml.safe_load_all(MANIFEST.read_text()) if document["kind"] == "StatefulSet"]
+def render_chart(values):
+    subprocess.run(["helm", "lint", "--strict", "--quiet", "--kube-version=1.35.0", "--set", values, CHART], check=True)
+    command = ["helm", "template", "velodrome", CHART, "--kube-version=1.35.0", "--set", values]
+    return subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True).stdout
+
+
+def pod_settings(manifest):
+    """Validates the text of a manifest, and returns the environment of its pods."""
+    # The validator has no schemas of custom resources.
+    documents = [it for it in yaml.safe_load_all(manifest) if it["kind"] != "ServiceMonitor"]
+    with tempfile.NamedTemporaryFile("w", suffix=".yaml") as file:
+        yaml.safe_dump_all(documents, file)
+        file.flush()
+        validator = pathlib.Path(sys.executable).parent / "kubernetes-validate"
+        subprocess.run([validator, "--strict", "--quiet", file.name], check=True)
+    (pods,) = [document for document in documents if document["kind"] == "StatefulSet"]
     variables = pods["spec"]["template"]["spec"]["containers"][0]["env"]
     return {it["name"]: it.get("value", SECRET) for it in variables}
 
@@ -51,19 +70,21 @@ def pod_settings():
 def check(velodrome):
     image = dict(re.findall(r"(VELODROME_\w+)=(\S+)", (HERE / "container" / "Dockerfile").read_text()))
     secrets = {"VELODROME_REQUIREPASS": SECRET, "VELODROME_CLUSTER_SECRET": SECRET}
-    nodes, pod = compose_settings({}), pod_settings()
+    nodes, pod = compose_settings({}), pod_settings(MANIFEST.read_text())
+    chart_pod = pod_settings(render_chart("persistence.enabled=true,zones.enabled=true"))
     assert len(nodes) == 3, nodes
-    for settings in [*nodes, *compose_settings(secrets), pod]:
+    for settings in [*nodes, *compose_settings(secrets), pod, chart_pod, pod_settings(render_chart(ALL_VALUES))]:
         command = [velodrome, "--check-config"]
         done = subprocess.run(command, env=image | settings, stdout=subprocess.PIPE, text=True, check=True)
         assert done.stdout.count("VELODROME_") == len(image | settings), f"{settings}: {done.stdout}"
     standalone = image | {"VELODROME_REQUIREPASS": SECRET}
-    programs = {
-        "container/start.py": standalone,
-        "container/three.py": [image | settings for settings in nodes],
-        "kubernetes/rollout.py": image | pod,
-    }
-    for program, settings in programs.items():
+    programs = [
+        ("container/start.py", standalone),
+        ("container/three.py", [image | settings for settings in nodes]),
+        ("kubernetes/rollout.py", image | pod),
+        ("kubernetes/rollout.py", image | chart_pod),
+    ]
+    for program, settings in programs:
         subprocess.run([SANDBOX, "python3", HERE / program, velodrome, json.dumps(settings)], check=True)
 
 

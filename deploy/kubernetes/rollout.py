@@ -3,7 +3,7 @@
     tests/sandbox python3 deploy/kubernetes/rollout.py VELODROME SETTINGS
 
 Each pod is a process with its own network namespace, host name and volume. It restarts under the same name with a
-new address. SETTINGS is the manifest's environment, as JSON.
+new address. SETTINGS is the pods' environment, as JSON.
 """
 
 import json
@@ -78,7 +78,7 @@ class Pod:
             return False
 
     def wait_until_ready(self):
-        self.process.wait_until_ready(lambda: self.probe("/ready"), READY_WAIT_MAX_S)
+        self.process.wait_until_ready(lambda: self.probe("/serving"), READY_WAIT_MAX_S)
         self.is_ready = True
 
     def delete(self):
@@ -133,7 +133,7 @@ def main():
     make_network()
     pods = [Pod("velodrome-0", velodrome, settings)]
     eventually(lambda: pods[0].probe("/health"), READY_WAIT_MAX_S, "a node without peers is live")
-    assert not pods[0].probe("/ready"), "a node without peers is not ready"
+    assert not pods[0].probe("/serving"), "a node without peers is not ready"
     pods += [Pod(f"velodrome-{number}", velodrome, settings) for number in (1, 2)]
     for pod in pods:
         pod.wait_until_ready()

@@ -57,6 +57,8 @@ spec:
       # Nodes advertise their FQDNs, which are stable when pod IPs change. A hostname is limited to 64 characters,
       # which leaves 18 for the namespace.
       setHostnameAsFQDN: true
+      # Kubernetes would otherwise set variables such as VELODROME_PORT.
+      enableServiceLinks: false
       # On SIGTERM, a node fails over its slots before it exits. The preStop delay counts towards this period.
       terminationGracePeriodSeconds: 65
       securityContext:
@@ -109,9 +111,9 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
-          # Checks that the node has joined the cluster and its replicas are in sync.
+          # Checks that the node has caught up since its start, and can serve most keys.
           readinessProbe:
-            httpGet: {path: /ready, port: http}
+            httpGet: {path: /serving, port: http}
             periodSeconds: 2
             timeoutSeconds: 2
           volumeMounts:

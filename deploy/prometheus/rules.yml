@@ -68,6 +68,14 @@ groups:
           summary: 'Nodes down for 30 s: {{ $value }}'
           description: 'Some nodes are unreachable from the rest of the cluster. `velodrome cluster status` lists them.'
 
+      - alert: QueuesEvicted
+        expr: increase(velodrome_evicted_queues_total[10m]) > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: '{{ $labels.instance }} evicts lists or streams'
+          description: 'If they were queues, their jobs are lost. Set --eviction volatile-lru or noeviction.'
+
       - alert: CertificateEnds
         expr: min by (job, instance) (velodrome_certificate_expires_timestamp_seconds) - time() < 14 * 86400
         labels:

@@ -1,0 +1,7 @@
+apiVersion: v2
+name: velodrome
+description: A Velodrome cluster with automatic failover, for Redis and memcached clients
+type: application
+version: 0.1.0
+appVersion: "latest"
+kubeVersion: ">=1.30.0-0"
