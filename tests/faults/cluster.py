@@ -10,11 +10,14 @@ No cleanup is needed on exit: everything lives in namespaces that end with this 
 """
 
 import collections
+import contextlib
+import itertools
 import json
 import pathlib
 import shutil
 import signal
 import subprocess
+import sys
 import time
 
 from client import Connection, ErrorReply
@@ -153,6 +156,33 @@ class NamespacedCluster:
     def drop(self, receiver, match):
         rules = f"table ip cut {{ chain in {{ type filter hook input priority 0; {match} drop; }}; }}"
         run(*self.nsenter(receiver), "nft", "-f", "-", input=rules)
+
+    @contextlib.contextmanager
+    def delayed(self, round_trip_s):
+        """Routes all packets between nodes through a delay line."""
+        command = [sys.executable, pathlib.Path(__file__).with_name("delay_line.py"), str(round_trip_s / 2)]
+        routes = [(node, f"{self.addresses[peer]}/32") for node, peer in itertools.permutations(self.addresses, 2)]
+        with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as line:
+            line.stdout.readline()
+            for device, name in itertools.product(("all", "bridge", "delay"), ("forwarding", "rp_filter")):
+                pathlib.Path(f"/proc/sys/net/ipv4/conf/{device}/{name}").write_text(str(int(name == "forwarding")))
+            run("ip", "link", "set", "delay", "txqueuelen", 10000, "up")
+            run("ip", "route", "add", "default", "dev", "delay", "table", 1)
+            run("ip", "rule", "add", "iif", "bridge", "table", 1)
+            for node, peer in routes:
+                run(*self.nsenter(node), "ip", "route", "add", peer, "via", "10.77.0.1")
+            yield
+            for node, peer in routes:
+                run(*self.nsenter(node), "ip", "route", "delete", peer)
+            run("ip", "rule", "delete", "iif", "bridge", "table", 1)
+            time.sleep(round_trip_s)
+
+    def round_trip_s(self, sender, receiver):
+        """The time in which a node's host connects to another node."""
+        script = "import socket, sys, time; s = time.time();"
+        script += "socket.create_connection(tuple(sys.argv[1:])); print(time.time() - s)"
+        command = [*self.nsenter(sender), sys.executable, "-c", script, *map(str, self.address(receiver))]
+        return float(subprocess.run(command, capture_output=True, check=True, timeout=30).stdout)
 
     def heal(self):
         for node in self.addresses:

@@ -14,7 +14,7 @@ AOF = ("--appendonly",)
 AOF_FSYNC_ALWAYS = ("--appendonly", "--appendfsync=always")
 # Limit for failover after a node failure.
 FAILOVER_S_MAX = 5
-# The same with slow disks.
+# The same with slow disks or a slow network.
 SLOW_FAILOVER_S_MAX = 45
 
 
@@ -360,6 +360,21 @@ def slow_disks(cluster, load, rng):
     time.sleep(2)
     (cluster.directory / "slow").unlink()
     cluster.start(leader)
+
+
+@scenario()
+def slow_network(cluster, load, rng):
+    """Round trips between nodes take 200 ms while the Raft leader is killed and rejoins."""
+    leader = cluster.leader()
+    load.mark_faulty(leader)
+    with cluster.delayed(0.2):
+        assert cluster.round_trip_s(0, 1) >= 0.2
+        time.sleep(3)
+        cluster.stop([leader])
+        cluster.require_failover([leader], SLOW_FAILOVER_S_MAX)
+        time.sleep(2)
+        cluster.start(leader)
+        cluster.require_healthy()
 
 
 @scenario(zones="abcaa")
