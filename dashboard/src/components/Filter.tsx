@@ -1,13 +1,17 @@
+import type { ReactNode } from "react";
 import { useView } from "../view";
 import css from "./Filter.module.css";
 import { SearchBox } from "./SearchBox";
 
-/** A substring filter for a table's rows, with the match count. */
-export function Filter({ shown, all, what }: { shown: number; all: number | undefined; what: string }) {
+type Props = { shown: number; all: number | undefined; what: string; children?: ReactNode };
+
+/** A substring filter for a table's rows, with any actions and the match count. */
+export function Filter({ shown, all, what, children }: Props) {
   const [view, setView] = useView();
   return (
     <div className={css.filter}>
       <SearchBox label={`Filter ${what}`} value={view.filter} change={(filter) => setView({ filter })} />
+      {children}
       {all !== undefined && (
         <span className="dim">
           {shown === all ? all : `${shown} of ${all}`} {all === 1 ? what.replace(/s$/, "") : what}

@@ -24,7 +24,11 @@ export default function SlowLog() {
   };
   return (
     <>
-      <Filter shown={rows?.length ?? 0} all={all?.length} what="slow commands" />
+      <Filter shown={rows?.length ?? 0} all={all?.length} what="slow commands">
+        <Action needs="admin" run={clear}>
+          Reset slow log
+        </Action>
+      </Filter>
       <Notice error={error} stale={!!data} />
       <Table<SlowEntry>
         label="Slow commands"
@@ -53,13 +57,6 @@ export default function SlowLog() {
           { name: "client", value: (e) => e.client, show: (e) => <code>{e.client}</code>, minor: true },
         ]}
       />
-      {!!all?.length && (
-        <p style={{ paddingTop: 12 }}>
-          <Action needs="admin" run={clear}>
-            Reset slow log
-          </Action>
-        </p>
-      )}
     </>
   );
 }

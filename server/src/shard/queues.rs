@@ -23,10 +23,10 @@ impl Queues {
     #[inline]
     pub(crate) fn record(&mut self, effect: &Effect<'_>) {
         match effect.change {
-            Change::Written { key, tag, .. } | Change::Edited { key, tag, .. } => {
-                if tag == Kind::List.tag() || tag == Kind::Stream.tag() {
-                    self.add(effect.db, key);
-                }
+            Change::Written { key, tag, .. } | Change::Edited { key, tag, .. }
+                if tag == Kind::List.tag() || tag == Kind::Stream.tag() =>
+            {
+                self.add(effect.db, key);
             }
             Change::Removed { key, cause: Cause::Evicted } if self.len > 0 => {
                 self.evicted += u64::from(self.remove(effect.db, key));

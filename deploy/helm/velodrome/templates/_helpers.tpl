@@ -1,5 +1,6 @@
+{{/* Short, because a pod's host name has it twice, and is limited to 64 characters. */}}
 {{- define "velodrome.name" -}}
-{{ contains .Chart.Name .Release.Name | ternary .Release.Name (printf "%s-%s" .Release.Name .Chart.Name) }}
+{{ .Release.Name }}
 {{- end }}
 
 {{- define "velodrome.selector" -}}

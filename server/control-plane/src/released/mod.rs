@@ -29,7 +29,10 @@ fn formats_of_the_previous_release_are_unchanged() {
         check::<Response>("response"),
         check::<Record>("record"),
         check::<Change>("change"),
-        check::<(Cluster, BTreeMap<NodeId, u64>)>("snapshot"),
+        // The weights follow these bytes, so an old snapshot has none.
+        check::check(RELEASED, "snapshot", |value: &(Cluster, BTreeMap<NodeId, u64>)| {
+            format!("{value:?}").replace(", weights: {}", "")
+        }),
         check::<GossipId>("gossip"),
         check::<Programs>("programs"),
     ];
