@@ -60,9 +60,14 @@ impl Link {
         mut connection: Connection,
         from: Option<&Position>,
     ) -> Result<Self, Failure> {
-        match connection.call(&["REPLCONF", "capa", "eof", "capa", "psync2"]) {
-            Err(RequestError::Rejected(text)) if !text.starts_with("NOAUTH") => {}
-            reply => _ = reply.map_err(source_error)?,
+        // Valkey sends hashes with expiring fields only to a replica of version 9. Redis rejects that option.
+        for options in
+            [&["REPLCONF", "capa", "eof", "capa", "psync2"][..], &["REPLCONF", "version", "9.0.0"]]
+        {
+            match connection.call(options) {
+                Err(RequestError::Rejected(text)) if !text.starts_with("NOAUTH") => {}
+                reply => _ = reply.map_err(source_error)?,
+            }
         }
         connection.set_read_timeout(ACK_INTERVAL).map_err(source_error)?;
         let (stream, received) = connection.into_parts();
