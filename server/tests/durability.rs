@@ -758,7 +758,8 @@ fn truncated_aof_is_detected() {
         Node::spawn_with_args(&["data", task, dir.path().to_str().expect("valid UTF-8")])
             .wait_with_output()
     };
-    data("verify").assert_failed(5, &["no data"]);
+    let empty = data("verify");
+    assert!(empty.code == Some(5) && empty.stderr.contains("no data"), "{empty:?}");
     let node = Node::start(Topology::DEFAULT, &args);
     for n in 0..100 {
         node.connect().set::<_, _, ()>(n, "value").expect("SET");
