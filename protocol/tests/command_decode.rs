@@ -96,14 +96,14 @@ fn hashes() {
     check("HGET k f", HashCommand::Read(HashRead::Get { field: b"f" }));
     check("HSETNX k f v", HashCommand::Write(HashWrite::SetNx { field: b"f", value: b"v" }));
     check("HINCRBY k f -7", HashCommand::Write(HashWrite::IncrBy { field: b"f", delta: -7 }));
-    let scan = |scan, names_only| HashCommand::Read(HashRead::Scan { scan, no_values: names_only });
+    let scan = |scan| HashCommand::Read(HashRead::Scan(scan));
     check(
         "HSCAN k 5 COUNT 10 MATCH f*",
-        scan(MemberScan { cursor: 5, pattern: Some(b"f*"), count: 10 }, false),
+        scan(MemberScan { cursor: 5, pattern: Some(b"f*"), count: 10, is_names_only: false }),
     );
     check(
         "HSCAN k 5 NOVALUES MATCH NOVALUES",
-        scan(MemberScan { cursor: 5, pattern: Some(b"NOVALUES"), count: 10 }, true),
+        scan(MemberScan { cursor: 5, pattern: Some(b"NOVALUES"), count: 10, is_names_only: true }),
     );
     with_args(&words("HMSET k a 1 b 2"), |args| {
         let pairs = Keys::with_values(args.slice(2));

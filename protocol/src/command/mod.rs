@@ -37,6 +37,7 @@ pub use table::geo::{
 };
 pub use table::hash_expiry::FieldCommand;
 pub use table::hashes::{HashCommand, HashRead, HashWrite};
+pub use table::increx::{BoundedIncrement, Increment};
 pub use table::introspection::{CommandCommand, CommandFilter};
 pub use table::keyspace::{KeyTree, ObjectCommand, Restore, Scan, TimeUnit};
 pub use table::lists::{End, ListCommand};
@@ -53,6 +54,8 @@ pub use table::sort::Sort;
 pub use table::sorted_sets::{
     AddOptions, LexBound, RangeBy, ScoreBound, SortedRange, SortedSetCommand,
 };
+pub use table::stream_deletion::{DeliveryCount, References};
+pub use table::stream_producers::MessageId;
 pub use table::streams::{
     Claim, Delivered, IdOrLast, NewId, PendingRange, StreamCommand, StreamId, StreamRead, Trim,
     TrimTo,
@@ -109,6 +112,8 @@ pub enum Command<'a> {
     /// `INCRBYFLOAT key increment`. The increment is kept as text, because a double could lose
     /// digits.
     IncrByFloat { key: &'a [u8], delta: &'a [u8] },
+    /// `INCREX key …`
+    IncrEx { key: &'a [u8], increment: BoundedIncrement<'a> },
     /// `APPEND key value`
     Append { key: &'a [u8], value: &'a [u8] },
     /// `STRLEN key`

@@ -43,6 +43,7 @@ impl<'a> Command<'a> {
             | Self::GetDel { key }
             | Self::IncrBy { key, .. }
             | Self::IncrByFloat { key, .. }
+            | Self::IncrEx { key, .. }
             | Self::Append { key, .. }
             | Self::StrLen { key }
             | Self::SetRange { key, .. }

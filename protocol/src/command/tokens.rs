@@ -40,8 +40,12 @@ impl<'a> Tokens<'a> {
         Ok(count)
     }
 
-    pub(super) fn peek(&self) -> Option<&'a [u8]> {
-        self.args.try_get(self.at)
+    /// Consumes `count` tokens; `None` if there are fewer.
+    pub(super) fn take(&mut self, count: usize) -> Option<Args<'a>> {
+        let taken =
+            (count <= self.remaining()).then(|| self.args.range(self.at..self.at + count))?;
+        self.at += count;
+        Some(taken)
     }
 
     pub(super) fn remaining(&self) -> usize {

@@ -180,11 +180,15 @@ pub(crate) async fn bit_op(
     Ok(())
 }
 
-/// The keys that BITOP must read. Repeating one changes nothing, except that XOR cancels pairs.
+/// The keys that BITOP must read. No operation distinguishes three occurrences of a key from one or two.
 fn bit_sources<'a>(op: BitOp, keys: &Keys<'a>) -> Vec<&'a [u8]> {
     let key_counts = KeyCounts::of(keys.iter().skip(1).map(|(key, _)| key));
     // A key that cancels itself still counts for the length of the result.
-    let times = |count: usize| if op == BitOp::Xor && count.is_multiple_of(2) { 2 } else { 1 };
+    let times = |count: usize| match op {
+        BitOp::And | BitOp::Or | BitOp::Not => 1,
+        BitOp::Xor => 2 - count % 2,
+        BitOp::Diff | BitOp::ReverseDiff | BitOp::AndOr | BitOp::One => count.min(2),
+    };
     let distinct = key_counts.distinct().iter();
     distinct.flat_map(|(key, count)| std::iter::repeat_n(*key, times(*count))).collect()
 }
@@ -193,21 +197,35 @@ fn bit_sources<'a>(op: BitOp, keys: &Keys<'a>) -> Vec<&'a [u8]> {
 struct BitOpResult {
     op: BitOp,
     bytes: Vec<u8>,
+    /// For ONE the bits that were set twice; for DIFF, DIFF1 and ANDOR the union of all but the first value.
+    others: Vec<u8>,
     /// Length of the shortest value so far; `None` before the first.
     shortest_len: Option<usize>,
 }
 
 impl BitOpResult {
     fn new(op: BitOp) -> Self {
-        Self { op, bytes: Vec::new(), shortest_len: None }
+        Self { op, bytes: Vec::new(), others: Vec::new(), shortest_len: None }
     }
 
     fn add(&mut self, value: &[u8]) {
         self.bytes.resize(self.bytes.len().max(value.len()), 0);
-        let both = self.bytes.iter_mut().zip(value);
+        if !matches!(self.op, BitOp::And | BitOp::Or | BitOp::Xor | BitOp::Not) {
+            self.others.resize(self.bytes.len(), 0);
+        }
+        let (both, others) = (self.bytes.iter_mut().zip(value), self.others.iter_mut());
         match (self.op, self.shortest_len) {
             (BitOp::And, Some(_)) => both.for_each(|(to, from)| *to &= from),
-            (BitOp::And | BitOp::Or, _) => both.for_each(|(to, from)| *to |= from),
+            (BitOp::Diff | BitOp::ReverseDiff | BitOp::AndOr, Some(_)) => {
+                others.zip(value).for_each(|(to, from)| *to |= from)
+            }
+            (BitOp::And | BitOp::Or | BitOp::Diff | BitOp::ReverseDiff | BitOp::AndOr, _) => {
+                both.for_each(|(to, from)| *to |= from)
+            }
+            (BitOp::One, _) => both.zip(others).for_each(|((to, from), twice)| {
+                *twice |= *to & from;
+                *to |= from;
+            }),
             (BitOp::Xor, _) => both.for_each(|(to, from)| *to ^= from),
             (BitOp::Not, _) => both.for_each(|(to, from)| *to = !from),
         }
@@ -215,8 +233,13 @@ impl BitOpResult {
     }
 
     fn finish(mut self, ctx: &ExecContext) -> Option<ItemTransfer> {
-        if self.op == BitOp::And {
-            self.bytes[self.shortest_len?..].fill(0);
+        let both = self.bytes.iter_mut().zip(&self.others);
+        match self.op {
+            BitOp::And => self.bytes[self.shortest_len?..].fill(0),
+            BitOp::Diff | BitOp::One => both.for_each(|(to, others)| *to &= !others),
+            BitOp::ReverseDiff => both.for_each(|(to, others)| *to = !*to & others),
+            BitOp::AndOr => both.for_each(|(to, others)| *to &= others),
+            BitOp::Or | BitOp::Xor | BitOp::Not => {}
         }
         (!self.bytes.is_empty()).then(|| ItemTransfer::new_string(self.bytes, ctx))
     }

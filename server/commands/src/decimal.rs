@@ -35,8 +35,14 @@ pub(crate) fn sum(left: &[u8], right: &[u8]) -> Result<String, SumError> {
     Ok(sum.normalized().to_plain_string())
 }
 
+/// Reads a number, and replaces an infinite one by a finite one at the limit.
+pub(crate) fn parse_clamped(text: &[u8]) -> Result<BigDecimal, SumError> {
+    let sign = if text.starts_with(b"-") { -1 } else { 1 };
+    Ok(parse(text)?.unwrap_or_else(|| BigDecimal::new(sign.into(), 1 - WHOLE_DIGITS_MAX)))
+}
+
 /// Reads a number as `strtold` does; `None` if it is infinite.
-fn parse(text: &[u8]) -> Result<Option<BigDecimal>, SumError> {
+pub(crate) fn parse(text: &[u8]) -> Result<Option<BigDecimal>, SumError> {
     let (negative, digits) = match text {
         [b'-', digits @ ..] => (true, digits),
         [b'+', digits @ ..] => (false, digits),

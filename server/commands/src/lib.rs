@@ -7,6 +7,7 @@
 mod bitfield;
 mod bits;
 mod blocking;
+mod bounded_counter;
 mod budget;
 mod collections;
 mod counter;
@@ -166,6 +167,7 @@ fn on_key_cold(
         Command::IncrByFloat { delta, .. } => {
             counter::add_float(engine, key, delta, ctx, out);
         }
+        Command::IncrEx { increment, .. } => bounded_counter::run(engine, key, increment, ctx, out),
         Command::Append { value, .. } => patch::append(engine, key, value, ctx, out),
         Command::SetRange { offset, value, .. } => {
             patch::set_range(engine, key, *offset, value, ctx, out);
@@ -219,6 +221,7 @@ fn needs_string(command: &Command<'_>) -> bool {
             | Command::Digest { .. }
             | Command::GetRange { .. }
             | Command::IncrByFloat { .. }
+            | Command::IncrEx { .. }
             | Command::Append { .. }
             | Command::SetRange { .. }
             | Command::GetBit { .. }

@@ -93,7 +93,9 @@ impl Shard {
             .iter()
             .filter(|it| !shards.contains(it))
             .for_each(|it| self.store.send_unblock(&mut self.env, *it, client));
-        blocking.must_poll = false;
+        // An entry becomes idle without a write to its stream.
+        blocking.must_poll =
+            matches!(&command, Command::ReadStreams(read) if read.claim_idle_ms.is_some());
         for &shard in &shards {
             if self.acquire_store(shard).is_ok() {
                 let store = self.loans.get_mut(shard).unwrap_or(&mut self.store);

@@ -48,6 +48,14 @@ pub enum BitOp {
     Xor,
     /// Bitwise NOT of a single source.
     Not,
+    /// `DIFF`: the bits of the first source that are in no other.
+    Diff,
+    /// `DIFF1`: the bits of the other sources that are not in the first.
+    ReverseDiff,
+    /// `ANDOR`: the bits of the first source that are also in another.
+    AndOr,
+    /// `ONE`: the bits that are in exactly one source.
+    One,
 }
 
 /// The validated operations of a `BITFIELD` request.
@@ -239,10 +247,26 @@ pub(super) const SPECS: &[Spec] = &[
             .optional(),
         ]),
     Spec::new("bitop", -4, WRITE.and(DENYOOM), bitop)
-        .doc("2.6.0", "Stores the bitwise AND, OR, XOR or NOT of strings")
+        .doc("2.6.0", "Stores the result of a bitwise operation on strings")
         .complexity("O(N) with N the bytes of all strings")
         .keys(&[KeySpec::one(2, &["OW", "update"]), KeySpec::to_end(3, 1, &["RO", "access"])])
-        .args(&[Arg::string("operation"), Arg::key("destkey", 0), Arg::key("key", 1).multiple()]),
+        .args(&[
+            Arg::one_of(
+                "operation",
+                &[
+                    Arg::pure_token("AND"),
+                    Arg::pure_token("OR"),
+                    Arg::pure_token("XOR"),
+                    Arg::pure_token("NOT"),
+                    Arg::pure_token("DIFF").since("8.2.0"),
+                    Arg::pure_token("DIFF1").since("8.2.0"),
+                    Arg::pure_token("ANDOR").since("8.2.0"),
+                    Arg::pure_token("ONE").since("8.2.0"),
+                ],
+            ),
+            Arg::key("destkey", 0),
+            Arg::key("key", 1).multiple(),
+        ]),
     Spec::new("bitfield", -2, WRITE.and(DENYOOM), |args| {
         Ok(Command::BitField { key: args.get(1), fields: BitFields::read(args.slice(2))? })
     })
@@ -345,10 +369,26 @@ fn range(args: Args<'_>) -> Result<BitRange, CommandError> {
 }
 
 fn bitop(args: Args<'_>) -> Decoded<'_> {
-    let ops = [("AND", BitOp::And), ("OR", BitOp::Or), ("XOR", BitOp::Xor), ("NOT", BitOp::Not)];
+    let ops = [
+        ("AND", BitOp::And),
+        ("OR", BitOp::Or),
+        ("XOR", BitOp::Xor),
+        ("NOT", BitOp::Not),
+        ("DIFF", BitOp::Diff),
+        ("DIFF1", BitOp::ReverseDiff),
+        ("ANDOR", BitOp::AndOr),
+        ("ONE", BitOp::One),
+    ];
     let op = choice(args.get(1), &ops)?;
     if op == BitOp::Not && args.len() != 4 {
         return Err(CommandError::Static("ERR BITOP NOT must be called with a single source key."));
+    }
+    if matches!(op, BitOp::Diff | BitOp::ReverseDiff | BitOp::AndOr) && args.len() == 4 {
+        let name = args.get(1).to_ascii_uppercase();
+        return Err(CommandError::with_argument(
+            "ERR BITOP {} must be called with at least two source keys.",
+            &name,
+        ));
     }
     Ok(Command::BitOp { op, keys: Keys::plain(args.slice(2)) })
 }

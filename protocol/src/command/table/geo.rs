@@ -9,6 +9,9 @@ use crate::resp::{Args, parse_f64};
 /// The highest latitude that can be indexed.
 pub const LATITUDE_MAX: f64 = 85.051_128_78;
 
+/// Every candidate is tested against every edge of a polygon.
+const VERTICES_MAX: i64 = 10_000;
+
 /// A command on a geospatial index, which is stored as a sorted set.
 #[derive(Clone, Copy, Debug, PartialEq)]
 #[allow(missing_docs, reason = "fields are named in the syntax above each variant")]
@@ -31,7 +34,7 @@ pub struct GeoSearch<'a> {
     /// The centre.
     pub from: GeoFrom<'a>,
     /// The search area.
-    pub shape: GeoShape,
+    pub shape: GeoShape<'a>,
     /// The length in metres of the unit for distances in the reply.
     pub unit_m: f64,
     /// Whether to return the nearest member first or last. `None` for unsorted.
@@ -55,11 +58,13 @@ pub enum GeoFrom<'a> {
 
 /// A search area, in metres.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum GeoShape {
+pub enum GeoShape<'a> {
     /// `BYRADIUS`
     Circle(f64),
     /// `BYBOX` with a width and a height
     Box(f64, f64),
+    /// `BYPOLYGON` with the longitude and latitude of each vertex, which are valid.
+    Polygon(Args<'a>),
 }
 
 /// The details to return with each member's name.
@@ -92,12 +97,22 @@ const FROM: Arg = Arg::one_of(
         Arg::block("fromlonlat", &[Arg::double("longitude"), Arg::double("latitude")])
             .after("FROMLONLAT"),
     ],
-);
+)
+.optional();
 const BY: Arg = Arg::one_of(
     "by",
     &[
         Arg::block("circle", &[Arg::double("radius").after("BYRADIUS"), UNIT]),
         Arg::block("box", &[Arg::double("width").after("BYBOX"), Arg::double("height"), UNIT]),
+        Arg::block(
+            "polygon",
+            &[
+                Arg::integer("num-vertices").after("BYPOLYGON"),
+                Arg::block("vertex", &[Arg::double("longitude"), Arg::double("latitude")])
+                    .multiple(),
+            ],
+        )
+        .since("9.0.0"),
     ],
 );
 const WITH_COORD: Arg = Arg::pure_token("WITHCOORD").optional();
@@ -160,7 +175,7 @@ pub(super) const SPECS: &[Spec] = &[
     Spec::new("geosearch", -7, READONLY, |args| {
         with_key(args, GeoCommand::Search(search(args, 2, "geosearch")?.0))
     })
-    .doc("6.2.0", "Searches a geospatial index within a radius or a box")
+    .doc("6.2.0", "Searches a geospatial index within a radius, a box or a polygon")
     .complexity(SEARCH_COST)
     .keys(READS)
     .args(&[KEY, FROM, BY, ORDER, COUNT, WITH_COORD, WITH_DIST, WITH_HASH]),
@@ -168,7 +183,10 @@ pub(super) const SPECS: &[Spec] = &[
         let (search, distances) = search(args, 3, "geosearchstore")?;
         Ok(Command::GeoSearchStore { keys: Keys::plain(args.range(1..3)), search, distances })
     })
-    .doc("6.2.0", "Searches a geospatial index within a radius or a box and stores the result")
+    .doc(
+        "6.2.0",
+        "Searches a geospatial index within a radius, a box or a polygon and stores the result",
+    )
     .complexity(SEARCH_COST)
     .keys(&[KeySpec::one(1, &["OW", "update"]), KeySpec::one(2, &["RO", "access"])])
     .args(&[
@@ -329,6 +347,10 @@ fn search<'a>(
                 let width = length(width, unit_m, "width")?;
                 shape = Some(GeoShape::Box(width, length(height, unit_m, "height")?));
             }
+            () if is(token, "BYPOLYGON") && shape.is_none() && centre.is_none() => {
+                let vertices = vertices(&mut tokens)?;
+                (centre, shape) = (Some(centroid(vertices)?), Some(GeoShape::Polygon(vertices)));
+            }
             () if is(token, "STOREDIST") && name == "geosearchstore" => distances = true,
             () => options.take(token, &mut tokens)?,
         }
@@ -346,6 +368,34 @@ fn search<'a>(
         ));
     }
     Ok((options.search(from, shape, unit_m)?, distances))
+}
+
+/// Consumes `count (longitude latitude)…`.
+fn vertices<'a>(tokens: &mut Tokens<'a>) -> Result<Args<'a>, CommandError> {
+    let count = integer(tokens.value()?)
+        .map_err(|_| CommandError::Static("ERR invalid number of vertices"))?;
+    if count > VERTICES_MAX {
+        return Err(CommandError::Formatted(
+            format!("ERR a polygon can have at most {VERTICES_MAX} vertices").into(),
+        ));
+    }
+    let vertices = (count >= 3).then(|| tokens.take(2 * count as usize)).flatten();
+    vertices.ok_or(CommandError::Static("ERR GEOSEARCH BYPOLYGON must have at least 3 vertices"))
+}
+
+/// The point from which distances in a polygon are measured: the direction of the sum of its vertices' vectors.
+fn centroid(vertices: Args<'_>) -> Result<GeoFrom<'static>, CommandError> {
+    let (mut x, mut y, mut z) = (0.0, 0.0, 0.0);
+    for at in (0..vertices.len()).step_by(2) {
+        let (longitude, latitude) = parse_coordinates(vertices.get(at), vertices.get(at + 1))?;
+        let ((east, meridian), (north, radius)) =
+            (longitude.to_radians().sin_cos(), latitude.to_radians().sin_cos());
+        (x, y, z) = (x + radius * meridian, y + radius * east, z + north);
+    }
+    Ok(GeoFrom::Coordinates(
+        f64::atan2(y, x).to_degrees(),
+        f64::atan2(z, f64::hypot(x, y)).to_degrees(),
+    ))
 }
 
 /// Decodes GEORADIUS, GEORADIUSBYMEMBER and their read-only variants.
@@ -418,7 +468,7 @@ impl Options {
     fn search<'a>(
         self,
         from: GeoFrom<'a>,
-        shape: GeoShape,
+        shape: GeoShape<'a>,
         unit_m: f64,
     ) -> Result<GeoSearch<'a>, CommandError> {
         let Self { mut ascending, count, any, with } = self;

@@ -21,9 +21,9 @@ pub enum FieldCommand<'a> {
     GetEx { fields: Args<'a>, expiry: Expiry },
     /// `HGETDEL key FIELDS count field…`
     GetDel { fields: Args<'a> },
-    /// `HSETEX key [FNX|FXX] [expiry] FIELDS count (field value)…`: writes all or nothing. With a condition, all fields
-    /// must exist, or none of them.
-    SetEx { pairs: Keys<'a>, expiry: Expiry, exist: Option<bool> },
+    /// `HSETEX key [NX|XX] [FNX|FXX] [expiry] FIELDS count (field value)…`: writes all or nothing. `key_exists` and
+    /// `exist` are the conditions on the key and on all of the fields.
+    SetEx { pairs: Keys<'a>, expiry: Expiry, key_exists: Option<bool>, exist: Option<bool> },
 }
 
 const FIELDS: Arg =
@@ -125,6 +125,9 @@ pub(super) const SPECS: &[Spec] = &[
         .keys(&[KeySpec::one(1, &["RW", "update"])])
         .args(&[
             KEY,
+            Arg::one_of("key-condition", &[Arg::pure_token("NX"), Arg::pure_token("XX")])
+                .optional()
+                .since("9.0.0"),
             Arg::one_of("condition", &[Arg::pure_token("FNX"), Arg::pure_token("FXX")]).optional(),
             Arg::one_of(
                 "expiration",
@@ -289,10 +292,15 @@ fn get_ex(args: Args<'_>) -> Decoded<'_> {
 
 /// Decodes HSETEX.
 fn set_ex(args: Args<'_>) -> Decoded<'_> {
-    let (mut expiry, mut exist) = (Expiry::None, None);
+    let (mut expiry, mut key_exists, mut exist) = (Expiry::None, None, None);
     let pairs = parse_fields_and_options(args, (2, 2), COUNT_ERRORS, |token, next| {
         let duplicate_error =
             "ERR Only one of EX, PX, EXAT, PXAT or KEEPTTL arguments can be specified";
+        if is(token, "NX") || is(token, "XX") {
+            return key_exists
+                .replace(is(token, "XX"))
+                .map_or(Ok(1), |_| Err(CommandError::Syntax));
+        }
         if is(token, "FNX") || is(token, "FXX") {
             return match exist.replace(is(token, "FXX")) {
                 Some(_) => Err(CommandError::Static(
@@ -307,5 +315,8 @@ fn set_ex(args: Args<'_>) -> Decoded<'_> {
             read => Ok(read),
         }
     })?;
-    field_command(args, FieldCommand::SetEx { pairs: Keys::with_values(pairs), expiry, exist })
+    field_command(
+        args,
+        FieldCommand::SetEx { pairs: Keys::with_values(pairs), expiry, key_exists, exist },
+    )
 }

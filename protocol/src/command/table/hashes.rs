@@ -7,8 +7,8 @@ use crate::command::{Command, CommandError, Decoded, Keys};
 use crate::resp::Args;
 
 use super::hash_expiry::FieldCommand;
-use super::keyspace::{TimeUnit, scan_options};
-use super::sets::{MemberScan, optional_signed_count};
+use super::keyspace::TimeUnit;
+use super::sets::{MemberScan, member_scan, optional_signed_count};
 
 /// A command on a hash.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -46,7 +46,7 @@ pub enum HashRead<'a> {
     /// `HRANDFIELD key [count [WITHVALUES]]`. A negative count allows repeated fields.
     Random { count: Option<i64>, with_values: bool },
     /// `HSCAN key cursor [MATCH pattern] [COUNT count] [NOVALUES]`
-    Scan { scan: MemberScan<'a>, no_values: bool },
+    Scan(MemberScan<'a>),
 }
 
 /// A command that writes fields.
@@ -185,17 +185,7 @@ pub(super) const SPECS: &[Spec] = &[
             .optional(),
     ]),
     Spec::new("hscan", -3, READONLY, |args| {
-        let mut no_values = false;
-        let scan = scan_options(args.slice(1), |token, _| {
-            let is_known = is(token, "NOVALUES");
-            no_values |= is_known;
-            Ok(is_known)
-        })?;
-        if scan.type_name.is_some() {
-            return Err(CommandError::Syntax);
-        }
-        let scan = MemberScan { cursor: scan.cursor, pattern: scan.pattern, count: scan.count };
-        read(args, HashRead::Scan { scan, no_values })
+        read(args, HashRead::Scan(member_scan(args, Some("NOVALUES"))?))
     })
     .doc("2.8.0", "Iterates over the fields of a hash with a cursor")
     .complexity("O(1) per call, O(N) for a full iteration")

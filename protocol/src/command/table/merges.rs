@@ -50,6 +50,8 @@ pub enum Aggregate {
     Min,
     /// The maximum.
     Max,
+    /// The sum of the weights of the sets that have the member.
+    Count,
 }
 
 /// The reply to a set operation.
@@ -68,7 +70,12 @@ const WITH_SCORES: Arg = Arg::pure_token("WITHSCORES").optional();
 const WEIGHTS: Arg = Arg::integer("weight").after("WEIGHTS").optional().multiple();
 const AGGREGATE: Arg = Arg::one_of(
     "aggregate",
-    &[Arg::pure_token("SUM"), Arg::pure_token("MIN"), Arg::pure_token("MAX")],
+    &[
+        Arg::pure_token("SUM"),
+        Arg::pure_token("MIN"),
+        Arg::pure_token("MAX"),
+        Arg::pure_token("COUNT").since("8.8.0"),
+    ],
 )
 .after("AGGREGATE")
 .optional();
@@ -261,7 +268,12 @@ fn options<'a>(
                 weight.ok_or("ERR weight value is not a float")?;
             }
         } else if is(token, "AGGREGATE") && !is_diff {
-            let all = [("SUM", Aggregate::Sum), ("MIN", Aggregate::Min), ("MAX", Aggregate::Max)];
+            let all = [
+                ("SUM", Aggregate::Sum),
+                ("MIN", Aggregate::Min),
+                ("MAX", Aggregate::Max),
+                ("COUNT", Aggregate::Count),
+            ];
             let chosen = tokens.next().and_then(|token| choice(token, &all).ok());
             merge.aggregate = chosen.ok_or(SYNTAX)?;
         } else if is(token, "WITHSCORES") && !merge.stores {

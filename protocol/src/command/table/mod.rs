@@ -15,6 +15,7 @@ pub(super) mod geo;
 pub(super) mod hash_expiry;
 pub(super) mod hashes;
 pub(super) mod hyperloglog;
+pub(super) mod increx;
 pub(super) mod introspection;
 pub(super) mod keyspace;
 pub(super) mod lists;
@@ -27,6 +28,8 @@ pub(super) mod server;
 pub(super) mod sets;
 pub(super) mod sort;
 pub(super) mod sorted_sets;
+pub(super) mod stream_deletion;
+pub(super) mod stream_producers;
 pub(super) mod streams;
 pub(super) mod strings;
 
@@ -37,6 +40,7 @@ use crate::resp::Args;
 /// For each documentation group: its name, its default ACL categories and its commands.
 const GROUPS: &[(&str, &[&str], &[Spec])] = &[
     ("string", &["string"], strings::SPECS),
+    ("string", &["string"], increx::SPECS),
     ("bitmap", &["bitmap"], bitmaps::SPECS),
     ("hash", &["hash"], hashes::SPECS),
     ("hash", &["hash"], hash_expiry::SPECS),
@@ -46,6 +50,8 @@ const GROUPS: &[(&str, &[&str], &[Spec])] = &[
     ("sorted-set", &["sortedset"], sorted_sets::SPECS),
     ("sorted-set", &["sortedset"], merges::SORTED),
     ("stream", &["stream"], streams::SPECS),
+    ("stream", &["stream"], stream_deletion::SPECS),
+    ("stream", &["stream"], stream_producers::SPECS),
     ("hyperloglog", &["hyperloglog"], hyperloglog::SPECS),
     ("geo", &["geo"], geo::SPECS),
     ("generic", &["keyspace"], keyspace::SPECS),

@@ -3,6 +3,7 @@
 
 use crate::command::flags::{DENYOOM, FAST, READONLY, WRITE};
 use crate::command::spec::{Arg, KEY, KeySpec, Spec};
+use crate::command::tokens::is;
 use crate::command::{Command, CommandError, Decoded, Keys};
 use crate::resp::Args;
 
@@ -36,6 +37,8 @@ pub enum SetCommand<'a> {
 /// The arguments of SSCAN, HSCAN and ZSCAN.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct MemberScan<'a> {
+    /// `NOVALUES` or `NOSCORES`.
+    pub is_names_only: bool,
     /// 0 to start, then the cursor from the previous reply.
     pub cursor: u64,
     /// Only names that match this glob.
@@ -114,25 +117,35 @@ pub(super) const SPECS: &[Spec] = &[
     .tips(&["nondeterministic_output"])
     .keys(&[KeySpec::one(1, &["RO", "access"])])
     .args(&[KEY, Arg::integer("count").optional().since("2.6.0")]),
-    Spec::new("sscan", -3, READONLY, |args| with_key(args, SetCommand::Scan(member_scan(args)?)))
-        .doc("2.8.0", "Iterates over the members of a set with a cursor")
-        .complexity("O(1) per call, O(N) for a full iteration")
-        .tips(&["nondeterministic_output"])
-        .keys(&[KeySpec::one(1, &["RO", "access"])])
-        .args(SCAN_ARGS),
+    Spec::new("sscan", -3, READONLY, |args| {
+        with_key(args, SetCommand::Scan(member_scan(args, None)?))
+    })
+    .doc("2.8.0", "Iterates over the members of a set with a cursor")
+    .complexity("O(1) per call, O(N) for a full iteration")
+    .tips(&["nondeterministic_output"])
+    .keys(&[KeySpec::one(1, &["RO", "access"])])
+    .args(SCAN_ARGS),
 ];
 
 fn with_key<'a>(args: Args<'a>, command: SetCommand<'a>) -> Decoded<'a> {
     Ok(Command::SetMembers { key: args.get(1), command })
 }
 
-/// Parses the arguments of SSCAN or ZSCAN.
-pub(super) fn member_scan(args: Args<'_>) -> Result<MemberScan<'_>, CommandError> {
-    let scan = scan_options(args.slice(1), |_, _| Ok(false))?;
+/// Parses the arguments of SSCAN, HSCAN or ZSCAN. `names_only` is the command's option for that, if any.
+pub(super) fn member_scan<'a>(
+    args: Args<'a>,
+    names_only: Option<&str>,
+) -> Result<MemberScan<'a>, CommandError> {
+    let mut is_names_only = false;
+    let scan = scan_options(args.slice(1), |token, _| {
+        let is_known = names_only.is_some_and(|option| is(token, option));
+        is_names_only |= is_known;
+        Ok(is_known)
+    })?;
     if scan.type_name.is_some() {
         return Err(CommandError::Syntax);
     }
-    Ok(MemberScan { cursor: scan.cursor, pattern: scan.pattern, count: scan.count })
+    Ok(MemberScan { cursor: scan.cursor, pattern: scan.pattern, count: scan.count, is_names_only })
 }
 
 /// Parses the optional count after the key, which may be negative.

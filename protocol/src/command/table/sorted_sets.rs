@@ -395,7 +395,7 @@ pub(super) const SPECS: &[Spec] = &[
         .keys(READS)
         .args(&[KEY, Arg::block("options", &[Arg::integer("count"), WITH_SCORES]).optional()]),
     Spec::new("zscan", -3, READONLY, |args| {
-        with_key(args, SortedSetCommand::Scan(member_scan(args)?))
+        with_key(args, SortedSetCommand::Scan(member_scan(args, Some("NOSCORES"))?))
     })
     .doc("2.8.0", "Iterates over the members and scores of a sorted set with a cursor")
     .complexity("O(1) per call, O(N) for a full iteration")
@@ -406,6 +406,7 @@ pub(super) const SPECS: &[Spec] = &[
         Arg::integer("cursor"),
         Arg::pattern("pattern").after("MATCH").optional(),
         Arg::integer("count").after("COUNT").optional(),
+        Arg::pure_token("NOSCORES").optional().since("8.0.0"),
     ]),
 ];
 

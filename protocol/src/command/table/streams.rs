@@ -6,6 +6,9 @@ use crate::command::tokens::{Tokens, integer, is};
 use crate::command::{Command, CommandError, Decoded, Keys};
 use crate::resp::Args;
 
+use super::stream_deletion::{DeliveryCount, REFERENCES, References};
+use super::stream_producers::{MESSAGE_ID, MessageId};
+
 /// The ID of a stream entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct StreamId {
@@ -81,6 +84,8 @@ pub struct Trim {
     pub to: TrimTo,
     /// The maximum number of entries to remove. 0 means no limit.
     pub limit: u64,
+    /// What happens to entries that consumer groups refer to.
+    pub references: References,
 }
 
 /// What a trimmed stream keeps.
@@ -99,14 +104,28 @@ pub type IdOrLast = Option<StreamId>;
 #[derive(Clone, Copy, Debug, PartialEq)]
 #[allow(missing_docs, reason = "fields are named in the syntax above each variant")]
 pub enum StreamCommand<'a> {
-    /// `XADD key [NOMKSTREAM] [MAXLEN|MINID …] id (field value)…`
-    Add { if_exists: bool, trim: Option<Trim>, id: NewId, fields: Args<'a> },
+    /// `XADD key [NOMKSTREAM] [IDMP pid iid|IDMPAUTO pid] [MAXLEN|MINID …] id (field value)…`
+    Add {
+        if_exists: bool,
+        message: Option<MessageId<'a>>,
+        trim: Option<Trim>,
+        id: NewId,
+        fields: Args<'a>,
+    },
     /// `XLEN key`
     Len,
     /// `XRANGE key start end [COUNT count]` and `XREVRANGE`; both ends are included.
     Range { start: StreamId, end: StreamId, reversed: bool, count: Option<u64> },
     /// `XDEL key id…`
     Delete { ids: Args<'a> },
+    /// `XDELEX key [references] IDS count id…`, and `XACKDEL key group …`
+    DeleteEach { group: Option<&'a [u8]>, references: References, ids: Args<'a> },
+    /// `XNACK key group mode IDS count id… [RETRYCOUNT count] [FORCE]`
+    Release { group: &'a [u8], ids: Args<'a>, count: DeliveryCount, force: bool },
+    /// `XCFGSET key [IDMP-DURATION seconds] [IDMP-MAXSIZE count]`
+    Configure { duration_s: Option<u64>, messages_max: Option<u64> },
+    /// `XIDMPRECORD key producer message id`
+    RecordMessage { producer: &'a [u8], message: &'a [u8], id: StreamId },
     /// `XTRIM key MAXLEN|MINID …`
     Trim(Trim),
     /// `XSETID key id [ENTRIESADDED count] [MAXDELETEDID id]`
@@ -199,8 +218,8 @@ pub enum Delivered {
 /// `XREAD` and `XREADGROUP`.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct StreamRead<'a> {
-    /// The keys, followed by an ID for each to read after: `$` is the last entry, and `>` selects
-    /// the entries not yet delivered to the consumer group.
+    /// The keys, followed by an ID for each to read after: `$` is the last ID, `+` selects
+    /// the last entry, and `>` the entries not yet delivered to the consumer group.
     pub streams: Args<'a>,
     /// The maximum number of entries per stream. 0 means no limit.
     pub count: u64,
@@ -208,6 +227,8 @@ pub struct StreamRead<'a> {
     pub group: Option<(&'a [u8], &'a [u8])>,
     /// `NOACK`: do not add the entries to the pending entries list.
     pub no_ack: bool,
+    /// `CLAIM`: first claim the pending entries that have been idle for this long.
+    pub claim_idle_ms: Option<u64>,
     /// See [`Command::block_ms`].
     pub block_ms: Option<u64>,
     /// `TELLLAST` (Velodrome extension): if there are no new entries, return each stream's last ID.
@@ -253,6 +274,8 @@ pub(super) const SPECS: &[Spec] = &[
         .args(&[
             KEY,
             Arg::pure_token("NOMKSTREAM").optional().since("6.2.0"),
+            REFERENCES,
+            MESSAGE_ID,
             Arg::block("trim", TRIM).optional(),
             Arg::one_of("id-selector", &[Arg::pure_token("*"), ID]),
             Arg::block("data", &[Arg::string("field"), Arg::string("value")]).multiple(),
@@ -280,19 +303,19 @@ pub(super) const SPECS: &[Spec] = &[
     .keys(&[KeySpec::one(1, &["RW", "delete"])])
     .args(&[KEY, ID.multiple()]),
     Spec::new("xtrim", -4, WRITE, |args| {
-        let mut tokens = Tokens::new(args, 2);
-        let token = tokens.value()?;
-        let trim = trim(token, &mut tokens)?.ok_or(CommandError::Syntax)?;
-        if tokens.remaining() > 0 {
-            return Err(CommandError::Syntax);
+        let (mut options, mut tokens) = (TrimOptions::default(), Tokens::new(args, 2));
+        while let Some(token) = tokens.next() {
+            if !options.take(token, &mut tokens)? {
+                return Err(CommandError::Syntax);
+            }
         }
-        with_key(args, 1, StreamCommand::Trim(trim))
+        with_key(args, 1, StreamCommand::Trim(options.finish()?.ok_or(CommandError::Syntax)?))
     })
     .doc("5.0.0", "Trims a stream to a maximum length or a minimum ID")
     .complexity("O(log N + M) with M the entries deleted")
     .tips(&["nondeterministic_output"])
     .keys(&[KeySpec::one(1, &["RW", "delete"])])
-    .args(&[KEY, Arg::block("trim", TRIM)]),
+    .args(&[KEY, Arg::block("trim", TRIM), REFERENCES]),
     Spec::new("xsetid", -3, WRITE.and(DENYOOM).and(FAST), set_id)
         .doc("5.0.0", "Sets the last generated ID of a stream")
         .keys(UPDATES)
@@ -322,6 +345,7 @@ pub(super) const SPECS: &[Spec] = &[
         Arg::block("group-block", &[GROUP, CONSUMER]).after("GROUP"),
         COUNT,
         Arg::integer("milliseconds").after("BLOCK").optional(),
+        Arg::integer("min-idle-time").after("CLAIM").optional().since("8.4.0"),
         Arg::pure_token("NOACK").optional(),
         STREAMS,
     ]),
@@ -514,21 +538,21 @@ fn id_or_last(token: &[u8]) -> Result<IdOrLast, CommandError> {
 
 /// Decodes XADD.
 fn add(args: Args<'_>) -> Decoded<'_> {
-    let (mut if_exists, mut found, mut tokens) = (false, None, Tokens::new(args, 2));
+    let (mut if_exists, mut message, mut options) = (false, None, TrimOptions::default());
+    let mut tokens = Tokens::new(args, 2);
     let id = loop {
         let Some(token) = tokens.next() else {
             return Err(CommandError::WrongArity { command: "xadd" });
         };
         if is(token, "NOMKSTREAM") {
             if_exists = true;
-        } else if let Some(trim) = trim(token, &mut tokens)? {
-            if found.is_some() {
+        } else if let Some(found) = MessageId::parse(token, &mut tokens)? {
+            if message.replace(found).is_some() {
                 return Err(CommandError::Static(
-                    "ERR syntax error, MAXLEN and MINID options at the same time are not compatible",
+                    "ERR syntax error, IDMP/IDMPAUTO specified multiple times",
                 ));
             }
-            found = Some(trim);
-        } else {
+        } else if !options.take(token, &mut tokens)? {
             break token;
         }
     };
@@ -542,45 +566,79 @@ fn add(args: Args<'_>) -> Decoded<'_> {
     if id == NewId::Explicit(StreamId::default()) {
         return Err(CommandError::Static("ERR The ID specified in XADD must be greater than 0-0"));
     }
+    if message.is_some() && id != NewId::Auto {
+        return Err(CommandError::Static(
+            "ERR syntax error, IDMP/IDMPAUTO can be used only with auto-generated IDs",
+        ));
+    }
+    let trim = options.finish()?;
     let fields = args.slice(args.len() - tokens.remaining());
     if fields.is_empty() || !fields.len().is_multiple_of(2) {
         return Err(CommandError::WrongArity { command: "xadd" });
     }
-    with_key(args, 1, StreamCommand::Add { if_exists, trim: found, id, fields })
+    with_key(args, 1, StreamCommand::Add { if_exists, message, trim, id, fields })
 }
 
 /// The default LIMIT of approximate (`~`) trimming.
 const TRIM_LIMIT: u64 = 10_000;
 
-/// Parses `MAXLEN|MINID [=|~] threshold [LIMIT count]`, starting with `token`. `None` if `token` is
-/// neither keyword.
-fn trim(token: &[u8], tokens: &mut Tokens<'_>) -> Result<Option<Trim>, CommandError> {
-    let by_len = is(token, "MAXLEN");
-    if !by_len && !is(token, "MINID") {
-        return Ok(None);
-    }
-    let mut threshold = tokens.value()?;
-    let is_approximate = threshold == b"~";
-    if is_approximate || threshold == b"=" {
-        threshold = tokens.value()?;
-    }
-    let to = if by_len {
-        let len = u64::try_from(integer(threshold)?);
-        TrimTo::Len(len.map_err(|_| CommandError::Static("ERR The MAXLEN argument must be >= 0."))?)
-    } else {
-        TrimTo::Id(StreamId::parse(threshold, 0)?)
-    };
-    let mut limit = if is_approximate { TRIM_LIMIT } else { 0 };
-    if tokens.peek().is_some_and(|token| is(token, "LIMIT")) {
-        tokens.next();
-        let count = u64::try_from(tokens.integer()?);
-        limit = count.map_err(|_| CommandError::Static("ERR The LIMIT argument must be >= 0."))?;
-        if !is_approximate {
-            let text = "ERR syntax error, LIMIT cannot be used without the special ~ option";
-            return Err(CommandError::Static(text));
+/// The trimming options of XADD and XTRIM, which may come in any order.
+#[derive(Default)]
+struct TrimOptions {
+    to: Option<TrimTo>,
+    is_approximate: bool,
+    limit: Option<u64>,
+    references: Option<References>,
+}
+
+impl TrimOptions {
+    /// Consumes the option that starts with `token`. Returns false if it is not one of these.
+    fn take(&mut self, token: &[u8], tokens: &mut Tokens<'_>) -> Result<bool, CommandError> {
+        if let (None, Some(references)) = (self.references, References::parse(token)) {
+            self.references = Some(references);
+        } else if is(token, "LIMIT") {
+            let negative = CommandError::Static("ERR The LIMIT argument must be >= 0.");
+            self.limit = Some(u64::try_from(tokens.integer()?).map_err(|_| negative)?);
+        } else if is(token, "MAXLEN") || is(token, "MINID") {
+            if self.to.is_some() {
+                let text = "ERR syntax error, MAXLEN and MINID options at the same time are not compatible";
+                return Err(CommandError::Static(text));
+            }
+            let mut threshold = tokens.value()?;
+            self.is_approximate = threshold == b"~";
+            if self.is_approximate || threshold == b"=" {
+                threshold = tokens.value()?;
+            }
+            let negative = CommandError::Static("ERR The MAXLEN argument must be >= 0.");
+            self.to = Some(match is(token, "MAXLEN") {
+                true => TrimTo::Len(u64::try_from(integer(threshold)?).map_err(|_| negative)?),
+                false => TrimTo::Id(StreamId::parse(threshold, 0)?),
+            });
+        } else {
+            return Ok(false);
         }
+        Ok(true)
     }
-    Ok(Some(Trim { to, limit }))
+
+    fn finish(self) -> Result<Option<Trim>, CommandError> {
+        let text = match (self.to, self.limit) {
+            (None, Some(_)) => {
+                "ERR syntax error, LIMIT cannot be used without specifying a trimming strategy"
+            }
+            (_, Some(_)) if !self.is_approximate => {
+                "ERR syntax error, LIMIT cannot be used without the special ~ option"
+            }
+            (to, limit) => {
+                let limit = limit.unwrap_or(if self.is_approximate { TRIM_LIMIT } else { 0 });
+                return Ok(to.map(|to| Trim {
+                    to,
+                    limit,
+                    references: self.references.unwrap_or_default(),
+                }));
+            }
+        };
+        Err(CommandError::Static(text))
+    }
 }
 
 /// Parses the bounds of an ID range into inclusive ones. The prefix `(` marks an exclusive bound.
@@ -738,7 +796,7 @@ fn auto_claim(args: Args<'_>) -> Decoded<'_> {
 /// Decodes XREAD or, with a consumer group and a consumer, XREADGROUP. The options start at `from`.
 fn read<'a>(args: Args<'a>, from: usize, group: Option<(&'a [u8], &'a [u8])>) -> Decoded<'a> {
     let (mut count, mut no_ack, mut block_ms, mut returns_last_ids) = (0, false, None, false);
-    let mut tokens = Tokens::new(args, from);
+    let (mut claim_idle_ms, mut tokens) = (None, Tokens::new(args, from));
     while let Some(token) = tokens.next() {
         match () {
             () if is(token, "COUNT") => count = u64::try_from(tokens.integer()?).unwrap_or(0),
@@ -749,6 +807,13 @@ fn read<'a>(args: Args<'a>, from: usize, group: Option<(&'a [u8], &'a [u8])>) ->
                 block_ms = Some(u64::try_from(ms).map_err(|_| negative)?);
             }
             () if is(token, "NOACK") && group.is_some() => no_ack = true,
+            () if is(token, "CLAIM") && group.is_some() => {
+                let invalid =
+                    CommandError::Static("ERR min-idle-time is not an integer or out of range");
+                let negative = CommandError::Static("ERR min-idle-time must be a positive integer");
+                let idle_ms = integer(tokens.value()?).map_err(|_| invalid)?;
+                claim_idle_ms = Some(u64::try_from(idle_ms).map_err(|_| negative)?);
+            }
             () if is(token, "TELLLAST") && group.is_none() => returns_last_ids = true,
             () if is(token, "STREAMS") => {
                 let (first, left) = (args.len() - tokens.remaining(), tokens.remaining());
@@ -766,14 +831,15 @@ fn read<'a>(args: Args<'a>, from: usize, group: Option<(&'a [u8], &'a [u8])>) ->
                 let ids = args.slice(first + left / 2);
                 for id in ids.iter() {
                     match id {
-                        b"$" if group.is_none() => {}
+                        b"$" | b"+" if group.is_none() => {}
                         b">" if group.is_some() => {}
-                        b"$" => {
-                            return Err(CommandError::Static(
-                                "ERR The $ ID is meaningless in the context of XREADGROUP: you want to read the \
-                             history of this consumer by specifying a proper ID, or use the > ID to get new \
-                             messages. The $ ID would just return an empty result set.",
-                            ));
+                        b"$" | b"+" => {
+                            let id = char::from(id[0]);
+                            return Err(CommandError::Formatted(format!(
+                                "ERR The {id} ID is meaningless in the context of XREADGROUP: you want to read the \
+                                 history of this consumer by specifying a proper ID, or use the > ID to get new \
+                                 messages. The {id} ID would just return an empty result set."
+                            ).into()));
                         }
                         b">" => {
                             return Err(CommandError::Static(
@@ -789,6 +855,7 @@ fn read<'a>(args: Args<'a>, from: usize, group: Option<(&'a [u8], &'a [u8])>) ->
                     count,
                     group,
                     no_ack,
+                    claim_idle_ms,
                     block_ms,
                     returns_last_ids,
                 }));

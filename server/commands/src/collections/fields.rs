@@ -55,9 +55,9 @@ pub(super) fn run(
     let start = out.bytes().len();
     let mut fields = FieldOverlay::of(found.view());
     match command {
-        FieldCommand::SetEx { pairs, exist, .. } => {
+        FieldCommand::SetEx { pairs, key_exists, exist, .. } => {
             let is_met = |exist| pairs.iter().all(|(name, _)| fields.get(name).is_some() == exist);
-            if !exist.is_none_or(is_met) {
+            if !exist.is_none_or(is_met) || *key_exists == Some(fields.hash.is_empty()) {
                 return out.integer(0);
             }
             let edits = fields.write_edits(pairs, field_expiry);

@@ -74,35 +74,77 @@ fn distance((longitude, latitude): Point, other: Point) -> f64 {
         * (sin_latitude * sin_latitude + cosines * sin_longitude * sin_longitude).sqrt().asin()
 }
 
-/// The distance of a point from `centre` if it is inside the shape; `None` if it is outside.
-fn distance_if_inside(shape: GeoShape, centre: Point, point: Point) -> Option<f64> {
-    let is_inside = match shape {
-        GeoShape::Circle(radius) => distance(centre, point) <= radius,
-        GeoShape::Box(width, height) => {
-            latitude_distance(point.1, centre.1) <= height / 2.0
-                && distance(point, (centre.0, point.1)) <= width / 2.0
-        }
-    };
-    is_inside.then(|| distance(centre, point))
+/// A search area.
+enum Area {
+    /// With its centre and radius in metres.
+    Circle(Point, f64),
+    /// With its centre, width and height in metres.
+    Box(Point, f64, f64),
+    /// Its edges are straight in longitude and latitude.
+    Polygon(Vec<Point>),
 }
 
-/// The score ranges of the cells that cover a shape with this centre.
-fn cells_around(shape: GeoShape, (longitude, latitude): Point) -> Vec<Range<f64>> {
-    let (width, height) = match shape {
-        GeoShape::Circle(radius) => (2.0 * radius, 2.0 * radius),
-        GeoShape::Box(width, height) => (width, height),
-    };
-    let latitude_delta = (height / 2.0 / EARTH_RADIUS_M).to_degrees();
-    let (south, north) = (latitude - latitude_delta, latitude + latitude_delta);
-    // Degrees of longitude are shortest near the poles.
-    let narrowest = south.abs().max(north.abs()).min(90.0).to_radians().cos();
-    let longitude_delta = (width / 2.0 / EARTH_RADIUS_M / narrowest).to_degrees();
-    let longitude_delta = if longitude_delta < 180.0 { longitude_delta } else { 180.0 };
+impl Area {
+    fn new(shape: GeoShape<'_>, centre: Point) -> Self {
+        match shape {
+            GeoShape::Circle(radius) => Self::Circle(centre, radius),
+            GeoShape::Box(width, height) => Self::Box(centre, width, height),
+            GeoShape::Polygon(vertices) => {
+                let vertex = |at| parse_coordinates(vertices.get(at), vertices.get(at + 1)).ok();
+                Self::Polygon((0..vertices.len()).step_by(2).filter_map(vertex).collect())
+            }
+        }
+    }
+
+    fn contains(&self, point: Point) -> bool {
+        match *self {
+            Self::Circle(centre, radius) => distance(centre, point) <= radius,
+            Self::Box(centre, width, height) => {
+                latitude_distance(point.1, centre.1) <= height / 2.0
+                    && distance(point, (centre.0, point.1)) <= width / 2.0
+            }
+            // From inside, a ray to the east crosses an odd number of edges.
+            Self::Polygon(ref vertices) => {
+                let crosses = |(from, to): &(&Point, &Point)| {
+                    (from.1 > point.1) != (to.1 > point.1)
+                        && point.0 < from.0 + (to.0 - from.0) * (point.1 - from.1) / (to.1 - from.1)
+                };
+                vertices.iter().zip(vertices.iter().cycle().skip(1)).filter(crosses).count() % 2
+                    == 1
+            }
+        }
+    }
+
+    /// The south-western and north-eastern corners of a rectangle around the area.
+    fn corners(&self) -> [Point; 2] {
+        let ((longitude, latitude), width, height) = match *self {
+            Self::Circle(centre, radius) => (centre, 2.0 * radius, 2.0 * radius),
+            Self::Box(centre, width, height) => (centre, width, height),
+            Self::Polygon(ref vertices) => {
+                let corner = |pick: fn(f64, f64) -> f64| {
+                    vertices.iter().fold(vertices[0], |corner, it| {
+                        (pick(corner.0, it.0), pick(corner.1, it.1))
+                    })
+                };
+                return [corner(f64::min), corner(f64::max)];
+            }
+        };
+        let latitude_delta = (height / 2.0 / EARTH_RADIUS_M).to_degrees();
+        let (south, north) = (latitude - latitude_delta, latitude + latitude_delta);
+        // Degrees of longitude are shortest near the poles.
+        let narrowest = south.abs().max(north.abs()).min(90.0).to_radians().cos();
+        let longitude_delta = (width / 2.0 / EARTH_RADIUS_M / narrowest).to_degrees().min(180.0);
+        [(longitude - longitude_delta, south), (longitude + longitude_delta, north)]
+    }
+}
+
+/// The score ranges of the cells that cover a rectangle.
+fn cells_between([(west, south), (east, north)]: [Point; 2]) -> Vec<Range<f64>> {
     let rows = [south, north].map(|it| cell(it.clamp(-LATITUDE_MAX, LATITUDE_MAX), LATITUDE_MAX));
     // Columns wrap around at the antimeridian.
     let column =
         |longitude: f64| ((longitude + 180.0) / 360.0 * f64::from(1 << BITS)).floor() as i64;
-    let columns = [column(longitude - longitude_delta), column(longitude + longitude_delta)];
+    let columns = [column(west), column(east)];
     let count = |level: u32| {
         let columns = (columns[1] >> level) - (columns[0] >> level) + 1;
         u64::from((rows[1] >> level) - (rows[0] >> level) + 1) * columns as u64
@@ -133,13 +175,14 @@ fn find_matches<'a>(
         GeoFrom::Member(member) => point_of(view.get(member).ok_or(NO_MEMBER)?.score),
     };
     let count_max = search.count.map_or(usize::MAX, |count| count as usize);
-    let candidates = cells_around(search.shape, centre).into_iter().flat_map(|scores| {
+    let area = Area::new(search.shape, centre);
+    let candidates = cells_between(area.corners()).into_iter().flat_map(|scores| {
         let ranks = view.rank(scores.start, b"")..view.rank(scores.end, b"");
         view.rows_from(ranks.start).take((ranks.end - ranks.start) as usize)
     });
     let candidates = candidates.filter_map(|row| {
-        distance_if_inside(search.shape, centre, point_of(row.score))
-            .map(|distance| (row, distance))
+        let point = point_of(row.score);
+        area.contains(point).then(|| (row, distance(centre, point)))
     });
     let mut found: Vec<_> =
         candidates.take(if search.any { count_max } else { usize::MAX }).collect();
@@ -347,11 +390,10 @@ mod tests {
         for centre in points.iter().step_by(7) {
             for size in [1.0, 1e5, 1.2e6, 9e6, 3e7] {
                 for shape in [GeoShape::Circle(size), GeoShape::Box(size, size / 3.0)] {
-                    let cells = cells_around(shape, *centre);
+                    let area = Area::new(shape, *centre);
+                    let cells = cells_between(area.corners());
                     assert!(cells.len() as u64 <= CELLS_MAX);
-                    let contained = points
-                        .iter()
-                        .filter(|point| distance_if_inside(shape, *centre, **point).is_some());
+                    let contained = points.iter().filter(|point| area.contains(**point));
                     for point in contained {
                         let score = score_of(*point, LATITUDE_MAX) as f64;
                         let is_found = cells.iter().any(|cell| cell.contains(&score));

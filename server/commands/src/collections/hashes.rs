@@ -134,16 +134,7 @@ fn write_reply(hash: &View<'_>, command: &HashRead<'_>, ctx: &ExecContext, out: 
         HashRead::Len => out.integer(len() as i64),
         HashRead::StrLen { field } => out.integer(value_of(field).map_or(0, <[u8]>::len) as i64),
         HashRead::Random { .. } => unreachable!("handled by `run`"),
-        HashRead::Scan { scan: options, no_values: names_only } => {
-            scan(hash, options, out, |row, out| {
-                out.bulk(row.name);
-                if *names_only {
-                    return 1;
-                }
-                out.bulk(row.value);
-                2
-            })
-        }
+        HashRead::Scan(options) => scan(hash, options, out),
     }
 }
 

@@ -80,11 +80,15 @@ fn merged_rows<'a>(views: &[View<'a>], merge: &Merge<'_>) -> Merged<'a> {
     let weight = |at| merge.weights.try_get(at).and_then(parse_f64).unwrap_or(1.0);
     let weights: Vec<f64> = (0..views.len()).map(weight).collect();
     let score = |at: usize, row: &Row<'_>| {
-        let score = if views[at].kind() == Kind::Set { 1.0 } else { row.score };
+        let score = if views[at].kind() == Kind::Set || merge.aggregate == Aggregate::Count {
+            1.0
+        } else {
+            row.score
+        };
         normalise_score(score * weights[at])
     };
     let aggregate = |one: f64, other: f64| match merge.aggregate {
-        Aggregate::Sum => normalise_score(one + other),
+        Aggregate::Sum | Aggregate::Count => normalise_score(one + other),
         Aggregate::Min => one.min(other),
         Aggregate::Max => one.max(other),
     };

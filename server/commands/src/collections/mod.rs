@@ -225,14 +225,8 @@ pub(crate) fn row_at<'a>(view: &View<'a>, position: u64) -> Row<'a> {
     view.rows_from(position).next().unwrap_or_default()
 }
 
-/// Replies to HSCAN, SSCAN or ZSCAN. `write_row` returns the number of reply elements that it
-/// wrote.
-pub(crate) fn scan(
-    view: &View<'_>,
-    scan: &MemberScan<'_>,
-    out: &mut Encoder<'_>,
-    mut write_row: impl FnMut(&Row<'_>, &mut Encoder<'_>) -> usize,
-) {
+/// Replies to HSCAN, SSCAN or ZSCAN.
+pub(crate) fn scan(view: &View<'_>, scan: &MemberScan<'_>, out: &mut Encoder<'_>) {
     let (mut rows, mut replies, proto) = (Vec::new(), 0, out.proto());
     let mut rows_out = Encoder::new(&mut rows, proto);
     // Redis returns a compactly encoded collection in one call.
@@ -240,9 +234,17 @@ pub(crate) fn scan(
         "listpack" | "listpackex" | "intset" => SCAN_ITEMS_MAX,
         _ => scan.count.min(SCAN_ITEMS_MAX as u64) as usize,
     };
+    let has_values = !scan.is_names_only && view.kind() != Kind::Set;
     let next = view.scan(scan.cursor, count, &mut |row| {
         if scan.pattern.is_none_or(|pattern| glob::matches(pattern, row.name)) {
-            replies += write_row(&row, &mut rows_out);
+            rows_out.bulk(row.name);
+            if has_values {
+                match view.kind() {
+                    Kind::Sorted => rows_out.double_text(row.score),
+                    _ => rows_out.bulk(row.value),
+                }
+            }
+            replies += 1 + usize::from(has_values);
         }
     });
     out.array(2);

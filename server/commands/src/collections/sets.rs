@@ -104,10 +104,7 @@ fn write_reply(set: &View<'_>, command: &SetCommand<'_>, out: &mut Encoder<'_>) 
             out.array(members.len());
             members.iter().for_each(|member| out.integer(is_member(member)));
         }
-        SetCommand::Scan(options) => scan(set, options, out, |row, out| {
-            out.bulk(row.name);
-            1
-        }),
+        SetCommand::Scan(options) => scan(set, options, out),
         _ => write_all_rows(set, out),
     }
 }

@@ -227,11 +227,7 @@ fn write_reply(sorted: &View<'_>, command: &SortedSetCommand<'_>, out: &mut Enco
             }
             Err(error) => out.error(&error.to_string()),
         },
-        SortedSetCommand::Scan(options) => scan(sorted, options, out, |row, out| {
-            out.bulk(row.name);
-            out.double_text(row.score);
-            2
-        }),
+        SortedSetCommand::Scan(options) => scan(sorted, options, out),
         _ => out.integer(sorted.len() as i64),
     }
 }

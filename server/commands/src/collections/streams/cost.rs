@@ -4,24 +4,31 @@
 use std::collections::BTreeSet;
 
 use velodrome_collections::{Row, Rows};
-use velodrome_protocol::command::{StreamCommand, StreamId};
+use velodrome_protocol::command::{References, StreamCommand, StreamId};
 
 use super::groups::ConsumerGroup;
 use super::read::StreamQuery;
-use super::{CONSUMER_PENDING, PENDING, Stream, entry, name};
+use super::{CONSUMER_PENDING, GROUP, PENDING, Stream, entry, name};
 use crate::{Budget, OverBudget};
 
 /// Longest ID in a reply.
 const ID_LEN_MAX: usize = 41;
 
-/// Charges XACK, XCLAIM and XAUTOCLAIM. Other commands are free.
+/// Charges the commands that name many entries of consumer groups. Others are free.
 pub(super) fn charge(
     stream: &Stream<'_>,
     command: &StreamCommand<'_>,
     budget: &mut Budget,
 ) -> Result<(), OverBudget> {
     match command {
-        StreamCommand::Ack { group, ids } => budget.charge_each(ids.len() as u64, group.len()),
+        StreamCommand::Ack { group, ids } | StreamCommand::Release { group, ids, .. } => {
+            budget.charge_each(ids.len() as u64, group.len())
+        }
+        StreamCommand::DeleteEach { group, references: References::Keep, ids } => {
+            budget.charge_each(ids.len() as u64, group.map_or(0, <[u8]>::len))
+        }
+        StreamCommand::DeleteEach { ids, .. } => budget
+            .charge_each(ids.len() as u64, stream.rows(&[GROUP]).map(|row| row.name.len()).sum()),
         StreamCommand::AutoClaim { group, consumer, count, .. } => {
             let count = stream.count(&name(PENDING, &[group])).min(*count);
             budget.charge_each(count, 2 * consumer.len())
@@ -50,14 +57,26 @@ pub(super) fn charge_read(
         if !is_repeated || id == b"$" {
             return Ok(());
         }
-        let entries = stream.after(StreamId::parse(id, 0).unwrap_or_default());
+        let before_last = || stream.end_id(true).previous().unwrap_or_default();
+        let entries = stream.after(StreamId::parse(id, 0).unwrap_or_else(|_| before_last()));
         return charge_entries(entries.take(count_max as usize), budget);
     };
     let names_len = 2 * (group.len() + consumer.len());
     budget.charge(names_len)?;
     if id == b">" {
         let new = ConsumerGroup::of(stream, group).map_or(0, |group| stream.len_after(group.last));
-        return budget.charge_each(if query.no_ack { 0 } else { new.min(count_max) }, names_len);
+        let pending = query.claim_idle_ms.map_or(0, |_| stream.count(&name(PENDING, &[group])));
+        budget.charge_each(
+            (pending + if query.no_ack { 0 } else { new }).min(count_max),
+            names_len,
+        )?;
+        // CLAIM 0 delivers the same entries again.
+        let repeats = is_repeated && query.claim_idle_ms.is_some();
+        return if repeats {
+            charge_entries(stream.after(StreamId::default()), budget)
+        } else {
+            Ok(())
+        };
     }
     if !is_repeated {
         return Ok(());

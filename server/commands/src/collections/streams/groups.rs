@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use velodrome_collections::{Edits, Kind, Row};
 use velodrome_engine::Key;
-use velodrome_protocol::command::{Claim, Delivered, PendingRange, StreamCommand, StreamId};
+use velodrome_protocol::command::{
+    Claim, Delivered, DeliveryCount, PendingRange, StreamCommand, StreamId,
+};
 use velodrome_protocol::resp::Encoder;
 
 use super::{
@@ -74,7 +76,7 @@ impl ConsumerGroup {
     }
 
     /// Advances the group past a delivered entry.
-    fn record_delivery(&mut self, stream: &Stream<'_>, id: StreamId) {
+    pub(super) fn record_delivery(&mut self, stream: &Stream<'_>, id: StreamId) {
         let skips = self.last < stream.end_id(false) || stream.has_gap_after(self.last);
         self.entries_read = match self.entries_read() {
             Some(read) if !skips => read + 1,
@@ -93,6 +95,15 @@ pub(super) struct PendingEntry<'a> {
 }
 
 impl<'a> PendingEntry<'a> {
+    /// An entry that XNACK has released: it has no consumer, and has been idle for ever.
+    fn released(count: u64) -> Self {
+        Self { at_ms: 0, count, consumer: b"" }
+    }
+
+    pub(super) fn is_released(&self) -> bool {
+        self.at_ms == 0 && self.consumer.is_empty()
+    }
+
     /// Decodes an entry of the pending entries list (PEL) from its row.
     pub(super) fn read(row: &Row<'a>) -> Self {
         let consumer = row.value.get(16..).unwrap_or_default();
@@ -100,7 +111,7 @@ impl<'a> PendingEntry<'a> {
     }
 
     /// Looks up an ID in a consumer group's pending entries list (PEL).
-    fn of(stream: &Stream<'a>, group: &[u8], id: StreamId) -> Option<Self> {
+    pub(super) fn of(stream: &Stream<'a>, group: &[u8], id: StreamId) -> Option<Self> {
         stream.view.get(&with_id(name(PENDING, &[group]), id)).map(|row| Self::read(&row))
     }
 
@@ -108,19 +119,29 @@ impl<'a> PendingEntry<'a> {
     pub(super) fn put(&self, group: &[u8], id: StreamId, edits: &mut Edits) {
         let value = [&numbers(&[self.at_ms, self.count]), self.consumer].concat();
         edits.put(&Row::pair(&with_id(name(PENDING, &[group]), id), &value));
-        edits.put(&Row::pair(&with_id(name(CONSUMER_PENDING, &[group, self.consumer]), id), b""));
+        if !self.is_released() {
+            edits.put(&Row::pair(
+                &with_id(name(CONSUMER_PENDING, &[group, self.consumer]), id),
+                b"",
+            ));
+        }
     }
 
     /// Adds edits that remove this entry from the PELs of its group and its consumer.
-    fn remove(&self, group: &[u8], id: StreamId, edits: &mut Edits) {
+    pub(super) fn remove(&self, group: &[u8], id: StreamId, edits: &mut Edits) {
         edits.remove(&with_id(name(PENDING, &[group]), id));
         edits.remove(&with_id(name(CONSUMER_PENDING, &[group, self.consumer]), id));
     }
 }
 
+/// The next delivery count. It stays at the highest that a reply can hold, which `XNACK FATAL` sets.
+pub(super) fn incremented(count: u64) -> u64 {
+    count.saturating_add(1).min(i64::MAX as u64)
+}
+
 /// Updates a consumer's seen time, and its active time if it received entries. Creates the consumer
 /// if necessary.
-fn touch_consumer(
+pub(super) fn touch_consumer(
     stream: &Stream<'_>,
     (group, consumer): (&[u8], &[u8]),
     was_delivered: bool,
@@ -151,7 +172,7 @@ pub(super) fn write_no_key_or_group(group: &[u8], key: &Key<'_>, out: &mut Encod
     ));
 }
 
-/// XACK, XCLAIM, XAUTOCLAIM and XGROUP: writes the reply and returns the edits to apply.
+/// XACK, XNACK, XCLAIM, XAUTOCLAIM and XGROUP: writes the reply and returns the edits to apply.
 pub(super) fn edits(
     stream: &Stream<'_>,
     command: &StreamCommand<'_>,
@@ -172,6 +193,28 @@ pub(super) fn edits(
                 }
             }
             out.integer(acknowledged);
+        }
+        StreamCommand::Release { group, .. } if ConsumerGroup::of(stream, group).is_none() => {
+            write_no_key_or_group(group, key, out);
+        }
+        StreamCommand::Release { group, ids, count, force } => {
+            let (mut released, mut counts) = (0, BTreeMap::new());
+            for id in ids.iter().filter_map(|id| StreamId::parse(id, 0).ok()) {
+                let old = PendingEntry::of(stream, group, id);
+                if old.is_none() && !(*force && stream.has(id)) {
+                    continue;
+                }
+                let deliveries = counts.entry(id).or_insert(old.map_or(0, |old| old.count));
+                *deliveries = match *count {
+                    DeliveryCount::Decrement => deliveries.saturating_sub(1),
+                    DeliveryCount::Keep => *deliveries,
+                    DeliveryCount::Set(count) => count,
+                };
+                old.inspect(|old| old.remove(group, id, &mut edits));
+                PendingEntry::released(*deliveries).put(group, id, &mut edits);
+                released += 1;
+            }
+            out.integer(released);
         }
         StreamCommand::Claim { group, consumer, ids, claim } => {
             let Some(mut consumer_group) = ConsumerGroup::of(stream, group) else {
@@ -262,7 +305,8 @@ impl Claimer<'_> {
         }
         old.into_iter().for_each(|old| old.remove(group, id, edits));
         // An entry that was not pending counts as delivered once.
-        let count = old.map_or(1, |old| old.count).saturating_add((!claim.just_id).into());
+        let count = old.map_or(1, |old| old.count);
+        let count = if claim.just_id { count } else { incremented(count) };
         let at_ms = match claim.delivered {
             Some(Delivered::At(at_ms)) => at_ms,
             Some(Delivered::Ago(idle_ms)) => now_ms.checked_sub(idle_ms).unwrap_or(now_ms),
@@ -418,7 +462,7 @@ pub(super) fn pending(
         out.array(4);
         out.bulk_str(&id.to_string());
         out.bulk(delivery.consumer);
-        out.integer(idle(&delivery) as i64);
+        out.integer(if delivery.is_released() { -1 } else { idle(&delivery) as i64 });
         out.integer(delivery.count as i64);
     }
 }
@@ -435,80 +479,4 @@ pub(super) fn consumer_of(row: &Row<'_>, group: &[u8]) -> Vec<u8> {
         }
     }
     consumer
-}
-
-/// The consumer of an XREADGROUP.
-pub(super) struct GroupReader<'a> {
-    pub(super) group: &'a [u8],
-    pub(super) consumer: &'a [u8],
-    pub(super) no_ack: bool,
-}
-
-impl GroupReader<'_> {
-    /// XREADGROUP on one stream: writes undelivered entries (`>`), or the consumer's pending
-    /// entries after `id`. Returns whether the stream belongs in the reply, and the resulting
-    /// edits.
-    pub(super) fn next(
-        &self,
-        stream: &Stream<'_>,
-        id: &[u8],
-        count: u64,
-        ctx: &ExecContext,
-        out: &mut Encoder<'_>,
-    ) -> (bool, Edits) {
-        let Self { group, consumer, no_ack } = *self;
-        let (mut edits, now_ms) = (Edits::new(Kind::Stream), ctx.wall_ms());
-        let count_max = if count == 0 { usize::MAX } else { count as usize };
-        if id != b">" {
-            touch_consumer(stream, (group, consumer), true, ctx, &mut edits);
-            let after = StreamId::parse(id, 0).unwrap_or_default();
-            let rows = name(CONSUMER_PENDING, &[group, consumer]);
-            let first = after
-                .next()
-                .map_or(u64::MAX, |next| stream.view.rank(0.0, &with_id(rows.clone(), next)));
-            let end = stream.ranks(&rows).end;
-            let pending_ids =
-                stream.view.rows_from(first.min(end)).take(end.saturating_sub(first) as usize);
-            let pending_ids: Vec<StreamId> =
-                pending_ids.take(count_max).map(|row| id_of(row.name)).collect();
-            out.array(pending_ids.len());
-            for id in pending_ids {
-                match stream.view.get(&entry(id)) {
-                    Some(row) => write_entry(&row, out),
-                    None => {
-                        out.array(2);
-                        out.bulk_str(&id.to_string());
-                        out.null_array();
-                    }
-                }
-                if let Some(old) = PendingEntry::of(stream, group, id) {
-                    PendingEntry { at_ms: now_ms, count: old.count.saturating_add(1), ..old }
-                        .put(group, id, &mut edits);
-                }
-            }
-            return (true, edits);
-        }
-        let Some(mut consumer_group) = ConsumerGroup::of(stream, group) else {
-            return (false, edits);
-        };
-        let entries: Vec<Row<'_>> = stream.after(consumer_group.last).take(count_max).collect();
-        touch_consumer(stream, (group, consumer), !entries.is_empty(), ctx, &mut edits);
-        if entries.is_empty() {
-            return (false, edits);
-        }
-        out.array(entries.len());
-        for row in &entries {
-            let id = id_of(row.name);
-            write_entry(row, out);
-            consumer_group.record_delivery(stream, id);
-            if !no_ack {
-                // After XGROUP SETID the entry may already be pending.
-                let old = PendingEntry::of(stream, group, id);
-                old.into_iter().for_each(|old| old.remove(group, id, &mut edits));
-                PendingEntry { at_ms: now_ms, count: 1, consumer }.put(group, id, &mut edits);
-            }
-        }
-        consumer_group.put(group, &mut edits);
-        (true, edits)
-    }
 }

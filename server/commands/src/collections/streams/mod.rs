@@ -9,14 +9,21 @@
 //! 3 │ group │ id                a pending entry: delivery time │ delivery count │ consumer
 //! 4 │ group │ consumer          seen time │ active time
 //! 5 │ group │ consumer │ id     the same pending entry, indexed by consumer
+//! 6 │ producer │ message        an idempotent message: the id of its entry
+//! 7 │ id │ …                    the same message, indexed by age
+//! 8 │ producer │ id │ …         the same message, indexed by producer and age
+//! 9                             how long, and how many, messages are remembered
 //! ```
 //!
 //! So counting the entries in any range is a difference of two ranks. IDs are big-endian, and
 //! embedded names are escaped and end with two zero bytes, so byte order equals logical order.
 
 mod cost;
+mod deletion;
+mod delivery;
 mod groups;
 mod info;
+mod producers;
 pub(crate) mod read;
 pub(crate) mod stored;
 #[cfg(test)]
@@ -26,10 +33,11 @@ use std::ops::Range;
 
 use velodrome_collections::{Edits, Kind, Row, Rows, View, encode_strings};
 use velodrome_engine::{Engine, Key};
-use velodrome_protocol::command::{NewId, StreamCommand, StreamId, Trim, TrimTo};
+use velodrome_protocol::command::{NewId, StreamCommand, StreamId, Trim};
 use velodrome_protocol::resp::{Args, Encoder};
 
 pub(crate) use self::info::backlog;
+use self::producers::Message;
 use super::{apply_or_replace_reply, look_up_for_read, look_up_for_write, wrong_type};
 use crate::transfer::NO_KEY;
 use crate::{CommandEffects, ExecContext};
@@ -40,6 +48,10 @@ const GROUP: u8 = 2;
 const PENDING: u8 = 3;
 const CONSUMER: u8 = 4;
 const CONSUMER_PENDING: u8 = 5;
+const MESSAGE: u8 = 6;
+const MESSAGE_BY_AGE: u8 = 7;
+const MESSAGE_BY_PRODUCER: u8 = 8;
+const PRODUCER_LIMITS: u8 = 9;
 
 const ID_TOO_SMALL: &str =
     "ERR The ID specified in XADD is equal or smaller than the target stream top item";
@@ -258,8 +270,14 @@ pub(crate) fn run(
     };
     let (stream, start) = (Stream::of(found.view()), out.written_len());
     let ids = match command {
-        StreamCommand::Delete { ids } if stream.exists() => Some(ids),
+        StreamCommand::Delete { ids } | StreamCommand::DeleteEach { ids, group: None, .. }
+            if stream.exists() =>
+        {
+            Some(ids)
+        }
         StreamCommand::Ack { ids, group }
+        | StreamCommand::Release { ids, group, .. }
+        | StreamCommand::DeleteEach { ids, group: Some(group), .. }
             if groups::ConsumerGroup::of(&stream, group).is_some() =>
         {
             Some(ids)
@@ -282,8 +300,13 @@ pub(crate) fn run(
     };
     let edits = match command {
         StreamCommand::Add { if_exists: true, .. } if !stream.exists() => return out.null(),
-        StreamCommand::Add { trim, id, fields, .. } => {
-            let Some((edits, cut)) = add(&stream, *id, *fields, trim.as_ref(), ctx, out) else {
+        StreamCommand::Add { message, trim, id, fields, .. } => {
+            let message = message.map(|message| Message::of(message, *fields));
+            if let Some(id) = message.as_ref().and_then(|it| it.entry(&stream, ctx.wall_ms())) {
+                return out.bulk_str(&id.to_string());
+            }
+            let Some((edits, cut)) = add(&stream, (*id, message), *fields, trim.as_ref(), ctx, out)
+            else {
                 return;
             };
             if cut > 0 {
@@ -292,12 +315,38 @@ pub(crate) fn run(
             edits
         }
         StreamCommand::Delete { ids } => delete(&stream, *ids, out),
+        StreamCommand::DeleteEach { group, references, ids } => {
+            let edits;
+            (edits, events) = deletion::delete_each(&stream, *group, *references, *ids, out);
+            edits
+        }
         StreamCommand::Trim(trim) => {
-            let (mut edits, cut) = (Edits::new(Kind::Stream), trim_count(&stream, trim, None));
-            if cut > 0 {
-                edits.cut(stream.ranks(&[ENTRY]).start, cut);
+            let mut edits = Edits::new(Kind::Stream);
+            out.integer(deletion::trim(&stream, trim, None, &mut edits) as i64);
+            edits
+        }
+        StreamCommand::Configure { .. } | StreamCommand::RecordMessage { .. }
+            if !stream.exists() =>
+        {
+            return out.error(NO_KEY);
+        }
+        StreamCommand::Configure { duration_s, messages_max } => {
+            out.ok();
+            producers::configure(&stream, *duration_s, *messages_max)
+        }
+        StreamCommand::RecordMessage { producer, message, id } => {
+            let (message, mut edits) = (Message::new(producer, message), Edits::new(Kind::Stream));
+            match message.entry(&stream, ctx.wall_ms()) {
+                _ if !stream.has(*id) => return out.error("ERR No such message in stream"),
+                Some(known) if known != *id => {
+                    return out.error(
+                        "ERR IID already exists for this producer with a different stream ID",
+                    );
+                }
+                Some(_) => {}
+                None => message.remember(&stream, *id, ctx.wall_ms(), &mut edits),
             }
-            out.integer(cut as i64);
+            out.ok();
             edits
         }
         StreamCommand::SetId { id, entries_added, max_deleted } => {
@@ -333,7 +382,10 @@ pub(crate) fn run(
     // As in Redis, changes to consumer groups do not abort a transaction that watches the stream.
     let changes_entries = matches!(
         command,
-        StreamCommand::Add { .. } | StreamCommand::Delete { .. } | StreamCommand::Trim(_)
+        StreamCommand::Add { .. }
+            | StreamCommand::Delete { .. }
+            | StreamCommand::DeleteEach { .. }
+            | StreamCommand::Trim(_)
     );
     let skips_watchers = stream.exists() && !changes_entries;
     drop(found);
@@ -347,7 +399,7 @@ pub(crate) fn run(
 /// The edits of XADD, and how many entries they trim. `None` if it has written an error.
 fn add(
     stream: &Stream<'_>,
-    id: NewId,
+    (id, message): (NewId, Option<Message<'_>>),
     fields: Args<'_>,
     trim: Option<&Trim>,
     ctx: &ExecContext,
@@ -379,26 +431,10 @@ fn add(
     (meta.last, meta.added) = (id, meta.added.saturating_add(1));
     meta.put(&mut edits);
     edits.put(&Row::pair(&entry(id), &encode_strings(fields.iter())));
-    let cut = trim.map_or(0, |trim| trim_count(stream, trim, Some(id)));
-    if cut > 0 {
-        // The entries start after the metadata row.
-        edits.cut(1, cut);
-    }
+    let cut = trim.map_or(0, |trim| deletion::trim(stream, trim, Some(id), &mut edits));
+    message.inspect(|message| message.remember(stream, id, ctx.wall_ms(), &mut edits));
     out.bulk_str(&id.to_string());
     Some((edits, cut))
-}
-
-/// How many entries MAXLEN or MINID trims. `added` is the entry that the same XADD appends.
-fn trim_count(stream: &Stream<'_>, trim: &Trim, added: Option<StreamId>) -> u64 {
-    let len = stream.len() + u64::from(added.is_some());
-    let surplus = match trim.to {
-        TrimTo::Len(kept) => len.saturating_sub(kept),
-        TrimTo::Id(id) => {
-            let before = id.previous().map_or(0..0, |end| stream.between(StreamId::default(), end));
-            before.end - before.start + u64::from(added.is_some_and(|added| added < id))
-        }
-    };
-    if trim.limit > 0 { surplus.min(trim.limit) } else { surplus }
 }
 
 /// XDEL: writes the reply and returns the edits that remove the entries.
@@ -460,6 +496,10 @@ pub fn entry_of(name: &[u8], value: &[u8]) -> Option<(String, Vec<Vec<u8>>)> {
 /// Writes an entry: its id, and its fields and values.
 fn write_entry(row: &Row<'_>, out: &mut Encoder<'_>) {
     out.array(2);
+    write_id_and_fields(row, out);
+}
+
+fn write_id_and_fields(row: &Row<'_>, out: &mut Encoder<'_>) {
     out.bulk_str(&id_of(row.name).to_string());
     let fields = Rows::of_strings(row.value);
     out.array(fields.count());

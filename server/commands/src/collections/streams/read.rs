@@ -8,7 +8,8 @@ use velodrome_engine::{Engine, Key};
 use velodrome_protocol::command::{StreamId, StreamRead};
 use velodrome_protocol::resp::{Encoder, Proto};
 
-use super::groups::{ConsumerGroup, GroupReader};
+use super::delivery::GroupReader;
+use super::groups::ConsumerGroup;
 use super::{Stream, cost, error_name, write_entry};
 use crate::collections::{apply_edits_with_events, look_up_for_read, look_up_for_write};
 use crate::multi_key::owned;
@@ -17,13 +18,14 @@ use crate::{Action, CommandEffects, ExecContext, Failure, Keyspace, Operation, O
 /// What XREAD or XREADGROUP asks of one stream.
 #[derive(Debug)]
 pub struct StreamQuery<'a> {
-    /// The ID to read after, `$` or `>`.
+    /// The ID to read after, `$`, `+` or `>`.
     pub(super) id: Cow<'a, [u8]>,
     /// The maximum number of entries; 0 means no limit.
     pub(super) count: u64,
     /// The consumer group and the consumer.
     pub(super) group: Option<[Cow<'a, [u8]>; 2]>,
     pub(super) no_ack: bool,
+    pub(super) claim_idle_ms: Option<u64>,
     returns_last_id: bool,
 }
 
@@ -81,6 +83,7 @@ fn queries<'a>(read: &StreamRead<'a>) -> impl Iterator<Item = (&'a [u8], StreamQ
             count: read.count,
             group: read.group.map(|(group, consumer)| [group.into(), consumer.into()]),
             no_ack: read.no_ack,
+            claim_idle_ms: read.claim_idle_ms,
             returns_last_id: read.returns_last_ids,
         };
         (keys.key(at), query)
@@ -93,9 +96,9 @@ impl StreamQuery<'_> {
     }
 
     pub(crate) fn into_owned(self) -> StreamQuery<'static> {
-        let Self { id, count, group, no_ack, returns_last_id } = self;
+        let Self { id, count, group, no_ack, claim_idle_ms, returns_last_id } = self;
         let group = group.map(|names| names.map(owned));
-        StreamQuery { id: owned(id), count, group, no_ack, returns_last_id }
+        StreamQuery { id: owned(id), count, group, no_ack, claim_idle_ms, returns_last_id }
     }
 
     /// A query that fails like this one but delivers nothing: no entry follows the highest ID.
@@ -105,12 +108,14 @@ impl StreamQuery<'_> {
 
     /// The arguments of the command that runs it.
     pub(crate) fn to_command(&self, key: &[u8]) -> Vec<Vec<u8>> {
-        let count = self.count.to_string();
+        let (count, idle_ms) =
+            (self.count.to_string(), self.claim_idle_ms.map(|ms| ms.to_string()));
         let mut args: Vec<&[u8]> = match &self.group {
             Some([group, consumer]) => vec![b"XREADGROUP", b"GROUP", group, consumer],
             None => vec![b"XREAD"],
         };
         args.extend(self.no_ack.then_some(&b"NOACK"[..]));
+        args.extend(idle_ms.iter().flat_map(|ms| [&b"CLAIM"[..], ms.as_bytes()]));
         args.extend(self.returns_last_id.then_some(&b"TELLLAST"[..]));
         args.extend([b"COUNT", count.as_bytes(), b"STREAMS", key, &self.id]);
         args.into_iter().map(<[u8]>::to_vec).collect()
@@ -155,18 +160,29 @@ impl StreamQuery<'_> {
             out.array(2);
         }
         out.bulk(key.bytes);
+        let count_max = if self.count == 0 { usize::MAX } else { self.count as usize };
         let Some([group, consumer]) = &self.group else {
             let after = match &*self.id {
-                b"$" => stream.meta.last,
+                b"+" if stream.len() > 0 => stream.end_id(true).previous().unwrap_or_default(),
+                b"$" | b"+" => stream.meta.last,
                 id => StreamId::parse(id, 0).unwrap_or_default(),
             };
-            return Ok(match write_entries_after(&stream, after, self.count, &mut out) {
+            return Ok(match write_entries_after(&stream, after, count_max, &mut out) {
                 0 => Output::NoEntries(self.returns_last_id.then_some(after)),
                 _ => Output::Reply(reply),
             });
         };
-        let reader = GroupReader { group, consumer, no_ack: self.no_ack };
-        let (has_reply, edits) = reader.next(&stream, &self.id, self.count, ctx, &mut out);
+        let reader = GroupReader {
+            group,
+            consumer,
+            count_max,
+            no_ack: self.no_ack,
+            claim_idle_ms: self.claim_idle_ms,
+        };
+        let (has_reply, edits) = match StreamId::parse(&self.id, 0) {
+            Ok(after) => (true, reader.history(&stream, after, ctx, &mut out)),
+            Err(_) => reader.deliver(&stream, ctx, &mut out),
+        };
         let events = stream.consumer_events(group, consumer);
         drop(found);
         engine.effects_mut().set_skip_watchers(true);
@@ -180,10 +196,9 @@ impl StreamQuery<'_> {
 fn write_entries_after(
     stream: &Stream<'_>,
     id: StreamId,
-    count: u64,
+    count_max: usize,
     out: &mut Encoder<'_>,
 ) -> usize {
-    let count_max = if count == 0 { usize::MAX } else { count as usize };
     let entries: Vec<Row<'_>> = stream.after(id).take(count_max).collect();
     out.array(entries.len());
     entries.iter().for_each(|row| write_entry(row, out));

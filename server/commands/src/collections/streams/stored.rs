@@ -1,16 +1,13 @@
 //! The RDB encoding of streams.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use velodrome_collections::{Row, Rows, View, encode_strings};
 use velodrome_protocol::command::StreamId;
 
 use super::groups::{ConsumerGroup, PendingEntry, consumer_of};
 use super::info::group_of;
-use super::{
-    CONSUMER, CONSUMER_PENDING, ENTRY, GROUP, Meta, PENDING, Stream, entry, id_of, name, number,
-    numbers,
-};
+use super::{CONSUMER, ENTRY, GROUP, Meta, PENDING, Stream, entry, id_of, name, number, numbers};
 use crate::dump::compact::{Element, Encoding, elements};
 use crate::dump::read::RestoreError::{self, Corrupt};
 use crate::dump::read::{Items, RawString, Reader, Restorer};
@@ -87,7 +84,10 @@ impl<'a> RdbStream<'a> {
             for consumer in group.consumers {
                 let consumer_name = to.string(consumer.name)?;
                 let times = numbers(&[consumer.seen_ms, consumer.active_ms]);
-                to.put(&Row::pair(&name(CONSUMER, &[&group_name, &consumer_name]), &times))?;
+                // Released entries are listed under an empty name that has never been seen.
+                if !consumer_name.is_empty() || consumer.seen_ms > 0 {
+                    to.put(&Row::pair(&name(CONSUMER, &[&group_name, &consumer_name]), &times))?;
+                }
                 for id in consumer.pending {
                     let (at_ms, count) = *pending.get(&id).ok_or(Corrupt)?;
                     // Each pending entry has two rows with both names.
@@ -115,7 +115,7 @@ impl<'a> RdbGroup<'a> {
             let pending = from.read_counted(|from| from.take(16).map(id_of))?;
             Some(RdbConsumer { name, seen_ms, active_ms, pending })
         })?;
-        // Entries that XNACK has released have no consumer. Redis reports an empty name for them.
+        // Entries that XNACK has released have no consumer.
         let mut released = None;
         if kind >= WITH_RELEASED {
             let is_empty = { *from }.number()? == 0;
@@ -247,18 +247,27 @@ pub(crate) fn push(view: &View<'_>, out: &mut Vec<u8>) {
             out.extend(delivery.at_ms.to_le_bytes());
             push_number(delivery.count, out);
         }
-        let consumers = name(CONSUMER, &[&group]);
-        push_number(stream.count(&consumers), out);
-        for row in stream.rows(&consumers) {
-            let consumer = consumer_of(&row, &group);
-            let owned = name(CONSUMER_PENDING, &[&group, &consumer]);
+        let consumers = consumers_of(&stream, &group);
+        push_number(consumers.len() as u64, out);
+        for (consumer, (seen_ms, owned)) in consumers {
             push_string(&consumer, out);
-            out.extend(number(row.value, 0).to_le_bytes());
-            push_number(stream.count(&owned), out);
-            for row in stream.rows(&owned) {
-                let id = id_of(row.name);
-                out.extend(numbers(&[id.ms, id.seq]));
-            }
+            out.extend(seen_ms.to_le_bytes());
+            push_number(owned.len() as u64, out);
+            owned.iter().for_each(|id| out.extend(numbers(&[id.ms, id.seq])));
         }
     }
+}
+
+/// A group's consumers by name, with their seen times and pending entries. The format requires a
+/// consumer for every pending entry, so released ones get an empty name.
+fn consumers_of(stream: &Stream<'_>, group: &[u8]) -> BTreeMap<Vec<u8>, (u64, BTreeSet<StreamId>)> {
+    let consumer =
+        |row: Row<'_>| (consumer_of(&row, group), (number(row.value, 0), BTreeSet::new()));
+    let mut consumers: BTreeMap<_, _> =
+        stream.rows(&name(CONSUMER, &[group])).map(consumer).collect();
+    for row in stream.rows(&name(PENDING, &[group])) {
+        let (_, owned) = consumers.entry(PendingEntry::read(&row).consumer.to_vec()).or_default();
+        owned.insert(id_of(row.name));
+    }
+    consumers
 }

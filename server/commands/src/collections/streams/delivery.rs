@@ -1,0 +1,127 @@
+//! XREADGROUP on one stream: delivers entries to a consumer.
+
+use velodrome_collections::{Edits, Kind, Row};
+use velodrome_protocol::command::StreamId;
+use velodrome_protocol::resp::Encoder;
+
+use super::groups::{ConsumerGroup, PendingEntry, incremented, touch_consumer};
+use super::{
+    CONSUMER_PENDING, PENDING, Stream, entry, id_of, name, with_id, write_entry,
+    write_id_and_fields,
+};
+use crate::ExecContext;
+
+/// The consumer of an XREADGROUP.
+#[derive(Clone, Copy)]
+pub(super) struct GroupReader<'a> {
+    pub(super) group: &'a [u8],
+    pub(super) consumer: &'a [u8],
+    pub(super) count_max: usize,
+    pub(super) no_ack: bool,
+    pub(super) claim_idle_ms: Option<u64>,
+}
+
+impl GroupReader<'_> {
+    /// Writes the consumer's pending entries after this ID, and returns the resulting edits.
+    pub(super) fn history(
+        self,
+        stream: &Stream<'_>,
+        after: StreamId,
+        ctx: &ExecContext,
+        out: &mut Encoder<'_>,
+    ) -> Edits {
+        let (Self { group, consumer, .. }, mut edits) = (self, Edits::new(Kind::Stream));
+        touch_consumer(stream, (group, consumer), true, ctx, &mut edits);
+        let rows = name(CONSUMER_PENDING, &[group, consumer]);
+        let end = stream.ranks(&rows).end;
+        let first =
+            after.next().map_or(end, |next| stream.view.rank(0.0, &with_id(rows, next)).min(end));
+        let pending = stream.view.rows_from(first).take(self.count_max.min((end - first) as usize));
+        let ids: Vec<StreamId> = pending.map(|row| id_of(row.name)).collect();
+        out.array(ids.len());
+        for id in ids {
+            match stream.view.get(&entry(id)) {
+                Some(row) => write_entry(&row, out),
+                None => {
+                    out.array(2);
+                    out.bulk_str(&id.to_string());
+                    out.null_array();
+                }
+            }
+            if let Some(old) = PendingEntry::of(stream, group, id) {
+                PendingEntry { at_ms: ctx.wall_ms(), count: incremented(old.count), ..old }
+                    .put(group, id, &mut edits);
+            }
+        }
+        edits
+    }
+
+    /// Writes the entries that CLAIM takes over, then undelivered ones. Returns whether there are any, and the
+    /// resulting edits.
+    pub(super) fn deliver(
+        self,
+        stream: &Stream<'_>,
+        ctx: &ExecContext,
+        out: &mut Encoder<'_>,
+    ) -> (bool, Edits) {
+        let (Self { group, consumer, .. }, now_ms) = (self, ctx.wall_ms());
+        let mut edits = Edits::new(Kind::Stream);
+        let Some(mut consumer_group) = ConsumerGroup::of(stream, group) else {
+            return (false, edits);
+        };
+        let claimed = self.claimable(stream, now_ms);
+        let new: Vec<Row<'_>> =
+            stream.after(consumer_group.last).take(self.count_max - claimed.len()).collect();
+        let len = claimed.len() + new.len();
+        touch_consumer(stream, (group, consumer), len > 0, ctx, &mut edits);
+        if len == 0 {
+            return (false, edits);
+        }
+        out.array(len);
+        for (row, old) in claimed {
+            let id = id_of(row.name);
+            write_with_history(&row, [now_ms.saturating_sub(old.at_ms), old.count], out);
+            old.remove(group, id, &mut edits);
+            PendingEntry { at_ms: now_ms, count: incremented(old.count), consumer }
+                .put(group, id, &mut edits);
+        }
+        for row in &new {
+            let id = id_of(row.name);
+            match self.claim_idle_ms {
+                Some(_) => write_with_history(row, [0, 0], out),
+                None => write_entry(row, out),
+            }
+            consumer_group.record_delivery(stream, id);
+            if !self.no_ack {
+                // After XGROUP SETID the entry may already be pending.
+                PendingEntry::of(stream, group, id)
+                    .inspect(|old| old.remove(group, id, &mut edits));
+                PendingEntry { at_ms: now_ms, count: 1, consumer }.put(group, id, &mut edits);
+            }
+        }
+        consumer_group.put(group, &mut edits);
+        (true, edits)
+    }
+
+    /// The entries that CLAIM takes over, the longest idle first. It scans the group's pending entries list.
+    fn claimable<'a>(self, stream: &Stream<'a>, now_ms: u64) -> Vec<(Row<'a>, PendingEntry<'a>)> {
+        let Some(idle_ms) = self.claim_idle_ms else { return Vec::new() };
+        let pending = stream
+            .rows(&name(PENDING, &[self.group]))
+            .map(|row| (id_of(row.name), PendingEntry::read(&row)));
+        let mut idle: Vec<_> =
+            pending.filter(|(_, it)| now_ms.saturating_sub(it.at_ms) >= idle_ms).collect();
+        idle.sort_by_key(|(_, pending)| pending.at_ms);
+        let existing = idle
+            .into_iter()
+            .filter_map(|(id, pending)| Some((stream.view.get(&entry(id))?, pending)));
+        existing.take(self.count_max).collect()
+    }
+}
+
+/// Writes an entry with its idle time and its earlier deliveries.
+fn write_with_history(row: &Row<'_>, history: [u64; 2], out: &mut Encoder<'_>) {
+    out.array(4);
+    write_id_and_fields(row, out);
+    history.into_iter().for_each(|number| out.integer(number as i64));
+}
