@@ -2,7 +2,8 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | `user` | one user: passwords, and Redis ACL rules for commands, keys and channels |
+//! | `user` | one user: passwords and Redis ACL rules |
+//! | `selector` | permissions for commands, keys, channels and databases |
 //! | `users` | all users of the node |
 //! | `audit` | denials and audit events |
 //! | `keys` | roles and API keys |
@@ -12,6 +13,7 @@
 pub mod audit;
 mod keys;
 mod rate;
+mod selector;
 mod sessions;
 pub mod user;
 pub mod users;

@@ -20,7 +20,7 @@ use velodrome_ring::cluster::UserList;
 use velodrome_ring::limits::USERS_BYTES_MAX;
 
 use super::keys::is_key;
-use super::user::{DEFAULT, User, hash, is_rule_unsupported, is_word};
+use super::user::{DEFAULT, User, hash, is_word};
 
 /// Maximum number of users.
 const USERS_MAX: usize = 1000;
@@ -143,12 +143,7 @@ impl Users {
     /// have no effect, and nodes of the previous release would revoke all permissions of a user who
     /// has one.
     pub fn to_cluster(&self) -> UserList {
-        let rules = self.iter().map(|user| {
-            let rules = user.rules();
-            let supported: Vec<&str> =
-                rules.split(' ').filter(|rule| !is_rule_unsupported(rule)).collect();
-            (user.name.to_string(), supported.join(" "))
-        });
+        let rules = self.iter().map(|user| (user.name.to_string(), user.supported_rules()));
         UserList { revision: self.revision + 1, rules: rules.collect() }
     }
 

@@ -66,8 +66,10 @@ impl Features {
     /// A node without subscribers is not sent published messages: the server's `pubsub/interest.rs`.
     pub const INTEREST: Features = Features(1 << 19);
 
+    /// ACL users may have selectors.
+    pub const SELECTORS: Features = Features(1 << 20);
     /// The features of this release: all of the above.
-    pub const SUPPORTED: Features = Features((1 << 20) - 1);
+    pub const SUPPORTED: Features = Features((1 << 21) - 1);
 
     /// The features of both sets.
     #[must_use]

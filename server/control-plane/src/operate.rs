@@ -172,6 +172,10 @@ async fn change_users(
         if has_rates(&users) && !has_rates(&store.get()) {
             require_feature(local, context, Features::RATE_LIMITS, "the rule rate=")?;
         }
+        let has_selectors = |users: &Users| users.iter().any(|user| !user.selectors.is_empty());
+        if has_selectors(&users) && !has_selectors(&store.get()) {
+            require_feature(local, context, Features::SELECTORS, "an ACL selector")?;
+        }
         let list = users.to_cluster();
         local.commit(vec![Change::Users(list.clone())]).await?;
         let applied =

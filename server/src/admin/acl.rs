@@ -1,7 +1,7 @@
 //! ACL: users and their permissions.
 
 use velodrome_access::new_secret;
-use velodrome_access::user::{Denied, User, every_command};
+use velodrome_access::user::{Denied, Selector, User, every_command};
 use velodrome_access::users::{Edit, Users};
 use velodrome_protocol::command::{AclCommand, CATEGORIES, Spec, find};
 use velodrome_protocol::resp::{Args, Encoder};
@@ -60,30 +60,42 @@ fn user<'a>(users: &'a Users, name: &[u8]) -> Option<&'a User> {
 }
 
 fn describe(user: &User, out: &mut Encoder<'_>) {
-    let databases = user.databases_text();
-    out.map(6 + usize::from(databases.is_some()) + usize::from(user.rate.is_some()));
+    out.map(3 + selector_fields(&user.root) + usize::from(user.rate.is_some()));
     out.bulk_str("flags");
     out.set(user.flags().count());
     user.flags().for_each(|flag| out.bulk_str(flag));
     out.bulk_str("passwords");
     out.array(user.passwords().len());
     user.passwords().for_each(|password| out.bulk_str(&password));
-    out.bulk_str("commands");
-    out.bulk_str(&user.commands_text());
-    out.bulk_str("keys");
-    out.bulk_str(&user.keys_text());
-    out.bulk_str("channels");
-    out.bulk_str(&user.channels_text());
-    if let Some(databases) = databases {
-        out.bulk_str("databases");
-        out.bulk_str(&databases);
-    }
+    describe_selector(&user.root, out);
     if let Some(rate) = &user.rate {
         out.bulk_str("rate");
         out.integer(rate.per_s.get().into());
     }
     out.bulk_str("selectors");
-    out.array(0);
+    out.array(user.selectors.len());
+    for selector in &user.selectors {
+        out.map(selector_fields(selector));
+        describe_selector(selector, out);
+    }
+}
+
+fn selector_fields(selector: &Selector) -> usize {
+    3 + usize::from(selector.databases_text().is_some())
+}
+
+fn describe_selector(selector: &Selector, out: &mut Encoder<'_>) {
+    let fields = [
+        ("commands", selector.commands_text()),
+        ("keys", selector.keys_text()),
+        ("channels", selector.channels_text()),
+    ];
+    for (name, rules) in
+        fields.into_iter().chain(selector.databases_text().map(|rules| ("databases", rules)))
+    {
+        out.bulk_str(name);
+        out.bulk_str(&rules);
+    }
 }
 
 fn list_category(category: &[u8], out: &mut Encoder<'_>) {
