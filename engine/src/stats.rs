@@ -32,6 +32,8 @@ pub struct Stats {
     pub misses: u64,
     /// Items removed because they expired.
     pub expired: u64,
+    /// Hash fields removed because they expired.
+    pub expired_fields: u64,
     /// Items evicted because of the memory limit or the item limit.
     pub evicted: u64,
     /// Items in all databases.

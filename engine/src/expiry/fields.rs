@@ -137,7 +137,9 @@ impl<E: Effects> Engine<E> {
         self.effects.set_event_names(&[FIELDS_EXPIRED]);
         let removed = self.edit_found(key, Some(at), Meta::default(), &edit, now_ms);
         self.effects.set_event_names(&[]);
-        Some(if removed.is_ok() { count } else { 0 })
+        let count = if removed.is_ok() { count } else { 0 };
+        self.counters.expired_fields += count as u64;
+        Some(count)
     }
 
     /// Removes expired fields of a few hashes. Returns whether any hint was due.

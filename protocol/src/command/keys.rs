@@ -103,7 +103,7 @@ impl<'a> Keys<'a> {
     }
 
     /// The keys in index order, each with its value if the layout has values.
-    pub fn iter(&self) -> impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)> + use<'a> {
+    pub fn iter(&self) -> impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)> + Clone + use<'a> {
         let (all, layout) = (self.args, self.layout);
         let (mut args, mut first) = (all.iter(), true);
         std::iter::from_fn(move || {

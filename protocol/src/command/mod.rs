@@ -26,10 +26,10 @@ pub use route::Route;
 pub use spec::{Arg, FindKeys, KeySpec, Spec};
 pub use table::acl::AclCommand;
 pub use table::bitmaps::{BitAction, BitField, BitFields, BitOp, BitRange, BitUnit, Overflow};
-pub use table::client::{
-    ClientAttribute, ClientCommand, ClientFilter, ClientKind, ClientList, ReplyMode, Tracking,
-};
+pub use table::client::{ClientAttribute, ClientCommand, ReplyMode, Tracking};
+pub use table::client_filter::{ClientFilter, ClientKind, ClientProperty};
 pub use table::cluster::ClusterCommand;
+pub use table::command_log::{CommandLog, SlowlogCommand};
 pub use table::connection::Hello;
 pub use table::functions::{FunctionCommand, RestorePolicy};
 pub use table::geo::{
@@ -37,6 +37,7 @@ pub use table::geo::{
 };
 pub use table::hash_expiry::FieldCommand;
 pub use table::hashes::{HashCommand, HashRead, HashWrite};
+pub use table::hot_keys::{HotKeySession, HotKeysCommand};
 pub use table::increx::{BoundedIncrement, Increment};
 pub use table::introspection::{CommandCommand, CommandFilter};
 pub use table::keyspace::{KeyTree, ObjectCommand, Restore, Scan, TimeUnit};
@@ -46,9 +47,7 @@ pub use table::merges::{Aggregate, Merge, MergeReply, SetOperation};
 pub use table::pubsub::{PubSubCommand, Topic, channels_of};
 pub use table::scripts::{ScriptCommand, ScriptRef};
 pub use table::sentinel::SentinelCommand;
-pub use table::server::{
-    ConfigCommand, FlushMode, LatencyCommand, MemoryCommand, Shutdown, SlowlogCommand,
-};
+pub use table::server::{ConfigCommand, FlushMode, LatencyCommand, MemoryCommand, Shutdown};
 pub use table::sets::{MemberScan, SetCommand};
 pub use table::sort::Sort;
 pub use table::sorted_sets::{
@@ -161,8 +160,7 @@ pub enum Command<'a> {
     Stream { key: &'a [u8], command: StreamCommand<'a> },
     /// `XREAD …` and `XREADGROUP …`
     ReadStreams(StreamRead<'a>),
-    /// `XGROUP HELP` and `XINFO HELP`
-    StreamHelp { groups: bool },
+
     /// `GEOADD key …`, `GEOSEARCH key …` and related commands
     Geo { key: &'a [u8], command: GeoCommand<'a> },
     /// `GEOSEARCHSTORE destination source …`
@@ -223,6 +221,8 @@ pub enum Command<'a> {
     Object(ObjectCommand<'a>),
     /// `WAIT replicas timeout`. A timeout of 0 blocks indefinitely.
     Wait { replicas: i64, timeout_ms: u64 },
+    /// `WAITAOF local replicas timeout`
+    WaitAof { local: bool, replicas: i64, timeout_ms: u64 },
 
     // Transactions.
     /// `MULTI`
@@ -249,6 +249,10 @@ pub enum Command<'a> {
     Monitor,
     /// `HOTKEYS [COUNT count]` (Velodrome extension).
     HotKeys { count: u64 },
+    /// `HOTKEYS START …`, `STOP`, `GET` and `RESET`
+    TrackHotKeys(HotKeysCommand<'a>),
+    /// `MODULE LIST`
+    Modules,
     /// `BIGKEYS [COUNT count]` (Velodrome extension).
     BigKeys { count: u64 },
     /// `KEYTREE [PREFIX prefix] [SEPARATOR separator] [COUNT count]` (Velodrome extension).
@@ -281,8 +285,10 @@ pub enum Command<'a> {
     Command(CommandCommand<'a>),
     /// `MEMORY …`
     Memory(MemoryCommand<'a>),
-    /// `SLOWLOG …`
-    Slowlog(SlowlogCommand),
+    /// `SLOWLOG …` and `COMMANDLOG …`
+    Slowlog(CommandLog, SlowlogCommand),
+    /// The `HELP` of a container that needs nothing else in common, such as `XINFO`.
+    Help { container: &'static str },
     /// `LATENCY …`
     Latency(LatencyCommand<'a>),
 

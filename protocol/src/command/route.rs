@@ -3,7 +3,7 @@
 use super::{
     AclCommand, ClientCommand, ClusterCommand, Command, ConfigCommand, FunctionCommand, Keys,
     LatencyCommand, MemcachedCommand, MemoryCommand, ObjectCommand, PubSubCommand, Scan,
-    ScriptCommand, SlowlogCommand,
+    ScriptCommand,
 };
 
 /// Where a command must run.
@@ -36,7 +36,6 @@ impl<'a> Command<'a> {
     pub fn route(&self) -> Route<'a> {
         match *self {
             Self::Latency(LatencyCommand::Commands | LatencyCommand::Help)
-            | Self::Slowlog(SlowlogCommand::Help)
             | Self::PubSub(PubSubCommand::Help) => Route::Connection,
             Self::Get { key }
             | Self::GetEx { key, .. }
@@ -140,12 +139,14 @@ impl<'a> Command<'a> {
             | Self::FlushAll { .. }
             | Self::SwapDb { .. }
             | Self::Wait { .. }
+            | Self::WaitAof { .. }
+            | Self::TrackHotKeys(_)
             | Self::HotKeys { .. }
             | Self::BigKeys { .. }
             | Self::Queues { .. }
             | Self::KeyTree(_)
             | Self::Info { .. }
-            | Self::Slowlog(_)
+            | Self::Slowlog(..)
             | Self::Latency(_)
             | Self::PubSub(_) => Route::AllShards,
             Self::Multi | Self::Exec | Self::Discard | Self::Watch { .. } | Self::Unwatch => {
@@ -184,7 +185,8 @@ impl<'a> Command<'a> {
             | Self::Publish { .. }
             | Self::ReadOnly
             | Self::ReadWrite
-            | Self::StreamHelp { .. }
+            | Self::Help { .. }
+            | Self::Modules
             | Self::Asking => Route::Connection,
         }
     }

@@ -3,24 +3,22 @@
 
 /// Top-level commands, separated by spaces.
 const COMMANDS: &str = "\
-    clusterscan commandlog debug failover lolwut migrate module pfdebug \
-    pfselftest psync replconf replicaof sentinel sflush slaveof sort \
-    sort_ro sync trimslots vadd vcard vdim vemb vgetattr vinfo vismember vlinks vrandmember \
-    vrange vrem vsetattr vsim waitaof xackdel xcfgset xdelex";
+    clusterscan debug failover lolwut migrate pfdebug pfselftest psync replicaof sflush slaveof \
+    trimslots vadd vcard vdim vemb vgetattr vinfo vismember vlinks vrandmember vrange vrem vsetattr vsim";
 
 /// Subcommands by container. The container itself may be supported.
 const SUBCOMMANDS: &[(&str, &str)] = &[
-    ("client", "capa import-source"),
+    ("client", "import-source"),
     (
         "cluster",
         "addslots addslotsrange bumpepoch cancelslotmigrations count-failure-reports delslots \
          delslotsrange flushslot flushslots getslotmigrations meet migrateslots migration \
          replicate reset saveconfig set-config-epoch setslot slot-stats syncslots",
     ),
-    ("commandlog", "get help len reset"),
+    ("hotkeys", "get help reset start stop"),
     ("latency", "doctor graph"),
-    ("module", "help list load loadex unload"),
-    ("script", "debug show"),
+    ("module", "load loadex unload"),
+    ("script", "debug"),
     (
         "sentinel",
         "ckquorum config debug failover flushconfig get-master-addr-by-name \
@@ -35,7 +33,7 @@ const MODULES: &[&str] = &["json", "ft", "ts", "bf", "cf", "cms", "topk", "tdige
 const MODULE_CATEGORIES: &[&str] =
     &["json", "search", "timeseries", "bloom", "cuckoo", "cms", "topk", "tdigest"];
 
-/// Whether Redis or Valkey has a command with this lower-case full name, such as `client|capa`.
+/// Whether Redis or Valkey has a command with this lower-case full name, such as `script|debug`.
 #[must_use]
 pub fn is_unsupported_command(full_name: &str) -> bool {
     let module = full_name.split_once('.').map(|(module, _)| module.trim_start_matches('_'));

@@ -1,7 +1,7 @@
 //! Access denials and audit events, for ACL LOG and the server log. Neither contains values or
 //! passwords.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Display;
 use std::sync::LazyLock;
 
@@ -45,6 +45,8 @@ pub struct Denial<'a> {
 /// The latest denials of one shard, newest first.
 #[derive(Debug, Default)]
 pub struct DenialLog {
+    /// The denials since the start, by their reason.
+    pub counts: BTreeMap<&'static str, u64>,
     entries: VecDeque<Entry>,
     /// The current second, and the number of events in it.
     events: (u64, u32),
@@ -106,6 +108,7 @@ impl DenialLog {
     /// node-wide sequence number; `client` describes the connection.
     pub fn add(&mut self, denial: &Denial<'_>, sequence: u64, client: String, now_ms: u64) {
         let Denial { reason, context, object, user, .. } = *denial;
+        *self.counts.entry(reason).or_default() += 1;
         let object = &object[..object.len().min(OBJECT_BYTES_MAX)];
         let user = &user[..user.floor_char_boundary(OBJECT_BYTES_MAX)];
         let duplicate = self.entries.iter().position(|entry| {

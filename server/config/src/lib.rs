@@ -120,6 +120,14 @@ pub struct Config {
     pub slowlog_slower_than_us: i64,
     /// Maximum number of slow log entries.
     pub slowlog_entries_max: usize,
+    /// Larger requests go into the command log; -1 disables it.
+    pub large_request_bytes: i64,
+    /// The maximum length of that log.
+    pub large_request_entries_max: usize,
+    /// The same for replies.
+    pub large_reply_bytes: i64,
+    /// The maximum length of that log.
+    pub large_reply_entries_max: usize,
     /// The latency monitor records turns and commands that take at least this many milliseconds; 0
     /// disables it.
     pub latency_threshold_ms: u64,
@@ -234,6 +242,10 @@ impl Default for Config {
             databases: settings::DATABASES_MAX,
             slowlog_slower_than_us: 10_000,
             slowlog_entries_max: 128,
+            large_request_bytes: 1 << 20,
+            large_request_entries_max: 128,
+            large_reply_bytes: 1 << 20,
+            large_reply_entries_max: 128,
             latency_threshold_ms: 0,
             tracking_keys_max: 1_000_000,
             keyspace_events: EventClasses::default(),
@@ -278,6 +290,15 @@ impl Default for Config {
 }
 
 impl Config {
+    /// The threshold and the maximum length of each command log: slow, large-request and large-reply.
+    pub fn command_log_limits(&self) -> [(i64, usize); 3] {
+        [
+            (self.slowlog_slower_than_us, self.slowlog_entries_max),
+            (self.large_request_bytes, self.large_request_entries_max),
+            (self.large_reply_bytes, self.large_reply_entries_max),
+        ]
+    }
+
     /// The memory limit for data, in bytes. `auto` resolves to `default_bytes`; percentages such as
     /// `50%` are relative to `machine_bytes`.
     pub fn memory_bytes_max(&self, machine_bytes: u64, default_bytes: u64) -> u64 {

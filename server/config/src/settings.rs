@@ -196,7 +196,7 @@ const HTTP: [Setting; 3] = [
     ),
 ];
 
-const CLIENTS: [Setting; 12] = [
+const CLIENTS: [Setting; 16] = [
     Setting::new(
         "requirepass",
         "PASSWORD",
@@ -267,6 +267,38 @@ const CLIENTS: [Setting; 12] = [
         "Maximum number of slow log entries",
         |c, text| parse_integer(text, 0, SLOWLOG_ENTRIES_MAX).map(|n| c.slowlog_entries_max = n),
         |c| c.slowlog_entries_max.to_string(),
+    ),
+    Setting::new(
+        "commandlog-request-larger-than",
+        "SIZE",
+        "Record commands with a larger request in the command log (COMMANDLOG); -1 disables it",
+        |c, text| parse_threshold(text).map(|bytes| c.large_request_bytes = bytes),
+        |c| c.large_request_bytes.to_string(),
+    ),
+    Setting::new(
+        "commandlog-large-request-max-len",
+        "N",
+        "Maximum number of entries in the log of large requests",
+        |c, text| {
+            parse_integer(text, 0, SLOWLOG_ENTRIES_MAX).map(|n| c.large_request_entries_max = n)
+        },
+        |c| c.large_request_entries_max.to_string(),
+    ),
+    Setting::new(
+        "commandlog-reply-larger-than",
+        "SIZE",
+        "Record commands with a larger reply in the command log (COMMANDLOG); -1 disables it",
+        |c, text| parse_threshold(text).map(|bytes| c.large_reply_bytes = bytes),
+        |c| c.large_reply_bytes.to_string(),
+    ),
+    Setting::new(
+        "commandlog-large-reply-max-len",
+        "N",
+        "Maximum number of entries in the log of large replies",
+        |c, text| {
+            parse_integer(text, 0, SLOWLOG_ENTRIES_MAX).map(|n| c.large_reply_entries_max = n)
+        },
+        |c| c.large_reply_entries_max.to_string(),
     ),
     Setting::new(
         "latency-monitor-threshold",
@@ -852,3 +884,12 @@ pub const PASSWORD_LEN_MAX: usize = 512;
 pub const FILE_LEN_MAX: usize = 1 << 20;
 /// Maximum edit distance at which a known name is suggested for an unknown one.
 pub const SUGGESTION_DISTANCE_MAX: usize = 3;
+
+/// Parses a size, or -1 for none.
+fn parse_threshold(text: &str) -> Result<i64, String> {
+    if text.trim() == "-1" {
+        Ok(-1)
+    } else {
+        size::parse(text).map(|bytes| bytes.try_into().unwrap_or(i64::MAX))
+    }
+}

@@ -85,15 +85,14 @@ pub struct CommandTimes {
     sampled_args_max: Box<[u8]>,
 }
 
-impl CommandTimes {
-    /// `slow_us` is the threshold of the slow log.
-    pub fn new(slow_us: i64) -> Self {
+impl Default for CommandTimes {
+    fn default() -> Self {
         let mut fast_args_max = vec![0; SPEC_COUNT].into_boxed_slice();
         for (args_max, names) in FAST_COMMANDS {
             let specs = names.split(' ').filter_map(|name| find(name.as_bytes()));
             specs.for_each(|spec| fast_args_max[usize::from(spec.id)] = args_max);
         }
-        let mut times = Self {
+        Self {
             by_id: Vec::new(),
             latencies: Latencies::default(),
             queued_ns: 0,
@@ -106,15 +105,14 @@ impl CommandTimes {
             time_all: false,
             fast_args_max,
             sampled_args_max: vec![0; SPEC_COUNT].into_boxed_slice(),
-        };
-        times.set_slow_threshold(slow_us);
-        times
+        }
     }
+}
 
-    /// Sets the threshold of the slow log in microseconds; negative if it is off.
-    pub fn set_slow_threshold(&mut self, slow_us: i64) {
-        self.always_time_all = (0..TIME_ALL_BELOW_US).contains(&slow_us);
-        self.time_all = self.always_time_all;
+impl CommandTimes {
+    /// Sets whether every command is timed, instead of a sample of the fast ones.
+    pub fn set_time_all(&mut self, time_all: bool) {
+        (self.always_time_all, self.time_all) = (time_all, time_all);
     }
 
     /// Adapts the sampling period to the number of commands since the last tick.

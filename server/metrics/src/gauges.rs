@@ -120,6 +120,28 @@ metrics! {
     blocked,
     /// Connections that watch keys.
     watching,
+    /// Keys that connections watch.
+    watched_keys,
+    /// Keys on which clients are blocked.
+    blocking_keys,
+    /// Connections with subscriptions.
+    subscribers,
+    /// Connections closed because of `client-memory-max`.
+    evicted_clients,
+    /// Bytes received from the open connections in the last second.
+    input_bytes_per_s,
+    /// Bytes sent to them in the last second.
+    output_bytes_per_s,
+    /// Failed logins.
+    denied_logins,
+    /// Requests denied because of their command.
+    denied_commands,
+    /// Requests denied because of a key.
+    denied_keys,
+    /// Requests denied because of a channel.
+    denied_channels,
+    /// Hash fields removed because they expired.
+    expired_fields,
     /// Connections that track keys.
     tracking,
     /// Keys that tracking clients have read and that have not changed since.
@@ -348,6 +370,7 @@ impl Snapshot {
             hits: stats.hits,
             misses: stats.misses,
             expired: stats.expired,
+            expired_fields: stats.expired_fields,
             evicted: stats.evicted,
             items: stats.items,
             accounted_bytes: engine.accounted_bytes(),

@@ -6,6 +6,7 @@ pub mod calls;
 pub mod command_times;
 pub mod costs;
 pub mod gauges;
+pub mod hot_keys;
 pub mod latency_events;
 pub mod merge;
 pub mod slow_log;
@@ -15,6 +16,7 @@ pub mod waits;
 use crate::calls::Calls;
 use crate::command_times::CommandTimes;
 use crate::costs::Costs;
+use crate::hot_keys::HotKeyTracker;
 use crate::latency_events::LatencyEvents;
 use crate::slow_log::SlowLog;
 use crate::turn_times::TurnTimes;
@@ -41,15 +43,31 @@ pub struct Metrics {
     pub command_times: CommandTimes,
     /// Costs for CLIENT COST.
     pub costs: Costs,
-    /// Slow commands, for SLOWLOG.
-    pub slow_log: SlowLog,
+    /// The size of the current command's reply, if it was produced here.
+    pub reply_bytes: usize,
+    /// Slow and large commands, by `CommandLog`.
+    pub command_logs: [SlowLog; 3],
+    /// The latest session of HOTKEYS START.
+    pub hot_keys: Option<Box<HotKeyTracker>>,
     /// Spikes, for LATENCY.
     pub latency_events: LatencyEvents,
 }
 
 impl Metrics {
-    /// `slow_us` is the threshold of the slow log.
-    pub fn new(slow_us: i64) -> Self {
+    /// Forgets what was noted about the previous command.
+    #[inline]
+    pub fn begin_command(&mut self) {
+        (self.runs_elsewhere, self.reply_bytes) = (false, 0);
+    }
+
+    /// Whether a session of HOTKEYS START is active.
+    pub fn is_tracking_keys(&self) -> bool {
+        self.hot_keys.as_ref().is_some_and(|tracker| tracker.is_active())
+    }
+}
+
+impl Default for Metrics {
+    fn default() -> Self {
         Self {
             calls: Calls::default(),
             cross_shard_commands: 0,
@@ -58,9 +76,11 @@ impl Metrics {
             turns: 0,
             poll_times: PollTimes::default(),
             turn_times: TurnTimes::default(),
-            command_times: CommandTimes::new(slow_us),
+            command_times: CommandTimes::default(),
             costs: Costs::default(),
-            slow_log: SlowLog::default(),
+            reply_bytes: 0,
+            command_logs: Default::default(),
+            hot_keys: None,
             latency_events: LatencyEvents::default(),
         }
     }

@@ -1,4 +1,5 @@
 //! The slow log: the latest commands of this shard that took longer than `slowlog-log-slower-than`.
+//! The logs of large requests and large replies are the same, with a size instead of the time.
 //!
 //! Ids increase across all shards, so they order the entries of the whole node.
 
@@ -17,10 +18,19 @@ const ARG_BYTES_MAX: usize = 128;
 struct Entry {
     id: u64,
     at_s: u64,
-    took_us: u64,
+    amount: u64,
     args: Vec<Vec<u8>>,
     peer: String,
     name: String,
+}
+
+/// What a command has cost.
+#[derive(Clone, Copy, Debug)]
+pub struct Measured {
+    /// Its execution time; 0 if it was not timed.
+    pub took_ns: u64,
+    /// The size of its reply; 0 if that is unknown.
+    pub reply_bytes: usize,
 }
 
 /// A slow command.
@@ -29,8 +39,8 @@ pub struct SlowCommand<'a> {
     pub id: u64,
     /// When it ended, as Unix time in seconds.
     pub at_s: u64,
-    /// How long it took.
-    pub took_us: u64,
+    /// How long it took in microseconds, or its size in bytes.
+    pub amount: u64,
     /// The command.
     pub spec: &'static Spec,
     /// Its arguments.
@@ -50,7 +60,7 @@ impl SlowLog {
         self.0.push_front(Entry {
             id: slow.id,
             at_s: slow.at_s,
-            took_us: slow.took_us,
+            amount: slow.amount,
             args: truncated_args(slow),
             peer: peer.to_owned(),
             name: name.to_owned(),
@@ -80,7 +90,7 @@ impl SlowLog {
             out.array(6);
             out.integer(entry.id as i64);
             out.integer(entry.at_s as i64);
-            out.integer(entry.took_us as i64);
+            out.integer(entry.amount as i64);
             out.array(entry.args.len());
             entry.args.iter().for_each(|arg| out.bulk(arg));
             out.bulk_str(&entry.peer);
@@ -129,7 +139,7 @@ mod tests {
         let args = Args::new(arg.as_bytes(), &spans);
         let client = ("10.0.0.1:7", "me");
         let spec = find_full(command.as_bytes()).unwrap();
-        log.record(&SlowCommand { id, at_s: 5, took_us: 9, spec, args, client }, 2);
+        log.record(&SlowCommand { id, at_s: 5, amount: 9, spec, args, client }, 2);
     }
 
     #[test]

@@ -3,13 +3,13 @@
 use velodrome_access::RateLimit;
 use velodrome_config::Consistency;
 use velodrome_protocol::command::{
-    ClientAttribute, ClientCommand, ClientFilter, ClientKind, ClientList, ReplyMode as Mode,
+    ClientAttribute, ClientCommand, ClientFilter, ClientKind, ClientProperty, ReplyMode as Mode,
 };
-use velodrome_protocol::resp::Encoder;
+use velodrome_protocol::resp::{Encoder, parse_i64};
 
 use crate::admin::container_help;
 use crate::mail::batch::Caller;
-use crate::session::description::{redirect, user_of, write_line};
+use crate::session::description::{flags, redirect, user_of, write_line};
 use crate::session::{ReplyMode, Session};
 use crate::shard::Shard;
 use crate::shard::worker::clients::ClientPause;
@@ -44,6 +44,10 @@ pub(crate) fn run_on_connection(
                 ClientAttribute::LibName => session.profile.lib_name = value,
                 ClientAttribute::LibVersion => session.profile.lib_version = value,
             }
+            out.ok();
+        }
+        ClientCommand::Capabilities { redirect } => {
+            session.profile.follows_redirects |= redirect;
             out.ok();
         }
         ClientCommand::Reply { mode } => reply_mode(session, *mode, out),
@@ -107,21 +111,23 @@ pub(crate) fn run_on_every_shard(
 ) {
     let now_ms = shard.env.ctx.now_ms;
     match command {
-        ClientCommand::List(list) => {
+        ClientCommand::List(filter) | ClientCommand::Kill(filter)
+            if let Some(error) = filter_error(shard, filter) =>
+        {
+            out.error(&error)
+        }
+        ClientCommand::List(filter) => {
             let mut text = String::new();
-            for session in shard.worker.sessions().filter(|session| matches_list(list, session)) {
+            for session in
+                shard.worker.sessions().filter(|session| matches(filter, session, caller, now_ms))
+            {
                 write_line(&mut text, session, shard.env.id, now_ms);
             }
             out.bulk_str(&text);
         }
-        ClientCommand::Kill(filter) => match filter.user.filter(|user| !user_exists(shard, user)) {
-            Some(user) => {
-                out.error(&format!("ERR No such user '{}'", String::from_utf8_lossy(user)));
-            }
-            None => kill(shard, caller, out, |session| {
-                matches_kill(filter, session, caller.client, now_ms)
-            }),
-        },
+        ClientCommand::Kill(filter) => {
+            kill(shard, caller, out, |session| matches(filter, session, caller, now_ms))
+        }
         ClientCommand::Unblock { id, with_error } => {
             out.integer(shard.worker.unblock(*id, *with_error).into());
         }
@@ -189,8 +195,24 @@ fn kill(
     out.integer(killed);
 }
 
-fn user_exists(shard: &Shard, user: &[u8]) -> bool {
-    std::str::from_utf8(user).is_ok_and(|user| shard.worker.access.users.get(user).is_some())
+/// The error for a filter that names a user or a database that does not exist.
+fn filter_error(shard: &Shard, filter: &ClientFilter<'_>) -> Option<String> {
+    filter.conditions().find_map(|(property, _)| match property {
+        ClientProperty::User(name) => {
+            let name = String::from_utf8_lossy(name);
+            shard
+                .worker
+                .access
+                .users
+                .get(&name)
+                .is_none()
+                .then(|| format!("ERR No such user '{name}'"))
+        }
+        ClientProperty::Database(db) if db >= u64::from(shard.env.config.databases) => Some(
+            format!("ERR DB number should be between 0 and {}", shard.env.config.databases - 1),
+        ),
+        _ => None,
+    })
 }
 
 /// The client type of a session. Links to other nodes are not clients.
@@ -198,28 +220,48 @@ fn kind_of(session: &Session) -> ClientKind {
     if session.topics.is_some() { ClientKind::PubSub } else { ClientKind::Normal }
 }
 
-/// Whether CLIENT LIST shows a session.
-pub(crate) fn matches_list(list: &ClientList<'_>, session: &Session) -> bool {
-    list.kind.is_none_or(|kind| kind == kind_of(session))
-        && list.ids().is_none_or(|mut ids| ids.any(|id| id == session.id))
+/// Whether CLIENT LIST or CLIENT KILL selects a session. Repeated `ID` filters add up.
+fn matches(filter: &ClientFilter<'_>, session: &Session, caller: &Caller, now_ms: u64) -> bool {
+    let mut is_named = None;
+    for (property, is_wanted) in filter.conditions() {
+        let has_it = has(session, property, now_ms);
+        match property {
+            ClientProperty::Ids(_) if is_wanted => {
+                is_named = Some(has_it || is_named == Some(true))
+            }
+            _ if has_it != is_wanted => return false,
+            _ => {}
+        }
+    }
+    is_named != Some(false) && !(filter.skip_me && session.id == caller.client)
 }
 
-/// Whether CLIENT KILL, called by `caller`, closes a session.
-pub(crate) fn matches_kill(
-    filter: &ClientFilter<'_>,
-    session: &Session,
-    caller: u64,
-    now_ms: u64,
-) -> bool {
+fn has(session: &Session, property: ClientProperty<'_>, now_ms: u64) -> bool {
     let profile = &session.profile;
-    let age_s = now_ms.saturating_sub(profile.connected_ms) / 1000;
-    filter.id.is_none_or(|id| id == session.id)
-        && filter.kind.is_none_or(|kind| kind == kind_of(session))
-        && filter.user.is_none_or(|user| user == user_of(session).as_bytes())
-        && filter.address.is_none_or(|address| address == profile.peer.as_bytes())
-        && filter.local_address.is_none_or(|address| address == profile.local.as_bytes())
-        && filter.age_min_s.is_none_or(|min_s| age_s >= min_s)
-        && !(filter.skip_me && session.id == caller)
+    match property {
+        ClientProperty::Ids(ids) => ids.iter().any(|id| parse_i64(id) == Some(session.id as i64)),
+        ClientProperty::Kind(kind) => kind == kind_of(session),
+        ClientProperty::User(user) => user == user_of(session).as_bytes(),
+        ClientProperty::Address(address) => address == profile.peer.as_bytes(),
+        ClientProperty::LocalAddress(address) => address == profile.local.as_bytes(),
+        ClientProperty::Ip(ip) => profile
+            .peer
+            .rsplit_once(':')
+            .is_some_and(|(host, _)| ip == host.trim_matches(['[', ']']).as_bytes()),
+        ClientProperty::Name(name) => name == profile.name.as_bytes(),
+        ClientProperty::LibName(name) => name == profile.lib_name.as_bytes(),
+        ClientProperty::LibVersion(version) => version == profile.lib_version.as_bytes(),
+        ClientProperty::Flags(letters) => {
+            let flags = flags(session);
+            letters.iter().all(|letter| flags.as_bytes().contains(letter))
+        }
+        ClientProperty::Capabilities(letters) => letters.is_empty() || profile.follows_redirects,
+        ClientProperty::Database(db) => db == u64::from(session.db),
+        ClientProperty::AgeMin(min_s) => {
+            now_ms.saturating_sub(profile.connected_ms) / 1000 >= min_s
+        }
+        ClientProperty::IdleMin(min_s) => now_ms.saturating_sub(session.active_ms) / 1000 >= min_s,
+    }
 }
 
 #[cfg(test)]

@@ -42,11 +42,18 @@ const SECTIONS: [Section; 16] = [
 /// INFO: writes the requested sections. `parts` contains each shard's turn times, subscriptions and
 /// errors; everything else comes from the published metrics.
 pub(crate) fn info(
-    shard: &Shard,
+    shard: &mut Shard,
     requested: &[Vec<u8>],
     shard_replies: &[Encoded<'_>],
     out: &mut Encoder<'_>,
 ) {
+    let functions = shard
+        .worker
+        .host
+        .scripts()
+        .functions(&shard.env.node_state)
+        .map(|it| (it.libraries().len(), it.count()))
+        .unwrap_or_default();
     let shards: Vec<Snapshot> =
         shard.env.node_state.gauges.iter().map(|gauges| gauges.snapshot()).collect();
     let mut sum = Snapshot::default();
@@ -71,6 +78,8 @@ pub(crate) fn info(
         sum: &sum,
         errors: &errors,
         turns: &turns,
+        functions,
+        pause: shard.worker.sessions.pause,
         subscribed: count_names(names.into_iter()),
     };
     let mut text = String::with_capacity(4096);

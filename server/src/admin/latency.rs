@@ -1,34 +1,70 @@
-//! SLOWLOG and LATENCY: this shard's part. `server/metrics/src/merge.rs` combines the parts of all shards.
+//! SLOWLOG, COMMANDLOG, LATENCY and the sessions of HOTKEYS: this shard's part. `server/metrics/src/merge.rs` combines the parts of all shards.
 
 use std::collections::BTreeMap;
 
 use velodrome_metrics::buckets::{Buckets, lower_bound_us};
+use velodrome_metrics::hot_keys::HotKeyTracker;
 use velodrome_monitoring::by_command::{CommandStats, by_command};
-use velodrome_protocol::command::{LatencyCommand, SlowlogCommand, Spec};
+use velodrome_protocol::command::{
+    CommandLog, HotKeysCommand, LatencyCommand, SlowlogCommand, Spec,
+};
 use velodrome_protocol::resp::Encoder;
 
 use crate::admin::container_help;
 use crate::shard::Shard;
 
-pub(crate) fn slowlog(shard: &mut Shard, command: SlowlogCommand, out: &mut Encoder<'_>) {
-    // `slowlog-max-len` limits the entries of the whole node, not of each shard.
-    let entries_max = shard.env.config.slowlog_entries_max as u64;
-    shard
-        .env
-        .metrics
-        .slow_log
-        .remove_before(shard.env.node_state.slow_ids().saturating_sub(entries_max));
+pub(crate) fn slowlog(
+    shard: &mut Shard,
+    log: CommandLog,
+    command: SlowlogCommand,
+    out: &mut Encoder<'_>,
+) {
+    // The maximum length limits the entries of the whole node, not of each shard.
+    let (_, entries_max) = shard.env.config.command_log_limits()[log as usize];
+    let entries = &mut shard.env.metrics.command_logs[log as usize];
+    entries.remove_before(shard.env.node_state.log_ids(log).saturating_sub(entries_max as u64));
     match command {
         SlowlogCommand::Get { count } => {
-            shard.env.metrics.slow_log.write(count.map_or(usize::MAX, |count| count as usize), out);
+            entries.write(count.map_or(usize::MAX, |count| count as usize), out)
         }
-        SlowlogCommand::Len => out.integer(shard.env.metrics.slow_log.count() as i64),
+        SlowlogCommand::Len => out.integer(entries.count() as i64),
         SlowlogCommand::Reset => {
-            shard.env.metrics.slow_log.reset();
+            entries.reset();
             out.ok();
         }
-        SlowlogCommand::Help => container_help(b"slowlog", out),
     }
+}
+
+pub(crate) fn track_hot_keys(
+    shard: &mut Shard,
+    command: HotKeysCommand<'_>,
+    out: &mut Encoder<'_>,
+) {
+    let now = shard.env.moment();
+    let is_active = shard.env.metrics.is_tracking_keys();
+    match (command, &mut shard.env.metrics.hot_keys) {
+        (HotKeysCommand::Start(..), _) if is_active => {
+            out.error("ERR hotkey tracking session already in progress")
+        }
+        (HotKeysCommand::Reset, _) if is_active => {
+            out.error("ERR hotkey tracking session in progress, stop tracking first")
+        }
+        (HotKeysCommand::Start(session, slots), tracker) => {
+            *tracker = Some(Box::new(HotKeyTracker::new(session, slots, now)));
+            out.ok();
+        }
+        (HotKeysCommand::Reset, tracker) => {
+            *tracker = None;
+            out.ok();
+        }
+        (HotKeysCommand::Stop, Some(tracker)) if is_active => {
+            tracker.stop(now);
+            out.ok();
+        }
+        (HotKeysCommand::Get, Some(tracker)) => tracker.write(now, out),
+        (HotKeysCommand::Stop | HotKeysCommand::Get, _) => out.null(),
+    }
+    shard.env.choose_timing();
 }
 
 pub(crate) fn latency(shard: &mut Shard, command: &LatencyCommand<'_>, out: &mut Encoder<'_>) {
@@ -108,11 +144,12 @@ mod tests {
         conversation.check(&[("CONFIG SET slowlog-max-len 3", "+OK")]);
         let (args, spec) = (Args::new(b"", &[]), find(b"get").unwrap());
         for round in 0..5 {
-            let id = conversation.shard.env.node_state.next_slow_id();
+            let id = conversation.shard.env.node_state.next_log_id(super::CommandLog::Slow);
             // Half of the slow commands ran on another shard.
             if round % 2 == 0 {
-                let slow = SlowCommand { id, at_s: 0, took_us: 1, spec, args, client: ("", "") };
-                conversation.shard.env.metrics.slow_log.record(&slow, 3);
+                let slow = SlowCommand { id, at_s: 0, amount: 1, spec, args, client: ("", "") };
+                conversation.shard.env.metrics.command_logs[super::CommandLog::Slow as usize]
+                    .record(&slow, 3);
             }
         }
         conversation.check(&[

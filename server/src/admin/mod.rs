@@ -26,7 +26,7 @@ use velodrome_monitoring::by_command::{CommandLatency, by_command};
 use velodrome_protocol::command::{
     AclCommand, ClientCommand, ClusterCommand, Command, ConfigCommand, FunctionCommand,
     LatencyCommand, MemcachedCommand, MemoryCommand, ObjectCommand, PubSubCommand, ScriptCommand,
-    SentinelCommand, Shutdown, SlowlogCommand, find, help, metadata,
+    SentinelCommand, Shutdown, find, help, metadata,
 };
 use velodrome_protocol::resp::{Args, Encoder, SimpleReply};
 use velodrome_ring::programs::Lesson;
@@ -158,9 +158,8 @@ pub(crate) fn run_for_script(shard: &Shard, command: &Command<'_>, out: &mut Enc
         | Command::Memory(MemoryCommand::Help)
         | Command::Script(ScriptCommand::Help)
         | Command::PubSub(PubSubCommand::Help)
-        | Command::Slowlog(SlowlogCommand::Help)
         | Command::Latency(LatencyCommand::Help)
-        | Command::StreamHelp { .. } => run_on_node(shard, command, out),
+        | Command::Help { .. } => run_on_node(shard, command, out),
         Command::Acl(AclCommand::Help) => container_help(b"acl", out),
         Command::Client(ClientCommand::Help) => container_help(b"client", out),
         Command::Function(FunctionCommand::Help) => container_help(b"function", out),
@@ -231,10 +230,16 @@ fn run_on_node(shard: &Shard, command: &Command<'_>, out: &mut Encoder<'_>) {
             sources.values().for_each(|source| out.bulk(source));
         }
         Command::Script(ScriptCommand::Help) => container_help(b"script", out),
-        Command::StreamHelp { groups: true } => container_help(b"xgroup", out),
-        Command::StreamHelp { groups: false } => container_help(b"xinfo", out),
+        Command::Help { container } => container_help(container.as_bytes(), out),
+        Command::Modules => out.array(0),
+        Command::Script(ScriptCommand::Show { sha1 }) => {
+            match shard.env.node_state.scripts.get(sha1, &shard.env.node_state.script_store) {
+                Some(source) => out.bulk(&source),
+                None => out.error("NOSCRIPT No matching script. Please use EVAL."),
+            }
+        }
         Command::PubSub(PubSubCommand::Help) => container_help(b"pubsub", out),
-        Command::Slowlog(SlowlogCommand::Help) => container_help(b"slowlog", out),
+
         Command::Latency(LatencyCommand::Help) => container_help(b"latency", out),
         _ => unreachable!("{command:?} is not the connection's"),
     }
@@ -303,7 +308,7 @@ fn call(shard: &mut Shard, caller: &Caller, node: &[u8], request: Args<'_>, out:
             command @ (Command::Client(
                 ClientCommand::List(_) | ClientCommand::Kill(_) | ClientCommand::Throttle { .. },
             )
-            | Command::Slowlog(_)),
+            | Command::Slowlog(..)),
         ) => command,
         Ok(_) => return out.error("ERR CLUSTER CALL cannot run this command"),
         Err(error) => return out.error(&error.to_string()),
@@ -400,7 +405,8 @@ pub(crate) fn run_on_every_shard(
         Command::Acl(AclCommand::Log { count }) => {
             shard.worker.access.denials.write(*count, &shard.env.ctx, out);
         }
-        Command::Slowlog(command) => latency::slowlog(shard, *command, out),
+        Command::Slowlog(log, command) => latency::slowlog(shard, *log, *command, out),
+        Command::TrackHotKeys(command) => latency::track_hot_keys(shard, *command, out),
         Command::Latency(command) => latency::latency(shard, command, out),
         Command::PubSub(command) => {
             pubsub::write_shard_reply(&shard.worker.pubsub.subscriptions, command, out)

@@ -20,6 +20,7 @@ use velodrome_ring::cluster::Cluster;
 use crate::durability::aof::Aof;
 use crate::durability::snapshot::{LastSnapshot, Snapshots};
 use crate::shard::node_state::NodeState;
+use crate::shard::worker::clients::ClientPause;
 
 /// The data from which sections are written.
 pub(crate) struct InfoContext<'a> {
@@ -39,6 +40,9 @@ pub(crate) struct InfoContext<'a> {
     pub(crate) turns: &'a Histogram<u64>,
     /// Channels, patterns and shard channels with subscribers.
     pub(crate) subscribed: [usize; 3],
+    /// The loaded function libraries, and their functions.
+    pub(crate) functions: (usize, usize),
+    pub(crate) pause: ClientPause,
 }
 
 fn heading(text: &mut String, name: &str) {
@@ -68,12 +72,19 @@ fn human(bytes: u64) -> String {
     format!("{amount:.2}T")
 }
 
+fn percent(part: u64, whole: u64) -> String {
+    format!("{:.2}%", 100.0 * part as f64 / whole.max(1) as f64)
+}
+
 pub(crate) fn server(text: &mut String, context: &InfoContext<'_>) {
     let node_state = context.node_state;
     let up_s = context.ctx.now_ms.saturating_sub(node_state.started_ms) / 1000;
     let (driver, fallback) = node_state.driver();
     heading(text, "Server");
     field(text, "redis_version", REDIS_VERSION);
+    field(text, "redis_git_sha1", "00000000");
+    field(text, "redis_git_dirty", 0);
+    field(text, "redis_build_id", concat!("velodrome-", env!("CARGO_PKG_VERSION")));
     field(text, "velodrome_version", env!("CARGO_PKG_VERSION"));
     field(text, "redis_mode", "standalone");
     field(text, "os", &context.process.system);
@@ -92,6 +103,7 @@ pub(crate) fn server(text: &mut String, context: &InfoContext<'_>) {
     field(text, "uptime_in_days", up_s / 86_400);
     field(text, "hz", 10);
     field(text, "configured_hz", 10);
+    field(text, "lru_clock", context.ctx.wall_ms() / 1000 % (1 << 24));
     field(text, "executable", &node_state.executable);
     field(text, "config_file", &node_state.config_file);
     field(text, "io_threads_active", u8::from(context.shards.len() > 1));
@@ -110,6 +122,18 @@ pub(crate) fn clients(text: &mut String, context: &InfoContext<'_>) {
     field(text, "watching_clients", context.sum.watching);
     field(text, "tracking_clients", context.sum.tracking);
     field(text, "clients_in_timeout_table", 0);
+    field(text, "pubsub_clients", context.sum.subscribers);
+    field(text, "total_watched_keys", context.sum.watched_keys);
+    field(text, "total_blocking_keys", context.sum.blocking_keys);
+    let paused_ms = context.pause.until_ms.saturating_sub(context.ctx.now_ms);
+    let (reason, actions) = match (paused_ms, context.pause.writes_only) {
+        (0, _) => ("none", "none"),
+        (_, true) => ("client_pause", "write"),
+        (_, false) => ("client_pause", "all"),
+    };
+    field(text, "paused_reason", reason);
+    field(text, "paused_actions", actions);
+    field(text, "paused_timeout_milliseconds", paused_ms);
     field(text, "client_buffers_bytes", context.sum.client_bytes);
 }
 
@@ -123,9 +147,11 @@ pub(crate) fn memory(text: &mut String, context: &InfoContext<'_>) {
     bytes(text, "used_memory", used);
     bytes(text, "used_memory_rss", process.resident_bytes);
     bytes(text, "used_memory_peak", process.resident_bytes_peak.max(used));
+    field(text, "used_memory_peak_perc", percent(used, process.resident_bytes_peak.max(used)));
     field(text, "used_memory_overhead", overhead);
     field(text, "used_memory_startup", 0);
     field(text, "used_memory_dataset", used.saturating_sub(overhead));
+    field(text, "used_memory_dataset_perc", percent(used.saturating_sub(overhead), used));
     bytes(text, "total_system_memory", context.node_state.machine_memory_bytes);
     bytes(text, "maxmemory", limit);
     field(
@@ -139,6 +165,8 @@ pub(crate) fn memory(text: &mut String, context: &InfoContext<'_>) {
     field(text, "mem_fragmentation_bytes", process.resident_bytes.saturating_sub(used));
     field(text, "mem_not_counted_for_evict", sum.client_bytes);
     field(text, "number_of_cached_scripts", context.node_state.scripts.count());
+    field(text, "number_of_functions", context.functions.1);
+    field(text, "number_of_libraries", context.functions.0);
     field(text, "mem_replication_backlog", 0);
     field(text, "mem_clients_slaves", 0);
     field(text, "mem_clients_normal", sum.client_bytes);
@@ -146,6 +174,7 @@ pub(crate) fn memory(text: &mut String, context: &InfoContext<'_>) {
     field(text, "mem_allocator", "segments, mimalloc");
     field(text, "active_defrag_running", 0);
     field(text, "lazyfree_pending_objects", 0);
+    field(text, "lazyfreed_objects", 0);
     field(text, "segments", sum.segments);
     field(text, "segment_live_bytes", sum.live_bytes);
     field(text, "segment_dead_bytes", sum.dead_bytes);
@@ -182,6 +211,8 @@ pub(crate) fn persistence(text: &mut String, context: &InfoContext<'_>) {
     field(text, "rdb_last_bgsave_status", save_status);
     field(text, "rdb_last_bgsave_time_sec", took_s);
     field(text, "rdb_current_bgsave_time_sec", -1);
+    field(text, "rdb_saves", of_last(|last| &last.count));
+    field(text, "rdb_last_cow_size", 0);
     field(text, "aof_enabled", u8::from(aof.is_some()));
     // A snapshot is the equivalent of an AOF rewrite.
     let rewrites = aof.is_some_and(|aof| saves || aof.is_incomplete());
@@ -206,15 +237,24 @@ pub(crate) fn stats(text: &mut String, context: &InfoContext<'_>) {
     field(text, "instantaneous_ops_per_sec", sum.commands_per_s);
     field(text, "total_net_input_bytes", sum.input_bytes);
     field(text, "total_net_output_bytes", sum.output_bytes);
+    for (name, bytes) in [("input", sum.input_bytes_per_s), ("output", sum.output_bytes_per_s)] {
+        field(
+            text,
+            &format!("instantaneous_{name}_kbps"),
+            format_args!("{:.2}", bytes as f64 / 1024.0),
+        );
+    }
     field(text, "rejected_connections", sum.rejected);
     field(text, "sync_full", 0);
     field(text, "sync_partial_ok", 0);
     field(text, "sync_partial_err", 0);
+    field(text, "expired_subkeys", sum.expired_fields);
+    field(text, "expired_fields", sum.expired_fields);
     field(text, "expired_keys", sum.expired);
     field(text, "evicted_keys", sum.evicted);
     field(text, "evicted_queues", sum.evicted_queues);
     field(text, "queue_reads", sum.queue_reads);
-    field(text, "evicted_clients", 0);
+    field(text, "evicted_clients", sum.evicted_clients);
     field(text, "keyspace_hits", sum.hits);
     field(text, "keyspace_misses", sum.misses);
     let [channels, patterns, shard_channels] = context.subscribed;
@@ -225,6 +265,13 @@ pub(crate) fn stats(text: &mut String, context: &InfoContext<'_>) {
     field(text, "tracking_total_keys", context.sum.tracked_keys);
     field(text, "latest_fork_usec", 0);
     field(text, "total_forks", 0);
+    field(text, "migrate_cached_sockets", 0);
+    field(text, "eventloop_cycles", sum.turns);
+    field(text, "acl_access_denied_auth", sum.denied_logins);
+    field(text, "acl_access_denied_cmd", sum.denied_commands);
+    field(text, "acl_access_denied_key", sum.denied_keys);
+    field(text, "acl_access_denied_channel", sum.denied_channels);
+
     field(text, "total_error_replies", context.errors.values().sum::<u64>());
     field(text, "compaction_copied_bytes", sum.copied_bytes);
     field(text, "written_bytes", sum.written_bytes);

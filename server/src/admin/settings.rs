@@ -125,9 +125,9 @@ fn apply(shard: &mut Shard, config: Config) -> Result<(), String> {
     shard.store.aof.iter().for_each(|aof| aof.set_fsync_policy(config.appendfsync));
     shard.store.engine.effects_mut().events.classes = config.keyspace_events;
     shard.store.engine.effects_mut().refresh_listeners();
-    shard.env.metrics.command_times.set_slow_threshold(config.slowlog_slower_than_us);
     shard.env.node_state.set_config(&config);
     shard.env.config = config;
+    shard.env.choose_timing();
     let memory = max_memory_changed.then_some(memory_bytes);
     let items = max_items_changed.then_some(shard.env.config.max_items);
     shard.store.limits_changed(&shard.env, memory, items);
@@ -160,6 +160,8 @@ pub(crate) fn reset_stats(shard: &mut Shard, out: &mut Encoder<'_>) {
     shard.env.metrics.turns = 0;
     shard.env.metrics.cross_shard_commands = 0;
     shard.worker.sessions.rejected = 0;
+    shard.worker.sessions.evicted = 0;
+    shard.worker.access.denials.counts = Default::default();
     shard.worker.sessions.accepted = 0;
     shard.worker.sessions.input_bytes = 0;
     shard.worker.sessions.output_bytes = 0;

@@ -9,7 +9,10 @@ use std::sync::LazyLock;
 
 use hashbrown::HashMap;
 use velodrome_control::features::Features;
-use velodrome_protocol::command::Spec;
+use velodrome_protocol::command::{
+    Aggregate, BitOp, Command, FieldCommand, GeoCommand, GeoShape, HashCommand, HashRead,
+    References, SortedSetCommand, Spec, StreamCommand,
+};
 use velodrome_protocol::resp::Args;
 
 /// By full command name: the features of the first release that has the command.
@@ -26,17 +29,55 @@ pub(crate) fn rejection(features: Features, args: Args<'_>) -> Option<String> {
     if features.contains(Features::ANY_COMMAND) {
         return None;
     }
-    let name = Spec::of(args).ok()?.full_name;
+    let spec = Spec::of(args).ok()?;
+    let name = spec.full_name;
     // In a transaction, an unknown option also closes the link.
-    let has_new_option =
-        name == "hscan" && args.iter().skip(3).any(|arg| arg.eq_ignore_ascii_case(b"NOVALUES"));
-    let since = if has_new_option { Some(&Features::COLLECTIONS) } else { SINCE.get(name) };
+    let since = match spec.decode(args) {
+        Ok(command) if has_newer_option(&command, args) => None,
+        Ok(Command::Hash { command: HashCommand::Read(HashRead::Scan(scan)), .. })
+            if scan.is_names_only =>
+        {
+            Some(&Features::COLLECTIONS)
+        }
+        _ => SINCE.get(name),
+    };
     since.is_none_or(|since| !features.contains(*since)).then(|| {
         format!(
             "ERR '{name}' needs a node that runs an older release without it; nothing was run: \
              finish the rolling upgrade first"
         )
     })
+}
+
+/// Whether a request has an option that neither of those releases knows.
+fn has_newer_option(command: &Command<'_>, args: Args<'_>) -> bool {
+    let is_policy = |arg: &[u8]| References::parse(arg).is_some();
+    match *command {
+        Command::Stream { command: StreamCommand::Add { message, fields, .. }, .. } => {
+            message.is_some() || args.range(2..args.len() - fields.len()).iter().any(is_policy)
+        }
+        Command::Stream { command: StreamCommand::Trim(_), .. } => {
+            args.slice(2).iter().any(is_policy)
+        }
+        Command::ReadStreams(read) => {
+            read.claim_idle_ms.is_some() || read.ids().iter().any(|id| id == b"+")
+        }
+        Command::BitOp { op, .. } => {
+            !matches!(op, BitOp::And | BitOp::Or | BitOp::Xor | BitOp::Not)
+        }
+        Command::Merge(merge) => merge.aggregate == Aggregate::Count,
+        Command::SortedSet { command: SortedSetCommand::Scan(scan), .. } => scan.is_names_only,
+        Command::Hash {
+            command: HashCommand::Fields(FieldCommand::SetEx { key_exists, .. }),
+            ..
+        } => key_exists.is_some(),
+        Command::Geo { command: GeoCommand::Search(search), .. }
+        | Command::GeoSearchStore { search, .. } => {
+            matches!(search.shape, GeoShape::Polygon(_))
+        }
+        Command::TrackHotKeys(_) => true,
+        _ => false,
+    }
 }
 
 #[cfg(test)]

@@ -396,7 +396,7 @@ impl<D: Disk> AofThread<D> {
     /// At shutdown, fsyncs the AOF and writes the end marker, with which recovery detects a lost
     /// tail.
     pub(crate) fn end(&mut self) -> io::Result<()> {
-        self.sync().map_err(into_io_error)?;
+        self.sync(false).map_err(into_io_error)?;
         let has_written = self.written_buffers.iter().any(|count| *count > 0);
         if has_written
             && !self.aof.is_incomplete()
@@ -482,7 +482,7 @@ impl<D: Disk> AofThread<D> {
             FsyncPolicy::No => false,
         };
         if is_requested || is_due && (wrote || self.writer.is_unsynced()) {
-            self.sync().map_err(into_io_error)?;
+            self.sync(is_requested).map_err(into_io_error)?;
             self.synced_ns = now_ns;
         }
         Ok(match wrote {
@@ -603,7 +603,7 @@ impl<D: Disk> AofThread<D> {
     }
 
     /// Fsyncs the AOF and publishes to each shard how many of its buffers are durable.
-    fn sync(&mut self) -> Result<(), WriteError> {
+    fn sync(&mut self, is_requested: bool) -> Result<(), WriteError> {
         if self.writer.is_unsynced() {
             self.writer.sync()?;
         }
@@ -613,7 +613,7 @@ impl<D: Disk> AofThread<D> {
             let durable = &self.aof.queues[shard].durable;
             if durable.load(Ordering::Relaxed) < *written {
                 durable.store(*written, Ordering::Release);
-                if self.aof.fsync_policy() == FsyncPolicy::Always
+                if (is_requested || self.aof.fsync_policy() == FsyncPolicy::Always)
                     && let Some(waker) = self.aof.mailboxes.waker(shard as u16)
                 {
                     waker.wake();

@@ -92,6 +92,8 @@ pub(crate) struct LastSnapshot {
     pub(crate) wall_ms: AtomicU64,
     pub(crate) bytes: AtomicU64,
     pub(crate) took_ms: AtomicU64,
+    /// The snapshots completed since the start.
+    pub(crate) count: AtomicU64,
     /// How many commands had changed data when it began, since the start of the node.
     changes: AtomicU64,
     /// The size of the append-only log at that time.
@@ -387,6 +389,7 @@ impl<D: Disk> SnapshotThread<D> {
                     let (at, changes, aof_bytes) = began;
                     let took_ms = at.elapsed().as_millis() as u64;
                     shared.last.took_ms.store(took_ms, Ordering::Relaxed);
+                    shared.last.count.fetch_add(1, Ordering::Relaxed);
                     shared.last.changes.store(changes, Ordering::Relaxed);
                     shared.last.aof_bytes.store(aof_bytes, Ordering::Relaxed);
                     shared.last.wall_ms.store(wall_ms(), Ordering::Relaxed);

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use velodrome_config::Consistency;
 use velodrome_data::{ItemTransfer, WaitCondition, ZeroCopyValue};
 use velodrome_engine::LargeRequest;
+use velodrome_metrics::slow_log::Measured;
 use velodrome_net::ConnId;
 use velodrome_protocol::command::Spec;
 use velodrome_protocol::resp::{Args, ArgumentBuffer, ArgumentRange, Proto};
@@ -339,9 +340,9 @@ pub(crate) enum Message {
     /// Ends a claim, with the client's reply if it was served.
     #[serde(skip)]
     Release { blocked: TransactionId, reply: Option<Reply> },
-    /// A forwarded request has taken long enough for the slow log.
+    /// A forwarded request was slow or large, or hot keys are being tracked.
     #[serde(skip)]
-    Slow { conn: ConnId, took_ns: u64, args: ArgumentBuffer },
+    Notable { conn: ConnId, measured: Measured, args: ArgumentBuffer },
     /// Output for clients that run MONITOR.
     #[serde(skip)]
     Monitor(String),
@@ -462,7 +463,7 @@ impl Message {
                 | Self::Publish { .. }
                 | Self::Published { .. }
                 | Self::Invalidate(_)
-                | Self::Slow { .. }
+                | Self::Notable { .. }
                 | Self::Adopt { .. }
                 | Self::MemoryRequest
         )

@@ -34,10 +34,19 @@ pub(crate) struct DeferredReply {
     pub(crate) uncertain: bool,
     /// The error that replaces the reply if the outcome is uncertain.
     pub(crate) uncertain_error: &'static str,
-    /// For WAIT: the reply is the number of replicas that are in sync.
-    pub(crate) counts_replicas: bool,
+    /// For WAIT and WAITAOF, whose replies are written when they are sent.
+    pub(crate) counted: Option<Counted>,
     /// This is the complete reply to a client of this shard.
     pub(crate) is_local: bool,
+}
+
+/// What a reply counts.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Counted {
+    /// WAIT: the replicas that are in sync.
+    Replicas,
+    /// WAITAOF: whether this many buffers of the append-only log are durable, and the replicas that have fsynced.
+    Fsyncs { buffers: u64 },
 }
 
 impl DeferredReplies {

@@ -4,6 +4,7 @@
 //! them. While they are enabled, every command on keys takes the path of requests from other
 //! shards, or of transactions, and `Store::observe` names them.
 
+use hashbrown::HashSet;
 use velodrome_config::EventClasses;
 use velodrome_engine::{Cause, Change, Effect};
 use velodrome_protocol::command::{Command, End, Expiry, SortedSetCommand, Spec};
@@ -18,6 +19,8 @@ pub(crate) struct Events {
     /// [`Effects::set_event_names`](velodrome_engine::Effects::set_event_names).
     pub(crate) name_override: &'static [&'static str],
     pub(crate) pending: Vec<Event>,
+    /// The keys of the current command that did not exist before it, while the class `n` is enabled.
+    absent: HashSet<Box<[u8]>>,
 }
 
 #[derive(Debug)]
@@ -71,7 +74,8 @@ impl Events {
             "createconsumer" => ("xgroup-createconsumer", "del"),
             "delconsumer" => ("xgroup-delconsumer", "del"),
             // Consumer operations emit no event.
-            "xack" | "xclaim" | "xautoclaim" | "xreadgroup" => ("", "del"),
+            "xack" | "xnack" | "xackdel" | "xdelex" | "xcfgset" | "xidmprecord" | "xclaim"
+            | "xautoclaim" | "xreadgroup" => ("", "del"),
             // Scripts and memcached commands.
             "eval" | "evalsha" | "mcset" | "mctouch" | "mcdelete" => ("set", "del"),
             "mccount" => ("incrby", "del"),
@@ -99,10 +103,28 @@ impl Events {
             _ => written,
         };
         self.names = Names { written, removed, sets_ttl };
+        self.absent.clear();
+    }
+
+    /// Whether the commands' missing keys must be reported to [`Events::add_absent`].
+    pub(crate) fn needs_absent_keys(&self) -> bool {
+        self.classes.has('n') || self.classes.has('m')
+    }
+
+    /// Notes a key of the current command that does not exist, so that a write to it counts as `new`.
+    pub(crate) fn add_absent(&mut self, key: &[u8]) {
+        self.absent.insert(key.into());
     }
 
     pub(crate) fn record(&mut self, effect: &Effect<'_>) {
         let Names { written, removed, sets_ttl } = self.names;
+        // These commands replace a key as a whole, perhaps in another database.
+        if let Change::Written { key, .. } | Change::Edited { key, .. } = effect.change
+            && (self.absent.remove(key)
+                || matches!(written, "rename_to" | "move_to" | "copy_to" | "restore"))
+        {
+            self.add(effect.db, "new", key);
+        }
         if let Change::Written { key, .. }
         | Change::Edited { key, .. }
         | Change::Removed { key, cause: Cause::Deleted } = effect.change
@@ -150,6 +172,8 @@ fn class_of(name: &str) -> char {
     match name {
         "expired" => 'x',
         "evicted" => 'e',
+        "new" => 'n',
+        "keymiss" => 'm',
         "del" | "expire" | "persist" | "copy_to" | "restore" => 'g',
         "rpush" | "rpop" | "sortstore" => 'l',
         "georadiusstore" | "geosearchstore" => 'z',

@@ -9,6 +9,7 @@ use smallvec::SmallVec;
 use velodrome_access::users::Edit;
 use velodrome_control::Operation;
 use velodrome_data::{CommandEffects as _, Event, PairLimits};
+use velodrome_metrics::slow_log::Measured;
 use velodrome_protocol::command::{Command, flags};
 use velodrome_protocol::resp::{ArgumentBuffer, Encoded, Proto};
 use velodrome_transactions::{NOT_FROM_SCRIPTS, Reply};
@@ -132,7 +133,11 @@ impl Shard {
             is_monitored: self.worker.sessions.monitor_buffer.is_enabled,
             can_reject_writes: self.store.engine.policy().can_reject_writes(),
             is_starved: self.store.is_starved(&self.env),
-            slow_ns: slow_us.saturating_mul(1000),
+            slow_ns: if self.env.metrics.is_tracking_keys() {
+                0
+            } else {
+                slow_us.saturating_mul(1000)
+            },
             retry_timeout_ms: self.env.node_state.retry_timeout_ms(),
         }
     }
@@ -152,7 +157,7 @@ impl Shard {
             let now_ns = match self.drive(id, Start::Later, wire) {
                 Some(reply) => {
                     let now_ns = wire.now_ns();
-                    self.time_transaction(id, now_ns);
+                    self.time_transaction(id, now_ns, reply.len_bytes());
                     self.hand_over_reply(id, reply, wire);
                     now_ns
                 }
@@ -527,7 +532,8 @@ impl Shard {
         let (peer, name) = if is_named { self.client_of(id) } else { Default::default() };
         for (spec, took_ns, args) in timings {
             self.env.metrics.command_times.add(spec, 0, took_ns, 1);
-            args.inspect(|args| self.enter_if_slow(spec, took_ns, args.all(), (&peer, &name)));
+            let measured = Measured { took_ns, reply_bytes: 0 };
+            args.inspect(|args| self.log_command(spec, measured, args.all(), (&peer, &name)));
         }
         if is_shown {
             let db = self.worker.transaction(id).job.caller.db;
@@ -558,7 +564,7 @@ impl Shard {
 
     /// Records the time of a transaction that had to wait. It took as long as it had its locks. One
     /// that ends at its first poll is timed like any other command.
-    fn time_transaction(&mut self, id: TransactionId, now_ns: u64) {
+    fn time_transaction(&mut self, id: TransactionId, now_ns: u64, reply_bytes: usize) {
         let Transaction { job, link, recipient, since_ns, blocking, .. } =
             self.worker.transaction(id);
         let (job, recipient, since_ns) = (job.clone(), *recipient, *since_ns);
@@ -566,7 +572,7 @@ impl Shard {
         let has_waited = blocking.as_ref().is_some_and(|it| it.registered.is_some());
         let (spec, args) = match &job.work {
             // The time for which a command waits says nothing.
-            Work::Command { spec, .. } if has_waited || spec.name == "wait" => return,
+            Work::Command { spec, .. } if has_waited || spec.name.starts_with("wait") => return,
             Work::Command { spec, args } => (*spec, Some(args.all())),
             Work::Exec { .. } => {
                 (velodrome_protocol::command::find(b"exec").expect("it exists"), None)
@@ -577,13 +583,14 @@ impl Shard {
             (began_ns.saturating_sub(since_ns), now_ns.saturating_sub(began_ns));
         self.env.metrics.command_times.add(spec, queued_ns, took_ns, 1);
         let Some(args) = args.filter(|_| !spec.flags.contains(flags::SKIP_SLOWLOG)) else { return };
+        let measured = Measured { took_ns, reply_bytes };
         match recipient {
             Recipient::Shard { from, request } => {
-                self.report_if_slow(from, &request, took_ns, args)
+                self.report_if_notable(from, &request, measured, args)
             }
-            _ if self.is_slow(took_ns) => {
+            _ if self.is_notable(measured, args) => {
                 let (peer, name) = self.client_of(id);
-                self.enter_if_slow(spec, took_ns, args, (&peer, &name));
+                self.log_command(spec, measured, args, (&peer, &name));
             }
             _ => {}
         }
@@ -596,7 +603,10 @@ impl Shard {
             self.store.unregister(&mut self.env, &blocking, transaction.job.caller.client);
         }
         match &transaction.job.work {
-            Work::Command { spec, .. } => self.env.metrics.calls.record_reply(spec, &reply.bytes),
+            Work::Command { spec, .. } => {
+                self.env.metrics.calls.record_reply(spec, &reply.bytes);
+                self.env.metrics.reply_bytes = reply.len_bytes();
+            }
             Work::Exec { watched, .. } => {
                 let spec = velodrome_protocol::command::find(b"exec").expect("it exists");
                 self.env.metrics.calls.record_reply(spec, &reply.bytes);

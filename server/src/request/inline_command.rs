@@ -85,6 +85,7 @@ impl Shard {
         let (ctx, start) = (self.env.context_of(caller), out.written_len());
         data::on_keys(&mut self.acquired_stores(), command, caller.db, &ctx, out);
         self.env.metrics.calls.record_reply(spec, out.written_from(start));
+        self.env.metrics.reply_bytes = out.written_len() - start;
         self.env.budget.add_output(out.written_len() - start);
     }
 

@@ -191,7 +191,7 @@ impl Shard {
                 _ => out.error(LEFT_OUT),
             });
         }
-        if let Some(timed) = timed {
+        if self.is_measured(timed) {
             let client = (&*session.profile.peer, &*session.profile.name);
             self.end_timing(timed, args, client, wire);
         }

@@ -94,6 +94,7 @@ impl Shard {
         }
         inline.commit();
         self.env.metrics.calls.record_reply(spec, &reply.bytes);
+        self.env.metrics.reply_bytes = reply.len_bytes();
         self.env.budget.add_output(reply.bytes.len());
         Ok(reply)
     }

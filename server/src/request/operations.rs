@@ -14,6 +14,7 @@ use crate::session::wire::Wire;
 use crate::shard::Shard;
 use crate::shard::consumers::Engine;
 use crate::shard::store::operations::Stop;
+use crate::shard::store::replies::Wait;
 use crate::transaction::combine::encoded;
 use crate::transaction::job::keys_of;
 use crate::transaction::participant::{MOVES, Participant, PendingStep};
@@ -295,7 +296,22 @@ impl Shard {
                 out.integer(self.worker.count_subscribers(*topic, channel) as i64);
             }
             Command::Wait { replicas, timeout_ms } => {
-                self.store.wait_for_replicas(&mut self.env, from, request, *replicas, *timeout_ms);
+                let wait = Wait { replicas: *replicas, timeout_ms: *timeout_ms, local_fsync: None };
+                self.store.wait(&mut self.env, from, request, wait);
+                return Err(Stop::Deferred);
+            }
+            Command::WaitAof { local: true, .. } if self.store.aof.is_none() => {
+                out.error(
+                    "ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled.",
+                );
+            }
+            Command::WaitAof { local, replicas, timeout_ms } => {
+                let wait = Wait {
+                    replicas: *replicas,
+                    timeout_ms: *timeout_ms,
+                    local_fsync: Some(*local),
+                };
+                self.store.wait(&mut self.env, from, request, wait);
                 return Err(Stop::Deferred);
             }
             _ => admin::run_on_every_shard(self, &request.caller, command, out),

@@ -533,6 +533,7 @@ impl Shard {
         let after = admin::run_on_connection(self, session, command, &mut out);
         if let Some(spec) = session.last_command {
             self.env.metrics.calls.record_reply(spec, &bytes);
+            self.env.metrics.reply_bytes = bytes.len();
         }
         let confirms = matches!(command, Command::Subscribe { .. } | Command::Unsubscribe { .. })
             && !bytes.starts_with(b"-");

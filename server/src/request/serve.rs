@@ -2,7 +2,7 @@
 
 use velodrome_data::{self as data, ExecContext, ZeroCopyValue};
 use velodrome_engine::Key;
-use velodrome_metrics::calls::Calls;
+use velodrome_metrics::Metrics;
 use velodrome_protocol::command::{Command, Route, Spec, flags};
 use velodrome_protocol::resp::{Args, ArgumentBuffer, Encoder};
 
@@ -28,7 +28,7 @@ pub(super) const UNKNOWN: &str = "ERR this command involves a node whose older r
 pub(super) struct Executor<'s> {
     engine: &'s mut Engine,
     budget: &'s mut TurnBudget,
-    calls: &'s mut Calls,
+    metrics: &'s mut Metrics,
     spec: &'static Spec,
     command: &'s Command<'s>,
     db: u8,
@@ -48,7 +48,9 @@ impl Executor<'_> {
         if out.written_from(start).starts_with(b"-") {
             value = self.failed(start, out);
         }
-        self.budget.add_output(out.written_len() - start);
+        let len = out.written_len() - start;
+        self.metrics.reply_bytes = len + value.as_ref().map_or(0, |tail| tail.value.len());
+        self.budget.add_output(len);
         self.budget.record_codec_time(self.engine.codec_ns());
         value
     }
@@ -64,7 +66,7 @@ impl Executor<'_> {
             let run = |engine: &mut Engine| data::run(engine, command, None, db, ctx, out);
             value = self.engine.without_memory_limit(run).flatten();
         }
-        self.calls.record_reply(spec, out.written_from(start));
+        self.metrics.calls.record_reply(spec, out.written_from(start));
         value
     }
 }
@@ -79,7 +81,7 @@ impl Shard {
         ctx: &'s ExecContext,
     ) -> Executor<'s> {
         let (engine, budget) = (&mut self.store.engine, &mut self.env.budget);
-        Executor { engine, budget, calls: &mut self.env.metrics.calls, spec, command, db, ctx }
+        Executor { engine, budget, metrics: &mut self.env.metrics, spec, command, db, ctx }
     }
 
     /// Runs a forwarded request at the current position, or lets it wait for its locks. Either way
@@ -228,10 +230,10 @@ impl Shard {
         let replies = &mut self.env.mail.outbox[from].reply_bytes;
         let start = replies.len();
         let mut out = Encoder::new(replies, request.caller.proto);
-        let (engine, budget, calls) =
-            (&mut self.store.engine, &mut self.env.budget, &mut self.env.metrics.calls);
+        let (engine, budget, metrics) =
+            (&mut self.store.engine, &mut self.env.budget, &mut self.env.metrics);
         let mut is_data_command = true;
-        let tail = Executor { engine, budget, calls, spec, command, db, ctx }.run(
+        let tail = Executor { engine, budget, metrics, spec, command, db, ctx }.run(
             &mut out,
             |engine, out| {
                 let ran = data::run(engine, command, key, db, ctx, out);

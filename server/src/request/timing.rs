@@ -1,12 +1,12 @@
-//! How long commands take: each is timed where it runs.
+//! How long commands take, and how large they are. Each is measured where it runs, and logged by its client's shard.
 
 use std::sync::atomic::Ordering;
 
 use velodrome_metrics::command_times::TimingSample;
 use velodrome_metrics::latency_events::Spike;
-use velodrome_metrics::slow_log::SlowCommand;
+use velodrome_metrics::slow_log::{Measured, SlowCommand};
 use velodrome_net::ConnId;
-use velodrome_protocol::command::{Spec, flags};
+use velodrome_protocol::command::{CommandLog, Spec, flags};
 use velodrome_protocol::resp::{Args, ArgumentBuffer};
 use velodrome_ring::group_of;
 
@@ -26,17 +26,38 @@ impl Shard {
         (weight > 0).then(|| TimingSample { began_ns: wire.now_ns(), weight })
     }
 
+    /// Whether the command that has just run was timed, or has a reply for the command log.
+    #[inline]
+    pub(crate) fn is_measured(&self, timed: Option<TimingSample>) -> bool {
+        timed.is_some() || self.env.metrics.reply_bytes > self.env.large_reply_bytes
+    }
+
     /// Ends the timing of a command of this shard's client.
+    #[inline(never)]
     pub(crate) fn end_timing(
         &mut self,
-        timed: TimingSample,
+        timed: Option<TimingSample>,
         args: Args<'_>,
         client: (&str, &str),
         wire: &impl Wire,
     ) {
-        if let Some((spec, took_ns)) = self.record_time(timed, args, wire) {
-            self.enter_if_slow(spec, took_ns, args, client);
+        if let Some((spec, measured)) = self.measure(timed, args, wire) {
+            self.log_command(spec, measured, args, client);
         }
+    }
+
+    /// Measures a command that has just run, unless it goes on elsewhere and is measured there.
+    fn measure(
+        &mut self,
+        timed: Option<TimingSample>,
+        args: Args<'_>,
+        wire: &impl Wire,
+    ) -> Option<(&'static Spec, Measured)> {
+        let (spec, took_ns) = match timed {
+            Some(timed) => self.record_time(timed, args, wire)?,
+            None => (Spec::of(args).ok()?, 0),
+        };
+        Some((spec, Measured { took_ns, reply_bytes: self.env.metrics.reply_bytes }))
     }
 
     /// Records how long a command has taken, unless it goes on elsewhere and is timed there.
@@ -93,65 +114,89 @@ impl Shard {
         took_ns
     }
 
-    /// Whether a command that has taken this long belongs into the slow log or among the spikes.
-    pub(super) fn is_slow(&self, took_ns: u64) -> bool {
-        let (slow_us, spike_ms) =
-            (self.env.config.slowlog_slower_than_us, self.env.config.latency_threshold_ms);
-        u64::try_from(slow_us).is_ok_and(|slow_us| took_ns / 1000 >= slow_us)
-            || spike_ms > 0 && took_ns / 1_000_000 >= spike_ms
+    /// Whether a command belongs in a command log, among the latency spikes, or to a session of HOTKEYS.
+    pub(super) fn is_notable(&self, measured: Measured, args: Args<'_>) -> bool {
+        let spike_ms = self.env.config.latency_threshold_ms;
+        self.logs_for(measured, args).next().is_some()
+            || spike_ms > 0 && measured.took_ns / 1_000_000 >= spike_ms
+            || self.env.metrics.is_tracking_keys()
     }
 
-    /// Has a slow forwarded request logged by the shard that knows its client.
-    pub(super) fn report_if_slow(
+    /// The command logs whose thresholds a command reaches, each with the amount to log.
+    fn logs_for(
+        &self,
+        measured: Measured,
+        args: Args<'_>,
+    ) -> impl Iterator<Item = (CommandLog, u64)> + use<> {
+        let limits = self.env.config.command_log_limits();
+        let amounts = [
+            (CommandLog::Slow, measured.took_ns / 1000),
+            (CommandLog::LargeRequest, request_bytes(args)),
+            (CommandLog::LargeReply, measured.reply_bytes as u64),
+        ];
+        amounts.into_iter().filter(move |(log, amount)| {
+            let threshold = u64::try_from(limits[*log as usize].0);
+            threshold.is_ok_and(|it| *amount > it || *amount == it && *log == CommandLog::Slow)
+        })
+    }
+
+    /// Has a notable forwarded request logged by the shard that knows its client.
+    pub(super) fn report_if_notable(
         &mut self,
         from: u16,
         request: &Request,
-        took_ns: u64,
+        measured: Measured,
         args: Args<'_>,
     ) {
         match request.ticket {
-            _ if !self.is_slow(took_ns) => {}
+            _ if !self.is_notable(measured, args) => {}
             Ticket::Reply { conn, .. } if self.env.routes.is_local(from) => {
-                self.env
-                    .send(from, Message::Slow { conn, took_ns, args: ArgumentBuffer::of(args) });
+                self.env.send(
+                    from,
+                    Message::Notable { conn, measured, args: ArgumentBuffer::of(args) },
+                );
             }
-            _ => self.enter_slow_request(None, took_ns, args),
+            _ => self.log_request(None, measured, args),
         }
     }
 
     /// Logs a forwarded request of the client on `conn`.
-    pub(crate) fn enter_slow_request(
-        &mut self,
-        conn: Option<ConnId>,
-        took_ns: u64,
-        args: Args<'_>,
-    ) {
+    pub(crate) fn log_request(&mut self, conn: Option<ConnId>, measured: Measured, args: Args<'_>) {
         let profile =
             conn.and_then(|conn| self.worker.session(conn)).map(|session| &session.profile);
         let (peer, name) = profile.map(|it| (it.peer.clone(), it.name.clone())).unwrap_or_default();
         if let Ok(spec) = Spec::of(args) {
-            self.enter_if_slow(spec, took_ns, args, (&peer, &name));
+            self.log_command(spec, measured, args, (&peer, &name));
         }
     }
 
-    /// Enters a command into the slow log and among the spikes if it took long.
-    pub(super) fn enter_if_slow(
+    /// Records a command wherever it [is notable](Self::is_notable).
+    pub(super) fn log_command(
         &mut self,
         spec: &'static Spec,
-        took_ns: u64,
+        measured: Measured,
         args: Args<'_>,
         client: (&str, &str),
     ) {
-        let (took_us, slow_us) = (took_ns / 1000, self.env.config.slowlog_slower_than_us);
-        let at_s = self.env.ctx.wall_ms() / 1000;
-        if slow_us >= 0 && took_us >= slow_us as u64 && !spec.flags.contains(flags::SKIP_SLOWLOG) {
-            let id = self.env.node_state.next_slow_id();
+        for (log, amount) in
+            self.logs_for(measured, args).filter(|_| !spec.flags.contains(flags::SKIP_SLOWLOG))
+        {
+            let (id, at_s) = (self.env.node_state.next_log_id(log), self.env.ctx.wall_ms() / 1000);
             let named = self.with_first_line(spec, args);
             let args = named.as_ref().map_or(args, ArgumentBuffer::all);
-            let slow = SlowCommand { id, at_s, took_us, spec, args, client };
-            self.env.metrics.slow_log.record(&slow, self.env.config.slowlog_entries_max);
+            let (_, entries_max) = self.env.config.command_log_limits()[log as usize];
+            let command = SlowCommand { id, at_s, amount, spec, args, client };
+            self.env.metrics.command_logs[log as usize].record(&command, entries_max);
         }
-        self.took(Spike::Command, took_us / 1000);
+        if let Some(tracker) = self.env.metrics.hot_keys.as_mut().filter(|it| it.is_active()) {
+            let keys: Vec<_> =
+                spec.keys_in(args).map(|(key, _)| (key, velodrome_ring::slot(key))).collect();
+            tracker.record(
+                &keys,
+                [measured.took_ns, request_bytes(args) + measured.reply_bytes as u64],
+            );
+        }
+        self.took(Spike::Command, measured.took_ns / 1_000_000);
     }
 
     /// EVALSHA with the beginning of its script behind the name, which says little to people.
@@ -179,10 +224,12 @@ impl Shard {
     ) {
         let weight = self.env.metrics.command_times.weight_of(spec, args, value_len_of(args));
         let timed = self.begin_timing(weight, wire);
-        self.env.metrics.runs_elsewhere = false;
+        self.env.metrics.begin_command();
         run(self, wire);
-        if let Some((_, took_ns)) = timed.and_then(|timed| self.record_time(timed, args, wire)) {
-            self.report_if_slow(from, request, took_ns, args);
+        if self.is_measured(timed)
+            && let Some((_, measured)) = self.measure(timed, args, wire)
+        {
+            self.report_if_notable(from, request, measured, args);
         }
     }
 
@@ -199,4 +246,11 @@ impl Shard {
             self.env.metrics.latency_events.add(spike, self.env.ctx.wall_ms() / 1000, ms);
         }
     }
+}
+
+/// The size of a request in RESP.
+fn request_bytes(args: Args<'_>) -> u64 {
+    let header_len = |len: usize| len.checked_ilog10().unwrap_or(0) as usize + "*0\r\n".len();
+    let argument_len = |arg: &[u8]| header_len(arg.len()) + arg.len() + "\r\n".len();
+    (header_len(args.len()) + args.iter().map(argument_len).sum::<usize>()) as u64
 }

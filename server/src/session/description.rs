@@ -40,7 +40,7 @@ pub(crate) fn write_line(text: &mut String, session: &Session, core: u16, now_ms
          multi-mem={multi_bytes} rbs=0 rbp=0 obl={first_bytes} oll={output_len} omem={output_bytes} tot-mem={total} \
          events={} cmd={} user={} redir={redirect} resp={resp} lib-name={} lib-ver={} \
          tot-net-in={} tot-net-out={} tot-cmds={} cmds-per-s={} net-in-per-s={} net-out-per-s={} throttle={} \
-         top-cmds={} top-keys={} core={core}",
+         top-cmds={} top-keys={} capa={} core={core}",
         session.id,
         profile.peer,
         profile.local,
@@ -66,6 +66,7 @@ pub(crate) fn write_line(text: &mut String, session: &Session, core: u16, now_ms
         profile.throttle.as_ref().map_or(0, |rate| rate.per_s.get()),
         format_shares(&activity.commands),
         format_shares(&activity.keys),
+        if profile.follows_redirects { "r" } else { "" },
     );
 }
 
@@ -88,7 +89,7 @@ pub(crate) fn redirect(session: &Session) -> i64 {
 }
 
 /// The `flags` field of CLIENT LIST: Redis's letters for a client's state; `N` if none applies.
-fn flags(session: &Session) -> String {
+pub(crate) fn flags(session: &Session) -> String {
     let tracking = session.tracking.as_deref();
     let letters = [
         ('O', session.is_monitor),

@@ -151,6 +151,8 @@ pub(crate) struct Profile {
     pub(crate) is_memcached: bool,
     pub(crate) is_encrypted: bool,
     pub(crate) no_evict: bool,
+    /// CLIENT CAPA REDIRECT. It is only reported: a node forwards requests instead.
+    pub(crate) follows_redirects: bool,
     /// Whether the client is in cluster mode; `None` until a request reveals it.
     pub(crate) expects_cluster: Option<bool>,
     /// It has called CLIENT TRACKING ON, so shards may remember what it has read.

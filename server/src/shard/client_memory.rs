@@ -191,6 +191,7 @@ impl Shard {
                 "closed a client that sends too slowly while client-memory-max is reached"
             );
             wire.abort(conn);
+            self.worker.sessions.evicted += 1;
         }
     }
 
@@ -273,6 +274,7 @@ impl Shard {
                 "closed a client that makes no progress while client-memory-max is reached"
             );
             wire.abort(conn);
+            self.worker.sessions.evicted += 1;
             excess = excess.saturating_sub(bytes as u64);
         }
     }

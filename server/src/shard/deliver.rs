@@ -437,8 +437,8 @@ impl Shard {
                 self.claim(from, blocked, (ticket, is_servable), wire)
             }
             Message::Release { blocked, reply } => self.worker.release(blocked, reply),
-            Message::Slow { conn, took_ns, args } => {
-                self.enter_slow_request(Some(conn), took_ns, args.all())
+            Message::Notable { conn, measured, args } => {
+                self.log_request(Some(conn), measured, args.all())
             }
             // Already handled by the link.
             Message::Clock { .. } => {}

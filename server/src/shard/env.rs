@@ -8,6 +8,9 @@ use velodrome_control::ControlRequest;
 use velodrome_control::features::Features;
 use velodrome_data::{ExecContext, ResultLimit};
 use velodrome_metrics::Metrics;
+use velodrome_metrics::command_times::{HEAVY_VALUE_BYTES, TIME_ALL_BELOW_US};
+use velodrome_metrics::hot_keys::Moment;
+use velodrome_process::usage::Process;
 use velodrome_protocol::resp::{Args, Encoder, Proto};
 use velodrome_ring::replication::Level;
 
@@ -45,6 +48,8 @@ pub(crate) struct Env {
     /// Requests for the control thread, sent at the end of the turn.
     pub(crate) control_requests: Vec<ControlRequest>,
     pub(crate) metrics: Metrics,
+    /// Longer replies go into the command log.
+    pub(crate) large_reply_bytes: usize,
 }
 
 impl Env {
@@ -64,7 +69,8 @@ impl Env {
             mailboxes,
             links: Links::default(),
             control_requests: Vec::new(),
-            metrics: Metrics::new(config.slowlog_slower_than_us),
+            metrics: Metrics::default(),
+            large_reply_bytes: usize::MAX,
             config,
             node_state,
             routes,
@@ -98,6 +104,34 @@ impl Env {
     /// Whether this node's replicas answer reads that may be old.
     pub(crate) fn reads_nearest(&self) -> bool {
         self.config.read_preference == ReadPreference::Nearest
+    }
+
+    /// Decides which commands are timed and logged, after a change of the settings or of hot key tracking.
+    pub(crate) fn choose_timing(&mut self) {
+        let Config { slowlog_slower_than_us, large_request_bytes, large_reply_bytes, .. } =
+            self.config;
+        let time_all = (0..TIME_ALL_BELOW_US).contains(&slowlog_slower_than_us)
+            || (0..HEAVY_VALUE_BYTES as i64).contains(&large_request_bytes)
+            || self.metrics.is_tracking_keys();
+        self.metrics.command_times.set_time_all(time_all);
+        self.large_reply_bytes = usize::try_from(large_reply_bytes).unwrap_or(usize::MAX);
+    }
+
+    /// Reads the clocks for hot key tracking.
+    pub(crate) fn moment(&self) -> Moment {
+        let process = (self.id == 0).then(Process::read);
+        let cpu_ms =
+            process.map_or([0; 2], |it| [it.user_s, it.system_s].map(|s| (s * 1000.0) as u64));
+        Moment { wall_ms: self.ctx.wall_ms(), cpu_ms }
+    }
+
+    /// Ends a session of HOTKEYS START whose DURATION has passed.
+    pub(crate) fn end_overdue_tracking(&mut self) {
+        if self.metrics.hot_keys.as_ref().is_some_and(|it| it.is_overdue(self.ctx.wall_ms())) {
+            let now = self.moment();
+            self.metrics.hot_keys.iter_mut().for_each(|tracker| tracker.stop(now));
+            self.choose_timing();
+        }
     }
 
     /// Sets the node-wide client memory limit, and with it the limit on one command's result.

@@ -16,6 +16,8 @@ static QUEUE_READS: LazyLock<Vec<usize>> = LazyLock::new(|| {
 impl Shard {
     /// Publishes this shard's metrics to the rest of the node.
     pub(crate) fn publish(&mut self) {
+        let rates = || self.worker.sessions().map(|session| session.profile.activity.per_s);
+        let denied = |reason| self.worker.access.denials.counts.get(reason).copied().unwrap_or(0);
         let snapshot = Snapshot {
             // The HTTP thread's connections do not count as clients.
             sessions: self.worker.sessions().filter(|session| !session.profile.is_http).count()
@@ -28,6 +30,16 @@ impl Shard {
             tracked_keys: self.store.engine.effects().readers.len() as u64,
             watching: self.worker.sessions().filter(|session| !session.watching.is_empty()).count()
                 as u64,
+            watched_keys: self.store.engine.effects().watch.key_count() as u64,
+            blocking_keys: self.store.engine.effects().waiters.keys().count() as u64,
+            subscribers: self.env.node_state.subscribers.of(self.env.id) as u64,
+            evicted_clients: self.worker.sessions.evicted,
+            input_bytes_per_s: rates().map(|rate| rate.input_bytes).sum(),
+            output_bytes_per_s: rates().map(|rate| rate.output_bytes).sum(),
+            denied_logins: denied("auth"),
+            denied_commands: denied("command"),
+            denied_keys: denied("key"),
+            denied_channels: denied("channel"),
             commands: self.env.metrics.calls.sum(),
             client_bytes: self.client_memory.bytes as u64,
             input_bytes: self.worker.sessions.input_bytes,

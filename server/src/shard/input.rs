@@ -367,16 +367,16 @@ impl Shard {
         if timed.is_some() && self.loans.has_any() {
             self.shed_loans_if_slow(prepared, wire);
         }
-        self.env.metrics.runs_elsewhere = false;
+        self.env.metrics.begin_command();
         if let Some(protocol_error) = &request.protocol_error {
             self.refuse_protocol(session, protocol_error, wire);
         } else if !self.run(session, prepared.spec, prepared.args, prepared.key.as_ref(), wire) {
             return false;
         }
-        if let Some(timed) = timed {
+        if self.is_measured(timed) {
             let client = (&*session.profile.peer, &*session.profile.name);
             self.end_timing(timed, prepared.args, client, wire);
-            session.count_sample(prepared.args, timed.weight);
+            timed.inspect(|timed| session.count_sample(prepared.args, timed.weight));
         }
         true
     }

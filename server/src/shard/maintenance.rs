@@ -127,6 +127,7 @@ impl Shard {
         }
         self.store.engine.effects_mut().readers.cleanup_step();
         self.env.metrics.command_times.tick();
+        self.env.end_overdue_tracking();
         self.store.replication.sample_lag(self.env.ctx.now_ms);
         self.client_memory.bytes = self.client_bytes(wire);
         self.publish();

@@ -78,7 +78,8 @@ impl Shard {
         routes: Arc<Routes>,
         (mailboxes, lending): (Arc<Mailboxes>, Arc<Lending>),
     ) -> Self {
-        let env = Env::new(id, config, node_state, routes, mailboxes);
+        let mut env = Env::new(id, config, node_state, routes, mailboxes);
+        env.choose_timing();
         Self {
             store: CurrentStore::new(Store::new(&env, engine)),
             loans: Loans::new(lending),

@@ -14,7 +14,7 @@ use velodrome_control::scripts::ScriptStore;
 use velodrome_control::status;
 use velodrome_metrics::gauges::Gauges;
 use velodrome_monitoring::sample::MetricsReading;
-use velodrome_protocol::command::{COMMANDS, SPEC_COUNT, flags};
+use velodrome_protocol::command::{COMMANDS, CommandLog, SPEC_COUNT, flags};
 use velodrome_ring::cluster::{Cluster, NodeInfo};
 use velodrome_ring::planner::is_settled;
 use velodrome_ring::replication::Member;
@@ -110,7 +110,7 @@ pub(crate) struct NodeState {
     pub(crate) awaited_slots: AwaitedSlots,
     pub(crate) heap_survey: HeapSurvey,
     client_ids: AtomicU64,
-    slow_ids: AtomicU64,
+    log_ids: [AtomicU64; 3],
     /// In a cluster, the time spent executing requests, by the group of their first key.
     pub(crate) group_ns: Box<[AtomicU64]>,
 }
@@ -163,7 +163,7 @@ impl NodeState {
             awaited_slots: AwaitedSlots::default(),
             heap_survey: HeapSurvey::new(shards),
             client_ids: AtomicU64::new(1),
-            slow_ids: AtomicU64::new(0),
+            log_ids: Default::default(),
             group_ns: (0..GROUP_COUNT).map(|_| AtomicU64::new(0)).collect(),
         }
     }
@@ -327,14 +327,14 @@ impl NodeState {
         self.monitors_total.load(Ordering::Relaxed) > 0
     }
 
-    /// Allocates the next SLOWLOG entry id. Ids increase across all shards.
-    pub(crate) fn next_slow_id(&self) -> u64 {
-        self.slow_ids.fetch_add(1, Ordering::Relaxed)
+    /// Allocates the next entry id of a command log. Ids increase across all shards.
+    pub(crate) fn next_log_id(&self, log: CommandLog) -> u64 {
+        self.log_ids[log as usize].fetch_add(1, Ordering::Relaxed)
     }
 
-    /// The number of slow log entries ever recorded.
-    pub(crate) fn slow_ids(&self) -> u64 {
-        self.slow_ids.load(Ordering::Relaxed)
+    /// The number of entries ever recorded in a command log.
+    pub(crate) fn log_ids(&self, log: CommandLog) -> u64 {
+        self.log_ids[log as usize].load(Ordering::Relaxed)
     }
 
     /// Allocates the next client id. Ids increase, and encode the client's shard.

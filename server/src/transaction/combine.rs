@@ -1,10 +1,11 @@
 //! How the answers of several shards become one reply.
 
 use velodrome_data::{combine_big, combine_hot, combine_tree};
-use velodrome_metrics::merge;
+use velodrome_metrics::{hot_keys, merge};
 use velodrome_protocol::command::{
     AclCommand, ClientCommand, ClusterCommand, Command, ConfigCommand, FunctionCommand,
-    LatencyCommand, MemcachedCommand, MemoryCommand, PubSubCommand, ScriptCommand, SlowlogCommand,
+    HotKeysCommand, LatencyCommand, MemcachedCommand, MemoryCommand, PubSubCommand, ScriptCommand,
+    SlowlogCommand,
 };
 use velodrome_protocol::resp::{Elements, Encoded, Encoder, Proto, Reply};
 
@@ -37,6 +38,10 @@ pub(crate) enum Combine {
     Text,
     /// The lowest number: WAIT.
     Least,
+    /// The lowest number at each of two positions: WAITAOF.
+    LeastOfEach,
+    /// The rankings of a tracking session: HOTKEYS GET.
+    TrackedKeys,
     /// The key with the lowest lot, or null if no shard has a key: RANDOMKEY.
     Drawn,
     /// The elements of all parts, each once: PUBSUB CHANNELS.
@@ -77,9 +82,11 @@ impl Combine {
                 | ClientCommand::Unblock { .. }
                 | ClientCommand::Throttle { .. },
             )
-            | Command::Slowlog(SlowlogCommand::Len)
+            | Command::Slowlog(_, SlowlogCommand::Len)
             | Command::Latency(LatencyCommand::Reset { .. }) => Self::Sum,
             Command::Wait { .. } => Self::Least,
+            Command::WaitAof { .. } => Self::LeastOfEach,
+            Command::TrackHotKeys(HotKeysCommand::Get) => Self::TrackedKeys,
             Command::Script(ScriptCommand::Kill) | Command::Function(FunctionCommand::Kill) => {
                 Self::OkOr("NOTBUSY No scripts in execution right now.")
             }
@@ -89,7 +96,7 @@ impl Combine {
             | Command::Queues { .. }
             | Command::Cluster(ClusterCommand::Call { .. })
             | Command::Client(ClientCommand::CostGet) => Self::Concat,
-            Command::Slowlog(SlowlogCommand::Get { count }) => {
+            Command::Slowlog(_, SlowlogCommand::Get { count }) => {
                 Self::Newest(count.map_or(usize::MAX, |count| count as usize))
             }
             Command::Acl(AclCommand::Log { count }) => Self::Denials(*count as usize),
@@ -103,7 +110,7 @@ impl Combine {
             | Command::SwapDb { .. }
             | Command::Client(ClientCommand::Pause { .. } | ClientCommand::Unpause)
             | Command::Config(ConfigCommand::Set { .. } | ConfigCommand::ResetStat)
-            | Command::Slowlog(SlowlogCommand::Reset)
+            | Command::Slowlog(_, SlowlogCommand::Reset)
             | Command::Acl(AclCommand::ResetLog)
             | Command::Memory(MemoryCommand::Purge) => Self::Ok,
             Command::Memcached(MemcachedCommand::Stats { group }) => {
@@ -161,6 +168,20 @@ pub(crate) fn combine(parts: &[Encoded<'_>], how: &Combine, proto: Proto, out: &
             out.encoded(longest.expect("every shard answers").0);
         }
         Combine::Least => out.integer(integers().min().unwrap_or(0)),
+        Combine::LeastOfEach => {
+            out.array(2);
+            for at in 0..2 {
+                out.integer(
+                    parts
+                        .iter()
+                        .filter_map(|part| part.elements().nth(at))
+                        .map(Encoded::integer)
+                        .min()
+                        .unwrap_or(0),
+                );
+            }
+        }
+        Combine::TrackedKeys => hot_keys::merge(parts, &mut out),
         Combine::Ok => out.ok(),
         Combine::Concat => join(parts.iter().map(|part| part.elements()), &mut out),
         Combine::Newest(count_max) => merge::newest(parts, *count_max, &mut out),

@@ -134,7 +134,8 @@ impl Job {
     /// Whether the job is a command on all keys, which may be repeated.
     pub(crate) fn is_on_all_keys(&self) -> bool {
         self.command().is_some_and(|(_, command)| {
-            concerns_keys(&command) && !matches!(command, Command::Wait { .. })
+            concerns_keys(&command)
+                && !matches!(command, Command::Wait { .. } | Command::WaitAof { .. })
         })
     }
 
@@ -211,7 +212,9 @@ pub(crate) fn places_of(keys: Keys<'_>, routes: &Routes) -> Vec<(u16, u16)> {
 }
 
 /// The keys by which a command is routed.
-pub(crate) fn keys_of<'a>(command: &Command<'a>) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+pub(crate) fn keys_of<'a>(
+    command: &Command<'a>,
+) -> impl Iterator<Item = &'a [u8]> + Clone + use<'a> {
     let (one, many) = match command.route() {
         Route::Key(key) => (Some(key), None),
         Route::Keys(keys) => (None, Some(keys)),
@@ -280,6 +283,7 @@ pub(crate) fn concerns_keys(command: &Command<'_>) -> bool {
             | Command::Queues { is_local: false }
             | Command::KeyTree(_)
             | Command::Wait { .. }
+            | Command::WaitAof { .. }
             | Command::Memcached(MemcachedCommand::Flush { .. })
     )
 }
@@ -292,7 +296,7 @@ pub(super) fn scope_of(command: &Command<'_>, source: Source, caller: &Caller) -
         | Command::Script(ScriptCommand::Load { .. })
         | Command::SwapDb { .. } => Scope::Cluster,
         // Cluster clients ask each node, and add up themselves.
-        Command::PubSub(_) => seen,
+        Command::PubSub(_) | Command::TrackHotKeys(_) => seen,
         // Clients that see the cluster as one server could otherwise write through the other nodes.
         _ if command.is_pause() && seen == Scope::Cluster && source == Source::Client => seen,
         _ if concerns_keys(command) => seen,

@@ -54,6 +54,11 @@ impl WatchTable {
         self.watchers.is_empty()
     }
 
+    /// The number of watched keys.
+    pub(crate) fn key_count(&self) -> usize {
+        self.slots.iter().flat_map(HashMap::values).map(Watched::len).sum()
+    }
+
     /// Approximate memory of the table.
     pub(crate) fn memory_bytes(&self) -> usize {
         self.bytes

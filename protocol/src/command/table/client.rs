@@ -4,8 +4,9 @@ use crate::command::flags::{ADMIN, ANYTIME, LOADING, STALE};
 use crate::command::spec::{Arg, Spec};
 use crate::command::tokens::{Tokens, choice, integer, is, on_off, timeout_ms};
 use crate::command::{Command, CommandError, Decoded};
-use crate::resp::{Args, parse_i64};
+use crate::resp::Args;
 
+use super::client_filter::{ClientFilter, FILTERS};
 use super::connection::client_name;
 
 /// `CLIENT …`
@@ -22,8 +23,10 @@ pub enum ClientCommand<'a> {
     SetName { name: &'a [u8] },
     /// `SETINFO LIB-NAME|LIB-VER value`. The value is validated.
     SetInfo { attribute: ClientAttribute, value: &'a [u8] },
-    /// `LIST [TYPE type] [ID id…]`
-    List(ClientList<'a>),
+    /// `LIST [filter value]…`
+    List(ClientFilter<'a>),
+    /// `CAPA capability…`. Unknown capabilities are ignored.
+    Capabilities { redirect: bool },
     /// `KILL filter value …`
     Kill(ClientFilter<'a>),
     /// `KILL addr:port`, the legacy form, which fails if no client matches.
@@ -117,70 +120,6 @@ pub enum ReplyMode {
     Skip,
 }
 
-/// The client types of the `TYPE` filter.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ClientKind {
-    /// An ordinary client.
-    Normal,
-    /// A primary.
-    Primary,
-    /// A replica.
-    Replica,
-    /// A subscriber.
-    PubSub,
-}
-
-/// `CLIENT LIST`
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ClientList<'a> {
-    /// The `TYPE` filter.
-    pub kind: Option<ClientKind>,
-    /// The validated `ID` filter. Read it with [`ClientList::ids`].
-    pub(super) ids: Option<Args<'a>>,
-}
-
-impl ClientList<'_> {
-    /// The requested client IDs, or `None` for all clients.
-    #[must_use]
-    pub fn ids(&self) -> Option<impl Iterator<Item = u64>> {
-        let parse = |id: &[u8]| parse_i64(id).map_or(0, i64::unsigned_abs);
-        self.ids.map(|ids| ids.iter().map(parse))
-    }
-}
-
-/// The filters of `CLIENT KILL`. A client must match all of them.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ClientFilter<'a> {
-    /// `ID`
-    pub id: Option<u64>,
-    /// `TYPE`
-    pub kind: Option<ClientKind>,
-    /// `USER`
-    pub user: Option<&'a [u8]>,
-    /// `ADDR ip:port`
-    pub address: Option<&'a [u8]>,
-    /// `LADDR ip:port`
-    pub local_address: Option<&'a [u8]>,
-    /// `MAXAGE`: only connections at least this old.
-    pub age_min_s: Option<u64>,
-    /// `SKIPME`: exclude the caller. Defaults to yes.
-    pub skip_me: bool,
-}
-
-impl Default for ClientFilter<'_> {
-    fn default() -> Self {
-        Self {
-            id: None,
-            kind: None,
-            user: None,
-            address: None,
-            local_address: None,
-            age_min_s: None,
-            skip_me: true,
-        }
-    }
-}
-
 pub(super) const SUBCOMMANDS: &[Spec] = &[
     Spec::new("client|id", 2, ANYTIME, |_| Ok(Command::Client(ClientCommand::Id)))
         .doc("5.0.0", "Returns the ID of the current connection"),
@@ -201,61 +140,24 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
             "attr",
             &[Arg::string("libname").after("LIB-NAME"), Arg::string("libver").after("LIB-VER")],
         )]),
+    Spec::new("client|capa", -3, ANYTIME, |args| {
+        Ok(Command::Client(ClientCommand::Capabilities {
+            redirect: args.slice(2).iter().any(|it| is(it, "REDIRECT")),
+        }))
+    })
+    .doc("8.0.0", "Records the capabilities of the client library")
+    .args(&[Arg::string("capability").multiple()]),
     Spec::new("client|list", -2, ANYTIME.and(ADMIN), list)
-        .doc("2.4.0", "Lists the client connections")
+        .doc("2.4.0", "Lists the client connections that match all filters")
         .complexity("O(N) with N the number of connections")
         .tips(&["nondeterministic_output"])
-        .args(&[
-            Arg::one_of(
-                "normal_master_replica_pubsub",
-                &[
-                    Arg::pure_token("NORMAL"),
-                    Arg::pure_token("MASTER"),
-                    Arg::pure_token("REPLICA"),
-                    Arg::pure_token("PUBSUB"),
-                ],
-            )
-            .after("TYPE")
-            .optional()
-            .since("5.0.0"),
-            Arg::block("id", &[Arg::integer("client-id").multiple()])
-                .after("ID")
-                .optional()
-                .since("6.2.0"),
-        ]),
+        .args(FILTERS),
     Spec::new("client|kill", -3, ANYTIME.and(ADMIN), kill)
-        .doc("2.4.0", "Closes the client connections that match a filter")
+        .doc("2.4.0", "Closes the client connections that match all filters")
         .complexity("O(N) with N the number of connections")
         .args(&[Arg::one_of(
             "filter",
-            &[
-                Arg::string("ip:port"),
-                Arg::one_of(
-                    "new-format",
-                    &[
-                        Arg::integer("client-id").after("ID").optional().since("2.8.12"),
-                        Arg::one_of(
-                            "normal_master_slave_pubsub",
-                            &[
-                                Arg::pure_token("NORMAL"),
-                                Arg::pure_token("MASTER").since("3.2.0"),
-                                Arg::pure_token("SLAVE"),
-                                Arg::pure_token("REPLICA").since("5.0.0"),
-                                Arg::pure_token("PUBSUB"),
-                            ],
-                        )
-                        .after("TYPE")
-                        .optional()
-                        .since("2.8.12"),
-                        Arg::string("username").after("USER").optional(),
-                        Arg::string("ip:port").after("ADDR").optional(),
-                        Arg::string("ip:port").after("LADDR").optional().since("6.2.0"),
-                        Arg::string("yes/no").after("SKIPME").optional(),
-                        Arg::integer("maxage").after("MAXAGE").optional().since("7.4.0"),
-                    ],
-                )
-                .multiple(),
-            ],
+            &[Arg::string("ip:port"), Arg::one_of("new-format", FILTERS).multiple()],
         )]),
     Spec::new("client|reply", 3, ANYTIME, |args| {
         let modes = [("ON", ReplyMode::On), ("OFF", ReplyMode::Off), ("SKIP", ReplyMode::Skip)];
@@ -367,20 +269,11 @@ fn setinfo(args: Args<'_>) -> Decoded<'_> {
 
 /// Decodes CLIENT LIST.
 fn list(args: Args<'_>) -> Decoded<'_> {
-    let mut list = ClientList { kind: None, ids: None };
-    match args.try_get(2) {
-        None => {}
-        Some(token) if is(token, "TYPE") && args.len() == 4 => list.kind = Some(kind(args.get(3))?),
-        Some(token) if is(token, "ID") && args.len() > 3 => {
-            let ids = args.slice(3);
-            if !ids.iter().all(|id| parse_i64(id).is_some_and(|id| id >= 0)) {
-                return Err(CommandError::Static("ERR Invalid client ID"));
-            }
-            list.ids = Some(ids);
-        }
-        Some(_) => return Err(CommandError::Syntax),
+    // Redis has an error of its own for this, its only form with IDs.
+    if args.len() == 4 && is(args.get(2), "ID") && integer(args.get(3)).is_err() {
+        return Err(CommandError::Static("ERR Invalid client ID"));
     }
-    Ok(Command::Client(ClientCommand::List(list)))
+    Ok(Command::Client(ClientCommand::List(ClientFilter::parse(args.slice(2), false)?)))
 }
 
 /// Decodes CLIENT KILL, in its legacy or its filter form.
@@ -388,54 +281,7 @@ fn kill(args: Args<'_>) -> Decoded<'_> {
     if args.len() == 3 {
         return Ok(Command::Client(ClientCommand::KillAddress { address: args.get(2) }));
     }
-    let mut filter = ClientFilter::default();
-    let mut tokens = Tokens::new(args, 2);
-    while let Some(token) = tokens.next() {
-        let value = tokens.value()?;
-        if is(token, "ID") {
-            filter.id = Some(parse_positive(
-                value,
-                CommandError::Static("ERR client-id should be greater than 0"),
-            )?);
-        } else if is(token, "TYPE") {
-            filter.kind = Some(kind(value)?);
-        } else if is(token, "USER") {
-            filter.user = Some(value);
-        } else if is(token, "ADDR") {
-            filter.address = Some(value);
-        } else if is(token, "LADDR") {
-            filter.local_address = Some(value);
-        } else if is(token, "MAXAGE") {
-            let error = "ERR maxage is not an integer or out of range";
-            filter.age_min_s = Some(parse_positive(value, CommandError::Static(error))?);
-        } else if is(token, "SKIPME") && (is(value, "YES") || is(value, "NO")) {
-            filter.skip_me = is(value, "YES");
-        } else {
-            return Err(CommandError::Syntax);
-        }
-    }
-    Ok(Command::Client(ClientCommand::Kill(filter)))
-}
-
-fn parse_positive(text: &[u8], error: CommandError) -> Result<u64, CommandError> {
-    match parse_i64(text) {
-        Some(number) if number > 0 => Ok(number.unsigned_abs()),
-        _ => Err(error),
-    }
-}
-
-/// Parses the `TYPE` filter of CLIENT LIST and CLIENT KILL.
-fn kind(token: &[u8]) -> Result<ClientKind, CommandError> {
-    let kinds = [
-        ("NORMAL", ClientKind::Normal),
-        ("PUBSUB", ClientKind::PubSub),
-        ("MASTER", ClientKind::Primary),
-        ("PRIMARY", ClientKind::Primary),
-        ("REPLICA", ClientKind::Replica),
-        ("SLAVE", ClientKind::Replica),
-    ];
-    choice(token, &kinds)
-        .map_err(|_| CommandError::with_argument("ERR Unknown client type '{}'", token))
+    Ok(Command::Client(ClientCommand::Kill(ClientFilter::parse(args.slice(2), true)?)))
 }
 
 fn pause(args: Args<'_>) -> Decoded<'_> {

@@ -1,7 +1,7 @@
 //! Generic commands on keys of any type, and transactions.
 
 use crate::command::flags::{
-    ADMIN, ALLOW_BUSY, ANYTIME, ASKING, DENYOOM, FAST, LOADING, NOSCRIPT, READONLY, SKIP_SLOWLOG,
+    ADMIN, ALLOW_BUSY, ANYTIME, ASKING, DENYOOM, FAST, Flags, LOADING, READONLY, SKIP_SLOWLOG,
     STALE, WRITE,
 };
 use crate::command::spec::{Arg, KEY, KeySpec, Spec};
@@ -259,11 +259,16 @@ pub(super) const SPECS: &[Spec] = &[
         .doc("1.0.0", "Returns a random key")
         .tips(&["request_policy:all_shards", "nondeterministic_output"]),
     Spec::container("object", "2.2.3", "Inspects the internals of a key", OBJECT),
-    Spec::new("wait", 3, NOSCRIPT, wait)
+    Spec::new("wait", 3, Flags::NONE, wait)
         .doc("3.0.0", "Blocks until replicas have acknowledged the connection's writes")
         .categories(&["connection"])
         .tips(&["request_policy:all_shards", "response_policy:agg_min"])
         .args(&[Arg::integer("numreplicas"), Arg::integer("timeout")]),
+    Spec::new("waitaof", 4, Flags::NONE, wait_aof)
+        .doc("7.2.0", "Blocks until the connection's writes are fsynced to the append-only log")
+        .categories(&["connection"])
+        .tips(&["request_policy:all_shards", "response_policy:agg_min"])
+        .args(&[Arg::integer("numlocal"), Arg::integer("numreplicas"), Arg::integer("timeout")]),
 ];
 
 const OBJECT: &[Spec] = &[
@@ -497,4 +502,19 @@ fn cursor(text: &[u8]) -> Result<u64, CommandError> {
 fn wait(args: Args<'_>) -> Decoded<'_> {
     let replicas = integer(args.get(1))?;
     Ok(Command::Wait { replicas, timeout_ms: timeout_ms(args.get(2))? })
+}
+
+fn wait_aof(args: Args<'_>) -> Decoded<'_> {
+    let (local, replicas) = match (integer(args.get(1))?, integer(args.get(2))?) {
+        (local @ 0..=1, replicas @ 0..) => (local == 1, replicas),
+        (0..=1, _) => {
+            return Err(CommandError::Static("ERR value is out of range, must be positive"));
+        }
+        _ => {
+            return Err(CommandError::Static(
+                "ERR value is out of range, value must between 0 and 1",
+            ));
+        }
+    };
+    Ok(Command::WaitAof { local, replicas, timeout_ms: timeout_ms(args.get(3))? })
 }

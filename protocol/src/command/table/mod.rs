@@ -8,12 +8,15 @@
 pub(super) mod acl;
 pub(super) mod bitmaps;
 pub(super) mod client;
+pub(super) mod client_filter;
 pub(super) mod cluster;
+pub(super) mod command_log;
 pub(super) mod connection;
 pub(super) mod functions;
 pub(super) mod geo;
 pub(super) mod hash_expiry;
 pub(super) mod hashes;
+pub(super) mod hot_keys;
 pub(super) mod hyperloglog;
 pub(super) mod increx;
 pub(super) mod introspection;
@@ -59,6 +62,8 @@ const GROUPS: &[(&str, &[&str], &[Spec])] = &[
     ("transactions", &["transaction"], keyspace::TRANSACTIONS),
     ("connection", &["connection"], connection::SPECS),
     ("server", &[], server::SPECS),
+    ("server", &[], command_log::SPECS),
+    ("server", &[], hot_keys::SPECS),
     ("cluster", &[], cluster::SPECS),
     ("scripting", &["scripting"], scripts::SPECS),
     ("memcached", &["memcached"], memcached::SPECS),

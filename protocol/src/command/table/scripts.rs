@@ -24,6 +24,8 @@ pub enum ScriptCommand<'a> {
     Flush { mode: FlushMode },
     /// `DUMP` (Velodrome extension).
     Dump,
+    /// `SHOW sha1`
+    Show { sha1: &'a [u8] },
     /// `KILL`
     Kill,
     /// `HELP`
@@ -102,6 +104,11 @@ const SCRIPT: &[Spec] = &[
     .complexity("O(N) with N the script's length")
     .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
     .args(&[Arg::string("script")]),
+    Spec::new("script|show", 3, NOSCRIPT, |args| {
+        Ok(Command::Script(ScriptCommand::Show { sha1: args.get(2) }))
+    })
+    .doc("8.0.0", "Returns the source of a cached script")
+    .args(&[Arg::string("sha1")]),
     Spec::new("script|exists", -3, NOSCRIPT, |args| {
         Ok(Command::Script(ScriptCommand::Exists { sha1s: args.slice(2) }))
     })

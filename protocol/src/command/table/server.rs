@@ -7,7 +7,7 @@ use crate::command::flags::{
 use crate::command::spec::{Arg, KEY, KeySpec, Spec};
 use crate::command::tokens::{Tokens, database, integer, is};
 use crate::command::{Command, CommandError, Decoded, Keys};
-use crate::resp::{Args, parse_i64};
+use crate::resp::Args;
 
 use super::acl;
 use super::introspection::{self, CommandCommand};
@@ -75,20 +75,6 @@ pub enum MemoryCommand<'a> {
     Help,
 }
 
-/// `SLOWLOG …`
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(missing_docs, reason = "fields are named in the syntax above each variant")]
-pub enum SlowlogCommand {
-    /// `GET [count]`. The count defaults to 10; `None` (`-1`) means all entries.
-    Get { count: Option<u64> },
-    /// `LEN`
-    Len,
-    /// `RESET`
-    Reset,
-    /// `HELP`
-    Help,
-}
-
 /// `LATENCY …`
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "fields are named in the syntax above each variant")]
@@ -113,7 +99,7 @@ const FLUSH_MODE: &[Arg] = &[Arg::one_of(
 )
 .optional()];
 const COUNT: &[Arg] = &[Arg::integer("count").after("COUNT").optional()];
-const RANKING_TIPS: &[&str] =
+pub(super) const RANKING_TIPS: &[&str] =
     &["nondeterministic_output", "request_policy:all_shards", "response_policy:special"];
 
 const SAVE_FLAGS: Flags = ADMIN.and(NOSCRIPT).and(NO_ASYNC_LOADING);
@@ -185,7 +171,7 @@ pub(super) const SPECS: &[Spec] = &[
     Spec::container("acl", "6.0.0", "Manages ACL users and permissions", acl::SUBCOMMANDS),
     Spec::container("config", "2.0.0", "Reads and changes the configuration", CONFIG),
     Spec::container("memory", "4.0.0", "Inspects memory usage", MEMORY),
-    Spec::container("slowlog", "2.2.12", "Inspects the slow log", SLOWLOG),
+    Spec::container("module", "4.0.0", "Lists modules, of which there are none", MODULE),
     Spec::container("latency", "2.8.13", "Inspects latency statistics", LATENCY),
     Spec::new("command", -1, LOADING.and(STALE), |_| Ok(Command::Command(CommandCommand::All)))
         .doc("2.8.13", "Returns the metadata of all commands")
@@ -193,12 +179,6 @@ pub(super) const SPECS: &[Spec] = &[
         .categories(&["connection"])
         .tips(&["nondeterministic_output_order"])
         .subcommands(introspection::SUBCOMMANDS),
-    Spec::new("hotkeys", -1, ADMIN.and(READONLY), |args| {
-        Ok(Command::HotKeys { count: count(args)? })
-    })
-    .doc("7.2.4", "Lists the keys with more than 1 % of the last minute's traffic")
-    .tips(RANKING_TIPS)
-    .args(COUNT),
     Spec::new("queues", -1, ADMIN.and(READONLY), |args| match args.len() {
         1 => Ok(Command::Queues { is_local: false }),
         2 if is(args.get(1), "LOCAL") => Ok(Command::Queues { is_local: true }),
@@ -275,26 +255,12 @@ const MEMORY: &[Spec] = &[
         .doc("4.0.0", "Lists the subcommands with their syntax"),
 ];
 
-const SLOWLOG: &[Spec] = &[
-    Spec::new("slowlog|get", -2, ADMIN.and(LOADING).and(STALE), slowlog_get)
-        .doc("2.2.12", "Returns the most recent slow log entries")
-        .complexity("O(N) with N the number of entries")
-        .tips(&["request_policy:all_nodes", "nondeterministic_output"])
-        .args(&[Arg::integer("count").optional()]),
-    Spec::new("slowlog|len", 2, ADMIN.and(LOADING).and(STALE), |_| {
-        Ok(Command::Slowlog(SlowlogCommand::Len))
-    })
-    .doc("2.2.12", "Returns the number of slow log entries")
-    .tips(&["request_policy:all_nodes", "response_policy:agg_sum", "nondeterministic_output"]),
-    Spec::new("slowlog|reset", 2, ADMIN.and(LOADING).and(STALE), |_| {
-        Ok(Command::Slowlog(SlowlogCommand::Reset))
-    })
-    .doc("2.2.12", "Clears the slow log")
-    .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
-    Spec::new("slowlog|help", 2, LOADING.and(STALE), |_| {
-        Ok(Command::Slowlog(SlowlogCommand::Help))
-    })
-    .doc("6.2.0", "Lists the subcommands with their syntax"),
+const MODULE: &[Spec] = &[
+    Spec::new("module|list", 2, ADMIN.and(NOSCRIPT), |_| Ok(Command::Modules))
+        .doc("4.0.0", "Returns an empty list: modules are not supported")
+        .tips(&["nondeterministic_output_order"]),
+    Spec::new("module|help", 2, LOADING.and(STALE), |_| Ok(Command::Help { container: "module" }))
+        .doc("5.0.0", "Lists the subcommands with their syntax"),
 ];
 
 const LATENCY: &[Spec] = &[
@@ -389,27 +355,11 @@ fn memory_usage(args: Args<'_>) -> Decoded<'_> {
     Ok(Command::Memory(MemoryCommand::Usage { key: args.get(2), samples }))
 }
 
-/// The default count of SLOWLOG GET.
-const SLOWLOG_COUNT_DEFAULT: u64 = 10;
-
-fn slowlog_get(args: Args<'_>) -> Decoded<'_> {
-    let count = match (args.try_get(2).map(parse_i64), args.len()) {
-        (None, _) => Some(SLOWLOG_COUNT_DEFAULT),
-        (Some(_), 4..) => return Err(CommandError::WrongArity { command: "slowlog|get" }),
-        (Some(Some(-1)), _) => None,
-        (Some(Some(count)), _) if count >= 0 => Some(count.unsigned_abs()),
-        _ => {
-            return Err(CommandError::Static("ERR count should be greater than or equal to -1"));
-        }
-    };
-    Ok(Command::Slowlog(SlowlogCommand::Get { count }))
-}
-
 /// The default COUNT of HOTKEYS and BIGKEYS.
 const COUNT_DEFAULT: u64 = 10;
 
 /// `[COUNT count]`
-fn count(args: Args<'_>) -> Result<u64, CommandError> {
+pub(super) fn count(args: Args<'_>) -> Result<u64, CommandError> {
     let mut tokens = Tokens::new(args, 1);
     let Some(token) = tokens.next() else { return Ok(COUNT_DEFAULT) };
     if !is(token, "COUNT") || tokens.remaining() != 1 {

@@ -23,7 +23,8 @@ pub enum References {
 
 impl References {
     /// The policy that `token` names, if any.
-    pub(super) fn parse(token: &[u8]) -> Option<Self> {
+    #[must_use]
+    pub fn parse(token: &[u8]) -> Option<Self> {
         let all =
             [("KEEPREF", Self::Keep), ("DELREF", Self::Delete), ("ACKED", Self::Acknowledged)];
         choice(token, &all).ok()

@@ -473,7 +473,7 @@ const XGROUP: &[Spec] = &[
     .doc("5.0.0", "Removes a consumer from a consumer group")
     .keys(&[KeySpec::one(2, &["RW", "delete"])])
     .args(&[KEY, GROUP, CONSUMER]),
-    Spec::new("xgroup|help", 2, LOADING.and(STALE), |_| Ok(Command::StreamHelp { groups: true }))
+    Spec::new("xgroup|help", 2, LOADING.and(STALE), |_| Ok(Command::Help { container: "xgroup" }))
         .doc("5.0.0", "Lists the subcommands with their syntax"),
 ];
 
@@ -507,7 +507,7 @@ const XINFO: &[Spec] = &[
     .tips(&["nondeterministic_output"])
     .keys(&[KeySpec::one(2, &["RO", "access"])])
     .args(&[KEY, GROUP]),
-    Spec::new("xinfo|help", 2, LOADING.and(STALE), |_| Ok(Command::StreamHelp { groups: false }))
+    Spec::new("xinfo|help", 2, LOADING.and(STALE), |_| Ok(Command::Help { container: "xinfo" }))
         .doc("5.0.0", "Lists the subcommands with their syntax"),
 ];
 

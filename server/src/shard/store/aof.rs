@@ -103,6 +103,7 @@ impl Store {
             self.snapshot_cursor.owed_bytes += len as i64;
             handle.submitted += 1;
             handle.counted_bytes = 0;
+            self.request_fsync();
         }
         is_accepted
     }

@@ -1,7 +1,7 @@
 //! Runs the operations of transactions against the engine.
 
 use velodrome_data::{self as data, ExecContext, Failure, Operation, Output};
-use velodrome_engine::{Cursor, Item, SLOT_COUNT, Stats};
+use velodrome_engine::{Cursor, Effects, Item, SLOT_COUNT, Stats};
 use velodrome_protocol::command::{Command, Keys, Scan, Spec, flags};
 use velodrome_protocol::resp::Encoder;
 use velodrome_ring::cluster::group_of;
@@ -288,17 +288,42 @@ impl Store {
         caller: &Caller,
         spec: &'static Spec,
         command: Option<&Command<'_>>,
-        keys: impl Iterator<Item = &'a [u8]>,
+        keys: impl Iterator<Item = &'a [u8]> + Clone,
     ) {
         let reader = Reader { shard: client_shard, client: caller.client };
         if caller.tracks && spec.flags.contains(flags::READONLY) {
-            self.remember_reader(env, reader, keys);
+            self.remember_reader(env, reader, keys.clone());
         }
         let effects = self.engine.effects_mut();
         if effects.events.classes.is_enabled() {
             effects.events.begin(spec, command);
         }
         effects.readers.set_writer(caller.no_loop.then_some(reader));
+        if effects.events.classes.is_enabled() && effects.events.needs_absent_keys() {
+            self.observe_absent(env, caller.db, spec, keys);
+        }
+    }
+
+    /// Finds the keys for the keyspace notifications `keymiss` and `new`.
+    #[cold]
+    fn observe_absent<'a>(
+        &mut self,
+        env: &Env,
+        db: u8,
+        spec: &Spec,
+        keys: impl Iterator<Item = &'a [u8]>,
+    ) {
+        let reads = spec.flags.contains(flags::READONLY)
+            || matches!(spec.name, "getex" | "getdel" | "getset");
+        for key in keys {
+            let hashed = self.engine.hasher().key(db, velodrome_ring::slot(key), key);
+            if self.engine.peek(&hashed, env.ctx.now_ms).is_none() {
+                self.engine.effects_mut().events.add_absent(key);
+                if reads {
+                    self.engine.effects_mut().notify(db, "keymiss", key);
+                }
+            }
+        }
     }
 
     /// Records that a client of this or another shard has read these keys.

@@ -14,7 +14,7 @@ use crate::cluster::replication::Groups;
 use crate::durability::handover::AwaitingFsync;
 use crate::durability::records::Records;
 use crate::mail::batch::{Request, Ticket};
-use crate::mail::deferred::DeferredReply;
+use crate::mail::deferred::{Counted, DeferredReply};
 use crate::mail::groups::GroupSet;
 use crate::shard::consumers::RecordedChange;
 use crate::shard::env::Env;
@@ -47,6 +47,16 @@ impl Acknowledgements {
         let groups = groups.iter().filter(|_| level != Level::One).collect();
         Self { groups, level, only_reads: true, awaits_log }
     }
+}
+
+/// What WAIT or WAITAOF waits for.
+pub(crate) struct Wait {
+    /// The replicas, besides the primaries.
+    pub(crate) replicas: i64,
+    /// 0 waits for as long as it takes.
+    pub(crate) timeout_ms: u64,
+    /// For WAITAOF: whether this node must fsync.
+    pub(crate) local_fsync: Option<bool>,
 }
 
 /// The groups that a request has changed, each once.
@@ -161,7 +171,7 @@ impl Store {
         // Parts of a reply are counted by their transaction.
         let is_own = to == self.id && matches!(ticket, Ticket::Reply { .. });
         let (bytes, tail, doubt) = (SmallVec::new(), None, UNCERTAIN);
-        let (left, uncertain, counts) = (1, false, false);
+        let (left, uncertain) = (1, false);
         DeferredReply {
             to,
             ticket,
@@ -171,28 +181,29 @@ impl Store {
             pending_acks: left,
             uncertain,
             uncertain_error: doubt,
-            counts_replicas: counts,
+            counted: None,
             is_local: is_own,
         }
     }
 
-    /// WAIT: answers once `count` replicas besides the primaries have all that this shard wrote, or with how
-    /// many have it when time is up. 0 waits for as long as it takes.
-    pub(crate) fn wait_for_replicas(
-        &mut self,
-        env: &mut Env,
-        to: u16,
-        request: &Request,
-        count: i64,
-        timeout_ms: u64,
-    ) {
-        let answer = DeferredReply { counts_replicas: true, ..self.deferred_reply(to, request) };
+    /// WAIT and WAITAOF: answers once all that this shard wrote is where it must be, or when time is up.
+    pub(crate) fn wait(&mut self, env: &mut Env, to: u16, request: &Request, wait: Wait) {
+        let buffers = self.logged_buffers();
+        let counted = wait.local_fsync.map_or(Counted::Replicas, |_| Counted::Fsyncs { buffers });
+        let mut answer =
+            DeferredReply { counted: Some(counted), ..self.deferred_reply(to, request) };
+        let awaits_fsync = wait.local_fsync == Some(true) && !self.is_fsynced(buffers);
+        answer.pending_acks += u32::from(awaits_fsync);
         let number = self.deferred_replies.defer(answer);
-        let count = usize::try_from(count).unwrap_or(0);
-        let until_ms = match timeout_ms {
+        let count = usize::try_from(wait.replicas).unwrap_or(0);
+        let until_ms = match wait.timeout_ms {
             0 => u64::MAX,
-            _ => env.ctx.now_ms.saturating_add(timeout_ms),
+            timeout_ms => env.ctx.now_ms.saturating_add(timeout_ms),
         };
+        if awaits_fsync {
+            self.awaiting_fsync.waits.push((buffers, number, until_ms));
+            self.request_fsync();
+        }
         for group in 0..self.replication.replicas.len() as u16 {
             let Some(replica) = &self.replication.replicas[usize::from(group)] else { continue };
             // More replicas than there are would never confirm.
@@ -240,12 +251,20 @@ impl Store {
             tail,
             uncertain,
             uncertain_error: doubt,
-            counts_replicas: counts,
+            counted,
             ..
         } = answer;
-        if counts {
-            let count = self.replication.replicas_in_sync() as i64;
-            return env.answer(to, ticket, proto, |out| out.integer(count));
+        if let Some(counted) = counted {
+            let replicas = self.replication.replicas_in_sync() as i64;
+            return env.answer(to, ticket, proto, |out| match counted {
+                Counted::Replicas => out.integer(replicas),
+                Counted::Fsyncs { buffers } => {
+                    out.array(2);
+                    out.integer(self.is_fsynced(buffers).into());
+                    // Only under this policy does a replica fsync before it acknowledges.
+                    out.integer(if self.awaits_log() { replicas } else { 0 });
+                }
+            });
         }
         let batch = &mut env.mail.outbox[to];
         if uncertain {
@@ -287,6 +306,35 @@ impl Store {
         }
     }
 
+    fn is_fsynced(&self, buffers: u64) -> bool {
+        self.aof
+            .as_ref()
+            .is_some_and(|end| end.aof.durable(self.id) >= buffers && !end.aof.is_incomplete())
+    }
+
+    /// Asks for an fsync if WAITAOF waits for one.
+    pub(super) fn request_fsync(&self) {
+        if let Some(end) = self.aof.as_ref().filter(|_| !self.awaiting_fsync.waits.is_empty()) {
+            end.aof.request_sync();
+        }
+    }
+
+    /// Whether WAITAOF has its fsync, or never will.
+    fn is_wait_over(&self, buffers: u64) -> bool {
+        self.is_fsynced(buffers) || self.aof.as_ref().is_none_or(|end| end.aof.is_unwritable())
+    }
+
+    #[cold]
+    fn end_fsync_waits(&mut self, env: &mut Env) {
+        for (buffers, number, until_ms) in std::mem::take(&mut self.awaiting_fsync.waits) {
+            match self.is_wait_over(buffers) || until_ms <= env.ctx.now_ms {
+                true => self.confirmed(env, number, Outcome::Confirmed),
+                false => self.awaiting_fsync.waits.push((buffers, number, until_ms)),
+            }
+        }
+        self.request_fsync();
+    }
+
     /// Whether nobody knows if what replies wait for will ever be durable.
     fn has_log_failed(&self) -> bool {
         !self.awaiting_fsync.replies.is_empty()
@@ -295,7 +343,9 @@ impl Store {
 
     /// Whether replies can be sent that have waited.
     pub(crate) fn has_durable_replies(&self) -> bool {
-        if self.has_log_failed() {
+        if self.has_log_failed()
+            || self.awaiting_fsync.waits.iter().any(|(buffers, ..)| self.is_wait_over(*buffers))
+        {
             return true;
         }
         let AwaitingFsync { replies: answers, acks: confirmations, .. } = &self.awaiting_fsync;
@@ -306,6 +356,9 @@ impl Store {
 
     /// Sends the replies whose changes have become durable.
     pub(crate) fn send_durable_replies(&mut self, env: &mut Env) {
+        if !self.awaiting_fsync.waits.is_empty() {
+            self.end_fsync_waits(env);
+        }
         let durable = self.durable_buffers();
         loop {
             let AwaitingFsync { replies: answers, acks: confirmations, .. } =

@@ -44,6 +44,8 @@ pub(crate) struct Sessions {
     pub(crate) output_bytes: u64,
     /// Connections rejected at the connection limit.
     pub(crate) rejected: u64,
+    /// Connections closed because of `client-memory-max`.
+    pub(crate) evicted: u64,
     /// Until this time, receives are throttled because large requests are being assembled.
     pub(crate) large_request_until_ms: u64,
     /// Commands recorded for MONITOR clients.
