@@ -85,9 +85,9 @@ def responses_match_the_openapi_schema(velodrome):
         command = [
             str(schemathesis), "run", f"{node.http_url}/openapi.json", "--url", node.http_url,
             "--max-examples", "20", "--request-timeout", "20", "--seed", "1",
-            # /live streams for ever, /session needs an API key, and unsupported operations return 501. The schema
-            # cannot express every constraint, so a schema-valid request may still be rejected.
-            "--exclude-path-regex", "^/(live|session|save|load|snapshots?|admin/node)$",
+            # /live and subscriptions stream for ever, /session needs an API key, and unsupported operations return
+            # 501. The schema cannot express every constraint, so a schema-valid request may still be rejected.
+            "--exclude-path-regex", "^/(live|redis/p?subscribe/.*|session|save|load|snapshots?|admin/node)$",
             "--exclude-checks", "positive_data_acceptance",
         ]
         # schemathesis writes files to its working directory.

@@ -45,11 +45,15 @@ impl StoredValue {
         Self { bytes, flags: 0 }
     }
 
+    /// Text, which reads back as a JSON string even if it looks like a number.
+    pub(crate) fn text(text: String) -> Self {
+        Self { flags: if is_integer(&text) { IS_TEXT } else { 0 }, bytes: text.into() }
+    }
+
     /// Encodes JSON as a string value, with client flags where they are needed to restore its type.
     pub(crate) fn from_json(json: &AnyJson) -> Self {
         let (text, flags) = match json.as_text() {
-            Some(text) if is_integer(&text) => (text, IS_TEXT),
-            Some(text) => (text, 0),
+            Some(text) => return Self::text(text),
             None if is_integer(json.get()) => (json.get().to_owned(), 0),
             None => (compact(json.get()), IS_JSON),
         };

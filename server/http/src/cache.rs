@@ -618,8 +618,7 @@ async fn set_by_query(
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     reject_unverifiable_get(&Method::GET, &headers)?;
-    // Stored without flags, so integers read back as numbers, as when a Redis client writes them.
-    let stored = StoredValue::raw(value.into());
+    let stored = StoredValue::text(value);
     set(&KeyRequest { app, key, level }, &stored, requested_ttl_ms(ttl, ttl_ms)?, &headers).await
 }
 

@@ -179,7 +179,7 @@ struct KeyLocation {
     /// The slot's position on the consistent-hashing ring, from 0 to 1.
     point: f64,
     node_url: String,
-    /// The URLs of all nodes with a replica.
+    /// The URLs of all nodes of the cluster.
     all_nodes: Vec<String>,
     primary: Option<Replica>,
     #[serde(rename = "copies")]
@@ -213,7 +213,7 @@ async fn locate(
     let text = app.gateway.call_text(&[b"CLUSTER", b"LOCATE", key.as_bytes()]).await?;
     let location: Location = parse_reply(&text)?;
     let cluster = app.backend.cluster(&app.config);
-    let urls = location.replicas.iter().map(|replica| url_of_name(&app, &cluster, &replica.node));
+    let urls = cluster.nodes.values().map(|node| url_of(&app, &node.info));
     Ok(Json(KeyLocation {
         node_url: url_of_primary(&app, key.as_bytes()),
         all_nodes: urls.collect(),

@@ -19,7 +19,7 @@ use crate::problem::Problem;
 /// Maximum number of commands per request.
 const COMMANDS_MAX: usize = 10_000;
 /// Commands that need a persistent connection, or that do not produce exactly one reply.
-const UNSUPPORTED: [&str; 15] = [
+const UNSUPPORTED: [&str; 16] = [
     "acl|act",
     "cluster|call",
     "auth",
@@ -33,6 +33,7 @@ const UNSUPPORTED: [&str; 15] = [
     "sunsubscribe",
     "quit",
     "reset",
+    "sync",
     "shutdown",
     "client|reply",
 ];

@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 
 use axum::http::StatusCode;
 use bytes::{Bytes, BytesMut};
+use futures_util::stream::{self, Stream, StreamExt};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -29,6 +30,8 @@ use crate::problem::Problem;
 
 /// The pool size, and so the maximum number of batches in flight.
 const CONNECTIONS_MAX: usize = 32;
+/// Each subscription has a connection outside the pool.
+const SUBSCRIPTIONS_MAX: usize = 256;
 /// Connections idle for this long are closed.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for a batch, including the wait for a free connection.
@@ -48,6 +51,7 @@ pub(crate) struct Gateway {
     next: AtomicU16,
     idle: Mutex<Vec<Connection>>,
     connection_permits: Semaphore,
+    subscription_permits: Arc<Semaphore>,
     buffered_kib: Arc<Semaphore>,
 }
 
@@ -198,6 +202,7 @@ impl Gateway {
             next: AtomicU16::new(0),
             idle: Mutex::default(),
             connection_permits: Semaphore::new(CONNECTIONS_MAX),
+            subscription_permits: Arc::new(Semaphore::new(SUBSCRIPTIONS_MAX)),
             buffered_kib: Arc::new(Semaphore::new(BUFFERED_KIB_MAX)),
         }
     }
@@ -322,6 +327,45 @@ impl Gateway {
         let counted =
             |bytes| Reply(Bytes::from_owner(CountedReply { bytes, _permit: permit.clone() }));
         Ok(replies.map(counted).collect())
+    }
+
+    /// Sends SUBSCRIBE or PSUBSCRIBE as the caller, on a connection of its own. Returns the confirmation, then the
+    /// messages. They end if the shard closes the connection, for example because the user loses the permission.
+    pub(crate) async fn subscribe(
+        &self,
+        args: &[&[u8]],
+    ) -> Result<impl Stream<Item = Reply> + use<>, Problem> {
+        let too_many = |_| {
+            Problem::new(
+                StatusCode::TOO_MANY_REQUESTS,
+                format!(
+                    "More than {SUBSCRIPTIONS_MAX} subscriptions over HTTP: use the Redis protocol"
+                ),
+            )
+        };
+        let permit = self.subscription_permits.clone().try_acquire_owned().map_err(too_many)?;
+        let mut batch = Batch::default();
+        batch.add(args);
+        batch.act_as(&CALLER.get().0.name);
+        let mut connection = self
+            .open(self.next.fetch_add(1, Ordering::Relaxed) % self.shards)
+            .map_err(|_| Problem::bad_reply())?;
+        let confirmed = async {
+            connection.socket.write_all(&batch.bytes).await?;
+            read_replies(&mut connection.socket, &mut connection.received, batch.count).await
+        };
+        let replies = timeout(BATCH_TIMEOUT, confirmed).await.map_err(|_| Problem::timed_out())?;
+        let confirmation =
+            Reply(replies.ok().and_then(|mut it| it.pop()).ok_or_else(Problem::bad_reply)?);
+        confirmation.checked()?;
+        let messages = stream::unfold((connection, permit), |(mut connection, permit)| async {
+            let message = read_replies(&mut connection.socket, &mut connection.received, 1)
+                .await
+                .ok()?
+                .pop()?;
+            Some((Reply(message), (connection, permit)))
+        });
+        Ok(stream::iter([confirmation]).chain(messages))
     }
 
     /// Whether every shard of this node replies to PING in time.

@@ -1,19 +1,27 @@
-//! The three routes of the Upstash REST protocol, for serverless runtimes that cannot open TCP
+//! The routes of the Upstash REST protocol, for serverless runtimes that cannot open TCP
 //! connections.
 
+use std::convert::Infallible;
+
 use axum::Json;
-use axum::extract::State;
-use axum::http::HeaderMap;
+use axum::extract::{Request, State};
+use axum::http::{HeaderMap, Method, Uri};
+use axum::response::sse::{Event, KeepAlive, Sse};
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
+use futures_util::StreamExt;
+use percent_encoding::percent_decode_str;
 use serde_json::{Value as JsonValue, json};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 use velodrome_protocol::resp::Value;
 
-use crate::body::{AnyJson, JsonArray};
-use crate::gateway::{Batch, Reply};
+use crate::body::{self, AnyJson, JsonArray, PathParams};
+use crate::gateway::{self, Batch, Reply};
+use crate::guard::reject_unverifiable_get;
 use crate::problem::Problem;
-use crate::{AppState, console};
+use crate::{AppState, console, stopped};
 
 /// Maximum number of commands per request.
 const COMMANDS_MAX: usize = 10_000;
@@ -23,6 +31,14 @@ pub(crate) fn routes() -> OpenApiRouter<AppState> {
         .routes(routes!(command))
         .routes(routes!(pipeline))
         .routes(routes!(transaction))
+        .routes(routes!(subscribe))
+        .routes(routes!(subscribe_to_patterns))
+        .routes(routes!(command_in_path, command_in_path_with_body))
+        // OpenAPI cannot describe a parameter with slashes.
+        .route(
+            "/redis/{command}/{*arguments}",
+            get(command_in_path).post(command_in_path_with_body),
+        )
 }
 
 /// Runs a command: `["SET", "key", "value"]`.
@@ -35,11 +51,99 @@ async fn command(
     headers: HeaderMap,
     JsonArray(args): JsonArray<AnyJson>,
 ) -> Result<Json<JsonValue>, Problem> {
-    let batch = batch_of(vec![args])?;
+    run_one(&app, batch_of(vec![args])?, &headers).await
+}
+
+/// Runs the command in the path: `/redis/set/key/value`.
+#[utoipa::path(get, path = "/redis/{command}", tag = "Commands",
+    params(("command" = String, Path, description = "Its percent-encoded arguments may follow, separated by slashes", example = "dbsize")),
+    responses((status = 200, body = JsonValue), (status = 400, body = Problem)))]
+async fn command_in_path(
+    State(app): State<AppState>,
+    uri: Uri,
+    headers: HeaderMap,
+) -> Result<Json<JsonValue>, Problem> {
+    reject_unverifiable_get(&Method::GET, &headers)?;
+    run_one(&app, batch_of_uri(&uri, None)?, &headers).await
+}
+
+/// Runs the command in the path, with the body, if there is one, as its next argument.
+#[utoipa::path(post, path = "/redis/{command}", tag = "Commands",
+    params(("command" = String, Path, description = "Its percent-encoded arguments may follow, separated by slashes", example = "echo")),
+    request_body(content = String, content_type = "text/plain", example = "hello"),
+    responses((status = 200, body = JsonValue), (status = 400, body = Problem)))]
+async fn command_in_path_with_body(
+    State(app): State<AppState>,
+    uri: Uri,
+    headers: HeaderMap,
+    request: Request,
+) -> Result<Json<JsonValue>, Problem> {
+    let body = body::bytes(request, &app).await?;
+    run_one(&app, batch_of_uri(&uri, Some(&*body).filter(|body| !body.is_empty()))?, &headers).await
+}
+
+/// Streams the messages of a channel as server-sent events: `message,CHANNEL,TEXT`.
+#[utoipa::path(post, path = "/redis/subscribe/{channel}", tag = "Commands",
+    params(("channel" = String, Path, description = "Percent-encoded", example = "news")),
+    responses((status = 200, content_type = "text/event-stream", body = String), (status = 400, body = Problem)))]
+async fn subscribe(
+    State(app): State<AppState>,
+    PathParams(channel): PathParams,
+) -> Result<Response, Problem> {
+    stream(&app, "SUBSCRIBE", &channel).await
+}
+
+/// Streams the messages of the channels that match a pattern: `pmessage,PATTERN,CHANNEL,TEXT`.
+#[utoipa::path(post, path = "/redis/psubscribe/{pattern}", tag = "Commands",
+    params(("pattern" = String, Path, description = "Percent-encoded", example = "news.*")),
+    responses((status = 200, content_type = "text/event-stream", body = String), (status = 400, body = Problem)))]
+async fn subscribe_to_patterns(
+    State(app): State<AppState>,
+    PathParams(pattern): PathParams,
+) -> Result<Response, Problem> {
+    stream(&app, "PSUBSCRIBE", &pattern).await
+}
+
+async fn stream(app: &AppState, command: &str, name: &str) -> Result<Response, Problem> {
+    let event = |message: Reply| {
+        let text = |field: &Value<'_>| match field {
+            Value::Integer(count) => count.to_string(),
+            field => gateway::text(Some(field)),
+        };
+        let fields: Vec<String> = message.value().items().iter().map(text).collect();
+        Ok::<_, Infallible>(Event::default().data(fields.join(",")))
+    };
+    let events = app.gateway.subscribe(&[command.as_bytes(), name.as_bytes()]).await?.map(event);
+    Ok(Sse::new(events.take_until(stopped(app.stop.clone())))
+        .keep_alive(KeepAlive::default())
+        .into_response())
+}
+
+/// The arguments are the path's segments, the body, and the names and values in the query.
+fn batch_of_uri(uri: &Uri, body: Option<&[u8]>) -> Result<Batch, Problem> {
+    let decode = |text| percent_decode_str(text).collect::<Vec<u8>>();
+    let mut args: Vec<Vec<u8>> = uri.path().split('/').skip(2).map(decode).collect();
+    args.extend(body.map(<[u8]>::to_vec));
+    let options = uri
+        .query()
+        .unwrap_or_default()
+        .split('&')
+        .filter(|it| !it.is_empty() && !it.starts_with("db=") && !it.starts_with("_token="));
+    args.extend(options.flat_map(|option| option.splitn(2, '=')).map(decode));
+    let mut batch = Batch::default();
+    console::add_all(&mut batch, &[args])?;
+    Ok(batch)
+}
+
+async fn run_one(
+    app: &AppState,
+    batch: Batch,
+    headers: &HeaderMap,
+) -> Result<Json<JsonValue>, Problem> {
     let replies = app.gateway.run(batch).await?;
     match replies.first().map_or(Value::Null, Reply::value) {
         Value::Error(error) => Err(Problem::bad_request(String::from_utf8_lossy(error))),
-        value => Ok(Json(outcome(&value, wants_base64(&headers)))),
+        value => Ok(Json(outcome(&value, wants_base64(headers)))),
     }
 }
 
