@@ -352,7 +352,7 @@ pub(crate) enum Message {
     /// An invalidation that client `from` redirects to client `to`. A `key` of `None` invalidates
     /// all keys.
     #[serde(skip)]
-    RedirectInvalidation { from: u64, to: u64, key: Option<Arc<[u8]>> },
+    RedirectInvalidation { from: u64, to: u64, keys: Option<Vec<Arc<[u8]>>> },
     /// Reply to [`Message::RedirectInvalidation`]: the target client does not exist.
     #[serde(skip)]
     RedirectBroken { from: u64, to: u64 },

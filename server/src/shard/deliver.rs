@@ -446,8 +446,8 @@ impl Shard {
                 self.store.grant_lease(&mut self.env, from, requested_ms)
             }
             Message::LeaseGrant(promise) => self.store.take_lease(&self.env, from, promise),
-            Message::RedirectInvalidation { from, to, key } => {
-                self.worker.redirected(&mut self.env, (from, to), key.as_ref(), wire)
+            Message::RedirectInvalidation { from, to, keys } => {
+                self.worker.redirected(&mut self.env, (from, to), keys.as_deref(), wire)
             }
             Message::RedirectBroken { from, to } => self.worker.redirect_broken(from, to, wire),
             Message::Unwatch { watcher } => self.store.engine.effects_mut().watch.forget(watcher),

@@ -38,6 +38,7 @@
 
 mod readers;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use hashbrown::HashMap;
@@ -73,9 +74,18 @@ impl Tracking {
         !self.broadcast && if self.opt_in { self.caching } else { !self.caching }
     }
 
-    /// Whether the key matches one of the client's BCAST prefixes.
-    pub(crate) fn matches_prefix(&self, key: &[u8]) -> bool {
-        self.prefixes.iter().any(|prefix| key.starts_with(prefix))
+    /// Groups changed keys by the client's BCAST prefixes, which do not overlap. As in Redis, each group is one message.
+    pub(crate) fn group_by_prefix<'k>(
+        &self,
+        keys: impl Iterator<Item = &'k Arc<[u8]>>,
+    ) -> Vec<Vec<Arc<[u8]>>> {
+        let mut groups = BTreeMap::<usize, BTreeSet<&Arc<[u8]>>>::new();
+        for key in keys {
+            if let Some(at) = self.prefixes.iter().position(|prefix| key.starts_with(prefix)) {
+                groups.entry(at).or_default().insert(key);
+            }
+        }
+        groups.into_values().map(|keys| keys.into_iter().cloned().collect()).collect()
     }
 }
 

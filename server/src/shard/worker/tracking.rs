@@ -121,26 +121,37 @@ impl Worker {
         invalidations: Vec<Invalidation>,
         wire: &mut impl Wire,
     ) {
+        let mut prefixed = Vec::new();
         for invalidation in invalidations {
             match invalidation {
                 Invalidation::All => self.invalidate_all(env, wire),
+                // It has switched to BCAST since.
+                Invalidation::Read { client, .. }
+                    if self.tracking.listeners.contains_key(&client) => {}
                 Invalidation::Read { client, key } => {
                     if let Some(conn) = self.tracking.conns.get(&client) {
-                        self.invalidate_at(env, *conn, Some(&key), wire);
+                        self.invalidate_at(env, *conn, Some(&[key]), wire);
                     }
                 }
-                Invalidation::Prefixed { by, key } => {
-                    let others = self.tracking.listeners.iter().filter(|(id, _)| **id != by);
-                    let conns: Vec<ConnId> = others.map(|(_, conn)| *conn).collect();
-                    let listens = |conn: &ConnId| {
-                        let tracking = self.session(*conn).and_then(|it| it.tracking.as_ref());
-                        tracking.is_some_and(|tracking| tracking.matches_prefix(&key))
-                    };
-                    let conns: Vec<ConnId> = conns.into_iter().filter(listens).collect();
-                    conns
-                        .into_iter()
-                        .for_each(|conn| self.invalidate_at(env, conn, Some(&key), wire));
-                }
+                Invalidation::Prefixed { by, key } => prefixed.push((by, key)),
+            }
+        }
+        if !prefixed.is_empty() {
+            self.broadcast(env, &prefixed, wire);
+        }
+    }
+
+    /// Tells this shard's BCAST clients of changed keys, each of which comes with the client that is not told.
+    fn broadcast(&mut self, env: &mut Env, changes: &[(u64, Arc<[u8]>)], wire: &mut impl Wire) {
+        let listeners: Vec<(u64, ConnId)> =
+            self.tracking.listeners.iter().map(|(id, conn)| (*id, *conn)).collect();
+        for (id, conn) in listeners {
+            let Some(tracking) = self.session(conn).and_then(|it| it.tracking.as_ref()) else {
+                continue;
+            };
+            let keys = changes.iter().filter(|(by, _)| *by != id).map(|(_, key)| key);
+            for group in tracking.group_by_prefix(keys) {
+                self.invalidate_at(env, conn, Some(&group), wire);
             }
         }
     }
@@ -156,18 +167,21 @@ impl Worker {
         &mut self,
         env: &mut Env,
         conn: ConnId,
-        key: Option<&Arc<[u8]>>,
+        keys: Option<&[Arc<[u8]>]>,
         wire: &mut impl Wire,
     ) {
         let Some(session) = self.session(conn) else { return };
         let (from, redirect) = (session.id, session.tracking.as_ref().and_then(|it| it.redirect));
         if let Some(to) = redirect {
             let shard = env.node_state.shard_of_client(to);
-            return env.send(shard, Message::RedirectInvalidation { from, to, key: key.cloned() });
+            return env.send(
+                shard,
+                Message::RedirectInvalidation { from, to, keys: keys.map(<[_]>::to_vec) },
+            );
         }
         // As in Redis, a RESP2 client receives invalidations only through REDIRECT.
         if session.proto == Proto::Resp3 {
-            write_invalidation(session, key, wire);
+            write_invalidation(session, keys, wire);
         }
     }
 
@@ -176,12 +190,12 @@ impl Worker {
         &mut self,
         env: &mut Env,
         (from, to): (u64, u64),
-        key: Option<&Arc<[u8]>>,
+        keys: Option<&[Arc<[u8]>]>,
         wire: &mut impl Wire,
     ) {
         match self.sessions.by_conn.iter_mut().flatten().find(|session| session.id == to) {
             Some(session) if session.proto == Proto::Resp2 && session.topics.is_none() => {}
-            Some(session) => write_invalidation(session, key, wire),
+            Some(session) => write_invalidation(session, keys, wire),
             None => {
                 env.send(env.node_state.shard_of_client(from), Message::RedirectBroken { from, to })
             }
@@ -205,7 +219,7 @@ impl Worker {
     }
 }
 
-fn write_invalidation(session: &mut Session, key: Option<&Arc<[u8]>>, wire: &mut impl Wire) {
+fn write_invalidation(session: &mut Session, keys: Option<&[Arc<[u8]>]>, wire: &mut impl Wire) {
     let proto = session.proto;
     push(session, wire, |out| {
         if proto == Proto::Resp3 {
@@ -216,10 +230,10 @@ fn write_invalidation(session: &mut Session, key: Option<&Arc<[u8]>>, wire: &mut
             out.bulk_str("message");
             out.bulk_str("__redis__:invalidate");
         }
-        match key {
-            Some(key) => {
-                out.array(1);
-                out.bulk(key);
+        match keys {
+            Some(keys) => {
+                out.array(keys.len());
+                keys.iter().for_each(|key| out.bulk(key));
             }
             None => out.null(),
         }
