@@ -7,9 +7,9 @@ use rand::{Rng, SeedableRng};
 use velodrome_protocol::command::flags::{BLOCKING, NO_AUTH, READONLY, WRITE};
 use velodrome_protocol::command::{
     BitAction, BitField, BitOp, BitRange, BitUnit, COMMANDS, ClientCommand, ClientKind,
-    ClusterCommand, Command, CommandError, ExpireCondition, Expiry, HashCommand, HashRead,
-    HashWrite, KeyTree, Keys, Lcs, LcsReply, MemberScan, Overflow, Route, Scan, ScriptRef, Set,
-    SetCondition, SetReply, Spec, TimeUnit, keys_of,
+    ClientProperty, ClusterCommand, Command, CommandError, ExpireCondition, Expiry, HashCommand,
+    HashRead, HashWrite, KeyTree, Keys, Lcs, LcsReply, MemberScan, Overflow, Route, Scan,
+    ScriptRef, Set, SetCondition, SetReply, Spec, TimeUnit, keys_of,
 };
 use velodrome_protocol::resp::{
     ArgBuf, Args, Parsed, Proto, RequestLimits, RequestParser, encode_command,
@@ -216,16 +216,21 @@ fn connections() {
     check("cluster leave n1 dryrun", leave(true));
     with_args(&words("CLIENT LIST ID 3 7"), |args| match Command::decode(args) {
         Ok(Command::Client(ClientCommand::List(list))) => {
-            assert_eq!(list.ids().map(Iterator::collect::<Vec<_>>), Some(vec![3, 7]));
+            let ids = ClientProperty::Ids(args.slice(3));
+            assert_eq!(list.conditions().collect::<Vec<_>>(), [(ids, true)]);
         }
         other => panic!("{other:?}"),
     });
     let line = "CLIENT KILL TYPE replica LADDR 127.0.0.1:1 SKIPME no ID 4";
     with_args(&words(line), |args| match Command::decode(args) {
         Ok(Command::Client(ClientCommand::Kill(filter))) => {
-            assert_eq!((filter.kind, filter.id), (Some(ClientKind::Replica), Some(4)));
-            assert_eq!(filter.local_address, Some(&b"127.0.0.1:1"[..]));
-            assert!(!filter.skip_me && filter.address.is_none());
+            let expected = [
+                ClientProperty::Kind(ClientKind::Replica),
+                ClientProperty::LocalAddress(b"127.0.0.1:1"),
+                ClientProperty::Ids(args.slice(9)),
+            ];
+            assert_eq!(filter.conditions().collect::<Vec<_>>(), expected.map(|it| (it, true)));
+            assert!(!filter.skip_me);
         }
         other => panic!("{other:?}"),
     });
@@ -357,7 +362,7 @@ fn routes_follow_the_tables_keys() {
             }
             let routed_by_key = matches!(command.route(), Route::Key(_));
             // Blocking commands are handled on the connection's shard first.
-            let is_blocking = spec.flags.contains(BLOCKING);
+            let is_blocking = spec.flags.contains(BLOCKING) && !spec.keys.is_empty();
             let expected = spec.routes_by_key && spec.only_key(args).is_some();
             assert_eq!(expected, routed_by_key && !is_blocking, "{}", spec.full_name);
             if command.route() != Route::Transaction {

@@ -453,3 +453,8 @@ pub(crate) const SAVES_WAITING_MAX: usize = 64;
 pub(crate) const AOF_GROWTH_DISK_SHARE: u64 = 16;
 pub(crate) const AOF_GROWTH_BYTES_MIN: u64 = 64 << 20;
 pub(crate) const AOF_GROWTH_BYTES_MAX: u64 = 512 << 20;
+
+/// RDB files that a node sends at the same time, each from a thread of its own.
+pub(crate) const EXPORTS_MAX: usize = 2;
+/// An export waits while its client has not read this much of it.
+pub(crate) const EXPORT_UNSENT_BYTES_MAX: usize = 1 << 20;

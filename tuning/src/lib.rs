@@ -31,7 +31,9 @@ pub use finding::{Finding, Setting, Verdict};
 pub use host::{Host, memory_default};
 pub use kernel::{HugePages, Kernel, Limit};
 pub use plan::{Plan, PlanError, plan_shards};
-pub use process::{allow_huge_pages, lower_priority, pin_current_thread, raise_nofile};
+pub use process::{
+    allow_huge_pages, lower_priority, pin_current_thread, raise_nofile, unpin_current_thread,
+};
 pub use record::{Disposition, Outcome, STATE_PATH};
 pub use report::{json, outcomes_json, outcomes_table, table, wrap};
 pub use topology::{Cpu, Topology};

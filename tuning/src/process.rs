@@ -46,6 +46,15 @@ pub fn pin_current_thread(cpu: usize) -> io::Result<()> {
     })
 }
 
+/// Lets the calling thread run on the CPUs of the process's main thread.
+///
+/// # Errors
+/// If the kernel refuses.
+pub fn unpin_current_thread() -> io::Result<()> {
+    let mask = rustix::thread::sched_getaffinity(Some(rustix::process::getpid()))?;
+    Ok(sched_setaffinity(None, &mask)?)
+}
+
 /// Lowers the priority of the calling thread, so that it yields to the shard on its CPU. Linux has
 /// a separate priority for each thread, and lowering it needs no privilege.
 pub fn lower_priority() -> io::Result<()> {

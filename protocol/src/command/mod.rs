@@ -273,6 +273,10 @@ pub enum Command<'a> {
     BgSave,
     /// `BGREWRITEAOF`
     BgRewriteAof,
+    /// `SYNC`
+    Sync,
+    /// `REPLCONF (option value)…`, with the options that `redis-cli --rdb` sends.
+    ReplicaConfig { is_rdb_only: bool },
     /// `LASTSAVE`
     LastSave,
     /// `SHUTDOWN [NOSAVE|SAVE] [NOW] [FORCE] [ABORT]`

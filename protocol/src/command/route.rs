@@ -167,6 +167,8 @@ impl<'a> Command<'a> {
             | Self::BgSave
             | Self::BgRewriteAof
             | Self::LastSave
+            | Self::Sync
+            | Self::ReplicaConfig { .. }
             | Self::Monitor
             | Self::Gauges
             | Self::Acl(_)

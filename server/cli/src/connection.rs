@@ -2,6 +2,7 @@
 
 use std::io::{self, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream, ToSocketAddrs};
+use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -174,8 +175,8 @@ pub(crate) struct Connection {
     address: String,
     /// Whether the peer address is a loopback address.
     pub(crate) is_local: bool,
-    /// The socket under `stream`.
-    socket: TcpStream,
+    /// The socket under `stream`; `None` within a node, where nothing times out.
+    socket: Option<TcpStream>,
     stream: Box<dyn Stream>,
     received: Vec<u8>,
 }
@@ -245,11 +246,25 @@ impl Connection {
             Some(trust) => trust.wrap_stream(address, stream).map_err(io_error)?,
         };
         let (address, received) = (address.to_owned(), Vec::new());
-        Ok(Self { address, is_local, socket, stream, received })
+        Ok(Self { address, is_local, socket: Some(socket), stream, received })
+    }
+
+    /// A connection of a node to one of its own shards.
+    pub(crate) fn in_process(socket: UnixStream) -> Self {
+        Self {
+            address: "this node".into(),
+            is_local: true,
+            socket: None,
+            stream: Box::new(socket),
+            received: Vec::new(),
+        }
     }
 
     pub(crate) fn set_read_timeout(&self, timeout: Duration) -> Result<(), RequestError> {
-        self.socket.set_read_timeout(Some(timeout)).map_err(|error| self.io_error(error))
+        self.socket
+            .iter()
+            .try_for_each(|socket| socket.set_read_timeout(Some(timeout)))
+            .map_err(|error| self.io_error(error))
     }
 
     /// Returns the stream and the bytes that were received but not yet parsed.

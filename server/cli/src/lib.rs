@@ -20,6 +20,8 @@ use clap::Parser;
 use rustix::process::{Pid, Signal, getppid, set_parent_process_death_signal};
 use velodrome_process::failure::Failure;
 
+pub use crate::data::in_process::{export_rdb, import_files};
+
 /// The exit code for invalid arguments and for an unreachable node.
 const EXIT_USAGE: u8 = 2;
 /// The variable in which `velodrome local` passes its PID to the nodes, which must not outlive it.
@@ -30,6 +32,11 @@ const PARENT_PID_VAR: &str = "VELODROME_LOCAL_PARENT";
 #[must_use]
 pub fn run_subcommand(args: impl IntoIterator<Item = OsString>) -> Option<ExitCode> {
     let mut args: Vec<OsString> = args.into_iter().skip(1).collect();
+    // `help data import` is `data import --help`.
+    if args.len() > 1 && args[0] == "help" {
+        args.remove(0);
+        args.push("--help".into());
+    }
     let name = args.first()?.to_str()?.to_owned();
     // The program name shown in help and error messages.
     args[0] = format!("velodrome {name}").into();

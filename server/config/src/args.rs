@@ -42,6 +42,11 @@ pub(crate) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Argument
     let mut args = args.into_iter().map(|arg| arg.to_string_lossy().into_owned());
     let program = args.next().unwrap_or_default();
     let mut args: Vec<String> = args.collect();
+    if let Some(first) =
+        args.first_mut().filter(|first| ["help", "version"].contains(&first.as_str()))
+    {
+        first.insert_str(0, "--");
+    }
     let mut found = Arguments::default();
     let is_file = |word: &String| !word.starts_with('-') && word.contains(['.', '/']);
     if args.first().is_some_and(is_file) {

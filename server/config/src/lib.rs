@@ -14,6 +14,7 @@ mod file;
 mod load;
 mod memcached_flags;
 mod redis_conf;
+mod redis_files;
 pub mod redis_names;
 pub mod rules;
 mod save;
@@ -40,6 +41,7 @@ pub use error::{ConfigError, Origin};
 pub use error::{distance, nearest};
 pub use events::EventClasses;
 pub use load::{Action, INVITATION_VAR, Loaded};
+pub use redis_files::RedisFiles;
 pub use save::{SaveRule, SaveRules};
 pub use settings::DATABASES_MAX;
 pub use size::MemoryLimit;
@@ -192,6 +194,8 @@ pub struct Config {
 
     /// Directory for the append-only log, snapshots and cluster state.
     pub data_dir: Option<PathBuf>,
+    /// The names of Redis's files in that directory.
+    pub redis_files: RedisFiles,
     /// Whether the append-only log is enabled.
     pub appendonly: bool,
     /// The fsync policy of the append-only log.
@@ -276,6 +280,7 @@ impl Default for Config {
             virtual_nodes: 150,
             health_check_interval_ms: 300,
             data_dir: None,
+            redis_files: RedisFiles::default(),
             appendonly: false,
             appendfsync: FsyncPolicy::EverySec,
             save: SaveRules::default(),

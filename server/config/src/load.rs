@@ -15,7 +15,7 @@ use super::error::{ConfigError, Origin};
 use super::redis_conf::{self, Translation};
 use super::setting::{Kind, Setting, env_name};
 use super::settings::FILE_LEN_MAX;
-use super::{Config, file, rules, sections, settings};
+use super::{Config, file, memcached_flags, rules, sections, settings};
 
 /// Set when a node re-executes itself to join a cluster: the peers to use, overriding its settings.
 pub const INVITATION_VAR: &str = "VELODROME_INVITATION";
@@ -290,7 +290,7 @@ impl Layers {
         }
     }
 
-    /// Applies a configuration file: a redis.conf, or flat or nested TOML or JSON.
+    /// Applies a configuration file: a redis.conf, a memcached.conf, or flat or nested TOML or JSON.
     fn apply_file(&mut self, path: &str, read_file: &dyn Fn(&Path) -> io::Result<String>) {
         let text = match read_file(Path::new(path)) {
             Ok(text) => text,
@@ -300,6 +300,9 @@ impl Layers {
             }
         };
         let has_known_extension = path.ends_with(".toml") || path.ends_with(".json");
+        if let Some(flags) = memcached_flags::in_file(&text).filter(|_| !has_known_extension) {
+            return self.apply_memcached_conf(path, flags);
+        }
         if !has_known_extension && text.len() <= FILE_LEN_MAX && redis_conf::is_redis_conf(&text) {
             return self.apply_redis_conf(path, &text, read_file);
         }
@@ -359,6 +362,36 @@ impl Layers {
         self.report_ignored(path, unused);
     }
 
+    fn apply_memcached_conf(&mut self, path: &str, flags: Vec<String>) {
+        let extracted = match memcached_flags::extract(flags, |_| false) {
+            Ok(extracted) => extracted,
+            Err(reason) => return self.problems.push(format!("{path}: {reason}")),
+        };
+        self.problems.extend(
+            extracted
+                .remaining
+                .first()
+                .map(|flag| format!("{path}: unknown memcached flag {flag}")),
+        );
+        // Several `-l` add up.
+        let addresses: Vec<&str> = extracted
+            .values
+            .iter()
+            .filter(|(name, _)| *name == "bind")
+            .map(|(_, text)| &**text)
+            .collect();
+        for (name, text) in &extracted.values {
+            let (setting, _) = settings::find(name).expect("the setting exists");
+            let text = if *name == "bind" { addresses.join(",") } else { text.clone() };
+            self.apply(
+                setting,
+                &text,
+                Origin::File { path: path.into(), line: 1, key: (*name).into() },
+            );
+        }
+        self.report_ignored(path, extracted.ignored);
+    }
+
     /// Applies a redis.conf. Redis's defaults apply where they retain more data than ours: no
     /// eviction, and snapshots.
     fn apply_redis_conf(
@@ -375,6 +408,10 @@ impl Layers {
         for directive in directives {
             // It only repeats what `requirepass` says.
             if redis_conf::unrestricted_default_user(&directive) == Some(sets_password) {
+                continue;
+            }
+            if let Some(name) = self.config.redis_files.by_directive(&directive.name) {
+                *name = directive.words.concat();
                 continue;
             }
             let origin = directive.origin;
@@ -676,6 +713,25 @@ mod tests {
             "node.conf line 4: maxmemroy: unknown setting: did you mean maxmemory?",
         ];
         check_rejected(&[], &[], Some(file), &expected);
+    }
+
+    #[test]
+    fn a_memcached_conf_is_applied() {
+        let file = "# Debian\n-d\nlogfile /var/log/memcached.log\n-m 64 # MB\n-p 11311\n-u memcache\n\
+                    -l 127.0.0.1\n-l ::1\n-P /var/run/memcached/memcached.pid\n";
+        let config = load(&[], &[], Some(file)).unwrap().config;
+        assert_eq!((config.memcached_port, config.bind.len()), (11311, 2));
+        assert_eq!(config.max_memory, load(&["-m", "64"], &[], None).unwrap().config.max_memory);
+    }
+
+    #[test]
+    fn the_redis_port_as_port_names_the_right_flag() {
+        check_rejected(
+            &["--port", "6379"],
+            &[],
+            None,
+            &["the port for Redis clients is --resp-port"],
+        );
     }
 
     #[test]

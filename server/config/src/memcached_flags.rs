@@ -127,6 +127,19 @@ pub(crate) fn extract(
     Ok(extracted)
 }
 
+/// The flags in a memcached.conf, which has one on each line. `None` if the text is something else.
+pub(crate) fn in_file(text: &str) -> Option<Vec<String>> {
+    let lines = text
+        .trim_start_matches('\u{feff}')
+        .lines()
+        .map(|line| line.split('#').next().unwrap_or_default().trim());
+    // Debian's start script has this one directive of its own.
+    let lines: Vec<&str> =
+        lines.filter(|line| !line.is_empty() && !line.starts_with("logfile")).collect();
+    let is_flags = !lines.is_empty() && lines.iter().all(|line| line.starts_with('-'));
+    is_flags.then(|| lines.into_iter().flat_map(str::split_whitespace).map(str::to_owned).collect())
+}
+
 /// Makes a size suffix binary: `2m` means 2 MiB to memcached, but 2 MB to Redis and to us.
 fn with_binary_suffix(size: &str) -> String {
     if size.ends_with(['k', 'm', 'K', 'M']) { format!("{size}b") } else { size.into() }

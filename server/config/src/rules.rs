@@ -85,7 +85,15 @@ pub fn duplicate_port(config: &Config) -> Option<String> {
     for (index, (name, port)) in ports.iter().enumerate() {
         let duplicate = ports[..index].iter().find(|(_, other)| other == port && *port != 0);
         if let Some((other, _)) = duplicate {
-            return Some(format!("{other} and {name} are both {port}: expected different ports"));
+            let hint = match (*other, *name) {
+                ("resp-port", "http-port") => {
+                    ". --port and PORT set the HTTP port; the port for Redis clients is --resp-port"
+                }
+                _ => "",
+            };
+            return Some(format!(
+                "{other} and {name} are both {port}: expected different ports{hint}"
+            ));
         }
     }
     None

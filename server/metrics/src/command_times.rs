@@ -211,7 +211,7 @@ mod tests {
 
     #[test]
     fn a_busy_shard_samples_and_an_idle_one_times_every_call() {
-        let mut times = CommandTimes::new(10_000);
+        let mut times = CommandTimes::default();
         let (get, append) = (find(b"get").unwrap(), find(b"append").unwrap());
         let weigh = |times: &mut CommandTimes, spec| times.weight_of(spec, NONE, 5);
         assert_eq!([weigh(&mut times, get), weigh(&mut times, get)], [1, 1]);
@@ -222,9 +222,9 @@ mod tests {
         assert_eq!(weights.iter().filter(|weight| **weight > 0).count(), 2);
         assert_eq!([weigh(&mut times, append), weigh(&mut times, append)], [1, 1]);
         assert_eq!(times.weight_of(get, NONE, HEAVY_VALUE_BYTES + 1), 1);
-        times.set_slow_threshold(0);
+        times.set_time_all(true);
         assert_eq!(weigh(&mut times, get), 1);
-        times.set_slow_threshold(-1);
+        times.set_time_all(false);
         assert_eq!(weigh(&mut times, get), 0);
         times.begin_run(0, Some(7));
         assert_eq!([weigh(&mut times, get), weigh(&mut times, get)], [1, 1], "CLIENT COST is on");
@@ -238,7 +238,7 @@ mod tests {
 
     #[test]
     fn queue_time_counts_only_towards_the_total() {
-        let (mut times, get) = (CommandTimes::new(10_000), find(b"get").unwrap());
+        let (mut times, get) = (CommandTimes::default(), find(b"get").unwrap());
         times.add(get, 8_000, 2_000, 3);
         assert_eq!((times.queued_ns, times.sums_us().sum::<u64>()), (24_000, 6));
         let Latencies { executed, total } = times.latencies;

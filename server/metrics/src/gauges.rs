@@ -124,6 +124,8 @@ metrics! {
     watched_keys,
     /// Keys on which clients are blocked.
     blocking_keys,
+    /// Of those, the streams on which consumer groups are blocked.
+    blocking_group_keys,
     /// Connections with subscriptions.
     subscribers,
     /// Connections closed because of `client-memory-max`.

@@ -23,7 +23,7 @@ use crate::turn_times::TurnTimes;
 use crate::waits::PollTimes;
 
 /// What one shard has counted and timed since its start.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Metrics {
     /// The commands of this shard's clients, and their errors.
     pub calls: Calls,
@@ -63,25 +63,5 @@ impl Metrics {
     /// Whether a session of HOTKEYS START is active.
     pub fn is_tracking_keys(&self) -> bool {
         self.hot_keys.as_ref().is_some_and(|tracker| tracker.is_active())
-    }
-}
-
-impl Default for Metrics {
-    fn default() -> Self {
-        Self {
-            calls: Calls::default(),
-            cross_shard_commands: 0,
-            published_to_nodes: 0,
-            runs_elsewhere: false,
-            turns: 0,
-            poll_times: PollTimes::default(),
-            turn_times: TurnTimes::default(),
-            command_times: CommandTimes::default(),
-            costs: Costs::default(),
-            reply_bytes: 0,
-            command_logs: Default::default(),
-            hot_keys: None,
-            latency_events: LatencyEvents::default(),
-        }
     }
 }

@@ -105,14 +105,14 @@ mod tests {
         let (get, set) = (find(b"get").unwrap(), find(b"set").unwrap());
         let shards: [CachePadded<Gauges>; 2] = Default::default();
         for gauges in &shards {
-            let (mut calls, mut times) = (Calls::default(), CommandTimes::new(-1));
+            let (mut calls, mut times) = (Calls::default(), CommandTimes::default());
             (0..5).for_each(|_| calls.count(get));
             times.add(get, 37_000, 3_000, 5);
             gauges.publish_commands(&calls, &times);
         }
         let mut calls = Calls::default();
         calls.count(set);
-        shards[1].publish_commands(&calls, &CommandTimes::new(-1));
+        shards[1].publish_commands(&calls, &CommandTimes::default());
         let commands: Vec<CommandLatency> = by_command(&shards).map(Into::into).collect();
         let [first, second] = &commands[..] else { panic!("{commands:?}") };
         let (get, set) = if first.name == "get" { (first, second) } else { (second, first) };

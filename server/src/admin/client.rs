@@ -1,5 +1,8 @@
 //! CLIENT: inspects and configures the calling connection and other connections.
 
+use std::mem::discriminant;
+
+use hashbrown::HashSet;
 use velodrome_access::RateLimit;
 use velodrome_config::Consistency;
 use velodrome_protocol::command::{
@@ -117,16 +120,18 @@ pub(crate) fn run_on_every_shard(
             out.error(&error)
         }
         ClientCommand::List(filter) => {
+            let selection = Selection::of(filter, caller);
             let mut text = String::new();
             for session in
-                shard.worker.sessions().filter(|session| matches(filter, session, caller, now_ms))
+                shard.worker.sessions().filter(|session| selection.contains(session, now_ms))
             {
                 write_line(&mut text, session, shard.env.id, now_ms);
             }
             out.bulk_str(&text);
         }
         ClientCommand::Kill(filter) => {
-            kill(shard, caller, out, |session| matches(filter, session, caller, now_ms))
+            let selection = Selection::of(filter, caller);
+            kill(shard, caller, out, |session| selection.contains(session, now_ms));
         }
         ClientCommand::Unblock { id, with_error } => {
             out.integer(shard.worker.unblock(*id, *with_error).into());
@@ -220,20 +225,46 @@ fn kind_of(session: &Session) -> ClientKind {
     if session.topics.is_some() { ClientKind::PubSub } else { ClientKind::Normal }
 }
 
-/// Whether CLIENT LIST or CLIENT KILL selects a session. Repeated `ID` filters add up.
-fn matches(filter: &ClientFilter<'_>, session: &Session, caller: &Caller, now_ms: u64) -> bool {
-    let mut is_named = None;
-    for (property, is_wanted) in filter.conditions() {
-        let has_it = has(session, property, now_ms);
-        match property {
-            ClientProperty::Ids(_) if is_wanted => {
-                is_named = Some(has_it || is_named == Some(true))
+/// The clients that CLIENT LIST or CLIENT KILL selects.
+struct Selection<'a> {
+    /// The IDs of all `ID` filters; `None` without one.
+    ids: Option<HashSet<i64>>,
+    excluded_ids: HashSet<i64>,
+    /// Of each other filter, the last one counts.
+    conditions: Vec<(ClientProperty<'a>, bool)>,
+}
+
+impl<'a> Selection<'a> {
+    fn of(filter: &ClientFilter<'a>, caller: &Caller) -> Self {
+        let excluded_ids = filter.skip_me.then_some(caller.client as i64).into_iter().collect();
+        let mut selection = Self { ids: None, excluded_ids, conditions: Vec::new() };
+        for (property, is_wanted) in filter.conditions() {
+            if let ClientProperty::Ids(ids) = property {
+                let set = if is_wanted {
+                    selection.ids.get_or_insert_default()
+                } else {
+                    &mut selection.excluded_ids
+                };
+                set.extend(ids.iter().filter_map(parse_i64));
+            } else {
+                selection.conditions.retain(|(other, wanted)| {
+                    (discriminant(other), *wanted) != (discriminant(&property), is_wanted)
+                });
+                selection.conditions.push((property, is_wanted));
             }
-            _ if has_it != is_wanted => return false,
-            _ => {}
         }
+        selection
     }
-    is_named != Some(false) && !(filter.skip_me && session.id == caller.client)
+
+    fn contains(&self, session: &Session, now_ms: u64) -> bool {
+        let id = session.id as i64;
+        self.ids.as_ref().is_none_or(|ids| ids.contains(&id))
+            && !self.excluded_ids.contains(&id)
+            && self
+                .conditions
+                .iter()
+                .all(|(property, is_wanted)| has(session, *property, now_ms) == *is_wanted)
+    }
 }
 
 fn has(session: &Session, property: ClientProperty<'_>, now_ms: u64) -> bool {

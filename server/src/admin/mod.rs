@@ -79,6 +79,10 @@ pub(crate) fn run_on_connection(
             out.ok();
             return After::Close;
         }
+        Command::ReplicaConfig { is_rdb_only } => {
+            session.profile.wants_rdb |= is_rdb_only;
+            out.ok();
+        }
         Command::Acl(command) => acl::acl(shard, session, command, out),
         Command::Reset => {
             shard.worker.end_monitoring(&shard.env, session);

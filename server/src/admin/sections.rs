@@ -125,6 +125,7 @@ pub(crate) fn clients(text: &mut String, context: &InfoContext<'_>) {
     field(text, "pubsub_clients", context.sum.subscribers);
     field(text, "total_watched_keys", context.sum.watched_keys);
     field(text, "total_blocking_keys", context.sum.blocking_keys);
+    field(text, "total_blocking_keys_on_nokey", context.sum.blocking_group_keys);
     let paused_ms = context.pause.until_ms.saturating_sub(context.ctx.now_ms);
     let (reason, actions) = match (paused_ms, context.pause.writes_only) {
         (0, _) => ("none", "none"),

@@ -11,6 +11,7 @@
 //! `velodrome_storage` reads and writes the files.
 
 pub(crate) mod aof;
+pub(crate) mod export;
 pub(crate) mod handover;
 pub(crate) mod positions;
 pub(crate) mod records;

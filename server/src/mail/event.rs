@@ -1,6 +1,7 @@
 //! Events that other threads send to a shard.
 
 use std::os::fd::OwnedFd;
+use std::sync::mpsc::Sender;
 
 use velodrome_protocol::resp::SimpleReply;
 
@@ -11,8 +12,22 @@ use crate::mail::batch::Ticket;
 pub(crate) enum ShardEvent {
     /// From the control thread.
     Control(velodrome_control::ControlEvent),
-    /// A new connection from the HTTP thread, which speaks RESP on it.
+    /// A new connection from the HTTP thread or an export, which speak RESP on it.
     Client(OwnedFd),
+    /// The same for the import of Redis's files, which may run commands while the node is loading.
+    Importer(OwnedFd),
+    /// The next part of the reply to SYNC.
+    Export { ticket: Ticket, client: u64, part: ExportPart },
     /// The result of an operation that a client requested. An error explains how to fix the cause.
     Reply { ticket: Ticket, outcome: Result<SimpleReply, String> },
+}
+
+/// A part of the reply to SYNC.
+#[derive(Debug)]
+pub(crate) enum ExportPart {
+    /// The export goes on when it gets a permit, and ends if the sender is dropped.
+    Bytes(Vec<u8>, Sender<()>),
+    /// The bytes that end a complete file.
+    End(Vec<u8>),
+    Failed,
 }

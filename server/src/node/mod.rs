@@ -7,6 +7,7 @@ pub(crate) mod dataset;
 mod http;
 mod listeners;
 mod pacing;
+mod redis_data;
 pub(crate) mod replay;
 pub(crate) mod turn;
 
@@ -175,6 +176,10 @@ impl Node {
             }
             _ => None,
         };
+        let has_own_data =
+            recovered.as_ref().is_some_and(|it| it.snapshot_bytes + it.aof_bytes > 0);
+        let redis_file = redis_data::find(&shard_params.config, has_own_data);
+        loading.is_importing.store(redis_file.is_some(), Ordering::Release);
         let mut threads = Vec::new();
         for (thread, ready) in starting {
             ready.recv().map_err(|_| "a shard failed during startup".to_owned())??;
@@ -190,6 +195,19 @@ impl Node {
         }
         loading.in_progress.store(false, Ordering::Release);
         threads.iter().for_each(|thread| thread.thread().unpark());
+        if let (Some(path), Some(data_dir), Some(snapshots)) =
+            (redis_file, &data_dir, &shard_params.node_state.snapshots)
+        {
+            let loaded = redis_data::load(
+                &path,
+                data_dir.path(),
+                &shard_params.mailboxes,
+                snapshots,
+                &mut || signals.is_pending(),
+            );
+            loaded.inspect_err(|_| remove_socket(shard_params.config.unix_socket.as_deref()))?;
+            loading.is_importing.store(false, Ordering::Release);
+        }
         control.iter().for_each(Control::start_joining);
         announce(&shard_params, &plan);
         let certificates = &shard_params.node_state.certificates;

@@ -93,13 +93,7 @@ pub(crate) fn read(
         let bytes = recovered.torn_bytes;
         tracing::warn!(bytes, "truncated a torn write at the end of the append-only log");
     }
-    let redis_file = data_dir.path().join("dump.rdb");
-    if recovered.snapshot_bytes + recovered.aof_bytes == 0 && redis_file.exists() {
-        let file = redis_file.display();
-        tracing::warn!(
-            "{file} is not loaded, so the node starts empty: run velodrome data import {file}"
-        );
-    }
+
     clean(data_dir, &recovered).map_err(unusable)?;
     let is_intact = recovered.damage.is_none();
     shards.iter().for_each(|shard| _ = shard.send(ReplayEvent::End { is_intact }));

@@ -104,7 +104,7 @@ impl Turn<Driver> {
         let node_state = &self.shard.env.node_state;
         let left_ms =
             (node_state.started_ms + LOADING_GRACE_MS).checked_sub(self.clock.now_ms())?;
-        (node_state.is_loading() && left_ms > 0).then(|| Duration::from_millis(left_ms))
+        (node_state.is_replaying() && left_ms > 0).then(|| Duration::from_millis(left_ms))
     }
 
     /// Runs the shard's event loop until the node stops.
@@ -328,6 +328,17 @@ impl<W: Wire> Turn<W> {
                 ShardEvent::Client(socket) => {
                     self.shard.env.node_state.connections.add(self.shard.env.id, 1);
                     self.adopt(socket, clients::profile_of_http(), Scope::Cluster);
+                }
+                ShardEvent::Importer(socket) => {
+                    self.shard.env.node_state.connections.add(self.shard.env.id, 1);
+                    self.adopt(
+                        socket,
+                        Profile { is_importer: true, ..clients::profile_of_http() },
+                        Scope::Cluster,
+                    );
+                }
+                ShardEvent::Export { ticket, client, part } => {
+                    self.shard.send_export(ticket, client, part, &mut self.wire)
                 }
                 ShardEvent::Reply { ticket, outcome } => self.shard.operated(ticket, &outcome),
             }

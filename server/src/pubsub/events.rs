@@ -28,6 +28,33 @@ pub(crate) struct Event {
     pub(crate) db: u8,
     pub(crate) name: &'static str,
     pub(crate) key: Box<[u8]>,
+    pub(crate) side: Side,
+}
+
+/// The key of RENAME, MOVE or SMOVE that an event is about. They write the destination first, because only that
+/// can fail, but Redis reports the source first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Side {
+    Neither,
+    Source,
+    Destination,
+}
+
+/// Puts the events about each source before those about its destination.
+pub(crate) fn put_sources_first<T>(events: &mut [T], side: impl Fn(&T) -> Side) {
+    // Where the destination's events of the current command begin, and whether its source has been seen.
+    let (mut start, mut has_source) = (0, false);
+    for at in 0..events.len() {
+        match side(&events[at]) {
+            Side::Source => {
+                events[start..=at].rotate_right(1);
+                (start, has_source) = (start + 1, true);
+            }
+            Side::Destination if has_source => (start, has_source) = (at, false),
+            Side::Destination => {}
+            Side::Neither => (start, has_source) = (at + 1, false),
+        }
+    }
 }
 
 /// The event names for the current command's changes.
@@ -162,7 +189,12 @@ impl Events {
     /// Queues a keyspace notification, if `notify-keyspace-events` enables its class.
     pub(crate) fn add(&mut self, db: u8, name: &'static str, key: &[u8]) {
         if !name.is_empty() && self.classes.has(class_of(name)) {
-            self.pending.push(Event { db, name, key: key.into() });
+            let side = match (self.names.written, name) {
+                (_, "rename_from" | "move_from") | ("smove", "srem" | "del") => Side::Source,
+                (_, "rename_to" | "move_to") | ("smove", "sadd" | "new") => Side::Destination,
+                _ => Side::Neither,
+            };
+            self.pending.push(Event { db, name, key: key.into(), side });
         }
     }
 }

@@ -20,6 +20,7 @@ use crate::mail::batch::{Message, Ticket, TransactionId};
 use crate::mail::distributed::Veto;
 use crate::mail::groups::GroupSet;
 use crate::mail::step::{Abort, Ending, OpResult, Order, Step, StepResults};
+use crate::pubsub::events::{Side, put_sources_first};
 use crate::session::output::{flush_replies, reply_with};
 use crate::session::wire::Wire;
 use crate::session::{ReplyMode, Session};
@@ -512,11 +513,15 @@ impl Shard {
 
     fn publish_side_effects(&mut self, id: TransactionId, side_effects: SideEffects) {
         side_effects.add_calls_to(&mut self.env.metrics.calls);
-        let SideEffects { messages, timings, monitored, unmonitored, .. } = side_effects;
+        let SideEffects { mut messages, timings, monitored, unmonitored, .. } = side_effects;
         if !messages.is_empty() {
             // Notifications of earlier commands come first.
             self.store.publish_events(&mut self.env);
         }
+        put_sources_first(&mut messages, |message| match message {
+            Announcement::Event(event) => event.side,
+            Announcement::Publication(_) => Side::Neither,
+        });
         for message in messages {
             match message {
                 Announcement::Event(event) => self.store.publish_event(&mut self.env, &event),

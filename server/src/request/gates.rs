@@ -17,7 +17,7 @@ use crate::durability::handover::AOF_WRITE_ERROR;
 use crate::limits::PUBLISHED_BYTES_MAX;
 use crate::mail::batch::{Request, Ticket};
 use crate::planted::Bug;
-use crate::session::Session;
+use crate::session::{MultiQueue, Session};
 use crate::shard::Shard;
 use crate::shard::store::admission::groups_of;
 use crate::transaction::job::{keys_of, mode_of};
@@ -82,7 +82,10 @@ impl Shard {
         let refused = |text| Verdict::Refused(CommandError::Static(text));
         if session.user.is_none() && !spec.flags.contains(flags::NO_AUTH) {
             refused(NOAUTH)
-        } else if self.env.node_state.is_loading() && !does.contains(flags::LOADING) {
+        } else if self.env.node_state.is_loading()
+            && !does.contains(flags::LOADING)
+            && !session.profile.is_importer
+        {
             refused(LOADS)
         } else if let Some(denial) = self.worker.denial(&self.env, session, spec, args) {
             Verdict::Refused(denial)
@@ -95,7 +98,11 @@ impl Shard {
             && (queues && !spec.flags.contains(flags::NO_MULTI) || does.contains(flags::DENYOOM))
         {
             refused(data::OUT_OF_MEMORY)
-        } else if self.worker.is_pausing(&self.env) && self.is_paused_for(spec, command.ok(), does)
+        } else if self.worker.is_pausing(&self.env)
+            && match within {
+                Some(queued) => self.is_paused_for_exec(queued),
+                None => self.is_paused_for(spec, command.ok()),
+            }
             || self.store.aof_backpressure == Backpressure::Delay && does.contains(flags::WRITE)
             || command.is_ok_and(|it| self.awaits_publishers(it))
             || session
@@ -175,17 +182,26 @@ impl Shard {
 
     /// Whether CLIENT PAUSE delays a command. Those who watch over the node are never delayed: they would take it
     /// for dead.
-    fn is_paused_for(&mut self, spec: &Spec, command: Option<&Command<'_>>, does: Flags) -> bool {
+    fn is_paused_for(&mut self, spec: &Spec, command: Option<&Command<'_>>) -> bool {
         match self.worker.sessions.pause.writes_only {
-            true if does.contains(flags::WRITE) => {
+            true if spec.flags.contains(flags::WRITE) => {
                 !command.is_some_and(|it| self.has_no_writes(it))
             }
-            true => does.contains(flags::MAY_REPLICATE),
+            true => spec.flags.contains(flags::MAY_REPLICATE),
             false => {
                 let family = spec.full_name.split('|').next().unwrap_or_default();
-                !["client", "config", "info", "ping", "shutdown"].contains(&family)
+                // A pause that began meanwhile would prolong the stricter mode.
+                spec.full_name == "client|pause"
+                    || !["client", "config", "info", "ping", "shutdown"].contains(&family)
             }
         }
+    }
+
+    fn is_paused_for_exec(&mut self, queued: &MultiQueue) -> bool {
+        !self.worker.sessions.pause.writes_only
+            || queued.commands.iter().any(|(spec, range)| {
+                self.is_paused_for(spec, spec.decode(queued.args.get(*range)).ok().as_ref())
+            })
     }
 
     /// Whether a command runs a script or function with the flag `no-writes`.
@@ -216,6 +232,7 @@ impl Shard {
             Command::Subscribe { .. }
             | Command::Unsubscribe { .. }
             | Command::Acl(_)
+            | Command::Sync
             | Command::Auth { .. }
             | Command::Hello(_) => !session.replies.is_empty(),
             Command::Publish { .. } => {

@@ -38,4 +38,5 @@ mod remote;
 mod run;
 mod send;
 mod serve;
+mod sync;
 mod timing;

@@ -516,6 +516,9 @@ impl Shard {
                 &Publication::new(topic, channel, text),
             );
         }
+        if *command == Command::Sync {
+            return self.sync(session);
+        }
         if *command == Command::Save
             && let Some(snapshots) = self.env.node_state.snapshots.clone()
         {

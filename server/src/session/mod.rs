@@ -13,6 +13,7 @@ pub(crate) mod wire;
 pub(crate) mod write_order;
 
 use std::sync::Arc;
+use std::sync::mpsc::Sender;
 
 use velodrome_access::RateLimit;
 use velodrome_access::user::User;
@@ -147,6 +148,12 @@ pub(crate) struct Profile {
     pub(crate) connected_ms: u64,
     /// It belongs to the HTTP thread.
     pub(crate) is_http: bool,
+    /// It imports Redis's files while the node is loading.
+    pub(crate) is_importer: bool,
+    /// It has sent `REPLCONF rdb-only 1`, so it may send SYNC.
+    pub(crate) wants_rdb: bool,
+    /// Lets its export go on, once it has read enough of it.
+    pub(crate) export_permit: Option<Sender<()>>,
     /// It connected to the memcached port.
     pub(crate) is_memcached: bool,
     pub(crate) is_encrypted: bool,

@@ -32,6 +32,7 @@ impl Shard {
                 as u64,
             watched_keys: self.store.engine.effects().watch.key_count() as u64,
             blocking_keys: self.store.engine.effects().waiters.keys().count() as u64,
+            blocking_group_keys: self.store.engine.effects().waiters.group_key_count() as u64,
             subscribers: self.env.node_state.subscribers.of(self.env.id) as u64,
             evicted_clients: self.worker.sessions.evicted,
             input_bytes_per_s: rates().map(|rate| rate.input_bytes).sum(),

@@ -48,7 +48,7 @@ impl Shard {
         }
         // While the data is loading, the limit is temporarily higher.
         let has_memory_work =
-            !self.env.node_state.is_loading() && self.store.share_memory(&mut self.env, wire);
+            !self.env.node_state.is_replaying() && self.store.share_memory(&mut self.env, wire);
         (progress.more || has_memory_work, progress.next_due_ms)
     }
 
@@ -122,7 +122,7 @@ impl Shard {
         self.admit(wire);
         self.shed(wire);
         // A lower quota would evict.
-        if !self.env.node_state.is_loading() && !self.worker.is_pausing(&self.env) {
+        if !self.env.node_state.is_replaying() && !self.worker.is_pausing(&self.env) {
             self.store.balance_quota(&mut self.env);
         }
         self.store.engine.effects_mut().readers.cleanup_step();

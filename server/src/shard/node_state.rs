@@ -267,8 +267,13 @@ impl NodeState {
         !self.is_loading() && (!config.is_clustered() || self.has_synced.load(Ordering::Relaxed))
     }
 
-    /// Whether a shard has not loaded its data yet.
+    /// Whether clients cannot use the data yet.
     pub(crate) fn is_loading(&self) -> bool {
+        self.is_replaying() || self.loading.is_importing.load(Ordering::Acquire)
+    }
+
+    /// Whether a shard has not loaded its own data yet.
+    pub(crate) fn is_replaying(&self) -> bool {
         self.loading.in_progress.load(Ordering::Acquire)
     }
 
@@ -359,6 +364,8 @@ impl NodeState {
 pub(crate) struct Loading {
     /// Clients must wait while this is set.
     pub(crate) in_progress: AtomicBool,
+    /// The node is importing Redis's files. Its shards work as usual, but only for the importer.
+    pub(crate) is_importing: AtomicBool,
     /// Bytes read so far.
     pub(crate) bytes: AtomicU64,
 }

@@ -106,6 +106,14 @@ impl Waiters {
         self.keys.is_empty()
     }
 
+    /// The number of keys whose removal unblocks a client, which is that of XREADGROUP.
+    pub(crate) fn group_key_count(&self) -> usize {
+        self.keys
+            .values()
+            .filter(|queues| queues.keys().any(|it| matches!(it, WaitCondition::Undelivered(_))))
+            .count()
+    }
+
     /// Registers a blocked client. One that is registered already keeps its place in the queues.
     pub(crate) fn add(&mut self, waiter: &Waiter, queues: Vec<(DbKey, WaitCondition)>) {
         self.next_rank += 1;

@@ -353,7 +353,12 @@ fn bitpos(args: Args<'_>) -> Decoded<'_> {
     };
     let range = match args.len() {
         3 => None,
-        4..=6 => Some(range(args.slice(3))?),
+        4..=6 => {
+            // Unlike BITCOUNT, it reports an invalid unit before an invalid end.
+            integer(args.get(3))?;
+            bit_unit(args.try_get(5))?;
+            Some(range(args.slice(3))?)
+        }
         _ => return Err(CommandError::Syntax),
     };
     Ok(Command::BitPos { key: args.get(1), on, range })
@@ -363,9 +368,12 @@ fn bitpos(args: Args<'_>) -> Decoded<'_> {
 fn range(args: Args<'_>) -> Result<BitRange, CommandError> {
     let start = integer(args.get(0))?;
     let end = args.try_get(1).map(integer).transpose()?;
+    Ok(BitRange { start, end, unit: bit_unit(args.try_get(2))? })
+}
+
+fn bit_unit(token: Option<&[u8]>) -> Result<BitUnit, CommandError> {
     let units = [("BYTE", BitUnit::Byte), ("BIT", BitUnit::Bit)];
-    let unit = args.try_get(2).map_or(Ok(BitUnit::Byte), |token| choice(token, &units))?;
-    Ok(BitRange { start, end, unit })
+    token.map_or(Ok(BitUnit::Byte), |token| choice(token, &units))
 }
 
 fn bitop(args: Args<'_>) -> Decoded<'_> {

@@ -86,9 +86,11 @@ const CLUSTER: &[Spec] = &[
         .tips(&["nondeterministic_output"]),
     Spec::new("cluster|myid", 2, STALE, |_| Ok(Command::Cluster(ClusterCommand::MyId)))
         .doc("3.0.0", "Returns the ID of this node"),
-    Spec::new("cluster|myshardid", 2, STALE, |_| Ok(Command::Cluster(ClusterCommand::MyShardId)))
-        .doc("7.2.0", "Returns the Redis Cluster shard ID, which is the node ID here")
-        .tips(&["nondeterministic_output"]),
+    Spec::new("cluster|myshardid", 2, LOADING.and(STALE), |_| {
+        Ok(Command::Cluster(ClusterCommand::MyShardId))
+    })
+    .doc("7.2.0", "Returns the Redis Cluster shard ID, which is the node ID here")
+    .tips(&["nondeterministic_output"]),
     Spec::new("cluster|keyslot", 3, STALE, |args| {
         Ok(Command::Cluster(ClusterCommand::KeySlot { key: args.get(2) }))
     })

@@ -1,8 +1,8 @@
 //! Generic commands on keys of any type, and transactions.
 
 use crate::command::flags::{
-    ADMIN, ALLOW_BUSY, ANYTIME, ASKING, DENYOOM, FAST, Flags, LOADING, READONLY, SKIP_SLOWLOG,
-    STALE, WRITE,
+    ADMIN, ALLOW_BUSY, ANYTIME, ASKING, BLOCKING, DENYOOM, FAST, Flags, LOADING, READONLY,
+    SKIP_SLOWLOG, STALE, WRITE,
 };
 use crate::command::spec::{Arg, KEY, KeySpec, Spec};
 use crate::command::table::cluster;
@@ -264,7 +264,7 @@ pub(super) const SPECS: &[Spec] = &[
         .categories(&["connection"])
         .tips(&["request_policy:all_shards", "response_policy:agg_min"])
         .args(&[Arg::integer("numreplicas"), Arg::integer("timeout")]),
-    Spec::new("waitaof", 4, Flags::NONE, wait_aof)
+    Spec::new("waitaof", 4, BLOCKING, wait_aof)
         .doc("7.2.0", "Blocks until the connection's writes are fsynced to the append-only log")
         .categories(&["connection"])
         .tips(&["request_policy:all_shards", "response_policy:agg_min"])

@@ -155,6 +155,14 @@ pub(super) const SPECS: &[Spec] = &[
         .args(&[Arg::pure_token("SCHEDULE").optional().since("3.2.2")]),
     Spec::new("bgrewriteaof", 1, SAVE_FLAGS, |_| Ok(Command::BgRewriteAof))
         .doc("1.0.0", "Compacts the append-only log by writing a snapshot in the background"),
+    Spec::new("sync", 1, SAVE_FLAGS.and(NO_MULTI), |_| Ok(Command::Sync))
+        .doc("1.0.0", "Sends all keys as an RDB file, for redis-cli --rdb")
+        .complexity("O(N) with N the number of keys"),
+    Spec::new("replconf", -1, ANYTIME.and(ADMIN).and(ALLOW_BUSY), replica_config)
+        .doc("3.0.0", "Prepares the connection for SYNC")
+        .args(&[Arg::block("setting", &[Arg::string("option"), Arg::string("value")])
+            .optional()
+            .multiple()]),
     Spec::new("lastsave", 1, LOADING.and(STALE).and(FAST), |_| Ok(Command::LastSave))
         .doc("1.0.0", "Returns the Unix time of the last snapshot")
         .categories(&["admin", "dangerous"])
@@ -315,6 +323,23 @@ pub(super) fn flush_mode(options: Args<'_>) -> Option<FlushMode> {
         1 if is(options.get(0), "SYNC") => Some(FlushMode::Sync),
         _ => None,
     }
+}
+
+fn replica_config(args: Args<'_>) -> Decoded<'_> {
+    let (mut is_rdb_only, mut tokens) = (false, Tokens::new(args, 1));
+    while let Some(option) = tokens.next() {
+        match tokens.value()? {
+            value if is(option, "RDB-ONLY") => is_rdb_only = value == b"1",
+            _ if is(option, "CAPA") => {}
+            _ => {
+                return Err(CommandError::with_argument(
+                    "ERR Unrecognized REPLCONF option: {}",
+                    option,
+                ));
+            }
+        }
+    }
+    Ok(Command::ReplicaConfig { is_rdb_only })
 }
 
 fn bgsave(args: Args<'_>) -> Decoded<'_> {

@@ -566,11 +566,7 @@ fn add(args: Args<'_>) -> Decoded<'_> {
     if id == NewId::Explicit(StreamId::default()) {
         return Err(CommandError::Static("ERR The ID specified in XADD must be greater than 0-0"));
     }
-    if message.is_some() && id != NewId::Auto {
-        return Err(CommandError::Static(
-            "ERR syntax error, IDMP/IDMPAUTO can be used only with auto-generated IDs",
-        ));
-    }
+
     let trim = options.finish()?;
     let fields = args.slice(args.len() - tokens.remaining());
     if fields.is_empty() || !fields.len().is_multiple_of(2) {

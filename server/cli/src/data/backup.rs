@@ -16,6 +16,7 @@ use super::import::Source;
 use super::keyspace::key_counts;
 use super::progress::Progress;
 use super::rdb::Rdb;
+use super::sink::Sink;
 use super::target::Target;
 use crate::Failure;
 use crate::connection::{Connection, NodeOptions, lossy_string};
@@ -87,7 +88,7 @@ pub(crate) fn restore(
         );
         Failure::new(UNUSABLE, text)
     })?;
-    let mut target = Target::open(node, false)?;
+    let mut target = Target::new(node.open()?, false)?;
     let present: u64 = key_counts(&mut target.connection)?.iter().map(|(_, keys)| keys).sum();
     if present > 0 && !merges {
         return Err(format!(
@@ -99,7 +100,7 @@ pub(crate) fn restore(
     let contents = verify(&path)?;
     let (mut rdb, mut progress) = (Rdb::open(&path, None)?, Progress::new(contents.keys));
     while rdb.copy_page(&mut target)? {
-        if progress.report_if_due(target.tally.handled()) {
+        if progress.report_if_due(target.handled()) {
             target.check_evictions().inspect_err(|_| progress.clear())?;
         }
     }

@@ -71,30 +71,20 @@ pub(super) fn write_file(
     path: &Path,
 ) -> Result<String, Failure> {
     require_whole_keyspace(connection)?;
-    let databases = retrying(|| key_counts(connection))?;
     let partial = path.with_added_extension("partial");
     let unusable =
         |error: io::Error| Failure::new(UNUSABLE, format!("{}: {error}", path.display()));
     // Only the owner may read the data.
     let file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&partial);
-    let mut exporter = Exporter {
-        connection,
-        rdb,
-        file: file.map_err(unusable)?,
-        path,
-        progress: Progress::new(databases.iter().map(|(_, keys)| keys).sum()),
-        keys: 0,
-        largest_bytes: PIPELINE_BYTES / 16,
-    };
-    let copied = exporter.copy_all(&databases);
-    let Exporter { rdb, mut file, progress, keys, .. } = exporter;
-    progress.clear();
-    let hashes_made_persistent = rdb.hashes_made_persistent;
-    let stored = copied.and_then(|()| {
-        file.write_all(&rdb.finish()).and_then(|()| commit(&file, &partial, path)).map_err(unusable)
-    });
-    stored.inspect_err(|_| _ = fs::remove_file(&partial))?;
-    let seconds = progress.started.elapsed().as_secs_f64();
+    let (mut file, started) = (file.map_err(unusable)?, Instant::now());
+    let written =
+        write(connection, rdb, (&mut file, &path.display().to_string()), Some(Progress::new));
+    let stored = written
+        .and_then(|written| commit(&file, &partial, path).map(|()| written).map_err(unusable));
+    let Written { keys, hashes_made_persistent } =
+        stored.inspect_err(|_| _ = fs::remove_file(&partial))?;
+
+    let seconds = started.elapsed().as_secs_f64();
     let text = format!("{} keys written to {} in {seconds:.1} s.\n", number(keys), path.display());
     match hashes_made_persistent {
         0 => Ok(text),
@@ -104,6 +94,41 @@ pub(super) fn write_file(
         )
         .into()),
     }
+}
+
+/// What an export has written.
+pub(super) struct Written {
+    pub(super) keys: u64,
+    hashes_made_persistent: u64,
+}
+
+/// Appends the functions and keys to `rdb`, and writes it to `out`, which errors call `name`. `progress` gets the
+/// expected number of keys.
+pub(super) fn write(
+    connection: &mut Connection,
+    rdb: RdbWriter,
+    (out, name): (&mut dyn Write, &str),
+    progress: Option<fn(u64) -> Progress>,
+) -> Result<Written, Failure> {
+    let databases = retrying(|| key_counts(connection))?;
+    let progress = progress.map(|begin| begin(databases.iter().map(|(_, keys)| keys).sum()));
+    let mut exporter = Exporter {
+        connection,
+        rdb,
+        out,
+        name,
+        progress,
+        keys: 0,
+        largest_bytes: PIPELINE_BYTES / 16,
+    };
+    let copied = exporter.copy_all(&databases);
+    let Exporter { rdb, out, progress, keys, .. } = exporter;
+    progress.iter().for_each(Progress::clear);
+    copied?;
+    let written = Written { keys, hashes_made_persistent: rdb.hashes_made_persistent };
+    out.write_all(&rdb.finish())
+        .map_err(|error| Failure::new(UNUSABLE, format!("{name}: {error}")))?;
+    Ok(written)
 }
 
 /// Gives the file its final name, durably.
@@ -147,9 +172,9 @@ fn retrying<T>(mut request: impl FnMut() -> Result<T, RequestError>) -> Result<T
 struct Exporter<'a> {
     connection: &'a mut Connection,
     rdb: RdbWriter,
-    file: File,
-    path: &'a Path,
-    progress: Progress,
+    out: &'a mut dyn Write,
+    name: &'a str,
+    progress: Option<Progress>,
     keys: u64,
     /// The size of recent large values.
     largest_bytes: usize,
@@ -181,7 +206,9 @@ impl Exporter<'_> {
                     (PIPELINE_BYTES / self.largest_bytes.max(1)).clamp(1, PIPELINE_KEYS_MAX);
                 self.copy_keys(&names.split_off(names.len().saturating_sub(count)))?;
             }
-            self.progress.report_if_due(self.keys);
+            if let Some(progress) = &mut self.progress {
+                progress.report_if_due(self.keys);
+            }
             if next == "0" {
                 return Ok(());
             }
@@ -208,8 +235,8 @@ impl Exporter<'_> {
                 Failure::new(code, format!("cannot read the key {}: {text}", name.escape_ascii()))
             })?;
         }
-        let written = self.file.write_all(&self.rdb.take());
-        written.map_err(|error| Failure::new(UNUSABLE, format!("{}: {error}", self.path.display())))
+        let written = self.out.write_all(&self.rdb.take());
+        written.map_err(|error| Failure::new(UNUSABLE, format!("{}: {error}", self.name)))
     }
 
     fn request(&mut self, names: &[Vec<u8>]) -> Result<(), RequestError> {

@@ -1,4 +1,4 @@
-//! `data import`: copies keys from a running Redis or memcached, or from an RDB file, into a node.
+//! `data import`: copies keys from a running Redis or memcached, or from their files, into a node.
 //!
 //! Keys are copied page by page. A position is checkpointed only after the node has acknowledged all
 //! keys before it, so a resumed import misses no key, though it may copy some twice.
@@ -13,12 +13,14 @@ use percent_encoding::percent_decode_str;
 use serde::{Deserialize, Serialize};
 use velodrome_config::Address;
 
+use super::files;
 use super::follow::follow;
 use super::memcached::Memcached;
 use super::progress::Progress;
-use super::rdb::Rdb;
 use super::redis::{Position, Redis};
+use super::sink::Sink;
 use super::target::Target;
+use super::verify::Verifier;
 use crate::connection::NodeOptions;
 use crate::{EXIT_USAGE, Failure};
 
@@ -30,18 +32,20 @@ Examples:
   velodrome data import redis://10.0.0.5 --follow
   velodrome data import memcached://10.0.0.6:11211 --keep
   velodrome data import /var/lib/redis/dump.rdb
+  velodrome data import /var/lib/redis/appendonlydir
+  velodrome data import redis://10.0.0.5 --verify
 
 TTLs are preserved. The source can stay in use, but writes to a key that has already been copied
 are missed unless you pass --follow. For a Redis Cluster, import from every primary.
 
 The exit code is 0 only if no key was skipped, rejected or evicted.";
 
-/// Import keys from a running Redis or memcached, or from an RDB file, into a node
+/// Import keys from a running Redis or memcached, or from an RDB or append-only file, into a node
 #[derive(Args)]
 #[command(after_help = AFTER_HELP)]
 pub(super) struct Import {
     /// redis://[[USER]:PASSWORD@]HOST[:PORT][/DATABASE], memcached://HOST[:PORT], or the path of a
-    /// dump.rdb; rediss:// needs --cacert
+    /// dump.rdb, an append-only file, or a directory with them; rediss:// needs --cacert
     #[arg(value_name = "URL|FILE")]
     from: String,
     /// Import only keys that match this glob pattern, such as 'user:*'
@@ -61,6 +65,9 @@ pub(super) struct Import {
     /// source invalidates the checkpoint, because it changes the SCAN order
     #[arg(long, value_name = "FILE")]
     resume: Option<PathBuf>,
+    /// Write nothing: compare both sides key by key, and exit with 1 if they differ
+    #[arg(long, conflicts_with_all = ["keep", "follow", "resume"])]
+    verify: bool,
     #[command(flatten)]
     node: NodeOptions,
 }
@@ -71,7 +78,12 @@ pub(super) trait Source {
     fn count(&mut self) -> Result<u64, Failure>;
 
     /// Copies the next page of keys. Returns whether more remain.
-    fn copy_page(&mut self, target: &mut Target) -> Result<bool, Failure>;
+    fn copy_page(&mut self, target: &mut dyn Sink) -> Result<bool, Failure>;
+
+    /// Whether pages are still read without being copied, so that the count is not final.
+    fn is_preparing(&self) -> bool {
+        false
+    }
 
     /// The position of the next page, if the source supports resuming.
     fn position(&self) -> Option<&Position> {
@@ -106,7 +118,7 @@ pub(super) fn execute(import: &Import) -> Result<String, Failure> {
     if import.follow {
         return match &url {
             Some(url) if url.is_redis && url.database.is_none() => {
-                follow(url, &import.node.trust, Target::open(&import.node, false)?)
+                follow(url, &import.node.trust, Target::new(import.node.open()?, false)?)
             }
             _ => Err(usage_error(
                 "--follow needs a running Redis and replicates all databases: use redis://HOST:PORT".into(),
@@ -134,8 +146,8 @@ pub(super) fn execute(import: &Import) -> Result<String, Failure> {
             ));
         }
         Some(url) => Box::new(Memcached::open(&url.address)?),
-        None if Path::new(&import.from).is_file() => {
-            Box::new(Rdb::open(Path::new(&import.from), import.pattern.clone())?)
+        None if Path::new(&import.from).exists() => {
+            files::open(Path::new(&import.from), import.pattern.clone())?
         }
         // Do not echo the argument: it may contain a password.
         None => {
@@ -146,13 +158,21 @@ pub(super) fn execute(import: &Import) -> Result<String, Failure> {
             ));
         }
     };
-    let mut target = Target::open(&import.node, import.keep)?;
+    let only_database =
+        url.as_ref().and_then(|url| if url.is_redis { url.database } else { Some(0) });
+    let mut target: Box<dyn Sink> = match import.verify {
+        true => Box::new(Verifier::new(import.node.open()?, import.pattern.clone(), only_database)),
+        false => Box::new(Target::new(import.node.open()?, import.keep)?),
+    };
+    while source.is_preparing() {
+        source.copy_page(&mut *target)?;
+    }
     let mut progress = Progress::new(source.count()?);
     let mut has_more = true;
     while has_more {
-        has_more = source.copy_page(&mut target)?;
+        has_more = source.copy_page(&mut *target)?;
         target.flush()?;
-        let handled = target.tally.handled();
+        let handled = target.handled();
         if progress.report_if_due(handled)
             && let (Some(path), Some(url)) = (&import.resume, &url)
             && let Some(position) = source.position()

@@ -10,7 +10,7 @@ use percent_encoding::percent_decode;
 use velodrome_config::Address;
 
 use super::import::{Source, usage_error};
-use super::target::Target;
+use super::sink::Sink;
 use crate::Failure;
 use crate::connection::connect_tcp;
 
@@ -73,7 +73,11 @@ impl Memcached {
 
     /// Fetches these keys with one multi-key `get` and writes them to `target`. The outer error is
     /// the source's, the inner one the target's.
-    fn copy(&mut self, page: &[KeyEntry], target: &mut Target) -> io::Result<Result<(), Failure>> {
+    fn copy(
+        &mut self,
+        page: &[KeyEntry],
+        target: &mut dyn Sink,
+    ) -> io::Result<Result<(), Failure>> {
         let mut request = b"get".to_vec();
         for entry in page {
             if entry.key.iter().any(|&byte| byte <= b' ' || byte == 0x7f) {
@@ -101,7 +105,7 @@ impl Memcached {
             self.values.read_exact(&mut value)?;
             let expires_s = page.iter().find(|entry| entry.key == key).and_then(|it| it.expires_s);
             let ttl_ms = expires_s.map(|at_s| self.clock.ms_until(at_s).max(1));
-            if let Err(failure) = target.set(key, &value[..len], ttl_ms, client_flags) {
+            if let Err(failure) = target.string(key, &value[..len], ttl_ms, client_flags) {
                 return Ok(Err(failure));
             }
         }
@@ -188,7 +192,7 @@ impl Source for Memcached {
         Ok(self.item_count)
     }
 
-    fn copy_page(&mut self, target: &mut Target) -> Result<bool, Failure> {
+    fn copy_page(&mut self, target: &mut dyn Sink) -> Result<bool, Failure> {
         let page = self.entry().map_err(|error| source_error(&self.address, &error))?;
         let copied = self.copy(&page, target);
         copied.map_err(|error| source_error(&self.address, &error))??;

@@ -3,14 +3,19 @@
 pub(crate) mod backup;
 mod directory;
 mod export;
+mod files;
 mod follow;
 mod import;
+pub(crate) mod in_process;
 mod keyspace;
 mod memcached;
 mod progress;
 mod rdb;
 mod redis;
+mod replication;
+mod sink;
 mod target;
+mod verify;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -23,7 +28,7 @@ const AFTER_HELP: &str = "\
 Stop the node before running verify, dump or repair on its directory. `dump` prints one JSON object
 per line: the items of the latest snapshot, then the changes in the append-only log.
 
-Exit codes: 0 on success, 1 if keys were skipped, rejected or evicted, 2 if the arguments are invalid
+Exit codes: 0 on success, 1 if keys were skipped, rejected, evicted or different, 2 if the arguments are invalid
 or a server is unreachable, 3 if the directory is in use, 4 if data is lost, 5 if the directory is
 unreadable or has no data.";
 

@@ -1,7 +1,7 @@
 //! Reads an RDB file: a `dump.rdb` of Redis or Valkey, the snapshot for a replica, or a backup.
 
 use std::fs::File;
-use std::io::Read;
+use std::io::{Cursor, Read};
 use std::path::Path;
 
 use velodrome_data::file::{Checksum, HEADER_LEN, MAGICS, RdbRecord, parse_record};
@@ -9,7 +9,7 @@ use velodrome_process::failure::DAMAGED;
 use velodrome_protocol::glob;
 
 use super::import::{Source, usage_error};
-use super::target::Target;
+use super::sink::{RecordLoader, Sink};
 use crate::Failure;
 
 /// Minimum read size in bytes. Reads grow for larger values.
@@ -18,9 +18,6 @@ const READ_BYTES: usize = 4 << 20;
 const PAGE_KEYS: usize = 500;
 /// Files of earlier versions end without a checksum.
 const FIRST_HEADER_WITH_CHECKSUM: &[u8] = b"REDIS0005";
-
-const AOF_CURE: &str =
-    "Start redis-server --appendonly yes on its directory, and import from that server";
 
 pub(super) struct Rdb<'a> {
     /// The name used in error messages.
@@ -36,6 +33,7 @@ pub(super) struct Rdb<'a> {
     has_checksum: bool,
     /// The size of the first database, according to the file's resize hint.
     keys: u64,
+    loader: RecordLoader,
 }
 
 impl<'a> Rdb<'a> {
@@ -62,17 +60,12 @@ impl<'a> Rdb<'a> {
             checksum,
             has_checksum: true,
             keys: 0,
+            loader: RecordLoader::default(),
         };
         rdb.read_more()?;
         let has_magic = MAGICS.iter().any(|start| rdb.buffer.starts_with(start));
         if !has_magic || rdb.buffer.len() < HEADER_LEN {
-            if rdb.buffer.starts_with(b"*") {
-                return Err(usage_error(format!(
-                    "{} is an append-only file. {AOF_CURE}",
-                    rdb.name
-                )));
-            }
-            let text = "is not an RDB file: it does not begin with REDIS or VALKEY";
+            let text = "is neither an RDB file nor an append-only file";
             return Err(usage_error(format!("{} {text}", rdb.name)));
         }
         rdb.at = HEADER_LEN;
@@ -128,19 +121,19 @@ impl<'a> Rdb<'a> {
 
     fn check_end(&mut self) -> Result<(), Failure> {
         self.read_more()?;
-        let rest = match self.buffer.split_first_chunk() {
-            _ if !self.has_checksum => &self.buffer[..],
-            Some((stored, rest)) if self.checksum.matches(*stored) => rest,
-            _ => return Err(self.damaged("has a wrong checksum")),
-        };
-        if rest.starts_with(b"*") {
-            let text = format!(
-                "{} is an append-only file, and only its snapshot was read. {AOF_CURE}",
-                self.name
-            );
-            return Err(text.into());
+        if self.has_checksum {
+            self.buffer
+                .first_chunk()
+                .filter(|stored| self.checksum.matches(**stored))
+                .ok_or_else(|| self.damaged("has a wrong checksum"))?;
+            self.at = size_of::<u64>();
         }
         Ok(())
+    }
+
+    /// After the last page: the rest of the input, which is the commands of an append-only file.
+    pub(super) fn into_rest(mut self) -> impl Read + 'a {
+        Cursor::new(self.buffer.split_off(self.at)).chain(self.file)
     }
 
     fn damaged(&self, what: &str) -> Failure {
@@ -154,14 +147,18 @@ impl Source for Rdb<'_> {
         Ok(self.keys)
     }
 
-    fn copy_page(&mut self, target: &mut Target) -> Result<bool, Failure> {
+    fn copy_page(&mut self, target: &mut dyn Sink) -> Result<bool, Failure> {
         let pattern = self.pattern.clone();
         let is_wanted =
             |name: &[u8]| pattern.as_ref().is_none_or(|it| glob::matches(it.as_bytes(), name));
+        let mut loader = std::mem::take(&mut self.loader);
         let page = self.read_page(|record| match record {
-            RdbRecord::Key { name, .. } if !is_wanted(name) => target.load(&RdbRecord::Other),
-            record => target.load(record),
+            RdbRecord::Key { name, .. } if !is_wanted(name) => {
+                loader.load(&RdbRecord::Other, target)
+            }
+            record => loader.load(record, target),
         });
+        self.loader = loader;
         target.flush()?;
         page.map_err(|Failure { code, text }| match code {
             DAMAGED => Failure::new(code, text + ". The keys before that offset were imported"),

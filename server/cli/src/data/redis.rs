@@ -1,16 +1,16 @@
 //! Import source: a Redis server, or any server that speaks RESP.
 
 use std::collections::VecDeque;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use serde::{Deserialize, Serialize};
-use velodrome_data::file::split_payload;
-use velodrome_data::{parse_functions, restore_payloads_from_rdb};
+use velodrome_data::file::{object_of, split_payload};
+use velodrome_data::parse_functions;
+use velodrome_process::clock::wall_ms;
 use velodrome_protocol::resp::{Value, encode_command};
 
 use super::import::{Source, Url};
 use super::keyspace::scan;
-use super::target::Target;
+use super::sink::Sink;
 use crate::Failure;
 use crate::connection::{Connection, RequestError, TlsOptions, lossy_string};
 
@@ -42,29 +42,18 @@ struct Key {
     ttl_ms: Option<u64>,
 }
 
-/// The commands that copy one collection type.
-struct CollectionCommands {
-    /// The command that reads the collection, without the key.
-    read: &'static [&'static str],
-    /// The command that writes elements, each of which takes `width` arguments.
-    write: &'static str,
-    width: usize,
-}
-
-impl CollectionCommands {
-    fn of(kind: &str, has_field_expiry: bool) -> Option<Self> {
-        let (read, write, width): (&[&str], _, _) = match kind {
-            // DUMP preserves field TTLs; HGETALL does not.
-            "hash" if has_field_expiry => (&["DUMP"], "RESTORE", 1),
-            "hash" => (&["HGETALL"], "HSET", 2),
-            "list" => (&["LRANGE", "0", "-1"], "RPUSH", 1),
-            "set" => (&["SMEMBERS"], "SADD", 1),
-            "zset" => (&["ZRANGE", "0", "-1", "WITHSCORES"], "ZADD", 2),
-            "stream" => (&["DUMP"], "RESTORE", 1),
-            _ => return None,
-        };
-        Some(Self { read, write, width })
-    }
+/// The command, without its key, that reads a collection of this type. Not every server has DUMP.
+fn read_command(kind: &str, has_field_expiry: bool) -> Option<&'static [&'static str]> {
+    Some(match kind {
+        // DUMP preserves field TTLs; HGETALL does not.
+        "hash" if has_field_expiry => &["DUMP"],
+        "hash" => &["HGETALL"],
+        "list" => &["LRANGE", "0", "-1"],
+        "set" => &["SMEMBERS"],
+        "zset" => &["ZRANGE", "0", "-1", "WITHSCORES"],
+        "stream" => &["DUMP"],
+        _ => return None,
+    })
 }
 
 impl Redis {
@@ -101,12 +90,12 @@ impl Redis {
         Ok(Self { connection, pattern, position, selected, functions_copied, has_field_expiry })
     }
 
-    fn copy_functions(&mut self, target: &mut Target) -> Result<(), Failure> {
+    fn copy_functions(&mut self, target: &mut dyn Sink) -> Result<(), Failure> {
         let dumped = self
             .connection
             .call_with(&["FUNCTION", "DUMP"], |reply| parse_functions(reply.as_bytes()?));
         match dumped {
-            Ok(texts) => texts.iter().try_for_each(|text| target.load_library(text)),
+            Ok(texts) => texts.iter().try_for_each(|text| target.library(text)),
             // Only Redis 7.0 and later support functions.
             Err(RequestError::Rejected(_)) => Ok(()),
             Err(failure) => Err(source_error(failure)),
@@ -114,7 +103,7 @@ impl Redis {
     }
 
     /// Copies these keys. Reads are pipelined, and each value is forwarded as it arrives.
-    fn copy(&mut self, names: Vec<Vec<u8>>, target: &mut Target) -> Result<(), Failure> {
+    fn copy(&mut self, names: Vec<Vec<u8>>, target: &mut dyn Sink) -> Result<(), Failure> {
         let (source, has_field_expiry) = (&mut self.connection, self.has_field_expiry);
         let mut requests = Vec::new();
         for name in &names {
@@ -135,14 +124,14 @@ impl Redis {
             let ttl_ms = ttl_ms.map_err(source_error)?.map(|ttl_ms| ttl_ms.max(1));
             let key = Key { name, kind, ttl_ms };
             let copied = source.receive(|reply| match reply {
-                Value::Bulk(value) => Some(target.set(&key.name, value, key.ttl_ms, 0)),
+                Value::Bulk(value) => Some(target.string(&key.name, value, key.ttl_ms, 0)),
                 // The key expired after the scan.
                 _ => Some(Ok(())),
             });
             match copied {
                 Ok(copied) => copied?,
                 Err(RequestError::Rejected(text)) if text.starts_with("WRONGTYPE") => {
-                    match CollectionCommands::of(&key.kind, has_field_expiry) {
+                    match read_command(&key.kind, has_field_expiry) {
                         Some(collection) => collections.push((key, collection)),
                         None => {
                             target.skip(format!("Velodrome does not support type {}", key.kind))
@@ -157,47 +146,33 @@ impl Redis {
 
     fn copy_collections(
         &mut self,
-        collections: &[(Key, CollectionCommands)],
-        target: &mut Target,
+        collections: &[(Key, &[&str])],
+        target: &mut dyn Sink,
     ) -> Result<(), Failure> {
         let mut requests = Vec::new();
-        for (key, collection) in collections {
-            let elements = collection.read.iter().map(|word| word.as_bytes());
+        for (key, command) in collections {
+            let elements = command.iter().map(|word| word.as_bytes());
             let mut elements: Vec<&[u8]> = elements.collect();
             elements.insert(1, &key.name);
             encode_command(&mut requests, &elements);
         }
         self.connection.send(&requests).map_err(source_error)?;
-        let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
-        let now_ms = now_ms as u64;
-        for (key, collection) in collections {
-            let copied = self.connection.receive(|reply| {
-                let elements = match reply {
-                    Value::Array(elements) => elements,
-                    // The reply to DUMP.
-                    Value::Bulk(payload) => {
-                        let expires_at_ms = key.ttl_ms.map(|ttl_ms| now_ms + ttl_ms);
-                        return Some(target.restore(
-                            &key.name,
-                            &split_dump(payload)?,
-                            expires_at_ms,
-                        ));
-                    }
-                    Value::Null => return Some(Ok(())),
-                    _ => return None,
-                };
-                let mut elements: Vec<&[u8]> =
-                    elements.iter().filter_map(Value::as_bytes).collect();
-                if collection.write == "ZADD" {
-                    // ZRANGE returns member then score; ZADD takes score then member.
-                    elements.chunks_exact_mut(2).for_each(|pair| pair.swap(0, 1));
+        let now_ms = wall_ms();
+        for (key, _) in collections {
+            let expires_at_ms = key.ttl_ms.map(|ttl_ms| now_ms + ttl_ms);
+            let copied = self.connection.receive(|reply| match reply {
+                Value::Bulk(payload) => {
+                    Some(target.object(&key.name, split_payload(payload)?, expires_at_ms))
+                }
+                Value::Array(elements) if !elements.is_empty() => {
+                    let elements: Vec<&[u8]> =
+                        elements.iter().filter_map(Value::as_bytes).collect();
+                    let (kind, object) = object_of(&key.kind, &elements)?;
+                    Some(target.object(&key.name, (kind, &object), expires_at_ms))
                 }
                 // The key expired after the scan.
-                if elements.is_empty() {
-                    return Some(Ok(()));
-                }
-                let command = (collection.write, collection.width);
-                Some(target.set_collection(&key.name, command, &elements, key.ttl_ms))
+                Value::Null | Value::Array(_) => Some(Ok(())),
+                _ => None,
             });
             copied.map_err(source_error)??;
         }
@@ -212,7 +187,7 @@ impl Source for Redis {
         Ok(all.iter().filter(|(db, _)| remaining.contains(db)).map(|(_, keys)| keys).sum())
     }
 
-    fn copy_page(&mut self, target: &mut Target) -> Result<bool, Failure> {
+    fn copy_page(&mut self, target: &mut dyn Sink) -> Result<bool, Failure> {
         if !std::mem::replace(&mut self.functions_copied, true) {
             self.copy_functions(target)?;
         }
@@ -248,12 +223,6 @@ pub(super) fn connect(url: &Url, tls: &TlsOptions) -> Result<Connection, Failure
         connection.call(&args).map_err(source_error)?;
     }
     Ok(connection)
-}
-
-/// Splits a DUMP payload into RESTORE chunks.
-fn split_dump(payload: &[u8]) -> Option<Vec<Vec<u8>>> {
-    let (kind, object) = split_payload(payload)?;
-    restore_payloads_from_rdb(kind, object)
 }
 
 /// Returns the non-empty databases with their key counts.

@@ -3,21 +3,21 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use velodrome_data::file::{CLIENT_FLAGS_FIELD, RdbRecord, string_value};
+use velodrome_data::file::string_value;
 use velodrome_data::restore_payloads_from_rdb;
 use velodrome_monitoring::cluster_stats::ClusterStats;
 use velodrome_process::clock::wall_ms;
 use velodrome_protocol::resp::{Value, encode_command};
 
+use super::sink::Sink;
 use crate::Failure;
-use crate::connection::{Connection, NodeOptions, RequestError, lossy_string};
+use crate::connection::{Connection, RequestError, lossy_string};
 use crate::table::number;
 
 /// The pipeline is flushed when it reaches this size.
 const BATCH_BYTES: usize = 1 << 20;
-
-/// Maximum collection elements per request.
-const ROWS_PER_REQUEST: usize = 1000;
+/// Compressed strings from this length on can exceed the limit of a node.
+const LONG_STRING_BYTES: usize = 4 << 10;
 
 /// A pipelined connection to the target node, with the results so far.
 pub(super) struct Target {
@@ -27,8 +27,8 @@ pub(super) struct Target {
     requests: Vec<u8>,
     /// The number of outstanding replies for each key.
     replies_due: Vec<usize>,
-    /// The client flags of the next key of an RDB file.
-    client_flags: u32,
+    /// The longest value that the node accepts; `None` if the user may not ask.
+    value_len_max: Option<usize>,
     /// The evictions in the cluster before the first write; `None` if the user may not ask.
     evictions_before: Option<u64>,
     pub(super) tally: Tally,
@@ -51,8 +51,14 @@ pub(super) struct Tally {
 }
 
 impl Target {
-    pub(super) fn open(node: &NodeOptions, keep: bool) -> Result<Self, Failure> {
-        let mut connection = node.open()?;
+    pub(super) fn new(mut connection: Connection, keep: bool) -> Result<Self, Failure> {
+        let value_len_max = match connection
+            .call_with(&["CONFIG", "GET", "proto-max-bulk-len"], |reply| {
+                lossy_string(reply.items().get(1)?.as_bytes()?).parse().ok()
+            }) {
+            Err(RequestError::Rejected(_)) => None,
+            len_max => Some(len_max?),
+        };
         let evictions_before = evictions(&mut connection)?;
         if evictions_before.is_none() {
             eprintln!(
@@ -60,47 +66,7 @@ impl Target {
             );
         }
         let (requests, replies_due, tally) = (Vec::new(), Vec::new(), Tally::default());
-        Ok(Self {
-            connection,
-            keep,
-            requests,
-            replies_due,
-            client_flags: 0,
-            evictions_before,
-            tally,
-        })
-    }
-
-    /// Applies a record of an RDB file.
-    pub(super) fn load(&mut self, record: &RdbRecord<'_>) -> Result<(), Failure> {
-        let client_flags = std::mem::take(&mut self.client_flags);
-        match record {
-            RdbRecord::Database(database) => return self.select(*database),
-            RdbRecord::Function(text) => return self.load_library(text),
-            RdbRecord::Field { name, value } if name == CLIENT_FLAGS_FIELD => {
-                self.client_flags = lossy_string(value).parse().unwrap_or(0);
-            }
-            RdbRecord::Key { name, expires_at_ms, kind, object } => {
-                let ttl_ms = expires_at_ms.map(|at_ms| at_ms.saturating_sub(wall_ms()));
-                let Some(object) = object else {
-                    self.skip("Velodrome does not support module types".into());
-                    return Ok(());
-                };
-                if ttl_ms == Some(0) {
-                    self.tally.expired += 1;
-                } else if let Some(value) =
-                    (client_flags != 0).then(|| string_value(object)).flatten()
-                {
-                    return self.set(name, &value, ttl_ms, client_flags);
-                } else if let Some(payloads) = restore_payloads_from_rdb(*kind, object) {
-                    return self.restore(name, &payloads, *expires_at_ms);
-                } else {
-                    self.skip("the value is corrupt, or longer than 2 GiB".into());
-                }
-            }
-            RdbRecord::Field { .. } | RdbRecord::Keys(_) | RdbRecord::Other | RdbRecord::End => {}
-        }
-        Ok(())
+        Ok(Self { connection, keep, requests, replies_due, value_len_max, evictions_before, tally })
     }
 
     /// Fails if any node has evicted keys since the first write.
@@ -118,26 +84,59 @@ impl Target {
         }
     }
 
-    /// Returns the summary, as an error unless every key has arrived, and starts a new tally.
-    pub(super) fn finish(&mut self, elapsed: Duration) -> Result<String, Failure> {
-        self.check_evictions()?;
-        std::mem::take(&mut self.tally).report(elapsed)
+    fn exists(&mut self, key: &[u8]) -> Result<bool, Failure> {
+        self.flush()?;
+        let mut request = Vec::new();
+        encode_command(&mut request, &[b"EXISTS", key]);
+        self.connection.send(&request)?;
+        Ok(self.connection.receive(|reply| Some(*reply == Value::Integer(1)))?)
     }
 
-    /// Selects the database for subsequent keys.
-    pub(super) fn select(&mut self, database: u64) -> Result<(), Failure> {
+    /// Queues the requests for one key.
+    pub(super) fn send(&mut self, requests: &[&[&[u8]]]) -> Result<(), Failure> {
+        requests.iter().for_each(|args| encode_command(&mut self.requests, args));
+        self.replies_due.push(requests.len());
+        if self.requests.len() < BATCH_BYTES { Ok(()) } else { self.flush() }
+    }
+
+    /// Whether the node accepts an argument of this length. If not, the key is counted as skipped.
+    fn accepts(&mut self, len: usize) -> bool {
+        let Some(len_max) = self.value_len_max.filter(|len_max| len > *len_max) else {
+            return true;
+        };
+        self.skip(format!(
+            "the value is longer than the node's limit of {} bytes; raise --value-len-max",
+            number(len_max as u64)
+        ));
+        false
+    }
+}
+
+impl Sink for Target {
+    fn skip_expired(&mut self) {
+        self.tally.expired += 1;
+    }
+
+    fn handled(&self) -> u64 {
+        self.tally.handled()
+    }
+
+    fn select(&mut self, database: u64) -> Result<(), Failure> {
         self.flush()?;
         self.connection.call(&["SELECT", &database.to_string()])?;
         Ok(())
     }
 
-    pub(super) fn set(
+    fn string(
         &mut self,
         key: &[u8],
         value: &[u8],
         ttl_ms: Option<u64>,
         client_flags: u32,
     ) -> Result<(), Failure> {
+        if !self.accepts(value.len()) {
+            return Ok(());
+        }
         let (ttl, flags) = (ttl_ms.map(|ttl_ms| ttl_ms.to_string()), client_flags.to_string());
         let mut args: Vec<&[u8]> = vec![b"SET", key, value];
         match &ttl {
@@ -153,41 +152,30 @@ impl Target {
         self.send(&[&args])
     }
 
-    /// Replaces the key with a collection. `command` adds elements, each of which takes `width`
-    /// arguments.
-    pub(super) fn set_collection(
+    fn object(
         &mut self,
         key: &[u8],
-        (command, width): (&str, usize),
-        args: &[&[u8]],
-        ttl_ms: Option<u64>,
-    ) -> Result<(), Failure> {
-        if self.keep && self.exists(key)? {
-            self.tally.kept += 1;
-            return Ok(());
-        }
-        let writes = args.chunks(ROWS_PER_REQUEST * width);
-        let writes: Vec<Vec<&[u8]>> =
-            writes.map(|args| [&[command.as_bytes(), key], args].concat()).collect();
-        let ttl = ttl_ms.map(|ttl_ms| ttl_ms.to_string());
-        let expire = match &ttl {
-            Some(ttl) => vec![&b"PEXPIRE"[..], key, ttl.as_bytes()],
-            None => vec![&b"PERSIST"[..], key],
-        };
-        let delete: [&[u8]; 2] = [b"DEL", key];
-        let mut requests: Vec<&[&[u8]]> = vec![&delete];
-        requests.extend(writes.iter().map(Vec::as_slice));
-        requests.push(&expire);
-        self.send(&requests)
-    }
-
-    /// Restores a key from a DUMP payload, which may be split into chunks.
-    pub(super) fn restore(
-        &mut self,
-        key: &[u8],
-        payloads: &[Vec<u8>],
+        (kind, object): (u8, &[u8]),
         expires_at_ms: Option<u64>,
     ) -> Result<(), Failure> {
+        // SET takes a long string without a copy, and its limit applies to the decompressed length.
+        if let Some(value) =
+            (kind == 0 && object.len() > LONG_STRING_BYTES).then(|| string_value(object)).flatten()
+        {
+            return self.string(
+                key,
+                &value,
+                expires_at_ms.map(|at_ms| at_ms.saturating_sub(wall_ms()).max(1)),
+                0,
+            );
+        }
+        let Some(payloads) = restore_payloads_from_rdb(kind, object) else {
+            self.skip("the value is corrupt, or longer than 2 GiB".into());
+            return Ok(());
+        };
+        if !payloads.iter().all(|payload| self.accepts(payload.len())) {
+            return Ok(());
+        }
         if self.keep && self.exists(key)? {
             self.tally.kept += 1;
             return Ok(());
@@ -202,8 +190,7 @@ impl Target {
         self.send(&requests.iter().map(<[_; 6]>::as_slice).collect::<Vec<_>>())
     }
 
-    /// Loads a function library.
-    pub(super) fn load_library(&mut self, text: &[u8]) -> Result<(), Failure> {
+    fn library(&mut self, text: &[u8]) -> Result<(), Failure> {
         self.flush()?;
         let (mut request, args) = (Vec::new(), [&b"FUNCTION"[..], b"LOAD", b"REPLACE", text]);
         if self.keep {
@@ -221,28 +208,16 @@ impl Target {
         Ok(())
     }
 
-    /// Counts a key that cannot be copied.
-    pub(super) fn skip(&mut self, reason: String) {
+    fn skip(&mut self, reason: String) {
         *self.tally.skipped.entry(reason).or_default() += 1;
     }
 
-    fn exists(&mut self, key: &[u8]) -> Result<bool, Failure> {
-        self.flush()?;
-        let mut request = Vec::new();
-        encode_command(&mut request, &[b"EXISTS", key]);
-        self.connection.send(&request)?;
-        Ok(self.connection.receive(|reply| Some(*reply == Value::Integer(1)))?)
+    fn finish(&mut self, elapsed: Duration) -> Result<String, Failure> {
+        self.check_evictions()?;
+        std::mem::take(&mut self.tally).report(elapsed)
     }
 
-    /// Queues the requests for one key.
-    pub(super) fn send(&mut self, requests: &[&[&[u8]]]) -> Result<(), Failure> {
-        requests.iter().for_each(|args| encode_command(&mut self.requests, args));
-        self.replies_due.push(requests.len());
-        if self.requests.len() < BATCH_BYTES { Ok(()) } else { self.flush() }
-    }
-
-    /// Flushes the pipeline and waits for all replies.
-    pub(super) fn flush(&mut self) -> Result<(), Failure> {
+    fn flush(&mut self) -> Result<(), Failure> {
         self.connection.send(&self.requests)?;
         // Free the buffer, which a large value may have grown.
         self.requests = Vec::new();
@@ -288,7 +263,7 @@ impl Tally {
     }
 
     /// The number of keys processed so far: copied, kept, expired, rejected or skipped.
-    pub(super) fn handled(&self) -> u64 {
+    fn handled(&self) -> u64 {
         self.copied + self.kept + self.expired + self.rejected + self.skipped.values().sum::<u64>()
     }
 

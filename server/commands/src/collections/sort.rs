@@ -104,13 +104,13 @@ async fn fetch_elements(
     let (source, mut elements) = (source.view(), Strings::default());
     keyspace.context().result_limit.budget().charge_each(source.len(), INDEX_BYTES_PER_ELEMENT)?;
     source.rows().for_each(|row| elements.push(Some(row.name)));
-    if sort.keeps_order() && sort.descending && kind == Kind::Sorted {
-        elements.spans.reverse();
-    }
-    // Sort a set that is to be stored, so that the order does not depend on the node.
-    if sort.keeps_order() && sort.stores && kind == Kind::Set {
+    // A set has no order to keep. Sorted, it gives the same result on every node, as Redis promises to scripts and STORE.
+    if sort.keeps_order() && kind == Kind::Set {
         let Strings { bytes, spans } = &mut elements;
         spans.sort_unstable_by_key(|(start, end)| &bytes[*start as usize..*end as usize]);
+    }
+    if sort.keeps_order() && sort.descending && kind != Kind::List {
+        elements.spans.reverse();
     }
     Ok(elements)
 }

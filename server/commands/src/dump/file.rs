@@ -1,12 +1,15 @@
 //! The RDB file format of Redis and Valkey (`dump.rdb`).
 
 use crc::{Digest, Table};
+use velodrome_protocol::resp::parse_f64;
 
 use super::CHECKSUM;
 use super::compact::int_le;
 use super::read::{Object, Reader};
+use super::write::{push_number, push_string};
 use crate::Budget;
 
+pub use super::digest::{digest, string_digest};
 pub use super::file_writer::{Dialect, RdbWriter};
 
 /// The magic strings of an RDB file. A version of four or three digits follows.
@@ -15,6 +18,8 @@ pub const MAGICS: [&[u8]; 2] = [b"REDIS", b"VALKEY"];
 pub const HEADER_LEN: usize = 9;
 
 const MODULE: u8 = 7;
+/// The array of Redis 8.8.
+const ARRAY: u8 = 28;
 const SLOT_INFO: u8 = 0xf4;
 pub(super) const FUNCTION: u8 = 0xf5;
 const MODULE_AUX: u8 = 0xf7;
@@ -74,7 +79,7 @@ pub enum RdbRecord<'a> {
         expires_at_ms: Option<u64>,
         /// The type of its value.
         kind: u8,
-        /// The value; `None` if it belongs to a module.
+        /// The value; `None` if Velodrome does not have its type.
         object: Option<&'a [u8]>,
     },
     /// The source of a function library.
@@ -143,6 +148,9 @@ pub fn parse_record(bytes: &[u8]) -> Option<(RdbRecord<'_>, usize)> {
                 let object = if kind == MODULE {
                     skip_module(&mut from)?;
                     None
+                } else if kind == ARRAY {
+                    skip_array(&mut from)?;
+                    None
                 } else {
                     Object::parse(kind, &mut from)?;
                     Some(&start[..start.len() - from.0.len()])
@@ -152,6 +160,28 @@ pub fn parse_record(bytes: &[u8]) -> Option<(RdbRecord<'_>, usize)> {
         };
     };
     Some((record, bytes.len() - from.0.len()))
+}
+
+/// The RDB type and value of a list, set, hash or sorted set with these elements, as the commands that read all of
+/// it return them. `None` for any other type, or for an invalid score.
+#[must_use]
+pub fn object_of(type_name: &str, elements: &[&[u8]]) -> Option<(u8, Vec<u8>)> {
+    let (kind, width) = match type_name {
+        "list" => (1, 1),
+        "set" => (2, 1),
+        "hash" => (4, 2),
+        "zset" => (5, 2),
+        _ => return None,
+    };
+    let mut object = Vec::new();
+    push_number((elements.len() / width) as u64, &mut object);
+    for (at, element) in elements.iter().enumerate() {
+        match type_name == "zset" && at % 2 == 1 {
+            true => object.extend(parse_f64(element)?.to_le_bytes()),
+            false => push_string(element, &mut object),
+        }
+    }
+    Some((kind, object))
 }
 
 /// The value of a string key. `None` if it is corrupt.
@@ -195,4 +225,20 @@ fn skip_module(from: &mut Reader<'_>) -> Option<()> {
             _ => return None,
         }
     }
+}
+
+/// Skips an array: its length, an optional insertion index, and each element's index, tag and value.
+fn skip_array(from: &mut Reader<'_>) -> Option<()> {
+    let count = from.count()?;
+    if from.number()? != 0 {
+        from.number()?;
+    }
+    (0..count).try_for_each(|_| {
+        from.number()?;
+        match from.number()? {
+            0 | 3 => from.string().map(drop),
+            1 | 2 => from.take(8).map(drop),
+            _ => None,
+        }
+    })
 }

@@ -5,6 +5,7 @@
 //! ```
 
 pub(crate) mod compact;
+mod digest;
 pub mod file;
 mod file_writer;
 mod functions;
@@ -26,7 +27,7 @@ use crate::get::read;
 use crate::set::item_expiry;
 use crate::{Budget, CommandEffects, ExecContext, invalid_expire, write_engine_error};
 use read::RestoreError::{self, Corrupt};
-use read::{Object, Reader};
+use read::{LZF_RATIO_MAX, Object, Reader};
 
 pub use functions::{dump_functions, parse_functions};
 
@@ -124,7 +125,15 @@ fn may_start_chunk(kind: Kind, row: &Row<'_>) -> bool {
 /// if it is corrupt.
 #[must_use]
 pub fn restore_payloads_from_rdb(kind: u8, object: &[u8]) -> Option<Vec<Vec<u8>>> {
-    if object.len() <= CHUNK_BYTES || kind == 0 {
+    // A short value can still be long once it is decompressed.
+    let fits = || {
+        Object::parse(kind, &mut Reader(object))
+            .is_some_and(|it| it.edits(0, Budget::new(CHUNK_BYTES as u32)).is_ok())
+    };
+    if kind == 0
+        || object.len() <= CHUNK_BYTES / LZF_RATIO_MAX
+        || object.len() <= CHUNK_BYTES && fits()
+    {
         return Some(vec![add_footer([&[kind], object].concat())]);
     }
     let budget = Budget::new(FILE_VALUE_BYTES_MAX);

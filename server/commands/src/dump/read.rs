@@ -12,7 +12,7 @@ use crate::limits::FIELD_EXPIRY_MS_MAX;
 use crate::{Budget, OverBudget};
 
 /// Three bytes of LZF expand to at most 264.
-const LZF_RATIO_MAX: usize = 88;
+pub(super) const LZF_RATIO_MAX: usize = 88;
 
 /// Why a value cannot be restored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -683,7 +683,7 @@ mod tests {
     /// Scrapes a two-shard node on which one shard has executed 30 GETs.
     fn scraped(redis_names: bool, inspect: impl FnOnce(&Scrape<'_>)) {
         let gauges: [CachePadded<Gauges>; 2] = Default::default();
-        let (mut calls, mut times) = (Calls::default(), CommandTimes::new(-1));
+        let (mut calls, mut times) = (Calls::default(), CommandTimes::default());
         let get = find(b"get").unwrap();
         (0..30).for_each(|_| calls.count(get));
         calls.rejected(find(b"set"), "NOPERM no");

@@ -7,7 +7,7 @@ use velodrome_ring::slot;
 use crate::mail::batch::{BlockRequest, Message};
 use crate::mail::step::{DbKey, OpResult, Parked};
 use crate::pubsub::Publication;
-use crate::pubsub::events::Event;
+use crate::pubsub::events::{Event, put_sources_first};
 use crate::shard::env::Env;
 use crate::shard::store::Store;
 use crate::tracking::{Invalidation, SharedBytes};
@@ -80,13 +80,15 @@ impl Store {
     /// Publishes this turn's keyspace notifications, and those caused by expiry and eviction since
     /// the last turn.
     pub(crate) fn publish_events(&mut self, env: &mut Env) {
-        for event in std::mem::take(&mut self.engine.effects_mut().events.pending) {
+        let mut events = std::mem::take(&mut self.engine.effects_mut().events.pending);
+        put_sources_first(&mut events, |event| event.side);
+        for event in events {
             self.publish_event(env, &event);
         }
     }
 
     /// Publishes one keyspace notification.
-    pub(crate) fn publish_event(&mut self, env: &mut Env, Event { db, name, key }: &Event) {
+    pub(crate) fn publish_event(&mut self, env: &mut Env, Event { db, name, key, .. }: &Event) {
         let classes = self.engine.effects().events.classes;
         if classes.has('K') {
             let channel = [format!("__keyspace@{db}__:").as_bytes(), key].concat();

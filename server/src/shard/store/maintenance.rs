@@ -66,7 +66,7 @@ impl Store {
         let step_ms = wall_offset_ms.saturating_sub(env.ctx.wall_offset_ms);
         // Loading converts all expiry times with the offset at startup; they are corrected
         // afterwards.
-        if step_ms.unsigned_abs() < WALL_STEP_MS_MIN || env.node_state.is_loading() {
+        if step_ms.unsigned_abs() < WALL_STEP_MS_MIN || env.node_state.is_replaying() {
             return;
         }
         env.ctx.wall_offset_ms = wall_offset_ms;

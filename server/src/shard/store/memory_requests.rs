@@ -204,7 +204,7 @@ impl Store {
     fn keep_margin(&mut self, env: &mut Env, needed_bytes: Option<u64>) {
         let can_request = env.node_state.shard_count() > 1
             && self.engine.policy() != Policy::NoEviction
-            && !env.node_state.is_loading();
+            && !env.node_state.is_replaying();
         let (needed_bytes, margin_bytes) =
             needed_bytes.filter(|_| can_request).map_or((0, 0), |bytes| (bytes, margin_of(bytes)));
         // Keep more than the margin, so that requests are less frequent.
@@ -238,7 +238,7 @@ impl Store {
         let (step_bytes, has_spare) = (memory.step_bytes(), memory.spare_bytes() > 0);
         let must_wait = self.memory_requests.request.is_some()
             || env.ctx.now_ms < self.memory_requests.backoff_until_ms
-            || env.node_state.is_loading();
+            || env.node_state.is_replaying();
         if must_wait || has_spare {
             return;
         }

@@ -130,6 +130,8 @@ impl Worker {
     /// The peer has read its replies; a connection that waited for this may continue.
     pub(crate) fn sent(&mut self, conn: ConnId) {
         if let Some(session) = self.session(conn) {
+            // It fails only if the export has ended.
+            _ = session.profile.export_permit.take().map(|permit| permit.send(()));
             session.output_stalled = false;
             self.wake(conn);
         }

@@ -17,10 +17,9 @@ use std::time::{Duration, Instant};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::flag;
 use velodrome_data::file::{RdbRecord, split_payload};
-use velodrome_data::restore_payloads_from_rdb;
 use velodrome_process::clock::wall_ms;
 use velodrome_protocol::command::{find, keys_of};
-use velodrome_protocol::resp::{Args, Span, Value, encode_command};
+use velodrome_protocol::resp::{Args, ArgumentBuffer, Value, encode_command};
 
 use self::copied::CopiedKeys;
 use self::link::{Command, Link, Position};
@@ -29,9 +28,11 @@ use super::import::{Source as _, Url, usage_error};
 use super::keyspace::scan;
 use super::progress::Progress;
 use super::rdb::Rdb;
+use super::replication::is_repeated_message;
+use super::sink::{self, RecordLoader, Sink};
 use super::target::Target;
 use crate::Failure;
-use crate::connection::{RequestError, TlsOptions, lossy_string};
+use crate::connection::{RequestError, TlsOptions};
 use crate::table::number;
 
 /// Interval between progress reports: on a terminal, and otherwise.
@@ -200,18 +201,19 @@ impl Follower<'_> {
         self.copied.begin_snapshot();
         let mut rdb = Rdb::from_reader("the snapshot".into(), Box::new(link), None)?;
         let (mut progress, mut database) = (Progress::new(rdb.count()?), 0);
+        let mut loader = RecordLoader::default();
         while rdb.read_page(|record| {
             match record {
                 RdbRecord::Database(number) => database = *number,
                 // A source that is itself a replica does not begin its stream with SELECT.
                 RdbRecord::Field { name, value } if name == b"repl-stream-db" => {
-                    self.database = lossy_string(value).parse().unwrap_or(0);
+                    self.database = sink::number(value, "repl-stream-db")?;
                 }
                 _ => self.copied.record_copy(database, record),
             }
-            self.target.load(record)
+            loader.load(record, &mut self.target)
         })? {
-            progress.report_if_due(self.target.tally.handled());
+            progress.report_if_due(self.target.handled());
         }
         progress.clear();
         let summary = self.target.finish(progress.started.elapsed())?;
@@ -241,24 +243,32 @@ impl Follower<'_> {
     /// Adds a command or transaction to the pipeline.
     fn queue(&mut self, change: &[Command]) -> Result<(), Failure> {
         let (database_before, mut all_keys) = (self.database, Vec::new());
+        let mut commands = 0;
         for command in change {
             let args: Vec<&[u8]> = command.iter().map(Vec::as_slice).collect();
+            let mut request = ArgumentBuffer::default();
+            request.push(args.iter().copied());
+            if is_repeated_message(request.all()) {
+                continue;
+            }
+            commands += 1;
             encode_command(&mut self.requests, &args);
             let names = match find(args[0]) {
-                Some(_) => names_of_keys(&args),
+                Some(_) => names_of_keys(request.all()),
                 None => self.source.keys_of(command)?,
             };
-            let parse = |number: &[u8]| lossy_string(number).parse().unwrap_or(0);
+            let parse = |number: &[u8]| sink::number::<u64>(number, "database numbers");
             match args[..] {
-                [b"SELECT", database] => self.database = parse(database),
+                [b"SELECT", database] => self.database = parse(database)?,
                 // The repair notes the key in its new database.
                 [b"MOVE", name, database] => {
-                    _ = self.doubtful.insert((parse(database), name.into()))
+                    _ = self.doubtful.insert((parse(database)?, name.into()))
                 }
                 [b"COPY", _, name, ref options @ ..] => {
-                    let databases =
-                        options.windows(2).filter(|it| it[0].eq_ignore_ascii_case(b"DB"));
-                    self.doubtful.extend(databases.map(|it| (parse(it[1]), name.into())));
+                    for option in options.windows(2).filter(|it| it[0].eq_ignore_ascii_case(b"DB"))
+                    {
+                        self.doubtful.insert((parse(option[1])?, name.into()));
+                    }
                 }
                 _ => {}
             }
@@ -272,7 +282,7 @@ impl Follower<'_> {
             all_keys.extend(keys);
         }
         self.changes += u64::from(change.first().is_some_and(|it| it[0] != b"SELECT"));
-        self.replies_due.push((change.len(), all_keys));
+        self.replies_due.push((commands, all_keys));
         // An aborted transaction would not select its database.
         if change.len() > 1 && self.database != database_before {
             self.queue(&[vec![b"SELECT".to_vec(), self.database.to_string().into_bytes()]])?;
@@ -348,8 +358,7 @@ impl Follower<'_> {
                 usage_error(format!("the source sent an invalid DUMP of {}", name.escape_ascii()))
             };
             let (kind, object) = split_payload(&payload).ok_or_else(invalid)?;
-            let payloads = restore_payloads_from_rdb(kind, object).ok_or_else(invalid)?;
-            self.target.restore(&name, &payloads, expires_at_ms)?;
+            self.target.object(&name, (kind, object), expires_at_ms)?;
             self.copied.record_copy(
                 database,
                 &RdbRecord::Key { name, expires_at_ms, kind, object: Some(object) },
@@ -361,16 +370,6 @@ impl Follower<'_> {
 }
 
 /// The keys of a command that Velodrome knows.
-fn names_of_keys(args: &[&[u8]]) -> Vec<Vec<u8>> {
-    let (bytes, mut end) = (args.concat(), 0);
-    let span = |arg: &&[u8]| {
-        end += arg.len();
-        Span::of_request(end - arg.len(), arg.len())
-    };
-    let spans: Vec<Span> = args.iter().map(span).collect();
-    keys_of(Args::new(&bytes, &spans))
-        .into_iter()
-        .flatten()
-        .map(|(name, _)| name.to_vec())
-        .collect()
+fn names_of_keys(args: Args<'_>) -> Vec<Vec<u8>> {
+    keys_of(args).into_iter().flatten().map(|(name, _)| name.to_vec()).collect()
 }

@@ -121,6 +121,21 @@ struct Meta {
 }
 
 impl Meta {
+    /// [`Stream::added_up_to`] for a stream with `len` entries that begins at `first`.
+    fn added_up_to(self, id: StreamId, len: u64, first: StreamId) -> Option<u64> {
+        let Self { last, added, max_deleted } = self;
+        if added == 0 || len == 0 && id <= last || id == last {
+            return Some(added);
+        }
+        let has_no_gaps = max_deleted == StreamId::default() || max_deleted < first;
+        match id.cmp(&first) {
+            _ if id > last || !has_no_gaps => None,
+            std::cmp::Ordering::Less => Some(added.saturating_sub(len)),
+            std::cmp::Ordering::Equal => Some(added.saturating_sub(len) + 1),
+            std::cmp::Ordering::Greater => None,
+        }
+    }
+
     /// Adds an edit that writes the stream's metadata row.
     fn put(&self, edits: &mut Edits) {
         let Self { last, added, max_deleted } = self;
@@ -227,18 +242,7 @@ impl<'a> Stream<'a> {
     /// How many entries were ever added up to and including `id`, for a consumer group's
     /// `entries-read` and `lag`. `None` if it cannot be derived from the stream's metadata.
     fn added_up_to(&self, id: StreamId) -> Option<u64> {
-        let (Meta { last, added, max_deleted }, len) = (self.meta, self.len());
-        if added == 0 || len == 0 && id <= last || id == last {
-            return Some(added);
-        }
-        let first = self.end_id(false);
-        let has_no_gaps = max_deleted == StreamId::default() || max_deleted < first;
-        match id.cmp(&first) {
-            _ if id > last || !has_no_gaps => None,
-            std::cmp::Ordering::Less => Some(added.saturating_sub(len)),
-            std::cmp::Ordering::Equal => Some(added.saturating_sub(len) + 1),
-            std::cmp::Ordering::Greater => None,
-        }
+        self.meta.added_up_to(id, self.len(), self.end_id(false))
     }
 }
 
@@ -302,7 +306,9 @@ pub(crate) fn run(
         StreamCommand::Add { if_exists: true, .. } if !stream.exists() => return out.null(),
         StreamCommand::Add { message, trim, id, fields, .. } => {
             let message = message.map(|message| Message::of(message, *fields));
-            if let Some(id) = message.as_ref().and_then(|it| it.entry(&stream, ctx.wall_ms())) {
+            // With an explicit ID it comes from a primary, which has already found that it is new.
+            let repeatable = message.as_ref().filter(|_| *id == NewId::Auto);
+            if let Some(id) = repeatable.and_then(|it| it.entry(&stream, ctx.wall_ms())) {
                 return out.bulk_str(&id.to_string());
             }
             let Some((edits, cut)) = add(&stream, (*id, message), *fields, trim.as_ref(), ctx, out)

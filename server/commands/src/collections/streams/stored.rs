@@ -7,7 +7,9 @@ use velodrome_protocol::command::StreamId;
 
 use super::groups::{ConsumerGroup, PendingEntry, consumer_of};
 use super::info::group_of;
-use super::{CONSUMER, ENTRY, GROUP, Meta, PENDING, Stream, entry, id_of, name, number, numbers};
+use super::{
+    CONSUMER, ENTRY, GROUP, META, Meta, PENDING, Stream, entry, id_of, name, number, numbers,
+};
 use crate::dump::compact::{Element, Encoding, elements};
 use crate::dump::read::RestoreError::{self, Corrupt};
 use crate::dump::read::{Items, RawString, Reader, Restorer};
@@ -28,6 +30,8 @@ const WITH_RELEASED: u8 = 27;
 pub(crate) struct RdbStream<'a> {
     nodes: Items<'a, (RawString<'a>, RawString<'a>)>,
     meta: Meta,
+    /// Redis 6 and earlier do not count what each group has read.
+    has_counts: bool,
     groups: Items<'a, RdbGroup<'a>>,
 }
 
@@ -63,20 +67,33 @@ impl<'a> RdbStream<'a> {
         if kind >= WITH_PRODUCERS {
             skip_producers(from)?;
         }
-        Some(Self { nodes, meta, groups })
+        Some(Self { nodes, meta, groups, has_counts: kind >= WITH_COUNTS })
     }
 
     /// Adds the edits that build this stream.
     pub(crate) fn restore(self, to: &mut Restorer) -> Result<(), RestoreError> {
         self.meta.put(&mut to.edits);
+        let mut first_entry = None;
         for (first, node) in self.nodes {
             let (first, node) = (to.string(first)?, to.string(node)?);
             let first = Some(id_of(&first)).filter(|_| first.len() == 16).ok_or(Corrupt)?;
             let strings = || elements(Encoding::Listpack, &node);
             to.check(strings().count() * size_of::<Element<'_>>())?;
-            put_entries(first, &strings().collect::<Option<Vec<_>>>().ok_or(Corrupt)?, to)?;
+            first_entry = first_entry.or(put_entries(
+                first,
+                &strings().collect::<Option<Vec<_>>>().ok_or(Corrupt)?,
+                to,
+            )?);
         }
-        for group in self.groups {
+        for mut group in self.groups {
+            if !self.has_counts {
+                let read = self.meta.added_up_to(
+                    group.group.last,
+                    self.meta.added,
+                    first_entry.unwrap_or_default(),
+                );
+                group.group.entries_read = read.unwrap_or(u64::MAX);
+            }
             let group_name = to.string(group.name)?;
             to.check(group_name.len())?;
             group.group.put(&group_name, &mut to.edits);
@@ -144,12 +161,13 @@ fn skip_producers(from: &mut Reader<'_>) -> Option<()> {
 }
 
 /// Adds the entries of a node, whose IDs are deltas from the first.
+/// Returns the ID of the first one.
 fn put_entries(
     first: StreamId,
     node: &[Element<'_>],
     to: &mut Restorer,
-) -> Result<(), RestoreError> {
-    let mut rest = Node(node);
+) -> Result<Option<StreamId>, RestoreError> {
+    let (mut rest, mut first_entry) = (Node(node), None);
     // The counts of live and deleted entries.
     rest.number()?;
     rest.number()?;
@@ -175,8 +193,9 @@ fn put_entries(
             encode_strings(strings.iter().map(|text| &**text))
         };
         to.put(&Row::pair(&entry(id), &encoded))?;
+        first_entry.get_or_insert(id);
     }
-    Ok(())
+    Ok(first_entry)
 }
 
 /// The elements of a node that have not been read.
@@ -270,4 +289,16 @@ fn consumers_of(stream: &Stream<'_>, group: &[u8]) -> BTreeMap<Vec<u8>, (u64, BT
         owned.insert(id_of(row.name));
     }
     consumers
+}
+
+/// The part of a row's value that is the same on a primary and its replicas; `None` if the row need not exist
+/// on both. Delivery times and counts, and idle consumers, are not replicated exactly.
+pub(crate) fn replicated_part<'a>(row: &Row<'a>) -> Option<&'a [u8]> {
+    match *row.name.first()? {
+        ENTRY => Some(row.value),
+        // The last ID.
+        META | GROUP => row.value.get(..16),
+        PENDING => Some(PendingEntry::read(row).consumer),
+        _ => None,
+    }
 }

@@ -1,0 +1,75 @@
+//! Finds the files behind a path. Since Redis 7, an append-only file is a directory whose manifest lists its parts.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use velodrome_protocol::resp::inline_words;
+
+use crate::Failure;
+use crate::connection::lossy_string;
+use crate::data::import::usage_error;
+
+/// What Redis's directory can contain. As in Redis, an append-only file takes precedence.
+const DEFAULT_NAMES: [&str; 3] = ["appendonlydir", "appendonly.aof", "dump.rdb"];
+
+/// The files to read for `path`, in order.
+pub(super) fn files(path: &Path) -> Result<Vec<PathBuf>, Failure> {
+    let invalid = |text: String| usage_error(format!("{}: {text}", path.display()));
+    if is_manifest(path) {
+        let text = fs::read(path).map_err(|error| invalid(error.to_string()))?;
+        let names = parse(&text).ok_or_else(|| invalid("not a valid manifest".into()))?;
+        return Ok(names.into_iter().map(|name| path.with_file_name(name)).collect());
+    }
+    if !path.is_dir() {
+        return Ok(vec![path.into()]);
+    }
+    let entries = fs::read_dir(path).map_err(|error| invalid(error.to_string()))?;
+    let manifests: Vec<PathBuf> =
+        entries.flatten().map(|entry| entry.path()).filter(|it| is_manifest(it)).collect();
+    let by_name = DEFAULT_NAMES.iter().map(|name| path.join(name)).find(|it| it.exists());
+    match (&manifests[..], by_name) {
+        ([manifest], _) => files(manifest),
+        ([], Some(found)) => files(&found),
+        ([], None) => Err(invalid(
+            "has no manifest, appendonlydir, appendonly.aof or dump.rdb: specify the file".into(),
+        )),
+        _ => Err(invalid("has several manifests: specify one of them".into())),
+    }
+}
+
+fn is_manifest(path: &Path) -> bool {
+    path.extension().is_some_and(|extension| extension == "manifest")
+}
+
+/// The base file, then the incremental ones. A line is `file NAME seq NUMBER type b|i|h`, where `h` is obsolete.
+fn parse(text: &[u8]) -> Option<Vec<String>> {
+    let (mut base, mut incremental) = (Vec::new(), Vec::new());
+    let lines = text.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii);
+    for line in lines.filter(|line| !line.is_empty() && !line.starts_with(b"#")) {
+        let words = inline_words(line)?;
+        let value = |key: &[u8]| {
+            words.chunks_exact(2).find(|pair| pair[0] == key).map(|pair| lossy_string(&pair[1]))
+        };
+        match &*value(b"type")? {
+            "b" => base.push(value(b"file")?),
+            "i" => incremental.push(value(b"file")?),
+            "h" => {}
+            _ => return None,
+        }
+    }
+    (base.len() <= 1 && base.len() + incremental.len() > 0).then(|| [base, incremental].concat())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::parse;
+
+    #[test]
+    fn base_comes_first_and_history_is_skipped() {
+        let text = b"# note\r\nfile old seq 1 type h\nfile \"a b\" seq 2 type i startoffset 5\nfile base seq 2 type b\n";
+        assert_eq!(parse(text), Some(vec!["base".into(), "a b".into()]));
+        for invalid in ["", "file a", "file a type x", "file a type b\nfile b type b"] {
+            assert_eq!(parse(invalid.as_bytes()), None, "{invalid}");
+        }
+    }
+}

@@ -1,0 +1,234 @@
+//! Replays an append-only file in an engine of this process.
+//!
+//! Nothing may expire meanwhile, because a later command can extend a TTL. So the engine's clock stands at the
+//! beginning of 1970, and expiry times, which the file gives as Unix times, are all in its future.
+
+use std::collections::BTreeMap;
+
+use velodrome_data::file::{RdbRecord, split_payload};
+use velodrome_data::{
+    CommandEffects, ExecContext, MemcachedStats, NO_DATABASE, parse_functions,
+    restore_payloads_from_rdb,
+};
+use velodrome_engine::limits::{ADDRESS_SPACE_BYTES_MAX, VALUE_LEN_BYTES_MAX};
+use velodrome_engine::{Config, Cursor, DATABASES_MAX, Effect, Effects, Engine, KeyHasher, Policy};
+use velodrome_process::clock::wall_ms;
+use velodrome_protocol::command::{Command, FunctionCommand, RestorePolicy, find};
+use velodrome_protocol::glob;
+use velodrome_protocol::resp::{Args, ArgumentBuffer, Encoded, Encoder, Proto, Value};
+
+use crate::Failure;
+use crate::connection::lossy_string;
+use crate::data::keyspace::unsigned;
+use crate::data::replication::is_repeated_message;
+use crate::data::sink::{RecordLoader, Sink, UNSUPPORTED_TYPE};
+
+const NOW_MS: u64 = 1;
+/// An expiry time before 2001 comes from a relative TTL, which releases before Redis 6.2 log for RESTORE.
+const RELATIVE_BELOW_MS: u64 = 1_000_000_000_000;
+const PAGE_KEYS: usize = 256;
+const SCRIPTS_CURE: &str = "scripts cannot be replayed: run BGREWRITEAOF on the source first, or import from the running server";
+
+pub(super) struct Replay {
+    engine: Engine<NoEffects>,
+    database: u8,
+    /// Function libraries by name.
+    libraries: BTreeMap<Vec<u8>, Vec<u8>>,
+    pattern: Option<String>,
+    /// The database and the position from which keys are copied next.
+    cursor: (u8, Cursor),
+}
+
+#[derive(Default)]
+struct NoEffects(MemcachedStats);
+
+impl Effects for NoEffects {
+    fn emit(&mut self, _: &Effect<'_>) {}
+}
+
+impl CommandEffects for NoEffects {
+    fn counts(&mut self) -> &mut MemcachedStats {
+        &mut self.0
+    }
+}
+
+impl Replay {
+    pub(super) fn new(pattern: Option<String>) -> Result<Self, Failure> {
+        let mut config = Config::for_memory(
+            ADDRESS_SPACE_BYTES_MAX / 2,
+            KeyHasher::new([wall_ms(), std::process::id().into()]),
+            velodrome_ring::slot,
+        );
+        (config.policy, config.limits.value_len_max) = (Policy::NoEviction, VALUE_LEN_BYTES_MAX);
+        let engine = Engine::new(config, NoEffects::default())
+            .map_err(|error| format!("cannot replay the append-only file: {error}"))?;
+        Ok(Self {
+            engine,
+            database: 0,
+            libraries: BTreeMap::new(),
+            pattern,
+            cursor: (0, Cursor(0)),
+        })
+    }
+
+    /// Each file, and the commands behind a preamble, start in database 0.
+    pub(super) fn begin_file(&mut self) {
+        self.database = 0;
+    }
+
+    /// Applies a record of the RDB preamble. `target` counts what is skipped.
+    pub(super) fn load(
+        &mut self,
+        record: &RdbRecord<'_>,
+        target: &mut dyn Sink,
+    ) -> Result<(), Failure> {
+        match record {
+            RdbRecord::Database(number) => self.select(i64::try_from(*number).unwrap_or(-1))?,
+            RdbRecord::Function(text) => self.add_library(text),
+            RdbRecord::Key { object: None, .. } => target.skip(UNSUPPORTED_TYPE.into()),
+            RdbRecord::Key { name, expires_at_ms, kind, object: Some(object) } => {
+                let failed =
+                    |text: String| format!("cannot load the key {}: {text}", name.escape_ascii());
+                let expires_at_ms = expires_at_ms.unwrap_or(0).to_string();
+                let payloads = restore_payloads_from_rdb(*kind, object)
+                    .ok_or_else(|| failed("it is corrupt".into()))?;
+                for (at, payload) in payloads.iter().enumerate() {
+                    let mode: &[u8] = if at == 0 { b"REPLACE" } else { b"APPEND" };
+                    let mut request = ArgumentBuffer::default();
+                    request.push(
+                        [b"RESTORE", &name[..], expires_at_ms.as_bytes(), payload, mode, b"ABSTTL"]
+                            .into_iter(),
+                    );
+                    self.run(request.all(), target).map_err(failed)?;
+                }
+            }
+            RdbRecord::Field { .. } | RdbRecord::Keys(_) | RdbRecord::Other | RdbRecord::End => {}
+        }
+        Ok(())
+    }
+
+    /// Applies a command. `target` counts what is skipped.
+    pub(super) fn run(&mut self, args: Args<'_>, target: &mut dyn Sink) -> Result<(), String> {
+        if is_repeated_message(args) {
+            return Ok(());
+        }
+        if find(args.get(0)).is_none() {
+            target.skip(format!(
+                "Velodrome does not support the command {}",
+                args.get(0).escape_ascii()
+            ));
+            return Ok(());
+        }
+        match Command::decode(args).map_err(|error| error.to_string())? {
+            Command::Select { db } => self.select(db)?,
+            Command::SwapDb { dbs: [one, other] } => {
+                self.engine.swap(database(one)?, database(other)?)
+            }
+            Command::Function(command) => self.change_libraries(command)?,
+            Command::Script(_) | Command::Publish { .. } | Command::Ping { .. } => {}
+            Command::Eval { .. } => return Err(SCRIPTS_CURE.into()),
+            command => match self.execute(&command) {
+                None => return Err(format!("{} cannot be replayed", args.get(0).escape_ascii())),
+                Some(reply) if reply.starts_with(b"-") => {
+                    return Err(lossy_string(reply[1..].trim_ascii()));
+                }
+                Some(_) => {}
+            },
+        }
+        Ok(())
+    }
+
+    /// Runs a data command and returns its reply; `None` for any other command.
+    fn execute(&mut self, command: &Command<'_>) -> Option<Vec<u8>> {
+        // Streams need the real time for their deliveries, and have no expiry times.
+        let is_on_stream = matches!(command, Command::Stream { .. } | Command::ReadStreams(_));
+        let wall_offset_ms = if is_on_stream { wall_ms().cast_signed() } else { 0 };
+        let ctx = ExecContext {
+            now_ms: NOW_MS,
+            wall_offset_ms,
+            databases: DATABASES_MAX as u8,
+            ..ExecContext::default()
+        };
+        let mut reply = Vec::new();
+        velodrome_data::run(
+            &mut self.engine,
+            command,
+            None,
+            self.database,
+            &ctx,
+            &mut Encoder::new(&mut reply, Proto::Resp2),
+        )?;
+        self.engine.maintain(NOW_MS, 1);
+        Some(reply)
+    }
+
+    fn select(&mut self, number: i64) -> Result<(), String> {
+        database(number).map(|database| self.database = database)
+    }
+
+    fn change_libraries(&mut self, command: FunctionCommand<'_>) -> Result<(), String> {
+        match command {
+            FunctionCommand::Load { text, .. } => self.add_library(text),
+            FunctionCommand::Delete { library } => drop(self.libraries.remove(library)),
+            FunctionCommand::Flush { .. } => self.libraries.clear(),
+            FunctionCommand::Restore { payload, policy } => {
+                if policy == RestorePolicy::Flush {
+                    self.libraries.clear();
+                }
+                parse_functions(payload)
+                    .ok_or("invalid FUNCTION RESTORE")?
+                    .iter()
+                    .for_each(|text| self.add_library(text));
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// The first line of a library is `#!lua name=NAME`.
+    fn add_library(&mut self, text: &[u8]) {
+        let name = text.split(u8::is_ascii_whitespace).find_map(|word| word.strip_prefix(b"name="));
+        self.libraries.insert(name.unwrap_or_default().to_vec(), text.to_vec());
+    }
+
+    pub(super) fn key_count(&self) -> u64 {
+        self.engine.stats().items
+    }
+
+    /// Copies the next keys of the result to `target`. Returns whether more remain.
+    pub(super) fn copy_page(&mut self, target: &mut dyn Sink) -> Result<bool, Failure> {
+        std::mem::take(&mut self.libraries).values().try_for_each(|text| target.library(text))?;
+        let ((database, cursor), mut names) = (self.cursor, Vec::new());
+        let next = self
+            .engine
+            .scan(database, cursor, PAGE_KEYS, NOW_MS, &mut |name, _, _| names.push(name.to_vec()));
+        names.retain(|name| {
+            self.pattern.as_ref().is_none_or(|it| glob::matches(it.as_bytes(), name))
+        });
+        if !names.is_empty() {
+            self.database = database;
+            target.select(database.into())?;
+        }
+        for name in names {
+            let reply = self.execute(&Command::DumpItem { key: &name }).unwrap_or_default();
+            let reply = Encoded(&reply).value().unwrap_or(Value::Null);
+            let [Value::Bulk(payload), expiry, _] = reply.items() else { continue };
+            let (kind, object) = split_payload(payload).ok_or("a replayed key cannot be read")?;
+            let expires_at_ms =
+                unsigned(expiry).map(|ms| if ms < RELATIVE_BELOW_MS { ms + wall_ms() } else { ms });
+            RecordLoader::default().load(
+                &RdbRecord::Key { name, expires_at_ms, kind, object: Some(object) },
+                target,
+            )?;
+        }
+        self.cursor = next.map_or((database + 1, Cursor(0)), |next| (database, next));
+        Ok(usize::from(self.cursor.0) < DATABASES_MAX)
+    }
+}
+
+fn database(number: i64) -> Result<u8, String> {
+    u8::try_from(number)
+        .ok()
+        .filter(|it| usize::from(*it) < DATABASES_MAX)
+        .ok_or_else(|| NO_DATABASE.into())
+}

@@ -1,0 +1,42 @@
+//! The data files that a Redis server has left in the data directory.
+
+use std::path::{Path, PathBuf};
+
+/// Their names, which only a redis.conf can change.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RedisFiles {
+    snapshot: String,
+    aof_directory: String,
+    aof: String,
+}
+
+impl Default for RedisFiles {
+    fn default() -> Self {
+        Self {
+            snapshot: "dump.rdb".into(),
+            aof_directory: "appendonlydir".into(),
+            aof: "appendonly.aof".into(),
+        }
+    }
+}
+
+impl RedisFiles {
+    /// The name that this directive sets, if any.
+    pub(crate) fn by_directive(&mut self, directive: &str) -> Option<&mut String> {
+        match directive {
+            "dbfilename" => Some(&mut self.snapshot),
+            "appenddirname" => Some(&mut self.aof_directory),
+            "appendfilename" => Some(&mut self.aof),
+            _ => None,
+        }
+    }
+
+    /// The paths to try, in order. As in Redis, `appendonly` decides whether the snapshot or the append-only file
+    /// comes first.
+    pub fn candidates(&self, directory: &Path, appendonly: bool) -> [PathBuf; 3] {
+        let manifest = directory.join(&self.aof_directory).join(format!("{}.manifest", self.aof));
+        let mut paths = [manifest, directory.join(&self.aof), directory.join(&self.snapshot)];
+        paths.rotate_right(usize::from(!appendonly));
+        paths
+    }
+}

@@ -1,0 +1,87 @@
+//! Loads the data files of Redis from a data directory that has no data of its own yet.
+//!
+//! The files are only read. Clients get LOADING errors until the keys are in a snapshot of this node, and a marker
+//! file makes the next start begin again if this one does not get that far.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering;
+use std::thread::sleep;
+
+use velodrome_config::Config;
+use velodrome_process::failure::{Failure, STOPPED, UNUSABLE};
+
+use crate::durability::snapshot::Snapshots;
+use crate::limits::LOADING_POLL_INTERVAL;
+use crate::mail::event::ShardEvent;
+use crate::mail::mailbox::Mailboxes;
+
+const MARKER: &str = "import-in-progress";
+
+/// The file to load, if any. `has_own_data` is whether the directory has a snapshot or an append-only log.
+pub(super) fn find(config: &Config, has_own_data: bool) -> Option<PathBuf> {
+    let directory = config.data_dir.as_deref()?;
+    let path = config
+        .redis_files
+        .candidates(directory, config.appendonly)
+        .into_iter()
+        .find(|path| path.is_file())?;
+    let shown = path.display();
+    if config.is_clustered() {
+        tracing::warn!(
+            "{shown} is not loaded in a cluster: run velodrome data import {shown} once"
+        );
+    } else if has_own_data && !directory.join(MARKER).exists() {
+        tracing::info!("{shown} is not loaded, because the directory has this node's own data");
+    } else {
+        return Some(path);
+    }
+    None
+}
+
+/// Imports the file at `path` through shard 0, and writes a snapshot.
+pub(super) fn load(
+    path: &Path,
+    directory: &Path,
+    mailboxes: &Mailboxes,
+    snapshots: &Snapshots,
+    is_stopped: &mut dyn FnMut() -> bool,
+) -> Result<(), Failure> {
+    let (marker, shown) = (directory.join(MARKER), path.display());
+    let unusable =
+        |error: io::Error| Failure::new(UNUSABLE, format!("cannot load {shown}: {error}"));
+    let sync_directory = || File::open(directory)?.sync_all();
+    File::create(&marker).and_then(|_| sync_directory()).map_err(unusable)?;
+    tracing::info!("loading Redis's data from {shown}");
+
+    let (ours, theirs) = UnixStream::pair().map_err(unusable)?;
+    mailboxes
+        .notify(0, ShardEvent::Importer(theirs.into()))
+        .map_err(|_| unusable(io::ErrorKind::ResourceBusy.into()))?;
+    let summary = velodrome_cli::import_files(ours, path, is_stopped).map_err(|Failure { code, text }| match code {
+        STOPPED => Failure::new(code, text),
+        _ => Failure::new(code, format!("{shown} cannot be loaded whole: {}\nTo start without the rest, move it out of the directory", text.trim_end_matches('.'))),
+    })?;
+
+    // One that began during the import lacks keys.
+    let await_snapshot = || {
+        while snapshots.is_running() {
+            sleep(LOADING_POLL_INTERVAL)
+        }
+    };
+    while snapshots.request().is_err() {
+        await_snapshot();
+    }
+    await_snapshot();
+    if snapshots.has_failed() || snapshots.last.count.load(Ordering::Relaxed) == 0 {
+        return Err(unusable(io::Error::other("no snapshot could be written; check the disk")));
+    }
+    fs::remove_file(&marker).and_then(|()| sync_directory()).map_err(unusable)?;
+    tracing::info!(
+        "loaded {shown}, which stays untouched and is not read again: {}",
+        summary.trim_end().replace('\n', " ")
+    );
+    Ok(())
+}
