@@ -18,6 +18,8 @@ COLUMNS = ("arity", "flags", "first key", "last key", "step", "categories", "tip
 # Columns in which we follow Redis 7.2 and later. They are compared with Redis 8 instead.
 NEWER = {("zrank", "arity"), ("zrevrank", "arity")}
 NEWER |= {(name, "flags") for name in ("blpop", "brpop", "brpoplpush", "blmove", "bzpopmin", "bzpopmax")}
+# As in Redis 7.2: scripts may call WAIT, and users without @blocking too.
+BETWEEN = {("wait", "flags")}
 # Velodrome commands that share only their name with a Redis command.
 UNRELATED = {"hotkeys", "cluster|failover"}
 KEYS = """
@@ -53,7 +55,7 @@ def command_metadata_matches_redis(node: Node) -> None:
     ours, theirs = rows_of(node), rows_of(Oracle.get())
     common = ours.keys() & theirs.keys()
     assert len(common) > 300, sorted(common)
-    assert_same(ours, theirs, {(name, column) for name in common for column in COLUMNS} - NEWER)
+    assert_same(ours, theirs, {(name, column) for name in common for column in COLUMNS} - NEWER - BETWEEN)
 
 
 @check

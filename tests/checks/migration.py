@@ -1,22 +1,40 @@
-"""`velodrome data import --follow` and `data export`, with a real Redis 8 on the other side."""
+"""Moving in and out: `velodrome data import` and `data export`, with a real Redis 8 or Valkey on the other side."""
 
 import contextlib
 import os
 import random
+import shutil
 import signal
 import subprocess
+import time
 
 from harness import Skipped, check, equal, eventually
 from node import Node, NodeConfig
 
 WAIT_MAX_S = 30
+PEERS = ("REDIS_8", "VALKEY")
+
+
+def peer(node, name, *flags):
+    program = os.environ.get(name, "")
+    if not node.is_velodrome or not os.path.exists(program):
+        raise Skipped(f"needs Velodrome and {name}")
+    return Node(NodeConfig(redis=program), ["--repl-diskless-sync-delay", "0", *flags])
 
 
 def redis_8(node, *flags):
-    program = os.environ.get("REDIS_8", "")
-    if not node.is_velodrome or not os.path.exists(program):
-        raise Skipped("needs Velodrome and Redis 8")
-    return Node(NodeConfig(redis=program), ["--repl-diskless-sync-delay", "0", *flags])
+    return peer(node, "REDIS_8", *flags)
+
+
+def run_data(node, *words):
+    """The exit code and the output of a `data` command."""
+    done = subprocess.run(data_command(node, *words), check=False, capture_output=True, text=True)
+    return done.returncode, done.stdout + done.stderr
+
+
+def succeeds(node, *words):
+    code, output = run_data(node, *words)
+    equal(code, 0, output)
 
 
 def data_command(node, *words):
@@ -37,6 +55,7 @@ def following(node, redis):
         output, _ = follower.communicate(timeout=WAIT_MAX_S)
         equal(follower.returncode, 0, output)
         equal(contents(node), contents(redis))
+        succeeds(node, "import", f"redis://{redis.host}:{redis.port}", "--verify")
     finally:
         follower.kill()
 
@@ -62,7 +81,7 @@ def contents(server):
 
 
 def write_at_random(server, rng, count):
-    """Writes of every type, some of which Velodrome does not know."""
+    """Writes of every type. Each server rejects those that only another one knows."""
     pipeline = server.client().pipeline(transaction=False)
     for _ in range(count):
         a, b = rng.randrange(20), rng.randrange(20)
@@ -72,6 +91,11 @@ def write_at_random(server, rng, count):
             f"HINCRBY h{a} {b} 1", f"HEXPIRE h{a} 1000 FIELDS 1 {b}", f"ZINCRBY z{a} 1.5 {b}", f"EXPIRE z{a} 1000",
             f"XADD x{a} * f {b}", f"XGROUP CREATE x{a} g 0", f"XREADGROUP GROUP g ann COUNT 1 STREAMS x{a} >",
             f"XTRIM x{a} MAXLEN 5 DELREF", f"BITOP DIFF bits{a} s{a} s{b}", f"MOVE set{a} 1",
+            f"XACKDEL x{a} g ACKED IDS 1 {b}", f"XADD x{a} IDMP p {b} * f {b}", f"XADD x{a} ACKED MAXLEN ~ 1 * f {b}",
+            f"XADD x{a} 1-{b} f v;XCLAIM x{a} g bob 0 1-{b} FORCE;XNACK x{a} g FAIL IDS 1 1-{b}",
+            f"XREADGROUP GROUP g bob COUNT 1 CLAIM 0 STREAMS x{a} >", f"XDELEX x{a} DELREF IDS 1 1-{b}",
+            f"INCREX s{a} UBOUND 15 SATURATE EX 1000", f"HSETEX h{a} XX EX 1000 FIELDS 1 {b} 1", f"SPOP set{a}",
+            f"HGETEX h{a} PERSIST FIELDS 1 {b}", f"PFADD p{a} {b}", f"GEOADD z{a} {a} {b} {b}", f"COPY l{a} l{b} DB 1",
             f"MULTI;INCR s{a};SELECT 1;INCR s{b};SELECT 0;EXEC",
         ])  # fmt: skip
         for line in lines.split(";"):
@@ -82,27 +106,38 @@ def write_at_random(server, rng, count):
 
 @check
 def follow_random_writes_across_lost_links(node):
-    rng = random.Random(1)
-    with redis_8(node, "--repl-backlog-size", "100kb") as redis:
-        source = redis.client()
+    for seed, name in enumerate(PEERS):
+        node.client().flushall()
+        with peer(node, name, "--repl-backlog-size", "100kb") as redis:
+            follow_across_lost_links(node, redis, random.Random(seed))
+            with peer(node, name, "--replicaof", redis.host, str(redis.port)) as replica:
+                eventually(lambda it=replica: it.client().info()["master_link_status"] == "up", WAIT_MAX_S, "it synchronises")
+                equal(contents(node), contents(replica), f"a replica of {name}")
+
+
+def follow_across_lost_links(node, redis, rng):
+    source = redis.client()
+    write_at_random(redis, rng, 1000)
+    source.set("doomed", 1)
+    with following(node, redis) as follower:
+        eventually(lambda: node.client().get("doomed"), WAIT_MAX_S, "the snapshot arrives")
+        # The node rejects the next write, so the key needs a repair.
+        node.client().set("conflict", "text")
+        source.rpush("conflict", "element")
         write_at_random(redis, rng, 1000)
-        source.set("doomed", 1)
-        with following(node, redis) as follower:
-            eventually(lambda: node.client().get("doomed"), WAIT_MAX_S, "the snapshot arrives")
-            write_at_random(redis, rng, 1000)
-            eventually(lambda: source.wait(1, 100), WAIT_MAX_S, "the follower acknowledges")
-            source.client_kill_filter(_type="replica")
-            write_at_random(redis, rng, 100)
-            eventually(lambda: source.info()["sync_partial_ok"], WAIT_MAX_S, "it resumes")
-            # More than the backlog holds.
-            follower.send_signal(signal.SIGSTOP)
-            source.client_kill_filter(_type="replica")
-            source.delete("doomed")
-            source.set("large", "x" * 500_000)
-            write_at_random(redis, rng, 1000)
-            follower.send_signal(signal.SIGCONT)
-            eventually(lambda: source.info()["sync_full"] == 2, WAIT_MAX_S, "it synchronises again")
-            write_at_random(redis, rng, 1000)
+        eventually(lambda: source.wait(1, 100), WAIT_MAX_S, "the follower acknowledges")
+        source.client_kill_filter(_type="replica")
+        write_at_random(redis, rng, 100)
+        eventually(lambda: source.info()["sync_partial_ok"], WAIT_MAX_S, "it resumes")
+        # More than the backlog holds.
+        follower.send_signal(signal.SIGSTOP)
+        source.client_kill_filter(_type="replica")
+        source.delete("doomed")
+        source.set("large", "x" * 500_000)
+        write_at_random(redis, rng, 1000)
+        follower.send_signal(signal.SIGCONT)
+        eventually(lambda: source.info()["sync_full"] == 2, WAIT_MAX_S, "it synchronises again")
+        write_at_random(redis, rng, 2000)
 
 
 @check
@@ -139,10 +174,103 @@ def export_loads_into_redis_and_back(node):
             node.client().flushall()
             subprocess.run(data_command(node, "import", path), check=True, capture_output=True)
             equal(contents(node), expected, reader)
-        with redis_8(node, "--dir", str(redis.directory), "--dbfilename", "redis8.rdb") as loaded:
-            equal(contents(loaded), expected)
+        fetch = ["redis-cli", "-h", node.host, "-p", str(node.port), "--rdb", redis.directory / "fetched.rdb"]
+        subprocess.run(fetch, check=True, capture_output=True, timeout=WAIT_MAX_S)
+        for name, file in (("REDIS_8", "redis8.rdb"), ("REDIS_8", "fetched.rdb"), ("VALKEY", "valkey.rdb")):
+            with peer(node, name, "--dir", str(redis.directory), "--dbfilename", file) as loaded:
+                equal(contents(loaded), expected, file)
         command = data_command(node, "export", redis.directory / "7.rdb")
         done = subprocess.run(command, check=False, capture_output=True, text=True)
         assert done.returncode == 1 and "--for redis8" in done.stderr, done.stderr
         with Node(NodeConfig(), ["--dir", str(redis.directory), "--dbfilename", "7.rdb"]) as redis_7:
             equal(redis_7.client().dbsize(), node.client().dbsize())
+
+
+def write_append_only_file(redis, rng):
+    """Leaves a base file and an incremental one, in which only a later command keeps a key from expiring."""
+    source = redis.client()
+    write_at_random(redis, rng, 1000)
+    source.bgrewriteaof()
+    eventually(lambda: not source.info()["aof_rewrite_in_progress"], WAIT_MAX_S, "the rewrite ends")
+    source.function_load("#!lua name=lib\nredis.register_function('one', function() return 1 end)")
+    source.pipeline().set("renewed", 1, px=200).expire("renewed", 1000).set("expired", 1, px=200).execute()
+    write_at_random(redis, rng, 2000)
+    time.sleep(0.2)
+
+
+@check
+def import_append_only_files(node):
+    for seed, (name, preamble) in enumerate([("REDIS_8", "yes"), ("REDIS_8", "no"), ("VALKEY", "yes")]):
+        flags = ["--appendonly", "yes", "--appendfsync", "always", "--aof-timestamp-enabled", "yes"]
+        with peer(node, name, *flags, "--aof-use-rdb-preamble", preamble) as redis:
+            write_append_only_file(redis, random.Random(seed))
+            directory = redis.directory / "appendonlydir"
+            # One file, as before Redis 7, whose last write is torn.
+            parts = [*directory.glob("*.base.*"), *directory.glob("*.incr.aof")]
+            single = redis.directory / "single.aof"
+            single.write_bytes(b"".join(it.read_bytes() for it in parts) + b"*1\r\n$5\r\nMULTI\r\n*1\r\n$8\r\nFLUSHALL\r\n*1")
+            for path in (directory, single):
+                node.client().flushall()
+                node.client().function_flush()
+                succeeds(node, "import", path)
+                equal(contents(node), contents(redis), f"{name} {path}")
+                equal(node.client().fcall("one", 0), 1)
+                succeeds(node, "import", path, "--verify")
+            single.write_bytes(b"*2\r\n$3\r\nDEL\r\n$1\r\na\r\ngarbage\r\n")
+            code, output = run_data(node, "import", single)
+            assert code == 4 and "after command 1" in output, output
+
+
+@check
+def start_loads_the_files_of_redis_once(node):
+    for appendonly in ("yes", "no"):
+        with redis_8(node, "--appendonly", "yes", "--appendfsync", "always") as redis:
+            write_append_only_file(redis, random.Random(3))
+            redis.client().save()
+            saved = contents(redis)
+            redis.client().set("only in the AOF", 1)
+            expected = contents(redis) if appendonly == "yes" else saved
+            before = (redis.directory / "dump.rdb").read_bytes()
+            with Node(node.config, ["--appendonly", appendonly]) as loaded:
+                # Its directory has no data of its own yet.
+                loaded.process.kill()
+                shutil.copy(redis.directory / "dump.rdb", loaded.directory)
+                shutil.copytree(redis.directory / "appendonlydir", loaded.directory / "appendonlydir")
+                for _ in range(2):
+                    loaded.restart()
+                    equal(contents(loaded), expected)
+                loaded.client().flushall()
+                loaded.client().save()
+                loaded.restart()
+                equal(loaded.client().dbsize(), 0)
+                equal((loaded.directory / "dump.rdb").read_bytes(), before)
+
+
+@check
+def verify_names_each_difference(node):
+    with redis_8(node) as redis:
+        url, target = f"redis://{redis.host}:{redis.port}", node.client()
+        redis.client().pipeline().mset({"same": 1, "gone": 1, "ttl": 1}).rpush("order", 1, 2).execute()
+        succeeds(node, "import", url)
+        succeeds(node, "import", url, "--verify")
+        target.pipeline().delete("gone").expire("ttl", 100).set("extra", 1).lmove("order", "order").execute()
+        code, output = run_data(node, "import", url, "--verify")
+        lines = ["1 missing on the node: gone", "1 only on the node: extra", "1 with a different TTL: ttl"]
+        equal((code, output.splitlines()[1:]), (1, ["1 equal", *lines, "1 with a different value: order"]))
+        equal(target.exists("gone"), 0)
+
+
+@check
+def import_goes_on_after_keys_that_it_cannot_copy(node):
+    with redis_8(node) as redis, Node(node.config, ["--value-len-max", "16mb", "--max-memory", "200mb"]) as small:
+        source = redis.client()
+        for number in range(10):
+            source.execute_command("ARSET", f"array{number}", 300, "text", 7, 1.5, "a longer string than the first")
+            source.execute_command("ARINSERT", f"ring{number}", number)
+            source.set(f"key{number}", number)
+        source.set("too long", "x" * (17 << 20))
+        source.rpush("compresses well", *["x" * 2000] * 30_000)
+        source.save()
+        code, output = run_data(small, "import", redis.directory / "dump.rdb")
+        assert code == 1 and "20 skipped" in output and "16,777,216 bytes; raise --value-len-max" in output, output
+        equal((small.client().dbsize(), small.client().llen("compresses well")), (11, 30_000))

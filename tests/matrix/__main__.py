@@ -20,6 +20,7 @@ def parse_args() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="matrix", description=__doc__)
     parser.add_argument("--velodrome", required=True, help="path of the binary")
     parser.add_argument("--redis8", default=os.environ.get("REDIS_8"), help="path of a Redis 8")
+    parser.add_argument("--valkey", default=os.environ.get("VALKEY"), help="path of a Valkey 9")
     names = [topology.name for topology in TOPOLOGIES]
     parser.add_argument("--topology", action="append", choices=names, help="only this topology; repeatable")
     parser.add_argument("--mode", action="append", type=Mode, choices=list(Mode), help="only this mode; repeatable")
@@ -29,8 +30,9 @@ def parse_args() -> argparse.Namespace:
     parser.add_argument("--known", action="store_true", help="show the known failures too")
     parser.add_argument("--jobs", type=int, default=os.cpu_count(), help="topologies to run in parallel")
     options = parser.parse_args()
-    if not options.redis8 or not os.access(options.redis8, os.X_OK):
-        parser.error("Redis 8 not found: install micromamba, or name one with --redis8")
+    for name in ("redis8", "valkey"):
+        if not os.access(getattr(options, name) or "", os.X_OK):
+            parser.error(f"{name} not found: install micromamba, or name one with --{name}")
     return options
 
 
@@ -79,7 +81,7 @@ def run_topologies(
 
 def main() -> int:
     options = parse_args()
-    programs = Programs(os.path.abspath(options.velodrome), "redis-server", options.redis8)
+    programs = Programs(os.path.abspath(options.velodrome), "redis-server", options.redis8, options.valkey)
     cases, errors = choose_cases(options, programs)
     failures, unfinished = run_topologies(options, programs, cases)
     errors += unfinished

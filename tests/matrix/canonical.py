@@ -17,7 +17,7 @@ INTEGER = re.compile(rb"0|-?[1-9]\d{0,17}")
 LONG_NUMBER = re.compile(rb"-?(\d+\.\d{10,}(e[-+]\d+)?|\d{18,19}|\d(\.\d+)?e\+1[78])")
 # XINFO fields that report times or Redis's internal layout.
 INCIDENTAL_FIELDS = (b"radix-tree-keys", b"radix-tree-nodes", b"seen-time", b"idle")
-LATER_FIELDS = re.compile(rb"active-time|inactive|idmp-.*|pids-.*|iids-.*")
+LATER_FIELDS = re.compile(rb"active-time|inactive|nacked-count|idmp-.*|pids-.*|iids-.*")
 
 
 def canonical(command: str, reply: Reply, *, ordered: bool = True) -> Reply:

@@ -73,7 +73,8 @@ class Comparison:
 
     def _applies(self, case: Case, mode: Mode) -> bool:
         # Over maxmemory, Redis 7.0 queues no command at all. Redis 8 does, so it cannot be the reference.
-        lacks_reference = self._topology.full and mode is Mode.MULTI and case.reference is Reference.REDIS_8
+        is_newer = case.reference in (Reference.REDIS_8, Reference.VALKEY)
+        lacks_reference = self._topology.full and mode is Mode.MULTI and is_newer
         return mode in case.modes and not lacks_reference
 
     def _compare_getkeys(self, client: Client, chosen: list[Instance]) -> None:
@@ -84,6 +85,8 @@ class Comparison:
             for request, words in zip(instance.case.requests, instance.requests, strict=True)
             for subcommand in ("GETKEYS", "GETKEYSANDFLAGS")
             if "!" not in request.marks and not instance.case.generated
+            # Where Valkey's key flags differ, ours are those of Redis.
+            if subcommand == "GETKEYS" or instance.case.reference is not Reference.VALKEY
         ]
         requests = [words for *_, words in queries]
         with Connection(client.port(self._deployment)) as ours, Connection(self._oracle.ports[0]) as theirs:

@@ -33,7 +33,7 @@ DIRECTORY = pathlib.Path(__file__).parent
 PLACEHOLDER = re.compile(rb"\$([a-z]\w*)")
 SLOTS = 16384
 CONTAINERS = {"acl", "client", "cluster", "command", "config", "function", "latency", "memory", "object", "pubsub"}
-CONTAINERS |= {"script", "sentinel", "slowlog", "xgroup", "xinfo"}
+CONTAINERS |= {"commandlog", "module", "script", "sentinel", "slowlog", "xgroup", "xinfo"}
 
 
 class Mode(enum.StrEnum):
@@ -54,6 +54,8 @@ class Reference(enum.StrEnum):
     REDIS_7 = "redis7"
     # For what Redis 7.0 lacks.
     REDIS_8 = "redis8"
+    # For what only Valkey has.
+    VALKEY = "valkey"
     # For what no Redis has: a standalone node with one shard.
     SINGLE_SHARD = "single-shard"
 

@@ -47,6 +47,7 @@ class Programs:
     velodrome: str
     redis7: str
     redis8: str
+    valkey: str
 
 
 class Deployment:
@@ -147,7 +148,7 @@ def deploy_reference(reference: Reference, programs: Programs) -> Iterator[Deplo
     if reference is Reference.SINGLE_SHARD:
         node = Node(NodeConfig(velodrome=programs.velodrome), VELODROME_FLAGS)
     else:
-        program = programs.redis7 if reference is Reference.REDIS_7 else programs.redis8
+        program = getattr(programs, reference)
         node = Node(NodeConfig(redis=program), REDIS_FLAGS)
     with node:
         yield Deployment([node])
