@@ -4,6 +4,7 @@ import random
 import threading
 
 import redis
+
 from checks.migration import redis_8
 from harness import Skipped, check, equal, eventually
 from node import Node
