@@ -8,7 +8,7 @@
 //! ```
 //!
 //! Entries fill a bucket from the front, so it is full exactly if its last cell is occupied. All
-//! eight fragments are compared at once with SSE2, which every x86-64 CPU has.
+//! eight fragments are compared at once with SSE2 or NEON, which every x86-64 or ARM64 CPU has.
 
 #![allow(unsafe_code)]
 
@@ -77,12 +77,12 @@ impl Bucket {
     /// The cells with this fragment. Free cells may be among them.
     #[inline]
     pub(crate) fn matches(&self, fragment: u32) -> Matches {
-        #[cfg(target_arch = "x86_64")]
-        // SAFETY: every x86-64 CPU has SSE2.
+        #[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
+        // SAFETY: every x86-64 CPU has SSE2, and every ARM64 CPU that runs Linux has NEON.
         unsafe {
             self.match_simd(fragment)
         }
-        #[cfg(not(target_arch = "x86_64"))]
+        #[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64")))]
         self.match_scalar(fragment)
     }
 
@@ -106,10 +106,34 @@ impl Bucket {
             _mm_cmpeq_epi32(_mm_and_si128(_mm_castps_si128(low_halves), mask), needle)
         };
         let eight = _mm_movemask_epi8(_mm_packs_epi32(four(0), four(4)));
-        Matches(eight as u32 & Matches::ALL)
+        Matches(eight as u32 & 0x5555)
     }
 
-    #[cfg(any(test, not(target_arch = "x86_64")))]
+    #[cfg(target_arch = "aarch64")]
+    #[target_feature(enable = "neon")]
+    #[inline]
+    fn match_simd(&self, fragment: u32) -> Matches {
+        use core::arch::aarch64::{
+            vaddvq_u16, vandq_u16, vandq_u32, vceqq_u32, vcombine_u16, vdupq_n_u32, vld1q_u16,
+            vld1q_u64_x2, vmovn_high_u64, vmovn_u32, vmovn_u64,
+        };
+        // NEON has no instruction that gathers a bit from each lane, so each lane's own bit is summed.
+        const CELL_BITS: [u16; BUCKET_CELLS] =
+            [1, 1 << 2, 1 << 4, 1 << 6, 1 << 8, 1 << 10, 1 << 12, 1 << 14];
+        let (needle, mask) = (vdupq_n_u32(fragment), vdupq_n_u32(FRAGMENT_MASK));
+        let four = |at: usize| {
+            let entries: *const [Entry] = &raw const self.0[at..at + 4];
+            // SAFETY: four entries are four `u64`.
+            let entries = unsafe { vld1q_u64_x2(entries.cast::<u64>()) };
+            let low_halves = vmovn_high_u64(vmovn_u64(entries.0), entries.1);
+            vmovn_u32(vceqq_u32(vandq_u32(low_halves, mask), needle))
+        };
+        // SAFETY: the array has eight `u16`.
+        let bits = unsafe { vld1q_u16(CELL_BITS.as_ptr()) };
+        Matches(vaddvq_u16(vandq_u16(vcombine_u16(four(0), four(4)), bits)).into())
+    }
+
+    #[cfg(any(test, not(any(target_arch = "x86_64", target_arch = "aarch64"))))]
     fn match_scalar(&self, fragment: u32) -> Matches {
         let mut cells = 0;
         for (cell, entry) in self.0.iter().enumerate() {
@@ -154,10 +178,6 @@ impl Bucket {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Matches(u32);
 
-impl Matches {
-    const ALL: u32 = 0x5555;
-}
-
 impl Iterator for Matches {
     type Item = usize;
 
@@ -194,6 +214,17 @@ mod tests {
                 left.sort_unstable();
                 assert!(left.into_iter().eq((0..len as u32).filter(|i| *i != gone as u32)));
             }
+        }
+    }
+
+    #[test]
+    fn matching_finds_every_combination_of_cells() {
+        for cells in 0..1_u32 << BUCKET_CELLS {
+            let has = |cell: &usize| cells >> cell & 1 == 1;
+            let entry =
+                |cell| Entry::new(Address(cell as u64), if has(&cell) { 7 } else { 7 | 1 << 27 });
+            let found = Bucket(std::array::from_fn(entry)).matches(7);
+            assert!(found.eq((0..BUCKET_CELLS).filter(has)), "{cells:b}");
         }
     }
 
