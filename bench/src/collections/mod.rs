@@ -18,12 +18,14 @@ use crate::signals;
 use crate::units::count;
 
 /// Each command with its target CPU time as a fraction of Valkey's. `#` stands for a random number
-/// below the element count.
+/// below the element count, and `NAMES` for the 50 fields of a small hash.
 const COMMANDS: &[(&str, f64)] = &[
     ("SADD set #", 0.85),
     ("SISMEMBER set #", 0.85),
     ("HSET hash # value", 0.85),
     ("HGET hash #", 0.85),
+    ("HMGET record NAMES", 0.85),
+    ("HPEXPIREAT record 4102444800000 FIELDS 50 NAMES", 0.85),
     ("ZADD sorted # #", 0.6),
     ("ZSCORE sorted #", 0.85),
     ("ZRANK sorted #", 0.6),
@@ -38,11 +40,12 @@ const COMMANDS: &[(&str, f64)] = &[
 /// spaces, because spaces separate arguments.
 const EXTEND_LOCK_SCRIPT: &str = "EVAL return(redis.call('get',KEYS[1])==ARGV[1]and(redis.call('pexpire',KEYS[1],ARGV[2]))or(0)) \
                        1 lock# token 900000";
-/// The commands that preload the collections.
+/// The commands that preload the collections. `PAIRS` stands for those fields with values.
 const PRELOAD_COMMANDS: &[&str] = &[
     "SET lock# token",
     "SADD set #",
     "HSET hash # value",
+    "HSET record PAIRS",
     "ZADD sorted # #",
     "RPUSH list #",
     "XADD stream * field #",
@@ -145,7 +148,8 @@ impl Collections {
             COMMANDS.iter().any(|(it, _)| self.is_selected(it) && it.contains(&key(preload)))
         };
         for command in PRELOAD_COMMANDS.iter().filter(is_used) {
-            let requests = self.elements * PRELOADS_PER_ELEMENT;
+            let requests =
+                if command.contains('#') { self.elements * PRELOADS_PER_ELEMENT } else { 1 };
             eprintln!("preloading {name}: {command}");
             let flags = self.flags(command, 64, requests);
             run(server, self.cores.load_core, &flags)
@@ -163,7 +167,13 @@ impl Collections {
 
     fn flags(&self, command: &str, pipeline: usize, requests: u64) -> String {
         let elements = self.elements;
-        let command = command.replace('#', "__rand_int__");
+        let fields = |value: &str| {
+            (0..50).map(|n| format!("field:{n}{value}")).collect::<Vec<_>>().join(" ")
+        };
+        let command = command
+            .replace('#', "__rand_int__")
+            .replace("PAIRS", &fields(" value"))
+            .replace("NAMES", &fields(""));
         format!("-c 50 -P {pipeline} -n {requests} -r {elements} {command}")
     }
 }

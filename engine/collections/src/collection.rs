@@ -1,5 +1,6 @@
 //! A mutable collection.
 
+use crate::batch::rewrite_hash;
 use crate::defragment::ARC_HEADER_LEN;
 use crate::edit::Edit;
 use crate::intset::{is_integer, sorted_intset};
@@ -24,7 +25,7 @@ pub(crate) const INTSET: u8 = 3;
 /// A flag combined with the above: some fields of the hash have a TTL, or once had one.
 pub(crate) const HAS_EXPIRY: u8 = 0x10;
 /// Maximum rows of a "listpack", and the longest name or value in one.
-const COMPACT_ROWS_MAX: u64 = 128;
+pub(crate) const COMPACT_ROWS_MAX: u64 = 128;
 const COMPACT_LEN_MAX: usize = 64;
 /// Longest page of a "listpack" or an "intset": all rows, each with its lengths and an expiry time.
 pub(crate) const COMPACT_PAGE_LEN_MAX: usize =
@@ -147,6 +148,14 @@ impl Collection {
 
     /// Applies encoded edits, stopping at the first malformed one.
     pub fn apply(&mut self, mut edits: &[u8]) {
+        if self.kind == Kind::Hash
+            && self.form & !HAS_EXPIRY != TABLE
+            && let Some((form, page)) = rewrite_hash(self.view(), self.form, edits)
+        {
+            let tree = Tree::of(tree_config(self.kind, form, self.seed), &page);
+            *self = Self::of_trees(self.kind, form, self.seed, tree, None);
+            return;
+        }
         while let Some((edit, rest)) = Edit::take(self.kind, edits) {
             edits = rest;
             match edit {

@@ -16,6 +16,7 @@
 //! the append-only log replay. The flat form is the serialisation of a collection of any size: it
 //! does not depend on page boundaries.
 
+mod batch;
 mod collection;
 mod defragment;
 mod edit;
@@ -26,6 +27,7 @@ mod slices;
 mod tree;
 mod view;
 
+pub use batch::Lookup;
 pub use collection::{Collection, FLAT_LEN_MAX};
 pub use defragment::{Allocation, Relocator, defragment};
 pub use edit::Edits;

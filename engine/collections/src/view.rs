@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::collection::{HAS_EXPIRY, encoding, scores_config, tree_config};
+use crate::collection::{COMPACT_PAGE_LEN_MAX, HAS_EXPIRY, encoding, scores_config, tree_config};
 use crate::page::{count_before, find, scores_of};
 use crate::row::{Kind, Layout, Row, Rows, names_equal};
 use crate::tree::{Child, FoundPage, Order, Seek, TreeConfig, hash, score_sort_key, stored_hash};
@@ -157,6 +157,13 @@ impl<'a> View<'a> {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
+    }
+
+    pub(crate) fn is_one_page(&self) -> bool {
+        match self.storage {
+            Storage::Flat(rows) => rows.len() <= COMPACT_PAGE_LEN_MAX,
+            Storage::Tree(root) => root.is_page(),
+        }
     }
 
     fn read(&self, rows: &'a [u8]) -> Rows<'a> {

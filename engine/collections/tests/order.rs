@@ -3,7 +3,9 @@
 
 use std::sync::Arc;
 
-use velodrome_collections::{Builder, Collection, Edits, Kind, Row, Slices, View, flat};
+use rand::rngs::SmallRng;
+use rand::{Rng, SeedableRng};
+use velodrome_collections::{Builder, Collection, Edits, Kind, Lookup, Row, Slices, View, flat};
 
 const SEED: u64 = 7;
 
@@ -85,4 +87,41 @@ fn an_intset_is_in_ascending_order() {
     let view = collection.view();
     assert_eq!((view.encoding(), view.len()), ("hashtable", 513));
     assert!(expected.iter().all(|name| view.get(name).is_some()));
+}
+
+#[test]
+fn many_edits_of_a_hash_at_once_do_what_each_does_alone() {
+    let mut rng = SmallRng::seed_from_u64(1);
+    // With the most names it outgrows its page.
+    for names in [5, 60, 128, 400] {
+        let mut together = Collection::read(Kind::Hash, SEED, b"");
+        let mut alone = together.clone();
+        for _ in 0..50 {
+            let mut all = Vec::new();
+            for _ in 0..rng.random_range(1..60) {
+                let (name, mut edit) =
+                    (rng.random_range(0..names).to_string(), Edits::new(Kind::Hash));
+                let (value, at_ms) =
+                    (vec![b'v'; rng.random_range(0..=64)], rng.random_range(0..3) * 1000);
+                match rng.random_range(0..4) {
+                    0 => edit.remove(name.as_bytes()),
+                    1 => edit.set_expiry(name.as_bytes(), at_ms),
+                    _ => edit.put(&Row::with_expiry(name.as_bytes(), &value, at_ms)),
+                }
+                alone.apply(edit.as_bytes());
+                all.extend_from_slice(edit.as_bytes());
+            }
+            together.apply(&all);
+            assert!(together.view().rows().eq(alone.view().rows()));
+            assert_eq!(
+                (together.form(), together.memory()),
+                (alone.form(), together.recount_memory())
+            );
+            let view = together.view().at(1000);
+            let lookup = Lookup::new(view, names);
+            for name in (0..names).map(|name| name.to_string()) {
+                assert_eq!(lookup.get(name.as_bytes()), view.get(name.as_bytes()));
+            }
+        }
+    }
 }

@@ -2,9 +2,10 @@
 //!
 //! Field expiry times are stored in wall-clock time, as clients give them.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 
-use velodrome_collections::{Edits, Kind, Row, View};
+use foldhash::fast::RandomState;
+use velodrome_collections::{Edits, Kind, Lookup, Row, View};
 use velodrome_engine::{Engine, Key};
 use velodrome_protocol::command::{ExpireCondition, Expiry, FieldCommand, Keys, TimeUnit};
 use velodrome_protocol::resp::{Args, Encoder};
@@ -53,11 +54,21 @@ pub(super) fn run(
         return out.error(FIELD_TTL_UNSUPPORTED);
     }
     let start = out.bytes().len();
-    let mut fields = FieldOverlay::of(found.view());
+    let names = match command {
+        FieldCommand::SetEx { exist: None, .. } if field_expiry != FieldExpiry::Keep => 0,
+        FieldCommand::SetEx { pairs, .. } => pairs.len(),
+        FieldCommand::Expire { fields, .. }
+        | FieldCommand::Persist { fields }
+        | FieldCommand::GetEx { fields, .. }
+        | FieldCommand::GetDel { fields } => fields.len(),
+    };
+    let mut fields = FieldOverlay::of(found.view(), names);
     match command {
         FieldCommand::SetEx { pairs, key_exists, exist, .. } => {
             let is_met = |exist| pairs.iter().all(|(name, _)| fields.get(name).is_some() == exist);
-            if !exist.is_none_or(is_met) || *key_exists == Some(fields.hash.is_empty()) {
+            if !exist.is_none_or(is_met)
+                || key_exists.is_some_and(|exists| exists == found.view().is_empty())
+            {
                 return out.integer(0);
             }
             let edits = fields.write_edits(pairs, field_expiry);
@@ -76,9 +87,9 @@ pub(super) fn run(
         }
         FieldCommand::GetEx { fields: names, .. } | FieldCommand::GetDel { fields: names } => {
             let found = names.iter().map(|name| {
-                let value = fields.get(name).map(|row| row.value);
-                fields.set_expiry(name, field_expiry);
-                value
+                let row = fields.get(name)?;
+                fields.set_expiry(row, field_expiry);
+                Some(row.value)
             });
             if !write_values(found.collect(), ctx, out) {
                 return;
@@ -149,15 +160,16 @@ fn field_expiry(expiry: Expiry, ctx: &ExecContext) -> Option<FieldExpiry> {
 
 /// A hash overlaid with the command's changes so far, since a command may name a field twice.
 struct FieldOverlay<'a> {
-    hash: View<'a>,
+    hash: Lookup<'a>,
     /// The new expiry times of changed fields; `None` for deleted ones.
-    changed: BTreeMap<&'a [u8], Option<u64>>,
+    changed: HashMap<&'a [u8], Option<u64>, RandomState>,
     edits: Edits,
 }
 
 impl<'a> FieldOverlay<'a> {
-    fn of(hash: View<'a>) -> Self {
-        Self { hash, changed: BTreeMap::new(), edits: Edits::new(Kind::Hash) }
+    fn of(hash: View<'a>, names: usize) -> Self {
+        let changed = HashMap::with_capacity_and_hasher(names, RandomState::default());
+        Self { hash: Lookup::new(hash, names), changed, edits: Edits::new(Kind::Hash) }
     }
 
     fn get(&self, name: &[u8]) -> Option<Row<'a>> {
@@ -171,8 +183,7 @@ impl<'a> FieldOverlay<'a> {
     }
 
     /// Sets or clears a field's expiry time, or deletes the field if that time has passed.
-    fn set_expiry(&mut self, name: &[u8], field_expiry: FieldExpiry) {
-        let Some(row) = self.get(name) else { return };
+    fn set_expiry(&mut self, row: Row<'a>, field_expiry: FieldExpiry) {
         let expires_at_ms = match field_expiry {
             FieldExpiry::Keep => return,
             FieldExpiry::At(0) if row.expires_at_ms() == 0 => return,
@@ -201,17 +212,17 @@ impl<'a> FieldOverlay<'a> {
         if !condition_allows(condition, before_ms, new_ms) {
             return 0;
         }
-        self.set_expiry(name, field_expiry);
+        self.set_expiry(row, field_expiry);
         if field_expiry == FieldExpiry::Past { 2 } else { 1 }
     }
 
     /// Applies HPERSIST to a field and returns its result code.
     fn persist(&mut self, name: &[u8]) -> i64 {
-        match self.get(name).map(|row| row.expires_at_ms()) {
+        match self.get(name) {
             None => -2,
-            Some(0) => -1,
-            Some(_) => {
-                self.set_expiry(name, FieldExpiry::At(0));
+            Some(row) if row.expires_at_ms() == 0 => -1,
+            Some(row) => {
+                self.set_expiry(row, FieldExpiry::At(0));
                 1
             }
         }
@@ -240,6 +251,7 @@ pub(super) fn write_ttls(
     ctx: &ExecContext,
     out: &mut Encoder<'_>,
 ) {
+    let hash = Lookup::new(*hash, names.len());
     out.array(names.len());
     for name in names.iter() {
         out.integer(match hash.get(name).map(|row| row.expires_at_ms()) {
@@ -256,6 +268,8 @@ pub(super) fn write_ttls(
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use rand::rngs::SmallRng;
     use rand::{Rng, SeedableRng};
 

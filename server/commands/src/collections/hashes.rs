@@ -1,6 +1,6 @@
 //! Hashes: HSET, HGET and related commands.
 
-use velodrome_collections::{Edits, Kind, Row, View};
+use velodrome_collections::{Edits, Kind, Lookup, Row, View};
 use velodrome_engine::{Engine, Key};
 use velodrome_protocol::command::{HashCommand, HashRead, HashWrite};
 use velodrome_protocol::resp::{Encoder, parse_i64};
@@ -63,7 +63,7 @@ fn plan_write(hash: &View<'_>, command: &HashWrite<'_>) -> Result<(Edits, Reply)
     let expiry_of = |field: &[u8]| hash.get(field).map_or(0, |row| row.expires_at_ms());
     let reply = match command {
         HashWrite::Set { pairs } | HashWrite::MSet { pairs } => {
-            let mut new = Vec::new();
+            let (hash, mut new) = (Lookup::new(*hash, pairs.len()), Vec::new());
             for (name, value) in pairs.iter() {
                 if hash.get(name).is_none() {
                     new.push(name);
@@ -79,6 +79,7 @@ fn plan_write(hash: &View<'_>, command: &HashWrite<'_>) -> Result<(Edits, Reply)
             Reply::Number(1)
         }
         HashWrite::Del { fields } => {
+            let hash = Lookup::new(*hash, fields.len());
             let existing: Vec<_> =
                 fields.iter().filter(|field| hash.get(field).is_some()).collect();
             existing.iter().for_each(|field| edits.remove(field));
@@ -116,7 +117,9 @@ fn write_reply(hash: &View<'_>, command: &HashRead<'_>, ctx: &ExecContext, out: 
     match command {
         HashRead::Get { field } => bulk_or_null(value_of(field), out),
         HashRead::MGet { fields } => {
-            _ = write_values(fields.iter().map(value_of).collect(), ctx, out)
+            let hash = Lookup::new(*hash, fields.len());
+            let values = fields.iter().map(|field| hash.get(field).map(|row| row.value));
+            write_values(values.collect(), ctx, out);
         }
         HashRead::Ttls { fields, unit, absolute } => {
             fields::write_ttls(hash, *fields, (*unit, *absolute), ctx, out);

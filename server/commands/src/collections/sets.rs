@@ -1,6 +1,6 @@
 //! Sets: SADD, SMEMBERS and related commands.
 
-use velodrome_collections::{Edits, Kind, Row, View};
+use velodrome_collections::{Edits, Kind, Lookup, Row, View};
 use velodrome_engine::{Engine, Key};
 use velodrome_protocol::command::SetCommand;
 use velodrome_protocol::resp::Encoder;
@@ -96,13 +96,13 @@ fn write_sample<'a>(
 
 /// Replies to SCARD, SISMEMBER, SMISMEMBER, SSCAN and SMEMBERS.
 fn write_reply(set: &View<'_>, command: &SetCommand<'_>, out: &mut Encoder<'_>) {
-    let is_member = |member: &[u8]| i64::from(set.get(member).is_some());
     match command {
         SetCommand::Len => out.integer(set.len() as i64),
-        SetCommand::IsMember { member } => out.integer(is_member(member)),
+        SetCommand::IsMember { member } => out.integer(set.get(member).is_some().into()),
         SetCommand::AreMembers { members } => {
+            let set = Lookup::new(*set, members.len());
             out.array(members.len());
-            members.iter().for_each(|member| out.integer(is_member(member)));
+            members.iter().for_each(|member| out.integer(set.get(member).is_some().into()));
         }
         SetCommand::Scan(options) => scan(set, options, out),
         _ => write_all_rows(set, out),
