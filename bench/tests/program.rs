@@ -33,6 +33,7 @@ fn single_dash_flags_run_a_load_and_write_reports() {
     assert!(json["tables"][0]["rows"][0][1].as_f64().unwrap() > 0.1);
     let html = fs::read_to_string(html).unwrap();
     assert!(html.contains("<svg") && html.contains("Throughput"));
+    assert!(html.contains("<td>get") && html.contains("Latency by percentile"));
     // The values from the first run, of another size, must still verify.
     let (code, _, errors) =
         bench(&format!("-url {} -c 10 -n 5000 -size 512 -read 0.7", server.url()));
@@ -47,6 +48,26 @@ fn measures_several_rates_with_keys_from_a_trace() {
     let flags = format!("load --url {url} --trace {} --preload --read 1", trace.display());
     let (code, text, _) = bench(&format!("{flags} --rate 500,1k,2k -d 0.3s"));
     assert!(code == 0 && text.contains("| 500/s ") && text.contains("| 2000/s "), "{text}");
+}
+
+#[test]
+fn a_server_with_a_password_is_measured_only_with_it() {
+    let (server, dir) = (Fake::start(Fault::Locked), tempfile::tempdir().unwrap());
+    let (load, file) = (
+        format!("load --url {} -n 500 --reconnect-after 10", server.url()),
+        dir.path().join("password"),
+    );
+    let with_password = |text: &str| {
+        fs::write(&file, text).unwrap();
+        bench(&format!("{load} --user ann --password-file {}", file.display()))
+    };
+    for ((code, text, errors), cause) in
+        [(bench(&load), "--password-file"), (with_password("guess"), "WRONGPASS")]
+    {
+        assert!(code == 1 && text.is_empty() && errors.contains(cause), "{text}{errors}");
+    }
+    let (code, _, errors) = with_password("\u{feff}secret\r\n");
+    assert_eq!(code, 0, "{errors}");
 }
 
 #[test]

@@ -98,13 +98,33 @@ impl Tally {
         Command::ALL.into_iter().filter_map(metrics).collect()
     }
 
-    /// The metrics over all commands.
-    pub(super) fn metrics(&self, seconds: f64, cost: Option<Cost>) -> Metrics {
-        let mut latencies = histogram();
+    /// The latencies of all commands.
+    fn all_latencies(&self) -> Histogram<u64> {
+        let mut all = histogram();
         self.latencies
             .iter()
             .flatten()
-            .for_each(|it| latencies.add(&**it).expect("all histograms have the same bounds"));
+            .for_each(|it| all.add(&**it).expect("all histograms have the same bounds"));
+        all
+    }
+
+    /// The latency in µs at each tenth of a nine, as far as ten requests are slower.
+    pub(super) fn percentiles(&self) -> Vec<(f64, f64)> {
+        let latencies = self.all_latencies();
+        let nines_max = (latencies.len() as f64 / 10.0).log10();
+        let point = |nines: f64| {
+            (nines, latencies.value_at_quantile(1.0 - 0.1_f64.powf(nines)) as f64 / 1000.0)
+        };
+        (0..)
+            .map(|tenths| f64::from(tenths) / 10.0)
+            .take_while(|nines| *nines <= nines_max)
+            .map(point)
+            .collect()
+    }
+
+    /// The metrics over all commands.
+    pub(super) fn metrics(&self, seconds: f64, cost: Option<Cost>) -> Metrics {
+        let latencies = self.all_latencies();
         let completed = self.completed.max(1) as f64;
         let mut metrics = Metrics::new(&latencies, seconds);
         metrics.miss_percent = self.missing as f64 / completed * 100.0;

@@ -7,34 +7,27 @@
 mod metrics;
 mod requests;
 mod stage;
+mod target;
 mod worker;
-
-use std::net::ToSocketAddrs;
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::{Args, Parser};
-use velodrome_net::Address;
 
 pub use metrics::Metrics;
 pub use stage::{Outcome, Stage, run};
+pub use target::Target;
 
+use self::target::TargetFlags;
 use crate::limits::{CONNECTIONS_MAX, PIPELINE_MAX};
 use crate::protocol::{Command, Protocol};
-use crate::report::{Line, Output, Plot, Record, Table};
-use crate::server::Server;
-use crate::server::tls::TlsClient;
+use crate::report::{Axis, Line, Output, Plot, Record, Table};
 use crate::units::{count, seconds};
 use crate::workload::Workload;
 
 #[derive(Args, Debug)]
 pub struct Load {
-    /// Server address: host:port, redis://host:port, memcached://host:port, http://host:port or
-    /// unix:/path
-    #[arg(long, default_value = "127.0.0.1:6379", value_parser = Target::parse)]
-    url: Target,
-    /// Process id of a local server, to measure its CPU time and memory
-    #[arg(long)]
-    pid: Option<u32>,
+    #[command(flatten)]
+    target: TargetFlags,
     #[command(flatten)]
     plan: Plan,
     #[command(flatten)]
@@ -80,50 +73,6 @@ pub struct Plan {
     /// Close and reopen each connection after this many replies
     #[arg(long, value_name = "REPLIES")]
     pub reconnect_after: Option<u64>,
-}
-
-/// A server's address and protocol.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Target {
-    pub address: Address,
-    pub protocol: Protocol,
-    /// The server's process, if it runs on this host.
-    pub pid: Option<u32>,
-    /// Set if the address uses TLS.
-    pub tls: Option<TlsClient>,
-}
-
-impl Target {
-    /// A target without TLS whose process id is unknown.
-    pub fn at(address: Address, protocol: Protocol) -> Target {
-        Target { address, protocol, pid: None, tls: None }
-    }
-
-    pub fn of(server: &Server) -> Target {
-        let address = Address::Tcp(server.address());
-        Target { address, protocol: server.protocol(), pid: Some(server.pid()), tls: server.tls() }
-    }
-
-    fn parse(url: &str) -> Result<Target, String> {
-        if let Some(path) = url.strip_prefix("unix:") {
-            let address = Address::Unix(path.trim_start_matches("//").into());
-            return Ok(Target::at(address, Protocol::Resp));
-        }
-        let (scheme, rest) = url.split_once("://").unwrap_or(("redis", url));
-        let protocol = Protocol::of_scheme(scheme).ok_or_else(|| {
-            format!("`{scheme}` is not redis, http, memcached, memcached-meta or memcached-binary")
-        })?;
-        let port = match protocol {
-            Protocol::Resp => 6379,
-            Protocol::Http => 8080,
-            _ => 11211,
-        };
-        let rest = rest.trim_end_matches('/');
-        let found = rest.to_socket_addrs().or_else(|_| (rest, port).to_socket_addrs());
-        let address = found.ok().and_then(|mut found| found.next());
-        let address = address.ok_or_else(|| format!("`{rest}` is not host:port"))?;
-        Ok(Target::at(Address::Tcp(address), protocol))
-    }
 }
 
 impl Plan {
@@ -199,13 +148,15 @@ impl Load {
     /// # Errors
     /// If the server cannot be reached, or a request failed.
     pub fn run(&self) -> Result<()> {
-        let target = Target { pid: self.pid, ..self.url.clone() };
+        let target = self.target.target()?;
         raise_fd_limit(self.plan.connections as u64);
         let outcomes = self.plan.measure(&target, &mut |seconds| {
             let (second, Some(it)) = (seconds.len(), seconds.last()) else { return };
             let (rate, p50, p99) = (it.k_per_s, it.p50_us, it.p99_us);
             eprintln!("{second:>4} s: {rate:.1}k/s, p50 {p50:.0} µs, p99 {p99:.0} µs");
         })?;
+        // Figures about nothing but errors would mislead.
+        outcomes.iter().filter(|it| it.failed >= it.completed).try_for_each(Outcome::check)?;
         self.output.write(&self.record(&outcomes))?;
         for outcome in &outcomes {
             if outcome.unsent > 0 {
@@ -223,12 +174,14 @@ impl Load {
         let mut table = Table::new("Load", ["load"].into_iter().chain(Metrics::COLUMNS));
         let mut record = Record::new();
         let rates = self.plan.rate.iter().map(|rate| format!("{rate}/s"));
+        let mut curves = Vec::new();
         for (name, outcome) in rates.chain(["all".to_owned()]).zip(outcomes) {
             table.row([name.as_str().into()].into_iter().chain(outcome.metrics.cells()));
             for (command, metrics) in &outcome.commands {
                 table.row([(*command).into()].into_iter().chain(metrics.cells()));
             }
             record.plots.extend(over_time(&name, &outcome.seconds));
+            curves.push(Line { name, points: outcome.percentiles.clone() });
         }
         record.tables.push(table);
         let line = |name: &str, metric: fn(&Metrics) -> f64| {
@@ -236,7 +189,12 @@ impl Load {
             Line { name: name.to_owned(), points: points.collect() }
         };
         let lines = vec![line("p50", |it| it.p50_us), line("p99", |it| it.p99_us)];
-        record.plots.push(Plot::new("Latency vs throughput", "thousand requests/s", "µs", lines));
+        let by_load = Plot::new("Latency vs throughput", "thousand requests/s", "µs", lines);
+        let by_percentile = Plot {
+            x_axis: Axis::Nines,
+            ..Plot::new("Latency by percentile", "percentile", "µs", curves)
+        };
+        record.plots.splice(..0, [by_load, by_percentile]);
         record
     }
 }
@@ -279,23 +237,6 @@ pub fn raise_fd_limit(connections: u64) {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn urls_determine_address_and_protocol() {
-        let check = |url: &str, address: &str, protocol| {
-            let address = Address::Tcp(address.parse().unwrap());
-            assert_eq!(Target::parse(url), Ok(Target::at(address, protocol)), "{url}");
-        };
-        check("127.0.0.1:7000", "127.0.0.1:7000", Protocol::Resp);
-        check("127.0.0.1", "127.0.0.1:6379", Protocol::Resp);
-        check("redis://127.0.0.1:1/", "127.0.0.1:1", Protocol::Resp);
-        check("memcached://127.0.0.1", "127.0.0.1:11211", Protocol::MemcachedText);
-        check("[::1]:5", "[::1]:5", Protocol::Resp);
-        let unix = Target::parse("unix:///tmp/s").unwrap();
-        assert_eq!(unix.address, Address::Unix("/tmp/s".into()));
-        check("http://127.0.0.1", "127.0.0.1:8080", Protocol::Http);
-        assert!(Target::parse("https://127.0.0.1:8080").unwrap_err().contains("not redis"));
-    }
 
     #[test]
     fn invalid_plans_are_rejected_with_the_flag_name() {

@@ -33,6 +33,8 @@ pub struct Outcome {
     pub metrics: Metrics,
     /// Latencies by command.
     pub commands: Vec<(&'static str, Metrics)>,
+    /// The latency in µs by percentile, which is given as its number of nines.
+    pub percentiles: Vec<(f64, f64)>,
     /// The metrics of each second.
     pub seconds: Vec<Metrics>,
     pub completed: u64,
@@ -140,6 +142,7 @@ pub fn run(
         Ok(Outcome {
             metrics: total.metrics(took_s, cost),
             commands: total.by_command(took_s),
+            percentiles: total.percentiles(),
             seconds: seconds.series,
             completed: total.completed,
             failed: total.failed,

@@ -177,7 +177,7 @@ impl<'a> Worker<'a> {
             self.turn()?;
             if let Some(first_error) = &self.tally.first_error {
                 bail!(
-                    "cannot reach the server: {first_error}; is it running, and is the address correct?"
+                    "cannot reach the server: {first_error}; is it running, and are the address and the credentials correct?"
                 );
             }
             let open = self.open;
@@ -277,17 +277,17 @@ impl<'a> Worker<'a> {
 
     fn handle_event(&mut self, event: Event) {
         match event {
-            Event::Received { conn, bytes } => {
-                if let Some(index) = self.index_of(conn) {
-                    self.received(index, &bytes);
-                }
-            }
+            Event::Received { conn, bytes } => match self.index_of(conn) {
+                Some(index) if self.connections[index].is_open => self.received(index, &bytes),
+                Some(index) => self.received_login_reply(index, conn, &bytes),
+                None => {}
+            },
             Event::Connected { conn } => {
                 if let Some(index) = self.index_of(conn) {
-                    self.connections[index].is_open = true;
-                    self.connecting -= 1;
-                    self.open += 1;
-                    self.send_batch(index);
+                    match (&self.target.login, self.driver.output(conn)) {
+                        (Some(login), Some(out)) => out.extend_from_slice(login),
+                        _ => self.admitted(index),
+                    }
                 }
             }
             Event::ConnectFailed { conn, error } => {
@@ -326,6 +326,28 @@ impl<'a> Worker<'a> {
                 self.index_by_conn_id[id.index()] = index;
             }
             Err(error) => self.connection_lost(index, format!("connecting failed: {error}")),
+        }
+    }
+
+    fn admitted(&mut self, index: usize) {
+        self.connections[index].is_open = true;
+        self.connecting -= 1;
+        self.open += 1;
+        self.send_batch(index);
+    }
+
+    /// Handles a part of the reply to AUTH.
+    #[cold]
+    fn received_login_reply(&mut self, index: usize, conn: ConnId, bytes: &[u8]) {
+        let reply = &mut self.connections[index].rest;
+        reply.extend_from_slice(bytes);
+        if reply == b"+OK\r\n" {
+            reply.clear();
+            self.admitted(index);
+        } else if reply.ends_with(b"\n") {
+            let reason = format!("AUTH returned {}", reply[1..].trim_ascii().escape_ascii());
+            self.driver.abort(conn);
+            self.connection_lost(index, reason);
         }
     }
 
@@ -496,6 +518,10 @@ impl<'a> Worker<'a> {
             match self.requests.verify(request, &reply) {
                 Verdict::Correct => {}
                 Verdict::Missing => self.tally.missing += 1,
+                Verdict::Wrong if matches!(reply, Reply::Error(text) if text.starts_with(b"NOAUTH")) =>
+                {
+                    return Err("the server needs a password; see --password-file".to_owned());
+                }
                 Verdict::Wrong => self.tally.fail(1, describe_failure(request, &reply)),
             }
         }

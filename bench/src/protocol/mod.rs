@@ -150,7 +150,7 @@ impl Protocol {
     /// The protocol for a URL's scheme.
     pub fn of_scheme(scheme: &str) -> Option<Protocol> {
         match scheme {
-            "redis" => Some(Protocol::Resp),
+            "redis" | "rediss" => Some(Protocol::Resp),
             "memcached" => Some(Protocol::MemcachedText),
             "memcached-meta" => Some(Protocol::MemcachedMeta),
             "memcached-binary" => Some(Protocol::MemcachedBinary),

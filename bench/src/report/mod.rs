@@ -32,6 +32,8 @@ const END: &str = "<!-- end -->";
 const GOAL_COLUMN: &str = "goal";
 /// The style of the HTML page: two plots per row if the window is wide enough.
 const STYLE: &str = "body { font-family: sans-serif; max-width: 1720px } \
+    table { border-collapse: collapse; margin: 1em 0 2em } caption { font-weight: bold; text-align: left } \
+    th, td { padding: .3em .8em; border-bottom: 1px solid #ddd; text-align: right } tr > :first-child { text-align: left } \
     svg { width: 100%; max-width: 860px; height: auto } \
     .plots { display: grid; grid-template-columns: repeat(auto-fill, minmax(min(600px, 100%), 1fr)) }";
 
@@ -126,15 +128,15 @@ impl Record {
     }
 
     fn html(&self) -> String {
-        let escape = |text: &str| text.replace('&', "&amp;").replace('<', "&lt;");
-        let (title, provenance) = (escape(&self.command), escape(&self.provenance()));
+        let (title, provenance) =
+            (escape(&self.command), escape(&self.provenance().replace('`', "")));
         let notes: String = self.notes.iter().map(|it| format!("<li>{}", escape(it))).collect();
-        let tables: String = self.tables.iter().map(|it| escape(&format!("{it}\n"))).collect();
+        let tables: String = self.tables.iter().map(Table::html).collect();
         let plots: String = self.plots.iter().filter_map(Plot::svg).collect();
         format!(
             "<!doctype html><meta charset=\"utf-8\"><title>{title}</title>\n\
              <style>{STYLE}</style>\n<p>{provenance}\n<ul>{notes}</ul>\n\
-             <div class=\"plots\">{plots}</div>\n<pre>{tables}</pre>\n"
+             {tables}<div class=\"plots\">{plots}</div>\n"
         )
     }
 
@@ -194,6 +196,11 @@ impl Report {
         let dir = self.document.parent().unwrap_or(Path::new(""));
         write_file(&self.document, &regenerate(&text, dir)?)
     }
+}
+
+/// Escapes text for HTML.
+fn escape(text: &str) -> String {
+    text.replace('&', "&amp;").replace('<', "&lt;")
 }
 
 /// The document with every section that references a record regenerated.

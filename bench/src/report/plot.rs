@@ -45,6 +45,8 @@ pub enum Axis {
     Linear,
     /// Linear, with labels only at whole numbers.
     Count,
+    /// Percentiles by their number of nines: 2 is labelled 99.
+    Nines,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -60,7 +62,15 @@ impl Axis {
 
     fn label(self, value: f64) -> String {
         let is_fraction = (value - value.round()).abs() > 1e-6;
-        if self == Axis::Count && is_fraction { String::new() } else { format_compact(value) }
+        match self {
+            Axis::Count | Axis::Nines if is_fraction => String::new(),
+            Axis::Nines => format!(
+                "{:.*}",
+                (value.round() as usize).saturating_sub(2),
+                100.0 - 100.0 * 0.1_f64.powf(value)
+            ),
+            _ => format_compact(value),
+        }
     }
 }
 

@@ -1,8 +1,10 @@
-//! A table of results, rendered as Markdown that is also readable in a terminal.
+//! A table of results, rendered as HTML, or as Markdown that is also readable in a terminal.
 
 use std::fmt::{self, Display};
 
 use serde::{Deserialize, Serialize};
+
+use super::escape;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Table {
@@ -66,6 +68,16 @@ impl Table {
         let cells: Vec<Cell> = cells.into_iter().collect();
         assert_eq!(cells.len(), self.columns.len(), "{}", self.title);
         self.rows.push(cells);
+    }
+
+    pub(super) fn html(&self) -> String {
+        let cell = |tag: &str, text: &dyn Display| format!("<{tag}>{}", escape(&text.to_string()));
+        let head: String = self.columns.iter().map(|it| cell("th", it)).collect();
+        let row = |row: &Vec<Cell>| {
+            row.iter().fold("\n<tr>".to_owned(), |text, it| text + &cell("td", it))
+        };
+        let rows: String = self.rows.iter().map(row).collect();
+        format!("<table><caption>{}</caption>\n<tr>{head}{rows}\n</table>\n", escape(&self.title))
     }
 
     /// Removes the column with this heading, if there is one.

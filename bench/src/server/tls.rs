@@ -1,11 +1,13 @@
-//! A certificate for the servers of one measurement, and the client that trusts it.
+//! The TLS client, and a certificate for the servers of one measurement.
 
 use std::fs;
+use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Result, anyhow};
 use rcgen::{CertificateParams, KeyPair, PKCS_ECDSA_P256_SHA256};
 use rustls::client::Resumption;
+use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ClientConnection, Connection};
 use tempfile::TempDir;
 
@@ -21,7 +23,10 @@ pub struct Certificate {
 
 /// Creates TLS sessions. Resumption is disabled, so every connection does a full handshake.
 #[derive(Clone, Debug)]
-pub struct TlsClient(Arc<ClientConfig>);
+pub struct TlsClient {
+    config: Arc<ClientConfig>,
+    host: ServerName<'static>,
+}
 
 impl Certificate {
     /// # Errors
@@ -32,10 +37,8 @@ impl Certificate {
         let certificate = CertificateParams::new([NAME.to_owned()])?.self_signed(&key)?;
         fs::write(dir.path().join(CERTIFICATE), certificate.pem())?;
         fs::write(dir.path().join(KEY), key.serialize_pem())?;
-        let config = velodrome_tls::client_config(&dir.path().join(CERTIFICATE), None);
-        let mut config = Arc::unwrap_or_clone(config.map_err(|error| anyhow!(error))?);
-        config.resumption = Resumption::disabled();
-        Ok(Certificate { dir, client: TlsClient(Arc::new(config)) })
+        let client = TlsClient::new(NAME, &dir.path().join(CERTIFICATE), None)?;
+        Ok(Certificate { dir, client })
     }
 
     /// The flags that open a TLS port with this certificate; the same for Velodrome, Redis and
@@ -57,15 +60,26 @@ impl Certificate {
 }
 
 impl TlsClient {
+    /// A client that expects a certificate for `host`, and may present a certificate and key of its own.
+    pub(crate) fn new(
+        host: &str,
+        authorities: &Path,
+        client_cert: Option<(&Path, &Path)>,
+    ) -> Result<TlsClient> {
+        let config = velodrome_tls::client_config(authorities, client_cert);
+        let mut config = Arc::unwrap_or_clone(config.map_err(|error| anyhow!(error))?);
+        config.resumption = Resumption::disabled();
+        Ok(TlsClient { config: Arc::new(config), host: host.to_owned().try_into()? })
+    }
+
     pub(crate) fn new_session(&self) -> Result<Connection, rustls::Error> {
-        let name = NAME.try_into().expect("a valid server name");
-        ClientConnection::new(self.0.clone(), name).map(Into::into)
+        ClientConnection::new(self.config.clone(), self.host.clone()).map(Into::into)
     }
 }
 
 impl PartialEq for TlsClient {
     fn eq(&self, other: &Self) -> bool {
-        Arc::ptr_eq(&self.0, &other.0)
+        Arc::ptr_eq(&self.config, &other.config)
     }
 }
 

@@ -27,6 +27,8 @@ pub enum Fault {
     Pause(u64, u64),
     /// Rejects writes with an OOM error.
     Full,
+    /// Serves a connection only after `AUTH ann secret`.
+    Locked,
 }
 
 /// The server. Its threads end with their connections.
@@ -66,6 +68,7 @@ fn serve(mut stream: TcpStream, fault: Fault, state: &Mutex<State>) {
     let (mut parser, mut args, limits) =
         (RequestParser::new(), ArgBuf::new(), RequestLimits::default());
     let (mut bytes, mut part) = (Vec::new(), vec![0; 64 << 10]);
+    let mut is_admitted = fault != Fault::Locked;
     while let Ok(len @ 1..) = stream.read(&mut part) {
         bytes.extend_from_slice(&part[..len]);
         let (mut used, mut out) = (0, Vec::new());
@@ -81,7 +84,15 @@ fn serve(mut stream: TcpStream, fault: Fault, state: &Mutex<State>) {
                 }
                 _ => {}
             }
-            if !matches!(fault, Fault::Hang(after) if state.commands > after) {
+            if !is_admitted {
+                let words = args.args(&bytes[used..]);
+                is_admitted = words.iter().eq([&b"AUTH"[..], b"ann", b"secret"]);
+                out.extend_from_slice(match words.get(0) {
+                    b"AUTH" if is_admitted => b"+OK\r\n",
+                    b"AUTH" => b"-WRONGPASS no\r\n",
+                    _ => b"-NOAUTH no\r\n",
+                });
+            } else if !matches!(fault, Fault::Hang(after) if state.commands > after) {
                 state.reply(
                     fault,
                     args.args(&bytes[used..]),

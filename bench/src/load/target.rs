@@ -1,0 +1,146 @@
+//! The server under load: its address, its protocol, and how to be admitted.
+
+use std::fs;
+use std::net::ToSocketAddrs;
+use std::path::PathBuf;
+
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use clap::Args;
+use velodrome_net::Address;
+use velodrome_protocol::resp::encode_command;
+
+use crate::protocol::Protocol;
+use crate::server::Server;
+use crate::server::tls::TlsClient;
+
+/// The flags that name a server. A password is never on the command line, which reports repeat.
+#[derive(Args, Debug)]
+pub(super) struct TargetFlags {
+    /// Server address: host:port, redis://host:port, rediss://host:port, memcached://host:port, http://host:port or
+    /// unix:/path
+    #[arg(long, default_value = "127.0.0.1:6379")]
+    url: String,
+    /// Process id of a local server, to measure its CPU time and memory
+    #[arg(long)]
+    pid: Option<u32>,
+    /// User to authenticate as
+    #[arg(long, value_name = "NAME", requires = "password_file")]
+    user: Option<String>,
+    /// File with the password, for the Redis protocol
+    #[arg(long, value_name = "FILE")]
+    password_file: Option<PathBuf>,
+    /// Use TLS, and trust the certificate authorities in FILE
+    #[arg(long, value_name = "FILE")]
+    cacert: Option<PathBuf>,
+    /// Client certificate for TLS
+    #[arg(long, value_name = "FILE", requires_all = ["cacert", "key"])]
+    cert: Option<PathBuf>,
+    /// Private key of the client certificate
+    #[arg(long, value_name = "FILE", requires = "cert")]
+    key: Option<PathBuf>,
+}
+
+/// A server's address and protocol.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Target {
+    pub address: Address,
+    pub protocol: Protocol,
+    /// The server's process, if it runs on this host.
+    pub pid: Option<u32>,
+    /// Set if the address uses TLS.
+    pub tls: Option<TlsClient>,
+    /// The AUTH request with which each connection begins.
+    pub login: Option<Vec<u8>>,
+}
+
+impl Target {
+    /// A target without TLS or a password, whose process id is unknown.
+    pub fn at(address: Address, protocol: Protocol) -> Target {
+        Target { address, protocol, pid: None, tls: None, login: None }
+    }
+
+    pub fn of(server: &Server) -> Target {
+        let target = Target::at(Address::Tcp(server.address()), server.protocol());
+        Target { pid: Some(server.pid()), tls: server.tls(), ..target }
+    }
+}
+
+impl TargetFlags {
+    pub(super) fn target(&self) -> Result<Target> {
+        let (mut target, host) = parse_url(&self.url).context("--url")?;
+        target.pid = self.pid;
+        if let Some(authorities) = &self.cacert {
+            let client_cert = self.cert.as_deref().zip(self.key.as_deref());
+            target.tls = Some(TlsClient::new(host, authorities, client_cert)?);
+        } else if self.url.starts_with("rediss://") {
+            bail!("rediss:// needs --cacert FILE, such as /etc/ssl/certs/ca-certificates.crt");
+        }
+        if let Some(path) = &self.password_file {
+            ensure!(
+                target.protocol == Protocol::Resp,
+                "--password-file works only with the Redis protocol"
+            );
+            let text = fs::read_to_string(path)
+                .with_context(|| format!("cannot read {}", path.display()))?;
+            let password = text.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']);
+            let words = [Some("AUTH"), self.user.as_deref(), Some(password)];
+            let words: Vec<&[u8]> = words.into_iter().flatten().map(str::as_bytes).collect();
+            encode_command(target.login.insert(Vec::new()), &words);
+        }
+        Ok(target)
+    }
+}
+
+/// The target of a URL, and the host name that its certificate must have.
+fn parse_url(url: &str) -> Result<(Target, &str)> {
+    if let Some(path) = url.strip_prefix("unix:") {
+        let address = Address::Unix(path.trim_start_matches("//").into());
+        return Ok((Target::at(address, Protocol::Resp), "localhost"));
+    }
+    ensure!(!url.contains('@'), "reports would show the password; use --user and --password-file");
+    let (scheme, rest) = url.split_once("://").unwrap_or(("redis", url));
+    let protocol = Protocol::of_scheme(scheme).ok_or_else(|| {
+        anyhow!(
+            "`{scheme}` is not redis, rediss, http, memcached, memcached-meta or memcached-binary"
+        )
+    })?;
+    let default_port = match protocol {
+        Protocol::Resp => 6379,
+        Protocol::Http => 8080,
+        _ => 11211,
+    };
+    let rest = rest.trim_end_matches('/');
+    let with_port =
+        rest.rsplit_once(':').filter(|(host, _)| !host.contains(':') || host.ends_with(']'));
+    let (host, port) =
+        with_port.map_or((rest, Ok(default_port)), |(host, port)| (host, port.parse()));
+    let host = host.trim_matches(['[', ']']);
+    let address = port.ok().and_then(|port| (host, port).to_socket_addrs().ok()?.next());
+    let address = address.ok_or_else(|| anyhow!("`{rest}` is not host:port"))?;
+    Ok((Target::at(Address::Tcp(address), protocol), host))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn urls_determine_address_and_protocol() {
+        let check = |url: &str, address: &str, protocol| {
+            let address = Address::Tcp(address.parse().unwrap());
+            assert_eq!(parse_url(url).unwrap().0, Target::at(address, protocol), "{url}");
+        };
+        check("127.0.0.1:7000", "127.0.0.1:7000", Protocol::Resp);
+        check("127.0.0.1", "127.0.0.1:6379", Protocol::Resp);
+        check("redis://127.0.0.1:1/", "127.0.0.1:1", Protocol::Resp);
+        check("rediss://127.0.0.1:1", "127.0.0.1:1", Protocol::Resp);
+        check("memcached://127.0.0.1", "127.0.0.1:11211", Protocol::MemcachedText);
+        check("[::1]:5", "[::1]:5", Protocol::Resp);
+        check("::1", "[::1]:6379", Protocol::Resp);
+        check("http://127.0.0.1", "127.0.0.1:8080", Protocol::Http);
+        assert_eq!(parse_url("unix:///tmp/s").unwrap().0.address, Address::Unix("/tmp/s".into()));
+        let error = |url| parse_url(url).unwrap_err().to_string();
+        assert!(error("https://127.0.0.1:8080").contains("not redis"));
+        assert!(error("redis://:secret@127.0.0.1").contains("--password-file"));
+    }
+}
