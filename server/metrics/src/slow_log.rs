@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 
 use velodrome_access::audit::first_secret_arg;
-use velodrome_protocol::command::Spec;
+use velodrome_protocol::command::{CommandLog, Spec};
 use velodrome_protocol::resp::{Args, Encoder};
 
 /// Arguments kept per command.
@@ -33,6 +33,27 @@ pub struct Measured {
     pub reply_bytes: usize,
 }
 
+/// A command's arguments as a log keeps them.
+#[derive(Debug)]
+pub struct Excerpt(Vec<Vec<u8>>);
+
+impl Excerpt {
+    /// Shortens the arguments and removes secrets.
+    #[must_use]
+    pub fn of(spec: &'static Spec, args: Args<'_>) -> Self {
+        Self(truncated_args(spec, args))
+    }
+}
+
+/// A command on its way to the logs.
+#[derive(Debug)]
+pub struct LoggedCommand {
+    /// Each log whose threshold it reaches, with its time or size.
+    pub amounts: Vec<(CommandLog, u64)>,
+    /// Its arguments, which are shortened first because they may be very large.
+    pub excerpt: Excerpt,
+}
+
 /// A slow command.
 pub struct SlowCommand<'a> {
     /// Higher than that of all earlier entries.
@@ -42,9 +63,7 @@ pub struct SlowCommand<'a> {
     /// How long it took in microseconds, or its size in bytes.
     pub amount: u64,
     /// The command.
-    pub spec: &'static Spec,
-    /// Its arguments.
-    pub args: Args<'a>,
+    pub excerpt: &'a Excerpt,
     /// The client's address and name; empty if the client is connected to another shard.
     pub client: (&'a str, &'a str),
 }
@@ -61,7 +80,7 @@ impl SlowLog {
             id: slow.id,
             at_s: slow.at_s,
             amount: slow.amount,
-            args: truncated_args(slow),
+            args: slow.excerpt.0.clone(),
             peer: peer.to_owned(),
             name: name.to_owned(),
         });
@@ -100,12 +119,12 @@ impl SlowLog {
 }
 
 /// The arguments, truncated and redacted for the slow log.
-fn truncated_args(slow: &SlowCommand<'_>) -> Vec<Vec<u8>> {
-    let count = slow.args.len();
+fn truncated_args(spec: &'static Spec, args: Args<'_>) -> Vec<Vec<u8>> {
+    let count = args.len();
     let kept_count = if count > ARGS_MAX { ARGS_MAX - 1 } else { count };
-    let secret = first_secret_arg(slow.spec, slow.args);
+    let secret = first_secret_arg(spec, args);
     let mut truncated_args: Vec<Vec<u8>> = Vec::with_capacity(kept_count + 1);
-    for (index, arg) in slow.args.iter().take(kept_count).enumerate() {
+    for (index, arg) in args.iter().take(kept_count).enumerate() {
         truncated_args.push(match arg.len() {
             _ if secret.is_some_and(|from| index >= from) => b"(redacted)".to_vec(),
             ..=ARG_BYTES_MAX => arg.to_vec(),
@@ -139,7 +158,10 @@ mod tests {
         let args = Args::new(arg.as_bytes(), &spans);
         let client = ("10.0.0.1:7", "me");
         let spec = find_full(command.as_bytes()).unwrap();
-        log.record(&SlowCommand { id, at_s: 5, amount: 9, spec, args, client }, 2);
+        log.record(
+            &SlowCommand { id, at_s: 5, amount: 9, excerpt: &Excerpt::of(spec, args), client },
+            2,
+        );
     }
 
     #[test]

@@ -136,7 +136,7 @@ mod tests {
 
     use crate::simulation::test_client::TestClient;
     use velodrome_metrics::latency_events::Spike;
-    use velodrome_metrics::slow_log::SlowCommand;
+    use velodrome_metrics::slow_log::{Excerpt, SlowCommand};
 
     #[test]
     fn slow_log_length_limit_spans_all_shards() {
@@ -147,7 +147,13 @@ mod tests {
             let id = conversation.shard.env.node_state.next_log_id(super::CommandLog::Slow);
             // Half of the slow commands ran on another shard.
             if round % 2 == 0 {
-                let slow = SlowCommand { id, at_s: 0, amount: 1, spec, args, client: ("", "") };
+                let slow = SlowCommand {
+                    id,
+                    at_s: 0,
+                    amount: 1,
+                    excerpt: &Excerpt::of(spec, args),
+                    client: ("", ""),
+                };
                 conversation.shard.env.metrics.command_logs[super::CommandLog::Slow as usize]
                     .record(&slow, 3);
             }

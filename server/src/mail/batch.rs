@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use velodrome_config::Consistency;
 use velodrome_data::{ItemTransfer, WaitCondition, ZeroCopyValue};
 use velodrome_engine::LargeRequest;
-use velodrome_metrics::slow_log::Measured;
+use velodrome_metrics::slow_log::LoggedCommand;
 use velodrome_net::ConnId;
 use velodrome_protocol::command::Spec;
 use velodrome_protocol::resp::{Args, ArgumentBuffer, ArgumentRange, Proto};
@@ -340,9 +340,9 @@ pub(crate) enum Message {
     /// Ends a claim, with the client's reply if it was served.
     #[serde(skip)]
     Release { blocked: TransactionId, reply: Option<Reply> },
-    /// A forwarded request was slow or large, or hot keys are being tracked.
+    /// A forwarded request was slow or large.
     #[serde(skip)]
-    Notable { conn: ConnId, measured: Measured, args: ArgumentBuffer },
+    Notable { conn: ConnId, command: LoggedCommand },
     /// Output for clients that run MONITOR.
     #[serde(skip)]
     Monitor(String),

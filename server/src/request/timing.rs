@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 
 use velodrome_metrics::command_times::TimingSample;
 use velodrome_metrics::latency_events::Spike;
-use velodrome_metrics::slow_log::{Measured, SlowCommand};
+use velodrome_metrics::slow_log::{Excerpt, LoggedCommand, Measured, SlowCommand};
 use velodrome_net::ConnId;
 use velodrome_protocol::command::{CommandLog, Spec, flags};
 use velodrome_protocol::resp::{Args, ArgumentBuffer};
@@ -148,26 +148,22 @@ impl Shard {
         measured: Measured,
         args: Args<'_>,
     ) {
+        let spec = Spec::of(args).ok().filter(|_| self.is_notable(measured, args));
+        let Some(command) = spec.and_then(|spec| self.note(spec, measured, args)) else { return };
         match request.ticket {
-            _ if !self.is_notable(measured, args) => {}
             Ticket::Reply { conn, .. } if self.env.routes.is_local(from) => {
-                self.env.send(
-                    from,
-                    Message::Notable { conn, measured, args: ArgumentBuffer::of(args) },
-                );
+                self.env.send(from, Message::Notable { conn, command });
             }
-            _ => self.log_request(None, measured, args),
+            _ => self.log_request(None, &command),
         }
     }
 
     /// Logs a forwarded request of the client on `conn`.
-    pub(crate) fn log_request(&mut self, conn: Option<ConnId>, measured: Measured, args: Args<'_>) {
+    pub(crate) fn log_request(&mut self, conn: Option<ConnId>, command: &LoggedCommand) {
         let profile =
             conn.and_then(|conn| self.worker.session(conn)).map(|session| &session.profile);
         let (peer, name) = profile.map(|it| (it.peer.clone(), it.name.clone())).unwrap_or_default();
-        if let Ok(spec) = Spec::of(args) {
-            self.log_command(spec, measured, args, (&peer, &name));
-        }
+        self.write_logs(command, (&peer, &name));
     }
 
     /// Records a command wherever it [is notable](Self::is_notable).
@@ -178,16 +174,27 @@ impl Shard {
         args: Args<'_>,
         client: (&str, &str),
     ) {
-        for (log, amount) in
-            self.logs_for(measured, args).filter(|_| !spec.flags.contains(flags::SKIP_SLOWLOG))
-        {
-            let (id, at_s) = (self.env.node_state.next_log_id(log), self.env.ctx.wall_ms() / 1000);
-            let named = self.with_first_line(spec, args);
-            let args = named.as_ref().map_or(args, ArgumentBuffer::all);
-            let (_, entries_max) = self.env.config.command_log_limits()[log as usize];
-            let command = SlowCommand { id, at_s, amount, spec, args, client };
-            self.env.metrics.command_logs[log as usize].record(&command, entries_max);
+        if let Some(command) = self.note(spec, measured, args) {
+            self.write_logs(&command, client);
         }
+    }
+
+    fn write_logs(&mut self, command: &LoggedCommand, client: (&str, &str)) {
+        for &(log, amount) in &command.amounts {
+            let (id, at_s) = (self.env.node_state.next_log_id(log), self.env.ctx.wall_ms() / 1000);
+            let (_, entries_max) = self.env.config.command_log_limits()[log as usize];
+            let entry = SlowCommand { id, at_s, amount, excerpt: &command.excerpt, client };
+            self.env.metrics.command_logs[log as usize].record(&entry, entries_max);
+        }
+    }
+
+    /// Counts a command among the hot keys and the latency spikes. Returns it if it also belongs in a log.
+    fn note(
+        &mut self,
+        spec: &'static Spec,
+        measured: Measured,
+        args: Args<'_>,
+    ) -> Option<LoggedCommand> {
         if let Some(tracker) = self.env.metrics.hot_keys.as_mut().filter(|it| it.is_active()) {
             let keys: Vec<_> =
                 spec.keys_in(args).map(|(key, _)| (key, velodrome_ring::slot(key))).collect();
@@ -197,6 +204,13 @@ impl Shard {
             );
         }
         self.took(Spike::Command, measured.took_ns / 1_000_000);
+        let amounts: Vec<_> = self.logs_for(measured, args).collect();
+        if amounts.is_empty() || spec.flags.contains(flags::SKIP_SLOWLOG) {
+            return None;
+        }
+        let named = self.with_first_line(spec, args);
+        let excerpt = Excerpt::of(spec, named.as_ref().map_or(args, ArgumentBuffer::all));
+        Some(LoggedCommand { amounts, excerpt })
     }
 
     /// EVALSHA with the beginning of its script behind the name, which says little to people.

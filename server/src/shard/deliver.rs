@@ -437,9 +437,7 @@ impl Shard {
                 self.claim(from, blocked, (ticket, is_servable), wire)
             }
             Message::Release { blocked, reply } => self.worker.release(blocked, reply),
-            Message::Notable { conn, measured, args } => {
-                self.log_request(Some(conn), measured, args.all())
-            }
+            Message::Notable { conn, command } => self.log_request(Some(conn), &command),
             // Already handled by the link.
             Message::Clock { .. } => {}
             Message::LeaseRequest { requested_ms } => {
