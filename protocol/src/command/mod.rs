@@ -33,7 +33,7 @@ pub use table::command_log::{CommandLog, SlowlogCommand};
 pub use table::connection::Hello;
 pub use table::functions::{FunctionCommand, RestorePolicy};
 pub use table::geo::{
-    GeoCommand, GeoDetails, GeoFrom, GeoSearch, GeoShape, LATITUDE_MAX, parse_coordinates,
+    GeoCommand, GeoDetails, GeoFrom, GeoSearch, GeoShape, GeoUnit, LATITUDE_MAX, parse_coordinates,
 };
 pub use table::hash_expiry::FieldCommand;
 pub use table::hashes::{HashCommand, HashRead, HashWrite};
@@ -164,7 +164,7 @@ pub enum Command<'a> {
     /// `GEOADD key …`, `GEOSEARCH key …` and related commands
     Geo { key: &'a [u8], command: GeoCommand<'a> },
     /// `GEOSEARCHSTORE destination source …`
-    GeoSearchStore { keys: Keys<'a>, search: GeoSearch<'a>, distances: bool },
+    GeoSearchStore { keys: Keys<'a>, search: GeoSearch<'a> },
     /// `PFADD key element…`
     PfAdd { key: &'a [u8], elements: Args<'a> },
     /// `PFCOUNT key…` and `PFMERGE key source…`

@@ -61,7 +61,7 @@ mod tests {
 
     #[test]
     fn only_exact_names_match() {
-        for name in ["vadd", "debug", "client|capa", "json.get"] {
+        for name in ["vadd", "debug", "client|import-source", "json.get"] {
             assert!(is_unsupported_command(name), "{name}");
         }
         for name in

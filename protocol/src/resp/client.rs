@@ -7,7 +7,7 @@ use memchr::memchr;
 
 use super::error::ProtocolError;
 use super::limits::{INLINE_LEN_MAX_BYTES, REPLY_DEPTH_MAX, REQUEST_LEN_HARD_MAX_BYTES};
-use super::number::{parse_f64, parse_i64};
+use super::number::parse_i64;
 
 /// A complete reply, borrowing from the input buffer.
 #[derive(Clone, Debug, PartialEq)]
@@ -257,7 +257,7 @@ impl Token {
         let number = match kind {
             b'+' | b'-' | b'(' => 0,
             b'_' if text.is_empty() => -1,
-            b',' => parse_f64(text).map_or(Err(text), |_| Ok(0)).or_else(nan)?,
+            b',' => double(text).map(|_| 0).ok_or(ProtocolError::InvalidReply)?,
             b'#' if matches!(text, b"t" | b"f") => 0,
             b':' => parse_i64(text).ok_or(ProtocolError::InvalidReply)?,
             b'$' | b'=' | b'!' => length(text, REQUEST_LEN_HARD_MAX_BYTES)?,
@@ -314,9 +314,9 @@ impl Token {
     }
 }
 
-/// Accepts `nan`, which is valid in a reply although `parse_f64` rejects it.
-fn nan(text: &[u8]) -> Result<i64, ProtocolError> {
-    if matches!(text, b"nan" | b"-nan") { Ok(0) } else { Err(ProtocolError::InvalidReply) }
+/// Unlike an argument, a reply may be `nan`, or a long double beyond the range of a double.
+fn double(text: &[u8]) -> Option<f64> {
+    std::str::from_utf8(text).ok()?.parse().ok()
 }
 
 /// Parses the length of a RESP string or aggregate, where -1 means null.
@@ -344,7 +344,7 @@ fn build<'a>(rest: &mut &'a [u8], depth: usize) -> Result<Value<'a>, ProtocolErr
         b':' => Value::Integer(token.number),
         b'$' | b'*' | b'_' if token.number < 0 => Value::Null,
         b'$' => Value::Bulk(body),
-        b',' => Value::Double(parse_f64(text).unwrap_or(f64::NAN)),
+        b',' => Value::Double(double(text).unwrap_or(f64::NAN)),
         b'#' => Value::Boolean(text == b"t"),
         b'(' => Value::BigNumber(text),
         b'=' => Value::Verbatim { format: [body[0], body[1], body[2]], text: &body[4..] },

@@ -371,7 +371,6 @@ mod tests {
             ("+@nope", "Unknown command or category name in ACL"),
             ("-config|nope", "Unknown command or category name in ACL"),
             ("+select|0", "Allowing a command only with certain first arguments is not supported"),
-            ("(+get", "Unmatched parenthesis"),
             ("(on)", "Syntax error"),
             ("(~a))", "Syntax error"),
             ("#12", "The password hash must be exactly 64 characters"),
@@ -382,6 +381,8 @@ mod tests {
             let expected = format!("Error in ACL SETUSER modifier '{rule}': {reason}");
             assert!(error.starts_with(&expected), "{error}");
         }
+        let error = user("~x").apply_rules(["(+get"].into_iter()).unwrap_err();
+        assert_eq!(error, "Unmatched parenthesis in acl selector starting at '(+get'.");
         for full in ["~* ~a", "~* %R~a", "&* &a"] {
             let error = User::parse("ann", full).unwrap_err();
             assert!(error.contains("is not valid and does not have any effect"), "{error}");

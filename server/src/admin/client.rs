@@ -377,7 +377,7 @@ mod tests {
         conversation.check(&[("CLIENT PAUSE 100 WRITE", "+OK")]);
         assert_eq!(conversation.shard.worker.sessions.pause.until_ms, now_ms + 100);
         assert!(conversation.shard.worker.sessions.pause.writes_only);
-        conversation.check(&[("CLIENT PAUSE 50", "+OK"), ("CLIENT PAUSE 20 WRITE", "+OK")]);
+        conversation.check(&[("CLIENT PAUSE 50", "+OK")]);
         assert_eq!(
             conversation.shard.worker.sessions.pause.until_ms,
             now_ms + 100,

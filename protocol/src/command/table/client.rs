@@ -6,7 +6,7 @@ use crate::command::tokens::{Tokens, choice, integer, is, on_off, timeout_ms};
 use crate::command::{Command, CommandError, Decoded};
 use crate::resp::Args;
 
-use super::client_filter::{ClientFilter, FILTERS};
+use super::client_filter::{ClientFilter, ClientProperty, FILTERS, INVALID_ID};
 use super::connection::client_name;
 
 /// `CLIENT …`
@@ -281,7 +281,15 @@ fn kill(args: Args<'_>) -> Decoded<'_> {
     if args.len() == 3 {
         return Ok(Command::Client(ClientCommand::KillAddress { address: args.get(2) }));
     }
-    Ok(Command::Client(ClientCommand::Kill(ClientFilter::parse(args.slice(2), true)?)))
+    let filter = ClientFilter::parse(args.slice(2), true)?;
+    let is_invalid = |id| integer(id).is_ok_and(|id| id < 1);
+    if filter
+        .conditions()
+        .any(|(it, _)| matches!(it, ClientProperty::Ids(ids) if ids.iter().any(is_invalid)))
+    {
+        return Err(INVALID_ID);
+    }
+    Ok(Command::Client(ClientCommand::Kill(filter)))
 }
 
 fn pause(args: Args<'_>) -> Decoded<'_> {

@@ -97,6 +97,8 @@ pub(super) const FILTERS: &[Arg] = &[
     Arg::string("not-ip").after("NOT-IP").optional().since("9.0.0"),
 ];
 
+pub(super) const INVALID_ID: CommandError =
+    CommandError::Static("ERR client-id should be greater than 0");
 /// The flags that CLIENT LIST can show in Redis or Valkey.
 const FLAG_LETTERS: &[u8] = b"OSMPxbtRBdcuAUreTIiEN";
 
@@ -137,8 +139,8 @@ fn condition<'a>(
     let (name, is_wanted) = negated.map_or((token, true), |(_, name)| (name, false));
     if is(name, "ID") {
         let ids = || args.slice(args.len() - tokens.remaining()).iter().map_while(parse_i64);
-        if ids().next().is_none() || ids().any(|id| id < 1) {
-            return Err(CommandError::Static("ERR client-id should be greater than 0"));
+        if ids().next().is_none() {
+            return Err(tokens.next().map_or(CommandError::Syntax, |_| INVALID_ID));
         }
         let ids = tokens.take(ids().count()).ok_or(CommandError::Syntax)?;
         return Ok((ClientProperty::Ids(ids), is_wanted));

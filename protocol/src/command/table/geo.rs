@@ -1,5 +1,7 @@
 //! Geospatial indexes: GEOADD, GEOSEARCH and related commands.
 
+use std::num::NonZeroU64;
+
 use crate::command::flags::{DENYOOM, READONLY, WRITE};
 use crate::command::spec::{Arg, KEY, KeySpec, Spec, all_but_last};
 use crate::command::tokens::{Tokens, choice, integer, is};
@@ -22,8 +24,8 @@ pub enum GeoCommand<'a> {
     Positions { members: Args<'a> },
     /// `GEOHASH key member…`
     Hashes { members: Args<'a> },
-    /// `GEODIST key member member [unit]`, with the unit's length in metres.
-    Distance { one: &'a [u8], other: &'a [u8], unit_m: f64 },
+    /// `GEODIST key member member [unit]`
+    Distance { one: &'a [u8], other: &'a [u8], unit: GeoUnit },
     /// `GEOSEARCH key …`, and `GEORADIUS` and related commands
     Search(GeoSearch<'a>),
 }
@@ -35,12 +37,12 @@ pub struct GeoSearch<'a> {
     pub from: GeoFrom<'a>,
     /// The search area.
     pub shape: GeoShape<'a>,
-    /// The length in metres of the unit for distances in the reply.
-    pub unit_m: f64,
+    /// The unit for distances in the reply.
+    pub unit: GeoUnit,
     /// Whether to return the nearest member first or last. `None` for unsorted.
     pub ascending: Option<bool>,
     /// The maximum number of results.
-    pub count: Option<u64>,
+    pub count: Option<NonZeroU64>,
     /// `ANY`: stop at `count` matches, even if they are not the nearest.
     pub any: bool,
     /// The details to return for each member.
@@ -70,7 +72,7 @@ pub enum GeoShape<'a> {
 /// The details to return with each member's name.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct GeoDetails {
-    /// `WITHDIST`
+    /// `WITHDIST`, or `STOREDIST` if the result is stored.
     pub distance: bool,
     /// `WITHHASH`
     pub hash: bool,
@@ -78,7 +80,35 @@ pub struct GeoDetails {
     pub coordinates: bool,
 }
 
-const UNITS: &[(&str, f64)] = &[("M", 1.0), ("KM", 1000.0), ("FT", 0.3048), ("MI", 1609.34)];
+/// A unit of length.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[allow(missing_docs, reason = "the names say it")]
+pub enum GeoUnit {
+    Metre,
+    Kilometre,
+    Foot,
+    Mile,
+}
+
+impl GeoUnit {
+    /// Its length.
+    #[must_use]
+    pub fn metres(self) -> f64 {
+        match self {
+            Self::Metre => 1.0,
+            Self::Kilometre => 1000.0,
+            Self::Foot => 0.3048,
+            Self::Mile => 1609.34,
+        }
+    }
+}
+
+const UNITS: &[(&str, GeoUnit)] = &[
+    ("M", GeoUnit::Metre),
+    ("KM", GeoUnit::Kilometre),
+    ("FT", GeoUnit::Foot),
+    ("MI", GeoUnit::Mile),
+];
 const UNIT: Arg = Arg::one_of(
     "unit",
     &[Arg::pure_token("M"), Arg::pure_token("KM"), Arg::pure_token("FT"), Arg::pure_token("MI")],
@@ -162,12 +192,12 @@ pub(super) const SPECS: &[Spec] = &[
     .keys(READS)
     .args(&[KEY, MEMBERS]),
     Spec::new("geodist", -4, READONLY, |args| {
-        let unit_m = match args.len() {
-            4 => 1.0,
-            5 => unit(args.get(4))?,
+        let unit = match args.len() {
+            4 => GeoUnit::Metre,
+            5 => unit_of(args.get(4))?,
             _ => return Err(CommandError::Syntax),
         };
-        with_key(args, GeoCommand::Distance { one: args.get(2), other: args.get(3), unit_m })
+        with_key(args, GeoCommand::Distance { one: args.get(2), other: args.get(3), unit })
     })
     .doc("3.2.0", "Returns the distance between two members of a geospatial index")
     .keys(READS)
@@ -181,7 +211,7 @@ pub(super) const SPECS: &[Spec] = &[
     .args(&[KEY, FROM, BY, ORDER, COUNT, WITH_COORD, WITH_DIST, WITH_HASH]),
     Spec::new("geosearchstore", -8, WRITE.and(DENYOOM), |args| {
         let (search, distances) = search(args, 3, "geosearchstore")?;
-        Ok(Command::GeoSearchStore { keys: Keys::plain(args.range(1..3)), search, distances })
+        Ok(store(Keys::plain(args.range(1..3)), search, distances))
     })
     .doc(
         "6.2.0",
@@ -263,7 +293,12 @@ fn with_key<'a>(args: Args<'a>, command: GeoCommand<'a>) -> Decoded<'a> {
 }
 
 /// Parses a distance unit (M, KM, FT or MI), and returns its length in metres.
-fn unit(token: &[u8]) -> Result<f64, CommandError> {
+fn store<'a>(keys: Keys<'a>, mut search: GeoSearch<'a>, distances: bool) -> Command<'a> {
+    search.with.distance = distances;
+    Command::GeoSearchStore { keys, search }
+}
+
+fn unit_of(token: &[u8]) -> Result<GeoUnit, CommandError> {
     const INVALID: CommandError =
         CommandError::Static("ERR unsupported unit provided. please use M, KM, FT, MI");
     choice(token, UNITS).map_err(|_| INVALID)
@@ -274,7 +309,7 @@ fn number(token: &[u8], error: &'static str) -> Result<f64, CommandError> {
 }
 
 /// Parses a length and converts it to metres.
-fn length(token: &[u8], unit_m: f64, what: &'static str) -> Result<f64, CommandError> {
+fn length(token: &[u8], unit: GeoUnit, what: &'static str) -> Result<f64, CommandError> {
     let (not_numeric, negative) = match what {
         "radius" => ("ERR need numeric radius", "ERR radius cannot be negative"),
         "width" => ("ERR need numeric width", "ERR height or width cannot be negative"),
@@ -282,7 +317,7 @@ fn length(token: &[u8], unit_m: f64, what: &'static str) -> Result<f64, CommandE
     };
     match number(token, not_numeric)? {
         length if length < 0.0 => Err(CommandError::Static(negative)),
-        length => Ok(length * unit_m),
+        length => Ok(length * unit.metres()),
     }
 }
 
@@ -324,7 +359,7 @@ fn search<'a>(
     from: usize,
     name: &str,
 ) -> Result<(GeoSearch<'a>, bool), CommandError> {
-    let (mut centre, mut shape, mut unit_m, mut distances) = (None, None, 1.0, false);
+    let (mut centre, mut shape, mut unit, mut distances) = (None, None, GeoUnit::Metre, false);
     let mut options = Options::default();
     let mut tokens = Tokens::new(args, from);
     while let Some(token) = tokens.next() {
@@ -338,14 +373,14 @@ fn search<'a>(
             }
             () if is(token, "BYRADIUS") && shape.is_none() => {
                 let radius = tokens.value()?;
-                unit_m = unit(tokens.value()?)?;
-                shape = Some(GeoShape::Circle(length(radius, unit_m, "radius")?));
+                unit = unit_of(tokens.value()?)?;
+                shape = Some(GeoShape::Circle(length(radius, unit, "radius")?));
             }
             () if is(token, "BYBOX") && shape.is_none() => {
                 let (width, height) = (tokens.value()?, tokens.value()?);
-                unit_m = unit(tokens.value()?)?;
-                let width = length(width, unit_m, "width")?;
-                shape = Some(GeoShape::Box(width, length(height, unit_m, "height")?));
+                unit = unit_of(tokens.value()?)?;
+                let width = length(width, unit, "width")?;
+                shape = Some(GeoShape::Box(width, length(height, unit, "height")?));
             }
             () if is(token, "BYPOLYGON") && shape.is_none() && centre.is_none() => {
                 let vertices = vertices(&mut tokens)?;
@@ -367,7 +402,7 @@ fn search<'a>(
                 .into(),
         ));
     }
-    Ok((options.search(from, shape, unit_m)?, distances))
+    Ok((options.search(from, shape, unit)?, distances))
 }
 
 /// Consumes `count (longitude latitude)…`.
@@ -407,8 +442,8 @@ fn georadius(args: Args<'_>, by_member: bool, may_store: bool) -> Decoded<'_> {
             (GeoFrom::Coordinates(longitude, latitude), 4)
         }
     };
-    let unit_m = unit(args.get(at + 1))?;
-    let shape = GeoShape::Circle(length(args.get(at), unit_m, "radius")?);
+    let unit = unit_of(args.get(at + 1))?;
+    let shape = GeoShape::Circle(length(args.get(at), unit, "radius")?);
     let (mut options, mut tokens) = (Options::default(), Tokens::new(args, at + 2));
     // The argument index of the destination key, and whether it stores distances.
     let mut destination = None;
@@ -422,7 +457,7 @@ fn georadius(args: Args<'_>, by_member: bool, may_store: bool) -> Decoded<'_> {
         }
     }
     let has_details = options.with != GeoDetails::default();
-    let search = options.search(from, shape, unit_m)?;
+    let search = options.search(from, shape, unit)?;
     match destination {
         None => with_key(args, GeoCommand::Search(search)),
         Some(_) if has_details => Err(CommandError::Static(
@@ -430,7 +465,7 @@ fn georadius(args: Args<'_>, by_member: bool, may_store: bool) -> Decoded<'_> {
         )),
         Some((at, distances)) => {
             let keys = Keys::destination_last(args.range(1..at + 1));
-            Ok(Command::GeoSearchStore { keys, search, distances })
+            Ok(store(keys, search, distances))
         }
     }
 }
@@ -439,7 +474,7 @@ fn georadius(args: Args<'_>, by_member: bool, may_store: bool) -> Decoded<'_> {
 #[derive(Default)]
 struct Options {
     ascending: Option<bool>,
-    count: Option<u64>,
+    count: Option<NonZeroU64>,
     any: bool,
     with: GeoDetails,
 }
@@ -457,7 +492,7 @@ impl Options {
             () if is(token, "COUNT") => {
                 let count = u64::try_from(integer(tokens.value()?)?).ok();
                 let error = CommandError::Static("ERR COUNT must be > 0");
-                self.count = Some(count.filter(|count| *count > 0).ok_or(error)?);
+                self.count = Some(count.and_then(NonZeroU64::new).ok_or(error)?);
             }
             () => return Err(CommandError::Syntax),
         }
@@ -469,7 +504,7 @@ impl Options {
         self,
         from: GeoFrom<'a>,
         shape: GeoShape<'a>,
-        unit_m: f64,
+        unit: GeoUnit,
     ) -> Result<GeoSearch<'a>, CommandError> {
         let Self { mut ascending, count, any, with } = self;
         if any && count.is_none() {
@@ -479,6 +514,6 @@ impl Options {
         if count.is_some() && !any && ascending.is_none() {
             ascending = Some(true);
         }
-        Ok(GeoSearch { from, shape, unit_m, ascending, count, any, with })
+        Ok(GeoSearch { from, shape, unit, ascending, count, any, with })
     }
 }

@@ -83,7 +83,7 @@ pub struct Trim {
     /// The strategy and threshold.
     pub to: TrimTo,
     /// The maximum number of entries to remove. 0 means no limit.
-    pub limit: u64,
+    pub limit: u32,
     /// What happens to entries that consumer groups refer to.
     pub references: References,
 }
@@ -628,7 +628,8 @@ impl TrimOptions {
                 let limit = limit.unwrap_or(if self.is_approximate { TRIM_LIMIT } else { 0 });
                 return Ok(to.map(|to| Trim {
                     to,
-                    limit,
+                    // No stream has that many entries.
+                    limit: u32::try_from(limit).unwrap_or(u32::MAX),
                     references: self.references.unwrap_or_default(),
                 }));
             }

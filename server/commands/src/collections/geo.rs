@@ -174,7 +174,7 @@ fn find_matches<'a>(
         GeoFrom::Member(_) if view.is_empty() => return Ok(Vec::new()),
         GeoFrom::Member(member) => point_of(view.get(member).ok_or(NO_MEMBER)?.score),
     };
-    let count_max = search.count.map_or(usize::MAX, |count| count as usize);
+    let count_max = search.count.map_or(usize::MAX, |count| count.get() as usize);
     let area = Area::new(search.shape, centre);
     let candidates = cells_between(area.corners()).into_iter().flat_map(|scores| {
         let ranks = view.rank(scores.start, b"")..view.rank(scores.end, b"");
@@ -253,10 +253,10 @@ fn write_reply(view: &View<'_>, command: &GeoCommand<'_>, out: &mut Encoder<'_>)
                 }
             }
         }
-        GeoCommand::Distance { one, other, unit_m } => match (view.get(one), view.get(other)) {
+        GeoCommand::Distance { one, other, unit } => match (view.get(one), view.get(other)) {
             (Some(one), Some(other)) => {
                 let distance = distance(point_of(one.score), point_of(other.score));
-                out.bulk_str(&format!("{:.4}", distance / unit_m));
+                out.bulk_str(&format!("{:.4}", distance / unit.metres()));
             }
             _ => out.null(),
         },
@@ -279,7 +279,7 @@ fn write_matches(found: &[(Row<'_>, f64)], search: &GeoSearch<'_>, out: &mut Enc
         }
         out.bulk(row.name);
         if with.distance {
-            out.bulk_str(&format!("{:.4}", distance / search.unit_m));
+            out.bulk_str(&format!("{:.4}", distance / search.unit.metres()));
         }
         if with.hash {
             out.integer(row.score as i64);
@@ -315,11 +315,10 @@ fn geohash(point: Point) -> String {
 fn rows_to_store(
     view: &View<'_>,
     search: &GeoSearch<'_>,
-    distances: bool,
 ) -> Result<(Vec<u8>, usize), &'static str> {
     let mut found = find_matches(view, search)?;
-    if distances {
-        found.iter_mut().for_each(|(row, distance)| row.score = *distance / search.unit_m);
+    if search.with.distance {
+        found.iter_mut().for_each(|(row, distance)| row.score = *distance / search.unit.metres());
     }
     let order = |one: &Row<'_>, other: &Row<'_>| {
         one.score.total_cmp(&other.score).then_with(|| one.name.cmp(other.name))
@@ -334,12 +333,11 @@ pub(crate) async fn store(
     keyspace: &mut impl Keyspace,
     keys: &Keys<'_>,
     search: &GeoSearch<'_>,
-    distances: bool,
     out: &mut Encoder<'_>,
 ) -> Result<(), Failure> {
     let item = keyspace.fetch(keys.key(1)).await?;
     let source = CollectionRef::fetched(item.as_ref(), Kind::Sorted, keyspace.collection_seed())?;
-    let (rows, count) = rows_to_store(&source.view(), search, distances)?;
+    let (rows, count) = rows_to_store(&source.view(), search)?;
     store_result(keyspace, keys.key(0), (Kind::Sorted, rows, count), out).await
 }
 

@@ -68,9 +68,7 @@ pub async fn run_on_keys(
         Command::PfCountOrMerge { keys, stores } => {
             hyperloglog::merge(keyspace, keys, *stores, out).await
         }
-        Command::GeoSearchStore { keys, search, distances } => {
-            geo::store(keyspace, keys, search, *distances, out).await
-        }
+        Command::GeoSearchStore { keys, search } => geo::store(keyspace, keys, search, out).await,
         Command::Sort { keys, sort } => sort::run(keyspace, keys, sort, out).await,
         Command::ReadStreams(read) => streams::read::run(keyspace, read, out).await,
         _ => unreachable!("the route of {command:?} is not many keys"),

@@ -127,7 +127,7 @@ fn surplus(stream: &Stream<'_>, trim: &Trim, added: Option<StreamId>) -> u64 {
             before.end - before.start + u64::from(added.is_some_and(|added| added < id))
         }
     };
-    if trim.limit > 0 { surplus.min(trim.limit) } else { surplus }
+    if trim.limit > 0 { surplus.min(trim.limit.into()) } else { surplus }
 }
 
 /// Deletes up to `surplus` of the oldest entries that no group refers to.
