@@ -55,7 +55,9 @@ def curl_examples(node):
 
 def run_example(line):
     """Runs an example in a shell. Reads only the start of the response, because event streams never end."""
-    command = f"{line} --silent --show-error --include --max-time 60 | head --lines 12"
+    # A subscription sends nothing after its confirmation.
+    limit_s = 3 if "subscribe/" in line else 60
+    command = f"{line} --silent --show-error --include --max-time {limit_s} | head --lines 12"
     done = subprocess.run(command, shell=True, capture_output=True, text=True, timeout=90)
     assert done.stdout.startswith("HTTP/1.1 20"), f"{line}\n{done.stdout}{done.stderr}"
 

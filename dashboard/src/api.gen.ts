@@ -4887,7 +4887,7 @@ export interface operations {
             path: {
                 /**
                  * @description Its percent-encoded arguments may follow, separated by slashes
-                 * @example echo
+                 * @example ping
                  */
                 command: string;
             };

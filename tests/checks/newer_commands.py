@@ -139,8 +139,10 @@ def client_filters_select_by_every_property(node):
     only_velodrome(node)
     send, other = raw(node), raw(node, db=3, client_name="worker")
     other("CLIENT CAPA redirect")
+    # Earlier checks may have left connections open.
+    both = f"ID {send('CLIENT ID')} {other('CLIENT ID')}"
     for selects in ("NAME worker", "DB 3 IP 127.0.0.1", "CAPA r", "NOT-DB 0 NOT-FLAGS P", "DB 0 DB 3"):
-        equal([b"name=worker" in line for line in send(f"CLIENT LIST {selects}").splitlines()], [True], selects)
+        equal([b"name=worker" in line for line in send(f"CLIENT LIST {both} {selects}").splitlines()], [True], selects)
     equal([send("CLIENT KILL NAME worker IDLE 1000"), send("CLIENT KILL NAME worker")], [0, 1])
 
 
