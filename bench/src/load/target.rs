@@ -18,8 +18,8 @@ use crate::server::tls::TlsClient;
 pub(super) struct TargetFlags {
     /// Server address: host:port, redis://host:port, rediss://host:port, memcached://host:port, http://host:port or
     /// unix:/path
-    #[arg(long, default_value = "127.0.0.1:6379")]
-    url: String,
+    #[arg(long, default_value = "127.0.0.1:6379", value_parser = parse_url)]
+    url: Url,
     /// Process id of a local server, to measure its CPU time and memory
     #[arg(long)]
     pid: Option<u32>,
@@ -38,6 +38,14 @@ pub(super) struct TargetFlags {
     /// Private key of the client certificate
     #[arg(long, value_name = "FILE", requires = "cert")]
     key: Option<PathBuf>,
+}
+
+#[derive(Clone, Debug)]
+struct Url {
+    target: Target,
+    /// The name that the server's certificate must have.
+    host: String,
+    needs_tls: bool,
 }
 
 /// A server's address and protocol.
@@ -67,12 +75,11 @@ impl Target {
 
 impl TargetFlags {
     pub(super) fn target(&self) -> Result<Target> {
-        let (mut target, host) = parse_url(&self.url).context("--url")?;
-        target.pid = self.pid;
+        let mut target = Target { pid: self.pid, ..self.url.target.clone() };
         if let Some(authorities) = &self.cacert {
             let client_cert = self.cert.as_deref().zip(self.key.as_deref());
-            target.tls = Some(TlsClient::new(host, authorities, client_cert)?);
-        } else if self.url.starts_with("rediss://") {
+            target.tls = Some(TlsClient::new(&self.url.host, authorities, client_cert)?);
+        } else if self.url.needs_tls {
             bail!("rediss:// needs --cacert FILE, such as /etc/ssl/certs/ca-certificates.crt");
         }
         if let Some(path) = &self.password_file {
@@ -91,11 +98,11 @@ impl TargetFlags {
     }
 }
 
-/// The target of a URL, and the host name that its certificate must have.
-fn parse_url(url: &str) -> Result<(Target, &str)> {
+fn parse_url(url: &str) -> Result<Url> {
     if let Some(path) = url.strip_prefix("unix:") {
         let address = Address::Unix(path.trim_start_matches("//").into());
-        return Ok((Target::at(address, Protocol::Resp), "localhost"));
+        let target = Target::at(address, Protocol::Resp);
+        return Ok(Url { target, host: "localhost".into(), needs_tls: false });
     }
     ensure!(!url.contains('@'), "reports would show the password; use --user and --password-file");
     let (scheme, rest) = url.split_once("://").unwrap_or(("redis", url));
@@ -117,7 +124,8 @@ fn parse_url(url: &str) -> Result<(Target, &str)> {
     let host = host.trim_matches(['[', ']']);
     let address = port.ok().and_then(|port| (host, port).to_socket_addrs().ok()?.next());
     let address = address.ok_or_else(|| anyhow!("`{rest}` is not host:port"))?;
-    Ok((Target::at(Address::Tcp(address), protocol), host))
+    let target = Target::at(Address::Tcp(address), protocol);
+    Ok(Url { target, host: host.into(), needs_tls: scheme == "rediss" })
 }
 
 #[cfg(test)]
@@ -128,7 +136,7 @@ mod tests {
     fn urls_determine_address_and_protocol() {
         let check = |url: &str, address: &str, protocol| {
             let address = Address::Tcp(address.parse().unwrap());
-            assert_eq!(parse_url(url).unwrap().0, Target::at(address, protocol), "{url}");
+            assert_eq!(parse_url(url).unwrap().target, Target::at(address, protocol), "{url}");
         };
         check("127.0.0.1:7000", "127.0.0.1:7000", Protocol::Resp);
         check("127.0.0.1", "127.0.0.1:6379", Protocol::Resp);
@@ -138,7 +146,10 @@ mod tests {
         check("[::1]:5", "[::1]:5", Protocol::Resp);
         check("::1", "[::1]:6379", Protocol::Resp);
         check("http://127.0.0.1", "127.0.0.1:8080", Protocol::Http);
-        assert_eq!(parse_url("unix:///tmp/s").unwrap().0.address, Address::Unix("/tmp/s".into()));
+        assert_eq!(
+            parse_url("unix:///tmp/s").unwrap().target.address,
+            Address::Unix("/tmp/s".into())
+        );
         let error = |url| parse_url(url).unwrap_err().to_string();
         assert!(error("https://127.0.0.1:8080").contains("not redis"));
         assert!(error("redis://:secret@127.0.0.1").contains("--password-file"));
