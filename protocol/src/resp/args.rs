@@ -149,6 +149,13 @@ pub struct Args<'a> {
 }
 
 impl<'a> Args<'a> {
+    /// An upper bound for the length of all arguments together, without a pass over them.
+    #[inline]
+    #[must_use]
+    pub fn total_len_max(&self) -> usize {
+        self.bytes.len() + self.unescaped.len()
+    }
+
     /// A view of `spans` over a request's `bytes` that needed no unescaping.
     #[must_use]
     pub const fn new(bytes: &'a [u8], spans: &'a [Span]) -> Self {

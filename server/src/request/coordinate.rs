@@ -593,7 +593,7 @@ impl Shard {
             Recipient::Shard { from, request } => {
                 self.report_if_notable(from, &request, measured, args)
             }
-            _ if self.is_notable(measured, args) => {
+            _ if self.may_be_notable(measured, args) => {
                 let (peer, name) = self.client_of(id);
                 self.log_command(spec, measured, args, (&peer, &name));
             }

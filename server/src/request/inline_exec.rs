@@ -193,7 +193,7 @@ impl Shard {
         }
         if self.is_measured(timed) {
             let client = (&*session.profile.peer, &*session.profile.name);
-            self.end_timing(timed, args, client, wire);
+            self.end_timing(timed, (spec, args), client, wire);
         }
     }
 }

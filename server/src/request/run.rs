@@ -516,7 +516,7 @@ impl Shard {
                 &Publication::new(topic, channel, text),
             );
         }
-        if *command == Command::Sync {
+        if matches!(command, Command::Sync) {
             return self.sync(session);
         }
         if *command == Command::Save

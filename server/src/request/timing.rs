@@ -18,6 +18,8 @@ use crate::shard::store::maintenance::value_len_of;
 
 /// About what a request takes beside its command: its bytes come and go.
 const REQUEST_NS: u64 = 1000;
+/// The most that RESP adds to an argument: its length, and two line ends.
+const FRAMING_BYTES_MAX: usize = 16;
 
 impl Shard {
     /// Starts to time a command unless its weight is 0.
@@ -37,39 +39,43 @@ impl Shard {
     pub(crate) fn end_timing(
         &mut self,
         timed: Option<TimingSample>,
-        args: Args<'_>,
+        (spec, args): (&'static Spec, Args<'_>),
         client: (&str, &str),
         wire: &impl Wire,
     ) {
-        if let Some((spec, measured)) = self.measure(timed, args, wire) {
+        if let Some(measured) = self.measure(timed, spec, args, wire)
+            && self.may_be_notable(measured, args)
+        {
             self.log_command(spec, measured, args, client);
         }
     }
 
     /// Measures a command that has just run, unless it goes on elsewhere and is measured there.
+    #[inline]
     fn measure(
         &mut self,
         timed: Option<TimingSample>,
+        spec: &'static Spec,
         args: Args<'_>,
         wire: &impl Wire,
-    ) -> Option<(&'static Spec, Measured)> {
-        let (spec, took_ns) = match timed {
-            Some(timed) => self.record_time(timed, args, wire)?,
-            None => (Spec::of(args).ok()?, 0),
-        };
-        Some((spec, Measured { took_ns, reply_bytes: self.env.metrics.reply_bytes }))
+    ) -> Option<Measured> {
+        let took_ns = timed.map_or(Some(0), |timed| self.record_time(timed, spec, args, wire))?;
+        Some(Measured { took_ns, reply_bytes: self.env.metrics.reply_bytes })
     }
 
     /// Records how long a command has taken, unless it goes on elsewhere and is timed there.
     fn record_time(
         &mut self,
         timed: TimingSample,
+        spec: &'static Spec,
         args: Args<'_>,
         wire: &impl Wire,
-    ) -> Option<(&'static Spec, u64)> {
+    ) -> Option<u64> {
         let now_ns = wire.now_ns();
         self.env.budget.check_time(now_ns);
-        let spec = Spec::of(args).ok().filter(|_| !self.env.metrics.runs_elsewhere)?;
+        if self.env.metrics.runs_elsewhere {
+            return None;
+        }
         let took_ns = now_ns.saturating_sub(timed.began_ns);
         let times = &mut self.env.metrics.command_times;
         let queued_ns = timed.began_ns.saturating_sub(times.since_ns);
@@ -85,7 +91,7 @@ impl Shard {
                 (took_ns + REQUEST_NS) * u64::from(timed.weight),
             );
         }
-        Some((spec, took_ns))
+        Some(took_ns)
     }
 
     fn add_group_time(&self, slot: u16, ns: u64) {
@@ -114,10 +120,16 @@ impl Shard {
         took_ns
     }
 
-    /// Whether a command belongs in a command log, among the latency spikes, or to a session of HOTKEYS.
-    pub(super) fn is_notable(&self, measured: Measured, args: Args<'_>) -> bool {
+    /// Whether a command may belong in a command log, among the latency spikes, or to a session of HOTKEYS.
+    #[inline]
+    pub(super) fn may_be_notable(&self, measured: Measured, args: Args<'_>) -> bool {
+        let [(slow_us, _), (large_bytes, _), _] = self.env.config.command_log_limits();
         let spike_ms = self.env.config.latency_threshold_ms;
-        self.logs_for(measured, args).next().is_some()
+        let request_bytes_max = args.total_len_max() + (args.len() + 1) * FRAMING_BYTES_MAX;
+        // A negative threshold, which disables its log, becomes a very high one.
+        measured.took_ns / 1000 >= slow_us.cast_unsigned()
+            || request_bytes_max as u64 > large_bytes.cast_unsigned()
+            || measured.reply_bytes > self.env.large_reply_bytes
             || spike_ms > 0 && measured.took_ns / 1_000_000 >= spike_ms
             || self.env.metrics.is_tracking_keys()
     }
@@ -148,7 +160,7 @@ impl Shard {
         measured: Measured,
         args: Args<'_>,
     ) {
-        let spec = Spec::of(args).ok().filter(|_| self.is_notable(measured, args));
+        let spec = Spec::of(args).ok().filter(|_| self.may_be_notable(measured, args));
         let Some(command) = spec.and_then(|spec| self.note(spec, measured, args)) else { return };
         match request.ticket {
             Ticket::Reply { conn, .. } if self.env.routes.is_local(from) => {
@@ -166,7 +178,7 @@ impl Shard {
         self.write_logs(command, (&peer, &name));
     }
 
-    /// Records a command wherever it [is notable](Self::is_notable).
+    /// Records a command wherever it is notable.
     pub(super) fn log_command(
         &mut self,
         spec: &'static Spec,
@@ -241,7 +253,8 @@ impl Shard {
         self.env.metrics.begin_command();
         run(self, wire);
         if self.is_measured(timed)
-            && let Some((_, measured)) = self.measure(timed, args, wire)
+            && let Ok(spec) = Spec::of(args)
+            && let Some(measured) = self.measure(timed, spec, args, wire)
         {
             self.report_if_notable(from, request, measured, args);
         }

@@ -375,7 +375,9 @@ impl Shard {
         }
         if self.is_measured(timed) {
             let client = (&*session.profile.peer, &*session.profile.name);
-            self.end_timing(timed, prepared.args, client, wire);
+            if let Ok(spec) = Spec::of(prepared.args) {
+                self.end_timing(timed, (spec, prepared.args), client, wire);
+            }
             timed.inspect(|timed| session.count_sample(prepared.args, timed.weight));
         }
         true
