@@ -70,7 +70,7 @@ async fn command_in_path(
 /// Runs the command in the path, with the body, if there is one, as its next argument.
 #[utoipa::path(post, path = "/redis/{command}", tag = "Commands",
     params(("command" = String, Path, description = "Its percent-encoded arguments may follow, separated by slashes", example = "ping")),
-    request_body(content = String, content_type = "text/plain", example = "hello"),
+    request_body(content = Option<String>, content_type = "text/plain", example = "hello"),
     responses((status = 200, body = JsonValue), (status = 400, body = Problem)))]
 async fn command_in_path_with_body(
     State(app): State<AppState>,
