@@ -62,7 +62,7 @@ pub(crate) async fn run(
     out: &mut Encoder<'_>,
 ) -> Result<(), Failure> {
     let limit = keyspace.context().result_limit;
-    let mut elements = fetch_elements(keyspace, keys.key(keys.len() - 1), sort).await?;
+    let (mut elements, left_out) = fetch_elements(keyspace, keys.key(keys.len() - 1), sort).await?;
     if !sort.keeps_order() {
         let weights = match sort.by.and_then(Pattern::parse) {
             Some(by) => Some(look_up(keyspace, &elements, &[by], limit.budget()).await?),
@@ -70,8 +70,9 @@ pub(crate) async fn run(
         };
         elements.spans = sorted_spans(&elements, weights.as_ref().unwrap_or(&elements), sort)?;
     }
-    elements.spans.drain(..elements.len().min(sort.offset.max(0) as usize));
-    elements.spans.truncate(usize::try_from(sort.count).unwrap_or(usize::MAX));
+    let (offset, count) = limit_of(sort);
+    elements.spans.drain(..elements.len().min((offset - left_out) as usize));
+    elements.spans.truncate(count as usize);
 
     let (gets, mut budget) = (Get::all_of(sort), limit.budget());
     charge_gets(&gets, &elements, &mut budget)?;
@@ -89,12 +90,18 @@ pub(crate) async fn run(
     Ok(())
 }
 
-/// The elements of the source, in the order that they keep if they are not sorted.
+/// The offset and the count of LIMIT.
+fn limit_of(sort: &Sort<'_>) -> (u64, u64) {
+    (sort.offset.max(0) as u64, u64::try_from(sort.count).unwrap_or(u64::MAX))
+}
+
+/// The elements of the source that the result can have, in the order that they keep if they are not
+/// sorted, and how many that precede them were left out.
 async fn fetch_elements(
     keyspace: &mut impl Keyspace,
     key: &[u8],
     sort: &Sort<'_>,
-) -> Result<Strings, Failure> {
+) -> Result<(Strings, u64), Failure> {
     let item = keyspace.fetch(key).await?;
     let kind = item.as_ref().map_or(Some(Kind::List), ItemTransfer::kind);
     let Some(kind @ (Kind::List | Kind::Set | Kind::Sorted)) = kind else {
@@ -102,17 +109,24 @@ async fn fetch_elements(
     };
     let source = CollectionRef::fetched(item.as_ref(), kind, keyspace.collection_seed())?;
     let (source, mut elements) = (source.view(), Strings::default());
-    keyspace.context().result_limit.budget().charge_each(source.len(), INDEX_BYTES_PER_ELEMENT)?;
-    source.rows().for_each(|row| elements.push(Some(row.name)));
+    let is_in_order = sort.keeps_order() && kind != Kind::Set;
+    let (offset, count) = if is_in_order { limit_of(sort) } else { (0, u64::MAX) };
+    let count = count.min(source.len().saturating_sub(offset));
+    keyspace.context().result_limit.budget().charge_each(count, INDEX_BYTES_PER_ELEMENT)?;
+    let is_reversed = sort.keeps_order() && sort.descending && kind != Kind::List;
+    if count > 0 {
+        let first = if is_reversed { source.len() - offset - count } else { offset };
+        source.rows_from(first).take(count as usize).for_each(|row| elements.push(Some(row.name)));
+    }
     // A set has no order to keep. Sorted, it gives the same result on every node, as Redis promises to scripts and STORE.
     if sort.keeps_order() && kind == Kind::Set {
         let Strings { bytes, spans } = &mut elements;
         spans.sort_unstable_by_key(|(start, end)| &bytes[*start as usize..*end as usize]);
     }
-    if sort.keeps_order() && sort.descending && kind != Kind::List {
+    if is_reversed {
         elements.spans.reverse();
     }
-    Ok(elements)
+    Ok((elements, offset))
 }
 
 /// The value of each pattern for each element, read in bounded batches.
@@ -289,6 +303,12 @@ mod tests {
             ("SORT none", "*0"),
             ("ZADD z 1 b 2 a", ":2"),
             ("SORT z BY nosort DESC", "*2 $1 a $1 b"),
+            ("ZADD z 3 c 4 d", ":2"),
+            ("SORT z BY nosort LIMIT 1 2", "*2 $1 a $1 c"),
+            ("SORT z BY nosort DESC LIMIT 0 3", "*3 $1 d $1 c $1 a"),
+            ("SORT z BY nosort DESC LIMIT 3 9", "*1 $1 b"),
+            ("SORT z BY nosort DESC LIMIT 4 -1", "*0"),
+            ("SORT l BY nosort LIMIT 3 -1", "*2 $3 1.5 $1 x"),
         ]);
     }
 
