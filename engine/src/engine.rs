@@ -226,6 +226,21 @@ impl<E: Effects> Engine<E> {
         Some(self.policy.lfu.counter(access))
     }
 
+    /// Backdates the key's last access, if the policy tracks that: at most to this engine's first access.
+    pub fn set_idle_ms(&mut self, key: &Key<'_>, idle_ms: u64, now_ms: u64) {
+        if let Some(at) = self.find(key).filter(|_| self.policy.has_ages()) {
+            let access = self.policy.lru.access_at(now_ms.saturating_sub(idle_ms));
+            self.segments.record_mut(at).set_access(access);
+        }
+    }
+
+    /// Sets the key's LFU counter, if the policy has one.
+    pub fn set_frequency(&mut self, key: &Key<'_>, counter: u8) {
+        if let Some(at) = self.find(key).filter(|_| self.policy.kind.counts_uses()) {
+            self.segments.record_mut(at).set_access(self.policy.lfu.access_of(counter.into()));
+        }
+    }
+
     /// The version of the slot's last change.
     pub fn slot_version(&self, slot: u16) -> Version {
         self.versions.current(slot)

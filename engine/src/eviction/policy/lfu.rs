@@ -27,7 +27,12 @@ pub(crate) struct Lfu {
 impl Lfu {
     /// The access field of a new item.
     pub(crate) fn initial_access(&self) -> u32 {
-        (self.minutes << COUNTER_BITS) | COUNTER_START
+        self.access_of(COUNTER_START)
+    }
+
+    /// The access field of an item that has this counter now.
+    pub(crate) fn access_of(&self, counter: u32) -> u32 {
+        (self.minutes << COUNTER_BITS) | counter
     }
 
     /// The access field after another access.
@@ -35,7 +40,7 @@ impl Lfu {
         let counter = self.counter(access);
         let beyond = counter.saturating_sub(COUNTER_START);
         let rises = self.next_random().is_multiple_of(beyond * LOG_FACTOR + 1);
-        (self.minutes << COUNTER_BITS) | (counter + u32::from(rises)).min(COUNTER_MAX)
+        self.access_of((counter + u32::from(rises)).min(COUNTER_MAX))
     }
 
     /// How often the item was used, on the counter's logarithmic scale.

@@ -8,7 +8,7 @@
 //! it was written are copied to queues by age class, so that those segments also contain items that
 //! become evictable together.
 
-use crate::limits::IDLE_CHECKPOINTS_MAX;
+use crate::limits::{AGE_TICKS_MAX, IDLE_CHECKPOINTS_MAX};
 use crate::memory::ACCESS_BITS;
 
 const CLOCK_MASK: u64 = (1 << ACCESS_BITS) - 1;
@@ -48,6 +48,13 @@ impl Lru {
     /// The access field of an item of this age.
     pub(crate) fn access_of_age(&self, age: u32) -> u32 {
         (self.ticks.wrapping_sub(u64::from(age)) & CLOCK_MASK) as u32
+    }
+
+    /// The access field of an item that was last used at about this time.
+    pub(crate) fn access_at(&self, at_ms: u64) -> u32 {
+        let at = self.checkpoints.partition_point(|checkpoint| checkpoint.1 < at_ms);
+        let age = self.checkpoints.get(at).map_or(0, |checkpoint| self.ticks - checkpoint.0);
+        self.access_of_age(age.min(AGE_TICKS_MAX.into()) as u32)
     }
 
     /// Counts one access on the LRU clock and returns the value to store in the item's access
@@ -181,6 +188,17 @@ mod tests {
             let have = lru.idle_ms(second as u32 * 3, now_ms);
             assert!(have <= want && have + want / 4 + 1000 >= want, "{have} of {want}");
         }
+    }
+
+    #[test]
+    fn an_access_is_backdated_as_far_as_the_clock_reaches() {
+        let mut lru = Lru::default();
+        for second in 100..=110 {
+            lru.tick(1);
+            lru.advance(second * 1000);
+        }
+        let idle_ms = |at_ms| lru.idle_ms(lru.access_at(at_ms), 110_000);
+        assert_eq!([104_000, 0, 200_000].map(idle_ms), [6000, 10_000, 0]);
     }
 
     #[test]

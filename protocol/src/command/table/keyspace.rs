@@ -77,6 +77,10 @@ pub struct Restore<'a> {
     pub is_absolute: bool,
     /// `APPEND` (Velodrome extension): add the elements to the existing collection.
     pub append: bool,
+    /// `IDLETIME`: the seconds since the last access.
+    pub idle_s: Option<u64>,
+    /// `FREQ`: the LFU counter.
+    pub frequency: Option<u8>,
 }
 
 const CONDITION: Arg = Arg::one_of(
@@ -389,29 +393,29 @@ const RESTORE: &[Arg] = &[
 
 fn restore(args: Args<'_>) -> Decoded<'_> {
     let (mut replace, mut is_absolute, mut append) = (false, false, false);
+    let (mut idle_s, mut frequency) = (None, None);
     let mut tokens = Tokens::new(args, 4);
     while let Some(token) = tokens.next() {
         match () {
             () if is(token, "REPLACE") => replace = true,
             () if is(token, "ABSTTL") => is_absolute = true,
             () if is(token, "APPEND") => append = true,
-            // IDLETIME and FREQ are validated but ignored: access statistics start afresh.
-            () if is(token, "IDLETIME") && integer(tokens.value()?)? < 0 => {
-                return Err(CommandError::Static("ERR Invalid IDLETIME value, must be >= 0"));
+            () if is(token, "IDLETIME") => {
+                let invalid = CommandError::Static("ERR Invalid IDLETIME value, must be >= 0");
+                idle_s = Some(integer(tokens.value()?)?.try_into().map_err(|_| invalid)?);
             }
-            () if is(token, "FREQ") && !(0..=255).contains(&integer(tokens.value()?)?) => {
-                return Err(CommandError::Static(
-                    "ERR Invalid FREQ value, must be >= 0 and <= 255",
-                ));
+            () if is(token, "FREQ") => {
+                let invalid =
+                    CommandError::Static("ERR Invalid FREQ value, must be >= 0 and <= 255");
+                frequency = Some(integer(tokens.value()?)?.try_into().map_err(|_| invalid)?);
             }
-            () if is(token, "IDLETIME") || is(token, "FREQ") => {}
             () => return Err(CommandError::Syntax),
         }
     }
     let (ttl_ms, payload) = (integer(args.get(2))?, args.get(3));
     Ok(Command::Restore {
         key: args.get(1),
-        restore: Restore { ttl_ms, payload, replace, is_absolute, append },
+        restore: Restore { ttl_ms, payload, replace, is_absolute, append, idle_s, frequency },
     })
 }
 

@@ -179,7 +179,7 @@ pub(crate) fn restore(
     ctx: &ExecContext,
     out: &mut Encoder<'_>,
 ) {
-    let Restore { ttl_ms, payload, replace: replaces, is_absolute, append: appends } = *command;
+    let Restore { ttl_ms, payload, replace: replaces, is_absolute, append: appends, .. } = *command;
     if !replaces && !appends && engine.peek(key, ctx.now_ms).is_some() {
         return out.error("BUSYKEY Target key name already exists.");
     }
@@ -226,7 +226,11 @@ pub(crate) fn restore(
         }),
     };
     match stored {
-        Ok(Ok(())) => out.ok(),
+        Ok(Ok(())) => {
+            command.idle_s.inspect(|s| engine.set_idle_ms(key, s.saturating_mul(1000), ctx.now_ms));
+            command.frequency.inspect(|counter| engine.set_frequency(key, *counter));
+            out.ok();
+        }
         Ok(Err(error)) => write_engine_error(engine, &error, out),
         Err(Corrupt) => out.error("ERR Bad data format"),
         Err(RestoreError::TooLarge(over)) => over.write(out),
