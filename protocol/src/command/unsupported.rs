@@ -16,7 +16,6 @@ const SUBCOMMANDS: &[(&str, &str)] = &[
          replicate reset saveconfig set-config-epoch setslot slot-stats syncslots",
     ),
     ("hotkeys", "get help reset start stop"),
-    ("latency", "doctor graph"),
     ("module", "load loadex unload"),
     ("script", "debug"),
     (

@@ -8,6 +8,7 @@ pub mod costs;
 pub mod gauges;
 pub mod hot_keys;
 pub mod latency_events;
+pub mod latency_report;
 pub mod merge;
 pub mod slow_log;
 pub mod turn_times;

@@ -69,8 +69,10 @@ pub(crate) fn track_hot_keys(
 
 pub(crate) fn latency(shard: &mut Shard, command: &LatencyCommand<'_>, out: &mut Encoder<'_>) {
     match command {
-        LatencyCommand::Latest => shard.env.metrics.latency_events.write_latest(out),
-        LatencyCommand::History { event } => {
+        LatencyCommand::Latest | LatencyCommand::Doctor => {
+            shard.env.metrics.latency_events.write_latest(out)
+        }
+        LatencyCommand::History { event } | LatencyCommand::Graph { event } => {
             shard.env.metrics.latency_events.write_history(event, out)
         }
         LatencyCommand::Reset { events } => {

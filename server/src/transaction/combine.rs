@@ -1,7 +1,7 @@
 //! How the answers of several shards become one reply.
 
 use velodrome_data::{combine_big, combine_hot, combine_tree};
-use velodrome_metrics::{hot_keys, merge};
+use velodrome_metrics::{hot_keys, latency_report, merge};
 use velodrome_protocol::command::{
     AclCommand, ClientCommand, ClusterCommand, Command, ConfigCommand, FunctionCommand,
     HotKeysCommand, LatencyCommand, MemcachedCommand, MemoryCommand, PubSubCommand, ScriptCommand,
@@ -34,6 +34,10 @@ pub(crate) enum Combine {
     Earliest,
     /// The latest spike of each kind: LATENCY LATEST.
     Latest,
+    /// A chart of the spikes of this event: LATENCY GRAPH.
+    Graph(String),
+    /// Advice on the latest spikes: LATENCY DOCTOR.
+    Diagnosis,
     /// The parts' texts joined into one: CLIENT LIST.
     Text,
     /// The lowest number: WAIT.
@@ -102,6 +106,10 @@ impl Combine {
             Command::Acl(AclCommand::Log { count }) => Self::Denials(*count as usize),
             Command::Latency(LatencyCommand::Latest) => Self::Latest,
             Command::Latency(LatencyCommand::History { .. }) => Self::Earliest,
+            Command::Latency(LatencyCommand::Graph { event }) => {
+                Self::Graph(String::from_utf8_lossy(event).into_owned())
+            }
+            Command::Latency(LatencyCommand::Doctor) => Self::Diagnosis,
             Command::Latency(LatencyCommand::Histogram { commands }) => {
                 Self::Histograms(commands.iter().map(<[u8]>::to_vec).collect())
             }
@@ -188,6 +196,14 @@ pub(crate) fn combine(parts: &[Encoded<'_>], how: &Combine, proto: Proto, out: &
         Combine::Denials(count_max) => merge::newest_unwrapped(parts, *count_max, &mut out),
         Combine::Earliest => merge::earliest(parts, &mut out),
         Combine::Latest => merge::latest(parts, &mut out),
+        Combine::Graph(event) => {
+            let history = encoded(Proto::Resp2, |out| merge::earliest(parts, out));
+            latency_report::graph(event, Encoded(&history), &mut out);
+        }
+        Combine::Diagnosis => {
+            let latest = encoded(Proto::Resp2, |out| merge::latest(parts, out));
+            latency_report::doctor(Encoded(&latest), &mut out);
+        }
         Combine::Text => {
             let text: Vec<u8> = parts.iter().flat_map(|part| part.bulk()).copied().collect();
             out.write(Reply::Verbatim { format: *b"txt", text: &text });

@@ -83,6 +83,10 @@ pub enum LatencyCommand<'a> {
     Latest,
     /// `HISTORY event`
     History { event: &'a [u8] },
+    /// `GRAPH event`
+    Graph { event: &'a [u8] },
+    /// `DOCTOR`
+    Doctor,
     /// `RESET [event…]`. No events means all.
     Reset { events: Args<'a> },
     /// `HISTOGRAM [command…]`. No commands means all.
@@ -283,6 +287,17 @@ const LATENCY: &[Spec] = &[
     .doc("2.8.13", "Returns the recorded latency spikes of an event")
     .tips(&["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"])
     .args(&[Arg::string("event")]),
+    Spec::new("latency|graph", 3, ANYTIME.and(ADMIN), |args| {
+        Ok(Command::Latency(LatencyCommand::Graph { event: args.get(2) }))
+    })
+    .doc("2.8.13", "Draws the recorded latency spikes of an event as text")
+    .tips(&["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"])
+    .args(&[Arg::string("event")]),
+    Spec::new("latency|doctor", 2, ANYTIME.and(ADMIN), |_| {
+        Ok(Command::Latency(LatencyCommand::Doctor))
+    })
+    .doc("2.8.13", "Describes the recorded latency spikes, and where to look for their cause")
+    .tips(&["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"]),
     Spec::new("latency|reset", -2, ANYTIME.and(ADMIN), |args| {
         Ok(Command::Latency(LatencyCommand::Reset { events: args.slice(2) }))
     })
