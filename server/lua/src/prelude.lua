@@ -6,8 +6,11 @@ local version, shared, redis, bit, cjson, cmsgpack, struct = ...
 
 -- Shared tables are exposed through read-only proxies.
 local function reject_write() error('Attempt to modify a readonly table', 2) end
+-- What `getmetatable` returns for a proxy.
+local sealed = setmetatable({}, { __newindex = reject_write, __metatable = false })
+shared[sealed] = true
 local function readonly(content)
-  local proxy = setmetatable({}, { __index = content, __newindex = reject_write, __metatable = false })
+  local proxy = setmetatable({}, { __index = content, __newindex = reject_write, __metatable = sealed })
   shared[proxy] = true
   return proxy
 end
@@ -61,7 +64,7 @@ function globals.load(read, name)
 end
 
 string.dump = nil
-getmetatable('').__metatable = false
+getmetatable('').__metatable = readonly({ __index = globals.string })
 
 local scope = readonly(globals)
 globals._G = scope

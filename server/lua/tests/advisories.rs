@@ -90,12 +90,14 @@ fn scripts_are_isolated_from_each_other() {
         check(&[(&format!("return {name}"), "nonexistent global variable")]);
     }
     check(&[
-        ("getmetatable('').__index = {}", "attempt to index"),
+        ("getmetatable('').__index = {}", "readonly table"),
+        ("getmetatable('').__index.len = 1", "readonly table"),
+        ("rawset(getmetatable(redis), 'left behind', 1)", "readonly table"),
         ("return {type(getmetatable(1)), type(getmetatable(cjson.null))}", "*2 $3 nil $3 nil"),
         ("setmetatable(cjson.null, {})", "table expected"),
         ("setmetatable(nil, {})", "table expected"),
         ("setmetatable(_G, {})", "readonly table"),
-        ("getmetatable(_G).__index = {}", "attempt to index"),
+        ("getmetatable(_G).__index = {}", "readonly table"),
         ("rawset(_G, 'redis', 1)", "readonly table"),
         ("table.insert(redis, 'left behind')", "readonly table"),
         ("loadstring('string.rep = nil')()", "readonly table"),
