@@ -32,8 +32,9 @@ impl Functions {
         let (mut kept, removed): (Vec<_>, Vec<_>) =
             self.libraries.drain(..).partition(is_unchanged);
         removed.iter().for_each(|library| machine.remove_library(library));
+        let sorted_len = kept.len();
         for (name, source) in &self.loaded.libraries {
-            if kept.iter().all(|library| library.name != *name) {
+            if kept[..sorted_len].binary_search_by(|library| library.name.cmp(name)).is_err() {
                 match machine.load_library(source) {
                     Ok(library) => kept.push(library),
                     Err(reason) => {
