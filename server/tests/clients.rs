@@ -17,6 +17,9 @@ on_every_topology! {
     plain_commands,
     an_expired_key_disappears,
     field_expiry_sends_keyspace_notifications,
+    restore_sets_the_access_frequency,
+    the_slow_log_has_blocked_commands_and_those_of_scripts,
+    an_error_that_ends_a_script_counts_once,
     connection_commands,
     cluster_commands,
     pipelines_agree_with_a_model,
@@ -101,6 +104,52 @@ fn slow_commands_are_logged(topology: Topology) {
         let stats = &fields[&format!("cmdstat_{command}")];
         assert!(stats.starts_with("calls=1,usec=") && !stats.contains(",usec=0,"), "{stats}");
     }
+}
+
+fn the_slow_log_has_blocked_commands_and_those_of_scripts(topology: Topology) {
+    let node = Node::start(topology, &["--slowlog-log-slower-than=0"]);
+    let mut connection = node.connect();
+    check(&mut connection, &[("CLIENT SETNAME bob", "+OK"), ("BLPOP list 0.01", "nil")]);
+    for key in ["a", "b"] {
+        check(&mut connection, &[(&format!("EVAL redis.call('incr',KEYS[1]) 1 {key}"), "nil")]);
+    }
+    let entries = send_command(&mut connection, "SLOWLOG GET 100");
+    for command in [r#"["BLPOP" "list" "0.01"]"#, r#"["incr" "a"]"#, r#"["incr" "b"]"#] {
+        let client = entries.split_once(command).and_then(|(_, rest)| rest.split(']').next());
+        assert!(client.is_some_and(|it| it.ends_with("\"bob\"")), "{command}: {entries}");
+    }
+}
+
+fn an_error_that_ends_a_script_counts_once(topology: Topology) {
+    let node = Node::start(topology, &[]);
+    let mut connection = node.connect();
+    check(&mut connection, &[("SET a x", "+OK")]);
+    for script in [
+        "EVAL redis.call('lpop','a') 0",
+        "EVAL_RO redis.call('del','a') 0",
+        "EVAL redis.pcall('lpop','a','x') 0",
+    ] {
+        send_command(&mut connection, script);
+    }
+    let fields = velodrome_launcher::info(&mut connection, "everything");
+    assert_eq!([&fields["errorstat_WRONGTYPE"], &fields["errorstat_ERR"]], ["count=1", "count=2"]);
+    for (command, counts) in [("lpop", (0, 2)), ("del", (1, 0)), ("eval", (0, 1))] {
+        let stats = &fields[&format!("cmdstat_{command}")];
+        assert!(
+            stats.contains(&format!("rejected_calls={},failed_calls={}", counts.0, counts.1)),
+            "{command}: {stats}"
+        );
+    }
+}
+
+fn restore_sets_the_access_frequency(topology: Topology) {
+    let node = Node::start(topology, &["--eviction=lfu"]);
+    let mut connection = node.connect();
+    check(&mut connection, &[("SET a x", "+OK")]);
+    let payload: Vec<u8> = redis::cmd("DUMP").arg("a").query(&mut connection).unwrap();
+    redis::cmd("RESTORE").arg(("b", 0, payload, "FREQ", 100)).exec(&mut connection).unwrap();
+    // The counter decays when a minute begins.
+    assert!([":100", ":99"].contains(&&*send_command(&mut connection, "OBJECT FREQ b")));
 }
 
 /// Expired keys stay in memory until the pause ends, even if a client reads them.

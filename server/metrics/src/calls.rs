@@ -3,6 +3,7 @@
 //! A command is counted when it runs; within a transaction that is at EXEC. It was "rejected" if it
 //! did not run at all, and "failed" if it ran and returned an error.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
@@ -88,12 +89,16 @@ impl Calls {
 
     /// Counts an error by its code (the first word), for INFO errorstats.
     pub fn error(&mut self, error: &[u8]) {
-        let start = &error[..error.len().min(CODE_LEN_MAX)];
-        let code = start.split(|byte| *byte == b' ').next().unwrap_or_default();
-        let code = if code.len() < start.len() { code } else { b"ERR" };
-        let code = String::from_utf8_lossy(code);
+        let code = code_of(error);
         if self.errors.len() < ERROR_CODES_MAX || self.errors.contains_key(&*code) {
             *self.errors.entry(code.into_owned()).or_default() += 1;
+        }
+    }
+
+    /// Reverts the count of an error that will be counted again.
+    pub fn uncount_error(&mut self, error: &[u8]) {
+        if let Some(count) = self.errors.get_mut(&*code_of(error)) {
+            *count = count.saturating_sub(1);
         }
     }
 
@@ -109,6 +114,12 @@ impl Calls {
             let _ = write!(out, "{code} {count} ");
         }
     }
+}
+
+fn code_of(error: &[u8]) -> Cow<'_, str> {
+    let start = &error[..error.len().min(CODE_LEN_MAX)];
+    let code = start.split(|byte| *byte == b' ').next().unwrap_or_default();
+    String::from_utf8_lossy(if code.len() < start.len() { code } else { b"ERR" })
 }
 
 /// Adds one shard's error counts, serialised by [`Calls::write_errors`], to `errors`.

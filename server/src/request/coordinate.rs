@@ -46,7 +46,8 @@ impl Shard {
         let id = self.create(job, Recipient::Client { conn, reply_index: None });
         let profile = &session.profile;
         // The session cannot be looked up while it is in use, and may be gone afterwards.
-        if self.worker.sessions.monitor_buffer.is_enabled || is_exec {
+        if self.worker.sessions.monitor_buffer.is_enabled || is_exec || self.env.logs_script_calls()
+        {
             self.worker.transaction(id).client = Some((profile.peer.clone(), profile.name.clone()));
         }
         let start = if self.is_in_order(session) { Start::Now } else { Start::Later };
@@ -139,6 +140,7 @@ impl Shard {
             } else {
                 slow_us.saturating_mul(1000)
             },
+            logs_script_calls: self.env.logs_script_calls(),
             retry_timeout_ms: self.env.node_state.retry_timeout_ms(),
         }
     }
@@ -576,17 +578,18 @@ impl Shard {
         let began_ns = link.get().began_ns.unwrap_or(now_ns);
         let has_waited = blocking.as_ref().is_some_and(|it| it.registered.is_some());
         let (spec, args) = match &job.work {
-            // The time for which a command waits says nothing.
-            Work::Command { spec, .. } if has_waited || spec.name.starts_with("wait") => return,
             Work::Command { spec, args } => (*spec, Some(args.all())),
             Work::Exec { .. } => {
                 (velodrome_protocol::command::find(b"exec").expect("it exists"), None)
             }
             Work::Serve(_) | Work::Resolve(_) => return,
         };
-        let (queued_ns, took_ns) =
-            (began_ns.saturating_sub(since_ns), now_ns.saturating_sub(began_ns));
-        self.env.metrics.command_times.add(spec, queued_ns, took_ns, 1);
+        // The time for which a command waits says nothing.
+        let mut took_ns = 0;
+        if !(has_waited || spec.name.starts_with("wait")) {
+            took_ns = now_ns.saturating_sub(began_ns);
+            self.env.metrics.command_times.add(spec, began_ns.saturating_sub(since_ns), took_ns, 1);
+        }
         let Some(args) = args.filter(|_| !spec.flags.contains(flags::SKIP_SLOWLOG)) else { return };
         let measured = Measured { took_ns, reply_bytes };
         match recipient {

@@ -16,7 +16,9 @@ use velodrome_protocol::resp::{Args, ArgumentBuffer, ArgumentRange, Encoded, Enc
 use velodrome_ring::slot;
 use velodrome_scripts::ScriptRun;
 use velodrome_sync::ShardSet;
-use velodrome_transactions::{Call, Mode, Reply, Resume, Source, Transaction, run_script};
+use velodrome_transactions::{
+    Call, CallError, Mode, Reply, Resume, Source, Transaction, run_script,
+};
 
 use crate::admin;
 use crate::limits::KEYS_PER_OP_MAX;
@@ -67,7 +69,10 @@ impl Shard {
     ) -> Result<Reply, Obstacle> {
         let command = spec.decode(args).map_err(|_| Obstacle::Other)?;
         let Command::Eval { keys, .. } = command else { return Err(Obstacle::Other) };
-        let is_observed = self.worker.restricted || caller.tracks || caller.no_loop;
+        let is_observed = self.worker.restricted
+            || caller.tracks
+            || caller.no_loop
+            || self.env.logs_script_calls();
         let is_acknowledged = self.store.replication.is_enabled() || self.store.awaits_log();
         if is_observed || is_acknowledged || self.store.is_tight(0) {
             return Err(Obstacle::Other);
@@ -331,6 +336,10 @@ impl Transaction for Inline<'_> {
         if call.source == Source::Script {
             self.side_effects.count(call.spec, reply);
         }
+    }
+
+    fn record_error(&mut self, error: CallError, reply: &[u8]) {
+        self.side_effects.record_error(error, reply);
     }
 
     fn start_script(&mut self, command: &Command<'_>) -> Result<ScriptRun, String> {

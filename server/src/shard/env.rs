@@ -117,6 +117,12 @@ impl Env {
         self.large_reply_bytes = usize::try_from(large_reply_bytes).unwrap_or(usize::MAX);
     }
 
+    /// Whether the slow log gets the commands of scripts. It does at a threshold so low that every command is timed.
+    #[inline]
+    pub(crate) fn logs_script_calls(&self) -> bool {
+        (0..TIME_ALL_BELOW_US).contains(&self.config.slowlog_slower_than_us)
+    }
+
     /// Reads the clocks for hot key tracking.
     pub(crate) fn moment(&self) -> Moment {
         let process = (self.id == 0).then(Process::read);

@@ -12,7 +12,9 @@ use velodrome_protocol::command::{Command, Keys, Route, Spec, flags};
 use velodrome_protocol::resp::{Args, ArgumentBuffer, Encoded, Encoder, Proto};
 use velodrome_ring::slot;
 use velodrome_scripts::ScriptRun;
-use velodrome_transactions::{Call, LockSet, Mode, Reply, Resume, Source, Transaction, Unblocking};
+use velodrome_transactions::{
+    Call, CallError, LockSet, Mode, Reply, Resume, Source, Transaction, Unblocking,
+};
 
 use crate::limits::{CLAIMS_PER_ROUND_MAX, KEYS_PER_OP_MAX, SCRIPT_MS_MAX};
 use crate::mail::batch::{Caller, Message, NO_SLOT, Ticket, TransactionId};
@@ -47,6 +49,8 @@ pub(super) struct Attempt {
     user: Option<Arc<User>>,
     /// When the running command of `EXEC` began.
     call_began_ns: u64,
+    /// When the running command of a script began.
+    script_call_began_ns: u64,
     /// The memory of the reply before the running script, whose calls' results are consumed.
     memory_before_script: (usize, usize),
     large_values: Vec<(usize, ZeroCopyValue)>,
@@ -91,6 +95,7 @@ impl Attempt {
             id,
             user: job.user.clone(),
             call_began_ns: 0,
+            script_call_began_ns: 0,
             memory_before_script: (0, 0),
             large_values: Vec::new(),
             serving: Serving::default(),
@@ -166,7 +171,8 @@ impl Attempt {
                 place
             }
         };
-        let origin = Origin { is_timed: call.source == Source::Multi, ..self.origin };
+        let is_logged = call.source == Source::Script && self.rounds.view().logs_script_calls;
+        let origin = Origin { is_timed: call.source == Source::Multi || is_logged, ..self.origin };
         self.rounds.add_command(place, origin, call.args.iter());
         Ok(())
     }
@@ -258,6 +264,9 @@ impl Attempt {
             }
             Source::Script => {
                 self.side_effects.count(call.spec, reply);
+                if self.rounds.view().logs_script_calls {
+                    self.side_effects.time_script_call(call, took_ns, self.rounds.view().slow_ns);
+                }
                 let (copied_bytes, kept_bytes) = self.memory_before_script;
                 self.link.get().release_results_to(copied_bytes, kept_bytes);
             }
@@ -493,8 +502,10 @@ impl Transaction for Attempt {
         self.origin.spec = Some(call.spec);
         self.show(call);
         let exchange = self.link.get();
-        if call.source == Source::Multi {
-            self.call_began_ns = exchange.now_ns;
+        match call.source {
+            Source::Multi => self.call_began_ns = exchange.now_ns,
+            Source::Script => self.script_call_began_ns = exchange.now_ns,
+            Source::Client | Source::Blocked => {}
         }
         if call.is_script() {
             self.memory_before_script = (exchange.copied_bytes(), exchange.kept_bytes());
@@ -507,9 +518,18 @@ impl Transaction for Attempt {
             if call.is_script() {
                 exchange.script = None;
             }
-            exchange.now_ns.saturating_sub(self.call_began_ns)
+            let is_from_script = call.source == Source::Script;
+            exchange.now_ns.saturating_sub(if is_from_script {
+                self.script_call_began_ns
+            } else {
+                self.call_began_ns
+            })
         };
         self.finish_call(call, reply, took_ns);
+    }
+
+    fn record_error(&mut self, error: CallError, reply: &[u8]) {
+        self.side_effects.record_error(error, reply);
     }
 
     fn start_script(&mut self, command: &Command<'_>) -> Result<ScriptRun, String> {

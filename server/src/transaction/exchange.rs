@@ -111,6 +111,8 @@ pub(crate) struct View {
     pub(crate) is_starved: bool,
     /// A command that takes this long goes into the slow log.
     pub(crate) slow_ns: u64,
+    /// So does a command of a script.
+    pub(crate) logs_script_calls: bool,
     /// How long a transaction may wait for keys that no node serves.
     pub(crate) retry_timeout_ms: u64,
 }

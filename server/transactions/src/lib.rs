@@ -20,5 +20,5 @@ pub use locks::{LockSet, Locks, Mode, TooLate};
 pub use position::Position;
 pub use reply::Reply;
 pub use script::{NOT_FROM_SCRIPTS, run_script};
-pub use transaction::{BlockedClient, Resume, Transaction, Unblocking};
+pub use transaction::{BlockedClient, CallError, Resume, Transaction, Unblocking};
 pub use undo::Undo;

@@ -8,7 +8,7 @@ use velodrome_scripts::{Event, Script};
 
 use crate::call::{Call, Source};
 use crate::reply::Reply;
-use crate::transaction::{Resume, Transaction};
+use crate::transaction::{CallError, Resume, Transaction};
 
 /// The reply to a command that scripts may not call.
 pub const NOT_FROM_SCRIPTS: &str = "ERR This Redis command is not allowed from script";
@@ -49,21 +49,32 @@ async fn interpret(
     let mut run = transaction.start_script(&call.command)?;
     let mut permissions = admit(transaction, run.script(), call, user.as_deref())?;
     let (mut answer, mut has_written, mut slices) = (Reply::default(), false, 0);
+    let start = reply.bytes.len();
     loop {
         let event = run.resume(Some(answer.flatten()), &mut reply.encoder(proto));
+        if answer.bytes.starts_with(b"-")
+            && reply.bytes[start..].starts_with(answer.bytes.trim_ascii_end())
+        {
+            transaction.record_error(CallError::PassedOn, &answer.bytes);
+        }
         answer.bytes.clear();
         match event {
             Event::Finished => return Ok(()),
             Event::Call => {
                 transaction.select(transaction.db(), run.proto());
-                match check(transaction, run.args(), &permissions) {
+                let checked = check(transaction, run.args(), &permissions)
+                    .map_err(|text| (CallError::Rejected(Spec::lookup(run.args())), text));
+                match checked.and_then(|spec| decode(spec, run.args())) {
                     Ok(called) => {
                         has_written |= called.spec.flags.contains(flags::WRITE);
                         permissions.is_admitted |= has_written;
                         run_called(transaction, &called, &mut answer).await;
                         limit_copies(transaction, &mut answer);
                     }
-                    Err(text) => answer.encoder(run.proto()).error(&text),
+                    Err((error, text)) => {
+                        answer.encoder(run.proto()).error(&text);
+                        transaction.record_error(error, &answer.bytes);
+                    }
                 }
             }
             Event::AclCheck => {
@@ -98,12 +109,12 @@ fn admit<'a>(
     Ok(Permissions { user, is_read_only, is_admitted: script.declares_writes })
 }
 
-/// Decodes a command that the script calls, if it may.
-fn check<'a>(
+/// Looks up a command that the script calls, if it may.
+fn check(
     transaction: &impl Transaction,
-    args: Args<'a>,
+    args: Args<'_>,
     permissions: &Permissions<'_>,
-) -> Result<Call<'a>, Failure> {
+) -> Result<&'static Spec, Failure> {
     let spec = Spec::of(args).map_err(|error| match error {
         CommandError::WrongArity { .. } => {
             "ERR Wrong number of args calling Redis command from script"
@@ -131,7 +142,12 @@ fn check<'a>(
     if needs_memory && transaction.is_full(spec, args) {
         return Err(OUT_OF_MEMORY.into());
     }
-    let command = spec.decode(args).map_err(|error| error.to_string())?;
+    Ok(spec)
+}
+
+fn decode<'a>(spec: &'static Spec, args: Args<'a>) -> Result<Call<'a>, (CallError, Failure)> {
+    let command =
+        spec.decode(args).map_err(|error| (CallError::Invalid(spec), error.to_string().into()))?;
     Ok(Call { spec, command, args, source: Source::Script })
 }
 

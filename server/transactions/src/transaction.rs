@@ -51,6 +51,9 @@ pub trait Transaction: Keyspace {
     /// Records the end of the innermost command that has begun.
     fn end_call(&mut self, call: &Call<'_>, reply: &[u8]);
 
+    /// Records an error reply to a script that no call has recorded, or what the script did with it.
+    fn record_error(&mut self, error: CallError, reply: &[u8]);
+
     /// Prepares the script that an `EVAL` or `FCALL` names.
     ///
     /// # Errors
@@ -87,6 +90,17 @@ pub trait Unblocking: Transaction {
 pub trait BlockedClient {
     /// The command with which it is served.
     fn args(&self) -> Args<'_>;
+}
+
+/// What the statistics must know of an error reply to a script.
+#[derive(Clone, Copy, Debug)]
+pub enum CallError {
+    /// The command was not allowed to run. `None` if it is unknown.
+    Rejected(Option<&'static Spec>),
+    /// Its arguments were invalid, which Redis counts as a call that has failed.
+    Invalid(&'static Spec),
+    /// The script has ended with this error, so it counts only once.
+    PassedOn,
 }
 
 /// What becomes of a script that has yielded.
