@@ -37,6 +37,8 @@ pub(crate) struct Routes {
     /// Number of local shards.
     shards: u16,
     addresses: Box<[u16; SLOT_COUNT]>,
+    /// The slots at which the address changes, in ascending order.
+    run_starts: Vec<u16>,
     /// The members, then the departed incarnations from the latest to the earliest.
     peers: Vec<Peer>,
     end: u16,
@@ -68,6 +70,7 @@ impl Routes {
             Self {
                 cluster: None,
                 shards,
+                run_starts: run_starts(&addresses),
                 addresses,
                 peers: Vec::new(),
                 end: shards,
@@ -81,6 +84,7 @@ impl Routes {
     pub(crate) fn unserved(shards: u16) -> Self {
         let mut routes = Self::standalone(shards);
         routes.addresses.fill(NO_ADDRESS);
+        routes.run_starts.clear();
         routes
     }
 
@@ -139,7 +143,17 @@ impl Routes {
             }
         }
         let (local_shards, shards) = (self.local_shards.clone(), self.shards);
-        Self { cluster: Some(cluster), shards, addresses, peers, end, local_shards, all_shards }
+        let run_starts = run_starts(&addresses);
+        Self {
+            cluster: Some(cluster),
+            shards,
+            addresses,
+            run_starts,
+            peers,
+            end,
+            local_shards,
+            all_shards,
+        }
     }
 
     /// The address of the shard that serves a slot.
@@ -203,8 +217,8 @@ impl Routes {
 
     /// The first slot after `from` that another shard serves.
     pub(crate) fn end_of_run(&self, from: usize) -> usize {
-        let rest = &self.addresses[from..];
-        from + rest.iter().position(|shard| *shard != rest[0]).unwrap_or(rest.len())
+        let next = self.run_starts.partition_point(|start| usize::from(*start) <= from);
+        self.run_starts.get(next).map_or(SLOT_COUNT, |start| usize::from(*start))
     }
 
     /// Whether two shards belong to one node.
@@ -241,8 +255,17 @@ impl Routes {
     pub(crate) fn with_slots(&self, slots: impl Iterator<Item = (u16, u16)>) -> Self {
         let mut next = self.clone();
         slots.for_each(|(slot, address)| next.addresses[usize::from(slot)] = address);
+        next.run_starts = run_starts(&next.addresses);
         next
     }
+}
+
+fn run_starts(addresses: &[u16; SLOT_COUNT]) -> Vec<u16> {
+    (1..)
+        .zip(addresses.windows(2))
+        .filter(|(_, two)| two[0] != two[1])
+        .map(|(slot, _)| slot)
+        .collect()
 }
 
 /// The lowest `count` adjacent addresses from `first` on that no peer has.

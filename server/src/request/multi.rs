@@ -3,12 +3,14 @@
 //! Unless it can run at once (`inline_exec.rs`), EXEC becomes a transaction that locks all queued and
 //! watched slots. Nothing runs unless every watched key is unchanged.
 
-use velodrome_protocol::command::{ClientCommand, Command, CommandError, Route, Spec, flags};
+use velodrome_protocol::command::{ClientCommand, Command, CommandError, Keys, Route, Spec, flags};
 use velodrome_protocol::resp::{Args, ArgumentBuffer};
 use velodrome_ring::slot;
+use velodrome_transactions::Mode;
 
 use crate::limits::KEYS_PER_OP_MAX;
 use crate::mail::batch::{Message, Scope};
+use crate::request::operations::WATCHED_MUCH;
 use crate::session::Session;
 use crate::session::output::reply;
 use crate::session::wire::Wire;
@@ -53,17 +55,35 @@ impl Shard {
             }
             Command::Watch { keys } => {
                 session.watch(places_of(*keys, &self.env.routes));
-                self.transact(
-                    session,
-                    Work::Command { spec, args: ArgumentBuffer::of(args) },
-                    wire,
-                );
+                match self.watch_inline(session, *keys) {
+                    Some(true) => reply(session, wire, |out| out.ok()),
+                    Some(false) => self.fail(session, WATCHED_MUCH, wire),
+                    None => {
+                        let work = Work::Command { spec, args: ArgumentBuffer::of(args) };
+                        self.transact(session, work, wire);
+                    }
+                }
             }
             _ => {
                 self.unwatch(session);
                 reply(session, wire, |out| out.ok());
             }
         }
+    }
+
+    /// Watches keys at once if this shard can acquire their stores. Returns whether there is memory for all.
+    fn watch_inline(&mut self, session: &Session, keys: Keys<'_>) -> Option<bool> {
+        let is_possible = keys.len() <= KEYS_PER_OP_MAX
+            && !self.store.replication.is_enabled()
+            && self.is_in_order(session)
+            && keys.iter().all(|(key, _)| self.acquire_store_of(slot(key), Mode::Shared).is_ok());
+        let (caller, now_ms) = (session.caller(), self.env.ctx.now_ms);
+        let watch = |(key, _)| {
+            self.stamp(slot(key), Mode::Shared);
+            let shard = self.env.routes.core(slot(key));
+            self.with_store(shard, |it| it.store.start_watching(&it.env, &caller, key, now_ms))
+        };
+        is_possible.then(|| keys.iter().all(watch))
     }
 
     /// Queues a command after MULTI.

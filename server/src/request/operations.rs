@@ -20,7 +20,8 @@ use crate::transaction::job::keys_of;
 use crate::transaction::participant::{MOVES, Participant, PendingStep};
 use crate::transaction::sweep::{Found, Sweep};
 
-const WATCHED_MUCH: &str = "ERR too many watched keys for client-memory-max; EXEC or UNWATCH";
+pub(super) const WATCHED_MUCH: &str =
+    "ERR too many watched keys for client-memory-max; EXEC or UNWATCH";
 
 /// What has become of an operation.
 pub(super) enum Progress {

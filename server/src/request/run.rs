@@ -401,7 +401,8 @@ impl Shard {
         // Other shards know neither what the client may do, nor what it reads, nor its address.
         let is_plain = session.is_unrestricted
             && session.tracking.is_none()
-            && !self.worker.sessions.monitor_buffer.is_enabled;
+            && !self.worker.sessions.monitor_buffer.is_enabled
+            && !self.env.logs_script_calls();
         if home != self.env.id && has_home && is_plain {
             self.send_request(session, home, first, spec, args);
             // The script may restart at a later position, and must still precede the next request.
@@ -456,6 +457,11 @@ impl Shard {
         let overtakes = !session.replies.is_empty() && locks_of(spec, command).is_empty();
         session.postponed = if overtakes { Postponed::This } else { Postponed::None };
         if overtakes {
+            return;
+        }
+        if let Command::Scan(scan) = command
+            && self.scan_inline(session, scan, wire).is_ok()
+        {
             return;
         }
         if let Command::Info { sections } = command {
