@@ -35,6 +35,15 @@ pub const PIPELINE_MAX: usize = 65_536;
 /// Most keys in one MGET or MSET of the load generator.
 pub const KEYS_PER_COMMAND_MAX: u64 = 10_000;
 
+/// Most `--command` flags.
+pub const TEMPLATES_MAX: usize = 16;
+
+/// Most commands in one of them.
+pub const TEMPLATE_COMMANDS_MAX: usize = 100;
+
+/// Longest reply to `CLUSTER SLOTS`.
+pub const SLOTS_REPLY_BYTES_MAX: usize = 16 << 20;
+
 /// Highest pipeline depth while preloading, reached with short values.
 pub const PRELOAD_PIPELINE_MAX: usize = 64;
 

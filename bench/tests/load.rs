@@ -84,3 +84,30 @@ fn per_second_counts_add_up_to_the_total() {
     let whole = outcome.completed as f64;
     assert!(outcome.seconds.len() == 2 && summed < whole && summed > whole * 0.8, "{summed}");
 }
+
+#[test]
+fn a_cluster_gets_each_request_where_its_slot_is() {
+    let nodes = [Fake::start(Fault::None), Fake::start(Fault::None)];
+    let seed = Fake::start(Fault::Cluster(nodes.each_ref().map(|node| node.address.port())));
+    let cluster_of = |node: &Fake| {
+        Target::at(Address::Tcp(node.address), Protocol::Resp).into_cluster("127.0.0.1")
+    };
+    let target = cluster_of(&seed).unwrap();
+    for flags in ["-n 3000 --reconnect-after 50", "-n 500 --rate 20k"] {
+        let outcome =
+            Plan::of(&format!("{FLAGS} {flags}")).measure(&target, &mut |_| {}).unwrap().remove(0);
+        assert_eq!(
+            (outcome.failed, outcome.metrics.miss_percent),
+            (0, 0.0),
+            "{:?}",
+            outcome.first_error
+        );
+    }
+    for (half, node) in (0..).zip(&nodes) {
+        assert!(node.keys().iter().all(|key| velodrome_ring::slot(key) / 8192 == half));
+    }
+    assert_eq!(nodes.iter().map(|node| node.keys().len()).sum::<usize>(), 500);
+    assert!(
+        format!("{:#}", cluster_of(&nodes[0]).unwrap_err()).contains("cluster support disabled")
+    );
+}

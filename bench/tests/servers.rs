@@ -4,6 +4,7 @@ use velodrome_bench::load::{Plan, Target};
 use velodrome_bench::protocol::Protocol;
 use velodrome_bench::server::tls::Certificate;
 use velodrome_bench::server::{Kind, Server};
+use velodrome_bench::workload::Template;
 
 /// Preloads a server and sends it 10,000 requests from `mix`. None may fail.
 fn load(kind: Kind, protocol: Option<Protocol>, mix: &str) {
@@ -46,4 +47,38 @@ fn redis_passes_over_tls_with_reconnects() {
     let outcomes = plan.measure(&Target::of(&server), &mut |_| {}).unwrap();
     outcomes[0].check().unwrap();
     assert_eq!(outcomes[0].completed, 400);
+}
+
+/// Starts Redis with these further arguments, unless it is not installed.
+fn redis(args: &[&str]) -> Option<Server> {
+    let (kind, args): (_, Vec<String>) =
+        (Kind::Redis, args.iter().map(|arg| arg.to_string()).collect());
+    if !kind.is_installed() {
+        println!("skipped: {} is not installed", kind.program());
+        return None;
+    }
+    Some(Server::start("it", kind, kind.program().as_ref(), &[0], &args).unwrap())
+}
+
+#[test]
+fn redis_passes_every_profile() {
+    let Some(server) = redis(&[]) else { return };
+    for profile in ["sessions", "rate-limits", "leaderboard", "job-queue"] {
+        let plan = Plan::of(&format!("--profile {profile} --preload --keys 500 -n 1000 -P 4"));
+        let outcome = plan.measure(&Target::of(&server), &mut |_| {}).unwrap().remove(0);
+        outcome.check().unwrap();
+        assert_eq!((outcome.completed, outcome.metrics.miss_percent), (1000, 0.0), "{profile}");
+    }
+}
+
+#[test]
+fn an_error_inside_a_transaction_fails_its_request_once() {
+    let Some(server) = redis(&[]) else { return };
+    let mut plan = Plan::of("-n 100");
+    plan.workload.commands = vec![
+        Template::parse("MULTI ; SET __key__ x ; INCR __key__ ; EXEC ; LPOP __key__").unwrap(),
+    ];
+    let outcome = plan.measure(&Target::of(&server), &mut |_| {}).unwrap().remove(0);
+    assert_eq!((outcome.completed, outcome.failed), (100, 100));
+    assert!(outcome.first_error.unwrap().contains("not an integer"));
 }

@@ -12,7 +12,7 @@ const RESOLUTION_NS: u64 = 64;
 /// The counters and latencies of one or more threads over an interval.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Tally {
-    latencies: [Option<Box<Histogram<u64>>>; Command::ALL.len()],
+    latencies: Vec<(Command, Histogram<u64>)>,
     pub(super) completed: u64,
     /// Cache misses.
     pub(super) missing: u64,
@@ -60,8 +60,16 @@ impl Tally {
     #[inline]
     pub(super) fn record(&mut self, command: Command, latency_ns: u64) {
         self.completed += 1;
-        let latencies = &mut self.latencies[command as usize];
-        latencies.get_or_insert_with(|| Box::new(histogram())).saturating_record(latency_ns);
+        self.latencies_of(command).saturating_record(latency_ns);
+    }
+
+    #[inline]
+    fn latencies_of(&mut self, command: Command) -> &mut Histogram<u64> {
+        let at = self.latencies.partition_point(|(known, _)| *known < command);
+        if self.latencies.get(at).is_none_or(|(known, _)| *known != command) {
+            self.latencies.insert(at, (command, histogram()));
+        }
+        &mut self.latencies[at].1
     }
 
     /// Counts `count` requests that failed.
@@ -73,12 +81,10 @@ impl Tally {
 
     /// Adds the counts of another thread or another second.
     pub(super) fn add(&mut self, other: &Tally) {
-        for (own, other) in self.latencies.iter_mut().zip(&other.latencies) {
-            if let Some(other) = other {
-                own.get_or_insert_with(|| Box::new(histogram()))
-                    .add(&**other)
-                    .expect("all histograms have the same bounds");
-            }
+        for (command, latencies) in &other.latencies {
+            self.latencies_of(*command)
+                .add(latencies)
+                .expect("all histograms have the same bounds");
         }
         self.completed += other.completed;
         self.missing += other.missing;
@@ -89,13 +95,12 @@ impl Tally {
         }
     }
 
-    /// The metrics of each command that got at least one reply, by name.
-    pub(super) fn by_command(&self, seconds: f64) -> Vec<(&'static str, Metrics)> {
-        let metrics = |command: Command| {
-            let latencies = self.latencies[command as usize].as_deref()?;
-            Some((command.name(), Metrics::new(latencies, seconds)))
-        };
-        Command::ALL.into_iter().filter_map(metrics).collect()
+    /// The metrics of each command that got at least one reply.
+    pub(super) fn by_command(&self, seconds: f64) -> Vec<(Command, Metrics)> {
+        self.latencies
+            .iter()
+            .map(|(command, latencies)| (*command, Metrics::new(latencies, seconds)))
+            .collect()
     }
 
     /// The latencies of all commands.
@@ -103,8 +108,7 @@ impl Tally {
         let mut all = histogram();
         self.latencies
             .iter()
-            .flatten()
-            .for_each(|it| all.add(&**it).expect("all histograms have the same bounds"));
+            .for_each(|(_, it)| all.add(it).expect("all histograms have the same bounds"));
         all
     }
 

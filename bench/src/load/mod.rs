@@ -6,6 +6,7 @@
 
 mod metrics;
 mod requests;
+mod slots;
 mod stage;
 mod target;
 mod worker;
@@ -18,7 +19,7 @@ pub use stage::{Outcome, Stage, run};
 pub use target::Target;
 
 use self::target::TargetFlags;
-use crate::limits::{CONNECTIONS_MAX, PIPELINE_MAX};
+use crate::limits::{CONNECTIONS_MAX, PIPELINE_MAX, TEMPLATES_MAX};
 use crate::protocol::{Command, Protocol};
 use crate::report::{Axis, Line, Output, Plot, Record, Table};
 use crate::units::{count, seconds};
@@ -37,7 +38,7 @@ pub struct Load {
 /// The flags that define the workload and how it is sent.
 #[derive(Args, Clone, Debug)]
 pub struct Plan {
-    /// Total number of connections, over all threads
+    /// Total number of connections, over all threads; with --cluster, to each endpoint
     #[arg(short, long, default_value_t = 10)]
     pub connections: usize,
     /// Number of threads, each with its own event loop
@@ -126,6 +127,14 @@ impl Plan {
         within("connections", self.connections, CONNECTIONS_MAX)?;
         within("threads", self.threads, self.connections)?;
         within("pipeline", self.pipeline, PIPELINE_MAX)?;
+        ensure!(
+            self.workload.commands.len() <= TEMPLATES_MAX,
+            "--command may be given {TEMPLATES_MAX} times at most"
+        );
+        ensure!(
+            protocol == Protocol::Resp || self.workload.templates().is_empty(),
+            "--command and --profile work only with the Redis protocol"
+        );
         let mix = self.workload.mix();
         let unknown = |command: &Command| mix.has(*command) && !protocol.supports(*command);
         if let Some(command) = Command::ALL.into_iter().find(unknown) {
@@ -149,7 +158,7 @@ impl Load {
     /// If the server cannot be reached, or a request failed.
     pub fn run(&self) -> Result<()> {
         let target = self.target.target()?;
-        raise_fd_limit(self.plan.connections as u64);
+        raise_fd_limit((self.plan.connections * target.endpoints().len()) as u64);
         let outcomes = self.plan.measure(&target, &mut |seconds| {
             let (second, Some(it)) = (seconds.len(), seconds.last()) else { return };
             let (rate, p50, p99) = (it.k_per_s, it.p50_us, it.p99_us);
@@ -178,7 +187,11 @@ impl Load {
         for (name, outcome) in rates.chain(["all".to_owned()]).zip(outcomes) {
             table.row([name.as_str().into()].into_iter().chain(outcome.metrics.cells()));
             for (command, metrics) in &outcome.commands {
-                table.row([(*command).into()].into_iter().chain(metrics.cells()));
+                table.row(
+                    [self.plan.workload.name_of(*command).as_str().into()]
+                        .into_iter()
+                        .chain(metrics.cells()),
+                );
             }
             record.plots.extend(over_time(&name, &outcome.seconds));
             curves.push(Line { name, points: outcome.percentiles.clone() });
@@ -250,5 +263,6 @@ mod tests {
         check("--mix mset", Protocol::MemcachedText, "no mset");
         check("--mix job-script", Protocol::MemcachedMeta, "no job-script");
         check("--mix incr", Protocol::Http, "no incr");
+        check("--profile sessions", Protocol::Http, "only with the Redis protocol");
     }
 }

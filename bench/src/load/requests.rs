@@ -1,7 +1,7 @@
 //! Encodes requests and verifies their replies.
 
 use crate::protocol::{Command, Protocol, Reply, Request, atomic};
-use crate::workload::{Generator, Workload, write_value};
+use crate::workload::{Generator, Placeholder, Template, Workload, write_value};
 
 /// A request that is awaiting its reply.
 #[derive(Clone, Copy, Debug)]
@@ -10,10 +10,14 @@ pub(super) struct InFlight {
     pub(super) key: u64,
     /// The time at which it was sent or, in an open loop, was due.
     pub(super) at_ns: u64,
+    /// How many of its replies are still to come.
+    pub(super) replies: u8,
+    /// The worst verdict on those that have come.
+    pub(super) verdict: Verdict,
 }
 
-/// The result of checking a reply.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The result of checking a reply, from best to worst.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Verdict {
     Correct,
     /// The key, or one of the keys, does not exist.
@@ -27,6 +31,7 @@ pub(super) struct Requests<'a> {
     workload: &'a Workload,
     protocol: Protocol,
     generator: Generator<'a>,
+    templates: Vec<Template>,
     key: Vec<u8>,
     value: Vec<u8>,
 }
@@ -37,7 +42,14 @@ impl<'a> Requests<'a> {
         protocol: Protocol,
         generator: Generator<'a>,
     ) -> Self {
-        Requests { workload, protocol, generator, key: Vec::new(), value: Vec::new() }
+        Requests {
+            workload,
+            protocol,
+            generator,
+            templates: workload.templates(),
+            key: Vec::new(),
+            value: Vec::new(),
+        }
     }
 
     /// Appends the next request to `out`: request number `preload` of the preload stage, or else
@@ -56,6 +68,7 @@ impl<'a> Requests<'a> {
         let (workload, protocol) = (self.workload, self.protocol);
         let (key, value) = (&mut self.key, &mut self.value);
         workload.write_key(spec.key, key);
+        let mut replies = 1;
         match spec.command {
             Command::Get => protocol.encode(&Request::Get(key), out),
             Command::Set if spec.is_counter => {
@@ -99,8 +112,25 @@ impl<'a> Requests<'a> {
                 let queue = if spec.command == Command::JobScript { "queue" } else { "{queue}" };
                 atomic::encode_job_script(queue, value, out);
             }
+            Command::Template(index) => {
+                let fill = |placeholder, word: &mut Vec<u8>| match placeholder {
+                    Placeholder::Key => word.extend_from_slice(key),
+                    Placeholder::Data => {
+                        write_value(spec.key, spec.value_len, value);
+                        word.extend_from_slice(value);
+                    }
+                    Placeholder::Random => {
+                        word.extend(
+                            itoa::Buffer::new().format(self.generator.random_number()).bytes(),
+                        );
+                    }
+                };
+                let template = &self.templates[usize::from(index)];
+                template.encode(fill, out);
+                replies = template.reply_count();
+            }
         }
-        InFlight { command: spec.command, key: spec.key, at_ns }
+        InFlight { command: spec.command, key: spec.key, at_ns, replies, verdict: Verdict::Correct }
     }
 
     /// Checks a reply against its request.
@@ -110,8 +140,12 @@ impl<'a> Requests<'a> {
             (Command::Get, Reply::Value(bytes)) => {
                 self.workload.is_value(request.key, bytes, &mut self.value)
             }
-            (Command::Get | Command::Incr, Reply::Missing) => return Verdict::Missing,
-            (Command::Set | Command::Mset | Command::Multi, Reply::Done) => true,
+            (Command::Get | Command::Incr | Command::Template(_), Reply::Missing) => {
+                return Verdict::Missing;
+            }
+            (Command::Set | Command::Mset | Command::Multi | Command::Template(_), Reply::Done) => {
+                true
+            }
             (Command::Delete, Reply::Number(0 | 1) | Reply::Missing) => true,
             (
                 Command::Incr
@@ -178,7 +212,10 @@ mod tests {
         let own: Vec<Vec<u8>> = (3..13).map(value).collect();
         let mut requests = Requests::new(&workload, Protocol::Resp, workload.generator(0, 1));
         let mut check = |command, reply: Reply<'_>, expected| {
-            let found = requests.verify(InFlight { command, key: 3, at_ns: 0 }, &reply);
+            let found = requests.verify(
+                InFlight { command, key: 3, at_ns: 0, replies: 1, verdict: Verdict::Correct },
+                &reply,
+            );
             assert_eq!(found, expected, "{command:?} {reply:?}");
         };
         check(Command::Get, Reply::Value(&own[0]), Verdict::Correct);

@@ -12,6 +12,7 @@ use velodrome_net::mono_ns;
 use super::metrics::{Cost, Metrics, Tally};
 use super::worker::{Worker, WorkerResult};
 use super::{Plan, Target};
+use crate::protocol::Command;
 use crate::server::process::{cpu_ns, resident_bytes};
 use crate::signals;
 
@@ -32,7 +33,7 @@ pub enum Stage {
 pub struct Outcome {
     pub metrics: Metrics,
     /// Latencies by command.
-    pub commands: Vec<(&'static str, Metrics)>,
+    pub commands: Vec<(Command, Metrics)>,
     /// The latency in µs by percentile, which is given as its number of nines.
     pub percentiles: Vec<(f64, f64)>,
     /// The metrics of each second.

@@ -3,12 +3,14 @@
 use std::fs;
 use std::net::ToSocketAddrs;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use clap::Args;
 use velodrome_net::Address;
 use velodrome_protocol::resp::encode_command;
 
+use super::slots::SlotMap;
 use crate::protocol::Protocol;
 use crate::server::Server;
 use crate::server::tls::TlsClient;
@@ -20,6 +22,9 @@ pub(super) struct TargetFlags {
     /// unix:/path
     #[arg(long, default_value = "127.0.0.1:6379", value_parser = parse_url)]
     url: Url,
+    /// Route as a Redis Cluster client does: send each request to the endpoint that serves its key
+    #[arg(long)]
+    cluster: bool,
     /// Process id of a local server, to measure its CPU time and memory
     #[arg(long)]
     pid: Option<u32>,
@@ -59,17 +64,46 @@ pub struct Target {
     pub tls: Option<TlsClient>,
     /// The AUTH request with which each connection begins.
     pub login: Option<Vec<u8>>,
+    /// Set if requests are routed by their keys, instead of all going to `address`.
+    slots: Option<Arc<SlotMap>>,
+}
+
+/// An address to which requests are sent.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Endpoint {
+    pub(super) address: Address,
+    pub(super) tls: Option<TlsClient>,
 }
 
 impl Target {
     /// A target without TLS or a password, whose process id is unknown.
     pub fn at(address: Address, protocol: Protocol) -> Target {
-        Target { address, protocol, pid: None, tls: None, login: None }
+        Target { address, protocol, pid: None, tls: None, login: None, slots: None }
     }
 
     pub fn of(server: &Server) -> Target {
         let target = Target::at(Address::Tcp(server.address()), server.protocol());
         Target { pid: Some(server.pid()), tls: server.tls(), ..target }
+    }
+
+    /// The whole cluster of this server, which is known as `host`.
+    ///
+    /// # Errors
+    /// If the server has no complete slot map.
+    pub fn into_cluster(self, host: &str) -> Result<Target> {
+        ensure!(self.protocol == Protocol::Resp, "--cluster works only with the Redis protocol");
+        let slots =
+            SlotMap::fetch(&self, host).context("cannot get CLUSTER SLOTS for --cluster")?;
+        Ok(Target { slots: Some(Arc::new(slots)), ..self })
+    }
+
+    pub(super) fn endpoints(&self) -> Vec<Endpoint> {
+        let only = || vec![Endpoint { address: self.address.clone(), tls: self.tls.clone() }];
+        self.slots.as_ref().map_or_else(only, |slots| slots.endpoints().to_vec())
+    }
+
+    pub(super) fn slots(&self) -> Option<&SlotMap> {
+        self.slots.as_deref()
     }
 }
 
@@ -94,7 +128,7 @@ impl TargetFlags {
             let words: Vec<&[u8]> = words.into_iter().flatten().map(str::as_bytes).collect();
             encode_command(target.login.insert(Vec::new()), &words);
         }
-        Ok(target)
+        if self.cluster { target.into_cluster(&self.url.host) } else { Ok(target) }
     }
 }
 

@@ -2,6 +2,8 @@
 //!
 //! Each turn polls the kernel once, handles the events, and sends new requests. Replies arrive in
 //! request order. Every request either gets a reply or is counted as failed.
+//!
+//! A client has one connection to each of the target's endpoints, and one pipeline for them all.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,12 +19,14 @@ use velodrome_net::{ConnId, Driver, DriverConfig, DriverKind, Event, Limits, Wai
 
 use super::metrics::Tally;
 use super::requests::{InFlight, Requests, Verdict};
+use super::target::Endpoint;
 use super::{Plan, Stage, Target};
 use crate::limits::{
     BACKLOG_WAIT_MAX, CONNECT_WAIT_MAX, CONNECTING_MAX, PRELOAD_BYTES_MAX, PRELOAD_PIPELINE_MAX,
     RECONNECT_PAUSE, REQUESTS_PER_POLL_MAX,
 };
 use crate::protocol::{Protocol, ProtocolParser, Reply};
+use crate::workload::Workload;
 
 /// Longest sleep before a thread checks whether it must stop.
 const POLL_INTERVAL_NS: u64 = 50_000_000;
@@ -36,12 +40,17 @@ pub(super) struct Worker<'a> {
     stop: &'a AtomicBool,
     driver: Driver,
     requests: Requests<'a>,
+    endpoints: Vec<Endpoint>,
+    clients: Vec<Client>,
+    /// By client, then by endpoint.
     connections: Vec<Connection>,
+    /// A request whose endpoint is not known yet.
+    unrouted: Vec<u8>,
     /// Maps the driver's connection indices to positions in `connections`.
     index_by_conn_id: Vec<usize>,
     /// The schedule of an open loop.
     schedule: Option<Schedule>,
-    /// Most requests in flight per connection.
+    /// Most requests in flight per client.
     pipeline: usize,
     /// Requests that may still be sent; zero until the stage begins.
     remaining: u64,
@@ -55,7 +64,7 @@ pub(super) struct Worker<'a> {
     outstanding: u64,
     /// Requests encoded since the last poll.
     unflushed: usize,
-    /// The connection that an open loop will use next.
+    /// The client that an open loop will use next.
     cursor: usize,
     tally: Tally,
 }
@@ -67,6 +76,13 @@ pub(super) struct WorkerResult {
     pub(super) last_reply_ns: u64,
     /// CPU time of the thread.
     pub(super) busy_ns: u64,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Client {
+    /// How many of its connections are open. It sends only if all are.
+    open: usize,
+    in_flight: usize,
 }
 
 struct Connection {
@@ -128,7 +144,9 @@ impl<'a> Worker<'a> {
             only.set(*core);
             sched_setaffinity(None, &only).with_context(|| format!("cannot run on core {core}"))?;
         }
-        let count = share(plan.connections as u64, number, plan.threads) as usize;
+        let (clients, endpoints) =
+            (share(plan.connections as u64, number, plan.threads) as usize, target.endpoints());
+        let count = clients * endpoints.len();
         let limits = Limits { connections_max: count as u32 * 2 + 16, ..Limits::default() };
         // Waiting for more completions would add to the server's measured latency.
         let config = DriverConfig { limits, never_batch: true, ..DriverConfig::default() };
@@ -142,6 +160,9 @@ impl<'a> Worker<'a> {
             stop,
             driver: Driver::new(config)?,
             requests: Requests::new(&plan.workload, target.protocol, generator),
+            endpoints,
+            clients: vec![Client::default(); clients],
+            unrouted: Vec::new(),
             connections: (0..count).map(|_| Connection::new(target.protocol)).collect(),
             index_by_conn_id: Vec::new(),
             schedule: None,
@@ -191,8 +212,8 @@ impl<'a> Worker<'a> {
         let busy_before_ns = thread_cpu_ns();
         self.begin();
         if self.schedule.is_none() {
-            for index in 0..self.connections.len() {
-                self.send_batch(index);
+            for client in 0..self.clients.len() {
+                self.send_batch(client);
                 self.flush_if_many()?;
             }
         }
@@ -314,10 +335,11 @@ impl<'a> Worker<'a> {
 
     fn open_connection(&mut self, index: usize) {
         self.connecting += 1;
-        let connected = match &self.target.tls {
-            None => self.driver.connect(&self.target.address),
+        let Endpoint { address, tls } = &self.endpoints[index % self.endpoints.len()];
+        let connected = match tls {
+            None => self.driver.connect(address),
             Some(tls) => (tls.new_session().map_err(std::io::Error::other))
-                .and_then(|session| self.driver.connect_encrypted(&self.target.address, session)),
+                .and_then(|session| self.driver.connect_encrypted(address, session)),
         };
         match connected {
             Ok(id) => {
@@ -333,7 +355,12 @@ impl<'a> Worker<'a> {
         self.connections[index].is_open = true;
         self.connecting -= 1;
         self.open += 1;
-        self.send_batch(index);
+        self.client_of(index).open += 1;
+        self.send_batch(index / self.endpoints.len());
+    }
+
+    fn client_of(&mut self, index: usize) -> &mut Client {
+        &mut self.clients[index / self.endpoints.len()]
     }
 
     /// Handles a part of the reply to AUTH.
@@ -359,6 +386,9 @@ impl<'a> Worker<'a> {
             true => self.open -= 1,
             false => self.connecting -= 1,
         }
+        let client = self.client_of(index);
+        client.open -= usize::from(connection_lost.is_open);
+        client.in_flight -= connection_lost.in_flight.len();
         let unanswered = connection_lost.in_flight.len() as u64;
         self.outstanding -= unanswered;
         self.tally.fail(unanswered.max(1), reason);
@@ -373,6 +403,7 @@ impl<'a> Worker<'a> {
         let fresh = Connection::new(self.target.protocol);
         let old = std::mem::replace(&mut self.connections[index], fresh);
         self.open -= 1;
+        self.client_of(index).open -= 1;
         self.driver.close(old.id.expect("a connection that received replies has an id"));
         self.open_connection(index);
     }
@@ -398,35 +429,37 @@ impl<'a> Worker<'a> {
             let silence_ns = self.now_ns.saturating_sub(self.last_reply_ns);
             self.outstanding > 0 && silence_ns as f64 > self.plan.timeout * 1e9
         };
-        let is_disconnected = self.open == 0 && self.connecting == 0 && !self.plan.reconnect;
+        let is_disconnected = self.outstanding == 0
+            && self.connecting == 0
+            && !self.plan.reconnect
+            && self.clients.iter().all(|client| client.open < self.endpoints.len());
         self.stop.load(Ordering::Relaxed)
             || self.outstanding == 0 && !self.may_send()
             || is_disconnected
             || is_timed_out()
     }
 
-    /// Closed loop: sends the next batch on a connection that has no requests in flight.
-    fn send_batch(&mut self, index: usize) {
-        let connection = &self.connections[index];
-        if self.schedule.is_some() || !connection.is_open || !connection.in_flight.is_empty() {
+    /// Closed loop: sends the next batch of a client that has no requests in flight.
+    fn send_batch(&mut self, client: usize) {
+        let Client { open, in_flight } = self.clients[client];
+        if self.schedule.is_some() || open < self.endpoints.len() || in_flight > 0 {
             return;
         }
         if self.may_send() {
             let at_ns = mono_ns();
             (0..self.remaining.min(self.pipeline as u64))
-                .for_each(|_| self.send_request(index, at_ns));
+                .for_each(|_| self.send_request(client, at_ns));
         }
     }
 
-    /// Open loop: sends all requests that are due, as long as some connection's pipeline is not
-    /// full.
+    /// Open loop: sends all requests that are due, as long as some client's pipeline is not full.
     fn send_due(&mut self) -> Result<()> {
         while let Some(due_ns) = self.due_ns() {
-            let Some(index) = self.connection_with_capacity() else { return Ok(()) };
-            self.send_request(index, due_ns);
+            let Some(client) = self.client_with_capacity() else { return Ok(()) };
+            self.send_request(client, due_ns);
             self.schedule.as_mut().expect("a request was due, so there is a schedule").advance();
-            if self.connections[index].in_flight.len() == self.pipeline {
-                self.cursor = index + 1;
+            if self.clients[client].in_flight == self.pipeline {
+                self.cursor = client + 1;
             }
             self.flush_if_many()?;
         }
@@ -440,12 +473,12 @@ impl<'a> Worker<'a> {
         (due_ns <= self.now_ns && self.may_send()).then_some(due_ns)
     }
 
-    /// The next connection, starting at the cursor, that may send more.
-    fn connection_with_capacity(&self) -> Option<usize> {
-        let count = self.connections.len();
-        (0..count).map(|step| (self.cursor + step) % count).find(|&index| {
-            let connection = &self.connections[index];
-            connection.is_open && connection.in_flight.len() < self.pipeline
+    /// The next client, starting at the cursor, that may send more.
+    fn client_with_capacity(&self) -> Option<usize> {
+        let count = self.clients.len();
+        (0..count).map(|step| (self.cursor + step) % count).find(|&client| {
+            let Client { open, in_flight } = self.clients[client];
+            open == self.endpoints.len() && in_flight < self.pipeline
         })
     }
 
@@ -459,16 +492,28 @@ impl<'a> Worker<'a> {
         }
     }
 
-    /// Encodes the next request on connection `index`. Its latency is measured from `at_ns`.
+    /// Encodes a client's next request. Its latency is measured from `at_ns`.
     #[inline]
-    fn send_request(&mut self, index: usize, at_ns: u64) {
+    fn send_request(&mut self, client: usize, at_ns: u64) {
         let preload = matches!(self.stage, Stage::Preload)
             .then_some(self.sent * self.plan.threads as u64 + self.number);
+        let (mut index, mut routed) = (client, None);
+        if let Some(slots) = self.target.slots() {
+            self.unrouted.clear();
+            routed = Some(self.requests.encode_next(preload, at_ns, &mut self.unrouted));
+            let count = self.endpoints.len();
+            index =
+                client * count + slots.route(&self.unrouted).unwrap_or(self.sent as usize % count);
+        }
         let (connection, mut discarded) = (&mut self.connections[index], Vec::new());
         // A connection that the driver has aborted accepts no output. Its close event is still
         // pending.
         let out = connection.id.and_then(|id| self.driver.output(id)).unwrap_or(&mut discarded);
-        connection.in_flight.push_back(self.requests.encode_next(preload, at_ns, out));
+        let request = routed.inspect(|_| out.extend_from_slice(&self.unrouted));
+        connection
+            .in_flight
+            .push_back(request.unwrap_or_else(|| self.requests.encode_next(preload, at_ns, out)));
+        self.clients[client].in_flight += 1;
         self.sent += 1;
         self.remaining -= 1;
         self.outstanding += 1;
@@ -496,7 +541,7 @@ impl<'a> Worker<'a> {
         if connection.in_flight.is_empty() && is_due_for_reconnect {
             self.reconnect(index);
         } else {
-            self.send_batch(index);
+            self.send_batch(index / self.endpoints.len());
         }
     }
 
@@ -504,40 +549,53 @@ impl<'a> Worker<'a> {
     #[inline]
     fn handle_replies(&mut self, index: usize, bytes: &[u8]) -> Result<usize, String> {
         let (connection, mut used) = (&mut self.connections[index], 0);
+        let client = &mut self.clients[index / self.endpoints.len()];
         while used < bytes.len() {
             let request =
-                *connection.in_flight.front().ok_or("received a reply without a request")?;
+                connection.in_flight.front_mut().ok_or("received a reply without a request")?;
             let next = connection.parser.next(&bytes[used..], request.command);
             let Some((len, reply)) = next.map_err(|error| error.to_string())? else { break };
             used += len;
-            connection.in_flight.pop_front();
-            connection.completed += 1;
-            self.outstanding -= 1;
             self.last_reply_ns = self.now_ns;
-            self.tally.record(request.command, self.now_ns.saturating_sub(request.at_ns));
-            match self.requests.verify(request, &reply) {
-                Verdict::Correct => {}
-                Verdict::Missing => self.tally.missing += 1,
-                Verdict::Wrong if matches!(reply, Reply::Error(text) if text.starts_with(b"NOAUTH")) =>
-                {
+            let verdict = self.requests.verify(*request, &reply);
+            if verdict == Verdict::Wrong && request.verdict != Verdict::Wrong {
+                if matches!(reply, Reply::Error(text) if text.starts_with(b"NOAUTH")) {
                     return Err("the server needs a password; see --password-file".to_owned());
                 }
-                Verdict::Wrong => self.tally.fail(1, describe_failure(request, &reply)),
+                let describe = || describe_failure(&self.plan.workload, *request, &reply);
+                let reason = self.tally.first_error.take().unwrap_or_else(describe);
+                self.tally.fail(1, reason);
+            }
+            (request.verdict, request.replies) =
+                (request.verdict.max(verdict), request.replies - 1);
+            if request.replies == 0 {
+                self.tally.record(request.command, self.now_ns.saturating_sub(request.at_ns));
+                self.tally.missing += u64::from(request.verdict == Verdict::Missing);
+                connection.in_flight.pop_front();
+                connection.completed += 1;
+                client.in_flight -= 1;
+                self.outstanding -= 1;
             }
         }
         Ok(used)
     }
 }
 
-fn describe_failure(request: InFlight, reply: &Reply<'_>) -> String {
+fn describe_failure(workload: &Workload, request: InFlight, reply: &Reply<'_>) -> String {
     let description: String = match reply {
         Reply::Value(value) => {
             format!("{} bytes of an unexpected value; --preload rewrites every key", value.len())
         }
+        Reply::Error(bytes) if bytes.starts_with(b"MOVED") => {
+            format!(
+                "{}; a cluster needs --cluster, and its slots must stay in place",
+                bytes.escape_ascii()
+            )
+        }
         Reply::Error(bytes) => bytes[..bytes.len().min(80)].escape_ascii().to_string(),
         other => format!("{other:?}").chars().take(160).collect(),
     };
-    format!("{} of key {} returned {description}", request.command.name(), request.key)
+    format!("{} of key {} returned {description}", workload.name_of(request.command), request.key)
 }
 
 /// Thread `number`'s share of `total`.

@@ -37,7 +37,7 @@ pub enum Protocol {
 }
 
 /// What a request does.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Command {
     /// Read one value.
     Get,
@@ -61,6 +61,8 @@ pub enum Command {
     JobScript,
     /// The same on keys with one hash tag.
     TaggedJobScript,
+    /// The workload's template with this index.
+    Template(u8),
 }
 
 /// One request.
@@ -113,7 +115,7 @@ impl InvalidReply {
 }
 
 impl Command {
-    /// All commands, in the order in which reports list them.
+    /// All commands but templates, in the order in which reports list them.
     pub const ALL: [Command; 11] = [
         Command::Get,
         Command::Set,
@@ -142,6 +144,7 @@ impl Command {
             Command::TwoKeyScript => "two-key-script",
             Command::JobScript => "job-script",
             Command::TaggedJobScript => "tagged-job-script",
+            Command::Template(_) => "command",
         }
     }
 }
@@ -228,6 +231,9 @@ impl ProtocolParser {
     ) -> Result<Option<(usize, Reply<'a>)>, InvalidReply> {
         match self {
             ProtocolParser::Resp(_) if command == Command::Multi => atomic::next_transaction(bytes),
+            ProtocolParser::Resp(parser) if matches!(command, Command::Template(_)) => {
+                resp::next_of_any_type(parser, bytes)
+            }
             ProtocolParser::Resp(parser) => resp::next(parser, bytes),
             ProtocolParser::MemcachedText(parser) => parser.next(bytes, command),
             ProtocolParser::MemcachedMeta(parser) => parser.next(bytes, command),

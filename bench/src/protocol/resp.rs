@@ -1,6 +1,6 @@
 //! RESP, using Velodrome's own codec. Values borrow from the receive buffer.
 
-use velodrome_protocol::resp::{ReplyKind, ReplyParser, Value, encode_command};
+use velodrome_protocol::resp::{Encoded, ReplyKind, ReplyParser, Value, encode_command};
 
 use super::{InvalidReply, Reply, Request};
 
@@ -47,6 +47,26 @@ pub(super) fn next<'a>(
         ReplyKind::Scalar | ReplyKind::Push => Reply::Unexpected,
     };
     Ok(Some((skipped.consumed, reply)))
+}
+
+/// Parses a reply of which nothing is expected but that it is no error and, as one to `EXEC` may, contains none.
+pub(super) fn next_of_any_type<'a>(
+    parser: &mut ReplyParser,
+    bytes: &'a [u8],
+) -> Result<Option<(usize, Reply<'a>)>, InvalidReply> {
+    let skipped = parser.skip(bytes).map_err(|_| InvalidReply::of(bytes))?;
+    let Some(skipped) = skipped else { return Ok(None) };
+    let reply = Encoded(&bytes[..skipped.consumed]);
+    let error = match skipped.kind {
+        ReplyKind::Null => return Ok(Some((skipped.consumed, Reply::Missing))),
+        ReplyKind::Error => Some(reply),
+        ReplyKind::Aggregate { .. } => reply.elements().find(|element| element.is_error()),
+        _ => None,
+    };
+    Ok(Some((
+        skipped.consumed,
+        error.map_or(Reply::Done, |it| Reply::Error(it.0[1..].trim_ascii_end())),
+    )))
 }
 
 /// Parses a reply with many values.

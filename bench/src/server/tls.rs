@@ -1,6 +1,7 @@
 //! The TLS client, and a certificate for the servers of one measurement.
 
 use std::fs;
+use std::net::TcpStream;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -8,7 +9,7 @@ use anyhow::{Result, anyhow};
 use rcgen::{CertificateParams, KeyPair, PKCS_ECDSA_P256_SHA256};
 use rustls::client::Resumption;
 use rustls::pki_types::ServerName;
-use rustls::{ClientConfig, ClientConnection, Connection};
+use rustls::{ClientConfig, ClientConnection, Connection, StreamOwned};
 use tempfile::TempDir;
 
 const NAME: &str = "localhost";
@@ -70,6 +71,19 @@ impl TlsClient {
         let mut config = Arc::unwrap_or_clone(config.map_err(|error| anyhow!(error))?);
         config.resumption = Resumption::disabled();
         Ok(TlsClient { config: Arc::new(config), host: host.to_owned().try_into()? })
+    }
+
+    /// The same client for a server with another name.
+    pub(crate) fn for_host(&self, host: &str) -> Result<TlsClient> {
+        Ok(TlsClient { config: self.config.clone(), host: host.to_owned().try_into()? })
+    }
+
+    /// Encrypts a blocking connection.
+    pub(crate) fn wrap(
+        &self,
+        stream: TcpStream,
+    ) -> Result<StreamOwned<ClientConnection, TcpStream>> {
+        Ok(StreamOwned::new(ClientConnection::new(self.config.clone(), self.host.clone())?, stream))
     }
 
     pub(crate) fn new_session(&self) -> Result<Connection, rustls::Error> {

@@ -4,6 +4,7 @@ use rand::distr::Distribution;
 use rand::distr::weighted::WeightedIndex;
 use rand::rngs::SmallRng;
 
+use super::Template;
 use crate::protocol::Command;
 
 /// Commands with their weights.
@@ -36,6 +37,16 @@ impl Mix {
         };
         let weights = text.split(',').map(weight).collect::<Option<Vec<_>>>();
         weights.and_then(Mix::weighted).ok_or_else(invalid)
+    }
+
+    /// The mix of these templates, if there are any.
+    pub(super) fn of_templates(templates: &[Template]) -> Option<Mix> {
+        Mix::weighted(
+            (0..=u8::MAX)
+                .zip(templates)
+                .map(|(index, it)| (Command::Template(index), it.weight))
+                .collect(),
+        )
     }
 
     fn weighted(mut weights: Vec<(Command, u32)>) -> Option<Mix> {

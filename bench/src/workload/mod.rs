@@ -4,6 +4,8 @@
 //! every reply can be checked without remembering what was written.
 
 mod mix;
+mod profile;
+mod template;
 
 use std::ops::RangeInclusive;
 use std::path::Path;
@@ -16,6 +18,8 @@ use rand_distr::{Distribution, Zipf};
 use velodrome_engine::SLOT_COUNT;
 
 pub use mix::Mix;
+pub use profile::Profile;
+pub use template::{Placeholder, Template};
 
 use crate::limits::KEYS_PER_COMMAND_MAX;
 use crate::protocol::Command;
@@ -29,17 +33,17 @@ const PRIME: u64 = 0x9e37_79b1_85eb_ca87;
 #[derive(Args, Clone, Debug)]
 pub struct Workload {
     /// Number of keys
-    #[arg(long, default_value = "1000", value_parser = count)]
+    #[arg(long, default_value = "1000", default_value_ifs = Profile::defaults(|it| it.keys), value_parser = count)]
     pub keys: u64,
     /// Key distribution: uniform, zipf, zipf:EXPONENT or sequential
-    #[arg(long, default_value = "uniform", value_parser = KeyDistribution::parse)]
+    #[arg(long, default_value = "uniform", default_value_ifs = Profile::defaults(|it| it.draw), value_parser = KeyDistribution::parse)]
     pub draw: KeyDistribution,
     /// Replay the keys of a recorded trace in order instead: text with one key per line, or
     /// libCacheSim's oracleGeneral format
     #[arg(long, value_name = "FILE", value_parser = read_trace)]
     pub trace: Option<Arc<Trace>>,
     /// Value size in bytes: LENGTH or MIN-MAX
-    #[arg(long, default_value = "100", value_parser = lengths)]
+    #[arg(long, default_value = "100", default_value_ifs = Profile::defaults(|it| it.size), value_parser = lengths)]
     pub size: RangeInclusive<u32>,
     /// Fraction of reads, 0 to 1; the rest are writes
     #[arg(long, default_value = "0.7", value_parser = share)]
@@ -48,6 +52,15 @@ pub struct Workload {
     /// mset, multi, lock-script, two-key-script, job-script and tagged-job-script
     #[arg(long, value_parser = Mix::parse)]
     pub mix: Option<Mix>,
+    /// Send this Redis command instead; repeat the flag for a mix. __key__, __data__ and __rand__
+    /// become a key, its value and a random number. '9*GET __key__' has weight 9, and ' ; ' joins
+    /// commands into one request
+    #[arg(long = "command", value_name = "TEMPLATE", value_parser = Template::parse, conflicts_with_all = ["mix", "read", "ttl"])]
+    pub commands: Vec<Template>,
+    /// Send the requests of a typical application instead; also sets the defaults of --keys, --draw
+    /// and --size
+    #[arg(long, conflicts_with_all = ["mix", "read", "ttl", "commands"])]
+    pub profile: Option<Profile>,
     /// Number of keys in one mget or mset
     #[arg(long, default_value_t = 10, value_parser = value_parser!(u64).range(1..=KEYS_PER_COMMAND_MAX))]
     pub keys_per_command: u64,
@@ -82,6 +95,8 @@ pub struct RequestSpec {
 pub struct Generator<'a> {
     workload: &'a Workload,
     mix: Mix,
+    /// The command that writes a key for the first time.
+    preload: Command,
     rng: SmallRng,
     zipf: Option<Zipf<f64>>,
     /// The next request of a trace, or the next key in order.
@@ -123,11 +138,31 @@ impl Workload {
             _ => None,
         };
         let rng = SmallRng::seed_from_u64(thread);
-        Generator { workload: self, mix: self.mix(), rng, zipf, position: thread, threads }
+        let preload =
+            self.profile.map_or(Command::Set, |_| Command::Template(self.requests().len() as u8));
+        Generator { workload: self, mix: self.mix(), preload, rng, zipf, position: thread, threads }
     }
 
     pub fn mix(&self) -> Mix {
-        self.mix.clone().unwrap_or_else(|| Mix::reads(self.read))
+        let given = self.mix.clone().or_else(|| Mix::of_templates(&self.requests()));
+        given.unwrap_or_else(|| Mix::reads(self.read))
+    }
+
+    /// The templates that [`Command::Template`] refers to: those of the mix, then the one that preloads a profile.
+    pub fn templates(&self) -> Vec<Template> {
+        self.requests().into_iter().chain(self.profile.map(Profile::preload)).collect()
+    }
+
+    /// A command's name in reports.
+    pub fn name_of(&self, command: Command) -> String {
+        match command {
+            Command::Template(index) => self.templates().swap_remove(index.into()).name,
+            _ => command.name().to_owned(),
+        }
+    }
+
+    fn requests(&self) -> Vec<Template> {
+        self.profile.map_or_else(|| self.commands.clone(), Profile::requests)
     }
 
     pub fn key_count(&self) -> u64 {
@@ -193,7 +228,12 @@ impl Generator<'_> {
     /// Preload request number `index`.
     pub fn preload(&mut self, index: u64) -> RequestSpec {
         let keys = self.workload.key_count();
-        RequestSpec { is_counter: index >= keys, ..self.spec(Command::Set, index % keys) }
+        RequestSpec { is_counter: index >= keys, ..self.spec(self.preload, index % keys) }
+    }
+
+    /// A uniformly chosen number below the number of keys.
+    pub fn random_number(&mut self) -> u64 {
+        self.rng.random_range(0..self.workload.key_count())
     }
 
     #[inline]
@@ -227,6 +267,7 @@ impl Generator<'_> {
                 | Command::Multi
                 | Command::JobScript
                 | Command::TaggedJobScript
+                | Command::Template(_)
         ) {
             spec.value_len = self.rng.random_range(self.workload.size.clone()) as usize;
             let ttl = self.workload.ttl.clone();

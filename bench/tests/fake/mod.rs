@@ -29,12 +29,15 @@ pub enum Fault {
     Full,
     /// Serves a connection only after `AUTH ann secret`.
     Locked,
+    /// Replies to `CLUSTER SLOTS` that each of these ports serves half of the slots.
+    Cluster([u16; 2]),
 }
 
 /// The server. Its threads end with their connections.
 pub struct Fake {
     pub address: SocketAddr,
     pub accepted: Arc<AtomicU64>,
+    state: Arc<Mutex<State>>,
 }
 
 #[derive(Default)]
@@ -47,8 +50,12 @@ struct State {
 impl Fake {
     pub fn start(fault: Fault) -> Fake {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let fake = Fake { address: listener.local_addr().unwrap(), accepted: Arc::default() };
-        let (accepted, state) = (fake.accepted.clone(), Arc::new(Mutex::new(State::default())));
+        let fake = Fake {
+            address: listener.local_addr().unwrap(),
+            accepted: Arc::default(),
+            state: Arc::default(),
+        };
+        let (accepted, state) = (fake.accepted.clone(), fake.state.clone());
         std::thread::spawn(move || {
             for stream in listener.incoming() {
                 accepted.fetch_add(1, Ordering::Relaxed);
@@ -57,6 +64,10 @@ impl Fake {
             }
         });
         fake
+    }
+
+    pub fn keys(&self) -> Vec<Vec<u8>> {
+        self.state.lock().unwrap().data.keys().cloned().collect()
     }
 
     pub fn url(&self) -> String {
@@ -113,6 +124,19 @@ impl State {
     fn reply(&mut self, fault: Fault, args: Args<'_>, out: &mut Encoder<'_>) {
         match args.get(0) {
             b"SET" if fault == Fault::Full => out.error("OOM out of memory"),
+            b"CLUSTER" => {
+                let Fault::Cluster(ports) = fault else {
+                    return out.error("ERR cluster support disabled");
+                };
+                out.array(ports.len());
+                for (half, port) in (0..).zip(ports) {
+                    let (first, last) = (half * 8192, half * 8192 + 8191);
+                    out.encoded(
+                        format!("*3\r\n:{first}\r\n:{last}\r\n*2\r\n$0\r\n\r\n:{port}\r\n")
+                            .as_bytes(),
+                    );
+                }
+            }
             b"GET" => self.get(fault, args.get(1), out),
             b"SET" => {
                 self.data.insert(args.get(1).to_vec(), args.get(2).to_vec());
