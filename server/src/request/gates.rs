@@ -76,6 +76,12 @@ impl Shard {
         args: Args<'_>,
     ) -> Verdict {
         let queues = session.queued.is_some() && !command.is_ok_and(runs_within_multi);
+        let admitted = if queues { Verdict::Queues } else { Verdict::Runs };
+        let is_unchecked =
+            session.is_unrestricted && session.topics.is_none() && !self.worker.restricted;
+        if is_unchecked && !matches!(command, Ok(Command::Subscribe { .. })) {
+            return admitted;
+        }
         // EXEC counts as everything that was queued.
         let within = session.queued.as_ref().filter(|_| matches!(command, Ok(Command::Exec)));
         let does = spec.flags.and(within.map_or(Flags::NONE, |queued| queued.flags));
@@ -117,10 +123,8 @@ impl Shard {
         } else if self.store.aof_backpressure == Backpressure::Reject && does.contains(flags::WRITE)
         {
             refused(AOF_WRITE_ERROR)
-        } else if queues {
-            Verdict::Queues
         } else {
-            Verdict::Runs
+            admitted
         }
     }
 

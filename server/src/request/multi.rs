@@ -128,7 +128,7 @@ impl Shard {
         queued.flags = queued.flags.and(spec.flags);
         // It is timed when it runs.
         self.env.metrics.runs_elsewhere = true;
-        reply(session, wire, |out| out.simple("QUEUED"));
+        reply(session, wire, |out| out.encoded(b"+QUEUED\r\n"));
     }
 
     fn exec(&mut self, session: &mut Session, wire: &mut impl Wire) {
