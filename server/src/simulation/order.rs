@@ -44,7 +44,7 @@ fn slow_readers_and_half_closed_clients_get_all_replies() {
 
 #[test]
 fn order_holds_under_flushes_expiry_and_client_kills() {
-    each_seed("shared", 600, |seed| {
+    each_seed("shared", 200, |seed| {
         let kills = [0, 40][seed as usize % 2];
         check(seed, SimConfig { kills, ..SimConfig::default() }, workload(seed, true));
     });

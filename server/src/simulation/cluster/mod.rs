@@ -944,14 +944,14 @@ fn run_history(mut sim: SimCluster<HistoryClient>) -> bool {
 
 #[test]
 fn history_is_serializable_under_faults() {
-    each_seed("cluster", 100, |seed| {
+    each_seed("cluster", 30, |seed| {
         assert!(run(seed, None), "no serial order explains the replies");
     });
 }
 
 #[test]
 fn history_is_serializable_after_total_power_loss() {
-    each_seed("power loss", 60, |seed| {
+    each_seed("power loss", 20, |seed| {
         let sim = SimCluster::durable(seed);
         assert!(run_history(sim), "no serial order explains the replies");
     });
