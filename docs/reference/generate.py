@@ -308,7 +308,10 @@ def commands_page(commands: dict[str, Command], notes: Notes) -> str:
 
 def unsupported_commands(commands: dict[str, Command], peers: dict[str, PeerCommand], notes: Notes) -> str:
     containers = {name.split("|")[0] for name in peers if "|" in name}
-    lacking = {name: it for name, it in sorted(peers.items()) if name not in commands and name not in containers}
+    # A peer's subcommand may be an option here, as in HOTKEYS START.
+    options = {f"{it.name}|{option.lower()}" for it in commands.values() for option in it.options}
+    known = {*commands, *containers, *options}
+    lacking = {name: it for name, it in sorted(peers.items()) if name not in known}
     rows = []
     for group, family in notes["family"].items():
         by_servers: dict[str, list[str]] = {}
