@@ -320,7 +320,7 @@ enum Line {
 ///
 /// Appends the spans of the first request in `bytes` and returns its length. Returns `None` if the
 /// request has another form, is incomplete or exceeds a limit.
-#[inline]
+#[inline(always)]
 fn short_request(bytes: &[u8], spans: &mut Vec<Span>, limits: &RequestLimits) -> Option<usize> {
     let [b'*', count @ b'1'..=b'9', b'\r', _, ..] = *bytes else { return None };
     let count = usize::from(count - b'0');

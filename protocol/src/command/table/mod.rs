@@ -219,7 +219,7 @@ impl Spec {
     ///
     /// # Panics
     /// If `args` is empty, which the parsers rule out.
-    #[inline]
+    #[inline(always)]
     #[must_use]
     pub fn lookup(args: Args<'_>) -> Option<&'static Self> {
         let spec = find(args.get(0))?;
