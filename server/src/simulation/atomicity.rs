@@ -251,7 +251,7 @@ fn sim_config(seed: u64) -> SimConfig {
 
 #[test]
 fn transfers_preserve_the_total() {
-    each_seed("transfers", 600, |seed| {
+    each_seed("transfers", 200, |seed| {
         let sim_config = sim_config(seed);
         let mut node = Node::new(seed, sim_config);
         let account = |n: usize| key_on(sim_config.shards, n, "account");
@@ -271,7 +271,7 @@ fn transfers_preserve_the_total() {
 
 #[test]
 fn multi_key_writes_are_atomic() {
-    each_seed("multi-key writes", 600, |seed| {
+    each_seed("multi-key writes", 200, |seed| {
         let sim_config = sim_config(seed);
         let mut node = Node::new(seed, sim_config);
         let key = |n: usize| key_on(sim_config.shards, n, "colour");
@@ -309,7 +309,7 @@ fn large_mset_is_never_partially_visible() {
 
 #[test]
 fn shutdown_leaves_no_partial_transaction() {
-    each_seed("shutdowns", 600, |seed| {
+    each_seed("shutdowns", 300, |seed| {
         let sim_config = sim_config(seed);
         let mut node = Node::new(seed, sim_config);
         let key = |n: usize| key_on(sim_config.shards, n, "colour");

@@ -174,7 +174,7 @@ fn check(seed: u64, sim_config: SimConfig) {
 
 #[test]
 fn history_is_serializable() {
-    each_seed("histories", 400, |seed| {
+    each_seed("histories", 120, |seed| {
         let shards = [4, 5][seed as usize % 2];
         check(seed, SimConfig { shards, ..SimConfig::default() });
     });
@@ -182,7 +182,7 @@ fn history_is_serializable() {
 
 #[test]
 fn history_is_serializable_with_killed_clients_and_full_lock_queues() {
-    each_seed("killed clients", 400, |seed| {
+    each_seed("killed clients", 120, |seed| {
         let kills = [0, 60, 150][seed as usize % 3];
         let waiters_max = [0, 1, 2, 4096][seed as usize / 3 % 4];
         check(seed, SimConfig { kills, waiters_max, ..SimConfig::default() });

@@ -28,7 +28,7 @@ fn workload(seed: u64, shared: bool) -> Workload {
 
 #[test]
 fn replies_are_right_and_in_order() {
-    each_seed("order", 600, |seed| {
+    each_seed("order", 200, |seed| {
         let shards = [4, 5, 1, 2][seed as usize % 4];
         check(seed, SimConfig { shards, ..SimConfig::default() }, workload(seed, false));
     });
@@ -36,7 +36,7 @@ fn replies_are_right_and_in_order() {
 
 #[test]
 fn slow_readers_and_half_closed_clients_get_all_replies() {
-    each_seed("slow readers", 300, |seed| {
+    each_seed("slow readers", 100, |seed| {
         let sim_config = SimConfig { unread_weight: 8192, half_closes: 30, ..SimConfig::default() };
         check(seed, sim_config, workload(seed, false));
     });

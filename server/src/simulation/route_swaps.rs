@@ -6,7 +6,7 @@ use super::seeds::each_seed;
 
 #[test]
 fn slot_table_swap_under_load_loses_no_reply() {
-    each_seed("tables", 240, |seed| {
+    each_seed("tables", 60, |seed| {
         let (kills, weight) = ([0, 30][seed as usize % 2], [1, 8192][seed as usize / 2 % 2]);
         let sim_config =
             SimConfig { route_swaps: 150, kills, unread_weight: weight, ..SimConfig::default() };

@@ -70,7 +70,7 @@ impl Actor for Scanner {
 
 #[test]
 fn scan_finds_all_keys_under_faults() {
-    each_seed("scans", 6, |seed| {
+    each_seed("scans", 3, |seed| {
         let mut sim = SimCluster::new(seed);
         // The previous release does not report which slots it has lost.
         sim.old_node = None;

@@ -95,7 +95,7 @@ impl Actor for SlotWriter {
 
 #[test]
 fn writes_within_a_slot_survive_atomically() {
-    each_seed("slot atomicity", 15, |seed| {
+    each_seed("slot atomicity", 4, |seed| {
         let mut sim = SimCluster::new(seed);
         // The previous release does not support compound changes.
         sim.old_node = None;

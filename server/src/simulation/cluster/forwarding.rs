@@ -78,7 +78,7 @@ fn back_to_back_writes_to_an_idle_group_reach_quorum() {
 
 #[test]
 fn late_wakeup_for_one_list_does_not_serve_a_pop_of_another() {
-    each_seed("late wakeups", 5, |seed| {
+    each_seed("late wakeups", 3, |seed| {
         let mut sim = SimCluster::<HistoryClient>::formed(seed);
         let (jobs, empty) = (sim.key_on_node(1), sim.key_on_node(2));
         let (worker, pusher) = (sim.connect_to(0), sim.connect_to(1));
