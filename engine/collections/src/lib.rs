@@ -17,6 +17,7 @@
 //! does not depend on page boundaries.
 
 mod batch;
+mod build;
 mod collection;
 mod defragment;
 mod edit;
@@ -24,6 +25,7 @@ mod intset;
 mod page;
 mod row;
 mod slices;
+pub mod steps;
 mod tree;
 mod view;
 
