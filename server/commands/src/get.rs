@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use velodrome_collections::Kind;
+use velodrome_collections::steps::complete;
 use velodrome_engine::{Engine, EngineError, Item, Key, ValueRef};
 use velodrome_protocol::command::Expiry;
 use velodrome_protocol::resp::Encoder;
@@ -116,7 +117,7 @@ pub(crate) fn get_item(
             None => collections::flags_of(kind),
         };
         out.integer(flags.into());
-        collections::write_all_rows(&found.view(), out);
+        complete(collections::write_all_rows(&found.view(), out));
     }
     None
 }

@@ -40,6 +40,9 @@ use std::sync::Arc;
 
 pub use blocking::{WaitCondition, blocking_keys, wait_conditions};
 pub use budget::{Budget, OverBudget, ResultLimit};
+pub use collections::long::{
+    Removal, is_long, is_long_read, may_be_long, merges_or_sorts, write_long_reply,
+};
 pub use collections::sort::sort_reads_other_slots;
 pub use collections::streams::entry_of;
 pub use collections::streams::read::StreamQuery;

@@ -28,3 +28,10 @@ pub(crate) const FLOAT_LEN_BYTES_MAX: usize = (5 << 10) - 1;
 
 /// Latest expiry time of a hash field, as Unix time in milliseconds; the same limit as in Redis.
 pub(crate) const FIELD_EXPIRY_MS_MAX: u64 = (1 << 46) - 1;
+
+/// The most memory that a long reply reserves before it needs it.
+pub(crate) const RESERVED_REPLY_BYTES_MAX: usize = 256 << 20;
+
+/// The most rows for which an intermediate result reserves memory before it needs it. Growing would
+/// copy it in one step.
+pub(crate) const RESERVED_ROWS_MAX: usize = 1 << 21;

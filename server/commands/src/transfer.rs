@@ -100,6 +100,12 @@ impl ItemTransfer {
         Self { tag: kind.tag(), ..Self::new_string(flat, ctx) }
     }
 
+    /// Creates an item with the default TTL from a long collection.
+    pub(crate) fn paged(collection: Collection, ctx: &ExecContext) -> Self {
+        let empty = Self::collection(collection.kind(), Vec::new(), ctx);
+        Self { value: Value::Collection(collection), ..empty }
+    }
+
     /// Whether it is a collection rather than a string.
     #[must_use]
     pub fn is_collection(&self) -> bool {

@@ -340,6 +340,9 @@ pub(crate) enum Message {
     /// Ends a claim, with the client's reply if it was served.
     #[serde(skip)]
     Release { blocked: TransactionId, reply: Option<Reply> },
+    /// The reply to a forwarded request, if it is too long to copy into the batch.
+    #[serde(skip)]
+    LongReply { conn: ConnId, reply_index: u32, reply: Reply },
     /// A forwarded request was slow or large.
     #[serde(skip)]
     Notable { conn: ConnId, command: LoggedCommand },

@@ -9,7 +9,7 @@
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use velodrome_data::{Failure, Operation, Output, ZeroCopyValue};
+use velodrome_data::{Failure, ItemTransfer, Operation, Output, ZeroCopyValue};
 use velodrome_metrics::command_times::HEAVY_VALUE_BYTES;
 use velodrome_protocol::command::{Command, Spec};
 use velodrome_protocol::resp::{Args, ArgumentBuffer};
@@ -139,6 +139,8 @@ pub(crate) enum OpResult {
     },
     /// The values of this `MGET` are too long to copy, and must be read one by one.
     LongValues,
+    /// The item of a long read, from which the coordinator writes the reply.
+    Snapshot(ItemTransfer),
     Output(Result<Output, Failure>),
     /// `has_more` if the key has further waiters.
     Ready {

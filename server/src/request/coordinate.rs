@@ -3,7 +3,6 @@
 
 use std::ops::Range;
 use std::rc::Rc;
-use std::task::Poll;
 
 use smallvec::SmallVec;
 use velodrome_access::users::Edit;
@@ -16,22 +15,25 @@ use velodrome_transactions::{NOT_FROM_SCRIPTS, Reply};
 
 use crate::admin::{self, After};
 use crate::cluster::ledger;
-use crate::mail::batch::{Message, Ticket, TransactionId};
+use crate::limits::REPLY_COPIED_BYTES_MAX;
+use crate::mail::batch::{Message, Request, Ticket, TransactionId};
 use crate::mail::distributed::Veto;
 use crate::mail::groups::GroupSet;
 use crate::mail::step::{Abort, Ending, OpResult, Order, Step, StepResults};
 use crate::pubsub::events::{Side, put_sources_first};
+use crate::request::serve::LINK_FLOODED;
 use crate::session::output::{flush_replies, reply_with};
 use crate::session::wire::Wire;
 use crate::session::{ReplyMode, Session};
 use crate::shard::Shard;
+use crate::shard::worker::forwarding::forwarding_conn;
 use crate::shard::worker::lost_replies::{close_instead, is_lost};
 use crate::transaction::combine::Combine;
 use crate::transaction::coordinator::Coordinator;
 use crate::transaction::exchange::{Action, Exchange, Link, LocalCommand, View};
 use crate::transaction::job::{Job, Resolution, Work, places_of};
 use crate::transaction::side_effects::{Announcement, SideEffects};
-use crate::transaction::table::{Recipient, Start, State, Transaction};
+use crate::transaction::table::{Polled, Recipient, Start, State, Transaction};
 
 pub(super) const LEFT_OUT: &str = "ERR the reply was dropped because client buffers exceed \
                                    client-memory-max: request less at a time";
@@ -182,13 +184,23 @@ impl Shard {
         (link.get().now_ms, link.get().now_ns) = (self.env.ctx.now_ms, wire.now_ns());
         loop {
             self.store.publish_fullness(&self.env);
-            let polled = self.worker.transaction(id).poll();
+            let polled = self.worker.transactions.poll(id);
             let mut next = State::Awaiting;
             while let Some(action) = link.next_action() {
                 next = self.carry_out_action(id, action, &mut start, wire).unwrap_or(next);
             }
-            if let Poll::Ready(reply) = polled {
-                return Some(reply);
+            match polled {
+                Polled::Ended(reply) => return Some(reply),
+                Polled::Waiting => {}
+                Polled::Queued => next = State::Queued,
+                Polled::Paused => {
+                    link.get().now_ns = wire.now_ns();
+                    self.env.budget.check_time(link.get().now_ns);
+                    if !self.env.budget.slice_expired() {
+                        continue;
+                    }
+                    next = State::Runnable;
+                }
             }
             if next != State::Awaiting || !link.get().is_answered() {
                 let attempt = link.get().attempt;
@@ -637,7 +649,11 @@ impl Shard {
     }
 
     /// Ends a transaction, and sends its reply on its way.
-    fn hand_over_reply(&mut self, id: TransactionId, mut reply: Reply, wire: &mut impl Wire) {
+    fn hand_over_reply(&mut self, id: TransactionId, reply: Reply, wire: &mut impl Wire) {
+        let only_reads = matches!(
+            self.worker.transaction(id).job.work,
+            Work::Command { spec, .. } if spec.flags.contains(flags::READONLY)
+        );
         match self.conclude(id, &reply) {
             Recipient::Client { conn, reply_index } => {
                 let Some(mut session) = self.worker.take_session(conn) else { return };
@@ -652,11 +668,28 @@ impl Shard {
             }
             Recipient::Shard { from, request } => {
                 self.env.budget.add_output(reply.bytes.len());
-                let bytes = reply.flatten();
-                self.env
-                    .answer(from, request.ticket, request.caller.proto, |out| out.encoded(bytes));
+                self.return_reply(from, &request, reply, only_reads);
             }
             Recipient::Nobody => {}
         }
+    }
+
+    /// Sends a transaction's reply to the shard that has forwarded its request.
+    fn return_reply(&mut self, to: u16, request: &Request, mut reply: Reply, only_reads: bool) {
+        let (is_long, is_local) =
+            (reply.bytes.len() > REPLY_COPIED_BYTES_MAX, self.env.routes.is_local(to));
+        if is_long
+            && is_local
+            && let Ticket::Reply { conn, reply_index } = request.ticket
+            && conn != forwarding_conn()
+        {
+            return self.env.send(to, Message::LongReply { conn, reply_index, reply });
+        }
+        let is_refused =
+            is_long && !is_local && only_reads && self.env.is_flood(self.env.links.lanes_bytes);
+        self.env.answer(to, request.ticket, request.caller.proto, |out| match is_refused {
+            true => out.error(LINK_FLOODED),
+            false => out.encoded(reply.flatten()),
+        });
     }
 }

@@ -47,6 +47,7 @@ impl Shard {
         if writes && { shards }
             .any(|shard| self.acquired_store(shard).is_tight(HEAVY_VALUE_BYTES as u64))
             || self.reads_much(command, session.db)
+            || only.is_some_and(|shard| self.is_long_in(shard, command, session.db))
         {
             return Err(Obstacle::Other);
         }

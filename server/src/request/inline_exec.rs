@@ -20,6 +20,7 @@ use crate::session::wire::Wire;
 use crate::session::{MultiQueue, Session};
 use crate::shard::Shard;
 use crate::shard::loans::Obstacle;
+use crate::transaction::job::keys_of;
 
 /// A reply up to this length is never left out. It may have the only copy of a popped element.
 const KEPT_REPLY_BYTES_MAX: usize = 16 << 10;
@@ -64,7 +65,19 @@ impl Shard {
             self.acquire_store_of(*slot, Mode::Shared)?;
         }
         let is_tight = writes && { shards }.any(|shard| self.acquired_store(shard).is_tight(0));
-        if is_tight { Err(Obstacle::Other) } else { Ok(shards) }
+        let is_long = queued.may_be_long && self.has_long_command(queued, session.db);
+        if is_tight || is_long { Err(Obstacle::Other) } else { Ok(shards) }
+    }
+
+    /// Whether a queued command is long with the keys as they are before the transaction.
+    #[inline(never)]
+    fn has_long_command(&mut self, queued: &MultiQueue, db: u8) -> bool {
+        queued.commands.iter().any(|(spec, range)| {
+            let args = queued.args.get(*range);
+            let command = spec.decode(args).expect("it was decoded when it was queued");
+            let first = keys_of(&command).next().filter(|_| data::may_be_long(&command));
+            first.is_some_and(|key| self.is_long_in(self.env.routes.core(slot(key)), &command, db))
+        })
     }
 
     fn may_exec_inline(&self, session: &Session, queued: &MultiQueue) -> bool {

@@ -195,6 +195,9 @@ impl Inline<'_> {
         for key in keys_of(&call.command) {
             at = self.enter(slot(key), mode_of(call.spec))?;
         }
+        if self.shard.is_long_in(self.participants[at].0, &call.command, self.caller.db) {
+            return Err(Obstacle::Other);
+        }
         let (command, out) = ((call.spec, &call.command), &mut reply.encoder(self.caller.proto));
         let value = self.operate(at, Some(call.spec), |shard, participant, op, ctx| {
             shard.run_data_command(participant, op, command, (ctx, true), out)

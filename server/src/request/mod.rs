@@ -19,6 +19,7 @@
 //! | `inline_command`, `inline_exec`, `inline_scan`, `inline_script` | short transactions in stores that this shard has acquired |
 //! | `coordinate`, `blocked` | polls transactions; registers and wakes blocked clients |
 //! | `participate`, `operations` | locks, steps and commit; one operation of a step |
+//! | `long_command` | operations on thousands of elements, which must not stall the shard |
 //! | `distributed`, `atomic_commit` | steps from a coordinator on another node; commit across groups |
 //! | `remote` | operations spelt as commands, and the locking of the previous release |
 //! | `timing` | latency statistics and the slow log |
@@ -32,6 +33,7 @@ mod inline_command;
 mod inline_exec;
 mod inline_scan;
 mod inline_script;
+mod long_command;
 mod multi;
 mod operations;
 mod participate;

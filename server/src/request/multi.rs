@@ -125,6 +125,7 @@ impl Shard {
                 queued.spans_nodes |= route == Route::AllShards && concerns_keys(command);
             }
         }
+        queued.may_be_long |= command.is_some_and(velodrome_data::may_be_long);
         queued.flags = queued.flags.and(spec.flags);
         // It is timed when it runs.
         self.env.metrics.runs_elsewhere = true;

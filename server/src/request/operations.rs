@@ -154,6 +154,14 @@ impl Shard {
         {
             return Ok(OpResult::LongValues);
         }
+        let caller = op.request.caller;
+        let begin = || self.long_operation(participant, command, (caller.db, now_ms), wire);
+        if let Some(mut long) = step.long.take().or_else(begin) {
+            self.admit_data_command(participant, op, (spec, command), minds_eviction)?;
+            let result = self.run_long(participant, &mut long, (command, caller), &ctx, wire);
+            step.long = matches!(result, Err(Stop::Paused)).then_some(long);
+            return result;
+        }
         // A script's calls are part of its time.
         let is_timed = step.step.ops.len() > 1 || op.is_timed || op.request.caller.reports_cost;
         let began_ns = if is_timed { wire.now_ns() } else { 0 };
@@ -209,6 +217,28 @@ impl Shard {
         (ctx, minds_eviction): (&ExecContext, bool),
         out: &mut Encoder<'_>,
     ) -> Result<Option<Option<data::ZeroCopyValue>>, Stop> {
+        self.admit_data_command(participant, op, (spec, command), minds_eviction)?;
+        let (caller, writes) = (op.request.caller, spec.flags.contains(flags::WRITE));
+        let run = |engine: &mut Engine| {
+            out.bytes().clear();
+            let ran = data::run(engine, command, None, caller.db, ctx, out);
+            (ran, out.written_from(0).starts_with(b"-OOM"))
+        };
+        let may_expire = writes && matches!(command.route(), Route::Key(_));
+        Ok(self
+            .store
+            .run_journaled(&mut self.env, participant, (writes, may_expire), run, |it| it.1)
+            .0)
+    }
+
+    /// Checks that a command may run, saves what it may change, and registers who observes it.
+    fn admit_data_command(
+        &mut self,
+        participant: &mut Participant,
+        op: &Op,
+        (spec, command): (&'static Spec, &Command<'_>),
+        minds_eviction: bool,
+    ) -> Result<(), Stop> {
         let (caller, writes) = (op.request.caller, spec.flags.contains(flags::WRITE));
         if let Command::Eval { .. } = command {
             return Err(Stop::Failed(UNKNOWN.into()));
@@ -246,16 +276,7 @@ impl Shard {
             keys_of(command),
         );
         self.store.participants().deactivate(participant);
-        let run = |engine: &mut Engine| {
-            out.bytes().clear();
-            let ran = data::run(engine, command, None, caller.db, ctx, out);
-            (ran, out.written_from(0).starts_with(b"-OOM"))
-        };
-        let may_expire = writes && matches!(command.route(), Route::Key(_));
-        Ok(self
-            .store
-            .run_journaled(&mut self.env, participant, (writes, may_expire), run, |it| it.1)
-            .0)
+        Ok(())
     }
 
     /// Runs a command that concerns this shard as a whole.

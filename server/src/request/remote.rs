@@ -304,7 +304,9 @@ impl Shard {
             }
             OpResult::Output(Ok(_)) => out.ok(),
             OpResult::Output(Err(failure)) => out.error(&failure),
-            OpResult::LongValues | OpResult::Ready { .. } => unreachable!("it was not asked for"),
+            OpResult::LongValues | OpResult::Snapshot(_) | OpResult::Ready { .. } => {
+                unreachable!("it was not asked for")
+            }
         }
         self.store.reply_after(&mut self.env, acks, to, request, start, large);
     }

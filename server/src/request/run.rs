@@ -309,6 +309,9 @@ impl Shard {
         else {
             return self.transact_command(session, spec, command, args, wire);
         };
+        if core == self.env.id && self.is_long(command, session.db) {
+            return self.transact_command(session, spec, command, args, wire);
+        }
         let concerns_others =
             |(key, _)| self.store.needs_acknowledgement(&self.env, session, spec, slot(key), key);
         let runs_here = core == self.env.id
@@ -663,6 +666,9 @@ impl Shard {
             selected = self.store.engine.hasher().key(session.db, key.slot, key.bytes);
             &selected
         };
+        if self.is_long(command, key.db) {
+            return self.send_long_request(session, (located.core, located.slot), spec, args);
+        }
         if self.store.needs_acknowledgement(&self.env, session, spec, key.slot, key.bytes) {
             return self.run_acknowledged(session, spec, command, args, key, wire);
         }

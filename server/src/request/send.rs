@@ -78,6 +78,20 @@ impl Shard {
         self.env.budget.record_forwarded();
     }
 
+    /// Sends a long command to the shard of its key, where it becomes a transaction. The rest of
+    /// the pipeline waits, so that the connection has one long reply at a time.
+    #[cold]
+    pub(super) fn send_long_request(
+        &mut self,
+        session: &mut Session,
+        (core, slot): (u16, u16),
+        spec: &'static Spec,
+        args: Args<'_>,
+    ) {
+        self.send_request(session, core, slot, spec, args);
+        session.postponed = Postponed::Next;
+    }
+
     /// Sends a command to a shard of another node.
     #[inline(never)]
     fn send_to_other_node(

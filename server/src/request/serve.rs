@@ -18,7 +18,7 @@ use crate::transaction::job::{Job, Work, keys_of, locks_of, mode_of};
 use crate::transaction::participant::{CROWDED, LockWaiter};
 use crate::transaction::table::{Recipient, Start};
 
-const LINK_FLOODED: &str =
+pub(super) const LINK_FLOODED: &str =
     "TRYAGAIN Too many large replies are in transit to another node; pipeline fewer of them";
 
 pub(super) const UNKNOWN: &str = "ERR this command involves a node whose older release lacks it: finish \
@@ -97,8 +97,9 @@ impl Shard {
         wire: &mut impl Wire,
     ) {
         let position = self.env.mail.order.current();
+        let is_simple = key.is_some() && spec.routes_by_key && !data::may_be_long(command);
         let locks = &mut self.store.participants().locks;
-        if key.is_some() && spec.routes_by_key && locks.is_idle() {
+        if is_simple && locks.is_idle() {
             locks.record(request.slot, mode_of(spec), position);
         } else if !self.admit_request(from, request, (spec, command), args, wire) {
             return;
@@ -136,6 +137,10 @@ impl Shard {
             matches!(command.route(), Route::Keys(_)) && command.block_ms().is_none();
         if matches!(command, Command::Eval { .. })
             || is_multi_key && self.store.needs_admission(spec, args)
+            || self.is_long(command, request.caller.db)
+                // A replica runs no transactions, and a request that must be retried keeps its order.
+                && self.env.serves(request.slot)
+                && self.may_run(request, (spec, command)).is_ok()
         {
             if keys_of(command).next().is_some() && !self.env.serves(request.slot) {
                 self.worker.queue_retry(&mut self.env, from, request, spec, args);

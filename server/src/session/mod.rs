@@ -92,6 +92,8 @@ pub(crate) struct MultiQueue {
     pub(crate) needs_coordinator: bool,
     /// Some command has several keys, and runs without a coordinator only if they share a shard.
     pub(crate) has_multi_key: bool,
+    /// Some command needs a coordinator if its collections are large.
+    pub(crate) may_be_long: bool,
     /// Some command touches the keys of all nodes.
     pub(crate) spans_nodes: bool,
     /// The combined flags of all commands.

@@ -278,7 +278,25 @@ impl Shard {
                 _ => break,
             }
         }
-        let Some(mut session) = session else { return };
+        if let Some(session) = session {
+            self.resume_answered(session, wire);
+        }
+    }
+
+    /// Takes a long reply from a shard of this node.
+    fn take_long_reply(&mut self, conn: ConnId, index: u32, reply: Reply, wire: &mut impl Wire) {
+        self.env.budget.record_reply(reply.bytes.len());
+        self.env.mail.count_replies(true, 1);
+        let Some(mut session) = self.worker.take_session(conn) else { return };
+        self.close_if_flooded(&session, true, wire);
+        session.replies.fill(index, reply);
+        self.resume_answered(session, wire);
+    }
+
+    /// Sends a connection's replies that are ready, and lets it go on.
+    #[inline]
+    fn resume_answered(&mut self, mut session: Box<Session>, wire: &mut impl Wire) {
+        let conn = session.conn;
         flush_replies(&mut session, wire);
         session.output_stalled &= !session.replies.is_empty();
         self.worker.put_session(session);
@@ -437,6 +455,10 @@ impl Shard {
                 self.claim(from, blocked, (ticket, is_servable), wire)
             }
             Message::Release { blocked, reply } => self.worker.release(blocked, reply),
+            Message::LongReply { conn, reply_index, reply } => {
+                self.env.metrics.cross_shard_commands += u64::from(from != self.env.id);
+                self.take_long_reply(conn, reply_index, reply, wire);
+            }
             Message::Notable { conn, command } => self.log_request(Some(conn), &command),
             // Already handled by the link.
             Message::Clock { .. } => {}

@@ -38,6 +38,12 @@ impl ShardHarness {
         Self(node.turns.remove(0))
     }
 
+    /// The same, with a clock that advances whenever it is read, so that time slices end.
+    pub(super) fn with_clock_step(mut self, step_ns: u64) -> Self {
+        self.0.wire = std::mem::take(&mut self.0.wire).with_clock_step(step_ns);
+        self
+    }
+
     pub(super) fn shard(&mut self) -> &mut Shard {
         &mut self.0.shard
     }

@@ -17,6 +17,7 @@ mod harness;
 mod histories;
 mod large_requests;
 mod leaks;
+mod long_commands;
 mod model_client;
 mod monitors;
 mod near_caches;

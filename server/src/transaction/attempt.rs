@@ -6,7 +6,10 @@ use std::sync::Arc;
 
 use hashbrown::HashSet;
 use velodrome_access::user::User;
-use velodrome_data::{EachKey, ExecContext, Failure, Keyspace, Operation, Output, ZeroCopyValue};
+use velodrome_data::{
+    EachKey, ExecContext, Failure, ItemTransfer, Keyspace, Operation, Output, ZeroCopyValue,
+    write_long_reply,
+};
 use velodrome_metrics::command_times::HEAVY_VALUE_BYTES;
 use velodrome_protocol::command::{Command, Keys, Route, Spec, flags};
 use velodrome_protocol::resp::{Args, ArgumentBuffer, Encoded, Encoder, Proto};
@@ -131,11 +134,21 @@ impl Attempt {
 
     /// Takes the reply to a command of the last round.
     pub(super) fn take_reply(&self, index: usize) -> (Vec<u8>, Option<ZeroCopyValue>, u64) {
-        match self.rounds.take(index) {
-            OpResult::Reply { bytes, value, took_ns } => (bytes, value, took_ns),
-            // Only a faulty node answers a command with an item.
-            _ => (b"-ERR another node sent an unexpected reply\r\n".to_vec(), None, 0),
+        reply_of(self.rounds.take(index))
+    }
+
+    /// Appends the reply to a long read, and returns how long that took.
+    async fn write_long(&self, call: &Call<'_>, item: ItemTransfer, reply: &mut Reply) -> u64 {
+        let (ctx, began_ns) = (self.context(), self.link.get().now_ns);
+        let fits = ctx.result_limit.budget().check(reply.bytes.len());
+        let (start, out) = (reply.bytes.len(), &mut reply.encoder(self.proto()));
+        match fits {
+            Ok(()) => write_long_reply(&call.command, &item, &ctx, out).await,
+            Err(over) => over.write(out),
         }
+        let mut exchange = self.link.get();
+        exchange.count_copied(out.written_len() - start);
+        exchange.now_ns - began_ns
     }
 
     fn shard_of(&self, slot: u16) -> u16 {
@@ -313,6 +326,15 @@ fn first_slot(command: &Command<'_>) -> Option<u16> {
     }
 }
 
+/// The bytes, the large value and the duration of a command's reply.
+fn reply_of(result: OpResult) -> (Vec<u8>, Option<ZeroCopyValue>, u64) {
+    match result {
+        OpResult::Reply { bytes, value, took_ns } => (bytes, value, took_ns),
+        // Only a faulty node answers a command with an item.
+        _ => (b"-ERR another node sent an unexpected reply\r\n".to_vec(), None, 0),
+    }
+}
+
 /// The text of an error reply.
 pub(super) fn failure_of(reply: &[u8]) -> Option<Failure> {
     let text = reply.strip_prefix(b"-")?;
@@ -447,8 +469,15 @@ impl Transaction for Attempt {
     }
 
     fn has_one_owner(&self, command: &Command<'_>) -> bool {
+        let is_here = |slot| self.rounds.view().routes.is_local(self.shard_of(slot));
         match command.route() {
             _ if matches!(command, Command::Eval { .. }) => false,
+            // Only a coordinator can pause while it merges or sorts.
+            _ if velodrome_data::merges_or_sorts(command)
+                && first_slot(command).is_some_and(is_here) =>
+            {
+                false
+            }
             Route::Key(_) | Route::Slot(_) => true,
             Route::Keys(keys) if !sorts_by_other_slots(command) => {
                 let first = self.shard_of(slot(keys.key(0)));
@@ -476,9 +505,14 @@ impl Transaction for Attempt {
             if let Some((_, failure)) = refusals.next_if(|(refused, _)| *refused == at) {
                 reply.encoder(self.proto()).error(&failure);
             } else if let Some(index) = results.next() {
-                let (bytes, value);
-                (bytes, value, took_ns) = self.take_reply(index);
-                reply.extend(&bytes, value);
+                took_ns = match self.rounds.take(index) {
+                    OpResult::Snapshot(item) => Box::pin(self.write_long(call, item, reply)).await,
+                    result => {
+                        let (bytes, value, took_ns) = reply_of(result);
+                        reply.extend(&bytes, value);
+                        took_ns
+                    }
+                };
             }
             self.finish_call(call, &reply.bytes[start..], took_ns);
         }

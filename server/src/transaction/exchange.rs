@@ -419,6 +419,11 @@ impl Exchange {
         self.memory.copied_bytes
     }
 
+    /// Accounts for a reply that the coordinator has written itself.
+    pub(super) fn count_copied(&mut self, bytes: usize) {
+        self.memory.copied_bytes += bytes;
+    }
+
     /// Accounts for the large value or the item that a result keeps in memory. The first always
     /// fits, so that any one key can be read, and the same value costs nothing again.
     pub(crate) fn keep(&mut self, result: &OpResult) -> Result<(), OverBudget> {

@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use hashbrown::HashMap;
+use velodrome_data::Removal;
 use velodrome_engine::{Change as EngineChange, Effect};
 use velodrome_protocol::resp::ArgumentBuffer;
 use velodrome_ring::cluster::group_of;
@@ -144,6 +145,8 @@ pub(crate) struct PendingStep {
     pub(crate) sweep: Option<Box<Sweep>>,
     /// The current operation, if it is `SWAPDB` in a cluster.
     pub(crate) swap: Option<Box<Swap>>,
+    /// The current operation, if it is long and has paused.
+    pub(crate) long: Option<LongOperation>,
     /// Bytes of its replies so far.
     pub(crate) reply_bytes: usize,
     /// Its operations are spelt as commands.
@@ -156,6 +159,13 @@ pub(crate) struct PendingStep {
     pub(crate) announces_lock: bool,
     /// It ends with a commit, which the append-only log writes together with this many shards'.
     pub(crate) commits: Option<u16>,
+}
+
+/// A command on thousands of elements of one key.
+#[derive(Debug)]
+pub(crate) enum LongOperation {
+    Read,
+    Removal { removal: Removal, began_ns: u64 },
 }
 
 impl PendingStep {
@@ -177,6 +187,7 @@ impl PendingStep {
             next_op: 0,
             sweep: None,
             swap: None,
+            long: None,
             reply_bytes: 0,
             is_spelt: false,
             needs_admission: false,

@@ -3,7 +3,9 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::pin::Pin;
 use std::rc::Rc;
-use std::task::{Context, Poll, Waker};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll, Wake, Waker};
 
 use smallvec::SmallVec;
 use velodrome_net::ConnId;
@@ -31,12 +33,54 @@ pub(crate) struct Transactions {
     runnable: VecDeque<TransactionId>,
     /// Those that wait for the routes or the links to change, or for other shards' turns to end.
     delayed: Vec<TransactionId>,
+    /// Those that are doing long work, oldest first. Only the first goes on, which bounds the memory
+    /// of their unfinished results.
+    long_work: VecDeque<TransactionId>,
+    pause: PauseSignal,
     /// When blocked clients time out.
     deadlines: BTreeSet<(u64, TransactionId)>,
     /// How many are parked.
     parked: usize,
     /// The memory of the replies that they are assembling.
     reply_bytes: usize,
+}
+
+/// The waker of all transactions. The event loop knows what they wait for, so a future uses it only
+/// to wake itself, between two steps of long work.
+struct PauseSignal {
+    is_woken: Arc<Woken>,
+    waker: Waker,
+}
+
+#[derive(Default)]
+struct Woken(AtomicBool);
+
+impl Wake for Woken {
+    fn wake(self: Arc<Self>) {
+        self.wake_by_ref();
+    }
+
+    fn wake_by_ref(self: &Arc<Self>) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
+impl Default for PauseSignal {
+    fn default() -> Self {
+        let is_woken = Arc::<Woken>::default();
+        Self { waker: is_woken.clone().into(), is_woken }
+    }
+}
+
+/// How far a poll has taken a transaction.
+pub(crate) enum Polled {
+    Ended(Reply),
+    /// It needs the results of its actions.
+    Waiting,
+    /// It is between two steps of long work, and can go on.
+    Paused,
+    /// Its long work must wait for that of others.
+    Queued,
 }
 
 /// One transaction, as its shard's event loop sees it.
@@ -62,7 +106,7 @@ pub(crate) struct Transaction {
 pub(crate) enum Recipient {
     /// A client of this shard; `reply_index` is reserved once the transaction has to wait.
     Client { conn: ConnId, reply_index: Option<u32> },
-    /// The shard that has forwarded a script.
+    /// The shard that has forwarded a script or a long command.
     Shard { from: u16, request: Request },
     /// It only serves blocked clients, or resolves a commit.
     Nobody,
@@ -90,6 +134,8 @@ pub(crate) enum State {
     Awaiting,
     /// New routes or links, or the end of other shards' turns.
     Delayed,
+    /// The end of other transactions' long work.
+    Queued,
     /// A key that becomes ready.
     Parked,
 }
@@ -151,12 +197,6 @@ impl Transaction {
 
     pub(crate) fn state(&self) -> State {
         self.state
-    }
-
-    /// Runs the future until it waits. It needs no waker: the event loop knows what it waits for.
-    pub(crate) fn poll(&mut self) -> Poll<Reply> {
-        assert_eq!(self.state, State::Running);
-        self.future.as_mut().poll(&mut Context::from_waker(Waker::noop()))
     }
 }
 
@@ -222,6 +262,31 @@ impl Transactions {
         self.entries[id.table_index as usize] = Some(Box::new(transaction));
     }
 
+    /// Runs a transaction's future until it waits or pauses.
+    pub(crate) fn poll(&mut self, id: TransactionId) -> Polled {
+        let transaction =
+            self.entries[id.table_index as usize].as_mut().expect("it is in progress");
+        assert_eq!(transaction.state, State::Running);
+        let PauseSignal { is_woken, waker } = &self.pause;
+        is_woken.0.store(false, Ordering::Relaxed);
+        let polled = transaction.future.as_mut().poll(&mut Context::from_waker(waker));
+        let is_first = self.long_work.front() == Some(&id);
+        if polled.is_pending() && is_woken.0.load(Ordering::Relaxed) {
+            self.long_work.extend((!is_first).then_some(id));
+            return if self.long_work[0] == id { Polled::Paused } else { Polled::Queued };
+        }
+        if is_first {
+            self.long_work.pop_front();
+            if let Some(&next) = self.long_work.front() {
+                self.set_state(next, State::Runnable);
+            }
+        }
+        match polled {
+            Poll::Ready(reply) => Polled::Ended(reply),
+            Poll::Pending => Polled::Waiting,
+        }
+    }
+
     pub(crate) fn remove(&mut self, id: TransactionId) -> Box<Transaction> {
         let transaction = self.entries[id.table_index as usize].take().expect("it is in progress");
         assert_eq!(transaction.state, State::Running);
@@ -253,7 +318,9 @@ impl Transactions {
         let is_valid = match next {
             State::Running => before == State::Runnable,
             State::Runnable => before != State::Runnable,
-            State::Awaiting | State::Delayed | State::Parked => before == State::Running,
+            State::Awaiting | State::Delayed | State::Queued | State::Parked => {
+                before == State::Running
+            }
         };
         assert!(is_valid, "a transaction cannot go from {before:?} to {next:?}");
         self.parked += usize::from(next == State::Parked);
@@ -261,7 +328,7 @@ impl Transactions {
         match next {
             State::Runnable => self.runnable.push_back(id),
             State::Delayed => self.delayed.push(id),
-            State::Running | State::Awaiting | State::Parked => {}
+            State::Running | State::Awaiting | State::Queued | State::Parked => {}
         }
     }
 

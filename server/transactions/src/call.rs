@@ -57,7 +57,7 @@ impl<'a> Call<'a> {
         let start = reply.bytes.len();
         transaction.begin_call(self);
         // Boxed, so that the many transactions that need neither have small futures.
-        if let Route::Keys(_) = self.command.route() {
+        if let Route::Key(_) | Route::Keys(_) = self.command.route() {
             let mut out = reply.encoder(transaction.proto());
             Box::pin(run_on_keys(transaction, &self.command, &mut out)).await;
             reply.values.append(&mut transaction.take_large_values());

@@ -5,7 +5,8 @@
 
 use std::ops::Range;
 
-use velodrome_collections::{Edits, Kind, Row, View, flat};
+use velodrome_collections::steps::{self, SHORT_ROWS_MAX, complete};
+use velodrome_collections::{Edits, Kind, Row, View};
 use velodrome_engine::{Engine, Key};
 use velodrome_protocol::command::{
     CommandError, GeoCommand, GeoFrom, GeoSearch, GeoShape, Keys, LATITUDE_MAX, parse_coordinates,
@@ -14,8 +15,9 @@ use velodrome_protocol::resp::{Args, Encoder};
 
 use super::{
     CollectionRef, apply_or_replace_reply, look_up_for_read, look_up_for_write, sorted,
-    store_result, wrong_type,
+    store_result, write_each, wrong_type,
 };
+use crate::limits::RESERVED_ROWS_MAX;
 use crate::{CommandEffects, ExecContext, Failure, Keyspace};
 
 /// Bits per coordinate in a score.
@@ -164,32 +166,58 @@ fn cells_between([(west, south), (east, north)]: [Point; 2]) -> Vec<Range<f64>> 
     cells
 }
 
+/// The centre of a search; `None` if it is a member and the key does not exist.
+fn centre_of(view: &View<'_>, search: &GeoSearch<'_>) -> Result<Option<Point>, &'static str> {
+    Ok(match search.from {
+        GeoFrom::Coordinates(longitude, latitude) => Some((longitude, latitude)),
+        GeoFrom::Member(_) if view.is_empty() => None,
+        GeoFrom::Member(member) => Some(point_of(view.get(member).ok_or(NO_MEMBER)?.score)),
+    })
+}
+
+/// The ranks of the members with these scores.
+fn ranks_of(view: &View<'_>, scores: &Range<f64>) -> Range<u64> {
+    view.rank(scores.start, b"")..view.rank(scores.end, b"")
+}
+
+/// Whether a search examines too many members for one step.
+pub(super) fn is_long(view: &View<'_>, search: &GeoSearch<'_>) -> bool {
+    let Ok(Some(centre)) = centre_of(view, search) else { return false };
+    let cells = cells_between(Area::new(search.shape, centre).corners());
+    let (Some(first), Some(last)) = (cells.first(), cells.last()) else { return false };
+    let len = |scores: &Range<f64>| ranks_of(view, scores).count();
+    // The span of all cells settles most searches with two lookups.
+    len(&(first.start..last.end)) > SHORT_ROWS_MAX
+        && cells.iter().map(len).sum::<usize>() > SHORT_ROWS_MAX
+}
+
 /// The members that GEOSEARCH or GEORADIUS finds, with their distances in metres.
-fn find_matches<'a>(
+async fn find_matches<'a>(
     view: &View<'a>,
     search: &GeoSearch<'_>,
 ) -> Result<Vec<(Row<'a>, f64)>, &'static str> {
-    let centre = match search.from {
-        GeoFrom::Coordinates(longitude, latitude) => (longitude, latitude),
-        GeoFrom::Member(_) if view.is_empty() => return Ok(Vec::new()),
-        GeoFrom::Member(member) => point_of(view.get(member).ok_or(NO_MEMBER)?.score),
-    };
+    let Some(centre) = centre_of(view, search)? else { return Ok(Vec::new()) };
     let count_max = search.count.map_or(usize::MAX, |count| count.get() as usize);
     let area = Area::new(search.shape, centre);
-    let candidates = cells_between(area.corners()).into_iter().flat_map(|scores| {
-        let ranks = view.rank(scores.start, b"")..view.rank(scores.end, b"");
-        view.rows_from(ranks.start).take((ranks.end - ranks.start) as usize)
-    });
-    let candidates = candidates.filter_map(|row| {
+    let cells: Vec<Range<u64>> =
+        cells_between(area.corners()).iter().map(|scores| ranks_of(view, scores)).collect();
+    let len = cells.iter().map(|ranks| ranks.clone().count()).sum();
+    let candidates =
+        cells.into_iter().flat_map(|ranks| view.rows_from(ranks.start).take(ranks.count()));
+    let found_max = if search.any { count_max } else { usize::MAX };
+    let mut found = Vec::with_capacity(found_max.min(len).min(RESERVED_ROWS_MAX));
+    let examine = |row: Row<'a>| {
         let point = point_of(row.score);
-        area.contains(point).then(|| (row, distance(centre, point)))
-    });
-    let mut found: Vec<_> =
-        candidates.take(if search.any { count_max } else { usize::MAX }).collect();
-    match search.ascending {
-        Some(true) => found.sort_by(|one, other| one.1.total_cmp(&other.1)),
-        Some(false) => found.sort_by(|one, other| other.1.total_cmp(&one.1)),
-        None => {}
+        found.extend(area.contains(point).then(|| (row, distance(centre, point))));
+        if found.len() < found_max { Ok(()) } else { Err(()) }
+    };
+    _ = steps::try_for_each(len, candidates, examine).await;
+    if let Some(is_ascending) = search.ascending {
+        let compare = |one: &(Row<'a>, f64), other: &(Row<'a>, f64)| match is_ascending {
+            true => one.1.total_cmp(&other.1),
+            false => other.1.total_cmp(&one.1),
+        };
+        steps::sort_by(&mut found, compare).await;
     }
     found.truncate(count_max);
     Ok(found)
@@ -260,20 +288,21 @@ fn write_reply(view: &View<'_>, command: &GeoCommand<'_>, out: &mut Encoder<'_>)
             }
             _ => out.null(),
         },
-        GeoCommand::Search(search) => match find_matches(view, search) {
-            Ok(found) => write_matches(&found, search, out),
-            Err(text) => out.error(text),
-        },
+        GeoCommand::Search(search) => complete(write_matches(view, search, out)),
     }
 }
 
 /// Writes the reply of GEOSEARCH, including WITHDIST, WITHHASH and WITHCOORD.
-fn write_matches(found: &[(Row<'_>, f64)], search: &GeoSearch<'_>, out: &mut Encoder<'_>) {
+pub(super) async fn write_matches(view: &View<'_>, search: &GeoSearch<'_>, out: &mut Encoder<'_>) {
+    let found = match find_matches(view, search).await {
+        Ok(found) => found,
+        Err(text) => return out.error(text),
+    };
     let with = search.with;
     let details =
         usize::from(with.distance) + usize::from(with.hash) + usize::from(with.coordinates);
     out.array(found.len());
-    for (row, distance) in found {
+    let write = |(row, distance): (Row<'_>, f64), out: &mut Encoder<'_>| {
         if details > 0 {
             out.array(1 + details);
         }
@@ -287,7 +316,8 @@ fn write_matches(found: &[(Row<'_>, f64)], search: &GeoSearch<'_>, out: &mut Enc
         if with.coordinates {
             write_point(point_of(row.score), out);
         }
-    }
+    };
+    write_each(found.len(), found.into_iter(), out, write).await;
 }
 
 fn write_point((longitude, latitude): Point, out: &mut Encoder<'_>) {
@@ -311,23 +341,6 @@ fn geohash(point: Point) -> String {
     (0..11).map(|at| char::from(LETTERS[letter(at) as usize])).collect()
 }
 
-/// The sorted set that GEOSEARCHSTORE stores, and its cardinality.
-fn rows_to_store(
-    view: &View<'_>,
-    search: &GeoSearch<'_>,
-) -> Result<(Vec<u8>, usize), &'static str> {
-    let mut found = find_matches(view, search)?;
-    if search.with.distance {
-        found.iter_mut().for_each(|(row, distance)| row.score = *distance / search.unit.metres());
-    }
-    let order = |one: &Row<'_>, other: &Row<'_>| {
-        one.score.total_cmp(&other.score).then_with(|| one.name.cmp(other.name))
-    };
-    found.sort_by(|(one, _), (other, _)| order(one, other));
-    let count = found.len();
-    Ok((flat(Kind::Sorted, found.into_iter().map(|(row, _)| row)), count))
-}
-
 /// GEOSEARCHSTORE.
 pub(crate) async fn store(
     keyspace: &mut impl Keyspace,
@@ -337,8 +350,17 @@ pub(crate) async fn store(
 ) -> Result<(), Failure> {
     let item = keyspace.fetch(keys.key(1)).await?;
     let source = CollectionRef::fetched(item.as_ref(), Kind::Sorted, keyspace.collection_seed())?;
-    let (rows, count) = rows_to_store(&source.view(), search)?;
-    store_result(keyspace, keys.key(0), (Kind::Sorted, rows, count), out).await
+    let found = find_matches(&source.view(), search).await?;
+    let mut members = Vec::with_capacity(found.len());
+    let add = |(row, distance): (_, f64)| {
+        let Row { name, score, .. } = row;
+        let score = if search.with.distance { distance / search.unit.metres() } else { score };
+        members.push((name, score));
+    };
+    steps::for_each(found.len(), found.into_iter(), add).await;
+    sorted::sort_members(&mut members).await;
+    let rows = members.iter().map(|(name, score)| Row::scored(name, *score));
+    store_result(keyspace, keys.key(0), (Kind::Sorted, members.len()), rows, out).await
 }
 
 #[cfg(test)]

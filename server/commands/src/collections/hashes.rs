@@ -1,5 +1,6 @@
 //! Hashes: HSET, HGET and related commands.
 
+use velodrome_collections::steps::complete;
 use velodrome_collections::{Edits, Kind, Lookup, Row, View};
 use velodrome_engine::{Engine, Key};
 use velodrome_protocol::command::{HashCommand, HashRead, HashWrite};
@@ -8,7 +9,7 @@ use velodrome_protocol::resp::{Encoder, parse_i64};
 use super::random::Sample;
 use super::{
     apply_edits, bulk_or_null, count_distinct, fields, look_up_for_read, look_up_for_write, scan,
-    write_all_rows, wrong_type,
+    write_all_rows, write_each, wrong_type,
 };
 use crate::decimal::{self, SumError};
 use crate::{CommandEffects, ExecContext, write_engine_error};
@@ -113,7 +114,6 @@ fn plan_write(hash: &View<'_>, command: &HashWrite<'_>) -> Result<(Edits, Reply)
 /// Replies to a read-only hash command other than HRANDFIELD.
 fn write_reply(hash: &View<'_>, command: &HashRead<'_>, ctx: &ExecContext, out: &mut Encoder<'_>) {
     let value_of = |field: &[u8]| hash.get(field).map(|row| row.value);
-    let len = || hash.len() as usize;
     match command {
         HashRead::Get { field } => bulk_or_null(value_of(field), out),
         HashRead::MGet { fields } => {
@@ -124,21 +124,26 @@ fn write_reply(hash: &View<'_>, command: &HashRead<'_>, ctx: &ExecContext, out: 
         HashRead::Ttls { fields, unit, absolute } => {
             fields::write_ttls(hash, *fields, (*unit, *absolute), ctx, out);
         }
-        HashRead::GetAll => write_all_rows(hash, out),
-        HashRead::Keys => {
-            out.array(len());
-            hash.rows().for_each(|row| out.bulk(row.name));
-        }
-        HashRead::Values => {
-            out.array(len());
-            hash.rows().for_each(|row| out.bulk(row.value));
+        HashRead::GetAll | HashRead::Keys | HashRead::Values => {
+            complete(write_all(hash, command, out));
         }
         HashRead::Exists { field } => out.integer(hash.get(field).is_some().into()),
-        HashRead::Len => out.integer(len() as i64),
+        HashRead::Len => out.integer(hash.len() as i64),
         HashRead::StrLen { field } => out.integer(value_of(field).map_or(0, <[u8]>::len) as i64),
         HashRead::Random { .. } => unreachable!("handled by `run`"),
         HashRead::Scan(options) => scan(hash, options, out),
     }
+}
+
+/// Replies to HGETALL, HKEYS or HVALS.
+pub(super) async fn write_all(hash: &View<'_>, command: &HashRead<'_>, out: &mut Encoder<'_>) {
+    if matches!(command, HashRead::GetAll) {
+        return write_all_rows(hash, out).await;
+    }
+    let (len, is_keys) = (hash.len() as usize, matches!(command, HashRead::Keys));
+    out.array(len);
+    let column = hash.rows().map(|row| if is_keys { row.name } else { row.value });
+    write_each(len, column, out, |text, out| out.bulk(text)).await;
 }
 
 /// Writes the field values of HMGET, HGETEX or HGETDEL, with null for missing ones. Writes an error

@@ -1,5 +1,8 @@
 //! Lists: LPUSH, LRANGE and related commands.
 
+use std::ops::Range;
+
+use velodrome_collections::steps::complete;
 use velodrome_collections::{Edits, Kind, View};
 use velodrome_engine::{Engine, Key};
 use velodrome_protocol::command::{CommandError, End, ListCommand};
@@ -7,7 +10,7 @@ use velodrome_protocol::resp::{Encoder, parse_i64};
 
 use super::{
     apply_edits, apply_or_replace_reply, bulk_or_null, look_up_for_read, look_up_for_write,
-    resolve_range, row_at, wrong_type,
+    resolve_range, row_at, write_each, wrong_type,
 };
 use crate::transfer::NO_KEY;
 use crate::{CommandEffects, ExecContext, write_engine_error};
@@ -95,6 +98,13 @@ fn is_read_only(command: &ListCommand<'_>) -> bool {
     )
 }
 
+/// Replies to LRANGE.
+pub(super) async fn write_range(list: &View<'_>, positions: Range<u64>, out: &mut Encoder<'_>) {
+    let len = (positions.end - positions.start) as usize;
+    out.array(len);
+    write_each(len, list.rows_from(positions.start), out, |row, out| out.bulk(row.name)).await;
+}
+
 /// Replies to LLEN, LINDEX, LRANGE and LPOS.
 fn write_reply(list: &View<'_>, command: &ListCommand<'_>, out: &mut Encoder<'_>) {
     match command {
@@ -105,10 +115,7 @@ fn write_reply(list: &View<'_>, command: &ListCommand<'_>, out: &mut Encoder<'_>
             Err(error) => out.error(&error.to_string()),
         },
         ListCommand::Range { start, stop } => {
-            let range = resolve_range(*start, *stop, list.len());
-            let count = (range.end - range.start) as usize;
-            out.array(count);
-            list.rows_from(range.start).take(count).for_each(|row| out.bulk(row.name));
+            complete(write_range(list, resolve_range(*start, *stop, list.len()), out));
         }
         ListCommand::Find { element, rank, count, len_max } => {
             let matches_max = count.map_or(1, |count| if count == 0 { u64::MAX } else { count });

@@ -2,12 +2,12 @@
 
 use std::collections::{HashMap, HashSet};
 
-use velodrome_collections::{Kind, Row, View, flat, sort_if_intset};
+use velodrome_collections::{Kind, Row, View, sort_if_intset, steps};
 use velodrome_protocol::command::{Aggregate, Merge, MergeReply, SetOperation};
 use velodrome_protocol::resp::{Encoder, parse_f64};
 
-use super::{CollectionRef, WrongType, sorted, store_result};
-use crate::limits::ELEMENT_OVERHEAD_BYTES;
+use super::{CollectionRef, WrongType, sorted, store_result, write_each};
+use crate::limits::{ELEMENT_OVERHEAD_BYTES, RESERVED_ROWS_MAX};
 use crate::{ExecContext, Failure, ItemTransfer, KeyCounts, Keyspace, OverBudget};
 
 /// Members with their scores.
@@ -34,14 +34,15 @@ pub(crate) async fn run(
         return Err(text.into());
     }
     let distinct: Vec<View<'_>> = sources.iter().map(CollectionRef::view).collect();
-    let rows = merged_rows(&operands(&distinct, &key_counts, merge, &keyspace.context())?, merge);
+    let views = operands(&distinct, &key_counts, merge, &keyspace.context())?;
+    let rows = Operands::new(views, merge).merge(merge).await;
     if !merge.stores {
-        write_reply(&rows, merge, out);
+        write_reply(&rows, merge, out).await;
         return Ok(());
     }
     let kind = if merge.sorted { Kind::Sorted } else { Kind::Set };
-    let flat = flat(kind, rows.iter().map(|(name, score)| Row::scored(name, *score)));
-    store_result(keyspace, merge.keys.key(0), (kind, flat, rows.len()), out).await
+    let scored = rows.iter().map(|(name, score)| Row::scored(name, *score));
+    store_result(keyspace, merge.keys.key(0), (kind, rows.len()), scored, out).await
 }
 
 /// The operands, given one set per distinct key. A repeated key is read again only if it
@@ -74,75 +75,126 @@ fn kind_of(item: Option<&ItemTransfer>, merge: &Merge<'_>) -> Kind {
     if merge.sorted && !is_set { Kind::Sorted } else { Kind::Set }
 }
 
-/// Computes the union, intersection or difference of `views` in reply order, applying WEIGHTS and
-/// AGGREGATE.
-fn merged_rows<'a>(views: &[View<'a>], merge: &Merge<'_>) -> Merged<'a> {
-    let weight = |at| merge.weights.try_get(at).and_then(parse_f64).unwrap_or(1.0);
-    let weights: Vec<f64> = (0..views.len()).map(weight).collect();
-    let score = |at: usize, row: &Row<'_>| {
-        let score = if views[at].kind() == Kind::Set || merge.aggregate == Aggregate::Count {
-            1.0
-        } else {
-            row.score
-        };
-        normalise_score(score * weights[at])
-    };
-    let aggregate = |one: f64, other: f64| match merge.aggregate {
-        Aggregate::Sum | Aggregate::Count => normalise_score(one + other),
-        Aggregate::Min => one.min(other),
-        Aggregate::Max => one.max(other),
-    };
-    let limit = match merge.reply {
-        MergeReply::Count(limit) if limit > 0 => limit as usize,
-        _ => usize::MAX,
-    };
-    let mut rows: Merged<'a> = match merge.operation {
-        SetOperation::Union => {
-            let (mut rows, mut positions) = (Merged::new(), HashMap::new());
-            for (at, view) in views.iter().enumerate() {
-                for row in view.rows() {
-                    let score = score(at, &row);
-                    let position = *positions.entry(row.name).or_insert(rows.len());
-                    match rows.get_mut(position) {
-                        Some((_, sum)) => *sum = aggregate(*sum, score),
-                        None => rows.push((row.name, score)),
-                    }
-                }
-            }
-            rows
-        }
-        SetOperation::Inter => {
-            let smallest = (0..views.len()).min_by_key(|at| views[*at].len()).unwrap_or(0);
-            let in_all = |row: Row<'a>| {
-                let mut sum: Option<f64> = None;
-                for (at, view) in views.iter().enumerate() {
-                    let found = if at == smallest { row } else { view.get(row.name)? };
-                    let score = score(at, &found);
-                    sum = Some(sum.map_or(score, |sum| aggregate(sum, score)));
-                }
-                Some((row.name, sum?))
-            };
-            views[smallest].rows().filter_map(in_all).take(limit).collect()
-        }
-        SetOperation::Diff => {
-            // Probing every small set for every member would be quadratic.
-            let (small, large): (Vec<&View<'a>>, Vec<_>) =
-                views[1..].iter().partition(|it| it.len() < views[0].len());
-            let removed: HashSet<&[u8]> =
-                small.into_iter().flat_map(View::rows).map(|row| row.name).collect();
-            let is_only_in_first = |row: &Row<'a>| {
-                !removed.contains(row.name) && large.iter().all(|it| it.get(row.name).is_none())
-            };
-            let rows = views[0].rows().filter(is_only_in_first);
-            rows.map(|row| (row.name, score(0, &row))).collect()
-        }
-    };
-    if merge.sorted {
-        rows.sort_by(|one, other| one.1.total_cmp(&other.1).then_with(|| one.0.cmp(other.0)));
-    } else if !matches!(merge.reply, MergeReply::Count(_)) {
-        sort_if_intset(&mut rows, |(name, _)| name);
+/// How many rows a merge reads or looks up, given the cardinalities of its operands.
+pub(super) fn rows_read(operation: SetOperation, lens: impl Iterator<Item = u64>) -> usize {
+    let (mut first, mut least, mut sum, mut count) = (None, u64::MAX, 0, 0);
+    for len in lens {
+        let first = *first.get_or_insert(len);
+        sum += if operation == SetOperation::Diff { len.min(first) } else { len };
+        (least, count) = (least.min(len), count + 1);
     }
-    rows
+    (if operation == SetOperation::Inter { least.saturating_mul(count) } else { sum }) as usize
+}
+
+/// The operands of a merge, and how their scores combine.
+struct Operands<'a> {
+    views: Vec<View<'a>>,
+    weights: Vec<f64>,
+    aggregate: Aggregate,
+    rows_read: usize,
+}
+
+impl<'a> Operands<'a> {
+    fn new(views: Vec<View<'a>>, merge: &Merge<'_>) -> Self {
+        let weight = |at| merge.weights.try_get(at).and_then(parse_f64).unwrap_or(1.0);
+        Self {
+            weights: (0..views.len()).map(weight).collect(),
+            aggregate: merge.aggregate,
+            rows_read: rows_read(merge.operation, views.iter().map(View::len)),
+            views,
+        }
+    }
+
+    /// The result, in reply order.
+    async fn merge(&self, merge: &Merge<'_>) -> Merged<'a> {
+        let mut rows = match (merge.operation, merge.reply) {
+            (SetOperation::Union, _) => self.union().await,
+            (SetOperation::Diff, _) => self.difference().await,
+            (SetOperation::Inter, MergeReply::Count(limit @ 1..)) => {
+                self.intersection(limit as usize).await
+            }
+            (SetOperation::Inter, _) => self.intersection(usize::MAX).await,
+        };
+        match merge.reply {
+            MergeReply::Count(_) => {}
+            _ if merge.sorted => sorted::sort_members(&mut rows).await,
+            _ => sort_if_intset(&mut rows, |(name, _)| name),
+        }
+        rows
+    }
+
+    async fn union(&self) -> Merged<'a> {
+        let capacity = self.rows_read.min(RESERVED_ROWS_MAX);
+        let (mut rows, mut positions) =
+            (Merged::with_capacity(capacity), HashMap::with_capacity(capacity));
+        for (at, view) in self.views.iter().enumerate() {
+            let add = |row: Row<'a>| {
+                let score = self.score(at, &row);
+                let position = *positions.entry(row.name).or_insert(rows.len());
+                match rows.get_mut(position) {
+                    Some((_, sum)) => *sum = self.combine(*sum, score),
+                    None => rows.push((row.name, score)),
+                }
+            };
+            steps::for_each(self.rows_read, view.rows(), add).await;
+        }
+        rows
+    }
+
+    async fn intersection(&self, len_max: usize) -> Merged<'a> {
+        let views = &self.views;
+        let smallest = (0..views.len()).min_by_key(|at| views[*at].len()).unwrap_or(0);
+        let in_all = |row: Row<'a>| {
+            let mut sum: Option<f64> = None;
+            for (at, view) in views.iter().enumerate() {
+                let found = if at == smallest { row } else { view.get(row.name)? };
+                let score = self.score(at, &found);
+                sum = Some(sum.map_or(score, |sum| self.combine(sum, score)));
+            }
+            Some((row.name, sum?))
+        };
+        let capacity = (views[smallest].len() as usize).min(len_max).min(RESERVED_ROWS_MAX);
+        let mut rows = Merged::with_capacity(capacity);
+        let add = |row| {
+            rows.extend(in_all(row));
+            if rows.len() < len_max { Ok(()) } else { Err(()) }
+        };
+        _ = steps::try_for_each(self.rows_read, views[smallest].rows(), add).await;
+        rows
+    }
+
+    async fn difference(&self) -> Merged<'a> {
+        let first = self.views[0];
+        // Probing every small set for every member would be quadratic.
+        let (small, large): (Vec<&View<'a>>, Vec<_>) =
+            self.views[1..].iter().partition(|it| it.len() < first.len());
+        let capacity = |len: u64| (len as usize).min(RESERVED_ROWS_MAX);
+        let mut removed = HashSet::with_capacity(capacity(small.iter().map(|it| it.len()).sum()));
+        let small_rows = small.into_iter().flat_map(View::rows);
+        steps::for_each(self.rows_read, small_rows, |row| _ = removed.insert(row.name)).await;
+        let mut rows = Merged::with_capacity(capacity(first.len()));
+        let add = |row: Row<'a>| {
+            if !removed.contains(row.name) && large.iter().all(|it| it.get(row.name).is_none()) {
+                rows.push((row.name, self.score(0, &row)));
+            }
+        };
+        steps::for_each(self.rows_read, first.rows(), add).await;
+        rows
+    }
+
+    /// The weighted score of a row of operand `at`.
+    fn score(&self, at: usize, row: &Row<'_>) -> f64 {
+        let is_one = self.views[at].kind() == Kind::Set || self.aggregate == Aggregate::Count;
+        normalise_score(if is_one { 1.0 } else { row.score } * self.weights[at])
+    }
+
+    fn combine(&self, one: f64, other: f64) -> f64 {
+        match self.aggregate {
+            Aggregate::Sum | Aggregate::Count => normalise_score(one + other),
+            Aggregate::Min => one.min(other),
+            Aggregate::Max => one.max(other),
+        }
+    }
 }
 
 /// Maps NaN (opposite infinities) to 0 as Redis does, and -0 to 0.
@@ -150,16 +202,16 @@ fn normalise_score(score: f64) -> f64 {
     if score.is_nan() { 0.0 } else { score + 0.0 }
 }
 
-fn write_reply(rows: &Merged<'_>, merge: &Merge<'_>, out: &mut Encoder<'_>) {
+async fn write_reply(rows: &Merged<'_>, merge: &Merge<'_>, out: &mut Encoder<'_>) {
     match merge.reply {
         MergeReply::Count(_) => out.integer(rows.len() as i64),
         MergeReply::Members if !merge.sorted => {
             out.set(rows.len());
-            rows.iter().for_each(|(name, _)| out.bulk(name));
+            write_each(rows.len(), rows.iter(), out, |(name, _), out| out.bulk(name)).await;
         }
         reply => {
             let scored = rows.iter().map(|(name, score)| Row::scored(name, *score));
-            sorted::write_members(scored, rows.len(), reply == MergeReply::Scores, out);
+            sorted::write_members(scored, rows.len(), reply == MergeReply::Scores, out).await;
         }
     }
 }

@@ -7,6 +7,7 @@ pub(crate) mod fields;
 pub(crate) mod geo;
 pub(crate) mod hashes;
 pub(crate) mod lists;
+pub(crate) mod long;
 pub(crate) mod merges;
 pub(crate) mod moves;
 mod random;
@@ -17,6 +18,7 @@ pub(crate) mod streams;
 
 use std::borrow::Cow;
 
+use velodrome_collections::steps::{self, ROWS_PER_STEP, SHORT_ROWS_MAX};
 use velodrome_collections::{Collection, Edits, Kind, Row, View};
 use velodrome_engine::{Engine, EngineError, Item, Key, ValueRef};
 use velodrome_protocol::command::MemberScan;
@@ -24,7 +26,7 @@ use velodrome_protocol::glob;
 use velodrome_protocol::resp::Encoder;
 
 use crate::get::read;
-use crate::limits::SCAN_ITEMS_MAX;
+use crate::limits::{RESERVED_REPLY_BYTES_MAX, SCAN_ITEMS_MAX};
 use crate::{
     Action, CommandEffects, ExecContext, Failure, ItemTransfer, Keyspace, engine_failure,
     write_engine_error,
@@ -189,15 +191,23 @@ pub(crate) fn apply_or_replace_reply(
 
 /// Replaces the key's value with a collection of `count` rows, and replies with `count`. An empty
 /// collection deletes the key.
-async fn store_result(
+async fn store_result<'a>(
     keyspace: &mut impl Keyspace,
     key: &[u8],
-    (kind, flat, count): (Kind, Vec<u8>, usize),
+    (kind, count): (Kind, usize),
+    rows: impl Iterator<Item = Row<'a>>,
     out: &mut Encoder<'_>,
 ) -> Result<(), Failure> {
     let action = match count {
         0 => Action::Delete,
-        _ => Action::Put(ItemTransfer::collection(kind, flat, &keyspace.context())),
+        1..=SHORT_ROWS_MAX => {
+            let flat = velodrome_collections::flat(kind, rows);
+            Action::Put(ItemTransfer::collection(kind, flat, &keyspace.context()))
+        }
+        _ => {
+            let built = Collection::build(kind, keyspace.collection_seed(), count, rows).await;
+            Action::Put(ItemTransfer::paged(built, &keyspace.context()))
+        }
     };
     keyspace.apply_one(key, action).await?;
     out.integer(count as i64);
@@ -254,20 +264,46 @@ pub(crate) fn scan(view: &View<'_>, scan: &MemberScan<'_>, out: &mut Encoder<'_>
 }
 
 /// Writes all rows of a collection, in the usual reply form of its type.
-pub(crate) fn write_all_rows(view: &View<'_>, out: &mut Encoder<'_>) {
+pub(crate) async fn write_all_rows(view: &View<'_>, out: &mut Encoder<'_>) {
     let len = view.len() as usize;
     match view.kind() {
         Kind::Hash | Kind::Stream => out.map(len),
         Kind::List => out.array(len),
         Kind::Set => out.set(len),
-        Kind::Sorted => return sorted::write_members(view.rows(), len, true, out),
+        Kind::Sorted => return sorted::write_members(view.rows(), len, true, out).await,
     }
-    view.rows().for_each(|row| {
+    let has_values = matches!(view.kind(), Kind::Hash | Kind::Stream);
+    let write = |row: Row<'_>, out: &mut Encoder<'_>| {
         out.bulk(row.name);
-        if matches!(view.kind(), Kind::Hash | Kind::Stream) {
+        if has_values {
             out.bulk(row.value);
         }
-    });
+    };
+    write_each(len, view.rows(), out, write).await;
+}
+
+/// Writes the first `len` items as elements of a reply, in steps if they are many.
+pub(crate) async fn write_each<T>(
+    len: usize,
+    items: impl Iterator<Item = T>,
+    out: &mut Encoder<'_>,
+    mut write: impl FnMut(T, &mut Encoder<'_>),
+) {
+    let start = out.written_len();
+    let write_one = |(at, item)| {
+        // Growing a buffer of megabytes would copy it in one step, so its size is extrapolated.
+        if at == ROWS_PER_STEP && len > SHORT_ROWS_MAX {
+            let expected = (out.written_len() - start) * len.div_ceil(ROWS_PER_STEP);
+            out.bytes().reserve((2 * expected).min(RESERVED_REPLY_BYTES_MAX));
+        }
+        write(item, out);
+    };
+    steps::for_each(len, (0..len).zip(items), write_one).await;
+    if len > SHORT_ROWS_MAX {
+        // Capacity counts as client memory.
+        let capacity_max = 3 * out.written_len();
+        out.bytes().shrink_to(capacity_max);
+    }
 }
 
 pub(crate) fn bulk_or_null(value: Option<&[u8]>, out: &mut Encoder<'_>) {

@@ -4,7 +4,7 @@
 //! An element is added to its destination before it is removed from its source, so nothing is lost
 //! if the destination is rejected.
 
-use velodrome_collections::{Edits, Kind, Row, View, flat};
+use velodrome_collections::{Edits, Kind, Row, View};
 use velodrome_engine::{Engine, Key};
 use velodrome_protocol::command::{End, Keys, SortedRange};
 use velodrome_protocol::resp::{Encoder, Proto};
@@ -115,8 +115,8 @@ pub(crate) async fn range_store(
     let source = CollectionRef::fetched(item.as_ref(), Kind::Sorted, keyspace.collection_seed())?;
     let ranks = sorted::ranks(&source.view(), range).map_err(|error| error.to_string())?;
     let count = (ranks.end - ranks.start) as usize;
-    let rows = flat(Kind::Sorted, source.view().rows_from(ranks.start).take(count));
-    store_result(keyspace, keys.key(0), (Kind::Sorted, rows, count), out).await
+    let rows = source.view().rows_from(ranks.start).take(count);
+    store_result(keyspace, keys.key(0), (Kind::Sorted, count), rows, out).await
 }
 
 /// The element at an end of a list, and its position.

@@ -1,5 +1,6 @@
 //! Sets: SADD, SMEMBERS and related commands.
 
+use velodrome_collections::steps::complete;
 use velodrome_collections::{Edits, Kind, Lookup, Row, View};
 use velodrome_engine::{Engine, Key};
 use velodrome_protocol::command::SetCommand;
@@ -105,7 +106,7 @@ fn write_reply(set: &View<'_>, command: &SetCommand<'_>, out: &mut Encoder<'_>) 
             members.iter().for_each(|member| out.integer(set.get(member).is_some().into()));
         }
         SetCommand::Scan(options) => scan(set, options, out),
-        _ => write_all_rows(set, out),
+        _ => complete(write_all_rows(set, out)),
     }
 }
 

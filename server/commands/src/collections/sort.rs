@@ -5,11 +5,11 @@
 
 use std::cmp::Ordering;
 
-use velodrome_collections::{Kind, Row, flat};
+use velodrome_collections::{Kind, Row, steps};
 use velodrome_protocol::command::{Keys, Sort};
 use velodrome_protocol::resp::{Encoder, parse_f64};
 
-use super::{CollectionRef, WRONG_TYPE, bulk_or_null, store_result};
+use super::{CollectionRef, WRONG_TYPE, bulk_or_null, store_result, write_each};
 use crate::limits::{ELEMENT_OVERHEAD_BYTES, SORT_LOOKUPS_PER_STEP_MAX};
 use crate::{Action, Budget, Failure, ItemTransfer, Keyspace, Operation, Output, OverBudget};
 
@@ -68,7 +68,8 @@ pub(crate) async fn run(
             Some(by) => Some(look_up(keyspace, &elements, &[by], limit.budget()).await?),
             None => None,
         };
-        elements.spans = sorted_spans(&elements, weights.as_ref().unwrap_or(&elements), sort)?;
+        let weights = weights.as_ref().unwrap_or(&elements);
+        elements.spans = sorted_spans(&elements, weights, sort).await?;
     }
     let (offset, count) = limit_of(sort);
     elements.spans.drain(..elements.len().min((offset - left_out) as usize));
@@ -81,18 +82,24 @@ pub(crate) async fn run(
 
     let (len, result) = (elements.len() * gets.len(), result(&elements, &gets, &values));
     if sort.stores {
-        let rows = flat(Kind::List, result.map(|value| Row::named(value.unwrap_or_default())));
-        drop((elements, values));
-        return store_result(keyspace, keys.key(0), (Kind::List, rows, len), out).await;
+        let rows = result.map(|value| Row::named(value.unwrap_or_default()));
+        return store_result(keyspace, keys.key(0), (Kind::List, len), rows, out).await;
     }
     out.array(len);
-    result.for_each(|value| bulk_or_null(value, out));
+    write_each(len, result, out, bulk_or_null).await;
     Ok(())
 }
 
 /// The offset and the count of LIMIT.
 fn limit_of(sort: &Sort<'_>) -> (u64, u64) {
     (sort.offset.max(0) as u64, u64::try_from(sort.count).unwrap_or(u64::MAX))
+}
+
+/// The offset and the count of the elements that SORT reads of a source with `len` of them.
+pub(super) fn window(sort: &Sort<'_>, kind: Kind, len: u64) -> (u64, u64) {
+    let is_in_order = sort.keeps_order() && kind != Kind::Set;
+    let (offset, count) = if is_in_order { limit_of(sort) } else { (0, u64::MAX) };
+    (offset, count.min(len.saturating_sub(offset)))
 }
 
 /// The elements of the source that the result can have, in the order that they keep if they are not
@@ -109,19 +116,22 @@ async fn fetch_elements(
     };
     let source = CollectionRef::fetched(item.as_ref(), kind, keyspace.collection_seed())?;
     let (source, mut elements) = (source.view(), Strings::default());
-    let is_in_order = sort.keeps_order() && kind != Kind::Set;
-    let (offset, count) = if is_in_order { limit_of(sort) } else { (0, u64::MAX) };
-    let count = count.min(source.len().saturating_sub(offset));
+    let (offset, count) = window(sort, kind, source.len());
     keyspace.context().result_limit.budget().charge_each(count, INDEX_BYTES_PER_ELEMENT)?;
     let is_reversed = sort.keeps_order() && sort.descending && kind != Kind::List;
     if count > 0 {
         let first = if is_reversed { source.len() - offset - count } else { offset };
-        source.rows_from(first).take(count as usize).for_each(|row| elements.push(Some(row.name)));
+        let source_bytes = item.as_ref().map_or(0, ItemTransfer::value_len) as u64;
+        elements.bytes.reserve_exact((source_bytes * count / source.len()) as usize);
+        elements.spans.reserve_exact(count as usize);
+        let rows = source.rows_from(first).take(count as usize);
+        steps::for_each(count as usize, rows, |row| elements.push(Some(row.name))).await;
     }
     // A set has no order to keep. Sorted, it gives the same result on every node, as Redis promises to scripts and STORE.
     if sort.keeps_order() && kind == Kind::Set {
         let Strings { bytes, spans } = &mut elements;
-        spans.sort_unstable_by_key(|(start, end)| &bytes[*start as usize..*end as usize]);
+        let text = |(start, end): &(u32, u32)| &bytes[*start as usize..*end as usize];
+        steps::sort_by(spans, |one, other| text(one).cmp(text(other))).await;
     }
     if is_reversed {
         elements.spans.reverse();
@@ -160,26 +170,31 @@ async fn look_up(
 }
 
 /// The spans of the elements, ordered by their weights.
-fn sorted_spans(
+async fn sorted_spans(
     elements: &Strings,
     weights: &Strings,
     sort: &Sort<'_>,
 ) -> Result<Vec<(u32, u32)>, Failure> {
-    let mut order: Vec<(f64, usize)> = (0..elements.len()).map(|at| (0.0, at)).collect();
-    for (number, at) in order.iter_mut().filter(|_| !sort.alpha) {
+    let len = elements.len();
+    let mut order = Vec::with_capacity(len);
+    let weigh = |at| {
         // An empty string counts as 0, as with `strtod`.
-        let text = weights.get(*at).filter(|text| !text.is_empty()).unwrap_or(b"0");
-        *number = parse_f64(text).ok_or(NOT_A_NUMBER)?;
-    }
-    order.sort_by(|(one, at), (other, other_at)| {
+        let text = weights.get(at).filter(|text| !(sort.alpha || text.is_empty()));
+        text.map_or(Some(0.0), parse_f64).map(|number| order.push((number, at))).ok_or(NOT_A_NUMBER)
+    };
+    steps::try_for_each(len, 0..len, weigh).await?;
+    let compare = |(one, at): &(f64, usize), (other, other_at): &(f64, usize)| {
         let order = match one.partial_cmp(other).unwrap_or(Ordering::Equal) {
             _ if sort.alpha => weights.get(*at).cmp(&weights.get(*other_at)),
             Ordering::Equal => elements.get(*at).cmp(&elements.get(*other_at)),
             order => order,
         };
         if sort.descending { order.reverse() } else { order }
-    });
-    Ok(order.into_iter().map(|(_, at)| elements.spans[at]).collect())
+    };
+    steps::sort_by(&mut order, compare).await;
+    let mut spans = Vec::with_capacity(len);
+    steps::for_each(len, order.into_iter(), |(_, at)| spans.push(elements.spans[at])).await;
+    Ok(spans)
 }
 
 /// Charges the GET patterns that need no lookup: `GET #` and patterns without `*`. The first
@@ -193,7 +208,10 @@ fn charge_gets(
     let repeats = count(|get| matches!(get, Get::Element)).saturating_sub(1);
     let nulls = count(|get| matches!(get, Get::Null));
     budget.charge_each(repeats + nulls, elements.len() * ELEMENT_OVERHEAD_BYTES)?;
-    budget.charge_each(repeats, elements.iter().flatten().map(<[u8]>::len).sum())
+    match repeats {
+        0 => Ok(()),
+        _ => budget.charge_each(repeats, elements.iter().flatten().map(<[u8]>::len).sum()),
+    }
 }
 
 /// The values of the reply: one for each GET of each element.

@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::ops::Range;
 
+use velodrome_collections::steps::{self, complete};
 use velodrome_collections::{Edits, Kind, Row, View};
 use velodrome_engine::{Engine, Key};
 use velodrome_protocol::command::{
@@ -13,7 +14,7 @@ use velodrome_protocol::resp::{Encoder, parse_f64};
 use super::random::Sample;
 use super::{
     apply_or_replace_reply, bulk_or_null, look_up_for_read, look_up_for_write, resolve_range,
-    row_at, scan, wrong_type,
+    row_at, scan, write_each, wrong_type,
 };
 use crate::{CommandEffects, ExecContext};
 
@@ -214,39 +215,49 @@ fn write_reply(sorted: &View<'_>, command: &SortedSetCommand<'_>, out: &mut Enco
             Ok(ranks) => out.integer((ranks.end - ranks.start) as i64),
             Err(error) => out.error(&error.to_string()),
         },
-        SortedSetCommand::Range(range) => match ranks(sorted, range) {
-            Ok(ranks) => {
-                let len = (ranks.end - ranks.start) as usize;
-                if range.reversed {
-                    let rows = sorted.rows_before(ranks.end).take(len);
-                    write_members(rows, len, range.with_scores, out);
-                } else {
-                    let rows = sorted.rows_from(ranks.start).take(len);
-                    write_members(rows, len, range.with_scores, out);
-                }
-            }
-            Err(error) => out.error(&error.to_string()),
-        },
+        SortedSetCommand::Range(range) => complete(write_range(sorted, range, out)),
         SortedSetCommand::Scan(options) => scan(sorted, options, out),
         _ => out.integer(sorted.len() as i64),
     }
 }
 
-/// Writes members, optionally with their scores.
-pub(crate) fn write_members<'a>(
+/// Replies to ZRANGE and its older forms.
+pub(super) async fn write_range(sorted: &View<'_>, range: &SortedRange<'_>, out: &mut Encoder<'_>) {
+    let ranks = match ranks(sorted, range) {
+        Ok(ranks) => ranks,
+        Err(error) => return out.error(&error.to_string()),
+    };
+    let len = (ranks.end - ranks.start) as usize;
+    match range.reversed {
+        true => write_members(sorted.rows_before(ranks.end), len, range.with_scores, out).await,
+        false => write_members(sorted.rows_from(ranks.start), len, range.with_scores, out).await,
+    }
+}
+
+/// Writes the first `len` members, optionally with their scores.
+pub(crate) async fn write_members<'a>(
     rows: impl Iterator<Item = Row<'a>>,
     len: usize,
     with_scores: bool,
     out: &mut Encoder<'_>,
 ) {
     out.pairs(len, with_scores);
-    for row in rows {
+    let write = |row: Row<'a>, out: &mut Encoder<'_>| {
         out.pair(with_scores);
         out.bulk(row.name);
         if with_scores {
             out.double(row.score);
         }
-    }
+    };
+    write_each(len, rows, out, write).await;
+}
+
+/// Puts members with their scores in the order of a sorted set.
+pub(super) async fn sort_members(members: &mut Vec<(&[u8], f64)>) {
+    steps::sort_by(members, |one, other| {
+        one.1.total_cmp(&other.1).then_with(|| one.0.cmp(other.0))
+    })
+    .await;
 }
 
 /// Resolves a ZRANGE-style range (by rank, BYSCORE or BYLEX, with REV and LIMIT) to ascending
@@ -342,7 +353,7 @@ fn random(
         Ok(mut rows) if count.is_none() => bulk_or_null(rows.next().map(|row| row.name), out),
         Ok(rows) => {
             let len = rows.len();
-            write_members(rows, len, with_scores, out);
+            complete(write_members(rows, len, with_scores, out));
         }
         Err(over) => over.write(out),
     }

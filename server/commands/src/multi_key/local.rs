@@ -3,10 +3,8 @@
 //! The keys of MGET, MSET, DEL and related commands are hashed and prefetched in batches, so that
 //! their cache misses overlap.
 
-use std::pin::pin;
-use std::task::{Context, Waker};
-
 use velodrome_collections::Kind;
+use velodrome_collections::steps::complete;
 use velodrome_engine::limits::SEGMENT_LEN_BYTES_MAX;
 use velodrome_engine::{Condition, Engine, EngineError, ExpiryUpdate, Key, ValueRef, Write};
 use velodrome_protocol::command::{Command, Keys};
@@ -37,12 +35,6 @@ pub fn on_keys(
 ) {
     let mut keyspace = LocalKeyspace { engines, db, ctx, proto: out.proto() };
     complete(run_on_keys(&mut keyspace, command, out));
-}
-
-/// Polls a command that never waits, on the stack.
-pub(super) fn complete(command: impl Future<Output = ()>) {
-    let poll = pin!(command).poll(&mut Context::from_waker(Waker::noop()));
-    assert!(poll.is_ready(), "an engine answers at once");
 }
 
 /// Engines that have all keys of a command.

@@ -2,7 +2,7 @@
 //!
 //! Each is an `async fn` over a [`Keyspace`], in the file of its family. It reads and writes through
 //! single-key [`Operation`]s and does not know where its keys are. If one shard has them all, the
-//! future completes at its first poll.
+//! future waits only between the steps of long work.
 
 mod engines;
 mod keyspace;

@@ -1,9 +1,10 @@
 use velodrome_protocol::command::{Command, End, Keys};
 use velodrome_protocol::resp::{ArgBuf, Args, Encoder, Proto, RequestLimits, RequestParser};
 
-use super::local::{LocalKeyspace, complete};
+use super::local::LocalKeyspace;
 use super::*;
 use crate::test_client::{TestClient, check};
+use velodrome_collections::steps::complete;
 
 #[test]
 fn multi_key_commands() {

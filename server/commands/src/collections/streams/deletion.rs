@@ -123,7 +123,9 @@ fn surplus(stream: &Stream<'_>, trim: &Trim, added: Option<StreamId>) -> u64 {
     let surplus = match trim.to {
         TrimTo::Len(kept) => len.saturating_sub(kept),
         TrimTo::Id(id) => {
-            let before = id.previous().map_or(0..0, |end| stream.between(StreamId::default(), end));
+            let before = id
+                .previous()
+                .map_or(0..0, |end| super::between(&stream.view, StreamId::default(), end));
             before.end - before.start + u64::from(added.is_some_and(|added| added < id))
         }
     };

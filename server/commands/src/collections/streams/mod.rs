@@ -31,6 +31,7 @@ mod tests;
 
 use std::ops::Range;
 
+use velodrome_collections::steps::complete;
 use velodrome_collections::{Edits, Kind, Row, Rows, View, encode_strings};
 use velodrome_engine::{Engine, Key};
 use velodrome_protocol::command::{NewId, StreamCommand, StreamId, Trim};
@@ -38,7 +39,7 @@ use velodrome_protocol::resp::{Args, Encoder};
 
 pub(crate) use self::info::backlog;
 use self::producers::Message;
-use super::{apply_or_replace_reply, look_up_for_read, look_up_for_write, wrong_type};
+use super::{apply_or_replace_reply, look_up_for_read, look_up_for_write, write_each, wrong_type};
 use crate::transfer::NO_KEY;
 use crate::{CommandEffects, ExecContext};
 
@@ -196,16 +197,8 @@ impl<'a> Stream<'a> {
         self.count(&[ENTRY])
     }
 
-    /// The ranks of the entries from `start` to `end`.
-    fn between(&self, start: StreamId, end: StreamId) -> Range<u64> {
-        let mut after_end = entry(end);
-        after_end.push(0);
-        let (start, end) = (self.view.rank(0.0, &entry(start)), self.view.rank(0.0, &after_end));
-        start..end.max(start)
-    }
-
     fn ranks_after(&self, id: StreamId) -> Range<u64> {
-        id.next().map_or(0..0, |next| self.between(next, StreamId::MAX))
+        id.next().map_or(0..0, |next| between(&self.view, next, StreamId::MAX))
     }
 
     fn len_after(&self, id: StreamId) -> u64 {
@@ -471,14 +464,8 @@ fn write_reply(
         StreamCommand::Len => out.integer(stream.len() as i64),
         StreamCommand::Range { count: Some(0), .. } if stream.exists() => out.null_array(),
         StreamCommand::Range { start, end, reversed, count } => {
-            let ranks = stream.between(*start, *end);
-            let len = (ranks.end - ranks.start).min(count.unwrap_or(u64::MAX)) as usize;
-            out.array(len);
-            if *reversed {
-                stream.view.rows_before(ranks.end).take(len).for_each(|row| write_entry(&row, out));
-            } else {
-                stream.view.rows_from(ranks.start).take(len).for_each(|row| write_entry(&row, out));
-            }
+            let ranks = ranks_between(&stream.view, (*start, *end), *reversed, *count);
+            complete(write_range(&stream.view, ranks, *reversed, out));
         }
         StreamCommand::Pending { group, range } => {
             groups::pending(stream, group, range.as_ref(), key, ctx, out);
@@ -489,6 +476,42 @@ fn write_reply(
             info::consumers(stream, group, key, ctx, out);
         }
         _ => {}
+    }
+}
+
+/// The ranks of the entries that XRANGE or XREVRANGE returns.
+pub(super) fn ranks_between(
+    view: &View<'_>,
+    (first, last): (StreamId, StreamId),
+    is_reversed: bool,
+    count: Option<u64>,
+) -> Range<u64> {
+    let Range { start, end } = between(view, first, last);
+    let len = (end - start).min(count.unwrap_or(u64::MAX));
+    if is_reversed { end - len..end } else { start..start + len }
+}
+
+/// The ranks of the entries from `start` to `end`, inclusive.
+fn between(view: &View<'_>, start: StreamId, end: StreamId) -> Range<u64> {
+    let mut after_end = entry(end);
+    after_end.push(0);
+    let (start, end) = (view.rank(0.0, &entry(start)), view.rank(0.0, &after_end));
+    start..end.max(start)
+}
+
+/// Replies to XRANGE or XREVRANGE.
+pub(super) async fn write_range(
+    view: &View<'_>,
+    ranks: Range<u64>,
+    is_reversed: bool,
+    out: &mut Encoder<'_>,
+) {
+    let len = (ranks.end - ranks.start) as usize;
+    let write = |row: Row<'_>, out: &mut Encoder<'_>| write_entry(&row, out);
+    out.array(len);
+    match is_reversed {
+        true => write_each(len, view.rows_before(ranks.end), out, write).await,
+        false => write_each(len, view.rows_from(ranks.start), out, write).await,
     }
 }
 

@@ -1,0 +1,101 @@
+//! Long commands on one key, on the shard that has the key.
+//!
+//! A command on thousands of elements runs as a transaction, so that its shard serves other clients
+//! meanwhile. A read only takes a snapshot here, from which its coordinator writes the reply
+//! without a lock. A removal proceeds in steps under its lock.
+
+use velodrome_data::{self as data, ExecContext, ItemTransfer, Removal};
+use velodrome_engine::Key;
+use velodrome_protocol::command::{Command, Route};
+use velodrome_ring::slot;
+
+use crate::mail::batch::Caller;
+use crate::mail::step::OpResult;
+use crate::session::wire::Wire;
+use crate::shard::Shard;
+use crate::shard::consumers::Engine;
+use crate::shard::store::operations::Stop;
+use crate::transaction::combine::encoded;
+use crate::transaction::participant::{LongOperation, Participant};
+
+impl Shard {
+    /// Whether a command on keys of the current store is too long to run at once.
+    #[inline]
+    pub(super) fn is_long(&self, command: &Command<'_>, db: u8) -> bool {
+        data::is_long(&self.store.engine, command, db, self.env.ctx.now_ms)
+    }
+
+    /// The same for the store of a shard, which has been acquired.
+    pub(super) fn is_long_in(&mut self, shard: u16, command: &Command<'_>, db: u8) -> bool {
+        let now_ms = self.env.ctx.now_ms;
+        data::is_long(&self.acquired_store(shard).engine, command, db, now_ms)
+    }
+
+    /// The long operation that a participant's command is, if any.
+    pub(super) fn long_operation(
+        &self,
+        participant: &Participant,
+        command: &Command<'_>,
+        (db, now_ms): (u8, u64),
+        wire: &impl Wire,
+    ) -> Option<LongOperation> {
+        let engine = &self.store.engine;
+        if let Some(removal) = Removal::of(engine, command, db, now_ms) {
+            return Some(LongOperation::Removal { removal, began_ns: wire.now_ns() });
+        }
+        // A snapshot cannot be sent to another node.
+        let is_read =
+            !participant.speaks_commands && data::is_long_read(engine, command, db, now_ms);
+        is_read.then_some(LongOperation::Read)
+    }
+
+    /// Runs a long operation that has been admitted, for one time slice at most.
+    pub(super) fn run_long(
+        &mut self,
+        participant: &mut Participant,
+        long: &mut LongOperation,
+        (command, caller): (&Command<'_>, Caller),
+        ctx: &ExecContext,
+        wire: &impl Wire,
+    ) -> Result<OpResult, Stop> {
+        let Route::Key(bytes) = command.route() else { unreachable!("it has one key") };
+        let key = self.store.engine.hasher().key(caller.db, slot(bytes), bytes);
+        let LongOperation::Removal { removal, began_ns } = long else {
+            let fetch = |engine: &mut Engine| ItemTransfer::of(engine, &key, ctx);
+            let item =
+                self.store
+                    .run_journaled(&mut self.env, participant, (false, false), fetch, |_| false);
+            return Ok(OpResult::Snapshot(item.expect("it was just found")));
+        };
+        let count = self.remove_for_slice(participant, removal, &key, ctx, wire)?;
+        let bytes = encoded(caller.proto, |out| out.integer(count as i64));
+        Ok(OpResult::Reply { bytes, value: None, took_ns: wire.now_ns() - *began_ns })
+    }
+
+    /// Continues a removal until the time slice ends. Returns its count once it is complete.
+    fn remove_for_slice(
+        &mut self,
+        participant: &mut Participant,
+        removal: &mut Removal,
+        key: &Key<'_>,
+        ctx: &ExecContext,
+        wire: &impl Wire,
+    ) -> Result<u64, Stop> {
+        loop {
+            let events_len = participant.journal().events.len();
+            let remove = |engine: &mut Engine| removal.step(engine, key, ctx);
+            let removed =
+                self.store
+                    .run_journaled(&mut self.env, participant, (true, false), remove, |_| false);
+            if let Some(count) = removed.map_err(Stop::Failed)? {
+                return Ok(count);
+            }
+            // The last step's notification stands for all.
+            participant.journal_mut().events.truncate(events_len);
+            self.env.budget.check_time(wire.now_ns());
+            if self.env.budget.slice_expired() {
+                return Err(Stop::Paused);
+            }
+        }
+    }
+}
