@@ -7,6 +7,7 @@ use clap::Parser;
 use velodrome_bench::cluster::Cluster;
 use velodrome_bench::collections::Collections;
 use velodrome_bench::commands::Commands;
+use velodrome_bench::commands::long::LongCommands;
 use velodrome_bench::compare::Compare;
 use velodrome_bench::density::{Density, DensityCase};
 use velodrome_bench::durability::Durability;
@@ -41,6 +42,8 @@ enum Command {
     /// Benchmark MGET, DEL and other string commands, with up to 100,000 keys, against another
     /// server
     Commands(Commands),
+    /// Measure how long HGETALL, SORT and other commands on large collections stall other clients
+    Stalls(LongCommands),
     /// Benchmark lists, sets, hashes, sorted sets and streams against another server
     Collections(Collections),
     /// Measure the overhead of a three-node cluster relative to a standalone node
@@ -70,6 +73,7 @@ fn main() -> ExitCode {
         Command::Compare(it) => it.run(),
         Command::Scale(it) => it.run(),
         Command::Commands(it) => it.run(),
+        Command::Stalls(it) => it.run(),
         Command::Collections(it) => it.run(),
         Command::Cluster(it) => it.run(),
         Command::Durability(it) => it.run(),
