@@ -16,7 +16,7 @@ const LOWERCASE_BITS: u64 = u64::from_ne_bytes([0x20; 8]);
 
 /// Encodes a command name as a `u64` for table lookup, ignoring case. Names longer than eight bytes
 /// may collide.
-#[inline]
+#[inline(always)]
 pub(super) const fn encode(name: &[u8]) -> u64 {
     let len = name.len();
     if let (Some(first), Some(last)) = (name.first_chunk(), name.last_chunk()) {
@@ -47,7 +47,7 @@ pub(super) const fn encode(name: &[u8]) -> u64 {
 }
 
 /// Confirms that `name` matches a command's name, given that their encodings are equal.
-#[inline]
+#[inline(always)]
 pub(super) fn is_same(command_name: &str, name: &[u8]) -> bool {
     command_name.len() == name.len()
         && (name.len() <= 8 || command_name.as_bytes().eq_ignore_ascii_case(name))

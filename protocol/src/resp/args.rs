@@ -235,7 +235,7 @@ impl<'a> Args<'a> {
         spans.extend(self.spans.iter().map(moved));
     }
 
-    #[inline]
+    #[inline(always)]
     fn resolve(&self, span: Span) -> &'a [u8] {
         let (bytes, start) = match span.start {
             start if start & UNESCAPED_BIT == 0 => (self.bytes, start),

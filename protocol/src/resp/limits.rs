@@ -4,8 +4,6 @@
 pub const INLINE_LEN_MAX_BYTES: usize = 64 * 1024;
 /// The maximum number of arguments in a request.
 pub const ARGS_MAX: usize = 1_048_576;
-/// The maximum number of arguments on the parser's fast path, which reads a one-digit count.
-pub(super) const ARGS_SHORT_MAX: usize = 9;
 /// The maximum number of arguments before authentication.
 pub const ARGS_UNAUTHENTICATED_MAX: usize = 10;
 /// The maximum argument length before authentication.

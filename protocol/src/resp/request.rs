@@ -12,7 +12,7 @@ use memchr::memchr;
 use super::args::{ArgBuf, Span};
 use super::error::ProtocolError;
 use super::inline;
-use super::limits::{ARGS_MAX, ARGS_SHORT_MAX, REQUEST_LEN_HARD_MAX_BYTES, RequestLimits};
+use super::limits::{ARGS_MAX, REQUEST_LEN_HARD_MAX_BYTES, RequestLimits};
 use super::number::parse_i64;
 
 /// The result of parsing the start of a connection's buffer.
@@ -77,7 +77,7 @@ impl RequestParser {
     ///
     /// # Panics
     /// If `bytes` is shorter than in the preceding call that returned `Incomplete`.
-    #[inline]
+    #[inline(always)]
     pub fn next(&mut self, bytes: &[u8], args: &mut ArgBuf, limits: &RequestLimits) -> Parsed {
         debug_assert!(limits.request_len_max <= REQUEST_LEN_HARD_MAX_BYTES, "spans have 31 bits");
         if self.args_left == 0
@@ -328,23 +328,26 @@ fn short_request(bytes: &[u8], spans: &mut Vec<Span>, limits: &RequestLimits) ->
         return None;
     }
     let before = spans.len();
-    spans.extend_from_slice(&[Span::of_request(0, 0); ARGS_SHORT_MAX]);
-    spans.truncate(before + count);
-    let consumed = arguments(bytes, &mut spans[before..], limits);
+    let consumed = arguments(bytes, count, spans, limits);
     if consumed.is_none() {
         spans.truncate(before);
     }
     consumed
 }
 
-/// Fills in the span of every bulk string after a 4-byte `*N\r\n` header, and returns the request's
-/// length. `None` sends the request to the slow path.
-#[inline]
-fn arguments(bytes: &[u8], spans: &mut [Span], limits: &RequestLimits) -> Option<usize> {
+/// Appends the spans of `count` bulk strings after a 4-byte `*N\r\n` header, and returns the
+/// request's length. `None` sends the request to the slow path.
+#[inline(always)]
+fn arguments(
+    bytes: &[u8],
+    count: usize,
+    spans: &mut Vec<Span>,
+    limits: &RequestLimits,
+) -> Option<usize> {
     let mut pos = 4;
-    for span in spans {
+    for _ in 0..count {
         let (start, end) = argument(bytes, pos, limits)?;
-        *span = Span::of_request(start, end - start);
+        spans.push(Span::of_request(start, end - start));
         pos = end + 2;
     }
     // Checking the last argument against the size limit covers all of them.
@@ -352,7 +355,7 @@ fn arguments(bytes: &[u8], spans: &mut [Span], limits: &RequestLimits) -> Option
 }
 
 /// Parses the bulk string at `pos` and returns the bounds of its payload, if it is complete.
-#[inline]
+#[inline(always)]
 fn argument(bytes: &[u8], pos: usize, limits: &RequestLimits) -> Option<(usize, usize)> {
     let digit = |byte: u8| usize::from(byte - b'0');
     let (len, start) = match *bytes.get(pos..)?.first_chunk()? {

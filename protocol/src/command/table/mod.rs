@@ -166,7 +166,7 @@ const fn home_bucket(encoded: u64) -> usize {
 }
 
 /// Looks up a command by name, ignoring case.
-#[inline]
+#[inline(always)]
 #[must_use]
 pub fn find(name: &[u8]) -> Option<&'static Spec> {
     let encoded = name::encode(name);
@@ -209,7 +209,7 @@ impl Spec {
     ///
     /// # Panics
     /// If `args` is empty, which the parsers rule out.
-    #[inline]
+    #[inline(always)]
     #[must_use]
     pub fn lookup_valid(args: Args<'_>) -> Option<&'static Self> {
         Self::lookup(args).filter(|spec| spec.accepts_arity(args.len()))
