@@ -374,6 +374,7 @@ impl Shard {
         args: Args<'_>,
         wire: &mut impl Wire,
     ) {
+        session.expects_wait = !self.loans.may_borrow() && !self.env.routes.has_one_shard();
         if session.is_unrestricted && self.is_in_order(session) {
             match self.run_script_inline(session.caller(), (spec, args), Reach::Node) {
                 Ok(reply) => {

@@ -14,8 +14,8 @@ use velodrome_protocol::memcached::Framing;
 use velodrome_protocol::resp::{ArgBuf, Parsed, RequestLimits};
 
 use crate::limits::{
-    ARGUMENTS_PER_BATCH_MAX, COMMANDS_PER_BATCH_MAX, COMMANDS_PER_CONNECTION_PER_TURN_MAX,
-    COMMANDS_PER_TURN_MAX, INPUT_BYTES_ALWAYS, LARGE_REQUEST_THROTTLE_MS,
+    ARGUMENTS_PER_BATCH_MAX, COMMANDS_PER_CONNECTION_PER_TURN_MAX, COMMANDS_PER_TURN_MAX,
+    INPUT_BYTES_ALWAYS, LARGE_REQUEST_THROTTLE_MS,
 };
 use crate::session::output::cork_while_waiting;
 use crate::session::received::Received;
@@ -23,6 +23,7 @@ use crate::session::wire::Wire;
 use crate::session::{Postponed, Session, Waited};
 use crate::shard::Shard;
 use crate::shard::parsed::{ParsedRequest, PreparedRequest, recycle_vec};
+use crate::shard::worker::backlog::Served;
 
 /// One connection's input for a turn.
 #[derive(Debug)]
@@ -124,7 +125,7 @@ impl Shard {
         }
         let mut arguments = std::mem::take(&mut self.batch_buffers.arguments);
         let mut requests = std::mem::take(&mut self.batch_buffers.requests);
-        let mut budget = COMMANDS_PER_TURN_MAX;
+        let (mut budget, mut commands) = (COMMANDS_PER_TURN_MAX, 0);
         if self.worker.served_other_shard {
             self.env.budget.begin_slice(wire.now_ns());
         }
@@ -135,31 +136,29 @@ impl Shard {
         {
             arguments.clear();
             requests.clear();
-            let batch_max = COMMANDS_PER_BATCH_MAX.min(budget);
+            let batch_max = self.worker.sessions.backlog.batch_len_max(commands).min(budget);
             self.parse(inputs, &mut arguments, &mut requests, batch_max, wire);
             if requests.is_empty() {
                 break;
             }
             budget -= requests.len();
-            self.execute(inputs, &arguments, &requests, wire);
+            commands += self.execute(inputs, &arguments, &requests, wire);
             if is_full(&requests, batch_max) {
                 self.env.budget.check_time(wire.now_ns());
             }
         }
         (self.batch_buffers.arguments, self.batch_buffers.requests) = (arguments, requests);
-        // Connections that were not served in this turn go before those that were partly served.
-        inputs.sort_by_key(|input| input.executed_len.get() > 0);
+        let last_served = inputs.iter().rposition(|input| input.executed_len.get() > 0);
+        let connections = last_served.map_or(0, |index| index + 1);
+        let is_exhausted = self.env.budget.is_exhausted();
+        self.worker.sessions.backlog.end_turn(Served { connections, commands, is_exhausted });
         inputs.drain(..).for_each(|input| self.keep_rest(input, wire));
     }
 
     /// Adds connections with requests left from an earlier turn.
-    ///
-    /// The connection that has waited longest comes first; a fixed order would starve the last
-    /// ones.
     fn take_backlog(&mut self, inputs: &mut Vec<Input>, wire: &mut impl Wire) {
-        let poll = self.env.metrics.poll_times.latest;
-        for _ in 0..self.worker.sessions.backlog.len() {
-            let Some(conn) = self.worker.sessions.backlog.pop_front() else { break };
+        let (poll, received) = (self.env.metrics.poll_times.latest, inputs.len());
+        while let Some(conn) = self.worker.sessions.backlog.pop(inputs.len() - received) {
             let Some(session) = self.worker.session(conn) else { continue };
             session.in_backlog = false;
             if session.is_stalled() {
@@ -208,8 +207,7 @@ impl Shard {
             // Before authentication requests run one at a time, because AUTH changes the limits for
             // the next one. Anything after a transaction that waits would be parsed for nothing.
             let limits = if session.user.is_none() { &unauthenticated } else { &authenticated };
-            let one_at_a_time =
-                session.user.is_none() || std::mem::take(&mut session.ran_transaction);
+            let one_at_a_time = session.user.is_none() || std::mem::take(&mut session.expects_wait);
             while !input.ended && input.parse_one(index, session, arguments, requests, limits) {
                 if is_full(requests, requests_max) {
                     return;
@@ -221,13 +219,14 @@ impl Shard {
         }
     }
 
+    /// Runs a batch of requests, and returns how many have run.
     fn execute(
         &mut self,
         inputs: &mut [Input],
         arguments: &ArgBuf,
         requests: &[ParsedRequest],
         wire: &mut impl Wire,
-    ) {
+    ) -> usize {
         let mut prepared = recycle_vec(std::mem::take(&mut self.batch_buffers.prepared));
         for run in requests.chunk_by(|one, next| one.input == next.input) {
             self.prepare(&inputs[run[0].input], arguments, run, &mut prepared);
@@ -241,7 +240,7 @@ impl Shard {
         } else {
             self.store.engine.prefetch(prepared.iter().filter_map(PreparedRequest::hashed_key));
         }
-        let mut first = 0;
+        let (mut first, mut commands) = (0, 0);
         for run in requests.chunk_by(|one, next| one.input == next.input) {
             // At least one command runs, even if the time slice has expired.
             if first > 0 && self.env.budget.is_exhausted() {
@@ -252,7 +251,7 @@ impl Shard {
             if let Some(large_request) = large_request {
                 self.store.engine.offer(large_request);
             }
-            self.execute_run(input, run, &prepared[first..], wire);
+            commands += self.execute_run(input, run, &prepared[first..], wire);
             if large_request.is_some() {
                 self.store.engine.end_offer();
             }
@@ -262,6 +261,7 @@ impl Shard {
         for input in inputs {
             input.ended |= input.executed_len.get() < input.parsed_len;
         }
+        commands
     }
 
     /// Borrows the stores that a batch needs, as far as they are free, and prefetches in all.
@@ -294,21 +294,22 @@ impl Shard {
         }
     }
 
-    /// Runs requests of one connection until one must wait for a later turn.
+    /// Runs requests of one connection until one must wait for a later turn. Returns how many have
+    /// run.
     fn execute_run(
         &mut self,
         input: &Input,
         requests: &[ParsedRequest],
         prepared: &[PreparedRequest<'_>],
         wire: &mut impl Wire,
-    ) {
-        let Some(mut session) = self.worker.take_session(input.conn) else { return };
+    ) -> usize {
+        let Some(mut session) = self.worker.take_session(input.conn) else { return 0 };
         self.env.budget.begin_run(self.allowance(wire).unsent_bytes);
         let cost_client = session.reports_cost.then_some(session.id);
         self.env.metrics.command_times.begin_run(input.since_ns, cost_client);
         // CLIENT COST reports the time on each key's own shard.
         let resumes_loans = session.reports_cost && self.loans.suspend();
-        let mut last_executed = None;
+        let mut commands = 0;
         for (index, (request, prepared_request)) in requests.iter().zip(prepared).enumerate() {
             let is_next = input.executed_len.get() == request.start;
             let is_over_budget = index > 0 && self.env.budget.run_exhausted();
@@ -320,22 +321,23 @@ impl Shard {
                 break;
             }
             input.executed_len.set(request.end);
-            last_executed = Some(index);
+            commands = index + 1;
         }
         if resumes_loans {
             self.loans.allow(true, self.env.ctx.now_ms);
         }
         if session.postponed == Postponed::Store && session.queued.is_none() {
-            let waiting = &prepared[last_executed.map_or(0, |index| index + 1)..requests.len()];
+            let waiting = &prepared[commands..requests.len()];
             let keys = waiting.iter().filter(|request| request.key.is_some()).count();
             self.loans.contention.count_foreign_keys(keys as u32);
         }
-        if let Some(index) = last_executed {
-            input.framing.set(requests[index].framing);
+        if let Some(last) = requests[..commands].last() {
+            input.framing.set(last.framing);
             session.waited = Waited::default();
-            session.profile.activity.total.commands += index as u64 + 1;
+            session.profile.activity.total.commands += commands as u64;
         }
         self.worker.put_session(session);
+        commands
     }
 
     /// Runs one request; false if it must wait for a later turn.
@@ -579,6 +581,7 @@ impl Input {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::limits::COMMANDS_PER_BATCH_MAX;
 
     #[test]
     fn recycled_vec_keeps_its_allocation() {

@@ -29,7 +29,7 @@ impl Shard {
             ("bytes of subscriptions", self.worker.pubsub.subscriptions.memory_bytes()),
             ("publishes awaiting a receiver count", self.worker.pubsub.pending_counts()),
             ("bytes queued for monitors", self.env.node_state.monitor_bytes.of(self.env.id)),
-            ("connections in the backlog", self.worker.sessions.backlog.len()),
+            ("connections in the backlog", (!self.worker.sessions.backlog.is_empty()).into()),
             ("sessions", self.worker.sessions.by_conn.iter().flatten().count()),
         ];
         assert_eq!(

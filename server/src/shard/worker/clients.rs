@@ -1,6 +1,5 @@
 //! The clients of a shard: connecting, pausing, resuming and listing them.
 
-use std::collections::VecDeque;
 use std::os::fd::OwnedFd;
 
 use rustix::net::{SendFlags, send};
@@ -17,6 +16,7 @@ use crate::session::{MultiQueue, Postponed, Profile, Session};
 use crate::shard::env::Env;
 use crate::shard::node_state::NodeState;
 use crate::shard::worker::Worker;
+use crate::shard::worker::backlog::Backlog;
 use crate::shard::worker::monitors::MonitorBuffer;
 
 /// The clients of one shard and their counters.
@@ -32,7 +32,7 @@ pub(crate) struct Sessions {
     /// The empty queue of an earlier MULTI, kept for its memory.
     pub(crate) spare_queue: Option<Box<MultiQueue>>,
     /// Connections with work left from an earlier turn.
-    pub(crate) backlog: VecDeque<ConnId>,
+    pub(crate) backlog: Backlog,
     /// Connections whose next request waits for the store of a shard; see `Shard::postpone`.
     pub(crate) awaiting_stores: Vec<(ConnId, u16)>,
     /// Connections that CLIENT KILL closes at the end of the turn.
@@ -123,7 +123,8 @@ impl Worker {
         let has_work = session.paused || !session.pending.is_empty();
         if has_work && !session.in_backlog && !session.is_stalled() {
             session.in_backlog = true;
-            self.sessions.backlog.push_back(conn);
+            let served_turn = session.served_turn;
+            self.sessions.backlog.push(served_turn, conn);
         }
     }
 

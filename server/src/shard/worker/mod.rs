@@ -3,10 +3,12 @@
 //! | module | job |
 //! |---|---|
 //! | `clients`, `users` | sessions and their permissions |
+//! | `backlog` | clients with requests that are left over from earlier turns |
 //! | `waits`, `forwarding` | clients that wait for an element, or for a primary |
 //! | `lost_replies` | clients whose replies a failover has taken |
 //! | `pubsub`, `tracking`, `monitors` | messages that clients have not asked for one by one |
 
+pub(crate) mod backlog;
 pub(crate) mod clients;
 pub(crate) mod forwarding;
 pub(crate) mod lost_replies;
