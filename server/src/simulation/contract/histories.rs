@@ -214,7 +214,8 @@ pub(super) fn requests_are_strictly_serializable() {
 
 #[test]
 pub(super) fn pipelined_requests_take_effect_in_program_order() {
-    each_node("program order", 400, |node| {
+    // Few seeds find a skipped batch (`planted.rs`).
+    each_node("program order", 3000, |node| {
         let workload = Workload::new(node, false);
         let pipeline_max = node.rng.random_range(2..=REQUESTS_PER_CLIENT);
         check(node, workload, 0, pipeline_max);
