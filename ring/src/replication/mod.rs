@@ -80,10 +80,12 @@ pub const SILENCE_MS_MAX: u64 = 1000;
 pub const ISOLATION_MS_MAX: u64 = 2000;
 /// How long a request waits for acknowledgements before its outcome is uncertain.
 pub const WAIT_MS_MAX: u64 = 1000;
-/// How long writes are paused for a handover: once until the next primary has caught up, and once
-/// more until the handover is committed.
+/// How long a handover pauses writes until the next primary has caught up.
 pub const DRAIN_MS_MAX: u64 = 50;
-/// The interval between the starts of two handover attempts.
+/// How long it then keeps them paused until Raft has committed the handover, which takes an fsync
+/// on a majority of the voters.
+pub const SEAL_MS_MAX: u64 = 2000;
+/// How long writes are accepted between two handover attempts.
 pub const DRAIN_AGAIN_MS: u64 = 500;
 
 /// The size of an effect, for the limits on backlogs and messages.

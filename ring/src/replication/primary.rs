@@ -8,7 +8,7 @@ use super::fault::{Fault, planted};
 use super::{
     APPEND_BYTES_MAX, APPEND_EFFECTS_MAX, Action, BYTES_PER_MS_MIN, Configuration, DRAIN_AGAIN_MS,
     DRAIN_MS_MAX, ISOLATION_MS_MAX, LONG_EFFECT_BYTES, Level, Member, Message, Proposal, RESEND_MS,
-    SILENCE_MS_MAX, Version, WAITING_MAX, Weight, majority,
+    SEAL_MS_MAX, SILENCE_MS_MAX, Version, WAITING_MAX, Weight, majority,
 };
 
 /// A rejection: why a replica did not accept a request. Nothing was applied.
@@ -50,11 +50,7 @@ pub(super) struct Primary<E> {
     peers: Vec<Peer>,
     barrier: u64,
     waiting: VecDeque<Waiter>,
-    /// Writes are paused until this time, for a handover.
-    drained_by_ms: u64,
-    drain_retry_ms: u64,
-    /// The designated primary has caught up, and the end of this epoch was proposed.
-    is_drained: bool,
+    handover: Handover,
     /// The end of this epoch was proposed, and may be committed at any time until the configuration
     /// changes.
     is_stepping_down: bool,
@@ -63,6 +59,28 @@ pub(super) struct Primary<E> {
     /// Count and total size of the effects appended since the last message.
     unsent: (usize, usize),
     pub(super) backlog: Backlog<E>,
+}
+
+/// The stage of a planned handover.
+#[derive(Clone, Copy, Debug)]
+enum Handover {
+    /// Writes are accepted. An attempt may begin at this time.
+    Idle { from_ms: u64 },
+    /// Writes are paused until the designated primary has caught up.
+    CatchingUp { until_ms: u64 },
+    /// Writes stay paused until the end of the epoch is committed, which would leave a write in
+    /// flight uncertain.
+    Sealing { until_ms: u64, is_proposed: bool },
+}
+
+impl Handover {
+    /// Until when writes are paused.
+    fn until_ms(self) -> Option<u64> {
+        match self {
+            Self::Idle { .. } => None,
+            Self::CatchingUp { until_ms } | Self::Sealing { until_ms, .. } => Some(until_ms),
+        }
+    }
 }
 
 /// The primary's view of one replica or learner.
@@ -127,9 +145,7 @@ impl<E: Clone + Weight> Primary<E> {
             peers: Vec::new(),
             barrier: 0,
             waiting: VecDeque::new(),
-            drained_by_ms: 0,
-            drain_retry_ms: 0,
-            is_drained: false,
+            handover: Handover::Idle { from_ms: 0 },
             is_stepping_down: false,
             has_uncommitted: false,
             unsent: (0, 0),
@@ -144,7 +160,7 @@ impl<E: Clone + Weight> Primary<E> {
     pub(super) fn configure(&mut self, configuration: &Configuration) {
         let previous = std::mem::replace(&mut self.configuration, configuration.clone());
         self.next_replicas = None;
-        (self.drained_by_ms, self.drain_retry_ms, self.is_stepping_down) = (0, 0, false);
+        (self.handover, self.is_stepping_down) = (Handover::Idle { from_ms: 0 }, false);
         let learner = configuration.new_member();
         let others =
             || configuration.copies.iter().copied().chain(learner).filter(|&to| to != self.me);
@@ -167,7 +183,7 @@ impl<E: Clone + Weight> Primary<E> {
     /// Checks that enough replicas are reachable to accept a write at consistency level `level`,
     /// and returns the version (epoch and sequence number) to apply it with.
     pub(super) fn prepare(&self, now_ms: u64, level: Level) -> Result<Version, Refusal> {
-        if now_ms < self.drained_by_ms {
+        if self.handover.until_ms().is_some_and(|until_ms| now_ms < until_ms) {
             return Err(Refusal::Moving);
         }
         let seen_within = |ms_max| {
@@ -460,24 +476,33 @@ impl<E: Clone + Weight> Primary<E> {
     }
 
     /// Drives a planned handover, like Redis's FAILOVER: pauses writes, and proposes to end the
-    /// epoch once the designated primary has caught up.
+    /// epoch once the designated primary has caught up and every write is acknowledged.
     fn propose_move(&mut self, now_ms: u64, heartbeat: bool, actions: &mut Vec<Action<E>>) {
         let Some(designated) = self.configuration.wanted.filter(|_| !self.has_uncommitted) else {
             return;
         };
         let Some(acked) = self.acked(designated) else { return };
         let lag = self.backlog.last() - acked;
-        if now_ms >= self.drain_retry_ms && lag <= APPEND_EFFECTS_MAX as u64 {
-            self.drained_by_ms = now_ms + DRAIN_MS_MAX;
-            self.drain_retry_ms = now_ms + DRAIN_AGAIN_MS;
-            self.is_drained = false;
+        if let Some(until_ms) = self.handover.until_ms().filter(|until_ms| now_ms >= *until_ms) {
+            self.handover = Handover::Idle { from_ms: until_ms + DRAIN_AGAIN_MS };
         }
-        if lag > 0 || now_ms >= self.drained_by_ms || self.is_drained && !heartbeat {
+        if matches!(self.handover, Handover::Idle { from_ms } if now_ms >= from_ms)
+            && lag <= APPEND_EFFECTS_MAX as u64
+        {
+            self.handover = Handover::CatchingUp { until_ms: now_ms + DRAIN_MS_MAX };
+        }
+        if matches!(self.handover, Handover::CatchingUp { .. }) && lag == 0 {
+            // If Raft has missed one time limit, it may have no leader for long.
+            let pause_ms = if self.is_stepping_down { DRAIN_MS_MAX } else { SEAL_MS_MAX };
+            self.handover = Handover::Sealing { until_ms: now_ms + pause_ms, is_proposed: false };
+        }
+        let Handover::Sealing { is_proposed, .. } = &mut self.handover else { return };
+        // Reads can be repeated, and WAIT may never end.
+        let is_write = |it: &Waiter| it.barrier == 0 && !matches!(it.level, Level::Copies(_));
+        if lag > 0 || *is_proposed && !heartbeat || self.waiting.iter().any(is_write) {
             return;
         }
-        if !self.is_drained {
-            (self.is_drained, self.drained_by_ms) = (true, now_ms + DRAIN_MS_MAX);
-        }
+        *is_proposed = true;
         self.is_stepping_down = !planted(Fault::KeptLease);
         let revision = self.configuration.revision;
         actions.push(Action::Propose(Proposal::Seal { revision }));

@@ -7,7 +7,7 @@ use velodrome_ring::NodeId;
 
 use crate::replication::{
     Action, BEAT_MS, Configuration, Fault, LEASE_MARGIN_MS, LEASE_MS, Learner, Leases, Level,
-    Member, Message, Outcome, Proposal, Refusal, Replica, Weight, plant,
+    Member, Message, Outcome, Proposal, Refusal, Replica, SEAL_MS_MAX, Weight, plant,
 };
 
 thread_local! {
@@ -323,6 +323,48 @@ fn deposed_primary_soon_rejects_writes() {
     assert_eq!(harness.replicas[0].prepare(harness.now_ms, Level::Quorum), Err(Refusal::NoQuorum));
     messages_of(&mut harness, 40, &[0]);
     assert_eq!(harness.replicas[0].prepare(harness.now_ms, Level::One), Err(Refusal::Isolated));
+}
+
+/// Whether node 0 accepts a write, after each of `turns` turns.
+fn accepts_writes(harness: &mut Harness, turns: u64) -> Vec<bool> {
+    let turn = |_| {
+        messages_of(harness, 1, &ALL);
+        harness.replicas[0].prepare(harness.now_ms, Level::Quorum).is_ok()
+    };
+    (0..turns).map(turn).collect()
+}
+
+#[test]
+fn handover_pauses_writes_while_its_commit_is_slow() {
+    let mut harness = Harness::new();
+    let revision = harness.configuration.revision;
+    harness.commit(Proposal::Move { revision, to: member(1) }, &ALL);
+    assert!(!accepts_writes(&mut harness, SEAL_MS_MAX / BEAT_MS).contains(&true));
+    assert!(harness.proposed.contains(&Proposal::Seal { revision: revision + 1 }));
+
+    // Raft has no leader. The proposal is repeated, but writes are accepted most of the time.
+    harness.proposed.clear();
+    let accepted = accepts_writes(&mut harness, 100).into_iter().filter(|it| *it).count();
+    assert!(accepted >= 80, "{accepted} of 100");
+    assert!(harness.proposed.contains(&Proposal::Seal { revision: revision + 1 }));
+}
+
+#[test]
+fn handover_waits_for_writes_that_need_more_replicas() {
+    let mut harness = Harness::new();
+    let (now_ms, revision) = (harness.now_ms, harness.configuration.revision);
+    harness.step(0, |replica, out| {
+        replica.follow(now_ms, (), out);
+        replica.confirm(now_ms, 1, Level::All).expect("a primary");
+        replica.wait_for_copies(2, 3, u64::MAX).expect("a primary");
+    });
+    harness.exchange(&[0, 1]);
+    harness.commit(Proposal::Move { revision, to: member(1) }, &ALL);
+    harness.exchange(&[0, 1]);
+    assert_eq!(harness.proposed, []);
+    harness.exchange(&ALL);
+    assert_eq!(harness.confirmed, [1]);
+    assert!(harness.proposed.contains(&Proposal::Seal { revision: revision + 1 }));
 }
 
 #[test]
