@@ -1,9 +1,9 @@
-//! Makes a change to ACL users or functions take effect on all nodes before it is acknowledged.
+//! Makes a change to ACL users, functions or primaries reach all nodes before it counts as done.
 //!
 //! Raft followers learn of a commit some milliseconds after the proposing node. Until then they
-//! would honour revoked permissions and miss new functions. The wait skips nodes that are down or
-//! run an older release, and ends after [`WAIT_MAX`]: the change is committed, and they apply it
-//! when they can.
+//! would honour revoked permissions, miss new functions, and send requests to a node that stops.
+//! The wait skips nodes that are down or run an older release, and ends after [`WAIT_MAX`]: the
+//! change is committed, and they apply it when they can.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +19,7 @@ use crate::status::WAITING;
 const WAIT_MAX: Duration = Duration::from_secs(1);
 const LINK_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Waits until the other nodes have applied this node's revision of the users and functions.
+/// Waits until the other nodes have applied this node's revision of the cluster state.
 pub(crate) async fn wait_for_others(local: &Arc<LocalNode>, context: &RaftContext) {
     let cluster = context.machine.cluster();
     let mut calls = JoinSet::new();

@@ -489,6 +489,8 @@ async fn hand_over(local: &Arc<LocalNode>) {
             return;
         }
     }
+    // Until the others know the new primaries, they send requests here.
+    catch_up::wait_for_others(local, &context).await;
     // With a data directory, the node votes again after a restart.
     if local.config.data_dir.is_none() {
         local.send_to_leader(LeaderCommand::Retire { raft_id: context.raft_id }, false).await;

@@ -224,14 +224,16 @@ async fn change_scripts(
     Ok(())
 }
 
-/// Whether a node is the primary of a group that another live replica could serve.
+/// Whether another live replica could serve a group that this node is the primary of, or may have
+/// been until the election that is in progress.
 pub(crate) fn can_hand_over(cluster: &Cluster, member: Member) -> bool {
     let can_serve = |replica: &Member| {
         let state = cluster.nodes.get(&replica.node).filter(|state| state.info.member == *replica);
         state.is_some_and(|state| !state.is_down && !state.is_yielding)
     };
     cluster.groups.iter().map(|group| &group.configuration).any(|group| {
-        group.primary == Some(member)
+        group.primary.is_none_or(|primary| primary == member)
+            && group.copies.contains(&member)
             && group.copies.iter().any(|replica| *replica != member && can_serve(replica))
     })
 }
@@ -243,4 +245,29 @@ fn find_node<'a>(cluster: &'a Cluster, query: &str) -> Result<&'a NodeState, Str
         let known: Vec<&str> = cluster.nodes.values().map(|node| node.info.name.as_str()).collect();
         format!("no node '{query}': the nodes are {}", known.join(", "))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use velodrome_ring::replication::{Proposal, Version};
+
+    use super::*;
+
+    #[test]
+    fn a_handover_lasts_until_the_next_primary_is_elected() {
+        let [old, next] = [1, 2].map(|node| Member { node: NodeId(node), incarnation: 1 });
+        let info = |member| NodeInfo { member, cores: 1, ..NodeInfo::default() };
+        let mut cluster = Cluster::alone(info(next));
+        cluster.apply(Change::Join(info(old)));
+        let proposals = [
+            Proposal::Appoint { revision: 1, copies: vec![old, next] },
+            Proposal::Seal { revision: 2 },
+            Proposal::Report { epoch: 3, copy: next, position: Version::default() },
+        ];
+        let is_unfinished = proposals.map(|proposal| {
+            assert!(cluster.apply(Change::Groups(vec![(0, proposal)])));
+            can_hand_over(&cluster, old)
+        });
+        assert_eq!(is_unfinished, [true, true, false]);
+    }
 }
