@@ -148,8 +148,8 @@ impl Shard {
             }
         }
         (self.batch_buffers.arguments, self.batch_buffers.requests) = (arguments, requests);
-        let last_served = inputs.iter().rposition(|input| input.executed_len.get() > 0);
-        let connections = last_served.map_or(0, |index| index + 1);
+        let unreached = inputs.iter().rev().take_while(|input| input.executed_len.get() == 0);
+        let connections = inputs.len() - unreached.count();
         let is_exhausted = self.env.budget.is_exhausted();
         self.worker.sessions.backlog.end_turn(Served { connections, commands, is_exhausted });
         inputs.drain(..).for_each(|input| self.keep_rest(input, wire));
