@@ -57,7 +57,7 @@ impl Shard {
             let is_silent = session.reply_mode != ReplyMode::On;
             let reply_index = Some(session.replies.reserve(is_silent, self.env.id, false));
             self.worker.transaction(id).recipient = Recipient::Client { conn, reply_index };
-            (session.transaction, session.expects_wait) = (Some(id), true);
+            (session.transaction, session.ran_transaction) = (Some(id), true);
             session.is_blocking = self.worker.transaction(id).blocking.is_some();
             self.env.metrics.runs_elsewhere = true;
             return;

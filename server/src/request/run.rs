@@ -374,15 +374,9 @@ impl Shard {
         args: Args<'_>,
         wire: &mut impl Wire,
     ) {
-        session.expects_wait = !self.loans.may_borrow() && !self.env.routes.has_one_shard();
         if session.is_unrestricted && self.is_in_order(session) {
             match self.run_script_inline(session.caller(), (spec, args), Reach::Node) {
-                Ok(reply) => {
-                    if keys.len() == 1 && self.loans.has_any() {
-                        self.loans.contention.count_foreign_keys(1);
-                    }
-                    return reply_with(session, wire, reply);
-                }
+                Ok(reply) => return reply_with(session, wire, reply),
                 Err(obstacle) if self.postpone(session, obstacle) => return,
                 Err(_) => {}
             }

@@ -213,9 +213,8 @@ pub(crate) struct Session {
     pub(crate) transaction: Option<TransactionId>,
     /// That transaction is a blocking command.
     pub(crate) is_blocking: bool,
-    /// Its next command will probably make the rest wait, like the last one: a transaction, or a
-    /// script while stores are not borrowed.
-    pub(crate) expects_wait: bool,
+    /// The last command was a transaction that had to wait, so the next one probably is too.
+    pub(crate) ran_transaction: bool,
     /// The batches that carry its latest request to a shard of this node; see `OrderCursor`.
     pub(crate) last_send: u64,
     /// The peer does not read its replies.
@@ -290,7 +289,7 @@ impl Session {
             reply_mode: ReplyMode::On,
             transaction: None,
             is_blocking: false,
-            expects_wait: false,
+            ran_transaction: false,
             last_send: 0,
             output_stalled: false,
             warned_unread: false,

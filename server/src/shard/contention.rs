@@ -47,7 +47,8 @@ pub(crate) struct Contention {
 }
 
 impl Contention {
-    /// Counts commands that could as well be forwarded.
+    /// Counts commands that could as well be forwarded. Scripts are not among them: a connection
+    /// has only one forwarded script at a time.
     #[inline]
     pub(crate) fn count_foreign_keys(&mut self, count: u32) {
         self.foreign_keys += count;

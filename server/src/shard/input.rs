@@ -207,7 +207,8 @@ impl Shard {
             // Before authentication requests run one at a time, because AUTH changes the limits for
             // the next one. Anything after a transaction that waits would be parsed for nothing.
             let limits = if session.user.is_none() { &unauthenticated } else { &authenticated };
-            let one_at_a_time = session.user.is_none() || std::mem::take(&mut session.expects_wait);
+            let one_at_a_time =
+                session.user.is_none() || std::mem::take(&mut session.ran_transaction);
             while !input.ended && input.parse_one(index, session, arguments, requests, limits) {
                 if is_full(requests, requests_max) {
                     return;
