@@ -9,11 +9,13 @@
 //! sparse:  00 6 bits: zero run    01 14 bits: zero run    1 5 bits │ 2 bits: value, run length
 //! ```
 
+use std::cmp::Reverse;
+use std::ops::Range;
+
 use velodrome_engine::{Condition, Engine, EngineError, ExpiryUpdate, Key, Write};
 use velodrome_protocol::command::Keys;
 use velodrome_protocol::resp::{Args, Encoder};
 
-use crate::get::read;
 use crate::patch::with_default_ttl;
 use crate::{
     Action, CommandEffects, ExecContext, Failure, ItemTransfer, KeyCounts, Keyspace, collections,
@@ -30,11 +32,108 @@ const DENSE_LEN: usize = HEADER_LEN + REGISTERS * 6 / 8;
 const SPARSE_LEN_MAX: usize = 3000;
 /// Highest register value in the sparse encoding.
 const SPARSE_VALUE_MAX: u8 = 32;
+/// The sparse encoding of registers that are all zero.
+const EMPTY_RUNS: &[u8] = &[0x7f, 0xff];
 const HASH_SEED: u64 = 0xadc8_3b19;
 
 const INVALID: &str = "WRONGTYPE Key is not a valid HyperLogLog string value.";
 const CORRUPT: &str = "INVALIDOBJ Corrupted HLL object detected";
 
+/// The registers of a HyperLogLog string, after its header.
+#[derive(Clone, Copy)]
+enum Encoded<'a> {
+    Dense(&'a [u8]),
+    Sparse(&'a [u8]),
+}
+
+impl<'a> Encoded<'a> {
+    fn of(bytes: &'a [u8]) -> Result<Self, &'static str> {
+        match bytes.split_first_chunk::<HEADER_LEN>() {
+            Some(([b'H', b'Y', b'L', b'L', 0, ..], rest)) if bytes.len() == DENSE_LEN => {
+                Ok(Self::Dense(rest))
+            }
+            Some(([b'H', b'Y', b'L', b'L', 1, ..], rest)) => Ok(Self::Sparse(rest)),
+            _ => Err(INVALID),
+        }
+    }
+}
+
+/// A header whose highest bit marks the cached cardinality as invalid.
+fn header(is_sparse: bool) -> Vec<u8> {
+    [&b"HYLL"[..], &[is_sparse.into(), 0, 0, 0], &[0, 0, 0, 0, 0, 0, 0, 0x80]].concat()
+}
+
+/// Decodes the ZERO, XZERO and VAL opcodes of the sparse encoding into values and their registers.
+fn for_each_run(
+    mut runs: &[u8],
+    mut visit: impl FnMut(u8, Range<usize>),
+) -> Result<(), &'static str> {
+    let mut start = 0;
+    while let [first, rest @ ..] = runs {
+        runs = rest;
+        let (value, count) = match first >> 6 {
+            0 => (0, usize::from(*first) + 1),
+            1 => {
+                let second = runs.split_off_first().ok_or(CORRUPT)?;
+                (0, (usize::from(first & 63) << 8 | usize::from(*second)) + 1)
+            }
+            _ => ((first >> 2 & 31) + 1, usize::from(first & 3) + 1),
+        };
+        if count > REGISTERS - start {
+            return Err(CORRUPT);
+        }
+        visit(value, start..start + count);
+        start += count;
+    }
+    if start == REGISTERS { Ok(()) } else { Err(CORRUPT) }
+}
+
+/// Writes the sparse encoding, joining adjacent runs of one value.
+struct SparseWriter {
+    bytes: Vec<u8>,
+    /// The value and the length of the last run, which is not written yet.
+    run: (u8, usize),
+    value_max: u8,
+}
+
+impl SparseWriter {
+    fn new() -> Self {
+        Self { bytes: header(true), run: (0, 0), value_max: 0 }
+    }
+
+    #[inline]
+    fn push(&mut self, value: u8, count: usize) {
+        if count > 0 && value != self.run.0 {
+            self.write_run();
+            (self.run, self.value_max) = ((value, 0), value.max(self.value_max));
+        }
+        self.run.1 += count;
+    }
+
+    #[inline]
+    fn write_run(&mut self) {
+        match self.run {
+            (_, 0) => {}
+            (0, count @ ..=64) => self.bytes.push(count as u8 - 1),
+            (0, count) => self.bytes.extend(((count as u16 - 1) | 0x4000).to_be_bytes()),
+            (value, mut count) => {
+                while let len @ 1.. = count.min(4) {
+                    self.bytes.push(0x80 | (value - 1) << 2 | (len as u8 - 1));
+                    count -= len;
+                }
+            }
+        }
+    }
+
+    /// `None` if the registers need the dense encoding.
+    fn finish(mut self) -> Option<Vec<u8>> {
+        self.write_run();
+        (self.value_max <= SPARSE_VALUE_MAX && self.bytes.len() <= SPARSE_LEN_MAX)
+            .then_some(self.bytes)
+    }
+}
+
+/// Decoded registers, one byte each.
 struct Registers {
     values: Vec<u8>,
     /// Whether it was promoted to the dense encoding, which is permanent.
@@ -46,94 +145,73 @@ impl Registers {
         Self { values: vec![0; REGISTERS], is_dense: false }
     }
 
-    /// Decodes a HyperLogLog string in Redis's dense or sparse encoding.
-    fn read(bytes: &[u8]) -> Result<Self, &'static str> {
-        let header = bytes.first_chunk::<HEADER_LEN>().filter(|header| header.starts_with(b"HYLL"));
-        let rest = &bytes[HEADER_LEN.min(bytes.len())..];
-        match header.map(|header| header[4]) {
-            Some(0) if bytes.len() == DENSE_LEN => {
-                let groups = rest.as_chunks::<3>().0.iter();
-                let values = groups.flat_map(|[a, b, c]| {
-                    [a & 63, a >> 6 | (b & 15) << 2, b >> 4 | (c & 3) << 4, c >> 2]
-                });
-                Ok(Self { values: values.collect(), is_dense: true })
+    /// Raises each register to its value in `other`.
+    fn merge(&mut self, other: Encoded<'_>) -> Result<(), &'static str> {
+        match other {
+            Encoded::Sparse(runs) => for_each_run(runs, |value, range| {
+                if value > 0 {
+                    self.values[range].iter_mut().for_each(|own| *own = value.max(*own));
+                }
+            }),
+            Encoded::Dense(bytes) => {
+                self.is_dense = true;
+                // In two passes, of which the compiler vectorises the second.
+                let mut other = [[0; 8]; REGISTERS / 8];
+                other
+                    .iter_mut()
+                    .zip(bytes.as_chunks().0)
+                    .for_each(|(to, from)| *to = unpack(*from));
+                let pairs = self.values.iter_mut().zip(other.as_flattened());
+                pairs.for_each(|(own, other)| *own = (*other).max(*own));
+                Ok(())
             }
-            Some(1) => Self::read_sparse(rest).ok_or(CORRUPT),
-            _ => Err(INVALID),
         }
     }
 
-    /// Decodes the ZERO, XZERO and VAL opcodes of the sparse encoding; `None` if they are corrupt.
-    fn read_sparse(mut runs: &[u8]) -> Option<Self> {
-        let mut values = Vec::with_capacity(REGISTERS);
-        while let [first, rest @ ..] = runs {
-            runs = rest;
-            let (value, count) = match first >> 6 {
-                0 => (0, usize::from(*first) + 1),
-                1 => {
-                    let (second, rest) = runs.split_first()?;
-                    runs = rest;
-                    (0, (usize::from(first & 63) << 8 | usize::from(*second)) + 1)
-                }
-                _ => ((first >> 2 & 31) + 1, usize::from(first & 3) + 1),
-            };
-            if count > REGISTERS - values.len() {
-                return None;
-            }
-            values.extend(std::iter::repeat_n(value, count));
-        }
-        (values.len() == REGISTERS).then_some(Self { values, is_dense: false })
+    fn add(&mut self, element: &[u8]) {
+        let (index, value) = register_of(element);
+        self.values[index] = value.max(self.values[index]);
     }
 
     /// Encodes the registers as a HyperLogLog string: sparse if possible, otherwise dense.
     fn write(&self) -> Vec<u8> {
-        // The highest bit marks the cached cardinality as invalid.
-        let mut bytes = [&b"HYLL"[..], &[1, 0, 0, 0], &[0, 0, 0, 0, 0, 0, 0, 0x80]].concat();
-        let fits = !self.is_dense && self.values.iter().all(|value| *value <= SPARSE_VALUE_MAX);
-        if fits {
-            for run in self.values.chunk_by(|one, other| one == other) {
-                let run_len_max = if run[0] == 0 { REGISTERS } else { 4 };
-                for chunk in run.chunks(run_len_max) {
-                    let count = chunk.len() - 1;
-                    match run[0] {
-                        0 if count < 64 => bytes.push(count as u8),
-                        0 => bytes.extend((count as u16 | 0x4000).to_be_bytes()),
-                        value => bytes.push(0x80 | (value - 1) << 2 | count as u8),
-                    }
-                }
-            }
-            if bytes.len() <= SPARSE_LEN_MAX {
+        if !self.is_dense {
+            let mut sparse = SparseWriter::new();
+            self.values.chunk_by(u8::eq).for_each(|run| sparse.push(run[0], run.len()));
+            if let Some(bytes) = sparse.finish() {
                 return bytes;
             }
-            bytes.truncate(HEADER_LEN);
         }
-        bytes[4] = 0;
-        for [a, b, c, d] in self.values.as_chunks::<4>().0 {
-            bytes.extend([a | b << 6, b >> 2 | c << 4, c >> 4 | d << 2]);
-        }
+        let mut bytes = header(false);
+        bytes.resize(DENSE_LEN, 0);
+        let groups = bytes[HEADER_LEN..].as_chunks_mut().0.iter_mut();
+        groups.zip(self.values.as_chunks().0).for_each(|(to, from)| *to = pack(*from));
         bytes
     }
 
-    /// Adds an element. Returns whether a register changed.
-    fn add(&mut self, element: &[u8]) -> bool {
-        let (index, value) = register_of(element);
-        let register = &mut self.values[index];
-        let is_changed = value > *register;
-        *register = value.max(*register);
-        is_changed
-    }
-
-    fn merge(&mut self, other: &Self) {
-        let pairs = self.values.iter_mut().zip(&other.values);
-        pairs.for_each(|(value, other)| *value = (*other).max(*value));
-        self.is_dense |= other.is_dense;
+    /// How many registers have each value.
+    fn histogram(&self) -> [u32; VALUE_MAX + 1] {
+        // Neighbours often have the same value, and would wait for each other's increments.
+        let (mut lanes, mut counts) = ([[0_u32; 64]; 8], [0; VALUE_MAX + 1]);
+        for group in self.values.as_chunks::<8>().0 {
+            if *group == [0; 8] {
+                counts[0] += 8;
+            } else {
+                lanes
+                    .iter_mut()
+                    .zip(group)
+                    .for_each(|(lane, value)| lane[usize::from(value & 63)] += 1);
+            }
+        }
+        for (value, count) in lanes.iter().flat_map(|lane| lane.iter().enumerate()) {
+            counts[value.min(VALUE_MAX)] += count;
+        }
+        counts
     }
 
     /// Otmar Ertl's estimate, "New cardinality estimation algorithms for HyperLogLog sketches".
     fn count(&self) -> i64 {
-        let mut counts = [0_u32; VALUE_MAX + 1];
-        self.values.iter().for_each(|value| counts[usize::from(*value).min(VALUE_MAX)] += 1);
-        let registers = REGISTERS as f64;
+        let (counts, registers) = (self.histogram(), REGISTERS as f64);
         let mut sum = registers * tau((registers - f64::from(counts[VALUE_MAX])) / registers);
         for count in counts[1..VALUE_MAX].iter().rev() {
             sum = (sum + f64::from(*count)) * 0.5;
@@ -143,11 +221,59 @@ impl Registers {
     }
 }
 
+/// Widens eight registers from six bits to a byte each.
+#[inline]
+fn unpack([a, b, c, d, e, f]: [u8; 6]) -> [u8; 8] {
+    let bits = u64::from_le_bytes([a, b, c, d, e, f, 0, 0]);
+    let bits = bits & 0xff_ffff | bits >> 24 << 32;
+    let bits = bits & 0x0000_0fff_0000_0fff | (bits & 0x00ff_f000_00ff_f000) << 4;
+    (bits & 0x003f_003f_003f_003f | (bits & 0x0fc0_0fc0_0fc0_0fc0) << 2).to_le_bytes()
+}
+
+/// The inverse of [`unpack`].
+#[inline]
+fn pack(values: [u8; 8]) -> [u8; 6] {
+    let bits = u64::from_le_bytes(values);
+    let bits = bits & 0x003f_003f_003f_003f | (bits & 0x3f00_3f00_3f00_3f00) >> 2;
+    let bits = bits & 0x0000_0fff_0000_0fff | (bits & 0x0fff_0000_0fff_0000) >> 4;
+    let [a, b, c, d, e, f, ..] = (bits & 0xff_ffff | bits >> 32 << 24).to_le_bytes();
+    [a, b, c, d, e, f]
+}
+
 /// An element's register index and value.
 fn register_of(element: &[u8]) -> (usize, u8) {
     let hash = hash(element);
     let zeroes = (hash >> INDEX_BITS | 1 << (64 - INDEX_BITS)).trailing_zeros();
     (hash as usize % REGISTERS, zeroes as u8 + 1)
+}
+
+/// Adds elements to the runs of a sparse HyperLogLog. Returns the new value if it changed.
+fn add_to_sparse(runs: &[u8], elements: Args<'_>) -> Result<Option<Vec<u8>>, &'static str> {
+    let mut updates: Vec<_> = elements.iter().map(register_of).collect();
+    updates.sort_unstable_by_key(|(index, value)| (*index, Reverse(*value)));
+    updates.dedup_by_key(|(index, _)| *index);
+    let (mut updates, mut sparse) = (updates.into_iter().peekable(), SparseWriter::new());
+    let mut is_changed = false;
+    for_each_run(runs, |old, Range { mut start, end }| {
+        while let Some((index, new)) = updates.next_if(|(index, _)| *index < end) {
+            if new > old {
+                sparse.push(old, index - start);
+                sparse.push(new, 1);
+                (start, is_changed) = (index + 1, true);
+            }
+        }
+        sparse.push(old, end - start);
+    })?;
+    if !is_changed {
+        return Ok(None);
+    }
+    if let Some(bytes) = sparse.finish() {
+        return Ok(Some(bytes));
+    }
+    let mut registers = Registers { is_dense: true, ..Registers::new() };
+    registers.merge(Encoded::Sparse(runs))?;
+    elements.iter().for_each(|element| registers.add(element));
+    Ok(Some(registers.write()))
 }
 
 /// Adds elements to a dense HyperLogLog. Returns the new value if it changed.
@@ -225,21 +351,6 @@ fn hash(text: &[u8]) -> u64 {
     hash ^ hash >> 47
 }
 
-/// A key's registers, and whether it exists. Fails if the value is not a HyperLogLog.
-fn load(
-    engine: &mut Engine<impl CommandEffects>,
-    key: &Key<'_>,
-    ctx: &ExecContext,
-) -> Result<(Registers, bool), &'static str> {
-    match read(engine, key, ctx) {
-        None => Ok((Registers::new(), false)),
-        Some(item) if velodrome_collections::Kind::is_collection_tag(item.tag) => {
-            Err(collections::WRONG_TYPE)
-        }
-        Some(item) => Ok((Registers::read(&item.value.as_bytes())?, true)),
-    }
-}
-
 /// Stores an encoded HyperLogLog. An existing key keeps its TTL; a new one gets the default.
 fn store(
     engine: &mut Engine<impl CommandEffects>,
@@ -260,18 +371,23 @@ pub(crate) fn add(
     ctx: &ExecContext,
     out: &mut Encoder<'_>,
 ) {
-    let dense = engine.peek(key, ctx.now_ms).map(|item| item.value.as_bytes());
-    let dense = dense.filter(|bytes| bytes.starts_with(b"HYLL\0") && bytes.len() == DENSE_LEN);
-    let new = match dense {
-        Some(bytes) => add_to_dense(&bytes, elements),
-        None => match load(engine, key, ctx) {
-            Ok((mut registers, exists)) => {
-                let mut is_changed = !exists;
-                elements.iter().for_each(|element| is_changed |= registers.add(element));
-                is_changed.then(|| registers.write())
-            }
-            Err(text) => return out.error(text),
-        },
+    let new = match engine.peek(key, ctx.now_ms) {
+        None => add_to_sparse(EMPTY_RUNS, elements)
+            .map(|new| new.or_else(|| Some([header(true), EMPTY_RUNS.into()].concat()))),
+        Some(item) if velodrome_collections::Kind::is_collection_tag(item.tag) => {
+            Err(collections::WRONG_TYPE)
+        }
+        Some(item) => {
+            let bytes = item.value.as_bytes();
+            Encoded::of(&bytes).and_then(|encoded| match encoded {
+                Encoded::Dense(_) => Ok(add_to_dense(&bytes, elements)),
+                Encoded::Sparse(runs) => add_to_sparse(runs, elements),
+            })
+        }
+    };
+    let new = match new {
+        Ok(new) => new,
+        Err(text) => return out.error(text),
     };
     let stored = new.as_ref().map_or(Ok(()), |value| store(engine, key, value, ctx));
     match stored {
@@ -292,7 +408,7 @@ pub(crate) async fn merge(
     let add = |item: Option<ItemTransfer>| {
         match &item {
             Some(item) if item.is_collection() => return Err(collections::WRONG_TYPE.into()),
-            Some(item) => merged.merge(&Registers::read(item.value())?),
+            Some(item) => merged.merge(Encoded::of(item.value())?)?,
             None => {}
         }
         first.get_or_insert(item);
@@ -315,6 +431,7 @@ pub(crate) async fn merge(
 
 #[cfg(test)]
 mod tests {
+    use super::{Encoded, Registers};
     use crate::test_client::{TestClient, check};
 
     #[test]
@@ -337,6 +454,33 @@ mod tests {
             ("RPUSH l a", ":1"),
             ("PFCOUNT l", "-WRONGTYPE Operation against a key holding the wrong kind of value"),
         ]);
+    }
+
+    #[test]
+    fn adding_gives_the_bytes_that_encoding_all_registers_gives() {
+        for (batch, total) in [(1, 2_500), (7, 2_500), (3_000, 9_000)] {
+            let (mut client, mut registers) = (TestClient::new(), Registers::new());
+            for first in (0..total).step_by(batch) {
+                let elements: Vec<_> =
+                    (first..first + batch).map(|it| (it % 2_300).to_string()).collect();
+                client.send(&format!("PFADD h {}", elements.join(" ")));
+                elements.iter().for_each(|element| registers.add(element.as_bytes()));
+                if first % 100 == 0 {
+                    let key = client.engine.hasher().key(0, velodrome_ring::slot(b"h"), b"h");
+                    let stored = client
+                        .engine
+                        .peek(&key, client.ctx.now_ms)
+                        .unwrap()
+                        .value
+                        .as_bytes()
+                        .to_vec();
+                    assert_eq!(stored, registers.write(), "batches of {batch}, at {first}");
+                    let mut decoded = Registers::new();
+                    decoded.merge(Encoded::of(&stored).unwrap()).unwrap();
+                    assert_eq!(decoded.values, registers.values);
+                }
+            }
+        }
     }
 
     #[test]
