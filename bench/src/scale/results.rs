@@ -152,8 +152,18 @@ impl Results {
     }
 
     fn scenario_table(&self, scenario: Scenario) -> Table {
-        let columns =
-            ["pipeline", "cores", "server", "k/s", "range", "p50 µs", "p99 µs", "ns/op", "note"];
+        let columns = [
+            "pipeline",
+            "cores",
+            "server",
+            "k/s",
+            "range",
+            "p50 µs",
+            "p99 µs",
+            "ns/op",
+            "load CPU %",
+            "note",
+        ];
         let mut table = Table::new(&scenario.to_string(), columns);
         for point in self.samples.keys().filter(|point| point.scenario == scenario) {
             self.best(*point).for_each(|sample| table.row(self.cells(*point, sample)));
@@ -161,7 +171,7 @@ impl Results {
         table
     }
 
-    fn cells(&self, point: Point, sample: &Sample) -> [Cell; 9] {
+    fn cells(&self, point: Point, sample: &Sample) -> [Cell; 10] {
         let is_shared = self.shared_placements().any(|it| it.cores() == point.cores);
         let note = match (&sample.status, is_shared, self.is_load_bound(sample)) {
             (Status::Skipped, ..) => "skipped",
@@ -180,6 +190,7 @@ impl Results {
             sample.median(|it| it.p50_us).into(),
             sample.median(|it| it.p99_us).into(),
             sample.median(|it| it.ns_per_op).into(),
+            sample.load_cpu_percent().into(),
             note.into(),
         ]
     }
@@ -295,7 +306,7 @@ mod tests {
             let record = results.record();
             assert_eq!(record.notes, [note]);
             let row = &record.tables[2].rows[1];
-            assert_eq!((&row[3], &row[8]), (&"".into(), &cell.into()));
+            assert_eq!((&row[3], &row[9]), (&"".into(), &cell.into()));
             let line = &record.plots[0].lines[1];
             assert_eq!((line.name.as_str(), line.points.len()), ("valkey: n/a", 0));
             assert_eq!(results.check().is_ok(), cell == "skipped");
@@ -310,7 +321,7 @@ mod tests {
         assert!(
             flagged.notes[0].starts_with("SHARED CPUS") && flagged.notes[1].contains("load-bound")
         );
-        assert_eq!(flagged.tables[2].rows[1][8], "shared CPUs, load-bound".into());
+        assert_eq!(flagged.tables[2].rows[1][9], "shared CPUs, load-bound".into());
         assert!(flagged.plots[0].x.contains("from 2, shared"));
         // An open loop spins, so its load generator is always busy.
         assert!(record(Sharing::Nothing, Some(1000)).notes.is_empty());

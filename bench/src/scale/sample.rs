@@ -32,9 +32,18 @@ impl Sample {
 
     /// The median over the rounds; NaN if there are none.
     pub(super) fn median(&self, metric: fn(&Metrics) -> f64) -> f64 {
+        self.median_of(|round| metric(&round.metrics))
+    }
+
+    /// The median CPU utilisation of the load generator's busiest thread.
+    pub(super) fn load_cpu_percent(&self) -> f64 {
+        self.median_of(|round| 100.0 * round.load_busy)
+    }
+
+    fn median_of(&self, value: impl Fn(&Outcome) -> f64) -> f64 {
         match self.rounds() {
             [] => f64::NAN,
-            rounds => median(rounds.iter().map(|round| metric(&round.metrics))),
+            rounds => median(rounds.iter().map(value)),
         }
     }
 
