@@ -387,6 +387,8 @@ fn format_double(number: f64, text: &mut [u8; 32]) -> usize {
         write!(rest, "nan")
     } else if number.is_infinite() {
         write!(rest, "{}", if number > 0.0 { "inf" } else { "-inf" })
+    } else if let Some(plain) = plain_fraction(number, &mut zmij::Buffer::new()) {
+        rest.write_all(plain.as_bytes())
     } else {
         let shortest = format!("{number:e}");
         let (digits, exponent) = shortest.split_once('e').unwrap_or((&shortest, "0"));
@@ -405,6 +407,15 @@ fn format_double(number: f64, text: &mut [u8; 32]) -> usize {
     let rest_len = rest.len();
     assert!(written.is_ok(), "a double is at most 24 bytes long");
     32 - rest_len
+}
+
+/// Formats the usual kind of fraction, which has no exponent in Redis, without allocating.
+fn plain_fraction(number: f64, buffer: &mut zmij::Buffer) -> Option<&str> {
+    if !(1e-3..1e15).contains(&number.abs()) {
+        return None;
+    }
+    let text = buffer.format_finite(number);
+    (number.abs() < 1e4 || text.bytes().rev().take(7).any(|byte| byte == b'.')).then_some(text)
 }
 
 /// An owned reply that can be produced on another thread.
@@ -478,6 +489,12 @@ mod tests {
             (12e8, "1200000000"),
             (1e-7, "1e-7"),
             (0.00012, "0.00012"),
+            (0.001_234_567_8, "0.0012345678"),
+            (0.000_123_456_78, "1.2345678e-4"),
+            (-9_999.123_456_789, "-9999.123456789"),
+            (1_700_000_000.123_456, "1700000000.123456"),
+            (10_000.123_456_7, "1.00001234567e+4"),
+            (999_999_999_999_999.5, "999999999999999.5"),
             (f64::INFINITY, "inf"),
             (f64::NEG_INFINITY, "-inf"),
             (f64::NAN, "nan"),
