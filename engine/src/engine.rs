@@ -300,6 +300,12 @@ impl<E: Effects> Engine<E> {
         self.counters.expired
     }
 
+    /// Whether some values are large or compressed.
+    #[inline]
+    pub fn has_long_values(&self) -> bool {
+        self.large.bytes() > self.large.codec_bytes() || self.compression.totals.items > 0
+    }
+
     /// Counters since the start or the last reset, with current totals.
     pub fn stats(&self) -> Stats {
         let mut longest_step = self.counters.longest_step;

@@ -112,7 +112,7 @@ impl<E: Engines> Keyspace for LocalKeyspace<'_, E> {
 
 /// Whether some values are large or compressed.
 pub fn has_long_values(engines: &impl Engines) -> bool {
-    engines.all().map(Engine::stats).any(|stats| stats.large_bytes + stats.compressed_items > 0)
+    engines.all().any(Engine::has_long_values)
 }
 
 /// Returns the uncompressed length of the compressed values among these keys, and the length of all
