@@ -55,24 +55,35 @@ impl<E: Effects> Engine<E> {
         now_ms: u64,
         visit: &mut dyn FnMut(&[u8], &Item<'_>, u64),
     ) -> Option<Cursor> {
-        let mut left = count.clamp(1, SCAN_ITEMS_MAX);
+        self.scan_until(db, (cursor, SLOT_COUNT), count, now_ms, visit)
+    }
+
+    /// Like [`Engine::scan`], but the scan ends before `end_slot`.
+    pub fn scan_until(
+        &mut self,
+        db: u8,
+        (cursor, end_slot): (Cursor, usize),
+        count: usize,
+        now_ms: u64,
+        visit: &mut dyn FnMut(&[u8], &Item<'_>, u64),
+    ) -> Option<Cursor> {
+        let count = count.clamp(1, SCAN_ITEMS_MAX);
         let directory = self.directory(db)?;
-        let mut entries = Vec::new();
-        for slot in directory.slots(cursor.slot()) {
+        let (mut entries, mut next) = (Vec::with_capacity(2 * count), None);
+        for slot in directory.slots(cursor.slot()).take_while(|slot| usize::from(*slot) < end_slot)
+        {
             let from = if usize::from(slot) == cursor.slot() { cursor.fragment() } else { 0 };
-            let tree = directory.tree(slot)?;
-            let next = collect(tree, from, left, &mut entries);
-            left = left.saturating_sub(entries.len());
-            entries.drain(..).for_each(|entry| self.visit_live(entry, now_ms, visit));
-            if let Some(fragment) = next {
-                return Some(Cursor::new(slot.into(), fragment));
-            }
-            if left == 0 {
-                let after = usize::from(slot) + 1;
-                return (after < SLOT_COUNT).then(|| Cursor::new(after, 0));
+            let first = entries.len();
+            let fragment = collect(directory.tree(slot)?, from, count - first, &mut entries);
+            self.prefetch_records(&entries[first..]);
+            if entries.len() >= count {
+                let after = Cursor::at(usize::from(slot) + 1);
+                next = Some(fragment.map_or(after, |fragment| Cursor::new(slot.into(), fragment)));
+                break;
             }
         }
-        None
+        entries.into_iter().for_each(|entry| self.visit_live(entry, now_ms, visit));
+        next.filter(|next| next.slot() < end_slot)
     }
 
     fn visit_live(&self, entry: Entry, now_ms: u64, visit: &mut dyn FnMut(&[u8], &Item<'_>, u64)) {

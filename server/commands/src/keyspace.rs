@@ -6,7 +6,7 @@ use velodrome_engine::limits::SCAN_ITEMS_MAX as ENGINE_STEP_ITEMS_MAX;
 use velodrome_engine::{Cursor, Engine, Item};
 use velodrome_protocol::command::{ClusterCommand, Command, Scan};
 use velodrome_protocol::glob;
-use velodrome_protocol::resp::Encoder;
+use velodrome_protocol::resp::{Encoder, Proto};
 
 use crate::limits::SCAN_ITEMS_MAX;
 use crate::{CommandEffects, ExecContext, object, ranking};
@@ -81,56 +81,79 @@ fn slot_keys(
     keys.iter().for_each(|key| out.bulk(key));
 }
 
-/// The result of one step of a scan.
-#[derive(Debug)]
+/// The keys of a reply to `SCAN`.
+#[derive(Debug, Default)]
 pub struct Page {
-    /// Where the scan continues; `None` at the end of this shard.
-    pub next: Option<Cursor>,
-    /// The keys that passed the filters.
-    pub keys: Vec<Vec<u8>>,
-    /// How many items the step visited, including those filtered out.
-    pub scanned: usize,
+    /// The keys that passed the filters, as bulk strings.
+    encoded: Vec<u8>,
+    key_count: usize,
 }
 
-/// Scans about `scan.count` items of this shard from `cursor` on; `scan.cursor` is ignored.
-pub fn scan_page(
-    engine: &mut Engine<impl CommandEffects>,
-    scan: &Scan<'_>,
-    cursor: Cursor,
-    db: u8,
-    ctx: &ExecContext,
-) -> Page {
-    let count = scan.count.clamp(1, SCAN_ITEMS_MAX as u64) as usize;
-    let matches_filters = |key: &[u8], item: &Item<'_>| {
-        let of_type = |name: &[u8]| name.eq_ignore_ascii_case(object::type_of(item).as_bytes());
-        scan.type_name.is_none_or(of_type)
-            && scan.pattern.is_none_or(|pattern| glob::matches(pattern, key))
-    };
-    let mut page = Page { next: Some(cursor), keys: Vec::new(), scanned: 0 };
-    while page.scanned < count
-        && let Some(from) = page.next
-    {
-        let step = (count - page.scanned).min(ENGINE_STEP_ITEMS_MAX);
-        let (keys, scanned) = (&mut page.keys, &mut page.scanned);
-        let before = *scanned;
-        page.next = engine.scan(db, from, step, ctx.now_ms, &mut |key, item, _| {
-            *scanned += 1;
-            if matches_filters(key, item) {
-                keys.push(key.into());
-            }
-        });
-        if *scanned == before {
-            // A step that finds nothing counts as well. Otherwise a scan over empty slots would not
-            // end.
-            *scanned += 1;
+impl Page {
+    /// Scans about `scan.count` items of this shard, from a cursor to the start of a slot;
+    /// `scan.cursor` is ignored. Returns where to continue, or `None` if it has reached that slot.
+    pub fn scan(
+        &mut self,
+        engine: &mut Engine<impl CommandEffects>,
+        scan: &Scan<'_>,
+        (mut cursor, end_slot): (Cursor, usize),
+        db: u8,
+        ctx: &ExecContext,
+    ) -> Option<Cursor> {
+        let count = scan.count.clamp(1, SCAN_ITEMS_MAX as u64) as usize;
+        let matches_filters = |key: &[u8], item: &Item<'_>| {
+            let of_type = |name: &[u8]| name.eq_ignore_ascii_case(object::type_of(item).as_bytes());
+            scan.type_name.is_none_or(of_type)
+                && scan.pattern.is_none_or(|pattern| glob::matches(pattern, key))
+        };
+        let (mut out, mut scanned) = (Encoder::new(&mut self.encoded, Proto::Resp2), 0);
+        while scanned < count {
+            let (step, before) = ((count - scanned).min(ENGINE_STEP_ITEMS_MAX), scanned);
+            cursor = engine.scan_until(
+                db,
+                (cursor, end_slot),
+                step,
+                ctx.now_ms,
+                &mut |key, item, _| {
+                    scanned += 1;
+                    if matches_filters(key, item) {
+                        out.bulk(key);
+                        self.key_count += 1;
+                    }
+                },
+            )?;
+            // A step that finds only expired keys counts as well, which bounds the loop.
+            scanned = scanned.max(before + 1);
         }
+        Some(cursor)
     }
-    page
+
+    /// How many keys it has.
+    #[must_use]
+    pub fn key_count(&self) -> usize {
+        self.key_count
+    }
+
+    /// The length of its keys in the reply.
+    #[must_use]
+    pub fn encoded_len(&self) -> usize {
+        self.encoded.len()
+    }
+
+    /// Writes the reply.
+    pub fn write(&self, cursor: u64, out: &mut Encoder<'_>) {
+        out.array(2);
+        out.bulk_str(&cursor.to_string());
+        out.array(self.key_count);
+        out.encoded(&self.encoded);
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
+
+    use velodrome_engine::SLOT_COUNT;
 
     use super::*;
     use crate::test_client::TestClient;
@@ -175,12 +198,13 @@ mod tests {
         let mut next = Some(Cursor::default());
         while let Some(cursor) = next {
             let ctx = client.ctx;
-            let page = scan_page(&mut client.engine, scan, cursor, 0, &ctx);
-            assert!(page.scanned <= SCAN_ITEMS_MAX + ENGINE_STEP_ITEMS_MAX);
-            for key in page.keys.iter() {
-                assert!(found.insert(key.to_vec()), "a key was returned twice");
+            let mut page = Page::default();
+            next = page.scan(&mut client.engine, scan, (cursor, SLOT_COUNT), 0, &ctx);
+            assert!(page.key_count() <= SCAN_ITEMS_MAX + ENGINE_STEP_ITEMS_MAX);
+            for key in str::from_utf8(&page.encoded).unwrap().lines().skip(1).step_by(2) {
+                assert!(found.insert(key.into()), "a key was returned twice");
             }
-            (next, pages) = (page.next, pages + 1);
+            pages += 1;
         }
         (found, pages)
     }

@@ -53,7 +53,7 @@ pub use dump::{
     CORRUPT_PAYLOAD, dump_functions, file, parse_functions, restore_payloads,
     restore_payloads_from_rdb,
 };
-pub use keyspace::{Page, on_shard, scan_page};
+pub use keyspace::{Page, on_shard};
 pub use memcached::{ONLY_MEMCACHED, is_placeholder, memcached_expiry_time};
 pub use multi_key::{
     Action, EachKey, Engines, Failure, Keyspace, Operation, Output, PairLimits, WireOperation,

@@ -18,7 +18,7 @@ pub const LCS_LEN_BYTES_MAX: usize = 1 << 20;
 pub(crate) const LCS_CELLS_MAX: usize = 1 << 27;
 
 /// Items that one SCAN visits, whatever its COUNT.
-pub(crate) const SCAN_ITEMS_MAX: usize = 1024;
+pub const SCAN_ITEMS_MAX: usize = 1024;
 
 /// A key is hot if it gets more than 1/100 of the node's accesses.
 pub(crate) const HOT_SHARE_MIN: i64 = 100;

@@ -232,26 +232,23 @@ impl Store {
         out: &mut Encoder<'_>,
     ) {
         let from = Cursor(scan.cursor & CURSOR_MASK);
-        let mut page = data::scan_page(&mut self.engine, scan, from, caller.db, ctx);
+        let mut page = data::Page::default();
+        let mut scan_until = |end| page.scan(&mut self.engine, scan, (from, end), caller.db, ctx);
         let next = if scan.slot.is_some() {
             let end = env.routes.end_of_run(from.slot().min(SLOT_COUNT - 1));
-            page.keys.retain(|key| usize::from(slot(key)) < end);
-            let next = page.next.map_or(Cursor::at(end), |next| next.min(Cursor::at(end)));
+            let next = scan_until(end).unwrap_or(Cursor::at(end));
             if next.slot() < SLOT_COUNT { next.0 } else { 0 }
         } else {
             // An old release expects the shard's index among all above the cursor.
             let shards = env.routes.within(caller.scope, &env.id);
             let at = shards.iter().position(|shard| *shard == env.id).unwrap_or(0) as u64;
-            match page.next {
+            match scan_until(SLOT_COUNT) {
                 Some(cursor) => (at << CURSOR_BITS) | cursor.0,
                 None if at + 1 < shards.len() as u64 => (at + 1) << CURSOR_BITS,
                 None => 0,
             }
         };
-        out.array(2);
-        out.bulk_str(&next.to_string());
-        out.array(page.keys.len());
-        page.keys.iter().for_each(|key| out.bulk(key));
+        page.write(next, out);
     }
 
     /// Answers whether this shard is the primary of exactly these groups, in these epochs.
