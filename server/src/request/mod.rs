@@ -16,7 +16,7 @@
 //! | `send` | forwards it to another shard, of this node or of another |
 //! | `serve` | runs it where its keys are, whoever has sent it |
 //! | `multi` | `MULTI` and `WATCH` |
-//! | `inline_command`, `inline_exec`, `inline_scan`, `inline_script` | short transactions in stores that this shard has acquired |
+//! | `inline_command`, `inline_exec`, `inline_scan`, `inline_transaction` | short transactions in stores that this shard has acquired |
 //! | `coordinate`, `blocked` | polls transactions; registers and wakes blocked clients |
 //! | `participate`, `operations` | locks, steps and commit; one operation of a step |
 //! | `long_command` | operations on thousands of elements, which must not stall the shard |
@@ -32,7 +32,7 @@ pub(crate) mod gates;
 mod inline_command;
 mod inline_exec;
 mod inline_scan;
-mod inline_script;
+mod inline_transaction;
 mod long_command;
 mod multi;
 mod operations;

@@ -13,6 +13,7 @@ use velodrome_protocol::command::{
 use velodrome_protocol::resp::{Args, ArgumentBuffer, ArgumentRange, Proto, ProtocolError};
 use velodrome_ring::replication::Level;
 use velodrome_ring::{group_of, slot};
+use velodrome_transactions::Call;
 
 use crate::admin;
 use crate::admin::After;
@@ -21,8 +22,7 @@ use crate::mail::batch::{Request, Ticket};
 use crate::mail::routes::NO_ADDRESS;
 use crate::pubsub::Publication;
 use crate::request::gates::Verdict;
-use crate::request::inline_script::Reach;
-use crate::session::output::{flush_replies, push, reply, reply_with, reply_with_tail};
+use crate::session::output::{flush_replies, push, reply, reply_with_tail};
 use crate::session::wire::Wire;
 use crate::session::write_order::WriteOrder;
 use crate::session::{Postponed, ReplyMode, Session};
@@ -245,7 +245,10 @@ impl Shard {
             report(spec, user, &session.profile.peer);
         }
         if let Command::Eval { keys, .. } = command {
-            return self.place_script(session, spec, *keys, args, wire);
+            if !self.try_transaction_inline(session, &Call::of_client(spec, command, args), wire) {
+                self.place_script(session, spec, *keys, args, wire);
+            }
+            return;
         }
         if command.block_ms().is_some() || self.may_unblock(session, spec, command) {
             return self.transact_command(session, spec, command, args, wire);
@@ -374,13 +377,6 @@ impl Shard {
         args: Args<'_>,
         wire: &mut impl Wire,
     ) {
-        if session.is_unrestricted && self.is_in_order(session) {
-            match self.run_script_inline(session.caller(), (spec, args), Reach::Node) {
-                Ok(reply) => return reply_with(session, wire, reply),
-                Err(obstacle) if self.postpone(session, obstacle) => return,
-                Err(_) => {}
-            }
-        }
         let Some(first) = keys.iter().next().map(|(key, _)| slot(key)) else {
             return self.transact(
                 session,
@@ -423,6 +419,9 @@ impl Shard {
         args: Args<'_>,
         wire: &mut impl Wire,
     ) {
+        if self.try_transaction_inline(session, &Call::of_client(spec, command, args), wire) {
+            return;
+        }
         let mut slots = keys_of(command).map(slot);
         if let Some(first) = slots.next()
             && let Some(text) = self.redirection(session, first)

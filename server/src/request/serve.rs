@@ -5,11 +5,12 @@ use velodrome_engine::Key;
 use velodrome_metrics::Metrics;
 use velodrome_protocol::command::{Command, Route, Spec, flags};
 use velodrome_protocol::resp::{Args, ArgumentBuffer, Encoder};
+use velodrome_transactions::Call;
 
 use crate::cluster::replication::Unavailable;
 use crate::limits::CHUNK_BYTES;
 use crate::mail::batch::Request;
-use crate::request::inline_script::Reach;
+use crate::request::inline_transaction::Reach;
 use crate::session::wire::Wire;
 use crate::shard::Shard;
 use crate::shard::budget::TurnBudget;
@@ -123,7 +124,11 @@ impl Shard {
     ) -> bool {
         let position = self.env.mail.order.current();
         if matches!(command, Command::Eval { .. })
-            && let Ok(reply) = self.run_script_inline(request.caller, (spec, args), Reach::Shard)
+            && let Ok(reply) = self.run_transaction_inline(
+                request.caller,
+                &Call::of_client(spec, command, args),
+                Reach::Shard,
+            )
         {
             self.env.answer(from, request.ticket, request.caller.proto, |out| {
                 out.encoded(&reply.bytes)

@@ -43,6 +43,12 @@ impl<'a> Call<'a> {
         Ok(Self { spec, command: spec.decode(args)?, args, source })
     }
 
+    /// A client's command that is the whole transaction.
+    #[must_use]
+    pub fn of_client(spec: &'static Spec, command: &Command<'a>, args: Args<'a>) -> Self {
+        Self { spec, command: *command, args, source: Source::Client }
+    }
+
     /// Whether the command runs a script or a function.
     #[must_use]
     pub fn is_script(&self) -> bool {

@@ -1,8 +1,8 @@
-//! A short script in stores that this shard has acquired.
+//! A short script, blocking pop or move between shards, in stores that this shard has acquired.
 //!
-//! It runs to its end within one step, so it needs no locks and no messages. Nobody knows in advance
-//! whether a script is of this kind. If it needs anything else, it is rolled back unnoticed and
-//! becomes an ordinary transaction.
+//! It runs to its end within one step, so it needs no locks and no messages. That is not known in
+//! advance, so its writes are journaled. If it needs anything else or has to block, it is rolled back
+//! unnoticed and goes to a coordinator.
 
 use std::sync::Arc;
 use std::task::{Context, Waker};
@@ -17,13 +17,16 @@ use velodrome_ring::slot;
 use velodrome_scripts::ScriptRun;
 use velodrome_sync::ShardSet;
 use velodrome_transactions::{
-    Call, CallError, Mode, Reply, Resume, Source, Transaction, run_script,
+    Call, CallError, Mode, Reply, Resume, Source, Transaction, run_script, try_blocking,
 };
 
 use crate::admin;
 use crate::limits::KEYS_PER_OP_MAX;
 use crate::mail::batch::{Caller, NO_SLOT, Request, Ticket, TransactionId};
 use crate::mail::step::{Op, Task};
+use crate::session::Session;
+use crate::session::output::reply_with;
+use crate::session::wire::Wire;
 use crate::shard::Shard;
 use crate::shard::loans::Obstacle;
 use crate::shard::store::maintenance::value_len_of;
@@ -36,7 +39,7 @@ use crate::transaction::side_effects::SideEffects;
 /// No other shard hears of it, so it needs no id of its own.
 const ID: TransactionId = TransactionId { shard: 0, table_index: u32::MAX, serial: 0 };
 
-/// The stores that a script may use.
+/// The stores that an inline transaction may use.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Reach {
     /// This shard's only, because the script has a position in a batch.
@@ -59,16 +62,38 @@ struct Inline<'s> {
 }
 
 impl Shard {
-    /// Runs a script of an unrestricted client at the current position, and returns its reply.
-    /// After an error, nothing has happened.
-    pub(super) fn run_script_inline(
+    /// Runs a client's command inline if it is short, or postpones it until that may be possible.
+    /// Returns false if it needs a coordinator.
+    pub(super) fn try_transaction_inline(
+        &mut self,
+        session: &mut Session,
+        call: &Call<'_>,
+        wire: &mut impl Wire,
+    ) -> bool {
+        let may_try = match call.is_script() {
+            true => session.is_unrestricted,
+            false => is_usually_short(&call.command),
+        };
+        if !may_try || !self.is_in_order(session) {
+            return false;
+        }
+        match self.run_transaction_inline(session.caller(), call, Reach::Node) {
+            Ok(reply) => {
+                reply_with(session, wire, reply);
+                true
+            }
+            Err(obstacle) => self.postpone(session, obstacle),
+        }
+    }
+
+    /// Runs a command at the current position, and returns its reply. The calls of a script are not
+    /// checked against ACLs. After an error, nothing has happened.
+    pub(super) fn run_transaction_inline(
         &mut self,
         caller: Caller,
-        (spec, args): (&'static Spec, Args<'_>),
+        call: &Call<'_>,
         reach: Reach,
     ) -> Result<Reply, Obstacle> {
-        let command = spec.decode(args).map_err(|_| Obstacle::Other)?;
-        let Command::Eval { keys, .. } = command else { return Err(Obstacle::Other) };
         let is_observed = self.worker.restricted
             || caller.tracks
             || caller.no_loop
@@ -77,8 +102,10 @@ impl Shard {
         if is_observed || is_acknowledged || self.store.is_tight(0) {
             return Err(Obstacle::Other);
         }
-        for (key, _) in keys.iter() {
-            self.hold_for_script(slot(key), mode_of(spec), reach)?;
+        let acquire = |key| self.acquire_for(slot(key), mode_of(call.spec), reach).map(drop);
+        match &call.command {
+            Command::Eval { keys, .. } => keys.iter().map(|(key, _)| key).try_for_each(acquire)?,
+            command => keys_of(command).try_for_each(acquire)?,
         }
         let mut inline = Inline {
             now_ms: self.env.ctx.now_ms,
@@ -89,23 +116,22 @@ impl Shard {
             side_effects: SideEffects::default(),
             obstacle: Obstacle::Other,
         };
-        let (call, mut reply) =
-            (Call { spec, command, args, source: Source::Client }, Reply::default());
-        let has_ended = std::pin::pin!(run_script(&mut inline, &call, &mut reply))
+        let mut reply = Reply::default();
+        let has_ended = std::pin::pin!(inline.run_call(call, &mut reply))
             .poll(&mut Context::from_waker(Waker::noop()))
             .is_ready();
         if !has_ended {
             return Err(inline.roll_back());
         }
         inline.commit();
-        self.env.metrics.calls.record_reply(spec, &reply.bytes);
+        self.env.metrics.calls.record_reply(call.spec, &reply.bytes);
         self.env.metrics.reply_bytes = reply.len_bytes();
         self.env.budget.add_output(reply.bytes.len());
         Ok(reply)
     }
 
-    /// Acquires the store of a slot that a script may use at once, and returns its shard.
-    fn hold_for_script(&mut self, slot: u16, mode: Mode, reach: Reach) -> Result<u16, Obstacle> {
+    /// Acquires the store of a slot that may be used at once, and returns its shard.
+    fn acquire_for(&mut self, slot: u16, mode: Mode, reach: Reach) -> Result<u16, Obstacle> {
         let is_in_reach = reach == Reach::Node || self.env.routes.core(slot) == self.env.id;
         if !is_in_reach {
             return Err(Obstacle::Other);
@@ -115,12 +141,39 @@ impl Shard {
     }
 }
 
-/// Makes the one poll of the script fail.
+/// Whether a command is short, or else finds out that it is not before it has done much.
+fn is_usually_short(command: &Command<'_>) -> bool {
+    let is_listed = match command {
+        Command::ListMove { .. }
+        | Command::SetMove { .. }
+        | Command::MultiPop { .. }
+        | Command::Rename { .. }
+        | Command::Copy { .. }
+        | Command::BitOp { .. }
+        | Command::PfCountOrMerge { .. } => true,
+        Command::Merge(merge) => !merge.stores,
+        _ => false,
+    };
+    is_listed && keys_of(command).nth(KEYS_PER_OP_MAX).is_none()
+}
+
+/// Makes the one poll of the transaction fail.
 async fn give_up<T>() -> T {
     std::future::pending().await
 }
 
 impl Inline<'_> {
+    async fn run_call(&mut self, call: &Call<'_>, reply: &mut Reply) {
+        if call.is_script() {
+            run_script(self, call, reply).await;
+        } else if call.command.block_ms().is_some() {
+            let found = try_blocking(self, call).await.map_err(|_| Obstacle::Other);
+            *reply = self.unless_blocked(found).await;
+        } else {
+            call.run(self, reply).await;
+        }
+    }
+
     fn commit(&mut self) {
         let (shard, mut written) = (&mut *self.shard, ShardSet::default());
         for (owner, mut participant) in self.participants.drain(..) {
@@ -148,13 +201,13 @@ impl Inline<'_> {
         self.obstacle
     }
 
-    /// Claims a slot for the script, and returns the index of its participant.
+    /// Claims a slot, and returns the index of its participant.
     fn enter(&mut self, slot: u16, mode: Mode) -> Result<usize, Obstacle> {
         let Self { shard, participants, .. } = self;
         if shard.worker.has_awaited_slots && shard.is_awaited_slot(slot) {
             return Err(Obstacle::Other);
         }
-        let owner = shard.hold_for_script(slot, mode, self.reach)?;
+        let owner = shard.acquire_for(slot, mode, self.reach)?;
         if shard.env.ctx.now_ms != self.now_ms {
             // The store has seen a later time, which the next try has too.
             return Err(Obstacle::Busy(owner));
@@ -214,9 +267,13 @@ impl Inline<'_> {
             return Err(Obstacle::Other);
         }
         let at = self.enter(slot(&operation.key), Mode::of(operation.writes()))?;
-        self.operate(at, None, |shard, participant, op, ctx| {
+        let output = self.operate(at, None, |shard, participant, op, ctx| {
             shard.store.apply(&mut shard.env, participant, op, operation, (ctx, true))
-        })
+        })?;
+        // Work on a long string would stall the stores' owners, and its result cannot be stored.
+        let is_heavy = matches!(&output, Ok(Output::Item(Some(item)))
+            if !item.is_collection() && item.value_len() >= HEAVY_VALUE_BYTES);
+        if is_heavy { Err(Obstacle::Other) } else { Ok(output) }
     }
 
     /// Gives up if there is an obstacle.
@@ -317,7 +374,7 @@ impl Transaction for Inline<'_> {
         let [call] = calls else { return give_up().await };
         let ran = if is_short(call) { self.run(call, reply) } else { Err(Obstacle::Other) };
         self.unless_blocked(ran).await;
-        self.side_effects.count(call.spec, &reply.bytes);
+        self.end_call(call, &reply.bytes);
     }
 
     async fn run_on_node(&mut self, call: &Call<'_>, reply: &mut Reply) {
