@@ -30,10 +30,15 @@ const COMMANDS: &[(&str, f64)] = &[
     ("ZSCORE sorted #", 0.85),
     ("ZRANK sorted #", 0.6),
     ("ZRANGEBYSCORE sorted # +inf LIMIT 0 100", 0.6),
+    ("ZRANGE fractions 0 99 WITHSCORES", 0.6),
     ("RPUSH list #", 0.6),
+    ("BRPOPLPUSH list list 1", 0.85),
     ("LPOP list", 0.6),
     ("LRANGE list 0 99", 0.6),
     ("XADD stream * field #", 0.6),
+    ("PFADD visitors# #", 0.85),
+    ("PFCOUNT visitors", 0.85),
+    ("SCAN 0 COUNT 500", 0.85),
     (EXTEND_LOCK_SCRIPT, 0.7),
 ];
 /// A script that extends a lock if the client owns it: GET, compare, PEXPIRE. It contains no
@@ -47,8 +52,10 @@ const PRELOAD_COMMANDS: &[&str] = &[
     "HSET hash # value",
     "HSET record PAIRS",
     "ZADD sorted # #",
+    "ZADD fractions #.25 #",
     "RPUSH list #",
     "XADD stream * field #",
+    "PFADD visitors #",
 ];
 /// Preload requests per element. Random numbers repeat, so one request each would leave gaps.
 const PRELOADS_PER_ELEMENT: u64 = 3;
