@@ -116,6 +116,7 @@ fn loads(scale: f64) -> Vec<Load> {
         let (keys, mix) = match operation {
             "GET" => (1e6, "--read 1"),
             "SET" => (1e6, "--read 0"),
+            "MIX" => (1e6, "--read 0.9"),
             _ => (1e7, "--read 0.9 --draw zipf"),
         };
         let keys = ((keys * scale) as u64).max(1);
@@ -135,15 +136,23 @@ fn loads(scale: f64) -> Vec<Load> {
         ("GET", "32", 1, 1, f64::NAN),
         ("GET", "1024", 50, 64, 0.5),
         ("SET", "1024", 50, 64, 0.5),
+        ("MIX", "32", 50, 1, 0.88),
+        ("MIX", "32", 50, 16, 0.45),
         ("ZIPF", "100-1000", 50, 16, 0.45),
     ];
     loads.map(load).into()
 }
 
+/// Whether a workload has both reads and writes.
+fn is_mixed(load: &Load) -> bool {
+    load.name.starts_with("MIX") || load.name.starts_with("ZIPF")
+}
+
 /// The TLS workloads. In the last, each connection does a full handshake and one read, then closes.
 fn tls_loads(scale: f64) -> Vec<Load> {
-    let is_selected =
-        |load: &Load| load.name.ends_with("32 c50 P1") || load.name.ends_with("32 c50 P16");
+    let is_selected = |load: &Load| {
+        !is_mixed(load) && (load.name.ends_with("32 c50 P1") || load.name.ends_with("32 c50 P16"))
+    };
     let mut loads: Vec<Load> = loads(scale).into_iter().filter(is_selected).collect();
     let plan = Plan { connections: 8, reconnect_after: Some(1), ..loads[0].plan.clone() };
     loads.push(Load { name: "handshake c8".to_owned(), plan, goal: 1.0 });
@@ -191,7 +200,7 @@ impl Compare {
         loads.retain(|load| {
             let is_selected =
                 self.only.is_empty() || self.only.iter().any(|it| contains_words(&load.name, it));
-            is_selected && !(self.redis_benchmark && load.name.starts_with("ZIPF"))
+            is_selected && !(self.redis_benchmark && is_mixed(load))
         });
         ensure!(
             !loads.is_empty() && self.rounds > 0,
