@@ -1,4 +1,7 @@
 //! One program, running with one of its settings.
+//!
+//! It is suspended between its measurements, because some servers keep polling when idle. Valkey's
+//! I/O threads do so for seconds, and would take the CPUs from the server that is measured next.
 
 use anyhow::{Result, bail};
 
@@ -6,7 +9,7 @@ use super::placement::Placement;
 use super::program::{Program, Setting};
 use super::sample::{Sample, Status};
 use crate::compare::measure_checked;
-use crate::load::{Plan, Target};
+use crate::load::{Outcome, Plan, Target};
 use crate::server::{Kind, Server};
 
 pub(super) struct Entrant {
@@ -28,7 +31,11 @@ impl Entrant {
         eprintln!("starting and preloading {label}");
         let flags = program.flags(setting);
         let server = Server::start(&label, kind, &program.path, &placement.server, &flags)
-            .and_then(|server| preload.preload(&Target::of(&server)).map(|()| server));
+            .and_then(|server| {
+                preload.preload(&Target::of(&server))?;
+                server.suspend()?;
+                Ok(server)
+            });
         Entrant { kind, label, server: server.map_err(|error| format!("{error:#}")) }
     }
 
@@ -46,7 +53,7 @@ impl Entrant {
         let status = match &self.server {
             Err(reason) => Status::Failed(reason.clone()),
             Ok(server) if plan.check(server.protocol()).is_err() => Status::Skipped,
-            Ok(server) => match measure_checked(plan, &Target::of(server), None) {
+            Ok(server) => match measure_resumed(server, plan, None) {
                 Ok(_) => Status::Measured(Vec::new()),
                 Err(error) => self.status_after(&error),
             },
@@ -60,7 +67,7 @@ impl Entrant {
         let (Ok(server), Status::Measured(rounds)) = (&self.server, &mut sample.status) else {
             return;
         };
-        match measure_checked(plan, &Target::of(server), rate) {
+        match measure_resumed(server, plan, rate) {
             Ok(outcome) => rounds.push(outcome),
             Err(error) => sample.status = self.status_after(&error),
         }
@@ -75,4 +82,11 @@ impl Entrant {
             Status::Failed(reason)
         }
     }
+}
+
+fn measure_resumed(server: &Server, plan: &Plan, rate: Option<u64>) -> Result<Outcome> {
+    server.resume()?;
+    let outcome = measure_checked(plan, &Target::of(server), rate);
+    let suspended = server.suspend();
+    outcome.and_then(|outcome| suspended.map(|()| outcome))
 }

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::{Args, ValueEnum};
+use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
 use crate::limits::{MEMCACHED_MEMORY_MIB, OUTPUT_TAIL_LEN_MAX, REPLY_WAIT_MAX, START_WAIT_MAX};
@@ -222,6 +223,20 @@ impl Server {
 
     pub fn tls(&self) -> Option<TlsClient> {
         self.tls.clone()
+    }
+
+    /// Stops all its threads until [`Server::resume`].
+    ///
+    /// # Errors
+    /// If the process is gone.
+    pub fn suspend(&self) -> Result<()> {
+        Ok(kill_process(Pid::from_child(&self.child), Signal::STOP)?)
+    }
+
+    /// # Errors
+    /// If the process is gone.
+    pub fn resume(&self) -> Result<()> {
+        Ok(kill_process(Pid::from_child(&self.child), Signal::CONT)?)
     }
 
     pub fn pid(&self) -> u32 {
