@@ -1,7 +1,7 @@
 //! Measures how Velodrome and other servers scale with the number of cores.
 //!
-//! For each number of cores, all servers are started on the same CPUs and preloaded. Each workload
-//! then runs on them in turn, for several rounds, so that drift in machine speed affects all alike.
+//! Every server is started and preloaded once for each number of cores. Each workload then runs on
+//! them all in turn, for several rounds, so that drift in machine speed affects all alike.
 
 mod entrant;
 mod placement;
@@ -84,9 +84,7 @@ impl Scale {
         results.notes().iter().for_each(|note| eprintln!("{note}"));
 
         let mut progress = Progress::new(self.measurement_count(&programs, &placements));
-        let ended = placements.iter().try_for_each(|placement| {
-            self.measure_placement(&programs, placement, &mut results, &mut progress)
-        });
+        let ended = self.measure(&programs, &placements, &mut results, &mut progress);
         if !results.is_empty() {
             let mut record = results.record();
             record.notes.extend(ended.as_ref().err().map(|it| format!("Incomplete run: {it:#}")));
@@ -136,21 +134,34 @@ impl Scale {
         }
     }
 
-    /// Runs every workload at every pipeline depth, with one number of cores.
-    fn measure_placement(
+    /// Runs every workload at every pipeline depth.
+    fn measure(
         &self,
         programs: &[Program],
-        placement: &Placement,
+        placements: &[Placement],
         results: &mut Results,
         progress: &mut Progress,
     ) -> Result<()> {
-        let entrants = self.start(programs, placement)?;
+        let entrants = placements.iter().map(|placement| self.start(programs, placement));
+        let entrants = entrants.collect::<Result<Vec<_>>>()?;
         for scenario in self.scenarios() {
             for &pipeline in &self.pipelines {
-                let point = Point { scenario, pipeline, cores: placement.cores() };
-                let plan = self.plan(placement, scenario, pipeline);
-                let samples = self.measure_point(&entrants, point, &plan, progress)?;
-                results.add(point, samples);
+                let mut all_series = Vec::new();
+                for (placement, entrants) in placements.iter().zip(&entrants) {
+                    let point = Point { scenario, pipeline, cores: placement.cores() };
+                    all_series.push(Series::warm_up(
+                        point,
+                        self.plan(placement, scenario, pipeline),
+                        entrants,
+                    ));
+                }
+                for round in 0..self.rounds {
+                    for series in &mut all_series {
+                        series.add_round(round, self.rate)?;
+                        progress.report(series.point, &series.samples);
+                    }
+                }
+                all_series.into_iter().for_each(|series| results.add(series.point, series.samples));
             }
         }
         Ok(())
@@ -175,25 +186,31 @@ impl Scale {
         }
         Ok(entrants)
     }
+}
 
-    /// Measures every server `--rounds` times. Each round starts with a different server.
-    fn measure_point(
-        &self,
-        entrants: &[Entrant],
-        point: Point,
-        plan: &Plan,
-        progress: &mut Progress,
-    ) -> Result<Vec<Sample>> {
-        let warm_up = Plan { duration: plan.duration.min(WARM_UP_S_MAX), ..plan.clone() };
-        let mut samples: Vec<Sample> = entrants.iter().map(|it| it.warm_up(&warm_up)).collect();
-        for round in 0..self.rounds {
-            for step in 0..entrants.len() {
-                let at = (round + step) % entrants.len();
-                entrants[at].measure(plan, self.rate, &mut samples[at]);
-                signals::check()?;
-            }
-            progress.report(point, &samples);
+/// The rounds of one workload on the servers that have one number of cores.
+struct Series<'a> {
+    point: Point,
+    plan: Plan,
+    entrants: &'a [Entrant],
+    /// One for each entrant.
+    samples: Vec<Sample>,
+}
+
+impl<'a> Series<'a> {
+    fn warm_up(point: Point, plan: Plan, entrants: &'a [Entrant]) -> Self {
+        let short = Plan { duration: plan.duration.min(WARM_UP_S_MAX), ..plan.clone() };
+        let samples = entrants.iter().map(|it| it.warm_up(&short)).collect();
+        Self { point, plan, entrants, samples }
+    }
+
+    /// Measures every server once. Each round starts with a different server.
+    fn add_round(&mut self, round: usize, rate: Option<u64>) -> Result<()> {
+        for step in 0..self.entrants.len() {
+            let at = (round + step) % self.entrants.len();
+            self.entrants[at].measure(&self.plan, rate, &mut self.samples[at]);
+            signals::check()?;
         }
-        Ok(samples)
+        Ok(())
     }
 }
