@@ -329,7 +329,8 @@ impl Shard {
         }
         if session.postponed == Postponed::Store && session.queued.is_none() {
             let waiting = &prepared[commands..requests.len()];
-            let keys = waiting.iter().filter(|request| request.key.is_some()).count();
+            let keys =
+                waiting.iter().filter(|it| it.spec.is_some_and(|spec| spec.routes_by_key)).count();
             self.loans.contention.count_foreign_keys(keys as u32);
         }
         if let Some(last) = requests[..commands].last() {
