@@ -1,30 +1,24 @@
-//! Searches for the highest request rate that a server sustains within a latency bound.
+//! Searches for the highest rate that a server sustains.
 
 use anyhow::Result;
 
-/// The first rate tried, in requests per second. The search gives up below an eighth of it.
-const START_RATE: u64 = 100_000;
-/// The search ends when the highest passing and the lowest failing rate are within this factor.
-const TOLERANCE: f64 = 1.03;
+/// Each rate is this share of the one before.
+const STEP: f64 = 0.95;
+/// The search ends at a hundredth of the first rate.
+const STEPS_MAX: usize = 90;
 
-/// Raises the rate by 50 % until it fails, then bisects. Returns 0 if no rate passes.
-pub(super) fn search(mut passes: impl FnMut(u64) -> Result<bool>) -> Result<u64> {
-    let (mut passing, mut failing) = (0, None);
-    loop {
-        let rate = match failing {
-            None => (passing + passing / 2).max(START_RATE),
-            Some(failing) => u64::midpoint(passing, failing),
-        };
-        let is_close = failing.is_some_and(|failing| failing as f64 <= passing as f64 * TOLERANCE);
-        if is_close || rate < START_RATE / 8 {
-            return Ok(passing);
-        }
+/// Lowers the rate from a little above the server's closed-loop throughput until it passes.
+/// Returns 0 if no rate does.
+///
+/// A noisy host can fail any rate. That costs one step here, but would end a bisection far too low.
+pub(super) fn search(throughput: f64, mut passes: impl FnMut(u64) -> Result<bool>) -> Result<u64> {
+    let rates = std::iter::successors(Some(throughput / STEP), |rate| Some(rate * STEP));
+    for rate in rates.take(STEPS_MAX).map(|rate| rate as u64).take_while(|rate| *rate > 0) {
         if passes(rate)? {
-            passing = rate;
-        } else {
-            failing = Some(rate);
+            return Ok(rate);
         }
     }
+    Ok(0)
 }
 
 #[cfg(test)]
@@ -32,19 +26,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn search_converges_in_few_measurements() {
-        for ceiling in [0, 60_000, 100_000, 123_456, 999_999, 4_000_000] {
-            let mut measurements = 0;
-            let found = search(|rate| {
-                measurements += 1;
-                Ok(rate <= ceiling)
-            });
-            let found = found.unwrap();
-            assert!(
-                found <= ceiling && found as f64 * TOLERANCE * 1.001 >= ceiling as f64,
-                "{found}"
-            );
-            assert!(measurements < 20, "{measurements}");
+    fn the_limit_is_found_within_a_step() {
+        for limit in [20_000, 333_333, 1_000_000] {
+            let found = search(1e6, |rate| Ok(rate <= limit)).unwrap();
+            assert!((limit * 94 / 100..=limit).contains(&found), "{found} for {limit}");
         }
+        assert_eq!(search(1e6, |_| Ok(false)).unwrap(), 0);
+    }
+
+    #[test]
+    fn failures_below_the_limit_do_not_hide_it() {
+        let found = search(1e6, |rate| Ok((700_000..800_000).contains(&rate))).unwrap();
+        assert!(found > 750_000, "{found}");
     }
 }

@@ -332,7 +332,8 @@ impl Compare {
             let mut lines = Vec::new();
             for (_, server) in self.servers(load, tls)? {
                 let mut tried: Vec<(u64, Metrics)> = Vec::new();
-                let highest = max_rate::search(|rate| {
+                let throughput = 1e3 * measure(load, &server, None)?.metrics.k_per_s;
+                let highest = max_rate::search(throughput, |rate| {
                     let (metrics, passes) = best_of_tries(load, &server, rate, p99_us)?;
                     let (name, p99) = (&server.name, metrics.p99_us);
                     eprintln!("{}, {name} at {rate}/s: p99 {p99:.0} µs", load.name);
