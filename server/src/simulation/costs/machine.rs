@@ -1,5 +1,5 @@
 //! A machine with one CPU for each shard. Each has a virtual clock, which its work advances by
-//! nominal costs, and the one that is furthest behind goes next.
+//! fixed costs, and the one that is furthest behind goes next.
 
 use std::collections::VecDeque;
 
@@ -7,6 +7,7 @@ use rand::SeedableRng;
 use rand::rngs::SmallRng;
 use velodrome_net::{Chunk, ConnId, Event};
 
+use super::instructions::uncounted;
 use crate::limits::{RECLAIM_SPIN_NS_MAX, SPIN_US_MAX};
 use crate::mail::batch::Scope;
 use crate::node::turn::Turn;
@@ -14,12 +15,8 @@ use crate::session::Profile;
 use crate::simulation::node::{Shards, SimConfig};
 use crate::simulation::wire::SimulatedWire;
 
-/// A poll, and what the kernel takes to receive one request and send its reply.
 const POLL_NS: u64 = 800;
-const SOCKET_NS: u64 = 5_000;
 const WAKE_UP_NS: u64 = 12_000;
-/// A command, or a call of a script, with its cache misses.
-const COMMAND_NS: u64 = 400;
 const LOAN_NS: u64 = 300;
 /// What the receiver pays for a batch, and for each request and each other message in it.
 const BATCH_NS: u64 = 300;
@@ -34,14 +31,31 @@ pub(super) struct Load<F> {
     pub(super) pause_ns: u64,
     /// Whether the shards lend their stores.
     pub(super) lends: bool,
+    pub(super) costs: Costs,
     /// Makes a pipeline of commands.
     pub(super) pipeline: F,
+}
+
+/// The CPU time that a workload takes regardless of the number of shards.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Costs {
+    /// What the kernel takes to receive one pipeline and send its replies.
+    pub(super) socket_ns: u64,
+    /// A command, or a call of a script, with its cache misses.
+    pub(super) command_ns: u64,
+    /// What a pipeline costs a load generator on the last shard's CPU; `None` for remote clients.
+    pub(super) generator_ns: Option<u64>,
+}
+
+impl Costs {
+    pub(super) const NOMINAL: Self = Self { socket_ns: 5_000, command_ns: 400, generator_ns: None };
 }
 
 /// What the shards have done beyond serving their own clients.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Counts {
     pub(super) pipelines: u64,
+    pub(super) commands: u64,
     /// How often a shard was woken by another.
     pub(super) wake_ups: u64,
     pub(super) batches: u64,
@@ -71,7 +85,7 @@ struct Cpu {
     clients: Vec<ConnId>,
     /// The clients that will send, and when.
     arrivals: VecDeque<(u64, ConnId)>,
-    /// Its nominal work so far.
+    /// The duration of its work so far.
     work_ns: u64,
 }
 
@@ -80,6 +94,8 @@ pub(super) struct Machine<F> {
     load: Load<F>,
     rng: SmallRng,
     now_ns: u64,
+    /// Until when the CPU of the load generator is taken. It runs its work in order of arrival.
+    shared_until_ns: u64,
     counts: Counts,
 }
 
@@ -104,26 +120,33 @@ impl<F: Fn(&mut SmallRng) -> Vec<String>> Machine<F> {
             Cpu { turn, phase: Phase::Woken, next_ns: Some(0), clients, arrivals, work_ns: 0 }
         };
         let cpus = Shards::new(1, &sim_config).turns.into_iter().enumerate().map(cpu).collect();
-        Self { cpus, load, rng: SmallRng::seed_from_u64(1), now_ns: 0, counts: Counts::default() }
+        let rng = SmallRng::seed_from_u64(1);
+        Self { cpus, load, rng, now_ns: 0, shared_until_ns: 0, counts: Counts::default() }
     }
 
     /// Runs until this many pipelines have their replies.
     pub(super) fn run(&mut self, pipelines: u64) -> Counts {
-        let (began_ns, batches) = (self.now_ns, self.batches());
+        let (began_ns, commands, batches) = (self.now_ns, self.commands(), self.batches());
         self.counts = Counts::default();
         for _ in 0..STEPS_MAX {
             if self.counts.pipelines >= pipelines {
-                let (elapsed_ns, batches) = (self.now_ns - began_ns, self.batches() - batches);
-                return Counts { elapsed_ns, batches, ..self.counts };
+                let (commands, batches) = (self.commands() - commands, self.batches() - batches);
+                let elapsed_ns = self.now_ns - began_ns;
+                return Counts { commands, batches, elapsed_ns, ..self.counts };
             }
             let due = self.cpus.iter().zip(0..).filter_map(|(cpu, id)| Some((cpu.due_ns()?, id)));
-            let (due_ns, id) = due.min().expect("a client waits, but all shards sleep");
+            let (due_ns, id) =
+                uncounted(|| due.min()).expect("a client waits, but all shards sleep");
             self.now_ns = self.now_ns.max(due_ns);
             if self.step(id) {
-                self.wake_others();
+                uncounted(|| self.wake_others());
             }
         }
         panic!("the load does not end: {:?}", self.counts);
+    }
+
+    fn commands(&self) -> u64 {
+        uncounted(|| self.cpus.iter().map(|cpu| cpu.turn.shard.env.metrics.calls.sum()).sum())
     }
 
     fn batches(&self) -> u64 {
@@ -132,7 +155,8 @@ impl<F: Fn(&mut SmallRng) -> Vec<String>> Machine<F> {
 
     /// Lets a shard do the next phase of its turn. Returns whether it may have woken others.
     fn step(&mut self, id: usize) -> bool {
-        let (now_ns, cpu) = (self.now_ns, &mut self.cpus[id]);
+        let (now_ns, costs, cpu) = (self.now_ns, self.load.costs, &mut self.cpus[id]);
+        let mut answered = Vec::new();
         cpu.turn.wire.set_time(now_ns, false);
         let (phase, duration_ns) = match cpu.phase {
             Phase::Polling { .. } if cpu.next_ns.is_none() => (Phase::Woken, WAKE_UP_NS),
@@ -145,34 +169,56 @@ impl<F: Fn(&mut SmallRng) -> Vec<String>> Machine<F> {
                     (cpu.phase, cpu.next_ns) = (Phase::Recalling(now_ns), None);
                     return false;
                 }
-                cpu.take_requests(now_ns, || (self.load.pipeline)(&mut self.rng));
+                uncounted(|| cpu.take_requests(now_ns, || (self.load.pipeline)(&mut self.rng)));
                 cpu.turn.receive();
-                (Phase::Received, cpu.new_work_ns())
+                (Phase::Received, cpu.new_work_ns(costs))
             }
             Phase::Received => {
                 cpu.turn.execute();
                 let mut loans = 0;
                 cpu.turn.shard.loans.for_each(|_| loans += 1);
-                (Phase::Executed, cpu.new_work_ns() + loans * LOAN_NS)
+                (Phase::Executed, cpu.new_work_ns(costs) + loans * LOAN_NS)
             }
             Phase::Executed => {
                 cpu.turn.send();
-                (Phase::Sent, cpu.new_work_ns())
+                (Phase::Sent, cpu.new_work_ns(costs))
             }
             Phase::Sent => {
                 let (has_work, spins) = (cpu.turn.has_work(), cpu.turn.shard.awaits_other_shards());
                 if self.load.lends {
                     cpu.turn.lend_store();
                 }
-                let answered = cpu.send_replies(now_ns, self.load.pause_ns);
-                self.counts.pipelines += answered;
-                let duration_ns = POLL_NS + answered * SOCKET_NS;
+                answered = uncounted(|| cpu.take_replies());
+                let duration_ns = POLL_NS + answered.len() as u64 * costs.socket_ns;
                 let spins_until_ns = now_ns + duration_ns + u64::from(spins) * SPIN_US_MAX * 1000;
                 (Phase::Polling { has_work, spins_until_ns }, duration_ns)
             }
         };
-        (cpu.phase, cpu.next_ns) = (phase, Some(now_ns + duration_ns));
+        let is_shared = costs.generator_ns.is_some() && id + 1 == self.cpus.len();
+        let next_ns =
+            if is_shared { self.take_shared_cpu(duration_ns) } else { now_ns + duration_ns };
+        (self.cpus[id].phase, self.cpus[id].next_ns) = (phase, Some(next_ns));
+        self.continue_clients(id, answered);
         phase != Phase::Woken
+    }
+
+    /// Queues work for the CPU of the load generator, and returns when it ends.
+    fn take_shared_cpu(&mut self, duration_ns: u64) -> u64 {
+        self.shared_until_ns = self.shared_until_ns.max(self.now_ns) + duration_ns;
+        self.shared_until_ns
+    }
+
+    /// Schedules the next pipelines of a shard's clients that have all their replies.
+    fn continue_clients(&mut self, id: usize, answered: Vec<ConnId>) {
+        let Costs { socket_ns, generator_ns, .. } = self.load.costs;
+        for (number, conn) in (1..).zip(answered) {
+            let mut ready_ns = self.now_ns + number * socket_ns;
+            if let Some(generator_ns) = generator_ns {
+                ready_ns = ready_ns.max(self.take_shared_cpu(generator_ns));
+            }
+            self.cpus[id].arrivals.push_back((ready_ns + self.load.pause_ns, conn));
+            self.counts.pipelines += 1;
+        }
     }
 
     fn wake_others(&mut self) {
@@ -215,25 +261,21 @@ impl Cpu {
         }
     }
 
-    /// Returns how many clients have all their replies now.
-    fn send_replies(&mut self, now_ns: u64, pause_ns: u64) -> u64 {
-        let mut answered = 0;
-        for conn in &self.clients {
+    /// Returns the clients that have all their replies now.
+    fn take_replies(&mut self) -> Vec<ConnId> {
+        let is_answered = |conn: &ConnId| {
             let bytes = self.turn.wire.take(*conn, usize::MAX);
             let is_error = |line: &[u8]| line.starts_with(b"-");
             assert!(!bytes.split(|it| *it == b'\n').any(is_error), "{}", bytes.escape_ascii());
-            if bytes.ends_with(b"+PONG\r\n") {
-                answered += 1;
-                self.arrivals.push_back((now_ns + answered * SOCKET_NS + pause_ns, *conn));
-            }
-        }
-        answered
+            bytes.ends_with(b"+PONG\r\n")
+        };
+        self.clients.iter().copied().filter(is_answered).collect()
     }
 
-    /// The nominal duration of what the shard has done since the last call.
-    fn new_work_ns(&mut self) -> u64 {
+    /// The duration of what the shard has done since the last call.
+    fn new_work_ns(&mut self, costs: Costs) -> u64 {
         let received = self.turn.endpoint().received;
-        let work_ns = self.turn.shard.env.metrics.calls.sum() * COMMAND_NS
+        let work_ns = uncounted(|| self.turn.shard.env.metrics.calls.sum()) * costs.command_ns
             + received.batches * BATCH_NS
             + received.requests * REQUEST_NS
             + received.messages * MESSAGE_NS;

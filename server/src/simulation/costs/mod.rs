@@ -1,14 +1,16 @@
-//! What crossing shards costs on a machine with many cores, in wake-ups and message batches.
+//! What crossing shards costs on a machine with many cores: wake-ups and message batches here,
+//! instructions in `instructions`, and throughput in `predictions`.
 //!
-//! The counts repeat exactly. `--nocapture` shows them, with the rate at the machine's nominal
-//! costs.
+//! The results repeat exactly. `--nocapture` shows them.
 
+mod instructions;
 mod machine;
+mod predictions;
 
 use rand::Rng;
 use rand::rngs::SmallRng;
 
-use self::machine::{Counts, Load, Machine};
+use self::machine::{Costs, Counts, Load, Machine};
 use super::node::key_on;
 
 const KEYS: u32 = 20_000;
@@ -59,33 +61,57 @@ fn pipeline(workload: &str, popularity: Popularity, rng: &mut SmallRng) -> Vec<S
     }
 }
 
-/// Runs a workload, and returns its counts after a warm-up of the same length.
-fn measure(
-    (workload, popularity): (&str, Popularity),
+/// A workload on a machine.
+#[derive(Clone, Copy, Debug)]
+struct Run {
+    workload: &'static str,
+    popularity: Popularity,
     shards: usize,
-    (clients, pause_ns): (usize, u64),
+    clients: usize,
+    pause_ns: u64,
     pipelines: u64,
-) -> Counts {
-    let pipeline = |rng: &mut SmallRng| pipeline(workload, popularity, rng);
-    let mut machine = Machine::new(shards, Load { clients, pause_ns, lends: true, pipeline });
-    machine.run(pipelines);
-    let counts = machine.run(pipelines);
-    let each = |count: u64| count as f64 / counts.pipelines as f64;
-    println!(
-        "{workload:9} {popularity:?}, {shards} shards, {clients} clients: {:.2} wake-ups and {:.2} \
-         batches a pipeline, {:.0} k/s",
-        each(counts.wake_ups),
-        each(counts.batches),
-        1e6 / each(counts.elapsed_ns),
-    );
-    counts
+    costs: Costs,
+}
+
+impl Run {
+    /// One client, whose shard sleeps between its pipelines.
+    fn light(workload: &'static str, shards: usize) -> Self {
+        Self { clients: 1, pause_ns: 20_000, pipelines: 600, ..Self::saturated(workload, shards) }
+    }
+
+    /// Sixteen clients for each shard keep it busy.
+    fn saturated(workload: &'static str, shards: usize) -> Self {
+        Self {
+            workload,
+            popularity: Popularity::Uniform,
+            shards,
+            clients: 16 * shards,
+            pause_ns: 50_000,
+            pipelines: 50 * shards as u64,
+            costs: Costs::NOMINAL,
+        }
+    }
+
+    fn counts(self) -> Counts {
+        self.warmed_up().run(self.pipelines)
+    }
+
+    /// The machine after it has run the pipelines once.
+    fn warmed_up(self) -> Machine<impl Fn(&mut SmallRng) -> Vec<String>> {
+        let Self { workload, popularity, shards, clients, pause_ns, pipelines, costs } = self;
+        let pipeline = move |rng: &mut SmallRng| pipeline(workload, popularity, rng);
+        let mut machine =
+            Machine::new(shards, Load { clients, pause_ns, lends: true, costs, pipeline });
+        machine.run(pipelines);
+        machine
+    }
 }
 
 #[test]
 fn a_light_load_wakes_no_other_shard_and_sends_no_message() {
     for workload in WORKLOADS {
         for (shards, popularity) in [(16, Popularity::Zipf), (64, Popularity::Uniform)] {
-            let counts = measure((workload, popularity), shards, (1, 20_000), 600);
+            let counts = Run { popularity, ..Run::light(workload, shards) }.counts();
             assert_eq!((counts.wake_ups, counts.batches), (0, 0), "{workload} on {shards} shards");
         }
     }
@@ -96,18 +122,21 @@ fn a_read_by_message_takes_one_round_trip() {
     const SHARDS: usize = 16;
     let keys: Vec<_> = (0..SHARDS).map(|shard| key_on(SHARDS, shard, "k")).collect();
     let pipeline = |_: &mut SmallRng| vec![format!("MGET {}", keys.join(" "))];
-    let load = Load { clients: 1, pause_ns: 20_000, lends: false, pipeline };
+    let load = Load { clients: 1, pause_ns: 20_000, lends: false, costs: Costs::NOMINAL, pipeline };
     let counts = Machine::new(SHARDS, load).run(10);
     // The client's shard answers itself without a batch.
     assert_eq!(counts.batches, 10 * (2 * SHARDS as u64 - 1));
 }
 
-/// Sixteen clients for each shard keep it busy. The ceilings are for a hundred pipelines of each
-/// workload.
+/// The ceilings are for a hundred pipelines of each workload.
 fn check_saturated(shards: usize, popularity: Popularity, wake_ups: Ceilings, batches: Ceilings) {
-    let exceeds = |(workload, (wake_ups, batches)): &(&str, (u64, u64))| {
-        let pipelines = 50 * shards as u64;
-        let counts = measure((workload, popularity), shards, (16 * shards, 50_000), pipelines);
+    let exceeds = |(workload, (wake_ups, batches)): &(&'static str, (u64, u64))| {
+        let counts = Run { popularity, ..Run::saturated(workload, shards) }.counts();
+        println!(
+            "{workload:9} {popularity:?}, {shards} shards: {:.2} wake-ups and {:.2} batches a pipeline",
+            counts.wake_ups as f64 / counts.pipelines as f64,
+            counts.batches as f64 / counts.pipelines as f64,
+        );
         100 * counts.wake_ups > wake_ups * counts.pipelines
             || 100 * counts.batches > batches * counts.pipelines
     };

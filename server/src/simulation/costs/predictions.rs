@@ -1,0 +1,102 @@
+//! Predicts throughput on several cores from what `velodrome-bench scale` has measured on one.
+//!
+//! Only the record's single-shard rows are inputs. Its rows for two shards check the model.
+
+use serde_json::Value;
+
+use super::machine::{Costs, Counts};
+use super::{Run, WORKLOADS};
+
+const RECORD: &str =
+    include_str!("../../../../bench/records/amd-epyc-2cpu-linux-7.3/2026-12-29-9e2233c-scale.json");
+/// The record's `--connections-per-core`.
+const CLIENTS_PER_SHARD: usize = 25;
+/// For each of the workloads: its table in the record, and its pipeline depth.
+const ROWS: [(&str, u32); WORKLOADS.len()] = [
+    ("get", 1),
+    ("get", 16),
+    ("set", 16),
+    ("mget-10", 1),
+    ("mget-100", 1),
+    ("multi", 1),
+    ("lock-script", 16),
+    ("two-key-script", 1),
+    ("job-script", 1),
+];
+
+/// A row of the record, converted from requests to pipelines.
+struct Measured {
+    pipelines_per_s: f64,
+    server_ns: f64,
+    generator_ns: f64,
+}
+
+fn measured(workload: &str, cores: u32) -> Measured {
+    let (title, depth) = ROWS[WORKLOADS.iter().position(|it| *it == workload).unwrap()];
+    let (depth, cores) = (f64::from(depth), f64::from(cores));
+    let record: Value = serde_json::from_str(RECORD).unwrap();
+    let table =
+        record["tables"].as_array().unwrap().iter().find(|it| it["title"] == title).unwrap();
+    let is_wanted = |row: &&Value| row[0] == depth && row[1] == cores && row[2] == "velodrome";
+    let row = table["rows"].as_array().unwrap().iter().find(is_wanted).unwrap();
+    let cell = |name: &str| {
+        let column = table["columns"].as_array().unwrap().iter().position(|it| it == name);
+        row[column.unwrap()].as_f64().unwrap()
+    };
+    let pipelines_per_s = 1e3 * cell("k/s") / depth;
+    Measured {
+        pipelines_per_s,
+        server_ns: cell("ns/op") * depth,
+        generator_ns: 1e7 * cell("load CPU %") / pipelines_per_s,
+    }
+}
+
+/// The costs with which one simulated shard takes the measured CPU time. The kernel's share is
+/// what a GET costs beyond a pipelined one.
+fn calibrated(workload: &'static str) -> Costs {
+    let socket_ns = measured("get", 1).server_ns - measured("get-16", 1).server_ns / 16.0;
+    let Counts { pipelines, commands, .. } = Run::saturated(workload, 1).counts();
+    let commands_ns = (measured(workload, 1).server_ns - socket_ns) * pipelines as f64;
+    let command_ns = (commands_ns / commands as f64) as u64;
+    Costs { socket_ns: socket_ns as u64, command_ns, generator_ns: None }
+}
+
+fn pipelines_per_s(run: Run) -> f64 {
+    let Counts { pipelines, elapsed_ns, .. } = run.counts();
+    1e9 * pipelines as f64 / elapsed_ns as f64
+}
+
+#[test]
+fn two_shards_that_share_a_cpu_with_the_load_are_mostly_predicted_within_a_quarter() {
+    let is_off = |workload: &&'static str| {
+        let generator_ns = Some(measured(workload, 1).generator_ns as u64);
+        let predicted = pipelines_per_s(Run {
+            clients: 2 * CLIENTS_PER_SHARD,
+            pause_ns: 0,
+            pipelines: 2_000,
+            costs: Costs { generator_ns, ..calibrated(workload) },
+            ..Run::saturated(workload, 2)
+        });
+        let ratio = predicted / measured(workload, 2).pipelines_per_s;
+        println!("{workload:9} 2 shards: {ratio:.2} of the measured throughput");
+        (ratio - 1.0).abs() > 0.25
+    };
+    let off: Vec<_> = WORKLOADS.into_iter().filter(is_off).collect();
+    // The model overestimates pipelined scripts, so PERFORMANCE.md makes no prediction for them.
+    assert_eq!(off, ["lock-16"], "the mispredicted workloads");
+}
+
+#[test]
+fn more_shards_are_predicted_to_be_faster() {
+    let is_slower = |workload: &&'static str| {
+        let costs = calibrated(workload);
+        let rates = [1, 4, 16, 64].map(|shards| {
+            pipelines_per_s(Run { costs, pipelines: 3_200, ..Run::saturated(workload, shards) })
+        });
+        let speed_ups = rates.map(|rate| rate / rates[0]);
+        println!("{workload:9} 1, 4, 16 and 64 shards: {speed_ups:.1?} times one shard");
+        !rates.is_sorted()
+    };
+    let slower: Vec<_> = WORKLOADS.into_iter().filter(is_slower).collect();
+    assert!(slower.is_empty(), "slower with more shards: {slower:?}");
+}
