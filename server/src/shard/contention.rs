@@ -47,8 +47,10 @@ pub(crate) struct Contention {
 }
 
 impl Contention {
-    /// Counts commands that could as well be forwarded. Scripts are not among them: a connection
-    /// has only one forwarded script at a time.
+    /// Counts commands that could as well be forwarded.
+    ///
+    /// A script counts only while it waits for a store. Counting those that have run halves their
+    /// throughput on two shards. Counting none cuts their predicted speed-up on 64 from 50 to 7.
     #[inline]
     pub(crate) fn count_foreign_keys(&mut self, count: u32) {
         self.foreign_keys += count;

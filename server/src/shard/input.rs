@@ -329,10 +329,7 @@ impl Shard {
         }
         if session.postponed == Postponed::Store && session.queued.is_none() {
             let waiting = &prepared[commands..requests.len()];
-            let is_on_one_key = |request: &&PreparedRequest<'_>| {
-                request.key.is_some() && request.spec.is_some_and(|spec| spec.routes_by_key)
-            };
-            let keys = waiting.iter().filter(is_on_one_key).count();
+            let keys = waiting.iter().filter(|request| request.key.is_some()).count();
             self.loans.contention.count_foreign_keys(keys as u32);
         }
         if let Some(last) = requests[..commands].last() {
