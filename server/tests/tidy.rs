@@ -12,7 +12,7 @@ use sources::{collect_sources, imports, read_modules};
 /// The directory of each crate, and the packages of the workspace that it may use, without `velodrome-`.
 /// The server may use all of them, and none may use it.
 const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
-    ("bench", "engine net protocol ring tls"),
+    ("bench", "engine net protocol ring sync tls"),
     ("client", "launcher"),
     ("engine", "collections"),
     ("engine/collections", ""),
