@@ -49,8 +49,8 @@ pub(crate) struct Contention {
 impl Contention {
     /// Counts commands that could as well be forwarded.
     ///
-    /// A script counts only while it waits for a store. Counting those that have run halves their
-    /// throughput on two shards. Counting none cuts their predicted speed-up on 64 from 50 to 7.
+    /// A script counts only while it waits for a store, because forwarded scripts are not batched.
+    /// If scripts never counted, their predicted speed-up on 64 shards would be 7 instead of 50.
     #[inline]
     pub(crate) fn count_foreign_keys(&mut self, count: u32) {
         self.foreign_keys += count;
