@@ -41,6 +41,14 @@ pub struct Plan {
     pub notes: Vec<String>,
 }
 
+impl Plan {
+    /// The number of CPUs that run shards. That many of the first shards have one each.
+    #[must_use]
+    pub fn cpu_count(&self) -> usize {
+        self.shard_cpus.iter().collect::<BTreeSet<_>>().len()
+    }
+}
+
 /// Why planning failed. The message says what would be accepted.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PlanError {

@@ -67,6 +67,8 @@ const fn peer_port_from_http(http_port: u16) -> u16 {
 pub struct Config {
     /// Number of shards; `None` derives it from the available CPUs.
     pub shards: Option<usize>,
+    /// Maximum number of shards that are given connections; `None` means one per CPU.
+    pub connection_shards: Option<usize>,
     /// The shards' CPUs in `CpuSet` notation; `None` means every CPU available to the process.
     pub cores: Option<String>,
     /// The network I/O backend.
@@ -220,6 +222,7 @@ impl Default for Config {
     fn default() -> Config {
         Config {
             shards: None,
+            connection_shards: None,
             cores: None,
             driver: DriverChoice::Auto,
             busy_poll_us: 0,

@@ -404,7 +404,7 @@ const MEMORY: [Setting; 8] = [
     ),
 ];
 
-const CPU: [Setting; 4] = [
+const CPU: [Setting; 5] = [
     Setting::new(
         "shards",
         "N",
@@ -412,6 +412,16 @@ const CPU: [Setting; 4] = [
          one per CPU and, on a multi-core host, leaves one CPU free",
         |c, text| auto_or(text, |text| parse_integer(text, 1, SHARDS_MAX)).map(|n| c.shards = n),
         |c| c.shards.map_or("auto".into(), |n| n.to_string()),
+    ),
+    Setting::new(
+        "connection-shards",
+        "N",
+        "Maximum number of shards that serve client connections; auto uses every shard or, if \
+         there are more shards than CPUs, one per CPU",
+        |c, text| {
+            auto_or(text, |text| parse_integer(text, 1, SHARDS_MAX)).map(|n| c.connection_shards = n)
+        },
+        |c| c.connection_shards.map_or("auto".into(), |n| n.to_string()),
     ),
     Setting::new(
         "cores",

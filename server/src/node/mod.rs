@@ -559,6 +559,10 @@ fn shard_params(
     };
     let node = NodeId::of_name(&node_id);
     let mut node_state = NodeState::new(shards, clock.now_ms());
+    // A second thread on a CPU adds no capacity: it only halves the batches, and costs a context
+    // switch for each.
+    let connection_shards = config.connection_shards.unwrap_or(plan.cpu_count()).min(shards);
+    node_state.connection_shards = connection_shards;
     if plan.pinned && config.busy_poll_us > 0 {
         node_state.polling_cpus.clone_from(&plan.shard_cpus);
     }
@@ -616,7 +620,7 @@ fn shard_params(
         routes: Arc::new(routes),
         clock,
         lending: Arc::new(Lending::new(shards)),
-        cpu_sharing: CpuSharing::of(&plan.shard_cpus).map(Arc::new),
+        cpu_sharing: CpuSharing::of(&plan.shard_cpus[..connection_shards]).map(Arc::new),
         hasher: KeyHasher::new(secrets),
         memory_bytes_max,
         control_handle: None,
@@ -795,6 +799,8 @@ fn announce(shard_params: &ShardParams, plan: &Plan) {
     plan.notes.iter().for_each(|notice| tracing::info!("{notice}"));
     tracing::info!(
         shards = node_state.shard_count(),
+        connection_shards =
+            Some(node_state.connection_shards).filter(|count| *count < node_state.shard_count()),
         pinned_to = plan.pinned.then(|| format!("{:?}", plan.shard_cpus)),
         max_memory_mb = shard_params.memory_bytes_max >> 20,
         listening = listeners::describe(&shard_params.config),

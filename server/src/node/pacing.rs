@@ -44,8 +44,8 @@ impl Spin {
     }
 }
 
-/// Makes shards that share a CPU take turns. Otherwise one would serve its few clients for a whole
-/// time slice, and be preempted with other shards' stores in hand.
+/// Makes shards that serve connections on one CPU take turns. Otherwise one would serve its few
+/// clients for a whole time slice, and be preempted with other shards' stores in hand.
 ///
 /// With eight shards on one CPU, this lowers the p99 of GET from 5.8 to 0.6 ms, and its CPU time by
 /// a quarter.

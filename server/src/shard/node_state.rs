@@ -62,6 +62,8 @@ pub(crate) struct NodeState {
     driver: OnceLock<(&'static str, String)>,
     /// The CPU of each shard, if they are pinned and poll the network card; otherwise empty.
     pub(crate) polling_cpus: Vec<usize>,
+    /// Connections go to the first shards, this many.
+    pub(crate) connection_shards: usize,
     pub(crate) executable: String,
     pub(crate) config_file: String,
     pub(crate) machine_memory_bytes: u64,
@@ -134,6 +136,7 @@ impl NodeState {
             resp_port: 0,
             driver: OnceLock::new(),
             polling_cpus: Vec::new(),
+            connection_shards: shards,
             executable: String::new(),
             config_file: String::new(),
             machine_memory_bytes: 0,

@@ -90,6 +90,8 @@ impl Node {
         let dir = tempfile::tempdir().expect("a temporary directory");
         command
             .args(["--shards", &topology.shards.to_string(), "--driver", topology.driver])
+            // However few CPUs there are, every shard serves clients, as on a large machine.
+            .args(["--connection-shards", &topology.shards.to_string()])
             .args(["--resp-port", &port.to_string()])
             .arg("--unix-socket")
             .arg(dir.path().join("socket"))

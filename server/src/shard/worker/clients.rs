@@ -181,7 +181,7 @@ pub(crate) fn shard_for(
 ) -> u16 {
     let count = |shard: &u16| node_state.connections.of(*shard);
     let least_loaded =
-        (0..node_state.shard_count() as u16).min_by_key(count).expect("a node has shards");
+        (0..node_state.connection_shards as u16).min_by_key(count).expect("a node has shards");
     if node_state.polling_cpus.is_empty() {
         return least_loaded;
     }
@@ -191,7 +191,8 @@ pub(crate) fn shard_for(
         count(&least_loaded) + count(&least_loaded) / 4 + CPU_AFFINITY_SLACK_CONNECTIONS;
     same_cpu
         .map(|shard| shard as u16)
-        .filter(|shard| count(shard) < count_max)
+        .filter(|shard| usize::from(*shard) < node_state.connection_shards)
+.filter(|shard| count(shard) < count_max)
         .unwrap_or(least_loaded)
 }
 
@@ -251,6 +252,16 @@ mod tests {
             node_state.connections.add(shard_for(&node_state, || Some(receiving_cpu(number))), 1);
         }
         [0, 1, 2].map(|shard| node_state.connections.of(shard))
+    }
+
+    #[test]
+    fn only_connection_shards_get_connections() {
+        let mut node_state = NodeState::new(4, 0);
+        (node_state.connection_shards, node_state.polling_cpus) = (2, vec![0, 1, 2, 3]);
+        for _ in 0..10 {
+            node_state.connections.add(shard_for(&node_state, || Some(3)), 1);
+        }
+        assert_eq!([0, 1, 2, 3].map(|shard| node_state.connections.of(shard)), [5, 5, 0, 0]);
     }
 
     #[test]
