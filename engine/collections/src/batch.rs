@@ -1,28 +1,28 @@
 //! Many fields or members in one command.
 //!
-//! A page has no index, so each name costs a pass over it. A hash that Redis would encode as a listpack is one page of
-//! up to 128 rows, and a command may name them all. Such a page is indexed once for the command, and rewritten once.
+//! The only page of a collection is not sorted by name, so each name costs a pass over it, and a
+//! command may name all its rows. Such a page is indexed once for the command, and rewritten once.
 
-use std::collections::HashMap;
+use hashbrown::HashTable;
+use hashbrown::hash_table::Entry;
 
-use foldhash::fast::FixedState;
-
-use crate::collection::{COMPACT_ROWS_MAX, HAS_EXPIRY, TABLE, form_with};
+use crate::collection::{HAS_EXPIRY, INTSET, LISTPACK, form_with};
 use crate::edit::Edit;
-use crate::row::{Kind, Layout, Row};
+use crate::intset::sorted_intset;
+use crate::row::{ExpiryPrefix, Kind, Row, Rows, expiry_prefix_len, names_equal};
+use crate::tree::wide_hash;
 use crate::view::View;
 
 /// For fewer names, the passes cost less than an index.
-const NAMES_MIN: usize = 12;
-
-/// Rows by name. A page has too few for collisions to matter, so the seed need not be secret.
-type Index<'a, T> = HashMap<&'a [u8], T, FixedState>;
+pub(crate) const NAMES_MIN: usize = 12;
+/// Longer edits are applied one by one, which needs no second copy of them.
+const REWRITTEN_LEN_MAX: usize = 64 << 10;
 
 /// Looks up the rows of one command.
 #[derive(Debug)]
 pub struct Lookup<'a> {
     view: View<'a>,
-    index: Option<Index<'a, Row<'a>>>,
+    index: Option<HashTable<Row<'a>>>,
 }
 
 impl<'a> Lookup<'a> {
@@ -30,64 +30,93 @@ impl<'a> Lookup<'a> {
     #[inline]
     #[must_use]
     pub fn new(view: View<'a>, names: usize) -> Self {
-        let index = (names >= NAMES_MIN && view.is_one_page()).then(|| {
-            let mut index = Index::with_capacity_and_hasher(
-                names.min(COMPACT_ROWS_MAX as usize),
-                FixedState::default(),
-            );
-            index.extend(view.rows().map(|row| (row.name, row)));
-            index
-        });
-        Self { view, index }
+        let rows = (names >= NAMES_MIN).then(|| view.only_page()).flatten();
+        Self { view, index: rows.map(|rows| index_of(&view, rows)) }
     }
 
     /// Like [`View::get`].
     #[inline]
     #[must_use]
     pub fn get(&self, name: &[u8]) -> Option<Row<'a>> {
-        match &self.index {
-            Some(index) => index.get(name).copied(),
-            None => self.view.get(name),
-        }
+        let Some(index) = &self.index else { return self.view.get(name) };
+        index.find(wide_hash(self.view.seed(), name), |row| names_equal(row.name, name)).copied()
     }
 }
 
-/// The form and the only page of a hash after many edits. `None` if they are few, or if the hash would outgrow its page.
-pub(crate) fn rewrite_hash<'a>(
-    hash: View<'a>,
-    mut form: u8,
-    mut encoded: &'a [u8],
-) -> Option<(u8, Vec<u8>)> {
-    let mut edits = std::iter::from_fn(move || {
-        let edit;
-        (edit, encoded) = Edit::take(Kind::Hash, encoded)?;
-        Some(edit)
-    });
-    edits.clone().nth(NAMES_MIN - 1)?;
+fn index_of<'a>(view: &View<'a>, rows: Rows<'a>) -> HashTable<Row<'a>> {
+    let mut index = HashTable::with_capacity(view.stored_len() as usize);
+    let hash = |row: &Row<'_>| wide_hash(view.seed(), row.name);
+    for row in rows.filter(|row| view.is_visible(row)) {
+        index.insert_unique(hash(&row), row, hash);
+    }
+    index
+}
 
-    let mut rows: Vec<Option<Row<'_>>> = hash.rows().map(Some).collect();
-    let mut index: Index<'_, usize> = rows.iter().flatten().map(|row| row.name).zip(0..).collect();
-    for edit in &mut edits {
-        let (at, row) = match edit {
-            Edit::Put(row) => (*index.entry(row.name).or_insert(rows.len()), row),
-            Edit::Expire(at_ms, name) => match index.get(name) {
-                Some(at) => (*at, Row::with_expiry(name, rows[*at]?.value, at_ms)),
-                None => continue,
-            },
-            Edit::Remove(name) => {
-                index.remove(name).into_iter().for_each(|at| rows[at] = None);
-                continue;
+/// A row of a page that is being rewritten.
+#[derive(Clone, Copy)]
+struct NewRow<'a> {
+    name: &'a [u8],
+    /// Empty if the row has been removed.
+    encoded: &'a [u8],
+    /// The expiry time, if it is not the encoded one.
+    expires_at_ms: Option<u64>,
+}
+
+/// The flat form of a set or a hash of one page, after many edits. `None` if they must be applied
+/// one by one.
+pub(crate) fn rewrite<'a>(view: View<'a>, encoded: &'a [u8]) -> Option<Vec<u8>> {
+    let (kind, mut form) = (view.kind(), view.form());
+    if !matches!(kind, Kind::Hash | Kind::Set) || encoded.len() > REWRITTEN_LEN_MAX {
+        return None;
+    }
+    let (mut old, edits) = (view.only_page()?, Edit::all(kind, encoded));
+    let edit_count = Some(edits.clone().count()).filter(|count| *count >= NAMES_MIN)?;
+    let (len_max, count_max) =
+        (1 + old.rest.len() + encoded.len(), view.stored_len() as usize + edit_count);
+
+    let mut rows: Vec<NewRow<'_>> = Vec::with_capacity(count_max);
+    let mut index: HashTable<usize> = HashTable::with_capacity(count_max);
+    let hash = |name| wide_hash(view.seed(), name);
+    while let Some(row) = old.next_encoded() {
+        index.insert_unique(hash(row.row.name), rows.len(), |at| hash(rows[*at].name));
+        rows.push(NewRow { name: row.row.name, encoded: row.bytes, expires_at_ms: None });
+    }
+    for edit in edits {
+        let name = edit.name()?;
+        let is_named = |at: &usize| names_equal(rows[*at].name, name);
+        match (edit, index.entry(hash(name), is_named, |at| hash(rows[*at].name))) {
+            (Edit::Put(new), entry) => {
+                let row = NewRow { name, encoded: new.bytes, expires_at_ms: None };
+                match *entry.or_insert(rows.len()).get() {
+                    at if at < rows.len() => rows[at] = row,
+                    _ => rows.push(row),
+                }
+                let next_form = form_with(kind, form, &new.row, index.len() as u64);
+                // The listpack would have to begin with the integers in ascending order.
+                if (form, next_form) == (INTSET, LISTPACK) {
+                    return None;
+                }
+                form = next_form;
             }
-            Edit::Insert(..) | Edit::Cut(..) => return None,
-        };
-        rows.resize(rows.len().max(at + 1), None);
-        rows[at] = Some(row);
-        form = form_with(Kind::Hash, form, &row, index.len() as u64);
-        if form & !HAS_EXPIRY == TABLE {
-            return None;
+            (Edit::Expire(expires_at_ms, _), Entry::Occupied(entry)) => {
+                rows[*entry.get()].expires_at_ms = Some(expires_at_ms);
+                form |= if expires_at_ms > 0 { HAS_EXPIRY } else { 0 };
+            }
+            (Edit::Remove(_), Entry::Occupied(entry)) => {
+                rows[entry.remove().0] = NewRow { name, encoded: b"", expires_at_ms: None };
+            }
+            _ => {}
         }
     }
-    let mut page = Vec::with_capacity(hash.pages().map(<[u8]>::len).sum());
-    rows.iter().flatten().for_each(|row| row.push(Layout::Pairs, &mut page));
-    Some((form, page))
+
+    let mut flat = Vec::with_capacity(len_max);
+    flat.push(form);
+    for NewRow { mut encoded, expires_at_ms, .. } in rows {
+        if let Some(expires_at_ms) = expires_at_ms {
+            flat.extend_from_slice(ExpiryPrefix::new(expires_at_ms).as_bytes());
+            encoded = &encoded[expiry_prefix_len(encoded)..];
+        }
+        flat.extend_from_slice(encoded);
+    }
+    Some((kind == Kind::Set).then(|| sorted_intset(&flat)).flatten().unwrap_or(flat))
 }

@@ -1,11 +1,11 @@
 //! A mutable collection.
 
-use crate::batch::rewrite_hash;
+use crate::batch::rewrite;
 use crate::defragment::ARC_HEADER_LEN;
 use crate::edit::Edit;
 use crate::intset::{is_integer, sorted_intset};
 use crate::page::PageOp;
-use crate::row::{Kind, Layout, Row, Rows, SCORES_ROW_LEN};
+use crate::row::{EncodedRow, ExpiryPrefix, IndexEntry, Kind, Layout, Row, SCORES_ROW_LEN};
 use crate::tree::{Order, PAGE_LEN_MAX, Seek, Tree, TreeConfig, hash};
 use crate::view::View;
 
@@ -17,7 +17,7 @@ const GROWTH_BYTES_MAX: u64 = 16 << 10;
 const BASE_BYTES: u64 = (ARC_HEADER_LEN + size_of::<Collection>() + 48) as u64;
 
 /// Redis would encode the collection as a "listpack".
-const LISTPACK: u8 = 1;
+pub(crate) const LISTPACK: u8 = 1;
 /// Redis would encode it as a "hashtable" or a "skiplist". As in Redis, it never converts back.
 pub(crate) const TABLE: u8 = 2;
 /// Redis would encode this set as an "intset".
@@ -25,7 +25,7 @@ pub(crate) const INTSET: u8 = 3;
 /// A flag combined with the above: some fields of the hash have a TTL, or once had one.
 pub(crate) const HAS_EXPIRY: u8 = 0x10;
 /// Maximum rows of a "listpack", and the longest name or value in one.
-pub(crate) const COMPACT_ROWS_MAX: u64 = 128;
+const COMPACT_ROWS_MAX: u64 = 128;
 const COMPACT_LEN_MAX: usize = 64;
 /// Longest page of a "listpack" or an "intset": all rows, each with its lengths and an expiry time.
 pub(crate) const COMPACT_PAGE_LEN_MAX: usize =
@@ -86,6 +86,7 @@ impl Collection {
     }
 
     /// A read-only view.
+    #[inline]
     #[must_use]
     pub fn view(&self) -> View<'_> {
         let Self { kind, form, seed, tree, scores } = self;
@@ -114,7 +115,7 @@ impl Collection {
     pub fn append_to(&self, out: &mut Vec<u8>) {
         out.reserve(self.flat_len());
         out.push(self.form);
-        self.view().pages().for_each(|rows| out.extend_from_slice(rows));
+        self.tree.root.copy_pages(0, usize::MAX, out);
     }
 
     /// Memory usage in bytes.
@@ -147,19 +148,14 @@ impl Collection {
     }
 
     /// Applies encoded edits, stopping at the first malformed one.
-    pub fn apply(&mut self, mut edits: &[u8]) {
-        if self.kind == Kind::Hash
-            && self.form & !HAS_EXPIRY != TABLE
-            && let Some((form, page)) = rewrite_hash(self.view(), self.form, edits)
-        {
-            let tree = Tree::of(tree_config(self.kind, form, self.seed), &page);
-            *self = Self::of_trees(self.kind, form, self.seed, tree, None);
+    pub fn apply(&mut self, edits: &[u8]) {
+        if let Some(flat) = rewrite(self.view(), edits) {
+            *self = Self::read(self.kind, self.seed, &flat);
             return;
         }
-        while let Some((edit, rest)) = Edit::take(self.kind, edits) {
-            edits = rest;
+        for edit in Edit::all(self.kind, edits) {
             match edit {
-                Edit::Put(row) => self.put(row),
+                Edit::Put(row) => self.put(&row),
                 Edit::Remove(name) => self.remove(name),
                 Edit::Insert(rank, row) => {
                     let seek = Seek::Before(rank.min(self.len()));
@@ -176,33 +172,27 @@ impl Collection {
         tree_config(self.kind, self.form, self.seed)
     }
 
+    /// Applies an operation to the page of a row.
+    fn change(&mut self, row: &Row<'_>, op: PageOp<'_>) {
+        let config = self.config();
+        self.tree.change(config, config.seek_to(row), op);
+    }
+
     /// Inserts or replaces a member or field, as for `SADD`, `HSET` or `ZADD`, and updates the
     /// secondary index and the encoding.
-    fn put(&mut self, row: Row<'_>) {
-        let config = self.config();
-        if self.kind == Kind::Hash && (self.form & HAS_EXPIRY != 0 || row.score > 0.0) {
-            self.put_with_expiry(row);
-        } else if self.kind == Kind::Sorted {
-            let old = self.view().get(row.name).map(|old| Row { score: old.score, ..row });
-            match old {
-                Some(old) if old.score == row.score => return,
-                Some(old) => _ = self.tree.change(config, Seek::Row(old), PageOp::Remove(old)),
-                None => {}
+    fn put(&mut self, new: &EncodedRow<'_>) {
+        let Row { name, score, .. } = new.row;
+        let old_score = self.score_of(name);
+        if let Some(old_score) = old_score.filter(|_| self.kind == Kind::Sorted) {
+            if old_score == score {
+                return;
             }
-            self.tree.change(config, Seek::Row(row), PageOp::Put(row));
-            if let Some(scores) = &mut self.scores {
-                let hash = hash(self.seed, row.name);
-                let name = &hash.to_le_bytes();
-                let op = match old {
-                    Some(old) => PageOp::Replace(Row { name, ..old }, Row { name, ..row }),
-                    None => PageOp::Put(Row { name, ..row }),
-                };
-                scores.change(scores_config(self.kind, self.seed), Seek::Hash(hash), op);
-            }
-        } else {
-            self.tree.change(config, config.seek_to(row), PageOp::Put(row));
+            let old = Row::scored(name, old_score);
+            self.change(&old, PageOp::Remove(&old));
         }
-        let form = form_with(self.kind, self.form, &row, self.len());
+        self.reindex(name, old_score, Some(score));
+        self.change(&new.row, PageOp::Put(new));
+        let form = form_with(self.kind, self.form, &new.row, self.len());
         if core::mem::replace(&mut self.form, form) != form {
             self.split_long_page();
         }
@@ -213,94 +203,62 @@ impl Collection {
     fn split_long_page(&mut self) {
         let config = self.config();
         if self.tree.root.is_page() && self.tree.bytes > config.page_len_max as u64 {
-            self.tree = Tree::of(config, self.tree.root.rows_at(config, Seek::Rank(0)));
+            self.tree = Tree::of(config, self.tree.root.rows_at(config, Seek::Rank(0)).rows);
         }
     }
 
-    /// Writes a field of a hash that has field TTLs.
-    fn put_with_expiry(&mut self, row: Row<'_>) {
-        let config = self.config();
-        if self.form & HAS_EXPIRY == 0 && !self.tree.root.is_page() {
-            // This is the first field with a TTL, so the index starts empty and no scan is needed.
-            self.scores = Some(Tree::of(scores_config(self.kind, self.seed), b""));
-        }
-        self.unindex_expiry(row.name);
-        self.tree.change(config, config.seek_to(row), PageOp::Put(row));
-        if let Some(scores) = self.scores.as_mut().filter(|_| row.score > 0.0) {
-            let hash = hash(self.seed, row.name).to_le_bytes();
-            let (config, row) =
-                (scores_config(self.kind, self.seed), Row::scored(&hash, row.score));
-            scores.change(config, config.seek_to(row), PageOp::Put(row));
-        }
-    }
-
-    fn set_expiry(&mut self, field: &[u8], expires_at_ms: u64) {
-        let found = self.view().get(field).filter(|_| self.kind == Kind::Hash);
-        if let Some(value) = found.map(|row| row.value.to_vec()) {
-            self.put(Row::with_expiry(field, &value, expires_at_ms));
-        }
-    }
-
-    /// Removes a hash field from the index of field expiry times, if it is there.
-    fn unindex_expiry(&mut self, field: &[u8]) {
-        if self.scores.is_some()
-            && let Some(score) = self.view().get(field).map(|old| old.score)
-        {
-            self.unindex_score(&Row::scored(field, score));
-        }
+    fn set_expiry(&mut self, name: &[u8], expires_at_ms: u64) {
+        let Some(old_score) = self.view().get(name).map(|old| old.score) else { return };
+        self.reindex(name, Some(old_score), Some(expires_at_ms as f64));
+        let (field, prefix) = (Row::named(name), ExpiryPrefix::new(expires_at_ms));
+        self.change(&field, PageOp::SetExpiry(&field, prefix.as_bytes()));
+        self.form |= if expires_at_ms > 0 { HAS_EXPIRY } else { 0 };
     }
 
     fn remove(&mut self, name: &[u8]) {
-        let (config, row) = (self.config(), Row::named(name));
-        if self.kind != Kind::Sorted {
-            self.unindex_expiry(name);
-            self.tree.change(config, config.seek_to(row), PageOp::Remove(row));
-        } else if let Some(score) = self.view().get(name).map(|old| old.score) {
-            self.remove_scored(&Row { score, ..row });
-        }
-    }
-
-    fn remove_scored(&mut self, row: &Row<'_>) {
-        self.tree.change(self.config(), Seek::Row(*row), PageOp::Remove(*row));
-        self.unindex_score(row);
-    }
-
-    /// Removes the secondary index entry for a sorted-set member's score or a hash field's expiry
-    /// time.
-    fn unindex_score(&mut self, row: &Row<'_>) {
-        let is_indexed_row = self.kind == Kind::Sorted || row.score > 0.0;
-        if let Some(scores) = self.scores.as_mut().filter(|_| is_indexed_row) {
-            let hash = hash(self.seed, row.name).to_le_bytes();
-            let (config, row) = (scores_config(self.kind, self.seed), Row { name: &hash, ..*row });
-            scores.change(config, config.seek_to(row), PageOp::Remove(row));
-        }
+        let old_score = self.score_of(name);
+        self.reindex(name, old_score, None);
+        let old = Row::scored(name, old_score.unwrap_or_default());
+        self.change(&old, PageOp::Remove(&old));
     }
 
     /// Removes up to `count` elements starting at `rank`, as for `LTRIM` or `ZREMRANGEBYRANK`.
     fn cut(&mut self, rank: u64, count: u64) {
         let mut left = count.min(self.len().saturating_sub(rank));
+        if let Some(mut scores) = self.scores.take() {
+            for row in self.view().rows_from(rank).take(left as usize) {
+                update_index(
+                    &mut scores,
+                    (self.kind, self.seed),
+                    row.name,
+                    [Some(row.score), None],
+                );
+            }
+            self.scores = Some(scores);
+        }
         while left > 0 {
-            let (found, seek) = self.tree.root.page(self.config(), Seek::Rank(rank));
-            let Seek::Rank(first) = seek else { return };
-            let page_rows =
-                Rows { layout: self.kind.into(), rest: found.rows }.skip(first as usize);
-            let page_rows = page_rows.take(left as usize);
-            let (count, names) = match &self.scores {
-                None => (page_rows.count(), Vec::new()),
-                Some(_) => {
-                    let names: Vec<(Vec<u8>, f64)> =
-                        page_rows.map(|row| (row.name.to_vec(), row.score)).collect();
-                    (names.len(), names)
-                }
-            };
-            if count == 0 {
-                return;
-            }
-            self.tree.change(self.config(), Seek::Rank(rank), PageOp::Cut(0, count));
-            for (name, score) in &names {
-                self.unindex_score(&Row { name, value: b"", score: *score });
-            }
-            left -= count as u64;
+            let cut = PageOp::Cut(0, left as usize);
+            let removed = self.tree.change(self.config(), Seek::Rank(rank), cut).unsigned_abs();
+            left = if removed == 0 { 0 } else { left - removed };
+        }
+    }
+
+    /// The score or the expiry time of a row, if it exists and that is needed to change it.
+    fn score_of(&self, name: &[u8]) -> Option<f64> {
+        let is_needed = self.kind == Kind::Sorted || self.scores.is_some();
+        is_needed.then(|| self.view().get(name)).flatten().map(|row| row.score)
+    }
+
+    /// Updates the secondary index for a row whose score or expiry time is about to change.
+    fn reindex(&mut self, name: &[u8], old: Option<f64>, new: Option<f64>) {
+        let is_first_ttl =
+            self.kind == Kind::Hash && self.form & HAS_EXPIRY == 0 && new > Some(0.0);
+        if is_first_ttl && !self.tree.root.is_page() {
+            // The index starts empty, so no scan is needed.
+            self.scores = Some(Tree::of(scores_config(self.kind, self.seed), b""));
+        }
+        if let Some(scores) = &mut self.scores {
+            update_index(scores, (self.kind, self.seed), name, [old, new]);
         }
     }
 
@@ -321,6 +279,8 @@ impl Collection {
                 scores.sort_by(|one, other| {
                     one.1.total_cmp(&other.1).then_with(|| one.0.cmp(&other.0))
                 });
+            } else {
+                scores.sort_unstable_by_key(|(hash, _)| u32::from_le_bytes(*hash));
             }
             let mut bytes = Vec::with_capacity(scores.len() * SCORES_ROW_LEN);
             for (hash, score) in &scores {
@@ -328,6 +288,34 @@ impl Collection {
             }
             Some(Tree::of(config, &bytes))
         };
+    }
+}
+
+/// Replaces the index entry of a member or field, given its old and its new score or expiry time.
+fn update_index(
+    index: &mut Tree,
+    (kind, seed): (Kind, u64),
+    name: &[u8],
+    scores: [Option<f64>; 2],
+) {
+    if scores[0] == scores[1] {
+        return;
+    }
+    let (config, hash) = (scores_config(kind, seed), hash(seed, name));
+    let is_indexed = |score: &f64| kind == Kind::Sorted || *score > 0.0;
+    let entries = scores.map(|it| it.filter(is_indexed).map(|score| IndexEntry::new(hash, score)));
+    match &entries.each_ref().map(|entry| entry.as_ref().map(IndexEntry::encoded)) {
+        [Some(old), Some(new)] if config.order == Order::Hash => {
+            index.change(config, Seek::Hash(hash), PageOp::Replace(&old.row, new.bytes));
+        }
+        [old, new] => {
+            if let Some(old) = old {
+                index.change(config, config.seek_to(&old.row), PageOp::Remove(&old.row));
+            }
+            if let Some(new) = new {
+                index.change(config, config.seek_to(&new.row), PageOp::Put(new));
+            }
+        }
     }
 }
 

@@ -10,7 +10,7 @@
 //!
 //! Random choices are resolved before encoding, so replaying an edit is deterministic.
 
-use crate::row::{Kind, Layout, Row, push_varint, take_varint};
+use crate::row::{EncodedRow, Kind, Layout, Row, Rows, push_varint, take_varint};
 
 const PUT: u8 = 1;
 const REMOVE: u8 = 2;
@@ -33,6 +33,11 @@ impl Edits {
     #[must_use]
     pub fn new(kind: Kind) -> Self {
         Self { kind, bytes: Vec::with_capacity(INITIAL_CAPACITY), adds: false }
+    }
+
+    /// Reserves memory for edits of about this length.
+    pub fn reserve(&mut self, len: usize) {
+        self.bytes.reserve(len);
     }
 
     /// The type of the collection being edited.
@@ -99,31 +104,54 @@ impl Edits {
 /// One decoded edit.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Edit<'a> {
-    Put(Row<'a>),
+    Put(EncodedRow<'a>),
     Remove(&'a [u8]),
-    Insert(u64, Row<'a>),
+    Insert(u64, &'a [u8]),
     Cut(u64, u64),
     Expire(u64, &'a [u8]),
 }
 
 impl<'a> Edit<'a> {
+    /// Decodes edits, up to the first malformed one.
+    pub(crate) fn all(kind: Kind, mut bytes: &'a [u8]) -> impl Iterator<Item = Self> + Clone {
+        std::iter::from_fn(move || {
+            let edit;
+            (edit, bytes) = Self::take(kind, bytes)?;
+            Some(edit)
+        })
+    }
+
+    /// The member or field that it concerns, unless it goes by rank.
+    pub(crate) fn name(&self) -> Option<&'a [u8]> {
+        match *self {
+            Self::Put(new) => Some(new.row.name),
+            Self::Remove(name) | Self::Expire(_, name) => Some(name),
+            Self::Insert(..) | Self::Cut(..) => None,
+        }
+    }
+
     /// Decodes the first edit in `bytes`. Returns it with the remaining bytes.
+    #[inline(always)]
     pub(crate) fn take(kind: Kind, bytes: &'a [u8]) -> Option<(Self, &'a [u8])> {
         let (opcode, rest) = bytes.split_first()?;
         match *opcode {
-            PUT => Row::take(kind.into(), rest).map(|(row, rest)| (Self::Put(row), rest)),
+            PUT => {
+                let mut rows = Rows { layout: kind.into(), rest };
+                Some((Self::Put(rows.next_encoded()?), rows.rest))
+            }
             REMOVE => {
                 Row::take(Layout::Named, rest).map(|(row, rest)| (Self::Remove(row.name), rest))
             }
-            INSERT => {
+            INSERT if kind == Kind::List => {
                 let (rank, rest) = take_varint(rest)?;
-                Row::take(Layout::Named, rest).map(|(row, rest)| (Self::Insert(rank, row), rest))
+                let mut rows = Rows::of_strings(rest);
+                Some((Self::Insert(rank, rows.next_encoded()?.bytes), rows.rest))
             }
             CUT => {
                 let (rank, rest) = take_varint(rest)?;
                 take_varint(rest).map(|(count, rest)| (Self::Cut(rank, count), rest))
             }
-            EXPIRE => {
+            EXPIRE if kind == Kind::Hash => {
                 let (expires_at_ms, rest) = take_varint(rest)?;
                 let (row, rest) = Row::take(Layout::Named, rest)?;
                 Some((Self::Expire(expires_at_ms, row.name), rest))

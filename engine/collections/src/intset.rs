@@ -33,12 +33,15 @@ pub(crate) fn is_integer(name: &[u8]) -> bool {
     let digits = name.strip_prefix(b"-").unwrap_or(name);
     (matches!(digits, [b'1'..=b'9', ..]) || name == b"0")
         && name.len() <= 20
-        && core::str::from_utf8(name).is_ok_and(|text| text.parse::<i64>().is_ok())
+        && digits.iter().all(u8::is_ascii_digit)
+        && (digits.len() <= i64::MAX.ilog10() as usize
+            || core::str::from_utf8(name).is_ok_and(|text| text.parse::<i64>().is_ok()))
 }
 
 /// Compares two integers by their digits. It is a total order on arbitrary bytes.
+#[inline]
 pub(crate) fn compare(one: &[u8], other: &[u8]) -> Ordering {
-    let by_digits = (one.len(), one).cmp(&(other.len(), other));
+    let by_digits = one.len().cmp(&other.len()).then_with(|| one.iter().cmp(other));
     match (one.starts_with(b"-"), other.starts_with(b"-")) {
         (false, false) => by_digits,
         (true, true) => by_digits.reverse(),

@@ -9,7 +9,7 @@
 //!
 //! Rows of a list are in list order, those of a sorted set are ordered by score and member. A set
 //! or a hash that Redis would encode as a listpack is one page in insertion order, and an intset
-//! one page in ascending order. The pages of larger ones are ordered by the hashes of the names. A
+//! one page in ascending order. The rows of several pages are ordered by the hashes of the names. A
 //! second tree indexes the scores of a sorted set, or the expiry times of hash fields.
 //!
 //! Reads go through a [`View`], which handles both forms. Writes are [`Edits`], which replicas and
@@ -21,6 +21,7 @@ mod build;
 mod collection;
 mod defragment;
 mod edit;
+mod flat;
 mod intset;
 mod page;
 mod row;
@@ -33,6 +34,7 @@ pub use batch::Lookup;
 pub use collection::{Collection, FLAT_LEN_MAX};
 pub use defragment::{Allocation, Relocator, defragment};
 pub use edit::Edits;
+pub use flat::edit_flat;
 pub use intset::{sort_if_intset, sorted_intset};
 pub use row::{Kind, Row, Rows, encode_strings, flat};
 pub use slices::{Builder, Slices};

@@ -60,6 +60,7 @@ impl Kind {
 
 /// Marks a hash field that has a TTL.
 const HAS_EXPIRY: [u8; 2] = [0x80, 0];
+const VARINT_LEN_MAX: usize = 10;
 /// Length of a row that has a hash and a score.
 pub(crate) const SCORES_ROW_LEN: usize = 12;
 
@@ -127,14 +128,14 @@ impl<'a> Row<'a> {
         Self { name, ..Self::default() }
     }
 
+    #[inline]
     pub(crate) fn push(&self, layout: Layout, out: &mut Vec<u8>) {
         out.reserve(self.name.len() + self.value.len() + SCORES_ROW_LEN);
         match layout {
             Layout::Named => push_varint(self.name.len() as u64, out),
             Layout::Pairs => {
                 if self.score > 0.0 {
-                    out.extend_from_slice(&HAS_EXPIRY);
-                    push_varint(self.expires_at_ms(), out);
+                    out.extend_from_slice(ExpiryPrefix::new(self.expires_at_ms()).as_bytes());
                 }
                 push_varint(self.name.len() as u64, out);
                 push_varint(self.value.len() as u64, out);
@@ -188,15 +189,77 @@ impl<'a> Row<'a> {
     }
 }
 
+/// A row with its encoding.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct EncodedRow<'a> {
+    pub(crate) row: Row<'a>,
+    pub(crate) bytes: &'a [u8],
+}
+
+/// An entry of the secondary index.
+pub(crate) struct IndexEntry([u8; SCORES_ROW_LEN]);
+
+impl IndexEntry {
+    pub(crate) fn new(hash: u32, score: f64) -> Self {
+        let mut bytes = [0; SCORES_ROW_LEN];
+        bytes[..4].copy_from_slice(&hash.to_le_bytes());
+        bytes[4..].copy_from_slice(&score.to_le_bytes());
+        Self(bytes)
+    }
+
+    pub(crate) fn encoded(&self) -> EncodedRow<'_> {
+        let (row, _) = Row::take(Layout::Scores, &self.0).expect("no score is NaN");
+        EncodedRow { row, bytes: &self.0 }
+    }
+}
+
+/// The bytes with which the row of a field begins if it expires.
+pub(crate) struct ExpiryPrefix {
+    bytes: [u8; HAS_EXPIRY.len() + VARINT_LEN_MAX],
+    len: usize,
+}
+
+impl ExpiryPrefix {
+    /// It is empty for 0, which means never.
+    #[inline]
+    pub(crate) fn new(expires_at_ms: u64) -> Self {
+        let mut prefix = Self { bytes: Default::default(), len: 0 };
+        let mut push = |byte| {
+            prefix.bytes[prefix.len] = byte;
+            prefix.len += 1;
+        };
+        if expires_at_ms > 0 {
+            HAS_EXPIRY.into_iter().for_each(&mut push);
+            write_varint(expires_at_ms, push);
+        }
+        prefix
+    }
+
+    #[inline]
+    pub(crate) fn as_bytes(&self) -> &[u8] {
+        &self.bytes[..self.len]
+    }
+}
+
+/// The length of the [`ExpiryPrefix`] with which an encoded field begins.
+#[inline]
+pub(crate) fn expiry_prefix_len(bytes: &[u8]) -> usize {
+    let rest = bytes.strip_prefix(&HAS_EXPIRY).and_then(take_varint).map_or(bytes, |it| it.1);
+    bytes.len() - rest.len()
+}
+
 /// Decodes a field's expiry time, or 0, and the length of its name. A separate function keeps the
 /// common case of a short name without a TTL fast.
-#[cold]
 #[inline(never)]
 fn take_long_or_expiring(bytes: &[u8]) -> Option<(f64, usize, &[u8])> {
     let (expires_at_ms, rest) = match bytes.strip_prefix(&HAS_EXPIRY) {
         Some(rest) => take_varint(rest)?,
         None => (0, bytes),
     };
+    // Without its prefix, such a row would decode differently.
+    if rest.starts_with(&HAS_EXPIRY) {
+        return None;
+    }
     take_len(rest).map(|(len, rest)| (expires_at_ms as f64, len, rest))
 }
 
@@ -204,7 +267,11 @@ fn take_long_or_expiring(bytes: &[u8]) -> Option<(f64, usize, &[u8])> {
 /// compared first.
 #[inline(always)]
 pub(crate) fn names_equal(one: &[u8], other: &[u8]) -> bool {
-    one.len() == other.len() && one.last_chunk::<4>() == other.last_chunk() && one == other
+    one.len() == other.len()
+        && match (one.last_chunk::<4>(), other.last_chunk()) {
+            (Some(end), Some(other_end)) => end == other_end && one == other,
+            _ => one.iter().eq(other),
+        }
 }
 
 /// Decodes a score and returns it with the remaining bytes. Rejects NaN, so that scores are totally
@@ -216,18 +283,25 @@ fn take_score(bytes: &[u8]) -> Option<(f64, &[u8])> {
 }
 
 /// Appends a LEB128 varint.
-pub(crate) fn push_varint(mut number: u64, out: &mut Vec<u8>) {
+#[inline]
+pub(crate) fn push_varint(number: u64, out: &mut Vec<u8>) {
+    write_varint(number, |byte| out.push(byte));
+}
+
+#[inline]
+fn write_varint(mut number: u64, mut push: impl FnMut(u8)) {
     while number >= 0x80 {
-        out.push(number as u8 | 0x80);
+        push(number as u8 | 0x80);
         number >>= 7;
     }
-    out.push(number as u8);
+    push(number as u8);
 }
 
 /// Decodes a varint written by [`push_varint`].
+#[inline]
 pub(crate) fn take_varint(bytes: &[u8]) -> Option<(u64, &[u8])> {
     let mut number = 0;
-    for (at, byte) in bytes.iter().take(10).enumerate() {
+    for (at, byte) in bytes.iter().take(VARINT_LEN_MAX).enumerate() {
         number |= u64::from(byte & 0x7f).checked_shl(7 * at as u32)?;
         if *byte < 0x80 {
             return Some((number, &bytes[at + 1..]));
@@ -240,8 +314,13 @@ pub(crate) fn take_varint(bytes: &[u8]) -> Option<(u64, &[u8])> {
 fn take_len(bytes: &[u8]) -> Option<(usize, &[u8])> {
     match bytes.split_first()? {
         (first, rest) if *first < 0x80 => Some((usize::from(*first), rest)),
-        _ => take_varint(bytes).map(|(len, rest)| (len as usize, rest)),
+        _ => take_long_len(bytes),
     }
+}
+
+#[inline(never)]
+fn take_long_len(bytes: &[u8]) -> Option<(usize, &[u8])> {
+    take_varint(bytes).map(|(len, rest)| (len as usize, rest))
 }
 
 /// The rows of a flat collection or a page.
@@ -262,6 +341,13 @@ impl<'a> Rows<'a> {
     #[must_use]
     pub fn of(kind: Kind, flat: &'a [u8]) -> Self {
         Self { layout: kind.into(), rest: flat.get(1..).unwrap_or_default() }
+    }
+
+    #[inline(always)]
+    pub(crate) fn next_encoded(&mut self) -> Option<EncodedRow<'a>> {
+        let before = self.rest;
+        let row = self.next()?;
+        Some(EncodedRow { row, bytes: &before[..before.len() - self.rest.len()] })
     }
 }
 

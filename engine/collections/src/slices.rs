@@ -108,7 +108,7 @@ impl TreeBuilder {
     }
 
     fn push(&mut self, rows: &[u8]) {
-        for page in pages_of(self.config, rows, Side::End) {
+        for page in pages_of(self.config, &[rows], Side::End) {
             self.bytes += page.0.rows().len() as u64;
             self.add(0, Child::of(self.config, page));
         }

@@ -11,13 +11,13 @@ use foldhash::SharedSeed;
 use foldhash::quality::FoldHasher;
 
 use crate::defragment::{ARC_HEADER_LEN, Allocation, Relocator, relocate, size_class};
-use crate::page::{END, Page, PageOp, Side, pages_of};
+use crate::page::{END, Page, PageOp, PageView, Side, pages_of};
 use crate::row::{Layout, Row, Rows};
 
 /// Maximum children of a branch.
 pub(crate) const CHILDREN_MAX: usize = 64;
 const CHILDREN_MIN: usize = CHILDREN_MAX / 4;
-/// Longest page with several rows. With the `Arc` header it takes 2 KiB.
+/// Longest page with several rows, including its marks. With the `Arc` header it takes 2 KiB.
 pub(crate) const PAGE_LEN_MAX: usize = 2032;
 
 /// The sort order of the pages.
@@ -55,27 +55,33 @@ impl TreeConfig {
 
     /// The seek target for a member, a field or a name.
     #[inline]
-    pub(crate) fn seek_to<'a>(self, row: Row<'a>) -> Seek<'a> {
-        if self.order == Order::Hash { Seek::Hash(self.hash_of(&row)) } else { Seek::Row(row) }
+    pub(crate) fn seek_to<'a>(self, row: &'a Row<'a>) -> Seek<'a> {
+        match self.order {
+            Order::Hash => Seek::Hash(self.hash_of(row)),
+            _ => Seek::Row(self.separator_of(row), row),
+        }
     }
 
     /// The separator key of a row.
+    #[inline]
     fn separator_of(self, row: &Row<'_>) -> Separator {
         match self.order {
             Order::Position => (0, 0),
             Order::Hash => (self.hash_of(row).into(), 0),
-            Order::Score => {
-                let (mut start, len) = ([0; 8], row.name.len().min(8));
-                start[..len].copy_from_slice(&row.name[..len]);
-                (score_sort_key(row.score), u64::from_be_bytes(start))
-            }
+            Order::Score => (score_sort_key(row.score), first_word(row.name)),
             Order::Name => {
-                let (mut start, len) = ([0; 16], row.name.len().min(16));
-                start[..len].copy_from_slice(&row.name[..len]);
-                let start = u128::from_be_bytes(start);
-                ((start >> 64) as u64, start as u64)
+                (first_word(row.name), first_word(row.name.get(8..).unwrap_or_default()))
             }
         }
+    }
+}
+
+/// The first eight bytes, padded with zeroes, as an integer with the same ordering.
+#[inline]
+fn first_word(bytes: &[u8]) -> u64 {
+    match bytes.first_chunk() {
+        Some(word) => u64::from_be_bytes(*word),
+        None => (1..).zip(bytes).map(|(at, byte)| u64::from(*byte) << (64 - 8 * at)).sum(),
     }
 }
 
@@ -105,10 +111,16 @@ pub(crate) fn stored_hash(row: &Row<'_>) -> u32 {
 }
 
 /// The hash of a name.
+#[inline]
 pub(crate) fn hash(seed: u64, name: &[u8]) -> u32 {
+    (wide_hash(seed, name) >> 32) as u32
+}
+
+#[inline]
+pub(crate) fn wide_hash(seed: u64, name: &[u8]) -> u64 {
     let mut hasher = FoldHasher::with_seed(seed, SharedSeed::global_fixed());
     hasher.write(name);
-    (hasher.finish() >> 32) as u32
+    hasher.finish()
 }
 
 /// The lower bound of a child's rows: a hash, a score with a member prefix, or a name prefix. No
@@ -137,13 +149,15 @@ pub(crate) enum Seek<'a> {
     Before(u64),
     Hash(u32),
     /// The first row of a sorted set or a stream that is not before this one.
-    Row(Row<'a>),
+    Row(Separator, &'a Row<'a>),
 }
 
 /// The page that a descent reached.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct FoundPage<'a> {
-    pub(crate) rows: &'a [u8],
+    pub(crate) page: PageView<'a>,
+    /// The number of its rows, unless it is a flat collection.
+    pub(crate) len: Option<u64>,
     /// How many rows come before the page.
     pub(crate) before: u64,
     /// The hash at which the next page begins.
@@ -169,20 +183,19 @@ pub(crate) struct Tree {
 }
 
 impl Tree {
-    /// Builds a tree from encoded rows. Rows of a list or a sorted set must already be in order.
+    /// Builds a tree from encoded rows. They must be in order, except in a set or a hash.
     pub(crate) fn of(config: TreeConfig, rows: &[u8]) -> Self {
         if rows.len() <= config.page_len_max {
-            // In a single page, rows stay in the order in which they were added.
             let mut read = Rows { layout: config.layout, rest: rows };
             let count = read.by_ref().count() as u64;
-            let page = Page::of(&rows[..rows.len() - read.rest.len()]);
+            let page = Page::only(config, &rows[..rows.len() - read.rest.len()], count);
             return Self::with_root(Child {
                 separator: (0, 0),
                 rows: count,
                 node: Node::Page(page),
             });
         }
-        let pages = pages_of(config, rows, Side::End).into_iter();
+        let pages = pages_of(config, &[rows], Side::End).into_iter();
         let mut children: Vec<Child> = pages.map(|page| Child::of(config, page)).collect();
         if children.is_empty() {
             return Self::of(config, b"");
@@ -370,7 +383,7 @@ impl Child {
 
     /// Selects the child that contains the target, among `children` with `rows` rows in total.
     /// Returns its index and the target relative to it.
-    #[inline]
+    #[inline(always)]
     fn choose_child<'a>(
         config: TreeConfig,
         rows: u64,
@@ -413,13 +426,11 @@ impl Child {
                 }
                 (at, seek)
             }
-            Seek::Row(row) => {
-                let separator = config.separator_of(&row);
-                let begins = |child: &Self| match child.separator.cmp(&separator) {
-                    Ordering::Equal => {
-                        compare(config.order, &child.first(config.layout), &row).is_le()
-                    }
-                    order => order.is_lt(),
+            Seek::Row(separator, row) => {
+                let wide = |(high, low): Separator| u128::from(high) << 64 | u128::from(low);
+                let begins = |child: &Self| match child.separator == separator {
+                    true => compare(config.order, &child.first(config.layout), row).is_le(),
+                    false => wide(child.separator) < wide(separator),
                 };
                 (children[1..].partition_point(begins), seek)
             }
@@ -441,11 +452,11 @@ impl Child {
 
     /// The rows of the page that `seek` selects.
     #[inline]
-    pub(crate) fn rows_at<'t>(&'t self, config: TreeConfig, mut seek: Seek<'_>) -> &'t [u8] {
+    pub(crate) fn rows_at<'t>(&'t self, config: TreeConfig, mut seek: Seek<'_>) -> PageView<'t> {
         let mut at = self;
         loop {
             match &at.node {
-                Node::Page(page) => return page.rows(),
+                Node::Page(page) => return page.view(),
                 Node::Branch(children) => {
                     let (chosen, rest) = Self::choose_child(config, at.rows, children, seek);
                     (at, seek) = (&children[chosen], rest);
@@ -464,10 +475,20 @@ impl Child {
         let (mut at, mut before, mut next) = (self, 0, None);
         loop {
             match &at.node {
-                Node::Page(page) => return (FoundPage { rows: page.rows(), before, next }, seek),
+                Node::Page(page) => {
+                    return (
+                        FoundPage { page: page.view(), len: Some(at.rows), before, next },
+                        seek,
+                    );
+                }
                 Node::Branch(children) => {
                     let (chosen, rest) = Self::choose_child(config, at.rows, children, seek);
-                    before += children[..chosen].iter().map(|child| child.rows).sum::<u64>();
+                    let rows_of = |some: &[Self]| some.iter().map(|child| child.rows).sum::<u64>();
+                    before += match (seek, rest) {
+                        (Seek::Rank(rank), Seek::Rank(rest)) => rank - rest,
+                        _ if chosen <= children.len() / 2 => rows_of(&children[..chosen]),
+                        _ => at.rows - rows_of(&children[chosen..]),
+                    };
                     let after = children.get(chosen + 1).map(|child| child.separator.0 as u32);
                     (at, seek, next) = (&children[chosen], rest, after.or(next));
                 }
@@ -487,17 +508,16 @@ impl Child {
         let memory = self.own_memory() as i64;
         let new_siblings = match &mut self.node {
             Node::Page(page) => {
-                let bytes = page.rows().len() as i64;
-                let (rows, side) = page.change(config, &with_page_rank(seek, op, self.rows));
-                (delta.rows, delta.side) = (rows, Some(side));
-                delta.bytes += page.rows().len() as i64 - bytes;
-                let mut new_siblings = Vec::new();
-                if page.rows().len() > config.page_len_max {
-                    let mut pages = pages_of(config, page.rows(), side);
-                    *page = pages.remove(0).0;
-                    new_siblings = pages.into_iter().map(|page| Self::of(config, page)).collect();
+                let op = with_page_rank(seek, op, self.rows);
+                let Some(splice) = op.splice(config, page.view()) else { return Vec::new() };
+                (delta.rows, delta.side) = (splice.added as i64, Some(page.side_of(&splice)));
+                delta.bytes = splice.bytes.len() as i64 - splice.span.len() as i64;
+                let pages =
+                    page.change(config, &splice, self.rows.saturating_add_signed(delta.rows));
+                match pages.is_empty() {
+                    true => Vec::new(),
+                    false => pages.into_iter().map(|page| Self::of(config, page)).collect(),
                 }
-                new_siblings
             }
             Node::Branch(children) => {
                 let (chosen, seek) = Self::choose_child(config, self.rows, children, seek);
@@ -507,7 +527,7 @@ impl Child {
                     delta.memory += own_memory(&new_siblings);
                     children.splice(chosen + 1..chosen + 1, new_siblings);
                 }
-                Self::rebalance(children, chosen, delta);
+                Self::rebalance(config, children, chosen, delta);
                 if children.len() > CHILDREN_MAX {
                     let kept = match delta.side {
                         Some(Side::End) => CHILDREN_MAX,
@@ -529,7 +549,7 @@ impl Child {
     }
 
     /// Removes an empty child, or merges a small one with its neighbour.
-    fn rebalance(children: &mut Vec<Self>, at: usize, delta: &mut Delta) {
+    fn rebalance(config: TreeConfig, children: &mut Vec<Self>, at: usize, delta: &mut Delta) {
         if children.len() == 1 {
             return;
         }
@@ -548,7 +568,9 @@ impl Child {
         let [one, next] = &mut children[left..left + 2] else { return };
         let own_bytes = (one.own_memory() + next.own_memory()) as i64;
         let joined = match (&mut one.node, &next.node) {
-            (Node::Page(page), Node::Page(next)) => page.try_merge(next),
+            (Node::Page(page), Node::Page(other)) => {
+                page.try_merge(config, other, [one.rows, next.rows])
+            }
             (Node::Branch(below), Node::Branch(next)) => {
                 let fits = below.len() + next.len() <= CHILDREN_MAX / 4 * 3;
                 if fits {
@@ -571,9 +593,7 @@ fn with_page_rank<'a>(seek: Seek<'_>, op: PageOp<'a>, rows: u64) -> PageOp<'a> {
     match (seek, op) {
         (Seek::Before(rank), PageOp::Insert(_, row)) if rank == rows => PageOp::Insert(END, row),
         (Seek::Before(rank), PageOp::Insert(_, row)) => PageOp::Insert(rank as usize, row),
-        (Seek::Rank(rank), PageOp::Cut(_, count)) => {
-            PageOp::Cut(rank as usize, rank as usize + count)
-        }
+        (Seek::Rank(rank), PageOp::Cut(_, count)) => PageOp::Cut(rank as usize, count),
         _ => op,
     }
 }

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use crate::collection::{COMPACT_PAGE_LEN_MAX, HAS_EXPIRY, encoding, scores_config, tree_config};
-use crate::page::{count_before, find, scores_of};
-use crate::row::{Kind, Layout, Row, Rows, names_equal};
+use crate::page::PageView;
+use crate::row::{Kind, Layout, Row, Rows};
 use crate::tree::{Child, FoundPage, Order, Seek, TreeConfig, hash, score_sort_key, stored_hash};
 
 /// A borrowed, read-only view of a collection.
@@ -27,6 +27,7 @@ enum Storage<'a> {
 
 impl<'a> View<'a> {
     /// A view of a flat collection; empty input gives an empty collection.
+    #[inline]
     #[must_use]
     pub fn flat(kind: Kind, seed: u64, flat: &'a [u8]) -> Self {
         let (form, rows) = flat.split_first().unwrap_or((&0, b""));
@@ -34,6 +35,7 @@ impl<'a> View<'a> {
         Self { kind, form: *form, config, storage, scores: None, now: 0.0 }
     }
 
+    #[inline]
     pub(crate) fn of_tree(
         kind: Kind,
         form: u8,
@@ -47,6 +49,7 @@ impl<'a> View<'a> {
 
     /// This view without the fields that have expired by `wall_ms`, in Unix milliseconds. Ranks
     /// still count them.
+    #[inline]
     #[must_use]
     pub fn at(self, wall_ms: u64) -> Self {
         Self { now: if self.has_expiries() { wall_ms as f64 } else { 0.0 }, ..self }
@@ -58,7 +61,7 @@ impl<'a> View<'a> {
     }
 
     #[inline]
-    fn is_visible(&self, row: &Row<'_>) -> bool {
+    pub(crate) fn is_visible(&self, row: &Row<'_>) -> bool {
         self.now == 0.0 || row.score == 0.0 || row.score > self.now
     }
 
@@ -69,8 +72,8 @@ impl<'a> View<'a> {
             _ if self.now == 0.0 => 0,
             Some(scores) => {
                 let (row, config) = (Row::scored(b"", self.now + 1.0), self.scores_config());
-                let found = scores.page(config, Seek::Row(row)).0;
-                found.before + count_before(config, found.rows, &row)
+                let found = scores.page(config, config.seek_to(&row)).0;
+                found.before + found.page.lower_bound(config, &row).rank as u64
             }
             None => self.rows_from(0).filter(|row| !self.is_visible(row)).count() as u64,
         }
@@ -92,8 +95,8 @@ impl<'a> View<'a> {
         let first = match self.scores {
             Some(scores) => scores.first(Layout::Scores).expires_at_ms(),
             None => {
-                let expiries = self.rows_from(0).map(|row| row.expires_at_ms());
-                expiries.filter(|ms| *ms > 0).min().unwrap_or(0)
+                let expiries = self.read(self.page(Seek::Rank(0)).0.page.rows).map(|row| row.score);
+                expiries.filter(|ms| *ms > 0.0).min_by(f64::total_cmp)? as u64
             }
         };
         Some(first).filter(|ms| *ms > 0)
@@ -111,12 +114,12 @@ impl<'a> View<'a> {
             return view.rows_from(0).filter(is_due).take(count).map(|row| row.name).collect();
         };
         let found = scores.page(view.scores_config(), Seek::Rank(0)).0;
-        let due = Rows { layout: Layout::Scores, rest: found.rows }.take_while(is_due).take(count);
+        let due = found.page.rows_from(Layout::Scores, 0).take_while(is_due).take(count);
         let mut due: Vec<(u32, f64)> = due.map(|row| (stored_hash(&row), row.score)).collect();
         // Two fields may have the same hash and expiry time, and are found together.
         due.dedup();
         let named = |(hash, expiry): (u32, f64)| {
-            let rows = view.read(view.page(Seek::Hash(hash)).0.rows);
+            let rows = view.read(view.page(Seek::Hash(hash)).0.page.rows);
             rows.filter(move |row| row.score == expiry && view.config.hash_of(row) == hash)
         };
         due.into_iter().flat_map(named).map(|row| row.name).collect()
@@ -130,6 +133,14 @@ impl<'a> View<'a> {
     #[must_use]
     pub fn kind(&self) -> Kind {
         self.kind
+    }
+
+    pub(crate) fn form(&self) -> u8 {
+        self.form
+    }
+
+    pub(crate) fn seed(&self) -> u64 {
+        self.config.seed
     }
 
     /// The `OBJECT ENCODING` that Redis would report.
@@ -146,24 +157,34 @@ impl<'a> View<'a> {
     /// Number of rows.
     #[must_use]
     pub fn len(&self) -> u64 {
-        let total = match self.storage {
+        self.stored_len().saturating_sub(self.hidden())
+    }
+
+    /// Number of rows, including hidden ones.
+    pub(crate) fn stored_len(&self) -> u64 {
+        match self.storage {
             Storage::Flat(rows) => self.read(rows).count() as u64,
             Storage::Tree(root) => root.rows,
-        };
-        total.saturating_sub(self.hidden())
+        }
     }
 
     /// Whether it has no rows.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.len() == 0
+        match self.storage {
+            Storage::Flat(rows) => !self.read(rows).any(|row| self.is_visible(&row)),
+            Storage::Tree(_) => self.len() == 0,
+        }
     }
 
-    pub(crate) fn is_one_page(&self) -> bool {
-        match self.storage {
-            Storage::Flat(rows) => rows.len() <= COMPACT_PAGE_LEN_MAX,
-            Storage::Tree(root) => root.is_page(),
-        }
+    /// All rows, including hidden ones, if they are in one page or would fit into one.
+    pub(crate) fn only_page(&self) -> Option<Rows<'a>> {
+        let rows = match self.storage {
+            Storage::Flat(rows) => rows,
+            Storage::Tree(root) if root.is_page() => root.rows_at(self.config, Seek::Rank(0)).rows,
+            Storage::Tree(_) => return None,
+        };
+        (rows.len() <= COMPACT_PAGE_LEN_MAX).then(|| self.read(rows))
     }
 
     fn read(&self, rows: &'a [u8]) -> Rows<'a> {
@@ -173,7 +194,9 @@ impl<'a> View<'a> {
     /// The page that `seek` selects, and the rank within it if `seek` is by rank.
     fn page(&self, seek: Seek<'_>) -> (FoundPage<'a>, usize) {
         let (found, seek) = match self.storage {
-            Storage::Flat(rows) => (FoundPage { rows, before: 0, next: None }, seek),
+            Storage::Flat(rows) => {
+                (FoundPage { page: PageView::flat(rows), len: None, before: 0, next: None }, seek)
+            }
             Storage::Tree(root) => root.page(self.config, seek),
         };
         let (Seek::Rank(rank) | Seek::Before(rank)) = seek else { return (found, 0) };
@@ -181,32 +204,36 @@ impl<'a> View<'a> {
     }
 
     /// The row of a member or a field.
-    #[inline]
     #[must_use]
     pub fn get(&self, name: &[u8]) -> Option<Row<'a>> {
-        if matches!(self.config.order, Order::Hash | Order::Name) {
-            return self.find(Row::named(name)).filter(|row| self.is_visible(row));
+        let root = match self.storage {
+            Storage::Flat(rows) => {
+                let (row, _) = PageView::flat(rows).find_name(self.config.layout, name)?;
+                return self.is_visible(&row).then_some(row);
+            }
+            Storage::Tree(root) => root,
+        };
+        let find = |row: &Row<'_>| {
+            let page = root.rows_at(self.config, self.config.seek_to(row));
+            page.find(self.config, row).map(|(found, _)| found)
+        };
+        match (self.config.order, self.scores) {
+            (Order::Hash | Order::Name, _) => {
+                find(&Row::named(name)).filter(|it| self.is_visible(it))
+            }
+            (_, None) => {
+                let only_page = root.rows_at(self.config, Seek::Rank(0));
+                only_page.find_name(self.config.layout, name).map(|(row, _)| row)
+            }
+            (_, Some(scores)) => {
+                let hash = hash(self.config.seed, name);
+                let page = scores.rows_at(self.scores_config(), Seek::Hash(hash));
+                // Other members may have the same hash.
+                page.rows_from(Layout::Scores, page.first_from_hash(self.scores_config(), hash))
+                    .take_while(|entry| stored_hash(entry) == hash)
+                    .find_map(|entry| find(&Row::scored(name, entry.score)))
+            }
         }
-        let Some(scores) = self.scores else {
-            return self
-                .pages()
-                .flat_map(|rows| self.read(rows))
-                .find(|row| names_equal(row.name, name));
-        };
-        let hash = hash(self.config.seed, name);
-        // Other members may have the same hash.
-        scores_of(hash, scores.rows_at(self.scores_config(), Seek::Hash(hash)))
-            .find_map(|(row, _)| self.find(Row { name, ..row }))
-    }
-
-    /// The stored row that matches `row`.
-    #[inline]
-    fn find(&self, row: Row<'_>) -> Option<Row<'a>> {
-        let rows = match self.storage {
-            Storage::Flat(rows) => rows,
-            Storage::Tree(root) => root.rows_at(self.config, self.config.seek_to(row)),
-        };
-        self.read(&rows[find(self.config.layout, rows, &row)?]).next()
     }
 
     /// The number of rows of a sorted set that precede this score and member, which need not exist.
@@ -214,8 +241,8 @@ impl<'a> View<'a> {
     #[must_use]
     pub fn rank(&self, score: f64, member: &[u8]) -> u64 {
         let row = Row { name: member, value: b"", score };
-        let found = self.page(Seek::Row(row)).0;
-        found.before + count_before(self.config, found.rows, &row)
+        let found = self.page(self.config.seek_to(&row)).0;
+        found.before + found.page.lower_bound(self.config, &row).rank as u64
     }
 
     /// All rows in their order.
@@ -230,51 +257,41 @@ impl<'a> View<'a> {
 
     /// The rows starting at this rank, including hidden ones.
     pub fn rows_from(&self, rank: u64) -> impl Iterator<Item = Row<'a>> + use<'a> {
-        let view = *self;
-        let (found, first) = view.page(Seek::Rank(rank));
-        let mut next = found.before;
-        let mut rows = view.read(found.rows);
-        for _ in 0..first {
-            next += u64::from(rows.next().is_some());
-        }
-        std::iter::from_fn(move || {
-            let row = rows.next().or_else(|| {
-                let (found, _) = view.page(Seek::Rank(next));
-                // The page that has just ended was the last one.
-                rows = view.read(if found.before == next { found.rows } else { b"" });
+        let (view, (mut rows, mut next)) = (*self, self.page_rows_from(rank));
+        std::iter::from_fn(
+            #[inline(always)]
+            move || {
+                if rows.rest.is_empty() {
+                    (rows, next) = view.page_rows_from(next?);
+                }
                 rows.next()
-            });
-            next += u64::from(row.is_some());
-            row
-        })
+            },
+        )
+    }
+
+    /// The rows from a rank to the end of its page, and the rank at which another page begins.
+    fn page_rows_from(&self, rank: u64) -> (Rows<'a>, Option<u64>) {
+        let ((found, first), layout) = (self.page(Seek::Rank(rank)), self.config.layout);
+        let next = found.len.map(|len| found.before + len).filter(|next| *next < self.stored_len());
+        (found.page.rows_from(layout, found.page.boundary(layout, first).offset), next)
     }
 
     /// The rows before this rank, in reverse order.
     pub fn rows_before(&self, rank: u64) -> impl Iterator<Item = Row<'a>> + use<'a> {
-        let (view, mut next, mut rows) = (*self, rank, Vec::new());
+        let (view, mut next) = (*self, rank);
+        // Rows can only be decoded forwards, so this has the starts of those since the last mark.
+        let mut starts: Vec<&[u8]> = Vec::new();
         std::iter::from_fn(move || {
-            if rows.is_empty() && next > 0 {
-                let (found, first) = view.page(Seek::Rank(next - 1));
-                rows = view.read(found.rows).take(first + 1).collect();
-                next = found.before;
+            if starts.is_empty() {
+                let (found, last) = view.page(Seek::Rank(next.checked_sub(1)?));
+                let mark = found.page.mark_before(last);
+                let mut rows = found.page.rows_from(view.config.layout, mark.offset);
+                let count = (last + 1 - mark.rank).min(rows.rest.len());
+                starts.reserve(count);
+                starts.extend((0..count).map_while(|_| Some(rows.next_encoded()?.bytes)));
+                next = found.before + mark.rank as u64;
             }
-            rows.pop()
-        })
-    }
-
-    /// The rows of each page.
-    pub(crate) fn pages(&self) -> impl Iterator<Item = &'a [u8]> + use<'a> {
-        let (view, mut next) = (*self, Some(0));
-        std::iter::from_fn(move || {
-            let (found, _) = view.page(Seek::Rank(next?));
-            next = match view.storage {
-                Storage::Flat(_) => None,
-                Storage::Tree(root) => {
-                    let after = found.before + view.read(found.rows).count() as u64;
-                    (after < root.rows).then_some(after)
-                }
-            };
-            Some(found.rows)
+            view.read(starts.pop()?).next()
         })
     }
 
@@ -284,11 +301,15 @@ impl<'a> View<'a> {
     pub fn scan(&self, cursor: u64, count: usize, visit: &mut dyn FnMut(Row<'a>)) -> u64 {
         let Ok(from) = u32::try_from(cursor) else { return 0 };
         match (self.storage, self.scores) {
-            (Storage::Tree(root), _) if self.config.order == Order::Hash => {
-                let is_next =
-                    |row: &Row<'a>| self.config.hash_of(row) >= from && self.is_visible(row);
-                let rows = |row: Row<'a>| is_next(&row).then(|| visit(row));
-                pages_from(root, self.config, from, count, rows)
+            (Storage::Tree(root), _) if self.config.order == Order::Hash && !root.is_page() => {
+                let mut visited = 0;
+                scan_by_hash(root, self.config, from, |row| {
+                    if self.is_visible(&row) {
+                        visit(row);
+                        visited += 1;
+                    }
+                    visited >= count
+                })
             }
             (Storage::Tree(_), Some(scores)) => self.scan_scores(scores, from, count, visit),
             _ => {
@@ -309,61 +330,58 @@ impl<'a> View<'a> {
         count: usize,
         visit: &mut dyn FnMut(Row<'a>),
     ) -> u64 {
-        let config = self.scores_config();
-        let (mut runs, mut rows, mut examined, mut next) = (BTreeMap::new(), 0, 0, from);
-        loop {
-            let after = pages_from(scores, config, next, 1, |row| {
-                (config.hash_of(&row) >= next).then(|| {
-                    rows += 1;
-                    runs.entry(score_sort_key(row.score)).or_insert_with(|| {
-                        let start = self.rank(row.score, b"");
-                        let end = match row.score.next_up() {
-                            above if above > row.score => self.rank(above, b""),
-                            _ => self.len(),
-                        };
-                        examined += end - start;
-                        start..end
-                    });
-                })
+        let (mut runs, mut rows, mut examined) = (BTreeMap::new(), 0, 0);
+        let next = scan_by_hash(scores, self.scores_config(), from, |entry| {
+            rows += 1;
+            runs.entry(score_sort_key(entry.score)).or_insert_with(|| {
+                let start = self.rank(entry.score, b"");
+                let end = match entry.score.next_up() {
+                    above if above > entry.score => self.rank(above, b"").max(start),
+                    _ => self.len(),
+                };
+                examined += end - start;
+                start..end
             });
-            next = after as u32;
-            if next == 0 || rows >= count as u64 && examined <= EXAMINED_PER_ROW_MAX * rows {
-                break;
-            }
-        }
+            rows >= count as u64 && examined <= EXAMINED_PER_ROW_MAX * rows
+        });
         for run in runs.into_values() {
             for row in self.rows_from(run.start).take((run.end - run.start) as usize) {
                 let hash = hash(self.config.seed, row.name);
-                if hash >= from && (next == 0 || hash < next) {
+                if hash >= from && (next == 0 || u64::from(hash) < next) {
                     visit(row);
                 }
             }
         }
-        next.into()
+        next
     }
 }
 
 /// Rows of a sorted set that a scan may examine per row that it visits.
 const EXAMINED_PER_ROW_MAX: u64 = 64;
 
-/// Visits pages in hash order until `visit` has accepted `count` rows. Returns the hash at which
-/// the next page begins; 0 at the end.
-fn pages_from<'a>(
+/// Visits rows in the order of their hashes, starting at `from`, until `visit` has had enough.
+/// Returns the hash at which to continue; 0 at the end.
+fn scan_by_hash<'a>(
     root: &'a Child,
     config: TreeConfig,
     mut from: u32,
-    count: usize,
-    mut visit: impl FnMut(Row<'a>) -> Option<()>,
+    mut visit: impl FnMut(Row<'a>) -> bool,
 ) -> u64 {
-    let mut visited = 0;
+    let mut has_enough = false;
     loop {
         let (found, _) = root.page(config, Seek::Hash(from));
-        let rows = Rows { layout: config.layout, rest: found.rows };
-        visited += rows.filter_map(&mut visit).count();
+        for row in found.page.rows_from(config.layout, found.page.first_from_hash(config, from)) {
+            // A cursor cannot separate rows with the same hash.
+            let hash = config.hash_of(&row);
+            if has_enough && hash > from {
+                return hash.into();
+            }
+            (has_enough, from) = (visit(row), hash.max(from));
+        }
         // Pages that another node has sent may be in any order.
         match found.next.filter(|next| *next > from) {
-            Some(next) if visited < count => from = next,
-            next => return next.unwrap_or(0).into(),
+            Some(next) => from = next,
+            None => return 0,
         }
     }
 }

@@ -4,7 +4,9 @@ use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use std::sync::Arc;
 
-use velodrome_collections::{Builder, Collection, Edits, FLAT_LEN_MAX, Kind, Row, Slices, View};
+use velodrome_collections::{
+    Builder, Collection, Edits, FLAT_LEN_MAX, Kind, Row, Slices, View, edit_flat,
+};
 
 const SEED: u64 = 7;
 
@@ -94,7 +96,7 @@ fn compare(kind: Kind, view: &View<'_>, model: &Model, rng: &mut SmallRng) {
     if kind == Kind::List {
         return;
     }
-    for row in expected.iter().take(50) {
+    for row in expected.iter().step_by(1 + expected.len() / 200) {
         assert_eq!(view.get(row.name), Some(*row));
         assert_eq!(view.get(&[row.name, b"!"].concat()), None);
     }
@@ -196,6 +198,72 @@ fn collections_match_the_model() {
 }
 
 #[test]
+fn flat_edits_and_batches_give_the_bytes_of_single_edits() {
+    let mut rng = SmallRng::seed_from_u64(4);
+    for kind in Kind::ALL.repeat(150) {
+        let (mut model, mut collection) = (Model::new(), Collection::read(kind, SEED, b""));
+        let (mut flat, has_integers) = (Vec::new(), kind == Kind::Set && rng.random());
+        for _ in 0..12 {
+            let mut batch = Vec::new();
+            for _ in 0..rng.random_range(1..20) {
+                let mut edits = Edits::new(kind);
+                match has_integers && rng.random_ratio(59, 60) {
+                    true => {
+                        edits.put(&Row::named(rng.random_range(-99..99).to_string().as_bytes()))
+                    }
+                    false => change(kind, 31, &mut rng, &mut model, &mut edits),
+                }
+                collection.apply(edits.as_bytes());
+                batch.extend_from_slice(edits.as_bytes());
+            }
+            if let Some(grown) = edit_flat(kind, SEED, &mut flat, &batch) {
+                assert!(grown.flat_len() > FLAT_LEN_MAX);
+                assert!(grown.view().rows().eq(collection.view().rows()), "{kind:?}");
+                break;
+            }
+            // Redis gives no order to a hash table.
+            if collection.view().encoding() == "hashtable" {
+                assert_eq!((flat[0], flat.len()), (collection.form(), collection.flat_len()));
+                break;
+            }
+            let mut expected = Vec::new();
+            collection.append_to(&mut expected);
+            assert_eq!(flat, expected, "{kind:?}");
+        }
+    }
+}
+
+#[test]
+fn a_scan_stops_within_a_page() {
+    let names: Vec<String> = (0..5_000).map(|number| format!("m{number}")).collect();
+    for kind in [Kind::Set, Kind::Sorted] {
+        let rows = names.iter().zip(0..).map(|(name, at)| Row::scored(name.as_bytes(), at.into()));
+        let collection = Collection::read(kind, SEED, &velodrome_collections::flat(kind, rows));
+        let mut count = 0;
+        assert!(collection.view().scan(1 << 31, 10, &mut |_| count += 1) > 1 << 31);
+        assert_eq!(count, 10);
+    }
+}
+
+#[test]
+fn rows_behind_a_very_long_one_are_found() {
+    for kind in [Kind::Hash, Kind::Stream] {
+        let (mut collection, long) = (Collection::read(kind, SEED, b""), vec![7; 70_000]);
+        let names: Vec<String> = (0..600).map(|number| format!("{number:04}")).collect();
+        for (step, value) in [(1, &b"short"[..]), (37, &long), (1, b"")] {
+            let mut edits = Edits::new(kind);
+            names.iter().step_by(step).for_each(|it| edits.put(&Row::pair(it.as_bytes(), value)));
+            collection.apply(edits.as_bytes());
+            for (at, name) in names.iter().enumerate() {
+                let found = collection.view().get(name.as_bytes()).expect("it was put");
+                assert_eq!(found.value == value, at % step == 0);
+            }
+        }
+        assert_eq!(collection.memory(), collection.recount_memory());
+    }
+}
+
+#[test]
 fn memory_is_counted_and_freed_in_steps() {
     for kind in Kind::ALL {
         let mut rng = SmallRng::seed_from_u64(9);
@@ -232,6 +300,7 @@ fn arbitrary_bytes_do_not_panic() {
             let mut collection = Collection::read(kind, SEED, &flat);
             collection.apply(&edits);
             assert_eq!(collection.view().rows().count() as u64, collection.len());
+            _ = edit_flat(kind, SEED, &mut flat.clone(), &edits);
             View::flat(kind, SEED, &flat).scan(3, 5, &mut |_| ());
             let mut builder = Builder::new(kind, SEED);
             [(false, &flat), (true, &edits), (false, &edits), (true, &flat)]

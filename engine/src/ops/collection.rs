@@ -6,7 +6,7 @@
 use core::num::NonZeroU64;
 use std::sync::Arc;
 
-use velodrome_collections::{Collection, Edits, FLAT_LEN_MAX, Kind};
+use velodrome_collections::{Collection, Edits, Kind, Rows, edit_flat};
 
 use crate::change::{Cause, Change, Effect, Effects, NewItem, Source, Version};
 use crate::engine::Engine;
@@ -115,44 +115,34 @@ impl<E: Effects> Engine<E> {
         edit: &Edit<'_>,
         now_ms: u64,
     ) -> Result<(), EngineError> {
-        let flat = match found.map(|at| self.item(at).value) {
-            Some(ValueRef::Collection(collection)) => {
-                let (len, max) =
-                    (collection.flat_len() + edit.bytes.len(), COLLECTION_LEN_BYTES_MAX);
-                if edit.adds && len > max {
-                    return Err(EngineError::CollectionTooLong { len, max });
-                }
-                let at = found.expect("the item has a record");
-                self.mark_used(at);
-                return self.edit_out_of_line(key, at, edit, now_ms);
+        if let Some(at) = found
+            && let ValueRef::Collection(collection) = self.item(at).value
+        {
+            let (len, max) = (collection.flat_len() + edit.bytes.len(), COLLECTION_LEN_BYTES_MAX);
+            if edit.adds && len > max {
+                return Err(EngineError::CollectionTooLong { len, max });
             }
-            Some(value) => value.as_bytes(),
-            None => Default::default(),
-        };
-        let mut collection = Collection::read(edit.kind, self.collection_seed(), &flat);
-        collection.apply(edit.bytes);
-        if collection.is_empty() {
-            if let Some(at) = found {
-                self.remove(key.hash(), at, Cause::Deleted, edit.source_version);
-                self.enforce_limit(now_ms);
-            }
-            return Ok(());
+            self.mark_used(at);
+            return self.edit_out_of_line(key, at, edit, now_ms);
         }
+        let mut flat = core::mem::take(&mut self.scratch);
+        flat.clear();
+        found.into_iter().for_each(|at| self.item(at).value.append_to(&mut flat));
+        let value = match edit_flat(edit.kind, self.collection_seed(), &mut flat, edit.bytes) {
+            Some(collection) => Some(Source::Collection(Arc::new(collection))),
+            None => Rows::of(edit.kind, &flat).next().map(|_| Source::Inline(&flat)),
+        };
         let meta = found.map_or(new, |at| self.segments.record(at).meta());
         let meta = Meta { tag: edit.kind.tag(), ..meta };
-        let mut flat = core::mem::take(&mut self.scratch);
-        let value = match collection.flat_len() {
-            ..=FLAT_LEN_MAX => {
-                flat.clear();
-                collection.append_to(&mut flat);
-                Source::Inline(&flat)
+        let stored = match (value.map(|value| NewItem { key, found, value, meta }), found) {
+            (Some(item), _) if edit.adds => self.store(item, edit.source_version, now_ms).map(drop),
+            (Some(item), _) => self.store_shrunk(item, edit.source_version, now_ms),
+            (None, Some(at)) => {
+                self.remove(key.hash(), at, Cause::Deleted, edit.source_version);
+                self.enforce_limit(now_ms);
+                Ok(())
             }
-            _ => Source::Collection(Arc::new(collection)),
-        };
-        let item = NewItem { key, found, value, meta };
-        let stored = match edit.adds {
-            true => self.store(item, edit.source_version, now_ms).map(|_| ()),
-            false => self.store_shrunk(item, edit.source_version, now_ms),
+            (None, None) => Ok(()),
         };
         self.scratch = flat;
         stored

@@ -419,7 +419,8 @@ const CPU: [Setting; 5] = [
         "Maximum number of shards that serve client connections; auto uses every shard or, if \
          there are more shards than CPUs, one per CPU",
         |c, text| {
-            auto_or(text, |text| parse_integer(text, 1, SHARDS_MAX)).map(|n| c.connection_shards = n)
+            auto_or(text, |text| parse_integer(text, 1, SHARDS_MAX))
+                .map(|n| c.connection_shards = n)
         },
         |c| c.connection_shards.map_or("auto".into(), |n| n.to_string()),
     ),

@@ -192,7 +192,7 @@ pub(crate) fn shard_for(
     same_cpu
         .map(|shard| shard as u16)
         .filter(|shard| usize::from(*shard) < node_state.connection_shards)
-.filter(|shard| count(shard) < count_max)
+        .filter(|shard| count(shard) < count_max)
         .unwrap_or(least_loaded)
 }
 

@@ -1,0 +1,192 @@
+//! Searches in the rows of a page or of a flat collection.
+
+use core::ops::Range;
+
+use super::marks::{Boundary, Mark};
+use crate::row::{Layout, Row, Rows, SCORES_ROW_LEN, names_equal};
+use crate::tree::{Order, PAGE_LEN_MAX, TreeConfig, compare};
+
+/// Encoded rows, with their marks if they have any. Rows of a set or a hash are sorted by hash
+/// exactly if they do.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct PageView<'a> {
+    pub(crate) rows: &'a [u8],
+    pub(super) marks: &'a [Mark],
+}
+
+/// A row with its byte range.
+pub(crate) type FoundRow<'a> = (Row<'a>, Range<usize>);
+
+impl<'a> PageView<'a> {
+    /// The rows of a flat collection.
+    pub(crate) fn flat(rows: &'a [u8]) -> Self {
+        Self { rows, marks: &[] }
+    }
+
+    /// The rows from a byte offset on.
+    #[inline]
+    pub(crate) fn rows_from(self, layout: Layout, offset: usize) -> Rows<'a> {
+        Rows { layout, rest: &self.rows[offset..] }
+    }
+
+    /// The last mark at or before a rank, or else the start.
+    #[inline]
+    pub(crate) fn mark_before(self, rank: usize) -> Boundary {
+        let mut marks = self.marks.iter().rev().map(|mark| Boundary::of(*mark));
+        marks.find(|mark| mark.rank <= rank).unwrap_or_default()
+    }
+
+    /// The start of the row with this rank, or the end.
+    #[inline]
+    pub(crate) fn boundary(self, layout: Layout, rank: usize) -> Boundary {
+        let mark = self.mark_before(rank);
+        self.skip(layout, mark, rank - mark.rank)
+    }
+
+    /// The boundary `count` rows further on, or the end.
+    pub(crate) fn skip(self, layout: Layout, from: Boundary, count: usize) -> Boundary {
+        let mut rows = self.rows_from(layout, from.offset);
+        let rank = from.rank + rows.by_ref().take(count).count();
+        Boundary { offset: self.rows.len() - rows.rest.len(), rank }
+    }
+
+    /// The row that begins at a byte offset.
+    #[inline]
+    pub(crate) fn row_at(self, layout: Layout, offset: usize) -> Option<FoundRow<'a>> {
+        let (row, rest) = Row::take(layout, &self.rows[offset..])?;
+        Some((row, offset..self.rows.len() - rest.len()))
+    }
+
+    /// The row that matches `row`: by name in a set, a hash or a stream, otherwise by name and
+    /// score.
+    #[inline]
+    pub(crate) fn find(self, config: TreeConfig, row: &Row<'_>) -> Option<FoundRow<'a>> {
+        match (config.order, config.layout) {
+            (Order::Hash, Layout::Scores) => {
+                let start = self.first_score_from(config.hash_of(row));
+                let offsets = (start..self.rows.len()).step_by(SCORES_ROW_LEN);
+                let rows = offsets.map_while(|offset| self.row_at(Layout::Scores, offset));
+                rows.take_while(|it| it.0.name == row.name).find(|it| it.0.score == row.score)
+            }
+            (Order::Hash | Order::Position, layout) => {
+                self.find_name_in(layout, self.span_of_hash(config, row), row.name)
+            }
+            (order, layout) => {
+                let found = self.row_at(layout, self.lower_bound(config, row).offset);
+                found.filter(|(other, _)| compare(order, other, row).is_eq())
+            }
+        }
+    }
+
+    /// The first row with this name, whatever the order.
+    pub(crate) fn find_name(self, layout: Layout, name: &[u8]) -> Option<FoundRow<'a>> {
+        self.find_name_in(layout, 0..self.rows.len(), name)
+    }
+
+    /// The start of the first row that is not before `row`, in the order of scores or of names.
+    pub(crate) fn lower_bound(self, config: TreeConfig, row: &Row<'_>) -> Boundary {
+        let by_score = |other: &Row<'_>| compare(Order::Score, other, row).is_lt();
+        match config.layout {
+            Layout::Scores => {
+                let entries = self.rows.as_chunks::<SCORES_ROW_LEN>().0;
+                let rank = entries.partition_point(|entry| {
+                    Row::take(Layout::Scores, entry).is_some_and(|(other, _)| by_score(&other))
+                });
+                Boundary { offset: rank * SCORES_ROW_LEN, rank }
+            }
+            Layout::Scored => self.partition_point(Layout::Scored, by_score),
+            layout => self.partition_point(layout, |it| compare(Order::Name, it, row).is_lt()),
+        }
+    }
+
+    /// The offset of the first row with this or a higher hash, in a page that is sorted by hash.
+    pub(crate) fn first_from_hash(self, config: TreeConfig, hash: u32) -> usize {
+        match config.layout {
+            Layout::Scores => self.first_score_from(hash),
+            layout => self.partition_point(layout, |row| config.hash_of(row) < hash).offset,
+        }
+    }
+
+    fn first_score_from(self, hash: u32) -> usize {
+        let entries = self.rows.as_chunks::<SCORES_ROW_LEN>().0;
+        let hash_at = |at: usize| {
+            let [a, b, c, d, ..] = entries[at];
+            u32::from_le_bytes([a, b, c, d])
+        };
+        let Some(last) = entries.len().checked_sub(1) else { return 0 };
+        // Hashes are uniform, so interpolation is off by a few entries only.
+        let range = hash_at(last).saturating_sub(hash_at(0)).max(1);
+        let guess = u64::from(hash.saturating_sub(hash_at(0))) * last as u64 / u64::from(range);
+        let mut at = last.min(guess as usize);
+        while at > 0 && hash_at(at - 1) >= hash {
+            at -= 1;
+        }
+        while at <= last && hash_at(at) < hash {
+            at += 1;
+        }
+        at * SCORES_ROW_LEN
+    }
+
+    /// The start of the first row for which `is_before` is false.
+    #[inline(always)]
+    pub(super) fn partition_point(
+        self,
+        layout: Layout,
+        is_before: impl Fn(&Row<'a>) -> bool,
+    ) -> Boundary {
+        let mut at = self.last_mark_before(layout, &is_before).0;
+        while let Some((row, span)) = self.row_at(layout, at.offset)
+            && is_before(&row)
+        {
+            at = Boundary { offset: span.end, rank: at.rank + 1 };
+        }
+        at
+    }
+
+    /// The last mark whose row satisfies `is_before`, or else the start; and the marks after it.
+    #[inline(always)]
+    fn last_mark_before(
+        self,
+        layout: Layout,
+        is_before: impl Fn(&Row<'a>) -> bool,
+    ) -> (Boundary, &'a [Mark]) {
+        prefetch(self.rows);
+        let (before, after) = self.marks.split_at(self.marks.partition_point(|mark| {
+            self.row_at(layout, Boundary::of(*mark).offset).is_some_and(|(row, _)| is_before(&row))
+        }));
+        (before.last().map(|mark| Boundary::of(*mark)).unwrap_or_default(), after)
+    }
+
+    /// A byte range that has all rows with the hash of `row`.
+    fn span_of_hash(self, config: TreeConfig, row: &Row<'_>) -> Range<usize> {
+        if self.marks.is_empty() {
+            prefetch(self.rows);
+            return 0..self.rows.len();
+        }
+        let hash = config.hash_of(row);
+        let (start, after) = self.last_mark_before(config.layout, |it| config.hash_of(it) < hash);
+        let is_beyond = |offset: &usize| {
+            self.row_at(config.layout, *offset).is_none_or(|(it, _)| config.hash_of(&it) > hash)
+        };
+        let end = after.iter().map(|mark| Boundary::of(*mark).offset).find(is_beyond);
+        start.offset..end.unwrap_or(self.rows.len())
+    }
+
+    fn find_name_in(self, layout: Layout, span: Range<usize>, name: &[u8]) -> Option<FoundRow<'a>> {
+        let mut rows = Rows { layout, rest: &self.rows[span.clone()] };
+        loop {
+            let start = span.end - rows.rest.len();
+            let row = rows.next()?;
+            if names_equal(row.name, name) {
+                return Some((row, start..span.end - rows.rest.len()));
+            }
+        }
+    }
+}
+
+/// Reads one byte of each cache line, because a search would take its cache misses serially.
+#[inline(always)]
+fn prefetch(bytes: &[u8]) {
+    let lines = bytes[..bytes.len().min(PAGE_LEN_MAX)].as_chunks::<64>().0;
+    core::hint::black_box(lines.iter().fold(0, |all, line| all | line[63]));
+}
