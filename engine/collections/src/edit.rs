@@ -17,6 +17,8 @@ const REMOVE: u8 = 2;
 const INSERT: u8 = 3;
 const CUT: u8 = 4;
 const EXPIRE: u8 = 5;
+/// What an edit takes besides its name and value, unless these are very long.
+const USUAL_OVERHEAD_MAX: usize = 16;
 /// Enough for the edits of most commands.
 const INITIAL_CAPACITY: usize = 128;
 
@@ -33,11 +35,6 @@ impl Edits {
     #[must_use]
     pub fn new(kind: Kind) -> Self {
         Self { kind, bytes: Vec::with_capacity(INITIAL_CAPACITY), adds: false }
-    }
-
-    /// Reserves memory for edits of about this length.
-    pub fn reserve(&mut self, len: usize) {
-        self.bytes.reserve(len);
     }
 
     /// The type of the collection being edited.
@@ -69,6 +66,13 @@ impl Edits {
         self.adds = true;
         self.bytes.push(PUT);
         row.push(self.kind.into(), &mut self.bytes);
+    }
+
+    /// Like [`Edits::put`] for each row, with one allocation.
+    pub fn put_all<'a>(&mut self, rows: impl Iterator<Item = Row<'a>> + Clone) {
+        let len_of = |row: Row<'_>| row.name.len() + row.value.len() + USUAL_OVERHEAD_MAX;
+        self.bytes.reserve(rows.clone().map(len_of).sum());
+        rows.for_each(|row| self.put(&row));
     }
 
     /// Sets a field's expiry time in Unix milliseconds, or removes it if 0.

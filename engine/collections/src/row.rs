@@ -60,6 +60,8 @@ impl Kind {
 
 /// Marks a hash field that has a TTL.
 const HAS_EXPIRY: [u8; 2] = [0x80, 0];
+/// Enough for most entries of a stream.
+const STRINGS_CAPACITY: usize = 256;
 const VARINT_LEN_MAX: usize = 10;
 /// Length of a row that has a hash and a score.
 pub(crate) const SCORES_ROW_LEN: usize = 12;
@@ -365,7 +367,7 @@ impl<'a> Iterator for Rows<'a> {
 /// Encodes length-prefixed strings, such as the fields and values of a stream entry.
 #[must_use]
 pub fn encode_strings<'a>(strings: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
-    let mut bytes = Vec::new();
+    let mut bytes = Vec::with_capacity(STRINGS_CAPACITY);
     strings.for_each(|text| Row::named(text).push(Layout::Named, &mut bytes));
     bytes
 }

@@ -29,6 +29,10 @@ pub fn parse_i64(text: &[u8]) -> Option<i64> {
 /// Parses a double, which may be infinite. Rejects whitespace, NaN, overflow and underflow.
 #[must_use]
 pub fn parse_f64(text: &[u8]) -> Option<f64> {
+    // Most scores are integers, and the conversion rounds as parsing does.
+    if let Some(integer) = parse_i64(text) {
+        return Some(integer as f64);
+    }
     let text = std::str::from_utf8(text).ok()?;
     if text.contains(['x', 'X']) {
         return hexadecimal(text);

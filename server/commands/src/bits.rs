@@ -105,14 +105,36 @@ fn ones(bytes: &[u8], bits: Range<usize>) -> u64 {
         return 0;
     }
     let (first, last) = (bits.start / 8, (bits.end - 1) / 8);
-    let (words, rest) = bytes[first..=last].as_chunks();
-    let ones = words.iter().map(|word| u64::from(u64::from_ne_bytes(*word).count_ones()));
-    let ones =
-        ones.sum::<u64>() + rest.iter().map(|byte| u64::from(byte.count_ones())).sum::<u64>();
+    let ones = population_count(&bytes[first..=last]);
     // Bits of the first and the last byte that are outside the range.
     let before = bytes[first] & !(0xff >> (bits.start % 8));
     let after = bytes[last] & (0x7f >> ((bits.end - 1) % 8));
     ones - u64::from(before.count_ones() + after.count_ones())
+}
+
+/// The number of set bits. The baseline x86-64 has no instruction for this, so carry-save adders
+/// reduce eight words to one that is counted (the Harley-Seal method), in two SIMD lanes.
+fn population_count(bytes: &[u8]) -> u64 {
+    type Lanes = [u64; 2];
+    let count = |lanes: Lanes| u64::from(lanes[0].count_ones() + lanes[1].count_ones());
+    let add = |sum: &mut Lanes, one: Lanes, other: Lanes| -> Lanes {
+        let carry = [0, 1].map(|at| sum[at] & one[at] | (sum[at] ^ one[at]) & other[at]);
+        *sum = [0, 1].map(|at| sum[at] ^ one[at] ^ other[at]);
+        carry
+    };
+    let (blocks, rest) = bytes.as_chunks::<{ 8 * size_of::<Lanes>() }>();
+    let ([mut ones, mut twos, mut fours], mut eights) = ([Lanes::default(); 3], 0);
+    for block in blocks {
+        let words = block.as_chunks().0;
+        let load = |at: usize| [0, 1].map(|lane| u64::from_ne_bytes(words[2 * at + lane]));
+        let mut add_four = |at: usize| {
+            let first = add(&mut ones, load(at), load(at + 1));
+            add(&mut twos, first, add(&mut ones, load(at + 2), load(at + 3)))
+        };
+        eights += count(add(&mut fours, add_four(0), add_four(4)));
+    }
+    let rest: u32 = rest.iter().map(|byte| byte.count_ones()).sum();
+    8 * eights + 4 * count(fours) + 2 * count(twos) + count(ones) + u64::from(rest)
 }
 
 /// BITPOS. Bits after the end of a value count as clear, unless the range has an explicit end.
@@ -139,7 +161,7 @@ pub(crate) fn find(
 /// Finds the first bit in a range that is set (`on`) or clear.
 fn first_bit(bytes: &[u8], bits: Range<usize>, on: bool) -> Option<usize> {
     /// Bytes compared at once while skipping.
-    const STRIDE: usize = 64;
+    const STRIDE: usize = 256;
     let none = if on { 0 } else { 0xff };
     let mut at = bits.start;
     while at < bits.end {
@@ -151,8 +173,11 @@ fn first_bit(bytes: &[u8], bits: Range<usize>, on: bool) -> Option<usize> {
         }
         let rest = &bytes[byte + 1..bits.end.div_ceil(8)];
         let (strides, _) = rest.as_chunks::<STRIDE>();
-        let skipped = strides.iter().take_while(|stride| **stride == [none; STRIDE]).count();
-        at = (byte + 1 + skipped * STRIDE) * 8;
+        let is_blank =
+            |stride: &&[u8; STRIDE]| stride.iter().fold(0, |all, it| all | (it ^ none)) == 0;
+        let mut skipped = strides.iter().take_while(is_blank).count() * STRIDE;
+        skipped += rest[skipped..].iter().take_while(|it| **it == none).count();
+        at = (byte + 1 + skipped) * 8;
     }
     None
 }
@@ -305,6 +330,17 @@ mod tests {
             ("SET k \"\"", "+OK"),
             ("BITPOS k 0", ":-1"),
         ]);
+    }
+
+    #[test]
+    fn long_values_are_counted_and_searched_in_blocks() {
+        let bytes: Vec<u8> = (0..1500_u32).map(|n| (n * n / 7) as u8).collect();
+        for len in (1..bytes.len()).step_by(17) {
+            let expected: u32 = bytes[..len].iter().map(|byte| byte.count_ones()).sum();
+            assert_eq!(ones(&bytes, 0..8 * len), expected.into());
+            let sparse = [vec![0; len], vec![1], vec![0; 300]].concat();
+            assert_eq!(first_bit(&sparse, 3..8 * sparse.len(), true), Some(8 * len + 7));
+        }
     }
 
     /// Compares with counting bit by bit.

@@ -11,6 +11,7 @@ use bigdecimal::{BigDecimal, RoundingMode, Zero};
 use crate::limits::FLOAT_LEN_BYTES_MAX;
 
 const DECIMAL_PLACES: i64 = 17;
+const ONE: i128 = 10_i128.pow(DECIMAL_PLACES as u32);
 const WHOLE_DIGITS_MAX: i64 = 4947;
 /// Beyond this exponent every number is either too large or zero.
 const EXPONENT_MAX: i64 = 1 << 16;
@@ -26,6 +27,35 @@ pub(crate) enum SumError {
 
 /// Adds two numbers given as text.
 pub(crate) fn sum(left: &[u8], right: &[u8]) -> Result<String, SumError> {
+    match (fixed_point(left), fixed_point(right)) {
+        (Some(left), Some(right)) => Ok(format_fixed_point(left + right)),
+        _ => long_sum(left, right),
+    }
+}
+
+/// Reads the usual kind of number, such as `-12.5`, in units of the last decimal place.
+fn fixed_point(text: &[u8]) -> Option<i128> {
+    let (sign, digits) = text.strip_prefix(b"-").map_or((1, text), |digits| (-1, digits));
+    let mut parts = digits.splitn(2, |byte| *byte == b'.');
+    let (whole, fraction) = (parts.next()?, parts.next().unwrap_or(b"0"));
+    let number = |digits: &[u8]| {
+        let is_plain = (1..=DECIMAL_PLACES as usize).contains(&digits.len())
+            && digits.iter().all(u8::is_ascii_digit);
+        is_plain.then(|| digits.iter().fold(0, |sum, digit| 10 * sum + u64::from(digit - b'0')))
+    };
+    let fraction = number(fraction)? * 10_u64.pow(DECIMAL_PLACES as u32 - fraction.len() as u32);
+    Some(sign * (i128::from(number(whole)?) * ONE + i128::from(fraction)))
+}
+
+fn format_fixed_point(number: i128) -> String {
+    let (sign, places) = (if number < 0 { "-" } else { "" }, DECIMAL_PLACES as usize);
+    let [whole, fraction] = [number.abs() / ONE, number.abs() % ONE].map(|part| part as u64);
+    let mut text = format!("{sign}{whole}.{fraction:0places$}");
+    text.truncate(text.trim_end_matches('0').trim_end_matches('.').len());
+    text
+}
+
+fn long_sum(left: &[u8], right: &[u8]) -> Result<String, SumError> {
     let (left, right) = (parse(left)?, parse(right)?);
     let (Some(left), Some(right)) = (left, right) else { return Err(SumError::Infinite) };
     let sum = left + right;
@@ -128,6 +158,17 @@ mod tests {
         for (left, right) in [(left, right), (right, left)] {
             let found = sum(left.as_bytes(), right.as_bytes());
             assert_eq!(found.as_deref(), Ok(expected), "{left} + {right}");
+        }
+    }
+
+    #[test]
+    fn fixed_point_sums_equal_long_ones() {
+        let numbers = "0 -0 10 -10.50 007.070 0.00000000000000001 -99999999999999999.9 1. - 1.2.3";
+        for (left, right) in
+            numbers.split(' ').flat_map(|a| numbers.split(' ').map(move |b| (a, b)))
+        {
+            let [one, other] = [left, right].map(str::as_bytes);
+            assert_eq!(sum(one, other), long_sum(one, other), "{left} + {right}");
         }
     }
 

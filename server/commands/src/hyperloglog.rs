@@ -56,6 +56,15 @@ impl<'a> Encoded<'a> {
             _ => Err(INVALID),
         }
     }
+
+    /// A missing key counts as empty.
+    fn of_item(item: Option<&'a ItemTransfer>) -> Result<Self, &'static str> {
+        match item {
+            Some(item) if item.is_collection() => Err(collections::WRONG_TYPE),
+            Some(item) => Self::of(item.value()),
+            None => Ok(Self::Sparse(EMPTY_RUNS)),
+        }
+    }
 }
 
 /// A header whose highest bit marks the cached cardinality as invalid.
@@ -71,13 +80,12 @@ fn for_each_run(
     let mut start = 0;
     while let [first, rest @ ..] = runs {
         runs = rest;
-        let (value, count) = match first >> 6 {
-            0 => (0, usize::from(*first) + 1),
-            1 => {
-                let second = runs.split_off_first().ok_or(CORRUPT)?;
-                (0, (usize::from(first & 63) << 8 | usize::from(*second)) + 1)
-            }
-            _ => ((first >> 2 & 31) + 1, usize::from(first & 3) + 1),
+        let (value, count) = if first >> 6 == 1 {
+            let second = runs.split_off_first().ok_or(CORRUPT)?;
+            (0, (usize::from(first & 63) << 8 | usize::from(*second)) + 1)
+        } else {
+            let run = ((first >> 2 & 31) + 1, usize::from(first & 3) + 1);
+            std::hint::select_unpredictable(*first < 0x80, (0, usize::from(*first) + 1), run)
         };
         if count > REGISTERS - start {
             return Err(CORRUPT);
@@ -149,7 +157,9 @@ impl Registers {
     fn merge(&mut self, other: Encoded<'_>) -> Result<(), &'static str> {
         match other {
             Encoded::Sparse(runs) => for_each_run(runs, |value, range| {
-                if value > 0 {
+                // Nearly every run is one register or zeroes, in no predictable order.
+                self.values[range.start] = value.max(self.values[range.start]);
+                if usize::from(value) * (range.len() - 1) > 0 {
                     self.values[range].iter_mut().for_each(|own| *own = value.max(*own));
                 }
             }),
@@ -188,31 +198,47 @@ impl Registers {
         groups.zip(self.values.as_chunks().0).for_each(|(to, from)| *to = pack(*from));
         bytes
     }
+}
 
-    /// How many registers have each value.
-    fn histogram(&self) -> [u32; VALUE_MAX + 1] {
-        // Neighbours often have the same value, and would wait for each other's increments.
-        let (mut lanes, mut counts) = ([[0_u32; 64]; 8], [0; VALUE_MAX + 1]);
-        for group in self.values.as_chunks::<8>().0 {
-            if *group == [0; 8] {
-                counts[0] += 8;
-            } else {
-                lanes
-                    .iter_mut()
-                    .zip(group)
-                    .for_each(|(lane, value)| lane[usize::from(value & 63)] += 1);
+/// How many registers have each value.
+struct Histogram([u32; 64]);
+
+impl Histogram {
+    fn of(encoded: Encoded<'_>) -> Result<Self, &'static str> {
+        let mut counts = [0; 64];
+        match encoded {
+            Encoded::Dense(bytes) => {
+                Ok(Self::of_groups(bytes.as_chunks().0.iter().copied().map(unpack)))
+            }
+            Encoded::Sparse(runs) => {
+                for_each_run(runs, |value, range| {
+                    counts[usize::from(value)] += range.len() as u32
+                })?;
+                Ok(Self(counts))
             }
         }
-        for (value, count) in lanes.iter().flat_map(|lane| lane.iter().enumerate()) {
-            counts[value.min(VALUE_MAX)] += count;
+    }
+
+    fn of_groups(groups: impl Iterator<Item = [u8; 8]>) -> Self {
+        // Neighbours often have the same value, and would wait for each other's increments.
+        let mut lanes = [[0_u32; 64]; 8];
+        for group in groups.filter(|group| *group != [0; 8]) {
+            lanes
+                .iter_mut()
+                .zip(group)
+                .for_each(|(lane, value)| lane[usize::from(value & 63)] += 1);
         }
-        counts
+        let mut counts: [u32; 64] =
+            std::array::from_fn(|value| lanes.iter().map(|it| it[value]).sum());
+        counts[0] = REGISTERS as u32 - counts[1..].iter().sum::<u32>();
+        Self(counts)
     }
 
     /// Otmar Ertl's estimate, "New cardinality estimation algorithms for HyperLogLog sketches".
-    fn count(&self) -> i64 {
-        let (counts, registers) = (self.histogram(), REGISTERS as f64);
-        let mut sum = registers * tau((registers - f64::from(counts[VALUE_MAX])) / registers);
+    fn cardinality(&self) -> i64 {
+        let (counts, registers) = (&self.0, REGISTERS as f64);
+        let saturated: u32 = counts[VALUE_MAX..].iter().sum();
+        let mut sum = registers * tau((registers - f64::from(saturated)) / registers);
         for count in counts[1..VALUE_MAX].iter().rev() {
             sum = (sum + f64::from(*count)) * 0.5;
         }
@@ -252,21 +278,28 @@ fn add_to_sparse(runs: &[u8], elements: Args<'_>) -> Result<Option<Vec<u8>>, &'s
     let mut updates: Vec<_> = elements.iter().map(register_of).collect();
     updates.sort_unstable_by_key(|(index, value)| (*index, Reverse(*value)));
     updates.dedup_by_key(|(index, _)| *index);
-    let (mut updates, mut sparse) = (updates.into_iter().peekable(), SparseWriter::new());
-    let mut is_changed = false;
+    // Most calls on a well-filled HyperLogLog change nothing, and reading is much faster than writing.
+    let (mut unseen, mut raised) = (&updates[..], Vec::new());
+    for_each_run(runs, |old, range| {
+        while let [(index, new), rest @ ..] = unseen
+            && *index < range.end
+        {
+            raised.extend((*new > old).then_some((*index, *new)));
+            unseen = rest;
+        }
+    })?;
+    if raised.is_empty() {
+        return Ok(None);
+    }
+    let (mut raised, mut sparse) = (raised.into_iter().peekable(), SparseWriter::new());
     for_each_run(runs, |old, Range { mut start, end }| {
-        while let Some((index, new)) = updates.next_if(|(index, _)| *index < end) {
-            if new > old {
-                sparse.push(old, index - start);
-                sparse.push(new, 1);
-                (start, is_changed) = (index + 1, true);
-            }
+        while let Some((index, new)) = raised.next_if(|(index, _)| *index < end) {
+            sparse.push(old, index - start);
+            sparse.push(new, 1);
+            start = index + 1;
         }
         sparse.push(old, end - start);
     })?;
-    if !is_changed {
-        return Ok(None);
-    }
     if let Some(bytes) = sparse.finish() {
         return Ok(Some(bytes));
     }
@@ -403,20 +436,23 @@ pub(crate) async fn merge(
     stores: bool,
     out: &mut Encoder<'_>,
 ) -> Result<(), Failure> {
+    if !stores && keys.len() == 1 {
+        let item = keyspace.fetch(keys.key(0)).await?;
+        out.integer(Histogram::of(Encoded::of_item(item.as_ref())?)?.cardinality());
+        return Ok(());
+    }
     let sources = KeyCounts::of(keys.iter().map(|(key, _)| key));
     let (mut merged, mut first) = (Registers::new(), None);
     let add = |item: Option<ItemTransfer>| {
-        match &item {
-            Some(item) if item.is_collection() => return Err(collections::WRONG_TYPE.into()),
-            Some(item) => merged.merge(Encoded::of(item.value())?)?,
-            None => {}
-        }
+        merged.merge(Encoded::of_item(item.as_ref())?)?;
         first.get_or_insert(item);
         Ok(())
     };
     keyspace.fetch_each(sources.distinct().iter().map(|(key, _)| *key), add).await?;
     if !stores {
-        out.integer(merged.count());
+        out.integer(
+            Histogram::of_groups(merged.values.as_chunks().0.iter().copied()).cardinality(),
+        );
         return Ok(());
     }
     // The first key is the destination, which keeps its TTL.

@@ -1,6 +1,8 @@
 //! Deduplicates the keys that a command names more than once.
 
-use std::collections::HashMap;
+use hashbrown::HashMap;
+
+use crate::limits::RESERVED_ROWS_MAX;
 
 /// The distinct keys of a command. Reading each only once bounds the command by the data that is stored.
 #[derive(Debug)]
@@ -12,7 +14,9 @@ pub(crate) struct KeyCounts<'a> {
 impl<'a> KeyCounts<'a> {
     /// Counts these keys.
     pub(crate) fn of(keys: impl Iterator<Item = &'a [u8]>) -> Self {
-        let (mut distinct, mut index_by_key) = (Vec::new(), HashMap::new());
+        let len = keys.size_hint().0.min(RESERVED_ROWS_MAX);
+        let (mut distinct, mut index_by_key) =
+            (Vec::with_capacity(len), HashMap::with_capacity(len));
         let index_of = |key| {
             let at = *index_by_key.entry(key).or_insert(distinct.len());
             if at == distinct.len() {

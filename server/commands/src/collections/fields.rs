@@ -2,9 +2,7 @@
 //!
 //! Field expiry times are stored in wall-clock time, as clients give them.
 
-use std::collections::HashMap;
-
-use foldhash::fast::RandomState;
+use hashbrown::HashMap;
 use velodrome_collections::{Edits, Kind, Lookup, Row, View};
 use velodrome_engine::{Engine, Key};
 use velodrome_protocol::command::{ExpireCondition, Expiry, FieldCommand, Keys, TimeUnit};
@@ -96,7 +94,7 @@ pub(super) fn run(
             }
         }
     }
-    let edits = fields.edits;
+    let edits = fields.into_edits();
     drop(found);
     engine.effects_mut().set_event_names(match field_expiry {
         FieldExpiry::Past => &["hdel"],
@@ -162,13 +160,13 @@ fn field_expiry(expiry: Expiry, ctx: &ExecContext) -> Option<FieldExpiry> {
 struct FieldOverlay<'a> {
     hash: Lookup<'a>,
     /// The new expiry times of changed fields; `None` for deleted ones.
-    changed: HashMap<&'a [u8], Option<u64>, RandomState>,
+    changed: HashMap<&'a [u8], Option<u64>>,
     edits: Edits,
 }
 
 impl<'a> FieldOverlay<'a> {
     fn of(hash: View<'a>, names: usize) -> Self {
-        let changed = HashMap::with_capacity_and_hasher(names, RandomState::default());
+        let changed = HashMap::with_capacity(names);
         Self { hash: Lookup::new(hash, names), changed, edits: Edits::new(Kind::Hash) }
     }
 
@@ -228,17 +226,21 @@ impl<'a> FieldOverlay<'a> {
         }
     }
 
+    fn into_edits(self) -> Edits {
+        self.edits
+    }
+
     /// The edits of HSETEX: writes each field with its value and expiry time.
-    fn write_edits(&self, pairs: &Keys<'_>, field_expiry: FieldExpiry) -> Edits {
+    fn write_edits(self, pairs: &Keys<'_>, field_expiry: FieldExpiry) -> Edits {
         let mut edits = Edits::new(Kind::Hash);
-        for (name, value) in pairs.iter() {
+        edits.put_all(pairs.iter().map(|(name, value)| {
             let expires_at_ms = match field_expiry {
                 FieldExpiry::Keep => self.get(name).map_or(0, |row| row.expires_at_ms()),
                 FieldExpiry::At(at_ms) => at_ms,
                 FieldExpiry::Past => 0,
             };
-            edits.put(&Row::with_expiry(name, value.unwrap_or_default(), expires_at_ms));
-        }
+            Row::with_expiry(name, value.unwrap_or_default(), expires_at_ms)
+        }));
         edits
     }
 }

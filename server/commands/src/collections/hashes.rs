@@ -8,8 +8,8 @@ use velodrome_protocol::resp::{Encoder, parse_i64};
 
 use super::random::Sample;
 use super::{
-    apply_edits, bulk_or_null, count_distinct, fields, look_up_for_read, look_up_for_write, scan,
-    write_all_rows, write_each, wrong_type,
+    Names, apply_edits, bulk_or_null, count_distinct, fields, look_up_for_read, look_up_for_write,
+    scan, write_all_rows, write_each, wrong_type,
 };
 use crate::decimal::{self, SumError};
 use crate::{CommandEffects, ExecContext, write_engine_error};
@@ -64,15 +64,14 @@ fn plan_write(hash: &View<'_>, command: &HashWrite<'_>) -> Result<(Edits, Reply)
     let expiry_of = |field: &[u8]| hash.get(field).map_or(0, |row| row.expires_at_ms());
     let reply = match command {
         HashWrite::Set { pairs } | HashWrite::MSet { pairs } => {
-            let (hash, mut new) = (Lookup::new(*hash, pairs.len()), Vec::new());
-            for (name, value) in pairs.iter() {
-                if hash.get(name).is_none() {
-                    new.push(name);
-                }
-                edits.put(&Row { name, value: value.unwrap_or_default(), score: 0.0 });
+            edits.put_all(
+                pairs.iter().map(|(name, value)| Row::pair(name, value.unwrap_or_default())),
+            );
+            if matches!(command, HashWrite::MSet { .. }) {
+                return Ok((edits, Reply::Ok));
             }
-            let counts = matches!(command, HashWrite::Set { .. });
-            if counts { Reply::Number(count_distinct(new)) } else { Reply::Ok }
+            let (hash, names) = (Lookup::new(*hash, pairs.len()), pairs.iter().map(|pair| pair.0));
+            Reply::Number(count_distinct(&names.filter(|name| hash.get(name).is_none()).collect()))
         }
         HashWrite::SetNx { field, .. } if hash.get(field).is_some() => Reply::Number(0),
         HashWrite::SetNx { field: name, value } => {
@@ -81,16 +80,20 @@ fn plan_write(hash: &View<'_>, command: &HashWrite<'_>) -> Result<(Edits, Reply)
         }
         HashWrite::Del { fields } => {
             let hash = Lookup::new(*hash, fields.len());
-            let existing: Vec<_> =
+            let existing: Names<'_> =
                 fields.iter().filter(|field| hash.get(field).is_some()).collect();
             existing.iter().for_each(|field| edits.remove(field));
-            Reply::Number(count_distinct(existing))
+            Reply::Number(count_distinct(&existing))
         }
         HashWrite::IncrBy { field, delta } => {
             let old = value_of(field).map_or(Some(0), parse_i64);
             let old = old.ok_or("ERR hash value is not an integer")?;
             let sum = old.checked_add(*delta).ok_or("ERR increment or decrement would overflow")?;
-            edits.put(&Row::with_expiry(field, sum.to_string().as_bytes(), expiry_of(field)));
+            edits.put(&Row::with_expiry(
+                field,
+                itoa::Buffer::new().format(sum).as_bytes(),
+                expiry_of(field),
+            ));
             Reply::Number(sum)
         }
         HashWrite::IncrByFloat { field, delta } => {

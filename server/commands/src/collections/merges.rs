@@ -1,7 +1,6 @@
 //! Set algebra: SINTER, ZUNIONSTORE and related commands.
 
-use std::collections::{HashMap, HashSet};
-
+use hashbrown::{HashMap, HashSet};
 use velodrome_collections::{Kind, Row, View, sort_if_intset, steps};
 use velodrome_protocol::command::{Aggregate, Merge, MergeReply, SetOperation};
 use velodrome_protocol::resp::{Encoder, parse_f64};

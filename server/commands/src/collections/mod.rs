@@ -18,6 +18,8 @@ pub(crate) mod streams;
 
 use std::borrow::Cow;
 
+use hashbrown::HashSet;
+use smallvec::SmallVec;
 use velodrome_collections::steps::{self, ROWS_PER_STEP, SHORT_ROWS_MAX};
 use velodrome_collections::{Collection, Edits, Kind, Row, View};
 use velodrome_engine::{Engine, EngineError, Item, Key, ValueRef};
@@ -87,6 +89,7 @@ enum Value<'e> {
 
 impl<'e> CollectionRef<'e> {
     /// The collection of an item.
+    #[inline]
     pub(crate) fn of(item: Option<Item<'e>>, kind: Kind, seed: u64) -> Result<Self, WrongType> {
         let value = match item {
             Some(item) if item.tag != kind.tag() => return Err(WrongType),
@@ -114,6 +117,7 @@ impl<'e> CollectionRef<'e> {
         Self { wall_ms: ctx.wall_ms(), ..self }
     }
 
+    #[inline]
     pub(crate) fn view(&self) -> View<'_> {
         let view = match &self.value {
             Value::Flat(flat) => View::flat(self.kind, self.seed, flat),
@@ -214,11 +218,15 @@ async fn store_result<'a>(
     Ok(())
 }
 
+/// Fields or members of one command.
+type Names<'a> = SmallVec<[&'a [u8]; 8]>;
+
 /// The number of distinct names.
-pub(crate) fn count_distinct(mut names: Vec<&[u8]>) -> i64 {
-    names.sort_unstable();
-    names.dedup();
-    names.len() as i64
+fn count_distinct(names: &Names<'_>) -> i64 {
+    match names.spilled() {
+        true => names.iter().collect::<HashSet<_>>().len() as i64,
+        false => (0..names.len()).filter(|at| !names[..*at].contains(&names[*at])).count() as i64,
+    }
 }
 
 /// Resolves inclusive indexes to a range. Negative indexes count from the end; the range is empty

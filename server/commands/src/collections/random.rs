@@ -1,7 +1,6 @@
 //! Random sampling of rows (members or hash fields): SPOP, SRANDMEMBER, HRANDFIELD and ZRANDMEMBER.
 
-use std::collections::HashMap;
-
+use hashbrown::HashMap;
 use velodrome_collections::{Kind, Row, View};
 use velodrome_engine::Engine;
 
@@ -39,7 +38,7 @@ impl Sample {
             () if sample_len >= len => (0..len).collect(),
             () => {
                 // A Fisher-Yates shuffle that stores only the positions that it has swapped.
-                let mut swapped = HashMap::new();
+                let mut swapped = HashMap::with_capacity(sample_len as usize);
                 let draw = |at: u64| {
                     let position = at + engine.random_below(len - at);
                     let found = swapped.get(&position).copied().unwrap_or(position);

@@ -8,7 +8,7 @@ use velodrome_protocol::resp::Encoder;
 
 use super::random::Sample;
 use super::{
-    apply_or_replace_reply, count_distinct, look_up_for_read, look_up_for_write, scan,
+    Names, apply_or_replace_reply, count_distinct, look_up_for_read, look_up_for_write, scan,
     write_all_rows, wrong_type,
 };
 use crate::{CommandEffects, ExecContext};
@@ -27,9 +27,10 @@ pub(crate) fn run(
             let Ok(found) = look_up_for_write(engine, key, Kind::Set, ctx) else {
                 return wrong_type(out);
             };
-            let (view, mut edits) = (found.view(), Edits::new(Kind::Set));
+            let (view, mut edits) =
+                (Lookup::new(found.view(), members.len()), Edits::new(Kind::Set));
             let adds = matches!(command, SetCommand::Add { .. });
-            let changed: Vec<&[u8]> =
+            let changed: Names<'_> =
                 members.iter().filter(|member| view.get(member).is_none() == adds).collect();
             for member in &changed {
                 match adds {
@@ -37,7 +38,7 @@ pub(crate) fn run(
                     false => edits.remove(member),
                 }
             }
-            out.integer(count_distinct(changed));
+            out.integer(count_distinct(&changed));
             edits
         }
         SetCommand::Pop { .. } | SetCommand::Random { .. } => {

@@ -1,10 +1,10 @@
 //! Sorted sets: ZADD, ZRANGE and related commands.
 
-use std::collections::HashMap;
 use std::ops::Range;
 
+use hashbrown::HashMap;
 use velodrome_collections::steps::{self, complete};
-use velodrome_collections::{Edits, Kind, Row, View};
+use velodrome_collections::{Edits, Kind, Lookup, Row, View};
 use velodrome_engine::{Engine, Key};
 use velodrome_protocol::command::{
     AddOptions, CommandError, End, LexBound, RangeBy, ScoreBound, SortedRange, SortedSetCommand,
@@ -13,8 +13,8 @@ use velodrome_protocol::resp::{Encoder, parse_f64};
 
 use super::random::Sample;
 use super::{
-    apply_or_replace_reply, bulk_or_null, look_up_for_read, look_up_for_write, resolve_range,
-    row_at, scan, write_each, wrong_type,
+    Names, apply_or_replace_reply, bulk_or_null, count_distinct, look_up_for_read,
+    look_up_for_write, resolve_range, row_at, scan, write_each, wrong_type,
 };
 use crate::{CommandEffects, ExecContext};
 
@@ -71,9 +71,9 @@ pub(crate) fn run(
         }
         SortedSetCommand::Remove { members } => {
             let mut edits = Edits::new(Kind::Sorted);
-            let existing: Vec<_> = members.iter().filter(|it| view.get(it).is_some()).collect();
+            let existing: Names<'_> = members.iter().filter(|it| view.get(it).is_some()).collect();
             existing.iter().for_each(|member| edits.remove(member));
-            out.integer(super::count_distinct(existing));
+            out.integer(count_distinct(&existing));
             edits
         }
         SortedSetCommand::RemoveRange(range) => match ranks(&view, range) {
@@ -136,7 +136,7 @@ pub(super) fn add<'a>(
     pairs: impl ExactSizeIterator<Item = (f64, &'a [u8])>,
     out: &mut Encoder<'_>,
 ) -> Edits {
-    let is_single = pairs.len() == 1;
+    let (is_single, sorted) = (pairs.len() == 1, Lookup::new(*sorted, pairs.len()));
     let (mut edits, mut added, mut changed) = (Edits::new(Kind::Sorted), 0, 0);
     // A member may be repeated.
     let mut written: HashMap<&[u8], f64> = HashMap::new();
@@ -189,6 +189,7 @@ fn write_reply(sorted: &View<'_>, command: &SortedSetCommand<'_>, out: &mut Enco
     match command {
         SortedSetCommand::Score { member } => score(member),
         SortedSetCommand::Scores { members } => {
+            let sorted = Lookup::new(*sorted, members.len());
             out.array(members.len());
             for member in members.iter() {
                 match sorted.get(member) {

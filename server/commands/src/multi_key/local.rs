@@ -176,8 +176,10 @@ fn write_all(
     ctx: &ExecContext,
 ) -> Result<(), Failure> {
     for (key, value) in pairs.iter() {
-        let engine = engines.of(slot(key));
-        let fits = engine.check(key.len(), value.map_or(0, <[u8]>::len));
+        let (slot, value_len) = (slot(key), value.map_or(0, <[u8]>::len));
+        let engine = engines.of(slot);
+        engine.prefetch_version(slot);
+        let fits = engine.check(key.len(), value_len);
         fits.map_err(|error| engine_failure(engine, &error))?;
     }
     let mut outcome = Ok(());

@@ -6,7 +6,7 @@ use velodrome_protocol::resp::Encoder;
 
 use super::groups::{ConsumerGroup, PendingEntry, incremented, touch_consumer};
 use super::{
-    CONSUMER_PENDING, PENDING, Stream, entry, id_of, name, with_id, write_entry,
+    CONSUMER_PENDING, PENDING, Stream, entry, id_of, name, with_id, write_entry, write_id,
     write_id_and_fields,
 };
 use crate::ExecContext;
@@ -44,7 +44,7 @@ impl GroupReader<'_> {
                 Some(row) => write_entry(&row, out),
                 None => {
                     out.array(2);
-                    out.bulk_str(&id.to_string());
+                    write_id(id, out);
                     out.null_array();
                 }
             }
@@ -85,6 +85,13 @@ impl GroupReader<'_> {
             PendingEntry { at_ms: now_ms, count: incremented(old.count), consumer }
                 .put(group, id, &mut edits);
         }
+        // After XGROUP SETID, undelivered entries may already be pending.
+        let may_be_pending = !self.no_ack
+            && new.first().is_some_and(|first| {
+                let prefix = name(PENDING, &[group]);
+                let rank = stream.view.rank(0.0, &with_id(prefix.clone(), id_of(first.name)));
+                stream.view.rows_from(rank).next().is_some_and(|row| row.name.starts_with(&prefix))
+            });
         for row in &new {
             let id = id_of(row.name);
             match self.claim_idle_ms {
@@ -92,10 +99,10 @@ impl GroupReader<'_> {
                 None => write_entry(row, out),
             }
             consumer_group.record_delivery(stream, id);
+            if may_be_pending && let Some(old) = PendingEntry::of(stream, group, id) {
+                old.remove(group, id, &mut edits);
+            }
             if !self.no_ack {
-                // After XGROUP SETID the entry may already be pending.
-                PendingEntry::of(stream, group, id)
-                    .inspect(|old| old.remove(group, id, &mut edits));
                 PendingEntry { at_ms: now_ms, count: 1, consumer }.put(group, id, &mut edits);
             }
         }

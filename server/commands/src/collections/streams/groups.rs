@@ -11,7 +11,7 @@ use velodrome_protocol::resp::Encoder;
 
 use super::{
     CONSUMER, CONSUMER_PENDING, GROUP, Meta, PENDING, Stream, entry, error_name, id_at, id_of,
-    name, number, numbers, with_id, write_entry,
+    name, number, numbers, with_id, write_entry, write_id,
 };
 use crate::ExecContext;
 
@@ -117,7 +117,7 @@ impl<'a> PendingEntry<'a> {
 
     /// Adds edits that write this entry to the PELs of its group and its consumer.
     pub(super) fn put(&self, group: &[u8], id: StreamId, edits: &mut Edits) {
-        let value = [&numbers(&[self.at_ms, self.count]), self.consumer].concat();
+        let value = [&self.at_ms.to_be_bytes(), &self.count.to_be_bytes(), self.consumer].concat();
         edits.put(&Row::pair(&with_id(name(PENDING, &[group]), id), &value));
         if !self.is_released() {
             edits.put(&Row::pair(
@@ -265,10 +265,10 @@ pub(super) fn edits(
             }
             touch_consumer(stream, (group, consumer), !claimed.is_empty(), ctx, &mut edits);
             out.array(3);
-            out.bulk_str(&next.to_string());
+            write_id(next, out);
             write_claimed(stream, &claimed, claim, out);
             out.array(deleted.len());
-            deleted.iter().for_each(|id| out.bulk_str(&id.to_string()));
+            deleted.iter().for_each(|id| write_id(*id, out));
         }
         _ => xgroup(stream, command, key, ctx, &mut edits, out),
     }
@@ -327,7 +327,7 @@ fn write_claimed(stream: &Stream<'_>, claimed: &[StreamId], claim: &Claim, out: 
     for id in claimed {
         match stream.view.get(&entry(*id)) {
             Some(row) if !claim.just_id => write_entry(&row, out),
-            _ => out.bulk_str(&id.to_string()),
+            _ => write_id(*id, out),
         }
     }
 }
@@ -367,9 +367,10 @@ fn xgroup(
         StreamCommand::DestroyGroup { group } => {
             let exists = find_group(group).is_some();
             if exists {
-                edits.remove(&name(GROUP, &[group]));
-                for kind in [PENDING, CONSUMER, CONSUMER_PENDING] {
-                    stream.rows(&name(kind, &[group])).for_each(|row| edits.remove(row.name));
+                // From the end, so that the other ranks stay valid.
+                for kind in [CONSUMER_PENDING, CONSUMER, PENDING, GROUP] {
+                    let ranks = stream.ranks(&name(kind, &[group]));
+                    edits.cut(ranks.start, ranks.end - ranks.start);
                 }
             }
             out.integer(exists.into());
@@ -426,7 +427,7 @@ pub(super) fn pending(
         }
         for rank in [ranks.start, ranks.end - 1] {
             let id = stream.view.rows_from(rank).next().map(|row| id_of(row.name));
-            out.bulk_str(&id.unwrap_or_default().to_string());
+            write_id(id.unwrap_or_default(), out);
         }
         let consumers = stream.rows(&name(CONSUMER, &[group]));
         let counts = consumers.map(|row| {
@@ -452,15 +453,18 @@ pub(super) fn pending(
     let end = stream.ranks(&rows).end;
     let now_ms = ctx.wall_ms();
     let listed = stream.view.rows_from(first).take(end.saturating_sub(first) as usize);
-    let listed = listed.map(|row| id_of(row.name)).take_while(|id| *id <= range.end);
-    let listed = listed.filter_map(|id| Some((id, PendingEntry::of(stream, group, id)?)));
+    let listed = listed.map(|row| (id_of(row.name), row)).take_while(|(id, _)| *id <= range.end);
+    let listed = listed.filter_map(|(id, row)| match range.consumer {
+        Some(_) => Some((id, PendingEntry::of(stream, group, id)?)),
+        None => Some((id, PendingEntry::read(&row))),
+    });
     let idle = |delivery: &PendingEntry<'_>| now_ms.saturating_sub(delivery.at_ms);
     let listed = listed.filter(|(_, delivery)| idle(delivery) >= range.idle_ms);
     let listed: Vec<_> = listed.take(range.count as usize).collect();
     out.array(listed.len());
     for (id, delivery) in listed {
         out.array(4);
-        out.bulk_str(&id.to_string());
+        write_id(id, out);
         out.bulk(delivery.consumer);
         out.integer(if delivery.is_released() { -1 } else { idle(&delivery) as i64 });
         out.integer(delivery.count as i64);

@@ -29,6 +29,7 @@ pub(crate) mod stored;
 #[cfg(test)]
 mod tests;
 
+use std::cell::OnceCell;
 use std::ops::Range;
 
 use velodrome_collections::steps::complete;
@@ -67,7 +68,10 @@ fn error_name(name: &[u8]) -> std::borrow::Cow<'_, str> {
 /// Encodes the name (sort key) of a stream row, or a prefix of one: the row kind, then each group
 /// or consumer name, escaped and terminated by two zero bytes.
 fn name(kind: u8, parts: &[&[u8]]) -> Vec<u8> {
-    let mut name = vec![kind];
+    // With capacity for the ID that most names end with.
+    let len: usize = parts.iter().map(|part| part.len() + 2).sum();
+    let mut name = Vec::with_capacity(1 + len + size_of::<StreamId>());
+    name.push(kind);
     for part in parts {
         for byte in *part {
             name.push(*byte);
@@ -89,7 +93,7 @@ fn with_id(mut name: Vec<u8>, id: StreamId) -> Vec<u8> {
 
 /// The name of the row that stores the stream entry with this ID.
 fn entry(id: StreamId) -> Vec<u8> {
-    [&[ENTRY][..], &id.ms.to_be_bytes(), &id.seq.to_be_bytes()].concat()
+    with_id(name(ENTRY, &[]), id)
 }
 
 /// The big-endian 64-bit word at `index`; 0 if `bytes` is too short.
@@ -149,14 +153,18 @@ impl Meta {
 struct Stream<'a> {
     view: View<'a>,
     meta: Meta,
+    /// The ranks of the entries, and the first ID. XREADGROUP needs both for each entry.
+    entries: OnceCell<Range<u64>>,
+    first_id: OnceCell<StreamId>,
 }
 
 impl<'a> Stream<'a> {
     fn of(view: View<'a>) -> Self {
-        let value = view.get(&[META]).map_or(&b""[..], |row| row.value);
+        let value =
+            view.rows().next().filter(|row| row.name == [META]).map_or(&b""[..], |row| row.value);
         let meta =
             Meta { last: id_at(value, 0), added: number(value, 2), max_deleted: id_at(value, 3) };
-        Self { view, meta }
+        Self { view, meta, entries: OnceCell::new(), first_id: OnceCell::new() }
     }
 
     fn exists(&self) -> bool {
@@ -192,13 +200,19 @@ impl<'a> Stream<'a> {
         self.view.rows_from(ranks.start).take((ranks.end - ranks.start) as usize)
     }
 
+    fn entries(&self) -> &Range<u64> {
+        self.entries.get_or_init(|| self.ranks(&[ENTRY]))
+    }
+
     /// Number of entries.
     fn len(&self) -> u64 {
-        self.count(&[ENTRY])
+        self.entries().end - self.entries().start
     }
 
     fn ranks_after(&self, id: StreamId) -> Range<u64> {
-        id.next().map_or(0..0, |next| between(&self.view, next, StreamId::MAX))
+        id.next()
+            .filter(|next| *next <= self.meta.last)
+            .map_or(0..0, |next| between(&self.view, next, StreamId::MAX))
     }
 
     fn len_after(&self, id: StreamId) -> u64 {
@@ -218,12 +232,14 @@ impl<'a> Stream<'a> {
 
     /// The id of the first entry, or of the last one.
     fn end_id(&self, last: bool) -> StreamId {
-        let ranks = self.ranks(&[ENTRY]);
-        if ranks.is_empty() {
-            return StreamId::default();
+        let id_at_rank = |rank: Option<u64>| {
+            let row = rank.and_then(|rank| self.view.rows_from(rank).next());
+            row.map_or(StreamId::default(), |row| id_of(row.name))
+        };
+        match last {
+            true => id_at_rank(self.entries().clone().next_back()),
+            false => *self.first_id.get_or_init(|| id_at_rank(self.entries().clone().next())),
         }
-        let rank = if last { ranks.end - 1 } else { ranks.start };
-        self.view.rows_from(rank).next().map_or(StreamId::default(), |row| id_of(row.name))
     }
 
     /// Whether an entry after `id` may have been deleted.
@@ -302,7 +318,7 @@ pub(crate) fn run(
             // With an explicit ID it comes from a primary, which has already found that it is new.
             let repeatable = message.as_ref().filter(|_| *id == NewId::Auto);
             if let Some(id) = repeatable.and_then(|it| it.entry(&stream, ctx.wall_ms())) {
-                return out.bulk_str(&id.to_string());
+                return write_id(id, out);
             }
             let Some((edits, cut)) = add(&stream, (*id, message), *fields, trim.as_ref(), ctx, out)
             else {
@@ -432,7 +448,7 @@ fn add(
     edits.put(&Row::pair(&entry(id), &encode_strings(fields.iter())));
     let cut = trim.map_or(0, |trim| deletion::trim(stream, trim, Some(id), &mut edits));
     message.inspect(|message| message.remember(stream, id, ctx.wall_ms(), &mut edits));
-    out.bulk_str(&id.to_string());
+    write_id(id, out);
     Some((edits, cut))
 }
 
@@ -529,10 +545,18 @@ fn write_entry(row: &Row<'_>, out: &mut Encoder<'_>) {
 }
 
 fn write_id_and_fields(row: &Row<'_>, out: &mut Encoder<'_>) {
-    out.bulk_str(&id_of(row.name).to_string());
+    write_id(id_of(row.name), out);
     let fields = Rows::of_strings(row.value);
     out.array(fields.count());
     fields.for_each(|field| out.bulk(field.name));
+}
+
+fn write_id(id: StreamId, out: &mut Encoder<'_>) {
+    let (mut ms, mut seq) = (itoa::Buffer::new(), itoa::Buffer::new());
+    let (ms, seq) = (ms.format(id.ms).as_bytes(), seq.format(id.seq).as_bytes());
+    out.bulk_with(ms.len() + 1 + seq.len(), |bytes| {
+        [ms, b"-", seq].into_iter().for_each(|part| bytes.extend_from_slice(part));
+    });
 }
 
 /// The number of entries after this ID.
