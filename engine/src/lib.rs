@@ -54,7 +54,7 @@ pub use expiry::FIELDS_EXPIRED;
 pub use hit_ratio::{Curve, HitRatioCurves, Prefix};
 pub use key::{Key, KeyHasher};
 pub use limits::{DATABASES_MAX, SLOT_COUNT};
-pub use memory::{HeapMap, HeapPage, HeapUsage, LargeRequest, LargeValue, SegmentUse};
+pub use memory::{HeapMap, HeapPage, HeapUsage, LargeRequest, LargeValue, SegmentUse, prefetch};
 pub use ops::{Condition, Cursor, ExpiryUpdate, Item, Stored, ValueRef, Write};
 pub use stats::{Progress, Stats, Work};
 pub use top_keys::{BigKey, HotKey, HotKeys};

@@ -44,6 +44,11 @@ impl SlotVersions {
         Version(self.start.0 + self.offsets[slot as usize])
     }
 
+    #[inline]
+    pub(crate) fn prefetch(&self, slot: u16) {
+        self.offsets.get(usize::from(slot)).into_iter().for_each(crate::memory::prefetch);
+    }
+
     /// Raises a slot's version above any that a previous primary may have assigned to unreplicated
     /// writes.
     pub(crate) fn bump(&mut self, slot: u16, wall_ms: u64) {

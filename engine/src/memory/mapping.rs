@@ -208,7 +208,7 @@ pub(crate) const LINE_LEN: usize = 64;
 
 /// Prefetches the cache line of `target`. This is a hint and reads nothing.
 #[inline(always)]
-pub(crate) fn prefetch<T>(target: &T) {
+pub fn prefetch<T>(target: &T) {
     #[cfg(target_arch = "x86_64")]
     {
         use core::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};

@@ -66,6 +66,12 @@ impl<E: Effects> Engine<E> {
         }
     }
 
+    /// Prefetches what a write to this slot needs besides its item.
+    #[inline]
+    pub fn prefetch_version(&self, slot: u16) {
+        self.versions.prefetch(slot);
+    }
+
     #[inline]
     fn has_long_records(&self) -> bool {
         self.segments.totals().live_bytes > self.index.items() * LONG_RECORD_LEN

@@ -62,6 +62,7 @@ impl<'a> Keys<'a> {
     }
 
     /// Number of keys.
+    #[inline]
     #[must_use]
     pub fn len(&self) -> usize {
         match self.layout {
@@ -82,6 +83,7 @@ impl<'a> Keys<'a> {
     ///
     /// # Panics
     /// If `index` is out of bounds.
+    #[inline]
     #[must_use]
     pub fn key(&self, index: usize) -> &'a [u8] {
         self.args.get(match self.layout {
@@ -97,29 +99,17 @@ impl<'a> Keys<'a> {
     ///
     /// # Panics
     /// If the layout has values and `index` is out of bounds.
+    #[inline]
     #[must_use]
     pub fn value(&self, index: usize) -> Option<&'a [u8]> {
         (self.layout == KeyLayout::WithValues).then(|| self.args.get(index * 2 + 1))
     }
 
     /// The keys in index order, each with its value if the layout has values.
+    #[inline]
     pub fn iter(&self) -> impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)> + Clone + use<'a> {
-        let (all, layout) = (self.args, self.layout);
-        let (mut args, mut first) = (all.iter(), true);
-        std::iter::from_fn(move || {
-            let key = args.next()?;
-            if std::mem::take(&mut first) {
-                match layout {
-                    KeyLayout::DestinationThenCounted => _ = args.next(),
-                    KeyLayout::DestinationLast => {
-                        args = all.range(0..1).iter();
-                        return Some((all.get(all.len() - 1), None));
-                    }
-                    _ => {}
-                }
-            }
-            Some((key, if layout == KeyLayout::WithValues { args.next() } else { None }))
-        })
+        let keys = *self;
+        (0..keys.len()).map(move |index| (keys.key(index), keys.value(index)))
     }
 }
 

@@ -97,6 +97,7 @@ impl ArgBuf {
     ///
     /// # Panics
     /// If `range` is not within `0..len()`.
+    #[inline]
     #[must_use]
     pub fn args_in<'a>(&'a self, bytes: &'a [u8], range: std::ops::Range<usize>) -> Args<'a> {
         Args { bytes, unescaped: &self.unescaped, spans: &self.spans[range] }

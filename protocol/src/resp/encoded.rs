@@ -1,6 +1,7 @@
 //! Reads encoded replies in place, for code that merges several replies into one.
 
 use super::client::{ReplyParser, Value};
+use super::number::parse_i64;
 
 /// An encoded reply. It may come from another node, so the accessors never panic: malformed input
 /// yields zero or an empty value.
@@ -55,8 +56,7 @@ impl<'a> Encoded<'a> {
     /// The number in the first line, and the bytes after that line.
     fn header(self) -> (i64, &'a [u8]) {
         let end = self.0.iter().position(|byte| *byte == b'\r').unwrap_or(self.0.len());
-        let line = self.0.get(1..end).and_then(|line| std::str::from_utf8(line).ok());
-        let number = line.and_then(|line| line.parse().ok()).unwrap_or(0);
+        let number = self.0.get(1..end).and_then(parse_i64).unwrap_or(0);
         (number, self.0.get(end + 2..).unwrap_or_default())
     }
 }

@@ -1,7 +1,5 @@
 //! Conversions between Lua's values and RESP.
 
-use std::io::Write as _;
-
 use velodrome_protocol::resp::{self, Encoded, Encoder, Proto, Reply};
 
 use crate::budget::Budget;
@@ -194,6 +192,8 @@ pub(crate) fn push_reply(lua: &mut Stack<'_>, reply: &[u8]) -> Result<()> {
     match reply {
         [b':', ..] => lua.push_number(Encoded(reply).integer() as f64),
         [b'$', b'0'..=b'9', ..] => lua.push_bytes(Encoded(reply).bulk())?,
+        b"$-1\r\n" => push_value(lua, &resp::Value::Null)?,
+        b"+OK\r\n" => push_value(lua, &resp::Value::Simple(b"OK"))?,
         _ => {
             lua.ensure_memory(reply.len())?;
             push_value(lua, &Encoded(reply).value().unwrap_or(resp::Value::Null))?;
@@ -273,7 +273,7 @@ fn push_pairs<'v, 'b: 'v>(
 /// Writes a number as the argument of a command.
 pub(crate) fn write_number(number: f64, out: &mut Vec<u8>) {
     if number.fract() == 0.0 && number.abs() < 9e18 {
-        return write!(out, "{}", number as i64).expect("writing to a Vec cannot fail");
+        return out.extend_from_slice(itoa::Buffer::new().format(number as i64).as_bytes());
     }
     let mut bytes = Vec::new();
     Encoder::new(&mut bytes, Proto::Resp2).write(Reply::Double(number));

@@ -70,6 +70,8 @@ pub struct CommandTimes {
     /// The sampling period for fast commands.
     period: u32,
     until_sample: u32,
+    /// The weight of the timed calls that [`CommandTimes::resample`] has passed over.
+    skipped_weight: u32,
     /// The weighted number of timed calls at the last tick.
     calls_at_last_tick: u64,
     /// When the current requests started queueing.
@@ -98,6 +100,7 @@ impl Default for CommandTimes {
             queued_ns: 0,
             period: PERIODS[0],
             until_sample: PERIODS[0],
+            skipped_weight: 0,
             calls_at_last_tick: 0,
             since_ns: 0,
             cost_client: None,
@@ -158,6 +161,17 @@ impl CommandTimes {
         }
         self.until_sample = self.period;
         self.period
+    }
+
+    /// Thins out the calls that are always timed to the sampling period, for statistics that need
+    /// no more. Returns the weight of a call that stays.
+    #[inline]
+    pub fn resample(&mut self, timed: TimingSample) -> Option<u32> {
+        if timed.weight >= self.period {
+            return Some(timed.weight);
+        }
+        self.skipped_weight += timed.weight;
+        (self.skipped_weight >= self.period).then(|| std::mem::take(&mut self.skipped_weight))
     }
 
     /// Records a command's queue time and execution time, as a sample that represents `weight`
@@ -246,5 +260,13 @@ mod tests {
         assert!((10..12).contains(&total.quantile_us(0.5)));
         times.reset();
         assert_eq!((times.sums_us().sum::<u64>(), times.latencies.total.calls()), (0, 0));
+    }
+
+    #[test]
+    fn resampling_keeps_the_total_weight() {
+        let mut times = CommandTimes { period: 7, ..CommandTimes::default() };
+        let calls =
+            [1; 21].into_iter().chain([7]).map(|weight| TimingSample { began_ns: 0, weight });
+        assert!(calls.filter_map(|timed| times.resample(timed)).eq([7; 4]));
     }
 }

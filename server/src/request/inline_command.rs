@@ -51,12 +51,13 @@ impl Shard {
         {
             return Err(Obstacle::Other);
         }
-        slots[..keys.len()].iter().for_each(|slot| self.stamp(*slot, mode_of(spec)));
         if let Some(shard) = only.filter(|_| !is_bulk) {
             self.shed_loans(shard, wire);
         }
         let caller = session.caller();
         reply(session, wire, |out| self.run_on_held_keys(spec, command, only, &caller, out));
+        // By now the stamps have been prefetched.
+        slots[..keys.len()].iter().for_each(|slot| self.stamp(*slot, mode_of(spec)));
         if writes {
             self.finish_writes(shards);
         }

@@ -647,10 +647,9 @@ impl Shard {
         located: &LocatedKey<'_>,
         wire: &mut impl Wire,
     ) {
-        let Some(key) =
-            located.local_key.as_ref().filter(|key| self.may_run_now(session, key.slot, spec))
-        else {
-            return self.send_request(session, located.core, located.slot, spec, args);
+        let key = match &located.local_key {
+            Some(key) if self.may_run_now(session, key.slot, spec) => key,
+            _ => return self.send_request(session, located.core, located.slot, spec, args),
         };
         // The key was hashed before a SELECT in the same batch ran.
         let selected;

@@ -17,7 +17,7 @@ use crate::transaction::coordinator::UNSERVED;
 
 impl Shard {
     /// Finds the shard of a key.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn locate<'a>(&self, db: u8, bytes: &'a [u8]) -> LocatedKey<'a> {
         let slot = velodrome_ring::slot(bytes);
         LocatedKey { bytes, slot, core: self.env.routes.core(slot), db, local_key: None }

@@ -63,10 +63,9 @@ impl Shard {
     pub(crate) fn acquire_store_of(&mut self, slot: u16, mode: Mode) -> Result<u16, Obstacle> {
         let shard = self.env.routes.core(slot);
         self.acquire_store(shard)?;
-        self.acquired_store(shard)
-            .is_unlocked(slot, mode)
-            .then_some(shard)
-            .ok_or(Obstacle::Locked(shard))
+        let store = self.acquired_store(shard);
+        store.prefetch_slot(slot, mode == Mode::Exclusive);
+        store.is_unlocked(slot, mode).then_some(shard).ok_or(Obstacle::Locked(shard))
     }
 
     /// Records an access without a lock to a slot whose store this shard has acquired.

@@ -232,14 +232,9 @@ impl Shard {
         for run in requests.chunk_by(|one, next| one.input == next.input) {
             self.prepare(&inputs[run[0].input], arguments, run, &mut prepared);
         }
-        prepared
-            .iter_mut()
-            .filter_map(|request| request.key.as_mut())
-            .for_each(|key| self.hash(key));
-        if self.loans.may_borrow() {
-            self.borrow_and_prefetch(&mut prepared);
-        } else {
-            self.store.engine.prefetch(prepared.iter().filter_map(PreparedRequest::hashed_key));
+        match self.loans.may_borrow() {
+            true => self.borrow_and_prefetch(&mut prepared),
+            false => self.prefetch_own(&mut prepared),
         }
         let (mut first, mut commands) = (0, 0);
         for run in requests.chunk_by(|one, next| one.input == next.input) {
@@ -265,13 +260,23 @@ impl Shard {
         commands
     }
 
+    /// Hashes and prefetches the keys of a batch that this shard owns.
+    fn prefetch_own(&self, prepared: &mut [PreparedRequest<'_>]) {
+        for (key, writes) in prepared.iter_mut().filter_map(PreparedRequest::access) {
+            self.hash(key);
+            key.local_key.inspect(|key| self.store.prefetch_slot(key.slot, writes));
+        }
+        self.store.engine.prefetch(prepared.iter().filter_map(PreparedRequest::hashed_key));
+    }
+
     /// Borrows the stores that a batch needs, as far as they are free, and prefetches in all.
     #[inline(never)]
     fn borrow_and_prefetch(&mut self, prepared: &mut [PreparedRequest<'_>]) {
-        let keys = prepared.iter_mut().filter_map(|request| request.key.as_mut());
-        for key in keys.filter(|key| key.local_key.is_none()) {
+        for (key, writes) in prepared.iter_mut().filter_map(PreparedRequest::access) {
             if self.acquire_store(key.core).is_ok() {
-                key.local_key = Some(self.store.engine.hasher().key(key.db, key.slot, key.bytes));
+                let store = self.acquired_store(key.core);
+                store.prefetch_slot(key.slot, writes);
+                key.local_key = Some(store.engine.hasher().key(key.db, key.slot, key.bytes));
             }
         }
         self.acquired_stores().prefetch(prepared.iter().filter_map(PreparedRequest::hashed_key));
@@ -378,10 +383,12 @@ impl Shard {
         }
         if self.is_measured(timed) {
             let client = (&*session.profile.peer, &*session.profile.name);
-            if let Ok(spec) = Spec::of(prepared.args) {
+            if let Some(spec) = prepared.spec {
                 self.end_timing(timed, (spec, prepared.args), client, wire);
             }
-            timed.inspect(|timed| session.count_sample(prepared.args, timed.weight));
+            if let Some(weight) = timed.and_then(|it| self.env.metrics.command_times.resample(it)) {
+                session.count_sample(prepared.args, weight);
+            }
         }
         true
     }

@@ -1,7 +1,7 @@
 //! A batch of requests between parsing and execution.
 
 use velodrome_engine::Key;
-use velodrome_protocol::command::Spec;
+use velodrome_protocol::command::{Spec, flags};
 use velodrome_protocol::memcached::Framing;
 use velodrome_protocol::resp::{ArgBuf, Args, ProtocolError};
 
@@ -43,6 +43,12 @@ pub(super) struct PreparedRequest<'a> {
 }
 
 impl<'a> PreparedRequest<'a> {
+    /// The request's key, and whether it is written.
+    #[inline]
+    pub(super) fn access(&mut self) -> Option<(&mut LocatedKey<'a>, bool)> {
+        Some((self.key.as_mut()?, self.spec?.flags.contains(flags::WRITE)))
+    }
+
     /// The request's key with its hash, if this shard holds its store.
     pub(super) fn hashed_key(&self) -> Option<&Key<'a>> {
         self.key.as_ref().and_then(|located| located.local_key.as_ref())

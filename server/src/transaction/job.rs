@@ -212,15 +212,16 @@ pub(crate) fn places_of(keys: Keys<'_>, routes: &Routes) -> Vec<(u16, u16)> {
 }
 
 /// The keys by which a command is routed.
+#[inline]
 pub(crate) fn keys_of<'a>(
     command: &Command<'a>,
 ) -> impl Iterator<Item = &'a [u8]> + Clone + use<'a> {
-    let (one, many) = match command.route() {
-        Route::Key(key) => (Some(key), None),
-        Route::Keys(keys) => (None, Some(keys)),
-        _ => (None, None),
-    };
-    one.into_iter().chain(many.into_iter().flat_map(|keys| keys.iter().map(|(key, _)| key)))
+    let route = command.route();
+    (0..).map_while(move |index| match route {
+        Route::Key(key) => (index == 0).then_some(key),
+        Route::Keys(keys) => (index < keys.len()).then(|| keys.key(index)),
+        _ => None,
+    })
 }
 
 /// The filter that lets commands on other keys pass while a large command has its locks.

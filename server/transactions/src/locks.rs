@@ -218,6 +218,12 @@ impl<W> Locks<W> {
         self.stamps.recorded[stamp_index(slot, mode)] = at.to_bits();
     }
 
+    /// Prefetches what [`Locks::record`] will write.
+    #[inline]
+    pub fn prefetch(&self, slot: u16) {
+        velodrome_engine::prefetch(&self.stamps.recorded[stamp_index(slot, Mode::Shared)]);
+    }
+
     /// Stamps an access to these slots, at any position.
     pub fn record_set(&mut self, set: &LockSet, at: Position) {
         self.stamps.raise(set, at);

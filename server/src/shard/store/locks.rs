@@ -23,7 +23,22 @@ impl Store {
     #[inline]
     pub(crate) fn is_unlocked(&self, slot: u16, mode: Mode) -> bool {
         let locks = &self.engine.effects().transactions.locks;
-        locks.is_idle() || locks.admits(&LockSet::one(slot, mode), |_| false)
+        locks.is_idle() || self.has_no_conflict(slot, mode)
+    }
+
+    #[cold]
+    fn has_no_conflict(&self, slot: u16, mode: Mode) -> bool {
+        self.engine.effects().transactions.locks.admits(&LockSet::one(slot, mode), |_| false)
+    }
+
+    /// Prefetches the stamp of a slot and, for a write, its version. The kernel's work between two
+    /// turns evicts these tables, which would cost a tenth of a pipelined command's time.
+    #[inline]
+    pub(crate) fn prefetch_slot(&self, slot: u16, writes: bool) {
+        self.engine.effects().transactions.locks.prefetch(slot);
+        if writes {
+            self.engine.prefetch_version(slot);
+        }
     }
 
     /// Requests the locks of a participant's next step. Returns whether that can run, or has failed.

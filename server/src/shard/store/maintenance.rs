@@ -109,5 +109,6 @@ impl Store {
 /// small number.
 #[inline]
 pub(crate) fn value_len_of(args: Args<'_>) -> usize {
-    args.iter().skip(2).take(2).map(<[u8]>::len).max().unwrap_or(0)
+    let len_of = |index| args.try_get(index).unwrap_or_default().len();
+    len_of(2).max(len_of(3))
 }
