@@ -1,7 +1,10 @@
-//! Many fields or members in one command.
+//! Many fields, members or elements in one command.
 //!
 //! The only page of a collection is not sorted by name, so each name costs a pass over it, and a
 //! command may name all its rows. Such a page is indexed once for the command, and rewritten once.
+
+use std::borrow::Cow;
+use std::iter::Peekable;
 
 use hashbrown::HashTable;
 use hashbrown::hash_table::Entry;
@@ -17,6 +20,8 @@ use crate::view::View;
 pub(crate) const NAMES_MIN: usize = 12;
 /// Longer edits are applied one by one, which needs no second copy of them.
 const REWRITTEN_LEN_MAX: usize = 64 << 10;
+/// List elements are inserted together up to this length.
+const JOINED_LEN_MAX: usize = 1024;
 
 /// Looks up the rows of one command.
 #[derive(Debug)]
@@ -119,4 +124,27 @@ pub(crate) fn rewrite<'a>(view: View<'a>, encoded: &'a [u8]) -> Option<Vec<u8>> 
         flat.extend_from_slice(encoded);
     }
     Some((kind == Kind::Set).then(|| sorted_intset(&flat)).flatten().unwrap_or(flat))
+}
+
+/// Joins a list element that is inserted at `rank` with those that the next edits insert beside it.
+pub(crate) fn join_inserts<'a>(
+    rank: u64,
+    first: &'a [u8],
+    edits: &mut Peekable<impl Iterator<Item = Edit<'a>>>,
+) -> Cow<'a, [u8]> {
+    let (mut rows, mut end) = (Cow::Borrowed(first), rank + 1);
+    while let Some(&Edit::Insert(at, row)) = edits.peek()
+        && (at == rank || at == end)
+        && rows.len() + row.len() <= JOINED_LEN_MAX
+    {
+        let joined = rows.to_mut();
+        joined.reserve_exact(JOINED_LEN_MAX - joined.len());
+        joined.extend_from_slice(row);
+        if at == rank {
+            joined.rotate_right(row.len());
+        }
+        end += 1;
+        edits.next();
+    }
+    rows
 }

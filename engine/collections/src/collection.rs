@@ -1,6 +1,6 @@
 //! A mutable collection.
 
-use crate::batch::rewrite;
+use crate::batch::{join_inserts, rewrite};
 use crate::defragment::ARC_HEADER_LEN;
 use crate::edit::Edit;
 use crate::intset::{is_integer, sorted_intset};
@@ -153,13 +153,19 @@ impl Collection {
             *self = Self::read(self.kind, self.seed, &flat);
             return;
         }
-        for edit in Edit::all(self.kind, edits) {
+        let mut edits = Edit::all(self.kind, edits).peekable();
+        while let Some(edit) = edits.next() {
             match edit {
                 Edit::Put(row) => self.put(&row),
                 Edit::Remove(name) => self.remove(name),
                 Edit::Insert(rank, row) => {
                     let seek = Seek::Before(rank.min(self.len()));
-                    self.tree.change(self.config(), seek, PageOp::Insert(0, row));
+                    let rows = if rank <= self.len() {
+                        join_inserts(rank, row, &mut edits)
+                    } else {
+                        row.into()
+                    };
+                    self.tree.change(self.config(), seek, PageOp::Insert(0, &rows));
                 }
                 Edit::Cut(rank, count) => self.cut(rank, count),
                 Edit::Expire(expires_at_ms, field) => self.set_expiry(field, expires_at_ms),

@@ -118,11 +118,14 @@ pub(crate) enum Edit<'a> {
 impl<'a> Edit<'a> {
     /// Decodes edits, up to the first malformed one.
     pub(crate) fn all(kind: Kind, mut bytes: &'a [u8]) -> impl Iterator<Item = Self> + Clone {
-        std::iter::from_fn(move || {
-            let edit;
-            (edit, bytes) = Self::take(kind, bytes)?;
-            Some(edit)
-        })
+        std::iter::from_fn(
+            #[inline(always)]
+            move || {
+                let edit;
+                (edit, bytes) = Self::take(kind, bytes)?;
+                Some(edit)
+            },
+        )
     }
 
     /// The member or field that it concerns, unless it goes by rank.
@@ -136,7 +139,7 @@ impl<'a> Edit<'a> {
 
     /// Decodes the first edit in `bytes`. Returns it with the remaining bytes.
     #[inline(always)]
-    pub(crate) fn take(kind: Kind, bytes: &'a [u8]) -> Option<(Self, &'a [u8])> {
+    fn take(kind: Kind, bytes: &'a [u8]) -> Option<(Self, &'a [u8])> {
         let (opcode, rest) = bytes.split_first()?;
         match *opcode {
             PUT => {

@@ -19,7 +19,8 @@ pub fn edit_flat(
     if flat.is_empty() {
         flat.push(0);
     }
-    if let Some(rewritten) = rewrite(View::flat(kind, seed, flat), edits) {
+    let are_many = Edit::all(kind, edits).nth(NAMES_MIN - 1).is_some();
+    if are_many && let Some(rewritten) = rewrite(View::flat(kind, seed, flat), edits) {
         if rewritten.len() > FLAT_LEN_MAX {
             return Some(Collection::read(kind, seed, &rewritten));
         }
@@ -27,10 +28,8 @@ pub fn edit_flat(
         return None;
     }
     // Each edit takes a pass over the rows, so many or long ones are better applied to a tree.
-    for _ in 0..if edits.len() <= FLAT_LEN_MAX { NAMES_MIN } else { 0 } {
-        let Some((edit, rest)) = Edit::take(kind, edits) else { break };
-        apply(kind, seed, flat, &edit);
-        edits = rest;
+    if edits.len() <= FLAT_LEN_MAX && !are_many {
+        Edit::all(kind, std::mem::take(&mut edits)).for_each(|edit| apply(kind, seed, flat, &edit));
     }
     if edits.is_empty() && flat.len() <= FLAT_LEN_MAX {
         return None;
@@ -66,7 +65,7 @@ fn apply(kind: Kind, seed: u64, flat: &mut Vec<u8>, edit: &Edit<'_>) {
             }
             // The form already reflects the number of rows, unless that has grown.
             let has_grown = change(flat, PageOp::Put(new)) == Some(1);
-            let rows = if has_grown { Rows::of(kind, flat).count() } else { 1 };
+            let rows = if has_grown { Rows::of(kind, flat).advance(usize::MAX) } else { 1 };
             flat[0] = form_with(kind, flat[0], &new.row, rows as u64);
         }
         Edit::Remove(name) => remove(flat, name),

@@ -252,6 +252,7 @@ pub(crate) fn expiry_prefix_len(bytes: &[u8]) -> usize {
 
 /// Decodes a field's expiry time, or 0, and the length of its name. A separate function keeps the
 /// common case of a short name without a TTL fast.
+#[cold]
 #[inline(never)]
 fn take_long_or_expiring(bytes: &[u8]) -> Option<(f64, usize, &[u8])> {
     let (expires_at_ms, rest) = match bytes.strip_prefix(&HAS_EXPIRY) {
@@ -300,7 +301,7 @@ fn write_varint(mut number: u64, mut push: impl FnMut(u8)) {
 }
 
 /// Decodes a varint written by [`push_varint`].
-#[inline]
+#[inline(always)]
 pub(crate) fn take_varint(bytes: &[u8]) -> Option<(u64, &[u8])> {
     let mut number = 0;
     for (at, byte) in bytes.iter().take(VARINT_LEN_MAX).enumerate() {
@@ -314,12 +315,16 @@ pub(crate) fn take_varint(bytes: &[u8]) -> Option<(u64, &[u8])> {
 
 #[inline(always)]
 fn take_len(bytes: &[u8]) -> Option<(usize, &[u8])> {
-    match bytes.split_first()? {
-        (first, rest) if *first < 0x80 => Some((usize::from(*first), rest)),
+    match *bytes {
+        [short @ ..0x80, ref rest @ ..] => Some((short.into(), rest)),
+        [low, high @ ..0x80, ref rest @ ..] => {
+            Some((usize::from(low & 0x7f) | usize::from(high) << 7, rest))
+        }
         _ => take_long_len(bytes),
     }
 }
 
+#[cold]
 #[inline(never)]
 fn take_long_len(bytes: &[u8]) -> Option<(usize, &[u8])> {
     take_varint(bytes).map(|(len, rest)| (len as usize, rest))
@@ -343,6 +348,40 @@ impl<'a> Rows<'a> {
     #[must_use]
     pub fn of(kind: Kind, flat: &'a [u8]) -> Self {
         Self { layout: kind.into(), rest: flat.get(1..).unwrap_or_default() }
+    }
+
+    /// Skips up to `count` rows, and returns how many there were.
+    pub(crate) fn advance(&mut self, count: usize) -> usize {
+        let mut left = count;
+        self.advance_while(|_| left.checked_sub(1).map(|less| left = less).is_some())
+    }
+
+    /// Skips the leading rows that satisfy `is_skipped`, and returns how many there were. Each
+    /// layout has a loop of its own.
+    #[inline(always)]
+    pub(crate) fn advance_while(&mut self, mut is_skipped: impl FnMut(&Row<'a>) -> bool) -> usize {
+        match self.layout {
+            Layout::Named => self.advance_as(Layout::Named, &mut is_skipped),
+            Layout::Pairs => self.advance_as(Layout::Pairs, &mut is_skipped),
+            Layout::Scored => self.advance_as(Layout::Scored, &mut is_skipped),
+            Layout::Scores => self.advance_as(Layout::Scores, &mut is_skipped),
+        }
+    }
+
+    #[inline(always)]
+    fn advance_as(
+        &mut self,
+        layout: Layout,
+        is_skipped: &mut impl FnMut(&Row<'a>) -> bool,
+    ) -> usize {
+        let (mut bytes, mut count) = (self.rest, 0);
+        while let Some((row, rest)) = Row::take(layout, bytes)
+            && is_skipped(&row)
+        {
+            (bytes, count) = (rest, count + 1);
+        }
+        self.rest = bytes;
+        count
     }
 
     #[inline(always)]

@@ -65,12 +65,13 @@ impl TreeConfig {
     /// The separator key of a row.
     #[inline]
     fn separator_of(self, row: &Row<'_>) -> Separator {
+        let join = |high: u64, low: u64| u128::from(high) << 64 | u128::from(low);
         match self.order {
-            Order::Position => (0, 0),
-            Order::Hash => (self.hash_of(row).into(), 0),
-            Order::Score => (score_sort_key(row.score), first_word(row.name)),
+            Order::Position => 0,
+            Order::Hash => self.hash_of(row).into(),
+            Order::Score => join(score_sort_key(row.score), first_word(row.name)),
             Order::Name => {
-                (first_word(row.name), first_word(row.name.get(8..).unwrap_or_default()))
+                join(first_word(row.name), first_word(row.name.get(8..).unwrap_or_default()))
             }
         }
     }
@@ -86,9 +87,9 @@ fn first_word(bytes: &[u8]) -> u64 {
 }
 
 /// The order of the rows of a sorted set or a stream.
-#[inline]
+#[inline(always)]
 pub(crate) fn compare(order: Order, one: &Row<'_>, other: &Row<'_>) -> Ordering {
-    let by_name = || one.name.cmp(other.name);
+    let by_name = || compare_names(one.name, other.name);
     match order {
         Order::Score => {
             let order = one.score.partial_cmp(&other.score).expect("no score is NaN");
@@ -96,6 +97,20 @@ pub(crate) fn compare(order: Order, one: &Row<'_>, other: &Row<'_>) -> Ordering 
         }
         _ => by_name(),
     }
+}
+
+/// Compares bytewise. Names are short, so a call of `memcmp` would take longer.
+#[inline]
+fn compare_names(mut one: &[u8], mut other: &[u8]) -> Ordering {
+    while let (Some((a, one_rest)), Some((b, other_rest))) =
+        (one.split_first_chunk(), other.split_first_chunk())
+    {
+        if a != b {
+            return u64::from_be_bytes(*a).cmp(&u64::from_be_bytes(*b));
+        }
+        (one, other) = (one_rest, other_rest);
+    }
+    one.iter().cmp(other)
 }
 
 /// Maps a score to an integer with the same ordering.
@@ -125,7 +140,7 @@ pub(crate) fn wide_hash(seed: u64, name: &[u8]) -> u64 {
 
 /// The lower bound of a child's rows: a hash, a score with a member prefix, or a name prefix. No
 /// row of the child has a lower separator, and no preceding row a higher one.
-type Separator = (u64, u64);
+type Separator = u128;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Child {
@@ -187,13 +202,9 @@ impl Tree {
     pub(crate) fn of(config: TreeConfig, rows: &[u8]) -> Self {
         if rows.len() <= config.page_len_max {
             let mut read = Rows { layout: config.layout, rest: rows };
-            let count = read.by_ref().count() as u64;
+            let count = read.advance(usize::MAX) as u64;
             let page = Page::only(config, &rows[..rows.len() - read.rest.len()], count);
-            return Self::with_root(Child {
-                separator: (0, 0),
-                rows: count,
-                node: Node::Page(page),
-            });
+            return Self::with_root(Child { separator: 0, rows: count, node: Node::Page(page) });
         }
         let pages = pages_of(config, &[rows], Side::End).into_iter();
         let mut children: Vec<Child> = pages.map(|page| Child::of(config, page)).collect();
@@ -414,26 +425,45 @@ impl Child {
             Seek::Hash(hash) => {
                 // Hashes are uniform, so interpolation search is nearly exact. Binary search would
                 // touch more cache lines.
-                let (hash, first) = (u64::from(hash), children[0].separator.0);
-                let range = children[last].separator.0.saturating_sub(first).max(1);
+                let hash_at = |at: usize| children[at].separator as u64;
+                let (hash, first) = (u64::from(hash), hash_at(0));
+                let range = hash_at(last).saturating_sub(first).max(1);
                 let guess = hash.saturating_sub(first) * last as u64 / range;
                 let mut at = last.min(guess as usize);
-                while at < last && children[at + 1].separator.0 <= hash {
+                while at < last && hash_at(at + 1) <= hash {
                     at += 1;
                 }
-                while at > 0 && children[at].separator.0 > hash {
+                while at > 0 && hash_at(at) > hash {
                     at -= 1;
                 }
                 (at, seek)
             }
             Seek::Row(separator, row) => {
-                let wide = |(high, low): Separator| u128::from(high) << 64 | u128::from(low);
-                let begins = |child: &Self| match child.separator == separator {
-                    true => compare(config.order, &child.first(config.layout), row).is_le(),
-                    false => wide(child.separator) < wide(separator),
-                };
-                (children[1..].partition_point(begins), seek)
+                (Self::child_of_row(config, children, separator, row), seek)
             }
+        }
+    }
+
+    /// The index of the last child that does not begin after `row`, or 0.
+    fn child_of_row(
+        config: TreeConfig,
+        children: &[Self],
+        separator: Separator,
+        row: &Row<'_>,
+    ) -> usize {
+        // Two rounds of independent comparisons, whose cache misses overlap.
+        let stride = CHILDREN_MAX.isqrt();
+        let begins = |child: &&Self| child.separator <= separator;
+        let coarse = stride * children.iter().skip(stride).step_by(stride).filter(begins).count();
+        let at = coarse + children[coarse + 1..].iter().take(stride - 1).filter(begins).count();
+        let is_passed = |child: &Self| {
+            child.separator < separator
+                || compare(config.order, &child.first(config.layout), row).is_le()
+        };
+        if at == 0 || is_passed(&children[at]) {
+            at
+        } else {
+            children[1..at].partition_point(is_passed)
         }
     }
 
@@ -489,7 +519,7 @@ impl Child {
                         _ if chosen <= children.len() / 2 => rows_of(&children[..chosen]),
                         _ => at.rows - rows_of(&children[chosen..]),
                     };
-                    let after = children.get(chosen + 1).map(|child| child.separator.0 as u32);
+                    let after = children.get(chosen + 1).map(|child| child.separator as u32);
                     (at, seek, next) = (&children[chosen], rest, after.or(next));
                 }
             }

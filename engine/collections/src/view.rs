@@ -163,7 +163,7 @@ impl<'a> View<'a> {
     /// Number of rows, including hidden ones.
     pub(crate) fn stored_len(&self) -> u64 {
         match self.storage {
-            Storage::Flat(rows) => self.read(rows).count() as u64,
+            Storage::Flat(rows) => self.read(rows).advance(usize::MAX) as u64,
             Storage::Tree(root) => root.rows,
         }
     }

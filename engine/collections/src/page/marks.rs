@@ -4,18 +4,19 @@
 //! boundaries at which a search can begin. They take 1.6 % of a page, where an offset for every row
 //! would take a tenth.
 
-use core::ops::Range;
+use super::Splice;
+use crate::row::{Row, Rows};
+use crate::tree::TreeConfig;
 
-use crate::row::Rows;
-
-const MARK_COUNT: usize = 8;
+const MARK_COUNT: usize = 4;
 /// Length of the marks at the start of a page.
 pub(super) const MARKS_LEN: usize = MARK_COUNT * size_of::<Mark>();
 /// The marks are spread again when two of them are this many rows more than twice the mean apart.
 const SLACK_ROWS: usize = 4;
 
-/// An encoded [`Boundary`]. The marks of a page ascend, and may coincide or be at its end.
-pub(super) type Mark = [u8; 4];
+/// `offset:16 │ rank:16 │ hash of the row there:32`. The marks of a page ascend, and may coincide.
+/// One at the end has the highest hash.
+pub(super) type Mark = [u8; 8];
 
 /// The start of a row, or the end of a page.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -26,50 +27,61 @@ pub(crate) struct Boundary {
 
 impl Boundary {
     #[inline]
-    pub(super) fn of([a, b, c, d]: Mark) -> Self {
-        Self { offset: u16::from_le_bytes([a, b]).into(), rank: u16::from_le_bytes([c, d]).into() }
+    pub(super) fn of(mark: &Mark) -> Self {
+        let word = u64::from_le_bytes(*mark);
+        Self { offset: (word as u16).into(), rank: ((word >> 16) as u16).into() }
     }
 
     /// `None` behind a very long row.
     #[inline]
-    fn to_mark(self) -> Option<Mark> {
-        let [a, b] = u16::try_from(self.offset).ok()?.to_le_bytes();
-        let [c, d] = (self.rank as u16).to_le_bytes();
-        Some([a, b, c, d])
+    fn to_mark(self, hash: u32) -> Option<Mark> {
+        let offset = u64::from(u16::try_from(self.offset).ok()?);
+        Some((offset | (self.rank as u64) << 16 | u64::from(hash) << 32).to_le_bytes())
     }
 }
 
+/// What [`TreeConfig::hash_of`] gives for the row at a mark.
+#[inline]
+pub(super) fn hash_at(mark: &Mark) -> u32 {
+    (u64::from_le_bytes(*mark) >> 32) as u32
+}
+
 /// Spreads the marks evenly over `count` rows.
-pub(super) fn spread(marks: &mut [Mark], mut rows: Rows<'_>, count: usize) {
-    let (len, mut rank, mut previous) = (rows.rest.len(), 0, Mark::default());
+pub(super) fn spread(marks: &mut [Mark], config: TreeConfig, bytes: &[u8], count: usize) {
+    let mut rows = Rows { layout: config.layout, rest: bytes };
+    let (mut at, mut previous) = (Boundary::default(), Mark::default());
     for (mark, number) in marks.iter_mut().zip(1..) {
-        rank += rows.by_ref().take(count * number / (MARK_COUNT + 1) - rank).count();
-        previous = Boundary { offset: len - rows.rest.len(), rank }.to_mark().unwrap_or(previous);
+        at.rank += rows.advance(count * number / (MARK_COUNT + 1) - at.rank);
+        at.offset = bytes.len() - rows.rest.len();
+        previous = at.to_mark(first_hash(config, rows.rest)).unwrap_or(previous);
         *mark = previous;
     }
 }
 
-/// Follows an edit that has replaced `span` by `len` bytes, and has added `added` rows.
-#[inline]
-pub(super) fn shift(marks: &mut [Mark], span: &Range<usize>, len: usize, added: isize) {
-    let mut previous = Mark::default();
-    for mark in marks {
-        let Boundary { offset, rank } = Boundary::of(*mark);
-        if offset > span.start {
-            let behind = offset.checked_sub(span.end).map(|behind| Boundary {
-                offset: span.start + len + behind,
-                rank: rank.wrapping_add_signed(added),
-            });
-            *mark = behind.and_then(Boundary::to_mark).unwrap_or(previous);
+/// Follows a splice that has resulted in these `count` rows.
+pub(super) fn follow(
+    marks: &mut [Mark],
+    config: TreeConfig,
+    Splice { span, bytes: inserted, added }: &Splice<'_>,
+    (bytes, count): (&[u8], usize),
+) {
+    let (gap_max, mut previous_rank) = (2 * count / (MARK_COUNT + 1) + SLACK_ROWS, 0);
+    let follow_one = |mark: &mut Mark| {
+        let mut at = Boundary::of(mark);
+        if at.offset == span.start {
+            *mark = at.to_mark(first_hash(config, &bytes[at.offset..]))?;
+        } else if at.offset > span.start {
+            at.offset = span.start + inserted.len() + at.offset.checked_sub(span.end)?;
+            at.rank = at.rank.wrapping_add_signed(*added);
+            *mark = at.to_mark(hash_at(mark))?;
         }
-        previous = *mark;
+        (at.rank - core::mem::replace(&mut previous_rank, at.rank) <= gap_max).then_some(())
+    };
+    if marks.iter_mut().try_for_each(follow_one).is_none() || count - previous_rank > gap_max {
+        spread(marks, config, bytes, count);
     }
 }
 
-/// Whether edits have left too many of `count` rows between two marks.
-#[inline]
-pub(super) fn are_uneven(marks: &[Mark], count: usize) -> bool {
-    let (gap_max, mut previous) = (2 * count / (MARK_COUNT + 1) + SLACK_ROWS, 0);
-    let mut is_far = |rank: usize| rank - core::mem::replace(&mut previous, rank) > gap_max;
-    marks.iter().any(|mark| is_far(Boundary::of(*mark).rank)) || is_far(count)
+fn first_hash(config: TreeConfig, bytes: &[u8]) -> u32 {
+    Row::take(config.layout, bytes).map_or(u32::MAX, |(row, _)| config.hash_of(&row))
 }

@@ -123,7 +123,7 @@ impl Page {
     }
 
     fn splice(&mut self, config: TreeConfig, splice: &Splice<'_>, count: u64) {
-        let Splice { span, bytes, added } = splice;
+        let Splice { span, bytes, .. } = splice;
         let (marks_len, old_len) = (self.marks_len as usize, self.rows_len as usize);
         let len = splice.len_after(old_len);
         let capacities = marks_len + len..=2 * capacity_for(marks_len + len);
@@ -139,19 +139,20 @@ impl Page {
                 Arc::make_mut(&mut self.buffer)
             }
         };
-        if marks_len > 0 && (len != old_len || *added != 0) {
-            let marks = buffer[..marks_len].as_chunks_mut().0;
-            marks::shift(marks, span, bytes.len(), *added);
-            if marks::are_uneven(marks, count as usize) {
-                self.spread_marks(config, count);
-            }
+        if marks_len > 0 && len != old_len {
+            let (marks, rows) = buffer.split_at_mut(marks_len);
+            marks::follow(marks.as_chunks_mut().0, config, splice, (&rows[..len], count as usize));
         }
     }
 
     fn spread_marks(&mut self, config: TreeConfig, count: u64) {
         let (marks, rest) = Arc::make_mut(&mut self.buffer).split_at_mut(self.marks_len as usize);
-        let rows = Rows { layout: config.layout, rest: &rest[..self.rows_len as usize] };
-        marks::spread(marks.as_chunks_mut().0, rows, count as usize);
+        marks::spread(
+            marks.as_chunks_mut().0,
+            config,
+            &rest[..self.rows_len as usize],
+            count as usize,
+        );
     }
 
     /// Whether the page is short enough to merge with its neighbour.

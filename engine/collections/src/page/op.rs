@@ -4,7 +4,7 @@ use core::ops::Range;
 
 use super::PageView;
 use crate::intset;
-use crate::row::{EncodedRow, Layout, Row, expiry_prefix_len};
+use crate::row::{EncodedRow, Layout, Row, Rows, expiry_prefix_len};
 use crate::tree::{Order, TreeConfig};
 
 /// The rank after the last row, which can be located without a scan.
@@ -21,7 +21,7 @@ pub(crate) enum PageOp<'a> {
     SetExpiry(&'a Row<'a>, &'a [u8]),
     /// Removes the matching row.
     Remove(&'a Row<'a>),
-    /// Inserts an encoded row before this rank.
+    /// Inserts encoded list elements before this rank.
     Insert(usize, &'a [u8]),
     /// From this rank on, removes up to this many rows.
     Cut(usize, usize),
@@ -50,10 +50,13 @@ impl<'a> PageOp<'a> {
                 (start..start + expiry_prefix_len(&page.rows[start..]), prefix, 0)
             }
             Self::Remove(old) => (page.find(config, old)?.1, &b""[..], -1),
-            Self::Insert(END, new) => (page.rows.len()..page.rows.len(), new, 1),
             Self::Insert(rank, new) => {
-                let at = page.boundary(config.layout, rank).offset;
-                (at..at, new, 1)
+                let at = if rank == END {
+                    page.rows.len()
+                } else {
+                    page.boundary(config.layout, rank).offset
+                };
+                (at..at, new, Rows::of_strings(new).count() as isize)
             }
             Self::Cut(rank, count) => {
                 let start = page.boundary(config.layout, rank);

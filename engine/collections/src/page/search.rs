@@ -1,8 +1,9 @@
 //! Searches in the rows of a page or of a flat collection.
 
+use core::hint::select_unpredictable;
 use core::ops::Range;
 
-use super::marks::{Boundary, Mark};
+use super::marks::{Boundary, Mark, hash_at};
 use crate::row::{Layout, Row, Rows, SCORES_ROW_LEN, names_equal};
 use crate::tree::{Order, PAGE_LEN_MAX, TreeConfig, compare};
 
@@ -32,7 +33,7 @@ impl<'a> PageView<'a> {
     /// The last mark at or before a rank, or else the start.
     #[inline]
     pub(crate) fn mark_before(self, rank: usize) -> Boundary {
-        let mut marks = self.marks.iter().rev().map(|mark| Boundary::of(*mark));
+        let mut marks = self.marks.iter().rev().map(Boundary::of);
         marks.find(|mark| mark.rank <= rank).unwrap_or_default()
     }
 
@@ -46,12 +47,12 @@ impl<'a> PageView<'a> {
     /// The boundary `count` rows further on, or the end.
     pub(crate) fn skip(self, layout: Layout, from: Boundary, count: usize) -> Boundary {
         let mut rows = self.rows_from(layout, from.offset);
-        let rank = from.rank + rows.by_ref().take(count).count();
+        let rank = from.rank + rows.advance(count);
         Boundary { offset: self.rows.len() - rows.rest.len(), rank }
     }
 
     /// The row that begins at a byte offset.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn row_at(self, layout: Layout, offset: usize) -> Option<FoundRow<'a>> {
         let (row, rest) = Row::take(layout, &self.rows[offset..])?;
         Some((row, offset..self.rows.len() - rest.len()))
@@ -59,7 +60,7 @@ impl<'a> PageView<'a> {
 
     /// The row that matches `row`: by name in a set, a hash or a stream, otherwise by name and
     /// score.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn find(self, config: TreeConfig, row: &Row<'_>) -> Option<FoundRow<'a>> {
         match (config.order, config.layout) {
             (Order::Hash, Layout::Scores) => {
@@ -69,7 +70,7 @@ impl<'a> PageView<'a> {
                 rows.take_while(|it| it.0.name == row.name).find(|it| it.0.score == row.score)
             }
             (Order::Hash | Order::Position, layout) => {
-                self.find_name_in(layout, self.span_of_hash(config, row), row.name)
+                self.find_name_in(layout, self.span_of_hash(config.hash_of(row)), row.name)
             }
             (order, layout) => {
                 let found = self.row_at(layout, self.lower_bound(config, row).offset);
@@ -103,7 +104,11 @@ impl<'a> PageView<'a> {
     pub(crate) fn first_from_hash(self, config: TreeConfig, hash: u32) -> usize {
         match config.layout {
             Layout::Scores => self.first_score_from(hash),
-            layout => self.partition_point(layout, |row| config.hash_of(row) < hash).offset,
+            layout => {
+                let mut rows = self.rows_from(layout, self.span_of_hash(hash).start);
+                rows.advance_while(|row| config.hash_of(row) < hash);
+                self.rows.len() - rows.rest.len()
+            }
         }
     }
 
@@ -134,53 +139,40 @@ impl<'a> PageView<'a> {
         layout: Layout,
         is_before: impl Fn(&Row<'a>) -> bool,
     ) -> Boundary {
-        let mut at = self.last_mark_before(layout, &is_before).0;
-        while let Some((row, span)) = self.row_at(layout, at.offset)
-            && is_before(&row)
-        {
-            at = Boundary { offset: span.end, rank: at.rank + 1 };
-        }
-        at
-    }
-
-    /// The last mark whose row satisfies `is_before`, or else the start; and the marks after it.
-    #[inline(always)]
-    fn last_mark_before(
-        self,
-        layout: Layout,
-        is_before: impl Fn(&Row<'a>) -> bool,
-    ) -> (Boundary, &'a [Mark]) {
         prefetch(self.rows);
-        let (before, after) = self.marks.split_at(self.marks.partition_point(|mark| {
-            self.row_at(layout, Boundary::of(*mark).offset).is_some_and(|(row, _)| is_before(&row))
-        }));
-        (before.last().map(|mark| Boundary::of(*mark)).unwrap_or_default(), after)
+        let is_passed =
+            |at: &Boundary| self.row_at(layout, at.offset).is_some_and(|it| is_before(&it.0));
+        let start = self.marks.iter().map(Boundary::of).rfind(is_passed).unwrap_or_default();
+        let mut rows = self.rows_from(layout, start.offset);
+        let rank = start.rank + rows.advance_while(is_before);
+        Boundary { offset: self.rows.len() - rows.rest.len(), rank }
     }
 
-    /// A byte range that has all rows with the hash of `row`.
-    fn span_of_hash(self, config: TreeConfig, row: &Row<'_>) -> Range<usize> {
-        if self.marks.is_empty() {
-            prefetch(self.rows);
-            return 0..self.rows.len();
+    /// A byte range that has all rows with this hash.
+    #[inline(always)]
+    fn span_of_hash(self, hash: u32) -> Range<usize> {
+        let mut span = 0..self.rows.len();
+        for (early, late) in self.marks.iter().zip(self.marks.iter().rev()) {
+            span.start =
+                select_unpredictable(hash_at(early) < hash, Boundary::of(early).offset, span.start);
+            span.end =
+                select_unpredictable(hash_at(late) > hash, Boundary::of(late).offset, span.end);
         }
-        let hash = config.hash_of(row);
-        let (start, after) = self.last_mark_before(config.layout, |it| config.hash_of(it) < hash);
-        let is_beyond = |offset: &usize| {
-            self.row_at(config.layout, *offset).is_none_or(|(it, _)| config.hash_of(&it) > hash)
-        };
-        let end = after.iter().map(|mark| Boundary::of(*mark).offset).find(is_beyond);
-        start.offset..end.unwrap_or(self.rows.len())
+        // Rows that another node has sent may be in any order.
+        span.end = span.end.max(span.start);
+        prefetch(&self.rows[span.clone()]);
+        span
     }
 
+    #[inline(always)]
     fn find_name_in(self, layout: Layout, span: Range<usize>, name: &[u8]) -> Option<FoundRow<'a>> {
         let mut rows = Rows { layout, rest: &self.rows[span.clone()] };
-        loop {
-            let start = span.end - rows.rest.len();
-            let row = rows.next()?;
-            if names_equal(row.name, name) {
-                return Some((row, start..span.end - rows.rest.len()));
-            }
-        }
+        rows.advance_while(
+            #[inline(always)]
+            |row| !names_equal(row.name, name),
+        );
+        let start = span.end - rows.rest.len();
+        rows.next().map(|row| (row, start..span.end - rows.rest.len()))
     }
 }
 
