@@ -44,6 +44,8 @@ pub struct Config {
     pub start: Version,
     /// Seed for random sampling.
     pub seed: u64,
+    /// How many engines divide the keys among them.
+    pub engines: usize,
     /// The key hasher.
     pub hasher: KeyHasher,
     /// Computes a key's slot. It must agree with the slot that callers put into `Key`, because
@@ -83,6 +85,7 @@ impl Config {
             clock_ns: || 0,
             start: Version::default(),
             seed: 1,
+            engines: 1,
             hasher,
             slot_of,
         }

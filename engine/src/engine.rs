@@ -108,7 +108,7 @@ impl<E: Effects> Engine<E> {
             age_walk: None,
             hot_keys: Sketches::new(config.seed),
             big_keys: BigKeys::default(),
-            reuse_tracker: ReuseTracker::default(),
+            reuse_tracker: ReuseTracker::new(config.engines),
             compression: CompressionState::new(config.compression, config.clock_ns),
             rng: SmallRng::seed_from_u64(config.seed),
             counters: Stats::default(),

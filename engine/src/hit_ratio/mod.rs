@@ -35,6 +35,8 @@ use crate::stats::Stats;
 const ROUND_MS: u64 = 60_000;
 /// Maximum accesses tracked per round. Each costs several hundred instructions.
 const USES_PER_ROUND_MAX: u32 = 1 << 17;
+/// An engine samples at least 1/N as many keys as a single one.
+const SAMPLE_SHARE_MAX: usize = 4;
 /// Decay of earlier reads per round, for a half-life of ten rounds.
 const DECAY: f32 = 0.933;
 
@@ -85,6 +87,12 @@ pub(crate) struct ReuseTracker {
 }
 
 impl ReuseTracker {
+    /// The tracker of one of several engines. Their curves are merged, so each needs fewer keys for
+    /// the same error.
+    pub(crate) fn new(engines: usize) -> Self {
+        Self { stack: Stack::new((engines / 2).clamp(1, SAMPLE_SHARE_MAX)), ..Self::default() }
+    }
+
     /// Whether a key with this hash fragment is in the sample.
     #[inline(always)]
     pub(crate) fn is_sampled(&self, fragment: u32) -> bool {

@@ -10,16 +10,15 @@ use crate::key::KeyHash;
 use crate::limits::FRAGMENT_BITS;
 
 const ENTRIES_MAX: usize = 2944;
-/// Keys kept when the entries are compacted.
 const KEYS_MAX: usize = ENTRIES_MAX / 2;
 /// Entries per block. Each block caches the sum of its entries.
 const BLOCK_LEN: usize = 64;
 const LOOKUP_CELLS: usize = 4096;
 const NO_ENTRY: u16 = u16::MAX;
 const ALL_HASHES: u32 = 1 << FRAGMENT_BITS;
-/// Maximum number of evicted keys. Keys that never return would otherwise thin out the sample
-/// indefinitely. The curves therefore reach up to 16 times the cache's current number of keys.
-const EVICTED_MAX: usize = KEYS_MAX - KEYS_MAX / 16;
+/// At least 1/N of the keys are cached ones. Evicted keys that never return would otherwise thin out
+/// the sample indefinitely. The curves therefore reach up to N times the cache's number of keys.
+const CACHED_SHARE: usize = 16;
 
 /// The memory of a stack.
 pub(super) const BYTES: usize = ENTRIES_MAX * size_of::<Entry>()
@@ -34,6 +33,8 @@ pub(super) struct Size {
 
 #[derive(Debug)]
 pub(super) struct Stack {
+    /// Keys kept when the entries, twice as many, are compacted.
+    keys_max: usize,
     threshold: u32,
     /// Oldest first.
     entries: Vec<Entry>,
@@ -56,16 +57,23 @@ struct Entry {
 
 impl Default for Stack {
     fn default() -> Self {
-        Self {
-            threshold: ALL_HASHES,
-            entries: Vec::with_capacity(ENTRIES_MAX),
-            block_sums: [Size::default(); ENTRIES_MAX / BLOCK_LEN].into(),
-            lookup: [NO_ENTRY; LOOKUP_CELLS].into(),
-        }
+        Self::new(1)
     }
 }
 
 impl Stack {
+    /// A stack for 1/`share` of the full sample.
+    pub(super) fn new(share: usize) -> Self {
+        let keys_max = KEYS_MAX / share;
+        Self {
+            keys_max,
+            threshold: ALL_HASHES,
+            entries: Vec::with_capacity(2 * keys_max),
+            block_sums: vec![Size::default(); (2 * keys_max).div_ceil(BLOCK_LEN)].into(),
+            lookup: [NO_ENTRY; LOOKUP_CELLS].into(),
+        }
+    }
+
     #[inline]
     pub(super) fn threshold(&self) -> u32 {
         self.threshold
@@ -100,7 +108,7 @@ impl Stack {
         let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
         self.entries.push(Entry { fragment, slot, store, prefix, bytes, evicted_until_s: 0 });
         self.index_entry(self.entries.len() - 1);
-        if self.entries.len() == ENTRIES_MAX {
+        if self.entries.len() == 2 * self.keys_max {
             self.compact();
         }
     }
@@ -137,7 +145,7 @@ impl Stack {
         self.compact();
         if self.entries.is_empty() {
             self.threshold = ALL_HASHES;
-        } else if self.entries.len() < KEYS_MAX / 2 {
+        } else if self.entries.len() < self.keys_max / 2 {
             // Raise the rate slowly: distances are underestimated until the newly sampled keys have
             // been seen.
             self.threshold = (self.threshold + self.threshold.div_ceil(8)).min(ALL_HASHES);
@@ -160,11 +168,11 @@ impl Stack {
     fn compact(&mut self) {
         self.entries.retain(|entry| entry.bytes > 0);
         let evicted = self.entries.iter().filter(|entry| entry.is_evicted()).count();
-        let excess = evicted.saturating_sub(EVICTED_MAX);
+        let excess = evicted.saturating_sub(self.keys_max - self.keys_max / CACHED_SHARE);
         self.entries.extract_if(.., |entry| entry.is_evicted()).take(excess).for_each(drop);
-        while self.entries.len() > KEYS_MAX {
-            self.threshold =
-                (u64::from(self.threshold) * KEYS_MAX as u64 / self.entries.len() as u64) as u32;
+        while self.entries.len() > self.keys_max {
+            self.threshold = (u64::from(self.threshold) * self.keys_max as u64
+                / self.entries.len() as u64) as u32;
             self.entries.retain(|entry| entry.fragment < self.threshold);
         }
         self.block_sums.fill(Size::default());

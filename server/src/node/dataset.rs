@@ -28,6 +28,7 @@ pub(crate) fn engine(id: u16, params: &DatasetParams<'_>) -> Result<Engine, Star
     // The remaining mappings are for values being received or sent, and for the rest of the
     // process.
     engine.limits.large_values_max = node_state.mappings_max / 4 * 3 / shards as usize;
+    engine.engines = node_state.shard_count();
     engine.policy = config.eviction;
     engine.compression = config.compression();
     engine.clock_ns = boot_ns;
