@@ -12,6 +12,7 @@ use velodrome_protocol::resp::Encoder;
 use crate::collections::WRONG_TYPE;
 use crate::get::{bounds, clamp_range, read};
 use crate::patch::with_default_ttl;
+use crate::popcount::popcount;
 use crate::{
     Action, CommandEffects, ExecContext, Failure, ItemTransfer, KeyCounts, Keyspace, object,
     write_engine_error,
@@ -105,36 +106,11 @@ fn ones(bytes: &[u8], bits: Range<usize>) -> u64 {
         return 0;
     }
     let (first, last) = (bits.start / 8, (bits.end - 1) / 8);
-    let ones = population_count(&bytes[first..=last]);
+    let ones = popcount(&bytes[first..=last]);
     // Bits of the first and the last byte that are outside the range.
     let before = bytes[first] & !(0xff >> (bits.start % 8));
     let after = bytes[last] & (0x7f >> ((bits.end - 1) % 8));
     ones - u64::from(before.count_ones() + after.count_ones())
-}
-
-/// The number of set bits. The baseline x86-64 has no instruction for this, so carry-save adders
-/// reduce eight words to one that is counted (the Harley-Seal method), in two SIMD lanes.
-fn population_count(bytes: &[u8]) -> u64 {
-    type Lanes = [u64; 2];
-    let count = |lanes: Lanes| u64::from(lanes[0].count_ones() + lanes[1].count_ones());
-    let add = |sum: &mut Lanes, one: Lanes, other: Lanes| -> Lanes {
-        let carry = [0, 1].map(|at| sum[at] & one[at] | (sum[at] ^ one[at]) & other[at]);
-        *sum = [0, 1].map(|at| sum[at] ^ one[at] ^ other[at]);
-        carry
-    };
-    let (blocks, rest) = bytes.as_chunks::<{ 8 * size_of::<Lanes>() }>();
-    let ([mut ones, mut twos, mut fours], mut eights) = ([Lanes::default(); 3], 0);
-    for block in blocks {
-        let words = block.as_chunks().0;
-        let load = |at: usize| [0, 1].map(|lane| u64::from_ne_bytes(words[2 * at + lane]));
-        let mut add_four = |at: usize| {
-            let first = add(&mut ones, load(at), load(at + 1));
-            add(&mut twos, first, add(&mut ones, load(at + 2), load(at + 3)))
-        };
-        eights += count(add(&mut fours, add_four(0), add_four(4)));
-    }
-    let rest: u32 = rest.iter().map(|byte| byte.count_ones()).sum();
-    8 * eights + 4 * count(fours) + 2 * count(twos) + count(ones) + u64::from(rest)
 }
 
 /// BITPOS. Bits after the end of a value count as clear, unless the range has an explicit end.
@@ -334,8 +310,8 @@ mod tests {
 
     #[test]
     fn long_values_are_counted_and_searched_in_blocks() {
-        let bytes: Vec<u8> = (0..1500_u32).map(|n| (n * n / 7) as u8).collect();
-        for len in (1..bytes.len()).step_by(17) {
+        let bytes: Vec<u8> = (0..15_000_u32).map(|n| (n * n / 7) as u8).collect();
+        for len in (1..bytes.len()).step_by(173) {
             let expected: u32 = bytes[..len].iter().map(|byte| byte.count_ones()).sum();
             assert_eq!(ones(&bytes, 0..8 * len), expected.into());
             let sparse = [vec![0; len], vec![1], vec![0; 300]].concat();

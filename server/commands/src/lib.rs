@@ -26,6 +26,7 @@ mod memcached;
 mod multi_key;
 mod object;
 mod patch;
+mod popcount;
 mod queue;
 mod ranking;
 mod set;
