@@ -13,6 +13,7 @@ use crate::connections::ConnId;
 use crate::epoll::EpollDriver;
 use crate::event::Event;
 use crate::hub::{Hub, Wait};
+use crate::limits::OUTPUT_CORK_US_MAX;
 use crate::output::SharedBytes;
 use crate::timers::Due;
 use crate::uring::UringDriver;
@@ -170,7 +171,12 @@ impl Driver {
     /// Delays a connection's queued output because more will follow soon, like `TCP_CORK`. Ends
     /// with `uncork` or `close`, or `OUTPUT_CORK_US_MAX` after the first call.
     pub fn cork(&mut self, conn: ConnId) {
-        self.hub.cork(conn);
+        self.cork_for(conn, OUTPUT_CORK_US_MAX);
+    }
+
+    /// Like `cork`, with another time limit.
+    pub fn cork_for(&mut self, conn: ConnId, us_max: u64) {
+        self.hub.cork(conn, us_max);
     }
 
     /// Ends `cork`: the next poll sends the queued output.

@@ -11,7 +11,7 @@ use rustix::io::Errno;
 use crate::buffers::{BlockWriter, Blocks, Chunk};
 use crate::connections::{ConnId, Connection, Connections, Phase};
 use crate::event::{CloseReason, Event};
-use crate::limits::{ACCEPT_PAUSE_MS, Limits, OUTPUT_CORK_BYTES_MAX, OUTPUT_CORK_US_MAX};
+use crate::limits::{ACCEPT_PAUSE_MS, Limits, OUTPUT_CORK_BYTES_MAX};
 use crate::listeners::{Listeners, is_out_of_descriptors};
 use crate::sockets;
 use crate::timers::mono_ns;
@@ -118,15 +118,15 @@ impl Hub {
         }
     }
 
-    /// Delays a connection's output to coalesce sends, like `TCP_CORK`, for at most
-    /// `OUTPUT_CORK_US_MAX` from the first call.
-    pub(crate) fn cork(&mut self, conn: ConnId) {
+    /// Delays a connection's output to coalesce sends, like `TCP_CORK`, for at most `us_max` from
+    /// the first call.
+    pub(crate) fn cork(&mut self, conn: ConnId, us_max: u64) {
         let Some(connection) = self.connections.get_mut(conn) else { return };
         if connection.corked_until_ns == 0
             && connection.phase == Phase::Open
             && connection.output.unsent_bytes() <= OUTPUT_CORK_BYTES_MAX
         {
-            connection.corked_until_ns = mono_ns() + OUTPUT_CORK_US_MAX * 1000;
+            connection.corked_until_ns = mono_ns() + us_max * 1000;
         }
     }
 

@@ -58,7 +58,7 @@ pub(crate) const BATCH_CONNECTIONS_PER_RECEIVE: usize = 4;
 /// Batching raises unpipelined throughput over 50 connections from 0.94 to 1.06 times that of
 /// Redis. On an idle shard it would double the latency.
 pub(crate) const BATCH_WAIT_US_MAX: u32 = 50;
-/// Maximum time that output stays corked. A reply from another core arrives sooner.
+/// How long output stays corked by default. A reply from another core arrives sooner.
 ///
 /// With corking, the replies to 16 requests over two shards take 2.5 TCP segments instead of 3.0.
 pub(crate) const OUTPUT_CORK_US_MAX: u64 = 200;

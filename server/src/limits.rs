@@ -151,6 +151,12 @@ pub(crate) const MAINTENANCE_STEPS_PER_LOAN_MAX: usize = 4;
 /// for `YIELD_PAUSE_FACTOR` times as long.
 pub(crate) const YIELD_NS_MAX: u64 = 1_000_000;
 pub(crate) const YIELD_PAUSE_FACTOR: u64 = 8;
+/// A shard that shares its CPU with other programs yields it after serving this many connections in
+/// one turn. Under lighter load that would only delay the replies.
+pub(crate) const YIELD_CONNECTIONS_MIN: usize = 2;
+/// How long earlier replies wait for that of a transaction on other shards. Pipelined transactions
+/// take a round trip each, and sending their replies one by one costs a fifth of the throughput.
+pub(crate) const TRANSACTION_CORK_US_MAX: u64 = 1_000;
 /// How long a shard spins for its own store before its thread parks.
 pub(crate) const RECLAIM_SPIN_NS_MAX: u64 = 3_000;
 

@@ -620,7 +620,8 @@ fn shard_params(
         routes: Arc::new(routes),
         clock,
         lending: Arc::new(Lending::new(shards)),
-        cpu_sharing: CpuSharing::of(&plan.shard_cpus[..connection_shards]).map(Arc::new),
+        cpu_sharing: CpuSharing::of(&plan.shard_cpus[..connection_shards], !plan.shared)
+            .map(Arc::new),
         hasher: KeyHasher::new(secrets),
         memory_bytes_max,
         control_handle: None,

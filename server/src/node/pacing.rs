@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use crossbeam_utils::CachePadded;
 
-use crate::limits::{SPIN_US_MAX, YIELD_NS_MAX, YIELD_PAUSE_FACTOR};
+use crate::limits::{SPIN_US_MAX, YIELD_CONNECTIONS_MIN, YIELD_NS_MAX, YIELD_PAUSE_FACTOR};
 
 /// Adaptive spinning: how long a shard polls for replies from other shards before it sleeps.
 #[derive(Debug)]
@@ -44,13 +44,15 @@ impl Spin {
     }
 }
 
-/// Makes shards that serve connections on one CPU take turns. Otherwise one would serve its few
+/// Makes a shard that shares its CPU give it up between turns. Otherwise it would serve its few
 /// clients for a whole time slice, and be preempted with other shards' stores in hand.
 ///
-/// With eight shards on one CPU, this lowers the p99 of GET from 5.8 to 0.6 ms, and its CPU time by
-/// a quarter.
+/// With eight shards serving on one CPU, this lowers the p99 of GET from 5.8 to 0.6 ms. Two shards
+/// that share two CPUs with their clients serve a quarter more MGETs.
 #[derive(Debug)]
 pub(super) struct CpuSharing {
+    /// A turn that has served fewer connections keeps the CPU.
+    connections_min: usize,
     /// Indexed by CPU, modulo their number.
     cpus: Vec<CachePadded<SharedCpu>>,
 }
@@ -63,11 +65,21 @@ struct SharedCpu {
 }
 
 impl CpuSharing {
-    /// `None` if each shard has its own CPU.
-    pub(super) fn of(shard_cpus: &[usize]) -> Option<Self> {
-        let is_shared = shard_cpus.iter().collect::<BTreeSet<_>>().len() < shard_cpus.len();
-        let last = shard_cpus.iter().max().filter(|_| is_shared)?;
-        Some(Self { cpus: (0..=*last).map(|_| CachePadded::default()).collect() })
+    /// For the shards that serve connections on these CPUs. `None` if there is only one, or if each
+    /// has its own CPU and another is spare.
+    pub(super) fn of(shard_cpus: &[usize], has_spare_cpu: bool) -> Option<Self> {
+        let connections_min = match shard_cpus.iter().collect::<BTreeSet<_>>().len() {
+            cpus if cpus < shard_cpus.len() => 0,
+            2.. if !has_spare_cpu => YIELD_CONNECTIONS_MIN,
+            _ => return None,
+        };
+        let cpus = (0..=*shard_cpus.iter().max()?).map(|_| CachePadded::default()).collect();
+        Some(Self { connections_min, cpus })
+    }
+
+    /// Whether to call [`CpuSharing::take_turns`] after a turn that has served these connections.
+    pub(super) fn is_due(&self, connections: usize) -> bool {
+        connections >= self.connections_min
     }
 
     /// Lets the other shards on a CPU run. A busy program there would take a time slice each time,
@@ -125,9 +137,22 @@ mod tests {
     }
 
     #[test]
+    fn shards_with_their_own_cpus_yield_only_under_load_and_without_a_spare_cpu() {
+        let yields = |cpus: &[usize], has_spare_cpu| {
+            [1, 10].map(|served| {
+                CpuSharing::of(cpus, has_spare_cpu).is_some_and(|it| it.is_due(served))
+            })
+        };
+        assert_eq!(yields(&[0], false), [false, false]);
+        assert_eq!(yields(&[0, 2], true), [false, false]);
+        assert_eq!(yields(&[0, 2], false), [false, true]);
+        assert_eq!(yields(&[0, 0], false), [true, true]);
+    }
+
+    #[test]
     fn shards_stop_yielding_to_a_busy_program_but_not_to_each_other() {
-        assert!(CpuSharing::of(&[0, 2]).is_none());
-        let (sharing, now_ns) = (CpuSharing::of(&[0, 0]).expect("they share it"), Cell::new(0));
+        let (sharing, now_ns) =
+            (CpuSharing::of(&[0, 0], false).expect("they share it"), Cell::new(0));
         let pass = |ns: u64| now_ns.set(now_ns.get() + ns);
         let yields = |meanwhile: &dyn Fn()| {
             let mut has_yielded = false;

@@ -64,6 +64,8 @@ pub(crate) struct Turn<W> {
     /// The queue of the thread for blocking tasks; `None` in a cluster.
     pub(crate) blocking_tasks: Option<Sender<BlockingTask>>,
     inputs: Vec<Input>,
+    /// How many connections the last turn has served.
+    served_connections: usize,
     endpoint: Endpoint,
     spin: Spin,
     /// `None` in simulations, because defragmentation depends on addresses.
@@ -121,7 +123,7 @@ impl Turn<Driver> {
             if has_siblings {
                 self.lend_store();
             }
-            if let Some(sharing) = sharing {
+            if let Some(sharing) = sharing.filter(|it| it.is_due(self.served_connections)) {
                 sharing.take_turns(rustix::thread::sched_getcpu(), mono_ns, std::thread::yield_now);
             }
             self.wire.poll(if poll_now { Wait::Now } else { Wait::Until(self.stop_at_ns) })?;
@@ -175,6 +177,7 @@ impl<W: Wire> Turn<W> {
             control: None,
             blocking_tasks: None,
             inputs: Vec::new(),
+            served_connections: 0,
             spin: Spin::default(),
             heap: None,
             half_closed: Vec::new(),
@@ -264,7 +267,7 @@ impl<W: Wire> Turn<W> {
 
     /// The second phase: runs the requests of this shard's clients.
     pub(crate) fn execute(&mut self) {
-        self.shard.serve(&mut self.inputs, &mut self.wire);
+        self.served_connections = self.shard.serve(&mut self.inputs, &mut self.wire);
         self.wire.throttle_receives(self.shard.receives_little(&self.wire));
     }
 

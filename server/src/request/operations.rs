@@ -266,6 +266,12 @@ impl Shard {
         if writes {
             participant.undo.save(&self.store.engine, command, caller.db);
         }
+        if !(caller.tracks
+            || caller.no_loop
+            || self.store.engine.effects().events.classes.is_enabled())
+        {
+            return Ok(());
+        }
         self.store.participants().activate(participant);
         self.store.observe(
             &self.env,

@@ -6,7 +6,7 @@ use velodrome_net::ConnId;
 use velodrome_protocol::resp::Encoder;
 use velodrome_transactions::Reply;
 
-use crate::limits::REPLY_COPIED_BYTES_MAX;
+use crate::limits::{REPLY_COPIED_BYTES_MAX, TRANSACTION_CORK_US_MAX};
 use crate::session::wire::Wire;
 use crate::session::{Postponed, ReplyMode, Session};
 
@@ -137,7 +137,7 @@ pub(crate) fn cork_while_waiting(session: &Session, wire: &mut impl Wire) {
     if session.replies.len() <= usize::from(session.is_blocking) || session.replies.is_cut_off() {
         wire.uncork(session.conn);
     } else {
-        wire.cork(session.conn);
+        wire.cork(session.conn, session.ran_transaction.then_some(TRANSACTION_CORK_US_MAX));
     }
 }
 

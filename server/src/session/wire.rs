@@ -35,8 +35,8 @@ pub(crate) trait Wire {
     fn send_shared(&mut self, conn: ConnId, value: Arc<LargeValue>);
     /// Sends bytes without copying them, after everything appended so far.
     fn send_bytes(&mut self, conn: ConnId, bytes: Vec<u8>);
-    /// Delays sending, because more output will follow soon.
-    fn cork(&mut self, conn: ConnId);
+    /// Delays sending, because more output will follow soon: within `us_max`, or else the driver's default.
+    fn cork(&mut self, conn: ConnId, us_max: Option<u64>);
     /// Sends corked output.
     fn uncork(&mut self, conn: ConnId);
     /// Bytes that the peer has not read yet.
@@ -124,8 +124,11 @@ impl Wire for Driver {
         Driver::send_bytes(self, conn, bytes);
     }
 
-    fn cork(&mut self, conn: ConnId) {
-        Driver::cork(self, conn);
+    fn cork(&mut self, conn: ConnId, us_max: Option<u64>) {
+        match us_max {
+            Some(us_max) => self.cork_for(conn, us_max),
+            None => Driver::cork(self, conn),
+        }
     }
 
     fn uncork(&mut self, conn: ConnId) {

@@ -110,12 +110,13 @@ impl Shard {
         }
     }
 
-    /// Runs the requests in `inputs` as far as this turn's budget allows.
-    pub(crate) fn serve(&mut self, inputs: &mut Vec<Input>, wire: &mut impl Wire) {
+    /// Runs the requests in `inputs` as far as this turn's budget allows. Returns how many
+    /// connections it has reached.
+    pub(crate) fn serve(&mut self, inputs: &mut Vec<Input>, wire: &mut impl Wire) -> usize {
         let received = inputs.len();
         self.take_backlog(inputs, wire);
         if inputs.is_empty() {
-            return;
+            return 0;
         }
         if inputs.len() > received {
             // The turn may be too short for all. Serve the least recently served first, and on a
@@ -153,6 +154,7 @@ impl Shard {
         let is_exhausted = self.env.budget.is_exhausted();
         self.worker.sessions.backlog.end_turn(Served { connections, commands, is_exhausted });
         inputs.drain(..).for_each(|input| self.keep_rest(input, wire));
+        connections
     }
 
     /// Adds connections with requests left from an earlier turn.

@@ -184,7 +184,7 @@ impl Wire for SimulatedWire {
         }
     }
 
-    fn cork(&mut self, conn: ConnId) {
+    fn cork(&mut self, conn: ConnId, _: Option<u64>) {
         if let Some(connection) = self.connections.get_mut(&conn) {
             connection.corked = connection.state == SocketState::Open;
         }
