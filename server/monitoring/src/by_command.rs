@@ -48,16 +48,18 @@ pub fn called_or_rejected(shards: &[CachePadded<Gauges>]) -> impl Iterator<Item 
         sum_of(|gauges| &gauges.took_us),
     ];
     let all = COMMANDS.iter().flat_map(|spec| std::iter::once(spec).chain(spec.subcommands));
-    let all = all.map(move |spec| {
+    all.filter_map(move |spec| {
         let id = usize::from(spec.id);
         let [calls, failed, rejected, took_us] = sums.each_ref().map(|by_id| by_id[id]);
+        if calls + rejected == 0 {
+            return None;
+        }
         let (mut executed, mut total) = (Buckets::default(), Buckets::default());
         for gauges in shards {
             gauges.times.add_to(id, &mut executed, &mut total);
         }
-        CommandStats { spec, calls, failed, rejected, took_us, executed, total }
-    });
-    all.filter(|command| command.calls + command.rejected > 0)
+        Some(CommandStats { spec, calls, failed, rejected, took_us, executed, total })
+    })
 }
 
 /// One command's call counts and latency percentiles.

@@ -150,6 +150,7 @@ fn is_usually_short(command: &Command<'_>) -> bool {
         | Command::Rename { .. }
         | Command::Copy { .. }
         | Command::BitOp { .. }
+        | Command::ReadStreams(_)
         | Command::PfCountOrMerge { .. } => true,
         Command::Merge(merge) => !merge.stores,
         _ => false,

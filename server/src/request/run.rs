@@ -401,7 +401,7 @@ impl Shard {
             self.send_request(session, home, first, spec, args);
             // The script may restart at a later position, and must still precede the next request.
             if session.postponed == Postponed::None {
-                session.postponed = Postponed::Next;
+                (session.postponed, session.ran_transaction) = (Postponed::Next, true);
             }
         } else if let Some(text) = self.redirection(session, first).filter(|_| has_home) {
             self.reply_with_error(session, &text);

@@ -72,7 +72,10 @@ impl Shard {
         wire: &impl Wire,
     ) -> Option<u64> {
         let now_ns = wire.now_ns();
-        self.env.budget.check_time(now_ns);
+        // Fast commands finish their batch, which would otherwise be parsed and prefetched again.
+        if timed.weight == 1 {
+            self.env.budget.check_time(now_ns);
+        }
         if self.env.metrics.runs_elsewhere {
             return None;
         }

@@ -205,7 +205,7 @@ pub(crate) fn combine(parts: &[Encoded<'_>], how: &Combine, proto: Proto, out: &
             latency_report::doctor(Encoded(&latest), &mut out);
         }
         Combine::Text => {
-            let text: Vec<u8> = parts.iter().flat_map(|part| part.bulk()).copied().collect();
+            let text = parts.iter().map(|part| part.bulk()).collect::<Vec<_>>().concat();
             out.write(Reply::Verbatim { format: *b"txt", text: &text });
         }
         Combine::Drawn => {

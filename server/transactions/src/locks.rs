@@ -81,6 +81,7 @@ impl LockSet {
     }
 
     /// Adds a slot, or strengthens its mode.
+    #[inline]
     pub fn add(&mut self, slot: u16, mode: Mode) {
         match self.search(slot) {
             Ok(index) => self.slots[index].1 = self.slots[index].1.max(mode),
@@ -109,6 +110,7 @@ impl LockSet {
 
     /// The individual slots, in ascending order.
     #[must_use]
+    #[inline]
     pub fn slots(&self) -> &[(u16, Mode)] {
         &self.slots
     }

@@ -26,6 +26,7 @@ impl Reply {
     }
 
     /// Appends encoded bytes and the large value, if any, that belongs into them.
+    #[inline]
     pub fn extend(&mut self, bytes: &[u8], value: Option<ZeroCopyValue>) {
         self.bytes.extend_from_slice(bytes);
         self.values.extend(value.map(|value| (self.bytes.len(), value)));
@@ -33,6 +34,7 @@ impl Reply {
 
     /// Its length with the large values.
     #[must_use]
+    #[inline]
     pub fn len_bytes(&self) -> usize {
         self.bytes.len() + self.values.iter().map(|(_, large)| large.value.len()).sum::<usize>()
     }

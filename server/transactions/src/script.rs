@@ -20,6 +20,9 @@ const TIMED_OUT: &str =
 /// The interpreter's time slices that a script runs back to back, about a millisecond in all.
 const SLICES_PER_YIELD: u32 = 9;
 
+/// Enough for the replies to most calls.
+const ANSWER_CAPACITY: usize = 256;
+
 /// What a script may call.
 struct Permissions<'a> {
     user: Option<&'a User>,
@@ -48,7 +51,8 @@ async fn interpret(
     let (proto, user) = (transaction.proto(), transaction.user());
     let mut run = transaction.start_script(&call.command)?;
     let mut permissions = admit(transaction, run.script(), call, user.as_deref())?;
-    let (mut answer, mut has_written, mut slices) = (Reply::default(), false, 0);
+    let mut answer = Reply { bytes: Vec::with_capacity(ANSWER_CAPACITY), values: Vec::new() };
+    let (mut has_written, mut slices) = (false, 0);
     let start = reply.bytes.len();
     loop {
         let event = run.resume(Some(answer.flatten()), &mut reply.encoder(proto));
