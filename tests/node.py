@@ -213,6 +213,8 @@ class Node:
         command = self._command() + self._flags
         # HTTP is off by default. The variable, unlike the flag, can be overridden by `flags`.
         env = clean_environment() | {"VELODROME_HTTP_PORT": "0"}
+        # However few CPUs there are, every shard serves clients, as on a large machine.
+        env["VELODROME_CONNECTION_SHARDS"] = str(self.config.shards)
         self.process = ServerProcess(command, self.directory / "output", env=env, cwd=self.directory)
         try:
             self.process.wait_until_ready(self.responds)

@@ -5,7 +5,7 @@
 
 use anyhow::{Result, bail};
 
-use super::placement::Placement;
+use super::placement::{Placement, Sharing};
 use super::program::{Program, Setting};
 use super::sample::{Sample, Status};
 use crate::compare::measure_checked;
@@ -29,7 +29,11 @@ impl Entrant {
     ) -> Entrant {
         let (kind, label) = (program.kind, setting.label(program.kind));
         eprintln!("starting and preloading {label}");
-        let flags = program.flags(setting);
+        let mut flags = program.flags(setting);
+        // As by default, shards are not pinned to CPUs that their clients use too.
+        if kind == Kind::Velodrome && placement.sharing == Sharing::Cpus {
+            flags.push("--cores=auto".to_owned());
+        }
         let server = Server::start(&label, kind, &program.path, &placement.server, &flags)
             .and_then(|server| {
                 preload.preload(&Target::of(&server))?;

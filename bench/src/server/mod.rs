@@ -84,7 +84,7 @@ impl Kind {
                 let (resp, memcached) = if is_resp { (port, 0) } else { (0, port) };
                 format!(
                     "--bind 127.0.0.1 --resp-port {resp} --memcached-port {memcached} \
-                     --shards {threads} --cores {cores}"
+                     --shards {threads}"
                 )
             }
             // `--save` takes the empty argument after the last space.
@@ -160,8 +160,8 @@ impl Server {
             .arg(found)
             .args(kind.flags(protocol, address.port(), &cores).split(' '))
             .args(extra_flags)
-            // Disable HTTP. A benchmark that needs it passes the flag, which overrides the
-            // variable.
+            // Pin the shards and disable HTTP. A benchmark can override both by flags.
+            .env("VELODROME_CORES", &cores)
             .env("VELODROME_HTTP_PORT", "0")
             .current_dir(dir.path())
             .stdin(Stdio::null())
@@ -283,7 +283,7 @@ mod tests {
     #[test]
     fn multi_threaded_servers_get_one_thread_per_core() {
         for (kind, expected) in [
-            (Kind::Velodrome, "--shards 3 "),
+            (Kind::Velodrome, "--shards 3"),
             (Kind::Memcached, "-t 3 "),
             (Kind::Dragonfly, "--proactor_threads 3 "),
             (Kind::Pogocache, "--threads 3 "),
