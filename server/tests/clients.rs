@@ -7,8 +7,10 @@ use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use redis::cluster::{ClusterClient, ClusterConnection, cluster_pipe};
 use redis::{Connection, ConnectionLike, ProtocolVersion, Value};
+use velodrome_launcher::raw::RawClient;
 use velodrome_launcher::{
-    Node, TIMEOUT, Topology, connect, format_reply, info_number, on_every_topology, send_command,
+    Node, TIMEOUT, Topology, connect, eventually, format_reply, info_number, on_every_topology,
+    send_command,
 };
 
 const KEY_LEN_MAX: usize = 65_535;
@@ -33,6 +35,7 @@ on_every_topology! {
     two_hundred_connections,
     subscribers_receive_messages,
     slow_commands_are_logged,
+    a_slow_script_causes_busy_errors,
     write_pause_suspends_expiry,
 }
 
@@ -679,4 +682,31 @@ fn two_hundred_connections(topology: Topology) {
     velodrome_launcher::eventually("closed connections are no longer counted", || {
         info_number(&mut last, "connected_clients") == 1
     });
+}
+
+fn a_slow_script_causes_busy_errors(topology: Topology) {
+    let node = Node::start(topology, &["--busy-reply-threshold=5"]);
+    let (mut runner, mut other) = (RawClient::connect(node.address()), node.connect());
+    let library = "#!lua name=l\nredis.register_function('spin', function() while true do end end)";
+    redis::cmd("FUNCTION").arg(("LOAD", library)).exec(&mut other).unwrap();
+    for (request, kill, wrong_kill) in [
+        ("EVAL \"while true do end\" 1 k", "SCRIPT KILL", "FUNCTION KILL"),
+        ("FCALL spin 0", "FUNCTION KILL", "SCRIPT KILL"),
+    ] {
+        runner.send(format!("{request}\r\nPING\r\n").as_bytes());
+        eventually("the node is busy", || send_command(&mut other, "PING").starts_with("-BUSY"));
+        for (command, start) in [
+            (wrong_kill, "-BUSY"),
+            ("MULTI", "+OK"),
+            ("INCR k", "-BUSY"),
+            ("EXEC", "-EXECABORT"),
+            (kill, "+OK"),
+        ] {
+            let reply = send_command(&mut other, command);
+            assert!(reply.starts_with(start), "{command}: {reply}");
+        }
+        assert!(runner.read_line().starts_with("-ERR Script killed by user"));
+        runner.expect(b"+PONG\r\n");
+        check(&mut other, &[("GET k", "nil")]);
+    }
 }

@@ -135,6 +135,8 @@ pub struct Config {
     /// The latency monitor records turns and commands that take at least this many milliseconds; 0
     /// disables it.
     pub latency_threshold_ms: u64,
+    /// Clients get `BUSY` while a script has run for this many milliseconds; 0 disables that.
+    pub busy_reply_threshold_ms: u64,
     /// Maximum number of keys in the CLIENT TRACKING table; 0 means unlimited.
     pub tracking_keys_max: usize,
     /// Which keyspace notifications are published.
@@ -254,6 +256,7 @@ impl Default for Config {
             large_reply_bytes: 1 << 20,
             large_reply_entries_max: 128,
             latency_threshold_ms: 0,
+            busy_reply_threshold_ms: 0,
             tracking_keys_max: 1_000_000,
             keyspace_events: EventClasses::default(),
             max_memory: MemoryLimit::Auto,

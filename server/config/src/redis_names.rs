@@ -40,6 +40,8 @@ static PARAMETERS: &[(&str, Parameter)] = &[
     ("commandlog-reply-larger-than", Mutable("commandlog-reply-larger-than")),
     ("commandlog-large-reply-max-len", Mutable("commandlog-large-reply-max-len")),
     ("latency-monitor-threshold", Mutable("latency-monitor-threshold")),
+    ("busy-reply-threshold", Mutable("busy-reply-threshold")),
+    ("lua-time-limit", Mutable("busy-reply-threshold")),
     ("loglevel", Mutable("log-level")),
     ("appendonly", Mutable("appendonly")),
     ("appendfsync", Mutable("appendfsync")),

@@ -196,7 +196,7 @@ const HTTP: [Setting; 3] = [
     ),
 ];
 
-const CLIENTS: [Setting; 16] = [
+const CLIENTS: [Setting; 17] = [
     Setting::new(
         "requirepass",
         "PASSWORD",
@@ -307,6 +307,14 @@ const CLIENTS: [Setting; 16] = [
          latency monitor (LATENCY); 0 disables it",
         |c, text| parse_integer(text, 0, DURATION_MS_MAX).map(|n| c.latency_threshold_ms = n),
         |c| c.latency_threshold_ms.to_string(),
+    ),
+    Setting::new(
+        "busy-reply-threshold",
+        "MS",
+        "Reject the commands of Redis clients with BUSY while a script has run for this many \
+         milliseconds. With 0, only requests for the script's keys wait, and all others are served",
+        |c, text| parse_integer(text, 0, u64::MAX).map(|n| c.busy_reply_threshold_ms = n),
+        |c| c.busy_reply_threshold_ms.to_string(),
     ),
     Setting::new(
         "tracking-table-max-keys",

@@ -261,6 +261,7 @@ impl Shard {
             Action::Park(parked) => self.park(id, parked),
             Action::Commit(side_effects) => self.publish_side_effects(id, side_effects),
             Action::Yield => {
+                self.check_busy_threshold(id);
                 self.env.budget.end_slice();
                 return Some(State::Runnable);
             }
@@ -276,6 +277,24 @@ impl Shard {
             }
         }
         None
+    }
+
+    /// Marks a transaction's script as busy once it has run for `busy-reply-threshold`.
+    fn check_busy_threshold(&mut self, id: TransactionId) {
+        let threshold_ms = self.env.config.busy_reply_threshold_ms;
+        if let Some(running) = &mut self.worker.transaction(id).link.get().script
+            && running.busy.is_none()
+            && threshold_ms > 0
+            && self.env.ctx.now_ms.saturating_sub(running.began_ms) >= threshold_ms
+        {
+            tracing::warn!(
+                script = &*running.script.name,
+                threshold_ms,
+                "slow script: clients get BUSY until it ends"
+            );
+            running.busy =
+                Some(self.env.node_state.busy_scripts.mark_busy(running.script.is_function()));
+        }
     }
 
     /// Whether this shard can run a step itself, in the store of `shard`.

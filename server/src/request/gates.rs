@@ -95,6 +95,10 @@ impl Shard {
             refused(LOADS)
         } else if let Some(denial) = self.worker.denial(&self.env, session, spec, args) {
             Verdict::Refused(denial)
+        } else if let Some(text) = self.env.node_state.busy_scripts.busy_error(spec, command.ok())
+            && !(session.profile.is_http || session.profile.is_memcached)
+        {
+            refused(text)
         } else if session.in_subscriber_mode() && !serves_listeners(command) {
             let text = format!("ERR Can't execute '{}': {LISTENS}", spec.full_name);
             Verdict::Refused(CommandError::Formatted(text.into()))
@@ -175,6 +179,7 @@ impl Shard {
             || self.worker.sessions.monitor_buffer.is_enabled
             || self.store.aof_backpressure != Backpressure::Admit
             || self.env.node_state.is_loading()
+            || self.env.node_state.busy_scripts.is_any_busy()
             || self.env.config.keyspace_events.is_enabled();
     }
 

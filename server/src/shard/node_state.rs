@@ -28,6 +28,7 @@ use crate::limits::{MAPPINGS_DEFAULT, NO_QUORUM_WAIT_MS_MAX, RETRY_WAIT_MS_MAX};
 use crate::pubsub::interest::Silence;
 use crate::shard::memory_pool::Pool;
 use crate::shard::scripts::ScriptSources;
+use crate::transaction::busy::BusyScripts;
 use crate::transaction::waiters::AwaitedSlots;
 use velodrome_monitoring::alerts::Alert;
 
@@ -81,6 +82,7 @@ pub(crate) struct NodeState {
     pub(crate) script_store: Arc<ScriptStore>,
     /// The scripts that clients have sent.
     pub(crate) scripts: ScriptSources,
+    pub(crate) busy_scripts: Arc<BusyScripts>,
     /// The certificates presented to TLS clients.
     pub(crate) certificates: Arc<Certificates>,
     /// The node's memory limit for data, in bytes; CONFIG SET changes it.
@@ -148,6 +150,7 @@ impl NodeState {
             users: Arc::default(),
             script_store: Arc::default(),
             scripts: ScriptSources::default(),
+            busy_scripts: Arc::default(),
             certificates: Arc::default(),
             memory_bytes_max: AtomicU64::new(0),
             memory_pool: Arc::default(),

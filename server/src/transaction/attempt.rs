@@ -582,6 +582,7 @@ impl Transaction for Attempt {
             began_ms: self.rounds.view().ctx.now_ms,
             has_written,
             is_killed: false,
+            busy: None,
         });
         self.link.push(Action::Yield);
         self.link.flush().await;

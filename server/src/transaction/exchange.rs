@@ -26,6 +26,7 @@ use crate::mail::groups::GroupSet;
 use crate::mail::routes::Routes;
 use crate::mail::step::{Abort, DbKey, Ending, OpResult, Parked, Step, StepResults};
 use crate::pubsub::events::Event;
+use crate::transaction::busy::BusyGuard;
 use crate::transaction::combine::Combine;
 use crate::transaction::job::Resolution;
 use crate::transaction::side_effects::SideEffects;
@@ -146,6 +147,7 @@ pub(crate) struct LongScript {
     pub(crate) began_ms: u64,
     pub(crate) has_written: bool,
     pub(crate) is_killed: bool,
+    pub(crate) busy: Option<BusyGuard>,
 }
 
 /// A shard on which the attempt has a participant.

@@ -24,12 +24,14 @@
 //! | `atomic_commit` | coordinator | commit across replication groups, and its recovery |
 //! | `side_effects` | coordinator | what clients and statistics see at commit |
 //! | `exchange`, `table` | coordinator | the futures, and their link to the event loop |
+//! | `busy` | coordinator | the scripts because of which clients get `BUSY` |
 //! | `participant` | participant | locks, undo and uncommitted changes |
 //! | `waiters`, `watch`, `sweep` | participant | blocked clients, `WATCH`, `KEYS` |
 
 mod all_shards;
 mod atomic_commit;
 mod attempt;
+pub(crate) mod busy;
 pub(crate) mod combine;
 pub(crate) mod coordinator;
 pub(crate) mod exchange;

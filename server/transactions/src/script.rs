@@ -190,5 +190,5 @@ fn check_acl(args: Args<'_>, user: Option<&User>, db: u8, answer: &mut Reply) {
 
 fn killed(script: &Script) -> String {
     let command = if script.is_function() { "FUNCTION" } else { "SCRIPT" };
-    format!("ERR Error running script: Script killed by user with {command} KILL...")
+    format!("ERR Script killed by user with {command} KILL...")
 }
