@@ -36,6 +36,7 @@ on_every_topology! {
     subscribers_receive_messages,
     slow_commands_are_logged,
     a_slow_script_causes_busy_errors,
+    approximate_trimming_removes_whole_blocks,
     write_pause_suspends_expiry,
 }
 
@@ -709,4 +710,25 @@ fn a_slow_script_causes_busy_errors(topology: Topology) {
         runner.expect(b"+PONG\r\n");
         check(&mut other, &[("GET k", "nil")]);
     }
+}
+
+fn approximate_trimming_removes_whole_blocks(topology: Topology) {
+    let node = Node::start(topology, &["--stream-node-max-entries=8"]);
+    let mut connection = node.connect();
+    for _ in 0..30 {
+        send_command(&mut connection, "XADD short * f v");
+        send_command(&mut connection, &format!("XADD long MAXLEN ~ 3 * f {}", "v".repeat(5000)));
+    }
+    check(
+        &mut connection,
+        &[
+            ("XLEN long", ":3"),
+            ("XTRIM short MAXLEN ~ 23", ":0"),
+            ("XTRIM short MAXLEN 27", ":3"),
+            ("XTRIM short MAXLEN ~ 20", ":5"),
+            ("XTRIM short MAXLEN ~ 1 LIMIT 15", ":8"),
+            ("CONFIG SET stream-node-max-entries 1", "+OK"),
+            ("XTRIM short MAXLEN ~ 1", ":13"),
+        ],
+    );
 }

@@ -259,6 +259,8 @@ pub struct ExecContext {
     pub no_touch: bool,
     /// How many databases the node has.
     pub databases: u8,
+    /// The most entries in a block of approximate stream trimming; 0 means no limit.
+    pub stream_node_entries_max: u16,
     /// The limit on a reply or an intermediate result.
     pub result_limit: ResultLimit,
 }

@@ -137,6 +137,8 @@ pub struct Config {
     pub latency_threshold_ms: u64,
     /// Clients get `BUSY` while a script has run for this many milliseconds; 0 disables that.
     pub busy_reply_threshold_ms: u64,
+    /// The most entries in a block of approximate stream trimming; 0 means no limit.
+    pub stream_node_entries_max: u16,
     /// Maximum number of keys in the CLIENT TRACKING table; 0 means unlimited.
     pub tracking_keys_max: usize,
     /// Which keyspace notifications are published.
@@ -257,6 +259,7 @@ impl Default for Config {
             large_reply_entries_max: 128,
             latency_threshold_ms: 0,
             busy_reply_threshold_ms: 0,
+            stream_node_entries_max: 100,
             tracking_keys_max: 1_000_000,
             keyspace_events: EventClasses::default(),
             max_memory: MemoryLimit::Auto,

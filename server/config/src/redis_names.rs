@@ -42,6 +42,7 @@ static PARAMETERS: &[(&str, Parameter)] = &[
     ("latency-monitor-threshold", Mutable("latency-monitor-threshold")),
     ("busy-reply-threshold", Mutable("busy-reply-threshold")),
     ("lua-time-limit", Mutable("busy-reply-threshold")),
+    ("stream-node-max-entries", Mutable("stream-node-max-entries")),
     ("loglevel", Mutable("log-level")),
     ("appendonly", Mutable("appendonly")),
     ("appendfsync", Mutable("appendfsync")),

@@ -196,7 +196,7 @@ const HTTP: [Setting; 3] = [
     ),
 ];
 
-const CLIENTS: [Setting; 17] = [
+const CLIENTS: [Setting; 18] = [
     Setting::new(
         "requirepass",
         "PASSWORD",
@@ -315,6 +315,18 @@ const CLIENTS: [Setting; 17] = [
          milliseconds. With 0, only requests for the script's keys wait, and all others are served",
         |c, text| parse_integer(text, 0, u64::MAX).map(|n| c.busy_reply_threshold_ms = n),
         |c| c.busy_reply_threshold_ms.to_string(),
+    ),
+    Setting::new(
+        "stream-node-max-entries",
+        "N",
+        "XADD and XTRIM with ~ remove entries in blocks of at most this many, and of about 4 KiB \
+         at most; 0 limits only the size",
+        |c, text| {
+            let entries = parse_integer(text, 0, u64::MAX)?;
+            c.stream_node_entries_max = entries.try_into().unwrap_or(u16::MAX);
+            Ok(())
+        },
+        |c| c.stream_node_entries_max.to_string(),
     ),
     Setting::new(
         "tracking-table-max-keys",

@@ -115,6 +115,7 @@ fn apply(shard: &mut Shard, config: Config) -> Result<(), String> {
     shard.store.engine.set_compression(config.compression());
     shard.env.node_state.memory_bytes_max.store(memory_bytes, Ordering::Relaxed);
     shard.env.ctx.default_ttl_ms = config.default_ttl_ms;
+    shard.env.ctx.stream_node_entries_max = config.stream_node_entries_max;
     shard
         .env
         .set_client_memory_max(shard.env.node_state.client_memory_bytes_max(&config, memory_bytes));

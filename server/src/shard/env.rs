@@ -62,7 +62,11 @@ impl Env {
     ) -> Self {
         Self {
             id,
-            ctx: ExecContext { databases: config.databases, ..ExecContext::default() },
+            ctx: ExecContext {
+                databases: config.databases,
+                stream_node_entries_max: config.stream_node_entries_max,
+                ..ExecContext::default()
+            },
             budget: TurnBudget::default(),
             node_client_bytes_max: u64::MAX,
             mail: Mail::new(id, node_state.shard_count()),

@@ -1,5 +1,7 @@
 //! Streams: XADD, XREADGROUP and related commands.
 
+use std::num::NonZeroU32;
+
 use crate::command::flags::{BLOCKING, DENYOOM, FAST, LOADING, READONLY, STALE, WRITE};
 use crate::command::spec::{Arg, KEY, KeySpec, Spec};
 use crate::command::tokens::{Tokens, integer, is};
@@ -82,8 +84,10 @@ pub enum NewId {
 pub struct Trim {
     /// The strategy and threshold.
     pub to: TrimTo,
-    /// The maximum number of entries to remove. 0 means no limit.
-    pub limit: u32,
+    /// The maximum number of entries to remove, if LIMIT is given.
+    pub limit: Option<NonZeroU32>,
+    /// `~`: more entries than the threshold may stay.
+    pub is_approximate: bool,
     /// What happens to entries that consumer groups refer to.
     pub references: References,
 }
@@ -575,9 +579,6 @@ fn add(args: Args<'_>) -> Decoded<'_> {
     with_key(args, 1, StreamCommand::Add { if_exists, message, trim, id, fields })
 }
 
-/// The default LIMIT of approximate (`~`) trimming.
-const TRIM_LIMIT: u64 = 10_000;
-
 /// The trimming options of XADD and XTRIM, which may come in any order.
 #[derive(Default)]
 struct TrimOptions {
@@ -625,11 +626,14 @@ impl TrimOptions {
                 "ERR syntax error, LIMIT cannot be used without the special ~ option"
             }
             (to, limit) => {
-                let limit = limit.unwrap_or(if self.is_approximate { TRIM_LIMIT } else { 0 });
+                // LIMIT 0 means no limit, and no stream has more entries than the maximum.
+                let limit = limit.map(|limit| {
+                    u32::try_from(limit).ok().and_then(NonZeroU32::new).unwrap_or(NonZeroU32::MAX)
+                });
                 return Ok(to.map(|to| Trim {
                     to,
-                    // No stream has that many entries.
-                    limit: u32::try_from(limit).unwrap_or(u32::MAX),
+                    limit,
+                    is_approximate: self.is_approximate,
                     references: self.references.unwrap_or_default(),
                 }));
             }

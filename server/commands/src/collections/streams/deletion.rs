@@ -9,6 +9,14 @@ use velodrome_protocol::resp::{Args, Encoder};
 use super::groups::{ConsumerGroup, PendingEntry};
 use super::info::group_of;
 use super::{ENTRY, GROUP, PENDING, Stream, entry, id_of, name};
+use crate::ExecContext;
+
+/// `~` trims whole blocks, which correspond to Redis's stream nodes. Long entries make a block shorter, so that
+/// it has about this length at most.
+const BLOCK_BYTES: usize = 4096;
+/// The default LIMIT of `~`, in blocks, and in entries if only their length limits blocks.
+const TRIMMED_BLOCKS_MAX: u64 = 100;
+const TRIMMED_ENTRIES_MAX: u64 = 10_000;
 
 /// The results of XDELEX and XACKDEL for an ID.
 const NOT_FOUND: i64 = -1;
@@ -91,9 +99,10 @@ pub(super) fn trim(
     stream: &Stream<'_>,
     trim: &Trim,
     added: Option<StreamId>,
+    ctx: &ExecContext,
     edits: &mut Edits,
 ) -> u64 {
-    let surplus = surplus(stream, trim, added);
+    let surplus = surplus(stream, trim, added, ctx.stream_node_entries_max.into());
     if surplus == 0 {
         return 0;
     }
@@ -117,8 +126,8 @@ pub(super) fn trim(
     surplus
 }
 
-/// How many entries are beyond the threshold, up to the LIMIT.
-fn surplus(stream: &Stream<'_>, trim: &Trim, added: Option<StreamId>) -> u64 {
+/// How many entries are beyond the threshold, up to the LIMIT, and with `~` in whole blocks.
+fn surplus(stream: &Stream<'_>, trim: &Trim, added: Option<StreamId>, block_len_max: u64) -> u64 {
     let len = stream.len() + u64::from(added.is_some());
     let surplus = match trim.to {
         TrimTo::Len(kept) => len.saturating_sub(kept),
@@ -129,7 +138,28 @@ fn surplus(stream: &Stream<'_>, trim: &Trim, added: Option<StreamId>) -> u64 {
             before.end - before.start + u64::from(added.is_some_and(|added| added < id))
         }
     };
-    if trim.limit > 0 { surplus.min(trim.limit.into()) } else { surplus }
+    if !trim.is_approximate {
+        return surplus;
+    }
+    let surplus = surplus.min(match (trim.limit, block_len_max) {
+        (Some(limit), _) => limit.get().into(),
+        (None, 0) => TRIMMED_ENTRIES_MAX,
+        (None, _) => TRIMMED_BLOCKS_MAX * block_len_max,
+    });
+    if surplus == 0 || surplus == len || trim.references != References::Keep {
+        return surplus;
+    }
+    in_whole_blocks(stream, surplus, block_len_max)
+}
+
+/// Rounds a number of oldest entries down to the end of a block. Blocks are counted from the first entry ever added.
+fn in_whole_blocks(stream: &Stream<'_>, count: u64, block_len_max: u64) -> u64 {
+    // The entries start after the metadata row, so this is the newest one that is beyond the threshold.
+    let Some(newest) = stream.view.rows_from(count).next() else { return count };
+    let fitting = (BLOCK_BYTES / newest.value.len().max(1)).max(1) as u64;
+    let block_len = if block_len_max == 0 { fitting } else { fitting.min(block_len_max) };
+    let removed = stream.meta.added.saturating_sub(stream.len());
+    count.saturating_sub((removed % block_len + count) % block_len)
 }
 
 /// Deletes up to `surplus` of the oldest entries that no group refers to.

@@ -337,7 +337,7 @@ pub(crate) fn run(
         }
         StreamCommand::Trim(trim) => {
             let mut edits = Edits::new(Kind::Stream);
-            out.integer(deletion::trim(&stream, trim, None, &mut edits) as i64);
+            out.integer(deletion::trim(&stream, trim, None, ctx, &mut edits) as i64);
             edits
         }
         StreamCommand::Configure { .. } | StreamCommand::RecordMessage { .. }
@@ -446,7 +446,7 @@ fn add(
     (meta.last, meta.added) = (id, meta.added.saturating_add(1));
     meta.put(&mut edits);
     edits.put(&Row::pair(&entry(id), &encode_strings(fields.iter())));
-    let cut = trim.map_or(0, |trim| deletion::trim(stream, trim, Some(id), &mut edits));
+    let cut = trim.map_or(0, |trim| deletion::trim(stream, trim, Some(id), ctx, &mut edits));
     message.inspect(|message| message.remember(stream, id, ctx.wall_ms(), &mut edits));
     write_id(id, out);
     Some((edits, cut))
