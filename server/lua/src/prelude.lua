@@ -9,10 +9,29 @@ local function reject_write() error('Attempt to modify a readonly table', 2) end
 -- What `getmetatable` returns for a proxy.
 local sealed = setmetatable({}, { __newindex = reject_write, __metatable = false })
 shared[sealed] = true
+local contents = {}
 local function readonly(content)
   local proxy = setmetatable({}, { __index = content, __newindex = reject_write, __metatable = sealed })
-  shared[proxy] = true
+  shared[proxy], contents[proxy] = true, content
   return proxy
+end
+
+-- Raw reads look through a proxy. They must never return the table behind it.
+local next, rawget, type = next, rawget, type
+local function reject_argument(name, value)
+  error("bad argument #1 to '" .. name .. "' (table expected, got " .. type(value) .. ')', 3)
+end
+local function proxy_next(table, key)
+  if type(table) ~= 'table' then reject_argument('next', table) end
+  return next(contents[table] or table, key)
+end
+local function proxy_pairs(table)
+  if type(table) ~= 'table' then reject_argument('pairs', table) end
+  return contents[table] and proxy_next or next, table, nil
+end
+local function proxy_rawget(table, key)
+  if type(table) ~= 'table' then reject_argument('rawget', table) end
+  return rawget(contents[table] or table, key)
 end
 
 function redis.error_reply(text)
@@ -36,8 +55,9 @@ redis.LOG_DEBUG, redis.LOG_VERBOSE, redis.LOG_NOTICE, redis.LOG_WARNING = 0, 1, 
 
 local readonly_redis = readonly(redis)
 local globals = {
-  assert = assert, error = error, getmetatable = getmetatable, ipairs = ipairs, loadstring = loadstring, next = next,
-  pairs = pairs, pcall = pcall, rawequal = rawequal, rawget = rawget, rawset = rawset, select = select,
+  assert = assert, error = error, getmetatable = getmetatable, ipairs = ipairs, loadstring = loadstring,
+  next = proxy_next, pairs = proxy_pairs, rawget = proxy_rawget,
+  pcall = pcall, rawequal = rawequal, rawset = rawset, select = select,
   setmetatable = setmetatable, tonumber = tonumber, tostring = tostring, type = type, unpack = unpack,
   xpcall = xpcall, _VERSION = _VERSION, redis = readonly_redis, server = readonly_redis,
   coroutine = readonly(coroutine), math = readonly(math), os = readonly({ clock = os.clock }),

@@ -253,3 +253,19 @@ fn libraries_behave_as_in_redis() {
         }
     }
 }
+
+#[test]
+fn read_only_tables_can_be_listed_but_not_changed() {
+    for (text, part) in [
+        ("for name in pairs(os) do return name end", "$5 clock"),
+        ("return (next(os))", "$5 clock"),
+        ("return rawget(_G, 'cjson') == cjson and rawget(_G, 'none') == nil", ":1"),
+        ("local _, state = pairs(os) state.clock = 1", "readonly table"),
+        ("rawget(_G, 'string').rep = 1", "readonly table"),
+        ("rawget(getmetatable(''), '__index').rep = 1", "readonly table"),
+        ("pairs(nil)", "user_script:1: bad argument #1 to 'pairs' (table expected, got nil)"),
+    ] {
+        let reply = run(text);
+        assert!(reply.contains(part), "{text}: {reply}");
+    }
+}
