@@ -171,3 +171,8 @@ fn hexadecimal(digest: &[u8]) -> String {
         text
     })
 }
+
+/// Whether a dot follows every `redis` in a script, which therefore never assigns to that variable.
+pub(crate) fn is_only_indexed(source: &[u8]) -> bool {
+    source.windows(b"redis.".len()).all(|text| !text.starts_with(b"redis") || text.ends_with(b"."))
+}

@@ -173,9 +173,10 @@ impl LuaVm {
             lua.compile(&body, b"@user_script", RegistryKey::ScriptGlobals)?;
             lua.pop(1);
             // KEYS and ARGV are parameters, because several runs of a script may be in progress.
-            // Passing `redis` too saves a global lookup.
+            // Passing `redis` too saves a global lookup, but an assignment to it must fail.
+            let name: &[u8] = if redis::is_only_indexed(&body) { b"redis" } else { b"__redis" };
             let source =
-                [b"return function(KEYS, ARGV, redis, ...) ", &body[..], b"\nend"].concat();
+                [b"return function(KEYS, ARGV, ", name, b", ...) ", &body[..], b"\nend"].concat();
             lua.compile(&source, b"@user_script", RegistryKey::ScriptGlobals)?;
             lua.call(0, 1)
         };

@@ -72,6 +72,7 @@ fn errors_report_their_location() {
             2,
         ),
         ("some = 1", "-ERR user_script:1: Attempt to modify a readonly table", 1),
+        ("redis = 1", "-ERR user_script:1: Attempt to modify a readonly table", 1),
         ("redis.call = 1", "-ERR user_script:1: Attempt to modify a readonly table", 1),
         ("rawset(string, 'len', 1)", "-ERR user_script:1: Attempt to modify a readonly table", 1),
         ("redis.call()", "-ERR Please specify at least one argument for this redis lib call", 1),

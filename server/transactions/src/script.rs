@@ -2,7 +2,7 @@
 
 use velodrome_access::user::{Denied, User};
 use velodrome_data::{Failure, NO_DATABASE, OUT_OF_MEMORY};
-use velodrome_protocol::command::{Command, CommandError, Spec, flags};
+use velodrome_protocol::command::{Command, CommandError, Spec, flags, is_unsupported_command};
 use velodrome_protocol::resp::{Args, Proto};
 use velodrome_scripts::{Event, Script};
 
@@ -19,6 +19,8 @@ const TIMED_OUT: &str =
 
 /// The interpreter's time slices that a script runs back to back, about a millisecond in all.
 const SLICES_PER_YIELD: u32 = 9;
+/// Longer than the name of any command or subcommand.
+const NAME_LEN_MAX: usize = 64;
 
 /// Enough for the replies to most calls.
 const ANSWER_CAPACITY: usize = 256;
@@ -123,6 +125,7 @@ fn check(
         CommandError::WrongArity { .. } => {
             "ERR Wrong number of args calling Redis command from script"
         }
+        _ if is_unsupported_subcommand(args) => NOT_FROM_SCRIPTS,
         _ => "ERR Unknown Redis command called from script",
     })?;
     if spec.flags.contains(flags::NOSCRIPT) {
@@ -147,6 +150,13 @@ fn check(
         return Err(OUT_OF_MEMORY.into());
     }
     Ok(spec)
+}
+
+/// Whether this is one of Redis's administrative subcommands that Velodrome lacks, such as `CLUSTER RESET`.
+fn is_unsupported_subcommand(args: Args<'_>) -> bool {
+    let is_name = |word: &&[u8]| word.len() <= NAME_LEN_MAX && !word.contains(&b'.');
+    let names: Vec<_> = args.iter().take(2).filter(is_name).map(String::from_utf8_lossy).collect();
+    names.len() == 2 && is_unsupported_command(&names.join("|").to_ascii_lowercase())
 }
 
 fn decode<'a>(spec: &'static Spec, args: Args<'a>) -> Result<Call<'a>, (CallError, Failure)> {
