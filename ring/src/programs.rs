@@ -65,34 +65,39 @@ impl Programs {
     /// # Errors
     /// Returns the message for the client. Nothing has changed in that case.
     pub fn learn(&mut self, change: Lesson) -> Result<(), String> {
-        let mut next = self.clone();
         match change {
             Lesson::Load { libraries, before } => {
-                if before == Before::Go {
-                    next.libraries.clear();
-                }
-                let exists = |name: &&String| next.libraries.contains_key(*name);
+                let existing =
+                    || libraries.keys().filter_map(|name| self.libraries.get_key_value(name));
                 if before == Before::Stay
-                    && let Some(name) = libraries.keys().find(exists)
+                    && let Some((name, _)) = existing().next()
                 {
                     return Err(format!("Library '{name}' already exists"));
                 }
-                next.libraries.extend(libraries);
+                let removed = if before == Before::Go {
+                    bytes_of(&self.libraries)
+                } else {
+                    bytes_of(existing())
+                };
+                self.check_growth(bytes_of(&libraries), removed)?;
+                if before == Before::Go {
+                    self.libraries.clear();
+                }
+                self.libraries.extend(libraries);
             }
             Lesson::Delete { library } => {
-                next.libraries.remove(&library).ok_or("Library not found")?;
+                self.libraries.remove(&library).ok_or("Library not found")?;
             }
-            Lesson::DeleteAll => next.libraries.clear(),
-            Lesson::Keep { sha1, text } => _ = next.scripts.insert(sha1, text),
-            Lesson::Forget => next.scripts.clear(),
+            Lesson::DeleteAll => self.libraries.clear(),
+            Lesson::Keep { sha1, text } => {
+                self.check_growth(
+                    sha1.len() + text.len(),
+                    bytes_of(self.scripts.get_key_value(&sha1)),
+                )?;
+                self.scripts.insert(sha1, text);
+            }
+            Lesson::Forget => self.scripts.clear(),
         }
-        if next.bytes() > PROGRAMS_BYTES_MAX.max(self.bytes()) {
-            let max = PROGRAMS_BYTES_MAX >> 20;
-            return Err(format!(
-                "Functions and loaded scripts are limited to {max} MiB in total: delete some"
-            ));
-        }
-        *self = next;
         Ok(())
     }
 
@@ -124,10 +129,20 @@ impl Programs {
         load.into_iter().chain(self.scripts.iter().map(keep))
     }
 
-    fn bytes(&self) -> usize {
-        let all = self.libraries.iter().chain(&self.scripts);
-        all.map(|(name, text)| name.len() + text.len()).sum()
+    fn check_growth(&self, added_bytes: usize, removed_bytes: usize) -> Result<(), String> {
+        let bytes = bytes_of(&self.libraries) + bytes_of(&self.scripts);
+        if bytes + added_bytes - removed_bytes > PROGRAMS_BYTES_MAX.max(bytes) {
+            let max = PROGRAMS_BYTES_MAX >> 20;
+            return Err(format!(
+                "Functions and loaded scripts are limited to {max} MiB in total: delete some"
+            ));
+        }
+        Ok(())
     }
+}
+
+fn bytes_of<'a>(texts: impl IntoIterator<Item = (&'a String, &'a Vec<u8>)>) -> usize {
+    texts.into_iter().map(|(name, text)| name.len() + text.len()).sum()
 }
 
 #[cfg(test)]

@@ -37,6 +37,7 @@ on_every_topology! {
     slow_commands_are_logged,
     a_slow_script_causes_busy_errors,
     approximate_trimming_removes_whole_blocks,
+    a_function_can_move_to_another_library,
     write_pause_suspends_expiry,
 }
 
@@ -729,6 +730,30 @@ fn approximate_trimming_removes_whole_blocks(topology: Topology) {
             ("XTRIM short MAXLEN ~ 1 LIMIT 15", ":8"),
             ("CONFIG SET stream-node-max-entries 1", "+OK"),
             ("XTRIM short MAXLEN ~ 1", ":13"),
+        ],
+    );
+}
+
+fn a_function_can_move_to_another_library(topology: Topology) {
+    let node = Node::start(topology, &[]);
+    let (mut loader, mut caller) = (node.connect(), node.connect());
+    let mut load = |library: &str, function: &str| {
+        let text = format!(
+            "#!lua name={library}\nredis.register_function('{function}', function() return '{library}' end)"
+        );
+        redis::cmd("FUNCTION").arg(("LOAD", "REPLACE", text)).exec(&mut loader).is_ok()
+    };
+    assert!(load("b", "f") && load("c", "h") && load("b", "f") && !load("a", "F"));
+    check(&mut caller, &[("FCALL f 0", "\"b\"")]);
+    assert!(load("b", "g") && load("a", "f"));
+    check(
+        &mut caller,
+        &[
+            ("FCALL f 0", "\"a\""),
+            ("FCALL g 0", "\"b\""),
+            ("FUNCTION DELETE b", "+OK"),
+            ("FCALL g 0", "-ERR Function not found"),
+            ("FCALL h 0", "\"c\""),
         ],
     );
 }

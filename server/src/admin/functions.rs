@@ -159,7 +159,7 @@ fn list(
         pattern.is_none_or(|pattern| glob::matches_ignore_case(pattern, name.as_bytes()))
     };
     let libraries: Vec<_> =
-        functions.libraries().iter().filter(|library| is_selected(&library.name)).collect();
+        functions.libraries().filter(|library| is_selected(&library.name)).collect();
     out.array(libraries.len());
     for library in libraries {
         out.map(3 + usize::from(with_code));
