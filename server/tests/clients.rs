@@ -38,6 +38,7 @@ on_every_topology! {
     a_slow_script_causes_busy_errors,
     approximate_trimming_removes_whole_blocks,
     a_function_can_move_to_another_library,
+    the_tracking_table_follows_flushes_and_its_limit,
     write_pause_suspends_expiry,
 }
 
@@ -756,4 +757,24 @@ fn a_function_can_move_to_another_library(topology: Topology) {
             ("FCALL h 0", "\"c\""),
         ],
     );
+}
+
+fn the_tracking_table_follows_flushes_and_its_limit(topology: Topology) {
+    let node = Node::start(topology, &[]);
+    let [mut one, mut other, mut admin] = [(); 3].map(|()| node.connect());
+    let totals = |admin: &mut Connection| {
+        ["keys", "items", "prefixes"]
+            .map(|name| info_number(admin, &format!("tracking_total_{name}")))
+    };
+    check(&mut one, &[("CLIENT TRACKING ON", "+OK"), ("MGET a b c", "[nil nil nil]")]);
+    check(&mut other, &[("CLIENT TRACKING ON", "+OK"), ("GET a", "nil")]);
+    check(&mut admin, &[("CLIENT TRACKING ON BCAST PREFIX p", "+OK")]);
+    assert_eq!(totals(&mut admin), [3, 4, 1]);
+    check(&mut admin, &[("FLUSHALL", "+OK")]);
+    assert_eq!(totals(&mut admin), [0, 0, 1]);
+    check(
+        &mut one,
+        &[("MGET a b c d", "[nil nil nil nil]"), ("CONFIG SET tracking-table-max-keys 1", "+OK")],
+    );
+    eventually("the table shrinks", || totals(&mut admin) == [1, 1, 1]);
 }

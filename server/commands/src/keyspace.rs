@@ -22,14 +22,8 @@ pub fn on_shard(
 ) -> bool {
     match command {
         Command::DbSize => out.integer(engine.len(db) as i64),
-        Command::FlushDb { .. } => {
-            engine.flush(Some(db));
-            out.ok();
-        }
-        Command::FlushAll { .. } => {
-            engine.flush(None);
-            out.ok();
-        }
+        Command::FlushDb { .. } => flush(engine, Some(db), out),
+        Command::FlushAll { .. } => flush(engine, None, out),
         Command::RandomKey => random_key(engine, db, ctx, out),
         Command::HotKeys { .. } => ranking::hot_keys(engine, ctx.now_ms, out),
         Command::BigKeys { count } => ranking::big_keys(engine, *count, ctx.now_ms, out),
@@ -42,6 +36,16 @@ pub fn on_shard(
         _ => return false,
     }
     true
+}
+
+/// This shard's part of FLUSHDB or FLUSHALL.
+fn flush(engine: &mut Engine<impl CommandEffects>, db: Option<u8>, out: &mut Encoder<'_>) {
+    let items = engine.stats().items;
+    engine.flush(db);
+    if engine.stats().items == items {
+        engine.effects_mut().flushed_nothing();
+    }
+    out.ok();
 }
 
 /// This shard's part of RANDOMKEY: writes `[ticket, key]`, or null if it has no key. The ticket is

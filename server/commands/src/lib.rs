@@ -89,6 +89,9 @@ pub trait CommandEffects: Effects {
 
     /// Sets whether the following changes are hidden from WATCH.
     fn set_skip_watchers(&mut self, _skip: bool) {}
+
+    /// Reports a flush that has found no keys, and so has no effects.
+    fn flushed_nothing(&mut self) {}
 }
 
 /// Runs a command on this shard's data, with any number of keys. `hashed_key` is its key if that is

@@ -148,6 +148,8 @@ metrics! {
     tracking,
     /// Keys that tracking clients have read and that have not changed since.
     tracked_keys,
+    /// The same, counted once for each client.
+    tracked_reads,
     /// Commands run.
     commands,
     /// Commands per second, measured recently.

@@ -80,6 +80,7 @@ pub(crate) fn info(
         turns: &turns,
         functions,
         pause: shard.worker.sessions.pause,
+        tracked_prefixes: shard.store.engine.effects().readers.prefix_count(),
         subscribed: count_names(names.into_iter()),
     };
     let mut text = String::with_capacity(4096);

@@ -43,6 +43,7 @@ pub(crate) struct InfoContext<'a> {
     /// The loaded function libraries, and their functions.
     pub(crate) functions: (usize, usize),
     pub(crate) pause: ClientPause,
+    pub(crate) tracked_prefixes: usize,
 }
 
 fn heading(text: &mut String, name: &str) {
@@ -264,6 +265,8 @@ pub(crate) fn stats(text: &mut String, context: &InfoContext<'_>) {
     field(text, "pubsubshard_channels", shard_channels);
     field(text, "pubsub_messages_to_nodes", sum.published_to_nodes);
     field(text, "tracking_total_keys", context.sum.tracked_keys);
+    field(text, "tracking_total_items", sum.tracked_reads);
+    field(text, "tracking_total_prefixes", context.tracked_prefixes);
     field(text, "latest_fork_usec", 0);
     field(text, "total_forks", 0);
     field(text, "migrate_cached_sockets", 0);

@@ -142,6 +142,13 @@ impl CommandEffects for Consumers {
     fn set_skip_watchers(&mut self, suppressed: bool) {
         self.watch.sleeps = suppressed;
     }
+
+    fn flushed_nothing(&mut self) {
+        // Clients also track missing keys. No value changes, so this need not wait for a commit.
+        if self.readers.len() > 0 {
+            self.readers.all_changed();
+        }
+    }
 }
 
 impl Consumers {

@@ -27,7 +27,7 @@ use crate::mail::routes::Routes;
 use crate::pubsub::Publication;
 use crate::shard::budget::TurnBudget;
 use crate::shard::node_state::NodeState;
-use crate::tracking::Invalidation;
+use crate::tracking::{Invalidation, ReaderLimits};
 
 /// How many maximum-size results may be unsent on one connection or to other nodes.
 const UNSENT_RESULTS_MAX: usize = 4;
@@ -176,6 +176,16 @@ impl Env {
     /// keys.
     pub(crate) fn table_bytes_max(&self) -> usize {
         (self.client_bytes_max() / 4) as usize
+    }
+
+    /// A shard's part of the limits on tracked keys.
+    pub(crate) fn reader_limits(&self, shard: u16) -> ReaderLimits {
+        let shards = self.node_state.shard_count();
+        let keys = match self.config.tracking_keys_max {
+            0 => usize::MAX,
+            max => max / shards + usize::from(usize::from(shard) < max % shards),
+        };
+        ReaderLimits { keys, bytes: self.table_bytes_max() }
     }
 
     /// The maximum size of this shard's result for KEYS.

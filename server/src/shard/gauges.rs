@@ -28,6 +28,7 @@ impl Shard {
                 + self.worker.transactions.parked()) as u64,
             tracking: self.worker.tracking.len() as u64,
             tracked_keys: self.store.engine.effects().readers.len() as u64,
+            tracked_reads: self.store.engine.effects().readers.read_count() as u64,
             watching: self.worker.sessions().filter(|session| !session.watching.is_empty()).count()
                 as u64,
             watched_keys: self.store.engine.effects().watch.key_count() as u64,

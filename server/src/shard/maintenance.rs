@@ -62,6 +62,7 @@ impl Shard {
             || self.worker.has_retries()
             || self.worker.transactions.are_under_way()
             || self.store.engine.effects().readers.needs_cleanup()
+            || self.store.engine.effects().readers.exceeds(self.env.reader_limits(self.env.id))
             || !self.store.is_published(&self.env)
     }
 
@@ -126,6 +127,8 @@ impl Shard {
             self.store.balance_quota(&mut self.env);
         }
         self.store.engine.effects_mut().readers.cleanup_step();
+        self.store.engine.effects_mut().readers.shrink(self.env.reader_limits(self.env.id));
+        self.store.send_invalidations(&mut self.env);
         self.env.metrics.command_times.tick();
         self.env.end_overdue_tracking();
         self.store.replication.sample_lag(self.env.ctx.now_ms);

@@ -36,6 +36,8 @@ type Keys = IndexMap<Arc<[u8]>, Vec<Reader>, DefaultHashBuilder>;
 pub(crate) struct Readers {
     /// The readers of each key, regardless of database.
     keys: Keys,
+    /// The pairs of a key and a reader.
+    reads: usize,
     bytes: usize,
     /// The index of the next key to evict from a full table.
     victim: usize,
@@ -81,6 +83,16 @@ impl Readers {
         self.keys.len()
     }
 
+    /// How many pairs of a key and a reader are tracked.
+    pub(crate) fn read_count(&self) -> usize {
+        self.reads
+    }
+
+    /// How many different BCAST prefixes there are. Every shard knows them all.
+    pub(crate) fn prefix_count(&self) -> usize {
+        self.prefixes.values().flatten().collect::<HashSet<_>>().len()
+    }
+
     /// Sets the client running the current command, if it enabled CLIENT TRACKING with NOLOOP and
     /// so gets no invalidations for its own writes.
     pub(crate) fn set_writer(&mut self, writer: Option<Reader>) {
@@ -106,7 +118,20 @@ impl Readers {
                 self.keys.insert(key.into(), vec![reader]);
             }
         }
-        while self.keys.len() > max.keys || self.bytes > max.bytes {
+        self.reads += 1;
+        self.shrink(max);
+    }
+
+    pub(crate) fn exceeds(&self, max: ReaderLimits) -> bool {
+        self.keys.len() > max.keys || self.bytes > max.bytes
+    }
+
+    /// Evicts and invalidates a bounded number of the keys that exceed the limits.
+    pub(crate) fn shrink(&mut self, max: ReaderLimits) {
+        for _ in 0..READERS_SWEPT_PER_TICK {
+            if !self.exceeds(max) {
+                return;
+            }
             self.victim = (self.victim + 1) % self.keys.len().max(1);
             let Some((key, readers)) = self.keys.swap_remove_index(self.victim) else { return };
             self.invalidate_readers(&key, readers, None);
@@ -142,6 +167,7 @@ impl Readers {
         readers: Vec<Reader>,
         writer: Option<Reader>,
     ) {
+        self.reads -= readers.len();
         self.bytes -= KEY_BYTES + key.len() + (readers.len() - 1) * size_of::<Reader>();
         for reader in readers.into_iter().filter(|reader| writer != Some(*reader)) {
             self.invalidations.push((
@@ -158,7 +184,7 @@ impl Readers {
         if !self.keys.is_empty() {
             self.retired.push(std::mem::take(&mut self.keys));
         }
-        self.bytes = 0;
+        (self.bytes, self.reads) = (0, 0);
     }
 
     /// Takes the shards whose clients must flush their caches, and the individual invalidations.
@@ -212,6 +238,7 @@ impl Readers {
             let before = readers.len();
             readers.retain(|reader| !self.disconnected.contains(reader));
             let left = readers.len();
+            self.reads -= before - left;
             self.bytes -= (before - left.max(1)) * size_of::<Reader>();
             if left == 0 {
                 self.bytes -= KEY_BYTES + key.len();

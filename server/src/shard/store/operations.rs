@@ -19,7 +19,7 @@ use crate::session::wire::Wire;
 use crate::shard::consumers::Engine;
 use crate::shard::env::Env;
 use crate::shard::store::Store;
-use crate::tracking::{Reader, ReaderLimits};
+use crate::tracking::Reader;
 use crate::transaction::participant::Participant;
 use crate::transaction::sweep::{CURSOR_BITS, CURSOR_MASK, Found, Sweep};
 
@@ -330,11 +330,7 @@ impl Store {
         reader: Reader,
         keys: impl Iterator<Item = &'a [u8]>,
     ) {
-        let keys_max = match env.config.tracking_keys_max {
-            0 => usize::MAX,
-            max => max.div_ceil(env.node_state.shard_count()),
-        };
-        let max = ReaderLimits { keys: keys_max, bytes: env.table_bytes_max() };
+        let max = env.reader_limits(self.id);
         keys.for_each(|key| self.engine.effects_mut().track_read(key, reader, max));
     }
 }
