@@ -39,6 +39,23 @@ impl<E: Effects> Engine<E> {
         Progress { more, next_due_ms: due_ms.into_iter().flatten().min() }
     }
 
+    /// Evicts a few items if all items together are larger than `bytes_max`. This enforces a limit below the
+    /// engine's minimum, which cannot cover segments and the index. Returns whether it evicted any.
+    pub fn evict_down_to(&mut self, bytes_max: u64, now_ms: u64) -> bool {
+        let before = self.index.items();
+        for _ in 0..EVICTIONS_PER_STEP {
+            let stats = self.stats();
+            // A large value counts until it has been freed.
+            if stats.live_bytes + stats.large_bytes <= bytes_max
+                || self.large.is_retiring()
+                || !self.evict_one(now_ms)
+            {
+                break;
+            }
+        }
+        self.index.items() < before
+    }
+
     fn maintain_step(&mut self, now_ms: u64) -> bool {
         // Expiry waits until loaded expiry times have been corrected for a clock step.
         if self.correct_step(now_ms)

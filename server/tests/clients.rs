@@ -39,6 +39,7 @@ on_every_topology! {
     approximate_trimming_removes_whole_blocks,
     a_function_can_move_to_another_library,
     the_tracking_table_follows_flushes_and_its_limit,
+    a_tiny_memory_limit_evicts_unless_clients_are_paused,
     write_pause_suspends_expiry,
 }
 
@@ -777,4 +778,21 @@ fn the_tracking_table_follows_flushes_and_its_limit(topology: Topology) {
         &[("MGET a b c d", "[nil nil nil nil]"), ("CONFIG SET tracking-table-max-keys 1", "+OK")],
     );
     eventually("the table shrinks", || totals(&mut admin) == [1, 1, 1]);
+}
+
+fn a_tiny_memory_limit_evicts_unless_clients_are_paused(topology: Topology) {
+    let node = Node::start(topology, &[]);
+    let mut connection = node.connect();
+    check(
+        &mut connection,
+        &[
+            ("CONFIG SET maxmemory 100kb", "+OK"),
+            ("MSET a 1 b 2", "+OK"),
+            ("CLIENT PAUSE 60000 WRITE", "+OK"),
+            ("CONFIG SET maxmemory 1", "+OK"),
+            ("DBSIZE", ":2"),
+            ("CLIENT UNPAUSE", "+OK"),
+        ],
+    );
+    eventually("both keys are evicted", || info_number(&mut connection, "evicted_keys") == 2);
 }

@@ -47,8 +47,9 @@ impl Shard {
             self.env.node_state.snapshots.iter().for_each(|snapshots| snapshots.restart());
         }
         // While the data is loading, the limit is temporarily higher.
-        let has_memory_work =
-            !self.env.node_state.is_replaying() && self.store.share_memory(&mut self.env, wire);
+        let has_memory_work = !self.env.node_state.is_replaying()
+            && (self.store.share_memory(&mut self.env, wire)
+                || self.store.evict_below_minimum(&self.env));
         (progress.more || has_memory_work, progress.next_due_ms)
     }
 

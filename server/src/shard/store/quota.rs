@@ -82,6 +82,18 @@ impl Store {
         self.node_limits.memory_bytes < env.node_state.shard_count() as u64 * MEMORY_BYTES_MIN
     }
 
+    /// Evicts towards a limit that is too low for quotas. Returns whether there may be more to do.
+    pub(crate) fn evict_below_minimum(&mut self, env: &Env) -> bool {
+        self.is_below_minimum(env)
+            && self.node_limits.memory_bytes > 0
+// A transaction that has lowered the limit keeps its keys until it ends.
+&& !self.engine.effects().transactions.has_locks()
+            && self.engine.evict_down_to(
+                self.node_limits.memory_bytes / env.node_state.shard_count() as u64,
+                env.ctx.now_ms,
+            )
+    }
+
     /// This shard's quota if the node's limit were `memory_bytes`, but at least its minimum. All
     /// shards must agree on whether their engines accept a limit.
     pub(crate) fn memory_quota(&self, env: &Env, memory_bytes: u64) -> u64 {
