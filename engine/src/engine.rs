@@ -226,9 +226,10 @@ impl<E: Effects> Engine<E> {
         Some(self.policy.lfu.counter(access))
     }
 
-    /// Backdates the key's last access, if the policy tracks that: at most to this engine's first access.
+    /// Backdates the key's last access, if the policy tracks that: by at most `AGE_TICKS_MAX`.
     pub fn set_idle_ms(&mut self, key: &Key<'_>, idle_ms: u64, now_ms: u64) {
         if let Some(at) = self.find(key).filter(|_| self.policy.has_ages()) {
+            self.policy.advance(now_ms);
             let access = self.policy.lru.access_at(now_ms.saturating_sub(idle_ms));
             self.segments.record_mut(at).set_access(access);
         }

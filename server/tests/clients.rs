@@ -40,6 +40,7 @@ on_every_topology! {
     a_function_can_move_to_another_library,
     the_tracking_table_follows_flushes_and_its_limit,
     a_tiny_memory_limit_evicts_unless_clients_are_paused,
+    restore_sets_an_idle_time_from_before_the_start,
     write_pause_suspends_expiry,
 }
 
@@ -795,4 +796,20 @@ fn a_tiny_memory_limit_evicts_unless_clients_are_paused(topology: Topology) {
         ],
     );
     eventually("both keys are evicted", || info_number(&mut connection, "evicted_keys") == 2);
+}
+
+fn restore_sets_an_idle_time_from_before_the_start(topology: Topology) {
+    let node = Node::start(topology, &[]);
+    let mut connection = node.connect();
+    check(&mut connection, &[("SET a x", "+OK")]);
+    let payload: Vec<u8> = redis::cmd("DUMP").arg("a").query(&mut connection).unwrap();
+    for (idle_s, expected) in [(7200, 7200..7260), (i64::MAX, 500_000..600_000)] {
+        redis::cmd("RESTORE")
+            .arg(("b", 0, &payload, "REPLACE", "IDLETIME", idle_s))
+            .exec(&mut connection)
+            .unwrap();
+        let found: u64 =
+            redis::cmd("OBJECT").arg(("IDLETIME", "b")).query(&mut connection).unwrap();
+        assert!(expected.contains(&found), "{found}");
+    }
 }

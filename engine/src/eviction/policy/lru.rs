@@ -20,12 +20,16 @@ const WALK_TICKS: u64 = 1 << (ACCESS_BITS - 2);
 const CHECKPOINT_GAP_MS: u64 = 1000;
 /// Two checkpoints closer to each other than 1/N of their age are merged.
 const CHECKPOINT_MERGE_SHARE: u64 = 6;
+/// The length of the ticks before the first, which only backdated items have.
+const EARLY_TICK_MS: u64 = 1000;
 
 /// The access clock.
 #[derive(Debug, Default)]
 pub(crate) struct Lru {
     ticks: u64,
     accesses_left: u64,
+    /// The time of the first checkpoint ever.
+    started_ms: Option<u64>,
     /// Tick at which the last walk over all ages began.
     last_walk_tick: u64,
     /// The age at which items were recently evicted.
@@ -53,7 +57,12 @@ impl Lru {
     /// The access field of an item that was last used at about this time.
     pub(crate) fn access_at(&self, at_ms: u64) -> u32 {
         let at = self.checkpoints.partition_point(|checkpoint| checkpoint.1 < at_ms);
-        let age = self.checkpoints.get(at).map_or(0, |checkpoint| self.ticks - checkpoint.0);
+        let age = match self.started_ms {
+            Some(started_ms) if at_ms < started_ms => {
+                self.ticks + (started_ms - at_ms).div_ceil(EARLY_TICK_MS)
+            }
+            _ => self.checkpoints.get(at).map_or(0, |checkpoint| self.ticks - checkpoint.0),
+        };
         self.access_of_age(age.min(AGE_TICKS_MAX.into()) as u32)
     }
 
@@ -112,6 +121,7 @@ impl Lru {
         if len == IDLE_CHECKPOINTS_MAX {
             self.thin_checkpoints(now_ms);
         }
+        self.started_ms.get_or_insert(now_ms);
         self.checkpoints.push((tick, now_ms));
     }
 
@@ -135,6 +145,10 @@ impl Lru {
 
     /// Milliseconds since the access, approximately.
     pub(super) fn idle_ms(&self, access: u32, now_ms: u64) -> u64 {
+        let early_ticks = u64::from(self.age(access)).saturating_sub(self.ticks);
+        if let Some(started_ms) = self.started_ms.filter(|_| early_ticks > 0) {
+            return now_ms.saturating_sub(started_ms) + early_ticks * EARLY_TICK_MS;
+        }
         let tick = self.ticks.saturating_sub(u64::from(self.age(access)));
         let at = self.checkpoints.partition_point(|checkpoint| checkpoint.0 < tick);
         self.checkpoints.get(at).map_or(0, |checkpoint| now_ms.saturating_sub(checkpoint.1))
