@@ -40,6 +40,8 @@ const VERSION_WITHOUT_STREAMS: u16 = 9;
 const STREAM: u8 = 19;
 /// The first version with hash field expiration: Redis 7.4.
 const VERSION_WITH_FIELD_TTLS: u16 = 12;
+/// The highest version known: Valkey 9's. Those of Redis are far below it.
+const VERSION_MAX: u16 = 80;
 /// Longer collections are restored in chunks of about this length.
 const CHUNK_BYTES: usize = 8 << 20;
 /// The budget for one value of an RDB file: twice the longest collection.
@@ -172,6 +174,13 @@ fn strip_footer(payload: &[u8]) -> Option<&[u8]> {
     object.split_last_chunk::<2>().map(|(object, _)| object).filter(|_| is_intact)
 }
 
+/// A later version may give a known type byte another meaning.
+fn has_known_version(payload: &[u8]) -> bool {
+    payload
+        .last_chunk::<10>()
+        .is_some_and(|[low, high, ..]| u16::from_le_bytes([*low, *high]) <= VERSION_MAX)
+}
+
 pub(crate) fn restore(
     engine: &mut Engine<impl CommandEffects>,
     key: &Key<'_>,
@@ -192,7 +201,9 @@ pub(crate) fn restore(
         _ => Expiry::Px(ttl_ms),
     };
     let Some(item_expiry) = item_expiry(expiry, ctx) else { return invalid_expire("restore", out) };
-    let Some((kind, object)) = strip_footer(payload).and_then(<[u8]>::split_first) else {
+    let Some((kind, object)) =
+        strip_footer(payload).filter(|_| has_known_version(payload)).and_then(<[u8]>::split_first)
+    else {
         return out.error(CORRUPT_PAYLOAD);
     };
     let mut from = Reader(object);
