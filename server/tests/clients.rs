@@ -41,6 +41,7 @@ on_every_topology! {
     the_tracking_table_follows_flushes_and_its_limit,
     a_tiny_memory_limit_evicts_unless_clients_are_paused,
     restore_sets_an_idle_time_from_before_the_start,
+    resetting_statistics_counts_itself_and_keeps_unsaved_changes,
     write_pause_suspends_expiry,
 }
 
@@ -812,4 +813,14 @@ fn restore_sets_an_idle_time_from_before_the_start(topology: Topology) {
             redis::cmd("OBJECT").arg(("IDLETIME", "b")).query(&mut connection).unwrap();
         assert!(expected.contains(&found), "{found}");
     }
+}
+
+fn resetting_statistics_counts_itself_and_keeps_unsaved_changes(topology: Topology) {
+    let node = Node::start(topology, &[]);
+    let mut connection = node.connect();
+    check(&mut connection, &[("SET a 1", "+OK"), ("SET b 1", "+OK"), ("CONFIG RESETSTAT", "+OK")]);
+    let histograms = send_command(&mut connection, "LATENCY HISTOGRAM");
+    assert!(histograms.starts_with(r#"["config|resetstat" ["calls" :1 "#), "{histograms}");
+    assert_eq!(histograms.matches("calls").count(), 1, "{histograms}");
+    assert_eq!(info_number(&mut connection, "rdb_changes_since_last_save"), 2);
 }

@@ -97,7 +97,10 @@ pub(crate) fn histograms(shard: &Shard, names: &[Vec<u8>], out: &mut Encoder<'_>
     let is_selected = |spec| names.is_empty() || names.iter().any(|name| names_command(name, spec));
     let commands =
         by_command(&shard.env.node_state.gauges).filter(|command| is_selected(command.spec));
-    let commands: Vec<CommandStats> = commands.collect();
+    // This call has been counted, but has no duration yet.
+    let is_this_call =
+        |it: &CommandStats| it.calls == 1 && it.spec.full_name == "latency|histogram";
+    let commands: Vec<CommandStats> = commands.filter(|it| !is_this_call(it)).collect();
     out.map(commands.len());
     for CommandStats { spec, calls, executed, .. } in commands {
         out.bulk_str(spec.full_name);

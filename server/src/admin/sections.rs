@@ -18,7 +18,7 @@ use velodrome_ring::NodeId;
 use velodrome_ring::cluster::Cluster;
 
 use crate::durability::aof::Aof;
-use crate::durability::snapshot::{LastSnapshot, Snapshots};
+use crate::durability::snapshot::{LastSnapshot, SnapshotHost, Snapshots};
 use crate::shard::node_state::NodeState;
 use crate::shard::worker::clients::ClientPause;
 
@@ -205,7 +205,10 @@ pub(crate) fn persistence(text: &mut String, context: &InfoContext<'_>) {
         field(text, "loading_loaded_bytes", loading.bytes.load(Ordering::Relaxed));
     }
     field(text, "async_loading", 0);
-    let changes = snapshots.map_or(0, |snapshots| snapshots.changes(context.node_state));
+    let changes = snapshots.map_or_else(
+        || context.node_state.changes(),
+        |snapshots| snapshots.changes(context.node_state),
+    );
     field(text, "rdb_changes_since_last_save", changes);
     field(text, "rdb_bgsave_in_progress", u8::from(saves));
     let saved_ms = if saved_ms > 0 { saved_ms } else { started_ms };

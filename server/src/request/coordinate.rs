@@ -643,6 +643,10 @@ impl Shard {
         }
         match &transaction.job.work {
             Work::Command { spec, .. } => {
+                // It has erased its own call.
+                if spec.full_name == "config|resetstat" {
+                    self.env.metrics.calls.count(spec);
+                }
                 self.env.metrics.calls.record_reply(spec, &reply.bytes);
                 self.env.metrics.reply_bytes = reply.len_bytes();
             }

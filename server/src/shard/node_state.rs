@@ -77,6 +77,8 @@ pub(crate) struct NodeState {
     pub(crate) loading: Loading,
     /// `None` without persistence.
     pub(crate) snapshots: Option<Arc<Snapshots>>,
+    /// The writes that CONFIG RESETSTAT has removed from the statistics. They still count towards `save`.
+    pub(crate) writes_before_reset: AtomicU64,
     pub(crate) users: Arc<LatestUsers>,
     /// Functions and loaded scripts.
     pub(crate) script_store: Arc<ScriptStore>,
@@ -147,6 +149,7 @@ impl NodeState {
             aof: None,
             loading: Loading::default(),
             snapshots: None,
+            writes_before_reset: AtomicU64::new(0),
             users: Arc::default(),
             script_store: Arc::default(),
             scripts: ScriptSources::default(),
@@ -384,9 +387,14 @@ impl SnapshotHost for NodeState {
     fn changes(&self) -> u64 {
         let mut calls = vec![0; SPEC_COUNT];
         self.gauges.iter().for_each(|gauges| gauges.calls.add_to(&mut calls));
-        let writes = COMMANDS.iter().filter(|spec| spec.flags.contains(flags::WRITE));
-        writes.map(|spec| calls[usize::from(spec.id)]).sum()
+        write_calls(&calls) + self.writes_before_reset.load(Ordering::Relaxed)
     }
+}
+
+/// How many of the calls, which are counted by `Spec::id`, are of write commands.
+pub(crate) fn write_calls(calls: &[u64]) -> u64 {
+    let writes = COMMANDS.iter().filter(|spec| spec.flags.contains(flags::WRITE));
+    writes.map(|spec| calls[usize::from(spec.id)]).sum()
 }
 
 /// The control thread's view of the cluster; empty on a standalone node.
