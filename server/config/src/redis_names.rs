@@ -187,14 +187,21 @@ pub fn set(config: &mut Config, pairs: &[(&str, &str)]) -> Result<(), String> {
             ("loglevel", _) => parse_level(value).map(|level| next.log_level = level),
             (_, Mutable(setting)) => {
                 let is_number = |text: &str| text.parse::<i64>().is_ok();
-                let is_type_error =
-                    is_number(&show(config, known, &parameter)) && !is_number(value);
+                let is_type_error = is_number(&show(config, known, &parameter))
+                    && !is_number(value)
+                    && !value.ends_with('%');
                 let set = (setting_of(setting).set)(&mut next, value);
                 set.map_err(|reason| if is_type_error { NO_INTEGER.into() } else { reason })
             }
+            // Tools write back what CONFIG GET * has listed. Other names may be those of secrets.
+            (_, Immutable(_))
+                if find(name).is_some() && *value == show(config, known, &parameter) =>
+            {
+                Ok(())
+            }
             (_, Immutable(_)) => Err("can't set immutable config".into()),
             (_, Fixed(fixed)) if *value == fixed => Ok(()),
-            (_, Fixed(fixed)) => Err(format!("the only supported value is '{fixed}'")),
+            (_, Fixed(fixed)) => Err(format!("immutable: the only supported value is '{fixed}'")),
         };
         result.map_err(|reason| failed(name, &reason))?;
     }
@@ -329,7 +336,7 @@ mod tests {
         check(&pairs, failed("compression-level", level));
         check(
             &[("activedefrag", "yes")],
-            failed("activedefrag", "the only supported value is 'no'"),
+            failed("activedefrag", "immutable: the only supported value is 'no'"),
         );
     }
 
@@ -340,5 +347,19 @@ mod tests {
         let error = set(&mut config, &[("requirepass", "")]).unwrap_err();
         assert!(error.contains("no password"), "{error}");
         assert_eq!(set(&mut config, &[("requirepass", "other")]), Ok(()));
+    }
+
+    #[test]
+    fn every_listed_value_can_be_written_back() {
+        let mut config = Config::default();
+        let listed = get(&config, &mut |name| name != "maxmemory");
+        for (name, value) in &listed {
+            assert_eq!(set(&mut config, &[(name, value)]), Ok(()), "{name}");
+        }
+        assert_eq!(get(&config, &mut |name| name != "maxmemory"), listed);
+        assert!(set(&mut config, &[("cluster-secret", "")]).is_err());
+        assert!(
+            set(&mut config, &[("maxmemory-clients", "101%")]).unwrap_err().contains("1% to 100%")
+        );
     }
 }

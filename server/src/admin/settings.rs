@@ -32,6 +32,7 @@ pub(crate) fn get(shard: &Shard, patterns: Args<'_>, out: &mut Encoder<'_>) {
     });
     let flags = patterns.iter().filter_map(|name| std::str::from_utf8(name).ok());
     found.extend(flags.filter_map(|name| redis_names::get_flag(&config, name)));
+    found.sort_unstable();
     out.map(found.len());
     for (name, value) in found {
         out.bulk_str(name);
@@ -184,6 +185,7 @@ mod tests {
         conversation.check(&[
             ("CONFIG GET databases", "*2 $9 databases $2 16"),
             ("CONFIG GET DATA* nope databases", "*2 $9 databases $2 16"),
+            ("CONFIG GET timeout hz", "*4 $2 hz $2 10 $7 timeout $1 0"),
             ("CONFIG GET nope", "*0"),
             ("CONFIG GET max-memory", "*2 $10 max-memory $4 32mb"),
             ("CONFIG GET save", "*2 $4 save $0 "),
