@@ -42,6 +42,7 @@ on_every_topology! {
     a_tiny_memory_limit_evicts_unless_clients_are_paused,
     restore_sets_an_idle_time_from_before_the_start,
     resetting_statistics_counts_itself_and_keeps_unsaved_changes,
+    a_publisher_gets_its_reply_before_its_own_message,
     write_pause_suspends_expiry,
 }
 
@@ -823,4 +824,15 @@ fn resetting_statistics_counts_itself_and_keeps_unsaved_changes(topology: Topolo
     assert!(histograms.starts_with(r#"["config|resetstat" ["calls" :1 "#), "{histograms}");
     assert_eq!(histograms.matches("calls").count(), 1, "{histograms}");
     assert_eq!(info_number(&mut connection, "rdb_changes_since_last_save"), 2);
+}
+
+fn a_publisher_gets_its_reply_before_its_own_message(topology: Topology) {
+    let node = Node::start(topology, &[]);
+    let mut client = RawClient::connect(node.address());
+    client.send(b"HELLO 3\r\nSUBSCRIBE c\r\nPING\r\nPUBLISH c 1\r\nPUBLISH c 2\r\n");
+    while !client.read_line().starts_with("+PONG") {}
+    for text in [1, 2] {
+        client
+            .expect(format!(":1\r\n>3\r\n$7\r\nmessage\r\n$1\r\nc\r\n$1\r\n{text}\r\n").as_bytes());
+    }
 }

@@ -511,6 +511,10 @@ impl Shard {
         }
         if let Command::Publish { topic, channel, text } = *command {
             let ticket = self.reserve_reply(session);
+            // Its own message waits behind this reply, where those of later commands could overtake it.
+            if session.topics.is_some() {
+                session.postponed = Postponed::Next;
+            }
             // Other shards only count the receivers, so it is timed here.
             self.env.metrics.runs_elsewhere = false;
             return self.worker.send_message(

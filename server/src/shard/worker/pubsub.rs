@@ -1,6 +1,7 @@
 //! Pub/sub on a shard: subscriptions and PUBLISH.
 
 use hashbrown::HashMap;
+use velodrome_net::ConnId;
 use velodrome_protocol::command::Topic;
 use velodrome_protocol::resp::{Args, Encoder, Proto};
 
@@ -8,6 +9,7 @@ use crate::limits::{PUBLISHED_BYTES_MAX, SUBSCRIBER_OUTPUT_BYTES_MAX};
 use crate::mail::batch::{Message, Scope, Ticket};
 use crate::pubsub::{Publication, Subscriptions};
 use crate::session::Session;
+use crate::session::output::push;
 use crate::session::wire::Wire;
 use crate::shard::env::Env;
 use crate::shard::worker::Worker;
@@ -143,7 +145,13 @@ impl Worker {
                 .into_iter()
                 .for_each(|shard| env.send_publication(shard, publication.clone(), None));
         }
-        let receivers = self.write_to_subscribers(env, publication, wire);
+        let counted =
+            count.filter(|_| from == env.id).and_then(|number| self.pubsub.counts.get(&number));
+        let publisher = match counted {
+            Some(ReceiverCount { ticket: Ticket::Reply { conn, .. }, .. }) => Some(*conn),
+            _ => None,
+        };
+        let receivers = self.write_to_subscribers(env, publication, publisher, wire);
         if let Some(number) = count {
             env.send(from, Message::Published { number, receivers });
         }
@@ -174,31 +182,40 @@ impl Worker {
 
     /// Writes a message to this shard's subscribers, and returns how many there are. Between turns
     /// a session's output ends on a reply boundary, so the message never lands inside a reply.
+    /// The publisher gets its own message after the reply to its PUBLISH.
     fn write_to_subscribers(
         &mut self,
         env: &mut Env,
         publication: &Publication,
+        publisher: Option<ConnId>,
         wire: &mut impl Wire,
     ) -> u32 {
-        let (pubsub, sessions, budget) = (&self.pubsub, &self.sessions, &mut env.budget);
+        let (pubsub, sessions, budget) = (&self.pubsub, &mut self.sessions, &mut env.budget);
         let mut receivers = 0;
         for (conn, pattern) in
             pubsub.subscriptions.receivers(publication.topic, &publication.channel)
         {
-            let session = sessions.by_conn.get(conn.index()).and_then(Option::as_ref);
+            let session = sessions.by_conn.get_mut(conn.index()).and_then(Option::as_mut);
             let (Some(session), Some(out)) = (session, wire.output(conn)) else { continue };
             if publication.is_foreign_event && session.scope != Scope::Cluster {
                 continue;
             }
-            let start = out.len();
-            publication.write(pattern, &mut Encoder::new(out, session.proto));
-            budget.add_output(out.len() - start);
+            if publisher == Some(conn) {
+                push(session, wire, |out| publication.write(pattern, out));
+                budget.add_output(publication.len());
+            } else {
+                let start = out.len();
+                publication.write(pattern, &mut Encoder::new(out, session.proto));
+                budget.add_output(out.len() - start);
+            }
             receivers += 1;
             if !session.replies.is_empty() {
                 // Output that is corked for a later reply would delay the message.
                 wire.uncork(conn);
             }
-            if wire.buffered_bytes(conn) > SUBSCRIBER_OUTPUT_BYTES_MAX {
+            let queued_bytes =
+                if publisher == Some(conn) { session.replies.ready_bytes() } else { 0 };
+            if wire.buffered_bytes(conn) + queued_bytes > SUBSCRIBER_OUTPUT_BYTES_MAX {
                 tracing::warn!(client = session.id, "closed a subscriber that does not read");
                 wire.abort(conn);
             }
