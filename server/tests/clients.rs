@@ -43,6 +43,7 @@ on_every_topology! {
     restore_sets_an_idle_time_from_before_the_start,
     resetting_statistics_counts_itself_and_keeps_unsaved_changes,
     a_publisher_gets_its_reply_before_its_own_message,
+    monitor_shows_exec_as_it_was_sent,
     write_pause_suspends_expiry,
 }
 
@@ -835,4 +836,14 @@ fn a_publisher_gets_its_reply_before_its_own_message(topology: Topology) {
         client
             .expect(format!(":1\r\n>3\r\n$7\r\nmessage\r\n$1\r\nc\r\n$1\r\n{text}\r\n").as_bytes());
     }
+}
+
+fn monitor_shows_exec_as_it_was_sent(topology: Topology) {
+    let node = Node::start(topology, &[]);
+    let mut monitor = RawClient::connect(node.address());
+    monitor.send(b"MONITOR\r\n");
+    monitor.expect(b"+OK\r\n");
+    check(&mut node.connect(), &[("multi", "+OK"), ("incr a", "+QUEUED"), ("eXec", "[:1]")]);
+    while !monitor.read_line().contains("incr") {}
+    assert!(monitor.read_line().contains("\"eXec\""));
 }

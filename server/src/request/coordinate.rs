@@ -574,14 +574,12 @@ impl Shard {
             args.inspect(|args| self.log_command(spec, measured, args.all(), (&peer, &name)));
         }
         if is_shown {
-            let db = self.worker.transaction(id).job.caller.db;
-            self.worker.show_transaction(
-                &self.env,
-                &monitored,
-                unmonitored,
-                &peer,
-                is_exec.then_some(db),
-            );
+            let job = &self.worker.transaction(id).job;
+            let exec = match &job.work {
+                Work::Exec { queued, .. } => Some((queued.exec_name, job.caller.db)),
+                _ => None,
+            };
+            self.worker.show_transaction(&self.env, &monitored, unmonitored, &peer, exec);
         }
     }
 

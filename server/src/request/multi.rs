@@ -47,7 +47,7 @@ impl Shard {
                 session.queued = Some(self.worker.sessions.spare_queue.take().unwrap_or_default());
                 reply(session, wire, |out| out.ok());
             }
-            Command::Exec => self.exec(session, wire),
+            Command::Exec => self.exec(session, args, wire),
             Command::Discard => {
                 session.queued = None;
                 self.unwatch(session);
@@ -132,14 +132,15 @@ impl Shard {
         reply(session, wire, |out| out.encoded(b"+QUEUED\r\n"));
     }
 
-    fn exec(&mut self, session: &mut Session, wire: &mut impl Wire) {
+    fn exec(&mut self, session: &mut Session, args: Args<'_>, wire: &mut impl Wire) {
         let Some(queued) = session.queued.as_ref() else { return };
         match self.hold_for_exec(session, queued) {
             Ok(shards) => return self.exec_inline(session, shards, wire),
             Err(obstacle) if self.postpone(session, obstacle) => return,
             Err(_) => {}
         }
-        let Some(queued) = session.queued.take() else { return };
+        let Some(mut queued) = session.queued.take() else { return };
+        queued.exec_name = args.get(0).try_into().unwrap_or(*b"EXEC");
         let has_other_nodes =
             self.env.routes.all_shards().len() > self.env.routes.local_shards().len();
         let spans_nodes = queued.spans_nodes

@@ -100,6 +100,8 @@ pub(crate) struct MultiQueue {
     pub(crate) flags: Flags,
     /// A command was rejected while queueing, so EXEC will abort.
     pub(crate) has_error: bool,
+    /// EXEC as the client has spelt it, for MONITOR.
+    pub(crate) exec_name: [u8; 4],
 }
 
 impl MultiQueue {

@@ -75,14 +75,14 @@ impl Worker {
     }
 
     /// Records the commands of a transaction, of which `dropped` did not fit. If it is an EXEC,
-    /// `exec_db` is the database in which it began.
+    /// `exec` is its spelling and the database in which it began.
     pub(crate) fn show_transaction(
         &mut self,
         env: &Env,
         commands: &[Monitored],
         dropped: usize,
         peer: &str,
-        exec_db: Option<u8>,
+        exec: Option<([u8; 4], u8)>,
     ) {
         let mut selected = None;
         for Monitored { spec, args, db, is_from_script } in commands {
@@ -95,9 +95,9 @@ impl Worker {
         }
         let buffer = &mut self.sessions.monitor_buffer;
         buffer.dropped += dropped;
-        if let Some(db) = exec_db {
+        if let Some((name, db)) = exec {
             begin_line(&mut buffer.lines, env.ctx.wall_ms(), selected.unwrap_or(db), peer);
-            buffer.lines.push_str(" \"EXEC\"\r\n");
+            buffer.lines.extend([" \"", &*String::from_utf8_lossy(&name), "\"\r\n"]);
         }
     }
 
