@@ -44,6 +44,7 @@ on_every_topology! {
     resetting_statistics_counts_itself_and_keeps_unsaved_changes,
     a_publisher_gets_its_reply_before_its_own_message,
     monitor_shows_exec_as_it_was_sent,
+    client_list_flags_readonly_connections,
     write_pause_suspends_expiry,
 }
 
@@ -846,4 +847,11 @@ fn monitor_shows_exec_as_it_was_sent(topology: Topology) {
     check(&mut node.connect(), &[("multi", "+OK"), ("incr a", "+QUEUED"), ("eXec", "[:1]")]);
     while !monitor.read_line().contains("incr") {}
     assert!(monitor.read_line().contains("\"eXec\""));
+}
+
+fn client_list_flags_readonly_connections(topology: Topology) {
+    let node = Node::start(topology, &[]);
+    let mut connection = node.connect();
+    check(&mut connection, &[("READONLY", "+OK")]);
+    assert!(send_command(&mut connection, "CLIENT LIST FLAGS r").contains(" flags=r "));
 }

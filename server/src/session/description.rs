@@ -98,6 +98,7 @@ pub(crate) fn flags(session: &Session) -> String {
         ('b', session.is_delayed || session.is_blocking),
         ('c', session.closing),
         ('U', session.profile.local.starts_with('/')),
+        ('r', session.reads_replicas),
         ('e', session.profile.no_evict),
         ('T', session.no_touch),
         ('t', tracking.is_some()),
