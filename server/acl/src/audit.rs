@@ -24,7 +24,8 @@ const EVENTS_PER_S_MAX: u32 = 20;
 static AUDITED: LazyLock<User> = LazyLock::new(|| {
     let rules = "+@dangerous -keys -info -role -lastsave -gauges -hotkeys -bigkeys -keytree -memory \
                  -slowlog +slowlog|reset -latency +latency|reset -config|get -client|list \
-                 -cluster|replicas -cluster|slaves -acl|getuser -acl|list -acl|users -acl|dryrun -acl|log";
+                 -cluster|replicas -cluster|slaves -acl|getuser -acl|list -acl|users -acl|dryrun -acl|log \
+                 -sort -sort_ro";
     User::parse("audit", rules).expect("these commands exist")
 });
 
@@ -189,6 +190,8 @@ mod tests {
             ("config|get", false),
             ("client|list", false),
             ("info", false),
+            ("sort", false),
+            ("sort_ro", false),
             ("get", false),
             ("ping", false),
         ] {
