@@ -45,6 +45,7 @@ on_every_topology! {
     a_publisher_gets_its_reply_before_its_own_message,
     monitor_shows_exec_as_it_was_sent,
     client_list_flags_readonly_connections,
+    dump_keeps_the_active_time_of_a_consumer,
     write_pause_suspends_expiry,
 }
 
@@ -854,4 +855,18 @@ fn client_list_flags_readonly_connections(topology: Topology) {
     let mut connection = node.connect();
     check(&mut connection, &[("READONLY", "+OK")]);
     assert!(send_command(&mut connection, "CLIENT LIST FLAGS r").contains(" flags=r "));
+}
+
+fn dump_keeps_the_active_time_of_a_consumer(topology: Topology) {
+    let node = Node::start(topology, &[]);
+    let mut connection = node.connect();
+    check(
+        &mut connection,
+        &[("XGROUP CREATE a g 0 MKSTREAM", "+OK"), ("XGROUP CREATECONSUMER a g idle", ":1")],
+    );
+    let payload: Vec<u8> = redis::cmd("DUMP").arg("a").query(&mut connection).unwrap();
+    redis::cmd("RESTORE").arg(("b", 0, payload)).exec(&mut connection).unwrap();
+    let original = send_command(&mut connection, "XINFO STREAM a FULL");
+    assert!(original.contains("\"active-time\" :-1"), "{original}");
+    check(&mut connection, &[("XINFO STREAM b FULL", &original)]);
 }
