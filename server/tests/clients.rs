@@ -46,6 +46,7 @@ on_every_topology! {
     monitor_shows_exec_as_it_was_sent,
     client_list_flags_readonly_connections,
     dump_keeps_the_active_time_of_a_consumer,
+    client_info_counts_watched_keys,
     write_pause_suspends_expiry,
 }
 
@@ -869,4 +870,18 @@ fn dump_keeps_the_active_time_of_a_consumer(topology: Topology) {
     let original = send_command(&mut connection, "XINFO STREAM a FULL");
     assert!(original.contains("\"active-time\" :-1"), "{original}");
     check(&mut connection, &[("XINFO STREAM b FULL", &original)]);
+}
+
+fn client_info_counts_watched_keys(topology: Topology) {
+    let node = Node::start(topology, &[]);
+    let mut connection = node.connect();
+    for (command, count) in
+        [("WATCH {t}a {t}b", 2), ("WATCH {t}a c", 3), ("UNWATCH", 0), ("WATCH d", 1)]
+    {
+        check(&mut connection, &[(command, "+OK")]);
+        assert!(
+            send_command(&mut connection, "CLIENT INFO").contains(&format!(" watch={count} ")),
+            "{command}"
+        );
+    }
 }

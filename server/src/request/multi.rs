@@ -54,6 +54,7 @@ impl Shard {
                 reply(session, wire, |out| out.ok());
             }
             Command::Watch { keys } => {
+                session.count_watched(keys.iter().map(|(key, _)| key));
                 session.watch(places_of(*keys, &self.env.routes));
                 match self.watch_inline(session, *keys) {
                     Some(true) => reply(session, wire, |out| out.ok()),

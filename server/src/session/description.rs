@@ -48,7 +48,7 @@ pub(crate) fn write_line(text: &mut String, session: &Session, core: u16, now_ms
         profile.name,
         flags(session),
         session.db,
-        session.watching.len(),
+        if session.watching.is_empty() { 0 } else { profile.watched_keys.len() },
         session.pending.len(),
         session.pending.memory_bytes().saturating_sub(session.pending.len()),
         // 'w': its next command waits until it has read its replies.

@@ -12,9 +12,11 @@ pub(crate) mod sent_reads;
 pub(crate) mod wire;
 pub(crate) mod write_order;
 
+use std::hash::BuildHasher;
 use std::sync::Arc;
 use std::sync::mpsc::Sender;
 
+use hashbrown::HashSet;
 use velodrome_access::RateLimit;
 use velodrome_access::user::User;
 use velodrome_config::Consistency;
@@ -139,6 +141,11 @@ impl MultiQueue {
     }
 }
 
+/// The most watched keys that CLIENT LIST counts for a client.
+const WATCHED_KEYS_COUNTED_MAX: usize = 1 << 16;
+/// The capacity for them that a client keeps between transactions.
+const WATCHED_KEYS_KEPT: usize = 16;
+
 /// Rarely used data: identity and statistics for CLIENT LIST.
 #[derive(Debug, Default)]
 pub(crate) struct Profile {
@@ -168,6 +175,8 @@ pub(crate) struct Profile {
     pub(crate) expects_cluster: Option<bool>,
     /// It has called CLIENT TRACKING ON, so shards may remember what it has read.
     pub(crate) has_tracked: bool,
+    /// The hashes of its watched keys, only to count them. They are stale once it watches no slot.
+    pub(crate) watched_keys: HashSet<u64>,
     pub(crate) activity: Activity,
     /// CLIENT THROTTLE.
     pub(crate) throttle: Option<RateLimit>,
@@ -361,6 +370,26 @@ impl Session {
         if let Proto::Memcached(form) = &mut self.proto {
             *form = framing.format;
             self.reply_mode = if framing.noreply { ReplyMode::Skipping } else { ReplyMode::On };
+        }
+    }
+
+    /// Counts the keys of a WATCH, before [`Session::watch`] records their slots.
+    pub(crate) fn count_watched<'a>(&mut self, keys: impl Iterator<Item = &'a [u8]>) {
+        self.free_watch_count();
+        let hashes = &mut self.profile.watched_keys;
+        for key in keys {
+            if hashes.len() == WATCHED_KEYS_COUNTED_MAX {
+                break;
+            }
+            hashes.insert(hashes.hasher().hash_one((self.db, key)));
+        }
+    }
+
+    /// Forgets the keys of a WATCH that has ended.
+    pub(crate) fn free_watch_count(&mut self) {
+        if self.watching.is_empty() && !self.profile.watched_keys.is_empty() {
+            self.profile.watched_keys.clear();
+            self.profile.watched_keys.shrink_to(WATCHED_KEYS_KEPT);
         }
     }
 

@@ -118,6 +118,7 @@ impl Shard {
         for session in self.worker.sessions.by_conn.iter_mut().flatten() {
             session.profile.activity.total.output_bytes = session.sent_total;
             session.profile.activity.tick(self.env.ctx.now_ms);
+            session.free_watch_count();
         }
         self.warn_of_unread_replies(wire);
         self.wake_unstalled(wire);
