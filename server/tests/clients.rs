@@ -175,6 +175,7 @@ fn write_pause_suspends_expiry(topology: Topology) {
     velodrome_launcher::eventually("the keys expire", || {
         send_command(&mut connection, "GET other") == "nil"
     });
+    check(&mut connection, &[("RANDOMKEY", "\"one\"|\"other\"")]);
     check(&mut connection, &[("DBSIZE", ":2"), ("CLIENT UNPAUSE", "+OK")]);
     velodrome_launcher::eventually("the key is removed", || {
         send_command(&mut connection, "DBSIZE") == ":0"

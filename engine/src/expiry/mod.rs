@@ -60,6 +60,11 @@ impl<E: Effects> Engine<E> {
         self.is_expiry_paused = is_paused;
     }
 
+    /// Whether expired keys stay in memory for now.
+    pub fn is_expiry_paused(&self) -> bool {
+        self.is_expiry_paused
+    }
+
     /// Removes expired items. Returns whether any wheel entry was due.
     pub(crate) fn expire_step(&mut self, now_ms: u64) -> bool {
         let mut due = Vec::new();

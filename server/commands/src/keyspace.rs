@@ -56,11 +56,17 @@ fn random_key(
     ctx: &ExecContext,
     out: &mut Encoder<'_>,
 ) {
-    let ticket = engine.sampling_key(db);
-    match engine.random_key(db, ctx.now_ms) {
+    // During CLIENT PAUSE, DBSIZE still counts expired keys. As in Redis, one of them is the last resort, so its ticket loses
+    // against every other.
+    let (ticket, now_ms) =
+        match engine.is_expiry_paused() && engine.random_key(db, ctx.now_ms).is_none() {
+            true => (i64::MAX, 0),
+            false => (engine.sampling_key(db) as i64, ctx.now_ms),
+        };
+    match engine.random_key(db, now_ms) {
         Some(key) => {
             out.array(2);
-            out.integer(ticket as i64);
+            out.integer(ticket);
             out.bulk(key);
         }
         None => out.null(),
