@@ -105,7 +105,11 @@ pub(super) fn stream(stream: &Stream<'_>, full: Option<u64>, out: &mut Encoder<'
             out.bulk_str("name");
             out.bulk(&consumer);
             count(out, "seen-time", Some(number(row.value, 0)));
-            count(out, "active-time", Some(number(row.value, 1)));
+            out.bulk_str("active-time");
+            out.integer(match number(row.value, 1) {
+                0 => -1,
+                active_ms => active_ms as i64,
+            });
             count(out, "pel-count", Some(stream.count(&pel_prefix)));
             out.bulk_str("pending");
             out.array(count_max.min(stream.count(&pel_prefix) as usize));

@@ -128,7 +128,9 @@ impl<'a> RdbGroup<'a> {
         })?;
         let consumers = from.read_counted(move |from| {
             let (name, seen_ms) = (from.string()?, from.int_le()? as u64);
-            let active_ms = if kind >= WITH_ACTIVE_TIMES { from.int_le()? as u64 } else { seen_ms };
+            // A consumer that was never active has -1 in Redis, and 0 here.
+            let active_ms =
+                if kind >= WITH_ACTIVE_TIMES { from.int_le()?.max(0) as u64 } else { seen_ms };
             let pending = from.read_counted(|from| from.take(16).map(id_of))?;
             Some(RdbConsumer { name, seen_ms, active_ms, pending })
         })?;
@@ -275,7 +277,7 @@ pub(crate) fn push(view: &View<'_>, active_times: ActiveTimes, out: &mut Vec<u8>
             push_string(&consumer, out);
             out.extend(seen_ms.to_le_bytes());
             if has_active_times {
-                out.extend(active_ms.to_le_bytes());
+                out.extend(if active_ms == 0 { -1 } else { active_ms as i64 }.to_le_bytes());
             }
             push_number(owned.len() as u64, out);
             owned.iter().for_each(|id| out.extend(numbers(&[id.ms, id.seq])));
