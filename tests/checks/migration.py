@@ -96,7 +96,7 @@ def write_at_random(server, rng, count):
             f"XREADGROUP GROUP g bob COUNT 1 CLAIM 0 STREAMS x{a} >", f"XDELEX x{a} DELREF IDS 1 1-{b}",
             f"INCREX s{a} UBOUND 15 SATURATE EX 1000", f"HSETEX h{a} XX EX 1000 FIELDS 1 {b} 1", f"SPOP set{a}",
             f"HGETEX h{a} PERSIST FIELDS 1 {b}", f"PFADD p{a} {b}", f"GEOADD z{a} {a} {b} {b}", f"COPY l{a} l{b} DB 1",
-            f"MULTI;INCR s{a};SELECT 1;INCR s{b};SELECT 0;EXEC",
+            f"MULTI;INCR s{a};SELECT 1;INCR s{b};SELECT 0;EXEC", f"XADD x{a} MAXLEN ~ 2 LIMIT 200 * f {b}",
         ])  # fmt: skip
         for line in lines.split(";"):
             pipeline.execute_command(*line.split())

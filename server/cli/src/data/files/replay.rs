@@ -20,7 +20,7 @@ use velodrome_protocol::resp::{Args, ArgumentBuffer, Encoded, Encoder, Proto, Va
 use crate::Failure;
 use crate::connection::lossy_string;
 use crate::data::keyspace::unsigned;
-use crate::data::replication::is_repeated_message;
+use crate::data::replication::{is_repeated_message, without_trim_limit};
 use crate::data::sink::{RecordLoader, Sink, UNSUPPORTED_TYPE};
 
 const NOW_MS: u64 = 1;
@@ -119,6 +119,8 @@ impl Replay {
             ));
             return Ok(());
         }
+        let exact = without_trim_limit(args);
+        let args = exact.as_ref().map_or(args, ArgumentBuffer::all);
         match Command::decode(args).map_err(|error| error.to_string())? {
             Command::Select { db } => self.select(db)?,
             Command::SwapDb { dbs: [one, other] } => {

@@ -28,7 +28,7 @@ use super::import::{Source as _, Url, usage_error};
 use super::keyspace::scan;
 use super::progress::Progress;
 use super::rdb::Rdb;
-use super::replication::is_repeated_message;
+use super::replication::{is_repeated_message, without_trim_limit};
 use super::sink::{self, RecordLoader, Sink};
 use super::target::Target;
 use crate::Failure;
@@ -252,7 +252,12 @@ impl Follower<'_> {
                 continue;
             }
             commands += 1;
-            encode_command(&mut self.requests, &args);
+            match without_trim_limit(request.all()) {
+                Some(exact) => {
+                    encode_command(&mut self.requests, &exact.all().iter().collect::<Vec<_>>())
+                }
+                None => encode_command(&mut self.requests, &args),
+            }
             let names = match find(args[0]) {
                 Some(_) => names_of_keys(request.all()),
                 None => self.source.keys_of(command)?,
