@@ -236,6 +236,9 @@ mod tests {
         check("protected-mode no", sets("insecure", "yes"));
         check("maxmemory 100mb", sets("max-memory", "100mb"));
         check("loglevel notice", sets("log-level", "info"));
+        check("lua-time-limit 5000", sets("busy-reply-threshold", "5000"));
+        check("busy-reply-threshold 5000", sets("busy-reply-threshold", "5000"));
+        check("stream-node-max-entries 100", sets("stream-node-max-entries", "100"));
         check("http-port 0", sets("http-port", "0"));
         check("daemonize yes", Translation::Ignored);
         check("replicaof no one", Translation::Ignored);
@@ -279,7 +282,7 @@ mod tests {
             hash-max-ziplist-value list-max-listpack-size list-compress-depth set-max-intset-entries \
             zset-max-listpack-entries hll-sparse-max-bytes stream-node-max-bytes activerehashing \
             client-output-buffer-limit dynamic-hz jemalloc-bg-thread active-expire-effort \
-            active-defrag-threshold-lower busy-reply-threshold lua-time-limit lfu-decay-time \
+            active-defrag-threshold-lower lfu-decay-time \
             lfu-log-factor masterauth masteruser maxmemory-eviction-tenacity repl-backlog-size \
             repl-timeout syslog-enabled syslog-ident socket-mark-id shutdown-timeout latency-tracking \
             cluster-node-timeout cluster-config-file cluster-announce-ip tls-ciphers tls-replication \
