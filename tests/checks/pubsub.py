@@ -5,7 +5,7 @@ After each step every connection sends a PING, so the messages received before i
 
 import queue
 
-from checks.differential import Oracle
+from checks.differential import Oracle, redis_8
 from harness import check, equal, eventually
 from raw_client import RawClient, encode, parsed
 
@@ -118,7 +118,9 @@ def words(text):
 @check(protocols=True)
 def conversations_match_redis(node, protocol):
     for conversation in CONVERSATIONS:
-        servers = [Clients(server, protocol) for server in (node, Oracle.get())]
+        # Redis 7.0 sends a publisher its own message before the reply, and later releases after it.
+        oracle = redis_8() if protocol == 3 and node.is_velodrome else Oracle.get()
+        servers = [Clients(server, protocol) for server in (node, oracle)]
         try:
             for number, line in enumerate(conversation.splitlines()):
                 name, text = line.strip().split(": ")
