@@ -84,10 +84,10 @@ impl Store {
 
     /// Evicts towards a limit that is too low for quotas. Returns whether there may be more to do.
     pub(crate) fn evict_below_minimum(&mut self, env: &Env) -> bool {
+        // A transaction that has lowered the limit keeps its keys until it ends.
         self.is_below_minimum(env)
             && self.node_limits.memory_bytes > 0
-// A transaction that has lowered the limit keeps its keys until it ends.
-&& !self.engine.effects().transactions.has_locks()
+            && !self.engine.effects().transactions.has_locks()
             && self.engine.evict_down_to(
                 self.node_limits.memory_bytes / env.node_state.shard_count() as u64,
                 env.ctx.now_ms,
