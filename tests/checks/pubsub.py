@@ -5,7 +5,7 @@ After each step every connection sends a PING, so the messages received before i
 
 import queue
 
-from checks.differential import Oracle, redis_8
+from checks.differential import Oracle
 from harness import check, equal, eventually
 from raw_client import RawClient, encode, parsed
 
@@ -118,9 +118,7 @@ def words(text):
 @check(protocols=True)
 def conversations_match_redis(node, protocol):
     for conversation in CONVERSATIONS:
-        # Redis 7.0 sends a publisher its own message before the reply, and later releases after it.
-        oracle = redis_8() if protocol == 3 and node.is_velodrome else Oracle.get()
-        servers = [Clients(server, protocol) for server in (node, oracle)]
+        servers = [Clients(server, protocol) for server in (node, Oracle.get())]
         try:
             for number, line in enumerate(conversation.splitlines()):
                 name, text = line.strip().split(": ")
@@ -128,6 +126,9 @@ def conversations_match_redis(node, protocol):
                 found, expected = [
                     clients.step(name, requests, b"mark-%d-" % number) for clients in servers
                 ]
+                # Redis 7.0 sends a publisher its own message before the reply, and later releases after it.
+                if node.is_velodrome and text == "PUBLISH a own":
+                    expected[name].sort(key=lambda reply: reply.startswith(b">"))
                 equal(found, expected, line.strip())
         finally:
             for clients in servers:
