@@ -45,7 +45,7 @@ on_every_topology! {
     a_publisher_gets_its_reply_before_its_own_message,
     monitor_shows_exec_as_it_was_sent,
     client_list_flags_readonly_connections,
-    dump_keeps_the_active_time_of_a_consumer,
+    a_new_consumer_is_inactive_and_dumps_for_redis_7_0,
     client_info_counts_watched_keys,
     write_pause_suspends_expiry,
 }
@@ -859,7 +859,7 @@ fn client_list_flags_readonly_connections(topology: Topology) {
     assert!(send_command(&mut connection, "CLIENT LIST FLAGS r").contains(" flags=r "));
 }
 
-fn dump_keeps_the_active_time_of_a_consumer(topology: Topology) {
+fn a_new_consumer_is_inactive_and_dumps_for_redis_7_0(topology: Topology) {
     let node = Node::start(topology, &[]);
     let mut connection = node.connect();
     check(
@@ -867,10 +867,9 @@ fn dump_keeps_the_active_time_of_a_consumer(topology: Topology) {
         &[("XGROUP CREATE a g 0 MKSTREAM", "+OK"), ("XGROUP CREATECONSUMER a g idle", ":1")],
     );
     let payload: Vec<u8> = redis::cmd("DUMP").arg("a").query(&mut connection).unwrap();
-    redis::cmd("RESTORE").arg(("b", 0, payload)).exec(&mut connection).unwrap();
+    assert_eq!(payload[0], 19, "the stream type of Redis 7.0");
     let original = send_command(&mut connection, "XINFO STREAM a FULL");
     assert!(original.contains("\"active-time\" :-1"), "{original}");
-    check(&mut connection, &[("XINFO STREAM b FULL", &original)]);
 }
 
 fn client_info_counts_watched_keys(topology: Topology) {

@@ -28,7 +28,6 @@ use crate::set::item_expiry;
 use crate::{Budget, CommandEffects, ExecContext, invalid_expire, write_engine_error};
 use read::RestoreError::{self, Corrupt};
 use read::{LZF_RATIO_MAX, Object, Reader};
-use write::ActiveTimes;
 
 pub use functions::{dump_functions, parse_functions};
 
@@ -39,9 +38,6 @@ pub const CORRUPT_PAYLOAD: &str = "ERR DUMP payload version or checksum are wron
 const VERSION: u16 = 10;
 const VERSION_WITHOUT_STREAMS: u16 = 9;
 const STREAM: u8 = 19;
-/// The version and the stream type of Redis 7.2.
-const VERSION_WITH_ACTIVE_TIMES: u16 = 11;
-const STREAM_WITH_ACTIVE_TIMES: u8 = 21;
 /// The first version with hash field expiration: Redis 7.4.
 const VERSION_WITH_FIELD_TTLS: u16 = 12;
 /// The highest version known: Valkey 9's. Those of Redis are far below it.
@@ -58,7 +54,7 @@ pub(crate) fn dump(
     ctx: &ExecContext,
     out: &mut Encoder<'_>,
 ) {
-    match read(engine, key, ctx).and_then(|item| payload_of(item, ActiveTimes::Keep, ctx)) {
+    match read(engine, key, ctx).and_then(|item| payload_of(item, ctx)) {
         Some(payload) => out.bulk(&payload),
         None => out.null(),
     }
@@ -80,7 +76,7 @@ pub(crate) fn dump_item(
         return out.null_array();
     };
     let Item { expires_at_ms, client_flags, .. } = item;
-    let Some(payload) = payload_of(item, ActiveTimes::Omit, ctx) else { return out.null_array() };
+    let Some(payload) = payload_of(item, ctx) else { return out.null_array() };
     out.array(3);
     out.bulk(&payload);
     out.integer(expires_at_ms.map_or(-1, |at_ms| ctx.to_wall_ms(at_ms.get()) as i64));
@@ -88,21 +84,19 @@ pub(crate) fn dump_item(
 }
 
 /// `None` for a hash whose fields have all expired.
-fn payload_of(item: Item<'_>, active_times: ActiveTimes, ctx: &ExecContext) -> Option<Vec<u8>> {
+fn payload_of(item: Item<'_>, ctx: &ExecContext) -> Option<Vec<u8>> {
     let Some(kind) = Kind::of(item.tag) else {
         let mut object = vec![0];
         write::push_string(&item.value.as_bytes(), &mut object);
         return Some(add_footer(object));
     };
     let found = CollectionRef::of(Some(item), kind, 0).ok()?.at(ctx);
-    Some(found.view())
-        .filter(|view| !view.is_empty())
-        .map(|view| dump_collection(&view, active_times))
+    Some(found.view()).filter(|view| !view.is_empty()).map(|view| dump_collection(&view))
 }
 
-fn dump_collection(view: &View<'_>, active_times: ActiveTimes) -> Vec<u8> {
+fn dump_collection(view: &View<'_>) -> Vec<u8> {
     let mut object = vec![0];
-    object[0] = write::push_collection(view, active_times, &mut object);
+    object[0] = write::push_collection(view, &mut object);
     add_footer(object)
 }
 
@@ -121,10 +115,7 @@ pub fn restore_payloads(kind: Kind, flat_form: &[u8]) -> impl Iterator<Item = Ve
             len += 1 + row.name.len() + row.value.len();
             chunk.push(row);
         }
-        Some(dump_collection(
-            &View::flat(kind, 0, &flat(kind, chunk.into_iter())),
-            ActiveTimes::Omit,
-        ))
+        Some(dump_collection(&View::flat(kind, 0, &flat(kind, chunk.into_iter()))))
     })
 }
 
@@ -167,7 +158,6 @@ fn flat_from_edits(edits: &Edits, seed: u64) -> Vec<u8> {
 fn add_footer(mut object: Vec<u8>) -> Vec<u8> {
     let version = match object.first() {
         Some(&write::EXPIRING_HASH) => VERSION_WITH_FIELD_TTLS,
-        Some(&STREAM_WITH_ACTIVE_TIMES) => VERSION_WITH_ACTIVE_TIMES,
         Some(&(STREAM | file::FUNCTION)) | None => VERSION,
         _ => VERSION_WITHOUT_STREAMS,
     };

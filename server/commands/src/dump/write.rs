@@ -9,13 +9,6 @@ use crate::collections::streams::stored;
 /// The RDB type of a hash with expiring fields.
 pub(super) const EXPIRING_HASH: u8 = 24;
 
-/// Whether a stream keeps the active times of its consumers, which Redis 7.0 cannot read.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum ActiveTimes {
-    Keep,
-    Omit,
-}
-
 pub(crate) fn push_number(number: u64, out: &mut Vec<u8>) {
     match number {
         0..64 => out.push(number as u8),
@@ -33,7 +26,7 @@ pub(crate) fn push_string(string: &[u8], out: &mut Vec<u8>) {
 }
 
 /// Appends a collection. Returns its type.
-pub(super) fn push_collection(view: &View<'_>, active_times: ActiveTimes, out: &mut Vec<u8>) -> u8 {
+pub(super) fn push_collection(view: &View<'_>, out: &mut Vec<u8>) -> u8 {
     if let Some(first_ms) = view.next_expiry_ms() {
         out.extend(first_ms.to_le_bytes());
         push_number(view.len(), out);
@@ -46,7 +39,10 @@ pub(super) fn push_collection(view: &View<'_>, active_times: ActiveTimes, out: &
         return EXPIRING_HASH;
     }
     let kind = match view.kind() {
-        Kind::Stream => return stored::push(view, active_times, out),
+        Kind::Stream => {
+            stored::push(view, out);
+            return 19;
+        }
         Kind::List => 1,
         Kind::Set => 2,
         Kind::Hash => 4,

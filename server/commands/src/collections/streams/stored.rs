@@ -13,7 +13,7 @@ use super::{
 use crate::dump::compact::{Element, Encoding, elements};
 use crate::dump::read::RestoreError::{self, Corrupt};
 use crate::dump::read::{Items, RawString, Reader, Restorer};
-use crate::dump::write::{ActiveTimes, Listpack, push_number, push_string};
+use crate::dump::write::{Listpack, push_number, push_string};
 
 /// Entries per listpack node.
 const ENTRIES_PER_NODE: usize = 100;
@@ -220,12 +220,9 @@ impl<'n, 'a> Node<'n, 'a> {
     }
 }
 
-/// Appends a stream in the format of Redis 7.0, or of 7.2 if active times would be lost that must be kept.
-/// Returns its type.
-pub(crate) fn push(view: &View<'_>, active_times: ActiveTimes, out: &mut Vec<u8>) -> u8 {
+/// Appends a stream in the format of Redis 7.0.
+pub(crate) fn push(view: &View<'_>, out: &mut Vec<u8>) {
     let stream = Stream::of(*view);
-    let has_active_times = active_times == ActiveTimes::Keep
-        && stream.rows(&[CONSUMER]).any(|row| number(row.value, 0) != number(row.value, 1));
     let push_id = |id: StreamId, out: &mut Vec<u8>| {
         push_number(id.ms, out);
         push_number(id.seq, out);
@@ -273,28 +270,20 @@ pub(crate) fn push(view: &View<'_>, active_times: ActiveTimes, out: &mut Vec<u8>
         }
         let consumers = consumers_of(&stream, &group);
         push_number(consumers.len() as u64, out);
-        for (consumer, ([seen_ms, active_ms], owned)) in consumers {
+        for (consumer, (seen_ms, owned)) in consumers {
             push_string(&consumer, out);
             out.extend(seen_ms.to_le_bytes());
-            if has_active_times {
-                out.extend(if active_ms == 0 { -1 } else { active_ms as i64 }.to_le_bytes());
-            }
             push_number(owned.len() as u64, out);
             owned.iter().for_each(|id| out.extend(numbers(&[id.ms, id.seq])));
         }
     }
-    if has_active_times { WITH_ACTIVE_TIMES } else { WITH_COUNTS }
 }
 
-/// A group's consumers by name, with their two times and pending entries. The format requires a
+/// A group's consumers by name, with their seen times and pending entries. The format requires a
 /// consumer for every pending entry, so released ones get an empty name.
-fn consumers_of(
-    stream: &Stream<'_>,
-    group: &[u8],
-) -> BTreeMap<Vec<u8>, ([u64; 2], BTreeSet<StreamId>)> {
-    let consumer = |row: Row<'_>| {
-        (consumer_of(&row, group), ([0, 1].map(|at| number(row.value, at)), BTreeSet::new()))
-    };
+fn consumers_of(stream: &Stream<'_>, group: &[u8]) -> BTreeMap<Vec<u8>, (u64, BTreeSet<StreamId>)> {
+    let consumer =
+        |row: Row<'_>| (consumer_of(&row, group), (number(row.value, 0), BTreeSet::new()));
     let mut consumers: BTreeMap<_, _> =
         stream.rows(&name(CONSUMER, &[group])).map(consumer).collect();
     for row in stream.rows(&name(PENDING, &[group])) {
