@@ -205,14 +205,14 @@ mod tests {
     }
 
     #[test]
-    fn an_access_is_backdated_as_far_as_the_clock_reaches() {
+    fn an_access_is_backdated_even_to_before_the_start() {
         let mut lru = Lru::default();
         for second in 100..=110 {
             lru.tick(1);
             lru.advance(second * 1000);
         }
         let idle_ms = |at_ms| lru.idle_ms(lru.access_at(at_ms), 110_000);
-        assert_eq!([104_000, 0, 200_000].map(idle_ms), [6000, 10_000, 0]);
+        assert_eq!([104_000, 0, 200_000].map(idle_ms), [6000, 110_000, 0]);
     }
 
     #[test]
