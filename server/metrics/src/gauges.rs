@@ -154,6 +154,8 @@ metrics! {
     commands,
     /// Commands per second, measured recently.
     commands_per_s,
+    /// Changes to the data since it was loaded, replicated ones included. Never reset.
+    changes,
     /// Reads that found a key.
     hits,
     /// Reads of a missing key.

@@ -13,7 +13,6 @@ use velodrome_protocol::glob;
 use velodrome_protocol::resp::{Args, Encoder};
 
 use crate::shard::Shard;
-use crate::shard::node_state::write_calls;
 
 pub(crate) fn get(shard: &Shard, patterns: Args<'_>, out: &mut Encoder<'_>) {
     let bytes = shard.env.node_state.memory_bytes_max.load(Ordering::Relaxed);
@@ -157,7 +156,6 @@ fn memory_bytes_max(shard: &Shard, config: &Config) -> u64 {
 pub(crate) fn reset_stats(shard: &mut Shard, out: &mut Encoder<'_>) {
     shard.store.engine.effects_mut().queues.reset_evicted();
     shard.store.engine.reset_stats();
-    let writes = write_calls(&shard.env.metrics.calls.called[..]);
     shard.env.metrics.calls = Calls::default();
     shard.env.metrics.turn_times.reset();
     shard.env.metrics.command_times.reset();
@@ -170,7 +168,6 @@ pub(crate) fn reset_stats(shard: &mut Shard, out: &mut Encoder<'_>) {
     shard.worker.sessions.input_bytes = 0;
     shard.worker.sessions.output_bytes = 0;
     shard.publish();
-    shard.env.node_state.writes_before_reset.fetch_add(writes, Ordering::Relaxed);
     out.ok();
 }
 

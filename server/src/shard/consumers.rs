@@ -41,6 +41,8 @@ pub(crate) struct Consumers {
     has_listeners: bool,
     /// There has been an effect since the store last changed hands.
     pub(crate) has_changed: bool,
+    /// The effects since the data was loaded, without expiry. `save` rules count these.
+    pub(crate) changes: u64,
     /// Whether changes are recorded, for the append-only log or for replicas.
     pub(crate) is_recording: bool,
     /// Changes not yet handed to the append-only log; `None` if that is disabled.
@@ -81,6 +83,8 @@ impl Effects for Consumers {
         }
         if let Change::Removed { cause: Cause::Expired, .. } = effect.change {
             self.transactions.expired(effect.slot);
+        } else {
+            self.changes += u64::from(!self.is_replaying);
         }
         if self.transactions.has_locks() && self.withhold(effect) {
             return;

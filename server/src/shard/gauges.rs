@@ -43,6 +43,7 @@ impl Shard {
             denied_keys: denied("key"),
             denied_channels: denied("channel"),
             commands: self.env.metrics.calls.sum(),
+            changes: self.store.engine.effects().changes,
             client_bytes: self.client_memory.bytes as u64,
             input_bytes: self.worker.sessions.input_bytes,
             output_bytes: self.worker.sessions.output_bytes,

@@ -14,7 +14,7 @@ use velodrome_control::scripts::ScriptStore;
 use velodrome_control::status;
 use velodrome_metrics::gauges::Gauges;
 use velodrome_monitoring::sample::MetricsReading;
-use velodrome_protocol::command::{COMMANDS, CommandLog, SPEC_COUNT, flags};
+use velodrome_protocol::command::CommandLog;
 use velodrome_ring::cluster::{Cluster, NodeInfo};
 use velodrome_ring::planner::is_settled;
 use velodrome_ring::replication::Member;
@@ -77,8 +77,6 @@ pub(crate) struct NodeState {
     pub(crate) loading: Loading,
     /// `None` without persistence.
     pub(crate) snapshots: Option<Arc<Snapshots>>,
-    /// The writes that CONFIG RESETSTAT has removed from the statistics. They still count towards `save`.
-    pub(crate) writes_before_reset: AtomicU64,
     pub(crate) users: Arc<LatestUsers>,
     /// Functions and loaded scripts.
     pub(crate) script_store: Arc<ScriptStore>,
@@ -149,7 +147,6 @@ impl NodeState {
             aof: None,
             loading: Loading::default(),
             snapshots: None,
-            writes_before_reset: AtomicU64::new(0),
             users: Arc::default(),
             script_store: Arc::default(),
             scripts: ScriptSources::default(),
@@ -385,16 +382,8 @@ impl SnapshotHost for NodeState {
     }
 
     fn changes(&self) -> u64 {
-        let mut calls = vec![0; SPEC_COUNT];
-        self.gauges.iter().for_each(|gauges| gauges.calls.add_to(&mut calls));
-        write_calls(&calls) + self.writes_before_reset.load(Ordering::Relaxed)
+        self.gauges.iter().map(|gauges| gauges.changes.load(Ordering::Relaxed)).sum()
     }
-}
-
-/// How many of the calls, which are counted by `Spec::id`, are of write commands.
-pub(crate) fn write_calls(calls: &[u64]) -> u64 {
-    let writes = COMMANDS.iter().filter(|spec| spec.flags.contains(flags::WRITE));
-    writes.map(|spec| calls[usize::from(spec.id)]).sum()
 }
 
 /// The control thread's view of the cluster; empty on a standalone node.
