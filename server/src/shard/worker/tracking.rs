@@ -193,7 +193,13 @@ impl Worker {
         keys: Option<&[Arc<[u8]>]>,
         wire: &mut impl Wire,
     ) {
-        match self.sessions.by_conn.iter_mut().flatten().find(|session| session.id == to) {
+        match self
+            .sessions
+            .by_conn
+            .iter_mut()
+            .flatten()
+            .find(|session| session.id == to && !session.closing)
+        {
             Some(session) if session.proto == Proto::Resp2 && session.topics.is_none() => {}
             Some(session) => write_invalidation(session, keys, wire),
             None => {
