@@ -6,6 +6,8 @@
 //! longer group one turn counts with the whole time, so that a long turn is never reported as
 //! shorter than it was.
 
+use std::ops::Range;
+
 use hdrhistogram::Histogram;
 
 /// Longer turns are reported as this long.
@@ -14,6 +16,9 @@ const TURN_US_MAX: u64 = 10_000_000;
 const DIGITS: u8 = 2;
 /// Wall time after which a group of turns is measured.
 const GROUP_TOOK_NS: u64 = 50_000;
+/// The most that a poll adds to that time. A longer one has probably slept, and at light load each
+/// reply would otherwise wait for a measurement.
+const POLL_NS_MAX: u64 = 10_000;
 /// Maximum turns in a group.
 const GROUP_TURNS_MAX: u64 = 16;
 /// Turns of a group that took less than this count as equally long.
@@ -28,6 +33,8 @@ pub struct TurnTimes {
     /// Wall time and number of the turns in the current group.
     took_ns: u64,
     turns: u64,
+    /// When the last turn ended.
+    ended_ns: u64,
 }
 
 impl TurnTimes {
@@ -36,10 +43,13 @@ impl TurnTimes {
         self.began_cpu_ns = cpu_ns;
     }
 
-    /// Adds a turn's wall time. Returns true if the group is complete and must be measured.
+    /// Adds a turn, and the poll before it. Returns true if the group is complete and must be
+    /// measured.
     #[inline]
-    pub fn add(&mut self, took_ns: u64) -> bool {
-        self.took_ns += took_ns;
+    pub fn add(&mut self, turn_ns: Range<u64>) -> bool {
+        let poll_ns =
+            turn_ns.start.saturating_sub(std::mem::replace(&mut self.ended_ns, turn_ns.end));
+        self.took_ns += poll_ns.min(POLL_NS_MAX) + turn_ns.end.saturating_sub(turn_ns.start);
         self.turns += 1;
         self.took_ns >= GROUP_TOOK_NS || self.turns >= GROUP_TURNS_MAX
     }
@@ -109,20 +119,20 @@ mod tests {
     fn short_turns_are_averaged_and_a_long_one_counts_in_full() {
         let mut times = TurnTimes::default();
         times.start(1_000_000);
-        assert!(!times.add(30_000) && times.add(30_000));
+        assert!(!times.add(0..30_000) && times.add(0..30_000));
         assert_eq!(times.measure(1_100_000), 50);
-        assert!(!times.add(1_000) && times.add(900_000));
+        assert!(!times.add(0..1_000) && times.add(0..900_000));
         assert_eq!(times.measure(2_100_000), 1000);
         assert_eq!(text(&times), "1 1 50 2 1003 1 ", "two digits are kept");
-        let few = (1..GROUP_TURNS_MAX).all(|_| !times.add(1));
-        assert!(few && times.add(1), "a group ends");
+        let few = (1..GROUP_TURNS_MAX).all(|_| !times.add(0..1));
+        assert!(few && times.add(0..1), "a group ends");
     }
 
     #[test]
     fn histograms_of_shards_are_merged() {
         let mut times = TurnTimes::default();
         for us in [10, 20, 3_000, u64::from(u32::MAX)] {
-            times.add(0);
+            times.add(0..0);
             times.measure(times.began_cpu_ns + us * 1000);
         }
         let mut sum = empty();
@@ -133,5 +143,12 @@ mod tests {
         assert!(sum.max() >= TURN_US_MAX, "longer turns are recorded as the maximum");
         times.reset();
         assert_eq!(text(&times), "");
+    }
+
+    #[test]
+    fn sleep_does_not_end_a_group() {
+        let mut times = TurnTimes::default();
+        let ends = [1, 2, 3, 4].map(|ms| times.add(ms * 1_000_000..ms * 1_000_000 + 3_000));
+        assert_eq!(ends, [false, false, false, true]);
     }
 }

@@ -45,11 +45,12 @@ impl PollTimes {
         self.latest = PollTime { at_ns: now_ns, since_ns: if slept { now_ns } else { before_ns } };
     }
 
-    /// The turn has ended.
-    pub fn turn_ended(&mut self, now_ns: u64) {
+    /// Ends the turn, and returns its span of time.
+    pub fn turn_ended(&mut self, now_ns: u64) -> std::ops::Range<u64> {
         self.ended_ns = now_ns;
         self.turns += 1;
         self.turns_ns += now_ns.saturating_sub(self.latest.at_ns);
+        self.latest.at_ns..now_ns
     }
 
     /// Updates the mean CPU time per I/O poll, given the thread's total CPU time `cpu_ns`.

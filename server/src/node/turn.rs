@@ -79,8 +79,6 @@ pub(crate) struct Turn<W> {
     stop_at_ns: Option<u64>,
     /// The node is stopping, and this shard has no more clients.
     is_drained: bool,
-    /// When the previous turn ended.
-    ended_ns: u64,
 }
 
 impl Turn<Driver> {
@@ -167,7 +165,6 @@ impl<W: Wire> Turn<W> {
         let mailboxes = shard.env.mailboxes.clone();
         Self {
             endpoint: Endpoint::new(shard.env.id, mailboxes.clone()),
-            ended_ns: wire.now_ns(),
             shard,
             wire,
             mailboxes,
@@ -647,9 +644,8 @@ impl<W: Wire> Turn<W> {
             self.shard.loans.end_turn(self.shard.env.ctx.now_ms);
         }
         self.shard.env.metrics.turns += 1;
-        let began_ns = std::mem::replace(&mut self.ended_ns, self.wire.now_ns());
-        self.shard.env.metrics.poll_times.turn_ended(self.ended_ns);
-        if self.shard.env.metrics.turn_times.add(self.ended_ns.saturating_sub(began_ns)) {
+        let turn_ns = self.shard.env.metrics.poll_times.turn_ended(self.wire.now_ns());
+        if self.shard.env.metrics.turn_times.add(turn_ns) {
             self.shard.turns_took(thread_cpu_ns());
         }
     }
