@@ -50,6 +50,9 @@ pub(crate) const LARGE_REQUEST_THROTTLE_MS: u64 = 1_000;
 /// An MGET of 1,000 keys takes 0.5 of Valkey's time in such steps, and 1.46 key by key. Large
 /// values are still read key by key, to avoid copying them.
 pub(crate) const KEYS_PER_OP_MAX: usize = 256;
+/// A command with a key filter locks whole shards rather than more slots (lock escalation), because
+/// its locks are taken in one step.
+pub(crate) const SLOT_LOCKS_MAX: usize = 4096;
 
 /// Most value bytes that one step of an MGET reads, where their lengths are checked.
 pub(crate) const VALUE_BYTES_PER_OP_MAX: usize = 256 << 10;

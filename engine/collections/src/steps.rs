@@ -38,12 +38,9 @@ pub async fn try_for_each<T, E>(
     mut items: impl Iterator<Item = T>,
     mut visit: impl FnMut(T) -> Result<(), E>,
 ) -> Result<(), E> {
-    let is_long = total_len > SHORT_ROWS_MAX;
-    let step_len = if is_long { ROWS_PER_STEP } else { usize::MAX };
+    let step_len = if total_len > SHORT_ROWS_MAX { ROWS_PER_STEP } else { usize::MAX };
     loop {
-        if is_long {
-            pause().await;
-        }
+        pause_if_long(total_len).await;
         for _ in 0..step_len {
             let Some(item) = items.next() else { return Ok(()) };
             visit(item)?;
@@ -69,9 +66,7 @@ pub async fn sort_by<T: Copy>(items: &mut Vec<T>, compare: impl Fn(&T, &T) -> Or
     let len = items.len();
     let mut run_len = if len > SHORT_ROWS_MAX { RUN_LEN } else { SHORT_ROWS_MAX };
     for run in items.chunks_mut(run_len) {
-        if len > SHORT_ROWS_MAX {
-            pause().await;
-        }
+        pause_if_long(len).await;
         run.sort_by(&compare);
     }
     let mut merged = Vec::new();
@@ -95,10 +90,12 @@ pub async fn sort_by<T: Copy>(items: &mut Vec<T>, compare: impl Fn(&T, &T) -> Or
     }
 }
 
-async fn pause() {
-    let mut has_paused = false;
+/// Pauses before a step of a task with `total_len` rows, unless the task is short.
+#[inline]
+pub async fn pause_if_long(total_len: usize) {
+    let mut is_due = total_len > SHORT_ROWS_MAX;
     let once = |context: &mut Context<'_>| {
-        if std::mem::replace(&mut has_paused, true) {
+        if !std::mem::take(&mut is_due) {
             return Poll::Ready(());
         }
         context.waker().wake_by_ref();

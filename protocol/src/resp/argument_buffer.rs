@@ -25,6 +25,7 @@ impl ArgumentBuffer {
     /// Copies the arguments of a single command; see [`ArgumentBuffer::all`].
     pub fn of(args: Args<'_>) -> Self {
         let mut buffer = Self::default();
+        buffer.reserve(args.len(), args.iter().map(<[u8]>::len).sum());
         buffer.push(args.iter());
         buffer
     }

@@ -318,9 +318,14 @@ impl Shard {
         wire: &mut impl Wire,
     ) {
         let is_own = matches!(steps[..], [(shard, _)] if shard == self.env.id);
+        // A lock on a whole shard would be too late as soon as the position has advanced.
+        let has_only_slots = steps.iter().all(|(_, step)| step.locks.whole_mode().is_none());
         let position = match start {
             Start::At(position) if is_own => Some(position),
-            Start::Now if steps.iter().all(|(shard, step)| self.can_run(*shard, step)) => {
+            Start::Now
+                if has_only_slots
+                    && steps.iter().all(|(shard, step)| self.can_run(*shard, step)) =>
+            {
                 let position = self.env.mail.order.advance();
                 self.env.mail.order.advance();
                 Some(position)

@@ -58,6 +58,10 @@ impl Host for ShardHost {
         (self.node_state.memory_pool.spare_bytes() as usize) < self.node_state.full_below.of(shard)
     }
 
+    fn has_clients(&self, shard: u16) -> bool {
+        self.node_state.connections.of(shard) > 0
+    }
+
     fn has_subscribers(&self, shard: u16) -> bool {
         self.node_state.subscribers.of(shard) > 0
     }

@@ -124,6 +124,20 @@ fn long_removal_is_atomic_and_has_one_notification() {
 }
 
 #[test]
+fn a_write_to_nearly_all_slots_is_atomic_and_lets_other_keys_pass() {
+    let mut fixture = Fixture::new();
+    fixture.begin(&(0..ELEMENTS).fold("MSET".to_owned(), |line, n| line + &format!(" k{n} v")));
+    for _ in 0..TURNS_MAX {
+        if fixture.harness.shard().store.participants().first_uncommitted_slot(0).is_none() {
+            fixture.harness.turn();
+        }
+    }
+    assert_eq!(fixture.ask(1, "INCR other"), ":1\r\n");
+    assert!(!fixture.has_reply(0), "it has not paused between its writes");
+    assert_eq!(fixture.ask(1, &format!("EXISTS k0 k{}", ELEMENTS - 1)), ":2\r\n");
+}
+
+#[test]
 fn long_commands_run_one_at_a_time() {
     let mut fixture = Fixture::new();
     fixture.begin("SORT list");

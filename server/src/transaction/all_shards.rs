@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use velodrome_control::features::Features;
 use velodrome_data::{self as data, Failure};
 use velodrome_engine::{Cursor, SLOT_COUNT};
-use velodrome_protocol::command::{Command, Route, Scan, flags};
+use velodrome_protocol::command::{ClientCommand, Command, Route, Scan, flags};
 use velodrome_protocol::resp::{ArgumentBuffer, Encoded, Proto};
 use velodrome_ring::cluster::SLOTS_PER_GROUP;
 use velodrome_ring::slot;
@@ -126,12 +126,15 @@ async fn gather(attempt: &mut Attempt, call: &Call<'_>, reply: &mut Reply) -> Re
         scope = Scope::Node;
     }
     let locks = locks_of(call.spec, &call.command);
-    let shards = match attempt.rounds.isolation() {
+    let mut shards = match attempt.rounds.isolation() {
         Isolation::Node(_) if !locks.is_empty() && scope != Scope::Core => {
             attempt.rounds.lockable_shards()
         }
         _ => attempt.rounds.view().shards_within(scope),
     };
+    if matches!(call.command, Command::Client(ClientCommand::List(_) | ClientCommand::Kill(_))) {
+        shards.retain(|it| *it == attempt.rounds.view().shard || attempt.host.has_clients(*it));
+    }
     attempt.rounds.require(&locks);
     if call.spec.flags.contains(flags::WRITE) {
         attempt.rounds.mark_written();

@@ -10,24 +10,23 @@ use velodrome_data::{
     EachKey, ExecContext, Failure, ItemTransfer, Keyspace, Operation, Output, ZeroCopyValue,
     write_long_reply,
 };
-use velodrome_metrics::command_times::HEAVY_VALUE_BYTES;
 use velodrome_protocol::command::{Command, Keys, Route, Spec, flags};
-use velodrome_protocol::resp::{Args, ArgumentBuffer, Encoded, Encoder, Proto};
+use velodrome_protocol::resp::{Args, ArgumentBuffer, Encoder, Proto};
 use velodrome_ring::slot;
 use velodrome_scripts::ScriptRun;
 use velodrome_transactions::{
-    Call, CallError, LockSet, Mode, Reply, Resume, Source, Transaction, Unblocking,
+    Call, CallError, Mode, Reply, Resume, Source, Transaction, Unblocking,
 };
 
 use crate::limits::{CLAIMS_PER_ROUND_MAX, KEYS_PER_OP_MAX, SCRIPT_MS_MAX};
 use crate::mail::batch::{Caller, Message, NO_SLOT, Ticket, TransactionId};
 use crate::mail::step::{Abort, DbKey, OpResult, Parked, Task};
-use crate::transaction::all_shards;
 use crate::transaction::exchange::{Action, Link, LongScript};
 use crate::transaction::job::{Job, locks_of, locks_of_blocked, mode_of, sorts_by_other_slots};
 use crate::transaction::plan::SPANS_NODES;
 use crate::transaction::rounds::{Origin, Rounds};
 use crate::transaction::side_effects::SideEffects;
+use crate::transaction::{all_shards, bulk};
 
 /// What an attempt needs of its node without waiting.
 pub(crate) trait Host {
@@ -36,6 +35,9 @@ pub(crate) trait Host {
 
     /// Whether a shard of this node would reject a write for lack of memory.
     fn is_full(&self, shard: u16) -> bool;
+
+    /// Whether a shard of this node has connections.
+    fn has_clients(&self, shard: u16) -> bool;
 
     /// Whether a shard of this node has subscribers.
     fn has_subscribers(&self, shard: u16) -> bool;
@@ -156,7 +158,7 @@ impl Attempt {
     }
 
     /// The shard of a slot, which the next round locks if necessary.
-    fn owner(&mut self, slot: u16, mode: Mode) -> Result<(u16, u16), Failure> {
+    pub(super) fn owner(&mut self, slot: u16, mode: Mode) -> Result<(u16, u16), Failure> {
         let shard = self.shard_of(slot);
         if !self.rounds.may_lock(shard) {
             return Err(SPANS_NODES.into());
@@ -190,84 +192,6 @@ impl Attempt {
         Ok(())
     }
 
-    /// Deals keys to their shards, in pieces that take about equally long. Returns the indices of
-    /// each piece's keys.
-    fn deal(&mut self, keys: Keys<'_>, mode: Mode) -> Result<Vec<Piece>, Failure> {
-        // In a cluster, one key may be refused while others are served.
-        let keys_max = if self.rounds.view().is_replicated { 1 } else { KEYS_PER_OP_MAX };
-        let mut pieces: Vec<Piece> = Vec::new();
-        let mut open: Vec<Option<usize>> = vec![None; self.rounds.view().routes.end().into()];
-        let mut unserved = None;
-        let locks: LockSet = keys.iter().map(|(key, _)| (slot(key), mode)).collect();
-        for (index, (key, value)) in (0..).zip(keys.iter()) {
-            let (slot, bytes) = (slot(key), value.map_or(0, <[u8]>::len));
-            let shard = self.shard_of(slot);
-            if !self.rounds.may_lock(shard) {
-                return Err(SPANS_NODES.into());
-            }
-            // A slot without a primary has no address, and aborts the round.
-            let open = open.get_mut(usize::from(shard)).unwrap_or(&mut unserved);
-            // A long value is the first of its piece, where the shard looks for what must fit.
-            let has_room = |at: &usize| {
-                let Piece { indices, value_bytes, .. } = &pieces[*at];
-                indices.len() < keys_max && value_bytes + bytes <= HEAVY_VALUE_BYTES
-            };
-            let at = open.filter(has_room).unwrap_or_else(|| {
-                pieces.push(Piece { place: (shard, slot), indices: Vec::new(), value_bytes: 0 });
-                pieces.len() - 1
-            });
-            *open = Some(at);
-            pieces[at].indices.push(index);
-            pieces[at].value_bytes += bytes;
-        }
-        self.rounds.require(&locks);
-        Ok(pieces)
-    }
-
-    /// Adds a piece of `MSET` or `MSETEX`.
-    fn add_pairs(&mut self, piece: &Piece, pairs: Keys<'_>, options: &[&[u8]]) {
-        let pair =
-            |at: &u32| [pairs.key(*at as usize)].into_iter().chain(pairs.value(*at as usize));
-        let count = piece.indices.len().to_string();
-        let name: &[&[u8]] = match piece.indices.len() {
-            1 => &[b"SET"],
-            _ if options.is_empty() => &[b"MSET"],
-            _ => &[b"MSETEX", count.as_bytes()],
-        };
-        let words = name.iter().copied().chain(piece.indices.iter().flat_map(pair));
-        self.rounds.add_command(piece.place, self.origin, words.chain(options.iter().copied()));
-    }
-
-    /// Adds a piece of a command that takes only keys.
-    fn add_keys(&mut self, place: (u16, u16), name: &[u8], keys: Keys<'_>, indices: &[u32]) {
-        let keys = indices.iter().map(|at| keys.key(*at as usize));
-        self.rounds.add_command(place, self.origin, [name].into_iter().chain(keys));
-    }
-
-    /// Reads the values of these pieces. Those that are too long to copy are read again, one by one.
-    async fn read_values(&mut self, keys: Keys<'_>, mut pieces: Vec<Piece>) -> Vec<Values> {
-        let mut found = Vec::with_capacity(pieces.len());
-        while !pieces.is_empty() {
-            pieces.iter().for_each(|it| self.add_keys(it.place, b"MGET", keys, &it.indices));
-            self.run_round().await;
-            for (at, Piece { place, indices, .. }) in
-                std::mem::take(&mut pieces).into_iter().enumerate()
-            {
-                match self.rounds.take(at) {
-                    OpResult::Reply { bytes, value, .. } => {
-                        found.push(Values { indices, bytes, value })
-                    }
-                    _ => pieces.extend(indices.into_iter().map(|index| Piece {
-                        place: (place.0, slot(keys.key(index as usize))),
-                        indices: vec![index],
-                        value_bytes: 0,
-                    })),
-                }
-            }
-        }
-        found
-    }
-
     fn finish_call(&mut self, call: &Call<'_>, reply: &[u8], took_ns: u64) {
         match call.source {
             Source::Client | Source::Blocked => {}
@@ -299,21 +223,6 @@ impl Attempt {
             script.has_written = true;
         }
     }
-}
-
-/// Some keys of a command, all of one shard.
-struct Piece {
-    /// The shard, and the slot of the first key.
-    place: (u16, u16),
-    indices: Vec<u32>,
-    value_bytes: usize,
-}
-
-/// The reply to a piece of `MGET`.
-struct Values {
-    indices: Vec<u32>,
-    bytes: Vec<u8>,
-    value: Option<ZeroCopyValue>,
 }
 
 /// The slot by which a command on keys is routed.
@@ -385,62 +294,12 @@ impl Keyspace for Attempt {
     }
 
     async fn for_each(&mut self, action: EachKey, keys: Keys<'_>) -> Result<i64, Failure> {
-        if let EachKey::Set(_) = action {
-            self.rounds.view().pair_limits.check(keys)?;
-        }
-        let writes = matches!(action, EachKey::Delete | EachKey::Set(_));
-        for piece in self.deal(keys, Mode::of(writes))? {
-            let name: &[u8] = match action {
-                EachKey::Delete => b"DEL",
-                EachKey::Exists => b"EXISTS",
-                EachKey::Touch => b"TOUCH",
-                EachKey::Set(expiry) => {
-                    let (word, time) = expiry.to_set_option();
-                    let time = time.map(|time| time.to_string()).unwrap_or_default();
-                    let options = [word.as_bytes(), time.as_bytes()];
-                    let options: Vec<_> = options.into_iter().filter(|it| !it.is_empty()).collect();
-                    self.add_pairs(&piece, keys, &options);
-                    continue;
-                }
-            };
-            self.add_keys(piece.place, name, keys, &piece.indices);
-        }
-        if writes {
-            self.rounds.mark_written();
-        }
-        let mut sum = 0;
-        for index in 0..self.run_round().await {
-            let (bytes, ..) = self.take_reply(index);
-            failure_of(&bytes).map_or(Ok(()), Err)?;
-            sum += Encoded(&bytes).integer();
-        }
-        Ok(sum)
+        bulk::for_each(self, action, keys).await
     }
 
     async fn write_values(&mut self, keys: Keys<'_>, out: &mut Encoder<'_>) -> Result<(), Failure> {
-        let pieces = self.deal(keys, Mode::Shared)?;
-        let found = self.read_values(keys, pieces).await;
-        let mut values: Vec<(&[u8], Option<&ZeroCopyValue>)> = vec![(b"$-1\r\n", None); keys.len()];
-        for Values { indices, bytes, value } in &found {
-            let elements = Encoded(bytes).elements();
-            match (&indices[..], failure_of(bytes)) {
-                // A key that a cluster cannot serve fails alone.
-                ([index], Some(failure)) if !failure.starts_with("ERR") => {
-                    values[*index as usize] = (bytes, None);
-                }
-                (_, Some(failure)) => return Err(failure),
-                ([index], None) => values[*index as usize] = (elements.rest, value.as_ref()),
-                _ => {
-                    indices.iter().zip(elements).for_each(|(at, it)| values[*at as usize].0 = it.0)
-                }
-            }
-        }
-        out.array(values.len());
-        out.bytes().reserve(found.iter().map(|it| it.bytes.len()).sum());
-        for (bytes, value) in values {
-            out.encoded(bytes);
-            self.large_values.extend(value.map(|value| (out.written_len(), value.clone())));
-        }
+        let large_values = bulk::write_values(self, keys, out).await?;
+        self.large_values.extend(large_values);
         Ok(())
     }
 }

@@ -169,7 +169,7 @@ impl Coordinator {
         (learnt, locking): (&mut LockSet, Locking),
         rollback: Rollback,
     ) -> Result<Outcome, Abort> {
-        let mut declared = job.declared();
+        let mut declared = job.declared().await;
         let plan = plan(job, &mut declared, (learnt, locking), &self.link.get().view)?;
         let mut rounds = Rounds::new(self.link.clone(), self.id, plan, job.watcher(), rollback);
         if learnt.is_empty() {

@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use velodrome_access::user::User;
+use velodrome_collections::steps;
 use velodrome_data as data;
+use velodrome_engine::SLOT_COUNT;
 use velodrome_protocol::command::{
     ClientCommand, Command, ConfigCommand, Keys, MemcachedCommand, Route, ScriptCommand, Spec,
     flags,
@@ -54,6 +56,8 @@ pub(crate) struct Resolution {
 #[derive(Debug, Default)]
 pub(crate) struct Declared {
     pub(crate) locks: LockSet,
+    /// Lets commands on other keys pass while a large command has its locks.
+    pub(crate) filter: Option<Arc<KeyFilter>>,
     /// The lock that it needs on all of its node if that is another one, where it cannot restart.
     pub(crate) remote_lock: Option<Mode>,
     /// It needs its locks and its clock before its first operation.
@@ -62,11 +66,16 @@ pub(crate) struct Declared {
 
 impl Job {
     /// The locks that the job takes at its start.
-    pub(crate) fn declared(&self) -> Declared {
+    pub(crate) async fn declared(&self) -> Declared {
         let mut declared = Declared::default();
         match &self.work {
             Work::Command { spec, args } => {
                 let command = spec.decode(args.all()).expect("it was decoded when it arrived");
+                if matches!(command.route(), Route::Keys(keys) if keys.len() > KEYS_PER_OP_MAX)
+                    && let Some((filter, keys)) = KeyFilter::for_command(&command)
+                {
+                    return Declared::of_many_keys(filter, keys, mode_of(spec)).await;
+                }
                 declared.locks = locks_of(spec, &command);
                 declared.note(spec, &command);
             }
@@ -158,6 +167,19 @@ impl Job {
 }
 
 impl Declared {
+    /// Finds the slots of a large `MGET`, `MSET` or `DEL`, and fills its filter, in steps.
+    async fn of_many_keys(mut filter: KeyFilter, keys: Keys<'_>, mode: Mode) -> Self {
+        let mut is_used = vec![false; SLOT_COUNT];
+        let add = |(key, _)| {
+            is_used[usize::from(slot(key))] = true;
+            filter.insert(key);
+        };
+        steps::for_each(keys.len(), keys.iter(), add).await;
+        let slots =
+            (0..).zip(is_used).filter_map(|(slot, is_used)| is_used.then_some((slot, mode)));
+        Self { locks: slots.collect(), filter: Some(Arc::new(filter)), ..Self::default() }
+    }
+
     fn note(&mut self, spec: &Spec, command: &Command<'_>) {
         let is_script = matches!(command, Command::Eval { .. });
         if is_script {
@@ -222,12 +244,6 @@ pub(crate) fn keys_of<'a>(
         Route::Keys(keys) => (index < keys.len()).then(|| keys.key(index)),
         _ => None,
     })
-}
-
-/// The filter that lets commands on other keys pass while a large command has its locks.
-pub(crate) fn filter_of(command: &Command<'_>) -> Option<Arc<KeyFilter>> {
-    let is_large = matches!(command.route(), Route::Keys(keys) if keys.len() > KEYS_PER_OP_MAX);
-    is_large.then(|| KeyFilter::of(command)).flatten().map(Arc::new)
 }
 
 /// Whether a command is a `SORT` that reads keys outside the slot of the key that it sorts.

@@ -19,6 +19,7 @@
 //! | `coordinator` | coordinator | attempts, restarts, commit, and waiting for keys |
 //! | `plan` | coordinator | how an attempt is isolated, and what it locks first |
 //! | `attempt` | coordinator | what commands run against |
+//! | `bulk` | coordinator | `MGET`, `MSET` and `DEL`, in pieces |
 //! | `all_shards`, `combine` | coordinator | commands on all shards, and merging their replies |
 //! | `rounds`, `spelling` | coordinator | the messages of an attempt, to this node or another |
 //! | `atomic_commit` | coordinator | commit across replication groups, and its recovery |
@@ -31,6 +32,7 @@
 mod all_shards;
 mod atomic_commit;
 mod attempt;
+mod bulk;
 pub(crate) mod busy;
 pub(crate) mod combine;
 pub(crate) mod coordinator;

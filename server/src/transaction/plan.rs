@@ -5,12 +5,13 @@ use velodrome_protocol::command::{Command, Route};
 use velodrome_protocol::resp::Proto;
 use velodrome_transactions::{LockSet, Mode, Source};
 
+use crate::limits::SLOT_LOCKS_MAX;
 use crate::mail::batch::Scope;
 use crate::mail::routes::NO_ADDRESS;
 use crate::mail::step::Abort;
 use crate::transaction::exchange::View;
 use crate::transaction::job::{
-    Declared, Job, Work, filter_of, needs_all_primaries, scope_of, sorts_by_other_slots,
+    Declared, Job, Work, needs_all_primaries, scope_of, sorts_by_other_slots,
 };
 
 /// The reply to a transaction on keys of several nodes, while one member cannot take part.
@@ -102,9 +103,12 @@ pub(super) fn plan(
         let is_here = |(slot, _): &&(u16, Mode)| routes.is_local(routes.core(*slot));
         locks.merge(&learnt.slots().iter().filter(is_here).copied().collect());
         learnt.whole_mode().into_iter().for_each(|mode| locks.merge(&LockSet::whole(mode)));
-    } else if !view.is_replicated {
+    } else if !view.is_replicated && declared.filter.is_some() {
+        if let Some((_, mode)) = locks.slots().get(SLOT_LOCKS_MAX) {
+            locks = LockSet::whole(*mode);
+        }
         // Replicas get a transaction's changes late, so nothing may change its slots before.
-        locks = locks.with_filter(command.as_ref().and_then(filter_of));
+        locks = locks.with_filter(declared.filter.take());
     }
     Ok((Isolation::Node(home), locks))
 }

@@ -374,9 +374,9 @@ impl Rounds {
             shares[at].push((*slot, *mode));
         }
         let locks_of = |slots: Vec<_>| {
-            let mut locks = LockSet::from_iter(slots).with_filter(self.locks.filter().cloned());
+            let mut locks = LockSet::from_iter(slots);
             self.locks.whole_mode().into_iter().for_each(|mode| locks.merge(&LockSet::whole(mode)));
-            locks
+            locks.with_filter(self.locks.filter().cloned())
         };
         shards.into_iter().zip(shares.into_iter().map(locks_of)).collect()
     }

@@ -12,10 +12,6 @@ use velodrome_protocol::command::{Command, Keys, Route, Spec, flags};
 const BITS_PER_KEY: u32 = 6;
 
 /// A blocked Bloom filter of a command's keys: all bits of a key are in one word.
-///
-/// During a command on 100,000 keys, other commands wait 26 to 45 ms instead of 55 to 149. The
-/// filter takes about 8 % of a large EXISTS, and does not shorten the longest wait up to 1,000
-/// keys.
 #[derive(Debug)]
 pub struct KeyFilter {
     words: Vec<u64>,
@@ -23,16 +19,18 @@ pub struct KeyFilter {
 }
 
 impl KeyFilter {
-    /// Builds the Bloom filter over the keys of MGET, MSET, DEL, EXISTS or TOUCH. `None` for other
-    /// commands.
-    pub fn of(command: &Command<'_>) -> Option<Self> {
+    /// An empty filter for MGET, MSET, DEL, EXISTS or TOUCH, and the keys that must be inserted.
+    /// `None` for other commands.
+    pub fn for_command<'a>(command: &Command<'a>) -> Option<(Self, Keys<'a>)> {
         let (keys, read_only) = plain_keys(command)?;
-        let mut filter = Self { words: vec![0; keys.len()], read_only };
-        for (key, _) in keys.iter() {
-            let (word, bits) = filter.position_of(key);
-            filter.words[word] |= bits;
-        }
-        Some(filter)
+        Some((Self { words: vec![0; keys.len()], read_only }, keys))
+    }
+
+    /// Adds one of the command's keys.
+    #[inline]
+    pub fn insert(&mut self, key: &[u8]) {
+        let (word, bits) = self.position_of(key);
+        self.words[word] |= bits;
     }
 
     /// Whether `command` may run while the filter's command holds its locks.
@@ -92,8 +90,12 @@ pub(crate) mod tests {
 
     /// The filter of a DEL of these keys.
     pub(crate) fn filter_of(keys: &[impl AsRef<[u8]>]) -> KeyFilter {
-        with_args(keys, |args| KeyFilter::of(&Command::Del { keys: Keys::plain(args) }))
-            .expect("DEL has a filter")
+        with_args(keys, |args| {
+            let (mut filter, keys) =
+                KeyFilter::for_command(&Command::Del { keys: Keys::plain(args) }).unwrap();
+            keys.iter().for_each(|(key, _)| filter.insert(key));
+            filter
+        })
     }
 
     #[test]

@@ -318,7 +318,9 @@ impl<W> Locks<W> {
             let request = self.owners.get(&at).and_then(|owner| owner.request.as_ref());
             let Some((wanted, _)) = request else { continue };
             let blocker = self.queues.blocker(wanted, at);
-            if blocker.is_none() && wanted.whole.is_some() {
+            // Only commands that have passed the request can have left later stamps.
+            let is_passable = wanted.whole == Some(Mode::Shared) || wanted.filter.is_some();
+            if blocker.is_none() && wanted.whole.is_some() && is_passable {
                 (0..SLOT_COUNT as u16).for_each(|slot| self.stamps.preserve(slot, at));
             }
             if let Some(work) = self.grant_or_park(at, blocker) {

@@ -31,8 +31,9 @@ pub struct Undo {
     entries: Vec<Entry>,
     /// The keys, short values and overwritten ranges of all entries.
     bytes: Vec<u8>,
-    /// Indexes into `entries`; empty up to `LINEAR_KEYS_MAX` keys.
-    index: HashTable<usize>,
+    /// Indexes into `entries`, with their hashes so that growing reads no key. Empty up to
+    /// `LINEAR_KEYS_MAX` keys.
+    index: HashTable<(usize, u64)>,
     hasher: DefaultHashBuilder,
     is_incomplete: bool,
 }
@@ -92,8 +93,15 @@ impl Undo {
                 Some(ranges) => self.save_ranges(engine, db, key, ranges),
                 None => self.save_key(engine, db, key),
             },
-            (_, Route::Keys(keys)) => velodrome_data::written_keys(command)
-                .for_each(|index| self.save_key(engine, db, keys.key(index))),
+            (_, Route::Keys(keys)) => {
+                let written = velodrome_data::written_keys(command).map(|index| keys.key(index));
+                if written.len() > LINEAR_KEYS_MAX {
+                    let batch: Vec<_> =
+                        written.clone().map(|key| hashed(engine, db, key)).collect();
+                    engine.prefetch(batch.iter());
+                }
+                written.for_each(|key| self.save_key(engine, db, key));
+            }
             _ => {}
         }
     }
@@ -183,7 +191,7 @@ impl Undo {
             return self.entries.iter().position(is_match);
         }
         let hash = self.hasher.hash_one((db, key));
-        self.index.find(hash, |index| is_match(&self.entries[*index])).copied()
+        self.index.find(hash, |(index, _)| is_match(&self.entries[*index])).map(|(index, _)| *index)
     }
 
     /// Adds an entry and returns its index.
@@ -191,12 +199,9 @@ impl Undo {
         let Self { entries, bytes, index, hasher, .. } = self;
         entries.push(Entry { db, key: append(bytes, key), before });
         if entries.len() > LINEAR_KEYS_MAX {
-            let hash = |at: &usize| {
-                let Entry { db, key, .. } = &entries[*at];
-                hasher.hash_one((*db, &bytes[key.clone()]))
-            };
-            for at in index.len()..entries.len() {
-                index.insert_unique(hash(&at), at, hash);
+            for (at, Entry { db, key, .. }) in entries.iter().enumerate().skip(index.len()) {
+                let hash = hasher.hash_one((*db, &bytes[key.clone()]));
+                index.insert_unique(hash, (at, hash), |(_, hash)| *hash);
             }
         }
         entries.len() - 1

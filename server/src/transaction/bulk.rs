@@ -1,0 +1,177 @@
+//! `MGET`, `MSET`, `DEL` and the like in a transaction: their keys go to the shards in pieces.
+//!
+//! Every pass over the keys is made in steps, so a command on many does not stall its shard.
+
+use velodrome_collections::steps;
+use velodrome_data::{EachKey, Failure, ZeroCopyValue};
+use velodrome_metrics::command_times::HEAVY_VALUE_BYTES;
+use velodrome_protocol::command::Keys;
+use velodrome_protocol::resp::{Encoded, Encoder};
+use velodrome_ring::slot;
+use velodrome_transactions::Mode;
+
+use crate::limits::KEYS_PER_OP_MAX;
+use crate::mail::step::OpResult;
+use crate::transaction::attempt::{Attempt, failure_of};
+
+/// Some keys of a command, all of one shard.
+struct Piece {
+    /// The shard, and the slot of the first key.
+    place: (u16, u16),
+    indices: Vec<u32>,
+    value_bytes: usize,
+}
+
+/// The reply to a piece of `MGET`.
+struct Values {
+    indices: Vec<u32>,
+    bytes: Vec<u8>,
+    value: Option<ZeroCopyValue>,
+}
+
+/// Does the same to each key, and returns the sum of the shards' counts.
+pub(super) async fn for_each(
+    attempt: &mut Attempt,
+    action: EachKey,
+    keys: Keys<'_>,
+) -> Result<i64, Failure> {
+    if let EachKey::Set(_) = action {
+        attempt.rounds.view().pair_limits.check(keys)?;
+    }
+    let writes = matches!(action, EachKey::Delete | EachKey::Set(_));
+    for piece in deal(attempt, keys, Mode::of(writes)).await? {
+        steps::pause_if_long(keys.len()).await;
+        match action {
+            EachKey::Delete => add_keys(attempt, b"DEL", &piece, keys),
+            EachKey::Exists => add_keys(attempt, b"EXISTS", &piece, keys),
+            EachKey::Touch => add_keys(attempt, b"TOUCH", &piece, keys),
+            EachKey::Set(expiry) => {
+                let (word, time) = expiry.to_set_option();
+                let time = time.map(|time| time.to_string()).unwrap_or_default();
+                let options = [word.as_bytes(), time.as_bytes()];
+                let options: Vec<_> = options.into_iter().filter(|it| !it.is_empty()).collect();
+                add_pairs(attempt, &piece, keys, &options);
+            }
+        }
+    }
+    let mut sum = 0;
+    for index in 0..attempt.run_round().await {
+        let (bytes, ..) = attempt.take_reply(index);
+        failure_of(&bytes).map_or(Ok(()), Err)?;
+        sum += Encoded(&bytes).integer();
+    }
+    Ok(sum)
+}
+
+/// Writes the reply to `MGET`. Returns the values that are sent in place, each with its offset.
+pub(super) async fn write_values(
+    attempt: &mut Attempt,
+    keys: Keys<'_>,
+    out: &mut Encoder<'_>,
+) -> Result<Vec<(usize, ZeroCopyValue)>, Failure> {
+    let pieces = deal(attempt, keys, Mode::Shared).await?;
+    let found = read_values(attempt, keys, pieces).await;
+    // A piece has its keys in the order of the command, so each key takes its piece's next value.
+    let (mut piece_of, mut unwritten) = (vec![0_u32; keys.len()], Vec::with_capacity(found.len()));
+    for (at, Values { indices, bytes, .. }) in (0..).zip(&found) {
+        steps::pause_if_long(keys.len()).await;
+        // A key that a cluster cannot serve fails alone.
+        failure_of(bytes)
+            .filter(|it| indices.len() > 1 || it.starts_with("ERR"))
+            .map_or(Ok(()), Err)?;
+        indices.iter().for_each(|index| piece_of[*index as usize] = at);
+        unwritten.push(Encoded(bytes).elements());
+    }
+    out.array(keys.len());
+    out.bytes().reserve(found.iter().map(|it| it.bytes.len()).sum());
+    let mut large_values = Vec::new();
+    let write = |at: u32| {
+        let (Values { indices, bytes, value }, elements) =
+            (&found[at as usize], &mut unwritten[at as usize]);
+        out.encoded(match indices.len() {
+            1 if Encoded(bytes).is_error() => bytes,
+            // It may be only the header of a large value.
+            1 => elements.rest,
+            _ => elements.next().map_or(b"$-1\r\n", |element| element.0),
+        });
+        large_values.extend(value.clone().map(|value| (out.written_len(), value)));
+    };
+    steps::for_each(keys.len(), piece_of.into_iter(), write).await;
+    Ok(large_values)
+}
+
+/// Deals keys to their shards, in pieces that take about equally long.
+async fn deal(attempt: &mut Attempt, keys: Keys<'_>, mode: Mode) -> Result<Vec<Piece>, Failure> {
+    // In a cluster, one key may be refused while others are served.
+    let keys_max = if attempt.rounds.view().is_replicated { 1 } else { KEYS_PER_OP_MAX };
+    let mut pieces: Vec<Piece> = Vec::new();
+    let mut open: Vec<Option<usize>> = vec![None; attempt.rounds.view().routes.end().into()];
+    let mut unserved = None;
+    let add = |index: usize| {
+        let place = attempt.owner(slot(keys.key(index)), mode)?;
+        let bytes = keys.value(index).map_or(0, <[u8]>::len);
+        // A slot without a primary has no address, and aborts the round.
+        let open = open.get_mut(usize::from(place.0)).unwrap_or(&mut unserved);
+        // A long value is the first of its piece, where the shard looks for what must fit.
+        let has_room = |at: &usize| {
+            let Piece { indices, value_bytes, .. } = &pieces[*at];
+            indices.len() < keys_max && value_bytes + bytes <= HEAVY_VALUE_BYTES
+        };
+        let at = open.filter(has_room).unwrap_or_else(|| {
+            pieces.push(Piece { place, indices: Vec::new(), value_bytes: 0 });
+            pieces.len() - 1
+        });
+        *open = Some(at);
+        pieces[at].indices.push(index as u32);
+        pieces[at].value_bytes += bytes;
+        Ok::<(), Failure>(())
+    };
+    steps::try_for_each(keys.len(), 0..keys.len(), add).await?;
+    Ok(pieces)
+}
+
+/// Adds a piece of `MSET` or `MSETEX`.
+fn add_pairs(attempt: &mut Attempt, piece: &Piece, pairs: Keys<'_>, options: &[&[u8]]) {
+    let pair = |at: &u32| [pairs.key(*at as usize)].into_iter().chain(pairs.value(*at as usize));
+    let count = piece.indices.len().to_string();
+    let name: &[&[u8]] = match piece.indices.len() {
+        1 => &[b"SET"],
+        _ if options.is_empty() => &[b"MSET"],
+        _ => &[b"MSETEX", count.as_bytes()],
+    };
+    let words = name.iter().copied().chain(piece.indices.iter().flat_map(pair));
+    attempt.rounds.add_command(piece.place, attempt.origin, words.chain(options.iter().copied()));
+}
+
+/// Adds a piece of a command that takes only keys.
+fn add_keys(attempt: &mut Attempt, name: &[u8], piece: &Piece, keys: Keys<'_>) {
+    let keys = piece.indices.iter().map(|at| keys.key(*at as usize));
+    attempt.rounds.add_command(piece.place, attempt.origin, [name].into_iter().chain(keys));
+}
+
+/// Reads the values of these pieces. Those that are too long to copy are read again, one by one.
+async fn read_values(attempt: &mut Attempt, keys: Keys<'_>, mut pieces: Vec<Piece>) -> Vec<Values> {
+    let mut found = Vec::with_capacity(pieces.len());
+    while !pieces.is_empty() {
+        for piece in &pieces {
+            steps::pause_if_long(keys.len()).await;
+            add_keys(attempt, b"MGET", piece, keys);
+        }
+        attempt.run_round().await;
+        for (at, Piece { place, indices, .. }) in
+            std::mem::take(&mut pieces).into_iter().enumerate()
+        {
+            match attempt.rounds.take(at) {
+                OpResult::Reply { bytes, value, .. } => {
+                    found.push(Values { indices, bytes, value })
+                }
+                _ => pieces.extend(indices.into_iter().map(|index| Piece {
+                    place: (place.0, slot(keys.key(index as usize))),
+                    indices: vec![index],
+                    value_bytes: 0,
+                })),
+            }
+        }
+    }
+    found
+}
