@@ -42,6 +42,9 @@ on_every_topology! {
     a_tiny_memory_limit_evicts_unless_clients_are_paused,
     restore_sets_an_idle_time_from_before_the_start,
     resetting_statistics_counts_itself_and_keeps_unsaved_changes,
+    unsaved_changes_count_keys_and_not_calls,
+    hset_counts_the_new_fields_of_a_long_hash,
+    commands_on_nearly_all_slots_keep_the_order_of_their_keys,
     a_publisher_gets_its_reply_before_its_own_message,
     monitor_shows_exec_as_it_was_sent,
     client_list_flags_readonly_connections,
@@ -829,6 +832,39 @@ fn resetting_statistics_counts_itself_and_keeps_unsaved_changes(topology: Topolo
     assert!(histograms.starts_with(r#"["config|resetstat" ["calls" :1 "#), "{histograms}");
     assert_eq!(histograms.matches("calls").count(), 1, "{histograms}");
     assert_eq!(info_number(&mut connection, "rdb_changes_since_last_save"), 2);
+}
+
+fn unsaved_changes_count_keys_and_not_calls(topology: Topology) {
+    let node = Node::start(topology, &[]);
+    let mut connection = node.connect();
+    check(&mut connection, &[("MSET a 1 b 1 c 1", "+OK"), ("DEL missing", ":0")]);
+    assert_eq!(info_number(&mut connection, "rdb_changes_since_last_save"), 3);
+}
+
+fn hset_counts_the_new_fields_of_a_long_hash(topology: Topology) {
+    let node = Node::start(topology, &[]);
+    let mut connection = node.connect();
+    let fill = (0..500).fold("HSET h".to_owned(), |line, n| format!("{line} f{n} value"));
+    check(&mut connection, &[(&fill, ":500"), (&fill, ":0"), ("HSET h f1 x new x new y", ":1")]);
+    check(&mut connection, &[("HPEXPIRE h 1 FIELDS 1 f1", "[:1]")]);
+    eventually("the field expires", || send_command(&mut connection, "HEXISTS h f1") == ":0");
+    check(&mut connection, &[("HSET h f1 x f2 x", ":1"), ("HLEN h", ":501")]);
+}
+
+fn commands_on_nearly_all_slots_keep_the_order_of_their_keys(topology: Topology) {
+    let node = Node::start(topology, &[]);
+    let mut connection = node.connect();
+    let pairs: Vec<(u32, u32)> = (0..20_000).step_by(2).map(|key| (key, key + 1)).collect();
+    redis::cmd("MSET").arg(&pairs).exec(&mut connection).unwrap();
+    let keys: Vec<u32> = (0..20_000).rev().chain(0..10).collect();
+    let expected: Vec<_> = keys.iter().map(|key| (key % 2 == 0).then_some(key + 1)).collect();
+    let mut requests = redis::pipe();
+    requests.cmd("MGET").arg(&keys).cmd("EXISTS").arg(&keys);
+    for requests in [&requests.clone(), requests.atomic()] {
+        let replies: (Vec<Option<u32>>, u32) = requests.query(&mut connection).unwrap();
+        assert_eq!(replies, (expected.clone(), 10_005));
+    }
+    assert_eq!(redis::cmd("DEL").arg(&keys).query::<u32>(&mut connection).unwrap(), 10_000);
 }
 
 fn a_publisher_gets_its_reply_before_its_own_message(topology: Topology) {

@@ -37,6 +37,8 @@ impl<E: Effects> Engine<E> {
     /// Edits the collection at `key`, which must be of that kind or absent. A new collection gets
     /// `expiry`; an existing one keeps its TTL. A collection that ends up empty is removed.
     ///
+    /// Returns its number of rows afterwards if it was stored out of line, where that is known.
+    ///
     /// # Errors
     /// Those of `set`. Nothing has changed then.
     pub fn edit(
@@ -45,7 +47,7 @@ impl<E: Effects> Engine<E> {
         edits: &Edits,
         expiry: ExpiryUpdate,
         now_ms: u64,
-    ) -> Result<(), EngineError> {
+    ) -> Result<Option<u64>, EngineError> {
         self.check(key.bytes.len(), 0)?;
         let found = self.find_live(key, now_ms);
         let (kind, bytes, adds) = (edits.kind(), edits.as_bytes(), edits.adds());
@@ -114,7 +116,7 @@ impl<E: Effects> Engine<E> {
         new: Meta,
         edit: &Edit<'_>,
         now_ms: u64,
-    ) -> Result<(), EngineError> {
+    ) -> Result<Option<u64>, EngineError> {
         if let Some(at) = found
             && let ValueRef::Collection(collection) = self.item(at).value
         {
@@ -123,7 +125,7 @@ impl<E: Effects> Engine<E> {
                 return Err(EngineError::CollectionTooLong { len, max });
             }
             self.mark_used(at);
-            return self.edit_out_of_line(key, at, edit, now_ms);
+            return self.edit_out_of_line(key, at, edit, now_ms).map(Some);
         }
         let mut flat = core::mem::take(&mut self.scratch);
         flat.clear();
@@ -145,7 +147,7 @@ impl<E: Effects> Engine<E> {
             (None, None) => Ok(()),
         };
         self.scratch = flat;
-        stored
+        stored.map(|()| None)
     }
 
     /// Writes an item that has shrunk. The old record is about to be freed, so the new one may use
@@ -166,14 +168,14 @@ impl<E: Effects> Engine<E> {
     }
 
     /// Applies an edit in place to the large collection at `at`, and emits the effect. Deletes the
-    /// key if the collection becomes empty.
+    /// key if the collection becomes empty. Returns its number of rows.
     fn edit_out_of_line(
         &mut self,
         key: &Key<'_>,
         at: Address,
         edit: &Edit<'_>,
         now_ms: u64,
-    ) -> Result<(), EngineError> {
+    ) -> Result<u64, EngineError> {
         let growth = Collection::growth_max(edit.bytes.len());
         if edit.adds {
             self.reserve_out_of_line(at, growth, now_ms)?;
@@ -188,12 +190,12 @@ impl<E: Effects> Engine<E> {
             });
         };
         let (before_ms, memory_before) = (self.next_field_ms(at), self.large.get(number).memory());
-        let is_empty = self.large.edit(number, edit.bytes, now_ms).is_none_or(Collection::is_empty);
+        let len = self.large.edit(number, edit.bytes, now_ms).map_or(0, Collection::len);
         self.reschedule_field_expiry(key.hash(), before_ms, self.next_field_ms(at));
-        if is_empty {
+        if len == 0 {
             self.remove(key.hash(), at, Cause::Deleted, edit.source_version);
             self.enforce_limit(now_ms);
-            return Ok(());
+            return Ok(0);
         }
         let (before, shape) =
             (self.segments.record(at).version(), self.segments.record(at).shape());
@@ -207,7 +209,7 @@ impl<E: Effects> Engine<E> {
         let change = Change::Edited { key: key.bytes, before, tag, edits };
         self.emit_edit(key, at, version, change);
         self.enforce_limit(now_ms);
-        Ok(())
+        Ok(len)
     }
 
     /// Emits the edit, or the whole collection if a consumer does not support edits yet.

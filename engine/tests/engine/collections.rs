@@ -41,7 +41,7 @@ fn edit(
     }
     let name = [b'c', number];
     let key = key(engine.hasher(), 0, &name);
-    engine.edit(&key, &edits, ExpiryUpdate::Never, now_ms)
+    engine.edit(&key, &edits, ExpiryUpdate::Never, now_ms).map(drop)
 }
 
 /// The rows of each collection. Their order in a set or a hash does not matter.
@@ -136,7 +136,7 @@ fn a_collection_is_unchanged_by_a_rejected_edit() {
         let mut edits = Edits::new(Kind::List);
         edits.insert(count, &element);
         match engine.edit(&key, &edits, ExpiryUpdate::Never, START_MS) {
-            Ok(()) => count += 1,
+            Ok(_) => count += 1,
             Err(error) => break assert!(matches!(error, EngineError::OutOfMemory { .. })),
         }
         check_bounds(&engine);

@@ -37,7 +37,7 @@ fn add(
             _ => edits.put(&Row::named(&name)),
         }
     }
-    engine.edit(&key(engine.hasher(), 0, name), &edits, LATER, START_MS)
+    engine.edit(&key(engine.hasher(), 0, name), &edits, LATER, START_MS).map(drop)
 }
 
 fn len(engine: &Engine<()>, name: &[u8]) -> u64 {

@@ -3,7 +3,7 @@
 use velodrome_collections::steps::complete;
 use velodrome_collections::{Edits, Kind, Lookup, Row, View};
 use velodrome_engine::{Engine, Key};
-use velodrome_protocol::command::{HashCommand, HashRead, HashWrite};
+use velodrome_protocol::command::{HashCommand, HashRead, HashWrite, Keys};
 use velodrome_protocol::resp::{Encoder, parse_i64};
 
 use super::random::Sample;
@@ -32,6 +32,12 @@ pub(crate) fn run(
         },
         HashCommand::Fields(command) => return fields::run(engine, command, key, ctx, out),
         HashCommand::Write(command) => match look_up_for_write(engine, key, Kind::Hash, ctx) {
+            Ok(found)
+                if let HashWrite::Set { pairs } = command
+                    && let Some(len) = found.paged_len() =>
+            {
+                return set_in_pages(engine, key, (pairs, len), ctx, out);
+            }
             Ok(found) => plan_write(&found.view(), command),
             Err(_) => return wrong_type(out),
         },
@@ -50,6 +56,26 @@ pub(crate) fn run(
     }
 }
 
+/// HSET on a long hash of `len` fields. Its growth is the reply, which saves a search for each field.
+fn set_in_pages(
+    engine: &mut Engine<impl CommandEffects>,
+    key: &Key<'_>,
+    (pairs, len): (&Keys<'_>, u64),
+    ctx: &ExecContext,
+    out: &mut Encoder<'_>,
+) {
+    let mut edits = Edits::new(Kind::Hash);
+    put_pairs(&mut edits, pairs);
+    match engine.edit(key, &edits, ctx.default_expiry(), ctx.now_ms) {
+        Ok(grown) => out.integer(grown.expect("it is out of line").saturating_sub(len) as i64),
+        Err(error) => write_engine_error(engine, &error, out),
+    }
+}
+
+fn put_pairs(edits: &mut Edits, pairs: &Keys<'_>) {
+    edits.put_all(pairs.iter().map(|(name, value)| Row::pair(name, value.unwrap_or_default())));
+}
+
 /// The reply once the hash is changed.
 enum Reply {
     Ok,
@@ -64,9 +90,7 @@ fn plan_write(hash: &View<'_>, command: &HashWrite<'_>) -> Result<(Edits, Reply)
     let expiry_of = |field: &[u8]| hash.get(field).map_or(0, |row| row.expires_at_ms());
     let reply = match command {
         HashWrite::Set { pairs } | HashWrite::MSet { pairs } => {
-            edits.put_all(
-                pairs.iter().map(|(name, value)| Row::pair(name, value.unwrap_or_default())),
-            );
+            put_pairs(&mut edits, pairs);
             if matches!(command, HashWrite::MSet { .. }) {
                 return Ok((edits, Reply::Ok));
             }

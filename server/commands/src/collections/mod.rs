@@ -117,6 +117,12 @@ impl<'e> CollectionRef<'e> {
         Self { wall_ms: ctx.wall_ms(), ..self }
     }
 
+    /// Its number of rows, if it is stored out of line and none of them has expired.
+    fn paged_len(&self) -> Option<u64> {
+        let Value::Tree(collection) = self.value else { return None };
+        (self.view().hidden() == 0).then(|| collection.len())
+    }
+
     #[inline]
     pub(crate) fn view(&self) -> View<'_> {
         let view = match &self.value {
@@ -159,7 +165,7 @@ pub(crate) fn apply_edits(
 ) -> Result<(), EngineError> {
     match edits.is_empty() {
         true => Ok(()),
-        false => engine.edit(key, edits, ctx.default_expiry(), ctx.now_ms),
+        false => engine.edit(key, edits, ctx.default_expiry(), ctx.now_ms).map(drop),
     }
 }
 
@@ -245,8 +251,7 @@ pub(crate) fn row_at<'a>(view: &View<'a>, position: u64) -> Row<'a> {
 
 /// Replies to HSCAN, SSCAN or ZSCAN.
 pub(crate) fn scan(view: &View<'_>, scan: &MemberScan<'_>, out: &mut Encoder<'_>) {
-    let (mut rows, mut replies, proto) = (Vec::new(), 0, out.proto());
-    let mut rows_out = Encoder::new(&mut rows, proto);
+    let (start, mut replies) = (out.written_len(), 0);
     // Redis returns a compactly encoded collection in one call.
     let count = match view.encoding() {
         "listpack" | "listpackex" | "intset" => SCAN_ITEMS_MAX,
@@ -255,20 +260,22 @@ pub(crate) fn scan(view: &View<'_>, scan: &MemberScan<'_>, out: &mut Encoder<'_>
     let has_values = !scan.is_names_only && view.kind() != Kind::Set;
     let next = view.scan(scan.cursor, count, &mut |row| {
         if scan.pattern.is_none_or(|pattern| glob::matches(pattern, row.name)) {
-            rows_out.bulk(row.name);
+            out.bulk(row.name);
             if has_values {
                 match view.kind() {
-                    Kind::Sorted => rows_out.double_text(row.score),
-                    _ => rows_out.bulk(row.value),
+                    Kind::Sorted => out.double_text(row.score),
+                    _ => out.bulk(row.value),
                 }
             }
             replies += 1 + usize::from(has_values);
         }
     });
+    // The header is known last.
+    let rows_len = out.written_len() - start;
     out.array(2);
-    out.bulk_str(&next.to_string());
+    out.bulk_str(itoa::Buffer::new().format(next));
     out.array(replies);
-    out.encoded(&rows);
+    out.bytes()[start..].rotate_left(rows_len);
 }
 
 /// Writes all rows of a collection, in the usual reply form of its type.
