@@ -44,6 +44,11 @@ const COMMANDS: &[(&str, f64)] = &[
     ("INCRBYFLOAT sum# 0.25", 0.85),
     ("PFADD visitors# #", 0.85),
     ("PFCOUNT visitors", 0.85),
+    ("PFMERGE merged visitors", 0.85),
+    ("BITOP XOR bits lock# lock# lock#", 0.85),
+    ("BITFIELD counters INCRBY u8 0 1 INCRBY u8 60000 1", 0.85),
+    ("HSCAN hash 0 COUNT 100", 0.85),
+    ("DBSIZE", 0.85),
     ("SCAN 0 COUNT 500", 0.85),
     (EXTEND_LOCK_SCRIPT, 0.7),
 ];

@@ -19,6 +19,8 @@ pub(crate) const CHILDREN_MAX: usize = 64;
 const CHILDREN_MIN: usize = CHILDREN_MAX / 4;
 /// Longest page with several rows, including its marks. With the `Arc` header it takes 2 KiB.
 pub(crate) const PAGE_LEN_MAX: usize = 2032;
+/// Longer names are compared with `memcmp`.
+const SHORT_NAME_LEN_MAX: usize = 64;
 
 /// The sort order of the pages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -99,7 +101,7 @@ pub(crate) fn compare(order: Order, one: &Row<'_>, other: &Row<'_>) -> Ordering 
     }
 }
 
-/// Compares bytewise. Names are short, so a call of `memcmp` would take longer.
+/// Compares bytewise. For short names, a call of `memcmp` would take longer.
 #[inline]
 fn compare_names(mut one: &[u8], mut other: &[u8]) -> Ordering {
     while let (Some((a, one_rest)), Some((b, other_rest))) =
@@ -107,6 +109,9 @@ fn compare_names(mut one: &[u8], mut other: &[u8]) -> Ordering {
     {
         if a != b {
             return u64::from_be_bytes(*a).cmp(&u64::from_be_bytes(*b));
+        }
+        if one_rest.len() > SHORT_NAME_LEN_MAX {
+            return one_rest.cmp(other_rest);
         }
         (one, other) = (one_rest, other_rest);
     }

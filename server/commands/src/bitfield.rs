@@ -115,8 +115,9 @@ impl Overlay<'_> {
         for (at, byte) in self.changed {
             match patches.last_mut() {
                 Some((start, patch)) if at - (*start + patch.len()) <= GAP_BYTES_MAX => {
-                    let gap = *start + patch.len()..at;
-                    patch.extend(gap.map(|at| self.bytes.get(at).copied().unwrap_or(0)));
+                    let gap = *start + patch.len()..at.min(self.bytes.len());
+                    patch.extend_from_slice(self.bytes.get(gap).unwrap_or_default());
+                    patch.resize(at - *start, 0);
                     patch.push(byte);
                 }
                 _ => patches.push((at, vec![byte])),

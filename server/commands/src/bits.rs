@@ -12,7 +12,7 @@ use velodrome_protocol::resp::Encoder;
 use crate::collections::WRONG_TYPE;
 use crate::get::{bounds, clamp_range, read};
 use crate::patch::with_default_ttl;
-use crate::popcount::popcount;
+use crate::simd::vectorised;
 use crate::{
     Action, CommandEffects, ExecContext, Failure, ItemTransfer, KeyCounts, Keyspace, object,
     write_engine_error,
@@ -111,6 +111,20 @@ fn ones(bytes: &[u8], bits: Range<usize>) -> u64 {
     let before = bytes[first] & !(0xff >> (bits.start % 8));
     let after = bytes[last] & (0x7f >> ((bits.end - 1) % 8));
     ones - u64::from(before.count_ones() + after.count_ones())
+}
+
+fn popcount(bytes: &[u8]) -> u64 {
+    let (words, rest) = bytes.as_chunks();
+    let mut count = rest.iter().map(|byte| u64::from(byte.count_ones())).sum();
+    vectorised(
+        #[inline(always)]
+        move || {
+            for word in words {
+                count += u64::from(u64::from_ne_bytes(*word).count_ones());
+            }
+            count
+        },
+    )
 }
 
 /// BITPOS. Bits after the end of a value count as clear, unless the range has an explicit end.

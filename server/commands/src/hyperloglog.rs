@@ -17,6 +17,7 @@ use velodrome_protocol::command::Keys;
 use velodrome_protocol::resp::{Args, Encoder};
 
 use crate::patch::with_default_ttl;
+use crate::simd::vectorised;
 use crate::{
     Action, CommandEffects, ExecContext, Failure, ItemTransfer, KeyCounts, Keyspace, collections,
     write_engine_error,
@@ -165,14 +166,7 @@ impl Registers {
             }),
             Encoded::Dense(bytes) => {
                 self.is_dense = true;
-                // In two passes, of which the compiler vectorises the second.
-                let mut other = [[0; 8]; REGISTERS / 8];
-                other
-                    .iter_mut()
-                    .zip(bytes.as_chunks().0)
-                    .for_each(|(to, from)| *to = unpack(*from));
-                let pairs = self.values.iter_mut().zip(other.as_flattened());
-                pairs.for_each(|(own, other)| *own = (*other).max(*own));
+                merge_dense(&mut self.values, bytes);
                 Ok(())
             }
         }
@@ -194,8 +188,7 @@ impl Registers {
         }
         let mut bytes = header(false);
         bytes.resize(DENSE_LEN, 0);
-        let groups = bytes[HEADER_LEN..].as_chunks_mut().0.iter_mut();
-        groups.zip(self.values.as_chunks().0).for_each(|(to, from)| *to = pack(*from));
+        pack(&self.values, &mut bytes[HEADER_LEN..]);
         bytes
     }
 }
@@ -208,7 +201,9 @@ impl Histogram {
         let mut counts = [0; 64];
         match encoded {
             Encoded::Dense(bytes) => {
-                Ok(Self::of_groups(bytes.as_chunks().0.iter().copied().map(unpack)))
+                let mut values = vec![0; REGISTERS];
+                merge_dense(&mut values, bytes);
+                Ok(Self::of_values(&values))
             }
             Encoded::Sparse(runs) => {
                 for_each_run(runs, |value, range| {
@@ -219,10 +214,10 @@ impl Histogram {
         }
     }
 
-    fn of_groups(groups: impl Iterator<Item = [u8; 8]>) -> Self {
+    fn of_values(values: &[u8]) -> Self {
         // Neighbours often have the same value, and would wait for each other's increments.
         let mut lanes = [[0_u32; 64]; 8];
-        for group in groups.filter(|group| *group != [0; 8]) {
+        for group in values.as_chunks::<8>().0.iter().filter(|group| **group != [0; 8]) {
             lanes
                 .iter_mut()
                 .zip(group)
@@ -247,23 +242,34 @@ impl Histogram {
     }
 }
 
-/// Widens eight registers from six bits to a byte each.
-#[inline]
-fn unpack([a, b, c, d, e, f]: [u8; 6]) -> [u8; 8] {
-    let bits = u64::from_le_bytes([a, b, c, d, e, f, 0, 0]);
-    let bits = bits & 0xff_ffff | bits >> 24 << 32;
-    let bits = bits & 0x0000_0fff_0000_0fff | (bits & 0x00ff_f000_00ff_f000) << 4;
-    (bits & 0x003f_003f_003f_003f | (bits & 0x0fc0_0fc0_0fc0_0fc0) << 2).to_le_bytes()
+/// Raises decoded registers to their values in the dense encoding.
+fn merge_dense(values: &mut [u8], dense: &[u8]) {
+    let groups = values.as_chunks_mut().0.iter_mut().zip(dense.as_chunks().0);
+    let raise = |value: &mut u8, bits: u8| *value = (bits & 63).max(*value);
+    vectorised(
+        #[inline(always)]
+        || {
+            for ([first, second, third, fourth], &[a, b, c]) in groups {
+                raise(first, a);
+                raise(second, a >> 6 | b << 2);
+                raise(third, b >> 4 | c << 4);
+                raise(fourth, c >> 2);
+            }
+        },
+    );
 }
 
-/// The inverse of [`unpack`].
-#[inline]
-fn pack(values: [u8; 8]) -> [u8; 6] {
-    let bits = u64::from_le_bytes(values);
-    let bits = bits & 0x003f_003f_003f_003f | (bits & 0x3f00_3f00_3f00_3f00) >> 2;
-    let bits = bits & 0x0000_0fff_0000_0fff | (bits & 0x0fff_0000_0fff_0000) >> 4;
-    let [a, b, c, d, e, f, ..] = (bits & 0xff_ffff | bits >> 32 << 24).to_le_bytes();
-    [a, b, c, d, e, f]
+/// Writes the dense encoding.
+fn pack(values: &[u8], dense: &mut [u8]) {
+    let groups = dense.as_chunks_mut().0.iter_mut().zip(values.as_chunks().0);
+    vectorised(
+        #[inline(always)]
+        || {
+            for ([first, second, third], &[a, b, c, d]) in groups {
+                (*first, *second, *third) = (a | b << 6, b >> 2 | c << 4, c >> 4 | d << 2);
+            }
+        },
+    );
 }
 
 /// An element's register index and value.
@@ -450,9 +456,7 @@ pub(crate) async fn merge(
     };
     keyspace.fetch_each(sources.distinct().iter().map(|(key, _)| *key), add).await?;
     if !stores {
-        out.integer(
-            Histogram::of_groups(merged.values.as_chunks().0.iter().copied()).cardinality(),
-        );
+        out.integer(Histogram::of_values(&merged.values).cardinality());
         return Ok(());
     }
     // The first key is the destination, which keeps its TTL.

@@ -26,11 +26,11 @@ mod memcached;
 mod multi_key;
 mod object;
 mod patch;
-mod popcount;
 mod queue;
 mod ranking;
 mod set;
 pub mod shared;
+mod simd;
 #[cfg(test)]
 mod test_client;
 mod transfer;

@@ -40,9 +40,10 @@ enum Value {
     Bytes(#[serde(with = "serde_bytes")] Vec<u8>),
     /// A large value that still belongs to another item. It is copied when it arrives.
     Shared(#[serde(with = "crate::large")] Arc<LargeValue>),
-    /// A long collection, which shares its pages with that of the other item.
+    /// A long collection, which shares its pages with that of the other item. Boxed, because its
+    /// size would be that of every operation of a transaction.
     #[serde(skip)]
-    Collection(Collection),
+    Collection(Box<Collection>),
 }
 
 /// Serializes a value for another node. A paged collection is encoded as one contiguous byte
@@ -69,7 +70,9 @@ impl ItemTransfer {
     pub fn from_item(item: Item<'_>) -> Self {
         let value = match item.value {
             ValueRef::Large(large) => Value::Shared(Arc::clone(large)),
-            ValueRef::Collection(collection) => Value::Collection(Collection::clone(collection)),
+            ValueRef::Collection(collection) => {
+                Value::Collection(Box::new(Collection::clone(collection)))
+            }
             short => Value::Bytes(short.as_bytes().into_owned()),
         };
         let Item { expires_at_ms, client_flags, tag, .. } = item;
@@ -103,7 +106,7 @@ impl ItemTransfer {
     /// Creates an item with the default TTL from a long collection.
     pub(crate) fn paged(collection: Collection, ctx: &ExecContext) -> Self {
         let empty = Self::collection(collection.kind(), Vec::new(), ctx);
-        Self { value: Value::Collection(collection), ..empty }
+        Self { value: Value::Collection(Box::new(collection)), ..empty }
     }
 
     /// Whether it is a collection rather than a string.

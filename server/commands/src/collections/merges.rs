@@ -1,6 +1,8 @@
 //! Set algebra: SINTER, ZUNIONSTORE and related commands.
 
-use hashbrown::{HashMap, HashSet};
+use std::hash::BuildHasher;
+
+use hashbrown::{DefaultHashBuilder, HashSet, HashTable};
 use velodrome_collections::{Kind, Row, View, sort_if_intset, steps};
 use velodrome_protocol::command::{Aggregate, Merge, MergeReply, SetOperation};
 use velodrome_protocol::resp::{Encoder, parse_f64};
@@ -124,13 +126,20 @@ impl<'a> Operands<'a> {
 
     async fn union(&self) -> Merged<'a> {
         let capacity = self.rows_read.min(RESERVED_ROWS_MAX);
-        let (mut rows, mut positions) =
-            (Merged::with_capacity(capacity), HashMap::with_capacity(capacity));
+        let (mut rows, hasher) = (Merged::with_capacity(capacity), DefaultHashBuilder::default());
+        // The first step touches all memory of this table, so its entries are small.
+        let mut positions: HashTable<u32> = HashTable::with_capacity(capacity);
         for (at, view) in self.views.iter().enumerate() {
             let add = |row: Row<'a>| {
                 let score = self.score(at, &row);
-                let position = *positions.entry(row.name).or_insert(rows.len());
-                match rows.get_mut(position) {
+                let name_at = |at: &u32| rows[*at as usize].0;
+                let entry = positions.entry(
+                    hasher.hash_one(row.name),
+                    |at| name_at(at) == row.name,
+                    |at| hasher.hash_one(name_at(at)),
+                );
+                let position = *entry.or_insert(rows.len() as u32).get();
+                match rows.get_mut(position as usize) {
                     Some((_, sum)) => *sum = self.combine(*sum, score),
                     None => rows.push((row.name, score)),
                 }
