@@ -31,7 +31,9 @@ impl Shard {
     ) -> Result<(), Obstacle> {
         let (is_bulk, writes) = (data::is_bulk(command), spec.flags.contains(flags::WRITE));
         let is_heavy = writes && args.iter().map(<[u8]>::len).sum::<usize>() >= HEAVY_VALUE_BYTES;
-        if !(is_bulk || only.is_some())
+        // These write once, after all their reads, so they never have anything to undo.
+        let combines = matches!(command, Command::BitOp { .. } | Command::PfCountOrMerge { .. });
+        if !(is_bulk || combines || only.is_some())
             || is_heavy
             || writes && self.store.awaits_log()
             || self.is_observed(session)
@@ -64,15 +66,15 @@ impl Shard {
         Ok(())
     }
 
-    /// Whether a command is an `MGET` whose values are better read in pieces, or sent in place.
+    /// Whether a command reads values that are better read in pieces, or sent in place.
     fn reads_much(&mut self, command: &Command<'_>, db: u8) -> bool {
-        let Command::MGet { keys } = command else { return false };
+        let (Command::MGet { keys } | Command::BitOp { keys, .. }) = command else { return false };
         let (now_ms, stores) = (self.env.ctx.now_ms, &mut self.acquired_stores());
         data::has_long_values(stores)
             && data::value_lengths(stores, keys, db, now_ms).1 > VALUE_BYTES_PER_OP_MAX
     }
 
-    /// Runs a command on several keys. Unless it is a bulk command, they are all on shard `only`.
+    /// Runs a command on several keys. `only` is the shard that has them all, if there is one.
     pub(super) fn run_on_held_keys(
         &mut self,
         spec: &'static Spec,

@@ -149,9 +149,7 @@ fn is_usually_short(command: &Command<'_>) -> bool {
         | Command::MultiPop { .. }
         | Command::Rename { .. }
         | Command::Copy { .. }
-        | Command::BitOp { .. }
-        | Command::ReadStreams(_)
-        | Command::PfCountOrMerge { .. } => true,
+        | Command::ReadStreams(_) => true,
         Command::Merge(merge) => !merge.stores,
         _ => false,
     };

@@ -106,8 +106,10 @@ impl Shard {
     ) {
         let LocatedKey { bytes, slot, core, db, .. } = *located;
         // The owner frees memory for a large value, and takes it over without a copy.
-        let is_heavy = args.len() > 2 && value_len_of(args) >= HEAVY_VALUE_BYTES;
-        let held = match self.is_in_order(session) && !is_heavy {
+        let is_large = args.len() > 2
+            && value_len_of(args) >= HEAVY_VALUE_BYTES
+            && value_len_of(args) > self.store.engine.inline_len_max();
+        let held = match self.is_in_order(session) && !is_large {
             true => self.acquire_store(core),
             false => Err(Obstacle::Other),
         };
