@@ -3,6 +3,7 @@
 //! The order is fixed, regardless of the order of the arguments. Unknown names are ignored, as in
 //! Redis.
 
+use std::cell::LazyCell;
 use std::collections::BTreeMap;
 
 use velodrome_metrics::calls::merge_errors;
@@ -73,7 +74,7 @@ pub(crate) fn info(
         me,
         config: &shard.env.config,
         ctx: shard.env.ctx,
-        process: Process::read(),
+        process: LazyCell::new(Process::read),
         shards: &shards,
         sum: &sum,
         errors: &errors,

@@ -3,6 +3,7 @@
 //! Monitoring tools expect Redis's field names. Fields that do not apply have neutral values
 //! (nothing saved, no replicas). Velodrome adds fields of its own.
 
+use std::cell::LazyCell;
 use std::collections::BTreeMap;
 use std::fmt::{Display, Write};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -30,7 +31,8 @@ pub(crate) struct InfoContext<'a> {
     pub(crate) me: NodeId,
     pub(crate) config: &'a Config,
     pub(crate) ctx: ExecContext,
-    pub(crate) process: Process,
+    /// Reading it takes longer than writing most sections.
+    pub(crate) process: LazyCell<Process>,
     pub(crate) shards: &'a [Snapshot],
     /// The sum of all shards' metrics.
     pub(crate) sum: &'a Snapshot,
@@ -51,8 +53,11 @@ fn heading(text: &mut String, name: &str) {
 }
 
 fn field(text: &mut String, name: &str, value: impl Display) {
+    text.push_str(name);
+    text.push(':');
     // Writing to a string cannot fail.
-    let _ = write!(text, "{name}:{value}\r\n");
+    let _ = write!(text, "{value}");
+    text.push_str("\r\n");
 }
 
 /// Writes a number of bytes twice: exact and human-readable.
