@@ -40,8 +40,8 @@ pub struct Compare {
     /// Compare against memcached over one of its protocols: text, meta or binary
     #[arg(long, value_name = "PROTOCOL", value_parser = memcached_protocol, conflicts_with = "peers")]
     memcached: Option<Protocol>,
-    /// Compare a two-shard node, running on both cores, with a single-shard node
-    #[arg(long, conflicts_with = "peers")]
+    /// Compare a two-shard node, running on both cores, with a single-shard node and any --peers
+    #[arg(long)]
     two_shards: bool,
     /// Use TLS on all connections, and also measure handshakes
     #[arg(long, conflicts_with_all = ["memcached", "redis_benchmark"])]
@@ -322,30 +322,38 @@ impl Compare {
         Ok(measure(load, server, self.rate)?.metrics)
     }
 
-    /// Finds every server's highest rate with a p99 below `p99_us`, and records every step of the
-    /// search.
+    /// Finds every server's highest rate with a p99 below `p99_us`, once in each round. Reports the
+    /// median search with all its steps, and the ratios to the last server.
     fn max_rates(&self, loads: &[Load], p99_us: f64, tls: Option<&Certificate>) -> Result<Record> {
         let title = format!("Highest rate with a p99 below {p99_us} µs");
-        let mut table = Table::new(&title, ["load", "server"].into_iter().chain(Metrics::COLUMNS));
-        let mut record = Record::new();
+        let columns =
+            ["load", "server"].into_iter().chain(Metrics::COLUMNS).chain(["ratio", "range"]);
+        let (mut table, mut record) = (Table::new(&title, columns), Record::new());
         for load in loads {
+            let servers = self.servers(load, tls)?;
+            let mut searches: Vec<Vec<Search>> = servers.iter().map(|_| Vec::new()).collect();
+            for round in 0..self.rounds {
+                for at in (0..servers.len()).map(|step| (round + step) % servers.len()) {
+                    searches[at].push(Search::run(load, &servers[at].1, p99_us)?);
+                }
+            }
+            let baselines: Vec<u64> =
+                searches[servers.len() - 1].iter().map(|it| it.highest).collect();
             let mut lines = Vec::new();
-            for (_, server) in self.servers(load, tls)? {
-                let mut tried: Vec<(u64, Metrics)> = Vec::new();
-                let throughput = 1e3 * measure(load, &server, None)?.metrics.k_per_s;
-                let highest = max_rate::search(throughput, |rate| {
-                    let (metrics, passes) = best_of_tries(load, &server, rate, p99_us)?;
-                    let (name, p99) = (&server.name, metrics.p99_us);
-                    eprintln!("{}, {name} at {rate}/s: p99 {p99:.0} µs", load.name);
-                    tried.push((rate, metrics));
-                    Ok(passes)
-                })?;
-                let at = tried.iter().find(|(rate, _)| *rate == highest);
+            for ((_, server), mut searches) in servers.iter().zip(searches) {
+                let ratios = searches
+                    .iter()
+                    .zip(&baselines)
+                    .map(|(it, baseline)| it.highest as f64 / *baseline as f64);
+                let [ratio, range, _] = ratio_cells(ratios, f64::NAN);
+                searches.sort_by_key(|it| it.highest);
+                let Search { highest, tried } = &searches[self.rounds / 2];
+                let at = tried.iter().find(|(rate, _)| rate == highest);
                 let cells = at.map_or_else(Metrics::empty_cells, |(_, metrics)| metrics.cells());
                 let names = [load.name.as_str().into(), server.name.as_str().into()];
-                table.row(names.into_iter().chain(cells));
-                tried.sort_by_key(|(rate, _)| *rate);
-                let points = tried.iter().map(|(rate, it)| (*rate as f64 / 1000.0, it.p99_us));
+                table.row(names.into_iter().chain(cells).chain([ratio, range]));
+                let points =
+                    tried.iter().rev().map(|(rate, it)| (*rate as f64 / 1000.0, it.p99_us));
                 lines.push(Line { name: server.name.clone(), points: points.collect() });
             }
             let title = format!("p99 latency vs throughput, {}", load.name);
@@ -353,6 +361,27 @@ impl Compare {
         }
         record.tables.push(table);
         Ok(record)
+    }
+}
+
+/// One search for the highest rate with a low p99.
+struct Search {
+    highest: u64,
+    /// By descending rate.
+    tried: Vec<(u64, Metrics)>,
+}
+
+impl Search {
+    fn run(load: &Load, server: &Server, p99_us: f64) -> Result<Search> {
+        let mut tried = Vec::new();
+        let throughput = 1e3 * measure(load, server, None)?.metrics.k_per_s;
+        let highest = max_rate::search(throughput, |rate| {
+            let (metrics, passes) = best_of_tries(load, server, rate, p99_us)?;
+            eprintln!("{}, {} at {rate}/s: p99 {:.0} µs", load.name, server.name, metrics.p99_us);
+            tried.push((rate, metrics));
+            Ok(passes)
+        })?;
+        Ok(Search { highest, tried })
     }
 }
 

@@ -88,7 +88,8 @@ impl Record {
         let cpuinfo = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
         let cpu = cpuinfo.lines().find(|line| line.starts_with("model name"));
         let cpu = cpu.and_then(|line| line.split_once(": ")).map_or("unknown", |(_, name)| name);
-        let cpus = std::thread::available_parallelism().map_or(1, usize::from);
+        // Not those available to this thread, which may be pinned by now.
+        let cpus = cpuinfo.lines().filter(|line| line.starts_with("processor")).count();
         let args: Vec<String> = std::env::args().skip(1).collect();
         Record {
             command: format!("velodrome-bench {}", args.join(" ")),
