@@ -119,11 +119,14 @@ impl Mapping {
     }
 
     /// Makes at least the first `needed` bytes usable. Where huge pages are possible, the usable
-    /// part grows by whole ones.
+    /// part ends at the boundary of one: the kernel maps none that is only partly usable.
     pub(crate) fn extend_usable(&mut self, needed: usize) -> io::Result<()> {
         assert!(needed.is_multiple_of(page_len()) && needed <= self.len);
-        let ahead = if needed > SMALL_PAGES_BYTES { HUGE_PAGE_LEN } else { page_len() };
-        let usable = needed.next_multiple_of(ahead).min(self.len);
+        let base = self.base.addr().get();
+        let usable = match needed {
+            ..=SMALL_PAGES_BYTES => needed,
+            _ => ((base + needed).next_multiple_of(HUGE_PAGE_LEN) - base).min(self.len),
+        };
         if usable <= self.usable {
             return Ok(());
         }
@@ -274,6 +277,17 @@ pub(crate) mod tests {
         mapping.extend_usable(2 * page_len()).expect("protects");
         assert_eq!(mapping.bytes()[page_len() - 1], 7);
         assert_eq!(mapping.bytes().len(), 2 * page_len());
+    }
+
+    #[test]
+    fn a_long_usable_part_ends_at_a_huge_page_wherever_it_begins() {
+        // The kernel aligns only ranges of whole huge pages.
+        let mappings =
+            [1, 2].map(|pages| Mapping::reserve(2 * SMALL_PAGES_BYTES + pages * page_len()));
+        for mut mapping in mappings.map(|mapping| mapping.expect("maps")) {
+            mapping.extend_usable(SMALL_PAGES_BYTES + page_len()).expect("protects");
+            assert_eq!(mapping.bytes().as_ptr_range().end.addr() % HUGE_PAGE_LEN, 0);
+        }
     }
 
     #[test]
