@@ -21,6 +21,10 @@ pub const TIME_ALL_BELOW_US: i64 = 1_000;
 /// Reading the clocks for every command would take 37 ns of a 400 ns GET.
 pub const TIMED_PER_TICK: u64 = 400;
 
+/// After this many samples, the period grows without waiting for a tick. A burst after a pause would
+/// otherwise be timed in full.
+const BURST_SAMPLES: u64 = 2 * TIMED_PER_TICK;
+
 /// Sampling periods, chosen by load. They are prime, so that every position in a batch gets
 /// sampled.
 const PERIODS: [u32; 8] = [1, 3, 7, 17, 37, 79, 149, 251];
@@ -70,6 +74,8 @@ pub struct CommandTimes {
     /// The sampling period for fast commands.
     period: u32,
     until_sample: u32,
+    /// Samples since the period was last chosen.
+    samples: u64,
     /// The weight of the timed calls that [`CommandTimes::resample`] has passed over.
     skipped_weight: u32,
     /// The weighted number of timed calls at the last tick.
@@ -100,6 +106,7 @@ impl Default for CommandTimes {
             queued_ns: 0,
             period: PERIODS[0],
             until_sample: PERIODS[0],
+            samples: 0,
             skipped_weight: 0,
             calls_at_last_tick: 0,
             since_ns: 0,
@@ -122,10 +129,14 @@ impl CommandTimes {
     pub fn tick(&mut self) {
         let calls = self.latencies.executed.calls();
         let target_period = counter_delta(self.calls_at_last_tick, calls) / TIMED_PER_TICK;
-        let longest = PERIODS[PERIODS.len() - 1];
-        let fits = |period: &u32| u64::from(*period) >= target_period;
-        let period = PERIODS.into_iter().find(fits).unwrap_or(longest);
         self.calls_at_last_tick = calls;
+        self.choose_period(target_period);
+    }
+
+    fn choose_period(&mut self, period_min: u64) {
+        let fits = |period: &u32| u64::from(*period) >= period_min;
+        let period = PERIODS.into_iter().find(fits).unwrap_or(PERIODS[PERIODS.len() - 1]);
+        self.samples = 0;
         if period != self.period {
             (self.period, self.until_sample) = (period, period);
         }
@@ -167,11 +178,17 @@ impl CommandTimes {
     /// no more. Returns the weight of a call that stays.
     #[inline]
     pub fn resample(&mut self, timed: TimingSample) -> Option<u32> {
-        if timed.weight >= self.period {
-            return Some(timed.weight);
+        let mut weight = timed.weight;
+        if weight < self.period {
+            self.skipped_weight += weight;
+            weight = (self.skipped_weight >= self.period)
+                .then(|| std::mem::take(&mut self.skipped_weight))?;
         }
-        self.skipped_weight += timed.weight;
-        (self.skipped_weight >= self.period).then(|| std::mem::take(&mut self.skipped_weight))
+        self.samples += 1;
+        if self.samples == BURST_SAMPLES {
+            self.choose_period(2 * u64::from(self.period));
+        }
+        Some(weight)
     }
 
     /// Records a command's queue time and execution time, as a sample that represents `weight`
@@ -268,5 +285,14 @@ mod tests {
         let calls =
             [1; 21].into_iter().chain([7]).map(|weight| TimingSample { began_ns: 0, weight });
         assert!(calls.filter_map(|timed| times.resample(timed)).eq([7; 4]));
+    }
+
+    #[test]
+    fn a_burst_is_sampled_before_the_next_tick() {
+        let mut times = CommandTimes::default();
+        let call = |_| times.resample(TimingSample { began_ns: 0, weight: 1 });
+        let weights: Vec<u32> = (0..100_000).filter_map(call).collect();
+        assert!(weights.len() < 5_000, "{}", weights.len());
+        assert!((99_750..=100_000).contains(&weights.iter().sum::<u32>()));
     }
 }
