@@ -41,7 +41,7 @@ pub(crate) const SEND_TINY_BYTES_MAX: usize = 16 << 10;
 pub(crate) const SEND_SLEEP_US_MAX: u64 = 1_000;
 /// Maximum sleep after sends that fit into the first block of the socket buffer, and so are partial
 /// only if the peer is slow.
-pub(crate) const TINY_SEND_SLEEP_US_MAX: u64 = 50_000;
+pub(crate) const TINY_SEND_SLEEP_US_MAX: u64 = 20_000;
 /// Maximum bytes per io_uring receive on a throttled connection.
 ///
 /// While 200 clients flood a node, throttling cuts another client's slowest SET from 100-370 ms to

@@ -13,7 +13,7 @@ use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::time::Duration;
 
-use io_uring::types::Napi;
+use io_uring::types::{Napi, Timespec};
 use rustix::io::Errno;
 use socket2::SockAddr;
 
@@ -33,6 +33,8 @@ use crate::listeners::is_transient;
 use crate::sockets;
 use crate::timers::{Due, mono_ns, thread_cpu_ns};
 use crate::waker::Waker;
+
+static ALARM: Timespec = Timespec::new().nsec(TINY_SEND_SLEEP_US_MAX as u32 * 1000);
 
 /// The io_uring driver of one core.
 pub(crate) struct UringDriver {
@@ -58,6 +60,8 @@ pub(crate) struct UringDriver {
     send_bytes: usize,
     /// Whether a bulk send was deferred to the next turn.
     send_deferred: bool,
+    /// Whether a timeout of `ALARM` is in flight.
+    has_alarm: bool,
 }
 
 impl UringDriver {
@@ -89,6 +93,7 @@ impl UringDriver {
             longest_send_bytes: 0,
             send_bytes: 0,
             send_deferred: false,
+            has_alarm: false,
         })
     }
 
@@ -227,11 +232,8 @@ impl UringDriver {
         }
         self.send_deferred = false;
         self.flush(hub);
-        let mut sleep = if self.send_deferred {
-            Sleep::Never
-        } else {
-            hub.sleep(wait).at_most(self.sleep_max_after_sends())
-        };
+        let mut sleep =
+            if self.send_deferred { Sleep::Never } else { self.cap_after_sends(hub.sleep(wait)) };
         if sleep != Sleep::Never && !hub.waker.park() {
             sleep = Sleep::Never;
         }
@@ -320,11 +322,18 @@ impl UringDriver {
 
     /// Caps the sleep after sends. A send that completes within the system call does not end the
     /// wait, even if it was partial and the rest must still be sent.
-    fn sleep_max_after_sends(&self) -> Duration {
+    fn cap_after_sends(&mut self, sleep: Sleep) -> Sleep {
+        let tiny_max = Duration::from_micros(TINY_SEND_SLEEP_US_MAX);
         match self.longest_send_bytes {
-            0 => Duration::MAX,
-            1..=SEND_TINY_BYTES_MAX => Duration::from_micros(TINY_SEND_SLEEP_US_MAX),
-            _ => Duration::from_micros(SEND_SLEEP_US_MAX),
+            // One timer serves many sleeps. One for each takes 4 % of a request at light load.
+            1..=SEND_TINY_BYTES_MAX if sleep.at_most(tiny_max) != sleep => {
+                if !std::mem::replace(&mut self.has_alarm, true) {
+                    self.ring.alarm(&ALARM);
+                }
+                Sleep::Forever
+            }
+            0..=SEND_TINY_BYTES_MAX => sleep,
+            _ => sleep.at_most(Duration::from_micros(SEND_SLEEP_US_MAX)),
         }
     }
 
@@ -373,6 +382,7 @@ impl UringDriver {
             }
             // The message has already done its work by ending the sleep.
             Token::Message | Token::Ignored => {}
+            Token::Alarm => self.has_alarm = false,
             Token::Wake(target) => self.targets[target as usize].signal(),
         }
     }

@@ -2,7 +2,8 @@
 //!
 //! The ring is split into submitter and queues only once, because the submitter remembers the
 //! registered ring descriptor. Requests that reference memory go through an `unsafe` function whose
-//! callers keep that memory alive. All other requests contain only descriptors and integers.
+//! callers keep that memory alive. All other requests contain only descriptors, integers and
+//! static references.
 
 #![allow(unsafe_code)]
 
@@ -50,6 +51,8 @@ pub(crate) enum Token {
     Message,
     /// Waking another ring failed; with the index of that ring's driver.
     Wake(u32),
+    /// The timeout that outlasts a sleep.
+    Alarm,
 }
 
 impl Token {
@@ -64,6 +67,7 @@ impl Token {
             Token::Eventfd => 5 << 56,
             Token::Message => 6 << 56,
             Token::Wake(target) => 7 << 56 | u64::from(target),
+            Token::Alarm => 8 << 56,
         }
     }
 
@@ -79,6 +83,7 @@ impl Token {
             5 => Token::Eventfd,
             6 => Token::Message,
             7 => Token::Wake(low),
+            8 => Token::Alarm,
             _ => Token::Ignored,
         }
     }
@@ -205,6 +210,11 @@ impl Ring {
 
     pub(crate) fn cancel_everything(&mut self) {
         self.queue(opcode::AsyncCancel2::new(CancelBuilder::any()).build(), Token::Ignored);
+    }
+
+    /// Completes after this time, and then ends a sleep whatever that waits for.
+    pub(crate) fn alarm(&mut self, after: &'static Timespec) {
+        self.queue(opcode::Timeout::new(after).build(), Token::Alarm);
     }
 
     pub(crate) fn nop(&mut self) {
