@@ -8,7 +8,7 @@ use super::machine::{Costs, Counts};
 use super::{Run, WORKLOADS};
 
 const RECORD: &str =
-    include_str!("../../../../bench/records/amd-epyc-2cpu-linux-7.3/2026-12-29-9e2233c-scale.json");
+    include_str!("../../../../bench/records/amd-epyc-2cpu-linux-7.3/2026-12-29-48e9dfe-scale.json");
 /// The record's `--connections-per-core`.
 const CLIENTS_PER_SHARD: usize = 25;
 /// For each of the workloads: its table in the record, and its pipeline depth.
@@ -82,8 +82,8 @@ fn two_shards_that_share_a_cpu_with_the_load_are_mostly_predicted_within_a_quart
         (ratio - 1.0).abs() > 0.25
     };
     let off: Vec<_> = WORKLOADS.into_iter().filter(is_off).collect();
-    // The model overestimates pipelined scripts, so PERFORMANCE.md makes no prediction for them.
-    assert_eq!(off, ["lock-16"], "the mispredicted workloads");
+    // PERFORMANCE.md names this exception.
+    assert_eq!(off, ["get-16"], "the mispredicted workloads");
 }
 
 #[test]
