@@ -63,7 +63,7 @@ fn import_from_memcached_with_a_wrong_clock_keeps_ttls() {
                     // Its clock shows the year 1970.
                     let reply = match request.as_str() {
                         "stats" => "STAT time 5000\r\nSTAT curr_items 1\r\nEND\r\n",
-                        "lru_crawler metadump all" => "key=brief exp=6000 size=63\r\nEND\r\n",
+                        "lru_crawler metadump hash" => "key=brief exp=6000 size=63\r\nEND\r\n",
                         "get brief" => "VALUE brief 0 1\r\nv\r\nEND\r\n",
                         _ => "ERROR\r\n",
                     };

@@ -1,6 +1,7 @@
 //! Import source: a memcached server.
 //!
-//! One connection lists the keys while another reads their values.
+//! All keys are listed before any value is read, because memcached may hold a lock while a listing
+//! waits for its reader.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
@@ -22,8 +23,9 @@ const VALUE_LEN_MAX: usize = 512 << 20;
 
 pub(super) struct Memcached {
     address: String,
-    list: BufReader<TcpStream>,
-    values: BufReader<TcpStream>,
+    server: BufReader<TcpStream>,
+    /// The keys that have not been copied.
+    keys: Vec<KeyEntry>,
     item_count: u64,
     clock: Clock,
 }
@@ -42,33 +44,15 @@ struct KeyEntry {
 }
 
 impl Memcached {
-    /// Connects and starts a metadump of all keys.
+    /// Connects and lists all keys.
     pub(super) fn open(address: &Address) -> Result<Self, Failure> {
         let address = address.with_port(PORT);
         let open = || -> io::Result<_> {
-            let mut values = BufReader::new(connect_tcp(&address)?);
-            let (item_count, clock) = statistics(&mut values)?;
-            let mut list = BufReader::new(connect_tcp(&address)?);
-            list.get_mut().write_all(b"lru_crawler metadump all\r\n")?;
-            Ok((list, values, item_count, clock))
+            let mut server = BufReader::new(connect_tcp(&address)?);
+            Ok((read_clock(&mut server)?, list_keys(&mut server)?, server))
         };
-        let (list, values, item_count, clock) =
-            open().map_err(|error| source_error(&address, &error))?;
-        Ok(Self { address, list, values, item_count, clock })
-    }
-
-    /// Reads the next `PAGE_KEYS` keys, or those that remain, from `lru_crawler metadump`.
-    fn entry(&mut self) -> io::Result<Vec<KeyEntry>> {
-        let (mut page, mut line) = (Vec::new(), Vec::new());
-        while page.len() < PAGE_KEYS {
-            read_line(&mut self.list, &mut line)?;
-            if line == b"END" {
-                break;
-            }
-            let Some(entry) = KeyEntry::parse(&line) else { return Err(unexpected(&line)) };
-            page.push(entry);
-        }
-        Ok(page)
+        let (clock, keys, server) = open().map_err(|error| source_error(&address, &error))?;
+        Ok(Self { address, server, item_count: keys.len() as u64, keys, clock })
     }
 
     /// Fetches these keys with one multi-key `get` and writes them to `target`. The outer error is
@@ -91,10 +75,10 @@ impl Memcached {
             return Ok(Ok(()));
         }
         request.extend_from_slice(b"\r\n");
-        self.values.get_mut().write_all(&request)?;
+        self.server.get_mut().write_all(&request)?;
         let (mut line, mut value) = (Vec::new(), Vec::new());
         loop {
-            read_line(&mut self.values, &mut line)?;
+            read_line(&mut self.server, &mut line)?;
             if line == b"END" {
                 return Ok(Ok(()));
             }
@@ -102,7 +86,7 @@ impl Memcached {
                 return Err(unexpected(&line));
             };
             value.resize(len + 2, 0);
-            self.values.read_exact(&mut value)?;
+            self.server.read_exact(&mut value)?;
             let expires_s = page.iter().find(|entry| entry.key == key).and_then(|it| it.expires_s);
             let ttl_ms = expires_s.map(|at_s| self.clock.ms_until(at_s).max(1));
             if let Err(failure) = target.string(key, &value[..len], ttl_ms, client_flags) {
@@ -142,20 +126,33 @@ fn header(line: &[u8]) -> Option<(&[u8], u32, usize)> {
     (len <= VALUE_LEN_MAX).then_some((key, flags, len))
 }
 
-/// Queries the server's item count and clock.
-fn statistics(server: &mut BufReader<TcpStream>) -> io::Result<(u64, Clock)> {
+/// Lists the keys by hash bucket. Older servers can only walk their LRU lists, which misses keys
+/// that move between them.
+fn list_keys(server: &mut BufReader<TcpStream>) -> io::Result<Vec<KeyEntry>> {
+    let (mut keys, mut line) = (Vec::new(), Vec::new());
+    server.get_mut().write_all(b"lru_crawler metadump hash\r\n")?;
+    read_line(server, &mut line)?;
+    if line.starts_with(b"BADCLASS") {
+        eprintln!("This memcached is too old to list its keys exactly, so a few may be missed.");
+        server.get_mut().write_all(b"lru_crawler metadump all\r\n")?;
+        read_line(server, &mut line)?;
+    }
+    while line != b"END" {
+        keys.push(KeyEntry::parse(&line).ok_or_else(|| unexpected(&line))?);
+        read_line(server, &mut line)?;
+    }
+    Ok(keys)
+}
+
+fn read_clock(server: &mut BufReader<TcpStream>) -> io::Result<Clock> {
     server.get_mut().write_all(b"stats\r\n")?;
-    let (mut line, mut item_count, mut clock) = (Vec::new(), 0, None);
+    let (mut line, mut clock) = (Vec::new(), None);
     loop {
         read_line(server, &mut line)?;
         if line == b"END" {
-            let clock =
-                clock.ok_or_else(|| io::Error::other("the stats reply has no time field"))?;
-            return Ok((item_count, clock));
+            return clock.ok_or_else(|| io::Error::other("the stats reply has no time field"));
         }
-        if let Some(count) = stat(&line, "curr_items") {
-            item_count = count;
-        } else if let Some(server_time_s) = stat(&line, "time") {
+        if let Some(server_time_s) = stat(&line, "time") {
             clock = Some(Clock { server_time_s, at: Instant::now() });
         }
     }
@@ -193,11 +190,10 @@ impl Source for Memcached {
     }
 
     fn copy_page(&mut self, target: &mut dyn Sink) -> Result<bool, Failure> {
-        let page = self.entry().map_err(|error| source_error(&self.address, &error))?;
+        let page = self.keys.split_off(self.keys.len().saturating_sub(PAGE_KEYS));
         let copied = self.copy(&page, target);
         copied.map_err(|error| source_error(&self.address, &error))??;
-        // Only the last page is short.
-        Ok(page.len() == PAGE_KEYS)
+        Ok(!self.keys.is_empty())
     }
 }
 
