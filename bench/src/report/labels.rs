@@ -5,6 +5,11 @@
 
 /// Titles, column headings, text cells and axis labels that are replaced as a whole.
 const LABELS: &[(&str, &str)] = &[
+    // `compare`
+    ("requests at once on each connection", "pipeline depth"),
+    ("thousand answers a second", "thousand requests/s"),
+    // `commands`
+    ("others wait µs", "max stall µs"),
     // `collections`
     (
         "Bytes of used_memory for an element beside its own, with a million of 16 bytes",
