@@ -70,7 +70,7 @@ local function register(...)
   end
   registered[#registered + 1] = {
     name = name, flags = flags, description = options.description and tostring(options.description),
-    run = function(keys, arguments) return callback(keys, arguments) end,
+    callback = callback, run = function(keys, arguments) return callback(keys, arguments) end,
   }
 end
 

@@ -11,11 +11,13 @@
 //! `lua` wraps the interpreter and contains all unsafe code. `prelude.lua` builds the sandbox from
 //! `redis`, `json`, `msgpack`, `layout` and `bits`, and from Lua's standard libraries, whose
 //! unbounded functions are replaced by `base`, `strings` and `tables`. `functions.lua` and
-//! `library` implement FUNCTION LOAD.
+//! `library` implement FUNCTION LOAD. `declared_keys` analyses the `bytecode` of a script.
 
 mod base;
 mod bits;
 mod budget;
+mod bytecode;
+mod declared_keys;
 mod json;
 mod layout;
 mod library;

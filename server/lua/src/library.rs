@@ -2,6 +2,7 @@
 
 use std::rc::Rc;
 
+use crate::declared_keys::uses_only_declared_keys;
 use crate::lua::{self, Fiber, Progress, RegistryKey, Runtime, SOURCE_LEN_MAX, Stack, Value};
 use crate::values;
 use crate::vm::{Script, out_of_memory};
@@ -120,6 +121,8 @@ fn read_functions(lua: &mut Stack<'_>, last_index: &mut i32) -> lua::Result<Vec<
             pop_string(lua)
         });
         *last_index -= 1;
+        lua.push_field(ENTRY, "callback");
+        let uses_only_declared_keys = uses_only_declared_keys(lua);
         lua.push_field(ENTRY, "run");
         store_function(lua, *last_index)?;
         lua.set_top(LIST);
@@ -131,6 +134,7 @@ fn read_functions(lua: &mut Stack<'_>, last_index: &mut i32) -> lua::Result<Vec<
             read_only,
             declares_writes: !read_only,
             allows_oom,
+            uses_only_declared_keys,
             function_index: *last_index,
         };
         functions.push(Function { script, description, flags });

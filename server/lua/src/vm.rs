@@ -6,6 +6,7 @@ use std::time::Duration;
 use hashbrown::HashMap;
 use velodrome_protocol::resp::{Args, Encoder, Proto, Reply};
 
+use crate::declared_keys::uses_only_declared_keys;
 use crate::library::{self, Library};
 use crate::lua::{
     self, Event, Fiber, GLOBALS, Progress, RegistryKey, Runtime, SOURCE_LEN_MAX, Stack,
@@ -44,6 +45,8 @@ pub struct Script {
     pub declares_writes: bool,
     /// It declares the `allow-oom` flag.
     pub allows_oom: bool,
+    /// It is proven to access no keys but those in `KEYS`.
+    pub uses_only_declared_keys: bool,
     /// Its index in the registry's function table.
     pub(crate) function_index: i32,
 }
@@ -110,6 +113,7 @@ impl LuaVm {
             self.flush_scripts();
         }
         let function_index = self.by_source.len() as i32 + 1;
+        let uses_only_declared_keys = uses_only_declared_keys(&compiled.stack());
         library::store_function(&mut compiled.stack(), function_index).map_err(out_of_memory)?;
         self.sources_len += source.len();
         let declares_writes = source.starts_with(b"#!") && !read_only;
@@ -118,6 +122,7 @@ impl LuaVm {
             read_only,
             declares_writes,
             allows_oom,
+            uses_only_declared_keys,
             function_index,
         };
         self.by_source.insert(source.into(), script.clone());

@@ -460,6 +460,13 @@ impl<'a> Stack<'a> {
         Ok(())
     }
 
+    /// The bytecode of the Lua function on top of the stack, cut off before `len_max` is exceeded.
+    pub(crate) fn dump(&self, len_max: usize) -> Vec<u8> {
+        let mut bytes = Vec::with_capacity(len_max);
+        unsafe { ffi::lua_dump_(self.state, write, (&raw mut bytes).cast()) };
+        bytes
+    }
+
     /// Calls a function from the registry with a table and the top `arguments` values.
     fn call_primitive(
         &mut self,
@@ -506,4 +513,21 @@ unsafe extern "C-unwind" fn read(
     let (chunk, rest) = reader.rest.split_at(reader.rest.len().min(SOURCE_CHUNK_LEN));
     (reader.rest, *len) = (rest, chunk.len());
     chunk.as_ptr().cast()
+}
+
+/// The `lua_Writer` that fills the capacity of a vector, and ends the dump when that is too small.
+unsafe extern "C-unwind" fn write(
+    _: *mut ffi::lua_State,
+    part: *const c_void,
+    len: usize,
+    bytes: *mut c_void,
+) -> c_int {
+    // SAFETY: `bytes` comes from `dump`.
+    let bytes = unsafe { &mut *bytes.cast::<Vec<u8>>() };
+    let fits = len <= bytes.capacity() - bytes.len();
+    if fits && len > 0 {
+        // SAFETY: Lua passes `len` readable bytes; only an empty part may be null.
+        bytes.extend_from_slice(unsafe { slice::from_raw_parts(part.cast(), len) });
+    }
+    (!fits).into()
 }
