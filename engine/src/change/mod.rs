@@ -218,6 +218,20 @@ impl<E: Effects> Engine<E> {
         at
     }
 
+    /// Overwrites a part of the plain value at `at`.
+    pub(crate) fn patch_at(&mut self, key: &Key<'_>, at: Address, offset: usize, bytes: &[u8]) {
+        let version = self.versions.advance(key.slot, None);
+        self.mark_used(at);
+        let mut record = self.segments.record_mut(at);
+        record.value_mut()[offset..][..bytes.len()].copy_from_slice(bytes);
+        record.set_version(version);
+        let record = self.segments.record(at);
+        let Meta { expires_at_ms, client_flags, tag } = record.meta();
+        let value = ValueRef::Inline(record.value());
+        let change = Change::Written { key: key.bytes, value, expires_at_ms, client_flags, tag };
+        self.effects.emit(&Effect { slot: key.slot, db: key.db, version, change });
+    }
+
     /// Ensures that the timing wheel has an entry for this expiry time. An existing entry that
     /// comes due no later suffices: the item is checked then and rescheduled if necessary.
     fn schedule_expiry(

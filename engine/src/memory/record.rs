@@ -475,6 +475,13 @@ impl RecordMut<'_> {
         }
     }
 
+    /// The value of a plain record.
+    pub(crate) fn value_mut(&mut self) -> &mut [u8] {
+        let shape = self.shape();
+        assert!(shape.is_plain());
+        &mut self.bytes[shape.value_offset()..][..shape.value_len()]
+    }
+
     /// Sets the number of the record's large value.
     pub(crate) fn set_large_number(&mut self, number: u32) {
         let shape = self.shape();

@@ -190,7 +190,7 @@ impl<E: Effects> Engine<E> {
             });
         };
         let (before_ms, memory_before) = (self.next_field_ms(at), self.large.get(number).memory());
-        let len = self.large.edit(number, edit.bytes, now_ms).map_or(0, Collection::len);
+        let len = self.large.edit(number, edit.bytes, now_ms).expect("it is a collection").len();
         self.reschedule_field_expiry(key.hash(), before_ms, self.next_field_ms(at));
         if len == 0 {
             self.remove(key.hash(), at, Cause::Deleted, edit.source_version);

@@ -106,6 +106,11 @@ impl<E: Effects> Engine<E> {
             let patch = Patch { offset, bytes: patch, tag };
             return self.overwrite_large(key, at, value, len, patch, now_ms);
         }
+        if let Some(at) = found.filter(|at| self.may_patch(*at, len, tag)) {
+            self.patch_at(key, at, offset, patch);
+            self.track_access(key, now_ms);
+            return Ok(len);
+        }
         if len > self.inline_len_max() {
             let old = found.map(|at| self.item(at).value.as_bytes()).unwrap_or_default();
             let mut value = LargeValue::copied(&old, len)?;
@@ -124,6 +129,14 @@ impl<E: Effects> Engine<E> {
         let done = self.replace_value(key, found, Source::Inline(&scratch), tag, now_ms);
         self.scratch = scratch;
         done.map(|()| len)
+    }
+
+    /// Whether the record at `at` needs no change but the patch to have this length and tag.
+    fn may_patch(&self, at: Address, len: usize, tag: u8) -> bool {
+        let record = self.segments.record(at);
+        record.shape().is_plain()
+            && (record.value().len(), record.meta().tag) == (len, tag)
+            && len <= self.compression.effective_threshold
     }
 
     /// `APPEND` or `SETRANGE` on a large value: in place, or in a copy if a reader still references
