@@ -13,7 +13,7 @@ use crate::collection::{HAS_EXPIRY, INTSET, LISTPACK, form_with};
 use crate::edit::Edit;
 use crate::intset::sorted_intset;
 use crate::row::{ExpiryPrefix, Kind, Row, Rows, expiry_prefix_len, names_equal};
-use crate::tree::wide_hash;
+use crate::tree::{PAGE_LEN_MAX, wide_hash};
 use crate::view::View;
 
 /// For fewer names, the passes cost less than an index.
@@ -75,7 +75,9 @@ pub(crate) fn rewrite<'a>(view: View<'a>, encoded: &'a [u8]) -> Option<Vec<u8>> 
         return None;
     }
     let (mut old, edits) = (view.only_page()?, Edit::all(kind, encoded));
-    let edit_count = Some(edits.clone().count()).filter(|count| *count >= NAMES_MIN)?;
+    // One by one, a few long rows would split the page again and again.
+    let count_min = if encoded.len() > PAGE_LEN_MAX.max(old.rest.len()) { 2 } else { NAMES_MIN };
+    let edit_count = Some(edits.clone().count()).filter(|count| *count >= count_min)?;
     let (len_max, count_max) =
         (1 + old.rest.len() + encoded.len(), view.stored_len() as usize + edit_count);
 

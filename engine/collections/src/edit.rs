@@ -10,7 +10,7 @@
 //!
 //! Random choices are resolved before encoding, so replaying an edit is deterministic.
 
-use crate::row::{EncodedRow, Kind, Layout, Row, Rows, push_varint, take_varint};
+use crate::row::{EncodedRow, Kind, Layout, Row, Rows, push_varint, take_time, take_varint};
 
 const PUT: u8 = 1;
 const REMOVE: u8 = 2;
@@ -159,7 +159,7 @@ impl<'a> Edit<'a> {
                 take_varint(rest).map(|(count, rest)| (Self::Cut(rank, count), rest))
             }
             EXPIRE if kind == Kind::Hash => {
-                let (expires_at_ms, rest) = take_varint(rest)?;
+                let (expires_at_ms, rest) = take_time(rest)?;
                 let (row, rest) = Row::take(Layout::Named, rest)?;
                 Some((Self::Expire(expires_at_ms, row.name), rest))
             }

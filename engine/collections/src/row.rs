@@ -246,17 +246,16 @@ impl ExpiryPrefix {
 /// The length of the [`ExpiryPrefix`] with which an encoded field begins.
 #[inline]
 pub(crate) fn expiry_prefix_len(bytes: &[u8]) -> usize {
-    let rest = bytes.strip_prefix(&HAS_EXPIRY).and_then(take_varint).map_or(bytes, |it| it.1);
+    let rest = bytes.strip_prefix(&HAS_EXPIRY).and_then(take_time).map_or(bytes, |it| it.1);
     bytes.len() - rest.len()
 }
 
 /// Decodes a field's expiry time, or 0, and the length of its name. A separate function keeps the
 /// common case of a short name without a TTL fast.
-#[cold]
 #[inline(never)]
 fn take_long_or_expiring(bytes: &[u8]) -> Option<(f64, usize, &[u8])> {
     let (expires_at_ms, rest) = match bytes.strip_prefix(&HAS_EXPIRY) {
-        Some(rest) => take_varint(rest)?,
+        Some(rest) => take_time(rest)?,
         None => (0, bytes),
     };
     // Without its prefix, such a row would decode differently.
@@ -264,6 +263,17 @@ fn take_long_or_expiring(bytes: &[u8]) -> Option<(f64, usize, &[u8])> {
         return None;
     }
     take_len(rest).map(|(len, rest)| (expires_at_ms as f64, len, rest))
+}
+
+/// [`take_varint`] for Unix milliseconds, which take six bytes until the year 2109.
+#[inline(always)]
+pub(crate) fn take_time(bytes: &[u8]) -> Option<(u64, &[u8])> {
+    match bytes.first_chunk().map(|word| u64::from_le_bytes(*word)) {
+        Some(word) if word & 0x8080_8080_8080 == 0x0080_8080_8080 => {
+            Some(((0..6).map(|at| word >> at & 0x7f << (7 * at)).sum(), &bytes[6..]))
+        }
+        _ => take_varint(bytes),
+    }
 }
 
 /// Whether two names are equal. Names of equal length usually differ at the end, so that is
