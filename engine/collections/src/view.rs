@@ -1,6 +1,7 @@
 //! Read access to collections in either form, flat or tree.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use crate::collection::{COMPACT_PAGE_LEN_MAX, HAS_EXPIRY, encoding, scores_config, tree_config};
 use crate::page::PageView;
@@ -320,6 +321,23 @@ impl<'a> View<'a> {
         }
     }
 
+    /// Whether [`View::scan`] would examine far more than `count` members of a sorted set at its start,
+    /// because they have the same score.
+    #[must_use]
+    pub fn has_many_ties(&self, count: usize) -> bool {
+        let Some(scores) = self.scores.filter(|_| self.kind == Kind::Sorted) else { return false };
+        let ties = self.ranks_of_score(scores.first(Layout::Scores).score);
+        ties.end - ties.start > EXAMINED_PER_ROW_MAX * count as u64
+    }
+
+    fn ranks_of_score(&self, score: f64) -> Range<u64> {
+        let start = self.rank(score, b"");
+        match score.next_up() {
+            above if above > score => start..self.rank(above, b"").max(start),
+            _ => start..self.len(),
+        }
+    }
+
     /// `ZSCAN`: visits members in hash order, through the member-to-score index. That index stores
     /// only hashes, so all members with a matching score must be examined. The more ties there are,
     /// the more members one call visits.
@@ -334,13 +352,9 @@ impl<'a> View<'a> {
         let next = scan_by_hash(scores, self.scores_config(), from, |entry| {
             rows += 1;
             runs.entry(score_sort_key(entry.score)).or_insert_with(|| {
-                let start = self.rank(entry.score, b"");
-                let end = match entry.score.next_up() {
-                    above if above > entry.score => self.rank(above, b"").max(start),
-                    _ => self.len(),
-                };
-                examined += end - start;
-                start..end
+                let ties = self.ranks_of_score(entry.score);
+                examined += ties.end - ties.start;
+                ties
             });
             rows >= count as u64 && examined <= EXAMINED_PER_ROW_MAX * rows
         });

@@ -158,7 +158,7 @@ fn write_reply(hash: &View<'_>, command: &HashRead<'_>, ctx: &ExecContext, out: 
         HashRead::Len => out.integer(hash.len() as i64),
         HashRead::StrLen { field } => out.integer(value_of(field).map_or(0, <[u8]>::len) as i64),
         HashRead::Random { .. } => unreachable!("handled by `run`"),
-        HashRead::Scan(options) => scan(hash, options, out),
+        HashRead::Scan(options) => scan::by_hash(hash, options, out),
     }
 }
 

@@ -11,6 +11,7 @@ pub(crate) mod long;
 pub(crate) mod merges;
 pub(crate) mod moves;
 mod random;
+mod scan;
 pub(crate) mod sets;
 pub(crate) mod sort;
 pub(crate) mod sorted;
@@ -23,12 +24,10 @@ use smallvec::SmallVec;
 use velodrome_collections::steps::{self, ROWS_PER_STEP, SHORT_ROWS_MAX};
 use velodrome_collections::{Collection, Edits, Kind, Row, View};
 use velodrome_engine::{Engine, EngineError, Item, Key, ValueRef};
-use velodrome_protocol::command::MemberScan;
-use velodrome_protocol::glob;
 use velodrome_protocol::resp::Encoder;
 
 use crate::get::read;
-use crate::limits::{RESERVED_REPLY_BYTES_MAX, SCAN_ITEMS_MAX};
+use crate::limits::RESERVED_REPLY_BYTES_MAX;
 use crate::{
     Action, CommandEffects, ExecContext, Failure, ItemTransfer, Keyspace, engine_failure,
     write_engine_error,
@@ -247,35 +246,6 @@ pub(crate) fn resolve_range(start: i64, stop: i64, len: u64) -> std::ops::Range<
 /// The row at this position.
 pub(crate) fn row_at<'a>(view: &View<'a>, position: u64) -> Row<'a> {
     view.rows_from(position).next().unwrap_or_default()
-}
-
-/// Replies to HSCAN, SSCAN or ZSCAN.
-pub(crate) fn scan(view: &View<'_>, scan: &MemberScan<'_>, out: &mut Encoder<'_>) {
-    let (start, mut replies) = (out.written_len(), 0);
-    // Redis returns a compactly encoded collection in one call.
-    let count = match view.encoding() {
-        "listpack" | "listpackex" | "intset" => SCAN_ITEMS_MAX,
-        _ => scan.count.min(SCAN_ITEMS_MAX as u64) as usize,
-    };
-    let has_values = !scan.is_names_only && view.kind() != Kind::Set;
-    let next = view.scan(scan.cursor, count, &mut |row| {
-        if scan.pattern.is_none_or(|pattern| glob::matches(pattern, row.name)) {
-            out.bulk(row.name);
-            if has_values {
-                match view.kind() {
-                    Kind::Sorted => out.double_text(row.score),
-                    _ => out.bulk(row.value),
-                }
-            }
-            replies += 1 + usize::from(has_values);
-        }
-    });
-    // The header is known last.
-    let rows_len = out.written_len() - start;
-    out.array(2);
-    out.bulk_str(itoa::Buffer::new().format(next));
-    out.array(replies);
-    out.bytes()[start..].rotate_left(rows_len);
 }
 
 /// Writes all rows of a collection, in the usual reply form of its type.

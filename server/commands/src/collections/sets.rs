@@ -106,7 +106,7 @@ fn write_reply(set: &View<'_>, command: &SetCommand<'_>, out: &mut Encoder<'_>) 
             out.array(members.len());
             members.iter().for_each(|member| out.integer(set.get(member).is_some().into()));
         }
-        SetCommand::Scan(options) => scan(set, options, out),
+        SetCommand::Scan(options) => scan::by_hash(set, options, out),
         _ => complete(write_all_rows(set, out)),
     }
 }

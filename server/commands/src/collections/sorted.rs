@@ -13,9 +13,10 @@ use velodrome_protocol::resp::{Encoder, parse_f64};
 
 use super::random::Sample;
 use super::{
-    Names, apply_or_replace_reply, bulk_or_null, count_distinct, look_up_for_read,
+    CollectionRef, Names, apply_or_replace_reply, bulk_or_null, count_distinct, look_up_for_read,
     look_up_for_write, resolve_range, row_at, scan, write_each, wrong_type,
 };
+use crate::get::read;
 use crate::{CommandEffects, ExecContext};
 
 const NOT_A_FLOAT: &str = "ERR value is not a valid float";
@@ -46,6 +47,14 @@ pub(crate) fn run(
     );
     if let SortedSetCommand::Random { count, with_scores } = command {
         return random(engine, *count, *with_scores, key, ctx, out);
+    }
+    if let SortedSetCommand::Scan(options) = command {
+        let (seed, item) = (engine.collection_seed(), read(engine, key, ctx));
+        let version = item.map(|item| item.version).unwrap_or_default();
+        return match CollectionRef::of(item, Kind::Sorted, seed) {
+            Ok(found) => scan::sorted_set((&found.view(), version), options, out),
+            Err(_) => wrong_type(out),
+        };
     }
     if !changes {
         return match look_up_for_read(engine, key, Kind::Sorted, ctx) {
@@ -180,7 +189,7 @@ pub(super) fn add<'a>(
     edits
 }
 
-/// Replies to a read-only sorted set command, such as ZSCORE, ZRANK, ZCOUNT, ZRANGE or ZSCAN.
+/// Replies to a read-only sorted set command, such as ZSCORE, ZRANK, ZCOUNT or ZRANGE.
 fn write_reply(sorted: &View<'_>, command: &SortedSetCommand<'_>, out: &mut Encoder<'_>) {
     let mut score = |member: &[u8]| match sorted.get(member) {
         Some(row) => out.double(row.score),
@@ -217,7 +226,6 @@ fn write_reply(sorted: &View<'_>, command: &SortedSetCommand<'_>, out: &mut Enco
             Err(error) => out.error(&error.to_string()),
         },
         SortedSetCommand::Range(range) => complete(write_range(sorted, range, out)),
-        SortedSetCommand::Scan(options) => scan(sorted, options, out),
         _ => out.integer(sorted.len() as i64),
     }
 }
