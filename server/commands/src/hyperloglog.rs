@@ -12,10 +12,12 @@
 use std::cmp::Reverse;
 use std::ops::Range;
 
+use velodrome_collections::Kind;
 use velodrome_engine::{Condition, Engine, EngineError, ExpiryUpdate, Key, Write};
 use velodrome_protocol::command::Keys;
 use velodrome_protocol::resp::{Args, Encoder};
 
+use crate::get::read;
 use crate::patch::with_default_ttl;
 use crate::simd::vectorised;
 use crate::{
@@ -413,9 +415,7 @@ pub(crate) fn add(
     let new = match engine.peek(key, ctx.now_ms) {
         None => add_to_sparse(EMPTY_RUNS, elements)
             .map(|new| new.or_else(|| Some([header(true), EMPTY_RUNS.into()].concat()))),
-        Some(item) if velodrome_collections::Kind::is_collection_tag(item.tag) => {
-            Err(collections::WRONG_TYPE)
-        }
+        Some(item) if Kind::is_collection_tag(item.tag) => Err(collections::WRONG_TYPE),
         Some(item) => {
             let bytes = item.value.as_bytes();
             Encoded::of(&bytes).and_then(|encoded| match encoded {
@@ -435,18 +435,33 @@ pub(crate) fn add(
     }
 }
 
-/// PFCOUNT and PFMERGE.
+/// PFCOUNT of one key.
+pub(crate) fn count(
+    engine: &mut Engine<impl CommandEffects>,
+    key: &Key<'_>,
+    ctx: &ExecContext,
+) -> Result<i64, &'static str> {
+    let item = match read(engine, key, ctx) {
+        Some(item) if Kind::is_collection_tag(item.tag) => return Err(collections::WRONG_TYPE),
+        Some(item) => (key.slot, item.version),
+        None => return Ok(0),
+    };
+    if let Some(cached) = engine.effects_mut().cardinalities().and_then(|it| it.get(item)) {
+        return Ok(cached);
+    }
+    let bytes = engine.peek(key, ctx.now_ms).expect("it was just read").value.as_bytes();
+    let cardinality = Histogram::of(Encoded::of(&bytes)?)?.cardinality();
+    engine.effects_mut().cardinalities().into_iter().for_each(|it| it.insert(item, cardinality));
+    Ok(cardinality)
+}
+
+/// PFCOUNT of several keys, and PFMERGE.
 pub(crate) async fn merge(
     keyspace: &mut impl Keyspace,
     keys: &Keys<'_>,
     stores: bool,
     out: &mut Encoder<'_>,
 ) -> Result<(), Failure> {
-    if !stores && keys.len() == 1 {
-        let item = keyspace.fetch(keys.key(0)).await?;
-        out.integer(Histogram::of(Encoded::of_item(item.as_ref())?)?.cardinality());
-        return Ok(());
-    }
     let sources = KeyCounts::of(keys.iter().map(|(key, _)| key));
     let (mut merged, mut first) = (Registers::new(), None);
     let add = |item: Option<ItemTransfer>| {
@@ -493,6 +508,25 @@ mod tests {
             ("PFADD s a", "-WRONGTYPE Key is not a valid HyperLogLog string value."),
             ("RPUSH l a", ":1"),
             ("PFCOUNT l", "-WRONGTYPE Operation against a key holding the wrong kind of value"),
+        ]);
+    }
+
+    #[test]
+    fn a_cached_cardinality_is_never_stale() {
+        check(&[
+            ("PFADD {t}h a b", ":1"),
+            ("PFCOUNT {t}h", ":2"),
+            ("PFCOUNT {t}h", ":2"),
+            ("PFADD {t}h c", ":1"),
+            ("PFCOUNT {t}h", ":3"),
+            ("PFADD {t}i x", ":1"),
+            ("PFCOUNT {t}i", ":1"),
+            ("RENAME {t}i {t}h", "+OK"),
+            ("PFCOUNT {t}h", ":1"),
+            ("SETRANGE {t}h 0 X", ":20"),
+            ("PFCOUNT {t}h", "-WRONGTYPE Key is not a valid HyperLogLog string value."),
+            ("FLUSHALL", "+OK"),
+            ("PFCOUNT {t}h", ":0"),
         ]);
     }
 

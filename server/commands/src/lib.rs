@@ -9,6 +9,7 @@ mod bits;
 mod blocking;
 mod bounded_counter;
 mod budget;
+mod cardinalities;
 mod collections;
 mod counter;
 mod counts;
@@ -41,6 +42,7 @@ use std::sync::Arc;
 
 pub use blocking::{WaitCondition, blocking_keys, wait_conditions};
 pub use budget::{Budget, OverBudget, ResultLimit};
+pub use cardinalities::Cardinalities;
 pub use collections::long::{
     Removal, is_long, is_long_read, may_be_long, merges_or_sorts, write_long_reply,
 };
@@ -86,6 +88,11 @@ pub const IS_TEXT: u32 = u32::from_be_bytes(*b"TEXT");
 pub trait CommandEffects: Effects {
     /// The memcached statistics.
     fn counts(&mut self) -> &mut MemcachedStats;
+
+    /// The cache of `PFCOUNT`, if there is one.
+    fn cardinalities(&mut self) -> Option<&mut Cardinalities> {
+        None
+    }
 
     /// Sets whether the following changes are hidden from WATCH.
     fn set_skip_watchers(&mut self, _skip: bool) {}
@@ -208,6 +215,11 @@ fn on_key_cold(
         Command::Geo { command, .. } => geo::run(engine, command, key, ctx, out),
         Command::Stream { command, .. } => streams::run(engine, command, key, ctx, out),
         Command::PfAdd { elements, .. } => hyperloglog::add(engine, key, *elements, ctx, out),
+        Command::PfCountOrMerge { stores: false, .. } => match hyperloglog::count(engine, key, ctx)
+        {
+            Ok(cardinality) => out.integer(cardinality),
+            Err(text) => out.error(text),
+        },
         Command::Del { .. } => out.integer(engine.delete(key, ctx.now_ms).into()),
         Command::Exists { .. } => out.integer(engine.peek(key, ctx.now_ms).is_some().into()),
         Command::Touch { .. } => out.integer(engine.touch(key, ctx.now_ms).into()),

@@ -9,7 +9,7 @@ use velodrome_protocol::resp::{
     ArgBuf, Args, Encoder, Parsed, Proto, RequestLimits, RequestParser,
 };
 
-use crate::{CommandEffects, ExecContext, MemcachedStats};
+use crate::{Cardinalities, CommandEffects, ExecContext, MemcachedStats};
 
 /// The time at which every test starts.
 pub(crate) const START_MS: u64 = 1_800_000_000_000;
@@ -18,6 +18,7 @@ const MEMORY_BYTES: u64 = 32 << 20;
 #[derive(Debug, Default)]
 pub(crate) struct IgnoreEffects {
     counts: MemcachedStats,
+    cardinalities: Cardinalities,
     /// Simulates replicas that run the previous release.
     pub(crate) has_older_nodes: bool,
 }
@@ -33,6 +34,10 @@ impl Effects for IgnoreEffects {
 impl CommandEffects for IgnoreEffects {
     fn counts(&mut self) -> &mut MemcachedStats {
         &mut self.counts
+    }
+
+    fn cardinalities(&mut self) -> Option<&mut Cardinalities> {
+        Some(&mut self.cardinalities)
     }
 }
 

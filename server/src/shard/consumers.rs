@@ -3,7 +3,7 @@
 //! They are WATCH, keyspace notifications, client tracking, blocked clients, the append-only log
 //! and replication. No command needs to know about them.
 
-use velodrome_data::{CommandEffects, MemcachedStats};
+use velodrome_data::{Cardinalities, CommandEffects, MemcachedStats};
 use velodrome_engine::{Cause, Change, DatabaseMap, Effect, Effects, FIELDS_EXPIRED};
 use velodrome_ring::cluster::group_of;
 use velodrome_transactions::Mode;
@@ -69,6 +69,7 @@ pub(crate) struct Consumers {
     scratch: Vec<u8>,
     /// Statistics for memcached requests.
     pub(crate) memcached: MemcachedStats,
+    cardinalities: Cardinalities,
     /// This shard's handle to the node's memory pool.
     pub(crate) memory: PoolHandle,
 }
@@ -141,6 +142,10 @@ impl CommandEffects for Consumers {
     #[inline]
     fn counts(&mut self) -> &mut MemcachedStats {
         &mut self.memcached
+    }
+
+    fn cardinalities(&mut self) -> Option<&mut Cardinalities> {
+        Some(&mut self.cardinalities)
     }
 
     fn set_skip_watchers(&mut self, suppressed: bool) {
