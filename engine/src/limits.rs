@@ -41,6 +41,9 @@ pub const MEMORY_BYTES_MIN: u64 = 2 << 20;
 /// Address space of one engine: 36 bits of 2-byte units.
 pub const ADDRESS_SPACE_BYTES_MAX: u64 = 128 << 30;
 
+/// Earlier versions of collections that may wait to be freed in steps. Further ones are freed at once.
+pub(crate) const DISCARDED_COLLECTIONS_MAX: usize = 16;
+
 /// Longest dead record that is put on a free list for reuse.
 pub const REUSED_RECORD_BYTES_MAX: usize = 4096;
 /// While memory is plentiful, segments are compacted only if this many segments' worth of bytes are

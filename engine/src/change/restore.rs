@@ -65,6 +65,13 @@ impl<E: Effects> Engine<E> {
         saved.with_value(value)
     }
 
+    /// Drops a saved item. A large collection is freed in steps, by [`Engine::maintain`].
+    pub fn discard_saved(&mut self, saved: SavedItem) {
+        if let SavedValue::Collection(collection) = saved.value {
+            self.large.discard(collection);
+        }
+    }
+
     /// [`Engine::restore`] for a saved item. `buffer` is the one that it was saved with.
     ///
     /// # Errors

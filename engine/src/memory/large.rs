@@ -14,7 +14,7 @@ use rand::rngs::SmallRng;
 use velodrome_collections::Collection;
 
 use crate::error::EngineError;
-use crate::limits::STEP_BYTES_MAX;
+use crate::limits::{DISCARDED_COLLECTIONS_MAX, STEP_BYTES_MAX};
 use crate::memory::busy::{BusyBytes, BusyMark};
 use crate::memory::defragment::Pass;
 use crate::memory::mapping::{Mapping, page_len};
@@ -274,6 +274,8 @@ pub(crate) struct LargeValues {
     retired: VecDeque<Arc<LargeValue>>,
     /// Retired collections that have no readers left.
     retired_collections: VecDeque<Arc<Collection>>,
+    /// Earlier versions of collections. They do not count against the limit.
+    discarded_collections: VecDeque<Arc<Collection>>,
     /// How many of the stored values are collections, which need no mapping.
     collections: usize,
     pinned: VecDeque<Arc<LargeValue>>,
@@ -470,6 +472,14 @@ impl LargeValues {
         }
     }
 
+    /// Incrementally frees the pages that an earlier version of a collection does not share.
+    pub(crate) fn discard(&mut self, collection: Arc<Collection>) {
+        let is_large = collection.memory() > STEP_BYTES_MAX as u64;
+        if is_large && self.discarded_collections.len() < DISCARDED_COLLECTIONS_MAX {
+            self.discarded_collections.push_back(collection);
+        }
+    }
+
     /// The address of a random large value's record.
     pub(crate) fn sample(&self, rng: &mut SmallRng) -> Option<Address> {
         if self.count() == 0 {
@@ -486,9 +496,9 @@ impl LargeValues {
         self.freeing.is_some() || !self.retired.is_empty() || !self.retired_collections.is_empty()
     }
 
-    /// Whether any removed value is waiting for clients to drop their references to it.
+    /// Whether anything that does not count against the limit is waiting to be freed.
     pub(crate) fn is_pinned(&self) -> bool {
-        !self.pinned.is_empty()
+        !self.pinned.is_empty() || !self.discarded_collections.is_empty()
     }
 
     /// Frees retired memory in one bounded step. Returns the number of bytes.
@@ -510,11 +520,19 @@ impl LargeValues {
         if self.freeing.is_none() {
             self.freeing = self.next_to_free();
         }
-        let Some((value, counted)) = self.freeing.take() else { return 0 };
+        let Some((value, counted)) = self.freeing.take() else { return self.free_discarded_step() };
         let (freed_len, rest) = value.shrink(STEP_BYTES_MAX);
         *(if counted { &mut self.bytes } else { &mut self.pinned_bytes }) -= freed_len as u64;
         self.freeing = rest.map(|value| (value, counted));
         freed_len
+    }
+
+    fn free_discarded_step(&mut self) -> usize {
+        let Some(collection) = self.discarded_collections.front_mut() else { return 0 };
+        if Arc::make_mut(collection).free_step(STEP_BYTES_MAX) == 0 {
+            self.discarded_collections.pop_front();
+        }
+        STEP_BYTES_MAX
     }
 
     /// Takes the next removed value that no client references, and whether it counts against the

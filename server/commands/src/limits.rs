@@ -10,6 +10,9 @@ pub(crate) const ELEMENT_OVERHEAD_BYTES: usize = 16;
 /// Keys that SORT looks up in one step. On several shards each is a request.
 pub(crate) const SORT_LOOKUPS_PER_STEP_MAX: usize = 1024;
 
+/// Members that a long removal removes in one step. Each may copy a page that the undo log shares.
+pub(crate) const REMOVALS_PER_STEP_MAX: u64 = 64;
+
 /// Longest value that LCS compares. Redis also accepts longer ones if the other value is short.
 pub const LCS_LEN_BYTES_MAX: usize = 1 << 20;
 

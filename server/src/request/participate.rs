@@ -298,6 +298,10 @@ impl Shard {
             self.env.send(shard, Message::End { transaction: id, ending: Ending::Unreserve });
         }
         let (position, serves) = (participant.journal().position, participant.speaks_commands);
+        if participant.is_registered {
+            // It has paused or waited, so the saved items may no longer share their pages.
+            participant.undo.discard(&mut self.store.engine);
+        }
         self.store.participants().retire(participant);
         if serves && self.store.engine.effects().waiters.is_touched() {
             self.serve_touched(Start::At(position), wire);

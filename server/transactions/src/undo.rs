@@ -143,6 +143,16 @@ impl Undo {
         result
     }
 
+    /// Empties the log after a commit, and leaves the freeing of large collections to the engine.
+    pub fn discard(&mut self, engine: &mut Engine<impl CommandEffects>) {
+        for entry in self.entries.drain(..) {
+            if let Before::Item(saved) = entry.before {
+                engine.discard_saved(saved);
+            }
+        }
+        self.clear();
+    }
+
     /// Empties the log. Small allocations are kept.
     pub fn clear(&mut self) {
         self.entries.clear();
@@ -497,6 +507,23 @@ mod tests {
         shard.roll_back();
         let item = shard.item("large").expect("its removal is still to be replicated");
         assert_eq!((item.version, item.expires_at_ms), (version, Some(NonZeroU64::MIN)));
+    }
+
+    #[test]
+    fn a_large_collection_is_freed_in_steps_after_the_commit() {
+        let mut shard = Shard::new();
+        let members: String = (0..4000).map(|number| format!(" {number:01000}")).collect();
+        shard.run(&format!("SADD long{members}"));
+        shard.undo.clear();
+        let steps = |shard: &mut Shard| {
+            (0..1000).take_while(|_| shard.engine.maintain(shard.now_ms, 1).more).count()
+        };
+        steps(&mut shard);
+        shard.run("SADD long new");
+        let changed = shard.contents();
+        shard.undo.discard(&mut shard.engine);
+        assert!((2..1000).contains(&steps(&mut shard)));
+        assert!(shard.contents() == changed, "the shared pages stay");
     }
 
     #[test]

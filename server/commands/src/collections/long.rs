@@ -11,7 +11,7 @@
 
 use std::ops::Range;
 
-use velodrome_collections::steps::{ROWS_PER_STEP, SHORT_ROWS_MAX};
+use velodrome_collections::steps::SHORT_ROWS_MAX;
 use velodrome_collections::{Edits, Kind, View};
 use velodrome_engine::{Engine, Key, ValueRef};
 use velodrome_protocol::command::{
@@ -21,6 +21,7 @@ use velodrome_protocol::command::{
 use velodrome_protocol::resp::Encoder;
 
 use super::{geo, hashes, lists, merges, resolve_range, sort, sorted, streams, write_all_rows};
+use crate::limits::REMOVALS_PER_STEP_MAX;
 use crate::transfer::hash_key;
 use crate::{CommandEffects, ExecContext, Failure, ItemTransfer, engine_failure};
 
@@ -216,7 +217,7 @@ impl Removal {
         key: &Key<'_>,
         ctx: &ExecContext,
     ) -> Result<Option<u64>, Failure> {
-        let count = (self.len - self.removed).min(ROWS_PER_STEP as u64);
+        let count = (self.len - self.removed).min(REMOVALS_PER_STEP_MAX);
         let mut edits = Edits::new(Kind::Sorted);
         edits.cut(self.start, count);
         // It frees memory, so a full node must not refuse it halfway.
