@@ -151,6 +151,12 @@ impl Driver {
         Ok(())
     }
 
+    /// Whether [`Driver::next_event`] has anything to return.
+    #[inline]
+    pub fn has_events(&self) -> bool {
+        !self.hub.events.is_empty()
+    }
+
     /// Takes the next event. Take all of them before the next `poll`.
     #[inline]
     pub fn next_event(&mut self) -> Option<Event> {

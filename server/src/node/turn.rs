@@ -116,15 +116,18 @@ impl Turn<Driver> {
         self.shard.env.metrics.turn_times.start(thread_cpu_ns());
         let has_siblings = self.shard.env.node_state.shard_count() > 1;
         while !self.stopped() {
-            let poll_now = self.has_work()
-                || self.shard.awaits_other_shards() && self.spin.should_continue(mono_ns());
+            let (has_work, may_spin) = (self.has_work(), self.shard.awaits_other_shards());
             if has_siblings {
                 self.lend_store();
             }
             if let Some(sharing) = sharing.filter(|it| it.is_due(self.served_connections)) {
                 sharing.take_turns(rustix::thread::sched_getcpu(), mono_ns, std::thread::yield_now);
             }
-            self.wire.poll(if poll_now { Wait::Now } else { Wait::Until(self.stop_at_ns) })?;
+            if has_work {
+                self.wire.poll(Wait::Now)?;
+            } else if !(may_spin && self.spin_for_work()?) {
+                self.wire.poll(Wait::Until(self.stop_at_ns))?;
+            }
             if has_siblings {
                 self.await_store();
             }
@@ -138,6 +141,17 @@ impl Turn<Driver> {
         }
         self.shard.publish();
         Ok(())
+    }
+
+    /// Busy-polls for a short time, while the store stays lent. Returns whether work has arrived.
+    fn spin_for_work(&mut self) -> io::Result<bool> {
+        while self.spin.should_continue(mono_ns()) {
+            self.wire.poll(Wait::Now)?;
+            if self.wire.has_events() || self.endpoint.has_work() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Takes the store back. A borrower has it for the rest of one turn at most.
