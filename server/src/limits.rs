@@ -63,6 +63,10 @@ pub(crate) const OPS_PER_SLICE_MAX: usize = 256;
 /// Replies of one connection that may wait for other shards before its input is paused.
 pub(crate) const REPLIES_WAITING_MAX: usize = 1024;
 
+/// A connection with this many outstanding replies waits for that of its next transaction, whose size
+/// is unknown.
+pub(crate) const PIPELINED_REPLIES_MAX: usize = 256;
+
 /// Buffer capacity for waiting replies that a connection keeps while none wait.
 pub(crate) const REPLIES_CAPACITY_KEPT_BYTES: usize = 512;
 

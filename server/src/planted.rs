@@ -7,6 +7,8 @@ pub(crate) enum Bug {
     LateLock,
     /// A command on the client's shard overtakes those that the client has sent to others.
     Overtaking,
+    /// A pipeline goes on behind a script that may restart.
+    PipelinedRestart,
     /// A borrower overtakes the batches that are in transit to the store.
     SkippedBatches,
     /// Each step reads the clock again.

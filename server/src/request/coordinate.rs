@@ -39,7 +39,7 @@ pub(super) const LEFT_OUT: &str = "ERR the reply was dropped because client buff
                                    client-memory-max: request less at a time";
 
 impl Shard {
-    /// Runs a client's request as a transaction. Its connection runs nothing else until the reply.
+    /// Runs a client's request as a transaction.
     pub(super) fn transact(&mut self, session: &mut Session, work: Work, wire: &mut impl Wire) {
         let user = session.user.clone().filter(|_| !session.is_unrestricted);
         let is_exec = matches!(work, Work::Exec { .. });
@@ -60,7 +60,7 @@ impl Shard {
             (session.transaction, session.ran_transaction) = (Some(id), true);
             session.is_blocking = self.worker.transaction(id).blocking.is_some();
             self.env.metrics.runs_elsewhere = true;
-            return;
+            return self.continue_pipeline(session);
         };
         self.conclude(id, &reply);
         self.env.budget.add_output(reply.bytes.len());
@@ -153,11 +153,7 @@ impl Shard {
             && let Some(id) = self.worker.transactions.next_runnable()
         {
             if std::mem::take(&mut self.worker.transaction(id).is_between_attempts) {
-                let (view, attempt) = (self.view(), self.worker.transactions.next_attempt(id));
-                let link = &self.worker.transaction(id).link;
-                link.get().view = view;
-                link.get().next_attempt = attempt;
-                self.check_announcement(id);
+                self.prepare_next_attempt(id);
             }
             let now_ns = match self.drive(id, Start::Later, wire) {
                 Some(reply) => {
@@ -166,9 +162,33 @@ impl Shard {
                     self.hand_over_reply(id, reply, wire);
                     now_ns
                 }
-                None => wire.now_ns(),
+                None => {
+                    self.continue_after_commit(id);
+                    wire.now_ns()
+                }
             };
             self.env.budget.check_time(now_ns);
+        }
+    }
+
+    fn prepare_next_attempt(&mut self, id: TransactionId) {
+        let (view, attempt) = (self.view(), self.worker.transactions.next_attempt(id));
+        let link = &self.worker.transaction(id).link;
+        link.get().view = view;
+        link.get().next_attempt = attempt;
+        self.check_announcement(id);
+    }
+
+    /// Lets the connection of a transaction go on if that has committed.
+    fn continue_after_commit(&mut self, id: TransactionId) {
+        if let Transaction {
+            has_committed: true, recipient: Recipient::Client { conn, .. }, ..
+        } = *self.worker.transaction(id)
+            && let Some(mut session) = self.worker.take_session(conn)
+        {
+            self.continue_pipeline(&mut session);
+            self.worker.put_session(session);
+            self.worker.wake(conn);
         }
     }
 
@@ -259,7 +279,14 @@ impl Shard {
                 }
             }
             Action::Park(parked) => self.park(id, parked),
-            Action::Commit(side_effects) => self.publish_side_effects(id, side_effects),
+            Action::Commit(side_effects) => {
+                self.worker.transaction(id).has_committed = true;
+                self.publish_side_effects(id, side_effects);
+            }
+            Action::RestartAt(position) => {
+                self.prepare_next_attempt(id);
+                *start = Start::At(position);
+            }
             Action::Yield => {
                 self.check_busy_threshold(id);
                 self.env.budget.end_slice();
@@ -683,7 +710,9 @@ impl Shard {
         match self.conclude(id, &reply) {
             Recipient::Client { conn, reply_index } => {
                 let Some(mut session) = self.worker.take_session(conn) else { return };
-                (session.transaction, session.is_blocking) = (None, false);
+                if session.transaction == Some(id) {
+                    (session.transaction, session.is_blocking) = (None, false);
+                }
                 let reply_index = reply_index.expect("it has waited");
                 if !(is_lost(&reply.bytes) && close_instead(&self.env, &mut session, reply_index)) {
                     session.replies.fill(reply_index, reply);

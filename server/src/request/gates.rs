@@ -232,15 +232,22 @@ impl Shard {
         })
     }
 
-    /// Whether a command must wait for a later turn. Before a client subscribes, it must have all
-    /// earlier replies, because a message could overtake them. What has to do with users waits until
-    /// earlier changes of users are done. Publishers wait while other shards have
-    /// too many messages to deliver.
+    /// Whether a command must wait for a later turn.
+    ///
+    /// Some need all earlier replies: a subscriber's messages could overtake them, and users, scripts
+    /// and snapshots are not ordered by locks. Publishers wait while other shards have too many
+    /// messages to deliver.
     pub(crate) fn postpones(&self, session: &Session, command: &Command<'_>) -> bool {
         match command {
             Command::Subscribe { .. }
             | Command::Unsubscribe { .. }
             | Command::Acl(_)
+            | Command::Script(_)
+            | Command::Function(_)
+            | Command::Save
+            | Command::BgSave
+            | Command::BgRewriteAof
+            | Command::Shutdown(_)
             | Command::Sync
             | Command::Auth { .. }
             | Command::Hello(_) => !session.replies.is_empty(),

@@ -81,15 +81,23 @@ impl Shard {
     }
 
     fn may_exec_inline(&self, session: &Session, queued: &MultiQueue) -> bool {
+        !(self.store.replication.is_enabled() || self.store.awaits_log())
+            && session.watching.iter().all(|(shard, slot)| self.env.routes.core(*slot) == *shard)
+            && self.is_in_order(session)
+            && self.is_self_contained(session, queued)
+    }
+
+    /// Whether a transaction is short, needs only its own slots, has nothing to undo, and is not
+    /// observed.
+    #[inline]
+    pub(super) fn is_self_contained(&self, session: &Session, queued: &MultiQueue) -> bool {
         let is_plain = !(queued.has_error || queued.needs_coordinator);
         let is_short = queued.commands.len() <= COMMANDS_PER_ROUND_MAX
             && queued.args.len_bytes() < HEAVY_VALUE_BYTES;
         is_plain
             && is_short
-            && !(self.worker.restricted || self.store.replication.is_enabled() || self.store.awaits_log())
+            && !self.worker.restricted
             && session.tracking.is_none()
-            && session.watching.iter().all(|(shard, slot)| self.env.routes.core(*slot) == *shard)
-            && self.is_in_order(session)
             && !(queued.has_multi_key && queued.requests().any(|args| self.needs_rounds(args)))
             && !(self.worker.has_awaited_slots && queued.slots().any(|slot| self.is_awaited_slot(slot)))
             // The user's rights may have changed since the commands were queued.

@@ -18,6 +18,7 @@
 //! | `multi` | `MULTI` and `WATCH` |
 //! | `inline_command`, `inline_exec`, `inline_scan`, `inline_transaction` | short transactions in stores that this shard has acquired |
 //! | `coordinate`, `blocked` | polls transactions; registers and wakes blocked clients |
+//! | `pipelining` | when a connection goes on before its transaction has replied |
 //! | `participate`, `operations` | locks, steps and commit; one operation of a step |
 //! | `long_command` | operations on thousands of elements, which must not stall the shard |
 //! | `distributed`, `atomic_commit` | steps from a coordinator on another node; commit across groups |
@@ -37,6 +38,7 @@ mod long_command;
 mod multi;
 mod operations;
 mod participate;
+mod pipelining;
 mod remote;
 mod run;
 mod send;

@@ -152,6 +152,7 @@ impl Shard {
             self.unwatch(session);
             return self.fail(session, if spans_nodes { SPANS_NODES } else { ABORTED }, wire);
         }
+        queued.keeps_position = self.pipelines_exec(session, &queued);
         let watched = std::mem::take(&mut session.watching);
         self.transact(session, Work::Exec { queued, watched }, wire);
     }

@@ -248,7 +248,7 @@ impl Shard {
         }
         if let Command::Eval { keys, .. } = command {
             if !self.try_transaction_inline(session, &Call::of_client(spec, command, args), wire) {
-                self.place_script(session, spec, *keys, args, wire);
+                self.place_script(session, spec, (command, *keys), args, wire);
             }
             return;
         }
@@ -375,7 +375,7 @@ impl Shard {
         &mut self,
         session: &mut Session,
         spec: &'static Spec,
-        keys: Keys<'_>,
+        (script, keys): (&Command<'_>, Keys<'_>),
         args: Args<'_>,
         wire: &mut impl Wire,
     ) {
@@ -399,7 +399,15 @@ impl Shard {
             && session.tracking.is_none()
             && !self.worker.sessions.monitor_buffer.is_enabled
             && !self.env.logs_script_calls();
-        if home != self.env.id && has_home && is_plain {
+        let (may_forward, is_own) = (has_home && is_plain, home == self.env.id);
+        // Only its coordinator learns of a script's commit, and can go on before the fsync.
+        let awaits_fsync = self.store.awaits_log() && !self.env.routes.is_clustered();
+        if may_forward
+            && !(is_own && self.is_in_order(session))
+            && self.pipelines_script(session, script, keys)
+        {
+            self.send_request(session, home, first, spec, args);
+        } else if may_forward && !is_own && !awaits_fsync {
             self.send_request(session, home, first, spec, args);
             // The script may restart at a later position, and must still precede the next request.
             if session.postponed == Postponed::None {

@@ -65,8 +65,8 @@ impl ReplyMode {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Postponed {
     None,
-    /// It could overtake the current one, which is a forwarded script, or large and in transit to
-    /// another node. So it waits for all earlier replies.
+    /// It could overtake the current one, which is a forwarded script that may restart, or large and
+    /// in transit to another node. So it waits for all earlier replies.
     Next,
     /// The current one has not run, and waits for all earlier replies.
     This,
@@ -102,6 +102,8 @@ pub(crate) struct MultiQueue {
     pub(crate) flags: Flags,
     /// A command was rejected while queueing, so EXEC will abort.
     pub(crate) has_error: bool,
+    /// The connection's next commands do not wait for it, so it must not restart.
+    pub(crate) keeps_position: bool,
     /// EXEC as the client has spelt it, for MONITOR.
     pub(crate) exec_name: [u8; 4],
 }
@@ -220,7 +222,7 @@ pub(crate) struct Session {
     /// Narrower than the whole cluster for cluster-aware clients, which route requests themselves.
     pub(crate) scope: Scope,
     pub(crate) reply_mode: ReplyMode,
-    /// The transaction in progress. The next command runs only after its reply.
+    /// The transaction for which the next command waits; see `request/pipelining.rs`.
     pub(crate) transaction: Option<TransactionId>,
     /// That transaction is a blocking command.
     pub(crate) is_blocking: bool,

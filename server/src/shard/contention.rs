@@ -49,7 +49,7 @@ pub(crate) struct Contention {
 impl Contention {
     /// Counts commands that could as well be forwarded.
     ///
-    /// A script counts only while it waits for a store, because forwarded scripts are not batched.
+    /// A script counts only while it waits for a store, because some are forwarded one at a time.
     /// If scripts never counted, their predicted speed-up on 64 shards would be 7 instead of 50.
     #[inline]
     pub(crate) fn count_foreign_keys(&mut self, count: u32) {

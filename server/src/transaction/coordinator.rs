@@ -113,7 +113,8 @@ impl Coordinator {
         let (mut has_lost_key, mut locking) = (false, Locking::AtOnce);
         loop {
             self.link.get().begin_attempt();
-            let rollback = match has_lost_key || job.has_independent_keys() {
+            let rollback = match has_lost_key || job.has_independent_keys() || job.keeps_position()
+            {
                 true => Rollback::IfStuck,
                 false => Rollback::AlsoForEviction,
             };
@@ -125,6 +126,7 @@ impl Coordinator {
                 |text: &str| Outcome::Reply(Reply::of(job.caller.proto, |out| out.error(text)));
             let next = match abort {
                 Abort::TooLate | Abort::Conflict => {
+                    debug_assert!(!job.keeps_position(), "it has declared all its locks");
                     (restarts, locking) = (restarts + 1, Locking::InOrder);
                     let is_distributed = self.link.get().view.is_distributed;
                     if restarts >= if is_distributed { CLUSTER_RESTARTS_MAX } else { RESTARTS_MAX }
@@ -135,7 +137,11 @@ impl Coordinator {
                 }
                 Abort::Evicted => {
                     has_lost_key = true;
-                    Action::Restart
+                    let exchange = self.link.get();
+                    let may_stay =
+                        !exchange.view.is_replicated && !Bug::PipelinedRestart.is_planted();
+                    let position = exchange.position.filter(|_| may_stay);
+                    position.map_or(Action::Restart, Action::RestartAt)
                 }
                 Abort::NodeLost if !job.is_on_all_keys() => {
                     let bytes = node_lost_reply(job.may_write(), job.caller.proto);
@@ -172,7 +178,7 @@ impl Coordinator {
         let mut declared = job.declared().await;
         let plan = plan(job, &mut declared, (learnt, locking), &self.link.get().view)?;
         let mut rounds = Rounds::new(self.link.clone(), self.id, plan, job.watcher(), rollback);
-        if learnt.is_empty() {
+        if learnt.is_empty() && !job.keeps_position() {
             rounds.allow_guessed_clock();
         }
         let mut attempt = Attempt::new(self.link.clone(), self.host.clone(), self.id, job, rounds);

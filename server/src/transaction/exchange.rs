@@ -58,6 +58,8 @@ pub(crate) enum Action {
     AwaitAnnouncement,
     /// Renews the [`View`] for another attempt.
     Restart,
+    /// The same before anything else runs, so that an attempt on this shard alone keeps its position.
+    RestartAt(Position),
     /// Waits for a [`Wake`]. A client that is not registered with its keys polls.
     WaitForKeys {
         is_registered: bool,

@@ -134,6 +134,11 @@ impl Job {
         })
     }
 
+    /// Whether its connection's next commands do not wait for it, so that it must not restart.
+    pub(crate) fn keeps_position(&self) -> bool {
+        matches!(&self.work, Work::Exec { queued, .. } if queued.keeps_position)
+    }
+
     /// Whether the job is a command that asks each of its shards once.
     pub(crate) fn has_one_round(&self) -> bool {
         let is_bulk = self.command().is_some_and(|(_, command)| data::is_bulk(&command));

@@ -96,6 +96,8 @@ pub(crate) struct Transaction {
     pub(crate) blocking: Option<Blocking>,
     /// Its next poll begins another attempt, which needs the current view of the shard.
     pub(crate) is_between_attempts: bool,
+    /// It only waits until its changes will last.
+    pub(crate) has_committed: bool,
     future: Pin<Box<dyn Future<Output = Reply>>>,
     state: State,
     counted_bytes: usize,
@@ -189,6 +191,7 @@ impl Transaction {
             since_ns,
             blocking,
             is_between_attempts: false,
+            has_committed: false,
             future,
             state,
             counted_bytes,

@@ -1,4 +1,4 @@
-//! A job queue on a full `noeviction` node.
+//! Full nodes, mainly a job queue with `noeviction`.
 //!
 //! A request is either refused without any effect or runs to its end, so the history without the
 //! refused requests must be serializable. That also shows that no job is lost.
@@ -8,10 +8,10 @@ use rand::rngs::SmallRng;
 
 use super::checker::assert_serializable;
 use super::client::Operation;
-use super::each_node;
 use super::keys::{Keys, Placement, declare, pick};
 use super::node::Node;
 use super::request::{Request, Step};
+use super::{each_config, each_node};
 use crate::simulation::actor::Reply;
 use crate::simulation::node::SimConfig;
 
@@ -156,5 +156,26 @@ pub(super) fn memory_is_admitted_once() {
         check_admission(node, &workers, shortage);
         check_streams_drain(node, &streams);
         node.query(&[format!("CONFIG SET maxmemory {limit_bytes}")]);
+    });
+}
+
+/// A script restarts if a key that it has written is evicted. Between its attempts, the key is absent.
+#[test]
+pub(super) fn an_eviction_does_not_reorder_a_pipeline() {
+    each_config("eviction", 24, |seed, sim_config| {
+        let items_max = Some(2 * sim_config.shards as u64);
+        let node = &mut Node::new(seed, SimConfig { items_max, ..sim_config });
+        let placement = Placement::new(node);
+        let key = placement.key("k", &mut node.rng);
+        let declared: Vec<_> = (0..16).map(|count| "f".repeat(count) + &key).collect();
+        let append = |key| Step::Call(format!("APPEND {key} v"));
+        let appends = declared.iter().chain([&key]).map(append);
+        let steps = [Step::Spin].into_iter().chain(appends).collect();
+        let requests = vec![Request::Script { declared, steps }, format!("EXISTS {key}").into()];
+        let shard = placement.client_shard(&mut node.rng);
+        let client = node.connect(shard, requests, 2);
+        node.run();
+        let exists = node.client(client).history()[1].reply();
+        assert_eq!(exists, Some(&Reply::Integer(1)), "{}", node.describe(&[client]));
     });
 }

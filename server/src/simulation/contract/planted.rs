@@ -28,6 +28,12 @@ fn skipped_mail_is_found() {
 }
 
 #[test]
+fn a_pipelined_restart_is_found() {
+    assert_found(Bug::PipelinedRestart, histories::pipelined_requests_take_effect_in_program_order);
+    assert_found(Bug::PipelinedRestart, memory::an_eviction_does_not_reorder_a_pipeline);
+}
+
+#[test]
 fn a_running_clock_is_found() {
     assert_found(Bug::RunningClock, expiry::transaction_reads_the_clock_once);
 }

@@ -196,3 +196,34 @@ pub(super) fn crash_leaves_all_of_a_transaction_or_none() {
         run_until_crash(node, &producers);
     });
 }
+
+#[test]
+fn a_pipeline_of_transactions_needs_one_fsync() {
+    const DEPTH: usize = 8;
+    each_config("one fsync", 24, |seed, sim_config| {
+        let node = &mut Node::new(seed, SimConfig { has_aof: true, ..sim_config });
+        let placement = Placement::new(node);
+        let keys = placement.keys("k", 3, &mut node.rng);
+        let request = |_| {
+            let commands = pick_two(&keys, &mut node.rng).map(|key| format!("INCR {key}"));
+            let commands = &commands[..node.rng.random_range(1..=2)];
+            if node.rng.random() {
+                return Request::Exec(commands.iter().map(Request::from).collect());
+            }
+            let declared = declare(commands, &mut node.rng);
+            Request::Script { declared, steps: commands.iter().cloned().map(Step::Call).collect() }
+        };
+        let requests = (0..DEPTH).map(request).collect();
+        let shard = placement.client_shard(&mut node.rng);
+        let client = node.connect(shard, requests, DEPTH);
+        let aof = node.turns[0].shard.env.node_state.aof.clone().expect("the log is on");
+        let writer = Writer::new(SimulatedDisk::default(), 1, 1, FILE_BYTES_MAX);
+        let mut aof_thread = AofThread::new(aof.clone(), writer);
+
+        node.settle();
+        assert_eq!(node.client(client).answered(), 0, "nothing is durable yet");
+        write_frame(node, &aof, &mut aof_thread).expect("the disk works");
+        node.settle();
+        assert_eq!(node.client(client).answered(), DEPTH, "{}", node.describe(&[client]));
+    });
+}

@@ -57,7 +57,7 @@ impl Request {
         match self {
             Self::Command(command) => vec![argv(command)],
             Self::Script { declared, steps } => {
-                let statements: String = steps.iter().map(Step::to_lua).collect();
+                let statements: String = steps.iter().map(|step| step.to_lua(declared)).collect();
                 let source = format!("local r = {{}} {statements}return r");
                 let head = ["EVAL".to_owned(), source, declared.len().to_string()];
                 vec![head.iter().chain(declared).map(|arg| arg.as_bytes().to_vec()).collect()]
@@ -83,14 +83,20 @@ impl Step {
         if let Self::Call(command) = self { Some(command) } else { None }
     }
 
-    fn to_lua(&self) -> String {
-        let quote = |command: &str| format!("'{}'", command.replace(' ', "','"));
+    /// Declared keys are taken from `KEYS`, so that some scripts provably use no others.
+    fn to_lua(&self, declared: &[String]) -> String {
+        let argument = |word: &str| match declared.iter().position(|key| key == word) {
+            Some(at) => format!("KEYS[{}]", at + 1),
+            None => format!("'{word}'"),
+        };
+        let quote = |command: &str| command.split(' ').map(argument).collect::<Vec<_>>().join(",");
         match self {
             Self::Call(command) => format!("r[#r+1] = redis.call({}) ", quote(command)),
             Self::Branch { key, even, odd } => format!(
-                "if (redis.call('GET','{key}') or 0) % 2 == 0 then {}else {}end ",
-                Self::Call(even.clone()).to_lua(),
-                Self::Call(odd.clone()).to_lua(),
+                "if (redis.call('GET',{}) or 0) % 2 == 0 then {}else {}end ",
+                argument(key),
+                Self::Call(even.clone()).to_lua(declared),
+                Self::Call(odd.clone()).to_lua(declared),
             ),
             Self::Pipe { from, to } => format!(
                 "local v = redis.call({}) r[#r+1] = v and redis.call({},v) ",

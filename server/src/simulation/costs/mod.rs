@@ -128,6 +128,24 @@ fn a_read_by_message_takes_one_round_trip() {
     assert_eq!(counts.batches, 10 * (2 * SHARDS as u64 - 1));
 }
 
+#[test]
+fn a_pipeline_by_message_does_not_wait_for_each_reply() {
+    let [key, other] = [1, 2].map(|shard| key_on(4, shard, "k"));
+    let batches = |request: &str, depth: usize| {
+        let numbered = |number: usize| request.replace('#', &number.to_string());
+        let pipeline = |_: &mut SmallRng| (0..depth).map(numbered).collect();
+        let costs = Costs::NOMINAL;
+        let load = Load { clients: 1, pause_ns: 20_000, lends: false, costs, pipeline };
+        let mut machine = Machine::new(4, load);
+        machine.run(1);
+        machine.run(10).batches / 10
+    };
+    let exec = |a: &str, b: &str| format!("MULTI\r\nINCR {a}\r\nINCR {b}\r\nEXEC");
+    assert_eq!(batches(&format!("EVAL \"{LOCK}\" 1 {key} me"), 16), 2);
+    assert_eq!(batches(&exec(&key, &key), 16), 2);
+    assert!(batches(&exec("a#", "b#"), 16) <= 4 * batches(&exec(&key, &other), 1));
+}
+
 /// The ceilings are for a hundred pipelines of each workload.
 fn check_saturated(shards: usize, popularity: Popularity, wake_ups: Ceilings, batches: Ceilings) {
     let exceeds = |(workload, (wake_ups, batches)): &(&'static str, (u64, u64))| {
@@ -148,20 +166,20 @@ fn check_saturated(shards: usize, popularity: Popularity, wake_ups: Ceilings, ba
 #[test]
 fn sixteen_saturated_shards_stay_within_their_ceilings() {
     let wake_ups = [20, 10, 10, 10, 10, 40, 10, 60, 30];
-    let batches = [10, 680, 680, 1680, 3150, 480, 2980, 130, 2080];
+    let batches = [10, 680, 680, 1680, 3150, 480, 680, 130, 2080];
     check_saturated(16, Popularity::Uniform, wake_ups, batches);
 }
 
 #[test]
 fn hot_keys_stay_within_their_ceilings() {
     let wake_ups = [20, 10, 10, 10, 10, 40, 20, 40, 160];
-    let batches = [10, 660, 660, 1440, 3160, 220, 2970, 200, 340];
+    let batches = [10, 660, 660, 1440, 3160, 220, 660, 200, 340];
     check_saturated(16, Popularity::Zipf, wake_ups, batches);
 }
 
 #[test]
 fn sixty_four_saturated_shards_stay_within_their_ceilings() {
     let wake_ups = [20, 10, 10, 10, 10, 70, 10, 60, 180];
-    let batches = [10, 1990, 1990, 2360, 12250, 130, 3680, 80, 1420];
+    let batches = [10, 1990, 1990, 2360, 12250, 130, 1990, 80, 1420];
     check_saturated(64, Popularity::Uniform, wake_ups, batches);
 }

@@ -1,0 +1,80 @@
+//! When a connection's next command may start although its transaction has no reply yet.
+//!
+//! Commands take effect in the order of their positions, and a transaction that restarts gets a later
+//! one. So a pipeline goes on as soon as the position is final:
+//!
+//! | transaction | its position is final |
+//! |---|---|
+//! | a short `EXEC` of commands on keys, without `WATCH` | when it requests its locks |
+//! | a forwarded script that provably uses only its declared keys | when it is sent |
+//! | any other on keys | when it commits, before the append-only log has it |
+//!
+//! In a cluster a failover can still abort it then, so the connection waits for the reply.
+
+use velodrome_protocol::command::{Command, Keys, Spec};
+use velodrome_ring::slot;
+
+use crate::limits::{PIPELINED_REPLIES_MAX, REPLY_COPIED_BYTES_MAX};
+use crate::planted::Bug;
+use crate::session::{MultiQueue, Session};
+use crate::shard::Shard;
+use crate::transaction::job::Work;
+
+impl Shard {
+    /// Whether the pipeline may go on while a coordinator runs this `EXEC`, which then must not
+    /// restart.
+    pub(super) fn pipelines_exec(&self, session: &Session, queued: &MultiQueue) -> bool {
+        self.may_run_ahead(session)
+            && session.watching.is_empty()
+            && !queued.may_be_long
+            && self.is_self_contained(session, queued)
+    }
+
+    /// Whether the pipeline may go on while the shard of its keys runs this script.
+    pub(super) fn pipelines_script(
+        &self,
+        session: &Session,
+        script: &Command<'_>,
+        keys: Keys<'_>,
+    ) -> bool {
+        // Serving a client that is blocked on several slots takes further locks.
+        let may_unblock = || keys.iter().any(|(key, _)| self.is_awaited_slot(slot(key)));
+        self.may_run_ahead(session)
+            && !self.worker.restricted
+            && !(self.worker.has_awaited_slots && may_unblock())
+            && (self.worker.host.script_of(script).is_ok_and(|it| it.uses_only_declared_keys)
+                || Bug::PipelinedRestart.is_planted())
+    }
+
+    /// Lets a connection go on if the position of its transaction has become final.
+    pub(super) fn continue_pipeline(&mut self, session: &mut Session) {
+        let Some(id) = session.transaction else { return };
+        let may_run_ahead = self.may_run_ahead(session) && !session.is_blocking;
+        let transaction = self.worker.transaction(id);
+        let is_final = match &transaction.job.work {
+            Work::Exec { queued, .. } if queued.keeps_position => {
+                session.last_send = self.env.mail.order.outgoing();
+                true
+            }
+            // Its end would also end the client's next WATCH.
+            Work::Exec { watched, .. } if !watched.is_empty() => false,
+            Work::Command { .. } if !transaction.job.command().is_some_and(is_on_keys) => false,
+            _ => {
+                let is_short = transaction.link.get().copied_bytes() <= REPLY_COPIED_BYTES_MAX;
+                may_run_ahead && transaction.has_committed && is_short
+            }
+        };
+        if is_final {
+            (session.transaction, session.ran_transaction) = (None, false);
+        }
+    }
+
+    fn may_run_ahead(&self, session: &Session) -> bool {
+        !self.env.routes.is_clustered() && session.replies.len() < PIPELINED_REPLIES_MAX
+    }
+}
+
+/// Whether a command changes nothing but keys. Others, such as `WATCH`, take effect with their reply.
+fn is_on_keys((spec, command): (&Spec, Command<'_>)) -> bool {
+    matches!(command, Command::Eval { .. }) || spec.touches_keys() && !spec.keys.is_empty()
+}
