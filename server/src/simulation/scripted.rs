@@ -321,6 +321,16 @@ fn tiny_maxmemory_rejects_writes_or_evicts() {
 }
 
 #[test]
+fn flushing_scripts_does_not_overtake_their_calls() {
+    let sha1 = "a79a73d4efb6d4d8861290b54f6770d6422c2144";
+    let calls = keys().map(|key| format!("EVALSHA {sha1} 1 {key}"));
+    let mut exchanges = vec![("SCRIPT LOAD return(redis.call('incr',KEYS[1]))", bulk(sha1))];
+    exchanges.extend(calls.iter().map(|call| (call.as_str(), Reply::Integer(1))));
+    exchanges.push(("SCRIPT FLUSH", ok()));
+    check(&exchanges);
+}
+
+#[test]
 fn scan_page_continues_on_the_next_shard() {
     let [a, b, c, d] = keys();
     let page = |keys: &[&String]| {
