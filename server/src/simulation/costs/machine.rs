@@ -18,9 +18,8 @@ use crate::simulation::wire::SimulatedWire;
 const POLL_NS: u64 = 800;
 const WAKE_UP_NS: u64 = 12_000;
 const LOAN_NS: u64 = 300;
-/// What the receiver pays for a batch, and for each request and each other message in it.
+/// What the receiver pays for a batch, and for each message in it that is no request.
 const BATCH_NS: u64 = 300;
-const REQUEST_NS: u64 = 200;
 const MESSAGE_NS: u64 = 1_000;
 const STEPS_MAX: u64 = 20_000_000;
 
@@ -43,12 +42,15 @@ pub(super) struct Costs {
     pub(super) socket_ns: u64,
     /// A command, or a call of a script, with its cache misses.
     pub(super) command_ns: u64,
+    /// What forwarding adds to a request.
+    pub(super) forward_ns: u64,
     /// What a pipeline costs a load generator on the last shard's CPU; `None` for remote clients.
     pub(super) generator_ns: Option<u64>,
 }
 
 impl Costs {
-    pub(super) const NOMINAL: Self = Self { socket_ns: 5_000, command_ns: 400, generator_ns: None };
+    pub(super) const NOMINAL: Self =
+        Self { socket_ns: 5_000, command_ns: 400, forward_ns: 200, generator_ns: None };
 }
 
 /// What the shards have done beyond serving their own clients.
@@ -277,7 +279,7 @@ impl Cpu {
         let received = self.turn.endpoint().received;
         let work_ns = uncounted(|| self.turn.shard.env.metrics.calls.sum()) * costs.command_ns
             + received.batches * BATCH_NS
-            + received.requests * REQUEST_NS
+            + received.requests * costs.forward_ns
             + received.messages * MESSAGE_NS;
         work_ns - std::mem::replace(&mut self.work_ns, work_ns)
     }

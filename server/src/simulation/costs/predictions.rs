@@ -2,15 +2,21 @@
 //!
 //! Only the record's single-shard rows are inputs. Its rows for two shards check the model.
 
+use rand::SeedableRng;
+use rand::rngs::SmallRng;
 use serde_json::Value;
 
 use super::machine::{Costs, Counts};
-use super::{Run, WORKLOADS};
+use super::{Popularity, Run, WORKLOADS, pipeline};
 
-const RECORD: &str =
-    include_str!("../../../../bench/records/amd-epyc-2cpu-linux-7.3/2026-12-29-48e9dfe-scale.json");
+const RECORD: &str = include_str!(
+    "../../../../bench/records/intel-xeon-2cpu-linux-7.3/2026-12-29-1f2273f-scale.json"
+);
 /// The record's `--connections-per-core`.
 const CLIENTS_PER_SHARD: usize = 25;
+/// A forwarded request is copied, and decoded by both shards. In a profile of two shards, that takes
+/// 1 µs for a script call of 130 bytes.
+const FORWARDED_BYTE_NS: u64 = 6;
 /// For each of the workloads: its table in the record, and its pipeline depth.
 const ROWS: [(&str, u32); WORKLOADS.len()] = [
     ("get", 1),
@@ -58,7 +64,15 @@ fn calibrated(workload: &'static str) -> Costs {
     let Counts { pipelines, commands, .. } = Run::saturated(workload, 1).counts();
     let commands_ns = (measured(workload, 1).server_ns - socket_ns) * pipelines as f64;
     let command_ns = (commands_ns / commands as f64) as u64;
-    Costs { socket_ns: socket_ns as u64, command_ns, generator_ns: None }
+    let forward_ns = Costs::NOMINAL.forward_ns + FORWARDED_BYTE_NS * forwarded_len(workload);
+    Costs { socket_ns: socket_ns as u64, command_ns, forward_ns, generator_ns: None }
+}
+
+/// The length of a request, or of one key's part of it.
+fn forwarded_len(workload: &str) -> u64 {
+    let request = &pipeline(workload, Popularity::Uniform, &mut SmallRng::seed_from_u64(1))[0];
+    let parts = if request.starts_with("MGET") { request.matches(' ').count() } else { 1 };
+    (request.len() / parts) as u64
 }
 
 fn pipelines_per_s(run: Run) -> f64 {
@@ -67,7 +81,7 @@ fn pipelines_per_s(run: Run) -> f64 {
 }
 
 #[test]
-fn two_shards_that_share_a_cpu_with_the_load_are_mostly_predicted_within_a_quarter() {
+fn two_shards_that_share_a_cpu_with_the_load_are_predicted_within_a_quarter() {
     let is_off = |workload: &&'static str| {
         let generator_ns = Some(measured(workload, 1).generator_ns as u64);
         let predicted = pipelines_per_s(Run {
@@ -82,8 +96,7 @@ fn two_shards_that_share_a_cpu_with_the_load_are_mostly_predicted_within_a_quart
         (ratio - 1.0).abs() > 0.25
     };
     let off: Vec<_> = WORKLOADS.into_iter().filter(is_off).collect();
-    // PERFORMANCE.md names this exception.
-    assert_eq!(off, ["get-16"], "the mispredicted workloads");
+    assert!(off.is_empty(), "mispredicted: {off:?}");
 }
 
 #[test]
