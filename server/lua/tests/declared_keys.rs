@@ -18,7 +18,7 @@ fn locks_rate_limiters_and_counters_are_proven() {
         "local call = redis.call for i = 1, #KEYS do call('incr', KEYS[i]) end",
         "for _, field in ipairs(ARGV) do server.call('hdel', KEYS[1], field:lower()) end",
         "return redis.call('hset', KEYS[1], unpack(ARGV))",
-        "return redis.call('mset', KEYS[1], 'a', KEYS[2], cjson.encode(ARGV))",
+        "return redis.call('mset', KEYS[1], 'a', KEYS[2], (cjson.encode(ARGV)))",
         "return redis.call('lmove', KEYS[1], KEYS[2], 'left', 'right')",
         "#!lua flags=no-writes\nreturn redis.call('get', KEYS[1])",
     ] {
@@ -38,6 +38,7 @@ fn a_script_that_may_reach_another_key_is_not_proven() {
         "redis.call(unpack(ARGV))",
         "redis.call('del', KEYS[1], unpack(ARGV))",
         "redis.call('mset', KEYS[1], 'a', 'k', 'b')",
+        "redis.call('mset', KEYS[1], string.byte(ARGV[1], 1, 3))",
         "redis.call('rename', KEYS[1], 'k')",
         "local key = KEYS[1] for _ = 1, 2 do key = redis.call('get', key) end",
         "local key = KEYS[1] while ARGV[1] do redis.call('get', key) key = 'k' end",
