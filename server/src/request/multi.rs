@@ -152,7 +152,8 @@ impl Shard {
             self.unwatch(session);
             return self.fail(session, if spans_nodes { SPANS_NODES } else { ABORTED }, wire);
         }
-        queued.keeps_position = self.pipelines_exec(session, &queued);
+        queued.keeps_position =
+            self.pipelines_exec(session, &queued) && self.is_self_contained(session, &queued);
         let watched = std::mem::take(&mut session.watching);
         self.transact(session, Work::Exec { queued, watched }, wire);
     }

@@ -21,13 +21,10 @@ use crate::shard::Shard;
 use crate::transaction::job::Work;
 
 impl Shard {
-    /// Whether the pipeline may go on while a coordinator runs this `EXEC`, which then must not
-    /// restart.
+    /// Whether the pipeline may go on while a coordinator runs this `EXEC`, provided that it is
+    /// self-contained. It then must not restart.
     pub(super) fn pipelines_exec(&self, session: &Session, queued: &MultiQueue) -> bool {
-        self.may_run_ahead(session)
-            && session.watching.is_empty()
-            && !queued.may_be_long
-            && self.is_self_contained(session, queued)
+        self.may_run_ahead(session) && session.watching.is_empty() && !queued.may_be_long
     }
 
     /// Whether the pipeline may go on while the shard of its keys runs this script.
