@@ -9,6 +9,8 @@
 //! sparse:  00 6 bits: zero run    01 14 bits: zero run    1 5 bits │ 2 bits: value, run length
 //! ```
 
+mod dense;
+
 use std::cmp::Reverse;
 use std::ops::Range;
 
@@ -168,7 +170,7 @@ impl Registers {
             }),
             Encoded::Dense(bytes) => {
                 self.is_dense = true;
-                merge_dense(&mut self.values, bytes);
+                dense::merge(&mut self.values, bytes);
                 Ok(())
             }
         }
@@ -190,7 +192,7 @@ impl Registers {
         }
         let mut bytes = header(false);
         bytes.resize(DENSE_LEN, 0);
-        pack(&self.values, &mut bytes[HEADER_LEN..]);
+        dense::encode(&self.values, &mut bytes[HEADER_LEN..]);
         bytes
     }
 }
@@ -204,7 +206,7 @@ impl Histogram {
         match encoded {
             Encoded::Dense(bytes) => {
                 let mut values = vec![0; REGISTERS];
-                merge_dense(&mut values, bytes);
+                dense::merge(&mut values, bytes);
                 Ok(Self::of_values(&values))
             }
             Encoded::Sparse(runs) => {
@@ -216,18 +218,18 @@ impl Histogram {
         }
     }
 
+    /// Few values occur, so a vectorised pass for each takes a third of the time of a scalar one.
     fn of_values(values: &[u8]) -> Self {
-        // Neighbours often have the same value, and would wait for each other's increments.
-        let mut lanes = [[0_u32; 64]; 8];
-        for group in values.as_chunks::<8>().0.iter().filter(|group| **group != [0; 8]) {
-            lanes
-                .iter_mut()
-                .zip(group)
-                .for_each(|(lane, value)| lane[usize::from(value & 63)] += 1);
-        }
-        let mut counts: [u32; 64] =
-            std::array::from_fn(|value| lanes.iter().map(|it| it[value]).sum());
-        counts[0] = REGISTERS as u32 - counts[1..].iter().sum::<u32>();
+        let (mut counts, mut uncounted) = ([0; 64], REGISTERS as u32);
+        vectorised(
+            #[inline(always)]
+            || {
+                for (count, value) in counts.iter_mut().zip(0..) {
+                    *count = if uncounted > 0 { count_equal(values, value) } else { 0 };
+                    uncounted -= *count;
+                }
+            },
+        );
         Self(counts)
     }
 
@@ -244,34 +246,16 @@ impl Histogram {
     }
 }
 
-/// Raises decoded registers to their values in the dense encoding.
-fn merge_dense(values: &mut [u8], dense: &[u8]) {
-    let groups = values.as_chunks_mut().0.iter_mut().zip(dense.as_chunks().0);
-    let raise = |value: &mut u8, bits: u8| *value = (bits & 63).max(*value);
-    vectorised(
-        #[inline(always)]
-        || {
-            for ([first, second, third, fourth], &[a, b, c]) in groups {
-                raise(first, a);
-                raise(second, a >> 6 | b << 2);
-                raise(third, b >> 4 | c << 4);
-                raise(fourth, c >> 2);
-            }
-        },
-    );
-}
-
-/// Writes the dense encoding.
-fn pack(values: &[u8], dense: &mut [u8]) {
-    let groups = dense.as_chunks_mut().0.iter_mut().zip(values.as_chunks().0);
-    vectorised(
-        #[inline(always)]
-        || {
-            for ([first, second, third], &[a, b, c, d]) in groups {
-                (*first, *second, *third) = (a | b << 6, b >> 2 | c << 4, c >> 4 | d << 2);
-            }
-        },
-    );
+/// How many registers have this value.
+#[inline(always)]
+fn count_equal(values: &[u8], value: u8) -> u32 {
+    const LANES: usize = 128;
+    const { assert!(REGISTERS / LANES <= u8::MAX as usize) };
+    let mut counts = [0_u8; LANES];
+    for row in values.as_chunks::<LANES>().0 {
+        counts.iter_mut().zip(row).for_each(|(count, other)| *count += u8::from(*other == value));
+    }
+    counts.iter().map(|count| u32::from(*count)).sum()
 }
 
 /// An element's register index and value.
