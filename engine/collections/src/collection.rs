@@ -1,6 +1,6 @@
 //! A mutable collection.
 
-use crate::batch::{join_inserts, rewrite};
+use crate::batch::{Rewrite, join_inserts};
 use crate::defragment::ARC_HEADER_LEN;
 use crate::edit::Edit;
 use crate::intset::{is_integer, sorted_intset};
@@ -149,8 +149,8 @@ impl Collection {
 
     /// Applies encoded edits, stopping at the first malformed one.
     pub fn apply(&mut self, edits: &[u8]) {
-        if let Some(flat) = rewrite(self.view(), edits) {
-            *self = Self::read(self.kind, self.seed, &flat);
+        if let Some(rewritten) = Rewrite::of(self.view(), edits) {
+            *self = rewritten.to_collection();
             return;
         }
         let mut edits = Edit::all(self.kind, edits).peekable();
@@ -178,24 +178,21 @@ impl Collection {
         tree_config(self.kind, self.form, self.seed)
     }
 
-    /// Applies an operation to the page of a row.
-    fn change(&mut self, row: &Row<'_>, op: PageOp<'_>) {
+    /// Applies an operation to the page of a row. Returns the change in the number of rows.
+    fn change(&mut self, row: &Row<'_>, op: PageOp<'_>) -> i64 {
         let config = self.config();
-        self.tree.change(config, config.seek_to(row), op);
+        self.tree.change(config, config.seek_to(row), op)
     }
 
     /// Inserts or replaces a member or field, as for `SADD`, `HSET` or `ZADD`, and updates the
     /// secondary index and the encoding.
     fn put(&mut self, new: &EncodedRow<'_>) {
         let Row { name, score, .. } = new.row;
-        let old_score = self.score_of(name);
-        if let Some(old_score) = old_score.filter(|_| self.kind == Kind::Sorted) {
-            if old_score == score {
-                return;
-            }
-            let old = Row::scored(name, old_score);
-            self.change(&old, PageOp::Remove(&old));
-        }
+        let old_score = if self.kind == Kind::Sorted {
+            self.take_member(name)
+        } else {
+            self.indexed_expiry(name)
+        };
         self.reindex(name, old_score, Some(score));
         self.change(&new.row, PageOp::Put(new));
         let form = form_with(self.kind, self.form, &new.row, self.len());
@@ -222,10 +219,14 @@ impl Collection {
     }
 
     fn remove(&mut self, name: &[u8]) {
-        let old_score = self.score_of(name);
+        let old_score = if self.kind == Kind::Sorted {
+            self.take_member(name)
+        } else {
+            let (expiry, old) = (self.indexed_expiry(name), Row::named(name));
+            self.change(&old, PageOp::Remove(&old));
+            expiry
+        };
         self.reindex(name, old_score, None);
-        let old = Row::scored(name, old_score.unwrap_or_default());
-        self.change(&old, PageOp::Remove(&old));
     }
 
     /// Removes up to `count` elements starting at `rank`, as for `LTRIM` or `ZREMRANGEBYRANK`.
@@ -249,13 +250,24 @@ impl Collection {
         }
     }
 
-    /// The score or the expiry time of a row, if it exists and that is needed to change it.
-    fn score_of(&self, name: &[u8]) -> Option<f64> {
-        let is_needed = self.kind == Kind::Sorted || self.scores.is_some();
-        is_needed.then(|| self.view().get(name)).flatten().map(|row| row.score)
+    /// Removes the row of a sorted set's member, but not its index entry. Returns its score.
+    fn take_member(&mut self, name: &[u8]) -> Option<f64> {
+        let mut tried = 0;
+        loop {
+            let old = Row::scored(name, self.view().candidate_scores(name).nth(tried)?);
+            if self.change(&old, PageOp::Remove(&old)) < 0 {
+                return Some(old.score);
+            }
+            tried += 1;
+        }
     }
 
-    /// Updates the secondary index for a row whose score or expiry time is about to change.
+    /// The expiry time of a field, if it exists and the hash has an index of these.
+    fn indexed_expiry(&self, name: &[u8]) -> Option<f64> {
+        self.scores.as_ref().and_then(|_| self.view().get(name)).map(|row| row.score)
+    }
+
+    /// Updates the secondary index for a row whose score or expiry time changes.
     fn reindex(&mut self, name: &[u8], old: Option<f64>, new: Option<f64>) {
         let is_first_ttl =
             self.kind == Kind::Hash && self.form & HAS_EXPIRY == 0 && new > Some(0.0);
@@ -391,5 +403,38 @@ pub(crate) fn encoding(kind: Kind, form: u8, flat_len: u64) -> &'static str {
         (Kind::Hash, _) if form == TABLE | HAS_EXPIRY => "hashtable",
         (Kind::Hash, _) if form & HAS_EXPIRY != 0 => "listpackex",
         _ => "listpack",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::HashMap;
+
+    use super::*;
+    use crate::Edits;
+
+    #[test]
+    fn members_with_the_same_hash_are_kept_apart() {
+        let mut seen = HashMap::new();
+        let collision =
+            |name: String| seen.insert(hash(7, name.as_bytes()), name.clone()).zip(Some(name));
+        let (one, other) = (0..1 << 20).map(|it| format!("m{it}")).find_map(collision).unwrap();
+        let mut sorted = Collection::read(Kind::Sorted, 7, b"");
+        let mut edit = |name: &str, score: Option<f64>| {
+            let mut edits = Edits::new(Kind::Sorted);
+            match score {
+                Some(score) => edits.put(&Row::scored(name.as_bytes(), score)),
+                None => edits.remove(name.as_bytes()),
+            }
+            sorted.apply(edits.as_bytes());
+            [&one, &other].map(|name| sorted.view().rank_of(name.as_bytes()))
+        };
+        (0..1000).for_each(|number| _ = edit(&number.to_string(), Some(0.0)));
+        assert_eq!(edit(&one, Some(1.0)), [Some((1000, 1.0)), None]);
+        assert_eq!(edit(&other, None), [Some((1000, 1.0)), None]);
+        assert_eq!(edit(&other, Some(2.0)), [Some((1000, 1.0)), Some((1001, 2.0))]);
+        assert_eq!(edit(&one, Some(3.0)), [Some((1001, 3.0)), Some((1000, 2.0))]);
+        assert_eq!(edit(&other, Some(-1.0)), [Some((1001, 3.0)), Some((0, -1.0))]);
+        assert_eq!(edit(&one, None), [None, Some((0, -1.0))]);
     }
 }

@@ -1,6 +1,6 @@
 //! Edits of a collection in its flat form, without building a tree for it.
 
-use crate::batch::{NAMES_MIN, rewrite};
+use crate::batch::{NAMES_MIN, Rewrite};
 use crate::collection::{Collection, FLAT_LEN_MAX, HAS_EXPIRY, form_with, tree_config};
 use crate::edit::Edit;
 use crate::page::{PageOp, PageView};
@@ -20,7 +20,11 @@ pub fn edit_flat(
         flat.push(0);
     }
     let are_many = Edit::all(kind, edits).nth(NAMES_MIN - 1).is_some();
-    if are_many && let Some(rewritten) = rewrite(View::flat(kind, seed, flat), edits) {
+    if are_many && let Some(rewrite) = Rewrite::of(View::flat(kind, seed, flat), edits) {
+        if rewrite.needs_pages() {
+            return Some(rewrite.to_collection());
+        }
+        let rewritten = rewrite.to_flat();
         if rewritten.len() > FLAT_LEN_MAX {
             return Some(Collection::read(kind, seed, &rewritten));
         }

@@ -3,7 +3,7 @@
 use core::cmp::Ordering;
 
 use crate::collection::{INTSET, INTSET_LEN_MAX};
-use crate::row::{Kind, Layout, Rows};
+use crate::row::{Kind, Rows};
 
 /// Sorts the flat form of an intset; `None` if it is not an intset or already sorted. Earlier
 /// releases write intsets in any order.
@@ -13,11 +13,14 @@ pub fn sorted_intset(flat: &[u8]) -> Option<Vec<u8>> {
     if flat.first() != Some(&INTSET) || rows.is_sorted_by(|a, b| compare(a.name, b.name).is_le()) {
         return None;
     }
-    let mut rows: Vec<_> = rows.collect();
-    rows.sort_unstable_by(|a, b| compare(a.name, b.name));
+    let (mut rows, mut members) = (rows, Vec::with_capacity(flat.len() / 2));
+    while let Some(member) = rows.next_encoded() {
+        members.push((value_of(member.row.name), member.bytes));
+    }
+    members.sort_unstable_by_key(|(value, _)| *value);
     let mut sorted = Vec::with_capacity(flat.len());
     sorted.push(INTSET);
-    rows.iter().for_each(|row| row.push(Layout::Named, &mut sorted));
+    members.iter().for_each(|(_, encoded)| sorted.extend_from_slice(encoded));
     Some(sorted)
 }
 
@@ -36,6 +39,13 @@ pub(crate) fn is_integer(name: &[u8]) -> bool {
         && digits.iter().all(u8::is_ascii_digit)
         && (digits.len() <= i64::MAX.ilog10() as usize
             || core::str::from_utf8(name).is_ok_and(|text| text.parse::<i64>().is_ok()))
+}
+
+/// The integer that a member is. For other bytes it is arbitrary.
+fn value_of(name: &[u8]) -> i64 {
+    let (sign, digits) = name.strip_prefix(b"-").map_or((1, name), |digits| (-1, digits));
+    let append = |value: i64, digit: &u8| value.wrapping_mul(10).wrapping_add((digit & 15).into());
+    digits.iter().fold(0, append).wrapping_mul(sign)
 }
 
 /// Compares two integers by their digits. It is a total order on arbitrary bytes.
@@ -60,6 +70,7 @@ mod tests {
         for (one, other) in numbers.iter().flat_map(|one| numbers.map(|other| (*one, other))) {
             let order = compare(one.to_string().as_bytes(), other.to_string().as_bytes());
             assert_eq!(order, one.cmp(&other), "{one} and {other}");
+            assert_eq!(value_of(one.to_string().as_bytes()), one);
         }
     }
 

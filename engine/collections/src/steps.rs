@@ -15,7 +15,7 @@ pub const SHORT_ROWS_MAX: usize = 2048;
 /// Rows between two pauses. The costliest, in `GEOSEARCH WITHCOORD`, take about a microsecond.
 pub const ROWS_PER_STEP: usize = 256;
 /// Rows that [`sort_by`] sorts at once, before it merges them.
-const RUN_LEN: usize = 1024;
+const RUN_LEN: usize = 512;
 
 /// Runs work that waits for nothing but its own pauses.
 #[inline]

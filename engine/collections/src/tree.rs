@@ -5,6 +5,7 @@
 
 use core::cmp::Ordering;
 use core::hash::Hasher;
+use core::ops::RangeInclusive;
 use std::sync::Arc;
 
 use foldhash::SharedSeed;
@@ -81,10 +82,13 @@ impl TreeConfig {
 
 /// The first eight bytes, padded with zeroes, as an integer with the same ordering.
 #[inline]
-fn first_word(bytes: &[u8]) -> u64 {
-    match bytes.first_chunk() {
-        Some(word) => u64::from_be_bytes(*word),
-        None => (1..).zip(bytes).map(|(at, byte)| u64::from(*byte) << (64 - 8 * at)).sum(),
+pub(crate) fn first_word(bytes: &[u8]) -> u64 {
+    let widen = |half: &[u8; 4]| u64::from(u32::from_be_bytes(*half));
+    match (bytes.first_chunk(), bytes.first_chunk().zip(bytes.last_chunk())) {
+        (Some(word), _) => u64::from_be_bytes(*word),
+        // The two halves overlap.
+        (_, Some((head, tail))) => widen(head) << 32 | widen(tail) << (64 - 8 * bytes.len()),
+        _ => (1..).zip(bytes).map(|(at, byte)| u64::from(*byte) << (64 - 8 * at)).sum(),
     }
 }
 
@@ -128,6 +132,14 @@ pub(crate) fn score_sort_key(score: f64) -> u64 {
 /// The member's hash, stored in a row of a sorted set's member-to-score index.
 pub(crate) fn stored_hash(row: &Row<'_>) -> u32 {
     row.name.first_chunk().map_or(0, |hash| u32::from_le_bytes(*hash))
+}
+
+/// The likely position of a hash among uniform ones, which fill `range` at positions 0 to `last`.
+#[inline]
+pub(crate) fn interpolate(hash: u32, range: RangeInclusive<u32>, last: usize) -> usize {
+    // Dividing 64-bit integers takes several times as long on older CPUs.
+    let above_start = |hash: u32| hash.saturating_sub(*range.start()) as f32;
+    last.min((above_start(hash) / above_start(*range.end()) * last as f32) as usize)
 }
 
 /// The hash of a name.
@@ -211,7 +223,12 @@ impl Tree {
             let page = Page::only(config, &rows[..rows.len() - read.rest.len()], count);
             return Self::with_root(Child { separator: 0, rows: count, node: Node::Page(page) });
         }
-        let pages = pages_of(config, &[rows], Side::End).into_iter();
+        Self::of_runs(config, &[rows])
+    }
+
+    /// Like [`Tree::of`], for rows that are not contiguous and need several pages.
+    pub(crate) fn of_runs(config: TreeConfig, runs: &[&[u8]]) -> Self {
+        let pages = pages_of(config, runs, Side::End).into_iter();
         let mut children: Vec<Child> = pages.map(|page| Child::of(config, page)).collect();
         if children.is_empty() {
             return Self::of(config, b"");
@@ -430,11 +447,8 @@ impl Child {
             Seek::Hash(hash) => {
                 // Hashes are uniform, so interpolation search is nearly exact. Binary search would
                 // touch more cache lines.
-                let hash_at = |at: usize| children[at].separator as u64;
-                let (hash, first) = (u64::from(hash), hash_at(0));
-                let range = hash_at(last).saturating_sub(first).max(1);
-                let guess = hash.saturating_sub(first) * last as u64 / range;
-                let mut at = last.min(guess as usize);
+                let hash_at = |at: usize| children[at].separator as u32;
+                let mut at = interpolate(hash, hash_at(0)..=hash_at(last), last);
                 while at < last && hash_at(at + 1) <= hash {
                     at += 1;
                 }
@@ -630,5 +644,18 @@ fn with_page_rank<'a>(seek: Seek<'_>, op: PageOp<'a>, rows: u64) -> PageOp<'a> {
         (Seek::Before(rank), PageOp::Insert(_, row)) => PageOp::Insert(rank as usize, row),
         (Seek::Rank(rank), PageOp::Cut(_, count)) => PageOp::Cut(rank as usize, count),
         _ => op,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn first_word_is_padded_with_zeroes() {
+        for len in 0..=9 {
+            let padded = std::array::from_fn(|at| if at < len { at as u8 + 1 } else { 0 });
+            assert_eq!(first_word(&[1, 2, 3, 4, 5, 6, 7, 8, 9][..len]), u64::from_be_bytes(padded));
+        }
     }
 }

@@ -227,14 +227,39 @@ impl<'a> View<'a> {
                 only_page.find_name(self.config.layout, name).map(|(row, _)| row)
             }
             (_, Some(scores)) => {
-                let hash = hash(self.config.seed, name);
-                let page = scores.rows_at(self.scores_config(), Seek::Hash(hash));
-                // Other members may have the same hash.
-                page.rows_from(Layout::Scores, page.first_from_hash(self.scores_config(), hash))
-                    .take_while(|entry| stored_hash(entry) == hash)
-                    .find_map(|entry| find(&Row::scored(name, entry.score)))
+                self.indexed_scores(scores, name).find_map(|score| find(&Row::scored(name, score)))
             }
         }
+    }
+
+    /// The scores that the index has for a member, and for others with the same hash.
+    #[inline]
+    fn indexed_scores(&self, scores: &'a Child, member: &[u8]) -> impl Iterator<Item = f64> {
+        let (config, hash) = (self.scores_config(), hash(self.config.seed, member));
+        let page = scores.rows_at(config, Seek::Hash(hash));
+        let entries = page.rows_from(Layout::Scores, page.first_from_hash(config, hash));
+        entries.take_while(move |entry| stored_hash(entry) == hash).map(|entry| entry.score)
+    }
+
+    /// The scores that a member of a sorted set may have. For a caller that searches its row anyway,
+    /// they save the search with which [`View::get`] confirms one.
+    #[inline]
+    pub(crate) fn candidate_scores(&self, member: &[u8]) -> impl Iterator<Item = f64> {
+        let unindexed = self.scores.is_none().then(|| self.get(member)).flatten();
+        let indexed = self.scores.map(|scores| self.indexed_scores(scores, member));
+        indexed.into_iter().flatten().chain(unindexed.map(|row| row.score))
+    }
+
+    /// The rank and the score of a member of a sorted set.
+    #[must_use]
+    pub fn rank_of(&self, member: &[u8]) -> Option<(u64, f64)> {
+        self.candidate_scores(member).find_map(|score| {
+            let row = Row::scored(member, score);
+            let FoundPage { page, before, .. } = self.page(self.config.seek_to(&row)).0;
+            let start = page.lower_bound(self.config, &row);
+            let (found, _) = page.row_at(self.config.layout, start.offset)?;
+            (found == row).then_some((before + start.rank as u64, found.score))
+        })
     }
 
     /// The number of rows of a sorted set that precede this score and member, which need not exist.

@@ -5,7 +5,7 @@ use rand::{Rng, SeedableRng};
 use std::sync::Arc;
 
 use velodrome_collections::{
-    Builder, Collection, Edits, FLAT_LEN_MAX, Kind, Row, Slices, View, edit_flat,
+    Builder, Collection, Edits, FLAT_LEN_MAX, Kind, Lookup, Row, Slices, View, edit_flat,
 };
 
 const SEED: u64 = 7;
@@ -100,9 +100,17 @@ fn compare(kind: Kind, view: &View<'_>, model: &Model, rng: &mut SmallRng) {
         assert_eq!(view.get(row.name), Some(*row));
         assert_eq!(view.get(&[row.name, b"!"].concat()), None);
     }
+    // First in their order, then a missing one, and then again.
+    let (lookup, in_order) = (Lookup::new(*view, usize::MAX), || view.rows().take(30));
+    in_order().for_each(|row| assert_eq!(lookup.get(row.name), Some(row)));
+    assert_eq!(lookup.get(b"!"), None);
+    in_order().for_each(|row| assert_eq!(lookup.get(row.name), Some(row)));
     if matches!(kind, Kind::Sorted | Kind::Stream) {
         for (rank, row) in expected.iter().enumerate().step_by(7) {
             assert_eq!(view.rank(row.score, row.name), rank as u64);
+            if kind == Kind::Sorted {
+                assert_eq!(view.rank_of(row.name), Some((rank as u64, row.score)));
+            }
         }
     }
     if kind == Kind::Stream {
@@ -230,6 +238,21 @@ fn flat_edits_and_batches_give_the_bytes_of_single_edits() {
             collection.append_to(&mut expected);
             assert_eq!(flat, expected, "{kind:?}");
         }
+    }
+}
+
+#[test]
+fn a_batch_of_long_fields_is_paged_with_the_last_value_of_each() {
+    let fields: Vec<_> = (0..100_u8).map(|at| ([at % 60], vec![at; 3000])).collect();
+    let mut edits = Edits::new(Kind::Hash);
+    edits.put_all(fields.iter().map(|(name, value)| Row::with_expiry(name, value, 500)));
+    edits.remove(&[40]);
+    let hash = edit_flat(Kind::Hash, SEED, &mut Vec::new(), edits.as_bytes()).unwrap();
+    assert_eq!((hash.len(), hash.memory()), (59, hash.recount_memory()));
+    assert!(hash.memory() <= Collection::growth_max(edits.as_bytes().len()));
+    assert_eq!(hash.view().at(500).hidden(), 59);
+    for (name, value) in &fields[41..] {
+        assert_eq!(hash.view().get(name).map(|row| row.value), Some(&value[..]));
     }
 }
 

@@ -5,7 +5,7 @@ use core::ops::Range;
 
 use super::marks::{Boundary, Mark, hash_at};
 use crate::row::{Layout, Row, Rows, SCORES_ROW_LEN, names_equal};
-use crate::tree::{Order, PAGE_LEN_MAX, TreeConfig, compare};
+use crate::tree::{Order, PAGE_LEN_MAX, TreeConfig, compare, first_word, interpolate};
 
 /// Encoded rows, with their marks if they have any. Rows of a set or a hash are sorted by hash
 /// exactly if they do.
@@ -86,7 +86,13 @@ impl<'a> PageView<'a> {
 
     /// The start of the first row that is not before `row`, in the order of scores or of names.
     pub(crate) fn lower_bound(self, config: TreeConfig, row: &Row<'_>) -> Boundary {
-        let by_score = |other: &Row<'_>| compare(Order::Score, other, row).is_lt();
+        // Like `compare`, but faster among equal scores.
+        let word = first_word(row.name);
+        let by_score = |other: &Row<'_>| match other.score == row.score {
+            false => other.score < row.score,
+            true if first_word(other.name) != word => first_word(other.name) < word,
+            true => other.name < row.name,
+        };
         match config.layout {
             Layout::Scores => {
                 let entries = self.rows.as_chunks::<SCORES_ROW_LEN>().0;
@@ -120,9 +126,7 @@ impl<'a> PageView<'a> {
         };
         let Some(last) = entries.len().checked_sub(1) else { return 0 };
         // Hashes are uniform, so interpolation is off by a few entries only.
-        let range = hash_at(last).saturating_sub(hash_at(0)).max(1);
-        let guess = u64::from(hash.saturating_sub(hash_at(0))) * last as u64 / u64::from(range);
-        let mut at = last.min(guess as usize);
+        let mut at = interpolate(hash, hash_at(0)..=hash_at(last), last);
         while at > 0 && hash_at(at - 1) >= hash {
             at -= 1;
         }

@@ -208,17 +208,16 @@ fn write_reply(sorted: &View<'_>, command: &SortedSetCommand<'_>, out: &mut Enco
             }
         }
         SortedSetCommand::Rank { member, reversed, with_score } => {
-            let Some(row) = sorted.get(member) else {
+            let Some((rank, score)) = sorted.rank_of(member) else {
                 return if *with_score { out.null_array() } else { out.null() };
             };
-            let rank = sorted.rank(row.score, row.name);
             let rank = if *reversed { sorted.len() - 1 - rank } else { rank };
             if *with_score {
                 out.array(2);
             }
             out.integer(rank as i64);
             if *with_score {
-                out.double(row.score);
+                out.double(score);
             }
         }
         SortedSetCommand::Count(range) => match ranks(sorted, range) {
