@@ -2,11 +2,12 @@
 
 use std::hash::BuildHasher;
 
-use hashbrown::{DefaultHashBuilder, HashSet, HashTable};
+use hashbrown::DefaultHashBuilder;
 use velodrome_collections::{Kind, Row, View, sort_if_intset, steps};
 use velodrome_protocol::command::{Aggregate, Merge, MergeReply, SetOperation};
 use velodrome_protocol::resp::{Encoder, parse_f64};
 
+use super::partitions::Partitions;
 use super::{CollectionRef, WrongType, sorted, store_result, write_each};
 use crate::limits::{ELEMENT_OVERHEAD_BYTES, RESERVED_ROWS_MAX};
 use crate::{ExecContext, Failure, ItemTransfer, KeyCounts, Keyspace, OverBudget};
@@ -127,14 +128,13 @@ impl<'a> Operands<'a> {
     async fn union(&self) -> Merged<'a> {
         let capacity = self.rows_read.min(RESERVED_ROWS_MAX);
         let (mut rows, hasher) = (Merged::with_capacity(capacity), DefaultHashBuilder::default());
-        // The first step touches all memory of this table, so its entries are small.
-        let mut positions: HashTable<u32> = HashTable::with_capacity(capacity);
+        let mut positions: Partitions<u32> = Partitions::new(capacity, self.rows_read).await;
         for (at, view) in self.views.iter().enumerate() {
             let add = |row: Row<'a>| {
-                let score = self.score(at, &row);
+                let (score, hash) = (self.score(at, &row), hasher.hash_one(row.name));
                 let name_at = |at: &u32| rows[*at as usize].0;
-                let entry = positions.entry(
-                    hasher.hash_one(row.name),
+                let entry = positions.table_of(hash).entry(
+                    hash,
                     |at| name_at(at) == row.name,
                     |at| hasher.hash_one(name_at(at)),
                 );
@@ -176,13 +176,20 @@ impl<'a> Operands<'a> {
         // Probing every small set for every member would be quadratic.
         let (small, large): (Vec<&View<'a>>, Vec<_>) =
             self.views[1..].iter().partition(|it| it.len() < first.len());
-        let capacity = |len: u64| (len as usize).min(RESERVED_ROWS_MAX);
-        let mut removed = HashSet::with_capacity(capacity(small.iter().map(|it| it.len()).sum()));
-        let small_rows = small.into_iter().flat_map(View::rows);
-        steps::for_each(self.rows_read, small_rows, |row| _ = removed.insert(row.name)).await;
-        let mut rows = Merged::with_capacity(capacity(first.len()));
+        let (small_len, hasher) =
+            (small.iter().map(|it| it.len() as usize), DefaultHashBuilder::default());
+        let mut removed: Partitions<&[u8]> = Partitions::new(small_len.sum(), self.rows_read).await;
+        let insert = |Row { name, .. }: Row<'a>| {
+            let (hash, rehash) = (hasher.hash_one(name), |it: &&[u8]| hasher.hash_one(it));
+            removed.table_of(hash).entry(hash, |it| *it == name, rehash).or_insert(name);
+        };
+        steps::for_each(self.rows_read, small.into_iter().flat_map(View::rows), insert).await;
+        let mut rows = Merged::with_capacity((first.len() as usize).min(RESERVED_ROWS_MAX));
         let add = |row: Row<'a>| {
-            if !removed.contains(row.name) && large.iter().all(|it| it.get(row.name).is_none()) {
+            let hash = hasher.hash_one(row.name);
+            if removed.table_of(hash).find(hash, |it| *it == row.name).is_none()
+                && large.iter().all(|it| it.get(row.name).is_none())
+            {
                 rows.push((row.name, self.score(0, &row)));
             }
         };

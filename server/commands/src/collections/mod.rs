@@ -10,6 +10,7 @@ pub(crate) mod lists;
 pub(crate) mod long;
 pub(crate) mod merges;
 pub(crate) mod moves;
+mod partitions;
 mod random;
 mod scan;
 pub(crate) mod sets;
