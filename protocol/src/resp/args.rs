@@ -236,6 +236,27 @@ impl<'a> Args<'a> {
         spans.extend(self.spans.iter().map(moved));
     }
 
+    /// Appends the positions of the arguments in `bytes` to `spans`. Returns false, and appends
+    /// nothing, unless they were all parsed from there.
+    pub(super) fn append_spans_within(&self, bytes: &[u8], spans: &mut Vec<Span>) -> bool {
+        let base = self.bytes.as_ptr().addr().wrapping_sub(bytes.as_ptr().addr());
+        let is_within = bytes.len() < UNESCAPED_BIT as usize
+            && base <= bytes.len()
+            && self.bytes.len() <= bytes.len() - base
+            && self.spans.iter().fold(0, |all, span| all | span.start) & UNESCAPED_BIT == 0;
+        if is_within {
+            let moved = |span: &Span| Span { start: span.start + base as u32, ..*span };
+            spans.extend(self.spans.iter().map(moved));
+        }
+        is_within
+    }
+
+    /// The length of each argument.
+    #[inline]
+    pub fn lens(&self) -> impl Iterator<Item = usize> + use<'a> {
+        self.spans.iter().map(|span| span.len as usize)
+    }
+
     #[inline(always)]
     fn resolve(&self, span: Span) -> &'a [u8] {
         let (bytes, start) = match span.start {

@@ -25,7 +25,7 @@ impl ArgumentBuffer {
     /// Copies the arguments of a single command; see [`ArgumentBuffer::all`].
     pub fn of(args: Args<'_>) -> Self {
         let mut buffer = Self::default();
-        buffer.reserve(args.len(), args.iter().map(<[u8]>::len).sum());
+        buffer.reserve(args.len(), args.lens().sum());
         buffer.push(args.iter());
         buffer
     }
@@ -63,16 +63,8 @@ impl ArgumentBuffer {
     /// Records the offsets of a command's arguments in `bytes` without copying them. Returns `None`
     /// if an argument is outside `bytes`.
     pub fn push_within(&mut self, args: Args<'_>, bytes: &[u8]) -> Option<ArgumentRange> {
-        let first = self.spans.len();
-        for arg in args.iter() {
-            let start = arg.as_ptr().addr().wrapping_sub(bytes.as_ptr().addr());
-            if start > bytes.len() || arg.len() > bytes.len() - start {
-                self.spans.truncate(first);
-                return None;
-            }
-            self.spans.push(Span::of_request(start, arg.len()));
-        }
-        Some(ArgumentRange { first: first as u32, count: args.len() as u32 })
+        let range = ArgumentRange { first: self.spans.len() as u32, count: args.len() as u32 };
+        args.append_spans_within(bytes, &mut self.spans).then_some(range)
     }
 
     /// Reads arguments recorded by [`push_within`](Self::push_within) from the same bytes.

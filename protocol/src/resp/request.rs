@@ -112,7 +112,7 @@ impl RequestParser {
             let mut partial = std::mem::take(&mut self.partial);
             let outcome = self.bulks(bytes, &mut partial, limits);
             if matches!(outcome, Parsed::Command { .. }) {
-                args.spans.append(&mut partial);
+                append_spans(&mut args.spans, partial);
             } else {
                 self.partial = partial;
             }
@@ -124,6 +124,12 @@ impl RequestParser {
     #[must_use]
     pub fn memory_len(&self) -> usize {
         self.partial.capacity() * size_of::<Span>()
+    }
+
+    /// How many arguments of the incomplete request have arrived.
+    #[must_use]
+    pub fn parsed_arguments(&self) -> usize {
+        self.partial.len()
     }
 
     /// The offset and length of an argument that has not fully arrived.
@@ -178,15 +184,23 @@ impl RequestParser {
     fn bulks(&mut self, bytes: &[u8], spans: &mut Vec<Span>, limits: &RequestLimits) -> Parsed {
         assert!(bytes.len() >= self.pos as usize, "the buffer of an incomplete request shrank");
         let mut pos = self.pos as usize;
-        while self.args_left > 0 {
+        loop {
+            if self.bulk_len == UNKNOWN {
+                let mut left = self.args_left;
+                while left > 0
+                    && let Some((start, end)) = argument(bytes, pos, limits)
+                    && end < limits.request_len_max
+                {
+                    spans.push(Span::of_request(start, end - start));
+                    (pos, left) = (end + 2, left - 1);
+                }
+                self.args_left = left;
+            }
+            if self.args_left == 0 {
+                return Parsed::Command { consumed: pos };
+            }
             let len = if self.bulk_len != UNKNOWN {
                 self.bulk_len as usize
-            } else if let Some((len, next)) = short_number(bytes, pos, b'$')
-                && len as usize <= limits.arg_len_max
-                && next + (len as usize) < limits.request_len_max
-            {
-                pos = next;
-                len as usize
             } else {
                 self.pos = pos as u32;
                 match self.bulk_header(bytes, limits) {
@@ -208,7 +222,6 @@ impl RequestParser {
             self.bulk_len = UNKNOWN;
             self.args_left -= 1;
         }
-        Parsed::Command { consumed: pos }
     }
 
     /// The slow path for `$<length>\r\n` at `pos`. Returns the argument's length and offset.
@@ -309,6 +322,16 @@ enum Line {
     },
     Missing,
     TooLong,
+}
+
+/// Appends spans. Very many keep their buffer, because filling a new one would take long.
+fn append_spans(spans: &mut Vec<Span>, mut more: Vec<Span>) {
+    if more.len() > spans.capacity() {
+        more.splice(..0, spans.drain(..));
+        *spans = more;
+    } else {
+        spans.append(&mut more);
+    }
 }
 
 /// The fast path for short requests that are complete in the buffer, as nearly all are:

@@ -49,14 +49,15 @@ impl StreamId {
     pub fn parse(token: &[u8], seq: u64) -> Result<Self, CommandError> {
         const INVALID: CommandError =
             CommandError::Static("ERR Invalid stream ID specified as stream command argument");
-        let number = |text: &str| -> Option<u64> {
-            let is_plain = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
-            text.parse().ok().filter(|_| is_plain)
+        let number = |digits: &[u8]| {
+            let append = |number: u64, digit: &u8| {
+                number.checked_mul(10)?.checked_add(char::from(*digit).to_digit(10)?.into())
+            };
+            digits.iter().try_fold(0, append).filter(|_| !digits.is_empty())
         };
-        let text = str::from_utf8(token).map_err(|_| INVALID)?;
-        let id = match text.split_once('-') {
-            Some((ms, seq)) => number(ms).zip(number(seq)),
-            None => number(text).map(|ms| (ms, seq)),
+        let id = match token.iter().position(|byte| *byte == b'-') {
+            Some(at) => number(&token[..at]).zip(number(&token[at + 1..])),
+            None => number(token).map(|ms| (ms, seq)),
         };
         id.map(|(ms, seq)| Self { ms, seq }).ok_or(INVALID)
     }
