@@ -177,6 +177,10 @@ impl Output {
             if self.sent == self.in_flight.len() {
                 self.sent = 0;
                 recycle(&mut self.in_flight);
+                if self.queued.is_empty() && self.tls.is_none() {
+                    // The next reply reuses the buffer that is in the CPU's caches.
+                    mem::swap(&mut self.queued, &mut self.in_flight);
+                }
             }
         } else {
             self.advance_pieces(count);
