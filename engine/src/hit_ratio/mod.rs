@@ -12,7 +12,7 @@
 //! | `prefixes` | memory and reads by key prefix |
 //!
 //! Keys outside the sample cost one comparison. With few keys, most are sampled, so tracking pauses
-//! for the rest of any minute in which it has seen `USES_PER_ROUND_MAX` accesses.
+//! for the rest of any minute in which it has seen its share of `USES_PER_ROUND_MAX` accesses.
 
 mod curve;
 mod prefixes;
@@ -33,7 +33,7 @@ use crate::memory::Address;
 use crate::stats::Stats;
 
 const ROUND_MS: u64 = 60_000;
-/// Maximum accesses tracked per round. Each costs several hundred instructions.
+/// Maximum accesses that a single engine tracks per round. Each costs several hundred instructions.
 const USES_PER_ROUND_MAX: u32 = 1 << 17;
 /// An engine samples at least 1/N as many keys as a single one.
 const SAMPLE_SHARE_MAX: usize = 4;
@@ -74,6 +74,7 @@ pub struct HitRatioCurves {
 pub(crate) struct ReuseTracker {
     /// The stack's sampling threshold; 0 while tracking is paused.
     threshold: u32,
+    uses_per_round: u32,
     uses_left: u32,
     round_ends_ms: u64,
     /// The engine's hits and misses when `reads` was last brought up to date.
@@ -87,10 +88,12 @@ pub(crate) struct ReuseTracker {
 }
 
 impl ReuseTracker {
-    /// The tracker of one of several engines. Their curves are merged, so each needs fewer keys for
-    /// the same error.
+    /// The tracker of one of several engines. Their curves are merged, so each needs fewer keys and
+    /// accesses for the same error.
     pub(crate) fn new(engines: usize) -> Self {
-        Self { stack: Stack::new((engines / 2).clamp(1, SAMPLE_SHARE_MAX)), ..Self::default() }
+        let share = (engines / 2).clamp(1, SAMPLE_SHARE_MAX);
+        let uses_per_round = USES_PER_ROUND_MAX / share as u32;
+        Self { stack: Stack::new(share), uses_per_round, ..Self::default() }
     }
 
     /// Whether a key with this hash fragment is in the sample.
@@ -239,7 +242,7 @@ impl<E: Effects> Engine<E> {
         let (reuse_tracker, index) = (&mut self.reuse_tracker, &self.index);
         reuse_tracker.count_reads(&self.counters);
         // An idle cache keeps its estimate.
-        if reuse_tracker.uses_left < USES_PER_ROUND_MAX {
+        if reuse_tracker.uses_left < reuse_tracker.uses_per_round {
             reuse_tracker.decay(DECAY);
         }
         let is_present = |hash: KeyHash| {
@@ -250,7 +253,7 @@ impl<E: Effects> Engine<E> {
         reuse_tracker.prefixes.prune(&mut reuse_tracker.stack);
         reuse_tracker.threshold = reuse_tracker.stack.threshold();
         (reuse_tracker.uses_left, reuse_tracker.round_ends_ms) =
-            (USES_PER_ROUND_MAX, now_ms + ROUND_MS);
+            (reuse_tracker.uses_per_round, now_ms + ROUND_MS);
     }
 }
 
