@@ -144,3 +144,15 @@ fn long_commands_run_one_at_a_time() {
     fixture.ask(1, "SMEMBERS set");
     assert!(fixture.has_reply(0), "the shorter one has overtaken it");
 }
+
+#[test]
+fn script_with_many_calls_lets_other_clients_run_and_stays_atomic() {
+    let mut fixture = Fixture::new();
+    // Its instructions alone are too few to make it yield.
+    fixture.send(0, r#"EVAL "for i = 1, 1400 do redis.call('INCR', KEYS[1]) end" 1 counter"#);
+    fixture.harness.turn();
+    fixture.send(1, "GET counter");
+    assert_eq!(fixture.ask(2, "GET other"), "$-1\r\n");
+    assert!(!fixture.has_reply(0) && !fixture.has_reply(1));
+    assert_eq!(fixture.wait(1), "$4\r\n1400\r\n");
+}

@@ -17,8 +17,10 @@ const DECLARES_WRITES: &str = "ERR Can not execute a script with write flag usin
 const TIMED_OUT: &str =
     "ERR Error running script: it has run for a minute and written nothing, so it was ended";
 
-/// The interpreter's time slices that a script runs back to back, about a millisecond in all.
-const SLICES_PER_YIELD: u32 = 9;
+/// A script yields after about a millisecond: this many calls, or the equivalent in time slices.
+const CALLS_PER_YIELD: u32 = 450;
+/// One of the interpreter's time slices takes as long as this many calls.
+const CALLS_PER_SLICE: u32 = 50;
 /// Longer than the name of any command or subcommand.
 const NAME_LEN_MAX: usize = 64;
 
@@ -54,7 +56,7 @@ async fn interpret(
     let mut run = transaction.start_script(&call.command)?;
     let mut permissions = admit(transaction, run.script(), call, user.as_deref())?;
     let mut answer = Reply { bytes: Vec::with_capacity(ANSWER_CAPACITY), values: Vec::new() };
-    let (mut has_written, mut slices) = (false, 0);
+    let (mut has_written, mut work) = (false, 0);
     let start = reply.bytes.len();
     loop {
         let event = run.resume(Some(answer.flatten()), &mut reply.encoder(proto));
@@ -86,12 +88,15 @@ async fn interpret(
             Event::AclCheck => {
                 check_acl(run.args(), user.as_deref(), transaction.db(), &mut answer)
             }
-            Event::Yield if slices + 1 < SLICES_PER_YIELD => slices += 1,
-            Event::Yield => match transaction.yield_script(&run, call, has_written).await {
-                Resume::Continue => slices = 0,
+            Event::Yield => {}
+        }
+        work += if matches!(event, Event::Yield) { CALLS_PER_SLICE } else { 1 };
+        if work >= CALLS_PER_YIELD {
+            match transaction.yield_script(&run, call, has_written).await {
+                Resume::Continue => work = 0,
                 Resume::Killed => return Err(killed(run.script()).into()),
                 Resume::TimedOut => return Err(TIMED_OUT.into()),
-            },
+            }
         }
     }
 }
