@@ -17,3 +17,5 @@ mod shard;
 mod simulation;
 mod tracking;
 mod transaction;
+
+pub use allocator::lazy_free::NodeAllocator;

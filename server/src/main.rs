@@ -7,12 +7,13 @@ use velodrome_config::{Action, Config, INVITATION_VAR};
 use velodrome_process::capacity;
 use velodrome_process::failure::{Failure, STOPPED};
 use velodrome_process::logging;
+use velodrome_server::NodeAllocator;
 use velodrome_server::node::Node;
 
 // mimalloc 2, without transparent huge pages for its own memory: an idle node takes 6 MiB instead
 // of 18.
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: NodeAllocator = NodeAllocator;
 
 fn main() -> ExitCode {
     if let Some(code) = velodrome_cli::run_subcommand(std::env::args_os()) {

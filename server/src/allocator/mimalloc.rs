@@ -2,16 +2,21 @@
 
 #![allow(unsafe_code)]
 
-use std::ffi::c_void;
+use std::ffi::{c_long, c_void};
+use std::sync::LazyLock;
 
 use libmimalloc_sys::{
     mi_collect, mi_heap_area_t, mi_heap_get_default, mi_heap_t, mi_heap_visit_blocks,
+    mi_option_get, mi_option_set, mi_option_t,
 };
 use velodrome_engine::HeapPage;
 
 use crate::allocator::survey::Allocator;
 
-pub(crate) const MIMALLOC: Allocator = Allocator { purge, partial_pages };
+pub(crate) const MIMALLOC: Allocator = Allocator { purge, purge_at_once, partial_pages };
+
+/// `mi_option_purge_delay`, which the bindings do not name: milliseconds until a free page is purged.
+const PURGE_DELAY: mi_option_t = 15;
 
 /// The initial capacity of the page list, and its growth factor on each retry.
 const PAGES_EXPECTED: usize = 1024;
@@ -45,6 +50,15 @@ impl RemoteFrees {
 fn purge() {
     // SAFETY: it takes no pointer, touches no block in use, and may be called on any thread at any time.
     unsafe { mi_collect(true) }
+}
+
+fn purge_at_once(is_on: bool) {
+    // SAFETY: it takes no pointer, and the option exists.
+    static USUAL_MS: LazyLock<c_long> = LazyLock::new(|| unsafe { mi_option_get(PURGE_DELAY) });
+    let usual_ms = *USUAL_MS;
+    // SAFETY: the option is one aligned word. Other threads read it whenever they free a page, and
+    // either value is right for them.
+    unsafe { mi_option_set(PURGE_DELAY, if is_on { usual_ms.min(0) } else { usual_ms }) }
 }
 
 fn partial_pages() -> Vec<HeapPage> {
@@ -82,4 +96,15 @@ unsafe extern "C" fn visit(
         pages.push(HeapPage { addresses, resident_bytes: area.committed, used_bytes });
     }
     pages.len() < pages.capacity()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn purge_delay_is_the_option_with_its_documented_default() {
+        // SAFETY: it takes no pointer, and the option exists.
+        assert_eq!(unsafe { mi_option_get(PURGE_DELAY) }, 10);
+    }
 }

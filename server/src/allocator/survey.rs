@@ -27,12 +27,14 @@ const SHARE_BYTES_MIN: u64 = 128 << 10;
 /// one size class cannot fill the holes of another.
 const CHURN_SHARE: u64 = 24;
 
-/// The allocator hooks that defragmentation needs. Both act on the calling thread's heap.
+/// The allocator hooks that defragmentation needs.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Allocator {
-    /// Returns the free pages to the system.
+    /// Returns the free pages of this thread's heap to the system.
     pub(crate) purge: fn(),
-    /// Lists the pages that have both used and free blocks.
+    /// Sets whether all threads return each page as soon as it is free.
+    pub(crate) purge_at_once: fn(bool),
+    /// Lists the pages of this thread's heap that have both used and free blocks.
     pub(crate) partial_pages: fn() -> Vec<HeapPage>,
 }
 
@@ -183,12 +185,16 @@ impl ShardHeap {
         self.stages += 1;
         let is_listing = match &survey.state().stage {
             Stage::Moving(map) => {
+                // The pages that a pass frees are scattered. Purging them together would stall the
+                // shard for about a millisecond per megabyte.
+                (self.allocator.purge_at_once)(true);
                 engine.defragment(map.clone());
                 self.is_moving = true;
                 return false;
             }
             stage => matches!(stage, Stage::Listing(_)),
         };
+        (self.allocator.purge_at_once)(false);
         (self.allocator.purge)();
         let mut own = if is_listing { (self.allocator.partial_pages)() } else { Vec::new() };
         survey.update(|state| {

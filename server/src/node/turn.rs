@@ -18,6 +18,7 @@ use velodrome_process::failure::Failure;
 use velodrome_process::signals;
 use velodrome_ring::programs::Lesson;
 
+use crate::allocator::lazy_free;
 use crate::allocator::survey::ShardHeap;
 use crate::durability::aof::Backpressure;
 use crate::durability::positions::LoggedPositions;
@@ -115,6 +116,7 @@ impl Turn<Driver> {
         }
         self.shard.env.metrics.turn_times.start(thread_cpu_ns());
         let has_siblings = self.shard.env.node_state.shard_count() > 1;
+        lazy_free::enable();
         while !self.stopped() {
             let (has_work, may_spin) = (self.has_work(), self.shard.awaits_other_shards());
             if has_siblings {
@@ -123,7 +125,7 @@ impl Turn<Driver> {
             if let Some(sharing) = sharing.filter(|it| it.is_due(self.served_connections)) {
                 sharing.take_turns(rustix::thread::sched_getcpu(), mono_ns, std::thread::yield_now);
             }
-            if has_work {
+            if lazy_free::free_step() || has_work {
                 self.wire.poll(Wait::Now)?;
             } else if !(may_spin && self.spin_for_work()?) {
                 self.wire.poll(Wait::Until(self.stop_at_ns))?;
