@@ -45,6 +45,9 @@ pub(crate) const CPU_AFFINITY_SLACK_CONNECTIONS: usize = 4;
 /// Receives are throttled for this long after part of a large value arrives.
 pub(crate) const LARGE_REQUEST_THROTTLE_MS: u64 = 1_000;
 
+/// A request with more arguments is received like a large value, and its transaction reads them in
+/// place.
+pub(crate) const COPIED_ARGUMENTS_MAX: usize = 8192;
 /// Most keys of a command that one shard processes in one step.
 ///
 /// An MGET of 1,000 keys takes 0.5 of Valkey's time in such steps, and 1.46 key by key. Large

@@ -9,6 +9,7 @@
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
+use velodrome_collections::steps::SHORT_ROWS_MAX;
 use velodrome_data::{Failure, ItemTransfer, Operation, Output, ZeroCopyValue};
 use velodrome_metrics::command_times::HEAVY_VALUE_BYTES;
 use velodrome_protocol::command::{Command, Spec};
@@ -46,6 +47,17 @@ impl Step {
     /// How much work the operation at `index` is, counting about one for each key or pair.
     pub(crate) fn weight_of(&self, index: usize) -> usize {
         (self.args.get(self.ops[index].request.args).len() / 2).max(1)
+    }
+
+    /// How many keys it writes, if it is a part of `MSET` or `DEL` with very many.
+    pub(crate) fn bulk_writes(&self) -> Option<usize> {
+        let args_per_key = match self.ops.first()?.spec?.name {
+            "del" | "unlink" => 1,
+            "mset" => 2,
+            _ => return None,
+        };
+        let args: usize = self.ops.iter().map(|op| self.args.get(op.request.args).len()).sum();
+        Some(args / args_per_key).filter(|keys| *keys > SHORT_ROWS_MAX)
     }
 
     /// Whether it needs nothing of its shard but the store, so that a borrower can run it.

@@ -9,8 +9,8 @@ use velodrome_access::users::Edit;
 use velodrome_control::Operation;
 use velodrome_data::{CommandEffects as _, Event, PairLimits};
 use velodrome_metrics::slow_log::Measured;
-use velodrome_protocol::command::{Command, flags};
-use velodrome_protocol::resp::{ArgumentBuffer, Encoded, Proto};
+use velodrome_protocol::command::{Command, Spec, flags};
+use velodrome_protocol::resp::{Args, ArgumentBuffer, Encoded, Proto};
 use velodrome_transactions::{NOT_FROM_SCRIPTS, Reply};
 
 use crate::admin::{self, After};
@@ -28,6 +28,7 @@ use crate::session::{ReplyMode, Session};
 use crate::shard::Shard;
 use crate::shard::worker::forwarding::forwarding_conn;
 use crate::shard::worker::lost_replies::{close_instead, is_lost};
+use crate::transaction::arguments::Arguments;
 use crate::transaction::combine::Combine;
 use crate::transaction::coordinator::Coordinator;
 use crate::transaction::exchange::{Action, Exchange, Link, LocalCommand, View};
@@ -65,6 +66,11 @@ impl Shard {
         self.conclude(id, &reply);
         self.env.budget.add_output(reply.bytes.len());
         reply_with(session, wire, reply);
+    }
+
+    /// The work of a transaction that is the current request.
+    pub(super) fn work_of(&self, spec: &'static Spec, args: Args<'_>) -> Work {
+        Work::Command { spec, args: Arguments::of(args, self.store.engine.offered()) }
     }
 
     /// Runs a job that has no connection here.
@@ -698,7 +704,12 @@ impl Shard {
                 None => self.end_watch(&watched, transaction.job.caller.client),
             }
         }
-        transaction.recipient
+        let (job, recipient) = (transaction.job.clone(), transaction.recipient);
+        drop(transaction);
+        if let Some(Job { work: Work::Command { args, .. }, .. }) = Rc::into_inner(job) {
+            args.into_request().into_iter().for_each(|it| self.store.engine.release_large(it));
+        }
+        recipient
     }
 
     /// Ends a transaction, and sends its reply on its way.

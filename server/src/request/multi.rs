@@ -4,7 +4,7 @@
 //! watched slots. Nothing runs unless every watched key is unchanged.
 
 use velodrome_protocol::command::{ClientCommand, Command, CommandError, Keys, Route, Spec, flags};
-use velodrome_protocol::resp::{Args, ArgumentBuffer};
+use velodrome_protocol::resp::Args;
 use velodrome_ring::slot;
 use velodrome_transactions::Mode;
 
@@ -59,10 +59,7 @@ impl Shard {
                 match self.watch_inline(session, *keys) {
                     Some(true) => reply(session, wire, |out| out.ok()),
                     Some(false) => self.fail(session, WATCHED_MUCH, wire),
-                    None => {
-                        let work = Work::Command { spec, args: ArgumentBuffer::of(args) };
-                        self.transact(session, work, wire);
-                    }
+                    None => self.transact(session, self.work_of(spec, args), wire),
                 }
             }
             _ => {

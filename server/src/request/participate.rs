@@ -80,6 +80,9 @@ impl Shard {
         let mut participant =
             participants.take(id).unwrap_or_else(|| participants.create(position));
         participant.speaks_commands |= step.is_spelt;
+        if let Some(keys) = step.step.bulk_writes() {
+            participant.undo.reserve(keys, step.step.args.len_bytes());
+        }
         participant.steps.push_back(step);
         match participant.state() {
             State::Idle => self.advance(id, participant, wire),

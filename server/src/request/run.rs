@@ -10,7 +10,7 @@ use velodrome_metrics::command_times::HEAVY_VALUE_BYTES;
 use velodrome_protocol::command::{
     ClusterCommand, Command, CommandError, Keys, Route, Spec, flags,
 };
-use velodrome_protocol::resp::{Args, ArgumentBuffer, ArgumentRange, Proto, ProtocolError};
+use velodrome_protocol::resp::{Args, ArgumentRange, Proto, ProtocolError};
 use velodrome_ring::replication::Level;
 use velodrome_ring::{group_of, slot};
 use velodrome_transactions::Call;
@@ -30,7 +30,7 @@ use crate::shard::Shard;
 use crate::shard::loans::Obstacle;
 use crate::shard::parsed::LocatedKey;
 use crate::shard::store::maintenance::value_len_of;
-use crate::transaction::job::{Work, keys_of, locks_of, mode_of, sorts_by_other_slots};
+use crate::transaction::job::{keys_of, locks_of, mode_of, sorts_by_other_slots};
 
 impl Shard {
     /// Runs one request. `spec` is its row in the command table, `key` its key if it has one.
@@ -301,9 +301,8 @@ impl Shard {
         wire: &mut impl Wire,
     ) {
         let is_short = keys.len() <= KEYS_PER_OP_MAX && !sorts_by_other_slots(command);
-        let only = self
-            .only_shard_of(keys)
-            .filter(|_| is_short && !self.writes_several_groups(spec, keys));
+        let only = is_short.then(|| self.only_shard_of(keys)).flatten();
+        let only = only.filter(|_| !self.writes_several_groups(spec, keys));
         if is_short && only != Some(self.env.id) && self.loans.may_borrow() {
             match self.run_inline(session, spec, (command, args), (keys, only), wire) {
                 Err(obstacle) if !self.postpone(session, obstacle) => {}
@@ -380,11 +379,7 @@ impl Shard {
         wire: &mut impl Wire,
     ) {
         let Some(first) = keys.iter().next().map(|(key, _)| slot(key)) else {
-            return self.transact(
-                session,
-                Work::Command { spec, args: ArgumentBuffer::of(args) },
-                wire,
-            );
+            return self.transact(session, self.work_of(spec, args), wire);
         };
         let home = self.env.routes.core(first);
         let is_with_home = |shard| match self.env.routes.is_local(home) {
@@ -416,7 +411,7 @@ impl Shard {
         } else if let Some(text) = self.redirection(session, first).filter(|_| has_home) {
             self.reply_with_error(session, &text);
         } else {
-            self.transact(session, Work::Command { spec, args: ArgumentBuffer::of(args) }, wire);
+            self.transact(session, self.work_of(spec, args), wire);
         }
     }
 
@@ -439,7 +434,7 @@ impl Shard {
         {
             return self.reply_with_error(session, &text);
         }
-        self.transact(session, Work::Command { spec, args: ArgumentBuffer::of(args) }, wire);
+        self.transact(session, self.work_of(spec, args), wire);
     }
 
     fn run_on_all_shards(
@@ -474,7 +469,7 @@ impl Shard {
         if let Command::Info { sections } = command {
             admin::observe_info(session, *sections);
         }
-        self.transact(session, Work::Command { spec, args: ArgumentBuffer::of(args) }, wire);
+        self.transact(session, self.work_of(spec, args), wire);
     }
 
     /// Runs a command about the connection or the node.

@@ -15,7 +15,7 @@ use crate::session::wire::Wire;
 use crate::shard::Shard;
 use crate::shard::budget::TurnBudget;
 use crate::shard::consumers::Engine;
-use crate::transaction::job::{Job, Work, keys_of, locks_of, mode_of};
+use crate::transaction::job::{Job, keys_of, locks_of, mode_of};
 use crate::transaction::participant::{CROWDED, LockWaiter};
 use crate::transaction::table::{Recipient, Start};
 
@@ -151,7 +151,7 @@ impl Shard {
                 self.worker.queue_retry(&mut self.env, from, request, spec, args);
                 return false;
             }
-            let work = Work::Command { spec, args: ArgumentBuffer::of(args) };
+            let work = self.work_of(spec, args);
             let job = Job { work, caller: request.caller, client_shard: from, user: None };
             self.transact_for(
                 Recipient::Shard { from, request: *request },

@@ -281,6 +281,6 @@ impl Shard {
 /// The size of a request in RESP.
 fn request_bytes(args: Args<'_>) -> u64 {
     let header_len = |len: usize| len.checked_ilog10().unwrap_or(0) as usize + "*0\r\n".len();
-    let argument_len = |arg: &[u8]| header_len(arg.len()) + arg.len() + "\r\n".len();
-    (header_len(args.len()) + args.iter().map(argument_len).sum::<usize>()) as u64
+    let argument_len = |len: usize| header_len(len) + len + "\r\n".len();
+    (header_len(args.len()) + args.lens().map(argument_len).sum::<usize>()) as u64
 }

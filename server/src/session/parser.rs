@@ -3,6 +3,8 @@
 use velodrome_protocol::memcached::{self, Framing};
 use velodrome_protocol::resp::{self, ArgBuf, Parsed, RequestLimits};
 
+use crate::session::received::PartialRequest;
+
 #[derive(Debug)]
 pub(crate) enum Parser {
     Resp(resp::RequestParser),
@@ -47,11 +49,12 @@ impl Parser {
         };
     }
 
-    /// The position (offset and length) of the argument that is incomplete.
-    pub(crate) fn pending_argument(&self) -> Option<(usize, usize)> {
-        match self {
-            Self::Resp(parser) => parser.pending_argument(),
-            Self::Memcached(parser) => parser.pending_argument(),
-        }
+    /// What is known of the request that is incomplete.
+    pub(crate) fn partial_request(&self) -> PartialRequest {
+        let (argument, parsed_arguments) = match self {
+            Self::Resp(parser) => (parser.pending_argument(), parser.parsed_arguments()),
+            Self::Memcached(parser) => (parser.pending_argument(), 0),
+        };
+        PartialRequest { argument: argument.map(|(from, len)| from..from + len), parsed_arguments }
     }
 }

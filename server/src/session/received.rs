@@ -2,13 +2,16 @@
 //!
 //! During a turn they are in the driver's buffer; what remains afterwards is copied to one buffer
 //! of the session. A request with a large value is assembled in the memory where the value will be
-//! stored, and later bytes are buffered separately. Complete requests are never copied, and the
-//! bytes of a large value only once.
+//! stored, and later bytes are buffered separately. So is one with very many arguments, because that
+//! memory grows without being copied. Complete requests are never copied, and the bytes of a
+//! large value only once.
 
 use std::ops::Range;
 
 use velodrome_engine::{EngineError, LargeRequest};
 use velodrome_net::Chunk;
+
+use crate::limits::COPIED_ARGUMENTS_MAX;
 
 #[derive(Debug)]
 pub(crate) enum Received {
@@ -17,7 +20,7 @@ pub(crate) enum Received {
     /// Copied to the session, after the rest of an earlier turn. The first `start` bytes have been
     /// executed.
     Buffered { bytes: Vec<u8>, start: usize },
-    /// A request with a large value, and the bytes after it.
+    /// A request with a large value or very many arguments, and the bytes after it.
     Large(Box<LargeRequestBuffer>),
 }
 
@@ -31,6 +34,22 @@ pub(crate) struct LargeRequestBuffer {
     trailing: Vec<u8>,
     /// The buffer has been grown beyond what the value needs.
     has_grown: bool,
+}
+
+/// What the parser knows of an incomplete request.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct PartialRequest {
+    /// The position of the argument that is arriving, once its length has.
+    pub(super) argument: Option<Range<usize>>,
+    pub(super) parsed_arguments: usize,
+}
+
+impl PartialRequest {
+    /// Whether it needs a buffer of its own.
+    pub(crate) fn is_large(&self, inline_len_max: usize) -> bool {
+        self.parsed_arguments > COPIED_ARGUMENTS_MAX
+            || self.argument.as_ref().is_some_and(|it| it.len() > inline_len_max)
+    }
 }
 
 /// Extra capacity for short arguments after the value. If they fit, the value need not be moved.
@@ -135,22 +154,23 @@ impl Received {
         }
     }
 
-    /// Prepares for the rest of an incomplete request. If the position of its current `argument` is
-    /// known, space is reserved for it; a large one gets its own buffer. Returns whether trailing
-    /// bytes were added to the request, which may now be complete.
+    /// Prepares for the rest of an incomplete request. A large one gets its own buffer, with space
+    /// for its current argument. Returns whether trailing bytes were added to the request, which may
+    /// now be complete.
     ///
     /// # Errors
     /// `OutOfMemory` if the system has no address space left.
     pub(crate) fn prepare_for_more(
         &mut self,
-        argument: Option<Range<usize>>,
+        partial: PartialRequest,
         inline_len_max: usize,
     ) -> Result<bool, EngineError> {
         match self {
-            Self::Large(large) => large.grow(argument),
+            Self::Large(large) => large.grow(partial.argument),
             Self::Buffered { bytes, start } => {
                 bytes.drain(..std::mem::take(start));
-                if let Some(value) = argument.filter(|it| it.len() > inline_len_max) {
+                if partial.is_large(inline_len_max) {
+                    let value = partial.argument.unwrap_or(bytes.len()..bytes.len());
                     let mut request = LargeRequest::new(value)?;
                     let taken = request.extend(bytes);
                     let trailing = bytes.split_off(taken);
@@ -211,6 +231,10 @@ mod tests {
         [received.as_slice(), received.trailing()].concat()
     }
 
+    fn awaiting(argument: Option<Range<usize>>) -> PartialRequest {
+        PartialRequest { argument, parsed_arguments: 2 }
+    }
+
     fn numbered(len: usize) -> Vec<u8> {
         (0..len).map(|i| (i % 253) as u8).collect()
     }
@@ -221,7 +245,9 @@ mod tests {
         for (first, step, value_len) in [(10, 700, 20_000), (500, 9000, 1001), (3000, 60_000, 9)] {
             let mut received = Received::Chunk(Chunk::copied(&bytes[..first]));
             received = received.into_rest(0).0;
-            received.prepare_for_more(Some(5..5 + value_len), INLINE_LEN_MAX).expect("memory");
+            received
+                .prepare_for_more(awaiting(Some(5..5 + value_len)), INLINE_LEN_MAX)
+                .expect("memory");
             assert_eq!(received.large_request().is_some(), value_len > INLINE_LEN_MAX);
             for part in bytes[first..].chunks(step) {
                 received.append(part);
@@ -230,7 +256,8 @@ mod tests {
             assert_eq!(received.len(), bytes.len());
             for _ in 0..2 {
                 let hidden = received.has_trailing();
-                let moved = received.prepare_for_more(None, INLINE_LEN_MAX).expect("memory");
+                let moved =
+                    received.prepare_for_more(awaiting(None), INLINE_LEN_MAX).expect("memory");
                 assert_eq!((moved, all(&received) == bytes), (hidden, true));
             }
             assert!(!received.has_trailing());
@@ -244,7 +271,9 @@ mod tests {
     fn trailing_bytes_follow_a_large_request() {
         let bytes = numbered(10_000);
         let mut received = Received::Buffered { bytes: bytes[..50].to_vec(), start: 0 };
-        assert!(!received.prepare_for_more(Some(20..5000), INLINE_LEN_MAX).expect("memory"));
+        assert!(
+            !received.prepare_for_more(awaiting(Some(20..5000)), INLINE_LEN_MAX).expect("memory")
+        );
         received.append(&bytes[50..]);
         let contiguous = received.as_slice().len();
         assert!((5002..10_000).contains(&contiguous), "{contiguous}");

@@ -18,7 +18,7 @@ use crate::limits::{
     INPUT_BYTES_ALWAYS, LARGE_REQUEST_THROTTLE_MS,
 };
 use crate::session::output::cork_while_waiting;
-use crate::session::received::Received;
+use crate::session::received::{PartialRequest, Received};
 use crate::session::wire::Wire;
 use crate::session::{Postponed, Session, Waited};
 use crate::shard::Shard;
@@ -437,7 +437,7 @@ impl Shard {
         let has_trailing_bytes = input.executed_len.get() > 0 && input.bytes.has_trailing();
         let awaits_bytes =
             input.incomplete && input.executed_len.get() == input.parsed_len && !has_trailing_bytes;
-        let argument = session.parser.pending_argument().filter(|_| awaits_bytes);
+        let partial = awaits_bytes.then(|| session.parser.partial_request());
         let (pending, large_request) = input.bytes.into_rest(input.executed_len.get());
         let runnable_bytes = if awaits_bytes { 0 } else { pending.len() };
         session.leftover.advance(input.executed_len.get(), runnable_bytes, poll);
@@ -450,7 +450,7 @@ impl Shard {
             self.store.engine.release_large(large_request);
             self.end_large_request(conn, wire);
         }
-        if !awaits_bytes || self.collect(conn, argument, wire) {
+        if partial.is_none_or(|partial| self.collect(conn, partial, wire)) {
             self.worker.wake(conn);
         }
         self.recount(conn);
@@ -460,20 +460,14 @@ impl Shard {
 
     /// Reserves buffer space for the current argument of an incomplete request. Returns whether
     /// there is already something to parse.
-    fn collect(
-        &mut self,
-        conn: ConnId,
-        argument: Option<(usize, usize)>,
-        wire: &mut impl Wire,
-    ) -> bool {
+    fn collect(&mut self, conn: ConnId, partial: PartialRequest, wire: &mut impl Wire) -> bool {
         let inline_len_max = self.store.engine.inline_len_max();
-        let argument = argument.map(|(from, len)| from..from + len);
-        if argument.as_ref().is_some_and(|it| it.len() > inline_len_max) {
+        if partial.is_large(inline_len_max) {
             self.worker.sessions.large_request_until_ms =
                 self.env.ctx.now_ms + LARGE_REQUEST_THROTTLE_MS;
         }
         let Some(session) = self.worker.session(conn) else { return false };
-        match session.pending.prepare_for_more(argument, inline_len_max) {
+        match session.pending.prepare_for_more(partial, inline_len_max) {
             Ok(moved) => moved,
             Err(error) => {
                 tracing::warn!(%error, "closed a client: no memory for its request");

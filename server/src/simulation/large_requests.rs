@@ -3,10 +3,13 @@
 
 use velodrome_engine::limits::STEP_BYTES_MAX;
 use velodrome_net::ConnId;
+use velodrome_protocol::resp::encode_command;
 
 use super::harness::ShardHarness;
 use super::node::SimConfig;
-use crate::limits::{ADMITTED_MS_MAX, STUCK_MS_MIN};
+use crate::limits::{ADMITTED_MS_MAX, COPIED_ARGUMENTS_MAX, STUCK_MS_MIN, TURN_SLICE_NS_MAX};
+use crate::transaction::arguments::Arguments;
+use crate::transaction::job::Work;
 
 const VALUE_LEN: usize = 8 << 20;
 const CHUNK_LEN: usize = 256 << 10;
@@ -37,6 +40,46 @@ impl ShardHarness {
         assert!(longest <= STEP_BYTES_MAX, "{longest} bytes in a step");
         assert_eq!(self.shard().store.engine.pinned_bytes(), 0);
         turns.expect("the loop ends")
+    }
+}
+
+#[test]
+fn requests_with_very_many_keys_are_read_in_place_and_keep_their_order() {
+    const KEYS: usize = 3 * COPIED_ARGUMENTS_MAX;
+    let keys: Vec<String> = (0..KEYS).map(|number| format!("key:{number:020}")).collect();
+    let request = |name: &str, args_per_key| {
+        let words = keys.iter().flat_map(|key| std::iter::repeat_n(key.as_bytes(), args_per_key));
+        let mut bytes = Vec::new();
+        encode_command(&mut bytes, &[name.as_bytes()].into_iter().chain(words).collect::<Vec<_>>());
+        bytes
+    };
+    let requests = [request("MSET", 2), b"PING\r\n".into(), request("MGET", 1), request("DEL", 1)];
+    let values: String = keys.iter().map(|key| format!("$24\r\n{key}\r\n")).collect();
+    let expected = format!("+OK\r\n+PONG\r\n*{KEYS}\r\n{values}:{KEYS}\r\n");
+    for chunk_len in [10_007, CHUNK_LEN] {
+        let mut harness = harness(u64::MAX).with_clock_step(TURN_SLICE_NS_MAX / 4);
+        let (conn, bytes) = (harness.open(0), requests.concat());
+        let (mut chunks, mut replies, mut was_in_place) = (bytes.chunks(chunk_len), vec![], false);
+        for _ in 0..100_000 {
+            if harness.is_reading(conn) {
+                chunks.next().into_iter().for_each(|chunk| harness.send(conn, chunk));
+            }
+            harness.turn();
+            replies.append(harness.replies(conn));
+            let worker = &mut harness.shard().worker;
+            if let Some(id) = worker.session(conn).unwrap().transaction {
+                let work = &worker.transaction(id).job.work;
+                was_in_place |=
+                    matches!(work, Work::Command { args: Arguments::InPlace { .. }, .. });
+            }
+            if replies.len() >= expected.len() {
+                break;
+            }
+        }
+        assert!(was_in_place && replies == expected.as_bytes(), "chunks of {chunk_len}");
+        let now_ms = harness.shard().env.ctx.now_ms;
+        assert!((0..100_000).any(|_| !harness.shard().store.engine.maintain(now_ms, 1).more));
+        assert_eq!(harness.shard().store.engine.pinned_bytes(), 0);
     }
 }
 

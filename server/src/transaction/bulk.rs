@@ -14,12 +14,24 @@ use crate::limits::KEYS_PER_OP_MAX;
 use crate::mail::step::OpResult;
 use crate::transaction::attempt::{Attempt, failure_of};
 
+/// The longest name of a piece's command.
+const NAME_LEN_MAX: usize = "EXISTS".len();
+
 /// Some keys of a command, all of one shard.
 struct Piece {
     /// The shard, and the slot of the first key.
     place: (u16, u16),
     indices: Vec<u32>,
     value_bytes: usize,
+}
+
+/// What a shard has been dealt so far.
+#[derive(Clone, Default)]
+struct Dealt {
+    /// The piece that takes its next key, if it has room.
+    open: Option<usize>,
+    keys: usize,
+    bytes: usize,
 }
 
 /// The reply to a piece of `MGET`.
@@ -105,28 +117,37 @@ async fn deal(attempt: &mut Attempt, keys: Keys<'_>, mode: Mode) -> Result<Vec<P
     // In a cluster, one key may be refused while others are served.
     let keys_max = if attempt.rounds.view().is_replicated { 1 } else { KEYS_PER_OP_MAX };
     let mut pieces: Vec<Piece> = Vec::new();
-    let mut open: Vec<Option<usize>> = vec![None; attempt.rounds.view().routes.end().into()];
-    let mut unserved = None;
+    let mut shards = vec![Dealt::default(); attempt.rounds.view().routes.end().into()];
+    let mut unserved = Dealt::default();
     let add = |index: usize| {
         let place = attempt.owner(slot(keys.key(index)), mode)?;
         let bytes = keys.value(index).map_or(0, <[u8]>::len);
         // A slot without a primary has no address, and aborts the round.
-        let open = open.get_mut(usize::from(place.0)).unwrap_or(&mut unserved);
+        let dealt = shards.get_mut(usize::from(place.0)).unwrap_or(&mut unserved);
         // A long value is the first of its piece, where the shard looks for what must fit.
         let has_room = |at: &usize| {
             let Piece { indices, value_bytes, .. } = &pieces[*at];
             indices.len() < keys_max && value_bytes + bytes <= HEAVY_VALUE_BYTES
         };
-        let at = open.filter(has_room).unwrap_or_else(|| {
+        let at = dealt.open.filter(has_room).unwrap_or_else(|| {
             pieces.push(Piece { place, indices: Vec::new(), value_bytes: 0 });
             pieces.len() - 1
         });
-        *open = Some(at);
+        (dealt.open, dealt.keys) = (Some(at), dealt.keys + 1);
+        dealt.bytes += keys.key(index).len() + bytes;
         pieces[at].indices.push(index as u32);
         pieces[at].value_bytes += bytes;
         Ok::<(), Failure>(())
     };
     steps::try_for_each(keys.len(), 0..keys.len(), add).await?;
+    for (shard, dealt) in (0..).zip(shards).filter(|(_, dealt)| dealt.keys > KEYS_PER_OP_MAX) {
+        // Growing would copy them in one step. A key may have a value, and a command of its own.
+        attempt.rounds.reserve_arguments(
+            shard,
+            3 * dealt.keys,
+            dealt.bytes + NAME_LEN_MAX * dealt.keys,
+        );
+    }
     Ok(pieces)
 }
 

@@ -19,6 +19,7 @@ use crate::mail::batch::{Message, TransactionId};
 use crate::mail::step::{Abort, BlockedCommand, Parked, Rollback};
 use crate::planted::Bug;
 
+use crate::transaction::arguments::Arguments;
 use crate::transaction::atomic_commit::AtomicCommit;
 pub(crate) use crate::transaction::attempt::Host;
 use crate::transaction::attempt::{Attempt, failure_of};
@@ -76,7 +77,7 @@ impl Coordinator {
             // Boxed, because thousands of clients may be parked.
             let is_registered = match Box::pin(self.transact(&job)).await {
                 Outcome::Parked(Parked(blocked)) => {
-                    job = Rc::new(job.with_args(ArgumentBuffer::of(blocked.args.all())));
+                    job = Rc::new(job.with_args(Arguments::copied(blocked.args.all())));
                     if !self.link.get().may_park {
                         self.link.push(Action::AwaitAnnouncement);
                         self.link.flush().await;

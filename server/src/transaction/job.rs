@@ -10,7 +10,6 @@ use velodrome_protocol::command::{
     ClientCommand, Command, ConfigCommand, Keys, MemcachedCommand, Route, ScriptCommand, Spec,
     flags,
 };
-use velodrome_protocol::resp::ArgumentBuffer;
 use velodrome_ring::slot;
 use velodrome_transactions::{KeyFilter, LockSet, Mode, Source};
 
@@ -20,6 +19,7 @@ use crate::mail::distributed::Commit;
 use crate::mail::routes::Routes;
 use crate::mail::step::{BlockedCommand, DbKey};
 use crate::session::MultiQueue;
+use crate::transaction::arguments::Arguments;
 
 /// A transaction as its client asked for it. It stays the same through all restarts.
 #[derive(Debug)]
@@ -35,7 +35,7 @@ pub(crate) struct Job {
 #[derive(Debug)]
 pub(crate) enum Work {
     /// One command, which may be a script or may block.
-    Command { spec: &'static Spec, args: ArgumentBuffer },
+    Command { spec: &'static Spec, args: Arguments },
     /// `EXEC`, with the shard and the slot of each watched key.
     Exec { queued: Box<MultiQueue>, watched: Vec<(u16, u16)> },
     /// Serves the clients that are blocked on keys which a plain command has just changed.
@@ -159,7 +159,7 @@ impl Job {
     }
 
     /// The same job for the same command with other arguments.
-    pub(super) fn with_args(&self, args: ArgumentBuffer) -> Self {
+    pub(super) fn with_args(&self, args: Arguments) -> Self {
         let Work::Command { spec, .. } = self.work else { unreachable!("only commands block") };
         Self { work: Work::Command { spec, args }, user: self.user.clone(), ..*self }
     }

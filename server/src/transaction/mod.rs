@@ -15,7 +15,7 @@
 //!
 //! | module | side | job |
 //! |---|---|---|
-//! | `job` | coordinator | what to run, and the locks that it declares |
+//! | `job`, `arguments` | coordinator | what to run, and the locks that it declares |
 //! | `coordinator` | coordinator | attempts, restarts, commit, and waiting for keys |
 //! | `plan` | coordinator | how an attempt is isolated, and what it locks first |
 //! | `attempt` | coordinator | what commands run against |
@@ -30,6 +30,7 @@
 //! | `waiters`, `watch`, `sweep` | participant | blocked clients, `WATCH`, `KEYS` |
 
 mod all_shards;
+pub(crate) mod arguments;
 mod atomic_commit;
 mod attempt;
 mod bulk;

@@ -224,6 +224,11 @@ impl Rounds {
         self.add((shard, slot), origin, Task::Run, args);
     }
 
+    /// Makes room for the arguments of commands that the next round will have for a shard.
+    pub(super) fn reserve_arguments(&mut self, shard: u16, count: usize, bytes: usize) {
+        self.step(shard).args.reserve(count, bytes);
+    }
+
     /// Adds any other operation to the next round.
     pub(super) fn add_task(&mut self, place: (u16, u16), origin: Origin, task: Task) {
         self.add(place, origin, task, ArgumentRange::default());

@@ -18,6 +18,8 @@ use velodrome_protocol::command::{BitAction, BitField, Command, Expiry, Memcache
 
 /// Up to this many keys are searched linearly.
 const LINEAR_KEYS_MAX: usize = 8;
+/// The length of a value for which [`Undo::reserve`] makes room.
+const EXPECTED_VALUE_LEN: usize = 128;
 /// Capacity kept for the next transaction.
 const KEPT_KEYS_MAX: usize = 64;
 const KEPT_BYTES_MAX: usize = 16 << 10;
@@ -54,6 +56,14 @@ enum Before {
 }
 
 impl Undo {
+    /// Makes room for about this many keys of `keys_len` bytes. Growing would copy the log in one
+    /// step, and capacity that stays unused is never resident.
+    pub fn reserve(&mut self, keys: usize, keys_len: usize) {
+        self.entries.reserve(keys);
+        self.bytes.reserve(keys_len + keys * EXPECTED_VALUE_LEN);
+        self.index.reserve(keys, |(_, hash)| *hash);
+    }
+
     /// Saves a key before any change to it. Only the first time counts.
     pub fn save_key(&mut self, engine: &Engine<impl CommandEffects>, db: u8, key: &[u8]) {
         let save = |bytes: &mut _| engine.save_item(&hashed(engine, db, key), bytes);

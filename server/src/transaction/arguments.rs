@@ -1,0 +1,50 @@
+//! The arguments of a transaction's command, which outlive the turn that received them.
+
+use velodrome_engine::LargeRequest;
+use velodrome_protocol::resp::{Args, ArgumentBuffer, ArgumentRange};
+
+use crate::limits::COPIED_ARGUMENTS_MAX;
+
+/// The arguments of one command.
+#[derive(Debug)]
+pub(crate) enum Arguments {
+    Copied(ArgumentBuffer),
+    /// Still in the buffer that received them, because copying so many would stall the shard.
+    InPlace {
+        request: LargeRequest,
+        spans: ArgumentBuffer,
+        range: ArgumentRange,
+    },
+}
+
+impl Arguments {
+    pub(crate) fn copied(args: Args<'_>) -> Self {
+        Self::Copied(ArgumentBuffer::of(args))
+    }
+
+    /// Keeps very many arguments in place if they are within `request`, and copies all others.
+    pub(crate) fn of(args: Args<'_>, request: Option<LargeRequest>) -> Self {
+        let mut spans = ArgumentBuffer::default();
+        if let Some(request) = request.filter(|_| args.len() > COPIED_ARGUMENTS_MAX)
+            && let Some(range) = spans.push_within(args, request.as_bytes())
+        {
+            return Self::InPlace { request, spans, range };
+        }
+        Self::copied(args)
+    }
+
+    pub(crate) fn all(&self) -> Args<'_> {
+        match self {
+            Self::Copied(buffer) => buffer.all(),
+            Self::InPlace { request, spans, range } => spans.get_within(*range, request.as_bytes()),
+        }
+    }
+
+    /// The buffer that received them, so that it can be freed in steps.
+    pub(crate) fn into_request(self) -> Option<LargeRequest> {
+        match self {
+            Self::Copied(_) => None,
+            Self::InPlace { request, .. } => Some(request),
+        }
+    }
+}
