@@ -13,6 +13,9 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 /// Bytes of log lines that may be buffered.
 const OUTPUT_WAITING_BYTES_MAX: usize = 1 << 20;
 
+/// After printing, the thread collects lines for this long, so that a flood does not wake it for each.
+const BATCH_DELAY: Duration = Duration::from_millis(2);
+
 /// How long an exiting process waits for its last lines to be read.
 const OUTPUT_END_MAX: Duration = Duration::from_secs(1);
 
@@ -60,6 +63,7 @@ impl Output {
                 report_dropped(dropped);
             }
             write_all(to, &lines);
+            std::thread::sleep(BATCH_DELAY);
         }
     }
 
@@ -78,7 +82,9 @@ impl Write for Output {
             state.dropped += 1;
         } else {
             state.waiting.extend_from_slice(line);
-            self.0.changed.notify_all();
+            if !state.is_printing {
+                self.0.changed.notify_all();
+            }
         }
         Ok(line.len())
     }
