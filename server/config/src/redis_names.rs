@@ -124,9 +124,11 @@ pub fn get(config: &Config, matches: &mut dyn FnMut(&str) -> bool) -> Vec<(&'sta
 /// Looks up a flag that is not also a Redis parameter name, and returns its value in the flag's
 /// format. Secrets are never returned.
 pub fn get_flag(config: &Config, name: &str) -> Option<(&'static str, String)> {
+    if find(name).is_some() {
+        return None;
+    }
     let (setting, _) = settings::find(&name.to_ascii_lowercase())?;
-    let is_flag_only = find(name).is_none() && !setting.kind.is_secret();
-    is_flag_only.then(|| (setting.name, (setting.show)(config)))
+    (!setting.kind.is_secret()).then(|| (setting.name, (setting.show)(config)))
 }
 
 /// Formats a parameter's value as Redis's CONFIG GET would.

@@ -48,17 +48,14 @@ pub fn called_or_rejected(shards: &[CachePadded<Gauges>]) -> impl Iterator<Item 
         sum_of(|gauges| &gauges.took_us),
     ];
     let all = COMMANDS.iter().flat_map(|spec| std::iter::once(spec).chain(spec.subcommands));
-    all.filter_map(move |spec| {
-        let id = usize::from(spec.id);
-        let [calls, failed, rejected, took_us] = sums.each_ref().map(|by_id| by_id[id]);
-        if calls + rejected == 0 {
-            return None;
-        }
+    let counts = all.map(move |spec| (spec, sums.each_ref().map(|it| it[usize::from(spec.id)])));
+    let used = counts.filter(|(_, [calls, _, rejected, _])| calls + rejected > 0);
+    used.map(move |(spec, [calls, failed, rejected, took_us])| {
         let (mut executed, mut total) = (Buckets::default(), Buckets::default());
         for gauges in shards {
-            gauges.times.add_to(id, &mut executed, &mut total);
+            gauges.times.add_to(spec.id.into(), &mut executed, &mut total);
         }
-        Some(CommandStats { spec, calls, failed, rejected, took_us, executed, total })
+        CommandStats { spec, calls, failed, rejected, took_us, executed, total }
     })
 }
 

@@ -1,5 +1,10 @@
 //! Resource usage of this process, from /proc.
 
+use std::fs::File;
+use std::io::Read;
+
+/// Enough for the status of a process in a thousand groups.
+const FILE_BYTES_MAX: usize = 16 << 10;
 /// Ticks per second of the CPU times in /proc.
 const TICKS_PER_S: f64 = 100.0;
 
@@ -21,18 +26,25 @@ pub struct Process {
 impl Process {
     /// Reads the current usage. Values that are unavailable are zero.
     pub fn read() -> Self {
-        let file = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
-        let status = file("/proc/self/status");
-        let (user_s, system_s) = cpu_times_s(&file("/proc/self/stat"));
-        let release = file("/proc/sys/kernel/osrelease");
+        let status = read_small_file("/proc/self/status");
+        let (user_s, system_s) = cpu_times_s(&read_small_file("/proc/self/stat"));
+        let uname = rustix::system::uname();
+        let release = uname.release().to_string_lossy();
         Self {
             resident_bytes: kibibytes(&status, "VmRSS:") << 10,
             resident_bytes_peak: kibibytes(&status, "VmHWM:") << 10,
             system_s,
             user_s,
-            system: format!("Linux {} {}", release.trim_end(), std::env::consts::ARCH),
+            system: format!("Linux {release} {}", std::env::consts::ARCH),
         }
     }
+}
+
+/// The start of a file in /proc, with a single read. `fs::read_to_string` would probe its size.
+fn read_small_file(path: &str) -> String {
+    let mut bytes = [0; FILE_BYTES_MAX];
+    let read = File::open(path).and_then(|mut file| file.read(&mut bytes));
+    read.map(|len| String::from_utf8_lossy(&bytes[..len]).into_owned()).unwrap_or_default()
 }
 
 /// Reads the number from a line such as `VmRSS: 1234 kB`.

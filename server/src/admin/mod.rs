@@ -42,6 +42,7 @@ pub(crate) use info::info;
 pub(crate) use latency::histograms;
 pub(crate) use memcached::stats as memcached_stats;
 pub(crate) use memory::memory;
+pub(crate) use settings::is_already_set;
 
 /// What happens to the connection after the reply is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

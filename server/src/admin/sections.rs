@@ -389,8 +389,8 @@ pub(crate) fn latencystats(text: &mut String, context: &InfoContext<'_>) {
         }
         // Redis's field is execution time only; `total_` includes queueing.
         for (prefix, times) in [("", executed), ("total_", total)] {
-            let [p50, p99, p999] = [0.5, 0.99, 0.999].map(|share| times.quantile_us(share) as f64);
-            let value = format!("p50={p50:.3},p99={p99:.3},p99.9={p999:.3}");
+            let [p50, p99, p999] = [0.5, 0.99, 0.999].map(|share| times.quantile_us(share));
+            let value = format_args!("p50={p50}.000,p99={p99}.000,p99.9={p999}.000");
             field(text, &format!("{prefix}latency_percentiles_usec_{}", spec.full_name), value);
         }
     }

@@ -26,8 +26,11 @@ pub(crate) fn get(shard: &Shard, patterns: Args<'_>, out: &mut Encoder<'_>) {
         shards: Some(shard.env.node_state.shard_count()),
         ..shard.env.config.clone()
     };
+    let is_glob = |pattern: &&[u8]| pattern.iter().any(|byte| b"*?[\\".contains(byte));
+    let (globs, names): (Vec<&[u8]>, Vec<&[u8]>) = patterns.iter().partition(is_glob);
     let mut found = redis_names::get(&config, &mut |name| {
-        patterns.iter().any(|pattern| glob::matches_ignore_case(pattern, name.as_bytes()))
+        names.iter().any(|it| it.eq_ignore_ascii_case(name.as_bytes()))
+            || globs.iter().any(|it| glob::matches_ignore_case(it, name.as_bytes()))
     });
     let flags = patterns.iter().filter_map(|name| std::str::from_utf8(name).ok());
     found.extend(flags.filter_map(|name| redis_names::get_flag(&config, name)));
@@ -49,21 +52,28 @@ pub(crate) fn rewrite(shard: &Shard, out: &mut Encoder<'_>) {
 
 /// Runs this shard's part of CONFIG SET.
 pub(crate) fn set(shard: &mut Shard, pairs: Keys<'_>, out: &mut Encoder<'_>) {
-    let texts: Result<Vec<(&str, &str)>, _> = pairs
-        .iter()
-        .map(|(name, value)| {
-            Ok((std::str::from_utf8(name)?, std::str::from_utf8(value.unwrap_or_default())?))
-        })
-        .collect::<Result<_, std::str::Utf8Error>>();
-    let Ok(texts) = texts else {
-        return out.error("ERR CONFIG SET failed - names and values must be UTF-8");
-    };
-    let mut config = shard.env.config.clone();
-    let changed = redis_names::set(&mut config, &texts);
-    match changed.and_then(|()| apply(shard, config)) {
+    match changed_config(shard, pairs).and_then(|config| apply(shard, config)) {
         Ok(()) => out.ok(),
         Err(reason) => out.error(&reason),
     }
+}
+
+/// Whether CONFIG SET would succeed and change nothing, as when an operator applies its settings
+/// periodically. It then needs no other shard.
+pub(crate) fn is_already_set(shard: &Shard, pairs: Keys<'_>) -> bool {
+    changed_config(shard, pairs).is_ok_and(|config| config == shard.env.config)
+}
+
+/// The configuration that CONFIG SET asks for, or its error reply.
+fn changed_config(shard: &Shard, pairs: Keys<'_>) -> Result<Config, String> {
+    let text = |bytes| {
+        str::from_utf8(bytes).map_err(|_| "ERR CONFIG SET failed - names and values must be UTF-8")
+    };
+    let texts =
+        pairs.iter().map(|(name, value)| Ok((text(name)?, text(value.unwrap_or_default())?)));
+    let (texts, mut config) = (texts.collect::<Result<Vec<_>, &str>>()?, shard.env.config.clone());
+    redis_names::set(&mut config, &texts)?;
+    Ok(config)
 }
 
 /// Applies a configuration completely or not at all.
@@ -175,6 +185,8 @@ pub(crate) fn reset_stats(shard: &mut Shard, out: &mut Encoder<'_>) {
 mod tests {
     use crate::simulation::test_client::TestClient;
     use velodrome_engine::limits::MEMORY_BYTES_MIN;
+    use velodrome_protocol::command::{Command, ConfigCommand};
+    use velodrome_protocol::resp::ArgumentBuffer;
 
     #[test]
     fn config_get_uses_redis_names() {
@@ -210,6 +222,26 @@ mod tests {
         assert_eq!(shard.store.engine.limits().items_max, Some(100));
         assert_eq!(shard.store.engine.limits().value_len_max, 1000);
         assert_eq!(shard.env.ctx.default_ttl_ms, 5000);
+    }
+
+    #[test]
+    fn only_valid_and_equal_values_are_already_set() {
+        let mut conversation = TestClient::new();
+        conversation.check(&[("CONFIG SET timeout 30", "+OK")]);
+        for (pairs, expected) in [
+            ("timeout 30 hz 10", true),
+            ("timeout 30 default-ttl 5", false),
+            ("timeout 30 timeout 30", false),
+            ("hz 11", false),
+        ] {
+            let mut buffer = ArgumentBuffer::default();
+            buffer.push(["CONFIG", "SET"].into_iter().chain(pairs.split(' ')).map(str::as_bytes));
+            let Ok(Command::Config(ConfigCommand::Set { pairs })) = Command::decode(buffer.all())
+            else {
+                panic!("{pairs}");
+            };
+            assert_eq!(super::is_already_set(&conversation.shard, pairs), expected);
+        }
     }
 
     #[test]
