@@ -12,7 +12,7 @@ use super::client::{Client, max_stall_us};
 use super::cpu_ns_when_idle;
 use crate::compare::median;
 use crate::report::{Cell, Output, Record, Table};
-use crate::server::{Cores, Kind, Server};
+use crate::server::{Cores, Kind, Server, query};
 use crate::signals;
 use crate::units::count;
 
@@ -71,18 +71,20 @@ impl LongCommands {
         }
 
         // By command, then by column.
-        let mut samples = COMMANDS.map(|_| [const { Vec::new() }; 4]);
+        let mut samples = COMMANDS.map(|_| [const { Vec::new() }; 5]);
         for round in 0..self.rounds {
             for (command, samples) in COMMANDS.iter().zip(&mut samples) {
+                query(servers[0].address(), &[b"CONFIG", b"RESETSTAT"])?;
                 for at in [round % 2, 1 - round % 2] {
                     let (stall_ms, took_ms) = measure(&servers[at], command)?;
                     samples[at].push(stall_ms);
                     samples[2 + at].push(took_ms);
                 }
+                samples[4].push(longest_turn_ms(&servers[0])?);
             }
         }
         let peer = self.peer.name();
-        let columns = ["command", "max stall ms", &peer, "duration ms", &peer];
+        let columns = ["command", "max stall ms", &peer, "duration ms", &peer, "longest turn ms"];
         let mut table = Table::new(&format!("Commands on {} elements", self.elements), columns);
         for (command, samples) in COMMANDS.into_iter().zip(samples) {
             let name = command.split(' ').next().unwrap_or(command);
@@ -102,6 +104,15 @@ fn measure(server: &Server, command: &str) -> Result<(f64, f64)> {
     let stall_us =
         max_stall_us(server, &request, 1).with_context(|| format!("{}: {command}", server.name))?;
     Ok((stall_us / 1e3, started.elapsed().as_secs_f64() * 1e3))
+}
+
+/// The most CPU time that Velodrome has spent between two polls of its sockets, since its statistics
+/// were reset. It covers the work after a reply, and no delay of the client's CPU.
+fn longest_turn_ms(server: &Server) -> Result<f64> {
+    cpu_ns_when_idle(server)?;
+    let info = query(server.address(), &[b"INFO", b"turns"])?;
+    let us = info.lines().find_map(|line| line.strip_prefix("turn_cpu_us_max:"));
+    Ok(us.context("INFO has no turn_cpu_us_max")?.parse::<f64>()? / 1e3)
 }
 
 /// The requests that fill the collections. Scores are spread evenly around 0.
@@ -134,7 +145,6 @@ fn encode(line: &str) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::server::query;
 
     #[test]
     fn every_command_runs_and_the_last_removes_half() {
