@@ -76,7 +76,10 @@ impl LongCommands {
             for (command, samples) in COMMANDS.iter().zip(&mut samples) {
                 query(servers[0].address(), &[b"CONFIG", b"RESETSTAT"])?;
                 for at in [round % 2, 1 - round % 2] {
+                    // Both are on one core, where the other's background threads would add stalls.
+                    servers[1 - at].suspend()?;
                     let (stall_ms, took_ms) = measure(&servers[at], command)?;
+                    servers[1 - at].resume()?;
                     samples[at].push(stall_ms);
                     samples[2 + at].push(took_ms);
                 }
