@@ -156,7 +156,8 @@ pub(crate) fn wide_hash(seed: u64, name: &[u8]) -> u64 {
 }
 
 /// The lower bound of a child's rows: a hash, a score with a member prefix, or a name prefix. No
-/// row of the child has a lower separator, and no preceding row a higher one.
+/// row of the child has a lower separator, and no preceding row a higher one. The first child of a
+/// branch is exempt: it takes all rows from the branch's own separator on.
 type Separator = u128;
 
 #[derive(Clone, Debug)]
@@ -620,10 +621,13 @@ impl Child {
             (Node::Page(page), Node::Page(other)) => {
                 page.try_merge(config, other, [one.rows, next.rows])
             }
-            (Node::Branch(below), Node::Branch(next)) => {
-                let fits = below.len() + next.len() <= CHILDREN_MAX / 4 * 3;
+            (Node::Branch(below), Node::Branch(others)) => {
+                let below_len = below.len();
+                let fits = below_len + others.len() <= CHILDREN_MAX / 4 * 3;
                 if fits {
-                    Arc::make_mut(below).extend_from_slice(next);
+                    let below = Arc::make_mut(below);
+                    below.extend_from_slice(others);
+                    below[below_len].separator = next.separator;
                 }
                 fits
             }
