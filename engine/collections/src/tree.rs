@@ -61,23 +61,41 @@ impl TreeConfig {
     pub(crate) fn seek_to<'a>(self, row: &'a Row<'a>) -> Seek<'a> {
         match self.order {
             Order::Hash => Seek::Hash(self.hash_of(row)),
-            _ => Seek::Row(self.separator_of(row), row),
+            _ => Seek::Row(self.separator_head(row), row),
         }
     }
 
-    /// The separator key of a row.
+    /// The head of a row's separator.
     #[inline]
-    fn separator_of(self, row: &Row<'_>) -> Separator {
-        let join = |high: u64, low: u64| u128::from(high) << 64 | u128::from(low);
+    fn separator_head(self, row: &Row<'_>) -> u128 {
         match self.order {
             Order::Position => 0,
             Order::Hash => self.hash_of(row).into(),
             Order::Score => join(score_sort_key(row.score), first_word(row.name)),
-            Order::Name => {
-                join(first_word(row.name), first_word(row.name.get(8..).unwrap_or_default()))
-            }
+            Order::Name => two_words(row.name, 0),
         }
     }
+
+    /// The bytes of a row's name that follow those in the head of its separator.
+    fn separator_tail(self, row: &Row<'_>) -> u128 {
+        match self.order {
+            Order::Position | Order::Hash => 0,
+            Order::Score => two_words(row.name, 8),
+            Order::Name => two_words(row.name, 16),
+        }
+    }
+}
+
+#[inline]
+fn join(high: u64, low: u64) -> u128 {
+    u128::from(high) << 64 | u128::from(low)
+}
+
+/// Like [`first_word`], for the sixteen bytes from `start` on.
+#[inline]
+fn two_words(bytes: &[u8], start: usize) -> u128 {
+    let word = |start| first_word(bytes.get(start..).unwrap_or_default());
+    join(word(start), word(start + 8))
 }
 
 /// The first eight bytes, padded with zeroes, as an integer with the same ordering.
@@ -158,7 +176,13 @@ pub(crate) fn wide_hash(seed: u64, name: &[u8]) -> u64 {
 /// The lower bound of a child's rows: a hash, a score with a member prefix, or a name prefix. No
 /// row of the child has a lower separator, and no preceding row a higher one. The first child of a
 /// branch is exempt: it takes all rows from the branch's own separator on.
-type Separator = u128;
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Separator {
+    head: u128,
+    /// Without it, a search among equal scores and a prefix such as `user:000` would read a page
+    /// for each comparison.
+    tail: u128,
+}
 
 #[derive(Clone, Debug)]
 pub(crate) struct Child {
@@ -181,8 +205,9 @@ pub(crate) enum Seek<'a> {
     /// Between the row with this rank and the one before it.
     Before(u64),
     Hash(u32),
-    /// The first row of a sorted set or a stream that is not before this one.
-    Row(Separator, &'a Row<'a>),
+    /// The first row of a sorted set or a stream that is not before this one, which comes with the
+    /// head of its separator.
+    Row(u128, &'a Row<'a>),
 }
 
 /// The page that a descent reached.
@@ -222,7 +247,8 @@ impl Tree {
             let mut read = Rows { layout: config.layout, rest: rows };
             let count = read.advance(usize::MAX) as u64;
             let page = Page::only(config, &rows[..rows.len() - read.rest.len()], count);
-            return Self::with_root(Child { separator: 0, rows: count, node: Node::Page(page) });
+            let separator = Separator::default();
+            return Self::with_root(Child { separator, rows: count, node: Node::Page(page) });
         }
         Self::of_runs(config, &[rows])
     }
@@ -292,7 +318,8 @@ fn own_memory(children: &[Child]) -> i64 {
 impl Child {
     pub(crate) fn of(config: TreeConfig, (page, rows): (Page, u64)) -> Self {
         let first = Rows { layout: config.layout, rest: page.rows() }.next().unwrap_or_default();
-        Self { separator: config.separator_of(&first), rows, node: Node::Page(page) }
+        let (head, tail) = (config.separator_head(&first), config.separator_tail(&first));
+        Self { separator: Separator { head, tail }, rows, node: Node::Page(page) }
     }
 
     /// Puts children into branches of up to `count_max`.
@@ -448,7 +475,7 @@ impl Child {
             Seek::Hash(hash) => {
                 // Hashes are uniform, so interpolation search is nearly exact. Binary search would
                 // touch more cache lines.
-                let hash_at = |at: usize| children[at].separator as u32;
+                let hash_at = |at: usize| children[at].separator.head as u32;
                 let mut at = interpolate(hash, hash_at(0)..=hash_at(last), last);
                 while at < last && hash_at(at + 1) <= hash {
                     at += 1;
@@ -458,33 +485,25 @@ impl Child {
                 }
                 (at, seek)
             }
-            Seek::Row(separator, row) => {
-                (Self::child_of_row(config, children, separator, row), seek)
-            }
+            Seek::Row(head, row) => (Self::child_of_row(config, children, head, row), seek),
         }
     }
 
     /// The index of the last child that does not begin after `row`, or 0.
-    fn child_of_row(
-        config: TreeConfig,
-        children: &[Self],
-        separator: Separator,
-        row: &Row<'_>,
-    ) -> usize {
+    fn child_of_row(config: TreeConfig, children: &[Self], head: u128, row: &Row<'_>) -> usize {
         // Two rounds of independent comparisons, whose cache misses overlap.
         let stride = CHILDREN_MAX.isqrt();
-        let begins = |child: &&Self| child.separator <= separator;
+        let begins = |child: &&Self| child.separator.head <= head;
         let coarse = stride * children.iter().skip(stride).step_by(stride).filter(begins).count();
         let at = coarse + children[coarse + 1..].iter().take(stride - 1).filter(begins).count();
-        let is_passed = |child: &Self| {
-            child.separator < separator
-                || compare(config.order, &child.first(config.layout), row).is_le()
-        };
-        if at == 0 || is_passed(&children[at]) {
-            at
-        } else {
-            children[1..at].partition_point(is_passed)
+        if at == 0 || children[at].separator.head < head {
+            return at;
         }
+        let separator = Separator { head, tail: config.separator_tail(row) };
+        children[1..=at].partition_point(|child| match child.separator.cmp(&separator) {
+            Ordering::Equal => compare(config.order, &child.first(config.layout), row).is_le(),
+            order => order.is_lt(),
+        })
     }
 
     /// The first row of this subtree.
@@ -539,7 +558,7 @@ impl Child {
                         _ if chosen <= children.len() / 2 => rows_of(&children[..chosen]),
                         _ => at.rows - rows_of(&children[chosen..]),
                     };
-                    let after = children.get(chosen + 1).map(|child| child.separator as u32);
+                    let after = children.get(chosen + 1).map(|child| child.separator.head as u32);
                     (at, seek, next) = (&children[chosen], rest, after.or(next));
                 }
             }
