@@ -23,5 +23,6 @@ pub use limits::{
     CLIENT_NAME_LEN_MAX_BYTES, COMMAND_NAMES_MAX, INLINE_LEN_MAX_BYTES, REPLY_DEPTH_MAX,
     REQUEST_LEN_HARD_MAX_BYTES, RequestLimits, VALUE_LEN_DEFAULT_MAX_BYTES,
 };
+pub(crate) use number::parse_f64_saturating;
 pub use number::{parse_f64, parse_i64};
 pub use request::{Parsed, RequestParser};

@@ -29,21 +29,28 @@ pub fn parse_i64(text: &[u8]) -> Option<i64> {
 /// Parses a double, which may be infinite. Rejects whitespace, NaN, overflow and underflow.
 #[must_use]
 pub fn parse_f64(text: &[u8]) -> Option<f64> {
+    let number = parse_f64_saturating(text)?;
+    let is_out_of_range = match number {
+        f64::INFINITY | f64::NEG_INFINITY => text.iter().any(u8::is_ascii_digit),
+        0.0 => {
+            let exponent_markers =
+                if text.iter().any(|it| b"xX".contains(it)) { b"pP" } else { b"eE" };
+            let mut mantissa = text.iter().take_while(|byte| !exponent_markers.contains(byte));
+            mantissa.any(|digit| digit.is_ascii_hexdigit() && *digit != b'0')
+        }
+        _ => false,
+    };
+    (!is_out_of_range).then_some(number)
+}
+
+/// Like [`parse_f64`], but an overflow is infinite and an underflow is zero.
+pub(crate) fn parse_f64_saturating(text: &[u8]) -> Option<f64> {
     // Most scores are integers, and the conversion rounds as parsing does.
     if let Some(integer) = parse_i64(text) {
         return Some(integer as f64);
     }
     let text = std::str::from_utf8(text).ok()?;
-    if text.contains(['x', 'X']) {
-        return hexadecimal(text);
-    }
-    let number: f64 = text.parse().ok()?;
-    let is_out_of_range = match number {
-        f64::INFINITY | f64::NEG_INFINITY => text.contains(|digit: char| digit.is_ascii_digit()),
-        0.0 => text.split(['e', 'E']).next()?.contains(|digit| matches!(digit, '1'..='9')),
-        _ => number.is_nan(),
-    };
-    (!is_out_of_range).then_some(number)
+    text.parse().ok().or_else(|| hexadecimal(text)).filter(|number| !number.is_nan())
 }
 
 /// Parses a hexadecimal float such as `-0x1F.8p2`, as `strtod` does.
@@ -58,13 +65,21 @@ fn hexadecimal(text: &str) -> Option<f64> {
     if whole.len() + fraction.len() == 0 {
         return None;
     }
-    let mut number = 0.0;
+    let mut exponent = i64::from(exponent.parse::<i32>().ok()?) - 4 * fraction.len() as i64;
+    let mut mantissa: u64 = 0;
     for digit in whole.chars().chain(fraction.chars()) {
-        number = number * 16.0 + f64::from(digit.to_digit(16)?);
+        let digit = u64::from(digit.to_digit(16)?);
+        if mantissa.leading_zeros() >= 4 {
+            mantissa = mantissa << 4 | digit;
+        } else {
+            // Further digits only break a tie in the rounding.
+            mantissa |= u64::from(digit != 0);
+            exponent += 4;
+        }
     }
-    let exponent = exponent.parse::<i32>().ok()?.saturating_sub(4 * fraction.len() as i32);
-    let number = sign * number * 2_f64.powi(exponent);
-    number.is_finite().then_some(number)
+    // The whole power of two may be out of range although the product is not.
+    let exponent = exponent.clamp(-2000, 2000) as i32;
+    Some(sign * mantissa as f64 * 2_f64.powi(exponent / 2) * 2_f64.powi(exponent - exponent / 2))
 }
 
 #[cfg(test)]
@@ -106,6 +121,22 @@ mod tests {
             }
             power = power.saturating_mul(10);
         }
+    }
+
+    #[test]
+    fn hexadecimal_floats_of_any_length_are_rounded_correctly() {
+        let parse = |text: String| parse_f64(text.as_bytes());
+        let (ones, zeroes) = ("f".repeat(300), "0".repeat(300));
+        assert_eq!(parse(format!("0x1.{ones}p+200")), Some(2_f64.powi(201)));
+        assert_eq!(parse(format!("0x0.{zeroes}8p1201")), Some(1.0));
+        assert_eq!(parse(format!("0x1{zeroes}p-1200")), Some(1.0));
+        assert_eq!(parse(format!("0x1.00000000000008{zeroes}")), Some(1.0), "a tie goes to even");
+        assert_eq!(parse(format!("0x1.00000000000008{zeroes}1")), Some(1_f64.next_up()));
+        assert_eq!(parse_f64(b"0x1.fffffffffffffp1023"), Some(f64::MAX));
+        assert_eq!(parse_f64(b"0x1p-1074"), Some(0_f64.next_up()));
+        assert_eq!((parse_f64(b"0x0p99999"), parse_f64(b"0x0.0")), (Some(0.0), Some(0.0)));
+        assert_eq!((parse_f64(b"0x1p1024"), parse_f64(b"0xep-2000")), (None, None));
+        assert_eq!(parse_f64_saturating(b"-0x1p1024"), Some(f64::NEG_INFINITY));
     }
 
     #[test]

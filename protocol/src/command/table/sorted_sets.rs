@@ -5,7 +5,7 @@ use crate::command::flags::{BLOCKING, DENYOOM, FAST, READONLY, WRITE};
 use crate::command::spec::{Arg, KEY, KeySpec, Spec};
 use crate::command::tokens::{Tokens, integer, is};
 use crate::command::{Command, CommandError, Decoded, Keys};
-use crate::resp::Args;
+use crate::resp::{Args, parse_f64_saturating};
 
 use super::lists::{BLOCKING_POP_KEYS, End, TIMEOUT, blocking_pop, multi_pop, optional_count};
 use super::sets::{MemberScan, member_scan, optional_signed_count};
@@ -129,9 +129,8 @@ impl SortedRange<'_> {
                 number => (false, number),
             };
             // As with `strtod`, an empty string is 0 and an overflow is infinite.
-            let number = str::from_utf8(number).unwrap_or("x").trim_ascii_start();
-            let score = if number.is_empty() { Ok(0.0) } else { number.parse::<f64>() };
-            let score = score.ok().filter(|score| !score.is_nan());
+            let number = number.trim_ascii_start();
+            let score = if number.is_empty() { Some(0.0) } else { parse_f64_saturating(number) };
             let score = score.ok_or(CommandError::Static("ERR min or max is not a float"))?;
             Ok(ScoreBound { score, excluded })
         };
