@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use hashbrown::HashMap;
+use smallvec::SmallVec;
 use velodrome_collections::steps::{self, complete};
 use velodrome_collections::{Edits, Kind, Lookup, Row, View};
 use velodrome_engine::{Engine, Key};
@@ -63,10 +64,13 @@ pub(crate) fn run(
         };
     }
     // Scores are checked before the key.
-    if let SortedSetCommand::Add { pairs, .. } = command
-        && (0..pairs.len()).step_by(2).any(|at| parse_f64(pairs.get(at)).is_none())
-    {
-        return out.error(NOT_A_FLOAT);
+    let mut scores = SmallVec::<[f64; 8]>::new();
+    if let SortedSetCommand::Add { pairs, .. } = command {
+        scores.reserve(pairs.len() / 2);
+        for at in (0..pairs.len()).step_by(2) {
+            let Some(score) = parse_f64(pairs.get(at)) else { return out.error(NOT_A_FLOAT) };
+            scores.push(score);
+        }
     }
     let Ok(found) = look_up_for_write(engine, key, Kind::Sorted, ctx) else {
         return wrong_type(out);
@@ -74,8 +78,8 @@ pub(crate) fn run(
     let view = found.view();
     let edits = match command {
         SortedSetCommand::Add { options, pairs } => {
-            let score = |at| parse_f64(pairs.get(at)).unwrap_or(0.0);
-            let pairs = (0..pairs.len() / 2).map(|at| (score(2 * at), pairs.get(2 * at + 1)));
+            let pairs =
+                scores.iter().enumerate().map(|(at, score)| (*score, pairs.get(2 * at + 1)));
             add(&view, *options, pairs, out)
         }
         SortedSetCommand::Remove { members } => {
