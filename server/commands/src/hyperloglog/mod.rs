@@ -78,12 +78,19 @@ fn header(is_sparse: bool) -> Vec<u8> {
 }
 
 /// Decodes the ZERO, XZERO and VAL opcodes of the sparse encoding into values and their registers.
-fn for_each_run(
+fn for_each_run(runs: &[u8], visit: impl FnMut(u8, Range<usize>)) -> Result<(), &'static str> {
+    for_each_run_before(runs, REGISTERS, visit)?.is_empty().then_some(()).ok_or(CORRUPT)
+}
+
+/// Like [`for_each_run`], for the runs that begin before register `end`. Returns the others.
+fn for_each_run_before(
     mut runs: &[u8],
+    end: usize,
     mut visit: impl FnMut(u8, Range<usize>),
-) -> Result<(), &'static str> {
+) -> Result<&[u8], &'static str> {
     let mut start = 0;
-    while let [first, rest @ ..] = runs {
+    while start < end {
+        let (first, rest) = runs.split_first().ok_or(CORRUPT)?;
         runs = rest;
         let (value, count) = if first >> 6 == 1 {
             let second = runs.split_off_first().ok_or(CORRUPT)?;
@@ -98,7 +105,7 @@ fn for_each_run(
         visit(value, start..start + count);
         start += count;
     }
-    if start == REGISTERS { Ok(()) } else { Err(CORRUPT) }
+    Ok(runs)
 }
 
 /// Writes the sparse encoding, joining adjacent runs of one value.
@@ -272,7 +279,8 @@ fn add_to_sparse(runs: &[u8], elements: Args<'_>) -> Result<Option<Vec<u8>>, &'s
     updates.dedup_by_key(|(index, _)| *index);
     // Most calls on a well-filled HyperLogLog change nothing, and reading is much faster than writing.
     let (mut unseen, mut raised) = (&updates[..], Vec::new());
-    for_each_run(runs, |old, range| {
+    let Some((last, _)) = updates.last() else { return Ok(None) };
+    for_each_run_before(runs, last + 1, |old, range| {
         while let [(index, new), rest @ ..] = unseen
             && *index < range.end
         {
