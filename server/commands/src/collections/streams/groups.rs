@@ -149,11 +149,13 @@ pub(super) fn touch_consumer(
     edits: &mut Edits,
 ) {
     let (name, now_ms) = (name(CONSUMER, &[group, consumer]), ctx.wall_ms());
-    let active_ms = stream.view.get(&name).map_or(0, |row| number(row.value, 1));
-    edits.put(&Row::pair(
-        &name,
-        &numbers(&[now_ms, if was_delivered { now_ms } else { active_ms }]),
-    ));
+    let old = stream.view.get(&name).map(|row| row.value);
+    let active_ms = if was_delivered { now_ms } else { old.map_or(0, |old| number(old, 1)) };
+    let new = numbers(&[now_ms, active_ms]);
+    // A busy consumer comes back within the millisecond.
+    if old != Some(&new) {
+        edits.put(&Row::pair(&name, &new));
+    }
 }
 
 pub(super) fn write_no_group(group: &[u8], key: &Key<'_>, out: &mut Encoder<'_>) {
