@@ -42,6 +42,8 @@ macro_rules! metrics {
             total: BucketGauges,
             /// Execution time only.
             executed: BucketGauges,
+            /// CPU time of the turns.
+            turn_times: BucketGauges,
             /// Start of the current rate measurement: its time and the number of commands by then.
             measured: [AtomicU64; 2],
         }
@@ -246,6 +248,8 @@ metrics! {
     published_ms,
     /// Age of the oldest effect that a replica has not acknowledged, in milliseconds.
     replication_lag_ms,
+    /// The most CPU time of one turn, in microseconds.
+    longest_turn_us,
     /// Maximum items touched by one step of background work.
     step_items,
     /// Maximum bytes copied or freed by one step.
@@ -349,6 +353,16 @@ impl Gauges {
         self.calls_rejected.publish(calls.rejected.iter().copied());
         self.took_us.publish(times.sums_us());
         self.times.publish(times.latencies_by_id());
+    }
+
+    /// Replaces the histogram of turn times. Only the shard that owns it may call this.
+    pub fn publish_turn_times(&self, times: &Buckets) {
+        self.turn_times.publish(times);
+    }
+
+    /// The CPU times of the shard's turns, as last published.
+    pub fn turn_times(&self) -> Buckets {
+        self.turn_times.read()
     }
 
     /// Commands per second over the last complete interval, which lasts at least a second.

@@ -8,12 +8,8 @@
 
 use std::ops::Range;
 
-use hdrhistogram::Histogram;
+use crate::buckets::Buckets;
 
-/// Longer turns are reported as this long.
-const TURN_US_MAX: u64 = 10_000_000;
-/// Significant decimal digits of the histogram.
-const DIGITS: u8 = 2;
 /// Wall time after which a group of turns is measured.
 const GROUP_TOOK_NS: u64 = 50_000;
 /// The most that a poll adds to that time. A longer one has probably slept, and at light load each
@@ -27,7 +23,8 @@ const GROUP_SHORT_US: u64 = 200;
 /// A histogram of one shard's turns in microseconds of CPU time.
 #[derive(Debug, Default)]
 pub struct TurnTimes {
-    histogram: Option<Histogram<u64>>,
+    histogram: Buckets,
+    longest_us: u64,
     /// The thread's CPU time at the start of the current group.
     began_cpu_ns: u64,
     /// Wall time and number of the turns in the current group.
@@ -60,60 +57,38 @@ impl TurnTimes {
         let turns = self.turns.max(1);
         let group_us = cpu_ns.saturating_sub(self.began_cpu_ns).div_ceil(1000);
         (self.began_cpu_ns, self.took_ns, self.turns) = (cpu_ns, 0, 0);
-        let histogram = self.histogram.get_or_insert_with(empty);
-        if group_us < GROUP_SHORT_US {
+        let longest_us = if group_us < GROUP_SHORT_US {
             let mean_us = group_us.div_ceil(turns);
-            histogram.saturating_record_n(mean_us.max(1), turns);
-            return mean_us;
-        }
-        histogram.saturating_record(group_us);
-        histogram.saturating_record_n(1, turns - 1);
-        group_us
+            self.histogram.add(mean_us.max(1), turns);
+            mean_us
+        } else {
+            self.histogram.add(group_us, 1);
+            self.histogram.add(1, turns - 1);
+            group_us
+        };
+        self.longest_us = self.longest_us.max(longest_us);
+        longest_us
     }
 
-    /// Resets the histogram.
+    /// The turns since the last reset.
+    pub fn histogram(&self) -> &Buckets {
+        &self.histogram
+    }
+
+    /// The longest of those turns.
+    pub fn longest_us(&self) -> u64 {
+        self.longest_us
+    }
+
+    /// Forgets the recorded turns.
     pub fn reset(&mut self) {
-        self.histogram = None;
-    }
-
-    /// Writes the counts for [`merge`].
-    pub fn write(&self, out: &mut String) {
-        self.histogram.iter().for_each(|histogram| write(histogram, out));
-    }
-}
-
-/// Writes a histogram for [`merge`] as pairs of microseconds and count.
-fn write(histogram: &Histogram<u64>, out: &mut String) {
-    use std::fmt::Write;
-    for step in histogram.iter_recorded() {
-        let (us, count) = (step.value_iterated_to(), step.count_at_value());
-        // Writing to a string cannot fail.
-        let _ = write!(out, "{us} {count} ");
-    }
-}
-
-/// An empty histogram of microseconds.
-pub fn empty() -> Histogram<u64> {
-    Histogram::new_with_max(TURN_US_MAX, DIGITS).expect("the bounds are valid")
-}
-
-/// Adds one shard's turn durations, serialised by [`TurnTimes::write`], to `histogram`.
-pub fn merge(histogram: &mut Histogram<u64>, text: &str) {
-    let mut words = text.split_ascii_whitespace().map(|word| word.parse().expect("a number"));
-    while let (Some(us), Some(count)) = (words.next(), words.next()) {
-        histogram.saturating_record_n(us, count);
+        (self.histogram, self.longest_us) = Default::default();
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn text(times: &TurnTimes) -> String {
-        let mut text = String::new();
-        times.write(&mut text);
-        text
-    }
 
     #[test]
     fn short_turns_are_averaged_and_a_long_one_counts_in_full() {
@@ -123,26 +98,23 @@ mod tests {
         assert_eq!(times.measure(1_100_000), 50);
         assert!(!times.add(0..1_000) && times.add(0..900_000));
         assert_eq!(times.measure(2_100_000), 1000);
-        assert_eq!(text(&times), "1 1 50 2 1003 1 ", "two digits are kept");
+        let mut expected = Buckets::default();
+        [(1, 1), (50, 2), (1000, 1)].into_iter().for_each(|(us, turns)| expected.add(us, turns));
+        assert_eq!((times.histogram(), times.longest_us()), (&expected, 1000));
         let few = (1..GROUP_TURNS_MAX).all(|_| !times.add(0..1));
         assert!(few && times.add(0..1), "a group ends");
     }
 
     #[test]
-    fn histograms_of_shards_are_merged() {
+    fn the_longest_turn_is_exact_until_a_reset() {
         let mut times = TurnTimes::default();
-        for us in [10, 20, 3_000, u64::from(u32::MAX)] {
+        for us in [10, 3_001, 20] {
             times.add(0..0);
             times.measure(times.began_cpu_ns + us * 1000);
         }
-        let mut sum = empty();
-        merge(&mut sum, &text(&times));
-        merge(&mut sum, &text(&times));
-        merge(&mut sum, &text(&TurnTimes::default()));
-        assert_eq!((sum.len(), sum.value_at_quantile(0.5)), (8, 20));
-        assert!(sum.max() >= TURN_US_MAX, "longer turns are recorded as the maximum");
+        assert_eq!((times.histogram().calls(), times.longest_us()), (3, 3_001));
         times.reset();
-        assert_eq!(text(&times), "");
+        assert_eq!((times.histogram().calls(), times.longest_us()), (0, 0));
     }
 
     #[test]

@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 
 use velodrome_metrics::calls::merge_errors;
 use velodrome_metrics::gauges::Snapshot;
-use velodrome_metrics::turn_times;
 use velodrome_process::usage::Process;
 use velodrome_protocol::resp::{Encoded, Encoder};
 
@@ -40,7 +39,7 @@ const SECTIONS: [Section; 16] = [
     ("shards", true, sections::shards),
 ];
 
-/// INFO: writes the requested sections. `parts` contains each shard's turn times, subscriptions and
+/// INFO: writes the requested sections. `shard_replies` has each shard's subscriptions and
 /// errors; everything else comes from the published metrics.
 pub(crate) fn info(
     shard: &mut Shard,
@@ -59,11 +58,9 @@ pub(crate) fn info(
         shard.env.node_state.gauges.iter().map(|gauges| gauges.snapshot()).collect();
     let mut sum = Snapshot::default();
     shards.iter().for_each(|snapshot| sum.add(snapshot));
-    let (mut turns, mut errors, mut names) = (turn_times::empty(), BTreeMap::new(), Vec::new());
+    let (mut errors, mut names) = (BTreeMap::new(), Vec::new());
     for text in shard_replies.iter().map(|reply| reply.text()).filter(|text| !text.is_empty()) {
-        let (own_turns, rest) = text.split_once('\n').unwrap_or((text, ""));
-        let (own_names, own_errors) = rest.split_once('\n').unwrap_or((rest, ""));
-        turn_times::merge(&mut turns, own_turns);
+        let (own_names, own_errors) = text.split_once('\n').unwrap_or((text, ""));
         names.push(own_names);
         merge_errors(&mut errors, own_errors);
     }
@@ -78,7 +75,6 @@ pub(crate) fn info(
         shards: &shards,
         sum: &sum,
         errors: &errors,
-        turns: &turns,
         functions,
         pause: shard.worker.sessions.pause,
         tracked_prefixes: shard.store.engine.effects().readers.prefix_count(),

@@ -346,8 +346,6 @@ pub(crate) fn run_on_every_shard(
         Command::Info { .. } => {
             shard.publish();
             let mut text = String::new();
-            shard.env.metrics.turn_times.write(&mut text);
-            text.push('\n');
             shard.worker.pubsub.subscriptions.write_fingerprints(&mut text);
             text.push('\n');
             shard.env.metrics.calls.write_errors(&mut text);

@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 use std::fmt::{Display, Write};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use hdrhistogram::Histogram;
 use velodrome_config::Config;
 use velodrome_data::ExecContext;
+use velodrome_metrics::buckets::Buckets;
 use velodrome_metrics::gauges::Snapshot;
 use velodrome_monitoring::by_command::{CommandStats, by_command, called_or_rejected};
 use velodrome_process::usage::Process;
@@ -38,8 +38,6 @@ pub(crate) struct InfoContext<'a> {
     pub(crate) sum: &'a Snapshot,
     /// Error replies by error code.
     pub(crate) errors: &'a BTreeMap<String, u64>,
-    /// CPU time of the turns of all shards, in microseconds.
-    pub(crate) turns: &'a Histogram<u64>,
     /// Channels, patterns and shard channels with subscribers.
     pub(crate) subscribed: [usize; 3],
     /// The loaded function libraries, and their functions.
@@ -313,14 +311,15 @@ pub(crate) fn compression(text: &mut String, context: &InfoContext<'_>) {
 }
 
 pub(crate) fn turns(text: &mut String, context: &InfoContext<'_>) {
-    let (sum, turns) = (context.sum, context.turns);
+    let (sum, mut turns) = (context.sum, Buckets::default());
+    context.node_state.gauges.iter().for_each(|gauges| turns.merge(&gauges.turn_times()));
     heading(text, "Turns");
     field(text, "turns", sum.turns);
-    for (name, quantile) in
-        [("p50", 0.5), ("p99", 0.99), ("p999", 0.999), ("p9999", 0.9999), ("max", 1.0)]
-    {
-        field(text, &format!("turn_cpu_us_{name}"), turns.value_at_quantile(quantile));
+    for (name, share) in [("p50", 0.5), ("p99", 0.99), ("p999", 0.999), ("p9999", 0.9999)] {
+        let us = turns.quantile_us(share).min(sum.longest_turn_us);
+        field(text, &format!("turn_cpu_us_{name}"), us);
     }
+    field(text, "turn_cpu_us_max", sum.longest_turn_us);
     field(text, "longest_step_items", sum.step_items);
     field(text, "longest_step_bytes", sum.step_bytes);
     field(text, "longest_step_tables", sum.step_tables);

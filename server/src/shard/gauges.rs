@@ -48,6 +48,7 @@ impl Shard {
             input_bytes: self.worker.sessions.input_bytes,
             output_bytes: self.worker.sessions.output_bytes,
             turns: self.env.metrics.turns,
+            longest_turn_us: self.env.metrics.turn_times.longest_us(),
             waiting: self.store.engine.effects().transactions.locks.waiting() as u64,
             gathers: (self.worker.transactions.len() - self.worker.transactions.parked()) as u64,
             replicated_effects: self.store.replication.effects,
@@ -66,5 +67,6 @@ impl Shard {
         let gauges = &self.env.node_state.gauges[usize::from(self.env.id)];
         gauges.publish(&snapshot, self.env.ctx.now_ms);
         gauges.publish_commands(&self.env.metrics.calls, &self.env.metrics.command_times);
+        gauges.publish_turn_times(self.env.metrics.turn_times.histogram());
     }
 }

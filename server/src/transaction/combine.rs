@@ -63,7 +63,7 @@ pub(crate) enum Combine {
     /// The figures of each node, written by the shard, which knows the nodes: CLUSTER STATS.
     ClusterStats,
     /// INFO with these sections, written once every shard has published its figures. The parts
-    /// contain the shards' turn times and errors.
+    /// contain the shards' subscriptions and errors.
     Info(Vec<Vec<u8>>),
     /// LATENCY HISTOGRAM of these commands, written once every shard has published its figures.
     Histograms(Vec<Vec<u8>>),
