@@ -230,14 +230,17 @@ struct Selection<'a> {
     /// The IDs of all `ID` filters; `None` without one.
     ids: Option<HashSet<i64>>,
     excluded_ids: HashSet<i64>,
+    /// The caller, unless it may select itself.
+    skipped: Option<u64>,
     /// Of each other filter, the last one counts.
     conditions: Vec<(ClientProperty<'a>, bool)>,
 }
 
 impl<'a> Selection<'a> {
     fn of(filter: &ClientFilter<'a>, caller: &Caller) -> Self {
-        let excluded_ids = filter.skip_me.then_some(caller.client as i64).into_iter().collect();
-        let mut selection = Self { ids: None, excluded_ids, conditions: Vec::new() };
+        let skipped = filter.skip_me.then_some(caller.client);
+        let mut selection =
+            Self { ids: None, excluded_ids: HashSet::new(), skipped, conditions: Vec::new() };
         for (property, is_wanted) in filter.conditions() {
             if let ClientProperty::Ids(ids) = property {
                 let set = if is_wanted {
@@ -260,6 +263,7 @@ impl<'a> Selection<'a> {
         let id = session.id as i64;
         self.ids.as_ref().is_none_or(|ids| ids.contains(&id))
             && !self.excluded_ids.contains(&id)
+            && self.skipped != Some(session.id)
             && self
                 .conditions
                 .iter()
