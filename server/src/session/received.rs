@@ -54,6 +54,8 @@ impl PartialRequest {
 
 /// Extra capacity for short arguments after the value. If they fit, the value need not be moved.
 const TRAILING_ARGS_BYTES: usize = 4096;
+/// The most that a buffer grows ahead of its bytes, unless it doubles.
+const SPARE_BYTES_MAX: usize = 384 << 10;
 
 impl Default for Received {
     fn default() -> Self {
@@ -123,12 +125,18 @@ impl Received {
     pub(crate) fn append(&mut self, bytes: &[u8]) {
         match self {
             Self::Chunk(first) => {
-                let mut joined = Vec::with_capacity(first.len() + bytes.len());
+                let mut joined = Vec::with_capacity(grown_capacity(first.len() + bytes.len()));
                 joined.extend_from_slice(first);
                 joined.extend_from_slice(bytes);
                 *self = Self::Buffered { bytes: joined, start: 0 };
             }
-            Self::Buffered { bytes: joined, .. } => joined.extend_from_slice(bytes),
+            Self::Buffered { bytes: joined, .. } => {
+                let len = joined.len() + bytes.len();
+                if len > joined.capacity() && !joined.is_empty() {
+                    joined.reserve(grown_capacity(len) - joined.len());
+                }
+                joined.extend_from_slice(bytes);
+            }
             Self::Large(large) => {
                 let LargeRequestBuffer { request, trailing, .. } = &mut **large;
                 let taken = if trailing.is_empty() { request.extend(bytes) } else { 0 };
@@ -185,6 +193,12 @@ impl Received {
             Self::Chunk(_) => Ok(false),
         }
     }
+}
+
+/// The capacity for `len` bytes that have arrived in several pieces. More are likely to follow, and
+/// mere doubling would copy most of a long request twice.
+fn grown_capacity(len: usize) -> usize {
+    len + (3 * len).min(SPARE_BYTES_MAX)
 }
 
 /// Removes the first `start` bytes, which have run. The others are moved to the front only if they
