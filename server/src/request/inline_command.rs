@@ -31,9 +31,15 @@ impl Shard {
     ) -> Result<(), Obstacle> {
         let (is_bulk, writes) = (data::is_bulk(command), spec.flags.contains(flags::WRITE));
         let is_heavy = writes && args.iter().map(<[u8]>::len).sum::<usize>() >= HEAVY_VALUE_BYTES;
-        // These write once, after all their reads, so they never have anything to undo.
-        let combines = matches!(command, Command::BitOp { .. } | Command::PfCountOrMerge { .. });
-        if !(is_bulk || combines || only.is_some())
+        // Only the first write of these can fail, so they never have anything to undo.
+        let needs_no_undo = matches!(
+            command,
+            Command::BitOp { .. }
+                | Command::PfCountOrMerge { .. }
+                | Command::ListMove { .. }
+                | Command::MultiPop { .. }
+        );
+        if !(is_bulk || needs_no_undo || only.is_some())
             || is_heavy
             || writes && self.store.awaits_log()
             || self.is_observed(session)
@@ -64,6 +70,36 @@ impl Shard {
             self.finish_writes(shards);
         }
         Ok(())
+    }
+
+    /// Runs a blocking command like its non-blocking form, if one of its keys has something to
+    /// consume. A transaction would copy the pages that it changes, for its undo log.
+    pub(super) fn pop_inline(
+        &mut self,
+        session: &mut Session,
+        spec: &'static Spec,
+        (command, args): (&Command<'_>, Args<'_>),
+        wire: &mut impl Wire,
+    ) -> Result<(), Obstacle> {
+        let keys = data::blocking_keys(command).filter(|keys| keys.len() <= KEYS_PER_OP_MAX);
+        let keys = keys.ok_or(Obstacle::Other)?;
+        if self.store.replication.is_enabled() || self.worker.restricted {
+            return Err(Obstacle::Other);
+        }
+        // Each loan may advance the clock, so all come before the keys are read.
+        for (key, _) in keys.iter() {
+            self.acquire_store_of(slot(key), mode_of(spec))?;
+        }
+        let ctx = self.env.context_of(&session.caller());
+        let is_ready = data::wait_conditions(command).into_iter().any(|(key, condition)| {
+            let engine = &self.acquired_store(self.env.routes.core(slot(key))).engine;
+            let key = engine.hasher().key(session.db, slot(key), key);
+            condition.is_consuming() && condition.available(engine, &key, &ctx) > 0
+        });
+        if !is_ready {
+            return Err(Obstacle::Other);
+        }
+        self.run_inline(session, spec, (command, args), (keys, self.only_shard_of(keys)), wire)
     }
 
     /// Whether a command reads values that are better read in pieces, or sent in place.

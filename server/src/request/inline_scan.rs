@@ -1,6 +1,7 @@
-//! A short page of `SCAN` on a standalone node, from stores that this shard has acquired.
+//! A short page of `SCAN`, or `DBSIZE`, on a standalone node, from stores that this shard has
+//! acquired.
 //!
-//! It is read within one step, so it needs no locks and no messages. Its cursors are those of
+//! They are read within one step, so they need no locks and no messages. The cursors are those of
 //! `transaction/all_shards.rs`, which reads every other page.
 
 use velodrome_data::Page;
@@ -15,6 +16,7 @@ use crate::session::output::reply;
 use crate::session::wire::Wire;
 use crate::shard::Shard;
 use crate::shard::loans::Obstacle;
+use crate::shard::store::Store;
 use crate::transaction::sweep::CURSOR_MASK;
 
 impl Shard {
@@ -25,8 +27,7 @@ impl Shard {
         scan: &Scan<'_>,
         wire: &mut impl Wire,
     ) -> Result<(), Obstacle> {
-        let is_plain = session.scope == Scope::Cluster && !self.store.replication.is_enabled();
-        if !is_plain || scan.count > SCAN_ITEMS_MAX as u64 || !self.is_in_order(session) {
+        if !self.may_read_inline(session) || scan.count > SCAN_ITEMS_MAX as u64 {
             return Err(Obstacle::Other);
         }
         let (mut next, mut page) = (Cursor(scan.cursor & CURSOR_MASK), Page::default());
@@ -45,6 +46,31 @@ impl Shard {
         Ok(())
     }
 
+    /// Answers a client's `DBSIZE`. After an error, the client has no reply yet.
+    pub(super) fn count_keys_inline(
+        &mut self,
+        session: &mut Session,
+        wire: &mut impl Wire,
+    ) -> Result<(), Obstacle> {
+        if !self.may_read_inline(session) {
+            return Err(Obstacle::Other);
+        }
+        let mut shards = 0..self.env.node_state.shard_count() as u16;
+        // Each loan may advance the position, at which all stores must then be read.
+        shards.clone().try_for_each(|shard| self.acquire_store(shard))?;
+        let count = shards.try_fold(0, |count, shard| {
+            Ok(count + self.read_whole_store(shard)?.engine.len(session.db))
+        })?;
+        reply(session, wire, |out| out.integer(count as i64));
+        Ok(())
+    }
+
+    fn may_read_inline(&self, session: &Session) -> bool {
+        session.scope == Scope::Cluster
+            && !self.store.replication.is_enabled()
+            && self.is_in_order(session)
+    }
+
     /// Appends a page from adjacent slots of one shard, and returns where to go on.
     fn scan_run(
         &mut self,
@@ -55,16 +81,21 @@ impl Shard {
     ) -> Result<Cursor, Obstacle> {
         let shard = self.env.routes.core(run.start.slot() as u16);
         self.acquire_store(shard)?;
-        let (ctx, position) =
-            (self.env.context_of(&session.caller()), self.env.mail.order.current());
+        let ctx = self.env.context_of(&session.caller());
+        let engine = &mut self.read_whole_store(shard)?.engine;
+        let next = page.scan(engine, scan, (run.start, run.end.slot()), session.db, &ctx);
+        Ok(next.unwrap_or(run.end))
+    }
+
+    /// Records a read of all slots of a store that this shard has acquired, unless it has locks.
+    fn read_whole_store(&mut self, shard: u16) -> Result<&mut Store, Obstacle> {
+        let position = self.env.mail.order.current();
         let store = self.acquired_store(shard);
         let locks = &mut store.participants().locks;
         if !locks.is_idle() {
             return Err(Obstacle::Locked(shard));
         }
         locks.record_set(&LockSet::whole(Mode::Shared), position);
-        let next =
-            page.scan(&mut store.engine, scan, (run.start, run.end.slot()), session.db, &ctx);
-        Ok(next.unwrap_or(run.end))
+        Ok(store)
     }
 }

@@ -1,4 +1,4 @@
-//! A short script, blocking pop or move between shards, in stores that this shard has acquired.
+//! A short script, blocking pop, `SORT` or move between shards, in stores that this shard has acquired.
 //!
 //! It runs to its end within one step, so it needs no locks and no messages. That is not known in
 //! advance, so its writes are journaled. If it needs anything else or has to block, it is rolled back
@@ -9,6 +9,7 @@ use std::task::{Context, Waker};
 
 use smallvec::SmallVec;
 use velodrome_access::user::User;
+use velodrome_collections::steps::SHORT_ROWS_MAX;
 use velodrome_data::{EachKey, ExecContext, Failure, Keyspace, Operation, Output, ZeroCopyValue};
 use velodrome_metrics::command_times::HEAVY_VALUE_BYTES;
 use velodrome_protocol::command::{Command, Keys, Route, Spec};
@@ -39,6 +40,9 @@ use crate::transaction::side_effects::SideEffects;
 /// No other shard hears of it, so it needs no id of its own.
 const ID: TransactionId = TransactionId { shard: 0, table_index: u32::MAX, serial: 0 };
 
+/// Copying this much takes about as long as an operation.
+const BYTES_PER_OPERATION: usize = 1024;
+
 /// The stores that an inline transaction may use.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Reach {
@@ -57,6 +61,8 @@ struct Inline<'s> {
     participants: SmallVec<[(u16, Box<Participant>); 4]>,
     caller: Caller,
     side_effects: SideEffects,
+    /// Its operations so far. Long values count as several.
+    operations: usize,
     /// Why it has given up, if it has.
     obstacle: Obstacle,
 }
@@ -107,6 +113,12 @@ impl Shard {
             Command::Eval { keys, .. } => keys.iter().map(|(key, _)| key).try_for_each(acquire)?,
             command => keys_of(command).try_for_each(acquire)?,
         }
+        if let Command::Sort { keys, .. } = &call.command {
+            let source = self.env.routes.core(slot(keys.key(keys.len() - 1)));
+            if self.is_long_in(source, &call.command, caller.db) {
+                return Err(Obstacle::Other);
+            }
+        }
         let mut inline = Inline {
             now_ms: self.env.ctx.now_ms,
             shard: self,
@@ -114,6 +126,7 @@ impl Shard {
             participants: SmallVec::new(),
             caller,
             side_effects: SideEffects::default(),
+            operations: 0,
             obstacle: Obstacle::Other,
         };
         let mut reply = Reply::default();
@@ -149,6 +162,7 @@ fn is_usually_short(command: &Command<'_>) -> bool {
         | Command::MultiPop { .. }
         | Command::Rename { .. }
         | Command::Copy { .. }
+        | Command::Sort { .. }
         | Command::ReadStreams(_) => true,
         Command::Merge(merge) => !merge.stores,
         _ => false,
@@ -262,13 +276,14 @@ impl Inline<'_> {
         &mut self,
         operation: &Operation<'_>,
     ) -> Result<Result<Output, Failure>, Obstacle> {
-        if operation.stored_len() >= HEAVY_VALUE_BYTES {
+        if operation.stored_len() >= HEAVY_VALUE_BYTES || self.operations >= SHORT_ROWS_MAX {
             return Err(Obstacle::Other);
         }
         let at = self.enter(slot(&operation.key), Mode::of(operation.writes()))?;
         let output = self.operate(at, None, |shard, participant, op, ctx| {
             shard.store.apply(&mut shard.env, participant, op, operation, (ctx, true))
         })?;
+        self.operations += 1 + output.as_ref().map_or(0, Output::len_bytes) / BYTES_PER_OPERATION;
         // Work on a long string would stall the stores' owners, and its result cannot be stored.
         let is_heavy = matches!(&output, Ok(Output::Item(Some(item)))
             if !item.is_collection() && item.value_len() >= HEAVY_VALUE_BYTES);
@@ -358,7 +373,7 @@ impl Transaction for Inline<'_> {
         match command.route() {
             Route::Key(_) => true,
             Route::Keys(keys) => {
-                sorts_by_other_slots(command) || self.shard.only_shard_of(keys).is_some()
+                !sorts_by_other_slots(command) && self.shard.only_shard_of(keys).is_some()
             }
             _ => false,
         }
@@ -368,7 +383,6 @@ impl Transaction for Inline<'_> {
         let is_short = |call: &Call<'_>| {
             value_len_of(call.args) < HEAVY_VALUE_BYTES
                 && !matches!(call.command.route(), Route::Keys(keys) if keys.len() > KEYS_PER_OP_MAX)
-                && !sorts_by_other_slots(&call.command)
         };
         let [call] = calls else { return give_up().await };
         let ran = if is_short(call) { self.run(call, reply) } else { Err(Obstacle::Other) };

@@ -252,14 +252,24 @@ impl Shard {
             }
             return;
         }
-        if command.block_ms().is_some() || self.may_unblock(session, spec, command) {
+        if self.may_unblock(session, spec, command) {
             return self.transact_command(session, spec, command, args, wire);
+        }
+        if command.block_ms().is_some() {
+            if self.pop_inline(session, spec, (command, args), wire).is_err() {
+                self.transact_command(session, spec, command, args, wire);
+            }
+            return;
         }
         match command.route() {
             Route::Key(bytes) => {
                 let mut located = self.locate(session.db, bytes);
                 if self.is_observed(session) {
                     return self.send_request(session, located.core, located.slot, spec, args);
+                }
+                if located.core != self.env.id && self.loans.may_borrow() {
+                    self.shed_loans(located.core, wire);
+                    return self.run_borrowed(session, spec, args, &located, wire);
                 }
                 self.hash(&mut located);
                 self.run_located(session, spec, command, args, &located, wire);
@@ -464,6 +474,9 @@ impl Shard {
         if let Command::Scan(scan) = command
             && self.scan_inline(session, scan, wire).is_ok()
         {
+            return;
+        }
+        if matches!(command, Command::DbSize) && self.count_keys_inline(session, wire).is_ok() {
             return;
         }
         if let Command::Config(ConfigCommand::Set { pairs }) = command

@@ -124,8 +124,11 @@ fn has_many_rows<'a>(command: &Command<'_>, view_of: &dyn Fn(&[u8]) -> Option<Vi
             let lens = sources.map(|(key, _)| view_of(key).map_or(0, |view| view.len()));
             merges::rows_read(merge.operation, lens) > SHORT_ROWS_MAX
         }
-        Command::Sort { keys, ref sort } => view_of(keys.key(keys.len() - 1))
-            .is_some_and(|view| is_many(sort::window(sort, view.kind(), view.len()).1)),
+        Command::Sort { keys, ref sort } => view_of(keys.key(keys.len() - 1)).is_some_and(|view| {
+            // Each pattern looks up a key for each element.
+            let (_, elements) = sort::window(sort, view.kind(), view.len());
+            is_many(elements * sort.patterns().count().max(1) as u64)
+        }),
         _ => false,
     }
 }

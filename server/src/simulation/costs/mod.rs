@@ -118,6 +118,33 @@ fn a_light_load_wakes_no_other_shard_and_sends_no_message() {
 }
 
 #[test]
+fn short_commands_of_every_route_run_in_borrowed_stores() {
+    let setup = "SADD set 1 2 3; RPUSH list 1 2 3; XGROUP CREATE stream group $ MKSTREAM; XADD stream * f v";
+    for request in [
+        "XREADGROUP GROUP group consumer STREAMS stream >",
+        "XREADGROUP GROUP group consumer BLOCK 0 STREAMS stream >",
+        "XREAD STREAMS stream 0",
+        "XINFO GROUPS stream",
+        "OBJECT ENCODING set",
+        "SINTERCARD 1 set",
+        "LMPOP 1 list LEFT",
+        "BLPOP other list 0",
+        "BLMOVE list other LEFT RIGHT 0",
+        "SORT list BY weight:* GET # GET data:* STORE other",
+        "DBSIZE",
+    ] {
+        let requests = format!("{setup}; {request}; DEL set list stream other");
+        let pipeline = |_: &mut SmallRng| requests.split("; ").map(str::to_owned).collect();
+        let costs = Costs::NOMINAL;
+        let load = Load { clients: 1, pause_ns: 20_000, lends: true, costs, pipeline };
+        let mut machine = Machine::new(16, load);
+        machine.run(5);
+        let counts = machine.run(10);
+        assert_eq!((counts.wake_ups, counts.batches), (0, 0), "{request}");
+    }
+}
+
+#[test]
 fn a_read_by_message_takes_one_round_trip() {
     const SHARDS: usize = 16;
     let keys: Vec<_> = (0..SHARDS).map(|shard| key_on(SHARDS, shard, "k")).collect();
