@@ -18,7 +18,8 @@ use crate::signals;
 use crate::units::count;
 
 /// Each command with its target CPU time as a fraction of Valkey's. `#` stands for a random number
-/// below the element count, and `NAMES` for the 50 fields of a small hash.
+/// below the element count, `NAMES` for the 50 fields of a small hash, and `SCORES` for as many
+/// members with fractional scores.
 const COMMANDS: &[(&str, f64)] = &[
     ("SADD set #", 0.85),
     ("SISMEMBER set #", 0.85),
@@ -29,6 +30,7 @@ const COMMANDS: &[(&str, f64)] = &[
     ("HMGET record NAMES", 0.85),
     ("HPEXPIREAT record 4102444800000 FIELDS 50 NAMES", 0.85),
     ("ZADD sorted # #", 0.6),
+    ("ZADD board SCORES", 0.85),
     ("ZSCORE sorted #", 0.85),
     ("ZMSCORE ties # # # # # # # #", 0.85),
     ("ZINCRBY sorted 1 #", 0.85),
@@ -54,7 +56,9 @@ const COMMANDS: &[(&str, f64)] = &[
     ("BITFIELD counters INCRBY u8 0 1 INCRBY u8 60000 1", 0.85),
     ("SETBIT flags 100000 1", 0.85),
     ("HSCAN hash 0 COUNT 100", 0.85),
+    ("SORT tags BY weight* GET data*", 0.85),
     ("DBSIZE", 0.85),
+    ("INFO turns clients", 0.85),
     ("CONFIG SET hz 10", 0.85),
     ("SCAN 0 COUNT 500", 0.85),
     (EXTEND_LOCK_SCRIPT, 0.7),
@@ -67,6 +71,7 @@ const EXTEND_LOCK_SCRIPT: &str = "EVAL return(redis.call('get',KEYS[1])==ARGV[1]
 const PRELOAD_COMMANDS: &[&str] = &[
     "SET lock# token",
     "SADD set #",
+    "SADD tags NAMES",
     "HSET hash # value",
     "HSET record PAIRS",
     "ZADD sorted # #",
@@ -196,8 +201,10 @@ impl Collections {
         let fields = |value: &str| {
             (0..50).map(|n| format!("field:{n}{value}")).collect::<Vec<_>>().join(" ")
         };
+        let scores: Vec<_> = (0..50).map(|n| format!("{} {n}", f64::from(n).sqrt())).collect();
         let command = command
             .replace('#', "__rand_int__")
+            .replace(" SCORES", &format!(" {}", scores.join(" ")))
             .replace("PAIRS", &fields(" value"))
             .replace("NAMES", &fields(""));
         format!("-c 50 -P {pipeline} -n {requests} -r {elements} {command}")
