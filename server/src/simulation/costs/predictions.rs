@@ -10,7 +10,7 @@ use super::machine::{Costs, Counts};
 use super::{Popularity, Run, WORKLOADS, pipeline};
 
 const RECORD: &str = include_str!(
-    "../../../../bench/records/intel-xeon-2cpu-linux-7.3/2026-12-29-1f2273f-scale.json"
+    "../../../../bench/records/intel-xeon-2cpu-linux-7.3/2026-12-29-06f3d20-scale.json"
 );
 /// The record's `--connections-per-core`.
 const CLIENTS_PER_SHARD: usize = 25;
