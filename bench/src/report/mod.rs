@@ -10,7 +10,6 @@
 //! <!-- end -->
 //! ```
 
-mod labels;
 mod plot;
 mod table;
 
@@ -105,21 +104,9 @@ impl Record {
         Ok(serde_json::from_str(&text)?)
     }
 
-    /// The record as documents show it: without goals, and with current labels.
+    /// The record as documents show it: without goals.
     fn for_publication(mut self) -> Record {
-        for table in &mut self.tables {
-            table.remove_column(GOAL_COLUMN);
-            labels::update(&mut table.title);
-            table.columns.iter_mut().for_each(labels::update);
-            for cell in table.rows.iter_mut().flatten() {
-                if let Cell::Text(text) = cell {
-                    labels::update(text);
-                }
-            }
-        }
-        for plot in &mut self.plots {
-            [&mut plot.title, &mut plot.x, &mut plot.y].into_iter().for_each(labels::update);
-        }
+        self.tables.iter_mut().for_each(|table| table.remove_column(GOAL_COLUMN));
         self
     }
 
@@ -263,10 +250,10 @@ mod tests {
     }
 
     #[test]
-    fn documents_omit_goals_and_use_current_labels() {
+    fn documents_omit_goals() {
         let dir = tempfile::tempdir().unwrap();
-        let mut table = Table::new("velodrome beside redis", ["load", "goal", "others wait µs"]);
-        table.row(["node alone".into(), 0.875.into(), 12.0.into()]);
+        let mut table = Table::new("velodrome vs redis", ["load", "goal", "max stall µs"]);
+        table.row(["standalone".into(), 0.875.into(), 12.0.into()]);
         let stored = Record { tables: vec![table], ..Record::default() };
         let path = dir.path().join("x.json");
         Output { json: Some(path.clone()), html: None }.write(&stored).unwrap();
