@@ -217,9 +217,10 @@ def sample(node):
 
 
 def cpu_s(node):
-    """CPU seconds used by all the server's threads."""
-    tasks = pathlib.Path(f"/proc/{node.process.pid}/task")
-    return sum(int((t / "schedstat").read_text().split()[0]) for t in tasks.iterdir()) / 1e9
+    """CPU seconds used by the server, including threads that have ended."""
+    fields = pathlib.Path(f"/proc/{node.process.pid}/stat").read_text().rpartition(")")[2].split()
+    user_ticks, system_ticks = int(fields[11]), int(fields[12])
+    return (user_ticks + system_ticks) / os.sysconf("SC_CLK_TCK")
 
 
 def memory_growth(samples):

@@ -1,14 +1,19 @@
-//! Process statistics from `/proc`. All functions return `None` once the process has exited.
+//! Statistics of a process. All functions return `None` once it has exited.
 
 use std::fs;
+use std::time::Duration;
 
-/// CPU time of all live threads, in user and kernel mode, in nanoseconds. It is the first
-/// field of `/proc/PID/task/*/schedstat`, and includes the kernel's threads for io_uring.
+use nix::time::clock_getcpuclockid;
+use nix::unistd::Pid;
+
+/// CPU time in user and kernel mode, in nanoseconds. It includes threads that have ended, and the
+/// kernel's threads for io_uring.
 pub fn cpu_ns(pid: u32) -> Option<u64> {
-    cpu_ns_of(pid, "")
+    let clock = clock_getcpuclockid(Pid::from_raw(pid.try_into().ok()?)).ok()?;
+    Duration::from(clock.now().ok()?).as_nanos().try_into().ok()
 }
 
-/// Like [`cpu_ns`], for the threads whose names start with `threads`.
+/// Like [`cpu_ns`], for the live threads whose names start with `threads`.
 pub fn cpu_ns_of(pid: u32, threads: &str) -> Option<u64> {
     let tasks = fs::read_dir(format!("/proc/{pid}/task")).ok()?;
     // A thread may have ended since the directory was listed.
@@ -35,18 +40,20 @@ pub fn resident_bytes(pid: u32) -> Option<u64> {
 mod tests {
     use super::*;
 
+    /// Other tests start and end threads in this process, so only lower bounds hold.
     #[test]
-    fn cpu_time_includes_all_threads() {
+    fn cpu_time_includes_threads_that_have_ended() {
         let own = std::process::id();
         let before_ns = cpu_ns(own).unwrap();
-        let work = move || {
-            (0..20_000_000_u64).for_each(|number| _ = std::hint::black_box(number));
-            // Measure inside the thread, because its time is lost when it ends.
-            cpu_ns(own).unwrap()
+        let work = || {
+            (0..2_000_000_u64).for_each(|number| _ = std::hint::black_box(number));
+            Duration::from(nix::time::ClockId::CLOCK_THREAD_CPUTIME_ID.now().unwrap())
         };
-        let after_ns = std::thread::spawn(work).join().unwrap();
-        assert!(after_ns > before_ns + 1_000_000, "{before_ns} to {after_ns}");
+        let thread_ns = std::thread::spawn(work).join().unwrap().as_nanos() as u64;
+        let after_ns = cpu_ns(own).unwrap();
+        assert!(after_ns >= before_ns + thread_ns, "{before_ns} + {thread_ns} > {after_ns}");
         assert!(resident_bytes(own).unwrap() > 100_000);
-        assert_eq!((cpu_ns(u32::MAX), resident_bytes(u32::MAX)), (None, None));
+        let absent = i32::MAX as u32 >> 4;
+        assert_eq!((cpu_ns(absent), resident_bytes(absent)), (None, None));
     }
 }
