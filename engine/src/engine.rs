@@ -14,7 +14,7 @@ use crate::compression::CompressionState;
 use crate::config::{Config, Limits};
 use crate::error::StartError;
 use crate::eviction::{AgeWalk, CompactionDelay, Policy, PolicyState, Pool, Victim};
-use crate::expiry::{DeferredKeys, FieldHints, Wheel};
+use crate::expiry::{DeferredKeys, FieldHints, ReplayUsage, Wheel};
 use crate::hit_ratio::ReuseTracker;
 use crate::index::{Directory, Index};
 use crate::key::{Key, KeyHasher};
@@ -45,6 +45,7 @@ pub struct Engine<E: Effects> {
     pub(crate) deferred_keys: DeferredKeys,
     /// Reads hide expired keys and fields, but do not remove them.
     pub(crate) is_expiry_paused: bool,
+    pub(crate) replay_usage: ReplayUsage,
     /// Offset of the system's wall clock from the engine's clock; positive if the wall clock is
     /// ahead.
     pub(crate) wall_offset_ms: i64,
@@ -98,6 +99,7 @@ impl<E: Effects> Engine<E> {
             field_hints: FieldHints::default(),
             deferred_keys: DeferredKeys::default(),
             is_expiry_paused: false,
+            replay_usage: ReplayUsage::default(),
             wall_offset_ms: 0,
             versions: SlotVersions::new(config.start),
             loaded: LoadedExpiries::default(),
@@ -258,7 +260,7 @@ impl<E: Effects> Engine<E> {
 
     /// Memory of the index tables, the expiry structures and the S3-FIFO ghost queue.
     #[inline]
-    fn index_bytes(&self) -> u64 {
+    pub(crate) fn index_bytes(&self) -> u64 {
         let expiry = self.wheel.bytes() + self.field_hints.bytes();
         (self.index.footprint.bytes() + expiry + self.policy.ghost.bytes()) as u64
     }

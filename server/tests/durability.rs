@@ -31,6 +31,7 @@ on_every_topology! {
     acknowledged_writes_survive_sigkill,
     transactions_survive_atomically,
     snapshot_replaces_the_aof,
+    ttls_that_were_extended_survive_a_restart,
     swapdb_is_recovered_with_any_shard_count,
     snapshots_finish_while_databases_are_swapped,
 }
@@ -451,6 +452,31 @@ fn all_data_is_recovered_with_any_shard_count() {
         assert_eq!(info(&mut connection, "persistence")["aof_enabled"], "1");
         kill(node);
     }
+}
+
+/// The filler separates a TTL from its extension, so that maintenance runs between their replay.
+fn ttls_that_were_extended_survive_a_restart(topology: Topology) {
+    let dir = tempfile::tempdir().expect("a directory");
+    let args = aof_args(&dir, &[]);
+    let node = Node::start(topology, &args);
+    let mut connection = node.connect();
+    let fields: String = (0..2000).map(|number| format!(" field:{number} 1")).collect();
+    assert_eq!(send_command(&mut connection, &format!("HSET hash{fields}")), ":2000");
+    let (mut requests, filler) = (redis::pipe(), vec![b'x'; 1 << 20]);
+    requests.cmd("SET").arg(&["key", "1", "PX", "3000"]);
+    requests.cmd("HPEXPIRE").arg(&["hash", "3000", "FIELDS", "1", "field:0"]);
+    requests.cmd("SET").arg(&["clock", "1", "PX", "3000"]);
+    (0..8).for_each(|_| _ = requests.set("filler", &filler));
+    requests.persist("key").cmd("HPERSIST").arg(&["hash", "FIELDS", "1", "field:0"]);
+    requests.hset("hash", "later", 1).exec(&mut connection).expect("writes");
+    eventually("the first TTLs end", || send_command(&mut connection, "EXISTS clock") == ":0");
+    let read = |connection: &mut redis::Connection| {
+        ["EXISTS key", "HLEN hash", "HGET hash later"].map(|it| send_command(connection, it))
+    };
+    let before = read(&mut connection);
+    stop(node);
+    let node = Node::start(topology, &args);
+    assert_eq!(read(&mut node.connect()), before);
 }
 
 /// Enough keys for every shard to have some.

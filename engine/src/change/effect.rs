@@ -83,6 +83,19 @@ impl<'a> Effect<'a> {
         }
     }
 
+    /// About how many bytes the effect adds to the data, at most.
+    #[must_use]
+    pub fn added_len(&self) -> usize {
+        match self.change {
+            Change::Written { key, value, .. } => key.len() + value.len(),
+            Change::Edited { edits, .. } => edits.len(),
+            Change::ExpirySet { .. }
+            | Change::Removed { .. }
+            | Change::Flushed
+            | Change::Swapped { .. } => 0,
+        }
+    }
+
     /// The same effect for a clock that is `by_ms` ahead.
     #[must_use]
     pub fn shifted(mut self, by_ms: i64) -> Self {

@@ -45,11 +45,12 @@ impl LoadedExpiries {
 
 impl<E: Effects> Engine<E> {
     /// Replays an effect loaded from disk. Its expiry time must already be converted to the
-    /// engine's clock, using the current offset.
+    /// engine's clock, using the current offset. Close to a limit, expired items are removed first.
     ///
     /// # Errors
     /// Those of `set`.
     pub fn load(&mut self, effect: &Effect<'_>, now_ms: u64) -> Result<(), EngineError> {
+        self.expire_before_load(effect.added_len(), now_ms);
         self.apply(effect, now_ms)?;
         if let Change::Written { key, expires_at_ms: Some(_), .. }
         | Change::ExpirySet { key, expires_at_ms: Some(_) } = effect.change

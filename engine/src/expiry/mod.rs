@@ -7,10 +7,12 @@
 //! them.
 
 mod fields;
+mod replay;
 mod wheel;
 
 pub use fields::FIELDS_EXPIRED;
 pub(crate) use fields::FieldHints;
+pub(crate) use replay::ReplayUsage;
 pub(crate) use wheel::{Wheel, WheelEntry};
 
 use crate::change::{Cause, Effects};

@@ -122,7 +122,7 @@ impl Replay {
         has_aof: bool,
     ) -> Self {
         // Shards balance their quotas only after loading. Until then one may need more than its
-        // share.
+        // share. Keys that have expired also stay for now, because their TTL may be extended later.
         let limits = *engine.limits();
         let widen = |limit: u64| limit.saturating_add(limit / 4);
         // The shard has already released the memory that it does not need, so start from its fair
@@ -219,6 +219,7 @@ impl Replay {
             positions.values_mut().for_each(LoggedPosition::invalidate);
         }
         log_evictions(engine, now_ms);
+        engine.remove_all_expired(now_ms);
         // Everything above takes a store for the database of the same number.
         engine.load_database_map(self.databases.get());
         engine.effects_mut().databases = self.databases.get();
@@ -298,4 +299,76 @@ fn limits_exceeded(error: &EngineError) -> Failure {
              --max-memory, --max-items and --value-len-max"
         ),
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use std::num::NonZeroU64;
+
+    use velodrome_engine::{Policy, ValueRef};
+
+    use super::*;
+    use crate::simulation::test_client::TestClient;
+
+    /// Replays changes into a shard, with a second of maintenance after each hundred.
+    fn replay(client: &mut TestClient, changes: &[Change<'_>]) {
+        let (engine, now_ms) = (&mut client.shard.store.engine, &mut client.shard.env.ctx.now_ms);
+        let (_, events) = sync_channel(1);
+        let mut replay = Replay::begin(engine, events, Box::new(|_| true), false);
+        for (change, number) in changes.iter().zip(1..) {
+            let effect = Effect { slot: 0, db: 0, version: Version(number), change: *change };
+            engine.load(&effect, *now_ms).expect("the data fitted when it was logged");
+            if number % 100 == 1 {
+                *now_ms += 1100;
+                engine.maintain(*now_ms, 100);
+            }
+        }
+        replay.end(engine, true, *now_ms).unwrap();
+    }
+
+    fn written<'a>(key: &'a [u8], value: &'a [u8], expires_at_ms: u64) -> Change<'a> {
+        let (value, expires_at_ms) = (ValueRef::Inline(value), NonZeroU64::new(expires_at_ms));
+        Change::Written { key, value, expires_at_ms, client_flags: 0, tag: 0 }
+    }
+
+    fn expiry_set(key: &[u8], expires_at_ms: u64) -> Change<'_> {
+        Change::ExpirySet { key, expires_at_ms: NonZeroU64::new(expires_at_ms) }
+    }
+
+    #[test]
+    fn a_key_whose_ttl_was_extended_survives_a_slow_replay() {
+        let mut client = TestClient::new();
+        let past_ms = client.shard.env.ctx.now_ms - 60_000;
+        let mut changes = vec![written(b"kept", b"1", past_ms), written(b"gone", b"2", past_ms)];
+        changes.extend((1..300).map(|later_ms| expiry_set(b"kept", past_ms + later_ms)));
+        changes.push(expiry_set(b"kept", 0));
+        replay(&mut client, &changes);
+        client.check(&[("DBSIZE", ":1"), ("GET kept", "$1 1"), ("TTL kept", ":-1")]);
+    }
+
+    /// The log has three times the limit in keys that expired at once, and a session that was in use.
+    #[test]
+    fn keys_that_expired_first_make_room_in_a_replay() {
+        for (policy, count, len, items_max) in [
+            (Policy::NoEviction, 10_000, 10_000, None),
+            (Policy::NoEviction, 50, 2_000_000, None),
+            (Policy::NoEviction, 3000, 10, Some(1000)),
+            (Policy::default(), 10_000, 10_000, None),
+        ] {
+            let mut client = TestClient::new();
+            let engine = &mut client.shard.store.engine;
+            engine.set_policy(policy);
+            engine.set_limits(Limits { items_max, ..*engine.limits() }).unwrap();
+            let (past_ms, value) = (client.shard.env.ctx.now_ms - 60_000, vec![7; len]);
+            let keys: Vec<_> = (0..count).map(u64::to_le_bytes).collect();
+            let mut changes =
+                vec![written(b"lasting", b"1", 0), written(b"session", b"2", past_ms)];
+            for (key, at_ms) in keys.iter().zip(past_ms..) {
+                changes.extend([written(key, &value, at_ms), expiry_set(b"session", at_ms + 1)]);
+            }
+            changes.push(expiry_set(b"session", 0));
+            replay(&mut client, &changes);
+            client.check(&[("DBSIZE", ":2"), ("MGET lasting session", "*2 $1 1 $1 2")]);
+        }
+    }
 }

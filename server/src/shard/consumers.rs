@@ -124,8 +124,10 @@ impl Effects for Consumers {
     }
 
     fn may_expire(&mut self, slot: u16, now_ms: u64) -> bool {
-        // A prepared change may extend the TTL.
-        !self.ledger.is_in_doubt(slot) && self.transactions.may_expire(slot, now_ms)
+        // A later record of the log, or a prepared change, may extend the TTL.
+        !self.is_replaying
+            && !self.ledger.is_in_doubt(slot)
+            && self.transactions.may_expire(slot, now_ms)
     }
 
     #[inline]

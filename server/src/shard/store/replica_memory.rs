@@ -44,7 +44,7 @@ impl Store {
             return true;
         }
         let effects = || message.changes().flat_map(Change::effects);
-        let written: usize = effects().map(|effect| written_bytes(&effect)).sum();
+        let written: usize = effects().map(|effect| effect.added_len()).sum();
         let (growth, overdraft) = match *message {
             // A resynchronisation leaves some of the overdraft to the groups that are in sync.
             ReplicationMessage::Range { after, until, .. } => {
@@ -138,17 +138,5 @@ impl Store {
             members.iter().any(|it| env.routes.replica_address(group, *it) == Some(address))
         };
         !has_begun && self.replication.shortages.replicas(env.ctx.now_ms).any(is_replica)
-    }
-}
-
-/// An approximate upper bound on the bytes that an effect adds.
-fn written_bytes(effect: &Effect<'_>) -> usize {
-    match effect.change {
-        EngineChange::Written { key, value, .. } => key.len() + value.len(),
-        EngineChange::Edited { edits, .. } => edits.len(),
-        EngineChange::ExpirySet { .. }
-        | EngineChange::Removed { .. }
-        | EngineChange::Flushed
-        | EngineChange::Swapped { .. } => 0,
     }
 }
