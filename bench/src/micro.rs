@@ -24,6 +24,8 @@ use crate::workload::write_value;
 /// Number of keys: enough to fill many tables, but quick to prepare.
 const KEYS: u64 = 10_000;
 const VALUE_LEN: usize = 32;
+/// The length of a string before it is appended to, and by how much it then grows.
+const APPENDED_LEN: usize = 32 << 10;
 const MEMORY_BYTES: u64 = 64 << 20;
 /// With this little memory, every write of a new key evicts an item.
 const FULL_MEMORY_BYTES: u64 = 2 << 20;
@@ -44,18 +46,21 @@ enum Operation {
     Set,
     /// Writes a new key at the memory limit, including maintenance.
     SetEvicting,
+    /// Appends a few bytes to a string of 32 to 64 KiB, including maintenance.
+    Append,
     /// Parses a request, runs it and writes the reply.
     WholeGet,
     WholeSet,
 }
 
-const OPERATIONS: [(&str, Operation); 8] = [
+const OPERATIONS: [(&str, Operation); 9] = [
     ("parse-get", Operation::ParseGet),
     ("parse-set", Operation::ParseSet),
     ("find", Operation::Find),
     ("get", Operation::Get),
     ("set", Operation::Set),
     ("set-evicting", Operation::SetEvicting),
+    ("append", Operation::Append),
     ("whole-get", Operation::WholeGet),
     ("whole-set", Operation::WholeSet),
 ];
@@ -153,6 +158,7 @@ impl Bench {
                     black_box(self.engine.maintain(NOW_MS + number, 1));
                 }
             }
+            Operation::Append => self.append(number)?,
             Operation::WholeGet => {
                 self.parse(at);
                 self.get(number);
@@ -184,6 +190,16 @@ impl Bench {
             other => out.bulk(&other.as_bytes()),
         }
         black_box(&self.out);
+    }
+
+    fn append(&mut self, number: u64) -> Result<()> {
+        let key = key_of(&self.hasher, &self.keys[0]);
+        if number.is_multiple_of((APPENDED_LEN / VALUE_LEN) as u64) {
+            self.engine.set(&key, Write::plain(&[0; APPENDED_LEN]), NOW_MS)?;
+            black_box(self.engine.maintain(NOW_MS, 1));
+        }
+        black_box(self.engine.append(&key, &self.values[0], 0, NOW_MS)?);
+        Ok(())
     }
 
     fn set(&mut self, number: u64) -> Result<()> {

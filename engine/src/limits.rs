@@ -55,6 +55,11 @@ pub const COMPACT_SEGMENTS_MIN: u64 = 4;
 /// or more keys per request, and nothing at 10. DEL gains and MSET loses.
 pub const COMPACT_WAIT_MS_MAX: u64 = 3000;
 
+/// A string that outgrows its record or its mapping gets room for 1/N more.
+pub const GROWTH_SHARE: usize = 8;
+/// A shorter string is rewritten and logged whole when a part of it changes.
+pub const PATCHED_VALUE_BYTES_MIN: usize = 512;
+
 /// A key or an inline value may take 1/N of a segment. Longer values get their own mapping.
 pub const SEGMENT_SHARE: usize = 8;
 /// 1/N of a segment is kept free, so that a write waits for at most one bounded step.

@@ -32,6 +32,7 @@ on_every_topology! {
     transactions_survive_atomically,
     snapshot_replaces_the_aof,
     ttls_that_were_extended_survive_a_restart,
+    short_edits_of_long_strings_are_logged_short,
     swapdb_is_recovered_with_any_shard_count,
     snapshots_finish_while_databases_are_swapped,
 }
@@ -477,6 +478,44 @@ fn ttls_that_were_extended_survive_a_restart(topology: Topology) {
     stop(node);
     let node = Node::start(topology, &args);
     assert_eq!(read(&mut node.connect()), before);
+}
+
+fn short_edits_of_long_strings_are_logged_short(topology: Topology) {
+    let dir = tempfile::tempdir().expect("a directory");
+    let args = aof_args(&dir, &["--appendfsync", "always"]);
+    let node = Node::start(topology, &args);
+    let mut connection = node.connect();
+    let elements: String = (0..3000).map(|number| format!(" {number}")).collect();
+    for request in
+        ["SETBIT bits 4000000 1", "SETRANGE text 30000 x", &format!("PFADD hll{elements}")]
+    {
+        assert!(send_command(&mut connection, request).starts_with(':'));
+    }
+    let before_bytes = info_number(&mut connection, "aof_written_bytes");
+    for round in 0..20 {
+        let mut requests = redis::pipe();
+        if round % 2 == 1 {
+            requests.atomic();
+        }
+        requests
+            .setbit("bits", round * 999, true)
+            .append("text", round)
+            .pfadd("hll", -1 - round as i64);
+        requests.cmd("BITFIELD").arg(&["bits", "INCRBY", "u8", "8", "1"]);
+        let script =
+            "redis.call('APPEND', KEYS[1], '.') redis.call('SETRANGE', KEYS[2], 7, ARGV[1])";
+        requests.cmd("EVAL").arg(&[script, "2", "text", "bits"]).arg(round);
+        requests.exec(&mut connection).expect("writes");
+    }
+    let after_bytes = info_number(&mut connection, "aof_written_bytes");
+    assert!((1..200_000).contains(&(after_bytes - before_bytes)), "{before_bytes} {after_bytes}");
+    let read = |connection: &mut redis::Connection| -> Vec<Vec<u8>> {
+        connection.mget(&["bits", "text", "hll"]).expect("MGET")
+    };
+    let before = read(&mut connection);
+    kill(node);
+    let node = Node::start(Topology { shards: 3, ..topology }, &args);
+    assert!(read(&mut node.connect()) == before);
 }
 
 /// Enough keys for every shard to have some.

@@ -9,13 +9,14 @@
 //! ```
 //!
 //! All integers are little-endian. `detail` is the type tag of a write, the cause of a removal, or
-//! the other database of a swap. `rest` is the key, except for a write (key length 2 │ key │ value)
-//! and an edit (previous version 8 │ key length 2 │ key │ edits). The encoding is not
-//! self-delimiting, so the caller must frame it.
+//! the other database of a swap. `rest` is the key, except for a write (key length 2 │ key │ value),
+//! an edit (previous version 8 │ key length 2 │ key │ edits) and a patch (previous version 8 │
+//! offset 4 │ key length 2 │ key │ bytes). The encoding is not self-delimiting, so the caller must
+//! frame it.
 
 use core::num::NonZeroU64;
 
-use crate::change::{Cause, Change, Effect, Version, shifted};
+use crate::change::{Cause, Change, Effect, Patch, Version, shifted};
 use crate::limits::{DATABASES_MAX, SLOT_COUNT};
 use crate::ops::ValueRef;
 
@@ -34,6 +35,7 @@ const REMOVED: u32 = 2;
 const FLUSHED: u32 = 3;
 const SWAPPED: u32 = 4;
 const EDITED: u32 = 5;
+const PATCHED: u32 = 6;
 
 /// The header of an encoded effect.
 struct Header {
@@ -123,6 +125,14 @@ impl<'a> Effect<'a> {
                 push_key(key, out);
                 out.extend_from_slice(edits);
             }
+            Change::Patched { key, before, patch } => {
+                plain(PATCHED, patch.tag).encode(out);
+                out.extend_from_slice(&before.0.to_le_bytes());
+                let offset = u32::try_from(patch.offset).expect("no value is that long");
+                out.extend_from_slice(&offset.to_le_bytes());
+                push_key(key, out);
+                out.extend_from_slice(patch.bytes);
+            }
             Change::ExpirySet { key, expires_at_ms } => {
                 Header { expires_at_ms, ..plain(EXPIRY_SET, 0) }.encode(out);
                 out.extend_from_slice(key);
@@ -166,6 +176,13 @@ impl<'a> Effect<'a> {
                 let (key, edits) = bytes.split_at_checked(key_len.into())?;
                 Change::Edited { key, before, tag: header.detail, edits }
             }
+            PATCHED => {
+                let before = Version(u64::from_le_bytes(take(&mut bytes)?));
+                let offset = u32::from_le_bytes(take(&mut bytes)?) as usize;
+                let key_len = u16::from_le_bytes(take(&mut bytes)?);
+                let (key, bytes) = bytes.split_at_checked(key_len.into())?;
+                Change::Patched { key, before, patch: Patch { offset, bytes, tag: header.detail } }
+            }
             EXPIRY_SET => Change::ExpirySet { key: bytes, expires_at_ms },
             REMOVED => {
                 let causes = [Cause::Deleted, Cause::Expired, Cause::Evicted];
@@ -192,7 +209,7 @@ mod tests {
         let (key, value) = bytes.split_at(rng.random_range(0..=bytes.len()));
         let expires_at_ms = NonZeroU64::new(rng.random::<u64>() * rng.random_range(0..2));
         let client_flags = rng.random::<u32>() * rng.random_range(0..2);
-        match rng.random_range(0..8) {
+        match rng.random_range(0..9) {
             0 => Change::ExpirySet { key, expires_at_ms },
             1 => Change::Removed { key, cause: Cause::Deleted },
             2 => Change::Removed { key, cause: Cause::Expired },
@@ -204,6 +221,11 @@ mod tests {
                 tag: rng.random(),
                 edits: value,
             },
+            7 => {
+                let patch =
+                    Patch { offset: client_flags as usize, bytes: value, tag: rng.random() };
+                Change::Patched { key, before: Version(rng.random()), patch }
+            }
             5 => Change::Swapped { with: rng.random_range(0..DATABASES_MAX) as u8 },
             _ => {
                 let (value, tag) = (ValueRef::Inline(value), rng.random());

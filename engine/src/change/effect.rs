@@ -25,6 +25,11 @@ pub trait Effects {
         true
     }
 
+    /// Whether all consumers that replay effects support [`Change::Patched`].
+    fn supports_patches(&self) -> bool {
+        true
+    }
+
     /// Sets the keyspace events to publish for each of the following changes. If empty, the command
     /// determines the event.
     fn set_event_names(&mut self, _events: &'static [&'static str]) {}
@@ -77,18 +82,20 @@ impl<'a> Effect<'a> {
         match self.change {
             Change::Written { key, .. }
             | Change::Edited { key, .. }
+            | Change::Patched { key, .. }
             | Change::ExpirySet { key, .. }
             | Change::Removed { key, .. } => Some(key),
             Change::Flushed | Change::Swapped { .. } => None,
         }
     }
 
-    /// About how many bytes the effect adds to the data, at most.
+    /// About how many bytes the effect may add to the data.
     #[must_use]
     pub fn added_len(&self) -> usize {
         match self.change {
             Change::Written { key, value, .. } => key.len() + value.len(),
             Change::Edited { edits, .. } => edits.len(),
+            Change::Patched { patch, .. } => patch.bytes.len(),
             Change::ExpirySet { .. }
             | Change::Removed { .. }
             | Change::Flushed
@@ -153,6 +160,16 @@ pub enum Change<'a> {
         /// The edits, as encoded by [`Edits`](velodrome_collections::Edits).
         edits: &'a [u8],
     },
+    /// A part of the key's string was overwritten. A consumer applies the patch only if its item
+    /// has the version `before`.
+    Patched {
+        /// The key.
+        key: &'a [u8],
+        /// The item's previous version.
+        before: Version,
+        /// What was written.
+        patch: Patch<'a>,
+    },
     /// The key's expiry time was set or removed.
     ExpirySet {
         /// The key.
@@ -174,6 +191,29 @@ pub enum Change<'a> {
         /// The other database.
         with: u8,
     },
+}
+
+/// New bytes for a part of a string. If the string ends before them, the gap is filled with zeroes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Patch<'a> {
+    /// Where the bytes begin.
+    pub offset: usize,
+    /// The new bytes.
+    pub bytes: &'a [u8],
+    /// Type tag of the result.
+    pub tag: u8,
+}
+
+impl Patch<'_> {
+    /// The length that a string of `len` bytes has afterwards.
+    pub(crate) fn len_after(&self, len: usize) -> usize {
+        len.max(self.offset.saturating_add(self.bytes.len()))
+    }
+
+    /// Writes the bytes into a string that has its new length.
+    pub(crate) fn write_to(&self, value: &mut [u8]) {
+        value[self.offset..][..self.bytes.len()].copy_from_slice(self.bytes);
+    }
 }
 
 /// Why a key was removed.

@@ -9,6 +9,7 @@ mod codec;
 mod effect;
 mod loaded;
 mod long;
+mod patch;
 mod replay;
 mod replica;
 mod restore;
@@ -17,7 +18,7 @@ mod version;
 use core::num::NonZeroU64;
 use std::sync::Arc;
 
-pub use effect::{Cause, Change, Effect, Effects, shifted};
+pub use effect::{Cause, Change, Effect, Effects, Patch, shifted};
 pub(crate) use loaded::LoadedExpiries;
 pub use long::LongWrite;
 pub use replay::{export_position, export_slot};
@@ -216,20 +217,6 @@ impl<E: Effects> Engine<E> {
             }
         }
         at
-    }
-
-    /// Overwrites a part of the plain value at `at`.
-    pub(crate) fn patch_at(&mut self, key: &Key<'_>, at: Address, offset: usize, bytes: &[u8]) {
-        let version = self.versions.advance(key.slot, None);
-        self.mark_used(at);
-        let mut record = self.segments.record_mut(at);
-        record.value_mut()[offset..][..bytes.len()].copy_from_slice(bytes);
-        record.set_version(version);
-        let record = self.segments.record(at);
-        let Meta { expires_at_ms, client_flags, tag } = record.meta();
-        let value = ValueRef::Inline(record.value());
-        let change = Change::Written { key: key.bytes, value, expires_at_ms, client_flags, tag };
-        self.effects.emit(&Effect { slot: key.slot, db: key.db, version, change });
     }
 
     /// Ensures that the timing wheel has an entry for this expiry time. An existing entry that

@@ -247,6 +247,16 @@ impl<E: Effects> Engine<E> {
                     self.edit_found(&key, Some(at), Meta::default(), &edit, now_ms)?;
                 }
             }
+            Change::Patched { key, before, patch } => {
+                let key = hash_key(key);
+                if let Some(at) = self.find(&key)
+                    && self.segments.record(at).version() == before
+                    && !Kind::is_collection_tag(self.segments.record(at).meta().tag)
+                    && !Kind::is_collection_tag(patch.tag)
+                {
+                    self.overwrite(&key, Some(at), &patch, Some(version), now_ms)?;
+                }
+            }
             Change::ExpirySet { key, expires_at_ms } => {
                 let key = hash_key(key);
                 if let Some(at) = self.find_older(&key, version) {

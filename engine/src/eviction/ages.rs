@@ -53,7 +53,8 @@ impl<E: Effects> Engine<E> {
                 walk = AgeWalk { segment: walk.segment + 1, serial: 0, offset: 0, ..walk };
                 continue;
             };
-            (walk.serial, walk.offset) = (serial, walk.offset + shape.len());
+            // The record may grow into its slack before the next step.
+            (walk.serial, walk.offset) = (serial, walk.offset + self.segments.len_with_slack(at));
             if shape.is_dead() {
                 // A dead record's access field is part of its free-list link.
             } else if walk.resets_access {

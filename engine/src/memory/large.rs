@@ -14,7 +14,7 @@ use rand::rngs::SmallRng;
 use velodrome_collections::Collection;
 
 use crate::error::EngineError;
-use crate::limits::{DISCARDED_COLLECTIONS_MAX, STEP_BYTES_MAX};
+use crate::limits::{DISCARDED_COLLECTIONS_MAX, GROWTH_SHARE, STEP_BYTES_MAX};
 use crate::memory::busy::{BusyBytes, BusyMark};
 use crate::memory::defragment::Pass;
 use crate::memory::mapping::{Mapping, page_len};
@@ -87,9 +87,12 @@ impl LargeValue {
         self.mapping.len()
     }
 
-    /// The length to which the value can grow in place.
-    pub(crate) fn capacity(&self) -> usize {
-        self.mapping.len() - self.start
+    /// The bytes by which the mapping grows if the value grows to `len`.
+    pub(crate) fn growth_for(&self, len: usize) -> usize {
+        match self.start + len {
+            end if end > self.mapping.len() => pages(end + end / GROWTH_SHARE) - self.mapping.len(),
+            _ => 0,
+        }
     }
 
     /// Appends as much of `bytes` as fits. Returns the number of bytes appended.
@@ -109,10 +112,10 @@ impl LargeValue {
         &mut self.mapping.bytes_mut()[start..end]
     }
 
-    /// Extends the value to `len` bytes with zeroes. A full mapping grows by an eighth.
+    /// Extends the value to `len` bytes with zeroes.
     pub(crate) fn grow(&mut self, len: usize) -> Result<(), EngineError> {
-        if self.start + len > self.mapping.len() {
-            let mapping_len = grown_mapping_len(self.start + len);
+        if let growth @ 1.. = self.growth_for(len) {
+            let mapping_len = self.mapping.len() + growth;
             self.mapping.resize(mapping_len).map_err(|_| out_of_memory(mapping_len))?;
         }
         let end = self.start + self.len;
@@ -142,11 +145,6 @@ impl LargeValue {
 /// value.
 pub(crate) fn mapping_slack_max() -> usize {
     pages(REQUEST_BYTES_KEPT_MAX)
-}
-
-/// Length of the mapping for a value that grew to `len`.
-pub(crate) fn grown_mapping_len(len: usize) -> usize {
-    pages(len + len / 8)
 }
 
 /// `len` rounded up to whole pages, at least one.
@@ -370,6 +368,28 @@ impl LargeValues {
         self.busy.remove(busy, before);
         *busy = self.busy.add(after, now_ms);
         Some(collection)
+    }
+
+    /// Extends a string to `len` bytes, and returns them. A pinned one is replaced by a copy.
+    pub(crate) fn grow_unshared(
+        &mut self,
+        number: u32,
+        len: usize,
+    ) -> Result<&mut [u8], EngineError> {
+        let Some(OutOfLine::Value(value)) = &mut self.stored[number as usize].value else {
+            unreachable!("only strings are patched")
+        };
+        let before = value.mapped_len() as u64;
+        if Arc::strong_count(value) > 1 {
+            let copy = Arc::new(LargeValue::copied(value, len)?);
+            self.pinned_bytes += before;
+            self.pinned.push_back(core::mem::replace(value, copy));
+        }
+        let value = Arc::get_mut(value).expect("only the engine hands out references");
+        // The copy has room, so a failure leaves everything as it was.
+        value.grow(len)?;
+        self.bytes = self.bytes - before + value.mapped_len() as u64;
+        Ok(value.bytes_mut())
     }
 
     /// The collection with this number, unless it is shared.

@@ -17,9 +17,7 @@ mod segments;
 
 pub use defragment::{HeapMap, HeapPage, HeapUsage};
 pub use large::{LargeRequest, LargeValue};
-pub(crate) use large::{
-    LargeValues, OutOfLine, grown_mapping_len, is_value_of, mapping_slack_max, pages,
-};
+pub(crate) use large::{LargeValues, OutOfLine, is_value_of, mapping_slack_max, pages};
 pub use map::SegmentUse;
 pub use mapping::prefetch;
 #[cfg(test)]

@@ -17,8 +17,9 @@
 //! prefix, length and number of the compressed value. A dead record stores a free-list link
 //! (`free_records.rs`) in place of version and access.
 //!
-//! A record's length depends only on its shape word and never changes, so a segment can be scanned
-//! sequentially, even across dead records.
+//! A record's length depends only on its shape word, so a segment can be scanned sequentially, even
+//! across dead records. The length never changes, except that a record may grow into its *slack*: a
+//! dead record directly behind it, which has ROUND without EXPIRY and is on no free list.
 
 use core::num::NonZeroU64;
 
@@ -26,7 +27,7 @@ use crate::change::Version;
 use crate::compression::{PREFIX_LEN, Prefix};
 use crate::limits::{DATABASES_MAX, EXPIRES_AT_MS_MAX};
 
-const HEADER_LEN: usize = 16;
+pub(super) const HEADER_LEN: usize = 16;
 const EXPIRY_LEN: usize = 6;
 const EXTRA_LEN: usize = 8;
 /// Offset of the tag in the extra word.
@@ -43,6 +44,7 @@ const DEAD: u64 = 8;
 const COMPRESSED: u64 = 16;
 const ROUND: u64 = 32;
 const LOADED: u64 = 64;
+const SLACK: u64 = DEAD | ROUND;
 /// Shift of ROUND and LOADED, which are the highest bits of `ScheduledExpiry::mark`.
 const MARK_FLAGS_SHIFT: u32 = 5;
 const STORE_SHIFT: u32 = 7;
@@ -147,6 +149,10 @@ impl Shape {
         self.0 & DEAD != 0
     }
 
+    pub(super) fn is_slack(self) -> bool {
+        self.0 & (SLACK | EXPIRY) == SLACK
+    }
+
     #[inline]
     fn extra_offset(self) -> usize {
         HEADER_LEN + (self.0 & EXPIRY) as usize * EXPIRY_LEN
@@ -180,6 +186,13 @@ impl Shape {
     pub(crate) fn with_access(self, access: u32) -> Self {
         debug_assert_eq!(self.access(), 0);
         Self(self.0 | (u64::from(access) << ACCESS_SHIFT))
+    }
+
+    /// This shape for an inline value of another length.
+    pub(crate) fn with_value_len(self, value_len: usize) -> Self {
+        assert!(value_len <= INLINE_LEN_MAX);
+        let others = self.0 & !((INLINE_LEN_MAX as u64) << VALUE_LEN_SHIFT);
+        Self(others | (value_len as u64) << VALUE_LEN_SHIFT)
     }
 
     /// This shape for a value that is large, compressed, or both.
@@ -480,6 +493,18 @@ impl RecordMut<'_> {
         let shape = self.shape();
         assert!(shape.is_plain());
         &mut self.bytes[shape.value_offset()..][..shape.value_len()]
+    }
+
+    /// Extends the value of a plain record to `value_len` bytes with zeroes, and marks `slack_len`
+    /// bytes behind the record as its slack.
+    pub(super) fn extend(&mut self, value_len: usize, slack_len: usize) {
+        let (old_len, shape) = (self.shape().value_len(), self.shape().with_value_len(value_len));
+        self.set_shape(shape.0);
+        self.value_mut()[old_len..].fill(0);
+        if slack_len > 0 {
+            let slack = Shape(SLACK).with_value_len(slack_len - HEADER_LEN);
+            RecordMut { bytes: &mut self.bytes[shape.len()..] }.set_shape(slack.0);
+        }
     }
 
     /// Sets the number of the record's large value.

@@ -27,7 +27,7 @@ use crate::limits::{
 use crate::memory::free_records::{FreeRecords, Link};
 use crate::memory::mapping::{LINE_LEN, Mapping, prefetch};
 use crate::memory::record::{
-    Header, RECORD_ALIGN, Record, RecordMut, ScheduledExpiry, copy_changed,
+    HEADER_LEN, Header, RECORD_ALIGN, Record, RecordMut, ScheduledExpiry, copy_changed,
 };
 use crate::stats::Work;
 
@@ -536,6 +536,51 @@ impl Segments {
     ) {
         let bytes = self.mapping.bytes_mut();
         copy_changed(bytes, (byte_offset(from), byte_offset(to)), version, scheduled_expiry, tag);
+    }
+
+    /// The length of a record together with its slack.
+    pub(crate) fn len_with_slack(&self, at: Address) -> usize {
+        let ((number, offset), len) = (self.locate(at), self.record(at).shape().len());
+        match self.records(number, offset + len).next() {
+            Some((_, next)) if next.shape().is_slack() => len + next.shape().len(),
+            _ => len,
+        }
+    }
+
+    /// Extends the value of a plain record to `value_len` bytes with zeroes, if its slack has room.
+    pub(crate) fn extend(&mut self, at: Address, value_len: usize) -> bool {
+        let shape = self.record(at).shape();
+        let len = shape.with_value_len(value_len).len();
+        let available_len = if len > shape.len() { self.len_with_slack(at) } else { len };
+        // What is left of the slack needs a header.
+        let fits = available_len == len || available_len >= len + HEADER_LEN;
+        if fits {
+            self.record_mut(at).extend(value_len, available_len - len);
+            self.resize_live(at, shape.len(), len);
+        }
+        fits
+    }
+
+    /// Copies a plain record to a longer allocation, and extends its value to `value_len` bytes with
+    /// zeroes. The rest of the allocation becomes its slack.
+    pub(crate) fn copy_extended(
+        &mut self,
+        from: Address,
+        (to, allocated_len): (Address, usize),
+        value_len: usize,
+    ) {
+        let shape = self.record(from).shape();
+        let len = shape.with_value_len(value_len).len();
+        self.copy(from, to, shape.len());
+        self.record_mut(to).extend(value_len, allocated_len - len);
+        self.resize_live(to, allocated_len, len);
+    }
+
+    fn resize_live(&mut self, at: Address, old_len: usize, len: usize) {
+        let segment = &mut self.segments[byte_offset(at) >> self.len_bits];
+        segment.live = segment.live - old_len as u32 + len as u32;
+        self.totals.remove_record(segment.queue, old_len);
+        self.totals.add_record(segment.queue, len);
     }
 
     /// Marks a record as dead and puts it on its free list.

@@ -13,6 +13,7 @@ mod large;
 mod lru;
 mod model;
 mod nodes;
+mod patches;
 mod policies;
 mod protected_items;
 mod ranges;

@@ -68,8 +68,10 @@ impl Features {
 
     /// ACL users may have selectors.
     pub const SELECTORS: Features = Features(1 << 20);
+    /// A change to a part of a string is replicated without the rest: `Change::Patched`.
+    pub const PATCHES: Features = Features(1 << 21);
     /// The features of this release: all of the above.
-    pub const SUPPORTED: Features = Features((1 << 21) - 1);
+    pub const SUPPORTED: Features = Features((1 << 22) - 1);
 
     /// The features of both sets.
     #[must_use]

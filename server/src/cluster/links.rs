@@ -11,12 +11,13 @@
 //! core; the receiving shard forwards them. Large payloads are sent in chunks (`cluster/lane.rs`).
 //! When a link closes or times out, every request pending on that node fails immediately.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use velodrome_control::features::Features;
 use velodrome_net::ConnId;
 use velodrome_protocol::resp::{Encoder, Proto};
 use velodrome_ring::NodeId;
+use velodrome_ring::cluster::Cluster;
 use velodrome_ring::replication::Member;
 
 use crate::cluster::lane::BulkLane;
@@ -34,10 +35,8 @@ pub(crate) const LOST_READ: &str =
 #[derive(Debug)]
 pub(crate) struct Links {
     pub(crate) all: Vec<Link>,
-    /// Peers known to run an older release.
-    pub(crate) older_nodes: Vec<NodeId>,
-    /// Peers known to lack `Features::TRANSACTIONS`.
-    pub(crate) nodes_without_transactions: Vec<NodeId>,
+    /// The features of each peer, as of its latest link.
+    features: BTreeMap<NodeId, Features>,
     /// When this shard last checked the links for timeouts.
     pub(crate) checked_ms: u64,
     /// Payloads of at least this size are sent in chunks of this size.
@@ -54,8 +53,7 @@ impl Default for Links {
     fn default() -> Self {
         Self {
             all: Vec::new(),
-            older_nodes: Vec::new(),
-            nodes_without_transactions: Vec::new(),
+            features: BTreeMap::new(),
             checked_ms: 0,
             chunk_bytes: CHUNK_BYTES,
             lanes_bytes: 0,
@@ -128,6 +126,28 @@ impl Link {
 }
 
 impl Links {
+    pub(crate) fn record_features(&mut self, node: NodeId, features: Features) {
+        self.features.insert(node, features);
+    }
+
+    /// Forgets the features of nodes that have left. A link may come before its node's membership.
+    pub(crate) fn forget_departed(&mut self, cluster: &Cluster) {
+        let is_linked = |node: &NodeId| self.all.iter().any(|link| link.peer.node == *node);
+        self.features.retain(|node, _| cluster.nodes.contains_key(node) || is_linked(node));
+    }
+
+    /// Whether a member is known to lack a feature.
+    pub(crate) fn any_lacks(&self, cluster: &Cluster, feature: Features) -> bool {
+        let mut lacking = self.features.iter().filter(|(_, it)| !it.contains(feature));
+        lacking.any(|(node, _)| cluster.nodes.contains_key(node))
+    }
+
+    /// Whether all members but `me` are known to have a feature.
+    pub(crate) fn all_support(&self, cluster: &Cluster, me: NodeId, feature: Features) -> bool {
+        let mut others = cluster.nodes.keys().filter(|node| **node != me);
+        others.all(|node| self.features.get(node).is_some_and(|it| it.contains(feature)))
+    }
+
     /// Whether a connection is a link.
     #[inline]
     pub(crate) fn contains(&self, conn: ConnId) -> bool {

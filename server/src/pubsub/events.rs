@@ -154,6 +154,7 @@ impl Events {
         }
         if let Change::Written { key, .. }
         | Change::Edited { key, .. }
+        | Change::Patched { key, .. }
         | Change::Removed { key, cause: Cause::Deleted } = effect.change
             && !self.name_override.is_empty()
         {
@@ -164,7 +165,9 @@ impl Events {
             return;
         }
         let (key, name) = match effect.change {
-            Change::Written { key, .. } | Change::Edited { key, .. } => (key, written),
+            Change::Written { key, .. }
+            | Change::Edited { key, .. }
+            | Change::Patched { key, .. } => (key, written),
             Change::ExpirySet { key, expires_at_ms: Some(_) } => (key, "expire"),
             Change::ExpirySet { key, expires_at_ms: None } => (key, "persist"),
             Change::Removed { key, cause: Cause::Deleted } => {

@@ -59,6 +59,8 @@ pub(crate) struct Consumers {
     /// The cluster contains nodes of the previous release. They do not support collection edits,
     /// field expiry or compound changes.
     pub(crate) has_older_nodes: bool,
+    /// Some node of the cluster is not known to support patches of strings.
+    pub(crate) needs_whole_strings: bool,
     /// The group whose replicated changes are being applied. Its primary, on another node, sends
     /// the notifications. Anything evicted meanwhile to free memory belongs to other groups.
     pub(crate) applying_group: Option<u16>,
@@ -107,6 +109,10 @@ impl Effects for Consumers {
 
     fn supports_edits(&self) -> bool {
         !self.has_older_nodes
+    }
+
+    fn supports_patches(&self) -> bool {
+        !self.needs_whole_strings
     }
 
     fn set_event_names(&mut self, events: &'static [&'static str]) {
@@ -303,7 +309,10 @@ fn register_reads(journal: &mut Journal, readers: &mut Readers) {
 fn ready_key(waiters: &mut Waiters, effect: &Effect<'_>) -> Option<DbKey> {
     match effect.change {
         _ if waiters.is_empty() => {}
-        Change::Written { key, .. } | Change::Edited { key, .. } | Change::Removed { key, .. } => {
+        Change::Written { key, .. }
+        | Change::Edited { key, .. }
+        | Change::Patched { key, .. }
+        | Change::Removed { key, .. } => {
             return waiters.awaited(effect.db, key);
         }
         Change::Flushed => waiters.flush(effect.db),
@@ -316,10 +325,14 @@ fn ready_key(waiters: &mut Waiters, effect: &Effect<'_>) -> Option<DbKey> {
 #[cold]
 fn notify_watchers(watch: &mut WatchTable, effect: &Effect<'_>) {
     match effect.change {
-        Change::Written { .. } | Change::Edited { .. } | Change::ExpirySet { .. }
+        Change::Written { .. }
+        | Change::Edited { .. }
+        | Change::Patched { .. }
+        | Change::ExpirySet { .. }
             if watch.sleeps => {}
         Change::Written { key, .. }
         | Change::Edited { key, .. }
+        | Change::Patched { key, .. }
         | Change::ExpirySet { key, .. } => {
             watch.changed(effect.db, effect.slot, key);
         }

@@ -234,9 +234,8 @@ impl Env {
 
     /// Whether this node is in a cluster whose members all take part in distributed transactions.
     pub(crate) fn distributes_transactions(&self) -> bool {
-        let older = &self.links.nodes_without_transactions;
         match &self.routes.cluster {
-            Some(cluster) => !older.iter().any(|node| cluster.nodes.contains_key(node)),
+            Some(cluster) => !self.links.any_lacks(cluster, Features::TRANSACTIONS),
             None => self.routes.is_clustered(),
         }
     }

@@ -113,8 +113,8 @@ impl Shard {
 
     /// Applies a new cluster state.
     pub(crate) fn adopt_cluster(&mut self, cluster: Arc<Cluster>, me: Member) {
-        self.env.links.older_nodes.retain(|node| cluster.nodes.contains_key(node));
-        self.store.engine.effects_mut().has_older_nodes = !self.env.links.older_nodes.is_empty();
+        self.env.links.forget_departed(&cluster);
+        self.choose_effect_forms(&cluster, me.node);
         self.store.replication.alive.retain(|(member, _)| cluster.is_member(*member));
         self.store.adopt_replicas(&mut self.env, &cluster, me);
         self.reroute(Arc::new(self.env.routes.next(me, cluster.clone())));

@@ -143,6 +143,7 @@ impl Readers {
         let (key, writer) = match effect.change {
             Change::Written { key, .. }
             | Change::Edited { key, .. }
+            | Change::Patched { key, .. }
             | Change::ExpirySet { key, .. } => (key, self.writer),
             Change::Removed { key, cause: Cause::Deleted } => (key, self.writer),
             Change::Removed { key, .. } => (key, None),

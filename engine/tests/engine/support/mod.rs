@@ -9,7 +9,8 @@ use std::num::NonZeroU64;
 
 use velodrome_collections::{Collection, Kind};
 use velodrome_engine::{
-    Cause, Change, Config, Cursor, Effect, Effects, Engine, Key, KeyHasher, ValueRef, Version,
+    Cause, Change, Config, Cursor, Effect, Effects, Engine, Key, KeyHasher, Patch, ValueRef,
+    Version,
 };
 
 /// Wall time at which tests start.
@@ -105,6 +106,13 @@ impl Model {
                 stored.value.clear();
                 collection.append_to(&mut stored.value);
                 stored.version = version;
+            }
+            Change::Patched { key, before, patch: Patch { offset, bytes, tag } } => {
+                let stored = self.stored.get_mut(&(db, key.to_vec())).expect("patched key exists");
+                assert_eq!(stored.version, before);
+                stored.value.resize(stored.value.len().max(offset + bytes.len()), 0);
+                stored.value[offset..][..bytes.len()].copy_from_slice(bytes);
+                (stored.version, stored.tag) = (version, tag);
             }
             Change::ExpirySet { key, expires_at_ms } => {
                 let stored =
@@ -209,6 +217,13 @@ pub enum OwnedChange {
         tag: u8,
         edits: Box<[u8]>,
     },
+    Patched {
+        key: Box<[u8]>,
+        before: Version,
+        offset: usize,
+        bytes: Box<[u8]>,
+        tag: u8,
+    },
     ExpirySet {
         key: Box<[u8]>,
         expires_at_ms: Option<NonZeroU64>,
@@ -233,6 +248,9 @@ impl From<&Effect<'_>> for OwnedEffect {
             Change::Edited { key, before, tag, edits } => {
                 OwnedChange::Edited { key: key.into(), before, tag, edits: edits.into() }
             }
+            Change::Patched { key, before, patch: Patch { offset, bytes, tag } } => {
+                OwnedChange::Patched { key: key.into(), before, offset, bytes: bytes.into(), tag }
+            }
             Change::ExpirySet { key, expires_at_ms } => {
                 OwnedChange::ExpirySet { key: key.into(), expires_at_ms }
             }
@@ -254,6 +272,10 @@ impl OwnedEffect {
             }
             OwnedChange::Edited { key, before, tag, edits } => {
                 Change::Edited { key, before: *before, tag: *tag, edits }
+            }
+            OwnedChange::Patched { key, before, offset, bytes, tag } => {
+                let patch = Patch { offset: *offset, bytes, tag: *tag };
+                Change::Patched { key, before: *before, patch }
             }
             OwnedChange::ExpirySet { key, expires_at_ms } => {
                 Change::ExpirySet { key, expires_at_ms: *expires_at_ms }

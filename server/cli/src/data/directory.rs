@@ -146,6 +146,10 @@ fn effect_json(effect: &Effect<'_>) -> serde_json::Value {
         Change::Edited { key, before, tag, edits } => json!({
             "change": "edited", "key": text(key), "type": tag, "before": before.0, "edits": text(edits),
         }),
+        Change::Patched { key, before, patch } => json!({
+            "change": "patched", "key": text(key), "type": patch.tag, "before": before.0, "offset": patch.offset,
+            "bytes": text(patch.bytes),
+        }),
         Change::ExpirySet { key, expires_at_ms } => {
             json!({ "change": "redated", "key": text(key), "deadlineMs": expires_at_ms })
         }

@@ -8,6 +8,7 @@
 mod forwarding;
 mod full_replicas;
 mod keyspace;
+mod patches;
 mod plain_clients;
 mod size;
 mod transactions;
