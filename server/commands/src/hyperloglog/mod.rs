@@ -15,7 +15,7 @@ use std::cmp::Reverse;
 use std::ops::Range;
 
 use velodrome_collections::Kind;
-use velodrome_engine::{Condition, Engine, EngineError, ExpiryUpdate, Key, Write};
+use velodrome_engine::{Engine, EngineError, ExpiryUpdate, Key, Write};
 use velodrome_protocol::command::Keys;
 use velodrome_protocol::resp::{Args, Encoder};
 
@@ -309,24 +309,36 @@ fn add_to_sparse(runs: &[u8], elements: Args<'_>) -> Result<Option<Vec<u8>>, &'s
     Ok(Some(registers.write()))
 }
 
-/// Adds elements to a dense HyperLogLog. Returns the new value if it changed.
-fn add_to_dense(bytes: &[u8], elements: Args<'_>) -> Option<Vec<u8>> {
-    let mut changed: Option<Vec<u8>> = None;
-    for element in elements.iter() {
-        let (index, value) = register_of(element);
-        let (at, bit) = (HEADER_LEN + index * 6 / 8, index * 6 % 8);
-        let current = changed.as_deref().unwrap_or(bytes);
-        let window = u16::from_le_bytes([current[at], current.get(at + 1).copied().unwrap_or(0)]);
-        if value > (window >> bit & 63) as u8 {
-            let [first, second] = (window & !(63 << bit) | u16::from(value) << bit).to_le_bytes();
-            let bytes = changed.get_or_insert_with(|| bytes.to_vec());
-            bytes[at] = first;
-            bytes.get_mut(at + 1).into_iter().for_each(|byte| *byte = second);
-            // Invalidate a cardinality cached by Redis.
-            bytes[HEADER_LEN - 1] |= 0x80;
+/// What PFADD writes.
+enum Update {
+    Whole(Vec<u8>),
+    Part { offset: usize, bytes: Vec<u8> },
+}
+
+/// Adds elements to a dense HyperLogLog. Returns the part from the first to the last change.
+fn add_to_dense(value: &[u8], elements: Args<'_>) -> Option<Update> {
+    // A register is within two bytes, or within the last one.
+    let place_of = |index: usize| (HEADER_LEN + index * 6 / 8, index * 6 % 8);
+    let window = |bytes: &[u8]| u16::from_le_bytes([bytes[0], *bytes.get(1).unwrap_or(&0)]);
+    let raises = |bytes: &[u8], bit: usize, new: u8| new > (window(bytes) >> bit & 63) as u8;
+    let registers = elements.iter().map(register_of).map(|(index, new)| (place_of(index), new));
+    let raised: Vec<_> =
+        registers.filter(|((at, bit), new)| raises(&value[*at..], *bit, *new)).collect();
+    let starts = raised.iter().map(|((at, _), _)| *at);
+    let (first, last) = starts.clone().min().zip(starts.max())?;
+    // A cardinality that Redis has cached must be marked as invalid.
+    let is_cached = value[HEADER_LEN - 1] & 0x80 == 0;
+    let offset = if is_cached { HEADER_LEN - 1 } else { first };
+    let mut bytes = value[offset..value.len().min(last + 2)].to_vec();
+    bytes[0] |= if is_cached { 0x80 } else { 0 };
+    for ((at, bit), new) in raised {
+        let bytes = &mut bytes[at - offset..];
+        if raises(bytes, bit, new) {
+            let changed = window(bytes) & !(63 << bit) | u16::from(new) << bit;
+            bytes.iter_mut().zip(changed.to_le_bytes()).for_each(|(byte, new)| *byte = new);
         }
     }
-    changed
+    Some(Update::Part { offset, bytes })
 }
 
 /// The σ series of Ertl's HyperLogLog estimator, which corrects for registers that are zero.
@@ -384,16 +396,24 @@ fn hash(text: &[u8]) -> u64 {
     hash ^ hash >> 47
 }
 
-/// Stores an encoded HyperLogLog. An existing key keeps its TTL; a new one gets the default.
+/// Stores an update. An existing key keeps its TTL; a new one gets the default.
 fn store(
     engine: &mut Engine<impl CommandEffects>,
     key: &Key<'_>,
-    value: &[u8],
+    update: &Update,
     ctx: &ExecContext,
 ) -> Result<(), EngineError> {
-    let write =
-        Write { expiry: ExpiryUpdate::Keep, condition: Condition::Always, ..Write::plain(value) };
-    with_default_ttl(engine, key, ctx, |engine| engine.set(key, write, ctx.now_ms).map(|_| ()))
+    match update {
+        Update::Whole(value) => {
+            let write = Write { expiry: ExpiryUpdate::Keep, ..Write::plain(value) };
+            with_default_ttl(engine, key, ctx, |engine| {
+                engine.set(key, write, ctx.now_ms).map(drop)
+            })
+        }
+        Update::Part { offset, bytes } => {
+            engine.set_range(key, *offset, bytes, 0, ctx.now_ms).map(drop)
+        }
+    }
 }
 
 /// PFADD.
@@ -406,13 +426,14 @@ pub(crate) fn add(
 ) {
     let new = match engine.peek(key, ctx.now_ms) {
         None => add_to_sparse(EMPTY_RUNS, elements)
-            .map(|new| new.or_else(|| Some([header(true), EMPTY_RUNS.into()].concat()))),
+            .map(|new| new.unwrap_or_else(|| [header(true), EMPTY_RUNS.into()].concat()))
+            .map(|new| Some(Update::Whole(new))),
         Some(item) if Kind::is_collection_tag(item.tag) => Err(collections::WRONG_TYPE),
         Some(item) => {
             let bytes = item.value.as_bytes();
             Encoded::of(&bytes).and_then(|encoded| match encoded {
                 Encoded::Dense(_) => Ok(add_to_dense(&bytes, elements)),
-                Encoded::Sparse(runs) => add_to_sparse(runs, elements),
+                Encoded::Sparse(runs) => Ok(add_to_sparse(runs, elements)?.map(Update::Whole)),
             })
         }
     };
@@ -420,7 +441,7 @@ pub(crate) fn add(
         Ok(new) => new,
         Err(text) => return out.error(text),
     };
-    let stored = new.as_ref().map_or(Ok(()), |value| store(engine, key, value, ctx));
+    let stored = new.as_ref().map_or(Ok(()), |update| store(engine, key, update, ctx));
     match stored {
         Ok(()) => out.integer(new.is_some().into()),
         Err(error) => write_engine_error(engine, &error, out),
@@ -520,6 +541,17 @@ mod tests {
             ("FLUSHALL", "+OK"),
             ("PFCOUNT {t}h", ":0"),
         ]);
+    }
+
+    #[test]
+    fn adding_invalidates_a_cardinality_that_redis_has_cached() {
+        let mut client = TestClient::new();
+        let elements: String = (0..3000).map(|number| format!(" {number}")).collect();
+        client.send(&format!("PFADD h{elements}"));
+        assert_eq!(client.send("STRLEN h"), ":12304");
+        assert_eq!(client.send("SETBIT h 120 0"), ":1");
+        assert_eq!([client.send("PFADD h 1"), client.send("GETBIT h 120")], [":0", ":0"]);
+        assert_eq!([client.send("PFADD h a b c"), client.send("GETBIT h 120")], [":1", ":1"]);
     }
 
     #[test]
