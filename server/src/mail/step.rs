@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use velodrome_collections::steps::SHORT_ROWS_MAX;
 use velodrome_data::{Failure, ItemTransfer, Operation, Output, ZeroCopyValue};
 use velodrome_metrics::command_times::HEAVY_VALUE_BYTES;
-use velodrome_protocol::command::{Command, Spec};
+use velodrome_protocol::command::{Command, FindKeys, KeySpec, Spec, flags};
 use velodrome_protocol::resp::{Args, ArgumentBuffer};
 use velodrome_transactions::{BlockedClient, LockSet, Position};
 
@@ -49,12 +49,11 @@ impl Step {
         (self.args.get(self.ops[index].request.args).len() / 2).max(1)
     }
 
-    /// How many keys it writes, if it is a part of `MSET` or `DEL` with very many.
+    /// How many keys it writes, if it is a part of a command like `MSET` or `DEL` with very many.
     pub(crate) fn bulk_writes(&self) -> Option<usize> {
-        let args_per_key = match self.ops.first()?.spec?.name {
-            "del" | "unlink" => 1,
-            "mset" => 2,
-            _ => return None,
+        let spec = self.ops.first()?.spec.filter(|spec| spec.flags.contains(flags::WRITE))?;
+        let [KeySpec { find: FindKeys::ToEnd { step: args_per_key }, .. }] = spec.keys else {
+            return None;
         };
         let args: usize = self.ops.iter().map(|op| self.args.get(op.request.args).len()).sum();
         Some(args / args_per_key).filter(|keys| *keys > SHORT_ROWS_MAX)
