@@ -22,7 +22,7 @@ pub use effect::{Cause, Change, Effect, Effects, Patch, shifted};
 pub(crate) use loaded::LoadedExpiries;
 pub use long::LongWrite;
 pub use replay::{export_position, export_slot};
-pub use restore::SavedItem;
+pub use restore::{SavedItem, SavedValues};
 pub(crate) use version::SlotVersions;
 pub use version::Version;
 

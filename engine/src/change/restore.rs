@@ -10,10 +10,11 @@ use crate::compression::Compressed;
 use crate::engine::Engine;
 use crate::error::EngineError;
 use crate::key::Key;
-use crate::memory::{LargeValue, Meta, OutOfLine};
+use crate::memory::{Meta, OutOfLine};
 use crate::ops::{Item, ValueRef};
 
-/// An item as it was when [`Engine::save_item`] was called.
+/// An item as it was when [`Engine::save_item`] was called. It owns nothing, so any number of them
+/// are dropped in constant time.
 #[derive(Debug)]
 pub struct SavedItem {
     value: SavedValue,
@@ -22,57 +23,91 @@ pub struct SavedItem {
     meta: Meta,
 }
 
+/// A place in [`SavedValues`].
 #[derive(Debug)]
 enum SavedValue {
-    /// A range of the caller's buffer.
     Inline(Range<usize>),
-    Large(Arc<LargeValue>),
-    Collection(Arc<Collection>),
+    Shared(usize),
+}
+
+/// The values of saved items.
+#[derive(Debug, Default)]
+pub struct SavedValues {
+    inline: Vec<u8>,
+    shared: Vec<OutOfLine>,
+}
+
+impl SavedValues {
+    /// Makes room for short values of this total length.
+    pub fn reserve(&mut self, len: usize) {
+        self.inline.reserve(len);
+    }
+
+    /// Drops all values, and keeps up to `kept_bytes_max` of the memory for short ones.
+    pub fn clear(&mut self, kept_bytes_max: usize) {
+        self.inline.clear();
+        self.inline.shrink_to(kept_bytes_max);
+        self.shared = Vec::new();
+    }
+
+    fn get(&self, saved: &SavedItem) -> ValueRef<'_> {
+        match &saved.value {
+            SavedValue::Inline(range) => ValueRef::Inline(&self.inline[range.clone()]),
+            SavedValue::Shared(index) => match &self.shared[*index] {
+                OutOfLine::Value(value) => ValueRef::Large(value),
+                OutOfLine::Collection(collection) => ValueRef::Collection(collection),
+            },
+        }
+    }
 }
 
 impl<E: Effects> Engine<E> {
-    /// Saves the key's item, expired or not. A value within its record is appended to `buffer`, a
+    /// Saves the key's item, expired or not. A value within its record is copied to `values`, a
     /// larger one is shared copy-on-write. Nothing is decompressed.
-    pub fn save_item(&self, key: &Key<'_>, buffer: &mut Vec<u8>) -> Option<SavedItem> {
+    pub fn save_item(&self, key: &Key<'_>, values: &mut SavedValues) -> Option<SavedItem> {
         let record = self.segments.record(self.find(key)?);
         let value = match record.large_number().map(|number| self.large.get(number)) {
             None => {
-                let start = buffer.len();
-                buffer.extend_from_slice(record.value());
-                SavedValue::Inline(start..buffer.len())
+                let start = values.inline.len();
+                values.inline.extend_from_slice(record.value());
+                SavedValue::Inline(start..values.inline.len())
             }
-            Some(OutOfLine::Value(value)) => SavedValue::Large(Arc::clone(value)),
-            // A root of its own: a collection whose handle is shared is not freed lazily.
-            Some(OutOfLine::Collection(collection)) => {
-                SavedValue::Collection(Arc::new(Collection::clone(collection)))
+            Some(large) => {
+                values.shared.push(match large {
+                    OutOfLine::Value(_) => large.clone(),
+                    // A root of its own: a collection whose handle is shared is not freed lazily.
+                    OutOfLine::Collection(it) => {
+                        OutOfLine::Collection(Arc::new(Collection::clone(it)))
+                    }
+                });
+                SavedValue::Shared(values.shared.len() - 1)
             }
         };
         let is_compressed = record.shape().is_compressed();
         Some(SavedItem { value, is_compressed, version: record.version(), meta: record.meta() })
     }
 
-    /// Reads a saved item. `buffer` is the one that it was saved with.
-    pub fn saved_item<'a>(&'a self, saved: &'a SavedItem, buffer: &'a [u8]) -> Item<'a> {
+    /// Reads a saved item. `values` are those that it was saved with.
+    pub fn saved_item<'a>(&'a self, saved: &SavedItem, values: &'a SavedValues) -> Item<'a> {
         let decompression = &self.compression.decompression;
         let compressed = |bytes| ValueRef::Compressed(Compressed { bytes, decompression });
-        let value = match (&saved.value, saved.is_compressed) {
-            (SavedValue::Inline(range), false) => ValueRef::Inline(&buffer[range.clone()]),
-            (SavedValue::Inline(range), true) => compressed(&buffer[range.clone()]),
-            (SavedValue::Large(value), false) => ValueRef::Large(value),
-            (SavedValue::Large(value), true) => compressed(value),
-            (SavedValue::Collection(collection), _) => ValueRef::Collection(collection),
-        };
-        saved.with_value(value)
+        saved.with_value(match values.get(saved) {
+            ValueRef::Inline(bytes) if saved.is_compressed => compressed(bytes),
+            ValueRef::Large(value) if saved.is_compressed => compressed(value),
+            value => value,
+        })
     }
 
-    /// Drops a saved item. A large collection is freed in steps, by [`Engine::maintain`].
-    pub fn discard_saved(&mut self, saved: SavedItem) {
-        if let SavedValue::Collection(collection) = saved.value {
-            self.large.discard(collection);
+    /// Drops the shared values. Large collections are freed in steps, by [`Engine::maintain`].
+    pub fn discard_saved(&mut self, values: &mut SavedValues) {
+        for value in values.shared.drain(..) {
+            if let OutOfLine::Collection(collection) = value {
+                self.large.discard(collection);
+            }
         }
     }
 
-    /// [`Engine::restore`] for a saved item. `buffer` is the one that it was saved with.
+    /// [`Engine::restore`] for a saved item. `values` are those that it was saved with.
     ///
     /// # Errors
     /// `OutOfMemory` if the address space is exhausted.
@@ -80,18 +115,15 @@ impl<E: Effects> Engine<E> {
         &mut self,
         key: &Key<'_>,
         saved: &SavedItem,
-        buffer: &[u8],
+        values: &SavedValues,
         now_ms: u64,
     ) -> Result<(), EngineError> {
         let raw;
-        let value = match &saved.value {
-            _ if saved.is_compressed => {
-                raw = self.saved_item(saved, buffer).value.as_bytes().into_owned();
-                ValueRef::Inline(&raw)
-            }
-            SavedValue::Inline(range) => ValueRef::Inline(&buffer[range.clone()]),
-            SavedValue::Large(value) => ValueRef::Large(value),
-            SavedValue::Collection(collection) => ValueRef::Collection(collection),
+        let value = if saved.is_compressed {
+            raw = self.saved_item(saved, values).value.as_bytes().into_owned();
+            ValueRef::Inline(&raw)
+        } else {
+            values.get(saved)
         };
         self.restore(key, Some(&saved.with_value(value)), now_ms)
     }

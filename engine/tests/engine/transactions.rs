@@ -5,7 +5,7 @@ use std::num::NonZeroU64;
 use velodrome_collections::{Edits, Kind, Row};
 use velodrome_engine::{
     Cause, Change, Effect, Effects, Engine, EngineError, ExpiryUpdate, Limits, Policy, SLOT_COUNT,
-    Write, export_position, export_slot,
+    SavedValues, Write, export_position, export_slot,
 };
 
 use crate::support::{START_MS, config, hasher, key, slot_of};
@@ -148,11 +148,11 @@ fn lifting_the_limits_often_gives_ordinary_writes_no_extra_memory() {
 fn a_full_engine_restores_an_expired_item_with_its_version() {
     let (mut engine, key) = (locked_engine(Policy::NoEviction), key(&hasher(), 0, b"k"));
     set_expiring(&mut engine);
-    let (before, mut buffer) = (format!("{:?}", engine.peek(&key, 0)), Vec::new());
-    let saved = engine.save_item(&key, &mut buffer).expect("it exists");
+    let (before, mut values) = (format!("{:?}", engine.peek(&key, 0)), SavedValues::default());
+    let saved = engine.save_item(&key, &mut values).expect("it exists");
     engine.delete(&key, LATER_MS);
     fill(&mut engine);
-    engine.restore_saved(&key, &saved, &buffer, LATER_MS).expect("no limit applies");
+    engine.restore_saved(&key, &saved, &values, LATER_MS).expect("no limit applies");
     assert_eq!(format!("{:?}", engine.peek(&key, 0)), before);
     *engine.effects_mut() = Locker::default();
     engine.maintain(LATER_MS + 2000, 100);

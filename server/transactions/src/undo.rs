@@ -12,7 +12,7 @@ use hashbrown::{DefaultHashBuilder, HashTable};
 use smallvec::{SmallVec, smallvec};
 use velodrome_data::CommandEffects;
 use velodrome_engine::{
-    DATABASES_MAX, Engine, EngineError, Item, Key, SavedItem, ValueRef, Version,
+    DATABASES_MAX, Engine, EngineError, Item, Key, SavedItem, SavedValues, ValueRef, Version,
 };
 use velodrome_protocol::command::{BitAction, BitField, Command, Expiry, MemcachedCommand, Route};
 
@@ -31,8 +31,10 @@ type Ranges = SmallVec<[Range<usize>; 2]>;
 #[derive(Debug, Default)]
 pub struct Undo {
     entries: Vec<Entry>,
-    /// The keys, short values and overwritten ranges of all entries.
+    /// The keys and overwritten ranges of all entries.
     bytes: Vec<u8>,
+    values: SavedValues,
+    edited: Vec<EditedString>,
     /// Indexes into `entries`, with their hashes so that growing reads no key. Empty up to
     /// `LINEAR_KEYS_MAX` keys.
     index: HashTable<(usize, u64)>,
@@ -52,31 +54,34 @@ struct Entry {
 enum Before {
     Absent,
     Item(SavedItem),
-    Edited(Box<EditedString>),
+    /// An index into [`Undo::edited`].
+    Edited(usize),
 }
+
+// Otherwise emptying the log of a large `DEL` would stall the shard.
+const _: () = assert!(!std::mem::needs_drop::<Entry>());
 
 impl Undo {
     /// Makes room for about this many keys of `keys_len` bytes. Growing would copy the log in one
     /// step, and capacity that stays unused is never resident.
     pub fn reserve(&mut self, keys: usize, keys_len: usize) {
         self.entries.reserve(keys);
-        self.bytes.reserve(keys_len + keys * EXPECTED_VALUE_LEN);
+        self.bytes.reserve(keys_len);
+        self.values.reserve(keys * EXPECTED_VALUE_LEN);
         self.index.reserve(keys, |(_, hash)| *hash);
     }
 
     /// Saves a key before any change to it. Only the first time counts.
     pub fn save_key(&mut self, engine: &Engine<impl CommandEffects>, db: u8, key: &[u8]) {
-        let save = |bytes: &mut _| engine.save_item(&hashed(engine, db, key), bytes);
+        let save = |values: &mut _| engine.save_item(&hashed(engine, db, key), values);
         match self.find(db, key) {
             None => {
-                let before = save(&mut self.bytes).map_or(Before::Absent, Before::Item);
+                let before = save(&mut self.values).map_or(Before::Absent, Before::Item);
                 self.push(db, key, before);
             }
             Some(index) => {
-                if let Before::Edited(edited) = &mut self.entries[index].before
-                    && edited.result.is_none()
-                {
-                    edited.result = Some(save(&mut self.bytes));
+                if let Before::Edited(at) = self.entries[index].before {
+                    self.edited[at].result.get_or_insert_with(|| save(&mut self.values));
                 }
             }
         }
@@ -144,8 +149,8 @@ impl Undo {
             let key = hashed(engine, entry.db, &self.bytes[entry.key.clone()]);
             let restored = match &entry.before {
                 Before::Absent => engine.restore(&key, None, now_ms),
-                Before::Item(saved) => engine.restore_saved(&key, saved, &self.bytes, now_ms),
-                Before::Edited(edited) => edited.restore(engine, &key, &self.bytes, now_ms),
+                Before::Item(saved) => engine.restore_saved(&key, saved, &self.values, now_ms),
+                Before::Edited(at) => self.edited[*at].restore(engine, &key, self, now_ms),
             };
             result = result.and(restored);
         }
@@ -155,11 +160,7 @@ impl Undo {
 
     /// Empties the log after a commit, and leaves the freeing of large collections to the engine.
     pub fn discard(&mut self, engine: &mut Engine<impl CommandEffects>) {
-        for entry in self.entries.drain(..) {
-            if let Before::Item(saved) = entry.before {
-                engine.discard_saved(saved);
-            }
-        }
+        engine.discard_saved(&mut self.values);
         self.clear();
     }
 
@@ -169,6 +170,8 @@ impl Undo {
         self.entries.shrink_to(KEPT_KEYS_MAX);
         self.bytes.clear();
         self.bytes.shrink_to(KEPT_BYTES_MAX);
+        self.values.clear(KEPT_BYTES_MAX);
+        self.edited = Vec::new();
         self.index = HashTable::new();
         self.is_incomplete = false;
     }
@@ -194,9 +197,11 @@ impl Undo {
             return self.save_key(engine, db, key);
         };
         let index = self.find(db, key).unwrap_or_else(|| {
-            self.push(db, key, Before::Edited(Box::new(EditedString::of(&item))))
+            self.edited.push(EditedString::of(&item));
+            self.push(db, key, Before::Edited(self.edited.len() - 1))
         });
-        let Before::Edited(edited) = &mut self.entries[index].before else { return };
+        let Before::Edited(at) = self.entries[index].before else { return };
+        let edited = &mut self.edited[at];
         if edited.saved_len > edited.len {
             // One copy of the value is now cheaper than more ranges, and bounds the log.
             self.save_key(engine, db, key);
@@ -281,7 +286,7 @@ impl EditedString {
         &self,
         engine: &mut Engine<impl CommandEffects>,
         key: &Key<'_>,
-        bytes: &[u8],
+        log: &Undo,
         now_ms: u64,
     ) -> Result<(), EngineError> {
         let current = engine.peek(key, 0);
@@ -295,10 +300,10 @@ impl EditedString {
             return engine.restore(key, Some(&expired), now_ms);
         }
         let edited = match &self.result {
-            Some(saved) => saved.as_ref().map(|saved| engine.saved_item(saved, bytes)),
+            Some(saved) => saved.as_ref().map(|saved| engine.saved_item(saved, &log.values)),
             None => current,
         };
-        let original = edited.and_then(|item| self.original(item.value, bytes));
+        let original = edited.and_then(|item| self.original(item.value, &log.bytes));
         let item = original.as_ref().map(|value| self.item(value));
         engine.restore(key, item.as_ref(), now_ms)
     }
