@@ -280,7 +280,11 @@ impl Shard {
 
 /// The size of a request in RESP.
 fn request_bytes(args: Args<'_>) -> u64 {
-    let header_len = |len: usize| len.checked_ilog10().unwrap_or(0) as usize + "*0\r\n".len();
+    // `ilog10` alone takes most of a millisecond for 100,000 keys.
+    let header_len = |len: usize| match len {
+        ..100 => usize::from(len >= 10) + "*0\r\n".len(),
+        _ => len.ilog10() as usize + "*0\r\n".len(),
+    };
     let argument_len = |len: usize| header_len(len) + len + "\r\n".len();
     (header_len(args.len()) + args.lens().map(argument_len).sum::<usize>()) as u64
 }

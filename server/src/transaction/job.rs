@@ -71,10 +71,14 @@ impl Job {
         match &self.work {
             Work::Command { spec, args } => {
                 let command = spec.decode(args.all()).expect("it was decoded when it arrived");
-                if matches!(command.route(), Route::Keys(keys) if keys.len() > KEYS_PER_OP_MAX)
-                    && let Some((filter, keys)) = KeyFilter::for_command(&command)
+                if let Route::Keys(keys) = command.route()
+                    && keys.len() > KEYS_PER_OP_MAX
                 {
-                    return Declared::of_many_keys(filter, keys, mode_of(spec)).await;
+                    // This turn has already made a pass over the arguments.
+                    steps::pause_if_long(keys.len()).await;
+                    if let Some((filter, keys)) = KeyFilter::for_command(&command) {
+                        return Declared::of_many_keys(filter, keys, mode_of(spec)).await;
+                    }
                 }
                 declared.locks = locks_of(spec, &command);
                 declared.note(spec, &command);
