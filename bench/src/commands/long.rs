@@ -16,8 +16,10 @@ use crate::server::{Cores, Kind, Server, query};
 use crate::signals;
 use crate::units::count;
 
-/// The commands, in order. The last one removes half of what the one before it stores.
-const COMMANDS: [&str; 9] = [
+/// The commands, in order. The first does no work, so its stall is the host's. The last one removes
+/// half of what the one before it stores.
+const COMMANDS: [&str; 10] = [
+    "BLPOP absent 0.5",
     "HGETALL hash",
     "SMEMBERS set",
     "LRANGE list 0 -1",
