@@ -45,6 +45,10 @@ impl<E: Effects> Engine<E> {
         };
         let (len, meta) = (patch.len_after(old_len), Meta { tag: patch.tag, ..old_meta });
         self.check(key.bytes.len(), len)?;
+        // As in Redis, even a patch that needs no memory is refused then.
+        if self.is_over_limit() && !self.try_grow_limit(0) {
+            self.reject_if_over_limit(patch.bytes.len() as u64)?;
+        }
         let write = PatchWrite { key, patch, old_len, len, meta, source_version };
         let same_tag = found.filter(|_| old_meta.tag == patch.tag);
         if let Some(ValueRef::Large(value)) = same_tag.map(|at| self.item(at).value) {

@@ -404,7 +404,7 @@ impl<E: Effects> Engine<E> {
     /// Rejects writes while usage is above a lowered limit and nothing is evictable. Only deletions
     /// can then bring usage down to the limit.
     #[inline(never)]
-    fn reject_if_over_limit(&self, needed: u64) -> Result<(), EngineError> {
+    pub(crate) fn reject_if_over_limit(&self, needed: u64) -> Result<(), EngineError> {
         match self.can_evict_any() || !self.is_over_limit() {
             true => Ok(()),
             false => Err(self.out_of_memory(needed)),

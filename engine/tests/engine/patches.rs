@@ -3,7 +3,9 @@
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
-use velodrome_engine::{Codec, Compression, Config, Effect, Engine, Policy, ValueRef, Write};
+use velodrome_engine::{
+    Codec, Compression, Config, Effect, Engine, Limits, Policy, ValueRef, Write,
+};
 
 use crate::support::{
     EffectRecorder, Model, START_MS, check_bounds, config, content, engine, expected, hasher, key,
@@ -46,6 +48,22 @@ fn a_patch_behind_a_long_gap_logs_the_whole_string() {
     engine.set(&name, Write::plain(&[1; 200_000]), START_MS).unwrap();
     engine.set_range(&name, 3_000_000, b"x", 0, START_MS).unwrap();
     assert!(log(&mut engine)[1].len() > 3_000_000);
+}
+
+#[test]
+fn no_patch_is_accepted_above_a_lowered_limit_without_eviction() {
+    let mut engine = engine(64 << 20, None, ());
+    engine.set_policy(Policy::NoEviction);
+    let names = [&b"short"[..], b"large"].map(|name| key(&hasher(), 0, name));
+    for (name, len) in names.iter().zip([1000, 5_000_000]) {
+        engine.set(name, Write::plain(&vec![1; len]), START_MS).unwrap();
+        engine.append(name, b"x", 0, START_MS).unwrap();
+    }
+    engine.set_limits(Limits { memory_bytes_max: 4 << 20, ..*engine.limits() }).unwrap();
+    for name in &names {
+        assert!(engine.append(name, b"x", 0, START_MS).is_err());
+        assert!(engine.set_range(name, 0, b"x", 0, START_MS).is_err());
+    }
 }
 
 /// A change of policy starts a walk over all records, which pauses between them.
