@@ -32,6 +32,7 @@ on_every_topology! {
     transactions_survive_atomically,
     snapshot_replaces_the_aof,
     ttls_that_were_extended_survive_a_restart,
+    a_snapshot_keeps_a_key_that_a_running_script_saves_from_expiry,
     short_edits_of_long_strings_are_logged_short,
     swapdb_is_recovered_with_any_shard_count,
     snapshots_finish_while_databases_are_swapped,
@@ -478,6 +479,28 @@ fn ttls_that_were_extended_survive_a_restart(topology: Topology) {
     stop(node);
     let node = Node::start(topology, &args);
     assert_eq!(read(&mut node.connect()), before);
+}
+
+/// The script's clock stands still, so it finds a key that has expired for the snapshot.
+fn a_snapshot_keeps_a_key_that_a_running_script_saves_from_expiry(topology: Topology) {
+    let dir = tempfile::tempdir().expect("a directory");
+    let args = aof_args(&dir, &[]);
+    let node = Node::start(topology, &args);
+    let (mut connection, mut other) = (node.connect(), node.connect());
+    let script = "for _ = 1, 5e7 do end return redis.call('PERSIST', KEYS[1])";
+    let mut requests = redis::pipe();
+    requests.pset_ex("key", 1, 50).pset_ex("clock", 1, 50).set("started", 1);
+    requests.cmd("EVAL").arg(&[script, "1", "key"]);
+    thread::scope(|scope| {
+        scope.spawn(|| requests.exec(&mut connection).expect("the script ends"));
+        eventually("the script starts", || send_command(&mut other, "EXISTS started") == ":1");
+        eventually("the TTL ends", || send_command(&mut other, "EXISTS clock") == ":0");
+        assert_eq!(send_command(&mut other, "SAVE"), "+OK");
+    });
+    let before = send_command(&mut connection, "EXISTS key");
+    stop(node);
+    let node = Node::start(topology, &args);
+    assert_eq!(send_command(&mut node.connect(), "EXISTS key"), before);
 }
 
 fn short_edits_of_long_strings_are_logged_short(topology: Topology) {

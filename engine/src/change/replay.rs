@@ -58,9 +58,13 @@ pub(super) fn split_range(
 }
 
 impl<E: Effects> Engine<E> {
-    /// Visits the live items of `slots`, in all databases, starting at position `from`; 0 is the
-    /// start. Stops after about `bytes_max` bytes of keys and values, or after `SCAN_ITEMS_MAX`
-    /// items. Returns the position at which to continue.
+    /// Visits the items of `slots`, in all databases, starting at position `from`; 0 is the start.
+    /// Stops after about `bytes_max` bytes of keys and values, or after `SCAN_ITEMS_MAX` items.
+    /// Returns the position at which to continue.
+    ///
+    /// Items that have expired by `now_ms` are left out. A copy to which later effects are applied
+    /// needs them too, and passes 0: a transaction or a primary with an earlier clock may still
+    /// extend their TTL.
     pub fn export_range(
         &self,
         slots: Range<u16>,
@@ -73,16 +77,16 @@ impl<E: Effects> Engine<E> {
     }
 
     /// Like [`Engine::export_range`], but as if no databases had ever been swapped: a key's `db` is
-    /// its store. A swap between two calls therefore neither skips nor repeats an item.
+    /// its store. A swap between two calls therefore neither skips nor repeats an item. Expired
+    /// items are included.
     pub fn export_stores(
         &self,
         slots: Range<u16>,
         from: u64,
         bytes_max: usize,
-        now_ms: u64,
         visit: &mut dyn FnMut(&Key<'_>, &Item<'_>),
     ) -> Option<u64> {
-        self.export(&DatabaseMap::default(), slots, from, bytes_max, now_ms, visit)
+        self.export(&DatabaseMap::default(), slots, from, bytes_max, 0, visit)
     }
 
     fn export(

@@ -183,11 +183,12 @@ impl Store {
             Action::SendRange { to, epoch, seq, after } => {
                 let mut items = Vec::new();
                 let mut scratch = Vec::new();
+                // With expired items, whose TTL a running transaction may still extend.
                 let until = self.engine.export_range(
                     slots_of(group),
                     after,
                     RANGE_BYTES_MAX,
-                    now_ms,
+                    0,
                     &mut |key, item| {
                         let change = Change::of(&item.written(key), &mut scratch);
                         items.push((Default::default(), change));

@@ -3,7 +3,6 @@
 
 use std::sync::Arc;
 
-use velodrome_data::ExecContext;
 use velodrome_engine::{DatabaseMap, SLOT_COUNT, export_position, export_slot};
 use velodrome_transactions::{LockSet, Mode};
 
@@ -88,10 +87,10 @@ impl Store {
         if from == 0 && *databases != DatabaseMap::default() {
             items.push_database_map(databases);
         }
-        let ExecContext { now_ms, wall_offset_ms, .. } = env.ctx;
+        let wall_offset_ms = env.ctx.wall_offset_ms;
         self.snapshot_cursor.next = self
             .engine
-            .export_stores(slots, from, SNAPSHOT_STEP_BYTES, now_ms, &mut |key, item| {
+            .export_stores(slots, from, SNAPSHOT_STEP_BYTES, &mut |key, item| {
                 items.push(&item.written(key).shifted(wall_offset_ms));
             })
             .or(uncommitted.map(export_position));
