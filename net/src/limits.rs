@@ -25,13 +25,13 @@ pub(crate) const OUTPUT_KEEP_BYTES_MAX: usize = 128 << 10;
 pub(crate) const SEND_PIECES_MAX: usize = 16;
 /// Maximum bytes per send. The kernel copies them, and on loopback also delivers them, inside the
 /// system call.
-pub(crate) const SEND_BYTES_MAX: usize = 512 << 10;
+pub(crate) const SEND_BYTES_MAX: usize = 256 << 10;
 /// Maximum bytes in a send that waits until its socket is writable.
-pub(crate) const SEND_BLOCKING_BYTES_MAX: usize = 256 << 10;
+pub(crate) const SEND_BLOCKING_BYTES_MAX: usize = 128 << 10;
 /// Maximum bytes encrypted ahead of the socket for one connection.
 pub(crate) const ENCRYPT_BYTES_MAX: usize = 64 << 10;
 /// Send budget per turn. Connections with small output are exempt.
-pub(crate) const SEND_BYTES_PER_TURN_MAX: usize = 512 << 10;
+pub(crate) const SEND_BYTES_PER_TURN_MAX: usize = 256 << 10;
 /// Output up to this size is small, and goes out in one send unless the peer is slow.
 pub(crate) const SEND_SMALL_BYTES_MAX: usize = 128 << 10;
 /// A send of up to this size is written in full, whatever the peer's window, provided that the peer

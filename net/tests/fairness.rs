@@ -13,10 +13,12 @@ use std::thread;
 use rig::{Rig, for_each_backend, pattern};
 use velodrome_net::{DriverChoice, Wait, mono_ns};
 
-/// Maximum bytes per turn. Receiving may exceed it by up to a block.
-const TURN_BUDGET_BYTES: usize = 512 << 10;
+/// Maximum bytes sent per turn.
+const SEND_BUDGET_BYTES: usize = 256 << 10;
+/// Maximum bytes received per turn. A turn may exceed it by up to a block.
+const RECEIVE_BUDGET_BYTES: usize = 512 << 10;
 /// Additional bytes per socket from a send that waited for it to become writable.
-const BLOCKING_SEND_BYTES: usize = 256 << 10;
+const BLOCKING_SEND_BYTES: usize = 128 << 10;
 
 #[test]
 fn a_turn_limits_bulk_output_and_sends_all_small_output() {
@@ -46,7 +48,7 @@ fn a_turn_limits_bulk_output_and_sends_all_small_output() {
             turn_without_timeout(&mut rig);
             let now = sent(&rig);
             let moved = now.iter().sum::<usize>() - before.iter().sum::<usize>();
-            let bound = TURN_BUDGET_BYTES + long.len() * BLOCKING_SEND_BYTES;
+            let bound = SEND_BUDGET_BYTES + long.len() * BLOCKING_SEND_BYTES;
             assert!(moved <= bound, "{moved} bytes in one turn");
             assert_eq!(rig.driver.unsent_bytes(short.1), 0, "small output is not delayed");
             before = now;
@@ -121,7 +123,7 @@ fn a_throttled_turn_receives_within_its_budget() {
         while before < writers.len() * sent.len() {
             rig.turn(Wait::Until(Some(mono_ns() + 20_000_000)));
             let now = received(&rig);
-            assert!(now - before <= TURN_BUDGET_BYTES, "{} bytes in one turn", now - before);
+            assert!(now - before <= RECEIVE_BUDGET_BYTES, "{} bytes in one turn", now - before);
             before = now;
         }
         writers.into_iter().for_each(|writer| drop(writer.join().unwrap()));
