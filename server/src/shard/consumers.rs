@@ -3,12 +3,15 @@
 //! They are WATCH, keyspace notifications, client tracking, blocked clients, the append-only log
 //! and replication. No command needs to know about them.
 
+use velodrome_control::features::Features;
 use velodrome_data::{Cardinalities, CommandEffects, MemcachedStats};
 use velodrome_engine::{Cause, Change, DatabaseMap, Effect, Effects, FIELDS_EXPIRED};
-use velodrome_ring::cluster::group_of;
+use velodrome_ring::NodeId;
+use velodrome_ring::cluster::{Cluster, group_of};
 use velodrome_transactions::Mode;
 
 use crate::cluster::ledger::Ledger;
+use crate::cluster::links::Links;
 use crate::durability::records::Records;
 use crate::mail::replication;
 use crate::mail::step::DbKey;
@@ -169,6 +172,13 @@ impl CommandEffects for Consumers {
 }
 
 impl Consumers {
+    /// Limits effects to the forms that the other nodes can replay.
+    pub(crate) fn choose_forms(&mut self, links: &Links, cluster: &Cluster, me: NodeId) {
+        self.has_older_nodes = links.any_lacks(cluster, Features::COMPOUND_CHANGES);
+        // An older node would skip a patch that was queued for it before it was linked.
+        self.needs_whole_strings = !links.all_support(cluster, me, Features::PATCHES);
+    }
+
     /// Recomputes `has_listeners`. Must be called whenever a listener may have been added.
     pub(crate) fn refresh_listeners(&mut self) {
         self.has_listeners =

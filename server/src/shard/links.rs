@@ -6,8 +6,6 @@ use std::ops::Range;
 use velodrome_control::ControlRequest;
 use velodrome_control::features::Features;
 use velodrome_net::{Chunk, ConnId};
-use velodrome_ring::NodeId;
-use velodrome_ring::cluster::Cluster;
 use velodrome_ring::replication::{BYTES_PER_MS_MIN, Member};
 
 use crate::cluster::lane::{BulkLane, CHUNK};
@@ -56,23 +54,15 @@ impl Shard {
             is_full,
         });
         self.env.links.record_features(peer.node, features);
-        if let Some((cluster, me)) = self.env.routes.cluster.clone().zip(self.store.replication.me)
+        if let Some((cluster, me)) = self.env.routes.cluster.as_ref().zip(self.store.replication.me)
         {
-            self.choose_effect_forms(&cluster, me.node);
+            self.store.engine.effects_mut().choose_forms(&self.env.links, cluster, me.node);
         }
         self.store.replica_reconnected(&self.env, peer);
         self.store.request_leases(&mut self.env);
         self.worker.repeat_prefixes(&mut self.env);
         self.worker.register_waits_again(&self.env, peer);
         self.worker.retry_requests(&mut self.env);
-    }
-
-    /// Limits effects to the forms that the other nodes can replay.
-    pub(super) fn choose_effect_forms(&mut self, cluster: &Cluster, me: NodeId) {
-        let (links, consumers) = (&self.env.links, self.store.engine.effects_mut());
-        consumers.has_older_nodes = links.any_lacks(cluster, Features::COMPOUND_CHANGES);
-        // An older node would skip a patch that was queued for it before it was linked.
-        consumers.needs_whole_strings = !links.all_support(cluster, me, Features::PATCHES);
     }
 
     /// Handles bytes received over a link.
