@@ -19,6 +19,7 @@
 
 use std::collections::VecDeque;
 use std::io;
+use std::ops::Range;
 
 use crate::change::Version;
 use crate::limits::{
@@ -34,6 +35,8 @@ use crate::stats::Work;
 /// Segments are oversized if fewer than this many fit into the memory limit, unless they are short
 /// anyway.
 const OVERSIZED_SEGMENTS: u64 = 64;
+/// Beyond its first block of this length, a segment is prefaulted block by block as it fills.
+const PREFAULT_LEN: usize = 64 << 10;
 
 /// The address of a record, in units of `RECORD_ALIGN` bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -103,6 +106,8 @@ pub(crate) struct Segment {
     pub(crate) newest: u64,
     /// When the segment was opened, as precise as `Segments::now_ms`.
     pub(crate) opened_ms: u64,
+    /// It still had its pages when it was opened.
+    was_resident: bool,
 }
 
 const FREE: Segment = Segment {
@@ -117,6 +122,7 @@ const FREE: Segment = Segment {
     oldest: u64::MAX,
     newest: 0,
     opened_ms: 0,
+    was_resident: false,
 };
 
 impl Segment {
@@ -345,6 +351,7 @@ impl Segments {
     /// Opens a free segment for the queue. The open one becomes the spare, and the old spare is
     /// sealed.
     pub(crate) fn open_next(&mut self, queue: Queue) -> bool {
+        let was_resident = !self.is_oversized && !self.free.is_empty();
         let Some(next) = self.take_free() else { return false };
         if let Some(spare) = self.spare[queue as usize] {
             let tail = self.space_in(Some(spare));
@@ -360,8 +367,15 @@ impl Segments {
         self.serial += 1;
         let serial = self.serial;
         let (state, opened_ms) = (State::Open, self.now_ms);
-        self.segments[next as usize] =
-            Segment { state, queue, serial, origin_serial: serial, opened_ms, ..FREE };
+        self.segments[next as usize] = Segment {
+            state,
+            queue,
+            serial,
+            origin_serial: serial,
+            opened_ms,
+            was_resident,
+            ..FREE
+        };
         let (segments, others) = (&self.segments, &mut self.queues[queue as usize]);
         if others.len() > 2 * segments.len() {
             others.retain(|(number, serial)| segments[*number as usize].serial == *serial);
@@ -458,7 +472,21 @@ impl Segments {
         self.totals.add_record(queue, len);
         self.totals.used_bytes += len as u64;
         assert!(segment.used as usize <= 1 << self.len_bits, "space was reserved");
+        if offset / PREFAULT_LEN != (offset + len) / PREFAULT_LEN {
+            self.prefault(number, offset..offset + len);
+        }
         self.address(number, offset)
+    }
+
+    /// Makes a new record resident with the rest of its block: one system call instead of a fault
+    /// for each page.
+    #[cold]
+    fn prefault(&mut self, number: u32, record: Range<usize>) {
+        if !self.segment(number).was_resident {
+            let start = (number as usize) << self.len_bits;
+            let end = (record.end + 1).next_multiple_of(PREFAULT_LEN).min(self.segment_len());
+            self.mapping.populate(start + record.start..start + end);
+        }
     }
 
     /// Sets whether new records may reuse dead ones. They must not while a segment is being
