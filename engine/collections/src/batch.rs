@@ -4,6 +4,9 @@
 //! command may name all its rows. Applications usually name them in the order in which they were
 //! added, so the row after the last one found is tried first. If that fails, the page is indexed
 //! once for the command. It is rewritten once.
+//!
+//! In a sorted set of several pages, each member costs two searches. A command that names a large
+//! share of the members indexes all pages instead.
 
 use std::borrow::Cow;
 use std::cell::{Cell, OnceCell};
@@ -20,6 +23,11 @@ use crate::view::View;
 
 /// For fewer names, the passes cost less than an index.
 pub(crate) const NAMES_MIN: usize = 12;
+/// A sorted set is indexed if it has at most this many rows and bytes for each name.
+const INDEXED_ROWS_PER_NAME_MAX: u64 = 4;
+const INDEXED_BYTES_PER_NAME_MAX: u64 = 256;
+/// The most rows that are indexed for a command, which does not pause.
+const INDEXED_ROWS_MAX: u64 = 8192;
 /// More edits are applied one by one, which needs no memory for each.
 const REWRITE_EDITS_MAX: usize = 8192;
 /// List elements are inserted together up to this length.
@@ -40,9 +48,8 @@ impl<'a> Lookup<'a> {
     #[inline]
     #[must_use]
     pub fn new(view: View<'a>, names: usize) -> Self {
-        let rows = (names >= NAMES_MIN).then(|| view.only_page()).flatten();
-        let expected = rows.filter(|rows| !rows.rest.is_empty()).map(Cell::new);
-        Self { view, expected, index: OnceCell::new() }
+        let expected = (names >= NAMES_MIN).then(|| expected_rows(&view, names as u64)).flatten();
+        Self { view, expected: expected.map(Cell::new), index: OnceCell::new() }
     }
 
     /// Like [`View::get`].
@@ -62,10 +69,22 @@ impl<'a> Lookup<'a> {
     }
 }
 
+/// The rows to try in order before an index is built. `None` if an index does not pay.
+fn expected_rows<'a>(view: &View<'a>, names: u64) -> Option<Rows<'a>> {
+    if let Some(rows) = view.only_page() {
+        return (!rows.rest.is_empty()).then_some(rows);
+    }
+    let names = names.min(INDEXED_ROWS_MAX / INDEXED_ROWS_PER_NAME_MAX);
+    let is_dense = view.kind() == Kind::Sorted
+        && view.stored_len() <= names * INDEXED_ROWS_PER_NAME_MAX
+        && view.rows_len() <= names * INDEXED_BYTES_PER_NAME_MAX;
+    is_dense.then(|| Rows::of_strings(b""))
+}
+
 fn index_of<'a>(view: &View<'a>) -> HashTable<Row<'a>> {
     let mut index = HashTable::with_capacity(view.stored_len() as usize);
     let hash = |row: &Row<'_>| wide_hash(view.seed(), row.name);
-    for row in view.only_page().into_iter().flatten().filter(|row| view.is_visible(row)) {
+    for row in view.rows() {
         index.insert_unique(hash(&row), row, hash);
     }
     index

@@ -147,12 +147,15 @@ impl<'a> View<'a> {
     /// The `OBJECT ENCODING` that Redis would report.
     #[must_use]
     pub fn encoding(&self) -> &'static str {
-        let len = match self.storage {
+        encoding(self.kind, self.form, if self.kind == Kind::List { self.rows_len() } else { 0 })
+    }
+
+    /// The length of all rows in bytes. It visits every page.
+    pub(crate) fn rows_len(&self) -> u64 {
+        match self.storage {
             Storage::Flat(rows) => rows.len() as u64,
-            Storage::Tree(root) if self.kind == Kind::List => root.sizes().0,
-            Storage::Tree(_) => 0,
-        };
-        encoding(self.kind, self.form, len)
+            Storage::Tree(root) => root.sizes().0,
+        }
     }
 
     /// Number of rows.
