@@ -49,8 +49,12 @@ impl GroupReader<'_> {
                 }
             }
             if let Some(old) = PendingEntry::of(stream, group, id) {
-                PendingEntry { at_ms: ctx.wall_ms(), count: incremented(old.count), ..old }
-                    .put(group, id, &mut edits);
+                PendingEntry { at_ms: ctx.wall_ms(), count: incremented(old.count), ..old }.put(
+                    Some(&old),
+                    group,
+                    id,
+                    &mut edits,
+                );
             }
         }
         edits
@@ -81,9 +85,12 @@ impl GroupReader<'_> {
         for (row, old) in claimed {
             let id = id_of(row.name);
             write_with_history(&row, [now_ms.saturating_sub(old.at_ms), old.count], out);
-            old.remove(group, id, &mut edits);
-            PendingEntry { at_ms: now_ms, count: incremented(old.count), consumer }
-                .put(group, id, &mut edits);
+            PendingEntry { at_ms: now_ms, count: incremented(old.count), consumer }.put(
+                Some(&old),
+                group,
+                id,
+                &mut edits,
+            );
         }
         // After XGROUP SETID, undelivered entries may already be pending.
         let may_be_pending = !self.no_ack
@@ -99,11 +106,10 @@ impl GroupReader<'_> {
                 None => write_entry(row, out),
             }
             consumer_group.record_delivery(stream, id);
-            if may_be_pending && let Some(old) = PendingEntry::of(stream, group, id) {
-                old.remove(group, id, &mut edits);
-            }
             if !self.no_ack {
-                PendingEntry { at_ms: now_ms, count: 1, consumer }.put(group, id, &mut edits);
+                let old = may_be_pending.then(|| PendingEntry::of(stream, group, id)).flatten();
+                let delivery = PendingEntry { at_ms: now_ms, count: 1, consumer };
+                delivery.put(old.as_ref(), group, id, &mut edits);
             }
         }
         consumer_group.put(group, &mut edits);

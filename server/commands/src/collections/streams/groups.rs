@@ -115,16 +115,21 @@ impl<'a> PendingEntry<'a> {
         stream.view.get(&with_id(name(PENDING, &[group]), id)).map(|row| Self::read(&row))
     }
 
-    /// Adds edits that write this entry to the PELs of its group and its consumer.
-    pub(super) fn put(&self, group: &[u8], id: StreamId, edits: &mut Edits) {
+    /// Adds edits that write this entry to the PELs of its group and its consumer, in place of `old`.
+    pub(super) fn put(&self, old: Option<&Self>, group: &[u8], id: StreamId, edits: &mut Edits) {
         let value = [&self.at_ms.to_be_bytes(), &self.count.to_be_bytes(), self.consumer].concat();
         edits.put(&Row::pair(&with_id(name(PENDING, &[group]), id), &value));
-        if !self.is_released() {
-            edits.put(&Row::pair(
-                &with_id(name(CONSUMER_PENDING, &[group, self.consumer]), id),
-                b"",
-            ));
+        let (old_owner, owner) = (old.and_then(Self::owner), self.owner());
+        if old_owner != owner {
+            let name_for = |consumer| with_id(name(CONSUMER_PENDING, &[group, consumer]), id);
+            old_owner.inspect(|consumer| edits.remove(&name_for(consumer)));
+            owner.inspect(|consumer| edits.put(&Row::pair(&name_for(consumer), b"")));
         }
+    }
+
+    /// The consumer whose PEL has this entry.
+    fn owner(&self) -> Option<&'a [u8]> {
+        (!self.is_released()).then_some(self.consumer)
     }
 
     /// Adds edits that remove this entry from the PELs of its group and its consumer.
@@ -212,8 +217,7 @@ pub(super) fn edits(
                     DeliveryCount::Keep => *deliveries,
                     DeliveryCount::Set(count) => count,
                 };
-                old.inspect(|old| old.remove(group, id, &mut edits));
-                PendingEntry::released(*deliveries).put(group, id, &mut edits);
+                PendingEntry::released(*deliveries).put(old.as_ref(), group, id, &mut edits);
                 released += 1;
             }
             out.integer(released);
@@ -305,7 +309,6 @@ impl Claimer<'_> {
         if old.is_some_and(|old| now_ms.saturating_sub(old.at_ms) < claim.min_idle_ms) {
             return None;
         }
-        old.into_iter().for_each(|old| old.remove(group, id, edits));
         // An entry that was not pending counts as delivered once.
         let count = old.map_or(1, |old| old.count);
         let count = if claim.just_id { count } else { incremented(count) };
@@ -317,7 +320,7 @@ impl Claimer<'_> {
         let count =
             if claim.retry_count < Claim::INCREMENT_COUNT { claim.retry_count } else { count };
         let delivery = PendingEntry { at_ms: at_ms.min(now_ms), count, consumer };
-        delivery.put(group, id, edits);
+        delivery.put(old.as_ref(), group, id, edits);
         last.insert(id, delivery);
         Some(true)
     }

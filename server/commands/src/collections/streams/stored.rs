@@ -110,7 +110,7 @@ impl<'a> RdbStream<'a> {
                     // Each pending entry has two rows with both names.
                     to.check(2 * (group_name.len() + consumer_name.len()))?;
                     let delivery = PendingEntry { at_ms, count, consumer: &consumer_name };
-                    delivery.put(&group_name, id, &mut to.edits);
+                    delivery.put(None, &group_name, id, &mut to.edits);
                 }
             }
         }
