@@ -195,9 +195,16 @@ pub(crate) async fn bit_op(
     Ok(())
 }
 
+/// Up to this many sources of BITOP are read without looking for repetitions.
+const UNCOUNTED_SOURCES_MAX: usize = 16;
+
 /// The keys that BITOP must read. No operation distinguishes three occurrences of a key from one or two.
 fn bit_sources<'a>(op: BitOp, keys: &Keys<'a>) -> Vec<&'a [u8]> {
-    let key_counts = KeyCounts::of(keys.iter().skip(1).map(|(key, _)| key));
+    let sources = keys.iter().skip(1).map(|(key, _)| key);
+    if keys.len() <= 1 + UNCOUNTED_SOURCES_MAX {
+        return sources.collect();
+    }
+    let key_counts = KeyCounts::of(sources);
     // A key that cancels itself still counts for the length of the result.
     let times = |count: usize| match op {
         BitOp::And | BitOp::Or | BitOp::Not => 1,
@@ -264,6 +271,22 @@ impl BitOpResult {
 mod tests {
     use super::*;
     use crate::test_client::{TestClient, check};
+
+    #[test]
+    fn bitop_counts_repeated_sources_whatever_their_number() {
+        for pairs in [1, UNCOUNTED_SOURCES_MAX] {
+            let twice = "a a ".repeat(pairs);
+            check(&[
+                ("MSET a 1 b p", "+OK"),
+                (&format!("BITOP XOR r {twice}b"), ":1"),
+                ("GET r", "$1 p"),
+                (&format!("BITOP XOR r {twice}a b"), ":1"),
+                ("GET r", "$1 A"),
+                (&format!("BITOP ONE r {twice}b"), ":1"),
+                ("GET r", "$1 @"),
+            ]);
+        }
+    }
 
     #[test]
     fn getbit_and_setbit() {
