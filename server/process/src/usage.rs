@@ -1,12 +1,13 @@
-//! Resource usage of this process, from /proc.
+//! Resource usage of this process.
 
 use std::fs::File;
 use std::io::Read;
 
+use nix::sys::resource::{UsageWho, getrusage};
+use nix::sys::time::TimeValLike;
+
 /// Enough for the status of a process in a thousand groups.
 const FILE_BYTES_MAX: usize = 16 << 10;
-/// Ticks per second of the CPU times in /proc.
-const TICKS_PER_S: f64 = 100.0;
 
 /// Resource usage of this process.
 #[derive(Clone, Debug, Default)]
@@ -27,7 +28,9 @@ impl Process {
     /// Reads the current usage. Values that are unavailable are zero.
     pub fn read() -> Self {
         let status = read_small_file("/proc/self/status");
-        let (user_s, system_s) = cpu_times_s(&read_small_file("/proc/self/stat"));
+        let times = getrusage(UsageWho::RUSAGE_SELF).map(|it| [it.user_time(), it.system_time()]);
+        let times_s = times.map(|times| times.map(|time| time.num_microseconds() as f64 / 1e6));
+        let [user_s, system_s] = times_s.unwrap_or_default();
         let uname = rustix::system::uname();
         let release = uname.release().to_string_lossy();
         Self {
@@ -49,18 +52,10 @@ fn read_small_file(path: &str) -> String {
 
 /// Reads the number from a line such as `VmRSS: 1234 kB`.
 fn kibibytes(status: &str, name: &str) -> u64 {
-    let line = status.lines().find_map(|line| line.strip_prefix(name));
-    line.and_then(|rest| rest.split_whitespace().next()?.parse().ok()).unwrap_or(0)
-}
-
-/// Reads fields 14 and 15 of a stat line. The second field may contain blanks and parentheses.
-fn cpu_times_s(stat: &str) -> (f64, f64) {
-    let after_name = stat.rsplit_once(')').map_or("", |(_, rest)| rest);
-    let mut fields = after_name.split_whitespace().skip(11);
-    let mut next = || fields.next().and_then(|field| field.parse().ok()).unwrap_or(0.0);
-    let user: f64 = next();
-    let system: f64 = next();
-    (user / TICKS_PER_S, system / TICKS_PER_S)
+    status
+        .split_once(name)
+        .and_then(|(_, rest)| rest.split_whitespace().next()?.parse().ok())
+        .unwrap_or(0)
 }
 
 #[cfg(test)]
@@ -71,9 +66,7 @@ mod tests {
     fn lines_of_proc_are_read() {
         assert_eq!(kibibytes("VmHWM:\t  20 kB\nVmRSS:\t  1234 kB\n", "VmRSS:"), 1234);
         assert_eq!(kibibytes("", "VmRSS:"), 0);
-        let stat = "7 (a) b) S 1 2 3 4 5 6 7 8 9 10 250 50 0 0";
-        assert_eq!(cpu_times_s(stat), (2.5, 0.5));
-        assert_eq!(cpu_times_s("nonsense"), (0.0, 0.0));
-        assert!(Process::read().resident_bytes > 0);
+        let process = Process::read();
+        assert!(process.resident_bytes > 0 && process.user_s + process.system_s > 0.0);
     }
 }
