@@ -204,6 +204,13 @@ impl Driver {
         connection.map(|connection| connection.output.push_bytes(bytes)).is_some()
     }
 
+    /// Sends borrowed bytes after everything appended so far. If nothing else is waiting, this
+    /// makes a system call and copies only what the socket does not take. Returns false if the
+    /// connection accepts no output.
+    pub fn send_now(&mut self, conn: ConnId, parts: &[io::IoSlice<'_>]) -> bool {
+        self.hub.send_now(conn, parts)
+    }
+
     /// Unsent bytes, excluding shared ones; 0 for an invalid id.
     #[inline]
     pub fn unsent_bytes(&self, conn: ConnId) -> usize {

@@ -2,7 +2,7 @@
 //! is implemented here, so that they behave identically.
 
 use std::collections::VecDeque;
-use std::io;
+use std::io::{self, IoSlice};
 use std::os::fd::OwnedFd;
 use std::time::Duration;
 
@@ -106,6 +106,20 @@ impl Hub {
             self.dirty.push(conn);
         }
         Some(connection)
+    }
+
+    /// Writes `parts` to the socket if no earlier output is waiting, and queues what it does not take.
+    pub(crate) fn send_now(&mut self, conn: ConnId, parts: &[IoSlice<'_>]) -> bool {
+        let Some(connection) = self.writable(conn) else { return false };
+        let is_idle = connection.phase == Phase::Open
+            && !connection.sending
+            && connection.output.is_empty()
+            && connection.output.tls.is_none();
+        let socket = connection.socket.as_ref().filter(|_| is_idle);
+        // After a failure all is queued, and the next flush reports it.
+        let sent = socket.and_then(|socket| sockets::try_send(socket, parts).ok());
+        connection.output.push_unsent(parts, sent.unwrap_or(0));
+        true
     }
 
     /// Marks a connection for the next flush.

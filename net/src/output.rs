@@ -12,6 +12,7 @@
 //! `queued` into it.
 
 use std::collections::VecDeque;
+use std::io::IoSlice;
 use std::mem;
 use std::sync::Arc;
 
@@ -106,6 +107,16 @@ impl Output {
         self.queued_to_piece();
         self.queued = bytes;
         self.queued_to_piece();
+    }
+
+    /// Appends the bytes of `parts` after the first `sent`, which are already in the socket.
+    pub(crate) fn push_unsent(&mut self, parts: &[IoSlice<'_>], mut sent: usize) {
+        self.sent_total += sent as u64;
+        for part in parts {
+            let skipped = sent.min(part.len());
+            self.queued.extend_from_slice(&part[skipped..]);
+            sent -= skipped;
+        }
     }
 
     /// Moves the append buffer to the end of the queue of pieces (the chunks of a vectored send),

@@ -1,6 +1,6 @@
-//! Socket options, the same for both drivers.
+//! Socket options and calls, the same for both drivers.
 
-use std::io;
+use std::io::{self, IoSlice};
 use std::os::fd::{AsFd, OwnedFd};
 use std::time::Duration;
 
@@ -34,6 +34,11 @@ pub(crate) fn set_nonblocking(socket: impl AsFd, nonblocking: bool) -> io::Resul
         fcntl_setfl(&socket, new_flags)?;
     }
     Ok(flags.contains(OFlags::NONBLOCK))
+}
+
+/// Sends as much as fits into the socket's buffer, without blocking. Returns the number of bytes.
+pub(crate) fn try_send(socket: impl AsFd, parts: &[IoSlice<'_>]) -> io::Result<usize> {
+    SockRef::from(&socket).send_vectored_with_flags(parts, libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL)
 }
 
 /// A socket that can connect to `address`.

@@ -196,7 +196,15 @@ impl Chaos {
             1 => self.driver.abort(conn),
             2..10 => return self.driver.pause(conn),
             10..25 => return self.driver.resume(conn),
-            25..45 => {
+            25..32 => {
+                let sent = bytes(end.queued, len);
+                let (first, second) = sent.split_at(len / 3);
+                if self.driver.send_now(conn, &[first, second].map(std::io::IoSlice::new)) {
+                    end.queued += len;
+                }
+                return;
+            }
+            32..45 => {
                 if let Some(output) = self.driver.output(conn) {
                     output.extend(bytes(end.queued, len));
                     end.queued += len;
