@@ -80,6 +80,14 @@ pub(crate) const LOCK_WAITERS_MAX: usize = 4096;
 /// over without a copy.
 pub(crate) const REPLY_COPIED_BYTES_MAX: usize = 64 << 10;
 
+/// GET sends a value of this length straight from its record. For a shorter one, the system call
+/// would cost more than the copy.
+pub(crate) const DIRECT_SEND_BYTES_MIN: usize = 32 << 10;
+
+/// GET looks for such a value only in a store whose mean record is longer than this, because it
+/// takes a second lookup.
+pub(crate) const DIRECT_SEND_MEAN_RECORD_BYTES: u64 = 2 << 10;
+
 /// The time limit for a script that has not written anything.
 pub(crate) const SCRIPT_MS_MAX: u64 = 60_000;
 

@@ -11,6 +11,7 @@ use velodrome_launcher::{
 on_every_topology! {
     inline_requests,
     fragmented_requests,
+    values_that_are_sent_from_their_records,
     values_of_a_mebibyte,
     values_of_64_mebibytes,
     large_values_in_a_pipeline,
@@ -104,6 +105,24 @@ fn check_round_trip(node: &Node, len: usize) {
     conn.send(&pipeline);
     expect_large(&mut conn, &value);
     conn.expect(b"+OK\r\n$5\r\nsmall\r\n");
+}
+
+fn values_that_are_sent_from_their_records(topology: Topology) {
+    let node = Node::start(topology, &[]);
+    let (mut conn, old, new) = (RawClient::connect(node.address()), value(40_000), value(50_001));
+    let (set, get) = (|value: &[u8]| request(&[b"SET", b"k", value]), request(&[b"GET", b"k"]));
+    conn.send(&set(&old));
+    conn.expect(b"+OK\r\n");
+    // More than the socket takes, so that a part is copied before the value changes.
+    let reads = get.repeat(200);
+    conn.send(
+        &[&reads[..], &set(&new), b"CLIENT REPLY SKIP\r\n", &get, &get, b"PING\r\n"].concat(),
+    );
+    (0..200).for_each(|_| expect_large(&mut conn, &old));
+    conn.expect(b"+OK\r\n");
+    expect_large(&mut conn, &new);
+    conn.expect(b"+PONG\r\n");
+    assert_eq!(info_number(&mut node.connect(), "keyspace_hits"), 202);
 }
 
 fn values_of_a_mebibyte(topology: Topology) {

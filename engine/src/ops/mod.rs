@@ -44,7 +44,7 @@ impl<E: Effects> Engine<E> {
             let Some(at) = self.index.find(key.hash(), |_| true) else { continue };
             self.segments.prefetch(at);
         }
-        if self.has_long_records() {
+        if self.has_records_above(LONG_RECORD_LEN) {
             self.prefetch_long(keys);
         }
     }
@@ -61,7 +61,8 @@ impl<E: Effects> Engine<E> {
             let Some(at) = engine.index.find(key.hash(), |_| true) else { continue };
             engine.segments.prefetch(at);
         }
-        if keys.clone().next().is_some_and(|(engine, _)| engine.has_long_records()) {
+        if keys.clone().next().is_some_and(|(engine, _)| engine.has_records_above(LONG_RECORD_LEN))
+        {
             keys.for_each(|(engine, key)| engine.prefetch_long([key].into_iter()));
         }
     }
@@ -72,9 +73,10 @@ impl<E: Effects> Engine<E> {
         self.versions.prefetch(slot);
     }
 
+    /// Whether the mean length of the records is above `len`.
     #[inline]
-    fn has_long_records(&self) -> bool {
-        self.segments.totals().live_bytes > self.index.items() * LONG_RECORD_LEN
+    pub fn has_records_above(&self, len: u64) -> bool {
+        self.segments.totals().live_bytes > self.index.items() * len
     }
 
     /// Prefetches the beginnings of records that will be read one after the other.

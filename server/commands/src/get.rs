@@ -76,6 +76,22 @@ pub(crate) fn get(
     }
 }
 
+/// GET of a string that lies uncompressed in its record and has at least `len_min` bytes. `None` if
+/// the key has no such value; it has not been read then.
+pub fn get_in_place<'e>(
+    engine: &'e mut Engine<impl CommandEffects>,
+    key: &Key<'_>,
+    len_min: usize,
+    ctx: &ExecContext,
+) -> Option<&'e [u8]> {
+    let found = engine.peek(key, ctx.now_ms).filter(|item| !Kind::is_collection_tag(item.tag))?;
+    if !matches!(found.value, ValueRef::Inline(bytes) if bytes.len() >= len_min) {
+        return None;
+    }
+    let ValueRef::Inline(bytes) = read(engine, key, ctx)?.value else { return None };
+    Some(bytes)
+}
+
 /// MGET of one key after its array header. A key of another type counts as missing.
 pub(crate) fn get_if_string(
     engine: &mut Engine<impl CommandEffects>,

@@ -56,6 +56,7 @@ pub use dump::{
     CORRUPT_PAYLOAD, dump_functions, file, parse_functions, restore_payloads,
     restore_payloads_from_rdb,
 };
+pub use get::get_in_place;
 pub use keyspace::{Page, on_shard};
 pub use memcached::{ONLY_MEMCACHED, is_placeholder, memcached_expiry_time};
 pub use multi_key::{

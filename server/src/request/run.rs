@@ -17,12 +17,16 @@ use velodrome_transactions::Call;
 
 use crate::admin;
 use crate::admin::After;
-use crate::limits::{KEYS_PER_OP_MAX, VALUE_BYTES_PER_OP_MAX};
+use crate::limits::{
+    DIRECT_SEND_BYTES_MIN, DIRECT_SEND_MEAN_RECORD_BYTES, KEYS_PER_OP_MAX, VALUE_BYTES_PER_OP_MAX,
+};
 use crate::mail::batch::{Request, Ticket};
 use crate::mail::routes::NO_ADDRESS;
 use crate::pubsub::Publication;
 use crate::request::gates::Verdict;
-use crate::session::output::{flush_replies, push, reply, reply_with_tail};
+use crate::session::output::{
+    flush_replies, push, replies_directly, reply, reply_now, reply_with_tail,
+};
 use crate::session::wire::Wire;
 use crate::session::write_order::WriteOrder;
 use crate::session::{Postponed, ReplyMode, Session};
@@ -693,10 +697,31 @@ impl Shard {
         if self.store.needs_acknowledgement(&self.env, session, spec, key.slot, key.bytes) {
             return self.run_acknowledged(session, spec, command, args, key, wire);
         }
+        if self.store.engine.has_records_above(DIRECT_SEND_MEAN_RECORD_BYTES)
+            && matches!(command, Command::Get { .. })
+            && self.get_long_value(session, key, wire)
+        {
+            return;
+        }
         self.run_on_key(session, spec, command, key, wire);
     }
 
-    /// Runs such a command here. Its reply leaves at once if nobody has to confirm it.
+    /// Answers a GET straight from the value's record. Returns false if that does not pay.
+    #[inline(never)]
+    fn get_long_value(&mut self, session: &Session, key: &Key<'_>, wire: &mut impl Wire) -> bool {
+        if !replies_directly(session) {
+            return false;
+        }
+        let (ctx, engine) = (self.env.context_of(&session.caller()), &mut self.store.engine);
+        let Some(value) = data::get_in_place(engine, key, DIRECT_SEND_BYTES_MIN, &ctx) else {
+            return false;
+        };
+        self.env.metrics.reply_bytes = reply_now(session, wire, value);
+        self.env.budget.add_output(self.env.metrics.reply_bytes);
+        true
+    }
+
+    /// Runs a command that the AOF or replicas may have to confirm. Otherwise its reply leaves at once.
     #[inline(never)]
     fn run_acknowledged(
         &mut self,

@@ -1,6 +1,6 @@
 //! What a shard needs from its driver: sending, events and time. The simulation implements it too.
 
-use std::io;
+use std::io::{self, IoSlice};
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
@@ -35,6 +35,8 @@ pub(crate) trait Wire {
     fn send_shared(&mut self, conn: ConnId, value: Arc<LargeValue>);
     /// Sends bytes without copying them, after everything appended so far.
     fn send_bytes(&mut self, conn: ConnId, bytes: Vec<u8>);
+    /// Sends bytes at once, and copies only those that must wait.
+    fn send_now(&mut self, conn: ConnId, parts: &[IoSlice<'_>]);
     /// Delays sending, because more output will follow soon: within `us_max`, or else the driver's default.
     fn cork(&mut self, conn: ConnId, us_max: Option<u64>);
     /// Sends corked output.
@@ -122,6 +124,10 @@ impl Wire for Driver {
 
     fn send_bytes(&mut self, conn: ConnId, bytes: Vec<u8>) {
         Driver::send_bytes(self, conn, bytes);
+    }
+
+    fn send_now(&mut self, conn: ConnId, parts: &[IoSlice<'_>]) {
+        Driver::send_now(self, conn, parts);
     }
 
     fn cork(&mut self, conn: ConnId, us_max: Option<u64>) {

@@ -184,6 +184,12 @@ impl Wire for SimulatedWire {
         }
     }
 
+    fn send_now(&mut self, conn: ConnId, parts: &[std::io::IoSlice<'_>]) {
+        if let Some(output) = self.output(conn) {
+            parts.iter().for_each(|part| output.extend_from_slice(part));
+        }
+    }
+
     fn cork(&mut self, conn: ConnId, _: Option<u64>) {
         if let Some(connection) = self.connections.get_mut(&conn) {
             connection.corked = connection.state == SocketState::Open;
