@@ -299,6 +299,11 @@ impl CallGauges {
         }
     }
 
+    /// The counter of the command with this `Spec::id`.
+    pub fn get(&self, id: usize) -> u64 {
+        self.0[id].load(Ordering::Relaxed)
+    }
+
     /// Adds each command's counter to its entry in `sums`, indexed by `Spec::id`.
     pub fn add_to(&self, sums: &mut [u64]) {
         for (sum, gauge) in sums.iter_mut().zip(&self.0) {

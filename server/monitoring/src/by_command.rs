@@ -36,26 +36,29 @@ pub fn by_command(shards: &[CachePadded<Gauges>]) -> impl Iterator<Item = Comman
 
 /// Like [`by_command`], but includes commands whose calls were all rejected.
 pub fn called_or_rejected(shards: &[CachePadded<Gauges>]) -> impl Iterator<Item = CommandStats> {
-    let sum_of = |gauge_of: fn(&Gauges) -> &CallGauges| {
-        let mut sums = vec![0; SPEC_COUNT];
-        shards.iter().for_each(|gauges| gauge_of(gauges).add_to(&mut sums));
-        sums
-    };
-    let sums = [
-        sum_of(|gauges| &gauges.calls),
-        sum_of(|gauges| &gauges.calls_failed),
-        sum_of(|gauges| &gauges.calls_rejected),
-        sum_of(|gauges| &gauges.took_us),
-    ];
+    let mut attempts = vec![0; SPEC_COUNT];
+    for gauges in shards {
+        gauges.calls.add_to(&mut attempts);
+        gauges.calls_rejected.add_to(&mut attempts);
+    }
     let all = COMMANDS.iter().flat_map(|spec| std::iter::once(spec).chain(spec.subcommands));
-    let counts = all.map(move |spec| (spec, sums.each_ref().map(|it| it[usize::from(spec.id)])));
-    let used = counts.filter(|(_, [calls, _, rejected, _])| calls + rejected > 0);
-    used.map(move |(spec, [calls, failed, rejected, took_us])| {
+    let used: Vec<_> = all.filter(|spec| attempts[usize::from(spec.id)] > 0).collect();
+    used.into_iter().map(|spec| {
+        let id = usize::from(spec.id);
+        let sum_of = |gauge_of: fn(&Gauges) -> &CallGauges| {
+            shards.iter().map(|gauges| gauge_of(gauges).get(id)).sum()
+        };
         let (mut executed, mut total) = (Buckets::default(), Buckets::default());
-        for gauges in shards {
-            gauges.times.add_to(spec.id.into(), &mut executed, &mut total);
+        shards.iter().for_each(|gauges| gauges.times.add_to(id, &mut executed, &mut total));
+        CommandStats {
+            spec,
+            calls: sum_of(|gauges| &gauges.calls),
+            failed: sum_of(|gauges| &gauges.calls_failed),
+            rejected: sum_of(|gauges| &gauges.calls_rejected),
+            took_us: sum_of(|gauges| &gauges.took_us),
+            executed,
+            total,
         }
-        CommandStats { spec, calls, failed, rejected, took_us, executed, total }
     })
 }
 
