@@ -6,6 +6,8 @@ use velodrome_launcher::{
 
 on_every_topology! {
     latency_metrics_include_queue_time,
+    info_is_current_after_each_command,
+    repeated_info_wakes_no_idle_shard,
     client_cost_reports_where_commands_ran,
     busy_client_is_identified_and_throttled,
     advised_memory_achieves_the_predicted_hit_ratio,
@@ -28,6 +30,33 @@ fn latency_metrics_include_queue_time(topology: Topology) {
     let fields = info(&mut client, "latencystats");
     assert!(fields["latency_percentiles_usec_set"].starts_with("p50="), "{fields:?}");
     assert!(fields["total_latency_percentiles_usec_set"].contains(",p99.9="), "{fields:?}");
+}
+
+fn info_is_current_after_each_command(topology: Topology) {
+    let node = Node::start(topology, &[]);
+    let mut clients = [node.connect(), node.connect()];
+    for round in 1..=60 {
+        let (writer, key) = (&mut clients[round % 2], format!("key:{round}"));
+        assert_eq!(send_command(writer, &format!("SET {key} x")), "+OK");
+        assert!(send_command(writer, &format!("INCR {key}")).starts_with('-'));
+        // The second reading finds the other shards idle.
+        for _ in 0..2 {
+            let fields = info(&mut clients[0], "all");
+            assert!(fields["db0"].starts_with(&format!("keys={round},")), "{fields:?}");
+            assert_eq!(fields["errorstat_ERR"], format!("count={round}"));
+            assert_eq!(fields["connected_clients"], "2");
+        }
+    }
+}
+
+fn repeated_info_wakes_no_idle_shard(topology: Topology) {
+    let node = Node::start(topology, &[]);
+    let mut client = node.connect();
+    eventually("only the client's shard has had a turn", || {
+        let [_, before, after] = [(); 3].map(|()| info(&mut client, "shards"));
+        assert_eq!(after.len(), topology.shards);
+        after.iter().filter(|(shard, counts)| before[*shard] != **counts).count() == 1
+    });
 }
 
 fn client_cost_reports_where_commands_ran(topology: Topology) {

@@ -3,13 +3,13 @@
 //! The order is fixed, regardless of the order of the arguments. Unknown names are ignored, as in
 //! Redis.
 
-use std::cell::LazyCell;
+use std::cell::{LazyCell, OnceCell};
 use std::collections::BTreeMap;
 
 use velodrome_metrics::calls::merge_errors;
 use velodrome_metrics::gauges::Snapshot;
 use velodrome_process::usage::Process;
-use velodrome_protocol::resp::{Encoded, Encoder};
+use velodrome_protocol::resp::Encoder;
 
 use crate::admin::cluster::cluster_and_self;
 use crate::admin::sections;
@@ -39,12 +39,22 @@ const SECTIONS: [Section; 16] = [
     ("shards", true, sections::shards),
 ];
 
-/// INFO: writes the requested sections. `shard_replies` has each shard's subscriptions and
-/// errors; everything else comes from the published metrics.
-pub(crate) fn info(
+/// The sections that have none of the shards' metrics. Clients ask for them when they connect.
+const NODE_SECTIONS: [&str; 4] = ["server", "cpu", "modules", "cluster"];
+
+/// Whether the requested sections need current metrics of all shards.
+pub(crate) fn needs_all_shards(requested: &[Vec<u8>]) -> bool {
+    SECTIONS.iter().any(|(name, is_default, _)| {
+        !NODE_SECTIONS.contains(name) && is_requested(requested, name, *is_default)
+    })
+}
+
+/// INFO: writes the requested sections. `reports` has each shard's subscriptions and errors
+/// (`Shard::info_report`); everything else comes from the published metrics.
+pub(crate) fn info<'a>(
     shard: &mut Shard,
     requested: &[Vec<u8>],
-    shard_replies: &[Encoded<'_>],
+    reports: impl Iterator<Item = &'a str>,
     out: &mut Encoder<'_>,
 ) {
     let functions = shard
@@ -59,7 +69,7 @@ pub(crate) fn info(
     let mut sum = Snapshot::default();
     shards.iter().for_each(|snapshot| sum.add(snapshot));
     let (mut errors, mut names) = (BTreeMap::new(), Vec::new());
-    for text in shard_replies.iter().map(|reply| reply.text()).filter(|text| !text.is_empty()) {
+    for text in reports.filter(|text| !text.is_empty()) {
         let (own_names, own_errors) = text.split_once('\n').unwrap_or((text, ""));
         names.push(own_names);
         merge_errors(&mut errors, own_errors);
@@ -78,9 +88,10 @@ pub(crate) fn info(
         functions,
         pause: shard.worker.sessions.pause,
         tracked_prefixes: shard.store.engine.effects().readers.prefix_count(),
+        commands: OnceCell::new(),
         subscribed: count_names(names.into_iter()),
     };
-    let mut text = String::with_capacity(4096);
+    let mut text = String::with_capacity(8192);
     for (name, is_default, write) in SECTIONS {
         if is_requested(requested, name, is_default) {
             if !text.is_empty() {

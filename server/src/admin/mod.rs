@@ -38,7 +38,7 @@ use crate::shard::Shard;
 
 pub(crate) use cluster::{cluster_stats, moved, observe_info, operation_of};
 pub(crate) use functions::change_of;
-pub(crate) use info::info;
+pub(crate) use info::{info, needs_all_shards};
 pub(crate) use latency::histograms;
 pub(crate) use memcached::stats as memcached_stats;
 pub(crate) use memory::memory;
@@ -343,14 +343,7 @@ pub(crate) fn run_on_every_shard(
     out: &mut Encoder<'_>,
 ) {
     match command {
-        Command::Info { .. } => {
-            shard.publish();
-            let mut text = String::new();
-            shard.worker.pubsub.subscriptions.write_fingerprints(&mut text);
-            text.push('\n');
-            shard.env.metrics.calls.write_errors(&mut text);
-            out.bulk_str(&text);
-        }
+        Command::Info { .. } => out.bulk_str(&shard.info_report()),
         Command::Memcached(MemcachedCommand::Flush { at }) => {
             shard.store.flush_at(&shard.env, *at);
             out.ok();

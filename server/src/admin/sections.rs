@@ -3,7 +3,7 @@
 //! Monitoring tools expect Redis's field names. Fields that do not apply have neutral values
 //! (nothing saved, no replicas). Velodrome adds fields of its own.
 
-use std::cell::LazyCell;
+use std::cell::{LazyCell, OnceCell};
 use std::collections::BTreeMap;
 use std::fmt::{Display, Write};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,7 +12,7 @@ use velodrome_config::Config;
 use velodrome_data::ExecContext;
 use velodrome_metrics::buckets::Buckets;
 use velodrome_metrics::gauges::Snapshot;
-use velodrome_monitoring::by_command::{CommandStats, by_command, called_or_rejected};
+use velodrome_monitoring::by_command::{CommandStats, called_or_rejected};
 use velodrome_process::usage::Process;
 use velodrome_protocol::REDIS_VERSION;
 use velodrome_ring::NodeId;
@@ -44,6 +44,15 @@ pub(crate) struct InfoContext<'a> {
     pub(crate) functions: (usize, usize),
     pub(crate) pause: ClientPause,
     pub(crate) tracked_prefixes: usize,
+    /// See [`InfoContext::commands`].
+    pub(crate) commands: OnceCell<Vec<CommandStats>>,
+}
+
+impl InfoContext<'_> {
+    /// The statistics of the commands that were called or rejected.
+    fn commands(&self) -> &[CommandStats] {
+        self.commands.get_or_init(|| called_or_rejected(&self.node_state.gauges).collect())
+    }
 }
 
 fn heading(text: &mut String, name: &str) {
@@ -369,8 +378,7 @@ pub(crate) fn errorstats(text: &mut String, context: &InfoContext<'_>) {
 
 pub(crate) fn commandstats(text: &mut String, context: &InfoContext<'_>) {
     heading(text, "Commandstats");
-    for command in called_or_rejected(&context.node_state.gauges) {
-        let CommandStats { spec, calls, failed, rejected, took_us, .. } = command;
+    for &CommandStats { spec, calls, failed, rejected, took_us, .. } in context.commands() {
         let mean_us = took_us as f64 / calls.max(1) as f64;
         let value = format!(
             "calls={calls},usec={took_us},usec_per_call={mean_us:.2},rejected_calls={rejected},\
@@ -382,8 +390,8 @@ pub(crate) fn commandstats(text: &mut String, context: &InfoContext<'_>) {
 
 pub(crate) fn latencystats(text: &mut String, context: &InfoContext<'_>) {
     heading(text, "Latencystats");
-    for CommandStats { spec, executed, total, .. } in by_command(&context.node_state.gauges) {
-        if executed.calls() == 0 {
+    for CommandStats { spec, calls, executed, total, .. } in context.commands() {
+        if *calls == 0 || executed.calls() == 0 {
             continue;
         }
         // Redis's field is execution time only; `total_` includes queueing.

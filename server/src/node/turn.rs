@@ -1,7 +1,7 @@
 //! A shard's event loop. Each turn reads events, runs commands and writes replies.
 //!
 //! This connects the shard, which has no sockets, to the driver, which has no commands. The thread
-//! enters the kernel at most once per turn and never sleeps while it has work. Tests run the same
+//! polls the kernel at most once per turn and never sleeps while it has work. Tests run the same
 //! turns with a simulated [`Wire`].
 
 use std::io;
@@ -663,6 +663,9 @@ impl<W: Wire> Turn<W> {
         let turn_ns = self.shard.env.metrics.poll_times.turn_ended(self.wire.now_ns());
         if self.shard.env.metrics.turn_times.add(turn_ns) {
             self.shard.turns_took(thread_cpu_ns());
+        }
+        if std::mem::take(&mut self.shard.worker.has_reported) {
+            self.shard.leave_report();
         }
     }
 }

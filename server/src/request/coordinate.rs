@@ -566,9 +566,12 @@ impl Shard {
                 self.store.engine.effects_mut().counts().add(Event::Flush);
                 form.encode_ok("OK", "", &mut reply.bytes);
             }
-            (.., Combine::Info(sections)) => {
-                admin::info(self, sections, parts, &mut reply.encoder(proto))
-            }
+            (.., Combine::Info(sections)) => admin::info(
+                self,
+                sections,
+                parts.iter().map(|it| it.text()),
+                &mut reply.encoder(proto),
+            ),
             (.., Combine::Histograms(names)) => {
                 admin::histograms(self, names, &mut reply.encoder(proto))
             }

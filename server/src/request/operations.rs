@@ -342,7 +342,11 @@ impl Shard {
                 self.store.wait(&mut self.env, from, request, wait);
                 return Err(Stop::Deferred);
             }
-            _ => admin::run_on_every_shard(self, &request.caller, command, out),
+            _ => {
+                self.worker.has_reported |=
+                    matches!(command, Command::Info { .. }) && from != self.env.id;
+                admin::run_on_every_shard(self, &request.caller, command, out);
+            }
         }
         Ok(())
     }

@@ -492,7 +492,9 @@ impl Shard {
         if let Command::Info { sections } = command {
             admin::observe_info(session, *sections);
         }
-        self.transact(session, self.work_of(spec, args), wire);
+        if !self.run_admin_inline(session, spec, command, wire) {
+            self.transact(session, self.work_of(spec, args), wire);
+        }
     }
 
     /// Runs a command about the connection or the node.

@@ -14,6 +14,28 @@ static QUEUE_READS: LazyLock<Vec<usize>> = LazyLock::new(|| {
 });
 
 impl Shard {
+    /// Publishes this shard's metrics, and returns the rest of what INFO needs of it: a line of
+    /// subscriptions and a line of errors.
+    pub(crate) fn info_report(&mut self) -> String {
+        self.publish();
+        let mut text = String::new();
+        self.worker.pubsub.subscriptions.write_fingerprints(&mut text);
+        text.push('\n');
+        self.env.metrics.calls.write_errors(&mut text);
+        text
+    }
+
+    /// Ends a turn in which another shard has asked for a report. If nothing follows, the next INFO
+    /// need not wake this shard.
+    #[cold]
+    pub(crate) fn leave_report(&mut self) {
+        // A report grows with the subscriptions.
+        if self.env.node_state.subscribers.of(self.env.id) == 0 {
+            let report = self.info_report();
+            self.store.leave_report(&self.env, report);
+        }
+    }
+
     /// Publishes this shard's metrics to the rest of the node.
     pub(crate) fn publish(&mut self) {
         let rates = || self.worker.sessions().map(|session| session.profile.activity.per_s);
