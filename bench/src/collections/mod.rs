@@ -33,6 +33,7 @@ const COMMANDS: &[(&str, f64)] = &[
     ("ZADD board SCORES", 0.85),
     ("ZSCORE sorted #", 0.85),
     ("ZMSCORE ties # # # # # # # #", 0.85),
+    ("ZMSCORE ranking NAMES", 0.85),
     ("ZINCRBY sorted 1 #", 0.85),
     ("ZRANK sorted #", 0.6),
     ("ZRANGEBYSCORE sorted # +inf LIMIT 0 100", 0.6),
@@ -46,6 +47,7 @@ const COMMANDS: &[(&str, f64)] = &[
     ("LRANGE list 0 99", 0.6),
     ("XADD stream * field #", 0.6),
     ("XACK stream group #-0", 0.85),
+    ("XAUTOCLAIM claims claims worker 0 0", 0.85),
     ("XREAD COUNT 10 STREAMS stream 0", 0.85),
     ("INCRBYFLOAT sum# 0.25", 0.85),
     ("PFADD visitors# #", 0.85),
@@ -59,6 +61,7 @@ const COMMANDS: &[(&str, f64)] = &[
     ("SORT tags BY weight* GET data*", 0.85),
     ("DBSIZE", 0.85),
     ("INFO turns clients", 0.85),
+    ("CLIENT LIST ID 1", 0.85),
     ("CONFIG SET hz 10", 0.85),
     ("SCAN 0 COUNT 500", 0.85),
     (EXTEND_LOCK_SCRIPT, 0.7),
@@ -67,7 +70,8 @@ const COMMANDS: &[(&str, f64)] = &[
 /// spaces, because spaces separate arguments.
 const EXTEND_LOCK_SCRIPT: &str = "EVAL return(redis.call('get',KEYS[1])==ARGV[1]and(redis.call('pexpire',KEYS[1],ARGV[2]))or(0)) \
                        1 lock# token 900000";
-/// The commands that preload the collections. `PAIRS` stands for those fields with values.
+/// The commands that preload the collections. `PAIRS` stands for those fields with values, and `RANKED`
+/// for four times as many with scores.
 const PRELOAD_COMMANDS: &[&str] = &[
     "SET lock# token",
     "SADD set #",
@@ -77,8 +81,12 @@ const PRELOAD_COMMANDS: &[&str] = &[
     "ZADD sorted # #",
     "ZADD fractions #.25 #",
     "ZADD ties 0 #",
+    "ZADD ranking RANKED",
     "RPUSH list #",
     "XADD stream * field #",
+    "XADD claims MAXLEN 10 * job #",
+    "XGROUP CREATE claims claims 0",
+    "XREADGROUP GROUP claims worker STREAMS claims >",
     "PFADD visitors #",
 ];
 /// Preload requests per element. Random numbers repeat, so one request each would leave gaps.
@@ -174,15 +182,17 @@ impl Collections {
     fn preload(&self, server: &Server) -> Result<()> {
         let name = &server.name;
         // Preload only the keys that the selected commands use.
-        let key = |command: &str| command.split(' ').nth(1).unwrap_or_default().to_owned();
-        let is_used = |preload: &&&str| {
-            COMMANDS.iter().any(|(it, _)| self.is_selected(it) && it.contains(&key(preload)))
+        let key = |command: &'static str| {
+            command.split(' ').find(|word| word.starts_with(char::is_lowercase)).unwrap_or_default()
+        };
+        let is_used = |preload: &&&'static str| {
+            COMMANDS.iter().any(|(it, _)| self.is_selected(it) && it.contains(key(preload)))
         };
         for command in PRELOAD_COMMANDS.iter().filter(is_used) {
             let requests =
                 if command.contains('#') { self.elements * PRELOADS_PER_ELEMENT } else { 1 };
             eprintln!("preloading {name}: {command}");
-            let flags = self.flags(command, 64, requests);
+            let flags = self.flags(command, requests.min(64) as usize, requests);
             run(server, self.cores.load_core, &flags)
                 .with_context(|| format!("{name}: {command}"))?;
         }
@@ -202,7 +212,9 @@ impl Collections {
             (0..50).map(|n| format!("field:{n}{value}")).collect::<Vec<_>>().join(" ")
         };
         let scores: Vec<_> = (0..50).map(|n| format!("{} {n}", f64::from(n).sqrt())).collect();
+        let ranked: Vec<_> = (0..200).map(|n| format!("{n}.5 field:{n}")).collect();
         let command = command
+            .replace("RANKED", &ranked.join(" "))
             .replace('#', "__rand_int__")
             .replace(" SCORES", &format!(" {}", scores.join(" ")))
             .replace("PAIRS", &fields(" value"))

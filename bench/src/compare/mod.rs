@@ -114,6 +114,7 @@ struct Row {
 fn loads(scale: f64) -> Vec<Load> {
     let load = |(operation, size, connections, pipeline, goal)| {
         let (keys, mix) = match operation {
+            "GET" if size == "65536" => (1e4, "--read 1"),
             "GET" => (1e6, "--read 1"),
             "SET" => (1e6, "--read 0"),
             "MIX" => (1e6, "--read 0.9"),
@@ -136,6 +137,7 @@ fn loads(scale: f64) -> Vec<Load> {
         ("GET", "32", 1, 1, f64::NAN),
         ("GET", "1024", 50, 64, 0.5),
         ("SET", "1024", 50, 64, 0.5),
+        ("GET", "65536", 50, 1, 1.0),
         ("MIX", "32", 50, 1, 0.88),
         ("MIX", "32", 50, 16, 0.45),
         ("ZIPF", "100-1000", 50, 16, 0.45),
