@@ -371,7 +371,7 @@ mod tests {
             conversation.shard.worker.sessions.by_conn.iter_mut().flatten().next().unwrap();
         session.profile.unread_bytes = 100_000;
         let line = conversation.send("CLIENT LIST");
-        assert!(line.contains(" obl=16384 oll=2 omem=83616 "), "{line}");
+        assert!(line.contains(" obl=16384 oll=6 omem=83616 "), "{line}");
     }
 
     #[test]

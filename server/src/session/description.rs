@@ -22,7 +22,8 @@ pub(crate) fn write_line(text: &mut String, session: &Session, core: u16, now_ms
     let unread_bytes = session.profile.unread_bytes;
     let first_bytes = unread_bytes.min(FIRST_OUTPUT_BYTES);
     let output_bytes = unread_bytes - first_bytes + session.replies.ready_bytes();
-    let output_len = session.replies.len() + usize::from(unread_bytes > first_bytes);
+    // The rest it keeps in a list of blocks of that size.
+    let output_len = output_bytes.div_ceil(FIRST_OUTPUT_BYTES);
     let total = size_of::<Session>()
         + session.pending.memory_bytes()
         + first_bytes
