@@ -204,19 +204,21 @@ impl<E: Clone + Weight> Primary<E> {
 
     /// Appends the effect of a change that was applied in this step. Without peers it is not
     /// retained, because a replica that joins later starts with a full resynchronisation.
-    pub(super) fn append(&mut self, effect: E) {
+    ///
+    /// The backlog drops old effects whether or not they were sent. So they are sent as soon as they
+    /// fill a message, and before a large one joins them.
+    pub(super) fn append(&mut self, now_ms: u64, effect: E, actions: &mut Vec<Action<E>>) {
         let version = Version::new(self.epoch, self.backlog.last() + 1);
         if self.peers.is_empty() {
             self.backlog = Backlog::at(version);
             return;
         }
-        self.unsent = (self.unsent.0 + 1, self.unsent.1 + effect.bytes());
+        let bytes = effect.bytes();
+        if self.unsent.0 > 0 && self.unsent.1 + bytes > APPEND_BYTES_MAX {
+            self.send(now_ms, false, actions);
+        }
+        self.unsent = (self.unsent.0 + 1, self.unsent.1 + bytes);
         self.backlog.push(version, effect);
-    }
-
-    /// Flushes the unsent effects to the replicas as soon as they fill a message. By the end of the
-    /// turn, the backlog might have dropped them.
-    pub(super) fn send_full(&mut self, now_ms: u64, actions: &mut Vec<Action<E>>) {
         if self.unsent.0 >= APPEND_EFFECTS_MAX || self.unsent.1 >= APPEND_BYTES_MAX {
             self.send(now_ms, false, actions);
         }

@@ -251,8 +251,7 @@ impl<E: Clone + Weight> Replica<E> {
     /// nothing unless this is the primary.
     pub fn follow(&mut self, now_ms: u64, effect: E, actions: &mut Vec<Action<E>>) {
         if let Role::Primary(primary) = &mut self.role {
-            primary.append(effect);
-            primary.send_full(now_ms, actions);
+            primary.append(now_ms, effect, actions);
         }
     }
 

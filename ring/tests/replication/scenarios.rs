@@ -1,8 +1,6 @@
 //! Schedules that random seeds rarely find. Each passes normally, and fails with the fault that it
 //! targets.
 
-use std::cell::Cell;
-
 use velodrome_ring::NodeId;
 
 use crate::replication::{
@@ -10,14 +8,13 @@ use crate::replication::{
     Member, Message, Outcome, Proposal, Refusal, Replica, SEAL_MS_MAX, Weight, plant,
 };
 
-thread_local! {
-    /// The size of every effect.
-    static EFFECT_BYTES: Cell<usize> = const { Cell::new(0) };
-}
+/// An effect of this many bytes.
+#[derive(Clone, Debug)]
+struct Effect(usize);
 
-impl Weight for () {
+impl Weight for Effect {
     fn bytes(&self) -> usize {
-        EFFECT_BYTES.get()
+        self.0
     }
 }
 
@@ -28,10 +25,12 @@ const ALL: [usize; 4] = [0, 1, 2, 3];
 struct Harness {
     now_ms: u64,
     configuration: Configuration,
-    replicas: Vec<Replica<()>>,
-    messages: Vec<(usize, Member, Message<()>)>,
+    replicas: Vec<Replica<Effect>>,
+    messages: Vec<(usize, Member, Message<Effect>)>,
     proposed: Vec<Proposal>,
     confirmed: Vec<u64>,
+    /// The size of the next writes.
+    effect_bytes: usize,
 }
 
 fn member(node: usize) -> Member {
@@ -47,6 +46,7 @@ impl Harness {
             messages: Vec::new(),
             proposed: Vec::new(),
             confirmed: Vec::new(),
+            effect_bytes: 0,
         };
         harness
             .commit(Proposal::Appoint { revision: 0, copies: [0, 1, 2].map(member).into() }, &ALL);
@@ -54,7 +54,11 @@ impl Harness {
         harness
     }
 
-    fn step(&mut self, node: usize, step: impl FnOnce(&mut Replica<()>, &mut Vec<Action<()>>)) {
+    fn step(
+        &mut self,
+        node: usize,
+        step: impl FnOnce(&mut Replica<Effect>, &mut Vec<Action<Effect>>),
+    ) {
         let mut actions = Vec::new();
         step(&mut self.replicas[node], &mut actions);
         for action in actions {
@@ -123,10 +127,10 @@ impl Harness {
     }
 
     fn write(&mut self, node: usize, ticket: u64) {
-        let (now_ms, level) = (self.now_ms, Level::Quorum);
+        let (now_ms, level, effect) = (self.now_ms, Level::Quorum, Effect(self.effect_bytes));
         self.replicas[node].prepare(now_ms, level).expect("a primary with live replicas");
         self.step(node, |replica, out| {
-            replica.follow(now_ms, (), out);
+            replica.follow(now_ms, effect, out);
             replica.confirm(now_ms, ticket, level).expect("a primary");
         });
     }
@@ -213,7 +217,7 @@ fn a_confirmed_write_beats_a_later_epoch() -> bool {
     // anyway.
     let now_ms = harness.now_ms;
     harness.step(second, |replica, out| {
-        replica.follow(now_ms, (), out);
+        replica.follow(now_ms, Effect(0), out);
         out.push(Action::Answer(2, Outcome::Confirmed));
     });
     harness.elect(&[0, third]);
@@ -354,7 +358,7 @@ fn handover_waits_for_writes_that_need_more_replicas() {
     let mut harness = Harness::new();
     let (now_ms, revision) = (harness.now_ms, harness.configuration.revision);
     harness.step(0, |replica, out| {
-        replica.follow(now_ms, (), out);
+        replica.follow(now_ms, Effect(0), out);
         replica.confirm(now_ms, 1, Level::All).expect("a primary");
         replica.wait_for_copies(2, 3, u64::MAX).expect("a primary");
     });
@@ -371,7 +375,7 @@ fn handover_waits_for_writes_that_need_more_replicas() {
 fn primary_tracks_replica_lag() {
     let mut harness = Harness::new();
     harness.write(0, 1);
-    harness.replicas[0].follow(harness.now_ms, (), &mut Vec::new());
+    harness.replicas[0].follow(harness.now_ms, Effect(0), &mut Vec::new());
     let lags =
         |harness: &Harness| harness.replicas[0].lags().map(|(_, lag)| lag).collect::<Vec<_>>();
     assert_eq!((lags(&harness), harness.replicas[0].position().seq()), (vec![Some(2), Some(2)], 2));
@@ -384,8 +388,8 @@ fn primary_tracks_replica_lag() {
     assert!(harness.confirmed.contains(&2));
 }
 
-fn effects(messages: &[(usize, Member, Message<()>)]) -> usize {
-    let effects_in = |message: &Message<()>| match message {
+fn effects(messages: &[(usize, Member, Message<Effect>)]) -> usize {
+    let effects_in = |message: &Message<Effect>| match message {
         Message::Append { effects, .. } => effects.len(),
         _ => 0,
     };
@@ -429,7 +433,7 @@ fn queued_messages_are_not_retransmitted() {
 #[test]
 fn large_effect_is_sent_once_and_awaited() {
     let mut harness = Harness::new();
-    EFFECT_BYTES.set(5000);
+    harness.effect_bytes = 5000;
     harness.write(0, 1);
     let in_flight = std::mem::take(&mut harness.messages);
     (0..60).for_each(|_| harness.end_turns(&[0]));
@@ -438,4 +442,18 @@ fn large_effect_is_sent_once_and_awaited() {
     (0..2).for_each(|_| harness.deliver(&ALL));
     harness.end_turns(&[0]);
     assert!(harness.confirmed.contains(&1));
+}
+
+/// The large effect pushes the small one out of the backlog. A full resynchronisation would wait for
+/// the transaction, which waits for its prepared record to be confirmed.
+#[test]
+fn small_effect_before_a_large_one_needs_no_resynchronisation() {
+    let mut harness = Harness::new();
+    harness.replicas[0].hold_back(true);
+    for (ticket, bytes) in [(1, 1), (2, 5000), (3, 1), (4, 60)] {
+        harness.effect_bytes = bytes;
+        harness.write(0, ticket);
+    }
+    harness.exchange(&ALL);
+    assert_eq!(harness.confirmed, [1, 2, 3, 4]);
 }
