@@ -204,9 +204,9 @@ impl Driver {
         connection.map(|connection| connection.output.push_bytes(bytes)).is_some()
     }
 
-    /// Sends borrowed bytes after everything appended so far. If nothing else is waiting, this
-    /// makes a system call and copies only what the socket does not take. Returns false if the
-    /// connection accepts no output.
+    /// Sends borrowed bytes after everything appended so far. If the output buffer is empty, this
+    /// is a non-blocking write, and only the rest of a partial write is buffered. Returns false if
+    /// the connection accepts no output.
     pub fn send_now(&mut self, conn: ConnId, parts: &[io::IoSlice<'_>]) -> bool {
         self.hub.send_now(conn, parts)
     }

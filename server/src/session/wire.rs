@@ -35,7 +35,7 @@ pub(crate) trait Wire {
     fn send_shared(&mut self, conn: ConnId, value: Arc<LargeValue>);
     /// Sends bytes without copying them, after everything appended so far.
     fn send_bytes(&mut self, conn: ConnId, bytes: Vec<u8>);
-    /// Sends bytes at once, and copies only those that must wait.
+    /// Writes to the socket without blocking, and buffers the rest of a partial write.
     fn send_now(&mut self, conn: ConnId, parts: &[IoSlice<'_>]);
     /// Delays sending, because more output will follow soon: within `us_max`, or else the driver's default.
     fn cork(&mut self, conn: ConnId, us_max: Option<u64>);
