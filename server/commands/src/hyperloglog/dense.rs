@@ -49,18 +49,16 @@ fn encode_portably(values: &[u8], dense: &mut [u8]) {
 mod avx2 {
     use std::arch::x86_64::{
         __m256i, _mm_setr_epi8, _mm256_and_si256, _mm256_broadcastsi128_si256, _mm256_madd_epi16,
-        _mm256_maddubs_epi16, _mm256_max_epu8, _mm256_or_si256, _mm256_permutevar8x32_epi32,
-        _mm256_set1_epi16, _mm256_set1_epi32, _mm256_setr_epi32, _mm256_shuffle_epi8,
-        _mm256_slli_epi32,
+        _mm256_maddubs_epi16, _mm256_max_epu8, _mm256_mullo_epi16, _mm256_or_si256,
+        _mm256_permutevar8x32_epi32, _mm256_set1_epi16, _mm256_set1_epi32, _mm256_setr_epi32,
+        _mm256_shuffle_epi8, _mm256_srli_epi16,
     };
 
     #[target_feature(enable = "avx2")]
     pub(super) fn merge(values: &mut [u8], dense: &[u8]) {
         let to_halves = _mm256_setr_epi32(0, 1, 2, 0, 3, 4, 5, 0);
-        let to_lanes = _mm_setr_epi8(0, 1, 2, -1, 3, 4, 5, -1, 6, 7, 8, -1, 9, 10, 11, -1);
+        let to_lanes = _mm_setr_epi8(0, 1, 1, 2, 3, 4, 4, 5, 6, 7, 7, 8, 9, 10, 10, 11);
         let to_lanes = _mm256_broadcastsi128_si256(to_lanes);
-        let register =
-            |lanes, byte: u8| _mm256_and_si256(lanes, _mm256_set1_epi32(63 << (8 * byte)));
         for (values, at) in values.as_chunks_mut().0.iter_mut().zip((0..).step_by(24)) {
             // A vector is longer than the 24 bytes that a step uses.
             let Some(bytes) = dense[at..].first_chunk() else {
@@ -68,14 +66,11 @@ mod avx2 {
             };
             let halves = _mm256_permutevar8x32_epi32(vector(*bytes), to_halves);
             let lanes = _mm256_shuffle_epi8(halves, to_lanes);
-            let decoded = _mm256_or_si256(
-                _mm256_or_si256(register(lanes, 0), register(_mm256_slli_epi32(lanes, 2), 1)),
-                _mm256_or_si256(
-                    register(_mm256_slli_epi32(lanes, 4), 2),
-                    register(_mm256_slli_epi32(lanes, 6), 3),
-                ),
-            );
-            *values = bytes_of(_mm256_max_epu8(vector(*values), decoded));
+            // After a shift of every other word, each has two registers in its upper twelve bits.
+            let pairs = _mm256_mullo_epi16(lanes, _mm256_set1_epi32(1 << 4 | 1 << 16));
+            let first = _mm256_and_si256(_mm256_srli_epi16(pairs, 4), _mm256_set1_epi16(63));
+            let second = _mm256_and_si256(_mm256_srli_epi16(pairs, 2), _mm256_set1_epi16(63 << 8));
+            *values = bytes_of(_mm256_max_epu8(vector(*values), _mm256_or_si256(first, second)));
         }
     }
 
