@@ -17,6 +17,7 @@ use hashbrown::HashTable;
 use crate::collection::{Collection, HAS_EXPIRY, INTSET, LISTPACK, form_with, tree_config};
 use crate::edit::Edit;
 use crate::intset::sorted_intset;
+use crate::members::{BATCH_LEN, Found};
 use crate::row::{ExpiryPrefix, Kind, Row, Rows, expiry_prefix_len, names_equal};
 use crate::tree::{PAGE_LEN_MAX, Tree, wide_hash};
 use crate::view::View;
@@ -66,6 +67,25 @@ impl<'a> Lookup<'a> {
         }
         let index = self.index.get_or_init(|| index_of(&self.view));
         index.find(wide_hash(self.view.seed(), name), |row| names_equal(row.name, name)).copied()
+    }
+
+    /// Visits what [`Lookup::get`] gives for each name. In a large sorted set this is faster.
+    pub fn for_each<'n>(
+        &self,
+        mut names: impl Iterator<Item = &'n [u8]>,
+        mut visit: impl FnMut(Option<Row<'a>>),
+    ) {
+        let Some(trees) = self.view.sorted_trees().filter(|_| self.expected.is_none()) else {
+            return names.for_each(|name| visit(self.get(name)));
+        };
+        let mut batch = [&b""[..]; BATCH_LEN];
+        while let len @ 1.. = batch.iter_mut().zip(&mut names).map(|(at, it)| *at = it).count() {
+            trees.find_each(&batch[..len], |member, found| match found {
+                Found::Row(row) => visit(Some(row)),
+                Found::Nothing => visit(None),
+                Found::Collision => visit(self.view.get(member)),
+            });
+        }
     }
 }
 

@@ -411,7 +411,7 @@ mod tests {
     use std::collections::HashMap;
 
     use super::*;
-    use crate::Edits;
+    use crate::{Edits, Lookup};
 
     #[test]
     fn members_with_the_same_hash_are_kept_apart() {
@@ -427,7 +427,12 @@ mod tests {
                 None => edits.remove(name.as_bytes()),
             }
             sorted.apply(edits.as_bytes());
-            [&one, &other].map(|name| sorted.view().rank_of(name.as_bytes()))
+            let (names, mut scores) = ([&one, &other].map(String::as_bytes), Vec::new());
+            let ranks = names.map(|name| sorted.view().rank_of(name));
+            Lookup::new(sorted.view(), 2)
+                .for_each(names.into_iter(), |row| scores.push(row.map(|row| row.score)));
+            assert_eq!(scores, ranks.map(|rank| rank.map(|(_, score)| score)));
+            ranks
         };
         (0..1000).for_each(|number| _ = edit(&number.to_string(), Some(0.0)));
         assert_eq!(edit(&one, Some(1.0)), [Some((1000, 1.0)), None]);

@@ -19,10 +19,12 @@
 mod batch;
 mod build;
 mod collection;
+mod cursor;
 mod defragment;
 mod edit;
 mod flat;
 mod intset;
+mod members;
 mod page;
 mod row;
 mod slices;
@@ -32,6 +34,7 @@ mod view;
 
 pub use batch::Lookup;
 pub use collection::{Collection, FLAT_LEN_MAX};
+pub use cursor::StreamCursor;
 pub use defragment::{Allocation, Relocator, defragment};
 pub use edit::Edits;
 pub use flat::edit_flat;

@@ -18,7 +18,7 @@ use crate::row::{Layout, Row, Rows};
 /// Maximum children of a branch.
 pub(crate) const CHILDREN_MAX: usize = 64;
 const CHILDREN_MIN: usize = CHILDREN_MAX / 4;
-/// Longest page with several rows, including its marks. With the `Arc` header it takes 2 KiB.
+/// Longest page with many rows, including its marks. With the `Arc` header it takes 2 KiB.
 pub(crate) const PAGE_LEN_MAX: usize = 2032;
 /// Longer names are compared with `memcmp`.
 const SHORT_NAME_LEN_MAX: usize = 64;
@@ -39,7 +39,7 @@ pub(crate) struct TreeConfig {
     pub(crate) order: Order,
     /// A secret seed, to resist hash flooding.
     pub(crate) seed: u64,
-    /// A longer page is split.
+    /// A longer page is split, unless it has only a few long rows.
     pub(crate) page_len_max: usize,
     /// Whether integers are kept in ascending order within a page.
     pub(crate) is_intset: bool,
@@ -253,7 +253,7 @@ impl Tree {
         Self::of_runs(config, &[rows])
     }
 
-    /// Like [`Tree::of`], for rows that are not contiguous and need several pages.
+    /// Like [`Tree::of`], for rows that are not contiguous and exceed `page_len_max`.
     pub(crate) fn of_runs(config: TreeConfig, runs: &[&[u8]]) -> Self {
         let pages = pages_of(config, runs, Side::End).into_iter();
         let mut children: Vec<Child> = pages.map(|page| Child::of(config, page)).collect();

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use crate::collection::{COMPACT_PAGE_LEN_MAX, HAS_EXPIRY, encoding, scores_config, tree_config};
+use crate::members::Trees;
 use crate::page::PageView;
 use crate::row::{Kind, Layout, Row, Rows};
 use crate::tree::{Child, FoundPage, Order, Seek, TreeConfig, hash, score_sort_key, stored_hash};
@@ -233,6 +234,25 @@ impl<'a> View<'a> {
                 self.indexed_scores(scores, name).find_map(|score| find(&Row::scored(name, score)))
             }
         }
+    }
+
+    /// The trees of a sorted set that has an index.
+    pub(crate) fn sorted_trees(&self) -> Option<Trees<'a>> {
+        let (Kind::Sorted, Storage::Tree(rows)) = (self.kind, self.storage) else { return None };
+        self.scores.map(|scores| Trees { seed: self.seed(), rows, scores })
+    }
+
+    /// The row of a stream that has this name, and the rest of its page.
+    pub(crate) fn get_with_rest(&self, name: &[u8]) -> Option<(Row<'a>, Rows<'a>)> {
+        let (config, wanted) = (self.config, Row::named(name));
+        let (page, found) = match self.storage {
+            Storage::Flat(rows) => (rows, PageView::flat(rows).find_name(config.layout, name)),
+            Storage::Tree(root) => {
+                let page = root.rows_at(config, config.seek_to(&wanted));
+                (page.rows, page.find(config, &wanted))
+            }
+        };
+        found.map(|(row, span)| (row, self.read(&page[span.end..])))
     }
 
     /// The scores that the index has for a member, and for others with the same hash.

@@ -5,7 +5,8 @@ use rand::{Rng, SeedableRng};
 use std::sync::Arc;
 
 use velodrome_collections::{
-    Builder, Collection, Edits, FLAT_LEN_MAX, Kind, Lookup, Row, Slices, View, edit_flat,
+    Builder, Collection, Edits, FLAT_LEN_MAX, Kind, Lookup, Row, Slices, StreamCursor, View,
+    edit_flat,
 };
 
 const SEED: u64 = 7;
@@ -105,6 +106,17 @@ fn compare(kind: Kind, view: &View<'_>, model: &Model, rng: &mut SmallRng) {
     in_order().for_each(|row| assert_eq!(lookup.get(row.name), Some(row)));
     assert_eq!(lookup.get(b"!"), None);
     in_order().for_each(|row| assert_eq!(lookup.get(row.name), Some(row)));
+    let names = expected[rank..]
+        .iter()
+        .take(10)
+        .flat_map(|row| [row.name, &row.name[..row.name.len() - 1]]);
+    let mut singly = names.clone().map(|name| view.get(name));
+    Lookup::new(*view, 2).for_each(names.clone(), |row| assert_eq!(Some(row), singly.next()));
+    assert_eq!(singly.next(), None);
+    if kind == Kind::Stream {
+        let cursor = StreamCursor::default();
+        names.for_each(|name| assert_eq!(cursor.get(view, name), view.get(name)));
+    }
     if matches!(kind, Kind::Sorted | Kind::Stream) {
         for (rank, row) in expected.iter().enumerate().step_by(7) {
             assert_eq!(view.rank(row.score, row.name), rank as u64);
@@ -253,6 +265,22 @@ fn a_batch_of_long_fields_is_paged_with_the_last_value_of_each() {
     assert_eq!(hash.view().at(500).hidden(), 59);
     for (name, value) in &fields[41..] {
         assert_eq!(hash.view().get(name).map(|row| row.value), Some(&value[..]));
+    }
+}
+
+#[test]
+fn long_fields_share_pages() {
+    // Each in a page of its own, they would take 1,350 bytes.
+    for (count, batch_len) in [(5, 5), (50, 50), (500, 1)] {
+        let (names, value): (Vec<_>, _) = ((0..count).map(u32::to_le_bytes).collect(), [7; 1000]);
+        let mut hash = Collection::read(Kind::Hash, SEED, b"");
+        for batch in names.chunks(batch_len) {
+            let mut edits = Edits::new(Kind::Hash);
+            edits.put_all(batch.iter().map(|name| Row::pair(name, &value)));
+            hash.apply(edits.as_bytes());
+        }
+        assert!(hash.memory() / u64::from(count) < 1_100, "{count}: {}", hash.memory());
+        assert!(names.iter().all(|name| hash.view().get(name) == Some(Row::pair(name, &value))));
     }
 }
 

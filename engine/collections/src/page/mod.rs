@@ -22,6 +22,10 @@ use crate::tree::{Order, PAGE_LEN_MAX, TreeConfig};
 
 /// A page shorter than 1/N of the maximum is merged with its neighbour.
 const MERGE_SHARE: usize = 4;
+/// A page of a hash may have this many fields even if that takes more than [`PAGE_LEN_MAX`], up to
+/// [`LONG_PAGE_LEN_MAX`]. Otherwise each value of 1 KB would have a page, and a third of overhead.
+const LONG_PAGE_ROWS: usize = 8;
+const LONG_PAGE_LEN_MAX: usize = (8 << 10) - ARC_HEADER_LEN;
 
 /// Encoded rows, with some spare capacity.
 #[derive(Clone, Debug)]
@@ -107,7 +111,9 @@ impl Page {
     ) -> Vec<(Self, u64)> {
         let side = self.side_of(splice);
         let len = self.marks_len as usize + splice.len_after(self.rows_len as usize);
-        let overflows = len > config.page_len_max && count > 1;
+        let overflows = len > config.page_len_max
+            && count > 1
+            && len > len_max_for(config, len - self.marks_len as usize, count as usize);
         let mut pages = if overflows && splice.added > 0 {
             let (before, after) = self.rows().split_at(splice.span.start);
             pages_of(config, &[before, splice.bytes, after], side)
@@ -188,7 +194,7 @@ pub(crate) fn pages_of(config: TreeConfig, runs: &[&[u8]], side: Side) -> Vec<(P
     if is_hashed {
         rows.sort_by_key(|(hash, _)| *hash);
     }
-    let len_max = PAGE_LEN_MAX - marks_len;
+    let len_max = len_max_for(config, len, rows.len()) - marks_len;
     let target_len = match side {
         _ if len <= len_max => len_max,
         _ if is_hashed => len.div_ceil(len.div_ceil(len_max / 4 * 3)),
@@ -229,6 +235,15 @@ fn rows_of_page(
         len < target_len && len + pair[1].1.len() <= len_max || is_hashed && pair[0].0 == pair[1].0
     };
     1 + rows.windows(2).take_while(joins).count()
+}
+
+/// The longest page, including its marks, for rows of which `count` take `rows_len` bytes.
+fn len_max_for(config: TreeConfig, rows_len: usize, count: usize) -> usize {
+    if (config.order, config.layout) != (Order::Hash, Layout::Pairs) {
+        return PAGE_LEN_MAX;
+    }
+    let row_len = rows_len.div_ceil(count.max(1));
+    (MARKS_LEN + LONG_PAGE_ROWS * row_len).clamp(PAGE_LEN_MAX, LONG_PAGE_LEN_MAX)
 }
 
 /// A list is not searched, and the rows of an index have a fixed length, so neither has marks.

@@ -86,13 +86,7 @@ impl<'a> PageView<'a> {
 
     /// The start of the first row that is not before `row`, in the order of scores or of names.
     pub(crate) fn lower_bound(self, config: TreeConfig, row: &Row<'_>) -> Boundary {
-        // Like `compare`, but faster among equal scores.
-        let word = first_word(row.name);
-        let by_score = |other: &Row<'_>| match other.score == row.score {
-            false => other.score < row.score,
-            true if first_word(other.name) != word => first_word(other.name) < word,
-            true => other.name < row.name,
-        };
+        let by_score = is_before(row);
         match config.layout {
             Layout::Scores => {
                 let entries = self.rows.as_chunks::<SCORES_ROW_LEN>().0;
@@ -104,6 +98,40 @@ impl<'a> PageView<'a> {
             Layout::Scored => self.partition_point(Layout::Scored, by_score),
             layout => self.partition_point(layout, |it| compare(Order::Name, it, row).is_lt()),
         }
+    }
+
+    /// The rows of a sorted set between the two marks that enclose `row`.
+    #[inline]
+    pub(crate) fn part_around(self, row: &Row<'_>) -> Self {
+        let (offset, precedes) = (|mark| Boundary::of(mark).offset, is_before(row));
+        let is_passed = |mark: &&'a Mark| {
+            let first = self.row_at(Layout::Scored, offset(mark));
+            first.is_some_and(|(first, _)| precedes(&first) || names_equal(first.name, row.name))
+        };
+        let (passed, ahead) = self.marks.split_at(self.marks.iter().take_while(is_passed).count());
+        let end = ahead.first().map_or(self.rows.len(), offset);
+        Self::flat(&self.rows[passed.last().map(offset).unwrap_or_default()..end])
+    }
+
+    /// Loads the marks, and the rows that they point to, into the CPU cache.
+    #[inline]
+    pub(crate) fn prefetch_marks(self) {
+        let firsts = self.marks.iter().filter_map(|mark| self.rows.get(Boundary::of(mark).offset));
+        core::hint::black_box(firsts.fold(0, |all, byte| all | byte));
+    }
+
+    /// Loads the first and the last row into the CPU cache.
+    #[inline]
+    pub(crate) fn prefetch_ends(self) {
+        core::hint::black_box(
+            self.rows.first().zip(self.rows.last()).map(|(one, other)| one | other),
+        );
+    }
+
+    /// Loads the rows into the CPU cache.
+    #[inline]
+    pub(crate) fn prefetch_rows(self) {
+        prefetch(self.rows);
     }
 
     /// The offset of the first row with this or a higher hash, in a page that is sorted by hash.
@@ -177,6 +205,17 @@ impl<'a> PageView<'a> {
         );
         let start = span.end - rows.rest.len();
         rows.next().map(|row| (row, start..span.end - rows.rest.len()))
+    }
+}
+
+/// Tests whether rows of a sorted set precede `row`. Among equal scores it is faster than [`compare`].
+#[inline(always)]
+fn is_before(row: &Row<'_>) -> impl Fn(&Row<'_>) -> bool {
+    let word = first_word(row.name);
+    move |other| match other.score == row.score {
+        false => other.score < row.score,
+        true if first_word(other.name) != word => first_word(other.name) < word,
+        true => other.name < row.name,
     }
 }
 

@@ -195,21 +195,16 @@ pub(super) fn add<'a>(
 
 /// Replies to a read-only sorted set command, such as ZSCORE, ZRANK, ZCOUNT or ZRANGE.
 fn write_reply(sorted: &View<'_>, command: &SortedSetCommand<'_>, out: &mut Encoder<'_>) {
-    let mut score = |member: &[u8]| match sorted.get(member) {
+    let write_score = |row: Option<Row<'_>>, out: &mut Encoder<'_>| match row {
         Some(row) => out.double(row.score),
         None => out.null(),
     };
     match command {
-        SortedSetCommand::Score { member } => score(member),
+        SortedSetCommand::Score { member } => write_score(sorted.get(member), out),
         SortedSetCommand::Scores { members } => {
-            let sorted = Lookup::new(*sorted, members.len());
             out.array(members.len());
-            for member in members.iter() {
-                match sorted.get(member) {
-                    Some(row) => out.double(row.score),
-                    None => out.null(),
-                }
-            }
+            let sorted = Lookup::new(*sorted, members.len());
+            sorted.for_each(members.iter(), |row| write_score(row, out));
         }
         SortedSetCommand::Rank { member, reversed, with_score } => {
             let Some((rank, score)) = sorted.rank_of(member) else {

@@ -8,7 +8,7 @@ use velodrome_protocol::command::{References, StreamCommand, StreamId};
 
 use super::groups::ConsumerGroup;
 use super::read::StreamQuery;
-use super::{CONSUMER_PENDING, GROUP, PENDING, Stream, entry, name};
+use super::{CONSUMER_PENDING, GROUP, PENDING, Stream, name};
 use crate::{Budget, OverBudget};
 
 /// Longest ID in a reply.
@@ -38,7 +38,7 @@ pub(super) fn charge(
             let mut seen = BTreeSet::new();
             let ids = ids.iter().filter_map(|id| StreamId::parse(id, 0).ok());
             let repeated = ids.filter(|id| !claim.just_id && !seen.insert(*id));
-            charge_entries(repeated.filter_map(|id| stream.view.get(&entry(id))), budget)
+            charge_entries(repeated.filter_map(|id| stream.entry(id)), budget)
         }
         _ => Ok(()),
     }

@@ -24,15 +24,15 @@ const DELETED: i64 = 1;
 const STILL_REFERENCED: i64 = 2;
 
 /// All consumer groups of a stream.
-struct Groups<'a> {
-    stream: &'a Stream<'a>,
+struct Groups<'a, 's> {
+    stream: &'a Stream<'s>,
     names: Vec<Vec<u8>>,
     /// Every group has read up to this ID.
     read_by_all: StreamId,
 }
 
-impl<'a> Groups<'a> {
-    fn of(stream: &'a Stream<'a>) -> Self {
+impl<'a, 's> Groups<'a, 's> {
+    fn of(stream: &'a Stream<'s>) -> Self {
         let last_ids = stream.rows(&[GROUP]).map(|row| ConsumerGroup::read(&row).last);
         let names = stream.rows(&[GROUP]).map(|row| group_of(row.name)).collect();
         Self { stream, names, read_by_all: last_ids.min().unwrap_or(StreamId::MAX) }

@@ -6,7 +6,7 @@ use velodrome_protocol::resp::Encoder;
 
 use super::groups::{ConsumerGroup, PendingEntry, incremented, touch_consumer};
 use super::{
-    CONSUMER_PENDING, PENDING, Stream, entry, id_of, name, with_id, write_entry, write_id,
+    CONSUMER_PENDING, PENDING, Stream, id_of, name, with_id, write_entry, write_id,
     write_id_and_fields,
 };
 use crate::ExecContext;
@@ -40,7 +40,7 @@ impl GroupReader<'_> {
         let ids: Vec<StreamId> = pending.map(|row| id_of(row.name)).collect();
         out.array(ids.len());
         for id in ids {
-            match stream.view.get(&entry(id)) {
+            match stream.entry(id) {
                 Some(row) => write_entry(&row, out),
                 None => {
                     out.array(2);
@@ -125,9 +125,8 @@ impl GroupReader<'_> {
         let mut idle: Vec<_> =
             pending.filter(|(_, it)| now_ms.saturating_sub(it.at_ms) >= idle_ms).collect();
         idle.sort_by_key(|(_, pending)| pending.at_ms);
-        let existing = idle
-            .into_iter()
-            .filter_map(|(id, pending)| Some((stream.view.get(&entry(id))?, pending)));
+        let existing =
+            idle.into_iter().filter_map(|(id, pending)| Some((stream.entry(id)?, pending)));
         existing.take(self.count_max).collect()
     }
 }

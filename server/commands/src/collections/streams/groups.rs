@@ -10,8 +10,8 @@ use velodrome_protocol::command::{
 use velodrome_protocol::resp::Encoder;
 
 use super::{
-    CONSUMER, CONSUMER_PENDING, GROUP, Meta, PENDING, Stream, entry, error_name, id_at, id_of,
-    name, number, numbers, with_id, write_entry, write_id,
+    CONSUMER, CONSUMER_PENDING, GROUP, Meta, PENDING, Stream, error_name, id_at, id_of, name,
+    number, numbers, with_id, write_entry, write_id,
 };
 use crate::ExecContext;
 
@@ -112,7 +112,7 @@ impl<'a> PendingEntry<'a> {
 
     /// Looks up an ID in a consumer group's pending entries list (PEL).
     pub(super) fn of(stream: &Stream<'a>, group: &[u8], id: StreamId) -> Option<Self> {
-        stream.view.get(&with_id(name(PENDING, &[group]), id)).map(|row| Self::read(&row))
+        stream.pending(group, id).map(|row| Self::read(&row))
     }
 
     /// Adds edits that write this entry to the PELs of its group and its consumer, in place of `old`.
@@ -282,8 +282,8 @@ pub(super) fn edits(
 }
 
 /// Claims entries for a consumer.
-struct Claimer<'a> {
-    stream: &'a Stream<'a>,
+struct Claimer<'a, 's> {
+    stream: &'a Stream<'s>,
     group: &'a [u8],
     consumer: &'a [u8],
     claim: &'a Claim,
@@ -292,7 +292,7 @@ struct Claimer<'a> {
     last: BTreeMap<StreamId, PendingEntry<'a>>,
 }
 
-impl Claimer<'_> {
+impl Claimer<'_, '_> {
     /// Claims an entry. Returns false if it was pending but has been deleted, and `None` if it is
     /// not claimed.
     fn claim_entry(&mut self, id: StreamId, edits: &mut Edits) -> Option<bool> {
@@ -330,7 +330,7 @@ impl Claimer<'_> {
 fn write_claimed(stream: &Stream<'_>, claimed: &[StreamId], claim: &Claim, out: &mut Encoder<'_>) {
     out.array(claimed.len());
     for id in claimed {
-        match stream.view.get(&entry(*id)) {
+        match stream.entry(*id) {
             Some(row) if !claim.just_id => write_entry(&row, out),
             _ => write_id(*id, out),
         }

@@ -33,7 +33,7 @@ use std::cell::OnceCell;
 use std::ops::Range;
 
 use velodrome_collections::steps::complete;
-use velodrome_collections::{Edits, Kind, Row, Rows, View, encode_strings};
+use velodrome_collections::{Edits, Kind, Row, Rows, StreamCursor, View, encode_strings};
 use velodrome_engine::{Engine, Key};
 use velodrome_protocol::command::{NewId, StreamCommand, StreamId, Trim};
 use velodrome_protocol::resp::{Args, Encoder};
@@ -92,8 +92,11 @@ fn with_id(mut name: Vec<u8>, id: StreamId) -> Vec<u8> {
 }
 
 /// The name of the row that stores the stream entry with this ID.
-fn entry(id: StreamId) -> Vec<u8> {
-    with_id(name(ENTRY, &[]), id)
+fn entry(id: StreamId) -> [u8; 17] {
+    let mut name = [ENTRY; 17];
+    name[1..9].copy_from_slice(&id.ms.to_be_bytes());
+    name[9..].copy_from_slice(&id.seq.to_be_bytes());
+    name
 }
 
 /// The big-endian 64-bit word at `index`; 0 if `bytes` is too short.
@@ -156,6 +159,8 @@ struct Stream<'a> {
     /// The ranks of the entries, and the first ID. XREADGROUP needs both for each entry.
     entries: OnceCell<Range<u64>>,
     first_id: OnceCell<StreamId>,
+    entry_cursor: StreamCursor<'a>,
+    pending_cursor: StreamCursor<'a>,
 }
 
 impl<'a> Stream<'a> {
@@ -164,7 +169,14 @@ impl<'a> Stream<'a> {
             view.rows().next().filter(|row| row.name == [META]).map_or(&b""[..], |row| row.value);
         let meta =
             Meta { last: id_at(value, 0), added: number(value, 2), max_deleted: id_at(value, 3) };
-        Self { view, meta, entries: OnceCell::new(), first_id: OnceCell::new() }
+        Self {
+            view,
+            meta,
+            entries: OnceCell::new(),
+            first_id: OnceCell::new(),
+            entry_cursor: StreamCursor::default(),
+            pending_cursor: StreamCursor::default(),
+        }
     }
 
     fn exists(&self) -> bool {
@@ -227,7 +239,17 @@ impl<'a> Stream<'a> {
     }
 
     fn has(&self, id: StreamId) -> bool {
-        self.view.get(&entry(id)).is_some()
+        self.entry(id).is_some()
+    }
+
+    /// The row of an entry.
+    fn entry(&self, id: StreamId) -> Option<Row<'a>> {
+        self.entry_cursor.get(&self.view, &entry(id))
+    }
+
+    /// The row of an entry in a group's pending entries list.
+    fn pending(&self, group: &[u8], id: StreamId) -> Option<Row<'a>> {
+        self.pending_cursor.get(&self.view, &with_id(name(PENDING, &[group]), id))
     }
 
     /// The id of the first entry, or of the last one.
@@ -509,8 +531,7 @@ pub(super) fn ranks_between(
 
 /// The ranks of the entries from `start` to `end`, inclusive.
 fn between(view: &View<'_>, start: StreamId, end: StreamId) -> Range<u64> {
-    let mut after_end = entry(end);
-    after_end.push(0);
+    let after_end = [&entry(end)[..], &[0]].concat();
     let (start, end) = (view.rank(0.0, &entry(start)), view.rank(0.0, &after_end));
     start..end.max(start)
 }
