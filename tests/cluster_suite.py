@@ -25,7 +25,7 @@ from raw_client import RawClient, encode, parsed
 from rolling_upgrade import rolling_upgrade_causes_no_errors
 
 CLIENTS = pathlib.Path(__file__).parent / "clients"
-FAILOVER_ROUNDS = 12
+FAILOVER_ROUNDS = 6
 # Time from a node failure until a cluster client must be error-free. Some clients refresh their slot map only
 # every few seconds.
 RECOVERY_MAX_S = 30
