@@ -2,8 +2,6 @@
 //!
 //! Only the record's single-shard rows are inputs. Its rows for two shards check the model.
 
-use std::path::Path;
-
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 use serde_json::Value;
@@ -11,7 +9,8 @@ use serde_json::Value;
 use super::machine::{Costs, Counts};
 use super::{Popularity, Run, WORKLOADS, pipeline};
 
-const RECORDS: &str = "../bench/records/intel-xeon-2cpu-linux-7.3";
+/// A record of `velodrome-bench scale`.
+const RECORD: &str = include_str!("calibration.json");
 /// The record's `--connections-per-core`.
 const CLIENTS_PER_SHARD: usize = 25;
 /// A forwarded request is copied, and decoded by both shards. In a profile of two shards, that takes
@@ -37,18 +36,10 @@ struct Measured {
     generator_ns: f64,
 }
 
-/// The record of `velodrome-bench scale`, whose name begins with its date and commit.
-fn record() -> Value {
-    let files = std::fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join(RECORDS)).unwrap();
-    let mut paths = files.map(|file| file.unwrap().path());
-    let path = paths.find(|path| path.to_string_lossy().ends_with("-scale.json")).unwrap();
-    serde_json::from_slice(&std::fs::read(path).unwrap()).unwrap()
-}
-
 fn measured(workload: &str, cores: u32) -> Measured {
     let (title, depth) = ROWS[WORKLOADS.iter().position(|it| *it == workload).unwrap()];
     let (depth, cores) = (f64::from(depth), f64::from(cores));
-    let record = record();
+    let record: Value = serde_json::from_str(RECORD).unwrap();
     let table =
         record["tables"].as_array().unwrap().iter().find(|it| it["title"] == title).unwrap();
     let is_wanted = |row: &&Value| row[0] == depth && row[1] == cores && row[2] == "velodrome";
