@@ -16,6 +16,8 @@ pub const SHORT_ROWS_MAX: usize = 2048;
 pub const ROWS_PER_STEP: usize = 256;
 /// Rows that [`sort_by`] sorts at once, before it merges them.
 const RUN_LEN: usize = 512;
+/// A few memory pages of numbers.
+const ZEROES_PER_STEP: usize = 4096;
 
 /// Runs work that waits for nothing but its own pauses.
 #[inline]
@@ -59,6 +61,16 @@ pub async fn for_each<T>(
         Ok::<(), Infallible>(())
     };
     let Ok(()) = try_for_each(total_len, items, visit).await;
+}
+
+/// Like `vec![0; len]`, whose page faults would all be in one step.
+pub async fn zeroed<T: Copy + Default>(len: usize) -> Vec<T> {
+    let mut zeroes = Vec::with_capacity(len);
+    while zeroes.len() < len {
+        pause_if_long(len).await;
+        zeroes.resize(len.min(zeroes.len() + ZEROES_PER_STEP), T::default());
+    }
+    zeroes
 }
 
 /// A stable sort.
@@ -131,6 +143,18 @@ mod tests {
             };
             assert_eq!(largest_step(for_each(len, 0..len, visit), &count), step_len);
             assert!(visited.into_iter().eq(0..len));
+        }
+    }
+
+    #[test]
+    fn many_zeroes_are_written_in_steps() {
+        for (len, pauses) in [(0, 0), (SHORT_ROWS_MAX, 0), (2 * ZEROES_PER_STEP + 1, 3)] {
+            let (mut work, mut polls) = (pin!(zeroed::<u32>(len)), 0);
+            let zeroes = complete(poll_fn(|context| {
+                polls += 1;
+                work.as_mut().poll(context)
+            }));
+            assert_eq!((zeroes, polls), (vec![0; len], pauses + 1));
         }
     }
 

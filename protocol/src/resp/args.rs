@@ -144,9 +144,9 @@ impl ArgBuf {
 /// A view of a request's arguments, or of a subrange.
 #[derive(Clone, Copy)]
 pub struct Args<'a> {
-    bytes: &'a [u8],
-    unescaped: &'a [u8],
-    spans: &'a [Span],
+    pub(super) bytes: &'a [u8],
+    pub(super) unescaped: &'a [u8],
+    pub(super) spans: &'a [Span],
 }
 
 impl<'a> Args<'a> {

@@ -10,6 +10,7 @@ mod inline;
 mod limits;
 mod number;
 mod request;
+mod shared_spans;
 
 pub use args::{ArgBuf, Args, Span};
 pub use argument_buffer::{ArgumentBuffer, ArgumentRange};
@@ -26,3 +27,4 @@ pub use limits::{
 pub(crate) use number::parse_f64_saturating;
 pub use number::{parse_f64, parse_i64};
 pub use request::{Parsed, RequestParser};
+pub use shared_spans::SharedSpans;

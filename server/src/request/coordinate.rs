@@ -70,7 +70,9 @@ impl Shard {
 
     /// The work of a transaction that is the current request.
     pub(super) fn work_of(&self, spec: &'static Spec, args: Args<'_>) -> Work {
-        Work::Command { spec, args: Arguments::of(args, self.store.engine.offered()) }
+        let (request, parsed) =
+            (self.store.engine.offered(), self.batch_buffers.shared_arguments());
+        Work::Command { spec, args: Arguments::of(args, request, parsed) }
     }
 
     /// Runs a job that has no connection here.

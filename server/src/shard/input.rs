@@ -143,7 +143,10 @@ impl Shard {
                 break;
             }
             budget -= requests.len();
-            commands += self.execute(inputs, &arguments, &requests, wire);
+            let shared = self.batch_buffers.share_if_many(&mut arguments);
+            commands +=
+                self.execute(inputs, shared.as_deref().unwrap_or(&arguments), &requests, wire);
+            self.batch_buffers.end_sharing();
             if is_full(&requests, batch_max) {
                 self.env.budget.check_time(wire.now_ns());
             }

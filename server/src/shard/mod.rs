@@ -66,7 +66,7 @@ pub(crate) struct Shard {
     pub(crate) loans: Loans,
     pub(crate) worker: Worker,
     pub(crate) client_memory: ClientMemory,
-    batch_buffers: BatchBuffers,
+    pub(crate) batch_buffers: BatchBuffers,
 }
 
 impl Shard {

@@ -1,10 +1,13 @@
 //! A batch of requests between parsing and execution.
 
+use std::rc::Rc;
+
 use velodrome_engine::Key;
 use velodrome_protocol::command::{Spec, flags};
 use velodrome_protocol::memcached::Framing;
 use velodrome_protocol::resp::{ArgBuf, Args, ProtocolError};
 
+use crate::limits::COPIED_ARGUMENTS_MAX;
 use crate::mail::batch::TakenRun;
 
 /// Where a request is in the input of a turn.
@@ -59,11 +62,32 @@ impl<'a> PreparedRequest<'a> {
 #[derive(Debug, Default)]
 pub(crate) struct BatchBuffers {
     pub(super) arguments: ArgBuf,
+    /// The arguments of the running batch, if there are very many.
+    shared_arguments: Option<Rc<ArgBuf>>,
     pub(super) requests: Vec<ParsedRequest>,
     pub(super) prepared: Vec<PreparedRequest<'static>>,
     /// Requests from other shards, and their keys.
     pub(crate) runs: Vec<TakenRun>,
     pub(crate) keys: Vec<Option<Key<'static>>>,
+}
+
+impl BatchBuffers {
+    /// Takes the arguments of a batch if there are very many, so that a transaction can keep them
+    /// without a copy. That lasts until [`BatchBuffers::end_sharing`].
+    #[inline]
+    pub(super) fn share_if_many(&mut self, arguments: &mut ArgBuf) -> Option<Rc<ArgBuf>> {
+        (arguments.len() > COPIED_ARGUMENTS_MAX)
+            .then(|| Rc::clone(self.shared_arguments.insert(Rc::new(std::mem::take(arguments)))))
+    }
+
+    #[inline]
+    pub(super) fn end_sharing(&mut self) {
+        self.shared_arguments = None;
+    }
+
+    pub(crate) fn shared_arguments(&self) -> Option<&Rc<ArgBuf>> {
+        self.shared_arguments.as_ref()
+    }
 }
 
 /// Reuses a vector's allocation for the next batch, because a fresh one would not be in the CPU

@@ -1,7 +1,9 @@
 //! The arguments of a transaction's command, which outlive the turn that received them.
 
+use std::rc::Rc;
+
 use velodrome_engine::LargeRequest;
-use velodrome_protocol::resp::{Args, ArgumentBuffer, ArgumentRange};
+use velodrome_protocol::resp::{ArgBuf, Args, ArgumentBuffer, SharedSpans};
 
 use crate::limits::COPIED_ARGUMENTS_MAX;
 
@@ -12,8 +14,7 @@ pub(crate) enum Arguments {
     /// Still in the buffer that received them, because copying so many would stall the shard.
     InPlace {
         request: LargeRequest,
-        spans: ArgumentBuffer,
-        range: ArgumentRange,
+        spans: SharedSpans,
     },
 }
 
@@ -23,12 +24,16 @@ impl Arguments {
     }
 
     /// Keeps very many arguments in place if they are within `request`, and copies all others.
-    pub(crate) fn of(args: Args<'_>, request: Option<LargeRequest>) -> Self {
-        let mut spans = ArgumentBuffer::default();
+    /// `parsed` may have their spans.
+    pub(crate) fn of(
+        args: Args<'_>,
+        request: Option<LargeRequest>,
+        parsed: Option<&Rc<ArgBuf>>,
+    ) -> Self {
         if let Some(request) = request.filter(|_| args.len() > COPIED_ARGUMENTS_MAX)
-            && let Some(range) = spans.push_within(args, request.as_bytes())
+            && let Some(spans) = SharedSpans::new(args, request.as_bytes(), parsed)
         {
-            return Self::InPlace { request, spans, range };
+            return Self::InPlace { request, spans };
         }
         Self::copied(args)
     }
@@ -36,7 +41,7 @@ impl Arguments {
     pub(crate) fn all(&self) -> Args<'_> {
         match self {
             Self::Copied(buffer) => buffer.all(),
-            Self::InPlace { request, spans, range } => spans.get_within(*range, request.as_bytes()),
+            Self::InPlace { request, spans } => spans.args(request.as_bytes()),
         }
     }
 

@@ -84,7 +84,8 @@ pub(super) async fn write_values(
     let pieces = deal(attempt, keys, Mode::Shared).await?;
     let found = read_values(attempt, keys, pieces).await;
     // A piece has its keys in the order of the command, so each key takes its piece's next value.
-    let (mut piece_of, mut unwritten) = (vec![0_u32; keys.len()], Vec::with_capacity(found.len()));
+    let mut piece_of: Vec<u32> = steps::zeroed(keys.len()).await;
+    let mut unwritten = Vec::with_capacity(found.len());
     for (at, Values { indices, bytes, .. }) in (0..).zip(&found) {
         steps::pause_if_long(keys.len()).await;
         // A key that a cluster cannot serve fails alone.

@@ -76,7 +76,7 @@ impl Job {
                 {
                     // This turn has already made a pass over the arguments.
                     steps::pause_if_long(keys.len()).await;
-                    if let Some((filter, keys)) = KeyFilter::for_command(&command) {
+                    if let Some((filter, keys)) = KeyFilter::for_command(&command).await {
                         return Declared::of_many_keys(filter, keys, mode_of(spec)).await;
                     }
                 }

@@ -6,6 +6,7 @@
 use std::hash::BuildHasher;
 
 use foldhash::quality::FixedState;
+use velodrome_collections::steps;
 use velodrome_protocol::command::{Command, Keys, Route, Spec, flags};
 
 /// Bits set per key. With one word per key, the false-positive rate is 1 in 20,000.
@@ -21,9 +22,9 @@ pub struct KeyFilter {
 impl KeyFilter {
     /// An empty filter for MGET, MSET, DEL, EXISTS or TOUCH, and the keys that must be inserted.
     /// `None` for other commands.
-    pub fn for_command<'a>(command: &Command<'a>) -> Option<(Self, Keys<'a>)> {
+    pub async fn for_command<'a>(command: &Command<'a>) -> Option<(Self, Keys<'a>)> {
         let (keys, read_only) = plain_keys(command)?;
-        Some((Self { words: vec![0; keys.len()], read_only }, keys))
+        Some((Self { words: steps::zeroed(keys.len()).await, read_only }, keys))
     }
 
     /// Adds one of the command's keys.
@@ -91,8 +92,8 @@ pub(crate) mod tests {
     /// The filter of a DEL of these keys.
     pub(crate) fn filter_of(keys: &[impl AsRef<[u8]>]) -> KeyFilter {
         with_args(keys, |args| {
-            let (mut filter, keys) =
-                KeyFilter::for_command(&Command::Del { keys: Keys::plain(args) }).unwrap();
+            let command = Command::Del { keys: Keys::plain(args) };
+            let (mut filter, keys) = steps::complete(KeyFilter::for_command(&command)).unwrap();
             keys.iter().for_each(|(key, _)| filter.insert(key));
             filter
         })
