@@ -10,6 +10,7 @@
 //! ```
 
 mod dense;
+mod union;
 
 use std::cmp::Reverse;
 use std::ops::Range;
@@ -19,6 +20,7 @@ use velodrome_engine::{Engine, EngineError, ExpiryUpdate, Key, Write};
 use velodrome_protocol::command::Keys;
 use velodrome_protocol::resp::{Args, Encoder};
 
+use self::union::Union;
 use crate::get::read;
 use crate::patch::with_default_ttl;
 use crate::simd::vectorised;
@@ -476,21 +478,21 @@ pub(crate) async fn merge(
     out: &mut Encoder<'_>,
 ) -> Result<(), Failure> {
     let sources = KeyCounts::of(keys.iter().map(|(key, _)| key));
-    let (mut merged, mut first) = (Registers::new(), None);
+    let (mut merged, mut first) = (Union::default(), None);
     let add = |item: Option<ItemTransfer>| {
-        merged.merge(Encoded::of_item(item.as_ref())?)?;
+        merged.add(Encoded::of_item(item.as_ref())?)?;
         first.get_or_insert(item);
         Ok(())
     };
     keyspace.fetch_each(sources.distinct().iter().map(|(key, _)| *key), add).await?;
     if !stores {
-        out.integer(Histogram::of_values(&merged.values).cardinality());
+        out.integer(Histogram::of_values(&merged.into_registers().values).cardinality());
         return Ok(());
     }
     // The first key is the destination, which keeps its TTL.
     let item = match first.flatten() {
-        Some(destination) => destination.with_value(merged.write()),
-        None => ItemTransfer::new_string(merged.write(), &keyspace.context()),
+        Some(destination) => destination.with_value(merged.into_bytes()),
+        None => ItemTransfer::new_string(merged.into_bytes(), &keyspace.context()),
     };
     keyspace.apply_one(keys.key(0), Action::Put(item)).await?;
     out.ok();
