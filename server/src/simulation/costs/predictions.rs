@@ -9,13 +9,16 @@ use serde_json::Value;
 use super::machine::{Costs, Counts};
 use super::{Popularity, Run, WORKLOADS, pipeline};
 
-/// A record of `velodrome-bench scale`.
-const RECORD: &str = include_str!("calibration.json");
+/// Has the record of `velodrome-bench scale` that PERFORMANCE.md shows.
+const RECORDS: &str =
+    concat!(env!("CARGO_MANIFEST_DIR"), "/../bench/records/intel-xeon-2cpu-linux-7.3");
 /// The record's `--connections-per-core`.
 const CLIENTS_PER_SHARD: usize = 25;
-/// A forwarded request is copied, and decoded by both shards. In a profile of two shards, that takes
-/// 1 µs for a script call of 130 bytes.
+/// A forwarded request is copied, and decoded by both shards.
 const FORWARDED_BYTE_NS: u64 = 6;
+/// A forwarded script is also placed and timed by both. With its bytes, that takes 3.2 µs in a
+/// profile of two shards.
+const FORWARDED_SCRIPT_NS: u64 = 2_400;
 /// For each of the workloads: its table in the record, and its pipeline depth.
 const ROWS: [(&str, u32); WORKLOADS.len()] = [
     ("get", 1),
@@ -36,10 +39,16 @@ struct Measured {
     generator_ns: f64,
 }
 
+fn scale_record() -> Value {
+    let mut paths = std::fs::read_dir(RECORDS).unwrap().map(|entry| entry.unwrap().path());
+    let path = paths.find(|path| path.to_string_lossy().ends_with("-scale.json")).unwrap();
+    serde_json::from_slice(&std::fs::read(path).unwrap()).unwrap()
+}
+
 fn measured(workload: &str, cores: u32) -> Measured {
     let (title, depth) = ROWS[WORKLOADS.iter().position(|it| *it == workload).unwrap()];
     let (depth, cores) = (f64::from(depth), f64::from(cores));
-    let record: Value = serde_json::from_str(RECORD).unwrap();
+    let record = scale_record();
     let table =
         record["tables"].as_array().unwrap().iter().find(|it| it["title"] == title).unwrap();
     let is_wanted = |row: &&Value| row[0] == depth && row[1] == cores && row[2] == "velodrome";
@@ -63,15 +72,16 @@ fn calibrated(workload: &'static str) -> Costs {
     let Counts { pipelines, commands, .. } = Run::saturated(workload, 1).counts();
     let commands_ns = (measured(workload, 1).server_ns - socket_ns) * pipelines as f64;
     let command_ns = (commands_ns / commands as f64) as u64;
-    let forward_ns = Costs::NOMINAL.forward_ns + FORWARDED_BYTE_NS * forwarded_len(workload);
+    let forward_ns = forward_ns(workload);
     Costs { socket_ns: socket_ns as u64, command_ns, forward_ns, generator_ns: None }
 }
 
-/// The length of a request, or of one key's part of it.
-fn forwarded_len(workload: &str) -> u64 {
+/// What it costs to forward a request, or one key's part of it.
+fn forward_ns(workload: &str) -> u64 {
     let request = &pipeline(workload, Popularity::Uniform, &mut SmallRng::seed_from_u64(1))[0];
     let parts = if request.starts_with("MGET") { request.matches(' ').count() } else { 1 };
-    (request.len() / parts) as u64
+    let script_ns = if request.starts_with("EVAL") { FORWARDED_SCRIPT_NS } else { 0 };
+    Costs::NOMINAL.forward_ns + FORWARDED_BYTE_NS * (request.len() / parts) as u64 + script_ns
 }
 
 fn pipelines_per_s(run: Run) -> f64 {
