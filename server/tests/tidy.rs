@@ -38,7 +38,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("server/storage", "engine process"),
     ("server/sync", ""),
     ("server/tls", "config"),
-    ("server/transactions", "access data engine protocol ring scripts"),
+    ("server/transactions", "access collections data engine protocol ring scripts"),
     ("tests/launcher", "net"),
     ("tuning", ""),
 ];
