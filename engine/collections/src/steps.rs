@@ -16,7 +16,7 @@ pub const SHORT_ROWS_MAX: usize = 2048;
 pub const ROWS_PER_STEP: usize = 256;
 /// Rows that [`sort_by`] sorts at once, before it merges them.
 const RUN_LEN: usize = 512;
-/// A few memory pages of numbers.
+/// Elements that `zeroed` writes between two pauses: a few page faults.
 const ZEROES_PER_STEP: usize = 4096;
 
 /// Runs work that waits for nothing but its own pauses.
@@ -63,7 +63,7 @@ pub async fn for_each<T>(
     let Ok(()) = try_for_each(total_len, items, visit).await;
 }
 
-/// Like `vec![0; len]`, whose page faults would all be in one step.
+/// Like `vec![0; len]`, but spreads the page faults over several steps.
 pub async fn zeroed<T: Copy + Default>(len: usize) -> Vec<T> {
     let mut zeroes = Vec::with_capacity(len);
     while zeroes.len() < len {

@@ -24,7 +24,7 @@ impl Arguments {
     }
 
     /// Keeps very many arguments in place if they are within `request`, and copies all others.
-    /// `parsed` may have their spans.
+    /// If their spans are in `parsed`, the batch's buffer, those are not copied either.
     pub(crate) fn of(
         args: Args<'_>,
         request: Option<LargeRequest>,

@@ -15,9 +15,9 @@ const BLOCK_WORDS: usize = 48;
 /// The highest value of each register so far.
 #[derive(Default)]
 pub(super) struct Union {
-    /// That of the dense sources, as a whole string.
+    /// The union of the dense sources, with its header.
     dense: Option<Vec<u8>>,
-    /// That of the sparse sources.
+    /// The union of the sparse sources.
     sparse: Option<Registers>,
 }
 

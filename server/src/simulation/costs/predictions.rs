@@ -9,7 +9,7 @@ use serde_json::Value;
 use super::machine::{Costs, Counts};
 use super::{Popularity, Run, WORKLOADS, pipeline};
 
-/// Has the record of `velodrome-bench scale` that PERFORMANCE.md shows.
+/// The directory with the `velodrome-bench scale` record that PERFORMANCE.md shows.
 const RECORDS: &str =
     concat!(env!("CARGO_MANIFEST_DIR"), "/../bench/records/intel-xeon-2cpu-linux-7.3");
 /// The record's `--connections-per-core`.
