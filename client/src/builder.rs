@@ -45,8 +45,10 @@ impl Builder {
         self
     }
 
-    /// How long a caller waits for a value to be loaded from the source, by itself or by another
-    /// caller. The default is 10 s.
+    /// How long one load from the source may take. The default is 10 s.
+    ///
+    /// A caller waits this long for another process's load. If that one dies or times out, a second
+    /// load starts, so a call can take twice as long.
     pub fn load_timeout(mut self, load_timeout: Duration) -> Self {
         self.settings.load_timeout = load_timeout;
         self

@@ -2,7 +2,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use redis::RedisError;
+use redis::{ErrorKind, RedisError, ServerErrorKind};
 
 /// An arbitrary application error.
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
@@ -44,6 +44,28 @@ impl Error {
     pub(crate) fn source(error: impl Into<BoxError>) -> Self {
         Self::Source(error.into().into())
     }
+
+    /// Whether the cache has replied, with an error.
+    pub(crate) fn is_reply(&self) -> bool {
+        matches!(self, Self::Cache(error) if is_error_reply(error))
+    }
+
+    /// Whether the cache has rejected the command itself, so that repeating it is futile.
+    pub(crate) fn is_permanent(&self) -> bool {
+        let Self::Cache(error) = self else { return false };
+        let is_overloaded = error.detail().is_some_and(|it| it.contains("max number of clients"));
+        let kinds = [ServerErrorKind::NoPerm, ServerErrorKind::ResponseError];
+        kinds.map(ErrorKind::Server).contains(&error.kind()) && !is_overloaded
+    }
+}
+
+/// Whether the error is an error reply from the server, as opposed to a connection failure.
+pub(crate) fn is_error_reply(error: &RedisError) -> bool {
+    matches!(error.kind(), ErrorKind::Server(_) | ErrorKind::Extension)
+}
+
+pub(crate) fn is_moved(error: &RedisError) -> bool {
+    error.kind() == ErrorKind::Server(ServerErrorKind::Moved)
 }
 
 impl fmt::Display for Error {

@@ -3,7 +3,6 @@
 use std::collections::HashMap;
 use std::collections::hash_map::Entry as MapEntry;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
 
 use tokio::sync::watch;
 
@@ -25,7 +24,6 @@ impl Flights {
     pub(crate) fn join(
         &self,
         key: &str,
-        timeout: Duration,
         load: impl Future<Output = Outcome> + Send + 'static,
     ) -> Flight {
         let (sender, receiver) = watch::channel(None);
@@ -39,8 +37,7 @@ impl Flights {
         let guard =
             FlightGuard { flights: self.clone(), key: key.to_owned(), flight: flight.clone() };
         tokio::spawn(async move {
-            let outcome = tokio::time::timeout(timeout, load).await;
-            sender.send_replace(Some(outcome.unwrap_or(Err(Error::Slow(timeout)))));
+            sender.send_replace(Some(load.await));
             drop(guard);
         });
         flight
@@ -80,6 +77,8 @@ impl Drop for FlightGuard {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     #[test]
@@ -91,7 +90,7 @@ mod tests {
         std::thread::spawn(move || {
             let _runtime = handle.enter();
             let flights = Flights::default();
-            flights.join("k", Duration::from_secs(1), std::future::pending());
+            flights.join("k", std::future::pending());
             sender.send(flights.0.lock().unwrap().len())
         });
         assert_eq!(done.recv_timeout(Duration::from_secs(10)), Ok(0), "deadlock");

@@ -18,7 +18,7 @@ struct Item {
 }
 
 impl Memory {
-    /// Emulates `GET`, `SET` (with `NX`, `GET`, `PX`, `IFDEQ`), `DEL` and `DELEX`.
+    /// Emulates `GET`, `SET` (with `NX`, `GET`, `PX`, `KEEPTTL`, `IFDEQ`), `DEL` and `DELEX`.
     pub(crate) fn run(&self, command: &Cmd) -> Value {
         let words: Vec<&[u8]> = command
             .args_iter()
@@ -48,8 +48,10 @@ impl Memory {
             b"SET" => {
                 if condition_holds {
                     let ttl_ms = at("PX").map(|at| text(at).parse().expect("PX is a number"));
-                    let expires_at =
-                        ttl_ms.and_then(|ms| Instant::now().checked_add(Duration::from_millis(ms)));
+                    let expires_at = match ttl_ms {
+                        Some(ms) => Instant::now().checked_add(Duration::from_millis(ms)),
+                        None => at("KEEPTTL").and(expires_at),
+                    };
                     items.insert(key.to_vec(), Item { value: words[2].to_vec(), expires_at });
                 }
                 match at("GET") {

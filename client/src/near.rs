@@ -3,8 +3,9 @@
 //!
 //! **An invalidated value is never stored.** A value and its invalidation arrive in that order on
 //! one connection, but the task awaiting the value may run after the invalidation has been
-//! processed. So each reader inserts a token before it sends its request. An invalidation removes
-//! the token, and a value is stored only if its reader's token is still there.
+//! processed. So a reader inserts a token before it sends its request, or shares that of an
+//! overlapping read. An invalidation removes the token, and a value is stored only if its reader's
+//! token is still there.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -33,7 +34,7 @@ struct Entries {
 }
 
 enum EntryState {
-    /// A read is in flight; contains the token of the latest reader.
+    /// Reads are in flight; contains their token.
     Pending(u64),
     Cached {
         entry: Arc<Entry>,
@@ -56,11 +57,17 @@ impl NearCache {
         }
     }
 
-    /// Inserts a token for a read that is about to be sent.
-    pub(crate) fn begin_read(&self, key: &str) -> u64 {
+    /// Returns the token for a read that is about to be sent.
+    pub(crate) fn begin_read(&self, key: &str, now: Instant) -> u64 {
         let mut entries = self.lock();
         entries.reads += 1;
         let token = entries.reads;
+        match entries.by_key.peek(key) {
+            // A new token would void the earlier reads, and those of a hot key always overlap.
+            Some(EntryState::Pending(shared)) => return *shared,
+            Some(EntryState::Cached { expires_at, .. }) if now < *expires_at => return token,
+            _ => {}
+        }
         entries.put(key, EntryState::Pending(token));
         token
     }
@@ -68,7 +75,7 @@ impl NearCache {
     /// Stores the result of a read, unless the key was invalidated since `begin_read`.
     pub(crate) fn finish_read(&self, key: &str, token: u64, entry: &Arc<Entry>, now: Instant) {
         let mut entries = self.lock();
-        if matches!(entries.by_key.peek(key), Some(EntryState::Pending(last)) if *last == token) {
+        if matches!(entries.by_key.peek(key), Some(EntryState::Pending(it)) if *it == token) {
             entries.put(
                 key,
                 EntryState::Cached { entry: Arc::clone(entry), expires_at: now + AGE_MAX },
@@ -113,7 +120,12 @@ impl NearCache {
 impl Entries {
     /// Inserts or replaces an entry, then evicts in LRU order until the near cache fits its limit.
     fn put(&mut self, key: &str, state: EntryState) {
-        self.bytes += entry_bytes(key, &state);
+        let bytes = entry_bytes(key, &state);
+        if bytes > self.bytes_max {
+            // It would evict all other entries, and then itself.
+            return self.remove(key);
+        }
+        self.bytes += bytes;
         if let Some((key, old)) = self.by_key.push(key.to_owned(), state) {
             self.bytes -= entry_bytes(&key, &old);
         }
@@ -162,7 +174,7 @@ mod tests {
         let near = NearCache::new(10_000);
         let now = Instant::now();
         let read = |key: &str, meanwhile: &dyn Fn()| {
-            let token = near.begin_read(key);
+            let token = near.begin_read(key, now);
             meanwhile();
             near.finish_read(key, token, &entry(1), now);
             near.get(key, now).is_some()
@@ -175,9 +187,32 @@ mod tests {
         assert!(!read("a", &|| near.handle_push(&flushed)));
         let lost = PushInfo { kind: PushKind::Disconnection, data: Vec::new() };
         assert!(!read("a", &|| near.handle_push(&lost)));
-        // With concurrent readers, the latest one stores its value.
         assert!(read("a", &|| assert!(read("a", &|| {}))));
         assert!(near.get("a", now + AGE_MAX).is_none(), "entries expire after AGE_MAX");
+    }
+
+    #[test]
+    fn a_key_is_stored_while_its_reads_overlap() {
+        let (near, now) = (NearCache::new(10_000), Instant::now());
+        let (first, _second) = (near.begin_read("a", now), near.begin_read("a", now));
+        near.finish_read("a", first, &entry(1), now);
+        let third = near.begin_read("a", now);
+        assert!(near.get("a", now).is_some(), "a late reader does not evict it");
+        near.invalidate("a");
+        near.begin_read("a", now);
+        for token in [first, third] {
+            near.finish_read("a", token, &entry(1), now);
+            assert!(near.get("a", now).is_none(), "the read began before the invalidation");
+        }
+    }
+
+    #[test]
+    fn an_oversized_value_evicts_nothing() {
+        let (near, now) = (NearCache::new(10_000), Instant::now());
+        for (key, len) in [("small", 1), ("large", 10_000)] {
+            near.finish_read(key, near.begin_read(key, now), &entry(len), now);
+        }
+        assert!(near.get("small", now).is_some() && near.get("large", now).is_none());
     }
 
     #[test]
@@ -186,7 +221,7 @@ mod tests {
         let now = Instant::now();
         for i in 0..1000 {
             let key = format!("{}", i % 100);
-            let token = near.begin_read(&key);
+            let token = near.begin_read(&key, now);
             near.finish_read(&key, token, &entry(i), now);
             let entries = near.lock();
             let sum: usize =

@@ -1,49 +1,41 @@
-//! The connection pool: discovers nodes from a seed address, multiplexes all callers over a few
-//! connections, and reconnects.
+//! The connection pool: multiplexes the client's own commands over a few connections, and
+//! reconnects.
 //!
-//! This crate sends only idempotent commands, so a command is retried if its connection breaks.
+//! These commands are idempotent, so one is retried if its connection breaks.
 
-use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
-use redis::aio::{ConnectionLike, MultiplexedConnection};
-use redis::cluster::ClusterClientBuilder;
-use redis::cluster_async::ClusterConnection;
-use redis::{
-    AsyncConnectionConfig, Client, Cmd, ConnectionAddr, ConnectionInfo, ErrorKind, Pipeline,
-    ProtocolVersion, PushInfo, RedisError, RedisFuture, RedisResult, Value, cmd,
-};
+use redis::{AsyncConnectionConfig, Cmd, PushInfo, RedisResult, Value, cmd};
 
-use crate::address;
-use crate::builder::Settings;
-use crate::error::Error;
+use crate::error::{Error, is_error_reply, is_moved};
 use crate::near::NearCache;
+use crate::nodes::{Contact, Nodes, Transport};
 
 /// Consecutive failures that open the circuit breaker.
 const FAILURES_MAX: u32 = 3;
 /// How long the circuit breaker stays open before it lets one probe through.
 const BREAKER_OPEN_DURATION: Duration = Duration::from_secs(1);
-/// Retry interval of the cluster client while no node serves a slot.
-const CLUSTER_WAIT_MS: u64 = 50;
+/// How often a connection through a seed checks whether it can reach all nodes directly.
+const PROBE_INTERVAL: Duration = Duration::from_secs(10);
+/// `Pool::run` bounds retries by time, not by count.
+const RETRIES: u32 = u32::MAX;
 
 pub(crate) struct Pool {
-    /// The nodes from the configured addresses.
-    seeds: Vec<Client>,
-    /// The nodes discovered through `CLUSTER SLOTS`.
-    discovered: Arc<Mutex<Vec<Client>>>,
-    connections: Vec<PooledConnection>,
+    nodes: Arc<Nodes>,
+    route: Route,
+    connections: Vec<Arc<PooledConnection>>,
     /// Counts commands, to use the connections round-robin.
     commands: AtomicUsize,
-    /// Counts connection attempts, to try the nodes round-robin.
-    connects: AtomicUsize,
-    timeout: Duration,
-    #[cfg(feature = "tls")]
-    certificates: Option<redis::TlsCertificates>,
     breaker: Mutex<CircuitBreaker>,
-    /// Caches what is read through this pool, and must receive its invalidations.
-    near: Option<Arc<NearCache>>,
+}
+
+enum Route {
+    /// To each key's primary, and through a seed until all of them have proved reachable.
+    Primaries,
+    /// Through a seed. A near cache stores what is read, and must receive its invalidations.
+    Seed(Option<Arc<NearCache>>),
 }
 
 /// A connection that is opened on demand.
@@ -54,62 +46,20 @@ struct PooledConnection {
     connecting: tokio::sync::Mutex<()>,
 }
 
-#[derive(Clone)]
-enum Transport {
-    /// A connection to one node, which serves all keys.
-    Node(MultiplexedConnection),
-    /// Connections to all nodes, routed by the slot table.
-    Cluster(ClusterConnection),
-}
-
 impl Pool {
-    /// A pool that connects when it is first used. Several addresses are separated by commas.
-    pub(crate) fn new(addresses: &str, settings: &Settings) -> Result<Self, Error> {
-        let infos = address::parse(addresses)?;
-        #[cfg(feature = "tls")]
-        if infos.iter().any(|info| matches!(info.addr(), ConnectionAddr::TcpTls { .. })) {
-            choose_provider()?;
-        }
-        let client = |info: ConnectionInfo| {
-            // RESP3 is needed for push messages: disconnections and invalidations.
-            let redis = info.redis_settings().clone().set_protocol(ProtocolVersion::RESP3);
-            let info = info.set_redis_settings(redis);
-            #[cfg(feature = "tls")]
-            if let Some(certificates) = &settings.certificates {
-                return Client::build_with_tls(info, certificates.clone());
-            }
-            Client::open(info)
-        };
-        Ok(Self {
-            seeds: infos.into_iter().map(client).collect::<RedisResult<_>>()?,
-            discovered: Arc::default(),
-            connections: (0..settings.connections.max(1))
-                .map(|_| PooledConnection::default())
-                .collect(),
-            commands: AtomicUsize::new(0),
-            connects: AtomicUsize::new(0),
-            timeout: settings.timeout,
-            #[cfg(feature = "tls")]
-            certificates: settings.certificates.clone(),
-            breaker: Mutex::default(),
-            near: None,
-        })
+    /// A pool that sends each command to its key's primary.
+    pub(crate) fn routed(nodes: Arc<Nodes>, connections: usize) -> Self {
+        Self::new(nodes, Route::Primaries, connections.max(1))
     }
 
-    /// A single-connection pool to the same cache, for the near cache's tracked reads.
-    pub(crate) fn for_near_cache(&self, near: Arc<NearCache>) -> Self {
-        Self {
-            seeds: self.seeds.clone(),
-            discovered: Arc::clone(&self.discovered),
-            connections: vec![PooledConnection::default()],
-            commands: AtomicUsize::new(0),
-            connects: AtomicUsize::new(0),
-            timeout: self.timeout,
-            #[cfg(feature = "tls")]
-            certificates: self.certificates.clone(),
-            breaker: Mutex::default(),
-            near: Some(near),
-        }
+    /// A single connection to a seed.
+    pub(crate) fn through_seed(nodes: Arc<Nodes>, near: Option<Arc<NearCache>>) -> Self {
+        Self::new(nodes, Route::Seed(near), 1)
+    }
+
+    fn new(nodes: Arc<Nodes>, route: Route, connections: usize) -> Self {
+        let connections = (0..connections).map(|_| Arc::default()).collect();
+        Self { nodes, route, connections, commands: AtomicUsize::new(0), breaker: Mutex::default() }
     }
 
     /// Runs an idempotent command on the next connection, under the timeout and circuit breaker.
@@ -120,243 +70,135 @@ impl Pool {
         }
         let pooled = &self.connections
             [self.commands.fetch_add(1, Ordering::Relaxed) % self.connections.len()];
-        let sent = tokio::time::timeout(self.timeout, self.send(pooled, command)).await;
-        let result = match sent {
+        let (used, limit) = (pooled.current(), self.nodes.timeout());
+        let result = match tokio::time::timeout(limit, self.send(pooled, command)).await {
             Ok(result) => result.map_err(Error::Cache),
-            Err(_) => Err(Error::Timeout(self.timeout)),
+            Err(_) => Err(Error::Timeout(limit)),
         };
-        let has_reply = match &result {
-            Ok(_) => true,
-            Err(Error::Cache(error)) => is_error_reply(error),
-            Err(_) => false,
-        };
+        let has_reply = result.as_ref().err().is_none_or(Error::is_reply);
+        if !has_reply && let Some(used) = used {
+            // It may be half-open, or route to a node that only a seed can reach.
+            self.disconnect(pooled, Some(&used));
+        }
         if breaker().record(has_reply, Instant::now()) {
             if let Err(error) = &result {
                 tracing::warn!(%error, "the cache is not responding; circuit breaker opened");
             }
-            // The connections may be half-open.
+            // The other connections may be half-open too.
             self.connections.iter().for_each(|pooled| self.disconnect(pooled, None));
         }
         result
     }
 
-    /// A connection for arbitrary commands, shared with this client's own requests.
-    pub(crate) async fn connection(&self) -> Result<Connection, Error> {
-        let transport =
-            tokio::time::timeout(self.timeout, self.transport(&self.connections[0])).await;
-        let transport = transport.map_err(|_| Error::Timeout(self.timeout))??;
-        Ok(Connection(Transport::clone(&transport)))
-    }
-
     /// Sends a command. On a single-node connection, reconnects and retries once after a connection
     /// failure or a cluster error such as `MOVED`.
-    async fn send(&self, pooled: &PooledConnection, command: &Cmd) -> RedisResult<Value> {
+    async fn send(&self, pooled: &Arc<PooledConnection>, command: &Cmd) -> RedisResult<Value> {
         let transport = self.transport(pooled).await?;
-        match (&*transport, transport.send(command).await) {
-            // Cluster connections reconnect by themselves. A standalone node may have joined a
-            // cluster and now redirect.
+        match (&*transport, command.query_async(&mut Transport::clone(&transport)).await) {
+            // Cluster connections reconnect by themselves.
             (Transport::Node(_), Err(error))
                 if !is_error_reply(&error) || error.is_cluster_error() =>
             {
+                if is_moved(&error) {
+                    self.nodes.record_redirect();
+                }
                 self.disconnect(pooled, Some(&transport));
-                self.transport(pooled).await?.send(command).await
+                let transport = self.transport(pooled).await?;
+                command.query_async(&mut Transport::clone(&transport)).await
             }
             (_, result) => result,
         }
     }
 
     /// Returns the pooled connection's transport, connecting first if necessary.
-    async fn transport(&self, pooled: &PooledConnection) -> RedisResult<Arc<Transport>> {
-        let existing = || pooled.transport.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        if let Some(transport) = existing() {
+    async fn transport(&self, pooled: &Arc<PooledConnection>) -> RedisResult<Arc<Transport>> {
+        if let Some(transport) = pooled.current() {
             return Ok(transport);
         }
         let _connecting = pooled.connecting.lock().await;
-        if let Some(transport) = existing() {
+        if let Some(transport) = pooled.current() {
             return Ok(transport);
         }
-        let transport = Arc::new(self.connect().await?);
-        *pooled.transport.lock().unwrap_or_else(PoisonError::into_inner) =
-            Some(Arc::clone(&transport));
-        Ok(transport)
-    }
-
-    /// Drops the connection, unless it has been replaced already.
-    fn disconnect(&self, pooled: &PooledConnection, broken: Option<&Arc<Transport>>) {
-        let mut transport = pooled.transport.lock().unwrap_or_else(PoisonError::into_inner);
-        if broken
-            .is_none_or(|it| transport.as_ref().is_some_and(|transport| Arc::ptr_eq(transport, it)))
-        {
-            *transport = None;
-        }
-        drop(transport);
-        // Invalidations no longer arrive, so drop everything. Later reads use a new connection.
-        if let Some(near) = &self.near {
-            near.clear();
-        }
-    }
-
-    /// Connects through the first seed or discovered node that is reachable.
-    async fn connect(&self) -> RedisResult<Transport> {
-        let mut nodes = self.seeds.clone();
-        if self.near.is_none() {
-            let discovered = self.discovered.lock().unwrap_or_else(PoisonError::into_inner);
-            nodes.extend(discovered.iter().cloned());
-        }
-        // Start with a different node each time, because a dead one can use up the whole timeout.
-        let first = self.connects.fetch_add(1, Ordering::Relaxed) % nodes.len();
-        nodes.rotate_left(first);
-        let mut result = Err(RedisError::from((ErrorKind::Client, "no address")));
-        for node in &nodes {
-            result = self.connect_to(node).await;
-            if result.is_ok() {
-                break;
-            }
-        }
-        result
-    }
-
-    /// Connects to a node and discovers the others with `CLUSTER SLOTS`. Returns a cluster
-    /// connection if there are several, except for the near cache, which tracks keys on one node.
-    async fn connect_to(&self, client: &Client) -> RedisResult<Transport> {
-        // `run` applies one timeout to the whole request.
-        let mut config =
-            AsyncConnectionConfig::new().set_connection_timeout(None).set_response_timeout(None);
-        if let Some(near) = &self.near {
-            let near = Arc::clone(near);
+        let near = match &self.route {
+            Route::Primaries => return self.connect_routed(pooled).await,
+            Route::Seed(near) => near,
+        };
+        let mut config = AsyncConnectionConfig::new();
+        if let Some(near) = near.clone() {
             config = config.set_push_sender(move |push: PushInfo| {
                 near.handle_push(&push);
                 Ok::<_, ()>(())
             });
         }
-        let mut node = client.get_multiplexed_async_connection_with_config(&config).await?;
-        let slots = cmd("CLUSTER").arg("SLOTS").query_async(&mut node).await;
-        let info = client.get_connection_info();
-        let addresses = slots.map_or(BTreeSet::new(), |slots| addresses(&slots));
-        let infos: Vec<_> =
-            addresses.into_iter().map(|address| with_address(info, address)).collect();
-        let discovered = infos.iter().cloned().map(Client::open).collect::<RedisResult<_>>()?;
-        *self.discovered.lock().unwrap_or_else(PoisonError::into_inner) = discovered;
-        if self.near.is_some() {
-            // Any node serves all keys on the configured port and sends invalidations for all of
-            // them.
-            cmd("CLIENT").arg("TRACKING").arg("ON").exec_async(&mut node).await?;
-            return Ok(Transport::Node(node));
+        let mut seed = self.nodes.contact_seed(config).await?.connection;
+        if near.is_some() {
+            // A seed sends invalidations for the keys of all nodes.
+            cmd("CLIENT").arg("TRACKING").arg("ON").exec_async(&mut seed).await?;
         }
-        if infos.len() < 2 {
-            return Ok(Transport::Node(node));
-        }
-        let cluster = ClusterClientBuilder::new(infos)
-            .connection_timeout(self.timeout)
-            .response_timeout(self.timeout)
-            // `run` bounds retries by time, not by count.
-            .retries(u32::MAX)
-            .retry_wait_formula(1, 1)
-            .min_retry_wait(CLUSTER_WAIT_MS)
-            .max_retry_wait(CLUSTER_WAIT_MS);
-        #[cfg(feature = "tls")]
-        let cluster = match &self.certificates {
-            Some(certificates) => cluster.certs(certificates.clone()),
-            None => cluster,
-        };
-        Ok(Transport::Cluster(cluster.build()?.get_async_connection().await?))
+        Ok(pooled.install(Transport::Node(seed)))
     }
-}
 
-impl Transport {
-    async fn send(&self, command: &Cmd) -> RedisResult<Value> {
-        match self {
-            Self::Node(node) => command.query_async(&mut node.clone()).await,
-            Self::Cluster(cluster) => command.query_async(&mut cluster.clone()).await,
+    async fn connect_routed(&self, pooled: &Arc<PooledConnection>) -> RedisResult<Arc<Transport>> {
+        let contact = self.nodes.contact_any(AsyncConnectionConfig::new()).await?;
+        if self.nodes.needs_routing(&contact) {
+            return Ok(pooled.install(self.nodes.route(RETRIES).await?));
+        }
+        let seed = pooled.install(Transport::Node(contact.connection.clone()));
+        if self.nodes.is_cluster() {
+            let (nodes, pooled) = (Arc::clone(&self.nodes), Arc::downgrade(pooled));
+            tokio::spawn(bypass_seed(nodes, contact, pooled, Arc::downgrade(&seed)));
+        }
+        Ok(seed)
+    }
+
+    /// Drops the connection, unless `broken` has been replaced already.
+    fn disconnect(&self, pooled: &PooledConnection, broken: Option<&Arc<Transport>>) {
+        let dropped =
+            pooled.lock().take_if(|it| broken.is_none_or(|broken| Arc::ptr_eq(it, broken)));
+        // Invalidations no longer arrive, so drop everything. Later reads use a new connection.
+        if let (Some(_), Route::Seed(Some(near))) = (dropped, &self.route) {
+            near.clear();
         }
     }
 }
 
-/// A connection of redis-rs, for what [`Cache`](crate::Cache) does not do: lists, sets, scripts and so on.
-#[derive(Clone)]
-pub struct Connection(Transport);
-
-impl ConnectionLike for Connection {
-    fn req_packed_command<'a>(&'a mut self, command: &'a Cmd) -> RedisFuture<'a, Value> {
-        match &mut self.0 {
-            Transport::Node(node) => node.req_packed_command(command),
-            Transport::Cluster(cluster) => cluster.req_packed_command(command),
-        }
+impl PooledConnection {
+    fn current(&self) -> Option<Arc<Transport>> {
+        self.lock().clone()
     }
 
-    fn req_packed_commands<'a>(
-        &'a mut self,
-        pipeline: &'a Pipeline,
-        offset: usize,
-        count: usize,
-    ) -> RedisFuture<'a, Vec<Value>> {
-        match &mut self.0 {
-            Transport::Node(node) => node.req_packed_commands(pipeline, offset, count),
-            Transport::Cluster(cluster) => cluster.req_packed_commands(pipeline, offset, count),
-        }
+    fn install(&self, transport: Transport) -> Arc<Transport> {
+        Arc::clone(self.lock().insert(Arc::new(transport)))
     }
 
-    fn get_db(&self) -> i64 {
-        match &self.0 {
-            Transport::Node(node) => node.get_db(),
-            Transport::Cluster(cluster) => cluster.get_db(),
-        }
+    fn lock(&self) -> MutexGuard<'_, Option<Arc<Transport>>> {
+        self.transport.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// Installs a default crypto provider, because rustls panics if several are compiled in and none is
-/// chosen.
-#[cfg(feature = "tls")]
-fn choose_provider() -> Result<(), Error> {
-    if rustls::crypto::CryptoProvider::get_default().is_some() {
-        return Ok(());
-    }
-    #[cfg(feature = "ring")]
-    {
-        // This fails only if another thread has just installed one.
-        #[expect(deprecated, reason = "ring has no post-quantum algorithms")]
-        let _ = rustls::crypto::ring::default_provider().install_default();
-        Ok(())
-    }
-    #[cfg(not(feature = "ring"))]
-    Err(Error::Setup(
-        "TLS needs a rustls crypto provider: enable the feature `ring`, or install another one with \
-         `rustls::crypto::CryptoProvider::install_default` first"
-            .into(),
-    ))
-}
-
-/// Whether the error is an error reply from the server, as opposed to a connection failure.
-fn is_error_reply(error: &RedisError) -> bool {
-    matches!(error.kind(), ErrorKind::Server(_) | ErrorKind::Extension)
-}
-
-/// The addresses in a reply to `CLUSTER SLOTS`.
-fn addresses(slots: &Value) -> BTreeSet<(String, u16)> {
-    // A range is its first slot, its last slot and a node; a node is a host, a port and more.
-    let Value::Array(ranges) = slots else { return BTreeSet::new() };
-    let address = |range: &Value| match range {
-        Value::Array(range) => match range.get(2)? {
-            Value::Array(node) => {
-                let host = redis::from_redis_value_ref(node.first()?).ok()?;
-                Some((host, redis::from_redis_value_ref(node.get(1)?).ok()?))
+/// Replaces the transport `seed` with one to all primaries, once they are reachable. No request
+/// waits for this, because an unreachable address takes a whole timeout to detect.
+async fn bypass_seed(
+    nodes: Arc<Nodes>,
+    mut contact: Contact,
+    pooled: Weak<PooledConnection>,
+    seed: Weak<Transport>,
+) {
+    while seed.strong_count() > 0 && nodes.is_cluster() {
+        if nodes.are_reachable(nodes.timeout()).await
+            && let Ok(cluster) = nodes.route(RETRIES).await
+        {
+            if let Some(pooled) = pooled.upgrade()
+                && let Some(current) = &mut *pooled.lock()
+                && Arc::as_ptr(current) == seed.as_ptr()
+            {
+                *current = Arc::new(cluster);
             }
-            _ => None,
-        },
-        _ => None,
-    };
-    ranges.iter().filter_map(address).collect()
-}
-
-/// The same connection settings with another node's address.
-fn with_address(info: &ConnectionInfo, (host, port): (String, u16)) -> ConnectionInfo {
-    let addr = match info.addr().clone() {
-        ConnectionAddr::TcpTls { insecure, tls_params, .. } => {
-            ConnectionAddr::TcpTls { host, port, insecure, tls_params }
+            return;
         }
-        _ => ConnectionAddr::Tcp(host, port),
-    };
-    info.clone().set_addr(addr)
+        tokio::time::sleep(PROBE_INTERVAL).await;
+        let _ = tokio::time::timeout(nodes.timeout(), nodes.discover(&mut contact)).await;
+    }
 }
 
 /// A circuit breaker, so that an unavailable cache does not add a timeout to every call.

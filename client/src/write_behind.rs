@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use serde::Serialize;
 use tokio::sync::oneshot;
-use tokio::task::JoinHandle;
+use tokio::task::{JoinHandle, JoinSet};
 use xxhash_rust::xxh3::xxh3_64;
 
+use crate::entry::Entry;
 use crate::{BoxError, Cache, Error, Ttl};
 
 /// Most keys that may be queued for the source.
@@ -28,10 +29,6 @@ type Saved = Pin<Box<dyn Future<Output = Result<(), Error>> + Send>>;
 /// **A crash loses the writes of the last interval.** Call [`close`](Self::close) before the
 /// process exits.
 pub struct WriteBehind<T> {
-    cache: Cache,
-    /// Striped locks, held while writing, so that the queue and the cache agree on a key's last
-    /// value.
-    stripes: [tokio::sync::Mutex<()>; STRIPES],
     queue: Arc<Queue<T>>,
     /// Dropping this stops the background flush task.
     open: oneshot::Sender<()>,
@@ -39,6 +36,10 @@ pub struct WriteBehind<T> {
 }
 
 struct Queue<T> {
+    cache: Cache,
+    /// Striped locks, held while writing, so that the queue and the cache agree on a key's last
+    /// value.
+    stripes: [tokio::sync::Mutex<()>; STRIPES],
     waiting: Mutex<Waiting<T>>,
     /// Held while saving, so that an older value never overtakes a newer one.
     saving: tokio::sync::Mutex<()>,
@@ -66,11 +67,7 @@ impl<T: Serialize + Clone + Send + 'static> WriteBehind<T> {
             let saved = save(batch);
             Box::pin(async { saved.await.map_err(Error::source) })
         };
-        let queue = Arc::new(Queue {
-            waiting: Mutex::new(Waiting { writes: 0, by_key: HashMap::new() }),
-            saving: tokio::sync::Mutex::default(),
-            save: Box::new(save),
-        });
+        let queue = Arc::new(Queue::new(cache, Box::new(save)));
         let (open, mut closed) = oneshot::channel();
         let saver = Arc::clone(&queue);
         let task = tokio::spawn(async move {
@@ -82,20 +79,21 @@ impl<T: Serialize + Clone + Send + 'static> WriteBehind<T> {
                     tracing::warn!(%error, waiting = saver.len(), "write-behind flush failed; writes stay queued");
                 }
                 if is_last {
+                    saver.discard().await;
                     return saved;
                 }
             }
         });
-        Self { cache, stripes: std::array::from_fn(|_| Default::default()), queue, open, task }
+        Self { queue, open, task }
     }
 
     /// Caches a value and queues it for the source. If the cache evicts it before it is saved,
-    /// readers briefly see the old value.
+    /// readers see the old value until the next flush.
     pub async fn set(&self, key: &str, value: T, ttl: impl Into<Ttl>) -> Result<(), Error> {
-        let _stripe = self.stripes[xxh3_64(key.as_bytes()) as usize % STRIPES].lock().await;
+        let _stripe = self.queue.stripe(key).lock().await;
         self.queue.push(key, value.clone())?;
         // The value is queued for the source even if the cache is unavailable.
-        let _ = self.cache.set(key, &value, ttl).await;
+        let _ = self.queue.cache.set(key, &value, ttl).await;
         Ok(())
     }
 
@@ -116,7 +114,21 @@ impl<T: Serialize + Clone + Send + 'static> WriteBehind<T> {
     }
 }
 
-impl<T: Clone> Queue<T> {
+impl<T: Serialize + Clone + Send + 'static> Queue<T> {
+    fn new(cache: Cache, save: Box<Save<T>>) -> Self {
+        Self {
+            cache,
+            stripes: std::array::from_fn(|_| Default::default()),
+            waiting: Mutex::new(Waiting { writes: 0, by_key: HashMap::new() }),
+            saving: tokio::sync::Mutex::default(),
+            save,
+        }
+    }
+
+    fn stripe(&self, key: &str) -> &tokio::sync::Mutex<()> {
+        &self.stripes[xxh3_64(key.as_bytes()) as usize % STRIPES]
+    }
+
     fn push(&self, key: &str, value: T) -> Result<(), Error> {
         let mut waiting = self.waiting();
         if waiting.by_key.len() >= KEYS_MAX && !waiting.by_key.contains_key(key) {
@@ -140,9 +152,37 @@ impl<T: Clone> Queue<T> {
         if batch.is_empty() {
             return Ok(());
         }
+        let keys: Vec<String> = batch.iter().map(|(key, _)| key.clone()).collect();
         (self.save)(batch).await?;
-        self.waiting().by_key.retain(|_, (write, _)| *write > last);
+        let mut dequeues = JoinSet::new();
+        for key in keys {
+            dequeues.spawn(Arc::clone(&self).dequeue(key, last));
+        }
+        while dequeues.join_next().await.is_some() {}
         Ok(())
+    }
+
+    /// Dequeues a saved key, unless it has a write after `last`, and removes from the cache what a
+    /// reader has loaded from the source before the save.
+    async fn dequeue(self: Arc<Self>, key: String, last: u64) {
+        let _stripe = self.stripe(&key).lock().await;
+        let saved = match self.waiting().by_key.get(&key) {
+            Some((write, value)) if *write <= last => Entry::new(Some(value)),
+            _ => return,
+        };
+        match saved {
+            Ok(saved) => self.cache.reconcile(&key, saved.value).await,
+            Err(_) => _ = self.cache.remove(&key).await,
+        }
+        self.waiting().by_key.remove(&key);
+    }
+
+    /// Removes the unsaved values from the cache, because the source will never have them.
+    async fn discard(&self) {
+        let keys: Vec<String> = self.waiting().by_key.drain().map(|(key, _)| key).collect();
+        for key in keys {
+            let _ = self.cache.remove(&key).await;
+        }
     }
 
     fn len(&self) -> usize {
@@ -165,11 +205,7 @@ mod tests {
 
     #[test]
     fn the_queue_is_bounded() {
-        let queue = Queue {
-            waiting: Mutex::new(Waiting { writes: 0, by_key: HashMap::new() }),
-            saving: tokio::sync::Mutex::default(),
-            save: Box::new(|_| Box::pin(async { Ok(()) })),
-        };
+        let queue = Queue::new(Cache::in_memory(), Box::new(|_| Box::pin(async { Ok(()) })));
         for i in 0..KEYS_MAX {
             queue.push(&i.to_string(), i).unwrap();
         }

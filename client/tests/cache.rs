@@ -15,8 +15,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use redis::AsyncCommands;
 use serde::{Deserialize, Serialize};
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 use velodrome_client::{Builder, Cache, EncryptionKeys, Error, Ttl, redis};
 use velodrome_launcher::{
     LocalCluster, Node, Topology, binary_path, info, info_number, send_command,
@@ -60,6 +61,31 @@ async fn eventually(what: &str, mut done: impl AsyncFnMut() -> bool) {
     while !done().await {
         assert!(Instant::now() < until, "timed out waiting for: {what}");
     }
+}
+
+/// How often the node has run a command.
+fn calls(admin: &mut redis::Connection, command: &str) -> u64 {
+    let stats = info(admin, "commandstats");
+    let Some(line) = stats.get(&format!("cmdstat_{command}")) else { return 0 };
+    line.split(['=', ',']).nth(1).expect("calls").parse().expect("a number")
+}
+
+fn kill(node: &mut redis::Connection) {
+    let pid = info_number(node, "process_id").to_string();
+    assert!(Command::new("kill").args(["-9", &pid]).status().expect("kill").success());
+}
+
+/// A loader that reports its start, and returns `value` once it is released.
+fn gated_load(
+    value: u8,
+) -> (impl Future<Output = Result<u8, Error>>, oneshot::Receiver<()>, oneshot::Sender<()>) {
+    let ((started, has_started), (release, released)) = (oneshot::channel(), oneshot::channel());
+    let load = async move {
+        let _ = started.send(());
+        let _ = released.await;
+        Ok(value)
+    };
+    (load, has_started, release)
 }
 
 #[tokio::test]
@@ -128,6 +154,7 @@ async fn a_failed_load_is_not_cached() {
     let panics = async { panic!("on purpose") };
     let result = cache.optionally_get_with::<u8, Error, _>("p", HOUR, || panics).await;
     assert_eq!(result.unwrap_err().to_string(), "the source: the loader has panicked");
+    assert_eq!(send_command(&mut node.connect(), "EXISTS p"), ":0", "its lease is removed");
 }
 
 #[tokio::test]
@@ -174,6 +201,54 @@ async fn waiting_for_a_load_is_bounded() {
     assert_eq!(cache.get("k").await.unwrap(), Some(1));
     let hangs = std::future::pending::<Result<Option<u8>, Error>>();
     assert!(matches!(cache.optionally_get_with("h", HOUR, || hangs).await, Err(Error::Slow(_))));
+}
+
+/// The load takes more than half of `load_timeout`.
+#[tokio::test]
+async fn a_waiter_outlasts_a_slow_load() {
+    let node = start_node();
+    let configure = |it| long_timeouts(it).load_timeout(Duration::from_secs(3));
+    let (owner, waiter) = (open(&node.url(), configure), open(&node.url(), configure));
+    let (load, has_started, release) = gated_load(1);
+    let wait = async {
+        has_started.await.unwrap();
+        let mut found = std::pin::pin!(waiter.get_with("k", HOUR, async || Ok::<_, Error>(2)));
+        let early = tokio::time::timeout(Duration::from_millis(1800), &mut found).await;
+        assert!(early.is_err(), "{early:?}");
+        release.send(()).unwrap();
+        found.await
+    };
+    let (loaded, found) = tokio::join!(owner.get_with("k", HOUR, || load), wait);
+    assert_eq!((loaded.unwrap(), found.unwrap(), waiter.stats().loads), (1, 1, 0));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_waiter_takes_over_from_a_dead_loader() {
+    let node = start_node();
+    let configure = |it| long_timeouts(it).load_timeout(Duration::from_secs(2));
+    let caches = [open(&node.url(), configure), open(&node.url(), configure)];
+    assert_eq!(send_command(&mut node.connect(), "SET k L0123456789abcdef PX 1500"), "+OK");
+    // It ends later than `load_timeout` after the calls began.
+    let load = async || {
+        tokio::time::sleep(Duration::from_millis(700)).await;
+        Ok::<_, Error>(1)
+    };
+    let found =
+        tokio::join!(caches[0].get_with("k", HOUR, load), caches[1].get_with("k", HOUR, load));
+    assert_eq!((found.0.unwrap(), found.1.unwrap()), (1, 1));
+    assert_eq!(caches[0].stats().loads + caches[1].stats().loads, 1);
+}
+
+#[tokio::test]
+async fn a_load_that_times_out_returns_a_value_cached_meanwhile() {
+    let node = start_node();
+    let cache = open(&node.url(), |it| long_timeouts(it).load_timeout(Duration::from_secs(1)));
+    let (load, has_started, _release) = gated_load(1);
+    let write = async {
+        has_started.await.unwrap();
+        open(&node.url(), long_timeouts).set("k", &2, HOUR).await.unwrap();
+    };
+    assert_eq!(tokio::join!(cache.get_with("k", HOUR, || load), write).0.unwrap(), 2);
 }
 
 #[tokio::test]
@@ -377,10 +452,152 @@ async fn discovers_a_cluster_from_one_seed_and_survives_failover() {
         "each node is contacted directly: {commands:?}"
     );
     // Kill the seed node.
-    let pid = info_number(&mut cluster.connect(0), "process_id").to_string();
-    assert!(Command::new("kill").args(["-9", &pid]).status().expect("kill").success());
+    kill(&mut cluster.connect(0));
     eventually("the client works again", async || write(3).await).await;
     assert!(write(4).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn failed_invalidations_are_repeated() {
+    let (node, cluster) = (start_node(), LocalCluster::start(3, &[]));
+    for (url, mut admin) in [(node.url(), node.connect()), (cluster.url(0), cluster.connect(0))] {
+        let (cache, other) = (open(&url, |it| it), open(&url, long_timeouts));
+        let keys = ["remove", "set", "many:1", "many:2", "through", "behind"];
+        other.set_many(keys.map(|key| (key, 1)), HOUR).await.unwrap();
+        assert_eq!(send_command(&mut admin, "CLIENT PAUSE 60000 WRITE"), "+OK");
+        // With the circuit breaker open, the server receives none of the following writes.
+        eventually("the circuit breaker opens", async || {
+            let remove = || cache.remove("other");
+            matches!(tokio::join!(remove(), remove(), remove()).0, Err(Error::Resting))
+        })
+        .await;
+        cache.remove("remove").await.unwrap_err();
+        cache.set("set", &2, HOUR).await.unwrap_err();
+        cache.set_many([("many:1", 2), ("many:2", 2)], HOUR).await.unwrap_err();
+        cache.write_through("through", &2, HOUR, async { Ok::<_, Error>(()) }).await.unwrap();
+        let behind = cache.write_behind(DEADLINE, async |_| Ok::<_, Error>(()));
+        behind.set("behind", 2, HOUR).await.unwrap();
+        behind.close().await.unwrap();
+        assert_eq!(send_command(&mut admin, "CLIENT UNPAUSE"), "+OK");
+        eventually("no old value is left", async || {
+            !other.get_many::<u8>(keys).await.unwrap().contains(&Some(1))
+        })
+        .await;
+    }
+}
+
+#[tokio::test]
+async fn a_cancelled_invalidation_is_completed_before_the_next_read() {
+    let cache = Cache::in_memory();
+    cache.set("k", &1, HOUR).await.unwrap();
+    tokio::select! {
+        biased;
+        _ = cache.remove("k") => panic!("a request yields"),
+        () = async {} => {}
+    }
+    assert_eq!(cache.get_with("k", HOUR, async || Ok::<_, Error>(2)).await.unwrap(), 2);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_failover_loses_no_invalidation_and_no_connection() {
+    let cluster = LocalCluster::start(3, &[]);
+    let (cache, other) = (open(&cluster.url(0), |it| it), open(&cluster.url(1), long_timeouts));
+    let keys = || (0..30).map(|i| format!("k{i}"));
+    other.set_many(keys().zip(0..), HOUR).await.unwrap();
+    let mut connection = open(&cluster.url(0), long_timeouts).connection().await.unwrap();
+    eventually("the nodes are known", async || cache.get::<u8>("k0").await.is_ok()).await;
+    kill(&mut cluster.connect(0));
+    for key in keys() {
+        let _ = cache.remove(&key).await;
+    }
+    eventually("no old value is left", async || {
+        other.get_many::<u8>(keys()).await.is_ok_and(|found| found.iter().all(Option::is_none))
+    })
+    .await;
+    for key in keys() {
+        let pushed: usize = connection.lpush(format!("list:{key}"), 1).await.unwrap();
+        assert_eq!(pushed, 1);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn unreachable_advertised_addresses_fall_back_to_the_seed() {
+    let cluster = LocalCluster::start(3, &["--announce", "127.0.0.2"]);
+    let slots = send_command(&mut cluster.connect(0), "CLUSTER SLOTS");
+    let bind = |port: &u16| {
+        let port = port + 10_000;
+        assert!(slots.contains("127.0.0.2") && slots.contains(&port.to_string()), "{slots}");
+        TcpListener::bind(("127.0.0.2", port)).unwrap()
+    };
+    // The addresses first never respond, and then refuse connections.
+    let mut silent: Vec<_> = cluster.ports.iter().map(bind).collect();
+    for _ in 0..2 {
+        for configure in [long_timeouts, near] {
+            let cache = open(&cluster.url(0), configure);
+            let mut connection = cache.connection().await.unwrap();
+            for i in 0..20 {
+                let key = format!("k{i}");
+                cache.set(&key, &i, HOUR).await.unwrap();
+                assert_eq!(cache.get(&key).await.unwrap(), Some(i));
+                assert_eq!(connection.del(&key).await, Ok(1));
+            }
+        }
+        silent.clear();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cluster_port_works_as_a_seed() {
+    let cluster = LocalCluster::start(3, &[]);
+    let url = format!("127.0.0.1:{}", cluster.ports[0] + 10_000);
+    let keys = || (0..20).map(|i| format!("k{i}"));
+    for configure in [long_timeouts, near] {
+        let cache = open(&url, configure);
+        let mut connection = cache.connection().await.unwrap();
+        cache.set_many(keys().map(|key| (key, 1)), HOUR).await.unwrap();
+        assert_eq!(cache.get_many(keys()).await.unwrap(), [Some(1); 20]);
+        for key in keys() {
+            assert_eq!(redis::pipe().del(key).query_async(&mut connection).await, Ok((1,)));
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_write_behind_flush_removes_what_was_loaded_before_it() {
+    let node = start_node();
+    for cache in [Cache::in_memory(), open(&node.url(), near)] {
+        let behind = cache.write_behind(Duration::from_secs(3600), async |_| Ok::<_, Error>(()));
+        for key in ["loaded", "loading"] {
+            // A TTL of zero has the effect of an eviction.
+            behind.set(key, 2, Ttl::seconds(0)).await.unwrap();
+        }
+        let stale = Ttl::seconds(0).stale(Duration::from_secs(600));
+        behind.set("refreshing", 2, stale).await.unwrap();
+        assert_eq!(cache.get_with("loaded", HOUR, async || Ok::<_, Error>(1)).await.unwrap(), 1);
+        let (refresh, is_refreshing, release_refresh) = gated_load(1);
+        assert_eq!(cache.get_with("refreshing", HOUR, || refresh).await.unwrap(), 2);
+        is_refreshing.await.unwrap();
+        let (load, is_loading, release_load) = gated_load(1);
+        let flush = async {
+            is_loading.await.unwrap();
+            behind.flush().await.unwrap();
+            drop((release_load, release_refresh));
+        };
+        tokio::join!(cache.get_with("loading", HOUR, || load), flush).0.unwrap();
+        // The refresh lock is a lease, so this waits until the refresh has ended.
+        cache.get_with("refreshing:refresh", HOUR, async || Ok::<_, Error>(0)).await.unwrap();
+        let found = cache.get_many(["loaded", "loading", "refreshing"]).await.unwrap();
+        assert_eq!(found, [None, None, Some(2)]);
+    }
+}
+
+#[tokio::test]
+async fn write_behind_removes_values_that_it_cannot_save() {
+    let cache = Cache::in_memory();
+    let behind = cache.write_behind(Duration::from_secs(3600), async |_| Err("down"));
+    behind.set("k", 1, HOUR).await.unwrap();
+    behind.close().await.unwrap_err();
+    assert_eq!(cache.get::<u8>("k").await.unwrap(), None);
 }
 
 #[tokio::test]
@@ -489,6 +706,29 @@ async fn get_many_and_set_many() {
 }
 
 #[tokio::test]
+async fn get_many_reads_in_batches() {
+    let (node, cluster) = (start_node(), LocalCluster::start(3, &[]));
+    let keys = || (0..300).map(|i| format!("k{i}"));
+    for (url, mut admin) in [(node.url(), node.connect()), (cluster.url(0), cluster.connect(0))] {
+        let (writer, reader) = (open(&url, long_timeouts), open(&url, near));
+        writer.set_many(keys().map(|key| (key, 1)), HOUR).await.unwrap();
+        for cache in [&writer, &reader, &reader] {
+            assert_eq!(cache.get_many(keys()).await.unwrap(), [Some(1); 300]);
+        }
+        assert_eq!((calls(&mut admin, "get"), reader.stats().near_hits), (0, 300));
+        writer.set_many(keys().map(|key| (key, 2)), HOUR).await.unwrap();
+        eventually("the near cache is invalidated", async || {
+            reader.get_many(keys()).await.unwrap() == [Some(2); 300]
+        })
+        .await;
+    }
+    assert_eq!(send_command(&mut node.connect(), "ACL SETUSER reader on >secret ~* +get"), "+OK");
+    let reader = open(&format!("redis://reader:secret@{}", node.address()), long_timeouts);
+    reader.remove("k0").await.expect_err("the user may only run GET");
+    assert_eq!(reader.get_many(keys()).await.unwrap(), [Some(2); 300]);
+}
+
+#[tokio::test]
 async fn in_memory_cache_behaves_like_a_server() {
     let node = start_node();
     for cache in [Cache::in_memory(), open(&node.url(), long_timeouts)] {
@@ -520,7 +760,6 @@ async fn in_memory_cache_behaves_like_a_server() {
 
 #[tokio::test]
 async fn connection_exposes_redis_rs() {
-    use redis::AsyncCommands;
     let (node, cluster) = (start_node(), LocalCluster::start(3, &[]));
     for url in [node.url(), cluster.url(0)] {
         let mut connection = open(&url, long_timeouts).connection().await.unwrap();
@@ -529,6 +768,77 @@ async fn connection_exposes_redis_rs() {
         let pipeline = redis::pipe().lpop("letters", None).llen("letters").clone();
         let found: (String, usize) = pipeline.query_async(&mut connection).await.unwrap();
         assert_eq!(found, ("a".to_owned(), 1));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn connection_has_no_timeout_and_no_retries() {
+    let (node, cluster) = (start_node(), LocalCluster::start(3, &[]));
+    for (url, mut admin) in [(node.url(), node.connect()), (cluster.url(0), cluster.connect(0))] {
+        let cache = open(&url, |it| it.connections(1));
+        let connect = async || cache.connection().await.unwrap();
+        let (mut worker, mut producer) = (connect().await, connect().await);
+        let produce = async {
+            // It takes longer than the timeout, and the worker does not block it or the cache.
+            assert_eq!(send_command(&mut admin, "CLIENT PAUSE 1200 WRITE"), "+OK");
+            assert_eq!(producer.lpush("paused", "job").await, Ok(1));
+            cache.set("k", &1, HOUR).await.unwrap();
+            assert_eq!(producer.lpush("jobs", "job").await, Ok(1));
+        };
+        let (job, ()) = tokio::join!(worker.blpop("jobs", 30.0), produce);
+        assert_eq!(job, Ok(["jobs", "job"].map(String::from)));
+        assert_eq!(producer.llen("paused").await, Ok(1));
+
+        let mut blocked = async |count| {
+            eventually("the number of blocked clients", async || {
+                tokio::task::yield_now().await;
+                info_number(&mut admin, "blocked_clients") == count
+            })
+            .await;
+        };
+        tokio::select! {
+            job = worker.blpop::<_, redis::Value>("jobs", 30.0) => panic!("{job:?}"),
+            () = blocked(1) => {}
+        }
+        blocked(0).await;
+        assert_eq!(worker.llen("jobs").await, Ok(0), "a cancelled command blocks no later one");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn connection_is_reopened_but_not_within_a_transaction() {
+    let node = start_node();
+    let (port, cache) = (node.port, open(&node.url(), long_timeouts));
+    let connect = async || cache.connection().await.unwrap();
+    let (mut plain, mut selected, mut watching) =
+        (connect().await, connect().await, connect().await);
+    redis::cmd("SELECT").arg(1).exec_async(&mut selected).await.unwrap();
+    redis::cmd("WATCH").arg("list").exec_async(&mut watching).await.unwrap();
+    drop(connect().await);
+    drop(node);
+    let _node = Node::start_on_port(TWO_SHARDS, port);
+    assert_eq!(connect().await.llen("list").await, Ok(0));
+    assert_eq!(plain.lpush("list", 1).await, Ok(1));
+    assert_eq!(selected.lpush("list", 1).await, Ok(1), "it is in database 1");
+    let push = redis::pipe().atomic().lpush("list", 1).clone();
+    push.exec_async(&mut watching).await.expect_err("the watch is lost");
+    assert_eq!(push.query_async(&mut watching).await, Ok((2,)));
+}
+
+#[tokio::test]
+async fn a_dropped_connection_is_reused_unless_it_has_state() {
+    let node = start_node();
+    let cache = open(&node.url(), long_timeouts);
+    let mut admin = node.connect();
+    for (command, argument, is_reused) in
+        [("LLEN", "k", true), ("SELECT", "1", false), ("WATCH", "k", false)]
+    {
+        let mut run = async || {
+            let mut connection = cache.connection().await.unwrap();
+            redis::cmd(command).arg(argument).exec_async(&mut connection).await.unwrap();
+            info_number(&mut admin, "total_connections_received")
+        };
+        assert_eq!(run().await == run().await, is_reused, "{command}");
     }
 }
 
