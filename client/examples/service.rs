@@ -87,7 +87,7 @@ impl Shop {
         let sql = "UPDATE products SET cents = ? WHERE id = ?";
         let changed =
             self.clone().query(move |database| database.execute(sql, (cents, id))).await?;
-        // A cache outage must not fail the request. The stale price expires with its TTL.
+        // A cache outage must not fail the request. The client repeats the removal.
         let _ = self.products.remove(id).await;
         Ok(changed > 0)
     }
