@@ -350,6 +350,14 @@ impl LatestUsers {
         }
     }
 
+    /// Installs the list from a restarted node's Raft log, which may be outdated or uncommitted.
+    /// Any list of the cluster replaces it, even one with the same revision.
+    pub fn assume_cluster_list(&self, list: &UserList) {
+        if list.revision != 0 {
+            self.put(&mut self.lock(), Users { revision: 0, ..Users::from_cluster(list) });
+        }
+    }
+
     /// The next node-wide sequence number for an ACL LOG entry.
     pub fn next_denial_sequence(&self) -> u64 {
         self.denials.fetch_add(1, Ordering::Relaxed)

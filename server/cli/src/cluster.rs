@@ -1,15 +1,21 @@
 //! `velodrome cluster`: inspects or changes a cluster through one of its nodes.
 
+use std::io::{self, IsTerminal};
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::time::Duration;
 
 use clap::{Parser, Subcommand};
-use velodrome_control::status::{Location, ReplicaLocation, Status};
+use velodrome_control::status::{Location, MAJORITY_LOSS, ReplicaLocation, Status};
 
-use crate::connection::NodeOptions;
+use crate::connection::{Connection, NodeOptions};
 use crate::data::backup::{backup, restore};
 use crate::table::table;
 use crate::{Failure, finish_with_status};
+
+/// A cluster notices a failure within this many polls of its status.
+const FAILURE_POLLS_MAX: usize = 20;
+const FAILURE_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 const AFTER_HELP: &str = "\
 Connect to any node of the cluster. If it requires a password, set VELODROME_REQUIREPASS or pass
@@ -51,7 +57,12 @@ enum Action {
     /// Cancel a pending leave, or readmit a node that has left
     Stay { node: String },
     /// Remove a failed node that will not come back
-    Forget { node: String },
+    Forget {
+        node: String,
+        /// Do not ask on a terminal before going on without a majority of the nodes
+        #[arg(long)]
+        yes: bool,
+    },
     /// Check whether it is safe to restart a node now; exit with 1 if not
     RestartCheck,
     /// Write all keys, users, functions and scripts to a directory, while the cluster serves
@@ -85,9 +96,16 @@ fn execute(cluster: &Cluster) -> Result<(String, bool), Failure> {
         Action::Leave { node, dry_run: false } => vec!["CLUSTER", "LEAVE", node],
         Action::Leave { node, dry_run: true } => vec!["CLUSTER", "LEAVE", node, "DRYRUN"],
         Action::Stay { node } => vec!["CLUSTER", "STAY", node],
-        Action::Forget { node } => vec!["CLUSTER", "FORGET", node],
+        Action::Forget { node, .. } => vec!["CLUSTER", "FORGET", node],
     };
-    let reply = node.open()?.call(&args)?;
+    let mut connection = node.open()?;
+    if let Action::Forget { node, yes: false } = action
+        && io::stdin().is_terminal()
+        && is_majority_lost(&mut connection, node)?
+    {
+        confirm_forget(node)?;
+    }
+    let reply = connection.call(&args)?;
     if let Action::RestartCheck = action {
         let restart_blocker = restart_blocker(&serde_json::from_str(&reply)?);
         let is_ok = restart_blocker.is_none();
@@ -103,6 +121,31 @@ fn execute(cluster: &Cluster) -> Result<(String, bool), Failure> {
         _ => return Ok(done(reply)),
     };
     Ok((text, true))
+}
+
+/// Whether the cluster has no Raft leader that could remove this member.
+fn is_majority_lost(connection: &mut Connection, name: &str) -> Result<bool, Failure> {
+    for _ in 0..FAILURE_POLLS_MAX {
+        let status: Status = serde_json::from_str(&connection.call(&["CLUSTER", "STATUS"])?)?;
+        match status.nodes.iter().find(|node| node.name == name || name.starts_with(&node.id)) {
+            Some(node) if node.name == status.this_node => break,
+            Some(_) if status.leader.is_none() => return Ok(true),
+            // If it has just failed, the cluster has yet to find out whether a majority is left.
+            Some(node) if node.state != "down" => std::thread::sleep(FAILURE_POLL_INTERVAL),
+            _ => break,
+        }
+    }
+    Ok(false)
+}
+
+fn confirm_forget(name: &str) -> Result<(), Failure> {
+    eprint!("The cluster has no Raft leader. {MAJORITY_LOSS}\nForget node {name}? [y/N] ");
+    let mut answer = String::new();
+    io::stdin().read_line(&mut answer).map_err(|error| error.to_string())?;
+    match answer.trim().to_ascii_lowercase().as_str() {
+        "y" | "yes" => Ok(()),
+        _ => Err(format!("node {name} stays a member").into()),
+    }
 }
 
 /// Returns why restarting a node now would risk a replica quorum or the Raft majority, if it would.

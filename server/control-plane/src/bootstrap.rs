@@ -271,6 +271,12 @@ fn data_dir_error(local: &LocalNode, error: &std::io::Error) -> String {
     format!("the data directory {directory} cannot be used: {error}")
 }
 
+/// The state machine as of the Raft log's snapshot.
+fn restore(local: &LocalNode, raft_log: &RaftLog) -> Result<StateMachine, String> {
+    StateMachine::new(local.config.layout, raft_log.clone())
+        .map_err(|error| format!("the cluster's state cannot be read: {error}"))
+}
+
 /// Starts Raft with the given Raft log.
 async fn start_raft(
     local: &Arc<LocalNode>,
@@ -279,9 +285,7 @@ async fn start_raft(
     member: Member,
     raft_log: RaftLog,
 ) -> Result<RaftContext, String> {
-    let machine = StateMachine::new(local.config.layout, raft_log.clone());
-    let machine =
-        machine.map_err(|error| format!("the cluster's state cannot be read: {error}"))?;
+    let machine = restore(local, &raft_log)?;
     local.set_cluster_id(cluster);
     let raft = raft::start(local, cluster, raft_id, raft_log.clone(), machine.clone()).await?;
     let context = RaftContext {
@@ -306,7 +310,10 @@ pub(crate) fn load(local: &LocalNode) -> Result<Option<(Owner, RaftLog)>, String
     let Some(directory) = local.config.data_dir.as_deref() else { return Ok(None) };
     let recovered =
         RaftLog::load(local.node(), directory).map_err(|error| data_dir_error(local, &error))?;
-    local.set_cluster_id(recovered.as_ref().map_or(0, |(owner, _)| owner.cluster));
+    if let Some((owner, raft_log)) = &recovered {
+        local.set_cluster_id(owner.cluster);
+        local.config.users.assume_cluster_list(&restore(local, raft_log)?.latest().users);
+    }
     Ok(recovered)
 }
 
@@ -320,10 +327,16 @@ async fn resume(
 ) -> Result<Option<RaftContext>, String> {
     let Owner { cluster, raft_id, .. } = owner;
     let mut context = start_raft(local, cluster, raft_id, local.info.member, raft_log).await?;
-    if let Some(own_id) = context.machine.cluster().nodes.get(&local.node()) {
-        context.member = own_id.info.member;
+    let latest = context.machine.latest();
+    if let Some(own) = latest.nodes.get(&local.node()) {
+        context.member = own.info.member;
     }
     context.is_rejoining = true;
+    if recovery::was_forgotten(local, &context, &latest).await {
+        tracing::warn!("this node was removed from the cluster: rejoining as a new member");
+        forget_cluster(local, &context).await;
+        return Ok(None);
+    }
     tracing::info!("waiting for the other nodes of the cluster");
     // Start voting first: no node can rejoin until there is a leader.
     local.set_context(Some(context.clone()));

@@ -9,6 +9,7 @@
 //! - A candidate first *canvasses*: it sends its vote requests itself, and waits as long as the
 //!   voters need to persist them. openraft's election then gets its answers at once. As with a
 //!   pre-vote, a node that cannot win does not raise its term.
+//! - A leader that has a quorum votes for no other node, so one follower cannot depose it.
 //!
 //! Only liveness depends on this. openraft counts the votes.
 
@@ -20,7 +21,7 @@ use std::time::Duration;
 use openraft::raft::VoteRequest;
 use openraft::{Membership, Vote};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep_until, timeout};
 
 use super::local::{LocalNode, RaftContext};
 use super::message::{Request, Response, Rpc};
@@ -33,7 +34,7 @@ const ELECTION_MS: Range<u64> = 650..1000;
 /// A node probes the leader after missing its heartbeats for this long.
 const PROBE_AFTER: Duration = Duration::from_millis(250);
 /// A leader or candidate that responds to probes may make no progress for this long.
-const PATIENCE: Duration = Duration::from_secs(8);
+pub(super) const PATIENCE: Duration = Duration::from_secs(8);
 /// How long a voter may take to persist its vote, or a leader to respond to a probe.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -69,7 +70,12 @@ pub(crate) async fn run(local: Arc<LocalNode>, context: RaftContext) {
             probes.spawn(probe(local.clone(), context.clone(), view));
         }
         let until_deadline = deadline.saturating_duration_since(Instant::now());
-        sleep(HEARTBEAT.min(until_deadline)).await;
+        let wake_at = Instant::now() + HEARTBEAT.min(until_deadline);
+        sleep_until(wake_at).await;
+        // After a stall of this process, the leader's heartbeats are still in the socket.
+        if wake_at.elapsed() > PROBE_AFTER {
+            deadline = deadline.max(Instant::now() + PROBE_AFTER);
+        }
     }
 }
 
@@ -118,6 +124,7 @@ async fn campaign(local: &Arc<LocalNode>, context: &RaftContext, mut before: Vie
         }
         let Some(now) = view(local, context).await else { return };
         if now.vote == before.vote {
+            local.record_campaign();
             let _ = context.raft.trigger().elect().await;
             return;
         }

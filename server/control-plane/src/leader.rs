@@ -9,11 +9,11 @@ use velodrome_ring::cluster::{Change, Cluster, NodeInfo};
 use velodrome_ring::planner::{Planner, Progress};
 
 use super::handshake::{Process, Purpose};
-use super::local::{LocalNode, RaftContext};
+use super::local::{LocalNode, NO_LEADER, RaftContext};
 use super::message::{HAS_LEFT, LeaderCommand, Response};
 use super::peer::connect;
 use super::state_machine::Proposal;
-use super::{balance, voters, weights};
+use super::{balance, recovery, voters, weights};
 
 /// The interval of the leader's periodic checks, unless an event wakes it earlier.
 const TICK_INTERVAL: Duration = Duration::from_millis(200);
@@ -71,6 +71,10 @@ async fn join(
     process: Process,
     raft_id: Option<u64>,
 ) -> Response {
+    // The node retries, and every attempt would leave an entry for a forced quorum to commit.
+    if !local.has_leader(context, recovery::LEADER_TIMEOUT) {
+        return Response::Failed(NO_LEADER.to_owned());
+    }
     if context.machine.has_left(info.member.node) {
         return Response::Failed(format!(
             "{HAS_LEFT}; `velodrome cluster stay {}` takes it back",

@@ -418,7 +418,7 @@ async fn serve(
     changes.mark_changed();
     let recovery = recovery::wait_until_needed(local, context);
     tokio::pin!(recovery);
-    let mut is_leaving = false;
+    let (mut has_caught_up, mut is_leaving) = (false, false);
     loop {
         tokio::select! {
             action = &mut recovery => match action {
@@ -437,6 +437,11 @@ async fn serve(
                     Some(own) => is_leaving = own.is_leaving,
                     None if is_leaving => return Exit::Left,
                     None => {}
+                }
+                // A state from before this node joined may have users that were revoked since.
+                has_caught_up |= cluster.is_member(context.member);
+                if !has_caught_up {
+                    continue;
                 }
                 local.config.users.apply_cluster_list(&cluster.users);
                 local.config.scripts.sync_from(&cluster.programs);
@@ -478,7 +483,7 @@ async fn propose(local: Arc<LocalNode>, mut proposed: mpsc::Receiver<Vec<(u16, P
 /// Moves this node's primaries away, then gives up its vote if its Raft state will not survive the
 /// process.
 async fn hand_over(local: &Arc<LocalNode>) {
-    let Some(context) = local.context() else { return };
+    let Some(context) = local.context().filter(|it| !it.is_rejoining) else { return };
     let yields = Change::Yield { member: context.member, is_yielding: true };
     if let Err(error) = local.commit(vec![yields]).await {
         tracing::warn!(error, "could not hand over this node's primaries");

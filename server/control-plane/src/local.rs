@@ -19,9 +19,12 @@ use super::message::{LeaderCommand, Request, Response};
 use super::peer::Peer;
 use super::raft_log::RaftLog;
 use super::state_machine::{Proposal, RaftNode, StateMachine, Types};
-use super::{ControlConfig, Shards, recovery};
+use super::{ControlConfig, Shards, election, recovery};
 use crate::event::ControlRequest;
 use crate::features::Features;
+
+/// Why a request for the leader fails during an election, or without a quorum.
+pub(crate) const NO_LEADER: &str = "no leader at the moment";
 
 /// The timeout for committing a change.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -60,6 +63,8 @@ pub(crate) struct LocalNode {
     pub(crate) requests: mpsc::Sender<ControlRequest>,
     /// When the last Raft message from a leader arrived.
     leader_seen: Mutex<Option<Instant>>,
+    /// When this process last started an election.
+    campaigned: Mutex<Option<Instant>>,
     /// The longest recent wait for a disk or a follower, and when it ended.
     lag: Mutex<Option<(Duration, Instant)>>,
     /// Orders SCRIPT FLUSH (write lock) after script loads (read lock), which SCRIPT LOAD commits
@@ -134,6 +139,7 @@ impl LocalNode {
             abandoned: Mutex::default(),
             requests,
             leader_seen: Mutex::default(),
+            campaigned: Mutex::default(),
             lag: Mutex::default(),
             script_load_lock: tokio::sync::RwLock::default(),
             is_loaded: Notify::new(),
@@ -252,6 +258,11 @@ impl LocalNode {
         *lock(&self.cluster) = cluster;
     }
 
+    /// Whether this node has a Raft log, even if Raft is not running on it.
+    pub(crate) fn has_raft_state(&self) -> bool {
+        *lock(&self.cluster) != 0
+    }
+
     /// The connection to another node.
     pub(crate) fn peer(self: &Arc<LocalNode>, node: NodeId, address: &str) -> Peer {
         let mut peers = lock(&self.peers);
@@ -323,6 +334,11 @@ impl LocalNode {
         *lock(&self.leader_seen)
     }
 
+    /// Records that this node starts an election.
+    pub(crate) fn record_campaign(&self) {
+        *lock(&self.campaigned) = Some(Instant::now());
+    }
+
     /// Records how long Raft has waited for this node's disk, or for a follower.
     pub(crate) fn record_lag(&self, lag: Duration) {
         if (self.lag()..LAG_MAX).contains(&lag) {
@@ -348,8 +364,12 @@ impl LocalNode {
         let metrics = context.raft.metrics();
         let metrics = metrics.borrow();
         if metrics.current_leader == Some(context.raft_id) {
-            let since_quorum_ms = metrics.millis_since_quorum_ack.unwrap_or_default();
-            return u128::from(since_quorum_ms) < within.as_millis();
+            return match metrics.millis_since_quorum_ack {
+                Some(since_quorum_ms) => u128::from(since_quorum_ms) < within.as_millis(),
+                // Either it has just been elected, or it led before its restart and Raft has resumed
+                // that term without asking any other node.
+                None => lock(&self.campaigned).is_some_and(|at| at.elapsed() < election::PATIENCE),
+            };
         }
         lock(&self.leader_seen).is_some_and(|leader_seen| leader_seen.elapsed() < within)
     }
@@ -418,7 +438,7 @@ impl LocalNode {
         let failed = |reason: &str| Response::Failed(reason.to_owned());
         let Some(context) = self.context() else { return failed("this node has not joined yet") };
         let Some((leader, leader_node)) = context.leader() else {
-            return failed("no leader at the moment");
+            return failed(NO_LEADER);
         };
         if leader == context.raft_id {
             return super::leader::execute(self, &context, command).await;

@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::task::JoinSet;
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 use velodrome_access::users::{Edit, Users};
 use velodrome_protocol::resp::SimpleReply;
 use velodrome_ring::NodeId;
-use velodrome_ring::cluster::{Change, Cluster, NodeInfo, NodeState};
+use velodrome_ring::cluster::{Change, Cluster, NodeState};
 use velodrome_ring::programs::Lesson;
 use velodrome_ring::replication::Member;
 
@@ -17,7 +17,7 @@ use super::message::Request;
 use super::{capacity, catch_up, metrics, recovery};
 use crate::event::Operation;
 use crate::features::Features;
-use crate::status::{RaftStatus, WAITING, leave_plan, status, with_unreachable};
+use crate::status::{MAJORITY_LOSS, RaftStatus, WAITING, leave_plan, status, with_unreachable};
 
 /// Maximum compare-and-set attempts when other nodes change the users concurrently.
 const USERS_TRIES_MAX: usize = 10;
@@ -25,6 +25,9 @@ const USERS_TRIES_MAX: usize = 10;
 const APPLY_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long to wait for a survivor to learn that a node is lost.
 const ABANDON_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long an operation waits for Raft to start.
+const START_TIMEOUT: Duration = Duration::from_secs(5);
+const START_POLL_INTERVAL: Duration = Duration::from_millis(10);
 const NOT_APPLIED: &str = "the change is committed, but this node has not applied it yet";
 
 /// Executes an administrative operation: cluster status, failover, decommissioning, or a change to
@@ -33,8 +36,11 @@ pub(crate) async fn run(
     local: &Arc<LocalNode>,
     operation: Operation,
 ) -> Result<SimpleReply, String> {
-    let context = local.context().ok_or(WAITING)?;
-    let cluster = context.machine.cluster();
+    let context = wait_for_raft(local).await.ok_or(WAITING)?;
+    let cluster = match context.is_rejoining {
+        true => context.machine.latest(),
+        false => context.machine.cluster(),
+    };
     let has_leader = local.has_leader(&context, recovery::LEADER_TIMEOUT);
     let text = match operation {
         Operation::Status => {
@@ -44,11 +50,11 @@ pub(crate) async fn run(
                 leader: leader.map(|(_, at)| at.node),
                 voters: context.machine.voters(),
             };
-            status(
-                &with_unreachable(&cluster, &local.unreachable_nodes(&context)),
-                context.member.node,
-                &raft_status,
-            )
+            let shown = match context.is_rejoining {
+                true => as_seen_before_rejoining(local, &cluster).await,
+                false => with_unreachable(&cluster, &local.unreachable_nodes(&context)),
+            };
+            status(&shown, context.member.node, &raft_status)
         }
         Operation::Failover { node } => {
             let node = find_node(&cluster, &node)?;
@@ -94,7 +100,10 @@ pub(crate) async fn run(
         Operation::Forget { node } => {
             let state = find_node(&cluster, &node)?;
             let (node, name) = (state.info.member.node, &state.info.name);
-            if !state.is_down && !local.health(node).1 {
+            // Without a leader, the cluster state says nothing about who is running now.
+            let is_down = has_leader && state.is_down;
+            let greeting = recovery::greet(local, node, &state.info.peer_address);
+            if node == local.node() || !is_down && greeting.await.is_some() {
                 return Err(format!("node {name} is running: let it leave, or stop it first"));
             }
             // The leader may have just lost its quorum, so the commit can still fail.
@@ -102,7 +111,9 @@ pub(crate) async fn run(
                 format!("node {name} is no longer a member")
             } else {
                 abandon(local, &cluster, node).await;
-                format!("the remaining nodes will recover without {name} if they can")
+                format!(
+                    "the remaining nodes will recover without {name} if they can. {MAJORITY_LOSS}"
+                )
             }
         }
         Operation::Users(edit) => return change_users(local, &context, edit).await,
@@ -113,19 +124,41 @@ pub(crate) async fn run(
     Ok(SimpleReply::Text(text))
 }
 
+/// This node's Raft instance, which is briefly missing while it starts from an existing Raft log.
+async fn wait_for_raft(local: &LocalNode) -> Option<RaftContext> {
+    let since = Instant::now();
+    while local.context().is_none() && local.has_raft_state() && since.elapsed() < START_TIMEOUT {
+        sleep(START_POLL_INTERVAL).await;
+    }
+    local.context()
+}
+
+/// The cluster for the status of a restarted node, which serves no group and knows no primary.
+async fn as_seen_before_rejoining(local: &Arc<LocalNode>, latest: &Cluster) -> Arc<Cluster> {
+    let unreachable = recovery::unreachable_in(local, latest).await;
+    let mut shown = latest.clone();
+    for (node, state) in &mut shown.nodes {
+        state.is_down = unreachable.contains(node);
+    }
+    shown.groups.iter_mut().for_each(|group| group.configuration.primary = None);
+    Arc::new(shown)
+}
+
 /// Tells all survivors that a node is lost, because any of them may be the one that must recover.
 async fn abandon(local: &Arc<LocalNode>, cluster: &Cluster, lost: NodeId) {
     local.abandon(lost);
     let mut calls = JoinSet::new();
-    for NodeInfo { member, peer_address, .. } in cluster.nodes.values().map(|node| &node.info) {
-        if ![lost, local.node()].contains(&member.node)
-            && local.all_support([*member].into_iter(), Features::ABANDON)
-        {
-            let peer = local.peer(member.node, peer_address);
-            calls.spawn(async move {
-                timeout(ABANDON_TIMEOUT, peer.call(Request::Abandon(lost))).await
-            });
-        }
+    for state in cluster.peers(local.node()).filter(|state| state.info.member.node != lost) {
+        let (local, node) = (local.clone(), state.info.member.node);
+        let address = state.info.peer_address.clone();
+        calls.spawn(async move {
+            // After a restart there are no links to tell a node's features.
+            let hello = recovery::greet(&local, node, &address).await;
+            if hello.is_some_and(|hello| hello.features.contains(Features::ABANDON)) {
+                let peer = local.peer(node, &address);
+                let _ = timeout(ABANDON_TIMEOUT, peer.call(Request::Abandon(lost))).await;
+            }
+        });
     }
     calls.join_all().await;
 }
@@ -249,6 +282,7 @@ fn find_node<'a>(cluster: &'a Cluster, query: &str) -> Result<&'a NodeState, Str
 
 #[cfg(test)]
 mod tests {
+    use velodrome_ring::cluster::NodeInfo;
     use velodrome_ring::replication::{Proposal, Version};
 
     use super::*;

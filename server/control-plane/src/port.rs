@@ -13,7 +13,7 @@ use velodrome_tls::peers::PeerStream;
 
 use super::handshake::{self, HandshakeError, Hello, Purpose};
 use super::local::LocalNode;
-use super::message::{self, Request, Response, Rpc};
+use super::message::{self, Request, Response};
 use super::peer::configure_socket;
 use super::{links, raft, recovery, relay};
 use crate::event::ControlRequest;
@@ -118,10 +118,7 @@ async fn handle_request(local: &Arc<LocalNode>, sender: NodeId, request: Request
     match request {
         Request::Raft { cluster, to, rpc } => match local.context() {
             Some(context) if context.cluster == cluster && context.raft_id == to => {
-                if !matches!(rpc, Rpc::Vote(_)) {
-                    local.leader_seen();
-                }
-                raft::handle_rpc(&context, rpc).await
+                raft::handle_rpc(local, &context, sender, rpc).await
             }
             _ => Response::Failed("the node's Raft id has changed".to_owned()),
         },

@@ -11,12 +11,14 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse,
     VoteRequest, VoteResponse,
 };
-use openraft::{Config, Raft, SnapshotPolicy};
+use openraft::{Config, Raft, RaftMetrics, SnapshotPolicy};
 use tokio::time::Instant;
+use velodrome_ring::NodeId;
 
 use super::local::{LocalNode, RaftContext};
 use super::message::{Request, Response, Rpc};
 use super::raft_log::RaftLog;
+use super::recovery::LEADER_TIMEOUT;
 use super::state_machine::{RaftNode, StateMachine, Types};
 
 /// How long a follower may take to persist an append. openraft calls this its heartbeat interval.
@@ -24,7 +26,7 @@ const APPEND_MS_MAX: u64 = 4000;
 /// How long a vote that was canvassed before may take.
 const VOTE_MS_MAX: u64 = 500;
 /// Voters reject candidates for this long after a heartbeat.
-const LEADER_LEASE_MS: u64 = 600;
+pub(super) const LEADER_LEASE_MS: u64 = 600;
 /// Raft's backoff for an unreachable node. The default of 500 ms would delay elections and rejoins.
 const UNREACHABLE_BACKOFF: Duration = Duration::from_millis(100);
 /// A snapshot is taken after this many Raft log entries.
@@ -59,9 +61,27 @@ pub(crate) async fn start(
 }
 
 /// Handles a Raft RPC from another node.
-pub(crate) async fn handle_rpc(context: &RaftContext, rpc: Rpc) -> Response {
+pub(crate) async fn handle_rpc(
+    local: &LocalNode,
+    context: &RaftContext,
+    sender: NodeId,
+    rpc: Rpc,
+) -> Response {
     let failed = |error: String| Response::Failed(error);
+    let leader = context.leader().filter(|_| local.has_leader(context, LEADER_TIMEOUT));
+    let RaftMetrics { vote, membership_config, .. } = context.raft.metrics().borrow().clone();
+    // A majority that was forgotten can still elect a leader, whose log contradicts this one.
+    if leader.is_some() && membership_config.nodes().all(|(_, member)| member.node != sender) {
+        return failed("the sender is not a member".to_owned());
+    }
+    if !matches!(rpc, Rpc::Vote(_)) {
+        local.leader_seen();
+    }
     match rpc {
+        // Raft's leader lease protects only the votes of followers.
+        Rpc::Vote(_) if leader.is_some_and(|(raft_id, _)| raft_id == context.raft_id) => {
+            Response::Vote(VoteResponse::new(vote, context.raft_log.last(), false))
+        }
         Rpc::Append(request) => match context.raft.append_entries(request).await {
             Ok(response) => Response::Append(response),
             Err(error) => failed(error.to_string()),

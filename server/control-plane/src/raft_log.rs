@@ -96,6 +96,11 @@ impl RaftLog {
         self.store().last()
     }
 
+    /// The entries from this index on, whether or not they are committed.
+    pub(crate) fn entries_from(&self, index: u64) -> Vec<Entry<Types>> {
+        self.store().entries.range(index..).map(|(_, entry)| entry.clone()).collect()
+    }
+
     /// Makes this node the only voter without the agreement of a majority. Use only when the quorum
     /// is permanently lost, and only while Raft is stopped.
     pub(crate) fn force_single_voter(&self, nodes: BTreeMap<u64, RaftNode>) {
@@ -233,7 +238,8 @@ impl RaftLogStorage<Types> for RaftLog {
         &mut self,
         committed: Option<LogId<u64>>,
     ) -> Result<(), StorageError<u64>> {
-        // Not persisted: the leader sends the commit index again after a restart.
+        // Not persisted: the leader sends the commit index again after a restart. Until then, the
+        // node goes by `StateMachine::latest`.
         self.store().committed = committed;
         Ok(())
     }

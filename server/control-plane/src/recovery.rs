@@ -4,7 +4,8 @@
 //! many voters restarted without their Raft state that the rest can never elect a leader, the
 //! survivors force a new quorum. That is safe because Raft ids are never reused, so the lost voters
 //! cannot vote again. The survivors only have to agree on one node: all must respond, and the one
-//! with the most up-to-date Raft log continues it as the only voter.
+//! with the most up-to-date Raft log continues it as the only voter. A voter
+//! that never responds again counts as lost once the operator has forgotten it.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,13 +13,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::{LogId, Membership};
+use tokio::task::JoinSet;
 use tokio::time::timeout;
+use velodrome_ring::NodeId;
+use velodrome_ring::cluster::Cluster;
 use velodrome_ring::replication::Member;
 
-use super::handshake::Purpose;
+use super::handshake::{Hello, Purpose};
 use super::local::{LocalNode, RaftContext};
 use super::message::{Request, Response};
-use super::reach::{HEAD_START, PeerConnection, reach};
+use super::reach::{HEAD_START, reach};
 use super::state_machine::RaftNode;
 
 /// How long a node may be leaderless before recovery starts. Elections take up to 1 s.
@@ -39,6 +43,7 @@ pub(crate) enum RecoveryAction {
 }
 
 /// The result of querying a peer.
+#[derive(Clone, Copy)]
 enum PeerState {
     /// It is running, but has no Raft state.
     NoState,
@@ -84,8 +89,9 @@ async fn diagnose(local: &Arc<LocalNode>, context: &RaftContext) -> Option<Recov
     // The smaller node id wins ties.
     let own = (context.raft_log.last(), Reverse(local.node()));
     let (mut lost, mut is_most_up_to_date, mut all_reachable) = (BTreeSet::new(), true, true);
+    let states = query_peers(local, context, others.values().cloned().collect()).await;
     for (raft_id, node) in others {
-        match query_peer(local, context, &node).await {
+        match states[&node.node] {
             PeerState::NoState => _ = lost.insert(raft_id),
             PeerState::Member { has_leader: true, knows_requester, .. } => {
                 return (!knows_requester).then_some(RecoveryAction::Rejoin);
@@ -108,15 +114,66 @@ fn is_quorum_lost(membership: &Membership<u64, RaftNode>, lost: &BTreeSet<u64>) 
     membership.get_joint_config().iter().any(too_few)
 }
 
-/// Queries another member's Raft state: its last log entry, and whether it has a leader.
-async fn query_peer(local: &Arc<LocalNode>, context: &RaftContext, node: &RaftNode) -> PeerState {
-    let attempt = reach(local, node.node, &node.address, Purpose::Control, HEAD_START);
-    match timeout(RESPONSE_TIMEOUT, attempt).await {
-        Ok(Ok(PeerConnection { hello, .. })) if hello.cluster == 0 => return PeerState::NoState,
-        Ok(Ok(_)) => {}
-        _ => return PeerState::Unreachable,
+/// Whether the cluster has gone on without this restarted node, whose Raft log ends in the state
+/// `latest`. It must find out before it votes, because a forgotten majority would elect a leader of
+/// its own.
+pub(crate) async fn was_forgotten(
+    local: &Arc<LocalNode>,
+    context: &RaftContext,
+    latest: &Cluster,
+) -> bool {
+    let leader_of = |log: Option<LogId<u64>>| log.map(|last| last.leader_id);
+    let states = query_peers(local, context, peers_in(local, latest)).await;
+    states.into_values().any(|state| {
+        matches!(state, PeerState::Member { last_log, has_leader: true, knows_requester: false }
+            if leader_of(last_log) > leader_of(context.raft_log.last()))
+    })
+}
+
+/// The members that do not respond. For a node that has not rejoined, and so takes no part in gossip.
+pub(crate) async fn unreachable_in(local: &Arc<LocalNode>, latest: &Cluster) -> BTreeSet<NodeId> {
+    let mut greetings = JoinSet::new();
+    for RaftNode { node, address } in peers_in(local, latest) {
+        let local = local.clone();
+        greetings
+            .spawn(async move { greet(&local, node, &address).await.is_none().then_some(node) });
     }
-    let request = Request::State { requester: context.member };
+    greetings.join_all().await.into_iter().flatten().collect()
+}
+
+fn peers_in(local: &LocalNode, cluster: &Cluster) -> Vec<RaftNode> {
+    let infos = cluster.peers(local.node()).map(|state| &state.info);
+    infos.map(|it| RaftNode { node: it.member.node, address: it.peer_address.clone() }).collect()
+}
+
+/// Connects to a node, and returns its greeting if it is running.
+pub(crate) async fn greet(local: &Arc<LocalNode>, node: NodeId, address: &str) -> Option<Hello> {
+    let attempt = reach(local, node, address, Purpose::Control, HEAD_START);
+    Some(timeout(RESPONSE_TIMEOUT, attempt).await.ok()?.ok()?.hello)
+}
+
+/// Queries these nodes concurrently.
+async fn query_peers(
+    local: &Arc<LocalNode>,
+    context: &RaftContext,
+    nodes: Vec<RaftNode>,
+) -> BTreeMap<NodeId, PeerState> {
+    let mut queries = JoinSet::new();
+    for node in nodes {
+        let (local, requester) = (local.clone(), context.member);
+        queries.spawn(async move { (node.node, query_peer(&local, requester, &node).await) });
+    }
+    queries.join_all().await.into_iter().collect()
+}
+
+/// Queries another member's Raft state: its last log entry, and whether it has a leader.
+async fn query_peer(local: &Arc<LocalNode>, requester: Member, node: &RaftNode) -> PeerState {
+    match greet(local, node.node, &node.address).await {
+        Some(hello) if hello.cluster == 0 => return PeerState::NoState,
+        Some(_) => {}
+        None => return PeerState::Unreachable,
+    }
+    let request = Request::State { requester };
     let peer = local.peer(node.node, &node.address);
     match timeout(RESPONSE_TIMEOUT, peer.call(request)).await {
         Ok(Ok(Response::State { last_log, has_leader, knows_requester })) => {
@@ -128,10 +185,11 @@ async fn query_peer(local: &Arc<LocalNode>, context: &RaftContext, node: &RaftNo
 
 /// Responds to `Request::State` from a node that has no leader.
 pub(crate) fn state(local: &LocalNode, context: &RaftContext, requester: Member) -> Response {
+    let has_leader = local.has_leader(context, LEADER_TIMEOUT);
     Response::State {
         last_log: context.raft_log.last(),
-        has_leader: local.has_leader(context, LEADER_TIMEOUT),
-        knows_requester: context.machine.cluster().is_member(requester),
+        has_leader,
+        knows_requester: has_leader && context.machine.latest().is_member(requester),
     }
 }
 

@@ -6,8 +6,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use openraft::storage::RaftStateMachine;
 use openraft::{
-    Entry, EntryPayload, LogId, RaftSnapshotBuilder, Snapshot, SnapshotMeta, StorageError,
-    StorageIOError, StoredMembership,
+    Entry, EntryPayload, LogId, LogIdOptionExt, RaftSnapshotBuilder, Snapshot, SnapshotMeta,
+    StorageError, StorageIOError, StoredMembership,
 };
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
@@ -56,6 +56,7 @@ pub(crate) struct StateMachine {
     changes: Arc<watch::Sender<u64>>,
 }
 
+#[derive(Clone)]
 struct State {
     applied: Option<LogId<u64>>,
     membership: StoredMembership<u64, RaftNode>,
@@ -89,6 +90,17 @@ impl StateMachine {
     /// The current cluster state.
     pub(crate) fn cluster(&self) -> Arc<Cluster> {
         self.state().cluster.clone()
+    }
+
+    /// The cluster state with all entries of the Raft log, committed or not. It is all that a node
+    /// knows after a restart until there is a leader, and what a forced quorum would commit. Shards
+    /// must never act on it.
+    pub(crate) fn latest(&self) -> Arc<Cluster> {
+        let mut state = self.state().clone();
+        for entry in state.raft_log.entries_from(state.applied.next_index()) {
+            state.apply(entry);
+        }
+        state.cluster
     }
 
     /// The Raft ids of the members.

@@ -100,6 +100,14 @@ pub struct ReplicaLocation {
 /// The error of a node that has not joined its cluster yet.
 pub const WAITING: &str = "this node is still waiting for its cluster: see the server log";
 
+/// How long a new client waits for this node to join its cluster, before it gets [`WAITING`].
+pub const JOIN_WAIT_MS_MAX: u64 = 2000;
+
+/// What it costs to forget nodes while the cluster has no Raft leader.
+pub const MAJORITY_LOSS: &str = "Going on without a majority can lose acknowledged writes and \
+    changes to users and functions, and loses all keys that have no replica on a remaining node. \
+    Erase the data directory of a forgotten node before it starts again.";
+
 /// The Raft status; empty on a standalone node.
 #[derive(Debug, Default)]
 pub struct RaftStatus {

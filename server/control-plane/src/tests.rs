@@ -8,6 +8,8 @@ use std::sync::mpsc::channel;
 use std::sync::{Arc, Condvar, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
+use openraft::Vote;
+use openraft::raft::VoteRequest;
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
 use rand::{Rng, SeedableRng};
@@ -20,10 +22,11 @@ use velodrome_ring::replication::{Configuration, Member, Proposal, Version};
 
 use super::handshake::Purpose;
 use super::local::lock;
+use super::message::{Response, Rpc};
 use super::peer::authenticate;
 use super::{
-    Control, ControlConfig, ControlEvent, ControlHandle, ControlRequest, Operation, Shards, relay,
-    start,
+    Control, ControlConfig, ControlEvent, ControlHandle, ControlRequest, Operation, Shards, raft,
+    relay, start,
 };
 use crate::features::Features;
 use crate::scripts::ScriptStore;
@@ -417,6 +420,29 @@ fn one_survivor_can_forget_a_majority_for_all() {
     asked.wait_cluster("cluster of the survivors", |cluster| {
         cluster.nodes.values().filter(|it| !it.is_down).count() == 2
     });
+}
+
+/// A follower that has stalled asks for votes, although its log is complete and the leader healthy.
+#[test]
+fn leader_with_a_quorum_votes_for_no_other_node() {
+    let nodes = three_nodes();
+    let name = nodes[0].status()["leader"].as_str().expect("a leader").to_owned();
+    let control_of = |is_leader| {
+        let node = nodes.iter().find(|node| (node.name == name) == is_leader);
+        node.and_then(|node| node.control.as_ref()).expect("there are both")
+    };
+    let (leader, follower) = (control_of(true), control_of(false));
+    let context = leader.local.context().expect("a member");
+    let lease = Duration::from_millis(raft::LEADER_LEASE_MS);
+    let response = leader.runtime.block_on(async {
+        let elected_at = context.raft.with_raft_state(|state| state.vote_last_modified()).await;
+        tokio::time::sleep_until(elected_at.expect("Raft runs").expect("a vote") + lease).await;
+        let raft_id = follower.local.context().expect("a member").raft_id;
+        let vote = Vote::new(context.raft.metrics().borrow().current_term + 1, raft_id);
+        let rpc = Rpc::Vote(VoteRequest::new(vote, context.raft_log.last()));
+        raft::handle_rpc(&leader.local, &context, follower.local.node(), rpc).await
+    });
+    assert!(matches!(&response, Response::Vote(vote) if !vote.vote_granted), "{response:?}");
 }
 
 #[test]
