@@ -3,6 +3,7 @@
 use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;
+use std::process::{Output, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
@@ -11,7 +12,7 @@ use std::time::Duration;
 use redis::{Commands, Connection};
 use rustix::process::Signal;
 use tempfile::TempDir;
-use velodrome_launcher::{Node, Topology, binary, eventually, free_port, send_command};
+use velodrome_launcher::{Node, Topology, binary, eventually, free_port, info, send_command};
 
 const NODES: usize = 3;
 const WRITERS: usize = 6;
@@ -67,17 +68,43 @@ impl DurableCluster {
     /// Waits until a node has synchronised all its replicas.
     fn wait_until_ready(&self, at: usize) {
         eventually("the node is ready", || {
-            let mut http = TcpStream::connect(("127.0.0.1", self.http_ports[at])).expect("HTTP");
-            http.write_all(b"GET /ready HTTP/1.0\r\nHost: localhost\r\n\r\n").expect("a request");
-            let mut response = String::new();
-            http.read_to_string(&mut response).expect("a response");
-            let is_ready = response.contains(" 200 ");
+            let is_ready = self.http_status(at, "/ready") == "200";
             if !is_ready {
                 // Polling without a pause would starve the nodes of CPU.
                 thread::sleep(Duration::from_millis(50));
             }
             is_ready
         });
+    }
+
+    fn http_status(&self, at: usize, path: &str) -> String {
+        let mut http = TcpStream::connect(("127.0.0.1", self.http_ports[at])).expect("HTTP");
+        write!(http, "GET {path} HTTP/1.0\r\nHost: localhost\r\n\r\n").expect("a request");
+        let mut response = String::new();
+        http.read_to_string(&mut response).expect("a response");
+        response.split(' ').nth(1).expect("a status line").to_owned()
+    }
+
+    /// The index of the Raft leader.
+    fn leader(&self) -> usize {
+        let (mut connection, mut leader) = (self.node(0).connect(), None);
+        eventually("a Raft leader", || {
+            let status: String =
+                redis::cmd("CLUSTER").arg("STATUS").query(&mut connection).expect("a status");
+            let status: serde_json::Value = serde_json::from_str(&status).expect("JSON");
+            leader = (0..NODES).find(|at| status["leader"] == format!("node-{at}"));
+            leader.is_some()
+        });
+        leader.expect("it was found")
+    }
+
+    /// Runs `velodrome cluster forget` for node `lost` at node `at`, as a script does.
+    fn forget(&self, at: usize, lost: usize, password: &str) -> Output {
+        let (name, address) = (format!("node-{lost}"), self.node(at).address().to_string());
+        let mut command = binary();
+        command.args(["cluster", "forget", &name, "--connect", &address]);
+        command.env("VELODROME_REQUIREPASS", password).stdin(Stdio::null());
+        command.output().expect("the binary runs")
     }
 
     fn kill(&mut self, at: usize) {
@@ -243,6 +270,129 @@ fn cluster_recovers_after_a_clean_shutdown() {
             let found: Option<u64> = connection.get(format!("key:{key}")).expect("GET");
             assert_eq!(found, Some(key), "key:{key} with {args:?}");
         }
+    }
+}
+
+/// What becomes of a node after a power cut.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Fate {
+    KeepsDisk,
+    LosesDisk,
+    StaysAway,
+}
+
+#[test]
+fn every_subset_of_nodes_recovers_from_a_power_cut() {
+    const FATES: [Fate; 3] = [Fate::KeepsDisk, Fate::LosesDisk, Fate::StaysAway];
+    thread::scope(|scope| {
+        for leader in FATES {
+            scope.spawn(move || {
+                // The two followers are interchangeable.
+                for (at, one) in FATES.into_iter().enumerate() {
+                    for &other in &FATES[at..] {
+                        recover_from_power_cut([leader, one, other]);
+                    }
+                }
+            });
+        }
+    });
+}
+
+/// `fates` begins with that of the Raft leader.
+fn recover_from_power_cut(mut fates: [Fate; NODES]) {
+    println!("{fates:?}");
+    let mut cluster = DurableCluster::start(&["--appendonly", "--appendfsync", "always"]);
+    let mut connection = cluster.node(0).connect();
+    assert_eq!(send_command(&mut connection, "CLIENT CONSISTENCY ALL"), "+OK");
+    (0..KEYS_PER_WRITER).for_each(|key| set(&mut connection, &format!("key:{key}"), key));
+    fates.rotate_right(cluster.leader());
+    cluster.kill_all();
+    let with = |fate| (0..NODES).filter(move |at| fates[*at] == fate);
+    for at in with(Fate::LosesDisk) {
+        cluster.dirs[at] = tempfile::tempdir().expect("a directory");
+    }
+    let running: Vec<usize> = with(Fate::KeepsDisk).chain(with(Fate::LosesDisk)).collect();
+    running.iter().for_each(|at| cluster.start_node(*at));
+    let survivor = with(Fate::KeepsDisk).next();
+    for lost in with(Fate::StaysAway) {
+        // Without a disk, no node can know that the missing one has no keys either.
+        let Some(survivor) = survivor else {
+            for at in running {
+                let reply = send_command(&mut cluster.node(at).connect(), "DBSIZE");
+                assert!(reply.starts_with("-LOADING"), "{fates:?}: {reply}");
+            }
+            return;
+        };
+        let output = cluster.forget(survivor, lost, "");
+        assert!(output.status.success(), "{fates:?}: {output:?}");
+    }
+    for at in running {
+        cluster.wait_until_ready(at);
+        let mut connection = cluster.node(at).connect();
+        for key in 0..KEYS_PER_WRITER {
+            let found: Option<u64> = connection.get(format!("key:{key}")).expect("GET");
+            assert_eq!(found, survivor.map(|_| key), "{fates:?}: key:{key}");
+        }
+    }
+}
+
+#[test]
+fn waiting_node_does_not_answer_as_an_empty_server() {
+    let mut cluster = DurableCluster::start(&["--appendonly"]);
+    cluster.kill_all();
+    cluster.start_node(0);
+    let mut connection = cluster.node(0).connect();
+    for line in [
+        "DBSIZE",
+        "SYNC",
+        "SCAN 0",
+        "KEYS *",
+        "GET key",
+        "INFO keyspace",
+        "AUTH ann secret",
+        "HELLO 2 AUTH ann secret",
+        "ACL LIST",
+        "SCRIPT EXISTS 0",
+        "EVALSHA 0 0",
+        "FUNCTION LIST",
+        "PUBLISH channel text",
+        "CLUSTER SLOTS",
+        "BGSAVE",
+    ] {
+        let reply = send_command(&mut connection, line);
+        assert!(reply.starts_with("-LOADING"), "{line}: {reply}");
+    }
+    assert_eq!(send_command(&mut connection, "PING"), "+PONG");
+    assert_eq!(info(&mut connection, "")["loading"], "1");
+    assert_eq!(cluster.http_status(0, "/stats"), "503");
+    assert_eq!(cluster.http_status(0, "/metrics"), "200");
+}
+
+#[test]
+fn survivor_is_recovered_with_the_current_password_only() {
+    let mut cluster = DurableCluster::start(&["--appendonly", "--requirepass", "old"]);
+    let survivor = 0;
+    let mut connection = cluster.node(survivor).connect();
+    assert_eq!(send_command(&mut connection, "AUTH old"), "+OK");
+    assert_eq!(send_command(&mut connection, "ACL SETUSER default resetpass >new"), "+OK");
+    cluster.kill_all();
+    cluster.start_node(survivor);
+    let mut revoked = cluster.node(survivor).connect();
+    assert!(send_command(&mut revoked, "AUTH old").starts_with("-LOADING"));
+    assert!(send_command(&mut revoked, "CLUSTER FORGET node-1").starts_with("-NOAUTH"));
+    for lost in [1, 2] {
+        let output = cluster.forget(survivor, lost, "new");
+        assert!(String::from_utf8_lossy(&output.stdout).contains("can lose"), "{output:?}");
+    }
+    cluster.wait_until_ready(survivor);
+    let mut connection = cluster.node(survivor).connect();
+    assert!(send_command(&mut connection, "AUTH old").starts_with("-WRONGPASS"));
+    assert_eq!(send_command(&mut connection, "AUTH new"), "+OK");
+    // The forgotten majority returns with its disks, and must not become a cluster of its own.
+    [1, 2].into_iter().for_each(|at| cluster.start_node(at));
+    for at in [1, 2] {
+        cluster.node(at).wait_for_log("rejoining as a new member");
+        cluster.wait_until_ready(at);
     }
 }
 

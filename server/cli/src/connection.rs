@@ -10,6 +10,7 @@ use clap::Args;
 use rustls::pki_types::ServerName;
 use rustls::{ClientConnection, StreamOwned};
 use velodrome_config::{Address, Config, TlsFiles};
+use velodrome_control::status::WAITING;
 use velodrome_protocol::resp::{ReplyParser, Value, encode_command};
 use velodrome_tls::{client_config, own_client_config};
 
@@ -110,7 +111,11 @@ impl NodeOptions {
         };
         let mut connection = Connection::open(&address, is_encrypted.then_some(&trust))?;
         if let Some(password) = password {
-            connection.call(&["AUTH", &self.user, &password])?;
+            match connection.call(&["AUTH", &self.user, &password]) {
+                // The node still accepts the password for the commands that recover a cluster.
+                Err(error) if error.is_waiting_for_cluster() => {}
+                reply => _ = reply?,
+            }
         }
         Ok(connection)
     }
@@ -191,6 +196,13 @@ pub(crate) enum RequestError {
     Rejected(String),
     /// The node at this address is unreachable or does not speak RESP.
     Io { address: String, error: io::Error },
+}
+
+impl RequestError {
+    /// Whether the node has not joined its cluster yet.
+    pub(crate) fn is_waiting_for_cluster(&self) -> bool {
+        matches!(self, Self::Rejected(reason) if reason.ends_with(WAITING))
+    }
 }
 
 impl From<RequestError> for Failure {

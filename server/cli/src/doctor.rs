@@ -137,6 +137,10 @@ impl NodeInfo {
             let text = |value: &Value<'_>| value.as_bytes().map(lossy_string);
             args.chunks_exact(2).map(|pair| Some((text(&pair[0])?, text(&pair[1])?))).collect()
         });
+        if settings.as_ref().is_err_and(RequestError::is_waiting_for_cluster) {
+            let settings = assumed_settings(&info);
+            return Ok(Self { info, settings, is_waiting: true, ..Self::default() });
+        }
         let settings = permitted(settings, "CONFIG GET", &mut denied)?;
         let mut is_waiting = false;
         let cluster = match connection.call(&["CLUSTER", "STATUS"]) {
@@ -233,7 +237,8 @@ fn not_joined(node_info: &NodeInfo) -> Option<Finding> {
         finding(
             Severity::Severe,
             "The node has not joined its cluster and serves no keys.",
-            "The server log shows which peers it is waiting for, and why. Check --peers or --join.",
+            "The server log shows which peers it is waiting for, and why. Check --peers or --join, \
+             and run velodrome cluster forget for each node that will not come back.",
         )
     })
 }

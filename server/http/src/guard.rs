@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use std::num::NonZeroU32;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use axum::Extension;
 use axum::extract::{FromRequestParts, MatchedPath, Request, State};
@@ -24,6 +24,7 @@ use hashbrown::HashMap;
 use velodrome_access as access;
 use velodrome_access::user::User;
 use velodrome_config::ANY_ORIGIN;
+use velodrome_control::status::{JOIN_WAIT_MS_MAX, WAITING};
 
 use crate::AppState;
 use crate::gateway::{CALLER, DATABASE};
@@ -37,6 +38,7 @@ const REQUEST_ID: &str = "x-request-id";
 const REQUEST_ID_LEN_MAX: usize = 64;
 /// Failed password attempts allowed per address and minute.
 const FAILED_ATTEMPTS_PER_MINUTE: u32 = 20;
+const JOIN_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Per-address rate limits.
 pub(crate) struct RateLimits {
@@ -170,10 +172,37 @@ pub(crate) async fn require_user(
     next: Next,
 ) -> Result<Response, Problem> {
     let peer = address(request.extensions());
-    let user = authenticate(&app, request.headers(), peer)?;
+    let path = request.uri().path();
+    let is_forget = path.starts_with("/cluster/nodes/") && path.ends_with("/forget");
+    if !is_forget && !["/metrics", "/metrics/json"].contains(&path) {
+        wait_for_cluster(&app).await?;
+    }
+    // A node that waits for its cluster goes by the users that it knew last, and may miss some.
+    let user = authenticate(&app, request.headers(), peer)
+        .map_err(|problem| if awaits_cluster(&app) { still_waiting() } else { problem })?;
     let db = database(request.uri().query().unwrap_or_default(), app.config.databases)?;
     request.extensions_mut().insert(user.clone());
     Ok(DATABASE.scope(db, CALLER.scope((user, peer), next.run(request))).await)
+}
+
+/// Waits briefly for the node to join its cluster, without which it knows neither keys nor users.
+pub(crate) async fn wait_for_cluster(app: &AppState) -> Result<(), Problem> {
+    let since = Instant::now();
+    while awaits_cluster(app) {
+        if since.elapsed() > Duration::from_millis(JOIN_WAIT_MS_MAX) {
+            return Err(still_waiting());
+        }
+        tokio::time::sleep(JOIN_POLL_INTERVAL).await;
+    }
+    Ok(())
+}
+
+fn awaits_cluster(app: &AppState) -> bool {
+    app.config.is_clustered() && !app.backend.is_member()
+}
+
+fn still_waiting() -> Problem {
+    Problem::new(StatusCode::SERVICE_UNAVAILABLE, WAITING).retry_after(1)
 }
 
 /// Parses the `db` query parameter; 0 if it is absent.

@@ -158,6 +158,7 @@ async fn begin_session(
     extensions: Extensions,
     JsonBody(Login { key }): JsonBody<Login>,
 ) -> Result<Response, Problem> {
+    guard::wait_for_cluster(&app).await?;
     let user = guard::verify_credentials(&app, &key, peer)?;
     let token = new_secret(SECRET_DIGITS)
         .map_err(|error| Problem::new(StatusCode::INTERNAL_SERVER_ERROR, error))?;

@@ -10,6 +10,7 @@ use velodrome_protocol::resp::Encoder;
 
 use crate::session::Session;
 use crate::shard::Shard;
+use crate::shard::node_state::AWAITS_CLUSTER;
 
 const WRONGPASS: &str = "WRONGPASS invalid username-password pair or user is disabled.";
 const NO_PASSWORD: &str = "ERR AUTH <password> called without any password configured for the \
@@ -26,35 +27,41 @@ pub(crate) fn auth(
     password: &[u8],
     out: &mut Encoder<'_>,
 ) {
-    if user.is_none() && shard.worker.access.users.default_user().is_nopass {
+    let is_known = !shard.env.routes.awaits_cluster();
+    if is_known && user.is_none() && shard.worker.access.users.default_user().is_nopass {
         return out.error(NO_PASSWORD);
     }
     match log_in(shard, session, user.unwrap_or(DEFAULT.as_bytes()), password, "auth") {
-        true => out.ok(),
-        false => out.error(WRONGPASS),
+        Ok(()) => out.ok(),
+        Err(text) => out.error(text),
     }
 }
 
 /// Authenticates the connection as a user. A failure is recorded in the ACL log under `command`.
+///
+/// A node that waits for its cluster cannot tell whether a password is still valid, and replies
+/// LOADING to any. It goes by the users that it knew last only for the few commands that it runs
+/// meanwhile, because an operator must be able to recover the cluster.
 pub(super) fn log_in(
     shard: &mut Shard,
     session: &mut Session,
     user: &[u8],
     password: &[u8],
     command: &'static str,
-) -> bool {
+) -> Result<(), &'static str> {
+    let awaits_cluster = shard.env.routes.awaits_cluster();
     let user = String::from_utf8_lossy(user);
     let found = shard.worker.access.users.authenticate(&user, password).cloned();
     if found.is_some() {
         session.log_in(found);
-        return true;
+        return if awaits_cluster { Err(AWAITS_CLUSTER) } else { Ok(()) };
     }
     let object = command.to_ascii_uppercase();
     let context = if session.queued.is_some() { "multi" } else { "toplevel" };
     let denial =
         Denial { reason: "auth", context, object: object.as_bytes(), user: &user, command };
     shard.worker.deny(&shard.env, session, &denial);
-    false
+    Err(if awaits_cluster { AWAITS_CLUSTER } else { WRONGPASS })
 }
 
 /// HELLO takes effect completely or not at all.
@@ -65,8 +72,11 @@ pub(crate) fn hello(
     out: &mut Encoder<'_>,
 ) {
     match hello.auth {
-        Some((user, password)) if log_in(shard, session, user, password, "hello") => {}
-        Some(_) => return out.error(WRONGPASS),
+        Some((user, password)) => {
+            if let Err(text) = log_in(shard, session, user, password, "hello") {
+                return out.error(text);
+            }
+        }
         None if session.user.is_none() => return out.error(HELLO_NOAUTH),
         None => {}
     }

@@ -16,6 +16,7 @@ use crate::admin::sections;
 use crate::admin::sections::InfoContext;
 use crate::pubsub::count_names;
 use crate::shard::Shard;
+use crate::shard::node_state::AWAITS_CLUSTER;
 
 /// A section: its name, whether INFO shows it by default, and the function that writes it.
 type Section = (&'static str, bool, fn(&mut String, &InfoContext<'_>));
@@ -57,6 +58,10 @@ pub(crate) fn info<'a>(
     reports: impl Iterator<Item = &'a str>,
     out: &mut Encoder<'_>,
 ) {
+    let knows_keyspace = shard.env.routes.knows_keyspace();
+    if !knows_keyspace && requested.iter().any(|name| name.eq_ignore_ascii_case(b"keyspace")) {
+        return out.error(AWAITS_CLUSTER);
+    }
     let functions = shard
         .worker
         .host
@@ -77,6 +82,7 @@ pub(crate) fn info<'a>(
     let (cluster, me) = cluster_and_self(shard);
     let context = InfoContext {
         node_state: &shard.env.node_state,
+        knows_keyspace,
         cluster: &cluster,
         me,
         config: &shard.env.config,
@@ -93,7 +99,7 @@ pub(crate) fn info<'a>(
     };
     let mut text = String::with_capacity(8192);
     for (name, is_default, write) in SECTIONS {
-        if is_requested(requested, name, is_default) {
+        if is_requested(requested, name, is_default) && (knows_keyspace || name != "keyspace") {
             if !text.is_empty() {
                 text.push_str("\r\n");
             }

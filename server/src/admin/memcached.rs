@@ -40,11 +40,12 @@ pub(crate) fn run_on_connection(
         MemcachedCommand::Mechanisms => form.encode_ok("PLAIN", "PLAIN", bytes),
         MemcachedCommand::Auth { user, password } => {
             shard.store.engine.effects_mut().counts().add(Event::Auth);
-            if log_in(shard, session, user, password, "mcauth") {
-                form.encode_ok("STORED", "Authenticated", bytes);
-            } else {
-                shard.store.engine.effects_mut().counts().add(Event::AuthError);
-                out.error("WRONGPASS");
+            match log_in(shard, session, user, password, "mcauth") {
+                Ok(()) => form.encode_ok("STORED", "Authenticated", bytes),
+                Err(text) => {
+                    shard.store.engine.effects_mut().counts().add(Event::AuthError);
+                    out.error(text);
+                }
             }
         }
         MemcachedCommand::Quit => {

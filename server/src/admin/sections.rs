@@ -26,6 +26,8 @@ use crate::shard::worker::clients::ClientPause;
 /// The data from which sections are written.
 pub(crate) struct InfoContext<'a> {
     pub(crate) node_state: &'a NodeState,
+    /// False while the node waits for its cluster, or for its first primaries.
+    pub(crate) knows_keyspace: bool,
     pub(crate) cluster: &'a Cluster,
     /// This node.
     pub(crate) me: NodeId,
@@ -211,8 +213,9 @@ pub(crate) fn persistence(text: &mut String, context: &InfoContext<'_>) {
     heading(text, "Persistence");
     let (loading, started_ms) =
         (&context.node_state.loading, context.ctx.to_wall_ms(context.node_state.started_ms));
-    field(text, "loading", u8::from(context.node_state.is_loading()));
-    if context.node_state.is_loading() {
+    let is_loading = context.node_state.is_loading() || !context.knows_keyspace;
+    field(text, "loading", u8::from(is_loading));
+    if is_loading {
         field(text, "loading_start_time", started_ms / 1000);
         field(text, "loading_loaded_bytes", loading.bytes.load(Ordering::Relaxed));
     }

@@ -46,6 +46,8 @@ pub(crate) struct Routes {
     local_shards: Vec<u16>,
     /// The shards of all live nodes, in an order on which the nodes agree.
     all_shards: Vec<u16>,
+    /// Every group has had a primary at some point since this node started.
+    was_served: bool,
 }
 
 /// Another node.
@@ -76,6 +78,7 @@ impl Routes {
                 end: shards,
                 local_shards,
                 all_shards,
+                was_served: true,
             }
         }
     }
@@ -85,6 +88,7 @@ impl Routes {
         let mut routes = Self::standalone(shards);
         routes.addresses.fill(NO_ADDRESS);
         routes.run_starts.clear();
+        routes.was_served = false;
         routes
     }
 
@@ -144,6 +148,9 @@ impl Routes {
         }
         let (local_shards, shards) = (self.local_shards.clone(), self.shards);
         let run_starts = run_starts(&addresses);
+        let mut primaries = cluster.groups.iter().map(|group| group.configuration.primary);
+        let was_served =
+            self.was_served || primaries.all(|it| it.is_some_and(|it| cluster.is_member(it)));
         Self {
             cluster: Some(cluster),
             shards,
@@ -153,6 +160,7 @@ impl Routes {
             end,
             local_shards,
             all_shards,
+            was_served,
         }
     }
 
@@ -172,6 +180,17 @@ impl Routes {
     /// Whether this node belongs to a cluster or is waiting to join one.
     pub(crate) fn is_clustered(&self) -> bool {
         self.cluster.is_some() || self.core(0) == NO_ADDRESS
+    }
+
+    /// Whether this node has not joined its cluster yet, and so knows neither keys nor users.
+    pub(crate) fn awaits_cluster(&self) -> bool {
+        self.cluster.is_none() && self.core(0) == NO_ADDRESS
+    }
+
+    /// Whether the keys that this node counts are its share of the cluster's. After a restart they
+    /// are not, until the groups have elected their primaries.
+    pub(crate) fn knows_keyspace(&self) -> bool {
+        self.was_served
     }
 
     /// Whether this is a standalone node with a single shard.

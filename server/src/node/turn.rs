@@ -323,6 +323,8 @@ impl<W: Wire> Turn<W> {
         while let Some(event) = self.mailboxes.next_event(self.shard.env.id) {
             match event {
                 ShardEvent::Control(control::ControlEvent::Cluster { cluster, me }) => {
+                    // Requests that have waited for the cluster must meet its users.
+                    self.shard.worker.sync_users(&mut self.shard.env, &mut self.wire);
                     self.shard.adopt_cluster(cluster, me);
                 }
                 ShardEvent::Control(control::ControlEvent::Link {

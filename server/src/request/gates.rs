@@ -6,8 +6,11 @@
 
 use velodrome_access::RateLimit;
 use velodrome_config::Consistency;
+use velodrome_control::status::JOIN_WAIT_MS_MAX;
 use velodrome_data as data;
-use velodrome_protocol::command::{Command, CommandError, Flags, Route, Spec, flags};
+use velodrome_protocol::command::{
+    Command, CommandError, Flags, MemcachedCommand, Route, Spec, flags,
+};
 use velodrome_protocol::resp::Args;
 use velodrome_ring::cluster::group_of;
 
@@ -19,6 +22,7 @@ use crate::mail::batch::{Request, Ticket};
 use crate::planted::Bug;
 use crate::session::{MultiQueue, Session};
 use crate::shard::Shard;
+use crate::shard::node_state::AWAITS_CLUSTER;
 use crate::shard::store::admission::groups_of;
 use crate::transaction::job::{keys_of, mode_of};
 
@@ -66,6 +70,33 @@ fn serves_listeners(command: Result<&Command<'_>, &CommandError>) -> bool {
     )
 }
 
+/// Whether the reply to a request, or the right to send it, depends on what only the cluster knows.
+/// The exceptions set up a connection, watch over the node, or recover the cluster.
+fn needs_cluster(spec: &Spec, command: Result<&Command<'_>, &CommandError>) -> bool {
+    match (command, spec.full_name.split('|').next().unwrap_or_default()) {
+        (Ok(Command::Hello(hello)), _) => hello.auth.is_some(),
+        (Ok(Command::Memcached(command)), _) => !matches!(
+            command,
+            MemcachedCommand::Version
+                | MemcachedCommand::FixedReply(_)
+                | MemcachedCommand::Mechanisms
+                | MemcachedCommand::Quit
+        ),
+        (_, "client") => spec.flags.contains(flags::ADMIN) || spec.full_name == "client|tracking",
+        (_, "cluster") => {
+            !["cluster|status", "cluster|forget", "cluster|myid"].contains(&spec.full_name)
+        }
+        // Without MULTI, the rest of a transaction would run one by one once the node has joined.
+        (_, "multi" | "exec" | "discard") => false,
+        (
+            _,
+            "command" | "echo" | "info" | "ping" | "quit" | "reset" | "select" | "shutdown"
+            | "time",
+        ) => false,
+        _ => true,
+    }
+}
+
 impl Shard {
     /// Decides what becomes of a client's request that needs checks. The first that applies counts.
     pub(crate) fn check_request(
@@ -86,7 +117,12 @@ impl Shard {
         let within = session.queued.as_ref().filter(|_| matches!(command, Ok(Command::Exec)));
         let does = spec.flags.and(within.map_or(Flags::NONE, |queued| queued.flags));
         let refused = |text| Verdict::Refused(CommandError::Static(text));
-        if session.user.is_none() && !spec.flags.contains(flags::NO_AUTH) {
+        let is_early = self.env.routes.awaits_cluster() && needs_cluster(spec, command);
+        if is_early && self.env.ctx.now_ms < session.profile.connected_ms + JOIN_WAIT_MS_MAX {
+            Verdict::Waits
+        } else if is_early && !spec.flags.contains(flags::NO_AUTH) {
+            refused(AWAITS_CLUSTER)
+        } else if session.user.is_none() && !spec.flags.contains(flags::NO_AUTH) {
             refused(NOAUTH)
         } else if self.env.node_state.is_loading()
             && !does.contains(flags::LOADING)
@@ -179,6 +215,7 @@ impl Shard {
             || self.worker.sessions.monitor_buffer.is_enabled
             || self.store.aof_backpressure != Backpressure::Admit
             || self.env.node_state.is_loading()
+            || self.env.routes.awaits_cluster()
             || self.env.node_state.busy_scripts.is_any_busy()
             || self.env.config.keyspace_events.is_enabled();
     }

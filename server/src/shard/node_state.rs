@@ -33,6 +33,10 @@ use crate::transaction::busy::BusyScripts;
 use crate::transaction::waiters::AwaitedSlots;
 use velodrome_monitoring::alerts::Alert;
 
+/// The reply of a node that has not joined its cluster yet. It ends with [`status::WAITING`].
+pub(crate) const AWAITS_CLUSTER: &str =
+    "LOADING this node is still waiting for its cluster: see the server log";
+
 /// State shared by all threads of a node.
 pub(crate) struct NodeState {
     /// 40 hexadecimal digits, random at each start.

@@ -136,6 +136,11 @@ impl Worker {
         if Arc::ptr_eq(before, &HTTP_USER) {
             return;
         }
+        // No AUTH has succeeded yet, so the connection stays open for the one that is waiting.
+        if env.routes.awaits_cluster() {
+            let users = &self.access.users;
+            return session.log_in(users.revalidate(before).or(users.anonymous_user()).cloned());
+        }
         let user = self.access.users.get(&before.name);
         let user = user.filter(|user| !have_joined || user.has_passwords_of(before)).cloned();
         let topics = session.topics.as_ref();
