@@ -58,6 +58,12 @@ wait_for_nodes() {
     done
 }
 
+# A node that a page kills is not expected to become ready.
+kill() {
+    builtin kill "$@"
+    rm "$(grep -lx "${*: -1}" "$nodes"/*.pid)"
+}
+
 hostname reader
 for last in {1..9}; do ip address add "10.0.0.$last/32" dev lo; done
 redis-server --bind 10.0.0.5 --protected-mode no --save '' --daemonize yes >/dev/null
