@@ -74,12 +74,21 @@ pub(crate) fn elements(
 }
 
 fn next_of_listpack(rest: &[u8]) -> Next<'_> {
+    if *rest.first()? == 0xff {
+        return Some(None);
+    }
+    let (element, len) = listpack_entry(rest)?;
+    let rest = rest.get(len + padding(len, rest) + shortest_back_len(len)..)?;
+    Some(Some((element, rest)))
+}
+
+/// The first element, and the length of its entry without the back length.
+fn listpack_entry(rest: &[u8]) -> Option<(Element<'_>, usize)> {
     let first = *rest.first()?;
     let string =
         |head: usize, len: usize| Some((Cow::Borrowed(rest.get(head..)?.get(..len)?), head + len));
     let integer = |len: usize| Some((number(int_le(rest.get(1..=len)?)), 1 + len));
-    let (element, len) = match first {
-        0xff => return Some(None),
+    Some(match first {
         0..=0x7f => (number(first.into()), 1),
         0x80..=0xbf => string(1, usize::from(first & 0x3f))?,
         0xc0..=0xdf => {
@@ -91,19 +100,41 @@ fn next_of_listpack(rest: &[u8]) -> Next<'_> {
         0xf1..=0xf3 => integer(usize::from(first - 0xef))?,
         0xf4 => integer(8)?,
         _ => return None,
-    };
-    Some(Some((element, rest.get(len + back_len(len)..)?)))
+    })
 }
 
-/// The size of a listpack entry's trailing length field.
-pub(super) fn back_len(len: usize) -> usize {
-    match len {
-        0..=127 => 1,
-        128..=16_382 => 2,
-        16_383..=2_097_150 => 3,
-        2_097_151..=268_435_454 => 4,
-        _ => 5,
+/// The size of a listpack entry's trailing length field, which has seven bits a byte.
+pub(super) fn shortest_back_len(len: usize) -> usize {
+    (usize::BITS - len.leading_zeros()).div_ceil(7) as usize
+}
+
+/// Whether releases before Redis 8.8 and Valkey 9.1 begin this back length with a zero byte. No
+/// release of either reads both forms: it crashes on the other one.
+pub(super) fn is_padded(len: usize) -> bool {
+    [14, 21, 28].into_iter().any(|bits| len == (1 << bits) - 1)
+}
+
+/// The number of zero bytes before the back length of the first entry, which has `len` bytes.
+fn padding(len: usize, entries: &[u8]) -> usize {
+    usize::from(is_padded(len) && entries.get(len) == Some(&0))
+}
+
+/// The listpack as Redis 8.8 and Valkey 9.1 write it. `None` if it is corrupt.
+pub(super) fn without_padding(listpack: &[u8]) -> Option<Vec<u8>> {
+    let (header, mut rest) = listpack.split_at_checked(6)?;
+    let mut out = header.to_vec();
+    while *rest.first()? != 0xff {
+        let (_, len) = listpack_entry(rest)?;
+        let after = rest.get(len + padding(len, rest)..)?;
+        let (back_len, after) = after.split_at_checked(shortest_back_len(len))?;
+        out.extend_from_slice(&rest[..len]);
+        out.extend_from_slice(back_len);
+        rest = after;
     }
+    out.push(0xff);
+    let total = u32::try_from(out.len()).ok()?;
+    out[..4].copy_from_slice(&total.to_le_bytes());
+    Some(out)
 }
 
 fn next_of_ziplist(rest: &[u8]) -> Next<'_> {

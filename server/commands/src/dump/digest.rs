@@ -7,6 +7,7 @@ use super::read::{Object, Reader};
 use super::{FILE_VALUE_BYTES_MAX, flat_from_edits};
 use crate::Budget;
 use crate::collections::streams::stored::replicated_part;
+use crate::hyperloglog::registers_of;
 
 /// The digest of an RDB value of this type, without the hash fields that expire by `wall_ms`. `None` if it
 /// is corrupt. An empty collection has the digest 0.
@@ -38,10 +39,14 @@ pub fn digest(kind: u8, object: &[u8], wall_ms: u64) -> Option<u128> {
     Some((0..).zip(Rows::of(kind, &flat)).filter_map(row_digest).fold(0, u128::wrapping_add))
 }
 
-/// The digest of a string.
+/// The digest of a string. That of a HyperLogLog covers only its registers, because servers differ
+/// in when they cache the cardinality and when they change the encoding.
 #[must_use]
 pub fn string_digest(value: &[u8]) -> u128 {
-    hash(&[&[0], value])
+    match registers_of(value) {
+        Some(registers) => hash(&[&[u8::MAX], &registers]),
+        None => hash(&[&[0], value]),
+    }
 }
 
 fn hash(parts: &[&[u8]]) -> u128 {

@@ -1,5 +1,7 @@
 //! Builds an RDB file from the payloads of DUMP.
 
+use super::STREAM;
+use super::compact::without_padding;
 use super::file::{
     AUX, CLIENT_FLAGS_FIELD, Checksum, EOF, EXPIRE_TIME_MS, FUNCTION, RESIZE_DB, SELECT_DB,
     split_payload,
@@ -10,7 +12,8 @@ use super::write::{EXPIRING_HASH, push_number, push_string};
 const HASH: u8 = 4;
 const VALKEY_EXPIRING_HASH: u8 = 22;
 
-/// Who reads the file. They disagree only about hash fields that expire.
+/// Who reads the file. They disagree about hash fields that expire, and about stream values of
+/// three lengths, which the oldest releases of `Redis8` and `Valkey` expect as `Redis7` does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Dialect {
     /// Redis 7.0 and every later Redis or Valkey. Fields lose their expiry times.
@@ -28,6 +31,8 @@ pub struct RdbWriter {
     checksum: Checksum,
     /// Hashes whose fields have lost their expiry times.
     pub hashes_made_persistent: u64,
+    /// Streams that only some releases can read: see [`Dialect`].
+    pub unportable_streams: u64,
 }
 
 impl RdbWriter {
@@ -44,6 +49,7 @@ impl RdbWriter {
             bytes: header.to_vec(),
             checksum: Checksum::default(),
             hashes_made_persistent: 0,
+            unportable_streams: 0,
         }
     }
 
@@ -90,7 +96,31 @@ impl RdbWriter {
         }
         self.bytes.push(kind);
         push_string(name, &mut self.bytes);
+        if kind == STREAM {
+            return self.convert_stream(object);
+        }
         self.bytes.extend_from_slice(object);
+        Some(())
+    }
+
+    fn convert_stream(&mut self, object: &[u8]) -> Option<()> {
+        let (mut reader, mut is_portable) = (Reader(object), true);
+        let nodes = reader.number()?;
+        push_number(nodes, &mut self.bytes);
+        for _ in 0..nodes {
+            let (RawString::Plain(id), RawString::Plain(padded)) =
+                (reader.string()?, reader.string()?)
+            else {
+                return None;
+            };
+            let unpadded = without_padding(padded)?;
+            is_portable &= unpadded.len() == padded.len();
+            let listpack = if self.dialect == Dialect::Redis7 { padded } else { &unpadded };
+            push_string(id, &mut self.bytes);
+            push_string(listpack, &mut self.bytes);
+        }
+        self.unportable_streams += u64::from(!is_portable);
+        self.bytes.extend_from_slice(reader.0);
         Some(())
     }
 

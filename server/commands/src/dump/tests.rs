@@ -236,3 +236,23 @@ fn a_short_payload_cannot_become_a_huge_value() {
     }
     client.check(&[("EXISTS k", ":0")]);
 }
+
+#[test]
+fn both_forms_of_a_back_length_are_read() {
+    // A long string has a header of five bytes.
+    for entry_len in [7, 14, 21].into_iter().flat_map(|bits| (1 << bits) - 2..=1 << bits) {
+        let value = vec![b'q'; entry_len - 5];
+        let mut listpack = write::Listpack::default();
+        listpack.string(&value);
+        listpack.number(0);
+        let padded = listpack.finish();
+        let unpadded = compact::without_padding(&padded).expect("a listpack");
+        let differs = [16_383, 2_097_151].contains(&entry_len);
+        assert_eq!(padded.len() - unpadded.len(), usize::from(differs), "{entry_len}");
+        for form in [padded, unpadded] {
+            let found: Option<Vec<_>> =
+                compact::elements(compact::Encoding::Listpack, &form).collect();
+            assert!(found.expect("elements") == [&value[..], b"0"], "{entry_len}");
+        }
+    }
+}

@@ -3,7 +3,7 @@
 
 use velodrome_collections::{Kind, View};
 
-use super::compact::back_len;
+use super::compact::{is_padded, shortest_back_len};
 use crate::collections::streams::stored;
 
 /// The RDB type of a hash with expiring fields.
@@ -96,7 +96,7 @@ impl Listpack {
     /// Appends the last element's length, for backward traversal.
     fn end_entry(&mut self, start: usize) {
         let len = self.elements.len() - start;
-        let bytes = back_len(len);
+        let bytes = shortest_back_len(len) + usize::from(is_padded(len));
         for at in (0..bytes).rev() {
             let is_last = at + 1 == bytes;
             self.elements.push((len >> (7 * at)) as u8 & 0x7f | if is_last { 0 } else { 0x80 });

@@ -74,6 +74,13 @@ impl<'a> Encoded<'a> {
     }
 }
 
+/// The value of each register; `None` unless the string is a valid HyperLogLog.
+pub(crate) fn registers_of(string: &[u8]) -> Option<Vec<u8>> {
+    let mut union = Union::default();
+    union.add(Encoded::of(string).ok()?).ok()?;
+    Some(union.into_registers().values.to_vec())
+}
+
 /// A header whose highest bit marks the cached cardinality as invalid.
 fn header(is_sparse: bool) -> Vec<u8> {
     [&b"HYLL"[..], &[is_sparse.into(), 0, 0, 0], &[0, 0, 0, 0, 0, 0, 0, 0x80]].concat()
