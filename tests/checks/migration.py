@@ -9,7 +9,7 @@ import subprocess
 import time
 
 from harness import Skipped, check, equal, eventually
-from node import Node, NodeConfig
+from node import Cluster, Node, NodeConfig
 
 WAIT_MAX_S = 30
 PEERS = ("REDIS_8", "VALKEY")
@@ -42,9 +42,9 @@ def data_command(node, *words):
 
 
 @contextlib.contextmanager
-def following(node, redis):
+def following(node, redis, through=None):
     """Follows while the block runs. Then the follower must stop cleanly, and both sides must be equal."""
-    command = data_command(node, "import", f"redis://{redis.host}:{redis.port}", "--follow")
+    command = data_command(through or node, "import", f"redis://{redis.host}:{redis.port}", "--follow")
     follower = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
     try:
         eventually(lambda: redis.client().info()["connected_slaves"], WAIT_MAX_S, "the follower connects")
@@ -153,6 +153,49 @@ def follow_keeps_keys_that_are_renewed_during_the_snapshot(node):
 
 
 @check
+def follow_swaps_the_keys_that_await_repair(node):
+    with redis_8(node) as redis:
+        source = redis.client()
+        source.set("moved", 1)
+        with following(node, redis):
+            eventually(lambda: node.client().get("moved"), WAIT_MAX_S, "the snapshot arrives")
+            node.client().set("conflict", "text")
+            source.pipeline().rpush("conflict", 1).move("moved", 1).swapdb(0, 1).execute()
+            source.pipeline(transaction=False).move("moved", 1).swapdb(0, 1).execute()
+        equal(source.info()["sync_full"], 1)
+
+
+@check
+def follow_outlasts_the_node_that_it_feeds(node):
+    with redis_8(node) as redis, Cluster(node.config.velodrome) as cluster:
+        source, rng = redis.client(), random.Random(4)
+        source.set("first", 1)
+        with following(cluster[1], redis, through=cluster[0]):
+            eventually(lambda: cluster[1].client().get("first"), WAIT_MAX_S, "the snapshot arrives")
+            write_at_random(redis, rng, 500)
+            cluster[0].process.kill()
+            write_at_random(redis, rng, 500)
+
+
+@check
+def long_stream_values_move_between_all_releases(node):
+    """Redis 8.8 and Valkey 9.1 have changed the back length of listpack entries of 2^14 - 1 and 2^21 - 1 bytes."""
+    lengths = [(1 << bits) - 6 + step for bits in (7, 14, 21) for step in (-1, 0, 1)]
+    for reader, name in (("redis8", "REDIS_8"), ("valkey", "VALKEY"), ("redis7", None)):
+        def start(*flags, name=name):
+            return peer(node, name, *flags) if name else Node(NodeConfig(), list(flags))
+
+        with start() as redis:
+            for length in lengths:
+                redis.client().xadd("stream", {"field": "x" * length})
+            node.client().flushall()
+            succeeds(node, "import", f"redis://{redis.host}:{redis.port}")
+            succeeds(node, "export", redis.directory / "back.rdb", "--for", reader)
+            with start("--dir", str(redis.directory), "--dbfilename", "back.rdb") as loaded:
+                assert loaded.client().xrevrange("stream")[::-1] == redis.client().xrange("stream"), reader
+
+
+@check
 def follow_fails_when_the_source_is_gone(node):
     with redis_8(node) as redis:
         redis.client().set("a", 1)
@@ -251,12 +294,15 @@ def verify_names_each_difference(node):
     with redis_8(node) as redis:
         url, target = f"redis://{redis.host}:{redis.port}", node.client()
         redis.client().pipeline().mset({"same": 1, "gone": 1, "ttl": 1}).rpush("order", 1, 2).execute()
+        redis.client().pfadd("counted", 1)
         succeeds(node, "import", url)
+        # This caches the cardinality in the value.
+        redis.client().pfcount("counted")
         succeeds(node, "import", url, "--verify")
         target.pipeline().delete("gone").expire("ttl", 100).set("extra", 1).lmove("order", "order").execute()
         code, output = run_data(node, "import", url, "--verify")
         lines = ["1 missing on the node: gone", "1 only on the node: extra", "1 with a different TTL: ttl"]
-        equal((code, output.splitlines()[1:]), (1, ["1 equal", *lines, "1 with a different value: order"]))
+        equal((code, output.splitlines()[1:]), (1, ["2 equal", *lines, "1 with a different value: order"]))
         equal(target.exists("gone"), 0)
 
 

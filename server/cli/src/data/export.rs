@@ -7,8 +7,7 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use clap::{Args, ValueEnum};
 use velodrome_data::file::{Dialect, RdbWriter};
@@ -16,6 +15,7 @@ use velodrome_data::parse_functions;
 use velodrome_process::failure::UNUSABLE;
 use velodrome_protocol::resp::{Value, encode_command};
 
+use super::failover::retrying;
 use super::import::usage_error;
 use super::keyspace::{Fingerprinter, key_counts, scan, unsigned};
 use super::progress::Progress;
@@ -26,10 +26,6 @@ use crate::table::number;
 /// Requests in one pipeline: at most this many, and fewer if their replies might exceed the size.
 const PIPELINE_KEYS_MAX: usize = 256;
 const PIPELINE_BYTES: usize = 16 << 20;
-/// Errors that a failover ends.
-const TRANSIENT_ERRORS: [&str; 5] = ["TRYAGAIN", "CLUSTERDOWN", "NOQUORUM", "ISOLATED", "LOADING"];
-const FAILOVER_MAX: Duration = Duration::from_secs(30);
-const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Enough keys that some belong to another node.
 const PROBE_KEYS: usize = 32;
 
@@ -81,11 +77,20 @@ pub(super) fn write_file(
         write(connection, rdb, (&mut file, &path.display().to_string()), Some(Progress::new));
     let stored = written
         .and_then(|written| commit(&file, &partial, path).map(|()| written).map_err(unusable));
-    let Written { keys, hashes_made_persistent } =
+    let Written { keys, hashes_made_persistent, unportable_streams } =
         stored.inspect_err(|_| _ = fs::remove_file(&partial))?;
 
     let seconds = started.elapsed().as_secs_f64();
-    let text = format!("{} keys written to {} in {seconds:.1} s.\n", number(keys), path.display());
+    let mut text =
+        format!("{} keys written to {} in {seconds:.1} s.\n", number(keys), path.display());
+    if unportable_streams > 0 {
+        text += &format!(
+            "{} streams have a field or value of 16,378, 2,097,146 or 268,435,450 bytes, which crashes a \
+             server that expects another format. Redis 8.8 and later need --for redis8, Valkey 9.1 and \
+             later --for valkey, and all earlier releases --for redis7.\n",
+            number(unportable_streams)
+        );
+    }
     match hashes_made_persistent {
         0 => Ok(text),
         hashes => Err(format!(
@@ -100,6 +105,7 @@ pub(super) fn write_file(
 pub(super) struct Written {
     pub(super) keys: u64,
     hashes_made_persistent: u64,
+    unportable_streams: u64,
 }
 
 /// Appends the functions and keys to `rdb`, and writes it to `out`, which errors call `name`. `progress` gets the
@@ -125,7 +131,8 @@ pub(super) fn write(
     let Exporter { rdb, out, progress, keys, .. } = exporter;
     progress.iter().for_each(Progress::clear);
     copied?;
-    let written = Written { keys, hashes_made_persistent: rdb.hashes_made_persistent };
+    let RdbWriter { hashes_made_persistent, unportable_streams, .. } = rdb;
+    let written = Written { keys, hashes_made_persistent, unportable_streams };
     out.write_all(&rdb.finish())
         .map_err(|error| Failure::new(UNUSABLE, format!("{name}: {error}")))?;
     Ok(written)
@@ -151,22 +158,6 @@ fn require_whole_keyspace(connection: &mut Connection) -> Result<(), Failure> {
         };
     }
     Ok(())
-}
-
-/// Repeats a request while a failover is in progress.
-fn retrying<T>(mut request: impl FnMut() -> Result<T, RequestError>) -> Result<T, RequestError> {
-    let started = Instant::now();
-    loop {
-        match request() {
-            Err(RequestError::Rejected(text))
-                if TRANSIENT_ERRORS.iter().any(|code| text.starts_with(code))
-                    && started.elapsed() < FAILOVER_MAX =>
-            {
-                thread::sleep(RETRY_DELAY);
-            }
-            result => return result,
-        }
-    }
 }
 
 struct Exporter<'a> {

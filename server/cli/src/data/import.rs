@@ -118,7 +118,7 @@ pub(super) fn execute(import: &Import) -> Result<String, Failure> {
     if import.follow {
         return match &url {
             Some(url) if url.is_redis && url.database.is_none() => {
-                follow(url, &import.node.trust, Target::new(import.node.open()?, false)?)
+                follow(url, &import.node)
             }
             _ => Err(usage_error(
                 "--follow needs a running Redis and replicates all databases: use redis://HOST:PORT".into(),

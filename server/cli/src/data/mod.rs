@@ -3,6 +3,7 @@
 pub(crate) mod backup;
 mod directory;
 mod export;
+mod failover;
 mod files;
 mod follow;
 mod import;

@@ -9,6 +9,7 @@ use velodrome_monitoring::cluster_stats::ClusterStats;
 use velodrome_process::clock::wall_ms;
 use velodrome_protocol::resp::{Value, encode_command};
 
+use super::failover::is_transient;
 use super::sink::Sink;
 use crate::Failure;
 use crate::connection::{Connection, RequestError, lossy_string};
@@ -32,6 +33,8 @@ pub(super) struct Target {
     /// The evictions in the cluster before the first write; `None` if the user may not ask.
     evictions_before: Option<u64>,
     pub(super) tally: Tally,
+    /// A request has failed in a way that a failover explains.
+    pub(super) is_interrupted: bool,
 }
 
 /// Import results, counted by outcome.
@@ -65,14 +68,36 @@ impl Target {
                 "This user may not run CLUSTER STATS, so keys that do not fit would go unnoticed."
             );
         }
-        let (requests, replies_due, tally) = (Vec::new(), Vec::new(), Tally::default());
-        Ok(Self { connection, keep, requests, replies_due, value_len_max, evictions_before, tally })
+        Ok(Self {
+            connection,
+            keep,
+            requests: Vec::new(),
+            replies_due: Vec::new(),
+            value_len_max,
+            evictions_before,
+            tally: Tally::default(),
+            is_interrupted: false,
+        })
+    }
+
+    /// Notes whether the error is an interruption.
+    pub(super) fn failure(&mut self, error: RequestError) -> Failure {
+        self.is_interrupted = is_transient(&error);
+        error.into()
+    }
+
+    /// Goes on after an interruption, without the requests that were under way.
+    pub(super) fn resume(&mut self, connection: Connection) {
+        (self.connection, self.is_interrupted) = (connection, false);
+        self.requests.clear();
+        self.replies_due.clear();
     }
 
     /// Fails if any node has evicted keys since the first write.
     pub(super) fn check_evictions(&mut self) -> Result<(), Failure> {
         self.flush()?;
-        let counts = evictions(&mut self.connection)?.zip(self.evictions_before);
+        let now = evictions(&mut self.connection).map_err(|error| self.failure(error))?;
+        let counts = now.zip(self.evictions_before);
         match counts.map_or(0, |(now, before)| now.saturating_sub(before)) {
             0 => Ok(()),
             evicted => Err(format!(
@@ -123,8 +148,8 @@ impl Sink for Target {
 
     fn select(&mut self, database: u64) -> Result<(), Failure> {
         self.flush()?;
-        self.connection.call(&["SELECT", &database.to_string()])?;
-        Ok(())
+        let selected = self.connection.call(&["SELECT", &database.to_string()]);
+        selected.map(drop).map_err(|error| self.failure(error))
     }
 
     fn string(
@@ -198,9 +223,9 @@ impl Sink for Target {
         } else {
             encode_command(&mut request, &args);
         }
-        self.connection.send(&request)?;
-        match self.connection.receive(|_| Some(())) {
+        match self.connection.send(&request).and_then(|()| self.connection.receive(|_| Some(()))) {
             Ok(()) => self.tally.libraries += 1,
+            Err(error) if is_transient(&error) => return Err(self.failure(error)),
             Err(RequestError::Rejected(text)) if self.keep && text.ends_with("already exists") => {}
             Err(RequestError::Rejected(text)) => self.tally.record_rejection(text),
             Err(failure) => return Err(failure.into()),
@@ -218,9 +243,11 @@ impl Sink for Target {
     }
 
     fn flush(&mut self) -> Result<(), Failure> {
-        self.connection.send(&self.requests)?;
+        self.connection.send(&self.requests).map_err(|error| self.failure(error))?;
         // Free the buffer, which a large value may have grown.
         self.requests = Vec::new();
+        // All replies are read first, so that no write is still under way after a failure.
+        let mut first_failure = None;
         for replies in std::mem::take(&mut self.replies_due) {
             let (mut is_new, mut rejection) = (true, None);
             for _ in 0..replies {
@@ -230,7 +257,10 @@ impl Sink for Target {
                     Err(RequestError::Rejected(text)) if text.starts_with("ERR ") => {
                         rejection = Some(text)
                     }
-                    Err(failure) => return Err(failure.into()),
+                    Err(error @ RequestError::Rejected(_)) => {
+                        _ = first_failure.get_or_insert(error)
+                    }
+                    Err(error) => return Err(self.failure(error)),
                 }
             }
             match rejection {
@@ -239,15 +269,16 @@ impl Sink for Target {
                 None => self.tally.kept += 1,
             }
         }
-        Ok(())
+        first_failure.map_or(Ok(()), |error| Err(self.failure(error)))
     }
 }
 
 /// The evictions on all nodes that reply. `None` if the user may not ask.
-fn evictions(connection: &mut Connection) -> Result<Option<u64>, Failure> {
-    let stats: ClusterStats = match connection.call(&["CLUSTER", "STATS"]) {
+fn evictions(connection: &mut Connection) -> Result<Option<u64>, RequestError> {
+    let parse = |reply: &Value<'_>| serde_json::from_slice::<ClusterStats>(reply.as_bytes()?).ok();
+    let stats = match connection.call_with(&["CLUSTER", "STATS"], parse) {
         Err(RequestError::Rejected(text)) if !text.starts_with("NOAUTH") => return Ok(None),
-        reply => serde_json::from_str(&reply?)?,
+        stats => stats?,
     };
     Ok(Some(
         stats.nodes.iter().filter_map(|node| node.counters.as_ref()).map(|it| it.evictions).sum(),

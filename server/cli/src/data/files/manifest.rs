@@ -44,6 +44,7 @@ fn is_manifest(path: &Path) -> bool {
 /// The base file, then the incremental ones. A line is `file NAME seq NUMBER type b|i|h`, where `h` is obsolete.
 fn parse(text: &[u8]) -> Option<Vec<String>> {
     let (mut base, mut incremental) = (Vec::new(), Vec::new());
+    let text = text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text);
     let lines = text.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii);
     for line in lines.filter(|line| !line.is_empty() && !line.starts_with(b"#")) {
         let words = inline_words(line)?;

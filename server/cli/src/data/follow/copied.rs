@@ -3,11 +3,12 @@
 //! A replica of Redis never expires a key, but the target does. So a write that arrives late, such as one that renews a
 //! session, may find its key gone. The expiry times show which writes can have met that fate.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use velodrome_data::file::{RdbRecord, first_field_expiry_ms};
 use velodrome_protocol::resp::parse_i64;
 
+use super::source::Key;
 use crate::data::keyspace::{Fingerprint, Fingerprinter};
 
 /// Covers the time until a write is applied, and a difference between the clocks.
@@ -20,6 +21,10 @@ pub(super) struct CopiedKeys {
     by_database: BTreeMap<u64, HashMap<Fingerprint, Entry>>,
     /// The number of snapshots so far.
     snapshots: u32,
+    /// What FLUSHDB and FLUSHALL have removed, until the target has confirmed them.
+    flushed: Vec<(u64, HashMap<Fingerprint, Entry>)>,
+    /// Likewise, the databases of SWAPDB.
+    swapped: BTreeSet<u64>,
 }
 
 /// The times may be too early, which only causes a needless repair.
@@ -32,7 +37,29 @@ struct Entry {
 }
 
 impl CopiedKeys {
-    pub(super) fn begin_snapshot(&mut self) {
+    /// Notes that the target has applied every FLUSHDB, FLUSHALL and SWAPDB so far.
+    pub(super) fn confirm(&mut self) {
+        self.flushed.clear();
+        self.swapped.clear();
+    }
+
+    /// From now on, every key that the target may have counts as stale until it is copied. That
+    /// includes the `unrepaired` ones.
+    pub(super) fn begin_snapshot(&mut self, unrepaired: impl Iterator<Item = Key>) {
+        let entry = Entry { key_ms: 0, first_field_ms: 0, snapshots: self.snapshots };
+        for (database, name) in unrepaired {
+            self.by_database
+                .entry(database)
+                .or_default()
+                .insert(self.fingerprinter.of(&name), entry);
+        }
+        for (database, keys) in self.flushed.drain(..) {
+            self.by_database.entry(database).or_default().extend(keys);
+        }
+        let swapped = std::mem::take(&mut self.swapped);
+        let in_any: HashMap<_, _> =
+            swapped.iter().filter_map(|it| self.by_database.remove(it)).flatten().collect();
+        self.by_database.extend(swapped.into_iter().map(|database| (database, in_any.clone())));
         self.snapshots += 1;
     }
 
@@ -118,9 +145,10 @@ impl CopiedKeys {
         }
         entries.extend(keys.into_iter().map(|key| (key, entry)));
         match (name, number(1), number(2)) {
-            (b"FLUSHDB", ..) => entries.clear(),
-            (b"FLUSHALL", ..) => self.by_database.clear(),
+            (b"FLUSHDB", ..) => self.flushed.push((database, std::mem::take(entries))),
+            (b"FLUSHALL", ..) => self.flushed.extend(std::mem::take(&mut self.by_database)),
             (b"SWAPDB", Some(one), Some(other)) => {
+                self.swapped.extend([one, other]);
                 let taken = [
                     (other, self.by_database.remove(&one)),
                     (one, self.by_database.remove(&other)),
@@ -148,6 +176,28 @@ mod tests {
         writes.iter().fold(false, |_, (command, keys)| {
             copied.record_write(0, &words(command), &words(keys), 50_000)
         })
+    }
+
+    #[test]
+    fn a_snapshot_removes_keys_wherever_an_unconfirmed_change_has_left_them() {
+        let words = |text: &str| text.split(' ').map(Vec::from).collect::<Vec<_>>();
+        for (change, is_confirmed, stale) in [
+            ("FLUSHALL", true, [false, false]),
+            ("FLUSHALL", false, [true, false]),
+            ("FLUSHDB", false, [true, false]),
+            ("SWAPDB 0 1", true, [false, true]),
+            ("SWAPDB 0 1", false, [true, true]),
+        ] {
+            let mut copied = CopiedKeys::default();
+            copied.record_write(0, &words("SET a 1"), &words("a"), 0);
+            copied.record_write(0, &words(change), &[], 0);
+            if is_confirmed {
+                copied.confirm();
+            }
+            copied.begin_snapshot([(2, b"moved".to_vec())].into_iter());
+            assert_eq!([0, 1].map(|database| copied.is_stale(database, b"a")), stale, "{change}");
+            assert!(copied.is_stale(2, b"moved"));
+        }
     }
 
     #[test]

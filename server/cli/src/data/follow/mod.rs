@@ -2,12 +2,14 @@
 //!
 //! A forwarded write can go wrong: the target may reject it, or may already have expired its key. Such a key is repaired.
 //! It is read from the source together with the replication offset, and written when the stream reaches that offset.
+//! So are the keys of writes whose outcome a failover of the target has left unknown.
 
 mod copied;
 mod link;
+mod members;
 mod source;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::io::{self, IsTerminal};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -23,7 +25,9 @@ use velodrome_protocol::resp::{Args, ArgumentBuffer, Value, encode_command};
 
 use self::copied::CopiedKeys;
 use self::link::{Command, Link, Position};
+use self::members::Members;
 use self::source::{Copies, Key, KeyCopy, Source};
+use super::failover::is_transient;
 use super::import::{Source as _, Url, usage_error};
 use super::keyspace::scan;
 use super::progress::Progress;
@@ -32,7 +36,7 @@ use super::replication::{is_repeated_message, without_trim_limit};
 use super::sink::{self, RecordLoader, Sink};
 use super::target::Target;
 use crate::Failure;
-use crate::connection::{RequestError, TlsOptions};
+use crate::connection::{NodeOptions, RequestError};
 use crate::table::number;
 
 /// Interval between progress reports: on a terminal, and otherwise.
@@ -49,16 +53,19 @@ const REPAIR_KEYS_MAX: usize = 500;
 const REPAIR_PAUSE_FACTOR: u32 = 4;
 /// How long keys may keep needing repair after the signal to stop.
 const STOP_MAX: Duration = Duration::from_secs(30);
+/// Commands without keys that change data. If one fails, only a snapshot helps.
+const GLOBAL_COMMANDS: [&[u8]; 4] = [b"FLUSHALL", b"FLUSHDB", b"SWAPDB", b"FUNCTION"];
 
 struct Follower<'a> {
     source: Source<'a>,
     target: Target,
+    members: Members<'a>,
     copied: CopiedKeys,
     /// The database that the stream has selected.
     database: u64,
-    /// Changes that have not been sent, and for each its number of commands and its keys.
+    /// Changes that have not been sent.
     requests: Vec<u8>,
-    replies_due: Vec<(usize, Vec<Key>)>,
+    replies_due: VecDeque<SentChange>,
     /// Keys that need repair.
     doubtful: BTreeSet<Key>,
     /// Repairs that wait for their offset.
@@ -70,15 +77,25 @@ struct Follower<'a> {
     is_stopped: Arc<AtomicBool>,
 }
 
+/// A command or transaction whose replies are due.
+struct SentChange {
+    commands: usize,
+    keys: Vec<Key>,
+    /// It has one of the `GLOBAL_COMMANDS`.
+    is_global: bool,
+}
+
 /// Imports a snapshot, then forwards writes until a signal arrives. Succeeds only if the target then has them all.
-pub(super) fn follow(url: &Url, tls: &TlsOptions, target: Target) -> Result<String, Failure> {
+pub(super) fn follow(url: &Url, node: &NodeOptions) -> Result<String, Failure> {
+    let (members, connection) = Members::connect(node)?;
     let mut follower = Follower {
-        source: Source::new(url, tls),
-        target,
+        source: Source::new(url, &node.trust),
+        target: Target::new(connection, false)?,
+        members,
         copied: CopiedKeys::default(),
         database: 0,
         requests: Vec::new(),
-        replies_due: Vec::new(),
+        replies_due: VecDeque::new(),
         doubtful: BTreeSet::new(),
         repairs: None,
         next_repair: Instant::now(),
@@ -98,14 +115,16 @@ pub(super) fn follow(url: &Url, tls: &TlsOptions, target: Target) -> Result<Stri
     while unstable_links < UNSTABLE_LINKS_MAX {
         let opened = Instant::now();
         if follower.follow_link(&mut link)? {
-            follower.target.check_evictions()?;
+            follower.on_target(|it| it.target.check_evictions())?;
             return Ok(format!(
                 "Stopped after {} changes. The node has every write so far.\n",
                 number(follower.changes)
             ));
         }
         unstable_links = if opened.elapsed() < STABLE_AFTER { unstable_links + 1 } else { 0 };
-        eprintln!("The replication link was lost. Reconnecting.");
+        if link.is_lost {
+            eprintln!("The replication link was lost. Reconnecting.");
+        }
         drop(link);
         link = follower.reconnect()?;
     }
@@ -136,29 +155,26 @@ impl Follower<'_> {
     /// Returns true if it was stopped and has caught up, and false if it needs a new link.
     fn follow_link(&mut self, link: &mut Link) -> Result<bool, Failure> {
         if link.has_snapshot() {
-            match self.load_snapshot(link) {
-                Err(_) if link.is_lost => return Ok(false),
-                loaded => eprintln!(
-                    "{}Now following: writes are replicated until you stop this command.",
-                    loaded?
+            match self.on_target(|it| it.load_snapshot(link)) {
+                Ok(Some(summary)) => eprintln!(
+                    "{summary}Now following: writes are replicated until you stop this command."
                 ),
+                Err(failure) if !link.is_lost => return Err(failure),
+                _ => return Ok(false),
             }
+            self.position = Some(link.position.clone());
         }
         let is_terminal = io::stderr().is_terminal();
         let (mut reported, mut checked, mut stopped) =
             (Instant::now(), Instant::now(), None::<Instant>);
         loop {
             while let Some(change) = link.next_change()? {
-                // It would move the keys that wait for their repair.
-                if change.iter().any(|it| it[0] == b"SWAPDB") && !self.is_repaired()? {
-                    self.position = None;
-                    return Ok(false);
-                }
                 self.queue(&change)?;
                 self.repair_if_due(link.position.offset)?;
             }
             self.flush()?;
-            self.position = Some(link.position.clone());
+            let Some(position) = &mut self.position else { return Ok(false) };
+            position.clone_from(&link.position);
             link.acknowledge();
             if link.is_lost {
                 return Ok(false);
@@ -169,7 +185,7 @@ impl Follower<'_> {
                     stopped = Some(Instant::now());
                     self.begin_repair()?;
                 }
-                Some(_) if self.is_repaired()? => return Ok(true),
+                Some(_) if self.doubtful.is_empty() && self.repairs.is_none() => return Ok(true),
                 Some(at) if at.elapsed() > STOP_MAX => {
                     return Err("the source is still being written, and some keys may differ: stop its clients first".into());
                 }
@@ -179,7 +195,7 @@ impl Follower<'_> {
             self.repair_if_due(link.position.offset)?;
             if checked.elapsed() >= EVICTION_CHECK_INTERVAL {
                 checked = Instant::now();
-                self.target.check_evictions()?;
+                self.on_target(|it| it.target.check_evictions())?;
             }
             if reported.elapsed() >= REPORT_INTERVALS[usize::from(!is_terminal)] {
                 reported = Instant::now();
@@ -192,13 +208,32 @@ impl Follower<'_> {
         }
     }
 
+    /// Runs a step that uses the target. If a failover interrupts it, reconnects and returns `None`.
+    fn on_target<T>(
+        &mut self,
+        step: impl FnOnce(&mut Self) -> Result<T, Failure>,
+    ) -> Result<Option<T>, Failure> {
+        let mut cause = match step(self) {
+            Ok(result) => return Ok(Some(result)),
+            Err(cause) => cause,
+        };
+        while self.target.is_interrupted {
+            self.target.resume(self.members.reconnect(cause)?);
+            match self.target.select(self.database) {
+                Ok(()) => return Ok(None),
+                Err(next) => cause = next,
+            }
+        }
+        Err(cause)
+    }
+
     /// Returns the summary.
     fn load_snapshot(&mut self, link: &mut Link) -> Result<String, Failure> {
-        (self.position, self.repairs, self.database) = (None, None, 0);
+        let unwritten = self.repairs.take().into_iter().flat_map(|it| it.keys).map(|it| it.key);
+        self.copied.begin_snapshot(unwritten.chain(std::mem::take(&mut self.doubtful)));
+        (self.position, self.database) = (None, 0);
         self.target.flush()?;
         self.target.tally = Default::default();
-        self.doubtful.clear();
-        self.copied.begin_snapshot();
         let mut rdb = Rdb::from_reader("the snapshot".into(), Box::new(link), None)?;
         let (mut progress, mut database) = (Progress::new(rdb.count()?), 0);
         let mut loader = RecordLoader::default();
@@ -228,7 +263,8 @@ impl Follower<'_> {
             self.target.select(database)?;
             let mut cursor = Some("0".to_owned());
             while let Some(from) = cursor {
-                let (next, names) = scan(&mut self.target.connection, &from, "*")?;
+                let page = scan(&mut self.target.connection, &from, "*");
+                let (next, names) = page.map_err(|error| self.target.failure(error))?;
                 for name in names.iter().filter(|name| self.copied.is_stale(database, name)) {
                     self.target.send(&[&[b"UNLINK", name]])?;
                 }
@@ -269,6 +305,9 @@ impl Follower<'_> {
                 [b"MOVE", name, database] => {
                     _ = self.doubtful.insert((parse(database)?, name.into()))
                 }
+                [b"SWAPDB", one, other] => {
+                    self.swap_databases([parse(one)?, parse(other)?], &mut all_keys)
+                }
                 [b"COPY", _, name, ref options @ ..] => {
                     for option in options.windows(2).filter(|it| it[0].eq_ignore_ascii_case(b"DB"))
                     {
@@ -287,7 +326,8 @@ impl Follower<'_> {
             all_keys.extend(keys);
         }
         self.changes += u64::from(change.first().is_some_and(|it| it[0] != b"SELECT"));
-        self.replies_due.push((commands, all_keys));
+        let is_global = change.iter().any(|it| GLOBAL_COMMANDS.contains(&it[0].as_slice()));
+        self.replies_due.push_back(SentChange { commands, keys: all_keys, is_global });
         // An aborted transaction would not select its database.
         if change.len() > 1 && self.database != database_before {
             self.queue(&[vec![b"SELECT".to_vec(), self.database.to_string().into_bytes()]])?;
@@ -295,44 +335,68 @@ impl Follower<'_> {
         Ok(())
     }
 
-    /// Sends the pipeline. The keys of a rejected change need repair.
+    /// Follows SWAPDB with the keys that may be wrong: those of `this_change`, and earlier ones.
+    fn swap_databases(&mut self, [one, other]: [u64; 2], this_change: &mut [Key]) {
+        let swap = |(database, _): &mut Key| match *database {
+            it if it == one => *database = other,
+            it if it == other => *database = one,
+            _ => {}
+        };
+        let unwritten = self.repairs.iter().flat_map(|it| &it.keys).map(|it| it.key.clone());
+        let mut doubtful: Vec<Key> = unwritten.chain(std::mem::take(&mut self.doubtful)).collect();
+        let sent = self.replies_due.iter_mut().flat_map(|it| &mut it.keys);
+        sent.chain(this_change).chain(&mut doubtful).for_each(swap);
+        self.doubtful.extend(doubtful);
+    }
+
+    /// Sends the pipeline, and notes the changes that the target may lack.
     fn flush(&mut self) -> Result<(), Failure> {
-        let connection = &mut self.target.connection;
-        connection.send(&std::mem::take(&mut self.requests))?;
+        self.on_target(Self::exchange)?;
+        // These were under way when the connection was lost.
+        std::mem::take(&mut self.replies_due).into_iter().for_each(|change| self.doubt(change));
+        if self.position.is_some() {
+            self.copied.confirm();
+        }
+        Ok(())
+    }
+
+    fn exchange(&mut self) -> Result<(), Failure> {
+        let sent = self.target.connection.send(&std::mem::take(&mut self.requests));
+        sent.map_err(|error| self.target.failure(error))?;
         let mut has_rejection = false;
-        for (commands, keys) in std::mem::take(&mut self.replies_due) {
+        while let Some(SentChange { commands, keys, .. }) = self.replies_due.front() {
             // Later changes may have read what a rejected one should have written.
             let mut is_doubtful = has_rejection
                 && keys.len() > 1
                 && keys.iter().any(|key| self.doubtful.contains(key));
-            for _ in 0..commands {
-                match connection.receive(|reply| {
+            for _ in 0..*commands {
+                match self.target.connection.receive(|reply| {
                     Some(reply.items().iter().any(|it| matches!(it, Value::Error(_))))
                 }) {
                     Ok(has_error) => is_doubtful |= has_error,
-                    Err(RequestError::Rejected(_)) if !keys.is_empty() => is_doubtful = true,
+                    Err(error @ RequestError::Io { .. }) => return Err(self.target.failure(error)),
+                    Err(error) if is_transient(&error) || !keys.is_empty() => is_doubtful = true,
                     Err(RequestError::Rejected(text)) => {
                         return Err(format!("the node rejected a change: {text}").into());
                     }
-                    Err(failure) => return Err(failure.into()),
                 }
             }
-            if is_doubtful {
+            if let Some(change) = self.replies_due.pop_front().filter(|_| is_doubtful) {
                 has_rejection = true;
-                self.doubtful.extend(keys);
+                self.doubt(change);
             }
         }
         Ok(())
     }
 
+    fn doubt(&mut self, change: SentChange) {
+        self.doubtful.extend(change.keys);
+        self.position.take_if(|_| change.is_global);
+    }
+
     fn needs_repair(&self, key: &Key) -> bool {
         self.doubtful.contains(key)
             || self.repairs.iter().flat_map(|it| &it.keys).any(|copy| copy.key == *key)
-    }
-
-    fn is_repaired(&mut self) -> Result<bool, Failure> {
-        self.flush()?;
-        Ok(self.doubtful.is_empty() && self.repairs.is_none())
     }
 
     fn begin_repair(&mut self) -> Result<(), Failure> {
@@ -348,6 +412,14 @@ impl Follower<'_> {
     fn repair_if_due(&mut self, offset: u64) -> Result<(), Failure> {
         let Some(repairs) = self.repairs.take_if(|it| it.offset <= offset) else { return Ok(()) };
         self.flush()?;
+        let keys: Vec<Key> = repairs.keys.iter().map(|it| it.key.clone()).collect();
+        if self.on_target(|it| it.repair(repairs))?.is_none() {
+            self.doubtful.extend(keys);
+        }
+        Ok(())
+    }
+
+    fn repair(&mut self, repairs: Copies) -> Result<(), Failure> {
         let mut selected = self.database;
         for KeyCopy { key, payload, expires_at_ms } in repairs.keys {
             self.doubtful.remove(&key);
