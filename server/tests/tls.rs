@@ -12,13 +12,26 @@ use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 use redis::{ClientTlsConfig, Connection, TlsCertificates};
 use rustix::process::Signal;
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 use tempfile::TempDir;
 use velodrome_launcher::{
     LocalCluster, Node, TIMEOUT, Topology, binary, eventually, free_port, on_every_topology,
     send_command,
 };
+
+/// Made by `openssl x509 -req` without an extension file.
+const VERSION_1_CERTIFICATE: &str = "\
+-----BEGIN CERTIFICATE-----
+MIIBGDCBvwIUITVvpCTEd77tiRzVGZ4nmmKHALswCgYIKoZIzj0EAwIwDjEMMAoG
+A1UEAwwDb2xkMCAXDTI2MTIzMDIxMjAxMFoYDzIxMjYxMjA2MjEyMDEwWjAOMQww
+CgYDVQQDDANvbGQwWTATBgcqhkjOPQIBBggqhkjOPQMBBwNCAAQSS1Jj6QnexS3d
+eostFwiAyua4osmLPAiWpzva8ShybsPZb/5JZMNZQ67bjNFXNHPMN/OvXsUA9wqd
+P82qU9EsMAoGCCqGSM49BAMCA0gAMEUCIBLdD2iXBtZeogKsLmvlxcPdr4wLgDvM
+E0HQlFoK0cKkAiEArmgCkpw2llniYj8GSGG3nqbJ/wQFKz7TUUYbD7fZMBo=
+-----END CERTIFICATE-----
+";
 
 /// A certificate authority, and a directory with its certificate (`ca.pem`) and those that it has
 /// signed.
@@ -280,6 +293,51 @@ fn client_certificates_can_be_required() {
     assert_eq!(send_command(&mut node.connect(), "CONFIG SET tls-auth-clients optional"), "+OK");
     assert!(is_accepted(&ca, None));
     assert!(!is_accepted(&untrusted_ca, Some("client")));
+}
+
+#[test]
+fn files_may_have_a_byte_order_mark_and_crlf() {
+    let ca = TestCa::new();
+    for path in ["node.pem", "node.key"].map(|name| ca.path(name)) {
+        let text = std::fs::read_to_string(&path).unwrap().replace('\n', "\r\n");
+        std::fs::write(path, format!("\u{feff}{text}")).unwrap();
+    }
+    let (_node, port) = ca.start(Topology::DEFAULT, &[]);
+    assert_eq!(send_command(&mut ca.connect(port), "PING"), "+PONG");
+}
+
+#[test]
+#[expect(deprecated, reason = "ring has no post-quantum algorithms")]
+fn version_1_certificates_are_rejected_with_cause_and_cure() {
+    let ca = TestCa::new();
+    std::fs::write(ca.path("old.pem"), VERSION_1_CERTIFICATE).unwrap();
+    let [old, key, trusted] =
+        ["old.pem", "node.key", "ca.pem"].map(|name| ca.path(name).display().to_string());
+    let flags = ["--tls-cert-file", &old, "--tls-key-file", &key];
+    let mut node = Node::spawn(binary(), Topology::DEFAULT, &flags, free_port());
+    node.wait_with_output().assert_startup_error(&["old.pem", "version 3", "-extfile"]);
+
+    let (mut node, port) = ca.start(Topology::DEFAULT, &["--tls-ca-cert-file", &trusted]);
+    let mut roots = RootCertStore::empty();
+    roots.add(CertificateDer::from_pem_slice(ca.pem.as_bytes()).unwrap()).unwrap();
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let builder =
+        ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
+    let builder = builder.unwrap().with_root_certificates(roots);
+    let key = PrivateKeyDer::from_pem_file(key).unwrap();
+    let key = builder.crypto_provider().key_provider.load_private_key(key).unwrap();
+    let own = CertifiedKey::new(vec![CertificateDer::from_pem_file(old).unwrap()], key);
+    let config = Arc::new(builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(own))));
+    for _ in 0..2 {
+        let name = ServerName::try_from("localhost").unwrap();
+        let session = ClientConnection::new(config.clone(), name).unwrap();
+        let socket = TcpStream::connect(("127.0.0.1", port)).unwrap();
+        socket.set_read_timeout(Some(TIMEOUT)).unwrap();
+        assert!(StreamOwned::new(session, socket).read(&mut [0]).is_err());
+    }
+    node.signal(Signal::TERM);
+    let log = node.wait_with_output().stdout;
+    assert!(log.contains("CN=old") && log.contains("version 3 is required"), "{log}");
 }
 
 #[test]

@@ -14,6 +14,7 @@ use velodrome_config::{ClientCertificates, TlsFiles};
 
 use super::Identity;
 use super::peers::{AnyNameVerifier, PeerConfig, Trusted};
+use super::rejections::{LoggingVerifier, explain};
 
 /// Detects file changes by ctime and inode; `None` for a missing file. Uses ctime because copying
 /// tools can preserve mtime.
@@ -44,7 +45,7 @@ pub(super) fn read(files: &TlsFiles) -> Result<Option<Identity>, String> {
         rustls::Error::InconsistentKeys(_) => {
             "tls-key-file: the key does not belong to the certificate in tls-cert-file".to_owned()
         }
-        error => format!("tls-cert-file: {error}"),
+        error => format!("tls-cert-file: {}: {}", certificate.display(), explain(error)),
     };
     let peers = authorities.clone().map(|authorities| {
         PeerConfig::new(chain.clone(), key.clone_key(), authorities, provider.clone())
@@ -63,7 +64,7 @@ pub(super) fn read(files: &TlsFiles) -> Result<Option<Identity>, String> {
             };
             let verifier =
                 verifier.build().map_err(|error| format!("tls-ca-cert-file: {error}"))?;
-            builder.with_client_cert_verifier(verifier)
+            builder.with_client_cert_verifier(Arc::new(LoggingVerifier::new(verifier)))
         }
     };
     let mut clients = builder.with_single_cert(chain, key).map_err(|error| failed(&error))?;
@@ -109,7 +110,7 @@ pub fn client_config(
     };
     let (chain, key) = (certificates("--cert", certificate)?, private_key("--key", key)?);
     let config = builder.with_client_auth_cert(chain, key);
-    config.map(Arc::new).map_err(|error| format!("--cert: {error}"))
+    config.map(Arc::new).map_err(|error| format!("--cert: {}", explain(&error)))
 }
 
 /// The configuration of a client that shares the node's settings: it pins the node's certificate,
@@ -130,7 +131,7 @@ pub fn own_client_config(files: &TlsFiles) -> Result<Arc<ClientConfig>, String> 
         builder.with_safe_default_protocol_versions().map_err(|error| error.to_string())?;
     let builder = builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier));
     let config = builder.with_client_auth_cert(chain, key);
-    config.map(Arc::new).map_err(|error| format!("tls-cert-file: {error}"))
+    config.map(Arc::new).map_err(|error| format!("tls-cert-file: {}", explain(&error)))
 }
 
 /// The cipher suites in order of preference. A TLS 1.2 connection with AES ends after 16 million
@@ -166,8 +167,8 @@ fn authorities(setting: &str, path: &Path) -> Result<Arc<RootCertStore>, String>
 
 fn certificates(setting: &str, path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
     let expected = "certificates in PEM";
-    let found =
-        CertificateDer::pem_file_iter(path).and_then(Iterator::collect::<Result<Vec<_>, _>>);
+    let found = read_pem(path)
+        .and_then(|text| CertificateDer::pem_slice_iter(&text).collect::<Result<Vec<_>, _>>());
     match found {
         Ok(found) if found.is_empty() => {
             Err(pem_error(setting, path, expected, &pem::Error::NoItemsFound))
@@ -178,7 +179,14 @@ fn certificates(setting: &str, path: &Path) -> Result<Vec<CertificateDer<'static
 
 fn private_key(setting: &str, path: &Path) -> Result<PrivateKeyDer<'static>, String> {
     let expected = "a private key in PEM without a password (`openssl pkey` removes one)";
-    PrivateKeyDer::from_pem_file(path).map_err(|error| pem_error(setting, path, expected, &error))
+    let key = read_pem(path).and_then(|text| PrivateKeyDer::from_pem_slice(&text));
+    key.map_err(|error| pem_error(setting, path, expected, &error))
+}
+
+/// Drops byte-order marks, each of which would hide a section. Concatenated files have several.
+fn read_pem(path: &Path) -> Result<Vec<u8>, pem::Error> {
+    let bytes = std::fs::read(path).map_err(pem::Error::Io)?;
+    Ok(String::from_utf8_lossy(&bytes).replace('\u{feff}', "").into_bytes())
 }
 
 fn pem_error(setting: &str, path: &Path, expected: &str, error: &pem::Error) -> String {

@@ -6,6 +6,7 @@
 
 mod files;
 pub mod peers;
+mod rejections;
 
 use std::io;
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
@@ -19,6 +20,7 @@ use self::files::FileStamps;
 
 pub use self::files::{client_config, own_client_config};
 use self::peers::PeerConfig;
+pub use self::rejections::explain;
 
 /// How often the files are checked for changes.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(1);

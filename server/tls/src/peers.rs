@@ -22,6 +22,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 use tokio_util::either::Either;
 
 use super::Certificates;
+use super::rejections::{LoggingVerifier, explain};
 
 /// A connection to another node.
 pub type PeerStream = Either<TcpStream, TlsStream<TcpStream>>;
@@ -43,6 +44,7 @@ impl PeerConfig {
         let verifier =
             WebPkiClientVerifier::builder_with_provider(authorities.clone(), provider.clone());
         let verifier = verifier.build().map_err(|error| Error::General(error.to_string()))?;
+        let verifier = Arc::new(LoggingVerifier::new(verifier));
         let accept = ServerConfig::builder_with_provider(provider.clone());
         let accept = accept.with_protocol_versions(&[&TLS13])?.with_client_cert_verifier(verifier);
         let mut accept = accept.with_single_cert(chain.clone(), key.clone_key())?;
@@ -79,8 +81,10 @@ pub async fn connect(
     let placeholder_name = ServerName::try_from("node.invalid").expect("a valid DNS name");
     let connector = TlsConnector::from(certificates.peers()?.connect);
     let stream = connector.connect(placeholder_name, stream).await.map_err(|error| {
-        let text =
-            format!("{error}: give all nodes --tls-cluster and certificates signed by the same CA");
+        let text = format!(
+            "{}: give all nodes --tls-cluster and certificates signed by the same CA",
+            explain(&error)
+        );
         io::Error::new(error.kind(), text)
     })?;
     Ok(Either::Right(stream.into()))
