@@ -486,6 +486,13 @@ impl Layers {
             return self.problems.push(both.into());
         }
         let secret = read_file(&path).map_err(|error| format!("cannot be read: {error}"));
+        // Running members include the mark in their secret, so it cannot be dropped.
+        if secret.as_ref().is_ok_and(|text| text.starts_with('\u{feff}')) {
+            self.warnings.push(format!(
+                "cluster-secret-file: {shown_path} begins with a byte-order mark, which is part of \
+                 the secret: give every node this same file"
+            ));
+        }
         match secret.and_then(|text| settings::cluster_secret(&text)) {
             Ok(Some(secret)) => self.config.cluster_secret = Some(secret),
             Ok(None) => self.problems.push(format!("cluster-secret-file: {shown_path} is empty")),

@@ -1,11 +1,16 @@
 //! Sizes in Redis's notation, memory limits that may be a percentage, and durations.
 //!
 //! `k m g t` are powers of 1000 and `kb mb gb tb` powers of 1024, in any case; a bare number means
-//! bytes. `parse` and `show` must round-trip.
+//! bytes. Kubernetes' quantities are accepted too: `4Gi`, `1.5Gi`, `129e6`. `parse` and `show` must round-trip.
 
 use super::settings::DURATION_MS_MAX;
 
-const UNITS: [(&str, u64); 12] = [
+const UNITS: [(&str, u64); 17] = [
+    ("ki", 1 << 10),
+    ("mi", 1 << 20),
+    ("gi", 1 << 30),
+    ("ti", 1 << 40),
+    ("tib", 1 << 40),
     ("kib", 1 << 10),
     ("mib", 1 << 20),
     ("gib", 1 << 30),
@@ -24,17 +29,28 @@ const UNITS: [(&str, u64); 12] = [
 pub fn parse(text: &str) -> Result<u64, String> {
     let lower = text.trim().to_ascii_lowercase();
     let unit = UNITS.iter().find(|(name, _)| lower.ends_with(name));
-    let (number, scale) = match unit {
-        Some((name, scale)) => (lower[..lower.len() - name.len()].trim_end(), *scale),
-        None => (lower.as_str(), 1),
-    };
     let expected =
         || format!("'{text}' is not a size: expected bytes, or a number with kb, mb, gb");
-    if number.is_empty() || !number.bytes().all(|b| b.is_ascii_digit()) {
+    let too_large = || format!("'{text}' is too large");
+    let (number, scale) = match (unit, lower.split_once('e')) {
+        (Some((name, scale)), _) => (lower[..lower.len() - name.len()].trim_end(), *scale),
+        (None, Some((number, exponent))) => {
+            let exponent = exponent.parse().map_err(|_| expected())?;
+            (number, 10_u64.checked_pow(exponent).ok_or_else(too_large)?)
+        }
+        (None, None) => (lower.as_str(), 1),
+    };
+    // Redis rejects a fraction, and Kubernetes has no unit that ends in `b`.
+    let with_fraction = number.split_once('.').filter(|_| scale > 1 && !lower.ends_with('b'));
+    let (whole, fraction) = with_fraction.unwrap_or((number, ""));
+    let digits = [whole, fraction].concat();
+    if !digits.bytes().all(|b| b.is_ascii_digit()) {
         return Err(expected());
     }
-    let number: u64 = number.parse().map_err(|_| expected())?;
-    number.checked_mul(scale).ok_or_else(|| format!("'{text}' is too large"))
+    let digits: u64 = digits.parse().map_err(|_| expected())?;
+    let divisor = 10_u128.checked_pow(fraction.len() as u32).ok_or_else(expected)?;
+    u64::try_from((u128::from(digits) * u128::from(scale)).div_ceil(divisor))
+        .map_err(|_| too_large())
 }
 
 /// Formats a size in the largest power of 1024 that divides it.
@@ -156,12 +172,31 @@ mod tests {
             ("3mb", 3 << 20),
             ("4gb", 4 << 30),
             ("4GiB", 4 << 30),
+            ("4Gi", 4 << 30),
+            ("512Mi", 512 << 20),
+            ("64Ki", 64 << 10),
+            ("1Ti", 1 << 40),
+            ("1.5Gi", 3 << 29),
+            ("0.5G", 500_000_000),
+            ("129e6", 129_000_000),
             ("4g", 4_000_000_000),
             (" 2 mb ", 2 << 20),
         ] {
             assert_eq!(parse(text), Ok(bytes), "{text}");
         }
-        for text in ["", "gb", "-1", "1.5gb", "1x", "0x10", "18446744073709551615kb", "1 2"] {
+        for text in [
+            "",
+            "gb",
+            "-1",
+            "1.5gb",
+            "1x",
+            "0x10",
+            "18446744073709551615kb",
+            "1 2",
+            "1.5",
+            ".Gi",
+            "1e99",
+        ] {
             assert!(parse(text).is_err(), "{text}");
         }
     }
