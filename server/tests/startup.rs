@@ -26,6 +26,7 @@ fn signals_stop_a_node(topology: Topology) {
         let mut node = Node::start(topology, &[]);
         let mut conns: Vec<RawClient> =
             (0..10).map(|_| RawClient::connect(node.address())).collect();
+        [Signal::HUP, Signal::USR1, Signal::USR2].into_iter().for_each(|it| node.signal(it));
         conns.iter_mut().for_each(|conn| conn.send(b"PING\r\n"));
         conns.iter_mut().for_each(|conn| conn.expect(b"+PONG\r\n"));
         node.signal(signal);

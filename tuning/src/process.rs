@@ -61,10 +61,9 @@ pub fn lower_priority() -> io::Result<()> {
     Ok(setpriority_process(None, NICE)?)
 }
 
-/// Allows huge pages for memory that requests them. An allocator may have disabled them for the
-/// whole process.
-pub fn allow_huge_pages() -> io::Result<()> {
-    Ok(disable_transparent_huge_pages(false)?)
+/// Sets whether the process gets new transparent huge pages, in any mode of the kernel.
+pub fn allow_huge_pages(are_allowed: bool) -> io::Result<()> {
+    Ok(disable_transparent_huge_pages(!are_allowed)?)
 }
 
 #[cfg(test)]
@@ -75,6 +74,14 @@ mod tests {
     use rustix::thread::{sched_getaffinity, sched_getcpu};
 
     use super::*;
+
+    #[test]
+    fn huge_pages_can_be_switched_off() {
+        for are_allowed in [false, true] {
+            allow_huge_pages(are_allowed).unwrap();
+            assert_eq!(rustix::thread::transparent_huge_pages_are_disabled(), Ok(!are_allowed));
+        }
+    }
 
     #[test]
     fn nofile_is_raised_and_never_lowered() {

@@ -124,12 +124,11 @@ impl Node {
         let mut config = loaded.config.clone();
         let mut signals = StopSignals::install().map_err(|error| format!("signals: {error}"))?;
         let host = Host::read_current();
-        // If transparent huge pages are always on, the allocator works better without requesting
-        // its own.
-        if host.kernel.huge_pages == Some(tuning::HugePages::Madvise)
-            && let Err(error) = tuning::allow_huge_pages()
-        {
-            tracing::info!(%error, "huge pages could not be enabled");
+        // The kernel's mode `always` would give huge pages to every heap and stack: mimalloc's
+        // `no_thp` only keeps it from requesting them.
+        let are_allowed = host.kernel.huge_pages != Some(tuning::HugePages::Always);
+        if let Err(error) = tuning::allow_huge_pages(are_allowed) {
+            tracing::info!(%error, are_allowed, "transparent huge pages could not be configured");
         }
         let data_dir = config.data_dir.as_deref().map(DataDir::open).transpose()?;
         let plan = plan(&config, &host)?;
