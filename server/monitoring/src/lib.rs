@@ -5,6 +5,7 @@ pub mod by_command;
 pub mod cluster_stats;
 pub mod history;
 pub mod minute;
+pub mod names;
 pub mod prometheus;
 pub mod queues;
 pub mod sample;

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use velodrome_data::{self as data, Backlog, GroupBacklog};
 use velodrome_metrics::gauges::Snapshot;
+use velodrome_monitoring::names::printable;
 use velodrome_monitoring::queues::{
     Consumer, ConsumerGroup, EVICTION_CURE, Queue, eviction_problem,
 };
@@ -38,7 +39,7 @@ impl Store {
             |(Reverse((_, length)), db, key, blocked_clients)| {
                 let groups = self.backlog(env, db, key, GROUPS_MAX).and_then(|it| it.groups);
                 Queue {
-                    key: text(key),
+                    key: printable(key),
                     db,
                     type_name: if groups.is_some() { "stream" } else { "list" }.to_owned(),
                     node: env.node_state.name.clone(),
@@ -99,20 +100,15 @@ impl Store {
 fn group_of(group: GroupBacklog) -> ConsumerGroup {
     let GroupBacklog { name, lag, pending, consumer_count, consumers } = group;
     let consumers = consumers.into_iter().map(|(name, pending, idle_ms)| Consumer {
-        name: text(&name),
+        name: printable(&name),
         pending,
         idle_ms,
     });
     ConsumerGroup {
-        name: text(&name),
+        name: printable(&name),
         lag,
         pending,
         consumer_count,
         consumers: consumers.collect(),
     }
-}
-
-/// A name for display. Distinct names stay distinct, as Prometheus requires of labels.
-fn text(name: &[u8]) -> String {
-    str::from_utf8(name).map_or_else(|_| name.escape_ascii().to_string(), str::to_owned)
 }
