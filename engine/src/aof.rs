@@ -26,9 +26,11 @@
 
 use core::ops::RangeInclusive;
 
-use crate::change::Effect;
+use crate::change::{Change, Effect};
+pub use crate::change::{LongValue, ValueBuilder, ValueSlices};
 use crate::databases::DatabaseMap;
 use crate::limits::FRAME_BYTES_MAX;
+use crate::ops::ValueRef;
 
 const FILE_MAGIC: [u8; 8] = *b"velolog1";
 const FRAME_MAGIC: [u8; 4] = *b"vfrm";
@@ -76,17 +78,31 @@ impl FileHeader {
 
 /// Appends an effect to the records of a frame.
 pub fn push_effect(effect: &Effect<'_>, records: &mut Vec<u8>) {
-    push(records, |records| effect.encode(records));
+    push(records, 0, |records| effect.encode(records));
+}
+
+/// Appends an effect without the value that it writes, whose flat form must follow.
+pub fn push_effect_head(effect: &Effect<'_>, records: &mut Vec<u8>) {
+    let value_len = if let Change::Written { value, .. } = effect.change { value.len() } else { 0 };
+    push(records, value_len, |records| effect.with_value(ValueRef::Inline(b"")).encode(records));
 }
 
 /// Appends a metadata record, which is opaque to the engine.
 pub fn push_metadata(metadata: &[u8], records: &mut Vec<u8>) {
-    push(records, |records| records.extend([&METADATA_MARKER, metadata].concat()));
+    push_metadata_head(metadata.len(), records);
+    records.extend_from_slice(metadata);
+}
+
+/// Begins a metadata record, whose `len` bytes must follow.
+pub fn push_metadata_head(len: usize, records: &mut Vec<u8>) {
+    push(records, len, |records| records.extend(METADATA_MARKER));
 }
 
 /// Appends a record that assigns the stores to databases.
 pub fn push_database_map(databases: &DatabaseMap, records: &mut Vec<u8>) {
-    push(records, |records| records.extend(DATABASE_MAP_MARKER.iter().chain(&databases.encode())));
+    push(records, 0, |records| {
+        records.extend(DATABASE_MAP_MARKER.iter().chain(&databases.encode()))
+    });
 }
 
 /// Decodes what [`effects`] has passed to `on_metadata`, if that is a database map.
@@ -94,11 +110,12 @@ pub fn database_map(metadata: &[u8]) -> Option<DatabaseMap> {
     DatabaseMap::decode(metadata.strip_prefix(&DATABASE_MAP_MARKER)?)
 }
 
-fn push(records: &mut Vec<u8>, encode: impl FnOnce(&mut Vec<u8>)) {
+/// Appends a record, apart from its last `rest_len` bytes.
+fn push(records: &mut Vec<u8>, rest_len: usize, encode: impl FnOnce(&mut Vec<u8>)) {
     let start = records.len();
     records.extend_from_slice(&[0; 4]);
     encode(records);
-    let len = (records.len() - start - 4) as u32;
+    let len = (records.len() - start - 4 + rest_len) as u32;
     records[start..start + 4].copy_from_slice(&len.to_le_bytes());
 }
 
@@ -144,15 +161,38 @@ pub fn fitting_len(records: &[u8]) -> usize {
 /// # Panics
 /// If the records are longer than `FRAME_BYTES_MAX`.
 pub fn seal(frame: &mut Vec<u8>, run_id: u64, number: u64, synced: u64) {
-    let len = frame.len() - FRAME_HEADER_LEN;
-    assert!(len <= FRAME_BYTES_MAX, "the writer bounds its frames");
+    let (header, records) = frame.split_at_mut(FRAME_HEADER_LEN);
+    let pieces = core::iter::once(&*records);
+    header.copy_from_slice(&frame_header(run_id, number, synced, records.len(), pieces));
     frame.resize(frame.len().next_multiple_of(FRAME_ALIGNMENT), 0);
-    frame[..4].copy_from_slice(&FRAME_MAGIC);
-    frame[8..16].copy_from_slice(&(len as u64).to_le_bytes());
-    frame[16..24].copy_from_slice(&number.to_le_bytes());
-    frame[24..32].copy_from_slice(&synced.to_le_bytes());
-    let checksum = checksum(run_id, &frame[8..]);
-    frame[4..8].copy_from_slice(&checksum.to_le_bytes());
+}
+
+/// The header of frame `number`, whose `len` bytes of records are given in pieces.
+///
+/// # Panics
+/// If the records are longer than `FRAME_BYTES_MAX`, or have another length.
+pub fn frame_header(
+    run_id: u64,
+    number: u64,
+    synced: u64,
+    len: usize,
+    pieces: impl Iterator<Item = impl AsRef<[u8]>>,
+) -> [u8; FRAME_HEADER_LEN] {
+    assert!(len <= FRAME_BYTES_MAX, "the writer bounds its frames");
+    let mut header = [0; FRAME_HEADER_LEN];
+    header[..4].copy_from_slice(&FRAME_MAGIC);
+    header[8..16].copy_from_slice(&(len as u64).to_le_bytes());
+    header[16..24].copy_from_slice(&number.to_le_bytes());
+    header[24..].copy_from_slice(&synced.to_le_bytes());
+    let (mut checksum, mut pieces_len) = (checksum(run_id, &header[8..]), 0);
+    for piece in pieces {
+        checksum = crc32c::crc32c_append(checksum, piece.as_ref());
+        pieces_len += piece.as_ref().len();
+    }
+    assert_eq!(pieces_len, len, "the pieces are the whole records");
+    let padding = &[0; FRAME_ALIGNMENT][..len.next_multiple_of(FRAME_ALIGNMENT) - len];
+    header[4..8].copy_from_slice(&crc32c::crc32c_append(checksum, padding).to_le_bytes());
+    header
 }
 
 /// A decoded frame.
@@ -247,7 +287,7 @@ fn read_u64(bytes: &[u8]) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::change::{Change, Version};
+    use crate::change::Version;
     use rand::rngs::SmallRng;
     use rand::{Rng, SeedableRng};
 

@@ -6,7 +6,7 @@
 
 use core::num::NonZeroU64;
 
-use crate::change::Version;
+use crate::change::{LongValue, Version};
 use crate::key::Key;
 use crate::ops::{Item, ValueRef};
 
@@ -101,6 +101,23 @@ impl<'a> Effect<'a> {
             | Change::Flushed
             | Change::Swapped { .. } => 0,
         }
+    }
+
+    /// References the value that it writes; see [`LongValue::of`].
+    #[inline]
+    #[must_use]
+    pub fn long_value(&self, len_min: usize) -> Option<LongValue> {
+        let Change::Written { value, .. } = self.change else { return None };
+        LongValue::of(value, len_min)
+    }
+
+    /// The same effect with another value, if it is a write.
+    #[must_use]
+    pub fn with_value(mut self, other: ValueRef<'a>) -> Self {
+        if let Change::Written { value, .. } = &mut self.change {
+            *value = other;
+        }
+        self
     }
 
     /// The same effect for a clock that is `by_ms` ahead.

@@ -9,6 +9,7 @@ mod codec;
 mod effect;
 mod loaded;
 mod long;
+mod long_value;
 mod patch;
 mod replay;
 mod replica;
@@ -21,6 +22,7 @@ use std::sync::Arc;
 pub use effect::{Cause, Change, Effect, Effects, Patch, shifted};
 pub(crate) use loaded::LoadedExpiries;
 pub use long::LongWrite;
+pub use long_value::{LongValue, ValueBuilder, ValueSlices};
 pub use replay::{export_position, export_slot};
 pub use restore::{SavedItem, SavedValues};
 pub(crate) use version::SlotVersions;
@@ -136,6 +138,7 @@ impl<E: Effects> Engine<E> {
             key: key.bytes,
             value: match &item.value {
                 Source::Collection(collection) => ValueRef::Collection(collection),
+                Source::Large(string) if !COMPRESSED => ValueRef::Large(string),
                 value => ValueRef::Inline(if COMPRESSED { raw } else { value.bytes() }),
             },
             expires_at_ms: scheduled_expiry.map(|it| it.expires_at_ms),

@@ -11,7 +11,7 @@ use crate::engine::Engine;
 use crate::error::EngineError;
 use crate::key::Key;
 use crate::limits::{GROWTH_SHARE, PATCHED_VALUE_BYTES_MIN};
-use crate::memory::{Address, LargeValue, Meta, OutOfLine, RECORD_ALIGN, pages};
+use crate::memory::{Address, LargeValue, Meta, OutOfLine, RECORD_ALIGN};
 use crate::ops::ValueRef;
 
 /// One patch of one item.
@@ -67,7 +67,7 @@ impl<E: Effects> Engine<E> {
         Ok(len)
     }
 
-    /// Patches a string in its own mapping: in place, or in a copy if a reader still references it.
+    /// Patches a string in its own mapping: in place, or in a copy if a reader or another key shares it.
     fn patch_large(
         &mut self,
         write: &PatchWrite<'_>,
@@ -75,9 +75,8 @@ impl<E: Effects> Engine<E> {
         now_ms: u64,
     ) -> Result<(), EngineError> {
         let PatchWrite { key, patch, len, meta, source_version, .. } = *write;
-        // The engine has one handle and `value` is another.
-        let is_pinned = Arc::strong_count(&value) > 2;
-        let needed_len = if is_pinned { pages(len) } else { value.growth_for(len) };
+        // A copy replaces the original in the accounts, so it needs no reservation of its own.
+        let needed_len = value.growth_for(len);
         if needed_len > 0 {
             self.reserve(RECORD_ALIGN, needed_len as u64, now_ms)?;
         }
@@ -176,7 +175,7 @@ impl<E: Effects> Engine<E> {
         } else {
             let record = self.segments.record(at);
             let value = match record.large_number().map(|number| self.large.get(number)) {
-                Some(OutOfLine::Value(value)) => ValueRef::Inline(value),
+                Some(OutOfLine::Value(value)) => ValueRef::Large(value),
                 _ => ValueRef::Inline(record.value()),
             };
             let Meta { expires_at_ms, client_flags, tag } = meta;

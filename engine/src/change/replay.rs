@@ -10,14 +10,14 @@ use core::ops::Range;
 
 use velodrome_collections::Kind;
 
-use crate::change::{Cause, Change, Effect, Effects, NewItem, Source, Version};
+use crate::change::{Cause, Change, Effect, Effects, Version};
 use crate::databases::DatabaseMap;
 use crate::engine::Engine;
 use crate::error::EngineError;
 use crate::key::{Key, KeyHash};
 use crate::limits::{DATABASES_MAX, FRAGMENT_BITS, SCAN_ITEMS_MAX, SLOT_COUNT};
 use crate::memory::{Address, Meta};
-use crate::ops::{Edit, Item, ValueRef, collect};
+use crate::ops::{Edit, Item, collect};
 
 /// One past the highest fragment.
 pub(super) const FRAGMENTS: u32 = 1 << FRAGMENT_BITS;
@@ -189,28 +189,7 @@ impl<E: Effects> Engine<E> {
         if found.is_some_and(|at| self.segments.record(at).version() >= item.version) {
             return Ok(false);
         }
-        self.store_item(key, found, item, now_ms).map(|()| true)
-    }
-
-    /// Stores a copy of `item`, with its version, in place of the key's record `found`.
-    pub(super) fn store_item(
-        &mut self,
-        key: &Key<'_>,
-        found: Option<Address>,
-        item: &Item<'_>,
-        now_ms: u64,
-    ) -> Result<(), EngineError> {
-        let Item { version, expires_at_ms, client_flags, tag, .. } = *item;
-        let bytes;
-        let value = match item.value {
-            ValueRef::Collection(collection) => Source::shared(collection),
-            value => {
-                bytes = value.as_bytes();
-                self.source_of(tag, &bytes)?
-            }
-        };
-        let meta = Meta { expires_at_ms, client_flags, tag };
-        self.store(NewItem { key, found, value, meta }, Some(version), now_ms).map(|_| ())
+        self.store_item(key, found, item, Some(item.version), now_ms).map(|()| true)
     }
 
     /// Removes all keys of a slot at once; `maintain` frees their memory. The slot's version is not

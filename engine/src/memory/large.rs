@@ -3,11 +3,12 @@
 //! The record then contains only a number, which `LargeValues` maps to the value and the record's
 //! address. Values are shared as `Arc<LargeValue>`. Cloning the handle pins the value, and a pinned
 //! value is immutable. After a value is replaced or removed, its memory is freed incrementally once
-//! it is no longer pinned.
+//! it is no longer pinned. Several keys, also of different engines, may store the same value.
 
 use core::ops::{Deref, Range};
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use rand::Rng;
 use rand::rngs::SmallRng;
@@ -40,6 +41,9 @@ pub struct LargeValue {
     len: usize,
     /// Bytes beyond this offset were never written, so they are zero.
     written: usize,
+    /// The records that store it, and the queues in which it waits to be freed. Only its last owner
+    /// queues it, because two queues would wait for each other's reference for ever.
+    owners: AtomicUsize,
 }
 
 impl Deref for LargeValue {
@@ -64,7 +68,7 @@ impl LargeValue {
         assert!(start + len <= capacity, "the value fits in its mapping");
         let mapped = pages(capacity);
         let mapping = Mapping::zeroed(mapped).map_err(|_| out_of_memory(mapped))?;
-        Ok(Self { mapping, start, len, written: 0 })
+        Ok(Self { mapping, start, len, written: 0, owners: AtomicUsize::new(0) })
     }
 
     /// A copy of `bytes` that can grow to `capacity` bytes in place.
@@ -106,6 +110,30 @@ impl LargeValue {
         count
     }
 
+    /// Appends to a value that is being received.
+    pub(crate) fn append(&mut self, bytes: &[u8]) -> Result<(), EngineError> {
+        if self.written + bytes.len() > self.mapping.len() {
+            self.remap(2 * (self.written + bytes.len()))?;
+        }
+        self.len += self.fill(bytes);
+        Ok(())
+    }
+
+    /// Unmaps the pages that were never written.
+    pub(crate) fn shrink_to_fit(&mut self) -> Result<(), EngineError> {
+        self.remap(self.written)
+    }
+
+    fn remap(&mut self, capacity: usize) -> Result<(), EngineError> {
+        self.mapping.resize(pages(capacity)).map_err(|_| out_of_memory(pages(capacity)))
+    }
+
+    /// Gives up one ownership, unless it is the last. Returns whether it did.
+    fn disown(&self) -> bool {
+        let others = |owners: usize| (owners > 1).then(|| owners - 1);
+        self.owners.fetch_update(Ordering::Relaxed, Ordering::Relaxed, others).is_ok()
+    }
+
     pub(crate) fn bytes_mut(&mut self) -> &mut [u8] {
         let (start, end) = (self.start, self.start + self.len);
         self.written = self.written.max(end);
@@ -115,8 +143,7 @@ impl LargeValue {
     /// Extends the value to `len` bytes with zeroes.
     pub(crate) fn grow(&mut self, len: usize) -> Result<(), EngineError> {
         if let growth @ 1.. = self.growth_for(len) {
-            let mapping_len = self.mapping.len() + growth;
-            self.mapping.resize(mapping_len).map_err(|_| out_of_memory(mapping_len))?;
+            self.remap(self.mapping.len() + growth)?;
         }
         let end = self.start + self.len;
         if self.written > end {
@@ -196,9 +223,8 @@ impl LargeRequest {
     /// # Panics
     /// If the value has already been stored.
     pub fn reserve(&mut self, capacity: usize) -> Result<(), EngineError> {
-        let mapping = &mut self.unshared_value().mapping;
-        let mapped = pages(capacity).max(mapping.len());
-        mapping.resize(mapped).map_err(|_| out_of_memory(mapped))
+        let value = self.unshared_value();
+        value.remap(capacity.max(value.mapping.len()))
     }
 
     fn unshared_value(&mut self) -> &mut LargeValue {
@@ -337,9 +363,12 @@ impl LargeValues {
     /// `set_record_address`.
     pub(crate) fn insert(&mut self, value: OutOfLine) -> u32 {
         self.bytes += value.memory();
-        if let OutOfLine::Collection(collection) = &value {
-            self.collections += 1;
-            self.collection_bytes += collection.memory();
+        match &value {
+            OutOfLine::Value(value) => _ = value.owners.fetch_add(1, Ordering::Relaxed),
+            OutOfLine::Collection(collection) => {
+                self.collections += 1;
+                self.collection_bytes += collection.memory();
+            }
         }
         let number = self.free.pop_first().unwrap_or_else(|| {
             self.stored.push(Entry { value: None, at: Address(0), busy: BusyMark::NONE });
@@ -381,9 +410,13 @@ impl LargeValues {
         };
         let before = value.mapped_len() as u64;
         if Arc::strong_count(value) > 1 {
-            let copy = Arc::new(LargeValue::copied(value, len)?);
-            self.pinned_bytes += before;
-            self.pinned.push_back(core::mem::replace(value, copy));
+            let copy =
+                LargeValue { owners: AtomicUsize::new(1), ..LargeValue::copied(value, len)? };
+            let original = core::mem::replace(value, Arc::new(copy));
+            if !original.disown() {
+                self.pinned_bytes += before;
+                self.pinned.push_back(original);
+            }
         }
         let value = Arc::get_mut(value).expect("only the engine hands out references");
         // The copy has room, so a failure leaves everything as it was.
@@ -435,10 +468,13 @@ impl LargeValues {
         let stored = &mut self.stored[number as usize];
         let value = stored.value.take().expect("a value is taken only once");
         self.bytes -= value.memory();
-        if let OutOfLine::Collection(collection) = &value {
-            self.collections -= 1;
-            self.collection_bytes -= collection.memory();
-            self.busy.remove(&mut stored.busy, collection.memory());
+        match &value {
+            OutOfLine::Value(value) => _ = value.owners.fetch_sub(1, Ordering::Relaxed),
+            OutOfLine::Collection(collection) => {
+                self.collections -= 1;
+                self.collection_bytes -= collection.memory();
+                self.busy.remove(&mut stored.busy, collection.memory());
+            }
         }
         value
     }
@@ -453,7 +489,9 @@ impl LargeValues {
             }
             Some(OutOfLine::Value(value)) => {
                 self.bytes -= value.mapped_len() as u64;
-                self.pin(value);
+                if !value.disown() {
+                    self.pin(value);
+                }
             }
             Some(OutOfLine::Collection(collection)) => {
                 self.collections -= 1;
@@ -484,7 +522,7 @@ impl LargeValues {
         if let Some(unshared) = Arc::get_mut(&mut value) {
             // The part that was never received is not resident. Truncating it cannot fail for lack
             // of memory.
-            if unshared.mapping.resize(pages(unshared.written)).is_ok() {
+            if unshared.shrink_to_fit().is_ok() {
                 unshared.len =
                     unshared.len.min(unshared.mapping.len().saturating_sub(unshared.start));
             }
@@ -566,6 +604,8 @@ impl LargeValues {
             let value = self.pinned.pop_front()?;
             match Arc::try_unwrap(value) {
                 Ok(value) => return Some((value, false)),
+                // It has been stored again.
+                Err(value) if value.disown() => self.pinned_bytes -= value.mapped_len() as u64,
                 Err(value) => self.pinned.push_back(value),
             }
         }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use velodrome_engine::{
-    Condition, Engine, LargeRequest, LargeValue, Limits, Stored, ValueRef, Version, Write,
+    Condition, Engine, Item, LargeRequest, LargeValue, Limits, Stored, ValueRef, Version, Write,
 };
 
 use crate::support::{self, START_MS, check_bounds, engine, key};
@@ -59,6 +59,33 @@ fn renaming_a_large_value_does_not_copy_it() {
     while engine.maintain(START_MS, 10).more {}
     let stats = engine.stats();
     assert_eq!((stats.items, stats.large_bytes, engine.pinned_bytes()), (1, LEN as u64, 0));
+}
+
+#[test]
+fn keys_and_engines_share_a_string_until_one_changes_it_and_the_last_frees_it() {
+    let [one, twin] = [&b"one"[..], b"twin"].map(|name| key(&support::hasher(), 0, name));
+    let [mut first, mut second] = [(); 2].map(|()| engine(2 * LEN as u64 + (3 << 20), None, ()));
+    set(&mut first, b"one", 1, LEN);
+    let string = pin(&mut first, b"one");
+    let (value, version) = (ValueRef::Large(&string), Version::default());
+    let item = Item { value, version, expires_at_ms: None, client_flags: 0, tag: 0 };
+    first.share(&twin, &item, START_MS).expect("fits");
+    // It is stored again while it waits to be freed.
+    assert!(first.delete(&one, START_MS) && first.delete(&twin, START_MS));
+    for engine in [&mut first, &mut second] {
+        [&one, &twin].into_iter().for_each(|key| engine.share(key, &item, START_MS).expect("fits"));
+        assert!(Arc::ptr_eq(&pin(engine, b"twin"), &string));
+    }
+    assert_eq!(second.set_range(&twin, 0, b"x", 0, START_MS), Ok(LEN));
+    assert_eq!((pin(&mut second, b"twin")[0], pin(&mut second, b"one")[0]), (b'x', 1));
+    for engine in [&mut first, &mut second] {
+        assert!(engine.delete(&one, START_MS) && engine.delete(&twin, START_MS), "none is evicted");
+    }
+    drop(string);
+    for engine in [&mut first, &mut second] {
+        while engine.maintain(START_MS, 10).more {}
+        assert_eq!((engine.stats().large_bytes, engine.pinned_bytes()), (0, 0));
+    }
 }
 
 /// A request `head value tail`, received around its value.
