@@ -1,4 +1,5 @@
-//! Resident memory stays near the limit while values of different types replace each other.
+//! Resident memory stays near the limit while values of different types replace each other, and
+//! while large values are moved and saved.
 
 use std::ops::Range;
 
@@ -115,4 +116,26 @@ fn deleted_and_expired_collections_free_their_memory_between_others() {
         _ => _ = pipe.pexpire(format!("collection:{number}"), 1),
     });
     cache.check("a quarter is left", LIMIT / 4);
+}
+
+#[test]
+fn a_large_string_is_logged_and_saved_without_a_copy() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let data_dir = format!("--data-dir={}", dir.path().display());
+    let flags = [&data_dir, "--max-memory=128mb", "--appendonly=yes", "--appendfsync=always"];
+    for save in ["PING", "SAVE"] {
+        let node = Node::start(Topology::DEFAULT, &flags);
+        let (mut connection, idle_bytes) = (node.connect(), node.memory_bytes("VmHWM"));
+        // Most of it is never written, and so is not resident.
+        let write = format!("SETRANGE large {} {save}", 60 * MEBIBYTE);
+        assert_eq!(send_command(&mut connection, &write), format!(":{}", 60 * MEBIBYTE + 4));
+        assert!(send_command(&mut connection, save).starts_with('+'));
+        assert!(node.memory_bytes("VmHWM") <= idle_bytes + BUFFER_BYTES, "{save}");
+        drop(node);
+        let node = Node::start(Topology::DEFAULT, &flags);
+        let mut connection = node.connect();
+        assert_eq!(send_command(&mut connection, "GETRANGE large -4 -1"), format!("\"{save}\""));
+        send_command(&mut connection, "FLUSHALL");
+        send_command(&mut connection, "SAVE");
+    }
 }

@@ -26,6 +26,7 @@ use velodrome_engine::limits::FRAME_BYTES_MAX;
 use velodrome_process::clock::boot_ns;
 use velodrome_process::signals;
 use velodrome_storage::disk::Disk;
+use velodrome_storage::frame::Payload;
 use velodrome_storage::limits::AOF_BUFFER_KEPT_BYTES;
 use velodrome_storage::writer::{WriteError, Writer};
 
@@ -351,7 +352,9 @@ pub(crate) struct AofThread<D: Disk> {
     /// Unwritten buffers by shard, oldest first.
     pending: Vec<VecDeque<Buffer>>,
     /// What goes into the next frame.
-    batch: Vec<(usize, Vec<u8>)>,
+    batch: Vec<Records>,
+    /// The shard that each of these comes from.
+    batch_shards: Vec<usize>,
     /// How many buffers of each shard are in the file.
     written_buffers: Vec<u64>,
     synced_ns: u64,
@@ -364,7 +367,8 @@ impl<D: Disk> AofThread<D> {
         let written_buffers = vec![0; aof.queues.len()];
         aof.next_frame.store(writer.next_frame(), Ordering::Release);
         let pending = written_buffers.iter().map(|_| VecDeque::new()).collect();
-        Self { aof, writer, pending, batch: Vec::new(), written_buffers, synced_ns: 0, eras: 0 }
+        let (batch, batch_shards) = (Vec::new(), Vec::new());
+        Self { aof, writer, pending, batch, batch_shards, written_buffers, synced_ns: 0, eras: 0 }
     }
 
     fn run(&mut self) -> io::Result<()> {
@@ -497,16 +501,20 @@ impl<D: Disk> AofThread<D> {
 
     fn append_batch(&mut self, write_through: bool) -> Result<(), WriteError> {
         let Self { batch, writer, .. } = self;
-        let all = batch.iter().map(|(_, records)| records.as_slice());
-        if all.clone().map(<[u8]>::len).sum::<usize>() <= FRAME_BYTES_MAX {
-            return writer.append(all, write_through);
+        if batch.len_bytes() <= FRAME_BYTES_MAX {
+            return writer.append(batch, write_through);
         }
         // The batch exceeds the maximum frame size. Writing changes twice after an error is
         // harmless.
-        for mut rest in all {
+        for records in batch {
+            if records.len() <= FRAME_BYTES_MAX {
+                writer.append(records, write_through)?;
+                continue;
+            }
+            let mut rest = &records.to_bytes()[..];
             while !rest.is_empty() {
                 let (records, later) = rest.split_at(aof::fitting_len(rest));
-                writer.append(std::iter::once(records), write_through)?;
+                writer.append(records, write_through)?;
                 rest = later;
             }
         }
@@ -533,12 +541,8 @@ impl<D: Disk> AofThread<D> {
         }
         for (shard, count) in self.writable_counts().into_iter().enumerate() {
             for Buffer { records, .. } in self.pending[shard].drain(..count) {
-                let expected = records.len();
-                let records = records.into_bytes();
-                // `queued_bytes` was based on an estimate.
-                let more = (records.len() - expected) as u64;
-                self.aof.queued_bytes.fetch_add(more, Ordering::Relaxed);
-                self.batch.push((shard, records));
+                self.batch.push(records);
+                self.batch_shards.push(shard);
             }
         }
         bytes >= FRAME_BYTES_TARGET
@@ -582,13 +586,13 @@ impl<D: Disk> AofThread<D> {
     /// Updates the counters and recycles the buffers of a batch that has been written.
     fn finish_batch(&mut self, now_ns: u64) {
         let mut bytes = 0;
-        for (shard, mut records) in self.batch.drain(..) {
+        for (shard, records) in self.batch_shards.drain(..).zip(self.batch.drain(..)) {
             bytes += records.len() as u64;
             self.written_buffers[shard] += 1;
-            records.clear();
-            if records.capacity() <= AOF_BUFFER_KEPT_BYTES {
+            let buffer = records.into_buffer();
+            if buffer.capacity() <= AOF_BUFFER_KEPT_BYTES {
                 // If the shard has enough buffers, this one is freed.
-                let _ = self.aof.queues[shard].free_buffers.push(records);
+                let _ = self.aof.queues[shard].free_buffers.push(buffer);
             }
         }
         self.aof.next_frame.store(self.writer.next_frame(), Ordering::Release);

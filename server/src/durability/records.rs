@@ -1,25 +1,39 @@
 //! Changes on their way from a shard to the disk.
 
-use velodrome_engine::{DatabaseMap, Effect, LongWrite, aof};
+use std::borrow::Cow;
+
+use velodrome_engine::aof::{self, LongValue};
+use velodrome_engine::{DatabaseMap, Effect};
+use velodrome_storage::frame::Payload;
 
 use crate::limits::LARGE_COLLECTION_BYTES;
 
-/// The records of a frame. Large collections are encoded later, by the thread that writes the
+/// The records of a frame. Large values are only referenced, and read by the thread that writes the
 /// frame.
 #[derive(Debug, Default)]
 pub(crate) struct Records {
     bytes: Vec<u8>,
-    /// Each with its offset in `bytes`.
-    large: Vec<(usize, LongWrite)>,
+    /// Each with the offset in `bytes` at which it belongs.
+    values: Vec<(usize, LongValue)>,
+    values_len: usize,
 }
 
 impl Records {
     #[inline]
     pub(crate) fn push(&mut self, effect: &Effect<'_>) {
-        match LongWrite::of(effect, LARGE_COLLECTION_BYTES) {
-            Some(write) => self.large.push((self.bytes.len(), write)),
+        match effect.long_value(LARGE_COLLECTION_BYTES) {
+            Some(value) => {
+                aof::push_effect_head(effect, &mut self.bytes);
+                self.push_value(value);
+            }
             None => aof::push_effect(effect, &mut self.bytes),
         }
+    }
+
+    /// Continues the last record with the flat form of a value.
+    pub(crate) fn push_value(&mut self, value: LongValue) {
+        self.values_len += value.flat_len();
+        self.values.push((self.bytes.len(), value));
     }
 
     pub(crate) fn push_database_map(&mut self, databases: &DatabaseMap) {
@@ -31,38 +45,88 @@ impl Records {
         &mut self.bytes
     }
 
-    /// The approximate size of these records in an AOF frame.
+    /// The size of these records in an AOF frame.
     pub(crate) fn len(&self) -> usize {
-        self.bytes.len() + self.large.iter().map(|(_, write)| write.value_len()).sum::<usize>()
+        self.bytes.len() + self.values_len
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.bytes.is_empty() && self.large.is_empty()
+        self.bytes.is_empty()
     }
 
     pub(crate) fn clear(&mut self) {
         self.bytes.clear();
-        self.large.clear();
+        self.values.clear();
+        self.values_len = 0;
+    }
+
+    /// Its emptied buffer, for reuse.
+    pub(crate) fn into_buffer(mut self) -> Vec<u8> {
+        self.bytes.clear();
+        self.bytes
+    }
+
+    /// A contiguous copy.
+    pub(crate) fn to_bytes(&self) -> Vec<u8> {
+        let mut all = Vec::with_capacity(self.len());
+        self.pieces().for_each(|piece| all.extend_from_slice(&piece));
+        all
     }
 
     pub(crate) fn into_bytes(self) -> Vec<u8> {
-        if self.large.is_empty() {
-            return self.bytes;
-        }
-        let (mut all, mut rest) = (Vec::with_capacity(self.len()), &self.bytes[..]);
-        for (at, write) in &self.large {
-            let before = at + rest.len() - self.bytes.len();
-            all.extend_from_slice(&rest[..before]);
-            rest = &rest[before..];
-            aof::push_effect(&write.effect(), &mut all);
-        }
-        all.extend_from_slice(rest);
-        all
+        if self.values.is_empty() { self.bytes } else { self.to_bytes() }
+    }
+}
+
+impl Payload for Records {
+    fn len_bytes(&self) -> usize {
+        self.len()
+    }
+
+    fn pieces(&self) -> impl Iterator<Item = Cow<'_, [u8]>> {
+        let (mut start, last) = (0, self.values.last().map_or(0, |(at, _)| *at));
+        let with_values = self.values.iter().flat_map(move |(at, value)| {
+            let before = &self.bytes[std::mem::replace(&mut start, *at)..*at];
+            std::iter::once(Cow::Borrowed(before)).chain(value.pieces())
+        });
+        with_values.chain([Cow::Borrowed(&self.bytes[last..])])
     }
 }
 
 impl From<Vec<u8>> for Records {
     fn from(bytes: Vec<u8>) -> Self {
-        Self { bytes, large: Vec::new() }
+        Self { bytes, ..Self::default() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use velodrome_collections::{Collection, Kind, Row, flat};
+    use velodrome_engine::{Change, LargeValue, ValueRef, Version};
+
+    use super::*;
+
+    #[test]
+    fn large_values_are_referenced_and_encoded_like_others() {
+        let bytes: Vec<u8> = (0..100_000_u32).flat_map(u32::to_be_bytes).collect();
+        let string = Arc::new(LargeValue::of(&bytes).unwrap());
+        let rows = flat(Kind::Sorted, bytes.chunks(8).map(|name| Row::scored(name, 1.0)));
+        let sorted = Arc::new(Collection::read(Kind::Sorted, 1, &rows));
+        let (mut records, mut expected) = (Records::default(), Vec::new());
+        for (value, tag) in [
+            (ValueRef::Large(&string), 0),
+            (ValueRef::Collection(&sorted), Kind::Sorted.tag()),
+            (ValueRef::Inline(b"short"), 0),
+        ] {
+            let change =
+                Change::Written { key: b"k", value, expires_at_ms: None, client_flags: 3, tag };
+            let effect = Effect { slot: 1, db: 0, version: Version(7), change };
+            records.push(&effect);
+            aof::push_effect(&effect, &mut expected);
+        }
+        assert!(records.bytes.len() < 100, "a large value was copied");
+        assert!(records.len() == expected.len() && records.to_bytes() == expected);
     }
 }

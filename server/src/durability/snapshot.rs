@@ -23,11 +23,11 @@ use std::time::Instant;
 use crossbeam_queue::ArrayQueue;
 use crossbeam_utils::CachePadded;
 use velodrome_config::Config;
-use velodrome_engine::aof::{self, FRAME_HEADER_LEN, FileHeader};
+use velodrome_engine::aof::FileHeader;
 use velodrome_process::clock::wall_ms;
 use velodrome_protocol::resp::SimpleReply;
 use velodrome_storage::disk::{AOF, Disk, NEW, SNAPSHOT, file_name, first_frame_of};
-use velodrome_storage::limits::AOF_BUFFER_KEPT_BYTES;
+use velodrome_storage::frame::{FrameBuffer, Payload};
 use velodrome_storage::recovery::Recovered;
 
 use crate::durability::aof::{Aof, Backpressure};
@@ -319,7 +319,7 @@ struct InProgress<F> {
     next_frame: u64,
     offset: u64,
     synced_offset: u64,
-    frame: Vec<u8>,
+    frame: FrameBuffer,
     /// How many gaps in the append-only log it covers.
     gaps: u64,
     /// Each shard's `ItemChunk::end`, once its last chunk has arrived.
@@ -429,7 +429,7 @@ impl<D: Disk> SnapshotThread<D> {
         let header = FileHeader { run_id, first_frame: first }.encode();
         self.disk.write(&file, 0, &header)?;
         let (offset, frame, ends) =
-            (header.len() as u64, Vec::new(), vec![None; self.shared.queues.len()]);
+            (header.len() as u64, FrameBuffer::default(), vec![None; self.shared.queues.len()]);
         self.current = Some(InProgress {
             file,
             run_id,
@@ -453,23 +453,21 @@ impl<D: Disk> SnapshotThread<D> {
             return Ok(Step::Waiting);
         };
         let current_id = shared.current_id();
-        let items = &mut current.frame;
-        items.clear();
-        items.shrink_to(AOF_BUFFER_KEPT_BYTES);
-        items.resize(FRAME_HEADER_LEN, 0);
+        let (mut items, mut len) = (Vec::new(), 0);
         for (shard, queue) in shared.queues.iter().enumerate() {
-            while items.len() < FRAME_BYTES_TARGET
+            while len < FRAME_BYTES_TARGET
                 && let Some(chunk) = queue.pop()
             {
                 if chunk.snapshot == current_id {
-                    items.extend_from_slice(&chunk.items.into_bytes());
+                    len += chunk.items.len();
+                    items.push(chunk.items);
                     current.ends[shard] = chunk.end;
                 }
             }
         }
-        if items.len() > FRAME_HEADER_LEN {
+        if len > 0 {
             shared.wake_shards();
-            current.write_frame(disk, 0)?;
+            current.write_frame(disk, &items, 0)?;
             return Ok(Step::Progressed);
         }
         let ends = current.ends.iter().enumerate();
@@ -509,8 +507,7 @@ impl<D: Disk> SnapshotThread<D> {
     fn publish(&mut self, needed: u64) -> io::Result<()> {
         let Self { disk, current: Some(current), .. } = self else { return Ok(()) };
         // An empty frame marks the snapshot as complete.
-        current.frame.truncate(FRAME_HEADER_LEN);
-        current.write_frame(disk, needed)?;
+        current.write_frame(disk, &b""[..], needed)?;
         disk.sync(&current.file)?;
         let (first, gaps) = (current.first_frame, current.gaps);
         disk.rename(&file_name(first, NEW), &file_name(first, SNAPSHOT))?;
@@ -553,16 +550,23 @@ impl<D: Disk> SnapshotThread<D> {
 }
 
 impl<F> InProgress<F> {
-    fn write_frame<D: Disk<File = F>>(&mut self, disk: &D, synced_frame: u64) -> io::Result<()> {
-        aof::seal(&mut self.frame, self.run_id, self.next_frame, synced_frame);
-        disk.write(&self.file, self.offset, &self.frame)?;
-        self.offset += self.frame.len() as u64;
+    fn write_frame<D: Disk<File = F>>(
+        &mut self,
+        disk: &D,
+        items: &(impl Payload + ?Sized),
+        synced_frame: u64,
+    ) -> io::Result<()> {
+        self.frame.write(items, (self.run_id, self.next_frame, synced_frame), |bytes| {
+            disk.write(&self.file, self.offset, bytes)?;
+            self.offset += bytes.len() as u64;
+            // Sync incrementally, so that the append-only log's fsyncs never wait for much data.
+            if self.offset - self.synced_offset >= SNAPSHOT_UNSYNCED_BYTES_MAX {
+                disk.sync(&self.file)?;
+                self.synced_offset = self.offset;
+            }
+            Ok(())
+        })?;
         self.next_frame += 1;
-        // Sync incrementally, so that the append-only log's fsyncs never wait for much data.
-        if self.offset - self.synced_offset >= SNAPSHOT_UNSYNCED_BYTES_MAX {
-            disk.sync(&self.file)?;
-            self.synced_offset = self.offset;
-        }
         Ok(())
     }
 }

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `direct.rs` | direct I/O for snapshots |
 //! | `disk.rs` | file names and operations |
+//! | `frame.rs` | writes a frame in pieces |
 //! | `recovery.rs` | reads frames back, and truncates a torn append-only log |
 //! | `saved.rs` | named snapshots |
 //! | `writer.rs` | appends frames to the append-only log |
@@ -12,6 +13,7 @@
 
 pub mod direct;
 pub mod disk;
+pub mod frame;
 pub mod limits;
 pub mod recovery;
 pub mod saved;

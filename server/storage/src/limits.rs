@@ -6,6 +6,9 @@ pub const FILL_BYTES: u64 = 1 << 20;
 /// Bytes that recovery reads at a time.
 pub const READ_BYTES: usize = 4 << 20;
 
+/// A longer frame takes several writes.
+pub const WRITE_BYTES_MAX: usize = 8 << 20;
+
 /// Buffer capacity for changes that is kept for reuse.
 pub const AOF_BUFFER_KEPT_BYTES: usize = 1 << 20;
 

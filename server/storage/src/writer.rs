@@ -6,10 +6,11 @@
 use std::io;
 
 use rustix::io::Errno;
-use velodrome_engine::aof::{self, FRAME_HEADER_LEN, FileHeader};
+use velodrome_engine::aof::FileHeader;
 
 use crate::disk::{AOF, Disk, END, file_name};
-use crate::limits::{AOF_BUFFER_KEPT_BYTES, FILL_BYTES, FRAMES_PER_ERA};
+use crate::frame::{FrameBuffer, Payload};
+use crate::limits::{FILL_BYTES, FRAMES_PER_ERA};
 
 /// Why a write or sync failed.
 #[derive(Debug)]
@@ -42,7 +43,7 @@ pub struct Writer<D: Disk> {
     synced: u64,
     /// The first frame of this run, or after a gap.
     first_frame: u64,
-    frame: Vec<u8>,
+    frame: FrameBuffer,
     file_bytes_max: u64,
 }
 
@@ -56,7 +57,7 @@ struct OpenFile<F> {
 impl<D: Disk> Writer<D> {
     /// Continues the append-only log at `next_frame`, in a new file. `run_id` must be random.
     pub fn new(disk: D, run_id: u64, next_frame: u64, file_bytes_max: u64) -> Self {
-        let frame = Vec::new();
+        let frame = FrameBuffer::default();
         Self {
             disk,
             run_id,
@@ -85,33 +86,33 @@ impl<D: Disk> Writer<D> {
     }
 
     /// Appends one frame with these records, durably if `write_through` is set.
-    pub fn append<'a>(
+    pub fn append(
         &mut self,
-        records: impl Iterator<Item = &'a [u8]>,
+        records: &(impl Payload + ?Sized),
         write_through: bool,
     ) -> Result<(), WriteError> {
-        self.frame.clear();
-        self.frame.shrink_to(AOF_BUFFER_KEPT_BYTES);
-        self.frame.resize(FRAME_HEADER_LEN, 0);
-        records.for_each(|records| self.frame.extend_from_slice(records));
-        let len = self.frame.len() as u64;
+        let len = records.frame_len() as u64;
         let fits = |open: &OpenFile<_>| open.end + len <= self.file_bytes_max;
         if !self.file.as_ref().is_some_and(fits) {
             self.begin_file()?;
         }
-        aof::seal(&mut self.frame, self.run_id, self.next_frame, self.synced);
-        let unsynced = self.is_unsynced();
+        let (numbers, unsynced) = ((self.run_id, self.next_frame, self.synced), self.is_unsynced());
         let Self { disk, file: Some(open), frame, file_bytes_max, .. } = self else {
             return Ok(());
         };
         if write_through {
-            open.preallocate(disk, frame.len() as u64, *file_bytes_max)?;
+            open.preallocate(disk, len, *file_bytes_max)?;
         }
-        match write_through && !unsynced {
-            true => disk.write_through(&open.file, open.end, frame)?,
-            false => disk.write(&open.file, open.end, frame)?,
-        }
-        open.end += frame.len() as u64;
+        let mut offset = open.end;
+        frame.write(records, numbers, |bytes| {
+            match write_through && !unsynced {
+                true => disk.write_through(&open.file, offset, bytes)?,
+                false => disk.write(&open.file, offset, bytes)?,
+            }
+            offset += bytes.len() as u64;
+            Ok(())
+        })?;
+        open.end = offset;
         self.next_frame += 1;
         match write_through && unsynced {
             true => self.sync()?,
@@ -187,7 +188,10 @@ impl<F> OpenFile<F> {
         if end > self.preallocated_len {
             let from = self.preallocated_len.max(self.end);
             let until = (from + FILL_BYTES).min(file_bytes_max).max(end);
-            disk.write(&self.file, from, &vec![0; (until - from) as usize])?;
+            let zeros = vec![0; (until - from).min(FILL_BYTES) as usize];
+            for at in (from..until).step_by(zeros.len()) {
+                disk.write(&self.file, at, &zeros[..zeros.len().min((until - at) as usize)])?;
+            }
             self.preallocated_len = until;
         }
         Ok(())
