@@ -4,21 +4,36 @@
 //! Every function is pure: the same arguments give the same result in every run and on every
 //! platform. So nodes that agree on the members also agree on the placement.
 //!
-//! The modules are listed in reading order, and each imports only from those below it.
+//! # Stability
+//!
+//! Everything in this documentation is stable: slots, [`Circle`], [`Placement`], [`spread()`],
+//! [`Weight`], [`NodeId`] and [`RingError`]. Later versions keep the names, signatures and trait
+//! implementations, and add no variant or public field. The constants in [`limits`] keep their names
+//! and types. `tests/api.rs` is a program that uses all of it.
+//!
+//! The modules `cluster`, `planner`, `programs` and `replication`, and the function
+//! `even_out_cores`, are the server's internals. They are public only because the server is another
+//! crate. They are hidden from this documentation, and any version may change them.
 
 #![forbid(unsafe_code)]
 
+// The modules are listed in reading order, and each imports only from those below it.
+
 // Plans the Raft leader's next cluster changes.
+#[doc(hidden)]
 pub mod planner;
 // Balances primaries over the cores of each node.
 mod cores;
 // The replicated cluster state.
+#[doc(hidden)]
 pub mod cluster;
 // Cluster-wide function libraries and scripts.
+#[doc(hidden)]
 pub mod programs;
 // Balances primaries by measured load.
 mod spread;
 // Primary-replica replication and failover.
+#[doc(hidden)]
 pub mod replication;
 // Assigns slots to nodes with bounded loads.
 mod placement;
@@ -38,6 +53,7 @@ mod slot;
 pub mod limits;
 
 pub use circle::{Circle, slot_point};
+#[doc(hidden)]
 pub use cores::even_out_cores;
 pub use error::RingError;
 pub use node::NodeId;
