@@ -27,6 +27,10 @@ pub(crate) enum Bug {
     LostRedo,
     /// A slot serves requests while the outcome of a prepared change to it is unknown.
     ServingInDoubt,
+    /// A request overtakes an earlier one of its connection that is being retried.
+    OvertakenRetry,
+    /// A script is ordered as if it used only the key that it declares.
+    OvertakingScript,
 }
 
 #[cfg(test)]

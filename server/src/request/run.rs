@@ -47,7 +47,7 @@ impl Shard {
         key: Option<&LocatedKey<'_>>,
         wire: &mut impl Wire,
     ) -> bool {
-        if self.store.replication.is_enabled()
+        if self.env.routes.cluster.is_some()
             && spec.is_some_and(|spec| !keeps_write_order(session, spec, args, key))
         {
             session.postponed = Postponed::This;
@@ -441,6 +441,11 @@ impl Shard {
         if self.try_transaction_inline(session, &Call::of_client(spec, command, args), wire) {
             return;
         }
+        if self.env.routes.is_clustered() && !session.replies.is_empty() {
+            // Its locks would overtake an earlier request that is being retried.
+            session.postponed = Postponed::This;
+            return;
+        }
         let mut slots = keys_of(command).map(slot);
         if let Some(first) = slots.next()
             && let Some(text) = self.redirection(session, first)
@@ -792,9 +797,7 @@ fn keeps_write_order(
     }
     let only_slot = || {
         let mut slots = spec.keys_in(args).map(|(key, _)| slot(key));
-        // A script may use keys that it does not declare.
-        let is_script = spec.flags.contains(flags::NOSCRIPT);
-        slots.next().filter(|first| !is_script && slots.all(|slot| slot == *first))
+        slots.next().filter(|first| slots.all(|slot| slot == *first))
     };
     let is_queued = session.queued.is_some() && spec.name != "exec";
     is_queued || session.write_order.admit(spec, args, || key.map(|it| it.slot).or_else(only_slot))

@@ -7,20 +7,26 @@
 //!   which other clients learn that these are done: a push, `XADD`, `PUBLISH`, a delete, or any
 //!   write to several keys.
 //! - Whatever follows a conditional write, such as `SET NX`, runs after that is acknowledged.
-//! - `EXEC`, a script or a command on several slots runs after all earlier commands, because its
-//!   locks may take another way to a shard than they do.
+//! - A *barrier* runs after all earlier commands, and before all later ones. It is `EXEC`, `WATCH`, a
+//!   script, which may use keys that it does not declare, or a command on several slots.
 //!
-//! Commands on one slot are in order anyway, and do not wait for each other.
+//! Commands on one slot do not wait for each other. They take the same path, on which retries keep
+//! their order (`shard/worker/forwarding.rs`).
 
-use velodrome_protocol::command::{Spec, flags};
+use velodrome_protocol::command::{Command, MemcachedCommand, Spec, flags};
+use velodrome_protocol::memcached::{KeyRequest, Mode, Operation};
 use velodrome_protocol::resp::Args;
+
+use crate::planted::Bug;
 
 /// A connection's commands that may be without a reply.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct WriteOrder {
-    uses_keys: bool,
+    /// Some use keys or publish.
+    delays_barriers: bool,
     writes: Slots,
-    conditional_writes: Slots,
+    /// Barriers and conditional writes, which nothing may overtake.
+    guards: Slots,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -41,21 +47,25 @@ impl WriteOrder {
         slot: impl Fn() -> Option<u16>,
     ) -> bool {
         let writes = spec.flags.contains(flags::WRITE);
-        let uses_keys = writes || spec.flags.contains(flags::READONLY) || spec.name == "exec";
-        let slots = slot().map_or(Slots::Several, Slots::One);
-        if uses_keys && std::mem::replace(&mut self.uses_keys, true) && slots == Slots::Several {
+        let is_on_keys = writes || spec.flags.contains(flags::READONLY);
+        let is_script =
+            spec.flags.contains(flags::RUNS_SCRIPT) && !Bug::OvertakingScript.is_planted();
+        let slot = if is_on_keys && !is_script { slot() } else { None };
+        let is_barrier = slot.is_none() && (is_on_keys || matches!(spec.name, "exec" | "watch"));
+        let slots = slot.map_or(Slots::Several, Slots::One);
+        let overtakes = |earlier| earlier != Slots::None && (earlier != slots || slot.is_none());
+        if is_barrier && self.delays_barriers
+            || overtakes(self.guards)
+            || overtakes(self.writes) && is_signal(spec, args)
+        {
             return false;
         }
-        let overtakes =
-            |earlier| earlier != Slots::None && (earlier != slots || slots == Slots::Several);
-        if overtakes(self.conditional_writes) || overtakes(self.writes) && is_signal(spec, args) {
-            return false;
-        }
+        self.delays_barriers |= is_on_keys || is_barrier || is_signal(spec, args);
         if writes {
             self.writes = if overtakes(self.writes) { Slots::Several } else { slots };
-            if is_conditional(spec, args) {
-                self.conditional_writes = slots;
-            }
+        }
+        if is_barrier || writes && is_conditional(spec, args) {
+            self.guards = slots;
         }
         true
     }
@@ -71,15 +81,28 @@ fn is_signal(spec: &Spec, args: Args<'_>) -> bool {
     }
 }
 
+/// Whether a write depends on a condition. A value that looks like one only costs a round trip.
 fn is_conditional(spec: &Spec, args: Args<'_>) -> bool {
-    let is_condition = |option: &[u8]| {
-        [&b"NX"[..], b"XX", b"IFEQ", b"IFNE", b"IFDEQ", b"IFDNE"]
-            .iter()
-            .any(|it| option.eq_ignore_ascii_case(it))
+    const CONDITIONS: [&str; 11] =
+        ["NX", "XX", "GT", "LT", "FNX", "FXX", "IFEQ", "IFNE", "IFDEQ", "IFDNE", "IFVERSION"];
+    let has_condition = |first: usize, count: usize| {
+        let mut options = args.iter().skip(first).take(count);
+        options.any(|option| CONDITIONS.iter().any(|it| option.eq_ignore_ascii_case(it.as_bytes())))
     };
     match spec.name {
-        "set" => args.iter().skip(3).any(is_condition),
-        name => matches!(name, "setnx" | "msetnx" | "hsetnx" | "renamenx"),
+        "set" | "msetex" => has_condition(3, usize::MAX),
+        "setnx" | "msetnx" | "hsetnx" | "renamenx" | "delifeq" => true,
+        "zadd" | "geoadd" | "hsetex" | "delex" => has_condition(2, 4),
+        "expire" | "pexpire" | "expireat" | "pexpireat" => has_condition(3, 1),
+        "hexpire" | "hpexpire" | "hexpireat" | "hpexpireat" => has_condition(3, 1),
+        "mcset" => matches!(
+            spec.decode(args),
+            Ok(Command::Memcached(MemcachedCommand::Key(KeyRequest {
+                operation: Operation::Store(store),
+                ..
+            }))) if store.cas.is_some() || matches!(store.mode, Mode::Add | Mode::Replace)
+        ),
+        _ => false,
     }
 }
 
@@ -102,7 +125,7 @@ mod tests {
 
     #[test]
     fn signals_wait_for_writes_to_other_slots() {
-        for signal in ["LPUSH bb 1", "XADD bb * a 1", "DEL bb", "PUBLISH a 1"] {
+        for signal in ["LPUSH bb 1", "XADD bb * a 1", "DEL bb", "PUBLISH a 1", "SPUBLISH a 1"] {
             assert!(!runs_at_once(&["SET a 1", signal]), "{signal}");
             assert!(runs_at_once(&["GET a", signal]), "{signal}");
         }
@@ -111,18 +134,32 @@ mod tests {
     }
 
     #[test]
-    fn commands_on_several_slots_wait_for_reads_and_writes() {
-        for command in ["EXEC", "EVAL 1 0", "EVAL_RO 1 0", "DBSIZE", "KEYS *", "FLUSHALL"] {
-            assert!(!runs_at_once(&["SET a 1", command]), "{command}");
-            assert!(!runs_at_once(&["GET a", command]), "{command}");
-            assert!(runs_at_once(&["PING", command]), "{command}");
+    fn barriers_wait_for_earlier_commands_and_delay_later_ones() {
+        let scripts = ["EVAL 1 0", "EVAL_RO 1 0", "EVAL 1 1 a", "EVALSHA 1 2 a a", "FCALL f 1 a"];
+        let others = ["EXEC", "WATCH a", "DBSIZE", "KEYS *", "FLUSHALL"];
+        for barrier in scripts.into_iter().chain(others) {
+            for other in ["SET a 1", "GET a", "GET bb", "PUBLISH a 1"] {
+                assert!(!runs_at_once(&[other, barrier]), "{other}, {barrier}");
+                assert!(!runs_at_once(&[barrier, other]), "{barrier}, {other}");
+            }
+            assert!(runs_at_once(&["PING", barrier]), "{barrier}");
         }
         assert!(runs_at_once(&["SET a 1", "PING"]));
     }
 
     #[test]
     fn everything_waits_for_a_conditional_write_to_another_slot() {
-        assert!(!runs_at_once(&["SET a 1 px 5 nx", "GET bb"]));
+        for write in [
+            "SET a 1 px 5 nx",
+            "SET a 1 IFVERSION 7",
+            "DELEX a IFEQ 1",
+            "ZADD a CH NX 1 m",
+            "HSETEX a EX 5 FNX FIELDS 1 f v",
+            "PEXPIRE a 5 XX",
+        ] {
+            assert!(!runs_at_once(&[write, "GET bb"]), "{write}");
+        }
+        assert!(runs_at_once(&["ZADD a 1 m", "EXPIRE a 5", "SET bb 1", "GET ccc"]));
         assert!(!runs_at_once(&["SETNX a 1", "GET a", "SET bb 1"]));
         assert!(runs_at_once(&["SET a nx", "GET bb"]) && runs_at_once(&["SET a 1 NX", "GET b"]));
     }
