@@ -48,7 +48,7 @@ impl Worker {
         let waiting = self.sessions().filter(|it| !it.replies.is_empty());
         for conn in waiting.map(|it| it.conn).collect::<Vec<ConnId>>() {
             let Some(mut session) = self.take_session(conn) else { continue };
-            // A read must not be repeated after a later write.
+            // A lost write may yet run, so nothing could be ordered against it.
             if session.replies.awaited_from(lost).iter().all(|(_, writes)| !writes) {
                 self.repeat_reads(env, &mut session, lost);
             }
@@ -70,23 +70,15 @@ impl Worker {
     }
 
     fn repeat_reads(&mut self, env: &mut Env, session: &mut Session, lost: &Range<u16>) {
-        let mut awaited = session.replies.awaited_from(lost).into_iter().map(|it| it.0).peekable();
-        for (read, args) in session.sent_reads.iter() {
-            // Those before the oldest that was kept cannot be repeated.
-            while awaited
-                .next_if(|index| read.reply_index.wrapping_sub(*index).cast_signed() > 0)
-                .is_some()
-            {}
-            if awaited.next_if_eq(&read.reply_index).is_some() {
-                let ticket = Ticket::Reply { conn: session.conn, reply_index: read.reply_index };
-                let request =
-                    Request { ticket, caller: read.caller, slot: read.slot, args: read.args };
-                env.mail.outstanding += 1;
-                self.queue_retry(env, env.id, &request, read.spec, args);
-                session.replies.redirect(read.reply_index, env.id);
-                if session.postponed == Postponed::None {
-                    session.postponed = Postponed::Next;
-                }
+        let awaited = session.replies.awaited_from(lost).into_iter().map(|it| it.0).collect();
+        for (read, args) in session.sent_reads.repeatable(&awaited) {
+            let ticket = Ticket::Reply { conn: session.conn, reply_index: read.reply_index };
+            let request = Request { ticket, caller: read.caller, slot: read.slot, args: read.args };
+            env.mail.outstanding += 1;
+            self.queue_retry(env, env.id, &request, read.spec, args);
+            session.replies.redirect(read.reply_index, env.id);
+            if session.postponed == Postponed::None {
+                session.postponed = Postponed::Next;
             }
         }
     }
