@@ -17,8 +17,8 @@ use super::{Member, Version, majority};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Proposal {
     /// Assigns the group to these members; the first becomes primary with whatever data it has.
-    /// This creates a group. It is also the last resort when a majority has lost its data, and may
-    /// then lose writes.
+    /// This creates a group, or replaces an elected primary that has not begun. It is also the last
+    /// resort when a majority has lost its data, and may then lose writes.
     Appoint {
         /// The revision it was decided on.
         revision: u64,
@@ -179,6 +179,19 @@ impl Configuration {
     #[must_use]
     pub fn reported(&self, replica: Member) -> Option<Version> {
         self.reports.iter().find(|(member, _)| *member == replica).map(|&(_, position)| position)
+    }
+
+    /// The proposal by which the elected primary yields to a replica that is as advanced. Only
+    /// those that have reported before it qualify, so that the role never comes back.
+    pub(super) fn yield_to_equal(&self) -> Option<Proposal> {
+        let own = self.reports.iter().position(|(member, _)| Some(*member) == self.primary)?;
+        let is_equal = |(member, position): &&(Member, Version)| {
+            *position == self.reports[own].1 && self.copies.contains(member)
+        };
+        let (next, _) = self.reports[..own].iter().rfind(is_equal)?;
+        let mut copies = self.copies.clone();
+        copies.sort_by_key(|member| member != next);
+        Some(Proposal::Appoint { revision: self.revision, copies })
     }
 
     /// The next primary, once N − W + 1 replicas have reported: at least one of them has any write

@@ -44,6 +44,10 @@ pub enum Fault {
     KeptLease,
     /// A primary serves lease reads of data that a quorum has not acknowledged.
     DirtyRead,
+    /// A replica with a mixed store becomes primary although another is as advanced.
+    MixedPrimary,
+    /// A full resynchronisation begins while no other replica could replace its receiver.
+    EagerResync,
 }
 
 #[cfg(test)]

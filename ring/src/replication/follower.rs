@@ -13,7 +13,8 @@
 //!
 //! A full resynchronisation replaces the store range by range and never empties it. The replica
 //! therefore still has every write that it acknowledged, or a later write of the same key, and may
-//! report its old position.
+//! report its old position. But its ranges are of different times, so it is the last choice for a
+//! primary.
 
 use super::backlog::Backlog;
 use super::fault::{Fault, planted};

@@ -22,6 +22,9 @@
 //! - A restarted node is a new `Member`. It does not count towards a quorum until it is fully
 //!   synchronised, even if it recovered its data from the append-only log, whose tail may be
 //!   missing.
+//! - A store that is halfway through a full resynchronisation may have half of a transaction. Its
+//!   replica becomes primary only if no other that has reported is as advanced (`Replica::configure`).
+//!   The primary orders resynchronisations so that one is, unless that one has failed too.
 //! - No other primary is elected while a primary has a lease (`lease`). Cancel any pending handover
 //!   before deposing a primary, because replicas do not wait for lease expiry during a handover.
 
@@ -70,6 +73,8 @@ pub const BEAT_MS: u64 = 50;
 pub const QUIET_BEAT_MS: u64 = 1000;
 /// Effects and ranges are retransmitted after this long without progress.
 pub const RESEND_MS: u64 = 200;
+/// How long a full resynchronisation may wait for other replicas to catch up first.
+const RESYNC_DELAY_MS_MAX: u64 = 5000;
 /// Effects of at least this size extend the timeouts.
 pub const LONG_EFFECT_BYTES: usize = if cfg!(test) { 1000 } else { 1024 * 1024 };
 /// The minimum transfer rate assumed for such an effect.

@@ -8,7 +8,7 @@ use super::fault::{Fault, planted};
 use super::{
     APPEND_BYTES_MAX, APPEND_EFFECTS_MAX, Action, BYTES_PER_MS_MIN, Configuration, DRAIN_AGAIN_MS,
     DRAIN_MS_MAX, ISOLATION_MS_MAX, LONG_EFFECT_BYTES, Level, Member, Message, Proposal, RESEND_MS,
-    SEAL_MS_MAX, SILENCE_MS_MAX, Version, WAITING_MAX, Weight, majority,
+    RESYNC_DELAY_MS_MAX, SEAL_MS_MAX, SILENCE_MS_MAX, Version, WAITING_MAX, Weight, majority,
 };
 
 /// A rejection: why a replica did not accept a request. Nothing was applied.
@@ -108,6 +108,19 @@ struct Peer {
     large: VecDeque<(u64, u64)>,
     /// The peer has requested the range after this cursor.
     range: Option<u64>,
+    store: PeerStore,
+}
+
+/// How far a peer's full resynchronisation has come.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum PeerStore {
+    /// It has requested none.
+    #[default]
+    Intact,
+    /// It is still intact, and waits for its first range.
+    Requested { since_ms: u64 },
+    /// It has been sent a range.
+    Mixed,
 }
 
 /// A request that waits for acknowledgements.
@@ -247,6 +260,17 @@ impl<E: Clone + Weight> Primary<E> {
         Ok(())
     }
 
+    /// Ends the waits of these tickets.
+    pub(super) fn cancel(
+        &mut self,
+        is_cancelled: impl Fn(u64) -> bool,
+        actions: &mut Vec<Action<E>>,
+    ) {
+        let cancelled = self.waiting.iter().map(|it| it.ticket).filter(|it| is_cancelled(*it));
+        actions.extend(cancelled.map(|ticket| Action::Answer(ticket, Outcome::Uncertain)));
+        self.waiting.retain(|it| !is_cancelled(it.ticket));
+    }
+
     /// Processes a peer's acknowledgement and completes the requests that it satisfies.
     pub(super) fn acknowledged(
         &mut self,
@@ -271,7 +295,9 @@ impl<E: Clone + Weight> Primary<E> {
         peer.barrier = peer.barrier.max(barrier);
         peer.range = range.or(peer.range);
         if complete {
-            peer.acked = peer.acked.max(Some(seq));
+            (peer.acked, peer.store) = (peer.acked.max(Some(seq)), PeerStore::Intact);
+        } else if range.is_some() && peer.store == PeerStore::Intact {
+            peer.store = PeerStore::Requested { since_ms: now_ms };
         }
         self.complete_waiters(now_ms, actions);
     }
@@ -381,10 +407,7 @@ impl<E: Clone + Weight> Primary<E> {
         for peer in &mut self.peers {
             if heartbeat && now_ms >= peer.resend_ms {
                 // An unresponsive peer gets only heartbeats, so that no data queues up for it.
-                let silent_ms = SILENCE_MS_MAX + peer.slack_ms();
-                let silent =
-                    peer.last_seen_ms.is_none_or(|last_seen_ms| now_ms > last_seen_ms + silent_ms);
-                peer.sent = peer.sent.filter(|_| !silent).map(|_| peer.received);
+                peer.sent = peer.sent.filter(|_| peer.is_responsive(now_ms)).map(|_| peer.received);
                 peer.large.clear();
             }
             if peer.range == Some(0) {
@@ -392,20 +415,34 @@ impl<E: Clone + Weight> Primary<E> {
             }
         }
         self.send(now_ms, needs_barrier || heartbeat, actions);
-        for peer in &mut self.peers {
+        for at in 0..self.peers.len() {
             // A range must not include changes beyond the last effect.
-            if peer.sent == Some(last)
+            if let Peer { to, sent, range: Some(after), .. } = self.peers[at]
+                && sent == Some(last)
                 && !self.has_uncommitted
-                && let Some(after) = peer.range.take()
+                && !self.must_stay_intact(&self.peers[at], now_ms)
             {
-                actions.push(Action::SendRange {
-                    to: peer.to,
-                    epoch: self.epoch,
-                    seq: last,
-                    after,
-                });
+                (self.peers[at].range, self.peers[at].store) = (None, PeerStore::Mixed);
+                actions.push(Action::SendRange { to, epoch: self.epoch, seq: last, after });
             }
         }
+    }
+
+    /// Whether a replica's full resynchronisation waits, because a failover would have to promote it
+    /// and others can catch up first. The least advanced replica therefore begins.
+    fn must_stay_intact(&self, peer: &Peer, now_ms: u64) -> bool {
+        let PeerStore::Requested { since_ms } = peer.store else { return false };
+        let can_replace = |other: &Peer| match other.store {
+            PeerStore::Intact => other.acked.is_some() && other.acked >= peer.acked,
+            PeerStore::Requested { .. } => other.to != peer.to && other.acked >= peer.acked,
+            PeerStore::Mixed => false,
+        };
+        let can_catch_up = |other: &Peer| other.to != peer.to && other.is_responsive(now_ms);
+        peer.is_replica
+            && now_ms < since_ms + RESYNC_DELAY_MS_MAX
+            && !self.is_level_met(Level::Quorum, can_replace)
+            && self.is_level_met(Level::Quorum, can_catch_up)
+            && !planted(Fault::EagerResync)
     }
 
     /// Sends each peer its unsent effects. If `all` is set, every peer gets at least one message.
@@ -568,6 +605,10 @@ impl<E: Clone + Weight> Primary<E> {
 }
 
 impl Peer {
+    fn is_responsive(&self, now_ms: u64) -> bool {
+        self.last_seen_ms.is_some_and(|it| now_ms <= it + SILENCE_MS_MAX + self.slack_ms())
+    }
+
     /// The timeout extension for this peer: the transfer time of the large effects in flight to it.
     fn slack_ms(&self) -> u64 {
         self.large.iter().map(|(_, transfer_ms)| transfer_ms).sum()

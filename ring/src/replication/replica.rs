@@ -23,7 +23,7 @@ pub struct Replica<E> {
     heartbeat_ms: Option<u64>,
     /// The last primary that this replica has followed.
     followed: Option<Member>,
-    /// Proposed repeatedly while the group is sealed.
+    /// Proposed repeatedly while the group is sealed, or while this replica declines its election.
     report: Option<Proposal>,
     /// The report is withheld until this time, when the previous primary's lease expires.
     report_from_ms: u64,
@@ -97,11 +97,20 @@ impl<E: Clone + Weight> Replica<E> {
         primary.into_iter().flat_map(|primary| primary.lags())
     }
 
-    /// The number of in-sync replicas: the other replicas that have every write so far, as WAIT
-    /// reports them.
+    /// The number of in-sync replicas: the other replicas that have every write so far.
     #[must_use]
     pub fn copies_in_step(&self) -> usize {
-        self.lags().filter(|&(_, lag)| lag == Some(0)).count()
+        self.copies_at(self.position())
+    }
+
+    /// The number of other replicas that have every write up to an earlier `position` of this
+    /// primary, as `WAIT` reports them. It is 0 once that epoch has ended.
+    #[must_use]
+    pub fn copies_at(&self, position: Version) -> usize {
+        let latest = self.position();
+        let has_writes =
+            |lag| latest.epoch() == position.epoch() && position.seq() + lag <= latest.seq();
+        self.lags().filter(|(_, lag)| lag.is_some_and(has_writes)).count()
     }
 
     /// Adopts a configuration, unless it is outdated. `leases` are those of this shard.
@@ -145,6 +154,13 @@ impl<E: Clone + Weight> Replica<E> {
         } else if configuration.primary == Some(self.me) && configuration.epoch == self.promised {
             match &mut self.role {
                 Role::Primary(primary) => primary.configure(configuration),
+                Role::Follower(follower, _)
+                    if follower.is_mixed()
+                        && !planted(Fault::MixedPrimary)
+                        && let Some(proposal) = configuration.yield_to_equal() =>
+                {
+                    (self.report, self.is_backup_report) = (Some(proposal), false);
+                }
                 Role::Follower(follower, backlog) => {
                     let backlog = std::mem::replace(backlog, Backlog::at(Version::default()));
                     let mixed = follower.is_mixed();
@@ -289,7 +305,7 @@ impl<E: Clone + Weight> Replica<E> {
     }
 
     /// Implements `WAIT`: completes `ticket` once `count` other replicas have every write so far.
-    /// At `until_ms` the outcome is `Uncertain`, and `copies_in_step` returns how many do.
+    /// At `until_ms` the outcome is `Uncertain`.
     pub fn wait_for_copies(
         &mut self,
         ticket: u64,
@@ -299,6 +315,13 @@ impl<E: Clone + Weight> Replica<E> {
         match &mut self.role {
             Role::Follower(..) => Err(Refusal::NotPrimary),
             Role::Primary(primary) => primary.wait(ticket, Level::Copies(count), false, until_ms),
+        }
+    }
+
+    /// Completes the waiting requests for whose ticket `is_cancelled` holds, as `Uncertain`.
+    pub fn cancel(&mut self, is_cancelled: impl Fn(u64) -> bool, actions: &mut Vec<Action<E>>) {
+        if let Role::Primary(primary) = &mut self.role {
+            primary.cancel(is_cancelled, actions);
         }
     }
 

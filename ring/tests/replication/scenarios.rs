@@ -4,8 +4,9 @@
 use velodrome_ring::NodeId;
 
 use crate::replication::{
-    Action, BEAT_MS, Configuration, Fault, LEASE_MARGIN_MS, LEASE_MS, Learner, Leases, Level,
-    Member, Message, Outcome, Proposal, Refusal, Replica, SEAL_MS_MAX, Weight, plant,
+    Action, BACKLOG_EFFECTS_MAX, BEAT_MS, Configuration, Fault, LEASE_MARGIN_MS, LEASE_MS, Learner,
+    Leases, Level, Member, Message, Outcome, Proposal, Refusal, Replica, SEAL_MS_MAX, Weight,
+    plant,
 };
 
 /// An effect of this many bytes.
@@ -31,6 +32,8 @@ struct Harness {
     confirmed: Vec<u64>,
     /// The size of the next writes.
     effect_bytes: usize,
+    /// Stores have two ranges. Whether the second is lost, so that resynchronisations stop halfway.
+    loses_last_range: bool,
 }
 
 fn member(node: usize) -> Member {
@@ -47,6 +50,7 @@ impl Harness {
             proposed: Vec::new(),
             confirmed: Vec::new(),
             effect_bytes: 0,
+            loses_last_range: false,
         };
         harness
             .commit(Proposal::Appoint { revision: 0, copies: [0, 1, 2].map(member).into() }, &ALL);
@@ -64,6 +68,13 @@ impl Harness {
         for action in actions {
             match action {
                 Action::Send(to, message) => self.messages.push((node, to, message)),
+                Action::SendRange { to, epoch, seq, after }
+                    if after == 0 || !self.loses_last_range =>
+                {
+                    let (until, items) = ((after == 0).then_some(1), Vec::new());
+                    let range = Message::Range { epoch, seq, after, until, items };
+                    self.messages.push((node, to, range));
+                }
                 Action::Propose(command) => self.proposed.push(command),
                 Action::Answer(ticket, Outcome::Confirmed) => self.confirmed.push(ticket),
                 _ => {}
@@ -133,6 +144,30 @@ impl Harness {
             replica.follow(now_ms, effect, out);
             replica.confirm(now_ms, ticket, level).expect("a primary");
         });
+    }
+
+    /// Node 0 writes more than its backlog keeps, and no replica receives it.
+    fn overflow_backlog(&mut self) {
+        for _ in 0..2 * BACKLOG_EFFECTS_MAX {
+            self.replicas[0].follow(self.now_ms, Effect(0), &mut Vec::new());
+        }
+    }
+
+    fn is_mixed(&self, node: usize) -> bool {
+        self.replicas[node].standing().is_mixed
+    }
+
+    /// Node 0 fails, and these report in this order. Returns the one that takes the role.
+    fn fail_over(&mut self, nodes: [usize; 2]) -> usize {
+        self.elect(&nodes);
+        loop {
+            if let Some(node) = nodes.into_iter().find(|node| self.replicas[*node].is_primary()) {
+                return node;
+            }
+            self.end_turns(&nodes);
+            let proposal = self.proposed.pop().expect("the elected replica yields");
+            self.commit(proposal, &nodes);
+        }
     }
 
     fn read(&mut self, node: usize, ticket: u64) {
@@ -264,9 +299,55 @@ fn a_primary_that_hands_over_has_no_lease() -> bool {
     !leased(&harness)
 }
 
+/// Both replicas stop at one position, and one is halfway through its resynchronisation when the
+/// primary fails.
+fn a_mixed_replica_yields_to_an_equal_one() -> bool {
+    [[1, 2], [2, 1]].into_iter().all(|reporters| {
+        let mut harness = Harness::new();
+        harness.loses_last_range = true;
+        harness.overflow_backlog();
+        (0..2).for_each(|_| harness.exchange(&[0, 2]));
+        assert!(harness.is_mixed(2) && !harness.is_mixed(1));
+        harness.fail_over(reporters) == 1
+    })
+}
+
+/// Both replicas need a resynchronisation, and one alone has a confirmed write.
+fn the_replica_with_a_confirmed_write_stays_intact() -> bool {
+    [1, 2].into_iter().all(|holder| {
+        let mut harness = Harness::new();
+        harness.loses_last_range = true;
+        harness.write(0, 1);
+        harness.exchange(&[0, holder]);
+        harness.overflow_backlog();
+        (0..2).for_each(|_| harness.exchange(&ALL));
+        assert!(harness.confirmed == [1] && harness.is_mixed(3 - holder));
+        !harness.is_mixed(holder) && harness.fail_over([1, 2]) == holder
+    })
+}
+
+#[test]
+fn replicas_resynchronise_in_turn_but_do_not_wait_for_a_stuck_one() {
+    let mut harness = Harness::new();
+    harness.overflow_backlog();
+    (0..4).for_each(|_| harness.exchange(&ALL));
+    assert_eq!(harness.replicas[0].copies_in_step(), 2);
+
+    harness.loses_last_range = true;
+    harness.overflow_backlog();
+    (0..2).for_each(|_| harness.exchange(&ALL));
+    assert!(harness.is_mixed(1) != harness.is_mixed(2));
+    (0..20).for_each(|_| harness.exchange(&ALL));
+    assert!(harness.is_mixed(1) && harness.is_mixed(2));
+    // An election ends even if all stores are mixed.
+    harness.fail_over([1, 2]);
+}
+
 #[test]
 fn rare_schedules_pass_and_detect_their_faults() {
-    let scenarios: [(Scenario, &[Fault]); 9] = [
+    let scenarios: [(Scenario, &[Fault]); 11] = [
+        (a_mixed_replica_yields_to_an_equal_one, &[Fault::MixedPrimary]),
+        (the_replica_with_a_confirmed_write_stays_intact, &[Fault::EagerResync]),
         (lease_expires_on_primary_before_grantor, &[Fault::NoMargin, Fault::LateCount]),
         (an_outdated_primary_gets_no_lease, &[Fault::OutdatedPromise]),
         (a_primary_that_hands_over_has_no_lease, &[Fault::KeptLease]),
