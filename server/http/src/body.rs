@@ -12,6 +12,7 @@ use axum::extract::rejection::{BytesRejection, PathRejection};
 use axum::extract::{FromRequest, FromRequestParts, Path, Request};
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, StatusCode, header};
+use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
@@ -27,6 +28,7 @@ use velodrome_config::{Consistency, distance};
 use velodrome_data::{IS_JSON, IS_TEXT, entry_of, kind_of_flags};
 use velodrome_protocol::resp::Value;
 
+use crate::gateway::CONSISTENCY;
 use crate::guard::header_text;
 use crate::parse_error;
 use crate::problem::Problem;
@@ -400,20 +402,14 @@ impl<S: Send + Sync, T: DeserializeOwned> FromRequestParts<S> for QueryParams<T>
     }
 }
 
-/// Extracts the consistency level from `X-Consistency-Level`.
-pub(crate) struct ConsistencyHeader(pub(crate) Option<Consistency>);
-
-impl<S: Send + Sync> FromRequestParts<S> for ConsistencyHeader {
-    type Rejection = Problem;
-
-    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Problem> {
-        let Some(level) = parts.headers.get("x-consistency-level") else { return Ok(Self(None)) };
-        let level = String::from_utf8_lossy(level.as_bytes());
-        let level = Consistency::parse(&level);
-        level
-            .map(|level| Self(Some(level)))
-            .map_err(|error| Problem::bad_request(format!("X-Consistency-Level: {error}")))
-    }
+/// Middleware that runs a request's commands at the level in `X-Consistency-Level`.
+pub(crate) async fn apply_consistency(request: Request, next: Next) -> Result<Response, Problem> {
+    let Some(level) = request.headers().get("x-consistency-level") else {
+        return Ok(next.run(request).await);
+    };
+    let level = Consistency::parse(&String::from_utf8_lossy(level.as_bytes()))
+        .map_err(|error| Problem::bad_request(format!("X-Consistency-Level: {error}")))?;
+    Ok(CONSISTENCY.scope(level, next.run(request)).await)
 }
 
 #[cfg(test)]

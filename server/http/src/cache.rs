@@ -10,12 +10,11 @@ use serde_json::Value as JsonValue;
 use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
-use velodrome_config::Consistency;
 use velodrome_protocol::resp::Value;
 
 use crate::body::{
-    AnyJson, ConsistencyHeader, JsonBody, LegacySuccess, PathParams, QueryParams, StoredValue,
-    json_of, json_of_collection,
+    AnyJson, JsonBody, LegacySuccess, PathParams, QueryParams, StoredValue, json_of,
+    json_of_collection,
 };
 use crate::gateway::{Batch, Reply};
 use crate::guard::{header_text, reject_unverifiable_get};
@@ -39,8 +38,6 @@ pub(crate) fn routes() -> OpenApiRouter<AppState> {
 pub(crate) struct KeyRequest {
     pub(crate) app: AppState,
     pub(crate) key: String,
-    /// The requested consistency level.
-    pub(crate) level: Option<Consistency>,
 }
 
 impl FromRequestParts<AppState> for KeyRequest {
@@ -48,8 +45,7 @@ impl FromRequestParts<AppState> for KeyRequest {
 
     async fn from_request_parts(parts: &mut Parts, app: &AppState) -> Result<Self, Problem> {
         let PathParams(key) = PathParams::from_request_parts(parts, app).await?;
-        let ConsistencyHeader(level) = ConsistencyHeader::from_request_parts(parts, app).await?;
-        Ok(Self { app: app.clone(), key, level })
+        Ok(Self { app: app.clone(), key })
     }
 }
 
@@ -57,7 +53,7 @@ impl KeyRequest {
     /// Runs a command on the key. `rest` contains the arguments after the key.
     async fn call(&self, command: &[u8], rest: &[&[u8]]) -> Result<Reply, Problem> {
         let args = [&[command, self.key.as_bytes()], rest].concat();
-        self.app.gateway.call_with_consistency(self.level, &args).await
+        self.app.gateway.call(&args).await
     }
 
     /// Reads the key's value, version and TTL with GETITEM. A missing key is a 404.
@@ -374,7 +370,7 @@ impl KeyRequest {
                 return Err(precondition_failed(&self.key, None));
             }
         }
-        let mut batch = Batch::with_consistency(self.level);
+        let mut batch = Batch::default();
         if existed.is_some() {
             batch.add(&[b"EXISTS", key]);
         }
@@ -614,12 +610,11 @@ struct Pair {
 async fn set_by_query(
     State(app): State<AppState>,
     QueryParams(Pair { key, value, ttl, ttl_ms }): QueryParams<Pair>,
-    ConsistencyHeader(level): ConsistencyHeader,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     reject_unverifiable_get(&Method::GET, &headers)?;
     let stored = StoredValue::text(value);
-    set(&KeyRequest { app, key, level }, &stored, requested_ttl_ms(ttl, ttl_ms)?, &headers).await
+    set(&KeyRequest { app, key }, &stored, requested_ttl_ms(ttl, ttl_ms)?, &headers).await
 }
 
 #[derive(Deserialize, ToSchema)]
@@ -639,12 +634,11 @@ struct JsonPair {
     responses((status = 200, body = LegacySuccess), (status = 400, body = Problem)))]
 async fn set_by_body(
     State(app): State<AppState>,
-    ConsistencyHeader(level): ConsistencyHeader,
     headers: HeaderMap,
     JsonBody(JsonPair { key, value, ttl, ttl_ms }): JsonBody<JsonPair>,
 ) -> Result<Response, Problem> {
     let stored = StoredValue::from_json(&value);
-    set(&KeyRequest { app, key, level }, &stored, requested_ttl_ms(ttl, ttl_ms)?, &headers).await
+    set(&KeyRequest { app, key }, &stored, requested_ttl_ms(ttl, ttl_ms)?, &headers).await
 }
 
 /// Performs the unconditional write of the legacy `GET /set` and `POST /set`.
@@ -679,10 +673,9 @@ struct LegacyGetResponse {
 async fn get_by_query(
     State(app): State<AppState>,
     QueryParams(KeyParameter { key }): QueryParams<KeyParameter>,
-    ConsistencyHeader(level): ConsistencyHeader,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
-    let found = KeyRequest { app, key, level }.find().await?;
+    let found = KeyRequest { app, key }.find().await?;
     if body::prefers(&headers, "text/plain") {
         return Ok(String::from_utf8_lossy(&found.stored.bytes).into_owned().into_response());
     }

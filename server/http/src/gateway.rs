@@ -75,6 +75,8 @@ pub(crate) struct Batch {
 tokio::task_local! {
     /// The database selected by the current request.
     pub(crate) static DATABASE: u32;
+    /// The consistency level of the current request, if it sets one.
+    pub(crate) static CONSISTENCY: Consistency;
     /// The user and address of the current request. Its commands run with that user's permissions.
     /// Outside a request, commands are unrestricted.
     pub(crate) static CALLER: (Arc<User>, IpAddr);
@@ -111,15 +113,6 @@ impl AsRef<[u8]> for CountedReply {
 }
 
 impl Batch {
-    /// Creates a batch that runs at this consistency level.
-    pub(crate) fn with_consistency(level: Option<Consistency>) -> Self {
-        let mut batch = Self::default();
-        if let Some(level) = level {
-            batch.add_setup(&[b"CLIENT", b"CONSISTENCY", level.name().as_bytes()]);
-        }
-        batch
-    }
-
     /// Adds a setup command, which runs before the caller's commands. Its reply is discarded.
     pub(crate) fn add_setup(&mut self, args: &[&[u8]]) {
         assert_eq!(self.count, self.skipped.0, "setup commands must come first");
@@ -209,16 +202,7 @@ impl Gateway {
 
     /// Runs a command. An error reply becomes a problem.
     pub(crate) async fn call(&self, args: &[&[u8]]) -> Result<Reply, Problem> {
-        self.call_with_consistency(None, args).await
-    }
-
-    /// Runs a command at this consistency level.
-    pub(crate) async fn call_with_consistency(
-        &self,
-        level: Option<Consistency>,
-        args: &[&[u8]],
-    ) -> Result<Reply, Problem> {
-        let mut batch = Batch::with_consistency(level);
+        let mut batch = Batch::default();
         batch.add(args);
         let reply = self.run(batch).await?.pop().ok_or_else(Problem::bad_reply)?;
         reply.checked()?;
@@ -301,6 +285,10 @@ impl Gateway {
         if let Ok(db @ 1..) = DATABASE.try_with(|db| *db) {
             batch.setup_end = 0;
             batch.insert_setup(&[b"SELECT", db.to_string().as_bytes()]);
+        }
+        if let Ok(level) = CONSISTENCY.try_with(|level| *level) {
+            batch.setup_end = 0;
+            batch.insert_setup(&[b"CLIENT", b"CONSISTENCY", level.name().as_bytes()]);
         }
         batch.reset();
         let result = async {

@@ -14,7 +14,7 @@ use utoipa_axum::routes;
 use velodrome_monitoring::prometheus::HotKey;
 use velodrome_protocol::resp::Value;
 
-use crate::body::{AnyJson, ConsistencyHeader, JsonBody, PathParams, QueryParams, StoredValue};
+use crate::body::{AnyJson, JsonBody, PathParams, QueryParams, StoredValue};
 use crate::cache::{Condition, FetchedItem, KeyRequest};
 use crate::gateway::{Batch, Reply, integer, text};
 use crate::problem::Problem;
@@ -387,11 +387,10 @@ struct Values {
     responses((status = 200, body = Values), (status = 400, body = Problem)))]
 async fn mget(
     State(app): State<AppState>,
-    ConsistencyHeader(level): ConsistencyHeader,
     JsonBody(Names { keys }): JsonBody<Names>,
 ) -> Result<Json<Values>, Problem> {
     check_key_count(keys.len())?;
-    let mut batch = Batch::with_consistency(level);
+    let mut batch = Batch::default();
     keys.iter().for_each(|key| batch.add(&[b"GETITEM", key.as_bytes()]));
     let replies = app.gateway.run(batch).await?;
     let mut values = BTreeMap::new();
@@ -440,14 +439,13 @@ struct Message {
     responses((status = 200, body = Message), (status = 400, body = Problem)))]
 async fn mset(
     State(app): State<AppState>,
-    ConsistencyHeader(level): ConsistencyHeader,
     JsonBody(Entries { entries, ttl, ttl_ms }): JsonBody<Entries>,
 ) -> Result<Json<Message>, Problem> {
     check_key_count(entries.len())?;
     let ttl_ms = Some(requested_ttl_ms(ttl, ttl_ms)?.unwrap_or(0));
     let message = format!("{} values set successfully", entries.len());
     for (key, value) in entries {
-        let entry = KeyRequest { app: app.clone(), key, level };
+        let entry = KeyRequest { app: app.clone(), key };
         entry.write(&StoredValue::from_json(&value), ttl_ms, Condition::Always, None).await?;
     }
     Ok(Json(Message { message }))

@@ -246,6 +246,7 @@ fn api(app: &AppState) -> (Router<AppState>, OpenApi) {
         .merge(snapshots::routes())
         .merge(console::routes())
         .merge(upstash::routes())
+        .route_layer(from_fn(body::apply_consistency))
         .route_layer(from_fn_with_state(app.clone(), guard::require_user));
     // Unauthenticated routes get a small body limit.
     let public_routes =
