@@ -295,6 +295,10 @@ pub(crate) const SENT_READS_BYTES_MAX: usize = 256 << 10;
 pub(crate) const SENT_READS_KEPT_BYTES: usize = 4 << 10;
 /// How long a coordinator asks for the outcome of a commit whose replies it has lost.
 pub(crate) const DOUBT_MS_MAX: u64 = 8_000;
+/// How long after its timeout `WAIT` still expects the counts of the primaries.
+pub(crate) const WAIT_GRACE_MS: u64 = 200;
+/// How long `WAIT` takes at most within `EXEC` or a script, which keep their locks meanwhile.
+pub(crate) const WAIT_IN_TRANSACTION_MS_MAX: u64 = 100;
 /// How long a committed record stays if its coordinator does not remove it.
 pub(crate) const FORGET_MS: u64 = 2 * DOUBT_MS_MAX;
 /// How often a primary tries to resolve a record that its coordinator has left.

@@ -11,6 +11,7 @@ use crate::durability::positions::LoggedPositions;
 use crate::limits::{COALESCE_CHANGES_MIN, COALESCE_TURNS_MAX};
 use crate::mail::groups::GroupSet;
 use crate::mail::replication::Change;
+use crate::mail::routes::Routes;
 
 /// The groups that one request touches.
 pub(crate) type Groups = SmallVec<[u16; 8]>;
@@ -22,6 +23,14 @@ pub(crate) enum Unavailable {
     Retry,
     /// Reply to the client with this error.
     Error(&'static str),
+}
+
+/// Whether a replica of a group is down or has restarted, so that no write reaches consistency `all`.
+pub(crate) fn lacks_replica(routes: &Routes, group: u16) -> bool {
+    routes.cluster.as_ref().is_some_and(|cluster| {
+        let replicas = &cluster.groups[usize::from(group)].configuration.copies;
+        replicas.iter().any(|it| !cluster.is_member(*it) || cluster.nodes[&it.node].is_down)
+    })
 }
 
 /// The replication state of all groups on this shard.
@@ -166,13 +175,6 @@ impl Replication {
             .map(|(_, since_ms)| now_ms.saturating_sub(*since_ms))
             .max()
             .unwrap_or(0);
-    }
-
-    /// The lowest number of in-sync replicas, excluding the primary, among the groups that this
-    /// shard is the primary of.
-    pub(crate) fn replicas_in_sync(&self) -> usize {
-        let primaries = self.replicas.iter().flatten().filter(|replica| replica.is_primary());
-        primaries.map(|replica| replica.copies_in_step()).min().unwrap_or(0)
     }
 
     /// The groups that this shard is the primary of, ascending, with their epochs.

@@ -1,11 +1,12 @@
 //! Replies that are deferred until the write has reached the append-only log or enough replicas.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 
 use smallvec::SmallVec;
 use velodrome_data::ZeroCopyValue;
 use velodrome_protocol::resp::Proto;
-use velodrome_ring::replication::Outcome;
+use velodrome_ring::replication::{Outcome, Version};
 
 use crate::mail::batch::Ticket;
 
@@ -35,18 +36,20 @@ pub(crate) struct DeferredReply {
     /// The error that replaces the reply if the outcome is uncertain.
     pub(crate) uncertain_error: &'static str,
     /// For WAIT and WAITAOF, whose replies are written when they are sent.
-    pub(crate) counted: Option<Counted>,
+    pub(crate) counted: Option<Box<Counted>>,
     /// This is the complete reply to a client of this shard.
     pub(crate) is_local: bool,
 }
 
-/// What a reply counts.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Counted {
-    /// WAIT: the replicas that are in sync.
-    Replicas,
-    /// WAITAOF: whether this many buffers of the append-only log are durable, and the replicas that have fsynced.
-    Fsyncs { buffers: u64 },
+/// What the reply to `WAIT` or `WAITAOF` counts.
+#[derive(Debug)]
+pub(crate) struct Counted {
+    /// The most replicas that it can report.
+    pub(crate) replicas_max: usize,
+    /// The groups with a replica that lagged when the wait began, and their positions then.
+    pub(crate) positions: Vec<(u16, Version)>,
+    /// For `WAITAOF`: how many buffers of the append-only log must be durable.
+    pub(crate) buffers: Option<u64>,
 }
 
 impl DeferredReplies {
@@ -90,6 +93,13 @@ impl DeferredReplies {
             self.entries.clear();
         }
         Some(reply)
+    }
+
+    /// The ids of the replies to `WAIT` and `WAITAOF` from these shards, in ascending order.
+    pub(crate) fn waits_of(&self, shards: &Range<u16>) -> Vec<u64> {
+        let is_wait = |it: &DeferredReply| it.counted.is_some() && shards.contains(&it.to);
+        let waits = (0..).zip(&self.entries).filter(|(_, it)| it.as_ref().is_some_and(is_wait));
+        waits.map(|(id, _)| id).collect()
     }
 
     /// The ids of all deferred replies.

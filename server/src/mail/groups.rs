@@ -8,6 +8,8 @@ use velodrome_ring::cluster::GROUP_COUNT;
 pub(crate) struct GroupSet([u64; GROUP_COUNT / 64]);
 
 impl GroupSet {
+    pub(crate) const ALL: Self = Self([u64::MAX; GROUP_COUNT / 64]);
+
     pub(crate) fn add(&mut self, group: u16) {
         self.0[usize::from(group / 64)] |= 1 << (group % 64);
     }

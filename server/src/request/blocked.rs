@@ -8,20 +8,23 @@
 //! ```
 
 use smallvec::SmallVec;
+use velodrome_config::Consistency;
 use velodrome_control::features::Features;
 use velodrome_data::wait_conditions;
 use velodrome_protocol::command::{Command, Spec};
 use velodrome_protocol::resp::Proto;
-use velodrome_ring::slot;
+use velodrome_ring::{group_of, slot};
 use velodrome_transactions::Reply;
 
+use crate::cluster::replication::lacks_replica;
 use crate::mail::batch::{BlockRequest, Caller, Message, Ticket, TransactionId};
 use crate::mail::step::{OpResult, Parked};
 use crate::planted::Bug;
 use crate::session::wire::Wire;
 use crate::shard::Shard;
+use crate::shard::env::Env;
 use crate::tracking::SharedBytes;
-use crate::transaction::job::{Job, Work, locks_of};
+use crate::transaction::job::{Job, Work, keys_of, locks_of};
 use crate::transaction::table::{Blocking, Claim, Recipient, Start, Transaction};
 
 impl Shard {
@@ -166,7 +169,9 @@ impl Shard {
         let is_pausing = self.worker.is_pausing(&self.env);
         let is_claimed = self.worker.transactions.get(id).is_some_and(|transaction| {
             // Another node's client may push while CLIENT PAUSE delays the writes of this one's.
-            let may_run = is_servable && !(is_pausing && transaction.job.may_write());
+            let may_run = is_servable
+                && !(is_pausing && transaction.job.may_write())
+                && can_reach_level(&self.env, &transaction.job);
             let blocking = transaction.blocking.as_mut().expect("it was registered");
             blocking.must_poll |= !may_run;
             let is_claimed = may_run && blocking.claim == Claim::Free && blocking.end.is_none();
@@ -182,4 +187,12 @@ impl Shard {
             false => self.env.answer(from, ticket, Proto::Resp2, |out| out.encoded(&reply.bytes)),
         }
     }
+}
+
+/// Whether a blocked command has the replicas that its level needs beyond those of the pusher's.
+fn can_reach_level(env: &Env, job: &Job) -> bool {
+    let lacks = |key| lacks_replica(&env.routes, group_of(slot(key)));
+    job.caller.consistency.unwrap_or(env.config.consistency) != Consistency::All
+        || !job.may_write()
+        || job.command().is_none_or(|(_, command)| !keys_of(&command).any(lacks))
 }

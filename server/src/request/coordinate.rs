@@ -481,6 +481,15 @@ impl Shard {
         }
     }
 
+    /// Ends the rounds whose time is up.
+    pub(crate) fn end_overdue_rounds(&mut self) {
+        let now_ms = self.env.ctx.now_ms;
+        for id in self.worker.transactions.ids(|it| it.link.get().is_round_overdue(now_ms)) {
+            self.worker.transaction(id).link.get().end_round();
+            self.worker.transactions.update(id);
+        }
+    }
+
     /// Answers a command that needs this shard's state or the client's connection.
     pub(crate) fn run_local_command(
         &mut self,

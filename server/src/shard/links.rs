@@ -302,6 +302,7 @@ impl Shard {
         self.lose_coordinated(addresses);
         self.lose_participants(addresses, wire);
         self.lose_tracking(addresses, wire);
+        self.store.cancel_waits(&mut self.env, addresses);
         // Otherwise elements would be kept for clients that never fetch them.
         self.store.engine.effects_mut().waiters.remove_shards(addresses);
         peer.into_iter().for_each(|peer| self.worker.register_waits_again(&self.env, peer));
@@ -311,10 +312,18 @@ impl Shard {
     /// directions.
     fn lose_tracking(&mut self, addresses: &Range<u16>, wire: &mut impl Wire) {
         self.worker.invalidate_all(&mut self.env, wire);
-        for shard in self.store.engine.effects().readers.tracking_shards() {
-            if addresses.contains(&shard) {
-                self.env.send_invalidation(shard, Invalidation::All);
-            }
+        let consumers = self.store.engine.effects_mut();
+        let mut lost = consumers.readers.tracking_shards();
+        lost.retain(|shard| addresses.contains(shard));
+        if !lost.is_empty() {
+            // The node sends its prefixes again over its next link.
+            lost.iter().for_each(|shard| _ = consumers.readers.set_prefixes(*shard, Vec::new()));
+            // The other nodes flush their clients' caches too, so the table can go as a whole.
+            consumers.readers.all_changed();
+            consumers.refresh_listeners();
+        }
+        for shard in lost {
+            self.env.send_invalidation(shard, Invalidation::All);
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use velodrome_config::Consistency;
 use velodrome_control::features::Features;
 use velodrome_data::{self as data, Failure};
 use velodrome_engine::{Cursor, SLOT_COUNT};
@@ -11,18 +12,26 @@ use velodrome_ring::cluster::SLOTS_PER_GROUP;
 use velodrome_ring::slot;
 use velodrome_transactions::{Call, LockSet, Mode, Reply, Source, Transaction};
 
+use crate::cluster::replication::lacks_replica;
 use crate::limits::PUBLISHED_BYTES_MAX;
 use crate::mail::batch::{Caller, NO_SLOT, Scope};
+use crate::mail::groups::GroupSet;
 
 use crate::mail::step::{Abort, Task};
 use crate::pubsub::Publication;
 use crate::transaction::attempt::{Attempt, failure_of};
 use crate::transaction::combine::{Combine, combine};
 use crate::transaction::exchange::{Action, LocalCommand, View};
-use crate::transaction::job::{is_irrevocable, locks_of, needs_all_primaries, scope_of};
+use crate::transaction::job::{
+    concerns_keys, is_irrevocable, locks_of, needs_all_primaries, scope_of,
+};
 use crate::transaction::plan::{Isolation, SPANS_NODES};
 use crate::transaction::rounds::Origin;
 use crate::transaction::sweep::CURSOR_MASK;
+use crate::transaction::wait::Wait;
+
+pub(super) const REPLICA_DOWN: &str =
+    "NOQUORUM Consistency ALL needs every replica, and one is down; nothing was written";
 
 const PUBLISHED_TOO_MUCH: &str =
     "ERR this transaction has published too much: send fewer or shorter messages at a time";
@@ -42,6 +51,13 @@ pub(super) async fn run(
         matches!(call.command, Command::SwapDb { .. }) && attempt.rounds.view().is_replicated;
     if is_swap && !attempt.rounds.view().is_distributed {
         return Err(SPANS_NODES.into());
+    }
+    let view = attempt.rounds.view();
+    // Even a flush that finds no keys: the replica may still have some.
+    if flushes_all_replicas(attempt, call)
+        && GroupSet::ALL.iter().any(|group| lacks_replica(&view.routes, group))
+    {
+        return attempt.rounds.abort(Abort::Refused(REPLICA_DOWN)).await;
     }
     // What scripts may call about the node changes nothing. In a cluster, SWAPDB can be undone.
     if is_irrevocable(&call.command) && !(is_local && call.source == Source::Script) && !is_swap {
@@ -85,6 +101,13 @@ pub(super) async fn run(
         _ => gather(attempt, call, reply).await?,
     }
     Ok(())
+}
+
+/// Whether a command is a flush at consistency `all`.
+fn flushes_all_replicas(attempt: &Attempt, call: &Call<'_>) -> bool {
+    attempt.rounds.view().level_of(&attempt.origin.caller) == Consistency::All
+        && call.spec.flags.contains(flags::WRITE)
+        && concerns_keys(&call.command)
 }
 
 async fn run_locally(attempt: &mut Attempt, command: LocalCommand, reply: &mut Reply) {
@@ -147,6 +170,18 @@ async fn gather(attempt: &mut Attempt, call: &Call<'_>, reply: &mut Reply) -> Re
     }
     let parts = match is_checked {
         true => gather_from_primaries(attempt, &shards, call, caller).await?,
+        false
+            if let Some(wait) =
+                Wait::of(&call.command).filter(|_| call.source != Source::Client) =>
+        {
+            let (words, origin) =
+                (wait.words_in_transaction(), Origin { caller, ..attempt.origin });
+            for shard in shards {
+                let args = words.iter().map(String::as_bytes);
+                attempt.rounds.add_command((shard, NO_SLOT), origin, args);
+            }
+            attempt.collect_replies().await
+        }
         false => attempt.broadcast(&shards, call, caller).await,
     };
     compose(attempt, Combine::of(&call.command), parts, reply).await;

@@ -13,6 +13,9 @@
 //! A coordinator that lacks a vote *inquires*, and so does a primary that has a prepared record
 //! without its participant. A group that has no record is fenced, so that it never gets one, and
 //! the transaction is aborted. All who inquire therefore reach the same outcome.
+//!
+//! At consistency `all`, a vote waits for every replica, but an inquiry only for a quorum. A commit
+//! that needed one stands, and clients at that level get `UNCERTAIN`.
 
 use std::collections::BTreeMap;
 
@@ -52,6 +55,7 @@ impl AtomicCommit<'_> {
         }
         let until_ms = self.link.get().now_ms + DOUBT_MS_MAX;
         let mut commits = outcome(&self.ask(Phase::Prepare, writers).await);
+        self.link.get().has_inquired = commits.is_none();
         while commits.is_none() {
             commits = self.inquire().await;
             if self.link.get().now_ms >= until_ms {
@@ -59,8 +63,7 @@ impl AtomicCommit<'_> {
                 return commits.filter(|commits| *commits);
             }
             if commits.is_none() {
-                self.link.push(Action::Delay);
-                self.link.flush().await;
+                self.link.delay().await;
             }
         }
         commits

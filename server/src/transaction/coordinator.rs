@@ -4,6 +4,7 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use velodrome_config::Consistency;
 use velodrome_data::{self as data, OUT_OF_MEMORY};
 use velodrome_protocol::command::{Command, flags};
 use velodrome_protocol::resp::{Args, ArgumentBuffer};
@@ -14,11 +15,12 @@ use velodrome_transactions::{
 use crate::cluster::links::node_lost_reply;
 use crate::cluster::old_commands;
 use crate::limits::{CLUSTER_RESTARTS_MAX, RESTARTS_MAX};
-use crate::mail::batch::{Message, TransactionId};
+use crate::mail::batch::{Caller, Message, TransactionId};
 
 use crate::mail::step::{Abort, BlockedCommand, Parked, Rollback};
 use crate::planted::Bug;
 
+use crate::transaction::all_shards::REPLICA_DOWN;
 use crate::transaction::arguments::Arguments;
 use crate::transaction::atomic_commit::AtomicCommit;
 pub(crate) use crate::transaction::attempt::Host;
@@ -27,11 +29,16 @@ use crate::transaction::exchange::{Action, Link, Wake};
 use crate::transaction::job::{Declared, Job, Resolution, Work, locks_of_blocked};
 use crate::transaction::plan::{Isolation, Locking, plan};
 use crate::transaction::rounds::Rounds;
+use crate::transaction::wait::Wait;
 
 /// The reply when no node serves a key in time.
 pub(crate) const UNSERVED: &str = "CLUSTERDOWN No node serves this key at the moment; try again";
 const IN_DOUBT: &str = "UNCERTAIN Some keys of the transaction have no reachable primary: it may or \
                         may not have committed";
+const NOT_ON_ALL: &str = "UNCERTAIN The transaction has committed on a majority of the replicas, but \
+                          not all have acknowledged it in time";
+const INCOMPLETE_FLUSH: &str = "UNCERTAIN Consistency ALL needs every replica, and one has failed \
+                                during the command; send it again";
 const INCOMPLETE_READ: &str =
     "CLUSTERDOWN Some keys have no reachable primary at the moment; try again";
 const INCOMPLETE_WRITE: &str = "UNCERTAIN Some keys have no reachable primary at the moment: the \
@@ -63,6 +70,10 @@ impl Coordinator {
         if let Work::Resolve(resolution) = &job.work {
             Box::pin(AtomicCommit::resolve(&self.link, self.id, **resolution)).await;
             return Reply::default();
+        }
+        let is_replicated = self.link.get().view.is_replicated;
+        if is_replicated && let Some(wait) = job.command().and_then(|(_, it)| Wait::of(&it)) {
+            return Box::pin(wait.run(&self.link, self.id, job.caller)).await;
         }
         match self.transact(&job).await {
             Outcome::Reply(reply) => reply,
@@ -112,6 +123,7 @@ impl Coordinator {
     async fn transact(&self, job: &Job) -> Outcome {
         let (mut learnt, mut restarts, mut deadline_ms) = (LockSet::default(), 0, None);
         let (mut has_lost_key, mut locking) = (false, Locking::AtOnce);
+        let error = |text: &str| Outcome::Reply(Reply::of(job.caller.proto, |out| out.error(text)));
         loop {
             self.link.get().begin_attempt();
             let rollback = match has_lost_key || job.has_independent_keys() || job.keeps_position()
@@ -123,8 +135,6 @@ impl Coordinator {
                 Ok(outcome) => return outcome,
                 Err(abort) => abort,
             };
-            let error =
-                |text: &str| Outcome::Reply(Reply::of(job.caller.proto, |out| out.error(text)));
             let next = match abort {
                 Abort::TooLate | Abort::Conflict => {
                     debug_assert!(!job.keeps_position(), "it has declared all its locks");
@@ -160,6 +170,9 @@ impl Coordinator {
                 }
                 Abort::WatchedKeyChanged => {
                     return Outcome::Reply(Reply::of(job.caller.proto, |out| out.null_array()));
+                }
+                Abort::Refused(REPLICA_DOWN) if deadline_ms.is_some() && job.is_on_all_keys() => {
+                    return error(INCOMPLETE_FLUSH);
                 }
                 Abort::Refused(text) => return error(text),
                 Abort::Vetoed => return error(&self.link.get().veto),
@@ -260,18 +273,43 @@ impl Coordinator {
             return Ok(outcome);
         }
         attempt.origin.caller = job.caller;
-        let failure = if attempt.rounds.needs_atomic_commit() {
+        let is_atomic = self.include_served_levels(attempt) || attempt.rounds.needs_atomic_commit();
+        let failure = if is_atomic {
             Box::pin(self.commit_atomically(attempt, &outcome)).await?
         } else {
             self.announce(attempt, &outcome);
             let committed = self.link.unless_aborted(attempt.rounds.commit(attempt.origin));
             committed.await?.and_then(|reply| failure_of(&reply))
         };
-        let error = |proto| failure.as_ref().map(|text| Reply::of(proto, |out| out.error(text)));
+        let is_only_on_quorum = is_atomic && self.link.get().has_inquired;
+        let error = |caller: &Caller| {
+            let lacks_acks =
+                is_only_on_quorum && self.link.get().view.level_of(caller) == Consistency::All;
+            let text = failure.as_deref().or(lacks_acks.then_some(NOT_ON_ALL))?;
+            Some(Reply::of(caller.proto, |out| out.error(text)))
+        };
         for (client, reply) in std::mem::take(&mut attempt.serving.served) {
-            attempt.release(&client, Some(error(client.0.caller.proto).unwrap_or(reply)));
+            let reply = error(&client.0.caller).unwrap_or(reply);
+            attempt.release(&client, Some(reply));
         }
-        Ok(error(job.caller.proto).map_or(outcome, Outcome::Reply))
+        Ok(error(&job.caller).map_or(outcome, Outcome::Reply))
+    }
+
+    /// Raises the level of a commit to the strictest among the blocked clients that it serves.
+    /// Returns whether only some need all replicas: an atomic commit can then succeed for the others.
+    fn include_served_levels(&self, attempt: &mut Attempt) -> bool {
+        let view = attempt.rounds.view();
+        let own = view.level_of(&attempt.origin.caller);
+        let served = attempt.serving.served.iter().map(|(it, _)| view.level_of(&it.0.caller));
+        let is_stricter =
+            |level: &Consistency| *level == Consistency::All || own == Consistency::One;
+        let strictest = [Consistency::All, Consistency::Quorum]
+            .into_iter()
+            .find(|level| is_stricter(level) && served.clone().any(|it| it == *level));
+        attempt.origin.caller.consistency =
+            strictest.filter(|level| *level != own).or(attempt.origin.caller.consistency);
+        matches!(attempt.rounds.isolation(), Isolation::Cluster(_))
+            && served.clone().any(|it| (it == Consistency::All) != (own == Consistency::All))
     }
 
     /// Commits across groups. Returns the error if the outcome is unknown.

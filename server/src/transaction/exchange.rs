@@ -20,7 +20,7 @@ use velodrome_ring::replication::Member;
 use velodrome_scripts::Script;
 use velodrome_transactions::{Position, Reply};
 
-use crate::mail::batch::{Message, Scope, TransactionId};
+use crate::mail::batch::{Caller, Message, Scope, TransactionId};
 use crate::mail::distributed::Veto;
 use crate::mail::groups::GroupSet;
 use crate::mail::routes::Routes;
@@ -134,6 +134,10 @@ impl View {
         self.features_of(shard).is_some()
     }
 
+    pub(super) fn level_of(&self, caller: &Caller) -> Consistency {
+        caller.consistency.unwrap_or(self.consistency)
+    }
+
     /// The shards within a scope that can be reached.
     pub(super) fn shards_within(&self, scope: Scope) -> Vec<u16> {
         let shards = self.routes.within(scope, &self.shard).iter().copied();
@@ -186,6 +190,12 @@ pub(crate) struct Exchange {
     pub(crate) may_park: bool,
     /// The database and the protocol of the connection after a local command.
     pub(crate) connection: Option<(u8, Proto)>,
+    /// For `WAIT`: the groups that the connection may have written.
+    pub(crate) written_groups: GroupSet,
+    /// When the current round ends without the results that are missing.
+    pub(super) round_until_ms: Option<u64>,
+    /// The atomic commit has lacked a vote, so only a quorum is known to have it.
+    pub(super) has_inquired: bool,
     pub(super) participants: SmallVec<[Participant; 2]>,
     /// The attempt's position on this node, once its first steps here have ended.
     pub(super) position: Option<Position>,
@@ -231,6 +241,9 @@ impl Exchange {
             wake: None,
             may_park: false,
             connection: None,
+            written_groups: GroupSet::default(),
+            round_until_ms: None,
+            has_inquired: false,
             participants: SmallVec::new(),
             position: None,
             clock_ms: None,
@@ -303,6 +316,16 @@ impl Exchange {
         let results = self.results.iter_mut().map(Option::take).collect();
         self.begin_lone_round();
         results
+    }
+
+    /// Whether the current round has a time limit that has passed.
+    pub(crate) fn is_round_overdue(&self, now_ms: u64) -> bool {
+        self.round_until_ms.is_some_and(|until_ms| until_ms <= now_ms)
+    }
+
+    /// Stops waiting for the results of the current round.
+    pub(crate) fn end_round(&mut self) {
+        (self.round_until_ms, self.abort) = (None, Some(Abort::Unserved));
     }
 
     /// Replaces a result that was taken.
@@ -496,6 +519,12 @@ impl Link {
             false => Poll::Pending,
         };
         poll_fn(wait).await;
+    }
+
+    /// See [`Action::Delay`].
+    pub(super) async fn delay(&self) {
+        self.push(Action::Delay);
+        self.flush().await;
     }
 
     /// Aborts the attempt. It never returns, because [`Link::unless_aborted`] drops its caller.

@@ -23,6 +23,7 @@
 //! | `all_shards`, `combine` | coordinator | commands on all shards, and merging their replies |
 //! | `rounds`, `spelling` | coordinator | the messages of an attempt, to this node or another |
 //! | `atomic_commit` | coordinator | commit across replication groups, and its recovery |
+//! | `wait` | coordinator | `WAIT` and `WAITAOF` |
 //! | `side_effects` | coordinator | what clients and statistics see at commit |
 //! | `exchange`, `table` | coordinator | the futures, and their link to the event loop |
 //! | `busy` | coordinator | the scripts because of which clients get `BUSY` |
@@ -46,5 +47,6 @@ pub(crate) mod side_effects;
 mod spelling;
 pub(crate) mod sweep;
 pub(crate) mod table;
+pub(crate) mod wait;
 pub(crate) mod waiters;
 pub(crate) mod watch;

@@ -2,12 +2,14 @@
 //!
 //! A reply leaves once the log and enough replicas have what its request did, if the client or the node wants that.
 
+use std::ops::Range;
+
 use smallvec::SmallVec;
 use velodrome_config::FsyncPolicy;
 use velodrome_data::ZeroCopyValue;
 use velodrome_protocol::command::Command;
 use velodrome_protocol::resp::Encoder;
-use velodrome_ring::cluster::group_of;
+use velodrome_ring::cluster::{GROUP_COUNT, group_of};
 use velodrome_ring::replication::{Level, Outcome};
 
 use crate::cluster::replication::Groups;
@@ -19,6 +21,7 @@ use crate::mail::groups::GroupSet;
 use crate::shard::consumers::RecordedChange;
 use crate::shard::env::Env;
 use crate::shard::store::Store;
+pub(crate) use crate::transaction::wait::Wait;
 
 /// The reply to a write whose changes found no room in the log.
 const MAY_NOT_LAST: &str =
@@ -47,16 +50,6 @@ impl Acknowledgements {
         let groups = groups.iter().filter(|_| level != Level::One).collect();
         Self { groups, level, only_reads: true, awaits_log }
     }
-}
-
-/// What WAIT or WAITAOF waits for.
-pub(crate) struct Wait {
-    /// The replicas, besides the primaries.
-    pub(crate) replicas: i64,
-    /// 0 waits for as long as it takes.
-    pub(crate) timeout_ms: u64,
-    /// For WAITAOF: whether this node must fsync.
-    pub(crate) local_fsync: Option<bool>,
 }
 
 /// The groups that a request has changed, each once.
@@ -186,38 +179,69 @@ impl Store {
         }
     }
 
-    /// WAIT and WAITAOF: answers once all that this shard wrote is where it must be, or when time is up.
+    /// WAIT and WAITAOF: answers once all that this shard has written so far is where it must be, or
+    /// when time is up. Later writes do not count.
     pub(crate) fn wait(&mut self, env: &mut Env, to: u16, request: &Request, wait: Wait) {
-        let buffers = self.logged_buffers();
-        let counted = wait.local_fsync.map_or(Counted::Replicas, |_| Counted::Fsyncs { buffers });
-        let mut answer =
-            DeferredReply { counted: Some(counted), ..self.deferred_reply(to, request) };
-        let awaits_fsync = wait.local_fsync == Some(true) && !self.is_fsynced(buffers);
-        answer.pending_acks += u32::from(awaits_fsync);
-        let number = self.deferred_replies.defer(answer);
-        let count = usize::try_from(wait.replicas).unwrap_or(0);
-        let until_ms = match wait.timeout_ms {
-            0 => u64::MAX,
-            timeout_ms => env.ctx.now_ms.saturating_add(timeout_ms),
-        };
-        if awaits_fsync {
+        let (buffers, until_ms) = (self.logged_buffers(), wait.until_ms(env.ctx.now_ms));
+        let number = self.deferred_replies.defer(self.deferred_reply(to, request));
+        let mut pending_acks = 1;
+        if wait.local_fsync == Some(true) && !self.is_fsynced(buffers) {
+            pending_acks += 1;
             self.awaiting_fsync.waits.push((buffers, number, until_ms));
             self.request_fsync();
         }
+        let (mut positions, mut replicas_max) = (Vec::new(), None);
         for group in 0..self.replication.replicas.len() as u16 {
-            let Some(replica) = &self.replication.replicas[usize::from(group)] else { continue };
+            let Some(replica) = self.replication.replica(group).filter(|it| it.is_primary()) else {
+                continue;
+            };
+            let (others, in_step) = (replica.lags().count(), replica.copies_in_step());
+            replicas_max = Some(others.min(replicas_max.unwrap_or(others)));
+            positions.extend((in_step < others).then(|| (group, replica.position())));
             // More replicas than there are would never confirm.
-            let count = count.min(replica.lags().count());
-            if replica.is_primary() && replica.copies_in_step() < count {
-                let replica = self.replication.replica_for_wait(group);
-                let waits =
-                    replica.is_some_and(|it| it.wait_for_copies(number, count, until_ms).is_ok());
-                if let Some(held) = self.deferred_replies.get_mut(number) {
-                    held.pending_acks += u32::from(waits);
-                }
+            let count = usize::try_from(wait.replicas).unwrap_or(0).min(others);
+            if in_step < count
+                && let Some(replica) = self.replication.replica_for_wait(group)
+            {
+                pending_acks += u32::from(replica.wait_for_copies(number, count, until_ms).is_ok());
             }
         }
+        // A shard that is the primary of nothing must not lower the count of the others.
+        let replicas_max = replicas_max.unwrap_or_else(|| {
+            let groups = env.routes.cluster.iter().flat_map(|cluster| &cluster.groups);
+            groups.map(|it| it.configuration.copies.len().saturating_sub(1)).max().unwrap_or(0)
+        });
+        let counted =
+            Counted { replicas_max, positions, buffers: wait.local_fsync.map(|_| buffers) };
+        let answer = self.deferred_replies.get_mut(number).expect("it was just deferred");
+        (answer.pending_acks, answer.counted) = (pending_acks, Some(Box::new(counted)));
         self.confirmed(env, number, Outcome::Confirmed);
+    }
+
+    /// Ends the waits of these shards' clients, which may have no timeout.
+    pub(crate) fn cancel_waits(&mut self, env: &mut Env, shards: &Range<u16>) {
+        let ids = self.deferred_replies.waits_of(shards);
+        if ids.is_empty() {
+            return;
+        }
+        let is_cancelled = |id| ids.binary_search(&id).is_ok();
+        for group in 0..GROUP_COUNT as u16 {
+            self.step(env, group, |replica, _, actions| replica.cancel(is_cancelled, actions));
+        }
+    }
+
+    /// Writes the reply to WAIT or WAITAOF.
+    #[cold]
+    fn write_counts(&self, counted: &Counted, out: &mut Encoder<'_>) {
+        let counts = counted.positions.iter().map(|&(group, position)| {
+            self.replication.replica(group).map_or(0, |replica| replica.copies_at(position))
+        });
+        let replicas = counts.fold(counted.replicas_max, usize::min) as i64;
+        let Some(buffers) = counted.buffers else { return out.integer(replicas) };
+        out.array(2);
+        out.integer(self.is_fsynced(buffers).into());
+        // Only under this policy does a replica fsync before it acknowledges.
+        out.integer(if self.awaits_log() { replicas } else { 0 });
     }
 
     /// Sends the replies that groups have decided. They are sorted first, because a client's replies cost least if they
@@ -255,16 +279,7 @@ impl Store {
             ..
         } = answer;
         if let Some(counted) = counted {
-            let replicas = self.replication.replicas_in_sync() as i64;
-            return env.answer(to, ticket, proto, |out| match counted {
-                Counted::Replicas => out.integer(replicas),
-                Counted::Fsyncs { buffers } => {
-                    out.array(2);
-                    out.integer(self.is_fsynced(buffers).into());
-                    // Only under this policy does a replica fsync before it acknowledges.
-                    out.integer(if self.awaits_log() { replicas } else { 0 });
-                }
-            });
+            return env.answer(to, ticket, proto, |out| self.write_counts(&counted, out));
         }
         let batch = &mut env.mail.outbox[to];
         if uncertain {

@@ -5,6 +5,7 @@
 //! changes that eventually reaches every node. At the end the history must be serializable and all
 //! replicas must be identical.
 
+mod acknowledgements;
 mod forwarding;
 mod full_replicas;
 mod keyspace;

@@ -1,0 +1,195 @@
+//! `WAIT` and `WAITAOF`: how many replicas have a connection's writes.
+//!
+//! Each primary notes its replication position when the request arrives, and counts the replicas
+//! that reach it (`shard/store/replies.rs`). The reply is the lowest count. A failover or a handover
+//! cuts such a round short, so the coordinator repeats it until it has enough replicas or the time
+//! is up.
+
+use velodrome_config::Consistency;
+use velodrome_protocol::command::Command;
+use velodrome_protocol::resp::{Encoded, Proto};
+use velodrome_ring::cluster::SLOTS_PER_GROUP;
+use velodrome_transactions::Reply;
+
+use crate::limits::{WAIT_GRACE_MS, WAIT_IN_TRANSACTION_MS_MAX};
+use crate::mail::batch::{Caller, Message, NO_SLOT, Request, Ticket, TransactionId};
+use crate::mail::groups::GroupSet;
+use crate::mail::routes::NO_ADDRESS;
+use crate::mail::step::{Abort, Op, OpResult, Order, Step, Task};
+use crate::transaction::exchange::{Link, View};
+use crate::transaction::spelling::Spelling;
+
+/// What `WAIT` or `WAITAOF` waits for.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Wait {
+    /// The replicas, besides the primaries.
+    pub(crate) replicas: i64,
+    /// 0 waits for as long as it takes.
+    pub(crate) timeout_ms: u64,
+    /// For `WAITAOF`: whether the primaries must fsync.
+    pub(crate) local_fsync: Option<bool>,
+}
+
+/// The two numbers of a reply; `WAIT` has only the second.
+#[derive(Clone, Copy, Debug, Default)]
+struct Counts {
+    fsyncs: i64,
+    replicas: i64,
+}
+
+impl Wait {
+    /// `None` for other commands.
+    pub(crate) fn of(command: &Command<'_>) -> Option<Self> {
+        let (replicas, timeout_ms, local_fsync) = match *command {
+            Command::Wait { replicas, timeout_ms } => (replicas, timeout_ms, None),
+            Command::WaitAof { local, replicas, timeout_ms } => (replicas, timeout_ms, Some(local)),
+            _ => return None,
+        };
+        Some(Self { replicas, timeout_ms, local_fsync })
+    }
+
+    /// When a wait that begins now ends.
+    pub(crate) fn until_ms(self, now_ms: u64) -> u64 {
+        if self.timeout_ms == 0 { u64::MAX } else { now_ms.saturating_add(self.timeout_ms) }
+    }
+
+    /// The command for the shards within `EXEC` or a script. It must not block there, but takes a
+    /// round trip, so that other clients' writes in flight do not lower the count.
+    pub(super) fn words_in_transaction(self) -> Vec<String> {
+        self.words(self.until_ms(0).min(WAIT_IN_TRANSACTION_MS_MAX))
+    }
+
+    fn words(self, timeout_ms: u64) -> Vec<String> {
+        let mut words = match self.local_fsync {
+            Some(local) => vec!["WAITAOF".to_owned(), u8::from(local).to_string()],
+            None => vec!["WAIT".to_owned()],
+        };
+        words.extend([self.replicas.to_string(), timeout_ms.to_string()]);
+        words
+    }
+
+    /// Runs it for a client of a cluster, as transaction `id`.
+    pub(super) async fn run(self, link: &Link, id: TransactionId, caller: Caller) -> Reply {
+        let until_ms = self.until_ms(link.get().now_ms);
+        let written = link.get().written_groups;
+        let groups = if written.is_empty() { GroupSet::ALL } else { written };
+        let level = link.get().view.level_of(&caller);
+        let first_primaries = primaries(&link.get().view, groups);
+        let mut best = Counts::default();
+        loop {
+            let view = link.get().view.clone();
+            let is_up = |it: &u16| *it == NO_ADDRESS || view.routes.all_shards().contains(it);
+            // The writes may be lost with their primary, and its successor cannot know.
+            if level == Consistency::One && !first_primaries.iter().all(is_up) {
+                break;
+            }
+            let counts_replicas = self.local_fsync.is_none() || view.awaits_log;
+            let others = if counts_replicas { other_replicas(&view, groups) } else { 0 };
+            // A write that was acknowledged has reached its level, even if its primary is silent.
+            let replicas = match level {
+                Consistency::One => 0,
+                Consistency::Quorum => others.div_ceil(2),
+                Consistency::All => others,
+            };
+            let unanswered = Counts { fsyncs: 0, replicas: replicas as i64 };
+            let shards = primaries(&view, groups);
+            let Some(replies) = self.ask(link, id, caller, &shards, until_ms).await else {
+                link.delay().await;
+                continue;
+            };
+            let are_all_answered = replies.iter().all(Option::is_some);
+            let mut least = Counts { fsyncs: 1, replicas: i64::MAX };
+            for reply in replies {
+                let counts = match reply {
+                    Some(bytes) if bytes.starts_with(b"-") => {
+                        return Reply { bytes, values: Vec::new() };
+                    }
+                    Some(bytes) => self.counts_in(Encoded(&bytes)),
+                    None => unanswered,
+                };
+                least.fsyncs = least.fsyncs.min(counts.fsyncs);
+                least.replicas = least.replicas.min(counts.replicas);
+            }
+            best.fsyncs = best.fsyncs.max(least.fsyncs);
+            best.replicas = best.replicas.max(least.replicas);
+            // A shard that answers in time without its fsync has a log that has failed.
+            let lacks_fsync =
+                self.local_fsync == Some(true) && best.fsyncs == 0 && !are_all_answered;
+            let lacks_replicas = best.replicas < self.replicas.min(others as i64);
+            if !(lacks_fsync || lacks_replicas) || link.get().now_ms >= until_ms {
+                break;
+            }
+            link.delay().await;
+        }
+        Reply::of(caller.proto, |out| {
+            if self.local_fsync.is_some() {
+                out.array(2);
+                out.integer(best.fsyncs);
+            }
+            out.integer(best.replicas);
+        })
+    }
+
+    /// Runs one round, unless the loss of a node interrupts it. Returns a reply for each shard, in
+    /// any order; `None` for one that cannot be reached or is late.
+    async fn ask(
+        self,
+        link: &Link,
+        id: TransactionId,
+        caller: Caller,
+        shards: &[u16],
+        until_ms: u64,
+    ) -> Option<Vec<Option<Vec<u8>>>> {
+        let left_ms = until_ms.saturating_sub(link.get().now_ms).max(1);
+        let words = self.words(if self.timeout_ms == 0 { 0 } else { left_ms });
+        link.get().begin_attempt();
+        let (attempt, caller) = (link.get().attempt, Caller { proto: Proto::Resp2, ..caller });
+        for &shard in shards {
+            let Some(features) = link.get().view.features_of(shard) else { continue };
+            let mut step = Step::new(attempt, Order::Offset(0));
+            let args = step.args.push(words.iter().map(String::as_bytes));
+            let ticket = Ticket::TransactionPart { transaction: id, part: link.get().add_part() };
+            let request = Request { ticket, caller, slot: NO_SLOT, args };
+            let (client_shard, task) = (id.shard, Task::Run);
+            step.ops.push(Op { request, spec: None, client_shard, is_timed: false, task });
+            let batch = Spelling::default().spell(link, step, Some(features));
+            let run = Message::Run { transaction: attempt, batch, keep_locks: false, offset: 0 };
+            link.get().send(shard, run);
+        }
+        link.get().round_until_ms = Some(until_ms.saturating_add(WAIT_GRACE_MS));
+        link.flush().await;
+        if link.get().abort == Some(Abort::NodeLost) && link.get().now_ms < until_ms {
+            return None;
+        }
+        let reply_of = |result| match result {
+            Some(OpResult::Reply { bytes, .. }) if !bytes.starts_with(b"-TRYAGAIN") => Some(bytes),
+            _ => None,
+        };
+        let results = link.get().take_lone_results().into_iter().map(reply_of);
+        Some(results.chain(std::iter::repeat(None)).take(shards.len()).collect())
+    }
+
+    fn counts_in(self, reply: Encoded<'_>) -> Counts {
+        let at = |index| reply.elements().nth(index).map_or(0, Encoded::integer);
+        match self.local_fsync {
+            Some(_) => Counts { fsyncs: at(0), replicas: at(1) },
+            None => Counts { fsyncs: 0, replicas: reply.integer() },
+        }
+    }
+}
+
+/// The shards that are the primaries of these groups, each once; `NO_ADDRESS` stands for none.
+fn primaries(view: &View, groups: GroupSet) -> Vec<u16> {
+    let primary = |group| view.routes.core(group * SLOTS_PER_GROUP as u16);
+    let mut shards: Vec<u16> = groups.iter().map(primary).collect();
+    shards.sort_unstable();
+    shards.dedup();
+    shards
+}
+
+/// How many replicas all these groups have besides their primaries. More would never confirm.
+fn other_replicas(view: &View, groups: GroupSet) -> usize {
+    let cluster = view.routes.cluster.as_ref().expect("a replicated shard has a cluster state");
+    let copies = groups.iter().map(|it| cluster.groups[usize::from(it)].configuration.copies.len());
+    copies.min().expect("there are groups").saturating_sub(1)
+}
