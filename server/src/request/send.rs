@@ -108,6 +108,7 @@ impl Shard {
             && (!self.env.reaches(to) || self.env.reads_nearest() && self.env.routes.is_local(copy))
         {
             session.waits_until_ms = None;
+            session.tracking.iter_mut().for_each(|tracking| tracking.has_read_replica = true);
             let level = session.consistency.replace(Consistency::One);
             self.send_request(session, copy, slot, spec, args);
             session.consistency = level;

@@ -98,6 +98,16 @@ pub(crate) fn push(
     session.replies.push(start, None);
 }
 
+/// Sends the push messages behind a blocked command, which is the last that has run. Returns false
+/// if they must still wait for earlier replies.
+pub(crate) fn send_pushes(session: &mut Session, wire: &mut impl Wire) -> bool {
+    let conn = session.conn;
+    session.replies.pop_behind_front(|bytes| {
+        send_part(conn, wire, bytes, None);
+        wire.uncork(conn);
+    })
+}
+
 /// Sends the replies that are ready.
 pub(crate) fn send_ready(session: &mut Session, wire: &mut impl Wire) {
     let conn = session.conn;

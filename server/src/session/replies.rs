@@ -198,6 +198,18 @@ impl ReplyQueue {
         true
     }
 
+    /// Passes the bytes of all entries behind the front to `emit`, if they are all buffered. Returns
+    /// whether they are.
+    pub(crate) fn pop_behind_front(&mut self, emit: impl FnOnce(&[u8])) -> bool {
+        let is_buffered = |entry: &Entry| matches!(entry, Entry::Buffered { tail: None, .. });
+        let are_buffered = self.entries.iter().skip(1).all(is_buffered);
+        if are_buffered {
+            self.entries.truncate(1);
+            self.consume_shared(self.shared.len() - self.shared_start, emit);
+        }
+        are_buffered
+    }
+
     /// Removes the next `len` bytes from the shared buffer.
     fn consume_shared(&mut self, len: usize, emit: impl FnOnce(&[u8])) {
         self.ready_bytes -= len;

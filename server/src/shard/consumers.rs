@@ -65,7 +65,8 @@ pub(crate) struct Consumers {
     /// Some node of the cluster is not known to support patches of strings.
     pub(crate) needs_whole_strings: bool,
     /// The group whose replicated changes are being applied. Its primary, on another node, sends
-    /// the notifications. Anything evicted meanwhile to free memory belongs to other groups.
+    /// the notifications, and invalidates what it has served itself. Anything evicted meanwhile to
+    /// free memory belongs to other groups.
     pub(crate) applying_group: Option<u16>,
     /// Changes that have not been replicated.
     pub(crate) recorded: Vec<RecordedChange>,
@@ -265,7 +266,7 @@ impl Consumers {
     #[cold]
     fn notify_listeners(&mut self, effect: &Effect<'_>) {
         if self.applying_group == Some(group_of(effect.slot)) {
-            return;
+            return self.readers.replica_changed(effect);
         }
         if self.events.classes.is_enabled() {
             self.events.record(effect);

@@ -58,5 +58,8 @@ impl Shard {
         if self.store.engine.effects().readers.has_invalidations() {
             self.store.send_invalidations(&mut self.env);
         }
+        if !self.worker.tracking.queued.is_empty() {
+            self.worker.overtake_blocked(wire);
+        }
     }
 }

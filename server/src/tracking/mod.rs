@@ -18,13 +18,18 @@
 //! replies, or arrive over another link. But its entry in the client's reply queue was reserved
 //! before S read it, and so before the write. C therefore queues an invalidation behind every entry
 //! that is reserved when it arrives, filled or not. An invalidation may thus hit a newer value,
-//! which only costs another read.
+//! which only costs another read. The exception is a command that is blocked: it has read nothing
+//! that it will return, so invalidations overtake it.
+//!
+//! S may be a replica. It then invalidates when it applies the change, which the primary's
+//! invalidation could precede. For this reason the reads of a BCAST client are tracked too, once
+//! a replica has served it.
 //!
 //! When S cannot notify C reliably, C's clients get an invalidation without a key, which flushes
 //! their caches:
 //!
-//! - S no longer serves some slot, or its keys were flushed or swapped: S sends a flush to all
-//!   readers.
+//! - S no longer serves or replicates some slot, or its keys were flushed, swapped or
+//!   resynchronised: S sends a flush to all readers.
 //! - A link between the nodes has closed, and messages may be lost: C flushes at once, because S
 //!   may be dead, and S sends C a flush as soon as the link is back, because S may have noticed
 //!   later.
@@ -66,12 +71,21 @@ pub(crate) struct Tracking {
     pub(crate) no_loop: bool,
     /// CLIENT CACHING was called for the next command or transaction.
     pub(crate) caching: bool,
+    /// One of its reads has been sent to a replica.
+    pub(crate) has_read_replica: bool,
 }
 
 impl Tracking {
     /// Whether the keys of the client's next read are tracked for client-side caching.
     pub(crate) fn tracks_reads(&self) -> bool {
-        !self.broadcast && if self.opt_in { self.caching } else { !self.caching }
+        if self.broadcast { self.has_read_replica } else { self.opt_in == self.caching }
+    }
+
+    /// Whether the client is told of a change to a key that it has read. It may have switched to
+    /// BCAST since.
+    pub(crate) fn wants_invalidation_of_read(&self, key: &[u8]) -> bool {
+        !self.broadcast
+            || self.has_read_replica && self.prefixes.iter().any(|prefix| key.starts_with(prefix))
     }
 
     /// Groups changed keys by the client's BCAST prefixes, which do not overlap. As in Redis, each group is one message.
@@ -118,6 +132,8 @@ pub(crate) struct TrackingClients {
     pub(crate) listeners: HashMap<u64, ConnId>,
     /// How many clients have registered each prefix.
     pub(crate) prefixes: HashMap<Arc<[u8]>, usize>,
+    /// The connections with invalidations that wait behind a reply.
+    pub(crate) queued: Vec<ConnId>,
 }
 
 impl TrackingClients {

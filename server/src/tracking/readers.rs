@@ -161,6 +161,21 @@ impl Readers {
         }
     }
 
+    /// Like [`Readers::changed`], for a change to a replica. BCAST prefixes are left to the primary.
+    pub(crate) fn replica_changed(&mut self, effect: &Effect<'_>) {
+        let Some(key) = effect.key() else { return self.replica_dropped() };
+        if let Some((_, key, readers)) = self.keys.swap_remove_full(key) {
+            self.invalidate_readers(&key, readers, None);
+        }
+    }
+
+    /// Invalidates what a replica may have served, missing keys included, because its keys are gone.
+    pub(crate) fn replica_dropped(&mut self) {
+        if !self.keys.is_empty() {
+            self.all_changed();
+        }
+    }
+
     /// Queues invalidations for a key that has been removed from the table.
     fn invalidate_readers(
         &mut self,

@@ -201,6 +201,19 @@ impl Transaction {
     pub(crate) fn state(&self) -> State {
         self.state
     }
+
+    /// Whether it may wait for ever, and has read nothing that its reply will contain.
+    pub(crate) fn is_blocked(&self) -> bool {
+        match &self.blocking {
+            Some(blocking) => {
+                matches!(self.state, State::Parked | State::Delayed)
+                    && blocking.claim != Claim::Claimed
+            }
+            None => {
+                self.job.command().is_some_and(|(spec, _)| matches!(spec.name, "wait" | "waitaof"))
+            }
+        }
+    }
 }
 
 impl Transactions {

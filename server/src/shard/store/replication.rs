@@ -242,13 +242,14 @@ impl Store {
         self.update_doubt(env, group);
         self.engine.effects_mut().applying_group = Some(group);
         slots_of(group).for_each(|slot| self.engine.drop_slot(slot));
+        self.engine.effects_mut().readers.replica_dropped();
         self.engine.effects_mut().applying_group = None;
         self.count_changes(env);
     }
 
-    /// Applies a change from a group's primary. Its effects go only to the append-only log. The
-    /// message was already admitted (`replica_memory.rs`), so it may exceed this shard's limits if
-    /// eviction does not free enough.
+    /// Applies a change from a group's primary. Its effects go only to the append-only log and to
+    /// client tracking. The message was already admitted (`replica_memory.rs`), so it may exceed
+    /// this shard's limits if eviction does not free enough.
     fn repeat(
         &mut self,
         env: &mut Env,

@@ -10,7 +10,7 @@ use velodrome_protocol::resp::{Encoder, Proto};
 use crate::limits::SUBSCRIBER_OUTPUT_BYTES_MAX;
 use crate::mail::batch::Message;
 use crate::session::Session;
-use crate::session::output::push;
+use crate::session::output::{push, send_pushes};
 use crate::session::wire::Wire;
 use crate::shard::env::Env;
 use crate::shard::worker::Worker;
@@ -36,6 +36,7 @@ impl Worker {
             return out.error(&error);
         }
         let TrackingOptions { redirect, broadcast, opt_in, opt_out, no_loop, .. } = *options;
+        let has_read_replica = session.tracking.as_ref().is_some_and(|it| it.has_read_replica);
         let before = session.tracking.take().map(|before| before.prefixes);
         let mut prefixes = before.unwrap_or_default();
         let mut added: Vec<Box<[u8]>> = options.prefixes().map(Box::from).collect();
@@ -58,6 +59,7 @@ impl Worker {
             opt_in,
             opt_out,
             no_loop,
+            has_read_replica,
             ..Tracking::default()
         };
         self.tracking.conns.insert(session.id, session.conn);
@@ -125,12 +127,11 @@ impl Worker {
         for invalidation in invalidations {
             match invalidation {
                 Invalidation::All => self.invalidate_all(env, wire),
-                // It has switched to BCAST since.
-                Invalidation::Read { client, .. }
-                    if self.tracking.listeners.contains_key(&client) => {}
                 Invalidation::Read { client, key } => {
-                    if let Some(conn) = self.tracking.conns.get(&client) {
-                        self.invalidate_at(env, *conn, Some(&[key]), wire);
+                    let Some(conn) = self.tracking.conns.get(&client).copied() else { continue };
+                    let tracking = self.session(conn).and_then(|it| it.tracking.as_ref());
+                    if tracking.is_some_and(|it| it.wants_invalidation_of_read(&key)) {
+                        self.invalidate_at(env, conn, Some(&[key]), wire);
                     }
                 }
                 Invalidation::Prefixed { by, key } => prefixed.push((by, key)),
@@ -182,6 +183,7 @@ impl Worker {
         // As in Redis, a RESP2 client receives invalidations only through REDIRECT.
         if session.proto == Proto::Resp3 {
             write_invalidation(session, keys, wire);
+            self.note_queued(conn);
         }
     }
 
@@ -201,7 +203,11 @@ impl Worker {
             .find(|session| session.id == to && !session.closing)
         {
             Some(session) if session.proto == Proto::Resp2 && session.topics.is_none() => {}
-            Some(session) => write_invalidation(session, keys, wire),
+            Some(session) => {
+                let conn = session.conn;
+                write_invalidation(session, keys, wire);
+                self.note_queued(conn);
+            }
             None => {
                 env.send(env.node_state.shard_of_client(from), Message::RedirectBroken { from, to })
             }
@@ -221,7 +227,33 @@ impl Worker {
                 out.bulk_str("tracking-redir-broken");
                 out.integer(to as i64);
             });
+            self.note_queued(conn);
         }
+    }
+
+    /// Remembers a connection whose latest invalidation waits behind a reply.
+    fn note_queued(&mut self, conn: ConnId) {
+        let is_queued = self.session(conn).is_some_and(|session| !session.replies.is_empty());
+        if is_queued && self.tracking.queued.last() != Some(&conn) {
+            self.tracking.queued.push(conn);
+        }
+    }
+
+    /// Sends the invalidations that wait only for the reply to a blocked command.
+    #[cold]
+    pub(crate) fn overtake_blocked(&mut self, wire: &mut impl Wire) {
+        let mut conns = std::mem::take(&mut self.tracking.queued);
+        conns.sort_unstable();
+        conns.dedup();
+        conns.retain(|conn| {
+            let id = self.session(*conn).and_then(|session| session.transaction);
+            let is_blocked =
+                id.and_then(|id| self.transactions.get(id)).is_some_and(|it| it.is_blocked());
+            let Some(session) = self.session(*conn) else { return false };
+            let has_sent = is_blocked && send_pushes(session, wire);
+            !has_sent && session.replies.ready_bytes() > 0
+        });
+        self.tracking.queued = conns;
     }
 }
 
