@@ -20,6 +20,7 @@ use crate::index::{Directory, Index};
 use crate::key::{Key, KeyHasher};
 use crate::limits::{ADDRESS_SPACE_BYTES_MAX, SPARE_SEGMENTS};
 use crate::memory::{LargeValue, LargeValues, Segments};
+use crate::ops::Lookups;
 use crate::stats::{Stats, Work};
 use crate::top_keys::{BigKeys, Sketches};
 
@@ -62,6 +63,8 @@ pub struct Engine<E: Effects> {
     pub(crate) compression: CompressionState,
     pub(crate) rng: SmallRng,
     pub(crate) counters: Stats,
+    /// The reported hits and misses minus those of `get`, on which the hit-ratio curves rely.
+    pub(crate) lookups_offset: Lookups,
     /// Scratch buffer in which values are assembled before they are written.
     pub(crate) scratch: Vec<u8>,
     /// A large value that the caller has already received into a mapping, and that can be stored
@@ -114,6 +117,7 @@ impl<E: Effects> Engine<E> {
             compression: CompressionState::new(config.compression, config.clock_ns),
             rng: SmallRng::seed_from_u64(config.seed),
             counters: Stats::default(),
+            lookups_offset: Lookups::default(),
             scratch: Vec::new(),
             offered: None,
         })
@@ -316,7 +320,10 @@ impl<E: Effects> Engine<E> {
         let totals = self.segments.totals();
         let (compressed, decompression) =
             (&self.compression.totals, &self.compression.decompression);
+        let Lookups { hits, misses } = self.lookups();
         Stats {
+            hits,
+            misses,
             items: self.index.items(),
             replica_items: self.index.items() - self.index.primary_items(),
             items_with_ttl: self.index.ttl_items(),
@@ -341,6 +348,7 @@ impl<E: Effects> Engine<E> {
     /// Sets the counters to zero. Current totals are not affected.
     pub fn reset_stats(&mut self) {
         self.counters = Stats::default();
+        self.lookups_offset = Lookups::default();
         self.reuse_tracker.reset();
         self.compression.decompression.count.set(0);
         self.compression.decompression.took_ns.set(0);

@@ -55,6 +55,6 @@ pub use hit_ratio::{Curve, HitRatioCurves, Prefix};
 pub use key::{Key, KeyHasher};
 pub use limits::{DATABASES_MAX, SLOT_COUNT};
 pub use memory::{HeapMap, HeapPage, HeapUsage, LargeRequest, LargeValue, SegmentUse, prefetch};
-pub use ops::{Condition, Cursor, ExpiryUpdate, Item, Stored, ValueRef, Write};
+pub use ops::{Condition, Cursor, ExpiryUpdate, Item, Lookups, Stored, ValueRef, Write};
 pub use stats::{Progress, Stats, Work};
 pub use top_keys::{BigKey, HotKey, HotKeys};

@@ -23,6 +23,7 @@ on_every_topology! {
     the_limit_shrinks_while_running,
     memory_of_abandoned_requests_is_released,
     many_long_requests_share_the_buffers,
+    no_command_of_a_transaction_fails_for_memory,
 }
 
 const MEBIBYTE: usize = 1 << 20;
@@ -319,4 +320,42 @@ fn many_long_requests_share_the_buffers(topology: Topology) {
     assert!(peak_bytes <= (96 + 64 + 2 * 16 + 64) * MEBIBYTE, "{peak_bytes} bytes");
     assert_eq!(send_command(&mut observer, "STRLEN k"), format!(":{VALUE_LEN}"));
     assert_eq!(info_number(&mut observer, "connected_clients"), 1);
+}
+
+fn no_command_of_a_transaction_fails_for_memory(topology: Topology) {
+    const VALUE_LEN: usize = 12_000_000;
+    let node = Node::start(topology, &["--max-memory=64mb", "--eviction=noeviction"]);
+    let mut connection = node.connect();
+    let mut run = |requests: &str| {
+        let replies = requests.split(';').map(|it| send_command(&mut connection, it));
+        replies.last().expect("there is a request")
+    };
+    // The free memory is enough for small writes, but not for a copy of the document.
+    run(&format!("SETRANGE {{a}}doc {} x", VALUE_LEN - 1));
+    for number in 0..44 {
+        assert_eq!(run(&format!("SETRANGE filler{number} 999999 x")), ":1000000");
+    }
+    let (grows, too_much) = (format!("{} x", VALUE_LEN - 1), "60000000 x");
+    for key in ["{a}new", "{b}new"] {
+        for (write, fits) in [
+            (format!("COPY {{a}}doc {key}"), true),
+            (format!("BITOP NOT {key} {{a}}doc"), true),
+            (format!("SETRANGE {key} {grows}"), true),
+            (format!("SETBIT {key} {} 1", 8 * VALUE_LEN - 1), true),
+            (format!("SETRANGE {key} {too_much}"), false),
+        ] {
+            let script = "redis.call('incr','count')redis.pcall(unpack(ARGV))";
+            for transaction in [
+                format!("MULTI;INCR count;{write};EXEC"),
+                format!("MULTI;INCR count;CLIENT SETNAME ann;{write};EXEC"),
+                format!("EVAL {script} 0 {write}"),
+            ] {
+                let reply = run(&transaction);
+                let found = [run("EXISTS count"), run(&format!("STRLEN {key}"))];
+                let expected = if fits { [1, VALUE_LEN] } else { [0, 0] };
+                assert_eq!(found, expected.map(|it| format!(":{it}")), "{transaction}: {reply}");
+                run(&format!("DEL count {key}"));
+            }
+        }
+    }
 }

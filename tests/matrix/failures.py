@@ -18,6 +18,7 @@ class Aspect(enum.StrEnum):
     GETKEYS = "getkeys"
     REPLICA = "replica"
     RESTART = "restart"
+    ACCESS = "access"
 
 
 @dataclasses.dataclass(frozen=True)

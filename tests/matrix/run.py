@@ -6,6 +6,7 @@ import time
 import traceback
 from collections.abc import Iterator
 
+from matrix import accesses
 from matrix.clients import Client
 from matrix.failures import Aspect, Cell, Failure
 from matrix.generate import is_intentional
@@ -62,6 +63,17 @@ class Comparison:
                     _check_marks(expected)
                 for client in self._clients:
                     self._compare_batch(batch, client, conditions, expected)
+        if self._topology.compares_accesses:
+            self._compare_accesses(all_instances, modes)
+
+    def _compare_accesses(self, chosen: list[Instance], modes: list[Mode]) -> None:
+        if self._topology.nodes > 1:
+            # Keys with a hash tag take the same path as on one node.
+            chosen = [it for it in chosen if it.layout is Layout.UNTAGGED]
+        differences = accesses.differences(self._deployment, self._oracle, chosen, modes)
+        for mode, instance, request, found, expected in differences:
+            cell = Cell(self._topology.name, Client().kind, 0, mode, 2)
+            self._fail(cell, instance, Aspect.ACCESS, str(request), found, expected, request.command)
 
     def _conditions(self, modes: list[Mode]) -> Iterator[Conditions]:
         for mode, protocol in itertools.product(modes, PROTOCOLS):

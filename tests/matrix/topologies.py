@@ -27,15 +27,17 @@ class Topology:
     full: bool = False
     # The cases also run with one class of keyspace events at a time.
     filters_events: bool = False
+    # Touches, hits and misses are compared too.
+    compares_accesses: bool = False
 
 
 # Longest first, because they run in parallel.
 TOPOLOGIES = (
-    Topology("cluster", shards=2, nodes=3),
+    Topology("cluster", shards=2, nodes=3, compares_accesses=True),
     Topology("cluster-full", shards=2, nodes=3, full=True),
     Topology("shards-16", shards=16),
     Topology("shards-4-log", shards=4, has_aof=True),
-    Topology("shards-4", shards=4, filters_events=True),
+    Topology("shards-4", shards=4, filters_events=True, compares_accesses=True),
     Topology("shards-4-full", shards=4, full=True),
     Topology("shards-1", shards=1),
     Topology("shards-1-full", shards=1, full=True),

@@ -3,6 +3,7 @@
 //! This file has reads, deletion, TTL changes and flushes; `set.rs` has writes. An expired item is
 //! never returned, not even in the millisecond of its expiry time.
 
+mod access;
 mod collection;
 mod edit;
 mod item;
@@ -12,6 +13,7 @@ mod set;
 
 use core::num::NonZeroU64;
 
+pub use access::Lookups;
 pub(crate) use collection::Edit;
 pub use item::{Item, ValueRef};
 pub use scan::Cursor;
@@ -284,6 +286,7 @@ impl<E: Effects> Engine<E> {
         now_ms: u64,
     ) -> Result<bool, EngineError> {
         let Some(at) = self.find_live(key, now_ms) else { return Ok(false) };
+        self.mark_used(at);
         if expires_at_ms.is_some_and(|expires_at_ms| expires_at_ms.get() <= now_ms) {
             self.remove_found(key.hash(), at, Cause::Deleted, now_ms);
         } else if expires_at_ms.is_some() || self.segments.record(at).expires_at_ms().is_some() {

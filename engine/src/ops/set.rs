@@ -158,8 +158,7 @@ impl<E: Effects> Engine<E> {
     ) -> Result<Stored, EngineError> {
         let found = self.find_live_inlined(key, now_ms);
         if !self.condition_holds(found, &write.condition) {
-            let current = found.map(|at| self.segments.record(at).version());
-            return Ok(Stored::Unmet { current });
+            return Ok(Stored::Unmet { current: found.map(|at| self.keep_item(at)) });
         }
         let expires_at_ms = match write.expiry {
             ExpiryUpdate::Never => None,
@@ -201,6 +200,14 @@ impl<E: Effects> Engine<E> {
                 found.is_some_and(|at| self.segments.record(at).version() == *version)
             }
         }
+    }
+
+    /// Touches an item whose write's condition is not met, and returns its version.
+    #[cold]
+    #[inline(never)]
+    fn keep_item(&mut self, at: Address) -> Version {
+        self.mark_used(at);
+        self.segments.record(at).version()
     }
 
     /// Reserves memory for an item and writes it. For a compressed value, `raw` is the original.

@@ -24,8 +24,7 @@ pub(crate) fn run(
     ctx: &ExecContext,
     out: &mut Encoder<'_>,
 ) {
-    let written = fields.iter().filter(|field| field.action != BitAction::Get);
-    let required_len = written.map(|field| last_byte(&field) + 1).max().unwrap_or(0);
+    let required_len = required_len(fields);
     if required_len > engine.limits().value_len_max {
         return out.error(BAD_OFFSET);
     }
@@ -55,6 +54,12 @@ pub(crate) fn run(
 
 fn last_byte(field: &BitField) -> usize {
     (field.offset as usize + field.width as usize - 1) / 8
+}
+
+/// The length of the shortest string that has all written fields.
+pub(crate) fn required_len(fields: &BitFields<'_>) -> usize {
+    let written = fields.iter().filter(|field| field.action != BitAction::Get);
+    written.map(|field| last_byte(&field) + 1).max().unwrap_or(0)
 }
 
 /// A value and its changed bytes.

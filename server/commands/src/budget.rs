@@ -12,6 +12,9 @@ use velodrome_protocol::resp::Encoder;
 use crate::Failure;
 use crate::limits::{ELEMENT_OVERHEAD_BYTES, RESULT_BYTES_MAX, RESULT_BYTES_MIN};
 
+/// How the text of [`OverBudget`] begins.
+pub(crate) const OVER_BUDGET: &str = "ERR the reply or an intermediate result would exceed";
+
 /// How many more bytes a reply or an intermediate result may have.
 #[derive(Clone, Copy, Debug)]
 pub struct Budget {
@@ -118,11 +121,7 @@ impl From<OverBudget> for Failure {
 
 impl fmt::Display for OverBudget {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "ERR the reply or an intermediate result would exceed {} bytes: ask for less at a time",
-            self.bytes_max
-        )?;
+        write!(f, "{OVER_BUDGET} {} bytes: ask for less at a time", self.bytes_max)?;
         match self.bytes_max < RESULT_BYTES_MAX {
             true => f.write_str(", or raise maxmemory"),
             false => Ok(()),

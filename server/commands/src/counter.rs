@@ -31,12 +31,13 @@ pub(crate) fn add(
 /// A collection never parses as a number, so the type is checked only on this error path.
 #[cold]
 fn write_increment_error(
-    engine: &Engine<impl CommandEffects>,
+    engine: &mut Engine<impl CommandEffects>,
     key: &Key<'_>,
     error: &EngineError,
     ctx: &ExecContext,
     out: &mut Encoder<'_>,
 ) {
+    engine.touch_for_write(key);
     match engine.peek(key, ctx.now_ms) {
         Some(item) if Kind::is_collection_tag(item.tag) => collections::wrong_type(out),
         _ => write_engine_error(engine, error, out),

@@ -22,10 +22,12 @@ pub(crate) fn expire(
     let Ok(Some(expires_at_ms)) = ctx.expiry_time(expiry) else {
         return invalid_expire(name(expiry), out);
     };
-    let Some(item) = engine.peek(key, ctx.now_ms) else { return out.integer(0) };
-    let current_ms = item.expires_at_ms.map(|at| at.get() as i64);
-    if !condition_allows(condition, current_ms, expires_at_ms) {
-        return out.integer(0);
+    if !matches!(condition, ExpireCondition::Always) {
+        let Some(item) = engine.peek(key, ctx.now_ms) else { return out.integer(0) };
+        let current_ms = item.expires_at_ms.map(|at| at.get() as i64);
+        if !condition_allows(condition, current_ms, expires_at_ms) {
+            return out.integer(0);
+        }
     }
     if ctx.is_past(expires_at_ms) {
         return out.integer(engine.delete(key, ctx.now_ms).into());

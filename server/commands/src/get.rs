@@ -24,7 +24,11 @@ pub(crate) fn read<'e>(
     key: &Key<'_>,
     ctx: &ExecContext,
 ) -> Option<Item<'e>> {
-    if ctx.no_touch { engine.peek(key, ctx.now_ms) } else { engine.get(key, ctx.now_ms) }
+    if ctx.no_touch {
+        engine.count_lookup(key, ctx.now_ms);
+        return engine.peek(key, ctx.now_ms);
+    }
+    engine.get(key, ctx.now_ms)
 }
 
 /// Writes a value. A large one is returned instead, to be sent without copying.

@@ -4,6 +4,7 @@
 //! settings are passed as an [`ExecContext`]. Every call appends exactly one reply; a returned
 //! [`ZeroCopyValue`] is part of it.
 
+mod access;
 mod bitfield;
 mod bits;
 mod blocking;
@@ -17,6 +18,7 @@ mod decimal;
 mod dump;
 mod expire;
 mod get;
+mod growth;
 mod hyperloglog;
 mod key_counts;
 mod keyspace;
@@ -57,6 +59,7 @@ pub use dump::{
     restore_payloads_from_rdb,
 };
 pub use get::get_in_place;
+pub use growth::{growth_bytes_max, is_out_of_memory, lacked_memory, may_amplify};
 pub use keyspace::{Page, on_shard};
 pub use memcached::{ONLY_MEMCACHED, is_placeholder, memcached_expiry_time};
 pub use multi_key::{
@@ -69,6 +72,7 @@ pub use ranking::{combine_big, combine_hot};
 pub use transfer::{ItemTransfer, NO_DATABASE, NO_KEY};
 pub use tree::{TreeLevel, combine as combine_tree};
 
+use access::Access;
 use collections::{geo, hashes, lists, sets, sorted, streams};
 use key_counts::KeyCounts;
 use serde::{Deserialize, Serialize};
@@ -143,8 +147,10 @@ pub fn on_key(
 ) -> Option<ZeroCopyValue> {
     match command {
         Command::Get { .. } => return get::get(engine, key, ctx, out),
-        Command::Set(set) => return set::set(engine, set, key, ctx, out),
-        Command::IncrBy { delta, .. } => counter::add(engine, key, *delta, ctx, out),
+        Command::Set(set) if !ctx.no_touch => return set::set(engine, set, key, ctx, out),
+        Command::IncrBy { delta, .. } if !ctx.no_touch => {
+            counter::add(engine, key, *delta, ctx, out)
+        }
         Command::Memcached(MemcachedCommand::Key(request)) => {
             return memcached::run(engine, request, key, ctx, out);
         }
@@ -153,9 +159,21 @@ pub fn on_key(
     None
 }
 
-/// Dispatches the less frequent single-key commands, out of line to keep [`on_key`] small.
+/// Runs the less frequent single-key commands, out of line to keep [`on_key`] small.
 #[inline(never)]
 fn on_key_cold(
+    engine: &mut Engine<impl CommandEffects>,
+    command: &Command<'_>,
+    key: &Key<'_>,
+    ctx: &ExecContext,
+    out: &mut Encoder<'_>,
+) -> Option<ZeroCopyValue> {
+    Access::of(command, ctx)
+        .run(engine, key, ctx, |engine| dispatch(engine, command, key, ctx, out))
+}
+
+#[inline(never)]
+fn dispatch(
     engine: &mut Engine<impl CommandEffects>,
     command: &Command<'_>,
     key: &Key<'_>,
@@ -165,10 +183,14 @@ fn on_key_cold(
     if needs_string(command)
         && engine.peek(key, ctx.now_ms).is_some_and(|item| Kind::is_collection_tag(item.tag))
     {
+        // The access counts all the same.
+        get::read(engine, key, ctx);
         collections::wrong_type(out);
         return None;
     }
     match command {
+        Command::Set(set) => return set::set(engine, set, key, ctx, out),
+        Command::IncrBy { delta, .. } => counter::add(engine, key, *delta, ctx, out),
         Command::GetEx { expiry, .. } => return get::get_ex(engine, key, *expiry, ctx, out),
         Command::GetDel { .. } => return get::get_del(engine, key, ctx, out),
         Command::MGet { .. } => {
@@ -222,8 +244,8 @@ fn on_key_cold(
             Err(text) => out.error(text),
         },
         Command::Del { .. } => out.integer(engine.delete(key, ctx.now_ms).into()),
-        Command::Exists { .. } => out.integer(engine.peek(key, ctx.now_ms).is_some().into()),
-        Command::Touch { .. } => out.integer(engine.touch(key, ctx.now_ms).into()),
+        Command::Exists { .. } => out.integer(engine.count_lookup(key, ctx.now_ms).into()),
+        Command::Touch { .. } => out.integer(access::touch(engine, key, ctx.now_ms).into()),
         // A multi-key command that was given one key.
         _ => on_keys(engine, command, key.db, ctx, out),
     }
@@ -271,7 +293,7 @@ pub struct ExecContext {
     pub wall_offset_ms: i64,
     /// The TTL of items written without one; 0 means no expiry.
     pub default_ttl_ms: u64,
-    /// CLIENT NO-TOUCH: reads do not update the recency of keys.
+    /// CLIENT NO-TOUCH: commands do not update the recency or frequency of keys.
     pub no_touch: bool,
     /// How many databases the node has.
     pub databases: u8,

@@ -71,7 +71,7 @@ pub(crate) fn item_expiry(expiry: Expiry, ctx: &ExecContext) -> Option<ExpiryUpd
 /// Translates SET's NX, XX or IF* option to the engine's write condition; `None` means WRONGTYPE.
 #[inline]
 fn condition(
-    engine: &Engine<impl CommandEffects>,
+    engine: &mut Engine<impl CommandEffects>,
     condition: SetCondition<'_>,
     key: &Key<'_>,
     ctx: &ExecContext,
@@ -89,12 +89,15 @@ fn condition(
 #[cold]
 #[inline(never)]
 fn compare(
-    engine: &Engine<impl CommandEffects>,
+    engine: &mut Engine<impl CommandEffects>,
     comparison: SetCondition<'_>,
     key: &Key<'_>,
     ctx: &ExecContext,
 ) -> Option<Condition> {
-    let item = engine.peek(key, ctx.now_ms);
+    let item = match comparison {
+        SetCondition::IfVersion(_) => engine.peek(key, ctx.now_ms),
+        _ => read(engine, key, ctx),
+    };
     if item.is_some_and(|item| Kind::is_collection_tag(item.tag)) {
         return None;
     }

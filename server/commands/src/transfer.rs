@@ -238,16 +238,18 @@ pub(crate) async fn copy(
     if (db, from) == (to_db, to) {
         return Err(SAME_OBJECT.into());
     }
+    let Some(item) = keyspace.fetch(from).await? else {
+        out.integer(0);
+        return Ok(());
+    };
     let may_write = replace || {
         let [found] = keyspace.apply_all([Operation::new(to_db, to, Action::Exists)]).await?;
         found.into_number()? == 0
     };
-    if may_write && let Some(item) = keyspace.fetch(from).await? {
+    if may_write {
         keyspace.apply_all([Operation::new(to_db, to, Action::Put(item))]).await?;
-        out.integer(1);
-    } else {
-        out.integer(0);
     }
+    out.integer(may_write.into());
     Ok(())
 }
 

@@ -70,8 +70,10 @@ impl Features {
     pub const SELECTORS: Features = Features(1 << 20);
     /// A change to a part of a string is replicated without the rest: `Change::Patched`.
     pub const PATCHES: Features = Features(1 << 21);
+    /// Reads that prepare a write count no keyspace hits or misses: `OpKind::RunUncounted`.
+    pub const UNCOUNTED_READS: Features = Features(1 << 22);
     /// The features of this release: all of the above.
-    pub const SUPPORTED: Features = Features((1 << 22) - 1);
+    pub const SUPPORTED: Features = Features((1 << 23) - 1);
 
     /// The features of both sets.
     #[must_use]

@@ -333,7 +333,12 @@ impl BulkLane {
 fn payload_len(batch: &TransactionBatch) -> usize {
     let values = batch.ops.iter().map(|op| match &op.kind {
         OpKind::Put(item) => item.value_len(),
-        OpKind::Run | OpKind::Fetch | OpKind::Remove | OpKind::CheckPrimary(_) => 0,
+        OpKind::Run
+        | OpKind::RunUncounted
+        | OpKind::Fetch
+        | OpKind::FetchToMove
+        | OpKind::Remove
+        | OpKind::CheckPrimary(_) => 0,
     });
     batch.args.len_bytes() + values.sum::<usize>()
 }

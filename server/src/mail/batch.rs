@@ -196,12 +196,16 @@ pub(crate) enum OpKind {
     Remove,
     /// Fail unless the shard is the primary of exactly these groups, in these epochs.
     CheckPrimary(Vec<(u16, u32)>),
+    /// Like `Run`, without counting keyspace hits or misses.
+    RunUncounted,
+    /// Like `Fetch`, without counting a keyspace hit or miss.
+    FetchToMove,
 }
 
 impl OpKind {
     /// Whether the operation executes a command.
     pub(crate) fn is_command(&self) -> bool {
-        matches!(self, Self::Run)
+        matches!(self, Self::Run | Self::RunUncounted)
     }
 }
 

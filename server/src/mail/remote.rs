@@ -193,8 +193,10 @@ fn validate_transaction_batch(batch: &mut TransactionBatch, from: u16) -> bool {
         && ops.iter_mut().all(|op| {
             let Some(args) = args.try_get(op.request.args) else { return false };
             let slot = match op.kind {
-                OpKind::Run => Spec::of(args).ok().and_then(|spec| slot_of(spec, args)),
-                OpKind::Fetch | OpKind::Put(_) | OpKind::Remove => {
+                OpKind::Run | OpKind::RunUncounted => {
+                    Spec::of(args).ok().and_then(|spec| slot_of(spec, args))
+                }
+                OpKind::Fetch | OpKind::FetchToMove | OpKind::Put(_) | OpKind::Remove => {
                     Some(velodrome_ring::slot(args.get(0)))
                 }
                 OpKind::CheckPrimary(_) => None,

@@ -123,6 +123,8 @@ pub(crate) struct Op {
     pub(crate) client_shard: u16,
     /// Its duration is reported.
     pub(crate) is_timed: bool,
+    /// Its keyspace hits and misses count. Not so for a read that only prepares a write.
+    pub(crate) counts_lookups: bool,
     pub(crate) task: Task,
 }
 

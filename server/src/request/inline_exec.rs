@@ -1,7 +1,7 @@
 //! EXEC of a short transaction in stores that this shard has acquired.
 //!
 //! It runs to its end within one step, so it needs no locks, no plan and no messages. This is what redis-py's
-//! `pipeline()` sends.
+//! `pipeline()` sends. It has no undo log, so it must be certain that its writes fit into memory.
 
 use std::sync::Arc;
 
@@ -13,6 +13,7 @@ use velodrome_ring::slot;
 use velodrome_sync::ShardSet;
 use velodrome_transactions::{COMMANDS_PER_ROUND_MAX, Mode};
 
+use crate::limits::OVERDRAFT_BYTES_MIN;
 use crate::mail::batch::Caller;
 use crate::request::coordinate::LEFT_OUT;
 use crate::session::output::{reply, reply_with_tail};
@@ -64,9 +65,31 @@ impl Shard {
         for (_, slot) in &session.watching {
             self.acquire_store_of(*slot, Mode::Shared)?;
         }
-        let is_tight = writes && { shards }.any(|shard| self.acquired_store(shard).is_tight(0));
+        let growth_bytes = match queued.may_amplify {
+            true => self.growth_bytes_max(queued, session.db).ok_or(Obstacle::Other)?,
+            false => 0,
+        };
+        let is_tight =
+            writes && { shards }.any(|shard| self.acquired_store(shard).is_tight(growth_bytes));
         let is_long = queued.may_be_long && self.has_long_command(queued, session.db);
         if is_tight || is_long { Err(Obstacle::Other) } else { Ok(shards) }
+    }
+
+    /// The most memory that the queued commands take beyond their arguments. `None` if it may be
+    /// more than a transaction's overdraft.
+    #[inline(never)]
+    fn growth_bytes_max(&mut self, queued: &MultiQueue, db: u8) -> Option<u64> {
+        let (now_ms, mut sum) = (self.env.ctx.now_ms, 0_u64);
+        for (spec, range) in &queued.commands {
+            let args = queued.args.get(*range);
+            let command = spec.decode(args).expect("it was decoded when it was queued");
+            if data::may_amplify(&command) {
+                let shard = self.env.routes.core(slot(keys_of(&command).next()?));
+                let engine = &self.acquired_store(shard).engine;
+                sum = sum.checked_add(data::growth_bytes_max(engine, &command, db, now_ms)?)?;
+            }
+        }
+        (sum <= OVERDRAFT_BYTES_MIN).then_some(sum)
     }
 
     /// Whether a queued command is long with the keys as they are before the transaction.
@@ -160,15 +183,24 @@ impl Shard {
         let bytes = match command.route() {
             Route::Key(bytes) => bytes,
             Route::Keys(keys) => {
-                self.run_on_held_keys(spec, command, self.only_shard_of(keys), caller, out);
-                return None;
+                let Some(shard) = self.only_shard_of(keys) else {
+                    self.run_on_held_keys(spec, command, None, caller, out);
+                    return None;
+                };
+                let (ctx, db) = (self.env.context_of(caller), caller.db);
+                return self.with_store(shard, |it| {
+                    it.executor(spec, command, db, &ctx).admitted().run(out, |engine, out| {
+                        data::on_keys(engine, command, db, &ctx, out);
+                        None
+                    })
+                });
             }
             route => unreachable!("a coordinator runs commands with {route:?}"),
         };
         let key = self.store.engine.hasher().key(caller.db, slot(bytes), bytes);
         let ctx = self.env.context_of(caller);
         self.with_store(self.env.routes.core(key.slot), |shard| {
-            shard.executor(spec, command, key.db, &ctx).run(out, |engine, out| {
+            shard.executor(spec, command, key.db, &ctx).admitted().run(out, |engine, out| {
                 data::run(engine, command, Some(&key), key.db, &ctx, out).flatten()
             })
         })

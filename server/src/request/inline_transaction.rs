@@ -246,8 +246,14 @@ impl Inline<'_> {
         let ticket = Ticket::TransactionPart { transaction: ID, part: 0 };
         let request =
             Request { ticket, caller: self.caller, slot: NO_SLOT, args: ArgumentRange::default() };
-        let op =
-            Op { request, spec, client_shard: self.shard.env.id, is_timed: false, task: Task::Run };
+        let op = Op {
+            request,
+            spec,
+            client_shard: self.shard.env.id,
+            is_timed: false,
+            counts_lookups: true,
+            task: Task::Run,
+        };
         let (ctx, (owner, participant)) = (self.context(), &mut self.participants[at]);
         self.shard.with_store(*owner, |shard| {
             let result = run(shard, participant, &op, &ctx).ok();
@@ -333,7 +339,7 @@ impl Keyspace for Inline<'_> {
             EachKey::Delete => b"DEL",
             EachKey::Exists => b"EXISTS",
             EachKey::Touch => b"TOUCH",
-            EachKey::Set(_) => give_up().await,
+            EachKey::Probe | EachKey::Set(_) => give_up().await,
         };
         let (mut args, mut count) = (ArgumentBuffer::default(), 0);
         for (key, _) in keys.iter() {
@@ -367,6 +373,10 @@ impl Transaction for Inline<'_> {
     /// It gives up at a store that is short of memory.
     fn is_full(&self, _: &'static Spec, _: Args<'_>) -> bool {
         false
+    }
+
+    async fn abort_for_memory(&mut self) {
+        give_up().await
     }
 
     fn has_one_owner(&self, command: &Command<'_>) -> bool {

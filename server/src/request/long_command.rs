@@ -14,7 +14,7 @@ use crate::mail::step::OpResult;
 use crate::session::wire::Wire;
 use crate::shard::Shard;
 use crate::shard::consumers::Engine;
-use crate::shard::store::operations::Stop;
+use crate::shard::store::operations::{Stop, Writes};
 use crate::transaction::combine::encoded;
 use crate::transaction::participant::{LongOperation, Participant};
 
@@ -62,9 +62,13 @@ impl Shard {
         let key = self.store.engine.hasher().key(caller.db, slot(bytes), bytes);
         let LongOperation::Removal { removal, began_ns } = long else {
             let fetch = |engine: &mut Engine| ItemTransfer::of(engine, &key, ctx);
-            let item =
-                self.store
-                    .run_journaled(&mut self.env, participant, (false, false), fetch, |_| false);
+            let item = self.store.run_journaled(
+                &mut self.env,
+                participant,
+                Writes::Nothing,
+                fetch,
+                |_| false,
+            );
             return Ok(OpResult::Snapshot(item.expect("it was just found")));
         };
         let count = self.remove_for_slice(participant, removal, &key, ctx, wire)?;
@@ -84,9 +88,13 @@ impl Shard {
         loop {
             let events_len = participant.journal().events.len();
             let remove = |engine: &mut Engine| removal.step(engine, key, ctx);
-            let removed =
-                self.store
-                    .run_journaled(&mut self.env, participant, (true, false), remove, |_| false);
+            let removed = self.store.run_journaled(
+                &mut self.env,
+                participant,
+                Writes::Repeatably,
+                remove,
+                |_| false,
+            );
             if let Some(count) = removed.map_err(Stop::Failed)? {
                 return Ok(count);
             }

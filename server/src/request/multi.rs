@@ -124,6 +124,7 @@ impl Shard {
             }
         }
         queued.may_be_long |= command.is_some_and(velodrome_data::may_be_long);
+        queued.may_amplify |= command.is_some_and(velodrome_data::may_amplify);
         queued.flags = queued.flags.and(spec.flags);
         // It is timed when it runs.
         self.env.metrics.runs_elsewhere = true;

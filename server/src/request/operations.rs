@@ -2,7 +2,7 @@
 
 use velodrome_data::{self as data, ExecContext, Failure};
 use velodrome_engine::Cursor;
-use velodrome_protocol::command::{Command, Route, Spec, flags};
+use velodrome_protocol::command::{Command, Route, SetCondition, Spec, flags};
 use velodrome_protocol::resp::Encoder;
 
 use crate::admin;
@@ -13,7 +13,7 @@ use crate::request::serve::UNKNOWN;
 use crate::session::wire::Wire;
 use crate::shard::Shard;
 use crate::shard::consumers::Engine;
-use crate::shard::store::operations::Stop;
+use crate::shard::store::operations::{Stop, Writes};
 use crate::shard::store::replies::Wait;
 use crate::transaction::combine::encoded;
 use crate::transaction::job::keys_of;
@@ -81,11 +81,14 @@ impl Shard {
         }
         match self.store.excess_of(participant) {
             Some(text) if may_abort => return Progress::Aborted(Abort::Refused(text)),
-            Some(text) if participant.speaks_commands && participant.undo.is_complete() => {
+            // After a flush, the transaction can only run to its end.
+            Some(_) if !participant.undo.is_complete() => {}
+            Some(text) if participant.speaks_commands && participant.enlisted_ms.is_none() => {
                 self.store.roll_back(&mut self.env, participant);
                 participant.failure = Some(text);
             }
-            _ => {}
+            Some(text) => return Progress::Aborted(Abort::Refused(text)),
+            None => {}
         }
         Progress::Done
     }
@@ -218,17 +221,17 @@ impl Shard {
         out: &mut Encoder<'_>,
     ) -> Result<Option<Option<data::ZeroCopyValue>>, Stop> {
         self.admit_data_command(participant, op, (spec, command), minds_eviction)?;
-        let (caller, writes) = (op.request.caller, spec.flags.contains(flags::WRITE));
         let run = |engine: &mut Engine| {
             out.bytes().clear();
-            let ran = data::run(engine, command, None, caller.db, ctx, out);
-            (ran, out.written_from(0).starts_with(b"-OOM"))
+            let ran = data::run(engine, command, None, op.request.caller.db, ctx, out);
+            (ran, data::lacked_memory(command, out.written_from(0)))
         };
-        let may_expire = writes && matches!(command.route(), Route::Key(_));
-        Ok(self
-            .store
-            .run_journaled(&mut self.env, participant, (writes, may_expire), run, |it| it.1)
-            .0)
+        let (writes, lookups_before) = (writes_of(spec, command), participant.lookups);
+        let (ran, _) = self.store.run_journaled(&mut self.env, participant, writes, run, |it| it.1);
+        if !op.counts_lookups {
+            participant.lookups = lookups_before;
+        }
+        Ok(ran)
     }
 
     /// Checks that a command may run, saves what it may change, and registers who observes it.
@@ -349,5 +352,18 @@ impl Shard {
             }
         }
         Ok(())
+    }
+}
+
+fn writes_of(spec: &Spec, command: &Command<'_>) -> Writes {
+    match command {
+        _ if !spec.flags.contains(flags::WRITE) => Writes::Nothing,
+        _ if matches!(command.route(), Route::Key(_)) => Writes::OneKey,
+        Command::MSetEx { pairs, condition: SetCondition::Nx, .. } => {
+            let lens = pairs.iter().map(|(key, value)| key.len() + value.map_or(0, <[u8]>::len));
+            Writes::Once { bytes: lens.sum::<usize>() as u64 }
+        }
+        Command::ReadStreams(_) => Writes::Once { bytes: 0 },
+        _ => Writes::Repeatably,
     }
 }

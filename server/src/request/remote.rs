@@ -347,14 +347,16 @@ fn typed(BatchOp { request, kind }: BatchOp, args: &ArgumentBuffer, client_shard
             Operation { db: request.caller.db, key: words.get(0).to_vec().into(), action };
         (words.try_get(1).and_then(find), Task::Apply(operation))
     };
+    let counts_lookups = !matches!(kind, OpKind::RunUncounted);
     let (spec, task) = match kind {
-        OpKind::Run => (Spec::of(words).ok(), Task::Run),
+        OpKind::Run | OpKind::RunUncounted => (Spec::of(words).ok(), Task::Run),
         OpKind::Fetch => on_key(Action::Fetch),
+        OpKind::FetchToMove => on_key(Action::FetchToMove),
         OpKind::Put(item) => on_key(Action::Put(item)),
         OpKind::Remove => on_key(Action::Remove),
         OpKind::CheckPrimary(epochs) => (None, Task::CheckPrimary(epochs)),
     };
-    Op { request, spec, client_shard, task, is_timed: true }
+    Op { request, spec, client_shard, task, is_timed: true, counts_lookups }
 }
 
 fn writes(op: &Op) -> bool {

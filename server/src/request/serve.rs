@@ -25,7 +25,7 @@ pub(super) const LINK_FLOODED: &str =
 pub(super) const UNKNOWN: &str = "ERR this command involves a node whose older release lacks it: finish \
                        the rolling upgrade first";
 
-/// What it takes to run a command that is not part of a transaction.
+/// What it takes to run a command that has no undo log.
 pub(super) struct Executor<'s> {
     engine: &'s mut Engine,
     budget: &'s mut TurnBudget,
@@ -34,9 +34,17 @@ pub(super) struct Executor<'s> {
     command: &'s Command<'s>,
     db: u8,
     ctx: &'s ExecContext,
+    /// It is part of an `EXEC` that has been admitted.
+    is_admitted: bool,
 }
 
 impl Executor<'_> {
+    /// Lets the command exceed the memory limit, because it is part of an admitted transaction.
+    #[inline(always)]
+    pub(super) fn admitted(self) -> Self {
+        Self { is_admitted: true, ..self }
+    }
+
     /// Runs the command, and counts how much it has produced and whether it has failed.
     #[inline(always)]
     pub(super) fn run(
@@ -62,7 +70,9 @@ impl Executor<'_> {
     fn failed(&mut self, start: usize, out: &mut Encoder<'_>) -> Option<ZeroCopyValue> {
         let Self { spec, command, db, ctx, .. } = *self;
         let mut value = None;
-        if out.written_from(start).starts_with(b"-OOM") && !spec.flags.contains(flags::DENYOOM) {
+        if data::is_out_of_memory(&out.written_from(start)[1..])
+            && (self.is_admitted || !spec.flags.contains(flags::DENYOOM))
+        {
             out.bytes().truncate(start);
             let run = |engine: &mut Engine| data::run(engine, command, None, db, ctx, out);
             value = self.engine.without_memory_limit(run).flatten();
@@ -82,7 +92,16 @@ impl Shard {
         ctx: &'s ExecContext,
     ) -> Executor<'s> {
         let (engine, budget) = (&mut self.store.engine, &mut self.env.budget);
-        Executor { engine, budget, metrics: &mut self.env.metrics, spec, command, db, ctx }
+        Executor {
+            engine,
+            budget,
+            metrics: &mut self.env.metrics,
+            spec,
+            command,
+            db,
+            ctx,
+            is_admitted: false,
+        }
     }
 
     /// Runs a forwarded request at the current position, or lets it wait for its locks. Either way
@@ -243,14 +262,12 @@ impl Shard {
         let (engine, budget, metrics) =
             (&mut self.store.engine, &mut self.env.budget, &mut self.env.metrics);
         let mut is_data_command = true;
-        let tail = Executor { engine, budget, metrics, spec, command, db, ctx }.run(
-            &mut out,
-            |engine, out| {
+        let tail = Executor { engine, budget, metrics, spec, command, db, ctx, is_admitted: false }
+            .run(&mut out, |engine, out| {
                 let ran = data::run(engine, command, key, db, ctx, out);
                 is_data_command = ran.is_some();
                 ran.flatten()
-            },
-        );
+            });
         if !is_data_command {
             return self.scan_slot(from, request, command);
         }

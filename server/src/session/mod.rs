@@ -96,6 +96,8 @@ pub(crate) struct MultiQueue {
     pub(crate) has_multi_key: bool,
     /// Some command needs a coordinator if its collections are large.
     pub(crate) may_be_long: bool,
+    /// Some command can store much more than its arguments.
+    pub(crate) may_amplify: bool,
     /// Some command touches the keys of all nodes.
     pub(crate) spans_nodes: bool,
     /// The combined flags of all commands.

@@ -23,6 +23,7 @@ use crate::mail::batch::{Caller, Message, NO_SLOT, Ticket, TransactionId};
 use crate::mail::step::{Abort, DbKey, OpResult, Parked, Task};
 use crate::transaction::exchange::{Action, Link, LongScript};
 use crate::transaction::job::{Job, locks_of, locks_of_blocked, mode_of, sorts_by_other_slots};
+use crate::transaction::participant::TOO_LARGE;
 use crate::transaction::plan::SPANS_NODES;
 use crate::transaction::rounds::{Origin, Rounds};
 use crate::transaction::side_effects::SideEffects;
@@ -60,6 +61,8 @@ pub(super) struct Attempt {
     memory_before_script: (usize, usize),
     large_values: Vec<(usize, ZeroCopyValue)>,
     pub(super) serving: Serving,
+    /// It has flushed or swapped a database, so its writes cannot be undone.
+    has_flushed: bool,
 }
 
 /// The blocked clients that an attempt serves.
@@ -104,6 +107,7 @@ impl Attempt {
             memory_before_script: (0, 0),
             large_values: Vec::new(),
             serving: Serving::default(),
+            has_flushed: false,
         }
     }
 
@@ -327,6 +331,12 @@ impl Transaction for Attempt {
         shards.chain(keyless).any(|shard| view.routes.is_local(shard) && self.host.is_full(shard))
     }
 
+    async fn abort_for_memory(&mut self) {
+        if self.rounds.can_restart() && !self.has_flushed {
+            self.rounds.abort::<()>(Abort::Refused(TOO_LARGE)).await;
+        }
+    }
+
     fn has_one_owner(&self, command: &Command<'_>) -> bool {
         let is_here = |slot| self.rounds.view().routes.is_local(self.shard_of(slot));
         match command.route() {
@@ -378,6 +388,7 @@ impl Transaction for Attempt {
     }
 
     async fn run_on_node(&mut self, call: &Call<'_>, reply: &mut Reply) {
+        self.has_flushed |= call.spec.flags.contains(flags::WRITE);
         if let Err(failure) = all_shards::run(self, call, reply).await {
             reply.encoder(self.proto()).error(&failure);
         }

@@ -56,7 +56,7 @@ pub(super) async fn for_each(
         match action {
             EachKey::Delete => add_keys(attempt, b"DEL", &piece, keys),
             EachKey::Exists => add_keys(attempt, b"EXISTS", &piece, keys),
-            EachKey::Touch => add_keys(attempt, b"TOUCH", &piece, keys),
+            EachKey::Touch | EachKey::Probe => add_keys(attempt, b"TOUCH", &piece, keys),
             EachKey::Set(expiry) => {
                 let (word, time) = expiry.to_set_option();
                 let time = time.map(|time| time.to_string()).unwrap_or_default();

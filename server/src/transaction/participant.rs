@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use hashbrown::HashMap;
 use velodrome_data::Removal;
-use velodrome_engine::{Change as EngineChange, Effect};
+use velodrome_engine::{Change as EngineChange, Effect, Lookups};
 use velodrome_protocol::resp::ArgumentBuffer;
 use velodrome_ring::cluster::group_of;
 use velodrome_ring::replication::Weight;
@@ -27,6 +27,10 @@ use crate::transaction::sweep::{Swap, Sweep};
 /// The reply to a command on a locked slot if too many are already waiting.
 pub(crate) const CROWDED: &str =
     "TRYAGAIN Too many commands are waiting for a transaction on this key; try again";
+
+/// The error for a transaction that does not fit, even with its overdraft.
+pub(crate) const TOO_LARGE: &str = "OOM the transaction was rolled back because it writes too much beyond \
+                                    'maxmemory': write less at a time";
 
 /// The reply to a part of a transaction whose keys have just moved.
 pub(crate) const MOVES: &str =
@@ -104,6 +108,10 @@ pub(crate) struct Participant {
     pub(crate) slice_ops: usize,
     /// Bytes that it has written beyond the memory limit.
     pub(crate) overdraft_bytes: u64,
+    /// One of its writes has failed for lack of memory, even beyond the limit.
+    pub(crate) has_lacked_memory: bool,
+    /// Its keyspace hits and misses, which count at commit.
+    pub(crate) lookups: Lookups,
     /// The error for all that follows, because its changes here had to be undone.
     pub(crate) failure: Option<&'static str>,
     /// Its coordinator spells operations as commands, and leaves notifications and blocked clients

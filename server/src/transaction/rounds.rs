@@ -248,7 +248,12 @@ impl Rounds {
         let Origin { spec, caller, client_shard, is_timed } = origin;
         let ticket = Ticket::TransactionPart { transaction: self.id, part: self.add_part() };
         let request = Request { ticket, caller, slot, args };
-        self.step(shard).ops.push(Op { request, spec, client_shard, is_timed, task });
+        let counts_lookups = match &task {
+            Task::Apply(operation) => operation.counts_lookups(),
+            _ => !spec.is_some_and(|spec| matches!(spec.name, "msetnx" | "msetex")),
+        };
+        let op = Op { request, spec, client_shard, is_timed, counts_lookups, task };
+        self.step(shard).ops.push(op);
     }
 
     /// This round's step for a shard.

@@ -26,7 +26,7 @@ impl Spelling {
     ) -> TransactionBatch {
         let Step { mut args, ops, .. } = step;
         let mut batch_ops = Vec::with_capacity(ops.len());
-        for Op { mut request, spec, task, .. } in ops {
+        for Op { mut request, spec, counts_lookups, task, .. } in ops {
             let part = request.ticket.part().expect("operations are numbered");
             let kind = match task {
                 Task::Run => OpKind::Run,
@@ -36,6 +36,7 @@ impl Spelling {
                 }
                 Task::Apply(operation) => {
                     let (key, name) = (operation.key.to_vec(), spec.map_or("", |it| it.name));
+                    request.caller.no_touch |= !operation.touches();
                     let (wire, decoder) = operation.into_wire();
                     self.decoders.push((link.get().index_of(part), decoder));
                     let named = || vec![key.clone(), name.into()];
@@ -49,6 +50,13 @@ impl Spelling {
                     kind
                 }
                 Task::FindReady { .. } => unreachable!("other nodes serve their own waiters"),
+            };
+            let is_uncounted = !counts_lookups
+                && features.is_some_and(|it| it.contains(Features::UNCOUNTED_READS));
+            let kind = match kind {
+                OpKind::Run if is_uncounted => OpKind::RunUncounted,
+                OpKind::Fetch if is_uncounted => OpKind::FetchToMove,
+                kind => kind,
             };
             let features = features.filter(|_| kind.is_command());
             match features.and_then(|it| old_commands::rejection(it, args.get(request.args))) {

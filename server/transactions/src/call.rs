@@ -1,6 +1,6 @@
 //! One command within a transaction, whoever issued it.
 
-use velodrome_data::run_on_keys;
+use velodrome_data::{lacked_memory, run_on_keys};
 use velodrome_protocol::command::{Command, CommandError, Route, Spec};
 use velodrome_protocol::resp::Args;
 
@@ -67,6 +67,11 @@ impl<'a> Call<'a> {
             let mut out = reply.encoder(transaction.proto());
             Box::pin(run_on_keys(transaction, &self.command, &mut out)).await;
             reply.values.append(&mut transaction.take_large_values());
+            if matches!(self.source, Source::Multi | Source::Script)
+                && lacked_memory(&self.command, &reply.bytes[start..])
+            {
+                Box::pin(transaction.abort_for_memory()).await;
+            }
         } else {
             Box::pin(transaction.run_on_node(self, reply)).await;
         }

@@ -29,6 +29,10 @@ pub trait Transaction: Keyspace {
     /// Whether a command with these arguments would find a shard without free memory.
     fn is_full(&self, spec: &'static Spec, args: Args<'_>) -> bool;
 
+    /// Undoes the transaction, because one of its commands has failed for lack of memory. Returns only
+    /// if it cannot be undone.
+    async fn abort_for_memory(&mut self);
+
     /// Whether one shard owns all keys of a command and can run it in one step.
     fn has_one_owner(&self, command: &Command<'_>) -> bool;
 

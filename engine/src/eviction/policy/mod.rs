@@ -170,6 +170,10 @@ pub(crate) struct PolicyState {
     can_evict_all: bool,
     /// Whether the access field stores clock ticks, which must be kept from wrapping.
     uses_clock: bool,
+    /// Accesses are not recorded for now.
+    is_paused: bool,
+    /// `uses_clock && !is_paused`, so that an access takes one test.
+    ticks_on_access: bool,
     pub(crate) lru: Lru,
     pub(crate) lfu: Lfu,
     pub(crate) ghost: Ghost,
@@ -193,7 +197,15 @@ impl PolicyState {
         self.kind = kind;
         self.can_evict_all = kind.can_evict_all() && !self.has_replica_slots;
         self.uses_clock = !matches!(kind.order(), Order::Frequency | Order::Queues);
+        self.ticks_on_access = self.uses_clock && !self.is_paused;
         self.is_full = false;
+    }
+
+    /// Sets whether `on_access` does nothing. Returns the previous setting.
+    #[inline]
+    pub(crate) fn set_paused(&mut self, is_paused: bool) -> bool {
+        self.ticks_on_access = self.uses_clock && !is_paused;
+        core::mem::replace(&mut self.is_paused, is_paused)
     }
 
     /// Sets whether there are replica slots.
@@ -237,7 +249,7 @@ impl PolicyState {
     /// field, which policies with a clock do not need.
     #[inline]
     pub(crate) fn on_access(&mut self, access: impl FnOnce() -> u32, items: u64) -> Option<u32> {
-        if self.uses_clock {
+        if self.ticks_on_access {
             return Some(self.lru.tick(items));
         }
         self.count_access(access())
@@ -248,6 +260,7 @@ impl PolicyState {
     #[inline(never)]
     fn count_access(&mut self, access: u32) -> Option<u32> {
         match self.kind.order() {
+            _ if self.is_paused => None,
             Order::Frequency => Some(self.lfu.on_access(access)),
             _ => s3fifo::on_access(access),
         }

@@ -88,7 +88,7 @@ pub(crate) fn run(
     apply_or_replace_reply(engine, key, &edits, ctx, start, out);
 }
 
-fn is_read_only(command: &ListCommand<'_>) -> bool {
+pub(crate) fn is_read_only(command: &ListCommand<'_>) -> bool {
     matches!(
         command,
         ListCommand::Len

@@ -21,6 +21,7 @@ use velodrome_protocol::command::{
 use velodrome_protocol::resp::Encoder;
 
 use super::{geo, hashes, lists, merges, resolve_range, sort, sorted, streams, write_all_rows};
+use crate::access::Access;
 use crate::limits::REMOVALS_PER_STEP_MAX;
 use crate::transfer::hash_key;
 use crate::{CommandEffects, ExecContext, Failure, ItemTransfer, engine_failure};
@@ -224,7 +225,10 @@ impl Removal {
         let mut edits = Edits::new(Kind::Sorted);
         edits.cut(self.start, count);
         // It frees memory, so a full node must not refuse it halfway.
-        let edited = engine.without_memory_limit(|it| super::apply_edits(it, key, &edits, ctx));
+        let access = if self.removed == 0 { Access::Write } else { Access::Unrecorded };
+        let edited = access.run(engine, key, ctx, |engine| {
+            engine.without_memory_limit(|it| super::apply_edits(it, key, &edits, ctx))
+        });
         edited.map_err(|error| engine_failure(engine, &error))?;
         self.removed += count;
         Ok((self.removed == self.len).then_some(self.len))

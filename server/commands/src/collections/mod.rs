@@ -144,8 +144,7 @@ pub(crate) fn look_up_for_read<'e>(
     Ok(CollectionRef::of(read(engine, key, ctx), kind, seed)?.at(ctx))
 }
 
-/// Finds a collection without updating its recency, for a command that changes it or has already
-/// counted the access.
+/// Finds a collection for a command whose access has already been recorded.
 pub(crate) fn look_up_for_write<'e>(
     engine: &'e Engine<impl CommandEffects>,
     key: &Key<'_>,

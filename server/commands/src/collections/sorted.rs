@@ -39,13 +39,6 @@ pub(crate) fn run(
     {
         return out.error(&error.to_string());
     }
-    let changes = matches!(
-        command,
-        SortedSetCommand::Add { .. }
-            | SortedSetCommand::Remove { .. }
-            | SortedSetCommand::RemoveRange(_)
-            | SortedSetCommand::Pop { .. }
-    );
     if let SortedSetCommand::Random { count, with_scores } = command {
         return random(engine, *count, *with_scores, key, ctx, out);
     }
@@ -57,7 +50,7 @@ pub(crate) fn run(
             Err(_) => wrong_type(out),
         };
     }
-    if !changes {
+    if !is_write(command) {
         return match look_up_for_read(engine, key, Kind::Sorted, ctx) {
             Ok(found) => write_reply(&found.view(), command, out),
             Err(_) => wrong_type(out),
@@ -113,6 +106,16 @@ pub(crate) fn run(
     };
     drop(found);
     apply_or_replace_reply(engine, key, &edits, ctx, start, out);
+}
+
+pub(crate) fn is_write(command: &SortedSetCommand<'_>) -> bool {
+    matches!(
+        command,
+        SortedSetCommand::Add { .. }
+            | SortedSetCommand::Remove { .. }
+            | SortedSetCommand::RemoveRange(_)
+            | SortedSetCommand::Pop { .. }
+    )
 }
 
 /// ZPOPMIN and ZPOPMAX: writes `count` members from one end with their scores, each pair as an

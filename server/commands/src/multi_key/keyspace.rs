@@ -20,6 +20,8 @@ pub enum EachKey {
     Exists,
     /// Updates its recency. Counts the keys that exist.
     Touch,
+    /// Like `Touch`, for the condition of a write, which is no keyspace hit or miss.
+    Probe,
     /// Stores its value, with this expiry.
     Set(Expiry),
 }
@@ -57,7 +59,8 @@ pub trait Keyspace {
 
     /// Moves an item to a different key. Returns false if `from` does not exist.
     async fn rename(&mut self, from: &[u8], to: &[u8]) -> Result<bool, Failure> {
-        let Some(item) = self.fetch(from).await? else { return Ok(false) };
+        let item = self.apply_one(from, Action::FetchToMove).await?.into_item()?;
+        let Some(item) = item else { return Ok(false) };
         self.apply_one(to, Action::Put(item)).await?;
         self.apply_one(from, Action::Remove).await?;
         Ok(true)

@@ -12,6 +12,7 @@ use velodrome_protocol::resp::{Encoder, Proto};
 use velodrome_ring::slot;
 
 use super::{EachKey, Engines, Failure, Keyspace, Operation, Output, expiry_of_pairs, run_on_keys};
+use crate::access::{Access, touch};
 use crate::get::{read, write_copied};
 use crate::transfer::hash_key;
 use crate::{CommandEffects, ExecContext, TOO_LONG, engine_failure};
@@ -73,9 +74,12 @@ impl<E: Engines> Keyspace for LocalKeyspace<'_, E> {
         Ok(match action {
             EachKey::Delete => count(engines, &keys, db, |engine, key| engine.delete(key, now_ms)),
             EachKey::Exists => {
-                count(engines, &keys, db, |engine, key| engine.peek(key, now_ms).is_some())
+                count(engines, &keys, db, |engine, key| engine.count_lookup(key, now_ms))
             }
-            EachKey::Touch => count(engines, &keys, db, |engine, key| engine.touch(key, now_ms)),
+            EachKey::Touch => count(engines, &keys, db, |engine, key| touch(engine, key, now_ms)),
+            EachKey::Probe => count(engines, &keys, db, |engine, key| {
+                Access::Write.run(engine, key, self.ctx, |it| it.peek(key, now_ms).is_some())
+            }),
             EachKey::Set(expiry) => {
                 write_all(engines, &keys, expiry_of_pairs(expiry, self.ctx)?, db, self.ctx)?;
                 keys.len() as i64
@@ -187,7 +191,9 @@ fn write_all(
         let value = value.expect("pairs have values");
         let write =
             Write { expiry: item_expiry, condition: Condition::Always, ..Write::plain(value) };
-        if let (Ok(()), Err(error)) = (&outcome, engine.set(key, write, ctx.now_ms)) {
+        let access = if ctx.no_touch { Access::Unrecorded } else { Access::Own };
+        let stored = access.run(engine, key, ctx, |engine| engine.set(key, write, ctx.now_ms));
+        if let (Ok(()), Err(error)) = (&outcome, stored) {
             outcome = Err(engine_failure(engine, &error));
         }
     });

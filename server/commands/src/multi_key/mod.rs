@@ -152,8 +152,8 @@ async fn set_ex(
     // An invalid expiry time is an error even if the condition does not hold.
     expiry_of_pairs(expiry, &keyspace.context())?;
     let holds = match condition {
-        SetCondition::Nx => keyspace.for_each(EachKey::Exists, *pairs).await? == 0,
-        SetCondition::Xx => keyspace.for_each(EachKey::Exists, *pairs).await? == pairs.len() as i64,
+        SetCondition::Nx => keyspace.for_each(EachKey::Probe, *pairs).await? == 0,
+        SetCondition::Xx => keyspace.for_each(EachKey::Probe, *pairs).await? == pairs.len() as i64,
         _ => true,
     };
     if holds {

@@ -8,6 +8,7 @@ use velodrome_protocol::command::{End, StreamId};
 use velodrome_protocol::resp::Proto;
 
 use super::Failure;
+use crate::access::Access;
 use crate::collections::streams::read::StreamQuery;
 use crate::collections::{WRONG_TYPE, WrongType, look_up_for_write, moves};
 use crate::get::read;
@@ -36,6 +37,8 @@ pub struct Operation<'a> {
 pub enum Action<'a> {
     /// Reads the whole item: `Item`.
     Fetch,
+    /// Like `Fetch`, for an item that moves, which is no keyspace hit.
+    FetchToMove,
     /// Stores an item, replacing what was there.
     Put(ItemTransfer),
     /// Removes an item that has been renamed.
@@ -141,6 +144,7 @@ impl<'a> Operation<'a> {
             // The wire form of the check creates the consumer.
             Action::CheckStream { query, .. } | Action::ReadStream(query) => query.has_group(),
             Action::Fetch
+            | Action::FetchToMove
             | Action::Exists
             | Action::StringLen
             | Action::ListLen
@@ -150,6 +154,49 @@ impl<'a> Operation<'a> {
             | Action::GetField(_)
             | Action::Peek(_)
             | Action::Contains(_) => false,
+        }
+    }
+
+    /// Whether the command that stands for it on another node counts the right hits and misses.
+    #[must_use]
+    pub fn counts_lookups(&self) -> bool {
+        matches!(
+            self.action,
+            Action::Fetch | Action::Get | Action::GetField(_) | Action::ReadStream(_)
+        )
+    }
+
+    /// Whether the command that stands for it on another node is to touch its key.
+    #[must_use]
+    pub fn touches(&self) -> bool {
+        !(matches!(self.access(), Access::Unrecorded)
+            || matches!(self.action, Action::CheckStream { .. }))
+    }
+
+    /// What it records about its key, so that its command as a whole does what Redis does.
+    fn access(&self) -> Access {
+        match &self.action {
+            Action::Fetch | Action::Get => Access::Own,
+            Action::GetField(_) | Action::ReadStream(_) => Access::Read,
+            Action::CheckStream { query, .. } if query.has_group() => Access::Read,
+            Action::FetchToMove
+            | Action::Put(_)
+            | Action::Exists
+            | Action::SetLen
+            | Action::Peek(_)
+            | Action::Push(..)
+            | Action::Rotate { .. }
+            | Action::MultiPop { .. } => Access::Write,
+            Action::Remove
+            | Action::Delete
+            | Action::StringLen
+            | Action::ListLen
+            | Action::SortedLen
+            | Action::Pop(_)
+            | Action::Contains(_)
+            | Action::Add(_)
+            | Action::Discard(_)
+            | Action::CheckStream { .. } => Access::Unrecorded,
         }
     }
 
@@ -168,8 +215,24 @@ impl<'a> Operation<'a> {
         proto: Proto,
     ) -> Result<Output, Failure> {
         let key = &hash_key(engine, self.db, &self.key);
+        // Redis looks a stream up twice, and counts both. For XREADGROUP, the check is the first.
+        if matches!(&self.action, Action::ReadStream(query) if !query.has_group()) {
+            read(engine, key, ctx);
+        }
+        self.access().run(engine, key, ctx, |engine| self.apply_to(engine, key, ctx, proto))
+    }
+
+    fn apply_to(
+        &self,
+        engine: &mut Engine<impl CommandEffects>,
+        key: &Key<'_>,
+        ctx: &ExecContext,
+        proto: Proto,
+    ) -> Result<Output, Failure> {
         match &self.action {
-            Action::Fetch => Ok(Output::Item(ItemTransfer::of(engine, key, ctx))),
+            Action::Fetch | Action::FetchToMove => {
+                Ok(Output::Item(ItemTransfer::of(engine, key, ctx)))
+            }
             Action::Put(item) => match item.put(engine, key, ctx.now_ms) {
                 Ok(()) => Ok(Output::Done),
                 Err(error) => Err(engine_failure(engine, &error)),
@@ -213,6 +276,7 @@ impl Action<'_> {
     fn into_owned(self) -> Action<'static> {
         match self {
             Self::Fetch => Action::Fetch,
+            Self::FetchToMove => Action::FetchToMove,
             Self::Put(item) => Action::Put(item),
             Self::Remove => Action::Remove,
             Self::Delete => Action::Delete,
@@ -300,7 +364,7 @@ fn len(
     inspect(engine, key, kind, ctx, |view| Output::Number(view.len()))
 }
 
-/// Reads from a collection without updating its recency.
+/// Reads from a collection.
 fn inspect(
     engine: &Engine<impl CommandEffects>,
     key: &Key<'_>,

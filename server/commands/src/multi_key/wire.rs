@@ -51,11 +51,11 @@ impl Operation<'_> {
             WireOperation::Command(args.map(<[u8]>::to_vec).collect())
         };
         let (operation, expected) = match self.action {
-            Action::Fetch => (WireOperation::Fetch, Expected::Item),
+            Action::Fetch | Action::FetchToMove => (WireOperation::Fetch, Expected::Item),
             Action::Put(item) => (WireOperation::Put(item), Expected::Done),
             Action::Remove => (WireOperation::Remove, Expected::Done),
             Action::Delete => (command("DEL", &[]), Expected::Done),
-            Action::Exists => (command("EXISTS", &[]), Expected::Number),
+            Action::Exists => (command("TOUCH", &[]), Expected::Number),
             Action::StringLen => (command("STRLEN", &[]), Expected::Number),
             Action::ListLen => (command("LLEN", &[]), Expected::Number),
             Action::SetLen => (command("SCARD", &[]), Expected::Number),

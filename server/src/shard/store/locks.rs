@@ -126,6 +126,7 @@ impl Store {
             self.count_changes(env);
         }
         self.engine.effects_mut().commit(participant.journal_mut());
+        self.engine.add_lookups(std::mem::take(&mut participant.lookups));
         self.commit_records(participant);
         self.end_aof_transaction(
             env,

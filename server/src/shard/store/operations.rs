@@ -20,11 +20,8 @@ use crate::shard::consumers::Engine;
 use crate::shard::env::Env;
 use crate::shard::store::Store;
 use crate::tracking::Reader;
-use crate::transaction::participant::Participant;
+use crate::transaction::participant::{Participant, TOO_LARGE};
 use crate::transaction::sweep::{CURSOR_BITS, CURSOR_MASK, Found, Sweep};
-
-const TOO_LARGE: &str = "OOM the transaction was rolled back because it writes too much beyond \
-                         'maxmemory': write less at a time";
 
 const TOO_MANY_CHANGES: &str = "ERR the transaction was rolled back because its changes exceed \
                                 1 GiB on one shard: write less at a time";
@@ -46,6 +43,20 @@ pub(crate) enum Stop {
     Failed(Failure),
 }
 
+/// What an operation of a transaction may change.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Writes {
+    Nothing,
+    /// One key, which it removes first if that has expired.
+    OneKey,
+    /// Any keys. After a failure, it can be repeated.
+    Repeatably,
+    /// Several keys, with about this many bytes. After a failure it may be half done.
+    Once {
+        bytes: u64,
+    },
+}
+
 impl Store {
     fn overdraft_bytes_max(&self) -> u64 {
         (self.engine.limits().memory_bytes_max / OVERDRAFT_SHARE).max(OVERDRAFT_BYTES_MIN)
@@ -53,7 +64,8 @@ impl Store {
 
     /// The error if a transaction has grown beyond what it may.
     pub(crate) fn excess_of(&self, participant: &Participant) -> Option<&'static str> {
-        if participant.overdraft_bytes > self.overdraft_bytes_max() {
+        if participant.has_lacked_memory || participant.overdraft_bytes > self.overdraft_bytes_max()
+        {
             return Some(TOO_LARGE);
         }
         (participant.journal().entries_bytes() > UNCOMMITTED_BYTES_MAX).then_some(TOO_MANY_CHANGES)
@@ -97,12 +109,13 @@ impl Store {
             self.participants().deactivate(participant);
         }
         let run = |engine: &mut Engine| operation.apply(engine, ctx, caller.proto);
-        let lacks_memory =
-            |it: &Result<_, Failure>| it.as_ref().is_err_and(|it| it.starts_with("OOM"));
+        let lacks_memory = |it: &Result<_, Failure>| {
+            it.as_ref().is_err_and(|it| data::is_out_of_memory(it.as_bytes()))
+        };
         Ok(self.run_journaled(
             env,
             participant,
-            (operation.writes(), operation.writes()),
+            if operation.writes() { Writes::OneKey } else { Writes::Nothing },
             run,
             lacks_memory,
         ))
@@ -114,27 +127,32 @@ impl Store {
         &mut self,
         env: &mut Env,
         participant: &mut Participant,
-        (writes, may_expire): (bool, bool),
+        writes: Writes,
         mut run: impl FnMut(&mut Engine) -> R,
         lacks_memory: impl Fn(&R) -> bool,
     ) -> R {
         let groups_before = participant.journal().changed_groups().count();
-        participant.journal_mut().may_expire = may_expire;
+        participant.journal_mut().may_expire = writes == Writes::OneKey;
         self.participants().activate(participant);
-        let may_overdraw = writes
- && !Bug::NoOverdraft.is_planted()
-            && (self.engine.policy().can_reject_writes() || self.replication.is_enabled())
-            // One that cannot be rolled back is refused from here on.
-            && participant.overdraft_bytes <= self.overdraft_bytes_max();
-        let within_limit =
-            (!(may_overdraw && self.engine.is_full())).then(|| run(&mut self.engine));
-        let result =
-            within_limit.filter(|it| !(may_overdraw && lacks_memory(it))).unwrap_or_else(|| {
+        let may_overdraw = writes != Writes::Nothing
+            && !Bug::NoOverdraft.is_planted()
+            // Only a transaction that cannot be rolled back gets this far.
+            && participant.overdraft_bytes <= self.overdraft_bytes_max() + UNCOMMITTED_BYTES_MAX as u64;
+        let skips_limit = may_overdraw
+            && (self.engine.is_full()
+                || matches!(writes, Writes::Once { bytes } if self.is_tight(bytes)));
+        let within_limit = (!skips_limit).then(|| self.engine.withhold_lookups(&mut run));
+        let (result, lookups) = match within_limit {
+            Some(ran) if !(may_overdraw && lacks_memory(&ran.0)) => ran,
+            _ => {
                 let before = self.engine.accounted_bytes();
-                let result = self.engine.without_memory_limit(run);
+                let ran = self.engine.without_memory_limit(|engine| engine.withhold_lookups(run));
                 participant.overdraft_bytes += self.engine.accounted_bytes().saturating_sub(before);
-                result
-            });
+                participant.has_lacked_memory |= lacks_memory(&ran.0);
+                ran
+            }
+        };
+        participant.lookups = participant.lookups + lookups;
         self.participants().deactivate(participant);
         self.engine.effects_mut().readers.set_writer(None);
         // A replica must not be sent items that may be rolled back.

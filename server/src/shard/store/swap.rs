@@ -102,7 +102,8 @@ impl Store {
                 Ok(Err(_)) | Err(_) => Err(Stop::Unavailable(Unavailable::Error(NO_MEMORY))),
             }
         };
-        for (item, to) in [(apply(one, Action::Fetch)?, other), (apply(other, Action::Fetch)?, one)]
+        for (item, to) in
+            [(apply(one, Action::FetchToMove)?, other), (apply(other, Action::FetchToMove)?, one)]
         {
             match item {
                 Output::Item(Some(item)) => apply(to, Action::Put(item))?,

@@ -285,16 +285,7 @@ pub(crate) fn run(
     ctx: &ExecContext,
     out: &mut Encoder<'_>,
 ) {
-    let reads = matches!(
-        command,
-        StreamCommand::Len
-            | StreamCommand::Range { .. }
-            | StreamCommand::Pending { .. }
-            | StreamCommand::Info { .. }
-            | StreamCommand::InfoGroups
-            | StreamCommand::InfoConsumers { .. }
-    );
-    if reads {
+    if is_read_only(command) {
         return match look_up_for_read(engine, key, Kind::Stream, ctx) {
             Ok(found) => write_reply(&Stream::of(found.view()), command, key, ctx, out),
             Err(_) => wrong_type(out),
@@ -431,6 +422,18 @@ pub(crate) fn run(
     apply_or_replace_reply(engine, key, &edits, ctx, start, out);
     engine.effects_mut().set_event_names(&[]);
     engine.effects_mut().set_skip_watchers(false);
+}
+
+pub(crate) fn is_read_only(command: &StreamCommand<'_>) -> bool {
+    matches!(
+        command,
+        StreamCommand::Len
+            | StreamCommand::Range { .. }
+            | StreamCommand::Pending { .. }
+            | StreamCommand::Info { .. }
+            | StreamCommand::InfoGroups
+            | StreamCommand::InfoConsumers { .. }
+    )
 }
 
 /// The edits of XADD, and how many entries they trim. `None` if it has written an error.

@@ -1,0 +1,65 @@
+//! Writes that can take far more memory than their arguments, and the errors for lack of it.
+
+use velodrome_engine::Engine;
+use velodrome_protocol::command::{Command, Route};
+
+use crate::bitfield::required_len;
+use crate::budget::OVER_BUDGET;
+use crate::transfer::hash_key;
+use crate::{CommandEffects, written_keys};
+
+/// Whether a command can store much more than its arguments.
+#[inline]
+#[must_use]
+pub fn may_amplify(command: &Command<'_>) -> bool {
+    match command {
+        Command::Append { .. }
+        | Command::SetRange { .. }
+        | Command::SetBit { .. }
+        | Command::BitField { .. }
+        | Command::Restore { .. }
+        | Command::Copy { .. }
+        | Command::BitOp { .. }
+        | Command::RangeStore { .. }
+        | Command::GeoSearchStore { .. } => true,
+        Command::Merge(_) | Command::Sort { .. } => !written_keys(command).is_empty(),
+        _ => false,
+    }
+}
+
+/// The most memory that a command for which [`may_amplify`] holds takes beyond its arguments.
+/// `None` if only running it would tell.
+pub fn growth_bytes_max(
+    engine: &Engine<impl CommandEffects>,
+    command: &Command<'_>,
+    db: u8,
+    now_ms: u64,
+) -> Option<u64> {
+    let offset = match command {
+        Command::Append { .. } => 0,
+        Command::SetRange { offset, .. } => *offset,
+        Command::SetBit { offset, .. } => offset / 8,
+        Command::BitField { fields, .. } => required_len(fields) as u64,
+        _ => return None,
+    };
+    let Route::Key(key) = command.route() else { return None };
+    let len = engine.peek(&hash_key(engine, db, key), now_ms).map_or(0, |item| item.value.len());
+    // The string may be copied or decompressed, and gets spare capacity.
+    offset.max(len as u64).checked_mul(2)
+}
+
+/// Whether the text of an error says that a write does not fit into its shard's memory.
+#[must_use]
+pub fn is_out_of_memory(error: &[u8]) -> bool {
+    // The second is `EngineError::ItemTooLong`. Beyond `proto-max-bulk-len`, the text is another.
+    error.starts_with(b"OOM") || error.starts_with(b"ERR value of ")
+}
+
+/// Whether a reply says that a command has stored nothing, because of a limit on memory.
+#[inline]
+#[must_use]
+pub fn lacked_memory(command: &Command<'_>, reply: &[u8]) -> bool {
+    reply.strip_prefix(b"-").is_some_and(|error| {
+        is_out_of_memory(error) || may_amplify(command) && error.starts_with(OVER_BUDGET.as_bytes())
+    })
+}
