@@ -160,8 +160,8 @@ def follow_swaps_the_keys_that_await_repair(node):
         with following(node, redis):
             eventually(lambda: node.client().get("moved"), WAIT_MAX_S, "the snapshot arrives")
             node.client().set("conflict", "text")
-            source.pipeline().rpush("conflict", 1).move("moved", 1).swapdb(0, 1).execute()
-            source.pipeline(transaction=False).move("moved", 1).swapdb(0, 1).execute()
+            source.pipeline(transaction=False).rpush("conflict", 1).move("moved", 1).swapdb(0, 1).execute()
+            source.pipeline().move("moved", 1).swapdb(0, 1).swapdb(1, 0).execute()
         equal(source.info()["sync_full"], 1)
 
 

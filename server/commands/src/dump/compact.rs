@@ -128,7 +128,9 @@ pub(super) fn without_padding(listpack: &[u8]) -> Option<Vec<u8>> {
         let after = rest.get(len + padding(len, rest)..)?;
         let (back_len, after) = after.split_at_checked(shortest_back_len(len))?;
         out.extend_from_slice(&rest[..len]);
-        out.extend_from_slice(back_len);
+        // The highest bit of a byte says that another one precedes it.
+        out.push(back_len[0] & 0x7f);
+        out.extend_from_slice(&back_len[1..]);
         rest = after;
     }
     out.push(0xff);

@@ -249,6 +249,7 @@ fn both_forms_of_a_back_length_are_read() {
         let unpadded = compact::without_padding(&padded).expect("a listpack");
         let differs = [16_383, 2_097_151].contains(&entry_len);
         assert_eq!(padded.len() - unpadded.len(), usize::from(differs), "{entry_len}");
+        assert!(entry_len != 16_383 || unpadded.ends_with(b"q\x7f\xff\0\x01\xff"));
         for form in [padded, unpadded] {
             let found: Option<Vec<_>> =
                 compact::elements(compact::Encoding::Listpack, &form).collect();
