@@ -100,7 +100,7 @@ impl Users {
     fn replace(&mut self, text: &str) -> Result<(), String> {
         self.users.retain(|name, _| &**name == DEFAULT);
         let mut seen = HashSet::new();
-        for (index, line) in text.lines().enumerate() {
+        for (index, line) in text.trim_start_matches('\u{feff}').lines().enumerate() {
             let mut words = line.split_whitespace();
             let added = match (words.next(), words.next()) {
                 (None, _) => continue,
@@ -382,6 +382,13 @@ mod tests {
     fn set(name: &str, rules: &str) -> Edit {
         let rules = rules.split(' ').map(str::to_owned).collect();
         Edit::Set { name: name.to_owned(), rules }
+    }
+
+    #[test]
+    fn a_file_may_have_a_byte_order_mark_and_crlf() {
+        let mut users = Users::default();
+        users.edit(&Edit::Load, "\u{feff}user ann on >secret\r\nuser bob on\r\n").unwrap();
+        assert!(users.authenticate("ann", b"secret").is_some());
     }
 
     #[test]

@@ -12,7 +12,7 @@ use rustls::{ClientConnection, StreamOwned};
 use velodrome_config::{Address, Config, TlsFiles};
 use velodrome_control::status::WAITING;
 use velodrome_protocol::resp::{ReplyParser, Value, encode_command};
-use velodrome_tls::{client_config, own_client_config};
+use velodrome_tls::{client_config, explain, own_client_config};
 
 use crate::{EXIT_USAGE, Failure};
 
@@ -97,7 +97,7 @@ impl NodeOptions {
                 let text = std::fs::read_to_string(path);
                 let text =
                     text.map_err(|error| usage_error(format!("{}: {error}", path.display())))?;
-                Some(text.trim_end_matches(['\r', '\n']).to_owned())
+                Some(text.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']).to_owned())
             }
             None => node_config
                 .as_ref()
@@ -118,6 +118,11 @@ impl NodeOptions {
             }
         }
         Ok(connection)
+    }
+
+    /// The same options for the node at `HOST:PORT`.
+    pub(crate) fn at(&self, address: &str) -> Self {
+        Self { connect: Some(address.to_owned()), ..self.clone() }
     }
 
     /// The node's address with its port.
@@ -320,6 +325,7 @@ impl Connection {
     }
 
     fn io_error(&self, error: io::Error) -> RequestError {
+        let error = io::Error::new(error.kind(), explain(&error));
         RequestError::Io { address: self.address.clone(), error }
     }
 

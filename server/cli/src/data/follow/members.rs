@@ -42,7 +42,8 @@ impl<'a> Members<'a> {
             }
         };
         self.outage = Some((first, started));
-        let nodes = [self.node.clone()];
+        let others = known.nodes.iter().map(|it| self.node.at(&it.client_address));
+        let nodes: Vec<_> = std::iter::once(self.node.clone()).chain(others).collect();
         let is_member = |status: &Status| status.id == known.id && status.leader.is_some();
         while started.elapsed() < FAILOVER_MAX && first.elapsed() < OUTAGE_MAX {
             thread::sleep(RETRY_DELAY);
