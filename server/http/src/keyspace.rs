@@ -11,6 +11,7 @@ use serde_json::Value as JsonValue;
 use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
+use velodrome_monitoring::names::printable;
 use velodrome_monitoring::prometheus::HotKey;
 use velodrome_protocol::resp::Value;
 
@@ -545,7 +546,7 @@ async fn hot_keys(
     QueryParams(Count { count }): QueryParams<Count>,
     QueryParams(encoding): QueryParams<KeyEncoding>,
 ) -> Result<Json<HotKeys>, Problem> {
-    let keys = hot_keys_of(&ranking(&app, b"HOTKEYS", count).await?, encoding);
+    let keys = hot_keys_of(&ranking(&app, b"HOTKEYS", count).await?, |name| encoding.encode(name));
     let first = keys.first().filter(|first| first.share > 0.0);
     let accesses = first.map_or(0, |first| (first.accesses as f64 / first.share).round() as u64);
     Ok(Json(HotKeys { window_ms: HOT_KEYS_WINDOW_MS, accesses, keys }))
@@ -553,13 +554,13 @@ async fn hot_keys(
 
 /// Returns up to `count` (default 10) keys that each receive more than 1 % of all accesses.
 pub(crate) async fn hottest(app: &AppState, count: Option<usize>) -> Result<Vec<HotKey>, Problem> {
-    Ok(hot_keys_of(&ranking(app, b"HOTKEYS", count).await?, KeyEncoding::default()))
+    Ok(hot_keys_of(&ranking(app, b"HOTKEYS", count).await?, printable))
 }
 
-fn hot_keys_of(reply: &Reply, encoding: KeyEncoding) -> Vec<HotKey> {
+fn hot_keys_of(reply: &Reply, encode: impl Fn(&[u8]) -> String) -> Vec<HotKey> {
     let value = reply.value();
     let keys = value.items().iter().map(|row| HotKey {
-        key: encoding.encode_value(row.field("key")),
+        key: encode(row.field("key").and_then(Value::as_bytes).unwrap_or_default()),
         db: integer(row.field("db")),
         accesses: integer(row.field("accesses")),
         share: text(row.field("percent")).parse().unwrap_or(0.0) / 100.0,
