@@ -5,7 +5,9 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use velodrome_config::FsyncPolicy;
+use velodrome_engine::LargeValue;
 use velodrome_ring::replication::Member;
+use velodrome_transactions::Position;
 
 use crate::durability::aof::{Aof, MultiShardTransaction};
 use crate::mail::replication::GroupMessage;
@@ -51,6 +53,20 @@ pub(crate) struct SnapshotCursor {
     pub(crate) owed_bytes: i64,
     /// It waits in the lock queue of its next slot.
     pub(crate) awaits_lock: bool,
+    pub(crate) saving: Option<SavedString>,
+}
+
+/// A large string that the snapshot thread has not written yet. Changing it now would copy it in one
+/// step, so the snapshot locks its slot meanwhile.
+#[derive(Debug)]
+pub(crate) struct SavedString {
+    pub(crate) string: Arc<LargeValue>,
+    /// The references to it without that of the snapshot thread.
+    pub(crate) other_references: usize,
+    pub(crate) slot: u16,
+    /// The position of the lock, once that is held.
+    pub(crate) lock: Option<Position>,
+    pub(crate) until_ms: u64,
 }
 
 impl AofHandle {

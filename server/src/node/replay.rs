@@ -61,10 +61,14 @@ pub(crate) fn read(
             return Err(io::ErrorKind::Interrupted.into());
         }
         loading.bytes.store(bytes, Ordering::Relaxed);
-        let chunk = Arc::new(chunk);
-        for shard in shards {
-            // A shard that has failed reports that itself.
-            let _ = shard.send(ReplayEvent::Chunk(Arc::clone(&chunk)));
+        // Empty chunks push a long one through the queues, so that it is freed before the next is read.
+        let empty_count = if chunk.is_long() { REPLAY_CHUNKS_WAITING_MAX + 1 } else { 0 };
+        let empty = std::iter::repeat_with(FrameChunk::default).take(empty_count);
+        for chunk in std::iter::once(chunk).chain(empty).map(Arc::new) {
+            for shard in shards {
+                // A shard that has failed reports that itself.
+                let _ = shard.send(ReplayEvent::Chunk(Arc::clone(&chunk)));
+            }
         }
         if last_logged.elapsed() >= REPLAY_PROGRESS_INTERVAL {
             last_logged = Instant::now();

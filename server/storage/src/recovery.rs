@@ -15,7 +15,7 @@ use crate::disk::{AOF, Disk, END, NEW, SNAPSHOT, file_name, first_frame_of};
 use crate::limits::{FRAMES_PER_ERA, READ_BYTES};
 
 /// Consecutive frames from one read.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct FrameChunk {
     bytes: Vec<u8>,
     /// The records of each frame.
@@ -23,6 +23,11 @@ pub struct FrameChunk {
 }
 
 impl FrameChunk {
+    /// Whether it is longer than a read, because of a frame with large values.
+    pub fn is_long(&self) -> bool {
+        self.bytes.len() > 2 * READ_BYTES
+    }
+
     /// The changes in order, with `None` for a record that cannot be decoded. Metadata records are
     /// passed to `on_metadata`.
     pub fn effects<'a>(

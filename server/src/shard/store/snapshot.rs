@@ -3,10 +3,10 @@
 
 use std::sync::Arc;
 
-use velodrome_engine::{DatabaseMap, SLOT_COUNT, export_position, export_slot};
+use velodrome_engine::{DatabaseMap, SLOT_COUNT, ValueRef, export_position, export_slot};
 use velodrome_transactions::{LockSet, Mode};
 
-use crate::durability::handover::SnapshotCursor;
+use crate::durability::handover::{SavedString, SnapshotCursor};
 use crate::durability::records::Records;
 use crate::durability::snapshot::ItemChunk;
 use crate::limits::{SNAPSHOT_PAUSE_FACTOR, SNAPSHOT_STEP_BYTES, SNAPSHOT_STEPS_PER_TURN_MAX};
@@ -14,6 +14,11 @@ use crate::session::wire::Wire;
 use crate::shard::env::Env;
 use crate::shard::store::Store;
 use crate::transaction::participant::LockWaiter;
+
+/// A shorter string is not worth a lock: copying it takes a few milliseconds.
+const LOCKED_STRING_BYTES_MIN: usize = 16 << 20;
+/// How long writes wait for a slow disk to take such a string. After that, the first one copies it.
+const STRING_LOCK_MS_MAX: u64 = 2_000;
 
 impl Store {
     /// Writes items if a snapshot is in progress. Returns the delay in milliseconds until the next
@@ -48,7 +53,33 @@ impl Store {
         self.write_snapshot_step(env, wire);
     }
 
+    /// Keeps the slot of a string locked until that is on disk. Returns whether it is still waiting.
+    fn protect_string(&mut self, env: &mut Env) -> bool {
+        let Some(mut saving) = self.snapshot_cursor.saving.take() else { return false };
+        let is_saved = Arc::strong_count(&saving.string) <= saving.other_references;
+        if is_saved || env.ctx.now_ms >= saving.until_ms {
+            saving.lock.into_iter().for_each(|position| self.participants().release(position));
+            return false;
+        }
+        if saving.lock.is_none() && !env.has_undelivered() {
+            let (position, wanted) =
+                (env.mail.order.advance(), LockSet::one(saving.slot, Mode::Shared));
+            env.mail.order.advance();
+            let locks = &mut self.participants().locks;
+            if locks.is_free(&wanted, position) {
+                let granted = locks.acquire(position, wanted, LockWaiter::Snapshot);
+                assert!(granted.is_some(), "the slot is free");
+                saving.lock = Some(position);
+            }
+        }
+        self.snapshot_cursor.saving = Some(saving);
+        true
+    }
+
     fn write_snapshot_step(&mut self, env: &mut Env, wire: &impl Wire) -> Option<u64> {
+        if self.snapshot_cursor.saving.is_some() {
+            return Some(self.protect_string(env).into());
+        }
         let snapshots = env.node_state.snapshots.as_ref()?;
         let snapshot_id = snapshots.current_id();
         let is_done =
@@ -87,10 +118,19 @@ impl Store {
         if from == 0 && *databases != DatabaseMap::default() {
             items.push_database_map(databases);
         }
-        let wall_offset_ms = env.ctx.wall_offset_ms;
+        let (wall_offset_ms, until_ms) =
+            (env.ctx.wall_offset_ms, env.ctx.now_ms + STRING_LOCK_MS_MAX);
         self.snapshot_cursor.next = self
             .engine
             .export_stores(slots, from, SNAPSHOT_STEP_BYTES, &mut |key, item| {
+                if let ValueRef::Large(string) = item.value
+                    && string.len() >= LOCKED_STRING_BYTES_MIN
+                {
+                    let (string, slot) = (Arc::clone(string), key.slot);
+                    let other_references = Arc::strong_count(&string);
+                    self.snapshot_cursor.saving =
+                        Some(SavedString { string, other_references, slot, lock: None, until_ms });
+                }
                 items.push(&item.written(key).shifted(wall_offset_ms));
             })
             .or(uncommitted.map(export_position));
@@ -102,6 +142,6 @@ impl Store {
         snapshots.submit(env.id, ItemChunk { snapshot: snapshot_id, items, end });
         let now_ns = wire.now_ns();
         self.snapshot_cursor.paused_until_ns = now_ns + (now_ns - began_ns) * SNAPSHOT_PAUSE_FACTOR;
-        self.snapshot_cursor.next.map(|_| 0)
+        if self.protect_string(env) { Some(1) } else { self.snapshot_cursor.next.map(|_| 0) }
     }
 }
