@@ -151,7 +151,14 @@ impl Wait {
             let ticket = Ticket::TransactionPart { transaction: id, part: link.get().add_part() };
             let request = Request { ticket, caller, slot: NO_SLOT, args };
             let (client_shard, task) = (id.shard, Task::Run);
-            step.ops.push(Op { request, spec: None, client_shard, is_timed: false, task });
+            step.ops.push(Op {
+                request,
+                spec: None,
+                client_shard,
+                is_timed: false,
+                counts_lookups: false,
+                task,
+            });
             let batch = Spelling::default().spell(link, step, Some(features));
             let run = Message::Run { transaction: attempt, batch, keep_locks: false, offset: 0 };
             link.get().send(shard, run);
