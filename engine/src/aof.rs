@@ -27,7 +27,6 @@
 use core::ops::RangeInclusive;
 
 use crate::change::{Change, Effect};
-pub use crate::change::{LongValue, ValueBuilder, ValueSlices};
 use crate::databases::DatabaseMap;
 use crate::limits::FRAME_BYTES_MAX;
 use crate::ops::ValueRef;

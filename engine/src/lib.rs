@@ -39,8 +39,8 @@ mod stats;
 mod top_keys;
 
 pub use change::{
-    Cause, Change, Effect, Effects, LongWrite, Patch, SavedItem, SavedValues, Version,
-    export_position, export_slot, shifted,
+    Cause, Change, Effect, Effects, LongValue, Patch, SavedItem, SavedValues, ValueBuilder,
+    ValueSlices, Version, export_position, export_slot, shifted,
 };
 pub use compression::{
     Codec, Compressed, Compression, CompressionJob, CompressionResult, Compressor,

@@ -100,7 +100,8 @@ pub(crate) const LOADED_SCRIPTS_MAX: usize = 10_000;
 /// The total size of the cached scripts.
 pub(crate) const SCRIPTS_BYTES_MAX: usize = 64 << 20;
 
-/// Up to this size, one request's changes to a group are replicated atomically.
+/// Up to this size, one request's changes to a group are replicated atomically. Values of
+/// [`SLICED_VALUE_BYTES`] or more do not count.
 pub(crate) const COMPOUND_CHANGE_BYTES_MAX: usize = 64 << 20;
 
 /// Aborted transactions that a shard remembers.
@@ -244,9 +245,12 @@ pub(crate) const REPLACE_AFTER_MS: u64 = 30_000;
 /// The largest message batch accepted from another node.
 pub(crate) const FRAME_BYTES_MAX: usize = 1 << 30;
 
-/// A collection of at least this size is written to disk and sent to other nodes incrementally, or
-/// by a background thread.
-pub(crate) const LARGE_COLLECTION_BYTES: usize = if cfg!(test) { 4 << 10 } else { 256 << 10 };
+/// A value of at least this size is not copied for replicas or the disk. It is referenced, and sent or
+/// written in slices.
+pub(crate) const SLICED_VALUE_BYTES: usize = if cfg!(test) { 4 << 10 } else { 256 << 10 };
+/// The latest such values of prepared records that a link remembers, so as not to send them again
+/// with their commits.
+pub(crate) const PREPARED_VALUES_MAX: usize = 256;
 
 /// A turn with at least this many changes replicates them together with those of the next turn.
 pub(crate) const COALESCE_CHANGES_MIN: u64 = 16;

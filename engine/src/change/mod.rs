@@ -8,7 +8,6 @@
 mod codec;
 mod effect;
 mod loaded;
-mod long;
 mod long_value;
 mod patch;
 mod replay;
@@ -21,7 +20,6 @@ use std::sync::Arc;
 
 pub use effect::{Cause, Change, Effect, Effects, Patch, shifted};
 pub(crate) use loaded::LoadedExpiries;
-pub use long::LongWrite;
 pub use long_value::{LongValue, ValueBuilder, ValueSlices};
 pub use replay::{export_position, export_slot};
 pub use restore::{SavedItem, SavedValues};

@@ -3,7 +3,6 @@
 //! A small collection is stored inline and rewritten as a whole. A large one is stored out of line,
 //! and only the pages that change are touched.
 
-use core::num::NonZeroU64;
 use std::sync::Arc;
 
 use velodrome_collections::{Collection, Edits, Kind, Rows, edit_flat};
@@ -80,32 +79,6 @@ impl<E: Effects> Engine<E> {
             tag: kind.tag(),
         };
         self.set_long(key, write, now_ms).map(|_| ())
-    }
-
-    /// Stores a copy-on-write clone of `collection` at `key`. Pages are shared until one side
-    /// modifies them, so this is O(1).
-    ///
-    /// # Errors
-    /// Those of `set`.
-    pub fn share_collection(
-        &mut self,
-        key: &Key<'_>,
-        collection: &Collection,
-        expires_at_ms: Option<NonZeroU64>,
-        now_ms: u64,
-    ) -> Result<(), EngineError> {
-        let tag = collection.kind().tag();
-        self.check_item(key.bytes.len(), collection.flat_len(), tag)?;
-        let found = self.find_live(key, now_ms);
-        if expires_at_ms.is_some_and(|expires_at_ms| expires_at_ms.get() <= now_ms) {
-            if let Some(at) = found {
-                self.remove_found(key.hash(), at, Cause::Deleted, now_ms);
-            }
-            return Ok(());
-        }
-        let meta = Meta { expires_at_ms, client_flags: 0, tag };
-        let value = Source::shared(collection);
-        self.store(NewItem { key, found, value, meta }, None, now_ms).map(|_| ())
     }
 
     /// Edits the collection whose record is at `found`. A new collection gets the metadata `new`.

@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
-use velodrome_collections::{Builder, Collection, Edits, Kind, Row, Rows};
+use velodrome_collections::{Collection, Edits, Kind, Row, Rows};
 use velodrome_engine::aof;
 use velodrome_engine::{
-    Effects, Engine, EngineError, ExpiryUpdate, Item, LongWrite, ValueRef, Version, Write,
+    Effects, Engine, EngineError, ExpiryUpdate, Item, LongValue, ValueBuilder, ValueRef, Version,
+    Write,
 };
 
 use crate::support::{
@@ -165,11 +166,12 @@ fn a_collection_may_be_longer_than_a_value() {
     }
     let item = engine.peek(&key, START_MS).expect("exists");
     let write = item.written(&key);
-    let later = LongWrite::of(&write, item.value.len()).expect("is large");
-    assert!(LongWrite::of(&write, item.value.len() + 1).is_none());
+    let later = write.long_value(item.value.len()).expect("is large");
+    assert!(write.long_value(item.value.len() + 1).is_none());
     let [mut now, mut records] = [Vec::new(), Vec::new()];
     aof::push_effect(&write, &mut now);
-    aof::push_effect(&later.effect(), &mut records);
+    aof::push_effect_head(&write, &mut records);
+    later.pieces().for_each(|piece| records.extend_from_slice(&piece));
     assert!(now == records && now.len() > 2 * config.limits.value_len_max);
     for effect in aof::effects(&records, |_| {}) {
         replica.apply(&effect.expect("is valid"), START_MS).expect("fits");
@@ -192,35 +194,34 @@ fn a_large_collection_is_cloned_and_transferred_as_a_snapshot() {
     };
     add(&mut engine, 0..50_000);
     let item = engine.peek(&set, START_MS).expect("exists");
-    let write = LongWrite::of(&item.written(&set), 1).expect("is large");
-    let ValueRef::Collection(collection) = item.value else { panic!("is large") };
-    let shared = Collection::clone(collection);
-    engine.share_collection(&twin, &shared, None, START_MS).expect("fits");
-    drop(shared);
+    let value = LongValue::of(item.value, 1).expect("is large");
+    let version = Version::default();
+    let tag = Kind::Set.tag();
+    let item_of = |value| Item { value, version, expires_at_ms: None, client_flags: 0, tag };
+    engine.share(&twin, &item_of(value.as_value()), START_MS).expect("fits");
     add(&mut engine, 50_000..60_000);
     assert_eq!((count(&engine, &set), count(&engine, &twin)), (60_000, 50_000));
     check_bounds(&engine);
 
-    let (mut head, mut rows, mut slices) = (Vec::new(), Vec::new(), write.slices());
-    write.encode_header(&mut head);
-    let mut pages = Builder::new(write.kind(), engine.collection_seed());
+    let (mut rows, mut slices) = (Vec::new(), value.slices());
+    let mut pages = ValueBuilder::new(value.kind(), engine.collection_seed());
     while let Some(in_index) = slices.read(10_000, &mut rows) {
         assert!(rows.len() < 13_000);
         pages.push(in_index, &rows);
         rows.clear();
     }
-    let arrived = LongWrite::decode(&head, pages).expect("is well-formed");
-    assert_eq!((arrived.kind(), arrived.value_len()), (write.kind(), write.value_len()));
-    other.apply(&arrived.effect(), START_MS).expect("fits");
+    let arrived = pages.finish(value.form()).expect("is well-formed");
+    assert_eq!((arrived.kind(), arrived.flat_len()), (value.kind(), value.flat_len()));
+    other.share(&set, &item_of(arrived.as_value()), START_MS).expect("fits");
     let Some(ValueRef::Collection(sent)) = other.peek(&set, START_MS).map(|it| it.value) else {
         panic!("exists")
     };
     assert_eq!(sent.len(), 50_000);
     assert!((0..50_000_u32).all(|name| sent.view().get(&name.to_le_bytes()).is_some()));
-    assert!(LongWrite::decode(&head, Builder::new(Kind::Set, 1)).is_none());
+    assert!(ValueBuilder::new(value.kind(), 1).finish(value.form()).is_none());
 
     // Shared pages are freed with their last owner.
-    drop((write, arrived, slices));
+    drop((value, arrived, slices));
     for key in [&set, &twin] {
         assert!(engine.delete(key, START_MS));
         while engine.maintain(START_MS, 16).more {}

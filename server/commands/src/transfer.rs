@@ -9,7 +9,8 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize, Serializer};
 use velodrome_collections::{Collection, Kind};
 use velodrome_engine::{
-    Condition, Engine, EngineError, ExpiryUpdate, Item, Key, LargeValue, ValueRef, Write, shifted,
+    Condition, Engine, EngineError, ExpiryUpdate, Item, Key, LargeValue, LongValue, ValueRef,
+    Version, Write, shifted,
 };
 use velodrome_protocol::command::Keys;
 use velodrome_protocol::resp::Encoder;
@@ -38,18 +39,25 @@ pub struct ItemTransfer {
 #[derive(Debug, Serialize, Deserialize)]
 enum Value {
     Bytes(#[serde(with = "serde_bytes")] Vec<u8>),
-    /// A large value that still belongs to another item. It is copied when it arrives.
+    /// A large string, which it may share with the other item.
     Shared(#[serde(with = "crate::large")] Arc<LargeValue>),
-    /// A long collection, which shares its pages with that of the other item. Boxed, because its
-    /// size would be that of every operation of a transaction.
+    /// Only between nodes: the value was sent ahead in slices.
+    Sliced {
+        form: u8,
+    },
+    /// A long collection, which may share its pages with that of the other item.
     #[serde(skip)]
-    Collection(Box<Collection>),
+    Collection {
+        collection: Arc<Collection>,
+        /// It has come from another node, so it shares nothing.
+        is_received: bool,
+    },
 }
 
-/// Serializes a value for another node. A paged collection is encoded as one contiguous byte
-/// string.
+/// Serializes a value that is not sent in slices. A paged collection is encoded as one contiguous
+/// byte string.
 fn serialize_flat<S: Serializer>(value: &Value, to: S) -> Result<S::Ok, S::Error> {
-    let Value::Collection(collection) = value else { return value.serialize(to) };
+    let Value::Collection { collection, .. } = value else { return value.serialize(to) };
     let mut flat = Vec::new();
     collection.append_to(&mut flat);
     Value::Bytes(flat).serialize(to)
@@ -70,9 +78,10 @@ impl ItemTransfer {
     pub fn from_item(item: Item<'_>) -> Self {
         let value = match item.value {
             ValueRef::Large(large) => Value::Shared(Arc::clone(large)),
-            ValueRef::Collection(collection) => {
-                Value::Collection(Box::new(Collection::clone(collection)))
-            }
+            ValueRef::Collection(collection) => Value::Collection {
+                collection: Arc::new(Collection::clone(collection)),
+                is_received: false,
+            },
             short => Value::Bytes(short.as_bytes().into_owned()),
         };
         let Item { expires_at_ms, client_flags, tag, .. } = item;
@@ -82,6 +91,35 @@ impl ItemTransfer {
     /// Translates the expiry time for a node whose clock is `by_ms` ahead.
     pub fn shift_expiry(&mut self, by_ms: i64) {
         self.expires_at_ms = shifted(self.expires_at_ms, by_ms);
+    }
+
+    /// Takes out a value of at least `len_min` bytes, to send it to another node in slices.
+    pub fn detach(&mut self, len_min: usize) -> Option<LongValue> {
+        let value = match &self.value {
+            _ if self.value_len() < len_min => return None,
+            Value::Shared(string) => LongValue::String(Arc::clone(string)),
+            Value::Collection { collection, .. } => LongValue::Collection(Arc::clone(collection)),
+            Value::Bytes(bytes) if !self.is_collection() => {
+                LongValue::String(Arc::new(LargeValue::of(bytes).ok()?))
+            }
+            Value::Bytes(_) | Value::Sliced { .. } => return None,
+        };
+        self.value = Value::Sliced { form: value.form() };
+        Some(value)
+    }
+
+    /// Reverses [`ItemTransfer::detach`], if that was called. `None` if `finish`, which gets the
+    /// value's form, has no value of the item's type.
+    pub fn attach(&mut self, finish: impl FnOnce(u8) -> Option<LongValue>) -> Option<()> {
+        if let Value::Sliced { form } = self.value {
+            self.value = match finish(form).filter(|value| value.kind() == self.kind())? {
+                LongValue::String(string) => Value::Shared(string),
+                LongValue::Collection(collection) => {
+                    Value::Collection { collection, is_received: true }
+                }
+            };
+        }
+        Some(())
     }
 
     /// Creates a string item with the default TTL.
@@ -106,7 +144,10 @@ impl ItemTransfer {
     /// Creates an item with the default TTL from a long collection.
     pub(crate) fn paged(collection: Collection, ctx: &ExecContext) -> Self {
         let empty = Self::collection(collection.kind(), Vec::new(), ctx);
-        Self { value: Value::Collection(Box::new(collection)), ..empty }
+        Self {
+            value: Value::Collection { collection: Arc::new(collection), is_received: false },
+            ..empty
+        }
     }
 
     /// Whether it is a collection rather than a string.
@@ -121,7 +162,7 @@ impl ItemTransfer {
 
     /// Its value, if that is a long collection.
     pub(crate) fn long_collection(&self) -> Option<&Collection> {
-        if let Value::Collection(collection) = &self.value { Some(collection) } else { None }
+        if let Value::Collection { collection, .. } = &self.value { Some(collection) } else { None }
     }
 
     /// Its bytes. Empty for a long collection, which is not contiguous.
@@ -134,7 +175,7 @@ impl ItemTransfer {
     #[must_use]
     pub fn value_len(&self) -> usize {
         match &self.value {
-            Value::Collection(collection) => collection.flat_len(),
+            Value::Collection { collection, .. } => collection.flat_len(),
             value => value.bytes().len(),
         }
     }
@@ -145,7 +186,8 @@ impl ItemTransfer {
         match &self.value {
             Value::Bytes(bytes) => bytes.len(),
             Value::Shared(large) if Arc::strong_count(large) == 1 => large.len(),
-            Value::Shared(_) | Value::Collection(_) => 0,
+            Value::Collection { collection, is_received: true } => collection.flat_len(),
+            Value::Shared(_) | Value::Sliced { .. } | Value::Collection { .. } => 0,
         }
     }
 
@@ -157,8 +199,15 @@ impl ItemTransfer {
         now_ms: u64,
     ) -> Result<(), EngineError> {
         let Self { expires_at_ms, client_flags, tag, .. } = *self;
-        if let Value::Collection(collection) = &self.value {
-            return engine.share_collection(key, collection, expires_at_ms, now_ms);
+        let shared = match &self.value {
+            Value::Shared(string) => Some(ValueRef::Large(string)),
+            Value::Collection { collection, .. } => Some(ValueRef::Collection(collection)),
+            Value::Bytes(_) | Value::Sliced { .. } => None,
+        };
+        if let Some(value) = shared {
+            let item =
+                Item { value, version: Version::default(), expires_at_ms, client_flags, tag };
+            return engine.share(key, &item, now_ms);
         }
         let item_expiry = expires_at_ms.map_or(ExpiryUpdate::Never, ExpiryUpdate::At);
         if let Some(kind) = Kind::of(tag) {
@@ -176,7 +225,7 @@ impl Value {
         match self {
             Self::Bytes(bytes) => bytes,
             Self::Shared(large) => large,
-            Self::Collection(_) => b"",
+            Self::Sliced { .. } | Self::Collection { .. } => b"",
         }
     }
 }

@@ -72,8 +72,11 @@ impl Features {
     pub const PATCHES: Features = Features(1 << 21);
     /// Reads that prepare a write count no keyspace hits or misses: `OpKind::RunUncounted`.
     pub const UNCOUNTED_READS: Features = Features(1 << 22);
+    /// Strings are sent in slices too, and so are the values of transactions and of replies: the
+    /// server's `cluster/slices.rs`. Implies `SLICES`.
+    pub const ALL_SLICES: Features = Features(1 << 23);
     /// The features of this release: all of the above.
-    pub const SUPPORTED: Features = Features((1 << 23) - 1);
+    pub const SUPPORTED: Features = Features((1 << 24) - 1);
 
     /// The features of both sets.
     #[must_use]

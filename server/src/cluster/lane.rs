@@ -23,16 +23,17 @@
 use std::collections::VecDeque;
 
 use hashbrown::HashMap;
-use velodrome_collections::Slices;
+use velodrome_engine::LongValue;
 use velodrome_net::ConnId;
 
 use crate::cluster::links::write_frame;
+use crate::cluster::slices::Transfers;
 use crate::mail::batch::{
     BatchEntry, ForwardedRequest, LockRequest, Message, MessageBatch, OpKind, Ticket,
     TransactionBatch,
 };
 use crate::mail::distributed::RemoteStep;
-use crate::mail::replication::{GroupMessage, Slice};
+use crate::mail::replication::GroupMessage;
 use crate::session::wire::Wire;
 
 /// The destination core in the header of a frame that carries a chunk.
@@ -53,8 +54,10 @@ pub(crate) struct BulkLane {
     chunk_bytes: usize,
     /// The frames that have not been sent completely.
     frames: VecDeque<Frame>,
-    /// Unsent bytes in `frames`.
+    /// Unsent bytes in `frames`, with the values of replies.
     bytes: usize,
+    /// The length of the other strings that `frames` reference.
+    strings_len: usize,
     /// Bytes of the first frame that have been sent.
     front_sent_bytes: usize,
     /// The number of frames sent completely.
@@ -65,44 +68,25 @@ pub(crate) struct BulkLane {
     sent_offset: u64,
 }
 
-/// A frame, preceded by the large collections that it writes. Their pages are encoded lazily, so
-/// they cost neither time nor memory while queued.
+/// A frame, preceded by the slices of its large values.
 #[derive(Debug)]
 struct Frame {
-    collections: VecDeque<SlicedCollection>,
+    transfers: Transfers,
+    /// The receiving core.
+    to: u16,
     bytes: Vec<u8>,
 }
 
-/// A collection that is being sent in slices.
-#[derive(Debug)]
-struct SlicedCollection {
-    number: u64,
-    /// The receiving core.
-    to: u16,
-    tag: u8,
-    slices: Slices,
-}
-
 impl Frame {
-    /// Appends the next collection slice to `out` in its own frame. Returns false if no slices are
-    /// left.
+    /// Appends the next slice to `out` in its own frame. Returns false if no slices are left.
     fn write_slice(&mut self, from: u16, chunk_bytes: usize, out: &mut Vec<u8>) -> bool {
-        while let Some(SlicedCollection { number, to, tag, slices }) = self.collections.front_mut()
-        {
-            let mut rows = Vec::new();
-            let Some(in_index) = slices.read(chunk_bytes, &mut rows) else {
-                self.collections.pop_front();
-                continue;
-            };
-            let slice = Slice { number: *number, tag: *tag, in_index, rows: rows.into() };
-            let mut batch = MessageBatch::default();
-            batch.entries.push_back(BatchEntry::Message(Box::new(Message::Slice(slice))));
-            write_frame(out, CHUNK, from, |out| {
-                write_frame(out, *to, from, |out| batch.write(out))
-            });
-            return true;
-        }
-        false
+        let Some(slice) = self.transfers.next_slice(chunk_bytes) else { return false };
+        let mut batch = MessageBatch::default();
+        batch.push_message(Message::Slice(slice));
+        write_frame(out, CHUNK, from, |out| {
+            write_frame(out, self.to, from, |out| batch.write(out))
+        });
+        true
     }
 }
 
@@ -113,6 +97,7 @@ impl BulkLane {
             chunk_bytes,
             frames,
             bytes: 0,
+            strings_len: 0,
             front_sent_bytes: 0,
             frames_sent: 0,
             last_frame,
@@ -129,27 +114,24 @@ impl BulkLane {
         self.bytes
     }
 
-    /// Queues a batch that [`BulkLane::split_off_large`] returned. If the receiver supports slices,
-    /// `numbers` is the counter for transfer numbers.
+    /// The same, with the strings that are only referenced. A queue of them would keep every
+    /// overwritten version in memory.
+    pub(crate) fn backlog_bytes(&self) -> usize {
+        self.bytes + self.strings_len
+    }
+
+    /// Queues a batch that [`BulkLane::split_off_large`] returned, behind its detached values.
     pub(crate) fn push(
         &mut self,
-        mut large: MessageBatch,
-        cores: (u16, u16),
-        numbers: Option<&mut u64>,
+        transfers: Transfers,
+        large: &MessageBatch,
+        (to, from): (u16, u16),
     ) {
-        let mut collections = VecDeque::new();
-        if let Some(number) = numbers {
-            for change in large.changes_mut() {
-                let Some(write) = change.detach_slices(*number) else { continue };
-                let (to, tag, slices) = (cores.0, write.kind().tag(), write.slices());
-                collections.push_back(SlicedCollection { number: *number, to, tag, slices });
-                *number += 1;
-            }
-        }
         let mut bytes = Vec::new();
-        write_frame(&mut bytes, cores.0, cores.1, |out| large.write(out));
-        self.bytes += bytes.len();
-        self.frames.push_back(Frame { collections, bytes });
+        write_frame(&mut bytes, to, from, |out| large.write(out));
+        self.bytes += bytes.len() + transfers.replies_len();
+        self.strings_len += transfers.strings_len();
+        self.frames.push_back(Frame { transfers, to, bytes });
     }
 
     /// Moves the entries that must use the lane out of `batch`, and returns them as a batch that
@@ -299,8 +281,14 @@ impl BulkLane {
 
     /// Sends further chunks unless earlier ones are still in the connection's output buffer, where
     /// they would delay everything behind them. Returns the total length of the frames that were
-    /// completed.
-    pub(crate) fn send(&mut self, conn: ConnId, from: u16, wire: &mut impl Wire) -> usize {
+    /// completed, and passes their values to `release`.
+    pub(crate) fn send(
+        &mut self,
+        conn: ConnId,
+        from: u16,
+        wire: &mut impl Wire,
+        mut release: impl FnMut(LongValue),
+    ) -> usize {
         let sent = wire.sent_total(conn);
         let mut complete_bytes = 0;
         while self.sent_offset < sent + 2 * self.chunk_bytes as u64
@@ -315,6 +303,9 @@ impl BulkLane {
                     (self.front_sent_bytes + chunk.len(), self.bytes - chunk.len());
                 if self.front_sent_bytes == frame.bytes.len() {
                     complete_bytes += frame.bytes.len();
+                    self.bytes -= frame.transfers.replies_len();
+                    self.strings_len -= frame.transfers.strings_len();
+                    std::mem::take(&mut frame.transfers).into_values().for_each(&mut release);
                     self.frames.pop_front();
                     (self.frames_sent, self.front_sent_bytes) = (self.frames_sent + 1, 0);
                 }

@@ -12,13 +12,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use velodrome_engine::aof;
+use velodrome_engine::{Effect, LongValue, aof};
 use velodrome_ring::cluster::{GROUP_COUNT, group_of};
 
+use crate::durability::records::Records;
 use crate::limits::{FORGET_MS, INQUIRY_INTERVAL_MS};
 use crate::mail::distributed::{Commit, CommitId};
-
-use crate::mail::replication::Change;
+use crate::mail::replication::{Change, Piece};
 
 /// The records of all groups that have a replica on this shard.
 #[derive(Debug, Default)]
@@ -73,6 +73,15 @@ impl Ledger {
         self.entries.get(&group).into_iter().flat_map(BTreeMap::values).map(|it| &it.record)
     }
 
+    /// The large value that a group's prepared record has for this write.
+    pub(crate) fn prepared_value(&self, group: u16, write: &Effect<'_>) -> Option<LongValue> {
+        let identity = |it: &Effect<'_>| (it.slot, it.db, it.version);
+        let mut effects = self.of_group(group).flat_map(Record::effects);
+        let prepared =
+            effects.find(|it| identity(it) == identity(write) && it.key() == write.key());
+        prepared?.long_value(0)
+    }
+
     #[cfg(test)]
     pub(crate) fn is_empty(&self) -> bool {
         self.entries.is_empty()
@@ -114,7 +123,7 @@ impl Ledger {
         let entries = self.entries.get(&group).into_iter().flat_map(BTreeMap::values);
         let mut slots = BTreeSet::new();
         for entry in entries.filter(|it| is_primary && !it.is_locked) {
-            slots.extend(entry.record.changes().effects().map(|effect| effect.slot));
+            slots.extend(entry.record.effects().map(|effect| effect.slot));
         }
         let before = self.in_doubt.remove(&group).unwrap_or_default();
         let has_changed = before != slots;
@@ -159,12 +168,12 @@ impl Record {
 
     fn new(header: Header, changes: &[Change]) -> Self {
         let bytes = postcard::to_extend(&header, Vec::new()).expect("a header has only numbers");
-        Self { header, encoded: Change::record(&bytes, changes.iter()) }
+        Self { header, encoded: Change::record(&bytes, changes) }
     }
 
     /// `None` if the change is no valid record.
     pub(crate) fn decode(encoded: Change) -> Option<Self> {
-        let header: Header = postcard::from_bytes(encoded.split_record()?.0).ok()?;
+        let header: Header = postcard::from_bytes(encoded.record_header()?).ok()?;
         (usize::from(header.group) < GROUP_COUNT).then_some(Self { header, encoded })
     }
 
@@ -174,12 +183,16 @@ impl Record {
     }
 
     /// Appends it to the records of the append-only log or of a snapshot.
-    pub(crate) fn write(&self, wall_offset_ms: i64, records: &mut Vec<u8>) {
+    pub(crate) fn write(&self, wall_offset_ms: i64, records: &mut Records) {
         let mut encoded = self.encoded.clone();
         if wall_offset_ms != 0 {
             encoded.shift_expiry(wall_offset_ms);
         }
-        aof::push_metadata(&encoded.as_bytes(), records);
+        aof::push_metadata_head(encoded.encoded_len(), records.bytes_mut());
+        encoded.visit(&mut |piece| match piece {
+            Piece::Bytes(bytes) => records.bytes_mut().extend_from_slice(bytes),
+            Piece::Value(value) => records.push_value(value.clone()),
+        });
     }
 
     pub(crate) fn group(&self) -> u16 {
@@ -196,8 +209,8 @@ impl Record {
     }
 
     /// What a prepared transaction changes in the group.
-    pub(crate) fn changes(&self) -> Change {
-        Change::Bytes(self.encoded.split_record().expect("it was decoded").1.into())
+    pub(crate) fn effects(&self) -> impl Iterator<Item = Effect<'_>> {
+        self.encoded.recorded_effects()
     }
 }
 
@@ -205,7 +218,7 @@ impl Record {
 mod tests {
     use std::num::NonZeroU64;
 
-    use velodrome_engine::{Change as What, Effect, Version};
+    use velodrome_engine::{Change as What, Version};
     use velodrome_ring::replication::Member;
 
     use super::*;
@@ -227,14 +240,15 @@ mod tests {
     fn a_record_keeps_its_changes_in_the_log_and_has_no_effects() {
         let record = Record::prepared(0, commit(), &[Change::of(&expiry(500), &mut Vec::new())]);
         assert_eq!(record.encoded().effects().count(), 0);
-        let (mut log, mut read) = (Vec::new(), Vec::new());
+        let (mut log, mut read) = (Records::default(), Vec::new());
         record.write(20, &mut log);
         record.next(State::Forgotten).write(20, &mut log);
+        let log = log.into_bytes();
         assert_eq!(aof::effects(&log, |metadata| read.push(metadata)).count(), 0);
         assert!(read.iter().all(|metadata| LoggedPosition::read(metadata).is_none()));
         assert!(read[1].starts_with(b"\x02\0\x80\0\x10\0\0\0\0\x02"), "the format changed");
         let read: Vec<_> = read.into_iter().filter_map(Record::read).collect();
-        assert_eq!(read[0].changes().effects().collect::<Vec<_>>(), [expiry(520)]);
+        assert_eq!(read[0].effects().collect::<Vec<_>>(), [expiry(520)]);
         assert_eq!(read[1].state(), State::Forgotten);
     }
 

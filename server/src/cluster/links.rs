@@ -21,6 +21,7 @@ use velodrome_ring::cluster::Cluster;
 use velodrome_ring::replication::Member;
 
 use crate::cluster::lane::BulkLane;
+use crate::cluster::slices::{SliceReceiver, SliceSender};
 use crate::limits::CHUNK_BYTES;
 use crate::mail::batch::{MessageBatch, TransactionId};
 use crate::pubsub::interest::Interest;
@@ -43,7 +44,7 @@ pub(crate) struct Links {
     pub(crate) chunk_bytes: usize,
     /// Bytes queued in all bulk lanes.
     pub(crate) lanes_bytes: usize,
-    /// The number of large collections sent to other nodes.
+    /// The number of values sent to other nodes in slices.
     pub(crate) sliced_count: u64,
     /// The latest transactions that were rolled back because their coordinators seemed to be gone.
     pub(crate) abandoned: VecDeque<(Member, TransactionId)>,
@@ -75,6 +76,8 @@ pub(crate) struct Link {
     pub(crate) chunks: Vec<u8>,
     /// Large outgoing payloads.
     pub(crate) lane: BulkLane,
+    pub(crate) slice_sender: SliceSender,
+    pub(crate) slice_receiver: SliceReceiver,
     pub(crate) received_ms: u64,
     /// When the first bytes arrived.
     pub(crate) first_received_ms: Option<u64>,
@@ -105,7 +108,7 @@ impl Link {
     }
 
     /// Writes a batch to `out`, diverting its large entries to the bulk lane. `sliced_count`
-    /// supplies transfer numbers for large collections.
+    /// supplies transfer numbers for large values.
     pub(crate) fn post(
         &mut self,
         batch: &mut MessageBatch,
@@ -114,10 +117,10 @@ impl Link {
         out: &mut Vec<u8>,
     ) {
         if self.features.contains(Features::CHUNKS)
-            && let Some(large) = self.lane.split_off_large(batch)
+            && let Some(mut large) = self.lane.split_off_large(batch)
         {
-            let sliced_count = self.features.contains(Features::SLICES).then_some(sliced_count);
-            self.lane.push(large, (to, from), sliced_count);
+            let transfers = self.slice_sender.detach(&mut large, (to, self.features), sliced_count);
+            self.lane.push(transfers, &large, (to, from));
         }
         if !batch.is_empty() {
             write_frame(out, to, from, |out| batch.write(out));

@@ -2,7 +2,6 @@
 
 use hashbrown::HashMap;
 use smallvec::SmallVec;
-use velodrome_collections::Builder;
 use velodrome_ring::cluster::GROUP_COUNT;
 use velodrome_ring::replication::{Action, Leases, Member, Outcome, Replica, Standing};
 
@@ -45,8 +44,6 @@ pub(crate) struct Replication {
     pub(crate) lease_grantors: Vec<u16>,
     pub(crate) read_leases: ReadLeases,
     pub(crate) shortages: Shortages,
-    /// Collections whose slices are still arriving, by sender and transfer number.
-    pub(crate) partial_collections: HashMap<(u16, u64), Builder>,
     /// Scratch buffer: empty between uses, kept for its capacity.
     pub(crate) actions: Vec<Action<Change>>,
     /// Groups with messages to send or requests to complete.

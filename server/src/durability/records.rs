@@ -2,11 +2,10 @@
 
 use std::borrow::Cow;
 
-use velodrome_engine::aof::{self, LongValue};
-use velodrome_engine::{DatabaseMap, Effect};
+use velodrome_engine::{DatabaseMap, Effect, LongValue, aof};
 use velodrome_storage::frame::Payload;
 
-use crate::limits::LARGE_COLLECTION_BYTES;
+use crate::limits::SLICED_VALUE_BYTES;
 
 /// The records of a frame. Large values are only referenced, and read by the thread that writes the
 /// frame.
@@ -21,7 +20,7 @@ pub(crate) struct Records {
 impl Records {
     #[inline]
     pub(crate) fn push(&mut self, effect: &Effect<'_>) {
-        match effect.long_value(LARGE_COLLECTION_BYTES) {
+        match effect.long_value(SLICED_VALUE_BYTES) {
             Some(value) => {
                 aof::push_effect_head(effect, &mut self.bytes);
                 self.push_value(value);

@@ -4,20 +4,24 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use velodrome_collections::Builder;
-use velodrome_engine::{Effect, LongWrite};
+use velodrome_collections::Kind;
+use velodrome_engine::{Change as EngineChange, Effect, LongValue, ValueRef};
 use velodrome_ring::replication::{Message, Weight};
 
-use crate::limits::LARGE_COLLECTION_BYTES;
+use crate::limits::SLICED_VALUE_BYTES;
 
 /// Prefix of a compound change. No encoded effect starts with these bytes.
 const COMPOUND: [u8; 4] = (1u32 << 23).to_le_bytes();
-/// Prefix of a collection write whose slices were sent ahead. The transfer number follows it.
+/// Prefix of a write whose value was sent ahead in slices. The transfer number follows, then the
+/// effect with the value's form in place of the value.
 const SLICED: [u8; 4] = (1u32 << 23 | 1).to_le_bytes();
 
 /// Prefix of a commit record (`cluster/ledger.rs`). The length of its header follows, then the
 /// header, then a compound change.
 const RECORD: [u8; 4] = (1u32 << 23 | 2).to_le_bytes();
+
+/// A write can be within a record within a compound change.
+const NESTING_MAX: usize = 2;
 
 /// One entry of a group's replication stream. Clones share the payload, so lagging replicas need no
 /// duplicates.
@@ -26,90 +30,180 @@ pub(crate) enum Change {
     /// One encoded effect, or several that are applied atomically: [`COMPOUND`], then the length
     /// and bytes of each.
     Bytes(Arc<[u8]>),
-    Large(Arc<LongWrite>),
+    Large(Arc<Large>),
+}
+
+/// A change that references its large values. It has the same encoding as if it contained them.
+#[derive(Clone, Debug)]
+pub(crate) enum Large {
+    /// `head` is the encoded effect up to its value.
+    Write { head: Box<[u8]>, value: LongValue },
+    /// A compound change, or the commit record with this header.
+    Parts { header: Option<Box<[u8]>>, parts: Vec<Change> },
+}
+
+/// A part of a change's encoding.
+pub(crate) enum Piece<'a> {
+    Bytes(&'a [u8]),
+    /// Its flat form.
+    Value(&'a LongValue),
 }
 
 impl Change {
-    /// Encodes an effect for the replication stream. A large collection is referenced instead, and
-    /// encoded when it is sent.
+    /// Encodes an effect for the replication stream. A large value is referenced instead.
     pub(crate) fn of(effect: &Effect<'_>, scratch: &mut Vec<u8>) -> Self {
-        if let Some(write) = LongWrite::of(effect, LARGE_COLLECTION_BYTES) {
-            return Self::Large(Arc::new(write));
-        }
         scratch.clear();
+        if let Some(value) = effect.long_value(SLICED_VALUE_BYTES) {
+            effect.with_value(ValueRef::Inline(b"")).encode(scratch);
+            return Self::Large(Arc::new(Large::Write { head: scratch[..].into(), value }));
+        }
         effect.encode(scratch);
         Self::Bytes(scratch[..].into())
     }
 
     /// Combines changes into one that replicas apply atomically. None of them may be compound
     /// itself.
-    pub(crate) fn compound<'a>(changes: impl Iterator<Item = &'a Change>) -> Self {
-        let mut bytes = COMPOUND.to_vec();
-        for change in changes {
-            let change = change.as_bytes();
-            bytes.extend_from_slice(&(change.len() as u32).to_le_bytes());
-            bytes.extend_from_slice(&change);
-        }
-        Self::Bytes(bytes.into())
+    pub(crate) fn compound<'a>(changes: impl Iterator<Item = &'a Change> + Clone) -> Self {
+        Self::join(None, changes)
     }
 
     /// A commit record. Its `changes` are only stored, so it has no effects.
-    pub(crate) fn record<'a>(header: &[u8], changes: impl Iterator<Item = &'a Change>) -> Self {
-        let (len, changes) = ((header.len() as u32).to_le_bytes(), Self::compound(changes));
-        Self::Bytes([&RECORD[..], &len, header, &changes.as_bytes()].concat().into())
+    pub(crate) fn record(header: &[u8], changes: &[Change]) -> Self {
+        Self::join(Some(header), changes.iter())
+    }
+
+    fn join<'a>(header: Option<&[u8]>, parts: impl Iterator<Item = &'a Change> + Clone) -> Self {
+        if parts.clone().any(|part| part.large().is_some()) {
+            let (header, parts) = (header.map(Box::from), parts.cloned().collect());
+            return Self::Large(Arc::new(Large::Parts { header, parts }));
+        }
+        let mut bytes = Vec::new();
+        visit_parts(header, parts, &mut |piece| piece.append_to(&mut bytes));
+        Self::Bytes(bytes.into())
+    }
+
+    #[inline]
+    fn large(&self) -> Option<&Large> {
+        if let Self::Large(large) = self { Some(large) } else { None }
     }
 
     /// The commit records that it is or contains.
     #[inline]
     pub(crate) fn records(&self) -> impl Iterator<Item = Self> {
-        self.parts().filter(|part| part.starts_with(&RECORD)).map(|part| Self::Bytes(part.into()))
+        let encoded = self.encoded_parts().filter(|part| part.starts_with(&RECORD));
+        let large = self.large_parts().iter().filter(|part| part.record_header().is_some());
+        encoded.map(|part| Self::Bytes(part.into())).chain(large.cloned())
     }
 
-    /// The header and the encoded changes of a commit record.
-    pub(crate) fn split_record(&self) -> Option<(&[u8], &[u8])> {
-        let Self::Bytes(bytes) = self else { return None };
-        let (len, rest) = bytes.strip_prefix(&RECORD)?.split_first_chunk::<4>()?;
-        rest.split_at_checked(u32::from_le_bytes(*len) as usize)
+    /// The header of a commit record; `None` for other changes.
+    pub(crate) fn record_header(&self) -> Option<&[u8]> {
+        match self {
+            Self::Bytes(bytes) => Some(split_record(bytes)?.0),
+            Self::Large(large) => match &**large {
+                Large::Parts { header, .. } => header.as_deref(),
+                Large::Write { .. } => None,
+            },
+        }
+    }
+
+    /// The effects that a commit record stores.
+    pub(crate) fn recorded_effects(&self) -> impl Iterator<Item = Effect<'_>> {
+        let (encoded, large) = match (self, self.large()) {
+            (Self::Bytes(bytes), _) => (split_record(bytes).unwrap_or_default().1, &[][..]),
+            (_, Some(Large::Parts { parts, .. })) => (&[][..], &parts[..]),
+            _ => Default::default(),
+        };
+        parts_of(encoded).filter_map(Effect::decode).chain(large.iter().filter_map(Self::effect))
+    }
+
+    /// Passes its encoding to `visit`, in order.
+    pub(crate) fn visit(&self, visit: &mut impl FnMut(Piece<'_>)) {
+        match self {
+            Self::Bytes(bytes) => visit(Piece::Bytes(bytes)),
+            Self::Large(large) => match &**large {
+                Large::Write { head, value } => {
+                    visit(Piece::Bytes(head));
+                    visit(Piece::Value(value));
+                }
+                Large::Parts { header, parts } => {
+                    visit_parts(header.as_deref(), parts.iter(), visit)
+                }
+            },
+        }
+    }
+
+    /// The length of its encoding.
+    #[inline]
+    pub(crate) fn encoded_len(&self) -> usize {
+        match self {
+            Self::Bytes(bytes) => bytes.len(),
+            Self::Large(large) => large.encoded_len(),
+        }
+    }
+
+    /// The bytes that [`Change::compound`] copies of it.
+    pub(crate) fn copied_len(&self) -> usize {
+        if let Self::Bytes(bytes) = self { bytes.len() } else { 0 }
     }
 
     pub(crate) fn as_bytes(&self) -> Cow<'_, [u8]> {
-        match self {
-            Self::Bytes(bytes) => Cow::Borrowed(bytes),
-            Self::Large(write) => {
-                let mut bytes = Vec::new();
-                write.effect().encode(&mut bytes);
-                Cow::Owned(bytes)
-            }
+        if let Self::Bytes(bytes) = self {
+            return Cow::Borrowed(bytes);
         }
+        let mut bytes = Vec::with_capacity(self.encoded_len());
+        self.visit(&mut |piece| piece.append_to(&mut bytes));
+        Cow::Owned(bytes)
     }
 
     /// The decoded effects. Malformed ones are skipped.
     pub(crate) fn effects(&self) -> impl Iterator<Item = Effect<'_>> {
-        let large = if let Self::Large(write) = self { Some(write.effect()) } else { None };
-        large.into_iter().chain(self.parts().filter_map(Effect::decode))
+        let large = self.large_parts().iter().filter_map(Self::effect);
+        self.encoded_parts().filter_map(Effect::decode).chain(large)
     }
 
-    /// The encoded changes that it consists of.
+    /// The effect, if it is a single one.
+    fn effect(&self) -> Option<Effect<'_>> {
+        match (self, self.large()) {
+            (Self::Bytes(bytes), _) => Effect::decode(bytes),
+            (_, Some(Large::Write { head, value })) => {
+                Some(Effect::decode(head)?.with_value(value.as_value()))
+            }
+            _ => None,
+        }
+    }
+
+    /// Whether it is a single write of a large collection.
+    pub(crate) fn is_large_collection(&self) -> bool {
+        matches!(self.large(), Some(Large::Write { value: LongValue::Collection(_), .. }))
+    }
+
+    /// The changes that it consists of, if it is not large.
     #[inline]
-    fn parts(&self) -> impl Iterator<Item = &[u8]> {
-        let bytes = if let Self::Bytes(bytes) = self { &bytes[..] } else { &b""[..] };
-        let compound_body = bytes.strip_prefix(&COMPOUND[..]);
-        let single = compound_body.is_none().then_some(bytes);
-        let mut rest = compound_body.unwrap_or_default();
-        let several = std::iter::from_fn(move || {
-            let (len, more) = rest.split_first_chunk::<4>()?;
-            let (effect, more) = more.split_at_checked(u32::from_le_bytes(*len) as usize)?;
-            rest = more;
-            Some(effect)
-        });
-        single.into_iter().chain(several)
+    fn encoded_parts(&self) -> impl Iterator<Item = &[u8]> {
+        parts_of(if let Self::Bytes(bytes) = self { bytes } else { b"" })
+    }
+
+    /// The changes that it consists of, if it is large.
+    #[inline]
+    fn large_parts(&self) -> &[Change] {
+        match self.large() {
+            None => &[],
+            Some(Large::Parts { header: None, parts }) => parts,
+            Some(_) => std::slice::from_ref(self),
+        }
     }
 
     /// Translates expiry times to the clock of a node that is `offset_ms` ahead.
     pub(crate) fn shift_expiry(&mut self, offset_ms: i64) {
-        // A change that has just been received is always `Bytes`.
-        let Self::Bytes(bytes) = self else { return };
-        let bytes = Arc::make_mut(bytes);
+        let bytes = match self {
+            Self::Bytes(bytes) => Arc::make_mut(bytes),
+            Self::Large(large) => match Arc::make_mut(large) {
+                Large::Write { head, .. } => head,
+                Large::Parts { parts, .. } => {
+                    return parts.iter_mut().for_each(|part| part.shift_expiry(offset_ms));
+                }
+            },
+        };
         let header_len =
             |bytes: &[u8]| Some(u32::from_le_bytes(*bytes.strip_prefix(&RECORD)?.first_chunk()?));
         let skipped_len = header_len(bytes).map_or(0, |len| RECORD.len() + 4 + len as usize);
@@ -133,36 +227,145 @@ impl Change {
         }
     }
 
-    /// Replaces a large collection write by its header and the transfer `number`, and returns the
-    /// write so that it can be sent in slices. Returns `None` for other changes.
-    pub(crate) fn detach_slices(&mut self, number: u64) -> Option<Arc<LongWrite>> {
-        let Self::Large(write) = self else { return None };
-        let mut bytes = [&SLICED[..], &number.to_le_bytes()].concat();
-        write.encode_header(&mut bytes);
-        match std::mem::replace(self, Self::Bytes(bytes.into())) {
-            Self::Large(write) => Some(write),
-            Self::Bytes(_) => None,
-        }
+    /// Replaces each large value by the transfer number that `send` returns for it. `send` also gets
+    /// the write, and whether that is in a commit record.
+    pub(crate) fn detach(&mut self, send: &mut dyn FnMut(&Effect<'_>, &LongValue, bool) -> u64) {
+        *self = match self.large() {
+            None => return,
+            Some(Large::Write { head, value }) => {
+                let number = send(&self.effect().expect("it was validated"), value, false);
+                let bytes = [&SLICED[..], &number.to_le_bytes(), head, &[value.form()]].concat();
+                Self::Bytes(bytes.into())
+            }
+            Some(Large::Parts { header, parts }) => {
+                let mut parts = parts.clone();
+                for part in &mut parts {
+                    part.detach(&mut |write, value, is_recorded| {
+                        send(write, value, is_recorded || header.is_some())
+                    });
+                }
+                Self::join(header.as_deref(), parts.iter())
+            }
+        };
     }
 
-    /// Reassembles a sliced collection write. Returns false if its slices are missing.
-    pub(crate) fn attach_slices(
-        &mut self,
-        mut take_slices: impl FnMut(u64) -> Option<Builder>,
-    ) -> bool {
-        let Self::Bytes(bytes) = self else { return true };
-        let Some(rest) = bytes.strip_prefix(&SLICED) else { return true };
-        let write = rest.split_first_chunk().and_then(|(number, head)| {
-            LongWrite::decode(head, take_slices(u64::from_le_bytes(*number))?)
-        });
-        write.map(|write| *self = Self::Large(Arc::new(write))).is_some()
+    /// Reverses [`Change::detach`], in the same order. `find` gets the transfer number, the write
+    /// without its value, and the value's form. Returns false if a value is missing.
+    #[inline]
+    pub(crate) fn attach(&mut self, find: &mut FindValue<'_>) -> bool {
+        self.attach_within(NESTING_MAX, find)
+    }
+
+    fn attach_within(&mut self, depth: usize, find: &mut FindValue<'_>) -> bool {
+        if let Self::Bytes(bytes) = self {
+            if !is_detached(bytes, depth) {
+                return true;
+            }
+            let Some(large) = Large::parse(bytes, find) else { return false };
+            *self = Self::Large(Arc::new(large));
+        }
+        let Self::Large(large) = self else { return true };
+        let Large::Parts { parts, .. } = Arc::make_mut(large) else { return true };
+        let attached = parts.iter_mut().map(|it| it.attach_within(depth.saturating_sub(1), find));
+        attached.filter(|is_complete| !is_complete).count() == 0
     }
 }
 
-/// Length of the prefix and transfer number of a sliced collection write.
+/// See [`Change::attach`].
+pub(crate) type FindValue<'a> = dyn FnMut(u64, &Effect<'_>, u8) -> Option<LongValue> + 'a;
+
+impl Large {
+    /// Splits a change that lacks values into its parts, or gives a single write its value.
+    fn parse(bytes: &[u8], find: &mut FindValue<'_>) -> Option<Self> {
+        let Some(sliced) = bytes.strip_prefix(&SLICED) else {
+            let record = split_record(bytes);
+            let parts = parts_of(record.map_or(bytes, |(_, body)| body));
+            let parts = parts.map(|part| Change::Bytes(part.into())).collect();
+            return Some(Self::Parts { header: record.map(|(header, _)| header.into()), parts });
+        };
+        let (number, rest) = sliced.split_first_chunk()?;
+        let (form, head) = rest.split_last()?;
+        let write = Effect::decode(head)?;
+        let EngineChange::Written { value: ValueRef::Inline([]), tag, .. } = write.change else {
+            return None;
+        };
+        let value = find(u64::from_le_bytes(*number), &write, *form)?;
+        (value.kind() == Kind::of(tag)).then(|| Self::Write { head: head.into(), value })
+    }
+
+    fn encoded_len(&self) -> usize {
+        match self {
+            Self::Write { head, value } => head.len() + value.flat_len(),
+            Self::Parts { header, parts } => {
+                let header_len = header.as_ref().map_or(0, |it| RECORD.len() + 4 + it.len());
+                let parts_len: usize = parts.iter().map(|it| 4 + it.encoded_len()).sum();
+                header_len + COMPOUND.len() + parts_len
+            }
+        }
+    }
+}
+
+impl Piece<'_> {
+    #[inline]
+    fn append_to(&self, out: &mut Vec<u8>) {
+        match self {
+            Self::Bytes(bytes) => out.extend_from_slice(bytes),
+            Self::Value(value) => value.as_value().append_to(out),
+        }
+    }
+}
+
+/// Encodes a compound change, or the commit record with this header.
+fn visit_parts<'a>(
+    header: Option<&[u8]>,
+    parts: impl Iterator<Item = &'a Change>,
+    visit: &mut impl FnMut(Piece<'_>),
+) {
+    if let Some(header) = header {
+        let len = (header.len() as u32).to_le_bytes();
+        [&RECORD[..], &len, header].into_iter().for_each(|bytes| visit(Piece::Bytes(bytes)));
+    }
+    visit(Piece::Bytes(&COMPOUND));
+    for part in parts {
+        visit(Piece::Bytes(&(part.encoded_len() as u32).to_le_bytes()));
+        part.visit(visit);
+    }
+}
+
+/// The header and the compound change of an encoded commit record.
+fn split_record(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+    let (len, rest) = bytes.strip_prefix(&RECORD)?.split_first_chunk::<4>()?;
+    rest.split_at_checked(u32::from_le_bytes(*len) as usize)
+}
+
+/// The parts of an encoded compound change, or any other change itself.
+#[inline]
+fn parts_of(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
+    let compound_body = bytes.strip_prefix(&COMPOUND[..]);
+    let single = compound_body.is_none().then_some(bytes);
+    let mut rest = compound_body.unwrap_or_default();
+    let several = std::iter::from_fn(move || {
+        let (len, more) = rest.split_first_chunk::<4>()?;
+        let (effect, more) = more.split_at_checked(u32::from_le_bytes(*len) as usize)?;
+        rest = more;
+        Some(effect)
+    });
+    single.into_iter().chain(several)
+}
+
+/// Whether an encoded change lacks a value, at most `depth` levels down.
+fn is_detached(bytes: &[u8], depth: usize) -> bool {
+    let body = split_record(bytes).map_or(bytes, |(_, body)| body);
+    bytes.starts_with(&SLICED)
+        || depth > 0
+            && body.starts_with(&COMPOUND)
+            && parts_of(body).any(|part| is_detached(part, depth - 1))
+}
+
+/// Length of the prefix and transfer number of a sliced write.
 const SLICED_HEADER_LEN: usize = SLICED.len() + 8;
 
-/// A node without `Features::SLICES` receives a large write fully encoded.
+/// Values that were not detached are encoded in place.
 impl Serialize for Change {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
         to.serialize_bytes(&self.as_bytes())
@@ -177,20 +380,16 @@ impl<'de> Deserialize<'de> for Change {
 
 impl Weight for Change {
     fn bytes(&self) -> usize {
-        size_of::<Self>()
-            + match self {
-                Self::Bytes(bytes) => bytes.len(),
-                Self::Large(write) => write.value_len(),
-            }
+        size_of::<Self>() + self.encoded_len()
     }
 }
 
-/// Some pages of a large collection. The message that writes the collection follows the last slice.
+/// A part of a large value. The message that has the value follows the last slice.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Slice {
-    /// Transfer number, shared by all slices of the collection.
+    /// Transfer number, shared by all slices of the value.
     pub(crate) number: u64,
-    /// Type tag of the collection.
+    /// Type tag of a collection; 0 for a string.
     pub(crate) tag: u8,
     pub(crate) in_index: bool,
     #[serde(with = "velodrome_data::shared")]
@@ -204,8 +403,8 @@ pub(crate) type GroupMessage = (u16, Message<Change>);
 mod tests {
     use std::num::NonZeroU64;
 
-    use velodrome_collections::{Collection, Kind, Row, flat};
-    use velodrome_engine::{Change as What, ValueRef, Version};
+    use velodrome_collections::{Collection, Row, flat};
+    use velodrome_engine::{Change as What, LargeValue, Version};
 
     use super::*;
 
@@ -236,40 +435,53 @@ mod tests {
     }
 
     #[test]
-    fn large_collection_survives_slicing_and_reassembly() {
-        let rows: Vec<u8> = (0..LARGE_COLLECTION_BYTES as u32).flat_map(u32::to_le_bytes).collect();
+    fn large_values_are_detached_and_attached_at_any_depth() {
+        let rows: Vec<u8> = (0..SLICED_VALUE_BYTES as u32).flat_map(u32::to_le_bytes).collect();
         let flat = flat(Kind::List, rows.chunks(4).map(Row::named));
         let collection = Arc::new(Collection::read(Kind::List, 1, &flat));
-        let effect = Effect {
-            slot: 1,
-            db: 0,
-            version: Version(7),
-            change: What::Written {
-                key: b"l",
-                value: ValueRef::Collection(&collection),
-                expires_at_ms: NonZeroU64::new(500),
-                client_flags: 0,
-                tag: Kind::List.tag(),
-            },
+        let string = Arc::new(LargeValue::of(&rows).unwrap());
+        let write = |value, tag| {
+            let expires_at_ms = NonZeroU64::new(500);
+            let change = What::Written { key: b"l", value, expires_at_ms, client_flags: 0, tag };
+            Change::of(&Effect { slot: 1, db: 0, version: Version(7), change }, &mut Vec::new())
         };
-        let mut change = Change::of(&effect, &mut Vec::new());
-        let whole = change.as_bytes().into_owned();
-        let write = change.detach_slices(9).expect("the collection is large");
+        let list = write(ValueRef::Collection(&collection), Kind::List.tag());
+        let parts =
+            [list.clone(), write(ValueRef::Inline(b"v"), 0), write(ValueRef::Large(&string), 0)];
+        let record = Change::record(b"header", &parts);
+        let nested = Change::compound([&record, &list].into_iter());
+        assert_eq!((nested.records().count(), nested.effects().count()), (1, 1));
+
+        let mut sliced = list.clone();
+        sliced.detach(&mut |_, _, _| 9);
         let prefix = b"\x01\0\x80\0\x09\0\0\0\0\0\0\0\x01\0\x20\x04\x07";
-        assert!(change.as_bytes().starts_with(prefix), "the wire format changed");
-        assert_eq!(change.effects().count(), 0);
-        let (mut slices, mut pages) = (write.slices(), Builder::new(Kind::List, 1));
-        let mut part = Vec::new();
-        while let Some(in_index) = slices.read(1_000, &mut part) {
-            pages.push(in_index, &part);
-            part.clear();
+        assert!(sliced.as_bytes().starts_with(prefix), "the wire format changed");
+
+        for (mut change, expected_flags) in [
+            (list, &[false][..]),
+            (Change::compound(parts.iter()), &[false, false]),
+            (record, &[true, true]),
+            (nested, &[true, true, false]),
+        ] {
+            let whole = Change::Bytes(change.as_bytes().into());
+            assert_eq!(change.encoded_len(), whole.encoded_len());
+            let (mut values, mut flags) = (Vec::new(), Vec::new());
+            change.detach(&mut |_, value, is_recorded| {
+                values.push(value.clone());
+                flags.push(is_recorded);
+                values.len() as u64 - 1
+            });
+            assert!(flags == expected_flags && change.encoded_len() < 200);
+            assert!(!change.attach(&mut |_, _, _| None), "its values are missing");
+            assert!(change.attach(&mut |number, _, _| values.get(number as usize).cloned()));
+            assert!(change.as_bytes() == whole.as_bytes());
+            change.shift_expiry(20);
+            assert!(change.effects().eq(whole.effects().map(|it| it.shifted(20))));
+            for (record, whole) in change.records().zip(whole.records()) {
+                assert!(
+                    record.recorded_effects().eq(whole.recorded_effects().map(|it| it.shifted(20)))
+                );
+            }
         }
-        change.shift_expiry(20);
-        assert!(!change.clone().attach_slices(|_| None), "its slices are missing");
-        let mut pages = Some(pages);
-        assert!(change.attach_slices(|number| pages.take_if(|_| number == 9)));
-        let mut expected = Change::Bytes(whole.into());
-        expected.shift_expiry(20);
-        assert_eq!(change.as_bytes(), expected.as_bytes());
     }
 }

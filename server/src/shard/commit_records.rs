@@ -37,7 +37,7 @@ impl Consumers {
 
     fn store_record(&mut self, record: Record) {
         if let Some(records) = &mut self.aof_records {
-            record.write(self.wall_offset_ms, records.bytes_mut());
+            record.write(self.wall_offset_ms, records);
         }
         self.ledger.apply(record);
     }

@@ -489,7 +489,8 @@ impl Shard {
             Message::Replication(messages) => {
                 self.store.receive_replication(&mut self.env, from, messages)
             }
-            Message::Slice(slice) => self.store.take_slice(from, &slice),
+            // Its link has taken it, unless it has come outside the bulk lane.
+            Message::Slice(_) => {}
             Message::NodeLost(addresses) => self.lost(&addresses, wire),
             Message::QuotaRequest(quota) => {
                 self.store.grant_quota(&mut self.env, from, quota);

@@ -10,6 +10,7 @@ use velodrome_ring::replication::{BYTES_PER_MS_MIN, Member};
 
 use crate::cluster::lane::{BulkLane, CHUNK};
 use crate::cluster::links::{HEADER_LEN, Link, write_frame};
+use crate::cluster::slices::{SliceReceiver, SliceSender};
 use crate::limits::{
     FRAME_BYTES_MAX, LARGE_FRAME_BYTES, LINK_HEARTBEAT_MS, LINK_SILENCE_MS_MAX,
     LINK_UNSENT_BYTES_MAX,
@@ -44,6 +45,8 @@ impl Shard {
             received,
             chunks,
             lane,
+            slice_sender: SliceSender::default(),
+            slice_receiver: SliceReceiver::default(),
             received_ms,
             first_received_ms: None,
             sent_ms,
@@ -120,7 +123,7 @@ impl Shard {
             if cores.0 == CHUNK && !is_chunked {
                 self.take_chunk(link, batch)?;
             } else if len > 0 {
-                self.take_frame(link, cores, batch)?;
+                self.take_frame(link, cores, batch, is_chunked)?;
             }
             at += HEADER_LEN + len;
         }
@@ -147,6 +150,7 @@ impl Shard {
         (conn, peer): (ConnId, Member),
         (to, from): (u16, u16),
         bytes: &[u8],
+        is_chunked: bool,
     ) -> Option<()> {
         // The node is not a cluster member yet, or not any more.
         let Some(route_peer) = self.env.routes.peers().iter().find(|it| it.member == peer) else {
@@ -157,6 +161,9 @@ impl Shard {
             MessageBatch::read(bytes, from, to).filter(|_| self.env.routes.is_local(to))?;
         batch.queued_ns = self.env.metrics.poll_times.latest.since_ns;
         if let Some(link) = self.env.links.all.iter_mut().find(|link| link.conn == conn) {
+            if is_chunked {
+                link.slice_receiver.receive(&mut batch, self.store.engine.collection_seed())?;
+            }
             if let Some(peer_ms) = batch.take_clock() {
                 link.update_clock_offset(self.env.ctx.now_ms, peer_ms);
             }
@@ -218,8 +225,9 @@ impl Shard {
             }
             let mut largest_write_bytes = written;
             if !link.lane.is_empty() {
-                largest_write_bytes =
-                    largest_write_bytes.max(link.lane.send(link.conn, self.env.id, wire));
+                let release = |value| self.store.engine.release(value);
+                let completed_bytes = link.lane.send(link.conn, self.env.id, wire, release);
+                largest_write_bytes = largest_write_bytes.max(completed_bytes);
                 self.store.replication.mark_sending(now_ms, link.peer, link.lane.groups());
             }
             if largest_write_bytes >= LARGE_FRAME_BYTES {
@@ -229,7 +237,7 @@ impl Shard {
                 link.busy_until_ms = link.busy_until_ms.max(now_ms + transfer_ms);
             }
             if written > 0 || link.is_full || !link.lane.is_empty() {
-                let unsent_bytes = wire.unsent_bytes(link.conn) + link.lane.len_bytes();
+                let unsent_bytes = wire.unsent_bytes(link.conn) + link.lane.backlog_bytes();
                 link.is_full = unsent_bytes > unsent_bytes_max;
             }
         }
@@ -296,7 +304,6 @@ impl Shard {
         }
         self.env.mail.undelivered.retain(|it| !addresses.contains(&it.from));
         self.env.mail.remote.retain(|it| !addresses.contains(&it.from));
-        self.store.replication.partial_collections.retain(|(from, _), _| !addresses.contains(from));
         self.worker.fail_forwarded(&mut self.env, addresses);
         self.worker.lose_replies(&mut self.env, addresses, wire);
         self.lose_coordinated(addresses);

@@ -211,7 +211,15 @@ async fn store_result<'a>(
         0 => Action::Delete,
         1..=SHORT_ROWS_MAX => {
             let flat = velodrome_collections::flat(kind, rows);
-            Action::Put(ItemTransfer::collection(kind, flat, &keyspace.context()))
+            let ctx = &keyspace.context();
+            Action::Put(match flat.len() {
+                ..=velodrome_collections::FLAT_LEN_MAX => ItemTransfer::collection(kind, flat, ctx),
+                // Only pages can be sent to another node in slices.
+                _ => {
+                    let paged = Collection::read(kind, keyspace.collection_seed(), &flat);
+                    ItemTransfer::paged(paged, ctx)
+                }
+            })
         }
         _ => {
             let built = Collection::build(kind, keyspace.collection_seed(), count, rows).await;

@@ -125,11 +125,11 @@ impl Store {
     }
 
     /// Appends all replication positions and commit records to a snapshot whose last items have been written.
-    pub(super) fn save_positions(&self, env: &Env, records: &mut Vec<u8>) {
+    pub(super) fn save_positions(&self, env: &Env, records: &mut Records) {
         // Without an append-only log to replay after it, a snapshot is not point-in-time.
         let is_mixed = self.aof.is_none();
         for group in self.replication.groups() {
-            self.push_position(env, group, is_mixed, records);
+            self.push_position(env, group, is_mixed, records.bytes_mut());
             self.ledger().of_group(group).for_each(|it| it.write(env.ctx.wall_offset_ms, records));
         }
     }

@@ -70,10 +70,10 @@ impl Store {
     /// Applies or discards what a group has prepared for a participant that is gone.
     pub(crate) fn settle_record(&mut self, env: &mut Env, group: u16, id: CommitId, commits: bool) {
         let prepared = self.ledger().get(group, id).filter(|it| it.state() == State::Prepared);
-        let Some(changes) = prepared.map(Record::changes) else { return };
+        let Some(record) = prepared.cloned() else { return };
         self.follow(env);
         if commits && !Bug::LostRedo.is_planted() {
-            self.redo(env, group, &changes);
+            self.redo(env, group, &record);
         }
         self.engine.effects_mut().advance_record(
             group,
@@ -84,9 +84,9 @@ impl Store {
         self.update_doubt(env, group);
     }
 
-    fn redo(&mut self, env: &Env, group: u16, changes: &Change) {
+    fn redo(&mut self, env: &Env, group: u16, record: &Record) {
         let events_len = self.engine.effects().events.pending.len();
-        for effect in changes.effects() {
+        for effect in record.effects() {
             if let Err(error) = self.engine.without_limits(|it| it.apply(&effect, env.ctx.now_ms)) {
                 tracing::error!(%error, "cannot commit a transaction: the system has no memory");
             }

@@ -12,9 +12,8 @@
 use std::ops::Range;
 
 use smallvec::SmallVec;
-use velodrome_collections::{Builder, Kind};
 use velodrome_control::ControlRequest;
-use velodrome_engine::{EngineError, Key};
+use velodrome_engine::{Effect, EngineError, Key};
 use velodrome_ring::cluster::{Cluster, GROUP_COUNT, SLOTS_PER_GROUP, core_in_order, group_of};
 use velodrome_ring::replication::{
     Action, BEAT_MS, Level, Member, Message as ReplicationMessage, Outcome, QUIET_BEAT_MS, Refusal,
@@ -23,9 +22,11 @@ use velodrome_ring::replication::{
 
 use crate::cluster::replication::Replication;
 use crate::durability::aof::Backpressure;
-use crate::limits::{COMMANDS_PER_BATCH_MAX, COMPOUND_CHANGE_BYTES_MAX, RANGE_BYTES_MAX};
+use crate::limits::{
+    COMMANDS_PER_BATCH_MAX, COMPOUND_CHANGE_BYTES_MAX, RANGE_BYTES_MAX, UNCOMMITTED_BYTES_MAX,
+};
 use crate::mail::batch::{BatchEntry, Message};
-use crate::mail::replication::{Change, GroupMessage, Slice};
+use crate::mail::replication::{Change, GroupMessage};
 use crate::shard::consumers::{Engine, RecordedChange};
 use crate::shard::env::Env;
 use crate::shard::store::Store;
@@ -300,7 +301,7 @@ impl Store {
         while !messages.as_slice().is_empty() {
             let count = self.prefetch_changes(messages.as_slice());
             for (group, message) in messages.by_ref().take(count) {
-                self.receive_message(env, (address, from), group, message);
+                self.receive_message(env, from, group, message);
             }
         }
         if has_replicated {
@@ -328,17 +329,24 @@ impl Store {
     fn receive_message(
         &mut self,
         env: &mut Env,
-        (address, from): (u16, Member),
+        from: Member,
         group: u16,
         mut message: ReplicationMessage<Change>,
     ) {
-        let partial_collections = &mut self.replication.partial_collections;
-        let mut slices = |id| partial_collections.remove(&(address, id));
-        let mut is_complete = true;
-        message.changes_mut().for_each(|change| is_complete &= change.attach_slices(&mut slices));
-        // Drop the message if its slices are missing or the disk is behind. It will be
-        // retransmitted.
-        if !is_complete || self.aof_backpressure != Backpressure::Admit && message.has_changes() {
+        let (mut is_complete, mut is_prepared) = (true, false);
+        let mut prepared_value = |_, write: &Effect<'_>, _| {
+            is_prepared = true;
+            self.ledger().prepared_value(group, write)
+        };
+        message.changes_mut().for_each(|change| is_complete &= change.attach(&mut prepared_value));
+        // Drop the message if a value is missing or the disk is behind. It will be retransmitted. A
+        // large prepared record is itself a cause of delay, and its commit takes no more memory.
+        let is_behind = match self.aof_backpressure {
+            Backpressure::Admit => false,
+            Backpressure::Delay => !is_prepared,
+            Backpressure::Reject => true,
+        };
+        if !is_complete || is_behind && message.has_changes() {
             return;
         }
         let mut has_to_send = false;
@@ -356,15 +364,6 @@ impl Store {
         if has_group {
             self.settle_reads_of(env, group, &[]);
         }
-    }
-
-    /// Buffers pages of a collection that a later message from another node will write.
-    pub(crate) fn take_slice(&mut self, from: u16, slice: &Slice) {
-        let Some(kind) = Kind::of(slice.tag) else { return };
-        let seed = self.engine.collection_seed();
-        let entry = self.replication.partial_collections.entry((from, slice.number));
-        let builder = entry.or_insert_with(|| Builder::new(kind, seed));
-        builder.push(slice.in_index, &slice.rows);
     }
 
     /// Handles a new link to another node.
@@ -428,7 +427,10 @@ impl Store {
             let is_requested = changes.iter().any(|(.., is_requested)| *is_requested);
             let all = || changes.iter().map(|(_, change, _)| change);
             let bytes: usize = all().map(Weight::bytes).sum();
-            if changes.len() > 1 && bytes <= COMPOUND_CHANGE_BYTES_MAX {
+            let fits = bytes <= COMPOUND_CHANGE_BYTES_MAX
+                || bytes <= UNCOMMITTED_BYTES_MAX
+                    && all().map(Change::copied_len).sum::<usize>() <= COMPOUND_CHANGE_BYTES_MAX;
+            if changes.len() > 1 && fits {
                 self.replicate_change(env, group, Change::compound(all()), is_requested);
             } else {
                 all().for_each(|it| self.replicate_change(env, group, it.clone(), is_requested));

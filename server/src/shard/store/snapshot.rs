@@ -135,7 +135,7 @@ impl Store {
             })
             .or(uncommitted.map(export_position));
         if self.snapshot_cursor.next.is_none() {
-            self.save_positions(env, items.bytes_mut());
+            self.save_positions(env, &mut items);
         }
         self.snapshot_cursor.owed_bytes -= items.len() as i64;
         let end = self.snapshot_cursor.next.is_none().then(|| self.logged_buffers());

@@ -9,6 +9,7 @@ mod acknowledgements;
 mod forwarding;
 mod full_replicas;
 mod keyspace;
+mod large_values;
 mod patches;
 mod plain_clients;
 mod size;

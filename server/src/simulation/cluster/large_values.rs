@@ -1,0 +1,84 @@
+//! Tests commands that move large values between nodes.
+
+use velodrome_control::features::Features;
+
+use super::{HistoryClient, SimCluster};
+use crate::simulation::seeds::each_seed;
+
+/// Requests that move a value from FROM to TO, and their replies.
+const MOVES: [(&str, &str); 4] = [
+    ("RENAME FROM TO\r\n", "+OK\r\n"),
+    ("RENAMENX FROM TO\r\n", ":1\r\n"),
+    (
+        "MULTI\r\nCOPY FROM TO\r\nDEL FROM\r\nEXEC\r\n",
+        "+OK\r\n+QUEUED\r\n+QUEUED\r\n*2\r\n:1\r\n:1\r\n",
+    ),
+    ("EVAL \"return redis.call('RENAME',KEYS[1],KEYS[2])\" 2 FROM TO\r\n", "+OK\r\n"),
+];
+
+fn sliced_count(sim: &SimCluster<HistoryClient>) -> usize {
+    let turns = sim.nodes.iter().flatten().flat_map(|node| &node.shards.turns);
+    turns.map(|turn| turn.shard.env.links.sliced_count as usize).sum()
+}
+
+/// Moves a string and a sorted set of 100 kB in every way. Returns how many values that has sent in
+/// slices, and how many it had to send to replicas.
+fn move_values(sim: &mut SimCluster<HistoryClient>) -> (usize, usize) {
+    sim.run_until("cluster formation", SimCluster::is_fully_replicated);
+    sim.advance_time(1000);
+    sim.exchange(0, false, "SETRANGE text0 99999 x\r\nEXPIRE text0 9999\r\n", ":100000\r\n:1\r\n");
+    for first in (0..1000).step_by(100) {
+        let members: String = (first..first + 100).map(|it| format!(" {it} {it:0100}")).collect();
+        sim.exchange(0, false, &format!("ZADD sorted0{members}\r\n"), ":100\r\n");
+    }
+    sim.advance_time(500);
+    let before = sliced_count(sim);
+    for (step, (requests, replies)) in MOVES.into_iter().enumerate() {
+        for name in ["text", "sorted"] {
+            let [from, to] = [step, step + 1].map(|number| format!("{name}{number}"));
+            let requests = requests.replace("FROM", &from).replace("TO", &to);
+            sim.exchange(step % sim.nodes.len(), false, &requests, replies);
+        }
+    }
+    sim.advance_time(500);
+    let sliced = sliced_count(sim) - before;
+    sim.exchange(1, false, "ZUNIONSTORE union 2 sorted4 none\r\n", ":1000\r\n");
+    sim.recover_and_check_replicas();
+    sim.power_off_all();
+    sim.run_until("the restart", SimCluster::is_fully_replicated);
+    let (requests, text) = ("GET text4\r\nPERSIST text4\r\n", "\0".repeat(99_999));
+    for at in 0..sim.nodes.len() {
+        sim.exchange(
+            at,
+            false,
+            requests,
+            &format!("$100000\r\n{text}x\r\n:{}\r\n", u8::from(at == 0)),
+        );
+    }
+    sim.exchange(0, false, &format!("ZRANK union {:0100}\r\nDBSIZE\r\n", 777), ":777\r\n:3\r\n");
+    sim.recover_and_check_replicas();
+    (sliced, 2 * MOVES.len() * (sim.cluster.groups[0].configuration.copies.len() - 1))
+}
+
+#[test]
+fn a_moved_value_reaches_each_replica_once_and_in_slices() {
+    each_seed("moved values", 2, |seed| {
+        let mut sim = SimCluster::with_options(seed, true, 30_000);
+        (sim.old_node, sim.delay_ms_max) = (None, 1);
+        let (sliced, replicated) = move_values(&mut sim);
+        // It may also travel to its coordinator, and from there to its new primary.
+        let fetched_and_put = 2 * 2 * MOVES.len();
+        assert!(
+            (replicated..=replicated + fetched_and_put).contains(&sliced),
+            "{sliced} transfers"
+        );
+    });
+}
+
+#[test]
+fn large_values_move_through_a_node_that_takes_only_replicated_collections_in_slices() {
+    let mut sim = SimCluster::with_options(1, true, 30_000);
+    let released = Features::read(&[0xff, 0xff, 0xff, 1]).expect("the first 22 features");
+    (sim.old_node, sim.old_features, sim.delay_ms_max) = (Some(1), released, 1);
+    move_values(&mut sim);
+}
