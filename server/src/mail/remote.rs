@@ -231,6 +231,11 @@ fn remote_client_id(client: u64, from: u16) -> u64 {
     client & ((1 << CLIENT_BITS) - 1) | u64::from(from) << CLIENT_BITS
 }
 
+/// The address of the shard that has a remote client.
+pub(crate) fn address_of_client(client: u64) -> Option<u16> {
+    (!is_local_client(client)).then_some((client >> CLIENT_BITS) as u16)
+}
+
 /// Whether the id belongs to a client of this node.
 pub(crate) fn is_local_client(client: u64) -> bool {
     client >> CLIENT_BITS == 0

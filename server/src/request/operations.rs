@@ -14,11 +14,11 @@ use crate::session::wire::Wire;
 use crate::shard::Shard;
 use crate::shard::consumers::Engine;
 use crate::shard::store::operations::{Stop, Writes};
-use crate::shard::store::replies::Wait;
 use crate::transaction::combine::encoded;
 use crate::transaction::job::keys_of;
 use crate::transaction::participant::{MOVES, Participant, PendingStep};
 use crate::transaction::sweep::{Found, Sweep};
+use crate::transaction::wait::Wait;
 
 pub(super) const WATCHED_MUCH: &str =
     "ERR too many watched keys for client-memory-max; EXEC or UNWATCH";
@@ -326,22 +326,12 @@ impl Shard {
             Command::Publish { topic, channel, .. } => {
                 out.integer(self.worker.count_subscribers(*topic, channel) as i64);
             }
-            Command::Wait { replicas, timeout_ms } => {
-                let wait = Wait { replicas: *replicas, timeout_ms: *timeout_ms, local_fsync: None };
-                self.store.wait(&mut self.env, from, request, wait);
-                return Err(Stop::Deferred);
-            }
             Command::WaitAof { local: true, .. } if self.store.aof.is_none() => {
                 out.error(
                     "ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled.",
                 );
             }
-            Command::WaitAof { local, replicas, timeout_ms } => {
-                let wait = Wait {
-                    replicas: *replicas,
-                    timeout_ms: *timeout_ms,
-                    local_fsync: Some(*local),
-                };
+            _ if let Some(wait) = Wait::of(command) => {
                 self.store.wait(&mut self.env, from, request, wait);
                 return Err(Stop::Deferred);
             }

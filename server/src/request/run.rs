@@ -28,13 +28,13 @@ use crate::session::output::{
     flush_replies, push, replies_directly, reply, reply_now, reply_with_tail,
 };
 use crate::session::wire::Wire;
-use crate::session::write_order::WriteOrder;
 use crate::session::{Postponed, ReplyMode, Session};
 use crate::shard::Shard;
 use crate::shard::loans::Obstacle;
 use crate::shard::parsed::LocatedKey;
 use crate::shard::store::maintenance::value_len_of;
 use crate::transaction::job::{keys_of, locks_of, mode_of, sorts_by_other_slots};
+use crate::transaction::wait::Wait;
 
 impl Shard {
     /// Runs one request. `spec` is its row in the command table, `key` its key if it has one.
@@ -499,6 +499,10 @@ impl Shard {
         }
         if !self.run_admin_inline(session, spec, command, wire) {
             self.transact(session, self.work_of(spec, args), wire);
+            if let Some(id) = session.transaction.filter(|_| Wait::of(command).is_some()) {
+                let groups = session.write_order.written_groups();
+                self.worker.transaction(id).link.get().written_groups = groups;
+            }
         }
     }
 
@@ -793,7 +797,7 @@ fn keeps_write_order(
     key: Option<&LocatedKey<'_>>,
 ) -> bool {
     if session.replies.is_empty() {
-        session.write_order = WriteOrder::default();
+        session.write_order.reset();
     }
     let only_slot = || {
         let mut slots = spec.keys_in(args).map(|(key, _)| slot(key));

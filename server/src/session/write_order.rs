@@ -16,7 +16,9 @@
 use velodrome_protocol::command::{Command, MemcachedCommand, Spec, flags};
 use velodrome_protocol::memcached::{KeyRequest, Mode, Operation};
 use velodrome_protocol::resp::Args;
+use velodrome_ring::group_of;
 
+use crate::mail::groups::GroupSet;
 use crate::planted::Bug;
 
 /// A connection's commands that may be without a reply.
@@ -27,6 +29,8 @@ pub(crate) struct WriteOrder {
     writes: Slots,
     /// Barriers and conditional writes, which nothing may overtake.
     guards: Slots,
+    /// The groups that the connection may ever have written, which `WAIT` asks.
+    written_groups: GroupSet,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -38,6 +42,15 @@ enum Slots {
 }
 
 impl WriteOrder {
+    /// All earlier commands have their replies.
+    pub(crate) fn reset(&mut self) {
+        (self.delays_barriers, self.writes, self.guards) = (false, Slots::None, Slots::None);
+    }
+
+    pub(crate) fn written_groups(&self) -> GroupSet {
+        self.written_groups
+    }
+
     /// Whether a command may run before the earlier ones have their replies; if so, it is recorded.
     /// `slot` is that of its keys, if they share one.
     pub(crate) fn admit(
@@ -61,6 +74,11 @@ impl WriteOrder {
             return false;
         }
         self.delays_barriers |= is_on_keys || is_barrier || is_signal(spec, args);
+        match slot {
+            Some(slot) if writes => self.written_groups.add(group_of(slot)),
+            None if writes || spec.name == "exec" => self.written_groups = GroupSet::ALL,
+            _ => {}
+        }
         if writes {
             self.writes = if overtakes(self.writes) { Slots::Several } else { slots };
         }

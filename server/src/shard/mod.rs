@@ -141,6 +141,7 @@ impl Shard {
         {
             peer.addresses.clone().for_each(|address| self.env.mail.outbox[address].clear());
         }
+        self.forget_departed(&routes);
         let moves = |slot: &u16| self.env.routes.core(*slot) != routes.core(*slot);
         let moving: Vec<u16> = (0..SLOT_COUNT as u16).filter(moves).collect();
         if moving.iter().any(|slot| self.env.routes.core(*slot) == self.env.id) {
@@ -160,6 +161,18 @@ impl Shard {
         self.worker.repeat_prefixes(&mut self.env);
         self.worker.retry_requests(&mut self.env);
         self.worker.retry_waits(&self.env, true);
+    }
+
+    /// Drops what was kept for the return of incarnations that are no longer members.
+    fn forget_departed(&mut self, routes: &Routes) {
+        let Some(cluster) = &routes.cluster else { return };
+        for peer in routes.peers().iter().filter(|it| !cluster.is_member(it.member)) {
+            // A node that has left still gets its replies.
+            if !self.env.has_link(peer.addresses.start) {
+                self.store.engine.effects_mut().watch.forget_shards(&peer.addresses);
+                peer.addresses.clone().for_each(|address| self.env.mail.outbox[address].clear());
+            }
+        }
     }
 
     /// Whether a connection has no request left to run and no reply outstanding.

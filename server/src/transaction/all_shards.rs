@@ -198,8 +198,12 @@ async fn gather_from_primaries(
     caller: Caller,
 ) -> Result<Vec<Vec<u8>>, Failure> {
     let primaries = expected_primaries(attempt.rounds.view());
+    // The node's level alone would let a quorum confirm a check, which changes nothing.
+    let consistency = flushes_all_replicas(attempt, call).then_some(Consistency::All);
+    let checker =
+        Caller { proto: Proto::Resp2, consistency: consistency.or(caller.consistency), ..caller };
     let check = |attempt: &mut Attempt| {
-        let origin = Origin { caller: Caller { proto: Proto::Resp2, ..caller }, ..attempt.origin };
+        let origin = Origin { caller: checker, ..attempt.origin };
         for (shard, epochs) in &primaries {
             attempt.rounds.add_task((*shard, NO_SLOT), origin, Task::CheckPrimary(epochs.clone()));
         }

@@ -52,6 +52,13 @@ pub(crate) struct Resolution {
     pub(crate) commits: Option<bool>,
 }
 
+/// The client of an `EXEC`, and the shards of the keys that it watches.
+#[derive(Debug)]
+pub(super) struct Watcher {
+    pub(super) client: u64,
+    pub(super) shards: Vec<u16>,
+}
+
 /// What a job is known to need before it runs.
 #[derive(Debug, Default)]
 pub(crate) struct Declared {
@@ -169,9 +176,11 @@ impl Job {
     }
 
     /// The client whose watched keys must be unchanged.
-    pub(crate) fn watcher(&self) -> Option<u64> {
-        let is_watching = matches!(&self.work, Work::Exec { watched, .. } if !watched.is_empty());
-        is_watching.then_some(self.caller.client)
+    pub(super) fn watcher(&self) -> Option<Watcher> {
+        let Work::Exec { watched, .. } = &self.work else { return None };
+        let mut shards: Vec<u16> = watched.iter().map(|(shard, _)| *shard).collect();
+        shards.dedup();
+        (!shards.is_empty()).then_some(Watcher { client: self.caller.client, shards })
     }
 }
 

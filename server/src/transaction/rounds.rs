@@ -19,6 +19,7 @@ use crate::mail::groups::GroupSet;
 use crate::mail::step::{Abort, Ending, Op, OpResult, Order, Rollback, Step, Task};
 use crate::transaction::atomic_commit::AtomicCommit;
 use crate::transaction::exchange::{Action, Link, Participant, View};
+use crate::transaction::job::Watcher;
 use crate::transaction::plan::{Isolation, Locking};
 use crate::transaction::spelling::Spelling;
 
@@ -61,7 +62,7 @@ pub(super) struct Rounds {
     stage: Stage,
     /// All locks that it holds or is about to request.
     locks: LockSet,
-    watcher: Option<u64>,
+    watcher: Option<Watcher>,
     rollback: Rollback,
     has_written: bool,
     is_last_round: bool,
@@ -82,7 +83,7 @@ impl Rounds {
         link: Link,
         id: TransactionId,
         (isolation, locks): (Isolation, LockSet),
-        watcher: Option<u64>,
+        watcher: Option<Watcher>,
         rollback: Rollback,
     ) -> Self {
         let view = link.get().view.clone();
@@ -128,6 +129,12 @@ impl Rounds {
             Isolation::Cluster(_) => true,
             Isolation::PerShard => false,
         }
+    }
+
+    /// The client, if it watches keys of this shard. Another shard may have missed the end of an
+    /// earlier watch, and would then fail every `EXEC`.
+    fn watcher_on(&self, shard: u16) -> Option<u64> {
+        self.watcher.as_ref().filter(|it| it.shards.contains(&shard)).map(|it| it.client)
     }
 
     fn is_in_one_group(&self) -> bool {
@@ -407,7 +414,15 @@ impl Rounds {
                 self.link.get().open();
                 let step = first.pop().map(|(_, step)| Step { may_commit, ..step });
                 let step = step.unwrap_or_else(|| Step::new(self.attempt, Order::Offset(0)));
-                (shard, Step { locks, watcher: self.watcher, rollback: self.rollback, ..step })
+                (
+                    shard,
+                    Step {
+                        locks,
+                        watcher: self.watcher_on(shard),
+                        rollback: self.rollback,
+                        ..step
+                    },
+                )
             });
             let steps = steps.collect();
             self.link.push(Action::Begin(steps));
@@ -463,7 +478,7 @@ impl Rounds {
             exchange.clock_ms = exchange.clock_ms.max(Some(exchange.now_ms));
         } else {
             for (shard, locks) in declared {
-                let (watcher, step) = (self.watcher, self.step(shard));
+                let (watcher, step) = (self.watcher_on(shard), self.step(shard));
                 (step.locks, step.watcher) = (locks, watcher);
             }
         }
@@ -474,7 +489,8 @@ impl Rounds {
 
     /// Requests locks on shards of one node. They wait, all at one position.
     fn lock_node(&self, locks: &[(u16, LockSet)]) {
-        let (transaction, watcher, mut exchange) = (self.attempt, self.watcher, self.link.get());
+        let watcher = locks.iter().find_map(|(shard, _)| self.watcher_on(*shard));
+        let (transaction, mut exchange) = (self.attempt, self.link.get());
         for (shard, _) in locks {
             exchange.participants.push(Participant::new(*shard));
             exchange.open();
@@ -578,7 +594,7 @@ impl Rounds {
         if !keep_locks {
             self.stage = Stage::Committed;
         }
-        let (transaction, watcher) = (self.attempt, self.watcher);
+        let (transaction, watcher) = (self.attempt, self.watcher_on(participant.shard));
         let mut exchange = self.link.get();
         exchange.participants.push(participant);
         exchange.open();

@@ -7,10 +7,13 @@
 //! dirty until it is forgotten.
 
 use std::num::NonZeroU64;
+use std::ops::Range;
 use std::sync::Arc;
 
-use hashbrown::HashMap;
+use hashbrown::{HashMap, HashSet};
 use velodrome_engine::DATABASES_MAX;
+
+use crate::mail::remote::address_of_client;
 
 /// The id of a client, unique within the node.
 pub(crate) type Watcher = u64;
@@ -23,6 +26,9 @@ const KEY_BYTES: usize = 256;
 pub(crate) struct WatchTable {
     slots: [HashMap<u16, Watched>; DATABASES_MAX],
     watchers: HashMap<Watcher, Watching>,
+    /// Clients of other nodes whose keys were dropped with their link. They count as dirty, because
+    /// their node may be alive.
+    interrupted: HashSet<Watcher>,
     bytes: usize,
     /// What is written now does not matter to watchers.
     pub(crate) sleeps: bool,
@@ -98,14 +104,18 @@ impl WatchTable {
 
     /// Whether none of the watcher's keys has changed or expired. True if it watches nothing.
     pub(crate) fn clean(&self, watcher: Watcher, now_ms: u64) -> bool {
-        self.watchers.get(&watcher).is_none_or(|watching| {
+        let is_unchanged = |watching: &Watching| {
             let expired = watching.deadline_ms.is_some_and(|at_ms| at_ms.get() <= now_ms);
             !watching.dirty && !expired
-        })
+        };
+        !self.interrupted.contains(&watcher) && self.watchers.get(&watcher).is_none_or(is_unchanged)
     }
 
     /// Removes a client after EXEC, DISCARD, UNWATCH or a disconnect.
     pub(crate) fn forget(&mut self, watcher: Watcher) {
+        if !self.interrupted.is_empty() {
+            self.interrupted.remove(&watcher);
+        }
         let Some(watching) = self.watchers.remove(&watcher) else { return };
         self.bytes -= watching.bytes;
         for (db, slot, key) in watching.keys {
@@ -120,6 +130,21 @@ impl WatchTable {
                 slots.remove(&slot);
             }
         }
+    }
+
+    /// Drops the keys that the clients of these unreachable shards watch, and fails their next `EXEC`.
+    pub(crate) fn interrupt(&mut self, shards: &Range<u16>) {
+        let watchers = self.watchers.keys().copied().filter(|it| is_client_of(*it, shards));
+        for watcher in watchers.collect::<Vec<_>>() {
+            self.forget(watcher);
+            self.interrupted.insert(watcher);
+        }
+    }
+
+    /// Removes the clients of shards that will never return.
+    pub(crate) fn forget_shards(&mut self, shards: &Range<u16>) {
+        self.interrupt(shards);
+        self.interrupted.retain(|it| !is_client_of(*it, shards));
     }
 
     /// The watched keys of a database, with their slots.
@@ -150,6 +175,10 @@ impl WatchTable {
             mark(&mut self.watchers, by.iter().filter(|by| by.found));
         }
     }
+}
+
+fn is_client_of(watcher: Watcher, shards: &Range<u16>) -> bool {
+    address_of_client(watcher).is_some_and(|address| shards.contains(&address))
 }
 
 fn mark<'a>(watchers: &mut HashMap<Watcher, Watching>, dirty: impl Iterator<Item = &'a By>) {

@@ -1,5 +1,6 @@
 //! Runs the operations of transactions against the engine.
 
+use velodrome_config::Consistency;
 use velodrome_data::{self as data, ExecContext, Failure, Operation, Output};
 use velodrome_engine::{Cursor, Effects, Item, SLOT_COUNT, Stats};
 use velodrome_protocol::command::{Command, Keys, Scan, Spec, flags};
@@ -287,8 +288,10 @@ impl Store {
         Encoder::new(replies, request.caller.proto).ok();
         // A flush that finds nothing must still wait for an earlier one that too few replicas have.
         let groups = epochs.iter().map(|(group, _)| *group);
-        let doubtful =
-            |it: &Self, env: &Env| groups.filter(|group| !it.is_settled(env, *group)).collect();
+        let needs_all = request.caller.consistency == Some(Consistency::All);
+        let doubtful = |it: &Self, env: &Env| {
+            groups.filter(|group| needs_all || !it.is_settled(env, *group)).collect()
+        };
         let acks = self.acknowledgements(env, request, doubtful);
         self.reply_after(env, &acks, from, request, start, None);
         Err(Stop::Deferred)

@@ -21,7 +21,7 @@ use crate::mail::groups::GroupSet;
 use crate::shard::consumers::RecordedChange;
 use crate::shard::env::Env;
 use crate::shard::store::Store;
-pub(crate) use crate::transaction::wait::Wait;
+use crate::transaction::wait::Wait;
 
 /// The reply to a write whose changes found no room in the log.
 const MAY_NOT_LAST: &str =
@@ -218,8 +218,9 @@ impl Store {
         self.confirmed(env, number, Outcome::Confirmed);
     }
 
-    /// Ends the waits of these shards' clients, which may have no timeout.
+    /// Ends what these shards' clients wait for without a time limit: `WATCH` and `WAIT`.
     pub(crate) fn cancel_waits(&mut self, env: &mut Env, shards: &Range<u16>) {
+        self.engine.effects_mut().watch.interrupt(shards);
         let ids = self.deferred_replies.waits_of(shards);
         if ids.is_empty() {
             return;

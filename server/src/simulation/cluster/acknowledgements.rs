@@ -119,7 +119,7 @@ fn wait_counts_the_replicas_through_a_handover() {
 
 #[test]
 fn wait_answers_in_time_while_a_replica_hangs() {
-    for level in [Consistency::Quorum] {
+    for level in [Consistency::One, Consistency::Quorum] {
         let mut sim = cluster(level);
         let client = sim.connect_to(0);
         pause(&mut sim, VICTIM);
@@ -195,6 +195,19 @@ fn no_flush_at_all_is_acknowledged_while_a_replica_hangs() {
 }
 
 #[test]
+fn a_lost_link_fails_one_watched_exec() {
+    let mut sim = cluster(Consistency::Quorum);
+    let (key, client, other) = (sim.key_on_node(1), sim.connect_to(0), sim.connect_to(1));
+    assert_eq!(sim.request(client, &format!("WATCH {key}")), "+OK");
+    sim.links.iter_mut().for_each(|link| link.is_cut = true);
+    sim.advance_time(1_000);
+    assert_eq!(sim.request(other, &format!("SET {key} 1")), "+OK");
+    let exec = format!("MULTI\nINCR {key}\nEXEC");
+    let replies = sim.request(client, &format!("{exec}\nWATCH {key}\n{exec}"));
+    assert_eq!(replies, "+OK +QUEUED *-1 +OK +OK +QUEUED *1 :2");
+}
+
+#[test]
 fn nothing_of_a_dead_nodes_clients_stays_on_the_others() {
     let mut sim = cluster(Consistency::Quorum);
     let requests = [
@@ -203,6 +216,7 @@ fn nothing_of_a_dead_nodes_clients_stays_on_the_others() {
         "BLPOP @A @B 0",
         "SUBSCRIBE a",
         "MONITOR",
+        "WATCH @A @B",
         "SET @A 1\nWAIT 2 0",
         "MULTI\nINCR @A\nINCR @B\nEXEC",
     ];
