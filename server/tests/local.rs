@@ -93,8 +93,10 @@ fn last_of_three_nodes_reports_failure_serves_reads_and_recovers() {
 
     ports[1..].iter().for_each(|port| kill(*port));
     eventually("the others count as down", || info_number(&mut client, "cluster_nodes_down") == 2);
+    let mut cluster_client =
+        velodrome_launcher::connect(&format!("redis://127.0.0.1:{}/", ports[0] + 10_000));
     assert!(
-        velodrome_launcher::send_command(&mut client, "CLUSTER INFO")
+        velodrome_launcher::send_command(&mut cluster_client, "CLUSTER INFO")
             .contains("cluster_state:fail")
     );
     let mut read_all = |first: &str| {

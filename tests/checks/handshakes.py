@@ -25,6 +25,7 @@ LIBRARIES = {
         ("COMMAND", "*"),
         ("GET k", "_"),
     ],
+    "JuiceFS": [("HELLO 3", "%"), ("SELECT 1", "+"), ("CLUSTER INFO", "-")],
     "Lettuce": [
         ("HELLO 3 SETNAME mine", "%"),
         ("CLIENT SETINFO lib-name Lettuce", "-", "+"),
@@ -90,7 +91,7 @@ LIBRARIES = {
         ("SLOWLOG GET 1", "*"),
         ("LATENCY LATEST", "*"),
         ("LATENCY HISTOGRAM", ""),
-        ("CLUSTER INFO", "-", "$"),
+        ("CLUSTER INFO", "-"),
         ("MEMORY USAGE k", "$"),
         ("DBSIZE", ":"),
     ],

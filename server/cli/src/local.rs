@@ -186,6 +186,8 @@ impl Node {
         if let Some(password) = password() {
             connection.call(&["AUTH", &password])?;
         }
+        // On the ordinary port, only a cluster client finds the cluster.
+        connection.call(&["READONLY"])?;
         connection.call(&["CLUSTER", "INFO"])
     }
 

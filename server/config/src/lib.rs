@@ -392,9 +392,8 @@ impl Config {
         }
     }
 
-    /// Whether the node reports cluster mode to every client, including those that only probe for
-    /// it. A standalone node does so with `--port-per-core`, because only cluster clients can
-    /// discover the per-shard ports.
+    /// Whether the node has ports for Redis Cluster clients: as a member of a cluster, or with
+    /// `--port-per-core`.
     pub fn advertises_cluster_mode(&self) -> bool {
         self.cluster_mode != ClusterMode::Off && (self.is_clustered() || self.port_per_core)
     }

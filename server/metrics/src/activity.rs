@@ -28,6 +28,10 @@ pub struct Activity {
     pub commands: HeavyHitters,
     /// The first keys of these commands.
     pub keys: HeavyHitters,
+    /// It has sent INFO without arguments.
+    pub has_read_info: bool,
+    /// It has sent any INFO, CONFIG GET or CLIENT ID.
+    pub has_inspected: bool,
     /// When the current second began, and the total by then.
     since: (u64, Traffic),
 }

@@ -5,17 +5,7 @@
 //! they see each core as a node. The slot map never has gaps, because Jedis rejects those, and any
 //! node can serve any key.
 //!
-//! A standalone node acts as a cluster for clients configured to use one, but not for clients that
-//! auto-detect one, which would then disable databases and cross-slot commands. The two are
-//! distinguished by library:
-//!
-//! | library | sends | gets |
-//! |---|---|---|
-//! | redis-py, go-redis, ioredis, node-redis, Lettuce, Jedis, Redisson, redis-rs, GLIDE, Predis, phpredis | only if configured: SLOTS or NODES, before any INFO of the server | the slots |
-//! | rueidis, valkey-go | always: SLOTS or SHARDS, right after it has named itself | an error |
-//! | StackExchange.Redis | always: NODES, after `INFO server` | an error |
-//! | Redis Insight | always: INFO, after it has named its connection | an error |
-//! | redis_exporter | only if INFO says `cluster_enabled:1` | |
+//! A standalone node acts as a cluster of one. `discovery` decides which clients see a cluster.
 
 use std::ops::RangeInclusive;
 use std::sync::{Arc, PoisonError};
@@ -25,11 +15,12 @@ use velodrome_control::Operation;
 use velodrome_control::status::{self, RaftStatus};
 use velodrome_process::signals;
 use velodrome_protocol::command::ClusterCommand;
-use velodrome_protocol::resp::{Args, Encoded, Encoder};
+use velodrome_protocol::resp::{Encoded, Encoder};
 use velodrome_ring::cluster::{Cluster, Group, NodeInfo, SLOTS_PER_GROUP};
 use velodrome_ring::{NodeId, SLOT_COUNT};
 
 use crate::admin::cluster_stats::of_cluster;
+use crate::admin::discovery::{ClusterInfo, cluster_info, gets_topology};
 use crate::admin::{NO_CLUSTER, container_help};
 use crate::session::Session;
 use crate::shard::Shard;
@@ -218,7 +209,7 @@ impl<'a> ClientView<'a> {
         text
     }
 
-    /// The text of CLUSTER INFO.
+    /// The text of CLUSTER INFO, which begins with the state.
     fn info_text(&self) -> String {
         let served =
             self.cluster.groups.iter().filter(|group| group.configuration.primary.is_some());
@@ -305,27 +296,6 @@ pub(crate) fn operation_of(command: &ClusterCommand<'_>) -> Option<Operation> {
     }
 }
 
-/// Infers the client's mode from its INFO sections: one that queries the server type is
-/// auto-detecting, not configured for a cluster.
-pub(crate) fn observe_info(session: &mut Session, sections: Args<'_>) {
-    let probes_mode = |section: &[u8]| {
-        section.eq_ignore_ascii_case(b"server") || section.eq_ignore_ascii_case(b"cluster")
-    };
-    if sections.iter().any(probes_mode) {
-        session.profile.expects_cluster.get_or_insert(false);
-    }
-}
-
-/// Whether a client that requests the topology was configured for Redis Cluster, rather than
-/// probing for it. The module documentation lists what each client library sends.
-fn expects_cluster(session: &mut Session) -> bool {
-    let profile = &mut session.profile;
-    let library = profile.lib_name.split('(').next().unwrap_or_default();
-    let always_probes =
-        ["rueidis", "valkey"].contains(&library) || profile.name.starts_with("redisinsight-");
-    !always_probes && *profile.expects_cluster.get_or_insert(true)
-}
-
 /// Runs a CLUSTER subcommand that needs neither data nor the control thread.
 ///
 /// # Panics
@@ -336,18 +306,10 @@ pub(crate) fn cluster(
     command: &ClusterCommand<'_>,
     out: &mut Encoder<'_>,
 ) {
-    let is_about_nodes = matches!(
-        command,
-        ClusterCommand::Slots
-            | ClusterCommand::Shards
-            | ClusterCommand::Nodes
-            | ClusterCommand::Info
-    );
-    if shard.env.config.cluster_mode == ClusterMode::Off
-        || is_about_nodes
-            && !shard.env.config.advertises_cluster_mode()
-            && !expects_cluster(session)
-    {
+    let config = &shard.env.config;
+    let is_topology =
+        matches!(command, ClusterCommand::Slots | ClusterCommand::Shards | ClusterCommand::Nodes);
+    if config.cluster_mode == ClusterMode::Off || is_topology && !gets_topology(config, session) {
         return out.error(NO_CLUSTER);
     }
     let view = ClientView::of(shard, session);
@@ -355,7 +317,14 @@ pub(crate) fn cluster(
         ClusterCommand::Slots => view.slots(out),
         ClusterCommand::Shards => view.shards(out),
         ClusterCommand::Nodes => out.verbatim(*b"txt", view.nodes().as_bytes()),
-        ClusterCommand::Info => out.verbatim(*b"txt", view.info_text().as_bytes()),
+        ClusterCommand::Info => match cluster_info(config, session) {
+            ClusterInfo::Whole => out.verbatim(*b"txt", view.info_text().as_bytes()),
+            ClusterInfo::WithoutState => {
+                let text: String = view.info_text().split_inclusive('\n').skip(1).collect();
+                out.verbatim(*b"txt", text.as_bytes());
+            }
+            ClusterInfo::Rejected => out.error(NO_CLUSTER),
+        },
         ClusterCommand::MyId | ClusterCommand::MyShardId => out.bulk_str(&id(view.own_endpoint())),
         ClusterCommand::KeySlot { key } => out.integer(velodrome_ring::slot(key).into()),
         ClusterCommand::Replicas { node } => {
@@ -450,29 +419,6 @@ mod tests {
         assert!(conversation.send("CLUSTER SLOTS").contains("$3 ::1 :6379"));
         conversation.session().profile.local = "/run/velodrome.sock:0".into();
         assert!(conversation.send("CLUSTER SLOTS").contains("$9 127.0.0.1 :6379"));
-    }
-
-    #[test]
-    fn standalone_node_hides_cluster_from_auto_detecting_clients() {
-        let rejection = format!("-{NO_CLUSTER}");
-        for (requests, gets_slots) in [
-            (&["CLIENT SETINFO LIB-NAME rueidis", "CLUSTER SLOTS"][..], false),
-            (&["CLIENT SETINFO LIB-NAME valkey(mine)", "CLUSTER SHARDS"], false),
-            (&["CLIENT SETNAME redisinsight-browser-1", "CLUSTER INFO"], false),
-            (&["INFO Server", "CLUSTER NODES"], false),
-            (&["INFO cluster", "CLUSTER SLOTS"], false),
-            (&["INFO", "CLUSTER SLOTS"], true),
-            (&["CLIENT SETINFO LIB-NAME valkey-py", "CLUSTER SLOTS"], true),
-            (&["READONLY", "INFO server", "CLUSTER SLOTS"], true),
-            (&["CLUSTER SLOTS", "INFO server", "CLUSTER INFO"], true),
-            (&["INFO server", "CLUSTER KEYSLOT a"], true),
-        ] {
-            let mut conversation = TestClient::new();
-            let replies: Vec<_> = requests.iter().map(|it| conversation.send(it)).collect();
-            assert_eq!(replies.last() != Some(&rejection), gets_slots, "{requests:?}");
-            conversation.shard.env.config.port_per_core = true;
-            assert_ne!(conversation.send("CLUSTER SLOTS"), rejection, "cores have ports");
-        }
     }
 
     #[test]

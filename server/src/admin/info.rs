@@ -21,7 +21,7 @@ use crate::shard::node_state::AWAITS_CLUSTER;
 /// A section: its name, whether INFO shows it by default, and the function that writes it.
 type Section = (&'static str, bool, fn(&mut String, &InfoContext<'_>));
 
-const SECTIONS: [Section; 16] = [
+const SECTIONS: [Section; 17] = [
     ("server", true, sections::server),
     ("clients", true, sections::clients),
     ("memory", true, sections::memory),
@@ -36,12 +36,13 @@ const SECTIONS: [Section; 16] = [
     ("commandstats", false, sections::commandstats),
     ("latencystats", false, sections::latencystats),
     ("cluster", true, sections::cluster),
+    ("nodes", true, sections::nodes),
     ("keyspace", true, sections::keyspace),
     ("shards", true, sections::shards),
 ];
 
 /// The sections that have none of the shards' metrics. Clients ask for them when they connect.
-const NODE_SECTIONS: [&str; 4] = ["server", "cpu", "modules", "cluster"];
+const NODE_SECTIONS: [&str; 5] = ["server", "cpu", "modules", "cluster", "nodes"];
 
 /// Whether the requested sections need current metrics of all shards.
 pub(crate) fn needs_all_shards(requested: &[Vec<u8>]) -> bool {
@@ -50,11 +51,23 @@ pub(crate) fn needs_all_shards(requested: &[Vec<u8>]) -> bool {
     })
 }
 
-/// INFO: writes the requested sections. `reports` has each shard's subscriptions and errors
-/// (`Shard::info_report`); everything else comes from the published metrics.
+/// INFO for a client that is not known, which finds a cluster if there is one.
 pub(crate) fn info<'a>(
     shard: &mut Shard,
     requested: &[Vec<u8>],
+    reports: impl Iterator<Item = &'a str>,
+    out: &mut Encoder<'_>,
+) {
+    let is_cluster_enabled = shard.env.config.advertises_cluster_mode();
+    info_for_client(shard, requested, is_cluster_enabled, reports, out);
+}
+
+/// INFO: writes the requested sections. `reports` has each shard's subscriptions and errors
+/// (`Shard::info_report`); everything else comes from the published metrics.
+pub(crate) fn info_for_client<'a>(
+    shard: &mut Shard,
+    requested: &[Vec<u8>],
+    is_cluster_enabled: bool,
     reports: impl Iterator<Item = &'a str>,
     out: &mut Encoder<'_>,
 ) {
@@ -85,6 +98,7 @@ pub(crate) fn info<'a>(
         knows_keyspace,
         cluster: &cluster,
         me,
+        is_cluster_enabled,
         config: &shard.env.config,
         ctx: shard.env.ctx,
         process: LazyCell::new(Process::read),

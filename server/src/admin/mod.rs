@@ -7,6 +7,7 @@ mod acl;
 mod client;
 mod cluster;
 mod cluster_stats;
+mod discovery;
 mod functions;
 mod hello;
 mod info;
@@ -36,9 +37,10 @@ use crate::pubsub;
 use crate::session::Session;
 use crate::shard::Shard;
 
-pub(crate) use cluster::{cluster_stats, moved, observe_info, operation_of};
+pub(crate) use cluster::{cluster_stats, moved, operation_of};
+pub(crate) use discovery::{is_cluster_enabled, observe_info};
 pub(crate) use functions::change_of;
-pub(crate) use info::{info, needs_all_shards};
+pub(crate) use info::{info, info_for_client, needs_all_shards};
 pub(crate) use latency::histograms;
 pub(crate) use memcached::stats as memcached_stats;
 pub(crate) use memory::memory;
@@ -68,6 +70,10 @@ pub(crate) fn run_on_connection(
     command: &Command<'_>,
     out: &mut Encoder<'_>,
 ) -> After {
+    if let Command::Config(ConfigCommand::Get { .. }) | Command::Client(ClientCommand::Id) = command
+    {
+        session.profile.activity.has_inspected = true;
+    }
     match command {
         Command::Ping { message } if session.in_subscriber_mode() => {
             out.array(2);

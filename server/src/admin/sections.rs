@@ -31,6 +31,8 @@ pub(crate) struct InfoContext<'a> {
     pub(crate) cluster: &'a Cluster,
     /// This node.
     pub(crate) me: NodeId,
+    /// Whether the client is to find a Redis Cluster.
+    pub(crate) is_cluster_enabled: bool,
     pub(crate) config: &'a Config,
     pub(crate) ctx: ExecContext,
     /// Reading it takes longer than writing most sections.
@@ -406,9 +408,14 @@ pub(crate) fn latencystats(text: &mut String, context: &InfoContext<'_>) {
     }
 }
 
+/// It has no field that Redis lacks, because programs that probe for a cluster parse all of it.
 pub(crate) fn cluster(text: &mut String, context: &InfoContext<'_>) {
     heading(text, "Cluster");
-    field(text, "cluster_enabled", u8::from(context.config.advertises_cluster_mode()));
+    field(text, "cluster_enabled", u8::from(context.is_cluster_enabled));
+}
+
+pub(crate) fn nodes(text: &mut String, context: &InfoContext<'_>) {
+    heading(text, "Nodes");
     let nodes = context.cluster.nodes.values();
     field(text, "cluster_state", if context.cluster.is_served() { "ok" } else { "fail" });
     field(text, "cluster_known_nodes", nodes.len());

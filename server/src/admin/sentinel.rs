@@ -5,7 +5,8 @@ use velodrome_protocol::command::SentinelCommand;
 use velodrome_protocol::resp::Encoder;
 
 use crate::admin::container_help;
-use crate::session::{Profile, Session};
+use crate::admin::discovery::expects_sentinel;
+use crate::session::Session;
 use crate::shard::Shard;
 
 pub(crate) fn sentinel(
@@ -21,7 +22,7 @@ pub(crate) fn sentinel(
             out.bulk_str(&host);
             out.bulk_str(&port);
         }
-        SentinelCommand::Masters if !expects_sentinel(&session.profile) => {
+        SentinelCommand::Masters if !expects_sentinel(session) => {
             out.error("ERR unknown command 'SENTINEL'");
         }
         SentinelCommand::Masters => {
@@ -36,14 +37,6 @@ pub(crate) fn sentinel(
         }
         SentinelCommand::Help => container_help(b"sentinel", out),
     }
-}
-
-/// Whether a client sends SENTINEL MASTERS because it is configured for Sentinel.
-/// StackExchange.Redis and RedisInsight probe every server with it, and would treat one that
-/// replies as a Sentinel without data. Both identify themselves first.
-fn expects_sentinel(Profile { name, lib_name, .. }: &Profile) -> bool {
-    let is_anonymous = name.is_empty() && lib_name.is_empty();
-    is_anonymous || ["redis-py", "redis-rs"].iter().any(|known| lib_name.starts_with(known))
 }
 
 /// This node's address: the announced one, or else the one that this client connected to.
@@ -111,8 +104,6 @@ mod tests {
             masters.starts_with("*1 *40 $4 name $8 mymaster $2 ip $9 127.0.0.1 $4 port"),
             "{masters}"
         );
-        conversation.session().profile.lib_name = "SE.Redis".into();
-        conversation.check(&[("SENTINEL MASTERS", "-ERR unknown command 'SENTINEL'")]);
         conversation.shard.env.config.announce =
             velodrome_config::Address::parse("cache.example:7000");
         let there = "*2 $13 cache.example $4 7000";

@@ -53,7 +53,10 @@ impl Shard {
             reports.push(self.with_session_listed(session, Self::info_report));
         }
         let reports = reports.iter().map(String::as_str);
-        Some(encoded(session.proto, |out| admin::info(self, &sections, reports, out)))
+        let is_cluster = admin::is_cluster_enabled(&self.env.config, session);
+        Some(encoded(session.proto, |out| {
+            admin::info_for_client(self, &sections, is_cluster, reports, out)
+        }))
     }
 
     /// The report of a shard that is idle and has no work coming.
