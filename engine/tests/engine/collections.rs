@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
-use velodrome_collections::{Collection, Edits, Kind, Row, Rows};
+use velodrome_collections::{Edits, Kind, Row, Rows};
 use velodrome_engine::aof;
 use velodrome_engine::{
     Effects, Engine, EngineError, ExpiryUpdate, Item, LongValue, ValueBuilder, ValueRef, Version,
