@@ -26,7 +26,7 @@ use crate::session::output::{flush_replies, reply_with};
 use crate::session::wire::Wire;
 use crate::session::{ReplyMode, Session};
 use crate::shard::Shard;
-use crate::shard::worker::forwarding::forwarding_conn;
+use crate::shard::worker::forwarding::is_forwarded;
 use crate::shard::worker::lost_replies::{close_instead, is_lost};
 use crate::transaction::arguments::Arguments;
 use crate::transaction::combine::Combine;
@@ -748,6 +748,7 @@ impl Shard {
             }
             Recipient::Shard { from, request } => {
                 self.env.budget.add_output(reply.bytes.len());
+                self.worker.end_transaction_of(&mut self.env, from, &request, &reply.bytes);
                 self.return_reply(from, &request, reply, only_reads);
             }
             Recipient::Nobody => {}
@@ -761,7 +762,7 @@ impl Shard {
         if is_long
             && is_local
             && let Ticket::Reply { conn, reply_index } = request.ticket
-            && conn != forwarding_conn()
+            && !is_forwarded(conn)
         {
             return self.env.send(to, Message::LongReply { conn, reply_index, reply });
         }

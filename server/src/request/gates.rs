@@ -182,7 +182,7 @@ impl Shard {
             && (session.replies.is_empty()
                 || Bug::Overtaking.is_planted()
                 || self.env.mail.order.is_ordered(session.last_send)
-                    && self.worker.forwarding.is_empty())
+                    && !self.worker.forwarding.has_queue(self.env.id, session.conn))
     }
 
     /// Whether a client is blocked on this slot of this node, with a command that uses further
@@ -318,12 +318,9 @@ impl Shard {
                     || consistency.is_some()
                     || self.store.is_leased(&self.env, group_of(slot))
             };
-            let client = request.caller.client;
             let serves = |slot| {
-                // What the client has written before may still wait for the next primary.
-                !(is_whole && self.worker.forwarding.has_waiting(client, slot))
-                    && (self.store.serves(&self.env, slot) && is_sure(slot)
-                        || may_be_old && self.store.serves_from_replica(&self.env, slot))
+                self.store.serves(&self.env, slot) && is_sure(slot)
+                    || may_be_old && self.store.serves_from_replica(&self.env, slot)
             };
             let served = match command.route() {
                 Route::Key(_) => serves(request.slot),

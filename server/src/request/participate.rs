@@ -120,7 +120,13 @@ impl Shard {
                     let command = spec.decode(args.all()).expect("it was decoded before it waited");
                     self.env.metrics.command_times.cost_client = request.caller.cost_client();
                     self.run_timed(from, &request, spec, args.all(), wire, |shard, wire| {
-                        shard.run_admitted(from, &request, (spec, &command), args.all(), None);
+                        let (call, args) = ((spec, &command), args.all());
+                        if shard.store.replication.is_enabled()
+                            && shard.transact_request((from, position), &request, call, args, wire)
+                        {
+                            return;
+                        }
+                        shard.run_admitted(from, &request, call, args, None);
                         if shard.store.engine.effects().waiters.is_touched() {
                             shard.serve_touched(Start::At(position), wire);
                         }

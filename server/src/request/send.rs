@@ -126,7 +126,9 @@ impl Shard {
         self.env.metrics.runs_elsewhere = true;
         let writes = spec.flags.contains(flags::WRITE);
         let place = session.replies.reserve(session.reply_mode != ReplyMode::On, to, writes);
-        if !writes {
+        if writes {
+            session.sent_reads.note_write(slot, session.replies.len() == 1);
+        } else {
             let read = SentRead {
                 reply_index: place,
                 spec,

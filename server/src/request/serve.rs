@@ -5,7 +5,7 @@ use velodrome_engine::Key;
 use velodrome_metrics::Metrics;
 use velodrome_protocol::command::{Command, Route, Spec, flags};
 use velodrome_protocol::resp::{Args, ArgumentBuffer, Encoder};
-use velodrome_transactions::Call;
+use velodrome_transactions::{Call, Position};
 
 use crate::cluster::replication::Unavailable;
 use crate::limits::CHUNK_BYTES;
@@ -157,31 +157,21 @@ impl Shard {
             }
             return false;
         }
-        let is_multi_key =
-            matches!(command.route(), Route::Keys(_)) && command.block_ms().is_none();
-        if matches!(command, Command::Eval { .. })
-            || is_multi_key && self.store.needs_admission(spec, args)
-            || self.is_long(command, request.caller.db)
-                // A replica runs no transactions, and a request that must be retried keeps its order.
-                && self.env.serves(request.slot)
-                && self.may_run(request, (spec, command)).is_ok()
+        let wanted = locks_of(spec, command);
+        let locks = &self.store.participants().locks;
+        let is_unlocked = locks.admits(&wanted, |filter| filter.allows(spec, command));
+        // In a cluster, an earlier request that waits for its locks may yet have to be retried. Scripts
+        // have none before them.
+        let may_begin = is_unlocked
+            || !self.store.replication.is_enabled()
+            || matches!(command, Command::Eval { .. });
+        if may_begin
+            && self.transact_request((from, position), request, (spec, command), args, wire)
         {
-            if keys_of(command).next().is_some() && !self.env.serves(request.slot) {
-                self.worker.queue_retry(&mut self.env, from, request, spec, args);
-                return false;
-            }
-            let work = self.work_of(spec, args);
-            let job = Job { work, caller: request.caller, client_shard: from, user: None };
-            self.transact_for(
-                Recipient::Shard { from, request: *request },
-                job,
-                Start::At(position),
-                wire,
-            );
             return false;
         }
-        let (wanted, participants) = (locks_of(spec, command), self.store.participants());
-        if participants.locks.admits(&wanted, |filter| filter.allows(spec, command)) {
+        let participants = self.store.participants();
+        if is_unlocked {
             participants.locks.record_set(&wanted, position);
             return true;
         }
@@ -195,6 +185,42 @@ impl Shard {
         assert!(granted.is_none(), "a request at the newest position waits for all that conflict");
         self.env.metrics.runs_elsewhere = true;
         false
+    }
+
+    /// Runs a request as a transaction at `position` if it needs one, and returns whether it does.
+    pub(super) fn transact_request(
+        &mut self,
+        (from, position): (u16, Position),
+        request: &Request,
+        (spec, command): (&'static Spec, &Command<'_>),
+        args: Args<'_>,
+        wire: &mut impl Wire,
+    ) -> bool {
+        let is_multi_key =
+            matches!(command.route(), Route::Keys(_)) && command.block_ms().is_none();
+        let needs_transaction = matches!(command, Command::Eval { .. })
+            || is_multi_key && self.store.needs_admission(spec, args)
+            || self.is_long(command, request.caller.db)
+                // A replica runs no transactions, and a request that must be retried keeps its order.
+                && self.env.serves(request.slot)
+                && self.may_run(request, (spec, command)).is_ok();
+        if !needs_transaction {
+            return false;
+        }
+        if keys_of(command).next().is_some() && !self.env.serves(request.slot)
+            || self.worker.forwarding.must_queue(from, request)
+        {
+            self.worker.queue_retry(&mut self.env, from, request, spec, args);
+            return true;
+        }
+        if self.store.replication.is_enabled() {
+            self.worker.forwarding.begin_transaction_of(from, request);
+        }
+        let work = self.work_of(spec, args);
+        let job = Job { work, caller: request.caller, client_shard: from, user: None };
+        let recipient = Recipient::Shard { from, request: *request };
+        self.transact_for(recipient, job, Start::At(position), wire);
+        true
     }
 
     /// Answers another shard's request with an error.
@@ -219,6 +245,9 @@ impl Shard {
         args: Args<'_>,
         key: Option<&Key<'_>>,
     ) {
+        if self.worker.forwarding.must_queue(from, request) {
+            return self.worker.queue_retry(&mut self.env, from, request, spec, args);
+        }
         match self.may_run(request, (spec, command)) {
             Ok(()) => {}
             Err(Unavailable::Retry) => {

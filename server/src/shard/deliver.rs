@@ -18,7 +18,7 @@ use crate::session::output::{flush_replies, send_ready};
 use crate::session::wire::Wire;
 use crate::shard::Shard;
 use crate::shard::parsed::recycle_vec;
-use crate::shard::worker::forwarding::forwarding_conn;
+use crate::shard::worker::forwarding::is_forwarded;
 use crate::shard::worker::lost_replies::{close_instead, is_lost};
 use crate::tracking::Reader;
 use crate::transaction::exchange::LocalCommand;
@@ -86,7 +86,7 @@ impl Shard {
                 BatchEntry::Replies { conn, .. }
                 | BatchEntry::SingleReply { ticket: Ticket::Reply { conn, .. }, .. } => {
                     let conn = *conn;
-                    if conn == forwarding_conn() {
+                    if is_forwarded(conn) {
                         self.relay_replies(from, batch);
                     } else {
                         self.answered(from, conn, batch, wire);

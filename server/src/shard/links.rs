@@ -34,6 +34,10 @@ impl Shard {
         (peer, features): (Member, Features),
         number: u16,
     ) {
+        if self.env.links.all.iter().any(|link| link.peer == peer) {
+            // Requests move to the new link, and must not overtake those on the old one.
+            self.worker.drain_pipelines();
+        }
         let (received_ms, sent_ms) = (self.env.ctx.now_ms, 0);
         let (received, chunks, is_full) = (Vec::new(), Vec::new(), false);
         let lane = BulkLane::new(self.env.links.chunk_bytes);

@@ -3,12 +3,17 @@
 //! While a key has no primary, or the primary is unreachable, its requests wait here and are
 //! retried as soon as the routes or links change. Requests that another shard misrouted to this one
 //! are forwarded, and their replies take the same path back.
+//!
+//! A connection's requests for one slot must stay in order. So once one of them is retried, or has
+//! become a transaction, which may restart, all later ones join its [`Queue`]. They leave it in
+//! batches, each once the one before has its replies. A batch travels under a connection id of its
+//! own, so the next shard keeps its order in the same way, even if that is this one again.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
 use hashbrown::HashMap;
-use velodrome_data::ZeroCopyValue;
+use velodrome_data::{self as data, ZeroCopyValue};
 use velodrome_net::ConnId;
 use velodrome_protocol::command::{Spec, flags};
 use velodrome_protocol::resp::{Args, ArgumentBuffer, Proto};
@@ -16,17 +21,27 @@ use velodrome_protocol::resp::{Args, ArgumentBuffer, Proto};
 use crate::cluster::links::node_lost_reply;
 use crate::limits::RETRIES_WAITING_MAX;
 use crate::mail::batch::{ForwardedRequest, Request, Ticket};
+use crate::planted::Bug;
+use crate::session::Postponed;
 use crate::shard::env::Env;
 use crate::shard::worker::Worker;
+use crate::shard::worker::lost_replies::is_lost;
 use crate::tracking::Invalidation;
 use crate::transaction::combine::encoded;
 use crate::transaction::coordinator::UNSERVED;
 
+/// The index in the connection ids of forwarded batches.
+const BATCH_CONN_INDEX: u32 = u32::MAX - 1;
+/// The index under which the previous release forwards the requests of all clients.
+const SHARED_CONN_INDEX: u32 = u32::MAX;
+
 /// Requests that are waiting for a retry or have been forwarded.
 #[derive(Debug, Default)]
 pub(crate) struct Forwarding {
-    /// Oldest first.
-    waiting: VecDeque<WaitingRequest>,
+    /// None of them is idle.
+    queues: BTreeMap<QueueKey, Queue>,
+    /// The requests that wait in all queues.
+    waiting_count: usize,
     /// Forwarded requests, by the id in their tickets. Ids are not reused, since a reply may arrive
     /// late.
     sent: HashMap<u32, SentRequest>,
@@ -35,10 +50,27 @@ pub(crate) struct Forwarding {
     local_count: usize,
 }
 
+/// The requests of one connection for one slot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct QueueKey {
+    from: u16,
+    conn: ConnId,
+    slot: u16,
+}
+
+#[derive(Debug, Default)]
+struct Queue {
+    /// Earlier requests that have been forwarded or run as a transaction, and have no reply yet.
+    running: usize,
+    /// Oldest first.
+    waiting: VecDeque<WaitingRequest>,
+    /// No request times out before this, because an earlier one was served.
+    served_until_ms: u64,
+}
+
 #[derive(Debug)]
 struct WaitingRequest {
     until_ms: u64,
-    from: u16,
     request: Request,
     spec: &'static Spec,
     args: ArgumentBuffer,
@@ -47,7 +79,7 @@ struct WaitingRequest {
 /// A forwarded request: where its reply goes, and which shard will send it.
 #[derive(Debug)]
 struct SentRequest {
-    from: u16,
+    queue: QueueKey,
     ticket: Ticket,
     proto: Proto,
     to: u16,
@@ -57,23 +89,51 @@ struct SentRequest {
     until_ms: u64,
 }
 
-/// The placeholder connection in the tickets of requests that this shard forwards.
-pub(crate) fn forwarding_conn() -> ConnId {
-    ConnId::new(u32::MAX, u32::MAX)
+/// Whether a connection id is the placeholder of a forwarded batch.
+#[inline]
+pub(crate) fn is_forwarded(conn: ConnId) -> bool {
+    conn.index() == BATCH_CONN_INDEX as usize
+}
+
+impl QueueKey {
+    fn of(from: u16, request: &Request) -> Self {
+        let Ticket::Reply { conn, reply_index } = request.ticket else {
+            unreachable!("the coordinator retries the parts of a transaction")
+        };
+        // Such a request may be one that this shard has forwarded, and must not wait for itself.
+        let is_shared = conn.index() == SHARED_CONN_INDEX as usize;
+        let conn = if is_shared { ConnId::new(reply_index, SHARED_CONN_INDEX) } else { conn };
+        Self { from, conn, slot: request.slot }
+    }
+}
+
+impl WaitingRequest {
+    /// Whether it may become a transaction, so that the rest of its batch would only queue again.
+    fn ends_batch(&self) -> bool {
+        !self.spec.routes_by_key
+            || self.spec.decode(self.args.all()).is_ok_and(|it| data::may_be_long(&it))
+    }
 }
 
 impl Forwarding {
-    /// Whether a request from this client for this slot is waiting here.
-    pub(crate) fn has_waiting(&self, client: u64, slot: u16) -> bool {
-        self.waiting.iter().any(|waiting| {
-            let Request { caller, slot: waiting_slot, .. } = &waiting.request;
-            (caller.client, *waiting_slot) == (client, slot)
-        })
+    /// Whether a request from shard `from` must queue behind earlier ones of its connection.
+    #[inline]
+    pub(crate) fn must_queue(&self, from: u16, request: &Request) -> bool {
+        !self.queues.is_empty()
+            && self.queues.contains_key(&QueueKey::of(from, request))
+            && !Bug::OvertakenRetry.is_planted()
     }
 
-    /// Whether no request is waiting for a retry.
-    pub(crate) fn is_empty(&self) -> bool {
-        self.waiting.is_empty()
+    /// Whether a connection of shard `from` has a queue for any slot.
+    #[inline]
+    pub(crate) fn has_queue(&self, from: u16, conn: ConnId) -> bool {
+        let key = |slot| QueueKey { from, conn, slot };
+        !self.queues.is_empty() && self.queues.range(key(0)..=key(u16::MAX)).next().is_some()
+    }
+
+    /// Makes later requests queue behind this one, until [`Worker::end_transaction_of`].
+    pub(crate) fn begin_transaction_of(&mut self, from: u16, request: &Request) {
+        self.queues.entry(QueueKey::of(from, request)).or_default().running += 1;
     }
 
     /// Waiting or forwarded requests of this shard's own clients. They do not count as outstanding
@@ -95,54 +155,89 @@ impl Worker {
         args: Args<'_>,
     ) {
         self.forwarding.local_count += usize::from(self.is_awaited(env, from, request.ticket));
-        if self.forwarding.waiting.len() >= RETRIES_WAITING_MAX {
+        if self.forwarding.waiting_count >= RETRIES_WAITING_MAX {
             return self.refuse_retry(env, from, request, UNSERVED);
         }
         let request = *request;
         // Being requeued does not extend the deadline.
         let until_ms = match request.ticket {
-            Ticket::Reply { conn, reply_index } if from == env.id && conn == forwarding_conn() => {
+            Ticket::Reply { conn, reply_index } if from == env.id && is_forwarded(conn) => {
                 self.forwarding.sent.get(&reply_index).map_or(0, |sent| sent.until_ms)
             }
             _ => env.ctx.now_ms + env.node_state.retry_timeout_ms(),
         };
         let args = ArgumentBuffer::of(args);
-        self.forwarding.waiting.push_back(WaitingRequest { until_ms, from, request, spec, args });
+        let queue = self.forwarding.queues.entry(QueueKey::of(from, &request)).or_default();
+        queue.waiting.push_back(WaitingRequest { until_ms, request, spec, args });
+        self.forwarding.waiting_count += 1;
     }
 
     /// Whether requests or transactions wait for their keys to be served.
     pub(crate) fn has_retries(&self) -> bool {
-        !self.forwarding.is_empty() || self.transactions.has_delayed()
+        self.forwarding.waiting_count > 0 || self.transactions.has_delayed()
     }
 
     /// Forwards the requests that have become routable, and rejects those that have timed out.
     pub(crate) fn retry_requests(&mut self, env: &mut Env) {
         self.resume_delayed_clients();
         self.transactions.resume_delayed();
-        for _ in 0..self.forwarding.waiting.len() {
-            let Some(waiting) = self.forwarding.waiting.pop_front() else { return };
-            let to = env.routes.core(waiting.request.slot);
-            if env.ctx.now_ms >= waiting.until_ms {
-                self.refuse_retry(env, waiting.from, &waiting.request, UNSERVED);
-            } else if env.routes.is_local(to) || env.reaches(to) {
-                self.forward_request(env, to, &waiting);
-            } else {
-                self.forwarding.waiting.push_back(waiting);
+        for key in self.forwarding.queues.keys().copied().collect::<Vec<_>>() {
+            self.advance_queue(env, key);
+        }
+    }
+
+    /// Makes connections wait for their outstanding replies, because later requests will take
+    /// another path.
+    pub(crate) fn drain_pipelines(&mut self) {
+        for session in self.sessions.by_conn.iter_mut().flatten() {
+            if session.postponed == Postponed::None && !session.replies.is_empty() {
+                session.postponed = Postponed::Next;
             }
         }
     }
 
-    fn forward_request(&mut self, env: &mut Env, to: u16, waiting: &WaitingRequest) {
-        let WaitingRequest { from, request, spec, until_ms, .. } = waiting;
-        if let Some(error) = env.unsupported_error(to, waiting.args.all()) {
-            return self.refuse_retry(env, *from, request, &error);
+    /// Forwards a queue's next batch, unless earlier requests are running or no shard is reachable.
+    fn advance_queue(&mut self, env: &mut Env, key: QueueKey) {
+        let Some(mut queue) = self.forwarding.queues.remove(&key) else { return };
+        let to = env.routes.core(key.slot);
+        let is_routable = env.routes.is_local(to) || env.reaches(to);
+        let conn = ConnId::new(self.forwarding.next_id, BATCH_CONN_INDEX);
+        let mut may_send = queue.running == 0;
+        while may_send && let Some(mut waiting) = queue.waiting.pop_front() {
+            waiting.until_ms = waiting.until_ms.max(queue.served_until_ms);
+            if env.ctx.now_ms >= waiting.until_ms {
+                self.refuse_retry(env, key.from, &waiting.request, UNSERVED);
+            } else if !is_routable {
+                queue.waiting.push_front(waiting);
+                break;
+            } else if let Some(error) = env.unsupported_error(to, waiting.args.all()) {
+                self.refuse_retry(env, key.from, &waiting.request, &error);
+            } else {
+                self.forward_request(env, (to, conn), key, &waiting);
+                queue.running += 1;
+                may_send = !waiting.ends_batch();
+            }
+            self.forwarding.waiting_count -= 1;
         }
+        if queue.running > 0 || !queue.waiting.is_empty() {
+            self.forwarding.queues.insert(key, queue);
+        }
+    }
+
+    fn forward_request(
+        &mut self,
+        env: &mut Env,
+        (to, conn): (u16, ConnId),
+        queue: QueueKey,
+        waiting: &WaitingRequest,
+    ) {
+        let WaitingRequest { request, spec, until_ms, .. } = waiting;
         let writes = spec.flags.contains(flags::WRITE);
         let (ticket, proto, tracks) = (request.ticket, request.caller.proto, request.caller.tracks);
         let reply_index = self.forwarding.next_id;
         self.forwarding.next_id = reply_index.wrapping_add(1);
         let until_ms = *until_ms;
-        let sent = SentRequest { from: *from, ticket, proto, to, writes, tracks, until_ms };
+        let sent = SentRequest { queue, ticket, proto, to, writes, tracks, until_ms };
         self.forwarding.sent.insert(reply_index, sent);
         let offset = env.mail.order.next_offset();
         let batch = &mut env.mail.outbox[to];
@@ -157,7 +252,7 @@ impl Worker {
             offset,
             is_large: false,
         };
-        batch.push_request(forwarding_conn(), request.caller, forwarded);
+        batch.push_request(conn, request.caller, forwarded);
         env.mail.outstanding += usize::from(env.routes.is_local(to));
     }
 
@@ -170,13 +265,41 @@ impl Worker {
         tail: Option<ZeroCopyValue>,
     ) {
         if let Some(sent) = self.forwarding.sent.remove(&reply_index) {
-            self.end_forwarding(env, sent.from, sent.ticket, reply, tail);
+            self.end_forwarding(env, sent.queue.from, sent.ticket, reply, tail);
+            self.end_running(env, sent.queue, reply);
             if sent.tracks {
                 // The shard that owns the key does not know the client, so it cannot send
                 // invalidations.
-                env.send_invalidation(sent.from, Invalidation::All);
+                env.send_invalidation(sent.queue.from, Invalidation::All);
             }
         }
+    }
+
+    /// Lets the requests go on that have queued behind a transaction.
+    pub(crate) fn end_transaction_of(
+        &mut self,
+        env: &mut Env,
+        from: u16,
+        request: &Request,
+        reply: &[u8],
+    ) {
+        self.end_running(env, QueueKey::of(from, request), reply);
+    }
+
+    fn end_running(&mut self, env: &mut Env, key: QueueKey, reply: &[u8]) {
+        // A standalone node has no queues.
+        let Some(queue) = self.forwarding.queues.get_mut(&key) else { return };
+        queue.running -= 1;
+        if is_lost(reply) {
+            // The request may yet run, and the later ones must not overtake it.
+            self.forwarding.waiting_count -= queue.waiting.len();
+            for waiting in std::mem::take(&mut queue.waiting) {
+                self.refuse_retry(env, key.from, &waiting.request, UNSERVED);
+            }
+        } else if !reply.starts_with(b"-") {
+            queue.served_until_ms = env.ctx.now_ms + env.node_state.retry_timeout_ms();
+        }
+        self.advance_queue(env, key);
     }
 
     fn end_forwarding(
@@ -197,8 +320,9 @@ impl Worker {
     pub(crate) fn fail_forwarded(&mut self, env: &mut Env, addresses: &Range<u16>) {
         let all = self.forwarding.sent.extract_if(|_, sent| addresses.contains(&sent.to));
         let lost: Vec<SentRequest> = all.map(|(_, sent)| sent).collect();
-        for SentRequest { from, ticket, proto, writes, .. } in lost {
-            self.end_forwarding(env, from, ticket, &node_lost_reply(writes, proto), None);
+        for SentRequest { queue, ticket, proto, writes, .. } in lost {
+            self.end_forwarding(env, queue.from, ticket, &node_lost_reply(writes, proto), None);
+            self.end_running(env, queue, &node_lost_reply(writes, Proto::Resp2));
         }
     }
 

@@ -10,6 +10,7 @@ mod forwarding;
 mod full_replicas;
 mod keyspace;
 mod large_values;
+mod order;
 mod patches;
 mod plain_clients;
 mod size;
