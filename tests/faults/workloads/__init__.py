@@ -1,4 +1,4 @@
-"""Workloads on lists, streams, sorted sets, hashes, scripts and blocked clients.
+"""Workloads on lists, streams, sorted sets, hashes, scripts, pipelines and blocked clients.
 
 They run alongside the string workload of `load.py`. Each sends requests through a `Session`, which records the
 outcome, and afterwards checks these records against the cluster's data.
@@ -11,6 +11,7 @@ from load import Load
 from workloads.blocked import BlockedClients
 from workloads.counters import Counters
 from workloads.large import LargeList, LargeMap
+from workloads.pipelines import Pipelines
 from workloads.queues import Queues
 from workloads.replicas import differing_replicas
 from workloads.session import Session, Violation, Workload, call_with_retry
@@ -33,6 +34,9 @@ class Workloads:
             Counters(load.name),
             Transfers(load.name, spans_nodes=spans_nodes),
         ]
+        # The previous release reorders pipelines.
+        if spans_nodes:
+            shared.append(Pipelines(load.name))
         # Their models need a single writer.
         large: list[Workload] = [
             LargeMap(load.name, is_hash=True),

@@ -2,7 +2,9 @@
 
 from collections.abc import Iterator
 
+from client import ErrorReply
 from workloads.counters import count_violations
+from workloads.pipelines import Request, order_violations
 from workloads.queues import Queue
 from workloads.session import Call, Outcome, Violation
 from workloads.streams import Stream
@@ -45,6 +47,13 @@ def _histories() -> Iterator[tuple[Iterator[Violation], str | None]]:
     yield count_violations("c", [acknowledged(1), UNKNOWN, REJECTED], 2), None
     yield count_violations("c", [acknowledged(1), REJECTED], 2), "wrong count"
     yield count_violations("c", [acknowledged(1), acknowledged(1)], 2), "count returned twice"
+
+    increment, read_count = Request(("INCR", "k"), ("k",), increments=True), Request(("GET", "k"), ("k",))
+    pipeline = [increment, read_count, increment]
+    yield order_violations(pipeline, [1, "1", 2], {"k": 0}), None
+    yield order_violations(pipeline, [ErrorReply("CLUSTERDOWN"), None, 1], {"k": 0}), None
+    yield order_violations(pipeline, [2, "2", 1], {"k": 0}), "pipeline out of order"
+    yield order_violations(pipeline, [1, "2", 2], {"k": 0}), "pipeline out of order"
 
     account = Account("d", "c", "l", {"a 5": acknowledged(), "b 7": REJECTED})
     yield account.violations(5, 5, ["a 5"]), None

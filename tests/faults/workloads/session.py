@@ -2,6 +2,7 @@
 
 import dataclasses
 import enum
+import itertools
 import time
 import traceback
 from collections.abc import Callable, Iterator, Sequence
@@ -12,6 +13,8 @@ from cluster import RecoveryTimeout
 from load import Load, describe_error
 
 PAUSE_S, PAUSE_AFTER_ERROR_S = 0.01, 0.05
+# Between the requests of a pipeline, so that a fault can fall between them.
+PIPELINE_PAUSE_S = 0.0005
 RETRY_S_MAX = 60
 # Hash tags per workload: enough that every node is primary for some.
 TAGS = 6
@@ -93,22 +96,37 @@ class Session:
     def transaction(self, *requests: Words) -> Call:
         return self._exchange([("MULTI",), *requests, ("EXEC",)])
 
+    def pipeline(self, requests: Sequence[Words]) -> list[Any]:
+        """Sends requests one by one, and only then reads. Returns the replies up to the first unknown outcome."""
+        time.sleep(PAUSE_S)
+        self.calls += len(requests)
+        replies: list[Any] = []
+        try:
+            connection = self._connect()
+            for request in requests:
+                connection.send(request)
+                time.sleep(PIPELINE_PAUSE_S)
+            # The replies before a failure count too.
+            replies.extend(connection.read() for _ in requests)
+        except OSError as failure:
+            self._load.errors[describe_error(failure)] += 1
+            self._abandon_connection()
+            time.sleep(PAUSE_AFTER_ERROR_S)
+        return list(itertools.takewhile(lambda reply: "UNCERTAIN" not in str(reply), replies))
+
     def _exchange(self, requests: list[Words]) -> Call:
         time.sleep(PAUSE_S)
         load, node, started_s = self._load, self._node, time.monotonic()
         self.calls += 1
         outcome = Outcome.REJECTED
         try:
-            timeout_s = load.sticky_timeout_s if self._is_sticky else load.timeout_s
-            self._connection = self._connection or Connection(load.cluster.address(node), timeout_s)
+            connection = self._connect()
             outcome = Outcome.UNKNOWN
-            self._connection.send(*requests)
-            *_, reply = (self._connection.read() for _ in requests)
+            connection.send(*requests)
+            *_, reply = (connection.read() for _ in requests)
         except OSError as failure:
             error = describe_error(failure)
-            self._disconnect()
-            if not self._is_sticky:
-                self._node = self.rng.choice(load.nodes)
+            self._abandon_connection()
         else:
             # After an error inside EXEC's reply, the outcome of the other commands is unknown.
             errors = [it for it in (reply if isinstance(reply, list) else [reply]) if isinstance(it, ErrorReply)]
@@ -121,6 +139,16 @@ class Session:
         load.errors[error[:60]] += 1
         time.sleep(PAUSE_AFTER_ERROR_S)
         return call
+
+    def _connect(self) -> Connection:
+        timeout_s = self._load.sticky_timeout_s if self._is_sticky else self._load.timeout_s
+        self._connection = self._connection or Connection(self._load.cluster.address(self._node), timeout_s)
+        return self._connection
+
+    def _abandon_connection(self) -> None:
+        self._disconnect()
+        if not self._is_sticky:
+            self._node = self.rng.choice(self._load.nodes)
 
     def _disconnect(self) -> None:
         if self._connection:
