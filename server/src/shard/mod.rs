@@ -49,7 +49,6 @@ use crate::limits::LARGE_BATCH_BYTES_MIN;
 use crate::mail::batch::Ticket;
 use crate::mail::mailbox::{Endpoint, Mailboxes};
 use crate::mail::routes::Routes;
-use crate::session::Postponed;
 use crate::shard::client_memory::ClientMemory;
 use crate::shard::consumers::Engine;
 use crate::shard::env::Env;
@@ -151,11 +150,7 @@ impl Shard {
         if !moving.is_empty() {
             // Requests in flight may be forwarded via the old shard, and later ones must not
             // overtake them.
-            for session in self.worker.sessions.by_conn.iter_mut().flatten() {
-                if session.postponed == Postponed::None && !session.replies.is_empty() {
-                    session.postponed = Postponed::Next;
-                }
-            }
+            self.worker.drain_pipelines();
         }
         self.env.routes = routes;
         self.worker.repeat_prefixes(&mut self.env);
