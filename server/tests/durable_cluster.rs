@@ -300,7 +300,6 @@ fn every_subset_of_nodes_recovers_from_a_power_cut() {
 
 /// `fates` begins with that of the Raft leader.
 fn recover_from_power_cut(mut fates: [Fate; NODES]) {
-    println!("{fates:?}");
     let mut cluster = DurableCluster::start(&["--appendonly", "--appendfsync", "always"]);
     let mut connection = cluster.node(0).connect();
     assert_eq!(send_command(&mut connection, "CLIENT CONSISTENCY ALL"), "+OK");
@@ -327,11 +326,15 @@ fn recover_from_power_cut(mut fates: [Fate; NODES]) {
         assert!(output.status.success(), "{fates:?}: {output:?}");
     }
     for at in running {
-        cluster.wait_until_ready(at);
-        let mut connection = cluster.node(at).connect();
         for key in 0..KEYS_PER_WRITER {
-            let found: Option<u64> = connection.get(format!("key:{key}")).expect("GET");
-            assert_eq!(found, survivor.map(|_| key), "{fates:?}: key:{key}");
+            // The first reply that is no error must be right. A new connection waits for the node.
+            let mut reply = String::new();
+            eventually(&format!("{fates:?}: GET"), || {
+                reply = send_command(&mut cluster.node(at).connect(), &format!("GET key:{key}"));
+                !reply.starts_with('-')
+            });
+            let expected = survivor.map_or("nil".to_owned(), |_| format!("\"{key}\""));
+            assert_eq!(reply, expected, "{fates:?}: key:{key}");
         }
     }
 }
