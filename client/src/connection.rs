@@ -100,7 +100,7 @@ impl Connector {
         let contact = nodes.contact_any(config).await?;
         // A seed with an advertised address may be a cluster port.
         if nodes.needs_routing(&contact)
-            || nodes.advertises(&contact) && nodes.are_reachable(nodes.timeout() / 4).await
+            || nodes.advertises(&contact) && nodes.are_reachable_now().await
         {
             return Ok(Link { transport: nodes.route(0).await?, socket: None });
         }

@@ -32,6 +32,8 @@ pub(crate) struct Nodes {
     advertised: Mutex<Vec<Client>>,
     /// A seed has replied with `MOVED`, so it does not forward.
     seed_redirects: AtomicBool,
+    /// The latest probe found an advertised address unreachable.
+    has_failed_probe: AtomicBool,
     /// Counts connection attempts, to try the nodes round-robin.
     connects: AtomicUsize,
     timeout: Duration,
@@ -77,6 +79,7 @@ impl Nodes {
             seeds: infos.into_iter().map(client).collect::<RedisResult<_>>()?,
             advertised: Mutex::default(),
             seed_redirects: AtomicBool::new(false),
+            has_failed_probe: AtomicBool::new(false),
             connects: AtomicUsize::new(0),
             timeout: settings.timeout,
             #[cfg(feature = "tls")]
@@ -182,6 +185,11 @@ impl Nodes {
         self.advertised().iter().any(|it| it.get_connection_info().addr() == contact.info.addr())
     }
 
+    /// Like [`Self::are_reachable`], while a request waits: brief, and skipped after a failed probe.
+    pub(crate) async fn are_reachable_now(&self) -> bool {
+        !self.has_failed_probe.load(Ordering::Relaxed) && self.are_reachable(self.timeout / 4).await
+    }
+
     /// Whether every advertised address accepts a connection within `limit`.
     pub(crate) async fn are_reachable(&self, limit: Duration) -> bool {
         let mut probes = JoinSet::new();
@@ -191,12 +199,12 @@ impl Nodes {
                 matches!(connected.await, Ok(Ok(_)))
             });
         }
-        while let Some(probe) = probes.join_next().await {
-            if !matches!(probe, Ok(true)) {
-                return false;
-            }
+        let mut has_failed = false;
+        while !has_failed && let Some(probe) = probes.join_next().await {
+            has_failed = !matches!(probe, Ok(true));
         }
-        true
+        self.has_failed_probe.store(has_failed, Ordering::Relaxed);
+        !has_failed
     }
 
     /// Connects to the advertised addresses. The transport sends a command again up to `retries`

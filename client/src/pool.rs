@@ -140,7 +140,9 @@ impl Pool {
 
     async fn connect_routed(&self, pooled: &Arc<PooledConnection>) -> RedisResult<Arc<Transport>> {
         let contact = self.nodes.contact_any(AsyncConnectionConfig::new()).await?;
-        if self.nodes.needs_routing(&contact) {
+        if self.nodes.needs_routing(&contact)
+            || self.nodes.is_cluster() && self.nodes.are_reachable_now().await
+        {
             return Ok(pooled.install(self.nodes.route(RETRIES).await?));
         }
         let seed = pooled.install(Transport::Node(contact.connection.clone()));
@@ -176,8 +178,7 @@ impl PooledConnection {
     }
 }
 
-/// Replaces the transport `seed` with one to all primaries, once they are reachable. No request
-/// waits for this, because an unreachable address takes a whole timeout to detect.
+/// Replaces the transport `seed` with one to all primaries, once they are reachable.
 async fn bypass_seed(
     nodes: Arc<Nodes>,
     mut contact: Contact,
