@@ -14,6 +14,7 @@ mod order;
 mod patches;
 mod plain_clients;
 mod size;
+mod tracking;
 mod transactions;
 
 use std::cell::RefCell;
