@@ -51,20 +51,9 @@ pub(crate) fn needs_all_shards(requested: &[Vec<u8>]) -> bool {
     })
 }
 
-/// INFO for a client that is not known, which finds a cluster if there is one.
-pub(crate) fn info<'a>(
-    shard: &mut Shard,
-    requested: &[Vec<u8>],
-    reports: impl Iterator<Item = &'a str>,
-    out: &mut Encoder<'_>,
-) {
-    let is_cluster_enabled = shard.env.config.advertises_cluster_mode();
-    info_for_client(shard, requested, is_cluster_enabled, reports, out);
-}
-
 /// INFO: writes the requested sections. `reports` has each shard's subscriptions and errors
 /// (`Shard::info_report`); everything else comes from the published metrics.
-pub(crate) fn info_for_client<'a>(
+pub(crate) fn info<'a>(
     shard: &mut Shard,
     requested: &[Vec<u8>],
     is_cluster_enabled: bool,

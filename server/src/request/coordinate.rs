@@ -519,7 +519,7 @@ impl Shard {
             }
             LocalCommand::Compose { how, parts, proto } => {
                 let parts: Vec<_> = parts.iter().map(|part| Encoded(part)).collect();
-                self.compose(&how, &parts, proto, &mut reply);
+                self.compose(id, &how, &parts, proto, &mut reply);
             }
         }
         self.take_result(id, part, OpResult::reply(reply.bytes), wire);
@@ -564,7 +564,14 @@ impl Shard {
     }
 
     /// Writes a reply from all shards' parts and this shard's state.
-    fn compose(&mut self, how: &Combine, parts: &[Encoded<'_>], proto: Proto, reply: &mut Reply) {
+    fn compose(
+        &mut self,
+        id: TransactionId,
+        how: &Combine,
+        parts: &[Encoded<'_>],
+        proto: Proto,
+        reply: &mut Reply,
+    ) {
         let error = parts.iter().find_map(|part| part.0.strip_prefix(b"-"));
         match (proto, error, how) {
             (Proto::Memcached(_), Some(error), _) => {
@@ -577,12 +584,16 @@ impl Shard {
                 self.store.engine.effects_mut().counts().add(Event::Flush);
                 form.encode_ok("OK", "", &mut reply.bytes);
             }
-            (.., Combine::Info(sections)) => admin::info(
-                self,
-                sections,
-                parts.iter().map(|it| it.text()),
-                &mut reply.encoder(proto),
-            ),
+            (.., Combine::Info(sections)) => {
+                let session = match self.worker.transaction(id).recipient {
+                    Recipient::Client { conn, .. } => self.worker.session(conn),
+                    _ => None,
+                };
+                let is_cluster =
+                    session.is_some_and(|it| admin::is_cluster_enabled(&self.env.config, it));
+                let reports = parts.iter().map(|it| it.text());
+                admin::info(self, sections, is_cluster, reports, &mut reply.encoder(proto));
+            }
             (.., Combine::Histograms(names)) => {
                 admin::histograms(self, names, &mut reply.encoder(proto))
             }

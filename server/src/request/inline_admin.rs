@@ -54,9 +54,7 @@ impl Shard {
         }
         let reports = reports.iter().map(String::as_str);
         let is_cluster = admin::is_cluster_enabled(&self.env.config, session);
-        Some(encoded(session.proto, |out| {
-            admin::info_for_client(self, &sections, is_cluster, reports, out)
-        }))
+        Some(encoded(session.proto, |out| admin::info(self, &sections, is_cluster, reports, out)))
     }
 
     /// The report of a shard that is idle and has no work coming.
