@@ -13,6 +13,7 @@ mod events;
 mod file;
 mod load;
 mod memcached_flags;
+mod output_limits;
 mod redis_conf;
 mod redis_files;
 pub mod redis_names;
@@ -41,6 +42,7 @@ pub use error::{ConfigError, Origin};
 pub use error::{distance, nearest};
 pub use events::EventClasses;
 pub use load::{Action, INVITATION_VAR, Loaded};
+pub use output_limits::{OutputLimit, OutputLimits};
 pub use redis_files::RedisFiles;
 pub use save::{SaveRule, SaveRules};
 pub use settings::DATABASES_MAX;
@@ -116,6 +118,8 @@ pub struct Config {
     pub timeout_ms: u64,
     /// Limit on the buffers of all connections; see `client_memory_bytes_max`.
     pub client_memory: MemoryLimit,
+    /// Limits on one connection's unread output.
+    pub output_limits: OutputLimits,
     /// The master name reported to Sentinel clients.
     pub sentinel_master: String,
     /// Number of databases for SELECT, 1 to 16.
@@ -249,6 +253,7 @@ impl Default for Config {
             maxclients: 10_000,
             timeout_ms: 0,
             client_memory: MemoryLimit::Auto,
+            output_limits: OutputLimits::default(),
             sentinel_master: "mymaster".into(),
             databases: settings::DATABASES_MAX,
             slowlog_slower_than_us: 10_000,

@@ -239,6 +239,10 @@ mod tests {
         check("lua-time-limit 5000", sets("busy-reply-threshold", "5000"));
         check("busy-reply-threshold 5000", sets("busy-reply-threshold", "5000"));
         check("stream-node-max-entries 100", sets("stream-node-max-entries", "100"));
+        check(
+            "client-output-buffer-limit pubsub 0 0 0",
+            sets("client-output-buffer-limit", "pubsub 0 0 0"),
+        );
         check("http-port 0", sets("http-port", "0"));
         check("daemonize yes", Translation::Ignored);
         check("replicaof no one", Translation::Ignored);
@@ -281,7 +285,7 @@ mod tests {
             aof-use-rdb-preamble aof-timestamp-enabled hash-max-listpack-entries \
             hash-max-ziplist-value list-max-listpack-size list-compress-depth set-max-intset-entries \
             zset-max-listpack-entries hll-sparse-max-bytes stream-node-max-bytes activerehashing \
-            client-output-buffer-limit dynamic-hz jemalloc-bg-thread active-expire-effort \
+            dynamic-hz jemalloc-bg-thread active-expire-effort \
             active-defrag-threshold-lower lfu-decay-time \
             lfu-log-factor masterauth masteruser maxmemory-eviction-tenacity repl-backlog-size \
             repl-timeout syslog-enabled syslog-ident socket-mark-id shutdown-timeout latency-tracking \

@@ -22,6 +22,7 @@ static PARAMETERS: &[(&str, Parameter)] = &[
     ("maxmemory-policy", Mutable("eviction")),
     ("maxmemory-clients", Mutable("client-memory-max")),
     ("client-memory-max", Mutable("client-memory-max")),
+    ("client-output-buffer-limit", Mutable("client-output-buffer-limit")),
     ("maxclients", Mutable("maxclients")),
     ("timeout", Mutable("timeout")),
     ("requirepass", Mutable("requirepass")),

@@ -196,7 +196,7 @@ const HTTP: [Setting; 3] = [
     ),
 ];
 
-const CLIENTS: [Setting; 18] = [
+const CLIENTS: [Setting; 19] = [
     Setting::new(
         "requirepass",
         "PASSWORD",
@@ -232,11 +232,20 @@ const CLIENTS: [Setting; 18] = [
     Setting::new(
         "client-memory-max",
         "SIZE",
-        "Memory limit for all client buffers together; when it is reached, stalled clients are \
-         disconnected. A size, a percentage of --max-memory such as 10%, or auto for the larger \
+        "Memory limit for all client buffers together; beyond it, the heaviest clients \
+         are disconnected if they stall. A size, a percentage of --max-memory such as 10%, or auto for the larger \
          of 64mb and 10%",
         |c, text| MemoryLimit::parse(text).map(|limit| c.client_memory = limit),
         |c| c.client_memory.show(),
+    ),
+    Setting::new(
+        "client-output-buffer-limit",
+        "LIMITS",
+        "Unread output at which a client is disconnected, as in Redis: a class (normal or pubsub), \
+         a hard limit, a soft limit, and the seconds that the soft limit may be exceeded, such as \
+         'pubsub 64mb 16mb 60'. 0 means no limit",
+        |c, text| c.output_limits.with(text).map(|limits| c.output_limits = limits),
+        |c| c.output_limits.show(),
     ),
     Setting::new(
         "sentinel-master",
