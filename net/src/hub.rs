@@ -300,6 +300,7 @@ impl Hub {
             return;
         };
         let output = &mut connection.output;
+        output.limit_growth();
         let memory = output.memory_bytes();
         self.output_bytes = self.output_bytes + memory - output.accounted_bytes;
         output.accounted_bytes = memory;

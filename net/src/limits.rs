@@ -21,6 +21,9 @@ pub(crate) const SHED_PER_TURN_MAX: usize = 16;
 pub(crate) const RECEIVE_BYTES_PER_TURN_MAX: usize = 256 << 10;
 /// An empty output buffer larger than this is freed.
 pub(crate) const OUTPUT_KEEP_BYTES_MAX: usize = 128 << 10;
+/// Output that waits behind a send is kept in buffers of about this size, so that a slow reader
+/// takes little more memory than it has unread.
+pub(crate) const OUTPUT_PIECE_BYTES: usize = 256 << 10;
 /// Maximum pieces (copied or shared) in one vectored send.
 pub(crate) const SEND_PIECES_MAX: usize = 16;
 /// Maximum bytes per send. The kernel copies them, and on loopback also delivers them, inside the

@@ -16,7 +16,9 @@ use std::io::IoSlice;
 use std::mem;
 use std::sync::Arc;
 
-use crate::limits::{ENCRYPT_BYTES_MAX, OUTPUT_KEEP_BYTES_MAX, SEND_PIECES_MAX};
+use crate::limits::{
+    ENCRYPT_BYTES_MAX, OUTPUT_KEEP_BYTES_MAX, OUTPUT_PIECE_BYTES, SEND_PIECES_MAX,
+};
 use crate::tls::Tls;
 
 /// Bytes that are sent without copying. The driver keeps a reference until they are written.
@@ -116,6 +118,16 @@ impl Output {
             let skipped = sent.min(part.len());
             self.queued.extend_from_slice(&part[skipped..]);
             sent -= skipped;
+        }
+    }
+
+    /// Starts another append buffer if this one is long. It would otherwise double, and be freed only
+    /// once all of it is sent.
+    #[inline]
+    pub(crate) fn limit_growth(&mut self) {
+        if self.queued.len() >= OUTPUT_PIECE_BYTES {
+            self.queued.shrink_to_fit();
+            self.queued_to_piece();
         }
     }
 
