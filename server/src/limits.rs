@@ -73,7 +73,8 @@ pub(crate) const PIPELINED_REPLIES_MAX: usize = 256;
 /// Buffer capacity for waiting replies that a connection keeps while none wait.
 pub(crate) const REPLIES_CAPACITY_KEPT_BYTES: usize = 512;
 
-/// Requests and transactions that may wait for locked slots on one shard.
+/// Requests of one shard's clients that may wait for locked slots. Beyond that, a connection that
+/// forwards a request is not served until it has its replies.
 pub(crate) const LOCK_WAITERS_MAX: usize = 4096;
 
 /// A separately assembled reply up to this length is copied into the output; a longer one is handed
@@ -127,8 +128,8 @@ pub(crate) const TIGHT_BYTES: u64 = 4 << 20;
 /// A prepared record with all of them must fit into a frame.
 pub(crate) const UNCOMMITTED_BYTES_MAX: usize = FRAME_BYTES_MAX - (1 << 20);
 
-/// Unsent bytes that a connection may have before its next command waits. Less is allowed when
-/// memory is low, and more when client memory is large.
+/// Unsent bytes that a connection may have before its next command waits, however small the limit
+/// on client memory is. Less is allowed when that memory is low.
 pub(crate) const OUTPUT_STALL_BYTES: usize = 1 << 20;
 
 /// A connection with this many unparsed bytes is not read from until some have been processed.
@@ -137,15 +138,12 @@ pub(crate) const INPUT_STALL_BYTES: usize = 64 << 10;
 /// Unparsed bytes that a connection may always have, however low memory is.
 pub(crate) const INPUT_BYTES_ALWAYS: usize = 4 << 10;
 
-/// The size that a multi-shard reply may always have, so that INFO works when memory is low.
-pub(crate) const GATHERED_BYTES_ALWAYS: usize = 64 << 10;
+/// A shard reports its clients' memory to the others when that has changed by this much.
+pub(crate) const CLIENT_BYTES_REPORTED_MIN: usize = 64 << 10;
 
-/// When client memory is low, 1/8 of it is the limit on each of: unsent bytes of all connections,
-/// their unparsed bytes, and the output of one turn.
-///
-/// With equal shares, 200 clients that never read use 75 MiB instead of up to 3.2 GB, and other
-/// clients are not slowed.
-pub(crate) const CLIENT_SHARES: u64 = 8;
+/// However low client memory is, the connections share 1/8 of it equally for each of: unsent bytes,
+/// unparsed bytes, and the output of one turn.
+pub(crate) const CLIENT_SHARES: usize = 8;
 
 /// Most bytes in one connection's MULTI queue.
 pub(crate) const MULTI_QUEUE_BYTES_MAX: usize = 64 << 20;
@@ -320,16 +318,12 @@ pub(crate) const RETRIES_WAITING_MAX: usize = 16_384;
 /// How often a shard with connections checks for idle and slow ones.
 pub(crate) const TICK_MS: u64 = 100;
 
-/// Most unread output buffered for one connection, unless client memory allows more: 16 MiB, plus what one
-/// turn may add before the limit is checked. Values sent from where they are stored do not count, and a
-/// client that keeps reading is not closed.
-pub(crate) const OUTPUT_BYTES_MAX: usize = (16 << 20) + OUTPUT_BYTES_PER_TURN_MAX;
-
 /// A connection may have this much unread output for [`OUTPUT_SLOW_MS_MAX`] without reading any of
 /// it.
 pub(crate) const OUTPUT_SLOW_BYTES: usize = 8 << 20;
 
-/// A peer with [`OUTPUT_SLOW_BYTES`] or more unread is closed if it reads nothing for this long.
+/// A peer with [`OUTPUT_SLOW_BYTES`] or more unread is closed if it reads nothing for this long. It
+/// probably reads only after it has sent a pipeline that does not fit. Subscribers are exempt.
 pub(crate) const OUTPUT_SLOW_MS_MAX: u64 = 30_000;
 
 /// A client whose next command has been stalled this long by unread replies is reported in the
@@ -345,7 +339,8 @@ pub(crate) const REPLY_BYTES_IN_FLIGHT_MAX: usize = 8 << 20;
 /// Requests to other shards that may always be in flight, however large their replies.
 pub(crate) const REQUESTS_IN_FLIGHT_MIN: usize = 64;
 
-/// Most requests to other shards in flight, however small their replies.
+/// Most requests to other shards in flight, however small their replies. With as many at other
+/// nodes, each connection that adds one waits for its replies.
 pub(crate) const REQUESTS_IN_FLIGHT_MAX: usize = 16_384;
 
 /// The compression thread frees its codec contexts after being idle for this long.
@@ -384,9 +379,6 @@ pub(crate) const MONITOR_ARG_BYTES_MAX: usize = 64 << 10;
 /// The limit on MONITOR output at each stage: recorded on a shard, in transit to a shard with
 /// monitors, and unread by a monitor.
 pub(crate) const MONITOR_BYTES_MAX: usize = 1 << 20;
-
-/// Unread output at which a subscriber is disconnected when another message arrives for it.
-pub(crate) const SUBSCRIBER_OUTPUT_BYTES_MAX: usize = 32 << 20;
 
 /// While a shard has this many undelivered bytes in transit to other local shards, PUBLISH by its
 /// clients waits, and messages from other nodes are not relayed.

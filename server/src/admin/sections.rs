@@ -277,6 +277,12 @@ pub(crate) fn stats(text: &mut String, context: &InfoContext<'_>) {
     field(text, "evicted_queues", sum.evicted_queues);
     field(text, "queue_reads", sum.queue_reads);
     field(text, "evicted_clients", sum.evicted_clients);
+    let disconnections = &context.node_state.client_usage.output_limit_disconnections;
+    field(
+        text,
+        "client_output_buffer_limit_disconnections",
+        disconnections.load(Ordering::Relaxed),
+    );
     field(text, "keyspace_hits", sum.hits);
     field(text, "keyspace_misses", sum.misses);
     let [channels, patterns, shard_channels] = context.subscribed;

@@ -59,6 +59,9 @@ pub(crate) struct Mail {
     pub(crate) horizon_ms: u64,
     /// Requests forwarded to local shards that have no reply yet.
     pub(crate) outstanding: usize,
+    /// About how many requests to other nodes have none. Some replies never come, so each tick
+    /// replaces it by the number of replies that connections wait for.
+    pub(crate) remote_outstanding: usize,
 }
 
 impl Mail {
@@ -73,12 +76,18 @@ impl Mail {
             order: OrderCursor::default(),
             horizon_ms: 0,
             outstanding: 0,
+            remote_outstanding: 0,
         }
     }
 
     /// Subtracts received replies from the outstanding forwarded requests. Requests to other nodes
     /// are not counted, so that a slow node cannot apply backpressure to this one.
     pub(crate) fn count_replies(&mut self, from_local_shard: bool, count: u32) {
-        self.outstanding -= if from_local_shard { count as usize } else { 0 };
+        match from_local_shard {
+            true => self.outstanding -= count as usize,
+            false => {
+                self.remote_outstanding = self.remote_outstanding.saturating_sub(count as usize)
+            }
+        }
     }
 }

@@ -71,8 +71,8 @@ pub(crate) struct Turn<W> {
     spin: Spin,
     /// `None` in simulations, because defragmentation depends on addresses.
     pub(crate) heap: Option<ShardHeap>,
-    /// Connections whose peers have stopped sending but may still wait for replies.
-    half_closed: Vec<ConnId>,
+    /// Connections whose peers have stopped sending. What they have sent still runs.
+    half_closed: Vec<(ConnId, CloseReason)>,
     tick_set: bool,
     tick_due: bool,
     due_set_ms: u64,
@@ -380,8 +380,7 @@ impl<W: Wire> Turn<W> {
                 Event::PeerClosed { conn, .. } if self.shard.env.links.contains(conn) => {
                     self.wire.abort(conn)
                 }
-                Event::PeerClosed { conn, reason: CloseReason::End } => self.half_closed.push(conn),
-                Event::PeerClosed { conn, .. } => self.wire.abort(conn),
+                Event::PeerClosed { conn, reason } => self.half_closed.push((conn, reason)),
                 Event::Closed { conn } if self.shard.env.links.contains(conn) => {
                     // What has arrived over the link still counts.
                     self.receive_batches();
@@ -443,7 +442,7 @@ impl<W: Wire> Turn<W> {
 
     fn closed(&mut self, conn: ConnId) {
         self.shard.closed(conn);
-        self.half_closed.retain(|other| *other != conn);
+        self.half_closed.retain(|(other, _)| *other != conn);
         self.count_closed();
     }
 
@@ -588,18 +587,19 @@ impl<W: Wire> Turn<W> {
         }
     }
 
-    /// Closes killed connections, and half-closed ones that have received all their replies.
+    /// Closes killed connections, and those whose peers have stopped sending once they are done.
     fn close_finished(&mut self) {
         for conn in std::mem::take(&mut self.shard.worker.sessions.to_kill) {
             self.wire.abort(conn);
         }
         let Self { shard, wire, half_closed, .. } = self;
-        half_closed.retain(|conn| {
-            let done = shard.answered_all(*conn);
-            if done {
-                wire.close(*conn);
+        half_closed.retain(|&(conn, reason)| {
+            match reason {
+                CloseReason::End if shard.answered_all(conn) => wire.close(conn),
+                CloseReason::Failed(_) if shard.ran_all(conn) => wire.abort(conn),
+                _ => return true,
             }
-            !done
+            false
         });
     }
 
@@ -660,6 +660,8 @@ impl<W: Wire> Turn<W> {
             let watchers = self.shard.store.take_lock_watchers();
             self.shard.nudge(watchers, &mut self.wire);
             self.shard.loans.end_turn(self.shard.env.ctx.now_ms);
+            let client_bytes = self.shard.client_bytes(&self.wire);
+            self.shard.env.client_budget.report_if_changed(client_bytes);
         }
         self.shard.env.metrics.turns += 1;
         let turn_ns = self.shard.env.metrics.poll_times.turn_ended(self.wire.now_ns());

@@ -23,24 +23,28 @@ pub(crate) struct Subscriptions {
     bytes: usize,
 }
 
-/// One client's subscriptions, indexed by [`Topic`].
+/// One client's subscriptions.
 #[derive(Debug, Default)]
-pub(crate) struct Topics([HashSet<Arc<[u8]>>; 3]);
+pub(crate) struct Topics {
+    /// Indexed by [`Topic`].
+    names: [HashSet<Arc<[u8]>>; 3],
+    bytes: usize,
+}
 
 impl Topics {
     pub(crate) fn is_empty(&self) -> bool {
-        self.0.iter().all(HashSet::is_empty)
+        self.names.iter().all(HashSet::is_empty)
     }
 
     /// How many channels, patterns and shard channels there are.
     pub(crate) fn counts(&self) -> [usize; 3] {
-        self.0.each_ref().map(HashSet::len)
+        self.names.each_ref().map(HashSet::len)
     }
 
     /// Whether a user's ACL rules allow all of these subscriptions.
     pub(crate) fn are_allowed(&self, user: &User) -> bool {
         let pattern = Topic::Pattern as usize;
-        let mut topics = self.0.iter().enumerate();
+        let mut topics = self.names.iter().enumerate();
         topics.all(|(topic, names)| {
             names.iter().all(|name| user.allows_channel(name, topic == pattern))
         })
@@ -53,7 +57,7 @@ impl Topics {
     }
 
     pub(crate) fn names(&self, topic: Topic) -> Vec<Arc<[u8]>> {
-        self.0[topic as usize].iter().cloned().collect()
+        self.names[topic as usize].iter().cloned().collect()
     }
 }
 
@@ -63,29 +67,37 @@ impl Subscriptions {
         self.bytes
     }
 
-    /// Whether these names can be added without the table exceeding `bytes_max`.
-    pub(crate) fn has_capacity(&self, names: Args<'_>, bytes_max: usize) -> bool {
+    /// Whether a client with these `topics` may add names to a table of at most `bytes_max`. It may
+    /// have no more than it leaves free, so that no single one can use it all.
+    pub(crate) fn has_capacity(
+        &self,
+        topics: Option<&Topics>,
+        names: Args<'_>,
+        bytes_max: usize,
+    ) -> bool {
         let more: usize = names.iter().map(|name| SUBSCRIPTION_BYTES + name.len()).sum();
-        self.bytes + more <= bytes_max
+        self.bytes + more + topics.map_or(more, |topics| topics.bytes + more) <= bytes_max
     }
 
     pub(crate) fn add(&mut self, conn: ConnId, topics: &mut Topics, topic: Topic, name: &[u8]) {
-        let subscribed = &mut topics.0[topic as usize];
+        let subscribed = &mut topics.names[topic as usize];
         if subscribed.contains(name) {
             return;
         }
         let names = &mut self.names[topic as usize];
         let name = names.get_key_value(name).map_or_else(|| name.into(), |(name, _)| name.clone());
         self.bytes += SUBSCRIPTION_BYTES + name.len();
+        topics.bytes += SUBSCRIPTION_BYTES + name.len();
         names.entry(name.clone()).or_default().push(conn);
         subscribed.insert(name);
     }
 
     pub(crate) fn remove(&mut self, conn: ConnId, topics: &mut Topics, topic: Topic, name: &[u8]) {
-        if !topics.0[topic as usize].remove(name) {
+        if !topics.names[topic as usize].remove(name) {
             return;
         }
         self.bytes -= SUBSCRIPTION_BYTES + name.len();
+        topics.bytes -= SUBSCRIPTION_BYTES + name.len();
         let names = &mut self.names[topic as usize];
         let Some(conns) = names.get_mut(name) else { return };
         if let Some(at) = conns.iter().position(|other| *other == conn) {

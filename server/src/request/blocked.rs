@@ -183,7 +183,7 @@ impl Shard {
         let Some((claimer, part)) = ticket.transaction_part() else { return };
         let reply = Reply::of(Proto::Resp2, |out| if is_claimed { out.ok() } else { out.null() });
         match from == self.env.id {
-            true => self.take_result(claimer, part, OpResult::reply(reply.bytes), wire),
+            true => self.take_result(claimer, part, OpResult::reply(reply.bytes)),
             false => self.env.answer(from, ticket, Proto::Resp2, |out| out.encoded(&reply.bytes)),
         }
     }

@@ -27,7 +27,8 @@ use crate::session::wire::Wire;
 use crate::session::{ReplyMode, Session};
 use crate::shard::Shard;
 use crate::shard::worker::forwarding::is_forwarded;
-use crate::shard::worker::lost_replies::{close_instead, is_lost};
+use crate::shard::worker::lost_replies::{close_for_lost_result, close_instead, is_lost};
+use crate::shard::worker::slow_clients::enforce_output_limit;
 use crate::transaction::arguments::Arguments;
 use crate::transaction::combine::Combine;
 use crate::transaction::coordinator::Coordinator;
@@ -35,9 +36,6 @@ use crate::transaction::exchange::{Action, Exchange, Link, LocalCommand, View};
 use crate::transaction::job::{Job, Resolution, Work, places_of};
 use crate::transaction::side_effects::{Announcement, SideEffects};
 use crate::transaction::table::{Polled, Recipient, Start, State, Transaction};
-
-pub(super) const LEFT_OUT: &str = "ERR the reply was dropped because client buffers exceed \
-                                   client-memory-max: request less at a time";
 
 impl Shard {
     /// Runs a client's request as a transaction.
@@ -63,6 +61,9 @@ impl Shard {
             self.env.metrics.runs_elsewhere = true;
             return self.continue_pipeline(session);
         };
+        if self.has_lost_result(id) {
+            close_for_lost_result(session, wire);
+        }
         self.conclude(id, &reply);
         self.env.budget.add_output(reply.bytes.len());
         reply_with(session, wire, reply);
@@ -283,7 +284,7 @@ impl Shard {
                             Message::OnConnection { transaction: id, part, args },
                         );
                     }
-                    (command, _) => self.run_local_command(id, part, command, wire),
+                    (command, _) => self.run_local_command(id, part, command),
                 }
             }
             Action::Park(parked) => self.park(id, parked),
@@ -403,53 +404,19 @@ impl Shard {
     }
 
     /// Takes what a shard of this node reports of a step.
-    pub(crate) fn take_step_results(
-        &mut self,
-        from: u16,
-        mut report: StepResults,
-        wire: &impl Wire,
-    ) {
-        let Some(id) = self.worker.transactions.of_attempt(report.transaction) else { return };
-        for (part, result) in std::mem::take(&mut report.results) {
-            self.fill_result(id, part, result, wire);
+    pub(crate) fn take_step_results(&mut self, from: u16, report: StepResults) {
+        if let Some(id) = self.worker.transactions.of_attempt(report.transaction) {
+            self.worker.transaction(id).link.get().take_report(from, report);
+            self.worker.transactions.update(id);
         }
-        self.worker.transaction(id).link.get().take_report(from, report);
-        self.worker.transactions.update(id);
     }
 
     /// Takes the result of one operation.
-    pub(crate) fn take_result(
-        &mut self,
-        id: TransactionId,
-        part: u32,
-        result: OpResult,
-        wire: &impl Wire,
-    ) {
-        self.fill_result(id, part, result, wire);
-        self.worker.transactions.update(id);
-    }
-
-    /// Stores a result, or an error if there is no memory for it.
-    fn fill_result(&mut self, id: TransactionId, part: u32, result: OpResult, wire: &impl Wire) {
-        let Some(link) = self.worker.transactions.get(id).map(|it| it.link.clone()) else { return };
-        let mut exchange = link.get();
-        if !exchange.awaits(part) {
-            return;
+    pub(crate) fn take_result(&mut self, id: TransactionId, part: u32, result: OpResult) {
+        if let Some(transaction) = self.worker.transactions.get(id) {
+            transaction.link.get().fill(part, result);
+            self.worker.transactions.update(id);
         }
-        let kept = exchange.keep(&result);
-        let result = match result {
-            OpResult::Reply { ref bytes, .. }
-                if kept.is_err()
-                    || !self.may_gather(exchange.copied_bytes(), bytes.len(), wire) =>
-            {
-                OpResult::reply(Reply::of(Proto::Resp2, |out| out.error(LEFT_OUT)).bytes)
-            }
-            OpResult::Output(output) => {
-                OpResult::Output(kept.map_err(|over| over.to_string().into()).and(output))
-            }
-            result => result,
-        };
-        exchange.fill(part, result);
     }
 
     /// Takes another node's answer to a lock request.
@@ -496,7 +463,6 @@ impl Shard {
         id: TransactionId,
         part: u32,
         command: LocalCommand,
-        wire: &impl Wire,
     ) {
         let mut reply = Reply::default();
         if !self.worker.transactions.get(id).is_some_and(|it| it.link.get().awaits(part)) {
@@ -522,7 +488,7 @@ impl Shard {
                 self.compose(id, &how, &parts, proto, &mut reply);
             }
         }
-        self.take_result(id, part, OpResult::reply(reply.bytes), wire);
+        self.take_result(id, part, OpResult::reply(reply.bytes));
     }
 
     /// Runs a queued command about the connection, unless the client has disconnected. A change of a
@@ -696,6 +662,14 @@ impl Shard {
         }
     }
 
+    /// Whether a transaction is an `EXEC` that may have written, and its reply lacks a result.
+    fn has_lost_result(&mut self, id: TransactionId) -> bool {
+        let Transaction { job, link, has_committed, .. } = self.worker.transaction(id);
+        matches!(&job.work, Work::Exec { queued, .. } if queued.may_write())
+            && *has_committed
+            && link.get().reply_size.is_incomplete()
+    }
+
     /// Removes a transaction that has its reply. Returns who gets that.
     fn conclude(&mut self, id: TransactionId, reply: &Reply) -> Recipient {
         let mut transaction = self.worker.transactions.remove(id);
@@ -743,9 +717,13 @@ impl Shard {
             self.worker.transaction(id).job.work,
             Work::Command { spec, .. } if spec.flags.contains(flags::READONLY)
         );
+        let has_lost_result = self.has_lost_result(id);
         match self.conclude(id, &reply) {
             Recipient::Client { conn, reply_index } => {
                 let Some(mut session) = self.worker.take_session(conn) else { return };
+                if has_lost_result {
+                    close_for_lost_result(&mut session, wire);
+                }
                 if session.transaction == Some(id) {
                     (session.transaction, session.is_blocking) = (None, false);
                 }
@@ -754,6 +732,7 @@ impl Shard {
                     session.replies.fill(reply_index, reply);
                 }
                 flush_replies(&mut session, wire);
+                enforce_output_limit(&self.env, &session, wire);
                 self.worker.put_session(session);
                 self.worker.wake(conn);
             }

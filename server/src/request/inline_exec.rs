@@ -3,8 +3,6 @@
 //! It runs to its end within one step, so it needs no locks, no plan and no messages. This is what redis-py's
 //! `pipeline()` sends. It has no undo log, so it must be certain that its writes fit into memory.
 
-use std::sync::Arc;
-
 use velodrome_data::{self as data, ZeroCopyValue};
 use velodrome_metrics::command_times::HEAVY_VALUE_BYTES;
 use velodrome_protocol::command::{Command, Route, Spec, flags};
@@ -15,37 +13,14 @@ use velodrome_transactions::{COMMANDS_PER_ROUND_MAX, Mode};
 
 use crate::limits::OVERDRAFT_BYTES_MIN;
 use crate::mail::batch::Caller;
-use crate::request::coordinate::LEFT_OUT;
 use crate::session::output::{reply, reply_with_tail};
 use crate::session::wire::Wire;
 use crate::session::{MultiQueue, Session};
 use crate::shard::Shard;
 use crate::shard::loans::Obstacle;
+use crate::shard::worker::lost_replies::close_for_lost_result;
 use crate::transaction::job::keys_of;
-
-/// A reply up to this length is never left out. It may have the only copy of a popped element.
-const KEPT_REPLY_BYTES_MAX: usize = 16 << 10;
-
-/// The memory that the reply to a transaction takes so far.
-#[derive(Default)]
-struct ReplySize {
-    copied_bytes: usize,
-    /// The addresses of the large values that are sent from where they are stored, and their bytes.
-    values: Vec<usize>,
-    values_bytes: usize,
-}
-
-impl ReplySize {
-    fn add(&mut self, copied_bytes: usize, tail: Option<&ZeroCopyValue>) {
-        self.copied_bytes += copied_bytes;
-        if let Some(ZeroCopyValue { value, .. }) = tail
-            && !self.values.contains(&Arc::as_ptr(value).addr())
-        {
-            self.values.push(Arc::as_ptr(value).addr());
-            self.values_bytes += value.len();
-        }
-    }
-}
+use crate::transaction::reply_size::ReplySize;
 
 impl Shard {
     /// Acquires the stores of a transaction that can run at once, and whose reply need not wait
@@ -153,6 +128,9 @@ impl Shard {
             }
             if writes {
                 self.finish_writes(shards);
+                if size.is_incomplete() {
+                    close_for_lost_result(session, wire);
+                }
             }
         } else {
             reply(session, wire, |out| out.null_array());
@@ -206,7 +184,7 @@ impl Shard {
         })
     }
 
-    /// Runs one command, and appends its reply if there is memory for that.
+    /// Runs one command, and appends its reply.
     fn run_queued(
         &mut self,
         session: &mut Session,
@@ -220,29 +198,28 @@ impl Shard {
         let weight = self.env.metrics.command_times.weight_of(spec, args, 0);
         let timed = self.begin_timing(weight, wire);
         let caller = session.caller();
-        let has_memory = self.may_gather(size.copied_bytes, 0, wire)
-            && self.env.ctx.result_limit.budget().check(size.values_bytes).is_ok();
-        let mut run = |out: &mut Encoder<'_>| {
+        let mut has_run = false;
+        reply_with_tail(session, wire, |out| {
+            has_run = true;
             let start = out.written_len();
             let tail = self.run_in_held_stores(spec, command, &caller, out);
-            size.add(out.written_len() - start, tail.as_ref());
-            tail
-        };
-        let mut has_run = false;
-        if has_memory {
-            reply_with_tail(session, wire, |out| {
-                has_run = true;
-                run(out)
-            });
-        }
-        // Also without memory or a connection the command runs, so that the transaction stays whole.
+            let limit = self.env.ctx.result_limit;
+            let Err(over) = size.add_reply(out.written_from(start), tail.as_ref(), limit) else {
+                return tail;
+            };
+            out.bytes().truncate(start);
+            over.write(out);
+            None
+        });
+        // Also without a connection the command runs, so that the transaction stays whole.
         if !has_run {
-            let mut bytes = Vec::new();
-            let tail = run(&mut Encoder::new(&mut bytes, session.proto));
-            reply(session, wire, |out| match tail {
-                None if bytes.len() <= KEPT_REPLY_BYTES_MAX => out.encoded(&bytes),
-                _ => out.error(LEFT_OUT),
-            });
+            let mut discarded = Vec::new();
+            self.run_in_held_stores(
+                spec,
+                command,
+                &caller,
+                &mut Encoder::new(&mut discarded, caller.proto),
+            );
         }
         if self.is_measured(timed) {
             let client = (&*session.profile.peer, &*session.profile.name);

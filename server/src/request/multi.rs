@@ -25,8 +25,9 @@ const LATE_WATCH: &str = "ERR WATCH inside MULTI is not allowed";
 const ABORTED: &str = "EXECABORT Transaction discarded because of previous errors.";
 const NOT_IN_MULTI: CommandError =
     CommandError::Static("ERR Command not allowed inside a transaction");
-const QUEUE_FULL: CommandError =
-    CommandError::Static("ERR the transaction's queue is full; EXEC or DISCARD");
+const QUEUE_FULL: CommandError = CommandError::Static(
+    "ERR the transaction's queue is full: DISCARD it and send fewer commands at a time",
+);
 
 impl Shard {
     pub(crate) fn run_multi_command(
@@ -93,13 +94,12 @@ impl Shard {
         args: Args<'_>,
         wire: &mut impl Wire,
     ) {
-        let queue_bytes_max = self.env.queue_bytes_max();
         let Some(queued) = session.queued.as_mut() else { return };
         // A command without a reply would leave a gap in EXEC's array.
         let mute = matches!(command, Some(Command::Client(ClientCommand::Reply { .. })));
         let refused = if mute || spec.flags.contains(flags::NO_MULTI) {
             Some(NOT_IN_MULTI)
-        } else if queued.memory_bytes() > queue_bytes_max {
+        } else if !self.may_queue(queued.memory_bytes(), wire) {
             Some(QUEUE_FULL)
         } else {
             None

@@ -1,7 +1,6 @@
 //! One operation of a transaction, on the shard that owns its keys.
 
 use velodrome_data::{self as data, ExecContext, Failure};
-use velodrome_engine::Cursor;
 use velodrome_protocol::command::{Command, Route, SetCondition, Spec, flags};
 use velodrome_protocol::resp::Encoder;
 
@@ -300,10 +299,13 @@ impl Shard {
     ) -> Result<(), Stop> {
         match command {
             Command::Keys { .. } | Command::KeyTree(_) => {
-                let found = || Found::begin(command).expect("it looks at every key");
-                let mut current = sweep
-                    .take()
-                    .unwrap_or_else(|| Box::new(Sweep { cursor: Cursor(0), found: found() }));
+                let mut current = sweep.take().unwrap_or_else(|| {
+                    let found = Found::begin(command).expect("it looks at every key");
+                    Box::new(Sweep::new(
+                        found,
+                        self.env.node_state.client_usage.swept_bytes.clone(),
+                    ))
+                });
                 if !self.store.sweep(
                     &mut self.env,
                     &mut current,

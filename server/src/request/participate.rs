@@ -49,7 +49,7 @@ impl Shard {
     pub(super) fn enlist(&mut self, position: Position, step: PendingStep, wire: &mut impl Wire) {
         let id = step.step.transaction;
         self.env.mail.outbox.cover(id.shard);
-        if self.store.participants().is_crowded() || self.store.participants().get(id).is_some() {
+        if self.store.participants().get(id).is_some() {
             return report_end(&mut self.env, id, Err(Abort::Refused(CROWDED)));
         }
         let mut participant = self.store.participants().create(position);
@@ -116,6 +116,9 @@ impl Shard {
                 }
                 LockWaiter::Request { from, request, args } => {
                     self.store.participants().release(position);
+                    if self.env.routes.is_local(from) {
+                        self.env.node_state.lock_waiters.sub(from, 1);
+                    }
                     let spec = Spec::of(args.all()).expect("it was decoded before it waited");
                     let command = spec.decode(args.all()).expect("it was decoded before it waited");
                     self.env.metrics.command_times.cost_client = request.caller.cost_client();
@@ -180,10 +183,10 @@ impl Shard {
                 }
             } else if is_over && step.can_commit() {
                 self.store.commit(&mut self.env, id, participant, 0, None);
-                self.report(participant, &mut step, is_over, wire);
+                self.report(participant, &mut step, is_over);
                 return Next::Ended;
             } else {
-                self.report(participant, &mut step, is_over, wire);
+                self.report(participant, &mut step, is_over);
             }
             if !is_over {
                 participant.steps.push_front(step);
@@ -226,13 +229,7 @@ impl Shard {
     }
 
     /// Sends a coordinator on this node what its step has produced.
-    fn report(
-        &mut self,
-        participant: &Participant,
-        step: &mut PendingStep,
-        is_over: bool,
-        wire: &impl Wire,
-    ) {
+    fn report(&mut self, participant: &Participant, step: &mut PendingStep, is_over: bool) {
         let (id, has_committed) = (step.step.transaction, is_over && step.can_commit());
         let mut report = std::mem::replace(&mut step.results, StepResults::new(id));
         if is_over {
@@ -252,7 +249,7 @@ impl Shard {
             step.step.may_commit = false;
         }
         match id.shard == self.env.id {
-            true => self.take_step_results(self.store.id, report, wire),
+            true => self.take_step_results(self.store.id, report),
             false => self.env.send(id.shard, Message::StepResults(report)),
         }
     }

@@ -41,9 +41,6 @@ impl Shard {
     pub(crate) fn accept_lock(&mut self, request: LockRequest, wire: &mut impl Wire) {
         let LockRequest { transaction: id, slots, watcher, batch, keep_locks } = request;
         let is_first = self.store.participants().get(id).is_none();
-        if is_first && self.store.participants().is_crowded() {
-            return self.env.send(id.shard, Message::LockQueueFull { transaction: id });
-        }
         let is_last = batch.is_some();
         let mut step = self.spelt_step(id, batch.unwrap_or_default(), keep_locks || !is_last);
         let only_reads = step.commits.is_some() && !step.step.ops.iter().any(writes);

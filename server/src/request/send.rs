@@ -6,6 +6,7 @@ use velodrome_protocol::command::{Keys, Spec, flags};
 use velodrome_protocol::resp::{Args, ArgumentRange};
 
 use crate::admin;
+use crate::limits::REQUESTS_IN_FLIGHT_MAX;
 use crate::mail::batch::{ForwardedRequest, Scope, Ticket};
 use crate::mail::routes::NO_ADDRESS;
 use crate::session::sent_reads::SentRead;
@@ -76,6 +77,11 @@ impl Shard {
         self.env.mail.outstanding += 1;
         self.env.metrics.runs_elsewhere = true;
         self.env.budget.record_forwarded();
+        let lock_waiters = self.env.node_state.lock_waiters.of(self.env.id);
+        if lock_waiters > if heavy { 0 } else { self.env.lock_waiters_max } {
+            // It may have to wait too, and is copied for that.
+            session.postponed = Postponed::Next;
+        }
     }
 
     /// Sends a long command to the shard of its key, where it becomes a transaction. The rest of
@@ -142,7 +148,8 @@ impl Shard {
         let before = batch.args.len_bytes();
         let args = batch.args.push_received(args);
         let heavy = writes && batch.args.len_bytes() - before >= self.env.links.chunk_bytes;
-        if heavy {
+        self.env.mail.remote_outstanding += 1;
+        if heavy || self.env.mail.remote_outstanding > REQUESTS_IN_FLIGHT_MAX {
             session.postponed = Postponed::Next;
         }
         let request = ForwardedRequest {

@@ -16,7 +16,7 @@ use crate::shard::Shard;
 use crate::shard::budget::TurnBudget;
 use crate::shard::consumers::Engine;
 use crate::transaction::job::{Job, keys_of, locks_of, mode_of};
-use crate::transaction::participant::{CROWDED, LockWaiter};
+use crate::transaction::participant::LockWaiter;
 use crate::transaction::table::{Recipient, Start};
 
 pub(super) const LINK_FLOODED: &str =
@@ -175,9 +175,8 @@ impl Shard {
             participants.locks.record_set(&wanted, position);
             return true;
         }
-        if participants.is_crowded() {
-            self.answer_error(from, request, spec, CROWDED);
-            return false;
+        if self.env.routes.is_local(from) {
+            self.env.node_state.lock_waiters.add(from, 1);
         }
         let waiter =
             LockWaiter::Request { from, request: *request, args: ArgumentBuffer::of(args) };

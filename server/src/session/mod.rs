@@ -13,6 +13,7 @@ pub(crate) mod wire;
 pub(crate) mod write_order;
 
 use std::hash::BuildHasher;
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::mpsc::Sender;
 
@@ -23,7 +24,7 @@ use velodrome_config::Consistency;
 use velodrome_metrics::activity::Activity;
 use velodrome_metrics::waits::Backlog;
 use velodrome_net::ConnId;
-use velodrome_protocol::command::{Flags, Spec};
+use velodrome_protocol::command::{Flags, Spec, flags};
 use velodrome_protocol::memcached::Framing;
 use velodrome_protocol::resp::{Args, ArgumentBuffer, ArgumentRange, Proto};
 
@@ -123,16 +124,22 @@ impl MultiQueue {
         self.slots.iter().copied()
     }
 
+    /// Whether some command writes, or may be a script that does.
+    pub(crate) fn may_write(&self) -> bool {
+        self.flags.contains(flags::WRITE) || self.flags.contains(flags::NOSCRIPT)
+    }
+
     /// The arguments of each command queued by MULTI.
     pub(crate) fn requests(&self) -> impl ExactSizeIterator<Item = Args<'_>> {
         self.commands.iter().map(|(_, range)| self.args.get(*range))
     }
 
-    /// The MULTI queue's memory usage.
+    /// The MULTI queue's memory usage, without spare capacity, which is not resident if it is large.
     pub(crate) fn memory_bytes(&self) -> usize {
-        self.args.memory_bytes()
-            + self.commands.capacity() * size_of::<(&Spec, ArgumentRange)>()
-            + self.slots.capacity() * size_of::<u16>()
+        self.args.len_bytes()
+            + self.args.all().len() * size_of::<Range<u32>>()
+            + size_of_val(&self.commands[..])
+            + size_of_val(&self.slots[..])
     }
 
     /// Empties the MULTI queue for another transaction, and keeps its memory.
@@ -186,6 +193,11 @@ pub(crate) struct Profile {
     pub(crate) throttle: Option<RateLimit>,
     /// Output that the peer had not read at the last tick.
     pub(crate) unread_bytes: usize,
+    /// Since when it has had unread output at every tick, and as much as its soft limit.
+    pub(crate) unread_since_ms: Option<u64>,
+    pub(crate) over_soft_limit_since_ms: Option<u64>,
+    /// The last tick at which it waited for the server or received output. That is not idleness.
+    pub(crate) busy_ms: u64,
     /// Commands that this monitor missed because it did not read.
     pub(crate) monitor_dropped: usize,
 }
@@ -426,6 +438,15 @@ impl Session {
     pub(crate) fn memory_bytes(&self) -> usize {
         let queued = self.queued.as_ref().map_or(0, |queued| queued.memory_bytes());
         self.pending.memory_bytes() + queued + self.replies.ready_bytes()
+    }
+
+    /// Whether the client has kept memory for too long without progress. Reading is not enough for
+    /// one that receives pushes: it must catch up, because backpressure cannot stop them.
+    pub(crate) fn is_stuck(&self, now_ms: u64) -> bool {
+        let receives_pushes = self.topics.is_some() || self.profile.has_tracked;
+        let since_ms =
+            if receives_pushes { self.profile.unread_since_ms } else { self.slow_since_ms };
+        since_ms.is_some_and(|it| now_ms >= it + STUCK_MS_MIN) || self.is_stuck_mid_request(now_ms)
     }
 
     /// Whether the client is in the middle of a request or transaction, and has sent nothing for

@@ -1,25 +1,20 @@
 //! Accounts for the memory of a shard's clients and applies backpressure when it runs low.
 //!
-//! It covers unexecuted requests, queued or unread replies, and large values pinned only for a
-//! client. Each shard gets an equal part of `--client-memory-max`:
+//! It covers unexecuted requests, queued or unread replies, subscriptions, and large values pinned
+//! only for a client. All shards draw on one budget (`client_budget.rs`):
 //!
-//! - Up to half of it, a connection may have any amount of unread replies, because some clients
-//!   read only after their last request. It may buffer [`INPUT_STALL_BYTES`] of requests, or any
-//!   amount while it is blocked.
-//! - Above half, each connection gets an equal share. Beyond that share its next command waits and
-//!   reading from it stops.
-//! - Above the limit, large requests are received one at a time, and clients that exceed their
-//!   share and make no progress are disconnected.
+//! - A connection may leave much of it unread, because some clients read only after their last
+//!   request. Beyond its [`Allowance`], its next command waits and reading from it stops.
+//! - Above the limit, large requests are received one at a time, and the node's heaviest clients
+//!   are disconnected if they make no progress.
 
 use velodrome_net::ConnId;
 
-use crate::limits::{
-    ADMITTED_MS_MAX, CLIENT_SHARES, GATHERED_BYTES_ALWAYS, INPUT_STALL_BYTES, OUTPUT_STALL_BYTES,
-    STUCK_MS_MIN,
-};
+use crate::limits::{ADMITTED_MS_MAX, OUTPUT_STALL_BYTES};
 use crate::session::Session;
 use crate::session::wire::Wire;
 use crate::shard::Shard;
+use crate::shard::client_budget::Allowance;
 
 /// Memory accounting for one shard's clients.
 #[derive(Debug, Default)]
@@ -38,24 +33,22 @@ struct Admitted {
     since_ms: u64,
 }
 
-/// How much a connection may buffer before it must wait.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Allowance {
-    /// Unread replies; beyond this the next command waits.
-    pub(crate) unsent_bytes: usize,
-    /// Unexecuted requests; beyond this, reading from the connection stops.
-    pub(crate) unparsed_bytes: usize,
-    /// Memory is low, so replies expected from other shards count as well.
-    pub(crate) is_tight: bool,
+/// How many request bytes a client may have buffered. A client blocked in BLPOP or the like is read
+/// from as long as there is memory: its EOF comes after everything it has sent, and must be seen
+/// before an element is popped for it.
+pub(super) fn input_bytes_max(session: &Session, allowance: Allowance) -> usize {
+    match session.is_blocking && !allowance.is_tight {
+        true => allowance.unsent_bytes,
+        false => allowance.unparsed_bytes,
+    }
 }
 
-impl Allowance {
-    /// How many request bytes this client may have buffered. A client blocked in BLPOP or the like
-    /// is read from as long as there is memory: its EOF comes after everything it has sent, and
-    /// must be seen before an element is popped for it.
-    pub(crate) fn input_bytes_max(&self, session: &Session) -> usize {
-        if session.is_blocking && !self.is_tight { self.unsent_bytes } else { self.unparsed_bytes }
-    }
+/// The memory that closing a connection would free. A value that is sent directly from storage
+/// takes extra memory only once its key has been overwritten, and is then among the `pinned_bytes`.
+fn memory_of(session: &Session, pinned_bytes: usize, wire: &impl Wire) -> usize {
+    let copied = wire.buffered_bytes(session.conn);
+    let replaced = (wire.unsent_bytes(session.conn) - copied).min(pinned_bytes);
+    copied + replaced + session.memory_bytes()
 }
 
 impl Shard {
@@ -77,43 +70,31 @@ impl Shard {
 
     /// How much each connection may currently buffer.
     pub(crate) fn allowance(&self, wire: &impl Wire) -> Allowance {
-        let bytes_max = self.env.client_bytes_max();
-        let is_tight = self.client_bytes(wire) as u64 > bytes_max / 2;
-        if !is_tight {
-            let unsent_bytes = self.env.unread_bytes_max();
-            return Allowance { unsent_bytes, unparsed_bytes: INPUT_STALL_BYTES, is_tight };
-        }
-        let share = (bytes_max / CLIENT_SHARES) as usize / self.worker.sessions.count.max(1);
-        Allowance {
-            unsent_bytes: share.min(OUTPUT_STALL_BYTES),
-            unparsed_bytes: share.min(INPUT_STALL_BYTES),
-            is_tight,
-        }
+        let connections = self.worker.sessions.count * self.env.node_state.connection_shards;
+        self.env.client_budget.allowance(self.client_bytes(wire), connections)
     }
 
-    /// Whether a partly assembled reply of `current_len` bytes may grow by `more`. A small one
-    /// always may, a large one only while there is memory for it.
-    pub(crate) fn may_gather(&self, current_len: usize, more: usize, wire: &impl Wire) -> bool {
-        current_len + more <= GATHERED_BYTES_ALWAYS
-            || (self.client_bytes(wire) + more) as u64 <= self.env.client_bytes_max()
-            || current_len + more <= self.allowance(wire).unsent_bytes
+    /// Whether the node's clients are within their limit.
+    fn has_client_memory(&self, wire: &impl Wire) -> bool {
+        self.env.client_budget.excess_bytes(self.client_bytes(wire)) == 0
     }
 
-    /// Disconnects a client that has fallen too far behind the replies from other shards, which
-    /// reply to every request in flight however large the result. Large values from this node are
-    /// sent without copying.
-    pub(crate) fn close_if_flooded(&self, session: &Session, is_local: bool, wire: &mut impl Wire) {
-        let conn = session.conn;
-        let unsent = if is_local { wire.buffered_bytes(conn) } else { wire.unsent_bytes(conn) };
-        let bytes = unsent + session.replies.ready_bytes();
-        if self.env.is_flood(bytes) {
-            tracing::warn!(
-                bytes,
-                peer = session.profile.peer,
-                "closed a client whose unread replies exceed the limit: pipeline fewer large replies"
-            );
-            wire.abort(conn);
-        }
+    /// Whether a MULTI queue of this size may take another command.
+    pub(crate) fn may_queue(&self, queued_bytes: usize, wire: &impl Wire) -> bool {
+        let budget = &self.env.client_budget;
+        queued_bytes <= budget.queue_bytes_max()
+            && (queued_bytes <= OUTPUT_STALL_BYTES
+                || !budget.blames(queued_bytes, self.client_bytes(wire)))
+    }
+
+    /// Lets the other shards know how much memory each client of this one uses.
+    pub(crate) fn report_clients(&mut self, wire: &impl Wire) {
+        let pinned_bytes = self.store.engine.pinned_bytes() as usize;
+        let clients = self.worker.sessions().map(|session| memory_of(session, pinned_bytes, wire));
+        self.client_memory.bytes = self.client_bytes(wire);
+        // Output for a slow node counts as one more client, so that no other is blamed for it.
+        let clients = clients.chain([self.env.links.lanes_bytes]);
+        self.env.client_budget.report(self.client_memory.bytes, clients);
     }
 
     /// Recounts a session's memory.
@@ -137,7 +118,7 @@ impl Shard {
         if session.paused
             && !session.awaits_memory
             && (session.awaits_bytes
-                || session.pending.len() <= allowance.input_bytes_max(session) / 2)
+                || session.pending.len() <= input_bytes_max(session, allowance) / 2)
         {
             session.paused = false;
             session.active_ms = now_ms;
@@ -153,8 +134,7 @@ impl Shard {
         received: usize,
         wire: &mut impl Wire,
     ) {
-        let has_memory = self.client_bytes(wire) as u64 <= self.env.client_bytes_max();
-        if has_memory || received <= self.allowance(wire).unparsed_bytes {
+        if self.has_client_memory(wire) || received <= self.allowance(wire).unparsed_bytes {
             return;
         }
         let since_ms = self.env.ctx.now_ms;
@@ -170,9 +150,10 @@ impl Shard {
     }
 
     /// Resumes large requests: all of them if there is free memory, otherwise one at a time. A
-    /// client that blocks the others by making no progress is disconnected.
+    /// client that blocks the others by making no progress loses its turn or, if it is to blame for
+    /// the shortage, its connection.
     pub(crate) fn admit(&mut self, wire: &mut impl Wire) {
-        if self.client_bytes(wire) as u64 <= self.env.client_bytes_max() {
+        if self.has_client_memory(wire) {
             self.client_memory.admitted = None;
             let waiting: Vec<ConnId> =
                 self.worker.sessions().filter(|it| it.awaits_memory).map(|it| it.conn).collect();
@@ -186,13 +167,16 @@ impl Shard {
             return self.admit_next(wire);
         };
         let slow = session.is_stuck_mid_request(now_ms) || now_ms >= since_ms + ADMITTED_MS_MAX;
-        if slow && self.worker.sessions().any(|it| it.awaits_memory) {
-            tracing::warn!(
-                "closed a client that sends too slowly while client-memory-max is reached"
-            );
-            wire.abort(conn);
-            self.worker.sessions.evicted += 1;
+        let bytes = session.memory_bytes();
+        if !(slow && self.worker.sessions().any(|it| it.awaits_memory)) {
+            return;
         }
+        if !self.env.client_budget.blames(bytes, self.client_bytes(wire)) {
+            return self.admit_next(wire);
+        }
+        tracing::warn!("closed a client that sends too slowly while client-memory-max is reached");
+        wire.abort(conn);
+        self.worker.sessions.evicted += 1;
     }
 
     /// Called after a large request has run. If it was the admitted one, admits the next.
@@ -218,51 +202,28 @@ impl Shard {
         self.resume_reading(conn, wire);
     }
 
-    /// Bytes by which the admitted request may exceed the limit while it makes progress.
-    fn admitted_bytes(&self) -> usize {
-        let now_ms = self.env.ctx.now_ms;
-        let find_session =
-            |it: Admitted| self.worker.sessions().find(|session| session.conn == it.conn);
-        let admitted = self
-            .client_memory
-            .admitted
-            .and_then(find_session)
-            .filter(|it| !it.is_stuck_mid_request(now_ms));
-        admitted.map_or(0, |session| session.pending.memory_bytes())
-    }
-
     /// When memory is low, frees the buffers of idle connections. When it is exhausted, closes the
-    /// stuck connections that use the most.
+    /// stuck connections that are to blame, heaviest first.
     pub(crate) fn shed(&mut self, wire: &mut impl Wire) {
         let allowance = self.allowance(wire);
         if !allowance.is_tight {
             return;
         }
         self.worker.sessions().for_each(|session| wire.trim(session.conn));
-        let allowed = self.env.client_bytes_max().saturating_add(self.admitted_bytes() as u64);
-        let mut excess = (self.client_bytes(wire) as u64).saturating_sub(allowed);
+        let (budget, own_bytes) = (&self.env.client_budget, self.client_bytes(wire));
+        let mut excess = budget.excess_bytes(own_bytes);
         if excess == 0 {
             return;
         }
-        let now_ms = self.env.ctx.now_ms;
-        let stuck = |session: &&Session| {
-            let stuck = session.slow_since_ms.is_some_and(|it| now_ms >= it + STUCK_MS_MIN);
-            stuck || session.is_stuck_mid_request(now_ms)
-        };
-        let pinned = self.store.engine.pinned_bytes() as usize;
-        let memory_of = |session: &Session| {
-            // A value sent directly from storage takes extra memory only once its key has been
-            // overwritten.
-            let copied = wire.buffered_bytes(session.conn);
-            let replaced = (wire.unsent_bytes(session.conn) - copied).min(pinned);
-            copied + replaced + session.memory_bytes()
-        };
+        let pinned_bytes = self.store.engine.pinned_bytes() as usize;
         let mut slow: Vec<(usize, ConnId)> = self
             .worker
             .sessions()
-            .filter(stuck)
-            .map(|session| (memory_of(session), session.conn))
-            .filter(|(bytes, _)| *bytes > allowance.unparsed_bytes)
+            .filter(|session| session.is_stuck(self.env.ctx.now_ms) && !session.profile.no_evict)
+            .map(|session| (memory_of(session, pinned_bytes, wire), session.conn))
+            .filter(|(bytes, _)| {
+                *bytes > allowance.unparsed_bytes && budget.blames(*bytes, own_bytes)
+            })
             .collect();
         slow.sort_unstable_by_key(|(bytes, _)| std::cmp::Reverse(*bytes));
         for (bytes, conn) in slow {
@@ -275,7 +236,7 @@ impl Shard {
             );
             wire.abort(conn);
             self.worker.sessions.evicted += 1;
-            excess = excess.saturating_sub(bytes as u64);
+            excess = excess.saturating_sub(bytes);
         }
     }
 }

@@ -20,6 +20,7 @@ use crate::shard::Shard;
 use crate::shard::parsed::recycle_vec;
 use crate::shard::worker::forwarding::is_forwarded;
 use crate::shard::worker::lost_replies::{close_instead, is_lost};
+use crate::shard::worker::slow_clients::{close_if_flooded, enforce_output_limit};
 use crate::tracking::Reader;
 use crate::transaction::exchange::LocalCommand;
 use crate::transaction::participant::CROWDED;
@@ -109,7 +110,7 @@ impl Shard {
                             let bytes = batch.next_reply(end).to_vec();
                             self.env.budget.record_reply(bytes.len());
                             let result = OpResult::Reply { bytes, value: tail, took_ns: 0 };
-                            self.take_result(transaction, part, result, wire);
+                            self.take_result(transaction, part, result);
                         }
                         _ => unreachable!("the front is a message or a partial reply"),
                     }
@@ -238,7 +239,7 @@ impl Shard {
         if (!is_local || batch.reply_bytes.len() > REPLY_COPIED_BYTES_MAX)
             && let Some(session) = &session
         {
-            self.close_if_flooded(session, is_local, wire);
+            close_if_flooded(&self.env, session, is_local, wire);
         }
         let cross_shard = u64::from(from != self.env.id);
         loop {
@@ -288,7 +289,7 @@ impl Shard {
         self.env.budget.record_reply(reply.bytes.len());
         self.env.mail.count_replies(true, 1);
         let Some(mut session) = self.worker.take_session(conn) else { return };
-        self.close_if_flooded(&session, true, wire);
+        close_if_flooded(&self.env, &session, true, wire);
         session.replies.fill(index, reply);
         self.resume_answered(session, wire);
     }
@@ -298,6 +299,7 @@ impl Shard {
     fn resume_answered(&mut self, mut session: Box<Session>, wire: &mut impl Wire) {
         let conn = session.conn;
         flush_replies(&mut session, wire);
+        enforce_output_limit(&self.env, &session, wire);
         session.output_stalled &= !session.replies.is_empty();
         self.worker.put_session(session);
         self.worker.wake(conn);
@@ -381,10 +383,10 @@ impl Shard {
         let local_base = || base.expect("only shards of this node send it");
         match message {
             Message::Step(step) => self.accept_step(step, local_base(), wire),
-            Message::StepResults(results) => self.take_step_results(from, results, wire),
+            Message::StepResults(results) => self.take_step_results(from, results),
             Message::End { transaction, ending } => self.end_participant(transaction, ending, wire),
             Message::OnConnection { transaction, part, args } => {
-                self.run_local_command(transaction, part, LocalCommand::OnConnection(args), wire);
+                self.run_local_command(transaction, part, LocalCommand::OnConnection(args));
             }
             Message::RemoteStep(step) => self.accept_remote_step(step, wire),
             Message::LockShards(request) => self.accept_lock_shards(request),
@@ -417,7 +419,7 @@ impl Shard {
                 self.accept_unlock(transaction, aof_shards, wire)
             }
             Message::Fetched { transaction, part, item } => {
-                self.take_result(transaction, part, OpResult::Output(Ok(Output::Item(item))), wire);
+                self.take_result(transaction, part, OpResult::Output(Ok(Output::Item(item))));
             }
             Message::Locked { transaction, watch_ok } => {
                 self.take_lock_answer(

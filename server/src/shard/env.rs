@@ -17,8 +17,7 @@ use velodrome_ring::replication::Level;
 use crate::cluster::links::Links;
 use crate::cluster::old_commands;
 use crate::limits::{
-    BATCH_CAPACITY_KEPT_BYTES, CLIENT_SHARES, INVALIDATIONS_WAITING_MAX, MULTI_QUEUE_BYTES_MAX,
-    OUTPUT_BYTES_PER_TURN_MAX, OUTPUT_STALL_BYTES, PUBLISHED_BYTES_MAX,
+    BATCH_CAPACITY_KEPT_BYTES, INVALIDATIONS_WAITING_MAX, LOCK_WAITERS_MAX, PUBLISHED_BYTES_MAX,
 };
 use crate::mail::Mail;
 use crate::mail::batch::{BatchEntry, Caller, Message, MessageBatch, Request, Ticket};
@@ -26,6 +25,7 @@ use crate::mail::mailbox::Mailboxes;
 use crate::mail::routes::Routes;
 use crate::pubsub::Publication;
 use crate::shard::budget::TurnBudget;
+use crate::shard::client_budget::ClientBudget;
 use crate::shard::node_state::NodeState;
 use crate::tracking::{Invalidation, ReaderLimits};
 
@@ -40,8 +40,9 @@ pub(crate) struct Env {
     pub(crate) routes: Arc<Routes>,
     pub(crate) ctx: ExecContext,
     pub(crate) budget: TurnBudget,
-    /// The node's limit on the memory of client buffers.
-    pub(crate) node_client_bytes_max: u64,
+    pub(crate) client_budget: ClientBudget,
+    /// [`LOCK_WAITERS_MAX`], which simulations lower.
+    pub(crate) lock_waiters_max: usize,
     pub(crate) mail: Mail,
     pub(crate) mailboxes: Arc<Mailboxes>,
     pub(crate) links: Links,
@@ -68,7 +69,11 @@ impl Env {
                 ..ExecContext::default()
             },
             budget: TurnBudget::default(),
-            node_client_bytes_max: u64::MAX,
+            client_budget: ClientBudget::new(
+                node_state.client_usage.clone(),
+                node_state.shard_count(),
+            ),
+            lock_waiters_max: LOCK_WAITERS_MAX,
             mail: Mail::new(id, node_state.shard_count()),
             mailboxes,
             links: Links::default(),
@@ -146,36 +151,9 @@ impl Env {
 
     /// Sets the node-wide client memory limit, and with it the limit on one command's result.
     pub(crate) fn set_client_memory_max(&mut self, bytes: u64) {
-        self.node_client_bytes_max = bytes;
+        self.client_budget.set_limit(bytes);
         let memory_bytes = self.node_state.memory_bytes_max.load(Ordering::Relaxed);
         self.ctx.result_limit = ResultLimit::for_node(memory_bytes, bytes);
-    }
-
-    /// This shard's part of the limit on client memory.
-    pub(crate) fn client_bytes_max(&self) -> u64 {
-        self.node_client_bytes_max / self.node_state.shard_count() as u64
-    }
-
-    /// The most unread reply bytes that one connection may have while memory is plentiful.
-    pub(crate) fn unread_bytes_max(&self) -> usize {
-        OUTPUT_STALL_BYTES.max((self.client_bytes_max() / 2) as usize)
-    }
-
-    /// Bytes of replies that one turn may produce.
-    pub(crate) fn output_of_a_turn_max(&self) -> usize {
-        let share = self.client_bytes_max() / CLIENT_SHARES;
-        share.min(OUTPUT_BYTES_PER_TURN_MAX as u64) as usize
-    }
-
-    /// The maximum size of a MULTI queue.
-    pub(crate) fn queue_bytes_max(&self) -> usize {
-        (self.client_bytes_max() / 2).min(MULTI_QUEUE_BYTES_MAX as u64) as usize
-    }
-
-    /// The maximum size of each of this shard's tables of watched keys, subscriptions and tracked
-    /// keys.
-    pub(crate) fn table_bytes_max(&self) -> usize {
-        (self.client_bytes_max() / 4) as usize
     }
 
     /// A shard's part of the limits on tracked keys.
@@ -185,12 +163,7 @@ impl Env {
             0 => usize::MAX,
             max => max / shards + usize::from(usize::from(shard) < max % shards),
         };
-        ReaderLimits { keys, bytes: self.table_bytes_max() }
-    }
-
-    /// The maximum size of this shard's result for KEYS.
-    pub(crate) fn keys_bytes_max(&self) -> usize {
-        (self.client_bytes_max() / 2) as usize
+        ReaderLimits { keys, bytes: self.client_budget.tracked_bytes_max() }
     }
 
     /// Whether this many unsent reply bytes are too many to add another large reply.

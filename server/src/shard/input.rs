@@ -22,8 +22,10 @@ use crate::session::received::{PartialRequest, Received};
 use crate::session::wire::Wire;
 use crate::session::{Postponed, Session, Waited};
 use crate::shard::Shard;
+use crate::shard::client_memory::input_bytes_max;
 use crate::shard::parsed::{ParsedRequest, PreparedRequest, recycle_vec};
 use crate::shard::worker::backlog::Served;
+use crate::shard::worker::slow_clients::enforce_output_limit;
 
 /// One connection's input for a turn.
 #[derive(Debug)]
@@ -104,7 +106,7 @@ impl Shard {
         }
         let allowance = self.allowance(wire);
         let Some(session) = self.worker.session(conn) else { return };
-        if session.pending.len() > allowance.input_bytes_max(session) {
+        if session.pending.len() > input_bytes_max(session, allowance) {
             session.paused = true;
             wire.pause(conn);
         }
@@ -130,11 +132,8 @@ impl Shard {
         if self.worker.served_other_shard {
             self.env.budget.begin_slice(wire.now_ns());
         }
-        self.env.budget.set_produced_max(self.env.output_of_a_turn_max());
-        while budget > 0
-            && !self.env.budget.is_exhausted()
-            && self.awaited() < self.env.budget.window()
-        {
+        self.env.budget.set_produced_max(self.env.client_budget.turn_output_bytes_max());
+        while budget > 0 && !self.env.budget.is_exhausted() && self.has_window() {
             arguments.clear();
             requests.clear();
             let batch_max = self.worker.sessions.backlog.batch_len_max(commands).min(budget);
@@ -158,6 +157,13 @@ impl Shard {
         self.worker.sessions.backlog.end_turn(Served { connections, commands, is_exhausted });
         inputs.drain(..).for_each(|input| self.keep_rest(input, wire));
         connections
+    }
+
+    /// Whether further requests may be sent to other shards. Those that wait for locks do not count,
+    /// or their connections would hold up all others.
+    fn has_window(&self) -> bool {
+        let (awaited, window) = (self.awaited(), self.env.budget.window());
+        awaited < window || awaited < window + self.env.node_state.lock_waiters.of(self.env.id)
     }
 
     /// Adds connections with requests left from an earlier turn.
@@ -430,6 +436,7 @@ impl Shard {
         if !session.replies.is_empty() {
             cork_while_waiting(session, wire);
         }
+        enforce_output_limit(&self.env, session, wire);
         if session.closing {
             return self.store.release_input(input.bytes);
         }

@@ -6,11 +6,7 @@
 
 use velodrome_net::ConnId;
 
-use crate::limits::{
-    BACKGROUND_STEPS_PER_TURN_MAX, HANDSHAKE_MS_MAX, OUTPUT_BYTES_MAX, OUTPUT_BYTES_PER_TURN_MAX,
-    OUTPUT_SLOW_BYTES, OUTPUT_SLOW_MS_MAX, STUCK_MS_MIN, UNREAD_WARN_MS,
-};
-use crate::session::Session;
+use crate::limits::{BACKGROUND_STEPS_PER_TURN_MAX, UNREAD_WARN_MS};
 use crate::session::wire::Wire;
 use crate::shard::Shard;
 
@@ -59,6 +55,7 @@ impl Shard {
             || self.worker.served_other_shard
             || self.store.flush_at_ms.is_some()
             || self.store.engine.pinned_bytes() > 0
+            || self.env.node_state.cross_shard_bytes.of(self.env.id) > 0
             || !self.env.links.is_empty()
             || self.worker.has_retries()
             || self.worker.transactions.are_under_way()
@@ -86,42 +83,14 @@ impl Shard {
         if self.env.node_state.snapshots.as_ref().is_some_and(|snapshots| snapshots.is_final()) {
             self.worker.transactions.abort_long_scripts(self.env.ctx.now_ms);
         }
-        let newly_sent_bytes = |session: &Session| {
-            // A closed connection has no total.
-            wire.sent_total(session.conn).saturating_sub(session.sent_total)
-        };
-        self.worker.sessions.output_bytes +=
-            self.worker.sessions().map(newly_sent_bytes).sum::<u64>();
-        let unread_bytes_max =
-            OUTPUT_BYTES_MAX.max(self.env.unread_bytes_max() + OUTPUT_BYTES_PER_TURN_MAX);
-        let overdue: Vec<ConnId> = self
-            .worker
-            .sessions
-            .by_conn
-            .iter_mut()
-            .flatten()
-            .filter_map(|session| {
-                let limits = (unread_bytes_max, self.env.config.timeout_ms);
-                close_reason(session, self.env.ctx.now_ms, limits, wire)
-                    .map(|reason| (session, reason))
-            })
-            .map(|(session, reason)| {
-                tracing::debug!(
-                    client = session.id,
-                    peer = session.profile.peer,
-                    why = reason,
-                    "closed"
-                );
-                session.conn
-            })
-            .collect();
-        overdue.into_iter().for_each(|conn| wire.abort(conn));
+        self.worker.close_overdue(&self.env, wire);
         for session in self.worker.sessions.by_conn.iter_mut().flatten() {
             session.profile.activity.total.output_bytes = session.sent_total;
             session.profile.activity.tick(self.env.ctx.now_ms);
             session.free_watch_count();
         }
         self.warn_of_unread_replies(wire);
+        self.report_clients(wire);
         self.wake_unstalled(wire);
         self.admit(wire);
         self.shed(wire);
@@ -135,7 +104,7 @@ impl Shard {
         self.env.metrics.command_times.tick();
         self.env.end_overdue_tracking();
         self.store.replication.sample_lag(self.env.ctx.now_ms);
-        self.client_memory.bytes = self.client_bytes(wire);
+        self.env.mail.remote_outstanding = self.worker.sessions().map(|it| it.replies.len()).sum();
         self.publish();
         self.store.check_queues(&self.env);
     }
@@ -179,38 +148,5 @@ impl Shard {
             .filter(|conn| wire.unsent_bytes(*conn) <= stall_bytes)
             .collect();
         unstalled.into_iter().for_each(|conn| self.worker.sent(conn));
-    }
-}
-
-/// Why a session must be closed, if it must.
-fn close_reason(
-    session: &mut Session,
-    now_ms: u64,
-    (unread_bytes_max, timeout_ms): (usize, u64),
-    wire: &impl Wire,
-) -> Option<&'static str> {
-    let unsent = wire.unsent_bytes(session.conn);
-    session.profile.unread_bytes = unsent;
-    let sent_total = wire.sent_total(session.conn);
-    if unsent == 0 || sent_total != session.sent_total {
-        session.slow_since_ms = (unsent > 0).then_some(now_ms);
-        session.sent_total = sent_total;
-    }
-    let slow_ms = session.slow_since_ms.map_or(0, |since_ms| now_ms.saturating_sub(since_ms));
-    let idle_ms = now_ms.saturating_sub(session.active_ms);
-    let is_waiting = session.paused || !session.replies.is_empty() || unsent > 0;
-    let is_waiting = is_waiting || session.is_monitor || session.topics.is_some();
-    // A single reply may be of any size, but the next is written only after most of it has been
-    // read.
-    if wire.buffered_bytes(session.conn) > unread_bytes_max && slow_ms >= STUCK_MS_MIN {
-        Some("unread output above its limit")
-    } else if unsent > OUTPUT_SLOW_BYTES && slow_ms > OUTPUT_SLOW_MS_MAX {
-        Some("unread output for too long")
-    } else if session.user.is_none() && idle_ms > HANDSHAKE_MS_MAX {
-        Some("no authentication in time")
-    } else if timeout_ms > 0 && idle_ms > timeout_ms && !is_waiting && !session.profile.is_http {
-        Some("idle")
-    } else {
-        None
     }
 }

@@ -13,6 +13,7 @@
 
 mod borrow;
 pub(crate) mod budget;
+pub(crate) mod client_budget;
 pub(crate) mod client_memory;
 mod commit_records;
 pub(crate) mod consumers;
@@ -49,6 +50,7 @@ use crate::limits::LARGE_BATCH_BYTES_MIN;
 use crate::mail::batch::Ticket;
 use crate::mail::mailbox::{Endpoint, Mailboxes};
 use crate::mail::routes::Routes;
+use crate::session::Session;
 use crate::shard::client_memory::ClientMemory;
 use crate::shard::consumers::Engine;
 use crate::shard::env::Env;
@@ -181,6 +183,17 @@ impl Shard {
             // A blocked client that has disconnected must not be given an element.
             is_parked || session.replies.is_empty() && !runnable
         })
+    }
+
+    /// Whether a connection that was reset has no request left to run. As in Redis, those behind a
+    /// command that waits for other clients or for replicas are dropped.
+    pub(crate) fn ran_all(&mut self, conn: ConnId) -> bool {
+        let has_none = |session: &mut Session| {
+            let is_waiting = session.transaction.is_some()
+                && session.last_command.is_some_and(|spec| spec.name.starts_with("wait"));
+            session.pending.is_empty() || session.awaits_bytes || is_waiting
+        };
+        self.worker.session(conn).is_none_or(has_none) || self.answered_all(conn)
     }
 
     /// Sends the batches for this node's shards, unless earlier ones still wait for room. Returns a

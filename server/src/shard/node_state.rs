@@ -26,6 +26,7 @@ use crate::durability::aof::Aof;
 use crate::durability::snapshot::{SnapshotHost, Snapshots};
 use crate::limits::{MAPPINGS_DEFAULT, NO_QUORUM_WAIT_MS_MAX, RETRY_WAIT_MS_MAX};
 use crate::pubsub::interest::Silence;
+use crate::shard::client_budget::ClientUsage;
 use crate::shard::idle_reports::IdleReports;
 use crate::shard::memory_pool::Pool;
 use crate::shard::scripts::ScriptSources;
@@ -103,6 +104,9 @@ pub(crate) struct NodeState {
     /// Bytes of large requests and pub/sub messages that a shard has sent to other local shards and
     /// that they have not processed yet.
     pub(crate) cross_shard_bytes: PerShard,
+    /// Requests of a shard's clients that wait for locks, on any shard of this node.
+    pub(crate) lock_waiters: PerShard,
+    pub(crate) client_usage: Arc<ClientUsage>,
     /// MONITOR clients, per shard and in total.
     pub(crate) monitors: PerShard,
     monitors_total: AtomicU32,
@@ -164,6 +168,8 @@ impl NodeState {
             gauges: (0..shards).map(|_| CachePadded::default()).collect(),
             connections: PerShard::new(shards),
             cross_shard_bytes: PerShard::new(shards),
+            lock_waiters: PerShard::new(shards),
+            client_usage: Arc::default(),
             monitors: PerShard::new(shards),
             monitors_total: AtomicU32::new(0),
             monitor_bytes: PerShard::new(shards),

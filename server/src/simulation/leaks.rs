@@ -16,6 +16,7 @@ impl Shard {
                 usize::from(!self.store.engine.effects().waiters.is_empty()),
             ),
             ("awaited slots", usize::from(!self.env.node_state.awaited_slots.is_empty())),
+            ("requests that wait for locks", self.env.node_state.lock_waiters.of(self.env.id)),
             ("outstanding requests", self.env.mail.outstanding),
             (
                 "bytes in flight to other shards",
@@ -42,6 +43,6 @@ impl Shard {
 
     /// Limits the number of waiters for slot locks. Call it before any lock is requested.
     pub(crate) fn set_lock_waiters_max(&mut self, waiters_max: usize) {
-        self.store.participants().waiters_max = waiters_max;
+        self.env.lock_waiters_max = waiters_max;
     }
 }

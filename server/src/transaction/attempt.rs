@@ -25,6 +25,7 @@ use crate::transaction::exchange::{Action, Link, LongScript};
 use crate::transaction::job::{Job, locks_of, locks_of_blocked, mode_of, sorts_by_other_slots};
 use crate::transaction::participant::TOO_LARGE;
 use crate::transaction::plan::SPANS_NODES;
+use crate::transaction::reply_size::HeldBytes;
 use crate::transaction::rounds::{Origin, Rounds};
 use crate::transaction::side_effects::SideEffects;
 use crate::transaction::{all_shards, bulk};
@@ -57,8 +58,6 @@ pub(super) struct Attempt {
     call_began_ns: u64,
     /// When the running command of a script began.
     script_call_began_ns: u64,
-    /// The memory of the reply before the running script, whose calls' results are consumed.
-    memory_before_script: (usize, usize),
     large_values: Vec<(usize, ZeroCopyValue)>,
     pub(super) serving: Serving,
     /// It has flushed or swapped a database, so its writes cannot be undone.
@@ -104,7 +103,6 @@ impl Attempt {
             user: job.user.clone(),
             call_began_ns: 0,
             script_call_began_ns: 0,
-            memory_before_script: (0, 0),
             large_values: Vec::new(),
             serving: Serving::default(),
             has_flushed: false,
@@ -150,10 +148,13 @@ impl Attempt {
         let (start, out) = (reply.bytes.len(), &mut reply.encoder(self.proto()));
         match fits {
             Ok(()) => write_long_reply(&call.command, &item, &ctx, out).await,
-            Err(over) => over.write(out),
+            Err(over) => {
+                self.link.get().reply_size.leave_out();
+                over.write(out);
+            }
         }
         let mut exchange = self.link.get();
-        exchange.count_copied(out.written_len() - start);
+        exchange.reply_size.add_written(out.written_len() - start);
         exchange.now_ns - began_ns
     }
 
@@ -208,8 +209,7 @@ impl Attempt {
                 if self.rounds.view().logs_script_calls {
                     self.side_effects.time_script_call(call, took_ns, self.rounds.view().slow_ns);
                 }
-                let (copied_bytes, kept_bytes) = self.memory_before_script;
-                self.link.get().release_results_to(copied_bytes, kept_bytes);
+                self.link.get().reply_size.end_script_call();
             }
         }
     }
@@ -272,10 +272,7 @@ impl Keyspace for Attempt {
         operations: impl Iterator<Item = Operation<'a>>,
         mut receive: impl FnMut(Output) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
-        let before = {
-            let exchange = self.link.get();
-            (exchange.copied_bytes(), exchange.kept_bytes())
-        };
+        let before = self.link.get().reply_size.held();
         let mut outcome = Ok(());
         for operation in operations {
             match self.owner(slot(&operation.key), Mode::of(operation.writes())) {
@@ -293,7 +290,7 @@ impl Keyspace for Attempt {
             };
             outcome = outcome.and_then(|()| receive(output?));
         }
-        self.link.get().release_results_to(before.0, before.1);
+        self.link.get().reply_size.release_to(before);
         outcome
     }
 
@@ -405,14 +402,14 @@ impl Transaction for Attempt {
     fn begin_call(&mut self, call: &Call<'_>) {
         self.origin.spec = Some(call.spec);
         self.show(call);
-        let exchange = self.link.get();
+        let mut exchange = self.link.get();
         match call.source {
             Source::Multi => self.call_began_ns = exchange.now_ns,
             Source::Script => self.script_call_began_ns = exchange.now_ns,
             Source::Client | Source::Blocked => {}
         }
         if call.is_script() {
-            self.memory_before_script = (exchange.copied_bytes(), exchange.kept_bytes());
+            exchange.reply_size.begin_script();
         }
     }
 
@@ -421,6 +418,7 @@ impl Transaction for Attempt {
             let mut exchange = self.link.get();
             if call.is_script() {
                 exchange.script = None;
+                exchange.reply_size.end_script();
             }
             let is_from_script = call.source == Source::Script;
             exchange.now_ns.saturating_sub(if is_from_script {
@@ -533,7 +531,7 @@ impl Unblocking for Attempt {
 
     fn act_for(&mut self, Parked(client): &Parked) {
         (self.origin.caller, self.origin.client_shard) = (client.caller, client.transaction.shard);
-        self.link.get().release_results();
+        self.link.get().reply_size.release_to(HeldBytes::default());
     }
 
     fn answer(&mut self, client: Parked, reply: Option<Reply>) {

@@ -4,7 +4,7 @@
 //! have been filled in.
 
 use std::cell::{RefCell, RefMut};
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::ops::Range;
 use std::rc::Rc;
@@ -14,7 +14,7 @@ use std::task::{Context, Poll};
 use smallvec::SmallVec;
 use velodrome_config::Consistency;
 use velodrome_control::features::Features;
-use velodrome_data::{ExecContext, OverBudget, PairLimits};
+use velodrome_data::{ExecContext, PairLimits};
 use velodrome_protocol::resp::{ArgumentBuffer, Proto};
 use velodrome_ring::replication::Member;
 use velodrome_scripts::Script;
@@ -29,6 +29,7 @@ use crate::pubsub::events::Event;
 use crate::transaction::busy::BusyGuard;
 use crate::transaction::combine::Combine;
 use crate::transaction::job::Resolution;
+use crate::transaction::reply_size::ReplySize;
 use crate::transaction::side_effects::SideEffects;
 
 /// What a future asks of the event loop.
@@ -215,16 +216,7 @@ pub(crate) struct Exchange {
     open: usize,
     /// The shards of other nodes that were sent to.
     remote_shards: Vec<u16>,
-    memory: ReplyMemory,
-}
-
-/// The memory that results take until they are sent or consumed.
-#[derive(Debug, Default)]
-struct ReplyMemory {
-    copied_bytes: usize,
-    /// Large values and fetched items, and the addresses of the former.
-    kept_bytes: usize,
-    kept_values: BTreeSet<usize>,
+    pub(crate) reply_size: ReplySize,
 }
 
 impl Exchange {
@@ -256,7 +248,7 @@ impl Exchange {
             missing: 0,
             open: 0,
             remote_shards: Vec::new(),
-            memory: ReplyMemory::default(),
+            reply_size: ReplySize::default(),
         }
     }
 
@@ -274,7 +266,7 @@ impl Exchange {
         self.ready_keys.clear();
         self.remote_shards.clear();
         self.begin_round();
-        self.release_results();
+        self.reply_size = ReplySize::default();
     }
 
     /// Forgets the results of the previous round.
@@ -370,19 +362,32 @@ impl Exchange {
         matches!(self.results.get(self.index_of(part)), Some(None))
     }
 
-    /// Stores the result of an operation, unless it is not awaited.
-    pub(crate) fn fill(&mut self, part: u32, result: OpResult) {
-        if self.awaits(part) {
-            if let OpResult::Reply { bytes, .. } = &result {
-                self.memory.copied_bytes += bytes.len();
-            }
-            self.put_back(self.index_of(part), result);
-            self.missing -= 1;
+    /// Stores the result of an operation, or an error if it is too large, unless it is not awaited.
+    pub(crate) fn fill(&mut self, part: u32, mut result: OpResult) {
+        if !self.awaits(part) {
+            return;
         }
+        let (size, limit) = (&mut self.reply_size, self.view.ctx.result_limit);
+        match &result {
+            OpResult::Reply { bytes, value, .. }
+                if let Err(over) = size.add_reply(bytes, value.as_ref(), limit) =>
+            {
+                result = OpResult::reply(Reply::of(Proto::Resp2, |out| over.write(out)).bytes);
+            }
+            OpResult::Output(Ok(output))
+                if let Err(over) = size.add_items(output.len_bytes(), limit) =>
+            {
+                result = OpResult::Output(Err(over.into()));
+            }
+            _ => {}
+        }
+        self.put_back(self.index_of(part), result);
+        self.missing -= 1;
     }
 
-    /// Takes what a participant has reported beside its results.
+    /// Takes what a participant has reported.
     pub(crate) fn take_report(&mut self, from: u16, mut report: StepResults) {
+        report.results.drain(..).for_each(|(part, result)| self.fill(part, result));
         self.events.append(&mut report.events);
         self.ready_keys.append(&mut report.ready_keys);
         match report.end {
@@ -439,52 +444,6 @@ impl Exchange {
             }
         }
         is_involved
-    }
-
-    /// Bytes that were copied for the reply so far.
-    pub(crate) fn copied_bytes(&self) -> usize {
-        self.memory.copied_bytes
-    }
-
-    /// Accounts for a reply that the coordinator has written itself.
-    pub(super) fn count_copied(&mut self, bytes: usize) {
-        self.memory.copied_bytes += bytes;
-    }
-
-    /// Accounts for the large value or the item that a result keeps in memory. The first always
-    /// fits, so that any one key can be read, and the same value costs nothing again.
-    pub(crate) fn keep(&mut self, result: &OpResult) -> Result<(), OverBudget> {
-        let bytes = match result {
-            OpResult::Reply { value: Some(large), .. }
-                if self.memory.kept_values.insert(Arc::as_ptr(&large.value).addr()) =>
-            {
-                large.value.len()
-            }
-            OpResult::Output(Ok(output)) => output.len_bytes(),
-            _ => 0,
-        };
-        if self.memory.kept_bytes > 0 && bytes > 0 {
-            self.view.ctx.result_limit.budget().check(self.memory.kept_bytes + bytes)?;
-        }
-        self.memory.kept_bytes += bytes;
-        Ok(())
-    }
-
-    /// Bytes of the large values and items that results keep in memory.
-    pub(super) fn kept_bytes(&self) -> usize {
-        self.memory.kept_bytes
-    }
-
-    /// Records that results were consumed, so that no more than these bytes are left.
-    pub(super) fn release_results_to(&mut self, copied_bytes: usize, kept_bytes: usize) {
-        (self.memory.copied_bytes, self.memory.kept_bytes) = (copied_bytes, kept_bytes);
-        if kept_bytes == 0 {
-            self.memory.kept_values.clear();
-        }
-    }
-
-    pub(super) fn release_results(&mut self) {
-        self.release_results_to(0, 0);
     }
 }
 

@@ -25,6 +25,7 @@
 //! | `atomic_commit` | coordinator | commit across replication groups, and its recovery |
 //! | `wait` | coordinator | `WAIT` and `WAITAOF` |
 //! | `side_effects` | coordinator | what clients and statistics see at commit |
+//! | `reply_size` | coordinator | the memory of results, and its limit |
 //! | `exchange`, `table` | coordinator | the futures, and their link to the event loop |
 //! | `busy` | coordinator | the scripts because of which clients get `BUSY` |
 //! | `participant` | participant | locks, undo and uncommitted changes |
@@ -42,6 +43,7 @@ pub(crate) mod exchange;
 pub(crate) mod job;
 pub(crate) mod participant;
 pub(crate) mod plan;
+pub(crate) mod reply_size;
 mod rounds;
 pub(crate) mod side_effects;
 mod spelling;

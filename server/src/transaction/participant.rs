@@ -15,7 +15,6 @@ use velodrome_ring::replication::Weight;
 use velodrome_transactions::{LockSet, Locks, Mode, Position, Undo};
 
 use crate::cluster::replication::{Groups, Unavailable};
-use crate::limits::LOCK_WAITERS_MAX;
 use crate::mail::batch::{Request, TransactionId};
 use crate::mail::distributed::CommitId;
 use crate::mail::replication::Change;
@@ -24,7 +23,7 @@ use crate::pubsub::events::Event;
 use crate::tracking::{Reader, ReaderLimits};
 use crate::transaction::sweep::{Swap, Sweep};
 
-/// The reply to a command on a locked slot if too many are already waiting.
+/// The reply to a transaction whose locks another node has refused.
 pub(crate) const CROWDED: &str =
     "TRYAGAIN Too many commands are waiting for a transaction on this key; try again";
 
@@ -40,8 +39,6 @@ pub(crate) const MOVES: &str =
 #[derive(Debug)]
 pub(crate) struct Participants {
     pub(crate) locks: Locks<LockWaiter>,
-    /// Beyond this many waiters, commands and other nodes' lock requests are refused.
-    pub(crate) waiters_max: usize,
     by_id: HashMap<TransactionId, Box<Participant>>,
     /// Those whose steps continue in this turn, and in the next.
     running: VecDeque<TransactionId>,
@@ -62,7 +59,6 @@ impl Default for Participants {
     fn default() -> Self {
         Self {
             locks: Locks::default(),
-            waiters_max: LOCK_WAITERS_MAX,
             by_id: HashMap::new(),
             running: VecDeque::new(),
             paused: Vec::new(),
@@ -251,10 +247,6 @@ impl Participants {
     #[inline]
     pub(crate) fn has_locks(&self) -> bool {
         self.active.is_some() || !self.locks.is_idle()
-    }
-
-    pub(crate) fn is_crowded(&self) -> bool {
-        self.locks.waiting() >= self.waiters_max
     }
 
     pub(crate) fn has_work(&self) -> bool {

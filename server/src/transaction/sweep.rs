@@ -1,6 +1,8 @@
 //! Commands in progress that look at every item of a shard: KEYS, KEYTREE, and SWAPDB in a cluster.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use velodrome_data::TreeLevel;
 use velodrome_engine::{Cursor, Item};
@@ -17,6 +19,9 @@ pub(crate) const CURSOR_MASK: u64 = (1 << CURSOR_BITS) - 1;
 pub(crate) struct Sweep {
     pub(crate) cursor: Cursor,
     pub(crate) found: Found,
+    /// What all sweeps of the node have found, and this one's part of it.
+    node_bytes: Arc<AtomicUsize>,
+    counted_bytes: usize,
 }
 
 /// `SWAPDB` in a cluster, which exchanges keys slot by slot.
@@ -35,6 +40,25 @@ pub(crate) enum Found {
     Keys { pattern: Vec<u8>, count: usize, elements: Vec<u8> },
     /// KEYTREE
     Tree(Box<TreeLevel>),
+}
+
+impl Sweep {
+    pub(crate) fn new(found: Found, node_bytes: Arc<AtomicUsize>) -> Self {
+        Self { cursor: Cursor(0), found, node_bytes, counted_bytes: 0 }
+    }
+
+    /// Updates the node's total, and returns this sweep's part.
+    pub(crate) fn recount(&mut self) -> usize {
+        let before = std::mem::replace(&mut self.counted_bytes, self.found.held_bytes());
+        self.node_bytes.fetch_add(self.counted_bytes.wrapping_sub(before), Ordering::Relaxed);
+        self.counted_bytes
+    }
+}
+
+impl Drop for Sweep {
+    fn drop(&mut self) {
+        self.node_bytes.fetch_sub(self.counted_bytes, Ordering::Relaxed);
+    }
 }
 
 impl Found {
@@ -61,7 +85,7 @@ impl Found {
         }
     }
 
-    pub(crate) fn held_bytes(&self) -> usize {
+    fn held_bytes(&self) -> usize {
         match self {
             Self::Keys { elements, .. } => elements.len(),
             Self::Tree(level) => level.memory_bytes(),

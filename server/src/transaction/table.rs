@@ -352,7 +352,7 @@ impl Transactions {
     pub(crate) fn update(&mut self, id: TransactionId) {
         let Some(transaction) = self.get(id) else { return };
         let exchange = transaction.link.get();
-        let (bytes, is_answered) = (exchange.copied_bytes(), exchange.is_answered());
+        let (bytes, is_answered) = (exchange.reply_size.copied_bytes(), exchange.is_answered());
         drop(exchange);
         let before = std::mem::replace(&mut transaction.counted_bytes, bytes);
         let is_runnable = is_answered && transaction.state == State::Awaiting;

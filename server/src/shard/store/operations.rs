@@ -202,8 +202,9 @@ impl Store {
             let mut visit =
                 |key: &[u8], item: &Item<'_>, bytes| sweep.found.visit(key, item, bytes);
             let next = self.engine.scan(db, sweep.cursor, SCAN_STEP_ITEMS_MAX, now_ms, &mut visit);
+            let found_bytes = sweep.recount();
             match (&sweep.found, next) {
-                (found, _) if found.held_bytes() > env.keys_bytes_max() => {
+                (found, _) if !env.client_budget.allows_sweep(found_bytes) => {
                     out.error(if let Found::Tree(_) = found {
                         TREE_TOO_LARGE
                     } else {
@@ -235,8 +236,8 @@ impl Store {
     ) -> bool {
         let key = self.engine.hasher().key(caller.db, slot(bytes), bytes);
         let found = self.engine.peek(&key, now_ms).map(|item| item.expires_at_ms);
-        let bytes_max = env.table_bytes_max();
         let watch = &mut self.engine.effects_mut().watch;
+        let bytes_max = env.client_budget.table_bytes_max(watch.memory_bytes());
         watch.watch(caller.client, (caller.db, key.slot, bytes), found, bytes_max)
     }
 

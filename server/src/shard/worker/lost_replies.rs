@@ -42,6 +42,18 @@ pub(crate) fn close_instead(env: &Env, session: &mut Session, reply_index: u32) 
     closes
 }
 
+/// Closes a connection whose `EXEC` has committed, but whose reply has exceeded the result limit.
+#[cold]
+pub(crate) fn close_for_lost_result(session: &mut Session, wire: &mut impl Wire) {
+    tracing::warn!(
+        peer = session.profile.peer,
+        "closed a client whose transaction has committed with a reply beyond the result limit: \
+         read less in one transaction"
+    );
+    session.closing = true;
+    wire.abort(session.conn);
+}
+
 impl Worker {
     /// Repeats or fails the requests that this shard's clients have sent to these shards.
     pub(crate) fn lose_replies(&mut self, env: &mut Env, lost: &Range<u16>, wire: &mut impl Wire) {

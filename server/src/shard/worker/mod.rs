@@ -5,6 +5,7 @@
 //! | `clients`, `users` | sessions and their permissions |
 //! | `backlog` | clients with requests that are left over from earlier turns |
 //! | `waits`, `forwarding` | clients that wait for an element, or for a primary |
+//! | `slow_clients` | clients that are idle, or do not read |
 //! | `lost_replies` | clients whose replies a failover has taken |
 //! | `pubsub`, `tracking`, `monitors` | messages that clients have not asked for one by one |
 
@@ -14,6 +15,7 @@ pub(crate) mod forwarding;
 pub(crate) mod lost_replies;
 mod monitors;
 mod pubsub;
+pub(crate) mod slow_clients;
 mod tracking;
 mod users;
 mod waits;

@@ -5,7 +5,7 @@ use velodrome_net::ConnId;
 use velodrome_protocol::command::Topic;
 use velodrome_protocol::resp::{Args, Encoder, Proto};
 
-use crate::limits::{PUBLISHED_BYTES_MAX, SUBSCRIBER_OUTPUT_BYTES_MAX};
+use crate::limits::PUBLISHED_BYTES_MAX;
 use crate::mail::batch::{Message, Scope, Ticket};
 use crate::pubsub::{Publication, Subscriptions};
 use crate::session::Session;
@@ -13,6 +13,7 @@ use crate::session::output::push;
 use crate::session::wire::Wire;
 use crate::shard::env::Env;
 use crate::shard::worker::Worker;
+use crate::shard::worker::slow_clients::enforce_push_limit;
 
 const TOO_MANY_SUBSCRIPTIONS: &str =
     "ERR too many subscriptions: unsubscribe, or raise client-memory-max";
@@ -52,7 +53,9 @@ impl Worker {
         names: Args<'_>,
         out: &mut Encoder<'_>,
     ) {
-        if !self.pubsub.subscriptions.has_capacity(names, env.table_bytes_max()) {
+        let subscriptions = &self.pubsub.subscriptions;
+        let bytes_max = env.client_budget.table_bytes_max(subscriptions.memory_bytes());
+        if !subscriptions.has_capacity(session.topics.as_deref(), names, bytes_max) {
             return out.error(TOO_MANY_SUBSCRIPTIONS);
         }
         if session.topics.is_none() {
@@ -190,7 +193,7 @@ impl Worker {
         publisher: Option<ConnId>,
         wire: &mut impl Wire,
     ) -> u32 {
-        let (pubsub, sessions, budget) = (&self.pubsub, &mut self.sessions, &mut env.budget);
+        let (pubsub, sessions) = (&self.pubsub, &mut self.sessions);
         let mut receivers = 0;
         for (conn, pattern) in
             pubsub.subscriptions.receivers(publication.topic, &publication.channel)
@@ -202,23 +205,18 @@ impl Worker {
             }
             if publisher == Some(conn) {
                 push(session, wire, |out| publication.write(pattern, out));
-                budget.add_output(publication.len());
+                env.budget.add_output(publication.len());
             } else {
                 let start = out.len();
                 publication.write(pattern, &mut Encoder::new(out, session.proto));
-                budget.add_output(out.len() - start);
+                env.budget.add_output(out.len() - start);
             }
             receivers += 1;
             if !session.replies.is_empty() {
                 // Output that is corked for a later reply would delay the message.
                 wire.uncork(conn);
             }
-            let queued_bytes =
-                if publisher == Some(conn) { session.replies.ready_bytes() } else { 0 };
-            if wire.buffered_bytes(conn) + queued_bytes > SUBSCRIBER_OUTPUT_BYTES_MAX {
-                tracing::warn!(client = session.id, "closed a subscriber that does not read");
-                wire.abort(conn);
-            }
+            enforce_push_limit(env, session, wire);
         }
         receivers
     }

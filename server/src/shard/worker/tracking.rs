@@ -7,13 +7,13 @@ use velodrome_net::ConnId;
 use velodrome_protocol::command::Tracking as TrackingOptions;
 use velodrome_protocol::resp::{Encoder, Proto};
 
-use crate::limits::SUBSCRIBER_OUTPUT_BYTES_MAX;
 use crate::mail::batch::Message;
 use crate::session::Session;
 use crate::session::output::{push, send_pushes};
 use crate::session::wire::Wire;
 use crate::shard::env::Env;
 use crate::shard::worker::Worker;
+use crate::shard::worker::slow_clients::enforce_push_limit;
 use crate::tracking::{Invalidation, SharedBytes, Tracking, validate_options};
 
 impl Worker {
@@ -182,7 +182,7 @@ impl Worker {
         }
         // As in Redis, a RESP2 client receives invalidations only through REDIRECT.
         if session.proto == Proto::Resp3 {
-            write_invalidation(session, keys, wire);
+            write_invalidation(env, session, keys, wire);
             self.note_queued(conn);
         }
     }
@@ -205,7 +205,7 @@ impl Worker {
             Some(session) if session.proto == Proto::Resp2 && session.topics.is_none() => {}
             Some(session) => {
                 let conn = session.conn;
-                write_invalidation(session, keys, wire);
+                write_invalidation(env, session, keys, wire);
                 self.note_queued(conn);
             }
             None => {
@@ -257,7 +257,12 @@ impl Worker {
     }
 }
 
-fn write_invalidation(session: &mut Session, keys: Option<&[Arc<[u8]>]>, wire: &mut impl Wire) {
+fn write_invalidation(
+    env: &Env,
+    session: &mut Session,
+    keys: Option<&[Arc<[u8]>]>,
+    wire: &mut impl Wire,
+) {
     let proto = session.proto;
     push(session, wire, |out| {
         if proto == Proto::Resp3 {
@@ -276,9 +281,5 @@ fn write_invalidation(session: &mut Session, keys: Option<&[Arc<[u8]>]>, wire: &
             None => out.null(),
         }
     });
-    let buffered_bytes = wire.buffered_bytes(session.conn) + session.replies.ready_bytes();
-    if buffered_bytes > SUBSCRIBER_OUTPUT_BYTES_MAX {
-        tracing::warn!(client = session.id, "closed a client that does not read invalidations");
-        wire.abort(session.conn);
-    }
+    enforce_push_limit(env, session, wire);
 }

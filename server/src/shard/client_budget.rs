@@ -1,0 +1,209 @@
+//! The node's budget for client memory, `--client-memory-max`.
+//!
+//! It is not divided among the shards, so no limit depends on their number. Each shard reports what
+//! its own clients use, and decides by the node's total.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
+
+use crossbeam_utils::CachePadded;
+
+use crate::limits::{
+    CLIENT_BYTES_REPORTED_MIN, CLIENT_SHARES, INPUT_STALL_BYTES, MULTI_QUEUE_BYTES_MAX,
+    OUTPUT_BYTES_PER_TURN_MAX, OUTPUT_STALL_BYTES,
+};
+
+/// One size class for each power of two. The last has all larger sizes too.
+const SIZE_CLASSES: usize = 32;
+
+/// One shard's view of the budget.
+#[derive(Debug)]
+pub(crate) struct ClientBudget {
+    bytes_max: usize,
+    shards: usize,
+    node: Arc<ClientUsage>,
+    /// This shard's part of the node's totals.
+    reported_bytes: usize,
+    reported_by_class: [usize; SIZE_CLASSES],
+}
+
+/// What the clients of all shards use, as last reported.
+#[derive(Debug, Default)]
+pub(crate) struct ClientUsage {
+    bytes: CachePadded<AtomicUsize>,
+    /// The memory of the clients in each size class.
+    by_class: [AtomicUsize; SIZE_CLASSES],
+    /// What the running `KEYS` and `KEYTREE` commands have found.
+    pub(crate) swept_bytes: Arc<AtomicUsize>,
+    /// Connections closed because of `client-output-buffer-limit`.
+    pub(crate) output_limit_disconnections: AtomicU64,
+}
+
+/// How much a connection may buffer before it must wait.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Allowance {
+    /// Unread replies; beyond this the next command waits.
+    pub(crate) unsent_bytes: usize,
+    /// Unexecuted requests; beyond this, reading from the connection stops.
+    pub(crate) unparsed_bytes: usize,
+    /// Memory is low, so replies expected from other shards count as well.
+    pub(crate) is_tight: bool,
+}
+
+impl ClientBudget {
+    /// A budget without a limit.
+    pub(crate) fn new(node: Arc<ClientUsage>, shards: usize) -> Self {
+        let reported_by_class = [0; SIZE_CLASSES];
+        Self { bytes_max: usize::MAX, shards, node, reported_bytes: 0, reported_by_class }
+    }
+
+    pub(crate) fn set_limit(&mut self, bytes: u64) {
+        self.bytes_max = usize::try_from(bytes).unwrap_or(usize::MAX);
+    }
+
+    /// Reports the memory of this shard's clients, unless it has hardly changed.
+    #[inline]
+    pub(crate) fn report_if_changed(&mut self, own_bytes: usize) {
+        if own_bytes.abs_diff(self.reported_bytes) >= CLIENT_BYTES_REPORTED_MIN {
+            replace_part(&self.node.bytes, &mut self.reported_bytes, own_bytes);
+        }
+    }
+
+    /// Reports the memory of this shard's clients, in total and for each.
+    pub(crate) fn report(&mut self, own_bytes: usize, clients: impl Iterator<Item = usize>) {
+        replace_part(&self.node.bytes, &mut self.reported_bytes, own_bytes);
+        let mut by_class = [0; SIZE_CLASSES];
+        clients.for_each(|bytes| by_class[class_of(bytes)] += bytes);
+        for (class, bytes) in by_class.into_iter().enumerate() {
+            replace_part(&self.node.by_class[class], &mut self.reported_by_class[class], bytes);
+        }
+    }
+
+    /// The memory of the node's clients, of which this shard's use `own_bytes`.
+    #[inline]
+    fn node_bytes(&self, own_bytes: usize) -> usize {
+        self.node.bytes.load(Relaxed) - self.reported_bytes + own_bytes
+    }
+
+    /// By how much the node's clients exceed the limit.
+    pub(crate) fn excess_bytes(&self, own_bytes: usize) -> usize {
+        self.node_bytes(own_bytes).saturating_sub(self.bytes_max)
+    }
+
+    /// Whether a client of this size is to blame: the limit is exceeded even without the clients
+    /// of larger classes.
+    pub(crate) fn blames(&self, client_bytes: usize, own_bytes: usize) -> bool {
+        let larger = &self.node.by_class[class_of(client_bytes) + 1..];
+        self.excess_bytes(own_bytes) > larger.iter().map(|bytes| bytes.load(Relaxed)).sum()
+    }
+
+    /// How much each of about `connections` on the node may buffer. The threshold is dynamic: it
+    /// falls from half of the limit to an equal share as the node fills from a half to three
+    /// quarters. A few heavy clients therefore stop early, and leave memory for the others.
+    #[inline]
+    pub(crate) fn allowance(&self, own_bytes: usize, connections: usize) -> Allowance {
+        let node_bytes = self.node_bytes(own_bytes);
+        let is_tight = node_bytes > self.bytes_max / 2;
+        if !is_tight {
+            let unsent_bytes = OUTPUT_STALL_BYTES.max(self.bytes_max / 2);
+            return Allowance { unsent_bytes, unparsed_bytes: INPUT_STALL_BYTES, is_tight };
+        }
+        let share = self.bytes_max / CLIENT_SHARES / connections.max(1);
+        Allowance {
+            unsent_bytes: share.min(OUTPUT_STALL_BYTES).max(2 * self.spare_bytes(node_bytes)),
+            unparsed_bytes: share.min(INPUT_STALL_BYTES),
+            is_tight,
+        }
+    }
+
+    /// What is left of the three quarters that heavy clients may fill.
+    fn spare_bytes(&self, node_bytes: usize) -> usize {
+        (self.bytes_max / 4 * 3).saturating_sub(node_bytes)
+    }
+
+    /// The size to which a shard's table of subscriptions or watched keys may grow from
+    /// `table_bytes`. No client may take more of it than it leaves free.
+    pub(crate) fn table_bytes_max(&self, table_bytes: usize) -> usize {
+        let bytes = table_bytes + self.spare_bytes(self.node.bytes.load(Relaxed));
+        bytes.clamp(self.tracked_bytes_max(), self.spare_bytes(0))
+    }
+
+    /// The maximum size of a shard's table of tracked keys, which spread evenly.
+    pub(crate) fn tracked_bytes_max(&self) -> usize {
+        self.bytes_max / 4 / self.shards
+    }
+
+    /// The maximum size of a MULTI queue.
+    pub(crate) fn queue_bytes_max(&self) -> usize {
+        self.bytes_max.min(MULTI_QUEUE_BYTES_MAX)
+    }
+
+    /// Bytes of replies that one turn may produce.
+    pub(crate) fn turn_output_bytes_max(&self) -> usize {
+        (self.bytes_max / CLIENT_SHARES / self.shards).min(OUTPUT_BYTES_PER_TURN_MAX)
+    }
+
+    /// Whether a shard's part of `KEYS` or `KEYTREE` may have found this much. All running ones
+    /// share half of the limit, and each may have an even part of that.
+    pub(crate) fn allows_sweep(&self, found_bytes: usize) -> bool {
+        found_bytes <= self.bytes_max / 2 / self.shards
+            || self.node.swept_bytes.load(Relaxed) <= self.bytes_max / 2
+    }
+}
+
+fn class_of(bytes: usize) -> usize {
+    (bytes.max(1).ilog2() as usize).min(SIZE_CLASSES - 1)
+}
+
+/// Changes one shard's part of a node-wide total.
+fn replace_part(total: &AtomicUsize, part: &mut usize, bytes: usize) {
+    if bytes != *part {
+        total.fetch_add(bytes.wrapping_sub(std::mem::replace(part, bytes)), Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: usize = 1 << 20;
+
+    /// Two shards of a node with a limit of 64 MiB.
+    fn two_of(shards: usize) -> [ClientBudget; 2] {
+        let node = Arc::<ClientUsage>::default();
+        [0, 1].map(|_| {
+            let mut budget = ClientBudget::new(node.clone(), shards);
+            budget.set_limit(64 << 20);
+            budget
+        })
+    }
+
+    #[test]
+    fn limits_do_not_depend_on_the_shard_count() {
+        for shards in [2, 8, 256] {
+            let [budget, _] = two_of(shards);
+            assert_eq!(budget.allowance(0, 100).unsent_bytes, 32 * MIB);
+            assert_eq!(budget.table_bytes_max(0), 48 * MIB);
+            assert_eq!(budget.queue_bytes_max(), 64 * MIB);
+        }
+    }
+
+    #[test]
+    fn the_allowance_falls_as_another_shard_fills_the_node() {
+        let [budget, mut other] = two_of(8);
+        for (used, allowed) in [(32, 32 * MIB), (40, 16 * MIB), (48, MIB / 2), (0, 32 * MIB)] {
+            other.report_if_changed(used * MIB);
+            assert_eq!(budget.allowance(0, 16).unsent_bytes, allowed, "at {used} MiB");
+        }
+    }
+
+    #[test]
+    fn only_the_heaviest_clients_of_the_node_are_to_blame() {
+        let [budget, mut other] = two_of(8);
+        other.report(60 * MIB, [60 * MIB].into_iter());
+        assert!(!other.blames(60 * MIB, 60 * MIB), "the node is within its limit");
+        assert!(!budget.blames(10 * MIB, 10 * MIB));
+        assert!(budget.blames(MIB, 70 * MIB), "seventy such clients exceed the limit themselves");
+    }
+}
