@@ -53,9 +53,12 @@ pub(crate) fn is_cluster_enabled(config: &Config, session: &Session) -> bool {
 
 /// Whether a client that asks for the slots or nodes gets them.
 pub(super) fn gets_topology(config: &Config, session: &mut Session) -> bool {
+    // Without its cache, rueidis sends the same requests as a cluster client, so only its name is left.
+    let library = session.profile.lib_name.split('(').next().unwrap_or_default();
+    let always_probes = session.tracking.as_ref().is_some_and(|it| it.opt_in)
+        || ["rueidis", "valkey"].contains(&library);
     // With several seed addresses, such a client would fail on a real cluster that denied being one.
-    let is_probe =
-        !config.advertises_cluster_mode() && session.tracking.as_ref().is_some_and(|it| it.opt_in);
+    let is_probe = always_probes && !config.advertises_cluster_mode();
     is_on_cluster_port(config, session) || *session.profile.expects_cluster.get_or_insert(!is_probe)
 }
 
@@ -110,6 +113,8 @@ mod tests {
             ("INFO Server;CLUSTER NODES", [NONE, NONE, "myself"]),
             ("INFO cluster;CLUSTER SLOTS", [NONE, NONE, SLOTS]),
             ("HELLO 3;CLIENT TRACKING ON OPTIN;CLUSTER SLOTS", [NONE, SLOTS, SLOTS]),
+            ("CLIENT SETINFO LIB-NAME valkey(mine);CLUSTER SHARDS", [NONE, SLOTS, SLOTS]),
+            ("CLIENT SETINFO LIB-NAME valkey-py;CLUSTER SLOTS", [SLOTS; 3]),
             ("HELLO 3;CLIENT TRACKING ON;CLUSTER SLOTS", [SLOTS; 3]),
             ("INFO;CLUSTER SHARDS", [SLOTS; 3]),
             ("READONLY;INFO server;CLUSTER SLOTS", [SLOTS; 3]),
