@@ -45,6 +45,8 @@ impl Shard {
         let job = Job { work, caller: session.caller(), client_shard: self.env.id, user };
         let conn = session.conn;
         let id = self.create(job, Recipient::Client { conn, reply_index: None });
+        self.worker.transaction(id).link.get().written_groups =
+            session.write_order.written_groups();
         let profile = &session.profile;
         // The session cannot be looked up while it is in use, and may be gone afterwards.
         if self.worker.sessions.monitor_buffer.is_enabled || is_exec || self.env.logs_script_calls()

@@ -90,8 +90,8 @@ fn needs_cluster(spec: &Spec, command: Result<&Command<'_>, &CommandError>) -> b
         (_, "multi" | "exec" | "discard") => false,
         (
             _,
-            "command" | "echo" | "info" | "ping" | "quit" | "reset" | "select" | "shutdown"
-            | "time",
+            "command" | "echo" | "info" | "ping" | "quit" | "readonly" | "readwrite" | "reset"
+            | "select" | "shutdown" | "time",
         ) => false,
         _ => true,
     }

@@ -34,7 +34,6 @@ use crate::shard::loans::Obstacle;
 use crate::shard::parsed::LocatedKey;
 use crate::shard::store::maintenance::value_len_of;
 use crate::transaction::job::{keys_of, locks_of, mode_of, sorts_by_other_slots};
-use crate::transaction::wait::Wait;
 
 impl Shard {
     /// Runs one request. `spec` is its row in the command table, `key` its key if it has one.
@@ -499,10 +498,6 @@ impl Shard {
         }
         if !self.run_admin_inline(session, spec, command, wire) {
             self.transact(session, self.work_of(spec, args), wire);
-            if let Some(id) = session.transaction.filter(|_| Wait::of(command).is_some()) {
-                let groups = session.write_order.written_groups();
-                self.worker.transaction(id).link.get().written_groups = groups;
-            }
         }
     }
 

@@ -313,6 +313,7 @@ impl Shard {
         self.lose_coordinated(addresses);
         self.lose_participants(addresses, wire);
         self.lose_tracking(addresses, wire);
+        self.store.engine.effects_mut().watch.interrupt(addresses);
         self.store.cancel_waits(&mut self.env, addresses);
         // Otherwise elements would be kept for clients that never fetch them.
         self.store.engine.effects_mut().waiters.remove_shards(addresses);

@@ -73,9 +73,6 @@ impl Coordinator {
         }
         let is_replicated = self.link.get().view.is_replicated;
         if is_replicated && let Some(wait) = job.command().and_then(|(_, it)| Wait::of(&it)) {
-            // The session adds its written groups after the first poll.
-            self.link.push(Action::Restart);
-            self.link.flush().await;
             return Box::pin(wait.run(&self.link, self.id, job.caller)).await;
         }
         match self.transact(&job).await {

@@ -218,9 +218,8 @@ impl Store {
         self.confirmed(env, number, Outcome::Confirmed);
     }
 
-    /// Ends what these shards' clients wait for without a time limit: `WATCH` and `WAIT`.
+    /// Ends the `WAIT` commands of these shards' clients, which may have no time limit.
     pub(crate) fn cancel_waits(&mut self, env: &mut Env, shards: &Range<u16>) {
-        self.engine.effects_mut().watch.interrupt(shards);
         let ids = self.deferred_replies.waits_of(shards);
         if ids.is_empty() {
             return;

@@ -316,8 +316,15 @@ impl Worker {
         batch.push_reply(ticket, tail);
     }
 
-    /// Fails the requests that were forwarded to shards that are now unreachable.
+    /// Fails the requests that were forwarded to shards that are now unreachable. Those that have
+    /// come from them are dropped: they must not run after their clients have received an error.
     pub(crate) fn fail_forwarded(&mut self, env: &mut Env, addresses: &Range<u16>) {
+        self.forwarding.queues.retain(|key, queue| {
+            if addresses.contains(&key.from) {
+                self.forwarding.waiting_count -= std::mem::take(&mut queue.waiting).len();
+            }
+            queue.running > 0 || !queue.waiting.is_empty()
+        });
         let all = self.forwarding.sent.extract_if(|_, sent| addresses.contains(&sent.to));
         let lost: Vec<SentRequest> = all.map(|(_, sent)| sent).collect();
         for SentRequest { queue, ticket, proto, writes, .. } in lost {
