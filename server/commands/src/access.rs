@@ -95,7 +95,9 @@ impl Access {
 
 /// TOUCH of one key, also under `CLIENT NO-TOUCH`. Returns whether the key exists.
 pub(crate) fn touch(engine: &mut Engine<impl CommandEffects>, key: &Key<'_>, now_ms: u64) -> bool {
-    engine.count_lookup(key, now_ms) && engine.touch(key, now_ms)
+    // Not joined by `&&`: Rust 1.95 then drops the counting in the `dist` profile.
+    engine.count_lookup(key, now_ms);
+    engine.touch(key, now_ms)
 }
 
 #[cfg(test)]
