@@ -178,9 +178,10 @@ impl Shard {
         let key = self.store.engine.hasher().key(caller.db, slot(bytes), bytes);
         let ctx = self.env.context_of(caller);
         self.with_store(self.env.routes.core(key.slot), |shard| {
-            shard.executor(spec, command, key.db, &ctx).admitted().run(out, |engine, out| {
-                data::run(engine, command, Some(&key), key.db, &ctx, out).flatten()
-            })
+            shard
+                .executor(spec, command, key.db, &ctx)
+                .admitted()
+                .run(out, |engine, out| data::on_key(engine, command, &key, &ctx, out))
         })
     }
 

@@ -8,7 +8,7 @@ use velodrome_protocol::resp::Args;
 use velodrome_ring::slot;
 use velodrome_transactions::Mode;
 
-use crate::limits::KEYS_PER_OP_MAX;
+use crate::limits::{INPUT_BYTES_ALWAYS, KEYS_PER_OP_MAX};
 use crate::mail::batch::{Message, Scope};
 use crate::request::operations::WATCHED_MUCH;
 use crate::session::Session;
@@ -99,7 +99,9 @@ impl Shard {
         let mute = matches!(command, Some(Command::Client(ClientCommand::Reply { .. })));
         let refused = if mute || spec.flags.contains(flags::NO_MULTI) {
             Some(NOT_IN_MULTI)
-        } else if !self.may_queue(queued.memory_bytes(), wire) {
+        } else if queued.args.len_bytes() > INPUT_BYTES_ALWAYS
+            && !self.may_queue(queued.memory_bytes(), wire)
+        {
             Some(QUEUE_FULL)
         } else {
             None

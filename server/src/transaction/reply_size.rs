@@ -43,6 +43,20 @@ impl ReplySize {
         value: Option<&ZeroCopyValue>,
         limit: ResultLimit,
     ) -> Result<(), OverBudget> {
+        if value.is_none() && self.held.copied + self.held.shared <= NEGLIGIBLE_BYTES {
+            self.held.copied += bytes.len();
+            return Ok(());
+        }
+        self.add_to_long_reply(bytes, value, limit)
+    }
+
+    #[inline(never)]
+    fn add_to_long_reply(
+        &mut self,
+        bytes: &[u8],
+        value: Option<&ZeroCopyValue>,
+        limit: ResultLimit,
+    ) -> Result<(), OverBudget> {
         let address = |large: &ZeroCopyValue| Arc::as_ptr(&large.value).addr();
         let value = value.filter(|large| !self.values.contains(&address(large)));
         let shared = value.map_or(0, |large| large.value.len());
