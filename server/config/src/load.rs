@@ -622,6 +622,7 @@ mod tests {
                 "insecure" | "port-per-core" | "appendonly" => "yes",
                 "appendfsync" => "always",
                 "save" => "60 1",
+                "client-output-buffer-limit" => "normal 1 2 3 slave 4 5 6 pubsub 7 8 9",
                 "recover" => "truncate",
                 "cluster-secret" => "fedcba9876543210",
                 "cluster-secret-file" => "secret",
