@@ -317,7 +317,7 @@ pub(crate) enum Message {
     HasSubscribers { asked_ms: u64 },
     /// Reply to [`Message::HasSubscribers`].
     NoSubscribers { asked_ms: u64 },
-    // Add new inter-node messages here (see `server/control-plane/src/features.rs`).
+    // Add new inter-node messages here (see `server/control/src/features.rs`).
     // The variants below never leave the node. Skipped variants must come last, because serde
     // numbers the others differently when serialising and deserialising.
     /// Locks and operations of a transaction whose coordinator is on this node.
