@@ -1,5 +1,5 @@
 //! The server: joins the engine, the network, the ring and the protocols into a node.
-//! ARCHITECTURE.md describes each module.
+//! ARCHITECTURE.md shows the layers of its modules.
 
 mod admin;
 mod allocator;

@@ -13,7 +13,8 @@
 //!
 //! An item is *protected* if it must not be evicted: it has no TTL under a `volatile-*` policy, the
 //! policy is `noeviction`, or it is in a replica slot. While there are replica slots, every policy
-//! takes the code paths for protected items.
+//! takes the code paths for protected items, which sample items instead of evacuating whole
+//! segments in order.
 //!
 //! Items are evicted individually (`items.rs`) under an item limit, or if there are so few that the
 //! lowest-scored one can be found exactly. After `reserve` has succeeded, the operation that it was

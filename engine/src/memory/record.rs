@@ -10,7 +10,9 @@
 //!
 //! The diagram shows the highest bits on the left; words are little-endian. The access field
 //! belongs to the eviction policy. The ROUND flag and `digit` form the timing wheel's mark. LOADED
-//! means that the expiry time was loaded from disk (`change/loaded.rs`).
+//! means that the expiry time was loaded from disk (`change/loaded.rs`). `store` identifies the
+//! database. `tag` is the encoding that Redis would report for a string, and from 3 on the type of
+//! a collection.
 //!
 //! The value of a LARGE record is the number of an out-of-line value. The value of a COMPRESSED
 //! record begins with its prefix (`compression/codec.rs`). If a record is both, its value is the

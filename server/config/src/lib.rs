@@ -4,6 +4,10 @@
 //! configuration has passed every check that does not depend on the host. Only
 //! `Config::load_from_process` and `Config::from_environment` read the process's state and files;
 //! everything else takes them as arguments.
+//!
+//! A new setting is a field of `Config` and a row in `settings.rs`, from which its flag, variable,
+//! file key and help derive. For `CONFIG SET`, add a row to `redis_names.rs` and apply the change
+//! in the server's `admin/settings.rs`. Then regenerate the reference.
 
 mod address;
 mod args;

@@ -4,7 +4,7 @@
 //! many voters restarted without their Raft state that the rest can never elect a leader, the
 //! survivors force a new quorum. That is safe because Raft ids are never reused, so the lost voters
 //! cannot vote again. The survivors only have to agree on one node: all must respond, and the one
-//! with the most up-to-date Raft log continues it as the only voter. A voter
+//! with the most up-to-date Raft log, committed or not, continues it as the only voter. A voter
 //! that never responds again counts as lost once the operator has forgotten it.
 
 use std::cmp::Reverse;

@@ -11,6 +11,8 @@
 //! move: if these waste enough, defragment the own store
 //! purge the own heap again
 //! ```
+//!
+//! Listing and purging are single steps, which grow with the heap. Pages shared by `COPY` stay put.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -3,6 +3,7 @@
 //! Each is an `async fn` over a [`Keyspace`], in the file of its family. It reads and writes through
 //! single-key [`Operation`]s and does not know where its keys are. If one shard has them all, the
 //! future waits only between the steps of long work.
+//! If the existing `Action`s do not suffice, add one to `operation.rs` and encode it in `wire.rs`.
 
 mod engines;
 mod keyspace;
