@@ -89,7 +89,8 @@ impl Record {
         let cpu = cpu.and_then(|line| line.split_once(": ")).map_or("unknown", |(_, name)| name);
         // Not those available to this thread, which may be pinned by now.
         let cpus = cpuinfo.lines().filter(|line| line.starts_with("processor")).count();
-        let args: Vec<String> = std::env::args().skip(1).collect();
+        let quoted = |arg: String| if arg.contains(' ') { format!("'{arg}'") } else { arg };
+        let args: Vec<String> = std::env::args().skip(1).map(quoted).collect();
         Record {
             command: format!("velodrome-bench {}", args.join(" ")),
             date: stdout_of("date", &["+%F"]),
