@@ -24,7 +24,7 @@ ALL_VALUES = (
     "replicas=5,persistence.enabled=true,persistence.storageClass=fast,zones.enabled=true,serviceMonitor.enabled=true,"
     "existingSecret=mine,tls.existingSecret=certificate,settings.maxclients=1000000"
 )
-SANDBOX = HERE.parent / "tests" / "sandbox"
+SANDBOX = HERE.parent / "tests" / "lib" / "sandbox"
 # Stands in for the secrets that the operator supplies.
 SECRET = "0123456789abcdef"
 # The ports that clients of the caches Velodrome replaces connect to.

@@ -3,7 +3,7 @@
 With seccomp.json the node must use io_uring. If the profile blocks io_uring, the node must log which system calls
 to allow.
 
-    tests/sandbox python3 deploy/container/start.py VELODROME SETTINGS        needs crun
+    tests/lib/sandbox python3 deploy/container/start.py VELODROME SETTINGS        needs crun
 """
 
 import json
@@ -13,7 +13,7 @@ import shutil
 import subprocess
 import sys
 
-sys.path.insert(0, str(pathlib.Path(__file__).parents[2] / "tests"))
+sys.path.insert(0, str(pathlib.Path(__file__).parents[2] / "tests" / "lib"))
 
 from node import ServerProcess
 

@@ -1,6 +1,6 @@
 """Starts the nodes of compose.yaml without a password, and queries each over HTTP.
 
-    tests/sandbox python3 deploy/container/three.py VELODROME SETTINGS        a list, one for each node
+    tests/lib/sandbox python3 deploy/container/three.py VELODROME SETTINGS        a list, one for each node
 """
 
 import json

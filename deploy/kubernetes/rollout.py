@@ -1,6 +1,6 @@
 """Simulates a rolling update, scale-up and scale-down of the StatefulSet. No write may fail after retries or be lost.
 
-    tests/sandbox python3 deploy/kubernetes/rollout.py VELODROME SETTINGS
+    tests/lib/sandbox python3 deploy/kubernetes/rollout.py VELODROME SETTINGS
 
 Each pod is a process with its own network namespace, host name and volume. It restarts under the same name with a
 new address. SETTINGS is the pods' environment, as JSON.
@@ -17,7 +17,7 @@ import time
 import urllib.error
 import urllib.request
 
-sys.path.insert(0, str(pathlib.Path(__file__).parents[2] / "tests"))
+sys.path.insert(0, str(pathlib.Path(__file__).parents[2] / "tests" / "lib"))
 
 from harness import equal, eventually
 from node import ServerProcess

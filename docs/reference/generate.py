@@ -28,7 +28,7 @@ from typing import Any
 HERE = pathlib.Path(__file__).resolve().parent
 ROOT = HERE.parent.parent
 sys.dont_write_bytecode = True
-sys.path.insert(0, str(ROOT / "tests"))
+sys.path.insert(0, str(ROOT / "tests" / "lib"))
 
 from node import Node, NodeConfig
 from raw_client import RawClient, parsed
@@ -236,9 +236,9 @@ def read_peers() -> dict[str, PeerCommand]:
 
 
 def read_differences(commands: dict[str, Command]) -> list[tuple[set[str], str, str]]:
-    """The commands, the example and the reason of each line of tests/differences.txt."""
+    """The commands, the example and the reason of each line of tests/data/differences.txt."""
     differences = []
-    for line in (ROOT / "tests/differences.txt").read_text().splitlines():
+    for line in (ROOT / "tests/data/differences.txt").read_text().splitlines():
         if line and not line.startswith("#"):
             listed, example, reason = line.split(" | ", 2)
             # A line may list no command, or an option in the position of a subcommand.

@@ -1,7 +1,7 @@
 //! API documentation: `/openapi.json` and the HTML page at `/docs`.
 //!
 //! Both are generated from the handlers' `utoipa` attributes, so new routes appear automatically. A
-//! route's curl example includes the required fields and those with an `example`. `tests/api_docs.py`
+//! route's curl example includes the required fields and those with an `example`. The `web` test suite
 //! runs every example.
 
 mod curl;

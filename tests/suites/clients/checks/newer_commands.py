@@ -1,0 +1,194 @@
+"""What Redis 8 and Valkey 9 have added, where a line in the matrix cannot show it."""
+
+import random
+import threading
+
+import redis
+
+from clients.checks.migration import redis_8
+from harness import Skipped, check, equal, eventually
+from node import Node
+
+WAIT_MAX_S = 10
+
+
+def raw(server, **options):
+    """Sends a line, and returns the reply as it came or the text of the error."""
+    client = server.client(single_connection_client=True, **options)
+    client.response_callbacks = {}
+
+    def send(line):
+        try:
+            return client.execute_command(*line.split())
+        except redis.ResponseError as error:
+            return str(error)
+
+    return send
+
+
+def only_velodrome(node):
+    if not node.is_velodrome:
+        raise Skipped("Debian's Redis is too old")
+
+
+@check
+def random_stream_deletions_and_counters_equal_redis_8(node):
+    rng = random.Random(48)
+    with redis_8(node) as reference:
+        ours, theirs = raw(node), raw(reference)
+        for step in range(6000):
+            group, policy = rng.choice("gh"), rng.choice(["", "KEEPREF", "DELREF", "ACKED"])
+            ids = "IDS 2 " + " ".join(f"1-{rng.randrange(1, 12)}" for _ in range(2))
+            a, b, c = (rng.randrange(-9, 10) for _ in range(3))
+            line = "DEL s n" if step % 50 == 0 else rng.choice([
+                "XADD s 1-* f v", "XADD s 1-* f v", f"XADD s {policy} MAXLEN {abs(a)} 1-* f v",
+                f"XGROUP CREATE s {group} 0", f"XREADGROUP GROUP {group} c COUNT 2 STREAMS s >",
+                f"XDELEX s {policy} {ids}", f"XACKDEL s {group} {policy} {ids}", f"XACK s {group} 1-{abs(a)}",
+                f"XTRIM s MAXLEN {abs(a)} {policy}", f"XTRIM s MINID 1-{abs(a)} {policy}", f"XPENDING s {group}",
+                f"XNACK s {group} SILENT {ids} {rng.choice(['', 'FORCE'])}", "XRANGE s - +", "XREAD STREAMS s +",
+                f"INCREX n {rng.choice(['BYINT', 'BYFLOAT'])} {a} LBOUND {b} UBOUND {c} {rng.choice(['', 'SATURATE'])}",
+            ])  # fmt: skip
+            equal(ours(line), theirs(line), f"step {step}: {line}")
+
+
+EVENT_COMMANDS = """SET a 1; SET a 2 EX 100; GET none; MGET a none; INCR n; INCREX c EX 100; APPEND t x; RENAME a b; COPY b a
+    MOVE a 1; GETEX b PERSIST; GETDEL b; MSET a 1 b 2; RPUSH l 1 2; LMOVE l m LEFT RIGHT; LMOVE l m LEFT RIGHT; LRANGE none 0 1
+    SORT m STORE l; LTRIM l 1 0; SADD s 1; SMOVE s u 1; SUNIONSTORE s u; SPOP s; ZADD z 1 a; ZINCRBY z 1 a; ZRANGESTORE y z 0 1
+    ZPOPMIN z; HSET h f 1; HINCRBY h f 1; HEXPIRE h 100 FIELDS 1 f; HPERSIST h FIELDS 1 f; HSETEX k EX 100 FIELDS 1 f 1
+    HGETDEL h FIELDS 1 f; XADD x 1 f v; XADD x MAXLEN 1 2 f v; XGROUP CREATE x g 0; XREADGROUP GROUP g c STREAMS x >
+    XNACK x g FAIL IDS 1 2; XACKDEL x g IDS 1 2; XADD x 3 f v; XDELEX x IDS 1 3; XGROUP CREATE w g 0 MKSTREAM; PFADD p 1
+    SETBIT bits 1 1; BITOP ONE o bits; GEOADD geo 1 1 a; EXPIRE n -1; EXISTS none; TTL none; TYPE none; UNLINK t; SETRANGE r 1 x"""
+
+
+@check
+def keyspace_events_have_the_names_and_order_of_redis_8(node):
+    def events(server):
+        send, listener = raw(server), server.client().pubsub(ignore_subscribe_messages=True)
+        send("CONFIG SET notify-keyspace-events EAnm")
+        listener.psubscribe("*")
+        listener.get_message(timeout=WAIT_MAX_S)
+        by_command = []
+        for line in EVENT_COMMANDS.replace("\n", ";").split(";"):
+            send(line)
+            send("PUBLISH end -")
+            heard = iter(lambda: listener.get_message(timeout=WAIT_MAX_S), None)
+            found = []
+            while (message := next(heard))["channel"] != b"end":
+                found.append((message["data"], message["channel"]))
+            by_command.append((line, found))
+        return by_command
+
+    with redis_8(node) as reference:
+        equal([pair for pair in zip(events(node), events(reference), strict=True) if pair[0] != pair[1]], [])
+    node.client().config_set("notify-keyspace-events", "")
+
+
+@check
+def blocked_reader_claims_an_entry_when_it_becomes_idle(node):
+    only_velodrome(node)
+    send = raw(node)
+    for line in ("XADD s 1 f v", "XGROUP CREATE s g 0", "XREADGROUP GROUP g ann STREAMS s >"):
+        send(line)
+    [[_, [[entry, _, idle_ms, deliveries]]]] = send("XREADGROUP GROUP g bob BLOCK 4000 CLAIM 200 STREAMS s >")
+    assert (entry, deliveries) == (b"1-0", 1) and idle_ms >= 200, (entry, idle_ms, deliveries)
+
+    replies = []
+    reader = threading.Thread(target=lambda: replies.append(raw(node)("XREAD BLOCK 4000 STREAMS new +")))
+    reader.start()
+    eventually(lambda: node.client().info()["total_blocking_keys"], WAIT_MAX_S, "the reader blocks")
+    send("XADD new 7 f v")
+    reader.join()
+    equal(replies, [[[b"new", [[b"7-0", [b"f", b"v"]]]]]])
+
+
+@check
+def command_logs_and_hot_keys_see_every_shard(node):
+    only_velodrome(node)
+    client, send, keys = node.client(), raw(node), [f"key{number}".encode() for number in range(8)]
+    for line in ("COMMANDLOG RESET large-request", "COMMANDLOG RESET large-reply", "HOTKEYS START METRICS 1 NET COUNT 2"):
+        equal(send(line), b"OK")
+    for size, key in enumerate(keys):
+        client.set(key, "x" * ((1 << 20) + 100 * size))
+        client.get(key)
+    send("HOTKEYS STOP")
+    equal(send("HOTKEYS GET")[0][-1][::2], [b"key7", b"key6"])
+    for _ in range(300):
+        client.get("small")
+    client.get("key0")
+    client.mget(keys[:3])
+    equal([entry[3][:2] for entry in send("COMMANDLOG GET -1 large-request")], [[b"SET", key] for key in keys[::-1]])
+    replies = send("COMMANDLOG GET -1 large-reply")
+    equal([entry[3] for entry in replies[:2]], [[b"MGET", *keys[:3]], [b"GET", b"key0"]])
+    equal((len(replies), replies[1][2]), (10, len(b"$1048576\r\n\r\n") + (1 << 20)))
+
+
+@check
+def waitaof_waits_for_an_fsync_under_any_policy(node):
+    only_velodrome(node)
+    assert "appendonly is disabled" in raw(node)("WAITAOF 1 0 0")
+    flags = ["--appendonly", "yes", "--appendfsync", "no"]
+    with Node(node.config, flags) as durable:
+        send = raw(durable)
+        for number in range(20):
+            send(f"MSET a{number} 1 b{number} 1")
+            equal([send("WAITAOF 0 0 0"), send("WAITAOF 1 0 0")], [[0, 0], [1, 0]])
+
+
+@check
+def client_filters_select_by_every_property(node):
+    only_velodrome(node)
+    send, other = raw(node), raw(node, db=3, client_name="worker")
+    other("CLIENT CAPA redirect")
+    # Earlier checks may have left connections open.
+    both = f"ID {send('CLIENT ID')} {other('CLIENT ID')}"
+    for selects in ("NAME worker", "DB 3 IP 127.0.0.1", "CAPA r", "NOT-DB 0 NOT-FLAGS P", "DB 0 DB 3"):
+        equal([b"name=worker" in line for line in send(f"CLIENT LIST {both} {selects}").splitlines()], [True], selects)
+    equal([send("CLIENT KILL NAME worker IDLE 1000"), send("CLIENT KILL NAME worker")], [0, 1])
+
+
+@check
+def a_request_needs_one_selector_that_allows_all_of_it(node):
+    send = raw(node)
+    equal(send("ACL SETUSER two on nopass ~a* +mget (~b* +mget +set) (%R~c* +get)"), b"OK")
+    allowed = {"MGET a1": 1, "MGET b1 b2": 1, "MGET a1 b1": 0, "SET b1 1": 1, "SET a1 1": 0, "GET c1": 1, "GET b1": 0}
+    equal({line: int(send(f"ACL DRYRUN two {line}") == b"OK") for line in allowed}, allowed)
+    [line] = [it.decode() for it in send("ACL LIST") if it.startswith(b"user two")]
+    equal(send("ACL SETUSER " + line.replace("user two", "copy")), b"OK")
+    equal(send("ACL GETUSER copy"), send("ACL GETUSER two"))
+    send("ACL DELUSER two copy")
+
+
+@check
+def broadcast_sends_one_message_for_each_prefix(node):
+    listener, send = node.client().pubsub(), raw(node)
+    listener.execute_command("CLIENT ID")
+    target = listener.parse_response()
+    listener.subscribe("__redis__:invalidate")
+    listener.get_message(timeout=WAIT_MAX_S)
+    # What it has read before does not concern it any more.
+    for line in (f"ON REDIRECT {target}", "", "OFF", f"ON REDIRECT {target} BCAST PREFIX a PREFIX b"):
+        send(f"CLIENT TRACKING {line}" if line else "GET a1{t}")
+    raw(node)("MSET a2{t} 1 b{t} 1 a1{t} 1 c{t} 1 a2{t} 2")
+    messages = [listener.get_message(timeout=WAIT_MAX_S)["data"] for _ in range(2)]
+    equal(messages, [[b"a1{t}", b"a2{t}"], [b"b{t}"]])
+
+
+@check
+def a_write_pause_admits_transactions_of_read_only_scripts(node):
+    client = node.client(socket_timeout=WAIT_MAX_S)
+    client.client_pause(60_000, all=False)
+    try:
+        equal(client.pipeline().eval("#!lua flags=no-writes\nreturn 1", 0).get("none").execute(), [1, None])
+    finally:
+        node.client().client_unpause()
+
+
+@check
+def a_second_pause_waits_for_the_end_of_a_total_one(node):
+    client = node.client(socket_timeout=WAIT_MAX_S)
+    client.client_pause(50)
+    client.client_pause(60_000, all=False)
+    try:
+        equal(client.get("none"), None)
+    finally:
+        node.client().client_unpause()

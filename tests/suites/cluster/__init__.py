@@ -1,0 +1,1 @@
+"""Cluster clients, job queues, failover and rolling upgrade on three nodes."""

@@ -1,0 +1,361 @@
+"""Real clients against a three-node cluster, including failover, rolling restart and rolling upgrade.
+
+The checks share one cluster, and each must leave it healthy. Takes about five minutes, most of it in
+`failover.py` and `rolling_upgrade.py`.
+"""
+
+import argparse
+import pathlib
+import queue
+import shutil
+import subprocess
+import sys
+import threading
+import time
+
+from clients.checks import backends, celery_results, frameworks
+from cluster import failover, operating
+from cluster.job_queues import FRAMEWORKS
+from cluster.rolling_upgrade import rolling_upgrade_causes_no_errors
+from harness import Skipped, Tally, equal, eventually
+from node import Cluster
+from raw_client import RawClient, encode, parsed
+
+CLIENTS = pathlib.Path(__file__).parent / "programs"
+FAILOVER_ROUNDS = 6
+# Time from a node failure until a cluster client must be error-free. Some clients refresh their slot map only
+# every few seconds.
+RECOVERY_MAX_S = 30
+CORE_PORT = 21_000
+
+
+def any_node_serves_any_key(cluster):
+    a, b, c = (node.client() for node in cluster.nodes)
+    a.flushall()
+    for i in range(300):
+        equal(a.set(f"k{i}", i, ex=1_000), True)
+    equal([b.get(f"k{i}") for i in range(300)], [str(i).encode() for i in range(300)])
+    equal(c.mset({f"m{i}": i for i in range(300)}), True)
+    equal(a.mget([f"m{i}" for i in range(300)]), [str(i).encode() for i in range(300)])
+    equal([client.incr("n") for client in (a, b, c, a)], [1, 2, 3, 4])
+    a.set("large", "x" * 100_000)
+    equal(str(b.execute_command("BIGKEYS")).count("large"), 1, "replicas are not listed")
+    equal(b.delete(*(f"k{i}" for i in range(300))), 300)
+    equal(c.exists(*(f"k{i}" for i in range(300))), 0)
+    equal(b.flushall(), True)
+    equal((a.get("n"), c.get("m1")), (None, None))
+
+
+def hashes_and_locks_across_nodes(cluster):
+    clients = [node.client() for node in cluster.nodes]
+    for i in range(30):
+        here, there = clients[i % 3], clients[(i + 1) % 3]
+        equal(here.hset(f"h{i}", mapping={"n": i, "text": "x" * 200}), 2)
+        equal(there.hincrby(f"h{i}", "n", 1), i + 1)
+        equal(here.hgetall(f"h{i}"), {b"n": str(i + 1).encode(), b"text": b"x" * 200})
+        mine, theirs = (client.lock(f"lock{i}", timeout=100, blocking=False) for client in (here, there))
+        equal((mine.acquire(), theirs.acquire()), (True, False))
+        equal(mine.extend(100), True)
+        mine.release()
+        equal(theirs.acquire(), True)
+        theirs.release()
+    # The script is loaded on one node, but its keys are spread over all three.
+    delete = 'if redis.call("get",  KEYS[1]) == ARGV[1] then return redis.call("del", KEYS[1]) end return 0'
+    delete = clients[0].register_script(delete)
+    for i in range(30):
+        clients[0].set(f"s{i}", "me")
+        equal(delete([f"s{i}"], ["me"]), 1)
+    words = [word for i in range(30) for word in (f"k{i}", i)]
+    equal(clients[0].execute_command("MSETEX", 30, *words, "EX", 100), 1)
+    equal(clients[1].mget("k7", "h7", "k29"), [b"7", None, b"29"])
+    equal(clients[2].flushall(), True)
+
+
+def functions_reach_all_nodes(cluster):
+    from redis import RedisCluster
+
+    clients = [node.client() for node in cluster.nodes]
+    library = "#!lua name=lib\nredis.register_function('twice', function(keys) return redis.call('get', keys[1]) * 2 end)"
+    # A node accepts functions only once it has confirmed that all its peers support them.
+    eventually(lambda: try_load_library(clients[0], library), 20, "a node accepts the library")
+    for node in cluster.nodes:
+        with RawClient(node) as conn:
+            equal(conn.call("FUNCTION", "LOAD", library), b"-ERR Library 'lib' already exists\r\n")
+    with RedisCluster(host="127.0.0.1", port=cluster[0].port) as cluster_client:
+        loads = cluster_client.execute_command("FUNCTION LOAD", library, target_nodes=cluster_client.PRIMARIES)
+        equal(list(loads.values()), [b"lib"] * 3, "cluster clients send it to every node")
+    sha1 = clients[1].script_load("return redis.call('get', KEYS[1]) * 3")
+    for i in range(30):
+        clients[0].set(f"f{i}", i)
+        equal([client.fcall("twice", 1, f"f{i}") for client in clients], [2 * i] * 3)
+        equal([client.evalsha(sha1, 1, f"f{i}") for client in clients], [3 * i] * 3)
+    clients[2].function_delete("lib")
+    eventually(lambda: not any(client.function_list() for client in clients), 5, "all nodes delete it")
+    equal(clients[0].flushall(), True)
+
+
+def try_load_library(client, library):
+    from redis import ResponseError
+
+    try:
+        return client.function_load(library)
+    except ResponseError as error:
+        assert "some nodes do not support functions yet" in str(error), error
+
+
+def pubsub_across_nodes(cluster):
+    """A subscriber receives each message and keyspace notification exactly once, from any node."""
+    names = [f"event{i}" for i in range(100)]
+    with RawClient(cluster[0]) as subscriber, RawClient(cluster[1]) as publisher:
+        for node in cluster.nodes:
+            with RawClient(node) as conn:
+                equal(conn.call("CONFIG", "SET", "notify-keyspace-events", "E$"), b"+OK\r\n")
+        subscriber.call("SUBSCRIBE", "news")
+        for node in cluster.nodes:
+            with RawClient(node) as conn:
+                equal(parsed(conn.call("PUBSUB", "NUMSUB", "news")), [b"news", 1])
+                equal(parsed(conn.call("PUBSUB", "CHANNELS", "ne*")), [b"news"])
+        for i in range(100):
+            equal(publisher.call("PUBLISH", "news", i), b":0\r\n", "receivers on the same node")
+        received = [int(parsed(subscriber.reply())[2]) for _ in range(100)]
+        equal(received, list(range(100)))
+        subscriber.call("SUBSCRIBE", "__keyevent@0__:set")
+        for name in names:
+            publisher.call("SET", name, 1)
+        equal(sorted(parsed(subscriber.reply())[2].decode() for _ in names), sorted(names))
+        publisher.call("PUBLISH", "news", "end")
+        equal(parsed(subscriber.reply())[2], b"end")
+        for node in cluster.nodes:
+            with RawClient(node) as conn:
+                conn.call("CONFIG", "SET", "notify-keyspace-events", "")
+
+
+def invalidations_across_nodes(cluster):
+    """Client-side caching: writes on another node invalidate their keys, and a node failure invalidates all keys."""
+    keys = [f"near{i}".encode() for i in range(100)]
+
+    def get(key):
+        reader.send(encode("GET", key))
+        # With BCAST, each node sends a full invalidation when it first registers the client.
+        while (reply := reader.reply()).startswith(b">"):
+            pass
+        return reply
+
+    with RawClient(cluster[2], 3) as reader, RawClient(cluster[0]) as writer:
+        for options in ([], ["BCAST", "PREFIX", "near"]):
+            reader.call("CLIENT", "TRACKING", "ON", *options)
+            missing = set(keys)
+            for key in keys:
+                get(key)
+            for key in keys:
+                writer.call("SET", key, 1)
+            while missing:
+                missing -= set(parsed(reader.reply())[1] or [])
+            reader.call("CLIENT", "TRACKING", "OFF")
+        reader.call("CLIENT", "TRACKING", "ON")
+        for key in keys:
+            equal(get(key), b"$1\r\n1\r\n")
+        cluster[1].process.kill()
+        equal(parsed(reader.reply()), [b"invalidate", None])
+    cluster[1].replace()
+    cluster.wait_until_healthy()
+
+
+def frameworks_work_as_on_one_node(cluster):
+    for check in (
+        backends.node_backends,
+        backends.tagged_caches_of_laravel_and_symfony,
+        backends.rq_jobs,
+        celery_results.tasks_return_results,
+        frameworks.django_cache,
+        frameworks.limits_windows,
+        frameworks.aiocache_optimistic_lock,
+        frameworks.node_packages,
+    ):
+        check(cluster[0])
+        equal(cluster[0].client().flushall(), True)
+
+
+def cluster_cli(cluster):
+    def velodrome(*words):
+        command = [cluster[0].config.velodrome, "cluster", *words, "--connect", f"127.0.0.1:{cluster[0].port}"]
+        return subprocess.run(command, capture_output=True, text=True, timeout=30)
+
+    def primaries(name):
+        return next(n["primaries"] for n in cluster.status()["nodes"] if n["name"] == name)
+
+    done = velodrome("status")
+    assert done.returncode == 0 and "All keys are served." in done.stdout, done
+    done = velodrome("locate", "a")
+    assert done.returncode == 0 and "a is in slot 15495." in done.stdout, done
+    assert done.stdout.count("127.0.0.1:") == 3, done
+    done = velodrome("failover", "node-2")
+    equal(done.returncode, 0, done)
+    eventually(lambda: primaries("node-2") == 0, 20, "node-2 has handed over its primaries")
+    done = velodrome("forget", "nobody")
+    assert done.returncode == 1 and "node-1" in done.stderr, done
+    # A restarted node becomes primary of its share of groups again.
+    cluster[1].process.terminate()
+    cluster[1].replace()
+    cluster.wait_until_healthy()
+
+
+def redis_cli_cluster_check(cluster):
+    command = ["redis-cli", "--cluster", "check", f"127.0.0.1:{cluster[0].port}"]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=20)
+    assert done.returncode == 0 and "All 16384 slots covered" in done.stdout, done
+    assert "agree about slots configuration" in done.stdout, done
+
+
+def survives_failover(command):
+    """Returns a check that runs a client program through a node failure and recovery.
+
+    The program receives the nodes' ports, loops over its keys until killed, and prints "clean" after each pass
+    without an error.
+    """
+
+    def run(cluster):
+        if shutil.which(command[0]) is None:
+            raise Skipped(f"{command[0]} is not installed")
+        ports = [str(node.port) for node in cluster.nodes]
+        process = subprocess.Popen(
+            [*command, *ports], stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
+        )
+        lines = queue.Queue()
+
+        def read():
+            for line in process.stdout:
+                lines.put(line)
+            lines.put(None)
+
+        reader = threading.Thread(target=read)
+        reader.start()
+        try:
+            wait_for_clean_pass(lines, "before the failure")
+            cluster[1].process.kill()
+            killed_s = time.monotonic()
+            wait_for_clean_pass(lines, "after the failure")
+            print(f"  recovered after {time.monotonic() - killed_s:.1f} s", flush=True)
+            cluster[1].replace()
+            cluster.wait_until_healthy()
+            wait_for_clean_pass(lines, "after the node rejoined")
+        finally:
+            process.kill()
+            process.wait()
+            reader.join()
+            if not cluster[1].process.is_running():
+                cluster[1].replace()
+
+    return run
+
+
+def wait_for_clean_pass(lines, phase):
+    """Waits for two more clean passes, because the first may have started before this call."""
+    seen = [lines.get() for _ in range(lines.qsize())]
+    clean, until_s = 0, time.monotonic() + RECOVERY_MAX_S
+    while clean < 2:
+        if None in seen:
+            raise AssertionError(f"{phase}: the client exited:\n{''.join(seen[-20:-1])}")
+        try:
+            seen.append(lines.get(timeout=max(0.0, until_s - time.monotonic())))
+        except queue.Empty:
+            raise AssertionError(f"{phase}: no clean pass:\n{''.join(seen[-5:])}") from None
+        clean += seen[-1] == "clean\n"
+
+
+def failover_loses_no_writes(cluster):
+    gaps, _ = failover.run(cluster, FAILOVER_ROUNDS, lambda victim: cluster[victim].process.kill())
+    failover.check_gaps(gaps)
+
+
+def rolling_restart_causes_no_errors(cluster):
+    _, errors = failover.run(cluster, 3, lambda victim: cluster[victim].process.terminate())
+    equal(errors, [], "errors that clients saw")
+
+
+def port_per_core(velodrome):
+    """With --port-per-core, redis-py treats each of the six shards as a node."""
+    from redis.cluster import RedisCluster
+
+    ports = lambda index: ["--port-per-core", f"--core-ports={CORE_PORT + index * 10}"]
+    with Cluster(velodrome, flags=ports) as cluster:
+        client = RedisCluster(host="127.0.0.1", port=cluster[0].port, socket_timeout=5)
+        expected = {CORE_PORT + index * 10 + core for index in range(3) for core in range(2)}
+        equal({node.port for node in client.get_primaries()}, expected)
+        for i in range(500):
+            client.set(f"k{i}", i)
+        equal([client.get(f"k{i}") for i in range(500)], [str(i).encode() for i in range(500)])
+
+
+CHECKS = {
+    "any node serves any key": any_node_serves_any_key,
+    "hashes and locks across nodes": hashes_and_locks_across_nodes,
+    "functions": functions_reach_all_nodes,
+    "pub/sub across nodes": pubsub_across_nodes,
+    "frameworks": frameworks_work_as_on_one_node,
+    **{f"jobs of {name} survive a failover": it.survives_failover for name, it in FRAMEWORKS.items()},
+    "client-side caching": invalidations_across_nodes,
+    "cluster CLI": cluster_cli,
+    "redis-cli": redis_cli_cluster_check,
+    "redis-py's RedisCluster": survives_failover([sys.executable, str(CLIENTS / "redis_py.py")]),
+    "ioredis' Cluster": survives_failover(["node", str(CLIENTS / "ioredis.mjs")]),
+    "node-redis' cluster": survives_failover(["node", str(CLIENTS / "node_redis.mjs")]),
+    "rolling restart": rolling_restart_causes_no_errors,
+    "failover": failover_loses_no_writes,
+}
+
+# These start their own clusters.
+ISOLATED_CHECKS = {
+    "port per core": port_per_core,
+    "operating: nodes of different sizes": operating.nodes_get_shares_by_size,
+    "operating: probes": operating.survivors_keep_serving,
+    "operating: queue metrics": operating.queues_are_in_the_metrics,
+    "rolling upgrade": rolling_upgrade_causes_no_errors,
+}
+
+
+class SharedCluster:
+    """The cluster that the checks share. It starts on first use, and again after a failed check."""
+
+    def __init__(self, velodrome):
+        self.velodrome = velodrome
+        self.cluster = None
+
+    def run(self, check):
+        self.cluster = self.cluster or Cluster(self.velodrome)
+        try:
+            check(self.cluster)
+        except Skipped:
+            raise
+        except Exception:
+            self.close()
+            raise
+
+    def close(self):
+        if self.cluster:
+            self.cluster.close()
+            self.cluster = None
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
+    parser.add_argument("--velodrome", required=True, help="path of the velodrome binary")
+    parser.add_argument("--only", default="", help="only checks whose name contains this")
+    options = parser.parse_args()
+    tally, shared = Tally(), SharedCluster(options.velodrome)
+    try:
+        for name, check in CHECKS.items():
+            if options.only in name:
+                print(f"== {name}", flush=True)
+                tally.run(name, shared.run, check)
+    finally:
+        shared.close()
+    for name, check in ISOLATED_CHECKS.items():
+        if options.only in name:
+            print(f"== {name}", flush=True)
+            tally.run(name, check, options.velodrome)
+    tally.close()
+
+
+if __name__ == "__main__":
+    main()

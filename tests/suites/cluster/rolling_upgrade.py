@@ -1,0 +1,132 @@
+"""Upgrades a cluster from the previous release node by node, under a load of transactions, scripts and queues.
+
+    tests/run target/release/velodrome upgrade
+
+No acknowledged write may be lost, no transaction torn and no request left hanging, and a client that retries a SET
+once must see no error. Takes about a minute and needs redis-py. `data/previous_release.xz` is the previous release's
+x86-64 binary.
+"""
+
+import argparse
+import collections
+import contextlib
+import json
+import pathlib
+import platform
+import tempfile
+
+import redis
+
+from cluster.failover import Writer, check_counters
+from cluster.upgrade_load import Client, Load
+from cluster.upgrade_workloads import Batches, MovedJobs, PoppedJobs, Renames, Streams, Transfers, Unions, UntaggedKeys
+from harness import Skipped, equal
+from node import Cluster, extract_previous_release
+
+SHARDS = 4
+# Steps of each workload through each node, for each combination of versions.
+CROSS_SHARD_STEPS = 30
+STEPS_BETWEEN_RESTARTS = 10
+# Enough to find a hash tag for every shard of every node.
+TAG_CANDIDATES = 500
+
+
+class RetryingClient:
+    """Retries a failed write once, on the next node."""
+
+    def __init__(self, ports):
+        self.clients = [redis.Redis(port=port, socket_timeout=10, retry=None) for port in ports]
+
+    def set(self, key, value):
+        try:
+            self.clients[0].set(key, value)
+        except (redis.RedisError, OSError):
+            self.clients.append(self.clients.pop(0))
+            self.clients[0].set(key, value)
+
+
+def rolling_upgrade_causes_no_errors(velodrome):
+    if platform.machine() != "x86_64":
+        raise Skipped("the previous release is available for x86-64 only")
+    with tempfile.TemporaryDirectory(prefix="velodrome-test-") as directory:
+        previous = extract_previous_release(pathlib.Path(directory))
+        with Cluster(previous, shards=SHARDS) as cluster:
+            upgrade(cluster, previous, velodrome)
+
+
+def upgrade(cluster, previous, velodrome):
+    # Only keys with a common hash tag are atomic through a failover. Each node begins as the primary of one tag.
+    tagged = [[f"{tags[0]}{number}" for number in range(SHARDS)] for tags in tags_by_node(cluster, "tagged")]
+    workloads = [kind(keys) for keys in tagged for kind in (Transfers, MovedJobs, PoppedJobs)]
+    # Rollback must work until the last node is upgraded.
+    replacements = [(0, velodrome), (1, velodrome), (1, previous), (1, velodrome), (2, velodrome)]
+    with (
+        retrying_writers(cluster),
+        Load(cluster, [*workloads, Batches(), UntaggedKeys()], tolerates_failover=True) as load,
+    ):
+        for phase, (index, binary) in enumerate(replacements):
+            load.wait_for_steps(STEPS_BETWEEN_RESTARTS)
+            release = "previous" if binary == previous else "new"
+            print(f"  node-{index + 1} restarts with the {release} release", flush=True)
+            cluster[index].process.terminate()
+            cluster[index].replace(binary)
+            cluster.wait_until_healthy()
+            check_cross_shard_commands(cluster, previous, f"phase{phase}")
+        load.wait_for_steps(STEPS_BETWEEN_RESTARTS)
+
+
+def check_cross_shard_commands(cluster, previous, name):
+    """Uses keys on different shards of each node through all nodes at once, so that the versions meet in each role."""
+    workloads = []
+    for node, tags in zip(cluster.nodes, tags_by_node(cluster, name), strict=True):
+        workloads += [kind(tags) for kind in (MovedJobs, PoppedJobs, Renames, Unions)]
+        # As a primary, the previous release fails scripts and forwarded XREADGROUPs that span its shards.
+        if node.config.velodrome == previous:
+            workloads.append(Transfers(tags, uses_scripts=False))
+        else:
+            workloads += [Transfers(tags), Streams(tags)]
+    with Load(cluster, workloads, tolerates_failover=False) as load:
+        load.wait_for_steps(CROSS_SHARD_STEPS)
+
+
+def tags_by_node(cluster, name):
+    """For each node, a hash tag on each of its shards."""
+    tags = collections.defaultdict(dict)
+    with Client(cluster[0], "locate") as client:
+        for number in range(TAG_CANDIDATES):
+            tag = f"{{{name}:{number}}}"
+            primary = json.loads(client.call("CLUSTER", "LOCATE", tag))["primary"]
+            tags[primary["node"]][primary["core"]] = tag
+    by_node = [list(tags[node_id].values()) for node_id in sorted(tags)]
+    equal([len(it) for it in by_node], [SHARDS] * len(cluster.nodes), "shards with a tag")
+    return by_node
+
+
+@contextlib.contextmanager
+def retrying_writers(cluster):
+    """One writer per node, so that every node is in use when it shuts down."""
+    ports = [node.port for node in cluster.nodes]
+    writers = [Writer(f"w{i}", ports[i], {}) for i in range(len(ports))]
+    for i, writer in enumerate(writers):
+        writer.client = RetryingClient(ports[i:] + ports[:i])
+        writer.start()
+    try:
+        yield
+    finally:
+        for writer in writers:
+            writer.stop_event.set()
+        for writer in writers:
+            writer.join()
+    for writer in writers:
+        check_counters(cluster, writer.counters)
+    equal([error for writer in writers for error in writer.errors], [], "errors after one retry")
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
+    parser.add_argument("--velodrome", required=True, help="path of the velodrome binary")
+    rolling_upgrade_causes_no_errors(parser.parse_args().velodrome)
+
+
+if __name__ == "__main__":
+    main()

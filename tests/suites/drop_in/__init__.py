@@ -1,0 +1,1 @@
+"""Cluster formation from the settings of the caches that Velodrome replaces."""

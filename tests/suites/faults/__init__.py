@@ -1,0 +1,1 @@
+"""Linearizability and durability under crashes, pauses and partitions."""

@@ -1,0 +1,160 @@
+"""Injects faults into a three-node cluster under load, and checks its guarantees: no acknowledged write is lost,
+and every key is linearizable. Queues, streams, counters and scripts must lose nothing, duplicate nothing and stay
+atomic, and replicas must converge.
+`--only partition --flag=--consistency=one` must fail, which shows that the checkers detect violations.
+
+The seed determines which nodes fail and when. It does not reproduce a run exactly, because timing varies.
+After a violation, the server logs and the client history are kept.
+"""
+
+import argparse
+import json
+import math
+import os
+import pathlib
+import platform
+import random
+import re
+import shutil
+import signal
+import subprocess
+import sys
+import tempfile
+
+from faults import record
+from faults.scenarios import SCENARIOS
+
+# Pauses and partitions are the likeliest causes of stale reads. The kill exercises resynchronisation.
+SHORT = ("pause-short", "partition", "link-down", "one-way-partition", "kill-in-snapshot")
+ROUND_S_MAX = 400
+
+
+def parse_args():
+    parser = argparse.ArgumentParser(
+        prog="tests/run BINARY faults",
+        description=__doc__,
+        epilog="\n".join(f"  {name:26}{scenario.summary}" for name, scenario in SCENARIOS.items()),
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
+    add = parser.add_argument
+    add("--velodrome", dest="binary", type=pathlib.Path, help="the velodrome binary; omit it to only update --page")
+    add("--short", action="store_true", help=f"one round of {', '.join(SHORT)}")
+    add("--only", action="append", choices=SCENARIOS, metavar="SCENARIO", help="run this scenario; repeatable")
+    add("--rounds", type=int, default=3, help="rounds of each scenario")
+    add("--chaos", type=int, help="rounds of the chaos scenario; defaults to --rounds")
+    add("--seed", type=int, help="seed for all scenarios; random by default")
+    add("--flag", action="append", default=[], help="a flag for all nodes, as in --flag=--consistency=one")
+    add("--seeds", type=int, default=0, help="also run the replication simulation with this many seeds; needs cargo")
+    add("--json", type=pathlib.Path, metavar="FILE", help="add the results to this file")
+    add("--page", type=pathlib.Path, help="write the results of --json into this Markdown page")
+    options = parser.parse_args()
+    if options.page and not options.json:
+        parser.error("--page needs --json")
+    if options.binary:
+        options.binary = options.binary.resolve(strict=True)
+    return options
+
+
+def selected_scenarios(options):
+    """The name and number of rounds of each scenario to run."""
+    if not options.binary:
+        return
+    for name in options.only or (SHORT if options.short else SCENARIOS):
+        if SCENARIOS[name].starts_on_previous_release and platform.machine() != "x86_64":
+            print(f"skipped: {name}: the previous release is available for x86-64 only", flush=True)
+        elif options.short:
+            yield name, 1
+        elif name == "chaos" and options.chaos is not None:
+            if options.chaos:
+                yield name, options.chaos
+        else:
+            yield name, options.rounds
+
+
+def run_scenario(options, name, seed, rounds, directory):
+    """Returns the scenario's result, or None if it crashed or timed out."""
+    directory.mkdir()
+    # The namespaces take all its processes, mounts and links with them when it or this program exits.
+    unshare = ["unshare", "--net", "--mount", "--pid", "--mount-proc", "--fork", "--kill-child"]
+    program = [sys.executable, "-m", "faults.runner"]
+    arguments = [options.binary, name, str(seed), str(rounds), directory, *options.flag]
+    try:
+        subprocess.run([*unshare, *program, *arguments], check=True, timeout=ROUND_S_MAX * rounds)
+        result = json.loads((directory / "result.json").read_text())
+    except (subprocess.SubprocessError, OSError) as error:
+        print(f"  {error}", flush=True)
+        result = None
+    if result and not result["violations"]:
+        shutil.rmtree(directory)
+    else:
+        for data in directory.glob("data-*"):
+            shutil.rmtree(data)
+    return result
+
+
+def simulate(count):
+    """Runs the replication simulation, half of the seeds with a power failure. Stops at the first violation."""
+    seed = random.randrange(1 << 40)
+    command = ["cargo", "test", "--release", "--package", "velodrome-ring", "--test", "replication"]
+    seeds = {"VELODROME_SEED": str(seed), "VELODROME_SEEDS": str(math.ceil(count / 2))}
+    done = subprocess.run(
+        [*command, "histories", "--", "--nocapture"],
+        cwd=pathlib.Path(__file__).parent,
+        env=os.environ | seeds,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        text=True,
+    )
+    passed = re.findall(r"seeds (\d+)\.\.(\d+): (\d+) operations confirmed", done.stdout)
+    failed = re.findall(r"replay with (VELODROME_SEED=\d+)", done.stdout)
+    if done.returncode and not failed:
+        sys.exit(done.stdout)
+    for seed in failed:
+        print(f"  {seed} cargo test --package velodrome-ring --test replication", flush=True)
+    return {
+        "rounds": sum(int(end) - int(begin) for begin, end, _ in passed),
+        "operations": sum(int(operations) for *_, operations in passed),
+        "undecided": 0,
+        "violations": {"failed seed": len(failed)} if failed else {},
+        "gaps_ms": [],
+    }
+
+
+def main():
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
+    options = parse_args()
+    results, failed = {}, []
+    directory = pathlib.Path(tempfile.mkdtemp(prefix="velodrome-faults-"))
+
+    def save_result(name, result):
+        record.add(results, name, result)
+        if options.json:
+            # Saved after each scenario, so that an interrupted run keeps its results.
+            totals = record.load(options.json)
+            record.add(totals, name, result)
+            record.save(options.json, totals)
+
+    for name, rounds in selected_scenarios(options):
+        seed = random.randrange(1_000_000) if options.seed is None else options.seed
+        print(f"== {name} --seed {seed}", flush=True)
+        result = run_scenario(options, name, seed, rounds, directory / name)
+        if not result or result["violations"]:
+            failed.append(f"{name} --seed {seed}")
+        if result:
+            save_result(name, result)
+    if options.seeds:
+        print("== simulation", flush=True)
+        result = simulate(options.seeds)
+        failed += result["violations"]
+        save_result(record.SIMULATION, result)
+    if results:
+        print(record.table(results))
+    if options.page:
+        record.update_page(options.page, record.load(options.json))
+    if failed:
+        sys.exit(f"failed: {', '.join(failed)}; logs and histories are in {directory}")
+    directory.rmdir()
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,1 @@
+"""Leaks and wrong replies over a long run."""

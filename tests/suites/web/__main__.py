@@ -1,0 +1,191 @@
+"""HTTP clients against a standalone node and a cluster: curl, @upstash/redis, schemathesis and a browser.
+
+Each check starts its own servers. Two checks run at a time, so the short ones finish during the long dashboard
+test. Set VELODROME_SCREENSHOTS to a directory to keep screenshots of all pages.
+"""
+
+import argparse
+import json
+import os
+import pathlib
+import shlex
+import shutil
+import subprocess
+import sys
+import urllib.request
+from concurrent.futures import ThreadPoolExecutor
+
+from harness import Skipped, Tally, eventually
+from node import Cluster, Node, NodeConfig
+from raw_client import RawClient
+from web import api_docs, sample_data
+
+HERE = pathlib.Path(__file__).parent
+DASHBOARD = HERE.parents[2] / "dashboard"
+TOKEN = "correct-horse-battery"
+
+
+def http_node(velodrome, password=None):
+    return Node(NodeConfig(velodrome=velodrome, shards=2, password=password), http=True)
+
+
+# Snapshot requests, in the format of requests.txt. Their responses differ between standalone and cluster mode.
+STANDALONE_REQUESTS = """
+200 | OK | -X POST URL/save
+200 | OK | URL/save?file=cache.snapshot
+200 | cache.snapshot | URL/snapshots
+200 | keys loaded | -X POST URL/load?file=cache.snapshot
+200 | keys loaded | -X POST URL/load
+200 | Snapshot started | -X POST URL/snapshot
+"""
+CLUSTER_REQUESTS = """
+501 | Persistence is disabled | -X POST URL/snapshot
+"""
+
+
+def send_requests(urls, extra_requests):
+    """Sends the requests of requests.txt, then the extra ones, round-robin to `urls`."""
+    lines = ((HERE / "requests.txt").read_text() + extra_requests).splitlines()
+    for index, line in enumerate(line for line in lines if line and not line.startswith("#")):
+        status, fragment, words = line.split(" | ", 2)
+        words = shlex.split(words.replace("URL", urls[index % len(urls)]))
+        command = ["curl", "-sS", "--max-time", "20", "-w", "\n%{http_code}", *words]
+        done = subprocess.run(command, capture_output=True, text=True, timeout=30)
+        body, _, found = done.stdout.rpartition("\n")
+        assert found == status and fragment in body, f"{line}\n{found}: {body}{done.stderr}"
+
+
+def curl_requests_standalone(velodrome):
+    with http_node(velodrome) as node:
+        send_requests([node.http_url], STANDALONE_REQUESTS)
+
+
+def curl_requests_in_a_cluster(velodrome):
+    with Cluster(velodrome, http=True) as cluster:
+        send_requests([node.http_url for node in cluster.nodes], CLUSTER_REQUESTS)
+
+
+def upstash_client(velodrome):
+    package = pathlib.Path(os.environ.get("NODE_MODULES", ""), "@upstash", "redis")
+    if shutil.which("node") is None or not package.is_dir():
+        raise Skipped("node.js or @upstash/redis is not installed")
+    with http_node(velodrome, TOKEN) as node:
+        command = ["node", str(HERE / "upstash.mjs"), str(package), f"{node.http_url}/redis", TOKEN]
+        done = subprocess.run(command, capture_output=True, text=True, timeout=60)
+        assert done.stdout.rstrip().endswith("done"), done.stdout + done.stderr
+
+
+def responses_match_the_openapi_schema(velodrome):
+    """schemathesis generates requests from the OpenAPI document and validates the responses against it."""
+    schemathesis = pathlib.Path(sys.executable).parent / "schemathesis"
+    with http_node(velodrome) as node:
+        command = [
+            str(schemathesis), "run", f"{node.http_url}/openapi.json", "--url", node.http_url,
+            "--max-examples", "20", "--request-timeout", "20", "--seed", "1",
+            # /live and subscriptions stream for ever, /session needs an API key, and unsupported operations return
+            # 501. The schema cannot express every constraint, so a schema-valid request may still be rejected.
+            "--exclude-path-regex", "^/(live|redis/p?subscribe/.*|session|save|load|snapshots?|admin/node)$",
+            "--exclude-checks", "positive_data_acceptance",
+        ]
+        # schemathesis writes files to its working directory.
+        done = subprocess.run(
+            command, cwd=node.directory, capture_output=True, text=True, timeout=900
+        )
+        assert done.returncode == 0, done.stdout[-6000:] + done.stderr[-2000:]
+        assert node.process.is_running(), node.process.log_tail()
+
+
+def the_dashboard_works_in_a_browser(velodrome):
+    require_browser()
+    with http_node(velodrome) as node:
+        run_browser_test("check", node.http_url)
+
+
+def the_dashboard_shows_a_cluster(velodrome):
+    require_browser()
+    with Cluster(velodrome, http=True) as cluster:
+        run_browser_test("cluster", cluster[0].http_url)
+        run_browser_test("cluster", cluster[0].http_url, "node-3", str(cluster[2].process.pid))
+
+
+def the_dashboard_onboards_a_new_user(velodrome):
+    require_browser()
+    with http_node(velodrome, TOKEN) as node:
+        run_browser_test("first-day", node.http_url, VELODROME_API_KEY=TOKEN)
+
+
+def every_page_renders_with_many_keys_and_a_failed_node(velodrome):
+    require_browser()
+
+    def counts_all_keys_on(count):
+        reporting = [node for node in get_json(f"{url}/cluster/overview")["nodes"] if node["latest"]]
+        totals = get_json(f"{url}/history?cluster=true")["samples"][-1]
+        return len(reporting) == count and totals["items"] == sample_data.KEYS
+
+    def has_failed_over():
+        topology = get_json(f"{url}/cluster/topology")
+        return counts_all_keys_on(2) and not any(topology[name] for name in ("unserved", "moving", "copying"))
+
+    with Cluster(velodrome, flags=lambda _: ["--max-memory=256mb"], http=True) as cluster:
+        url = cluster[0].http_url
+        sample_data.fill(cluster[0])
+        eventually(lambda: counts_all_keys_on(3), 60, "the totals count each key once")
+        cluster[2].process.kill()
+        eventually(has_failed_over, 60, "two nodes serve all keys")
+        # Add one long slow log entry, then disable the slow log so that the page stays stable.
+        with RawClient(cluster[0]) as conn:
+            conn.call("CONFIG", "SET", "slowlog-log-slower-than", 0)
+            conn.call("ECHO", "long" * 100)
+            conn.call("CONFIG", "SET", "slowlog-log-slower-than", -1)
+        with sample_data.read_traffic(cluster[0]):
+            run_browser_test("tour", url)
+
+
+def get_json(url):
+    with urllib.request.urlopen(url, timeout=30) as response:
+        return json.load(response)
+
+
+def require_browser():
+    if shutil.which("chromium") is None or not (DASHBOARD / "node_modules").is_dir():
+        raise Skipped("chromium or the dashboard's packages are not installed")
+
+
+def run_browser_test(program, *words, **variables):
+    command = ["node", DASHBOARD / "tests" / f"{program}.mjs", *words]
+    done = subprocess.run(command, env=os.environ | variables, capture_output=True, text=True, timeout=600)
+    assert done.returncode == 0, done.stdout[-6000:] + done.stderr[-3000:]
+
+
+# Longest first.
+CHECKS = [
+    the_dashboard_works_in_a_browser,
+    responses_match_the_openapi_schema,
+    the_dashboard_shows_a_cluster,
+    the_dashboard_onboards_a_new_user,
+    curl_requests_in_a_cluster,
+    curl_requests_standalone,
+    upstash_client,
+    *api_docs.CHECKS,
+]
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--velodrome", required=True, help="path of the velodrome binary")
+    parser.add_argument("--only", default="", help="only checks whose name contains this")
+    options = parser.parse_args()
+    tally = Tally()
+    with ThreadPoolExecutor(2) as pool:
+        for check in CHECKS:
+            if options.only in check.__name__:
+                pool.submit(tally.run, check.__name__, check, options.velodrome)
+    # Three nodes and four browsers need the whole machine.
+    tour = every_page_renders_with_many_keys_and_a_failed_node
+    if options.only in tour.__name__:
+        tally.run(tour.__name__, tour, options.velodrome)
+    tally.close()
+
+
+if __name__ == "__main__":
+    main()
