@@ -24,7 +24,9 @@ const REDIRECT_WAIT: Duration = Duration::from_millis(50);
 
 /// A connection of redis-rs, for what [`Cache`](crate::Cache) does not do: lists, sets, scripts and so on.
 ///
-/// - A command has no timeout and runs at most once. After an I/O error its outcome is unknown.
+/// - A command has no timeout, and after an I/O error its outcome is unknown. It runs at most once,
+///   with one exception: while no configured address responds, a redirected `DEL` or `MSET` on
+///   several slots can be repeated in part.
 /// - A closed connection is reopened for the next command, with its `AUTH` and `SELECT`. If it
 ///   closed between `WATCH` or `MULTI` and `EXEC`, that command fails instead.
 /// - Cancelling a command closes the connection, so an abandoned `BLPOP` takes no element.
