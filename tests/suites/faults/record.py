@@ -1,8 +1,4 @@
-"""Accumulates the results of many runs by scenario, and renders them as a Markdown table.
-
-A scenario's entry may have a hand-written `"fixed": {"count": N, "cause": TEXT}`, which explains N violations
-that occurred in earlier code.
-"""
+"""Accumulates the results of many runs by scenario, and renders them as a Markdown table."""
 
 import collections
 import json
@@ -41,13 +37,9 @@ def table(record):
 
 
 def violation_note(name, totals):
-    """A list item with a scenario's violations by kind, and how many of them are fixed."""
+    """A list item with a scenario's violations by kind."""
     kinds = ", ".join(f"{count:,} × {kind}" for kind, count in totals["violations"].items())
-    note = f"- `{name}`: {kinds}."
-    if fixed := totals.get("fixed"):
-        share = "In" if fixed["count"] == sum(totals["violations"].values()) else f"{fixed['count']} of them in"
-        note += f" {share} earlier code, since fixed. {fixed['cause']}"
-    return textwrap.fill(note, 120, subsequent_indent="  ")
+    return textwrap.fill(f"- `{name}`: {kinds}.", 120, subsequent_indent="  ")
 
 
 def scenario_table(record):
