@@ -105,9 +105,6 @@ pub(crate) const SCRIPTS_BYTES_MAX: usize = 64 << 20;
 /// [`SLICED_VALUE_BYTES`] or more do not count.
 pub(crate) const COMPOUND_CHANGE_BYTES_MAX: usize = 64 << 20;
 
-/// Aborted transactions that a shard remembers.
-pub(crate) const ABANDONED_MAX: usize = 1000;
-
 /// After this many restarts, a transaction locks its whole node and can no longer be too late.
 pub(crate) const RESTARTS_MAX: u32 = 3;
 /// The same for a transaction that would lock the whole cluster.

@@ -20,16 +20,6 @@ pub trait Effects {
         false
     }
 
-    /// Whether all consumers that replay effects support [`Change::Edited`] and field TTLs.
-    fn supports_edits(&self) -> bool {
-        true
-    }
-
-    /// Whether all consumers that replay effects support [`Change::Patched`].
-    fn supports_patches(&self) -> bool {
-        true
-    }
-
     /// Sets the keyspace events to publish for each of the following changes. If empty, the command
     /// determines the event.
     fn set_event_names(&mut self, _events: &'static [&'static str]) {}

@@ -170,7 +170,7 @@ impl<E: Effects> Engine<E> {
         // A replica admits a change by its length, so a patch must not hide a long gap.
         let is_short = old_len >= patch.bytes.len() + PATCHED_VALUE_BYTES_MIN
             && patch.offset <= old_len + old_len / GROWTH_SHARE;
-        let change = if is_short && self.effects.supports_patches() {
+        let change = if is_short {
             Change::Patched { key: key.bytes, before, patch: *patch }
         } else {
             let record = self.segments.record(at);

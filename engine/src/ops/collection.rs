@@ -12,7 +12,7 @@ use crate::engine::Engine;
 use crate::error::EngineError;
 use crate::key::Key;
 use crate::limits::COLLECTION_LEN_BYTES_MAX;
-use crate::memory::{Address, Meta, OutOfLine};
+use crate::memory::{Address, Meta};
 use crate::ops::{Condition, ExpiryUpdate, ValueRef, Write};
 
 /// Edits of one collection, local or replicated.
@@ -180,26 +180,8 @@ impl<E: Effects> Engine<E> {
         }
         let (tag, edits) = (edit.kind.tag(), edit.bytes);
         let change = Change::Edited { key: key.bytes, before, tag, edits };
-        self.emit_edit(key, at, version, change);
+        self.effects.emit(&Effect { slot: key.slot, db: key.db, version, change });
         self.enforce_limit(now_ms);
         Ok(len)
-    }
-
-    /// Emits the edit, or the whole collection if a consumer does not support edits yet.
-    fn emit_edit(&mut self, key: &Key<'_>, at: Address, version: Version, change: Change<'_>) {
-        let (slot, db) = (key.slot, key.db);
-        if self.effects.supports_edits() {
-            return self.effects.emit(&Effect { slot, db, version, change });
-        }
-        let record = self.segments.record(at);
-        let Meta { expires_at_ms, client_flags, tag } = record.meta();
-        if let Some(OutOfLine::Collection(collection)) =
-            record.large_number().map(|number| self.large.get(number))
-        {
-            let value = ValueRef::Collection(collection);
-            let change =
-                Change::Written { key: key.bytes, value, expires_at_ms, client_flags, tag };
-            self.effects.emit(&Effect { slot, db, version, change });
-        }
     }
 }

@@ -92,8 +92,8 @@ impl Leases {
         self.received_from(grantor).activate(known_seals);
     }
 
-    /// Treats the lease of `grantor` as unlimited. It runs the previous release, which grants no
-    /// leases, so reads have that release's guarantees.
+    /// Treats the lease of `grantor` as unlimited, for a replica that grants no leases. Reads
+    /// may then be stale after a failover.
     pub fn do_without(&mut self, grantor: u16) {
         self.received_from(grantor).until_ms = u64::MAX;
     }

@@ -12,7 +12,6 @@ use velodrome_ring::{NodeId, even_out_cores, spread_weighted};
 
 use super::local::{LocalNode, RaftContext};
 use super::message::{Request, Response};
-use crate::features::Features;
 
 /// The sampling interval: load is measured for this long before any primary moves.
 const PERIOD: Duration = Duration::from_secs(if cfg!(test) { 1 } else { 10 });
@@ -34,7 +33,7 @@ pub(crate) async fn balance_load(local: &Arc<LocalNode>, context: &RaftContext) 
         let cluster = context.machine.cluster();
         // Only once for these nodes, or it would undo the swaps by measured load below.
         let nodes = Some((cluster.placement.members().to_vec(), cluster.weights.clone()));
-        if is_stable(local, &cluster) && evened_for != nodes {
+        if is_stable(&cluster) && evened_for != nodes {
             let assignments = even_out_cores(&cluster);
             if assignments.is_empty()
                 || context.write(local, Change::Lead(assignments).into()).await.is_ok()
@@ -42,7 +41,7 @@ pub(crate) async fn balance_load(local: &Arc<LocalNode>, context: &RaftContext) 
                 evened_for = nodes;
             }
         }
-        let now = match is_stable(local, &cluster) {
+        let now = match is_stable(&cluster) {
             true => sample_load(local, &cluster).await,
             false => None,
         };
@@ -59,13 +58,11 @@ pub(crate) async fn balance_load(local: &Arc<LocalNode>, context: &RaftContext) 
     }
 }
 
-/// Whether all nodes are serving and support load reports, and no migration is in progress.
-fn is_stable(local: &LocalNode, cluster: &Cluster) -> bool {
+/// Whether all nodes are serving, and no migration is in progress.
+fn is_stable(cluster: &Cluster) -> bool {
     let mut nodes = cluster.nodes.values();
-    let members = cluster.nodes.values().map(|node| node.info.member);
     nodes.all(|node| !node.is_down && !node.is_yielding && !node.is_leaving)
         && Progress::of(cluster) == Progress::default()
-        && local.all_support(members, Features::GROUP_LOAD)
 }
 
 /// Queries each node for the CPU time of the groups that it is the primary of.

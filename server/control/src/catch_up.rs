@@ -2,22 +2,20 @@
 //!
 //! Raft followers learn of a commit some milliseconds after the proposing node. Until then they
 //! would honour revoked permissions, miss new functions, and send requests to a node that stops.
-//! The wait skips nodes that are down or run an older release, and ends after [`WAIT_MAX`]: the
+//! The wait skips nodes that are down, and ends after [`WAIT_MAX`]: the
 //! change is committed, and they apply it when they can.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
-use crate::features::Features;
 use crate::local::{LocalNode, RaftContext};
 use crate::message::{Request, Response};
 use crate::status::WAITING;
 
 const WAIT_MAX: Duration = Duration::from_secs(1);
-const LINK_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Waits until the other nodes have applied this node's revision of the cluster state.
 pub(crate) async fn wait_for_others(local: &Arc<LocalNode>, context: &RaftContext) {
@@ -28,17 +26,9 @@ pub(crate) async fn wait_for_others(local: &Arc<LocalNode>, context: &RaftContex
         if member.node == local.node() {
             continue;
         }
-        let (local, address) = (local.clone(), node.info.peer_address.clone());
+        let peer = local.peer(member.node, &node.info.peer_address);
         let request = Request::CatchUp { revision: cluster.revision };
-        calls.spawn(timeout(WAIT_MAX, async move {
-            // Just after a join there is no link yet, and so no way to tell an older release.
-            while !local.knows_features(member) {
-                sleep(LINK_POLL_INTERVAL).await;
-            }
-            if local.all_support([member].into_iter(), Features::CATCH_UP) {
-                let _ = local.peer(member.node, &address).call(request).await;
-            }
-        }));
+        calls.spawn(async move { timeout(WAIT_MAX, peer.call(request)).await });
     }
     calls.join_all().await;
 }

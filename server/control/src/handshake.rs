@@ -91,6 +91,10 @@ pub(crate) enum HandshakeError {
     Cluster,
     #[error("it does not know this node yet")]
     UnknownMember,
+    #[error(
+        "it runs a release older than 9101214, which cannot share a cluster with this one: upgrade all nodes to 9101214 first"
+    )]
+    Outdated,
     #[error("{0}")]
     Transport(String),
 }
@@ -111,7 +115,9 @@ impl HandshakeError {
 
     /// The status byte that reports this error to the peer; 0 means success.
     fn code(&self) -> u8 {
-        let at = HandshakeError::CODES.iter().position(|known| known == self);
+        // An outdated peer knows no closer code.
+        let error = if *self == HandshakeError::Outdated { &HandshakeError::Version } else { self };
+        let at = HandshakeError::CODES.iter().position(|known| known == error);
         at.map_or(u8::MAX, |at| at as u8 + 1)
     }
 
@@ -184,9 +190,12 @@ pub(crate) async fn reply(
     status.map(|()| other)
 }
 
-/// Checks that two nodes may connect: they belong to the same cluster or, if one is joining, their
-/// clocks agree.
+/// Checks that two nodes may connect: the peer's release is supported, and they belong to the same
+/// cluster or, if one is joining, their clocks agree.
 fn check(own: &Hello, other: &Hello) -> Result<(), HandshakeError> {
+    if !other.features.contains(Features::REQUIRED) {
+        return Err(HandshakeError::Outdated);
+    }
     // Clock skew is checked only on joining; it never splits an existing cluster.
     let joining = own.cluster == 0 || other.cluster == 0;
     if !joining && own.cluster != other.cluster {
@@ -288,5 +297,21 @@ mod tests {
         );
         let features = Features::default();
         assert_eq!(decode(&previous_release), Ok(Hello { features, ..hello }));
+    }
+
+    #[test]
+    fn release_older_than_9101214_is_refused() {
+        let hello = |features: &[u8]| {
+            let body = [b"\x01a\x02\x03\x04\x05\x00\x06", &[7; 16][..], features].concat();
+            decode(&body).expect("it is well-formed")
+        };
+        let all_22 = hello(&[0xff, 0xff, 0xff, 0x01]);
+        assert_eq!(check(&all_22, &all_22), Ok(()));
+        for features in [&[][..], &[0xff, 0x1f], &[0xff, 0xff, 0x7f]] {
+            assert_eq!(check(&all_22, &hello(features)), Err(HandshakeError::Outdated));
+        }
+        let refusal = HandshakeError::Outdated;
+        assert!(refusal.is_permanent() && refusal.to_string().ends_with("to 9101214 first"));
+        assert_eq!(HandshakeError::of_code(refusal.code()), Err(HandshakeError::Version));
     }
 }

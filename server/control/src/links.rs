@@ -154,7 +154,6 @@ pub(crate) fn pass_to_shard(
     link: u16,
     stream: PeerStream,
 ) {
-    local.record_features(peer, features);
     // On failure the shorter control timeout remains, which only drops the link sooner.
     let _ = SockRef::from(socket_of(&stream)).set_tcp_user_timeout(Some(UNACKNOWLEDGED_MAX));
     match into_parts(stream) {

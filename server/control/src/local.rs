@@ -53,8 +53,6 @@ pub(crate) struct LocalNode {
     cluster: Mutex<u128>,
     peers: Mutex<HashMap<NodeId, Peer>>,
     contacts: Mutex<HashMap<NodeId, Contact>>,
-    /// The features of other members, by incarnation.
-    features: Mutex<HashMap<Member, Features>>,
     /// Raft ids that have announced a permanent shutdown. Known only to the leader.
     retired: Mutex<BTreeSet<u64>>,
     /// Nodes that the operator declared permanently lost while no leader could commit that.
@@ -134,7 +132,6 @@ impl LocalNode {
             cluster: Mutex::default(),
             peers: Mutex::default(),
             contacts: Mutex::default(),
-            features: Mutex::default(),
             retired: Mutex::default(),
             abandoned: Mutex::default(),
             requests,
@@ -215,10 +212,7 @@ impl LocalNode {
         }
         let cluster = context.machine.cluster();
         let others = cluster.nodes.values().filter(|state| {
-            let member = state.info.member;
-            ![node, self.node()].contains(&member.node)
-                && !state.is_down
-                && self.all_support([member].into_iter(), Features::RELAYS)
+            ![node, self.node()].contains(&state.info.member.node) && !state.is_down
         });
         others.filter_map(|state| self.address_of(state.info.member.node)).collect()
     }
@@ -280,7 +274,6 @@ impl LocalNode {
     pub(crate) fn retain_members(&self, is_member: impl Fn(NodeId) -> bool) {
         lock(&self.peers).retain(|&node, _| is_member(node));
         lock(&self.contacts).retain(|&node, _| is_member(node));
-        lock(&self.features).retain(|member, _| is_member(member.node));
         lock(&self.abandoned).retain(|&node| is_member(node));
     }
 
@@ -292,30 +285,6 @@ impl LocalNode {
     /// The resolved address of a node's peer port, if known.
     pub(crate) fn location(&self, node: NodeId) -> Option<SocketAddr> {
         lock(&self.contacts).get(&node)?.location
-    }
-
-    /// Records the features that a member supports.
-    pub(crate) fn record_features(&self, member: Member, features: Features) {
-        lock(&self.features).insert(member, features);
-    }
-
-    /// Whether a link to this member has revealed its features.
-    pub(crate) fn knows_features(&self, member: Member) -> bool {
-        lock(&self.features).contains_key(&member)
-    }
-
-    /// Whether all these members are known to support `required`. A member that has never had a
-    /// link to this node counts as not supporting it.
-    pub(crate) fn all_support(
-        &self,
-        mut members: impl Iterator<Item = Member>,
-        required: Features,
-    ) -> bool {
-        let features = lock(&self.features);
-        members.all(|member| {
-            member.node == self.node()
-                || features.get(&member).is_some_and(|features| features.contains(required))
-        })
     }
 
     /// Records that a node has just sent something.

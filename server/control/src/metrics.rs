@@ -10,7 +10,6 @@ use tokio::time::{MissedTickBehavior, timeout};
 
 use super::local::{LocalNode, RaftContext};
 use super::message::Request;
-use crate::features::Features;
 
 pub(crate) const PERIOD: Duration = Duration::from_secs(1);
 
@@ -24,9 +23,7 @@ pub(crate) async fn broadcast(local: Arc<LocalNode>, context: RaftContext) {
         let metrics = local.shards.metrics();
         for node in context.machine.cluster().nodes.values().filter(|node| !node.is_down) {
             let member = node.info.member;
-            if member.node != local.node()
-                && local.all_support([member].into_iter(), Features::METRICS)
-            {
+            if member.node != local.node() {
                 let peer = local.peer(member.node, &node.info.peer_address);
                 let request = Request::Metrics(metrics.clone());
                 tokio::spawn(async move { timeout(PERIOD, peer.call(request)).await });

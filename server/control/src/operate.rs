@@ -16,7 +16,6 @@ use super::local::{LocalNode, RaftContext};
 use super::message::Request;
 use super::{capacity, catch_up, metrics, recovery};
 use crate::event::Operation;
-use crate::features::Features;
 use crate::status::{MAJORITY_LOSS, RaftStatus, WAITING, leave_plan, status, with_unreachable};
 
 /// Maximum compare-and-set attempts when other nodes change the users concurrently.
@@ -149,36 +148,12 @@ async fn abandon(local: &Arc<LocalNode>, cluster: &Cluster, lost: NodeId) {
     local.abandon(lost);
     let mut calls = JoinSet::new();
     for state in cluster.peers(local.node()).filter(|state| state.info.member.node != lost) {
-        let (local, node) = (local.clone(), state.info.member.node);
-        let address = state.info.peer_address.clone();
-        calls.spawn(async move {
-            // After a restart there are no links to tell a node's features.
-            let hello = recovery::greet(&local, node, &address).await;
-            if hello.is_some_and(|hello| hello.features.contains(Features::ABANDON)) {
-                let peer = local.peer(node, &address);
-                let _ = timeout(ABANDON_TIMEOUT, peer.call(Request::Abandon(lost))).await;
-            }
-        });
+        let peer = local.peer(state.info.member.node, &state.info.peer_address);
+        calls.spawn(
+            async move { timeout(ABANDON_TIMEOUT, peer.call(Request::Abandon(lost))).await },
+        );
     }
     calls.join_all().await;
-}
-
-/// Fails unless every member is known to support `feature`.
-fn require_feature(
-    local: &LocalNode,
-    context: &RaftContext,
-    feature: Features,
-    description: &str,
-) -> Result<(), String> {
-    let cluster = context.machine.cluster();
-    let is_supported =
-        local.all_support(cluster.nodes.values().map(|node| node.info.member), feature);
-    is_supported.then_some(()).ok_or_else(|| {
-        format!(
-            "some nodes do not support {description} yet: upgrade them, and wait until all nodes are \
-             connected"
-        )
-    })
 }
 
 /// Changes the ACL users cluster-wide. Live nodes have applied the change when this returns.
@@ -200,15 +175,6 @@ async fn change_users(
         store.apply_cluster_list(&context.machine.cluster().users);
         let mut users = Users::clone(&store.get());
         let reply = users.edit(&edit, &file)?;
-        // A node that does not support the rule would revoke all of the user's permissions.
-        let has_rates = |users: &Users| users.iter().any(|user| user.rate.is_some());
-        if has_rates(&users) && !has_rates(&store.get()) {
-            require_feature(local, context, Features::RATE_LIMITS, "the rule rate=")?;
-        }
-        let has_selectors = |users: &Users| users.iter().any(|user| !user.selectors.is_empty());
-        if has_selectors(&users) && !has_selectors(&store.get()) {
-            require_feature(local, context, Features::SELECTORS, "an ACL selector")?;
-        }
         let list = users.to_cluster();
         local.commit(vec![Change::Users(list.clone())]).await?;
         let applied =
@@ -245,7 +211,6 @@ async fn change_scripts(
     let cluster = context.machine.cluster();
     if !cluster.programs.know(&change) {
         cluster.programs.clone().learn(change.clone())?;
-        require_feature(local, context, Features::SCRIPTS, "functions")?;
         local.commit(vec![Change::Teach(change.clone())]).await?;
         let applied = changes.wait_for(|_| context.machine.cluster().programs.know(&change));
         if !matches!(timeout(APPLY_TIMEOUT, applied).await, Ok(Ok(_))) {

@@ -28,7 +28,6 @@ use super::{
     Control, ControlConfig, ControlEvent, ControlHandle, ControlRequest, Operation, Shards, raft,
     relay, start,
 };
-use crate::features::Features;
 use crate::scripts::ScriptStore;
 
 /// The timeout for every wait. Only a failing test reaches it.
@@ -376,7 +375,7 @@ fn all_nodes_have_the_same_functions() {
     let submit = |node: &Node, change: &Lesson| {
         node.operate(Operation::ChangeScripts(change.clone(), SimpleReply::Text("lib".to_owned())))
     };
-    // Nodes learn each other's features only once they are linked.
+    // It refuses until it has joined.
     let started = Instant::now();
     while let Err(reason) = submit(nodes[1], &change) {
         assert!(started.elapsed() < DEADLINE, "{reason}");
@@ -557,11 +556,6 @@ fn links_cover_all_cores_and_are_reopened() {
             .expect("the queue has capacity");
         node.wait("new link", linked);
         drop(lost);
-        let cluster = node.wait_cluster("whole cluster", |cluster| cluster.nodes.len() == 3);
-        let members = || cluster.nodes.values().map(|state| state.info.member);
-        let local = &node.control.as_ref().expect("it runs").local;
-        assert!(local.all_support(members(), Features::SUPPORTED));
-        assert!(!local.all_support(members(), Features::UNKNOWN));
     }
 }
 

@@ -7,7 +7,6 @@ use velodrome_ring::{NodeId, Weight, Weights};
 
 use super::local::{LocalNode, RaftContext};
 use super::metrics;
-use crate::features::Features;
 
 /// A new size must last this long, so that raising `maxmemory` on one node after the other moves no data.
 const SETTLE_TIME: Duration = Duration::from_secs(30);
@@ -20,11 +19,7 @@ pub(crate) async fn maintain(local: &LocalNode, context: &RaftContext) {
     loop {
         tokio::time::sleep(metrics::PERIOD).await;
         let cluster = context.machine.cluster();
-        let members = cluster.nodes.values().map(|node| node.info.member);
-        let is_supported = local.all_support(members, Features::WEIGHTS);
-        let Some(weights) =
-            measure(&cluster, |it| local.shards.memory_limit_of(it)).filter(|_| is_supported)
-        else {
+        let Some(weights) = measure(&cluster, |it| local.shards.memory_limit_of(it)) else {
             continue;
         };
         let has_new_node = cluster.nodes.keys().any(|node| !weighed_nodes.contains(node));

@@ -19,16 +19,10 @@ const MEMORY_BYTES: u64 = 32 << 20;
 pub(crate) struct IgnoreEffects {
     counts: MemcachedStats,
     cardinalities: Cardinalities,
-    /// Simulates replicas that run the previous release.
-    pub(crate) has_older_nodes: bool,
 }
 
 impl Effects for IgnoreEffects {
     fn emit(&mut self, _: &Effect<'_>) {}
-
-    fn supports_edits(&self) -> bool {
-        !self.has_older_nodes
-    }
 }
 
 impl CommandEffects for IgnoreEffects {

@@ -11,19 +11,15 @@
 //! core; the receiving shard forwards them. Large payloads are sent in chunks (`cluster/lane.rs`).
 //! When a link closes or times out, every request pending on that node fails immediately.
 
-use std::collections::{BTreeMap, VecDeque};
-
 use velodrome_control::features::Features;
 use velodrome_net::ConnId;
 use velodrome_protocol::resp::{Encoder, Proto};
-use velodrome_ring::NodeId;
-use velodrome_ring::cluster::Cluster;
 use velodrome_ring::replication::Member;
 
 use crate::cluster::lane::BulkLane;
 use crate::cluster::slices::{SliceReceiver, SliceSender};
 use crate::limits::CHUNK_BYTES;
-use crate::mail::batch::{MessageBatch, TransactionId};
+use crate::mail::batch::MessageBatch;
 use crate::pubsub::interest::Interest;
 
 pub(crate) const HEADER_LEN: usize = 8;
@@ -36,8 +32,6 @@ pub(crate) const LOST_READ: &str =
 #[derive(Debug)]
 pub(crate) struct Links {
     pub(crate) all: Vec<Link>,
-    /// The features of each peer, as of its latest link.
-    features: BTreeMap<NodeId, Features>,
     /// When this shard last checked the links for timeouts.
     pub(crate) checked_ms: u64,
     /// Payloads of at least this size are sent in chunks of this size.
@@ -46,20 +40,16 @@ pub(crate) struct Links {
     pub(crate) lanes_bytes: usize,
     /// The number of values sent to other nodes in slices.
     pub(crate) sliced_count: u64,
-    /// The latest transactions that were rolled back because their coordinators seemed to be gone.
-    pub(crate) abandoned: VecDeque<(Member, TransactionId)>,
 }
 
 impl Default for Links {
     fn default() -> Self {
         Self {
             all: Vec::new(),
-            features: BTreeMap::new(),
             checked_ms: 0,
             chunk_bytes: CHUNK_BYTES,
             lanes_bytes: 0,
             sliced_count: 0,
-            abandoned: VecDeque::new(),
         }
     }
 }
@@ -84,8 +74,7 @@ pub(crate) struct Link {
     pub(crate) sent_ms: u64,
     /// When this node last sent its clock to the peer.
     pub(crate) clock_sent_ms: u64,
-    /// How far this node's clock is ahead of the peer's, once known. The previous release does not
-    /// send its clock.
+    /// How far this node's clock is ahead of the peer's, once known.
     pub(crate) clock_offset_ms: Option<i64>,
     /// Until this time the peer may be busy processing large frames from this node.
     pub(crate) busy_until_ms: u64,
@@ -116,9 +105,7 @@ impl Link {
         sliced_count: &mut u64,
         out: &mut Vec<u8>,
     ) {
-        if self.features.contains(Features::CHUNKS)
-            && let Some(mut large) = self.lane.split_off_large(batch)
-        {
+        if let Some(mut large) = self.lane.split_off_large(batch) {
             let transfers = self.slice_sender.detach(&mut large, (to, self.features), sliced_count);
             self.lane.push(transfers, &large, (to, from));
         }
@@ -129,28 +116,6 @@ impl Link {
 }
 
 impl Links {
-    pub(crate) fn record_features(&mut self, node: NodeId, features: Features) {
-        self.features.insert(node, features);
-    }
-
-    /// Forgets the features of nodes that have left. A link may come before its node's membership.
-    pub(crate) fn forget_departed(&mut self, cluster: &Cluster) {
-        let is_linked = |node: &NodeId| self.all.iter().any(|link| link.peer.node == *node);
-        self.features.retain(|node, _| cluster.nodes.contains_key(node) || is_linked(node));
-    }
-
-    /// Whether a member is known to lack a feature.
-    pub(crate) fn any_lacks(&self, cluster: &Cluster, feature: Features) -> bool {
-        let mut lacking = self.features.iter().filter(|(_, it)| !it.contains(feature));
-        lacking.any(|(node, _)| cluster.nodes.contains_key(node))
-    }
-
-    /// Whether all members but `me` are known to have a feature.
-    pub(crate) fn all_support(&self, cluster: &Cluster, me: NodeId, feature: Features) -> bool {
-        let mut others = cluster.nodes.keys().filter(|node| **node != me);
-        others.all(|node| self.features.get(node).is_some_and(|it| it.contains(feature)))
-    }
-
     /// Whether a connection is a link.
     #[inline]
     pub(crate) fn contains(&self, conn: ConnId) -> bool {

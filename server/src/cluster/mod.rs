@@ -7,7 +7,6 @@
 pub(crate) mod lane;
 pub(crate) mod ledger;
 pub(crate) mod links;
-pub(crate) mod old_commands;
 pub(crate) mod replication;
 pub(crate) mod shortages;
 pub(crate) mod slices;

@@ -2,8 +2,7 @@
 
 use velodrome_ring::replication::QUIET_BEAT_MS;
 
-/// How long a report is valid. It is repeated with every acknowledgement; older releases never
-/// revoke it.
+/// How long a report is valid. It is repeated with every acknowledgement.
 const REPORT_MS: u64 = 3 * QUIET_BEAT_MS;
 
 /// Reports of memory shortage that a shard has sent and received.

@@ -58,7 +58,7 @@ impl SliceSender {
                 });
             }
             Carrier::Change { change, .. } => {
-                if features.contains(Features::SLICES) && change.is_large_collection() {
+                if change.is_large_collection() {
                     change.detach(&mut |_, value, _| transfers.push(value.clone()));
                 }
             }

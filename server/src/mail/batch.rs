@@ -18,7 +18,7 @@ use velodrome_net::ConnId;
 use velodrome_protocol::command::Spec;
 use velodrome_protocol::resp::{Args, ArgumentBuffer, ArgumentRange, Proto};
 use velodrome_ring::replication::Promise;
-use velodrome_transactions::{LockSet, Reply};
+use velodrome_transactions::Reply;
 
 use crate::limits::BATCH_CAPACITY_KEPT_BYTES;
 use crate::mail::distributed::{CommitRequest, LockShards, RemoteStep, Veto};
@@ -44,7 +44,7 @@ pub(crate) struct TransactionId {
     pub(crate) serial: u32,
 }
 
-/// The slots that a transaction locks on another node.
+/// The slots of a [`LockRequest`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum SlotSet {
     /// One slot: a command on one key.
@@ -53,25 +53,6 @@ pub(crate) enum SlotSet {
     Many(Vec<u16>),
     /// Every slot of the shard: FLUSHALL, DBSIZE and KEYS inside a transaction.
     All,
-}
-
-impl SlotSet {
-    /// The slots of these locks. Their modes are not transmitted.
-    pub(crate) fn of(locks: &LockSet) -> Self {
-        match locks.whole_mode() {
-            Some(_) => Self::All,
-            None => Self::Many(locks.slots().iter().map(|(slot, _)| *slot).collect()),
-        }
-    }
-
-    /// The explicitly listed slots; empty for `All`.
-    pub(crate) fn listed(&self) -> &[u16] {
-        match self {
-            Self::One(slot) => std::slice::from_ref(slot),
-            Self::Many(slots) => slots,
-            Self::All => &[],
-        }
-    }
 }
 
 /// Tells the requesting shard where a reply belongs.
@@ -171,8 +152,7 @@ pub(crate) struct Request {
 /// The operations that one transaction executes on one shard.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct TransactionBatch {
-    /// If the transaction writes on several shards: how many shards' records the append-only log
-    /// must commit atomically.
+    /// Unused, but part of the wire format.
     pub(crate) aof_shards: u16,
     pub(crate) args: ArgumentBuffer,
     pub(crate) ops: Vec<BatchOp>,
@@ -202,14 +182,7 @@ pub(crate) enum OpKind {
     FetchToMove,
 }
 
-impl OpKind {
-    /// Whether the operation executes a command.
-    pub(crate) fn is_command(&self) -> bool {
-        matches!(self, Self::Run | Self::RunUncounted)
-    }
-}
-
-/// Requests the slot locks that a transaction needs on one shard.
+/// The slot locks that release 9101214 requests of one shard; see `Shard::accept_lock`.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct LockRequest {
     pub(crate) transaction: TransactionId,
@@ -246,15 +219,13 @@ pub(crate) struct Quota {
 /// client tracking and control.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Message {
-    /// Requests slot locks, optionally with a batch to run.
+    /// Requests slot locks, optionally with a batch to run. Only release 9101214 sends it.
     Lock(LockRequest),
-    /// Reply to [`Message::Lock`]: the locks are held. If `watch_ok` is false, a watched key has
-    /// changed, no lock is held and nothing was run.
+    /// Reply to [`Message::Lock`]: the sender may go on.
     Locked { transaction: TransactionId, watch_ok: bool },
-    /// Reply to [`Message::Lock`]: the receiver's lock wait queue is full.
+    /// Reply to [`Message::Lock`]: it is refused.
     LockQueueFull { transaction: TransactionId },
-    /// Runs a batch under locks that are already held, then releases them unless `keep_locks` is
-    /// set.
+    /// Runs a batch as a transaction by itself. `keep_locks` is unused.
     Run {
         transaction: TransactionId,
         batch: TransactionBatch,
@@ -265,8 +236,7 @@ pub(crate) enum Message {
     },
     /// The item that a transaction has fetched; `None` if the key does not exist.
     Fetched { transaction: TransactionId, part: u32, item: Option<ItemTransfer> },
-    /// Releases the locks that the transaction holds or waits for. `aof_shards` is the value from
-    /// its batches, or 0 if it has not run.
+    /// Follows a [`Message::Lock`], and is ignored.
     Unlock { transaction: TransactionId, aof_shards: u16 },
     /// Removes all keys that a client watches.
     Unwatch { watcher: u64 },
@@ -329,9 +299,6 @@ pub(crate) enum Message {
     /// Ends a transaction on the receiver.
     #[serde(skip)]
     End { transaction: TransactionId, ending: Ending },
-    /// Takes the locks that a coordinator on another node will request.
-    #[serde(skip)]
-    Reserve { transaction: TransactionId, locks: LockSet, offset: u32 },
     /// A queued command about the connection, which runs once the session is not in use.
     #[serde(skip)]
     OnConnection { transaction: TransactionId, part: u32, args: ArgumentBuffer },

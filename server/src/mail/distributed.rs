@@ -1,4 +1,4 @@
-//! The messages of distributed transactions (`Features::TRANSACTIONS`).
+//! The messages of distributed transactions.
 //!
 //! ```text
 //! coordinator ── RemoteStep, or LockShards ─► participant on another node

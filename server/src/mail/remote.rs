@@ -151,7 +151,7 @@ fn validate_message(message: &mut Message, from: u16, to: u16) -> bool {
             *watcher = watcher.map(|watcher| remote_client_id(watcher, from));
             true
         }
-        Message::Unlock { transaction, .. } | Message::Finish { transaction, .. } => {
+        Message::Finish { transaction, .. } => {
             transaction.shard = from;
             true
         }
@@ -173,9 +173,7 @@ fn validate_message(message: &mut Message, from: u16, to: u16) -> bool {
             }
             true
         }
-        Message::Locked { transaction, .. }
-        | Message::LockQueueFull { transaction }
-        | Message::StepEnded { transaction, .. }
+        Message::StepEnded { transaction, .. }
         | Message::Probe { transaction }
         | Message::Fetched { transaction, .. } => {
             transaction.shard = to;

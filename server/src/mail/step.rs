@@ -234,8 +234,6 @@ pub(crate) enum Ending {
         acknowledgement: Option<Request>,
     },
     RollBack,
-    /// Releases locks that were reserved for a remote coordinator, unless it has asked for them.
-    Unreserve,
 }
 
 /// The command with which a client of this node is blocked.

@@ -9,7 +9,6 @@
 
 use smallvec::SmallVec;
 use velodrome_config::Consistency;
-use velodrome_control::features::Features;
 use velodrome_data::wait_conditions;
 use velodrome_protocol::command::{Command, Spec};
 use velodrome_protocol::resp::Proto;
@@ -105,11 +104,7 @@ impl Shard {
                 store.add_local_waiter(&self.env, &parked);
             } else if self.env.routes.is_local(shard) {
                 self.env.send(shard, Message::Park(parked.clone()));
-            } else if self
-                .env
-                .features_of(shard)
-                .is_some_and(|it| it.contains(Features::COLLECTIONS))
-            {
+            } else if self.env.has_link(shard) {
                 let own =
                     conditions.iter().filter(|(key, _)| self.env.routes.core(slot(key)) == shard);
                 let keys = own.map(|(key, it)| (SharedBytes((*key).into()), it.clone())).collect();

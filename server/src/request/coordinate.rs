@@ -19,7 +19,7 @@ use crate::limits::REPLY_COPIED_BYTES_MAX;
 use crate::mail::batch::{Message, Request, Ticket, TransactionId};
 use crate::mail::distributed::Veto;
 use crate::mail::groups::GroupSet;
-use crate::mail::step::{Abort, Ending, OpResult, Order, Step, StepResults};
+use crate::mail::step::{Ending, OpResult, Order, Step, StepResults};
 use crate::pubsub::events::{Side, put_sources_first};
 use crate::request::serve::LINK_FLOODED;
 use crate::session::output::{flush_replies, reply_with};
@@ -142,7 +142,6 @@ impl Shard {
             pair_limits: PairLimits::of(&self.store.engine),
             is_replicated: self.store.replication.is_enabled(),
             member: self.store.replication.me,
-            is_distributed: self.env.distributes_transactions(),
             consistency: self.env.config.consistency,
             awaits_log: self.store.awaits_log(),
             is_monitored: self.worker.sessions.monitor_buffer.is_enabled,
@@ -417,14 +416,6 @@ impl Shard {
     pub(crate) fn take_result(&mut self, id: TransactionId, part: u32, result: OpResult) {
         if let Some(transaction) = self.worker.transactions.get(id) {
             transaction.link.get().fill(part, result);
-            self.worker.transactions.update(id);
-        }
-    }
-
-    /// Takes another node's answer to a lock request.
-    pub(crate) fn take_lock_answer(&mut self, attempt: TransactionId, outcome: Result<(), Abort>) {
-        if let Some(id) = self.worker.transactions.of_attempt(attempt) {
-            self.worker.transaction(id).link.get().answer(outcome);
             self.worker.transactions.update(id);
         }
     }

@@ -8,7 +8,7 @@ use crate::mail::batch::{Message, TransactionId};
 use crate::mail::distributed::{LockShards, RemoteStage, RemoteStep};
 
 use crate::mail::step::{Abort, Ending, Order, Step};
-use crate::request::remote::report_end;
+use crate::request::remote::{report_end, spelt_step};
 use crate::session::wire::Wire;
 use crate::shard::Shard;
 
@@ -18,7 +18,8 @@ impl Shard {
     /// Takes a step from a coordinator on another node.
     pub(crate) fn accept_remote_step(&mut self, remote: RemoteStep, wire: &mut impl Wire) {
         let RemoteStep { transaction: id, stage, locks, batch, .. } = remote;
-        let mut step = self.spelt_step(id, batch, stage != RemoteStage::Only);
+        let mut step = spelt_step(id, batch);
+        step.commits = stage == RemoteStage::Only;
         step.needs_admission = !remote.is_admitted;
         step.step = Step {
             locks: locks.into(),

@@ -23,7 +23,7 @@
 //! | `participate`, `operations` | locks, steps and commit; one operation of a step |
 //! | `long_command` | operations on thousands of elements, which must not stall the shard |
 //! | `distributed`, `atomic_commit` | steps from a coordinator on another node; commit across groups |
-//! | `remote` | operations spelt as commands, and the locking of the previous release |
+//! | `remote` | operations spelt as commands |
 //! | `timing` | latency statistics and the slow log |
 
 mod atomic_commit;

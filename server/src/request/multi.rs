@@ -9,14 +9,13 @@ use velodrome_ring::slot;
 use velodrome_transactions::Mode;
 
 use crate::limits::{INPUT_BYTES_ALWAYS, KEYS_PER_OP_MAX};
-use crate::mail::batch::{Message, Scope};
+use crate::mail::batch::Message;
 use crate::request::operations::WATCHED_MUCH;
 use crate::session::Session;
 use crate::session::output::reply;
 use crate::session::wire::Wire;
 use crate::shard::Shard;
-use crate::transaction::job::{Work, concerns_keys, places_of, sorts_by_other_slots};
-use crate::transaction::plan::SPANS_NODES;
+use crate::transaction::job::{Work, places_of, sorts_by_other_slots};
 
 const NESTED_MULTI: &str = "ERR MULTI calls can not be nested";
 const EXEC_ALONE: &str = "ERR EXEC without MULTI";
@@ -120,10 +119,7 @@ impl Shard {
                 queued.needs_coordinator |=
                     keys.len() > KEYS_PER_OP_MAX || sorts_by_other_slots(command);
             }
-            Some((command, route)) => {
-                queued.needs_coordinator = true;
-                queued.spans_nodes |= route == Route::AllShards && concerns_keys(command);
-            }
+            Some(_) => queued.needs_coordinator = true,
         }
         queued.may_be_long |= command.is_some_and(velodrome_data::may_be_long);
         queued.may_amplify |= command.is_some_and(velodrome_data::may_amplify);
@@ -142,15 +138,9 @@ impl Shard {
         }
         let Some(mut queued) = session.queued.take() else { return };
         queued.exec_name = args.get(0).try_into().unwrap_or(*b"EXEC");
-        let has_other_nodes =
-            self.env.routes.all_shards().len() > self.env.routes.local_shards().len();
-        let spans_nodes = queued.spans_nodes
-            && has_other_nodes
-            && session.scope == Scope::Cluster
-            && !self.env.distributes_transactions();
-        if spans_nodes || queued.has_error {
+        if queued.has_error {
             self.unwatch(session);
-            return self.fail(session, if spans_nodes { SPANS_NODES } else { ABORTED }, wire);
+            return self.fail(session, ABORTED, wire);
         }
         queued.keeps_position =
             self.pipelines_exec(session, &queued) && self.is_self_contained(session, &queued);

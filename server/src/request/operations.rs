@@ -136,10 +136,6 @@ impl Shard {
         if let Command::SwapDb { dbs } = command
             && self.store.replication.is_enabled()
         {
-            if participant.speaks_commands && participant.enlisted_ms.is_none() {
-                // The coordinator cannot commit it atomically.
-                return Err(Stop::Failed(UNKNOWN.into()));
-            }
             self.store.swap_keys(
                 &mut self.env,
                 participant,

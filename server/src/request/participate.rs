@@ -107,7 +107,7 @@ impl Shard {
             match waiter {
                 LockWaiter::Step(id) => {
                     let mut participant = self.store.participants().take(id).expect("it waits");
-                    self.store.locks_granted(&mut self.env, id, &mut participant);
+                    self.store.locks_granted(&self.env, &mut participant);
                     self.advance(id, participant, wire);
                 }
                 LockWaiter::Snapshot => {
@@ -153,7 +153,7 @@ impl Shard {
                 self.store.participants().put(id, participant);
                 self.store.participants().resume_later(id);
             }
-            Next::Ended => self.leave(id, participant, wire),
+            Next::Ended => self.leave(participant, wire),
         }
     }
 
@@ -165,15 +165,13 @@ impl Shard {
     ) -> Next {
         while !participant.steps.is_empty() {
             if participant.state() == State::Idle
-                && !self.store.request_locks(&mut self.env, id, participant)
+                && !self.store.request_locks(&self.env, id, participant)
             {
                 return Next::Waits;
             }
             let mut step = participant.steps.pop_front().expect("there is one");
             let is_over = step.results.end.is_some() || self.run_ops(participant, &mut step, wire);
-            if step.is_silent {
-                // A reservation.
-            } else if participant.enlisted_ms.is_some() {
+            if participant.enlisted_ms.is_some() {
                 if is_over && self.end_remote_step(id, participant, &mut step) {
                     return Next::Ended;
                 }
@@ -263,12 +261,7 @@ impl Shard {
     ) {
         let Some(mut participant) = self.store.participants().take(id) else { return };
         match ending {
-            Ending::Unreserve if participant.speaks_commands => {
-                return self.store.participants().put(id, participant);
-            }
-            Ending::Unreserve | Ending::RollBack => {
-                self.store.roll_back(&mut self.env, &mut participant)
-            }
+            Ending::RollBack => self.store.roll_back(&mut self.env, &mut participant),
             Ending::Commit { aof_shards, acknowledgement } => {
                 let acks = self.store.commit(
                     &mut self.env,
@@ -290,19 +283,11 @@ impl Shard {
                 }
             }
         }
-        self.leave(id, participant, wire);
+        self.leave(participant, wire);
     }
 
     /// Releases the locks of a participant that has committed or rolled back.
-    fn leave(
-        &mut self,
-        id: TransactionId,
-        mut participant: Box<Participant>,
-        wire: &mut impl Wire,
-    ) {
-        for shard in std::mem::take(&mut participant.reserved) {
-            self.env.send(shard, Message::End { transaction: id, ending: Ending::Unreserve });
-        }
+    fn leave(&mut self, mut participant: Box<Participant>, wire: &mut impl Wire) {
         let (position, serves) = (participant.journal().position, participant.speaks_commands);
         if participant.is_registered {
             // It has paused or waited, so the saved items may no longer share their pages.
@@ -318,15 +303,14 @@ impl Shard {
     /// needs nothing more from its coordinator, and runs to its end.
     pub(crate) fn lose_participants(&mut self, shards: &Range<u16>, wire: &mut impl Wire) {
         let is_ending = |it: &Participant| {
-            it.steps.front().is_some_and(|step| step.commits.is_some() && step.next_op > 0)
+            it.steps.front().is_some_and(|step| step.commits && step.next_op > 0)
         };
         for id in
             self.store.participants().ids(|id, it| shards.contains(&id.shard) && !is_ending(it))
         {
             let mut participant = self.store.participants().take(id).expect("it was just listed");
-            self.abandon(id, &participant);
             self.store.roll_back(&mut self.env, &mut participant);
-            self.leave(id, participant, wire);
+            self.leave(participant, wire);
         }
     }
 }

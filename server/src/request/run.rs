@@ -354,7 +354,7 @@ impl Shard {
     fn writes_several_groups(&self, spec: &Spec, keys: Keys<'_>) -> bool {
         let group = |key| group_of(slot(key));
         spec.flags.contains(flags::WRITE)
-            && self.env.distributes_transactions()
+            && self.env.routes.is_clustered()
             && keys.iter().any(|(key, _)| group(key) != group(keys.key(0)))
     }
 

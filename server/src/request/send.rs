@@ -126,9 +126,6 @@ impl Shard {
         if !self.may_send(session, to) {
             return;
         }
-        if let Some(refusal) = self.env.unsupported_error(to, args) {
-            return self.reply_with_error(session, &refusal);
-        }
         self.env.metrics.runs_elsewhere = true;
         let writes = spec.flags.contains(flags::WRITE);
         let place = session.replies.reserve(session.reply_mode != ReplyMode::On, to, writes);

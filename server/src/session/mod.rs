@@ -99,8 +99,6 @@ pub(crate) struct MultiQueue {
     pub(crate) may_be_long: bool,
     /// Some command can store much more than its arguments.
     pub(crate) may_amplify: bool,
-    /// Some command touches the keys of all nodes.
-    pub(crate) spans_nodes: bool,
     /// The combined flags of all commands.
     pub(crate) flags: Flags,
     /// A command was rejected while queueing, so EXEC will abort.

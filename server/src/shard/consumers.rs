@@ -3,15 +3,12 @@
 //! They are WATCH, keyspace notifications, client tracking, blocked clients, the append-only log
 //! and replication. No command needs to know about them.
 
-use velodrome_control::features::Features;
 use velodrome_data::{Cardinalities, CommandEffects, MemcachedStats};
 use velodrome_engine::{Cause, Change, DatabaseMap, Effect, Effects, FIELDS_EXPIRED};
-use velodrome_ring::NodeId;
-use velodrome_ring::cluster::{Cluster, group_of};
+use velodrome_ring::cluster::group_of;
 use velodrome_transactions::Mode;
 
 use crate::cluster::ledger::Ledger;
-use crate::cluster::links::Links;
 use crate::durability::records::Records;
 use crate::mail::replication;
 use crate::mail::step::DbKey;
@@ -59,11 +56,6 @@ pub(crate) struct Consumers {
     pub(crate) is_replaying: bool,
     /// Other nodes have replicas.
     pub(crate) replicates: bool,
-    /// The cluster contains nodes of the previous release. They do not support collection edits,
-    /// field expiry or compound changes.
-    pub(crate) has_older_nodes: bool,
-    /// Some node of the cluster is not known to support patches of strings.
-    pub(crate) needs_whole_strings: bool,
     /// The group whose replicated changes are being applied. Its primary, on another node, sends
     /// the notifications, and invalidates what it has served itself. Anything evicted meanwhile to
     /// free memory belongs to other groups.
@@ -109,14 +101,6 @@ impl Effects for Consumers {
 
     fn is_replicated(&self) -> bool {
         self.replicates
-    }
-
-    fn supports_edits(&self) -> bool {
-        !self.has_older_nodes
-    }
-
-    fn supports_patches(&self) -> bool {
-        !self.needs_whole_strings
     }
 
     fn set_event_names(&mut self, events: &'static [&'static str]) {
@@ -173,13 +157,6 @@ impl CommandEffects for Consumers {
 }
 
 impl Consumers {
-    /// Limits effects to the forms that the other nodes can replay.
-    pub(crate) fn choose_forms(&mut self, links: &Links, cluster: &Cluster, me: NodeId) {
-        self.has_older_nodes = links.any_lacks(cluster, Features::COMPOUND_CHANGES);
-        // An older node would skip a patch that was queued for it before it was linked.
-        self.needs_whole_strings = !links.all_support(cluster, me, Features::PATCHES);
-    }
-
     /// Recomputes `has_listeners`. Must be called whenever a listener may have been added.
     pub(crate) fn refresh_listeners(&mut self) {
         self.has_listeners =

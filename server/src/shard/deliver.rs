@@ -12,7 +12,7 @@ use crate::limits::{COMMANDS_PER_BATCH_MAX, REPLY_COPIED_BYTES_MAX};
 use crate::mail::Delivery;
 use crate::mail::batch::{BatchEntry, Message, MessageBatch, Request, TakenRun, Ticket};
 use crate::mail::mailbox::Endpoint;
-use crate::mail::step::{Abort, OpResult};
+use crate::mail::step::OpResult;
 use crate::session::Session;
 use crate::session::output::{flush_replies, send_ready};
 use crate::session::wire::Wire;
@@ -23,7 +23,6 @@ use crate::shard::worker::lost_replies::{close_instead, is_lost};
 use crate::shard::worker::slow_clients::{close_if_flooded, enforce_output_limit};
 use crate::tracking::Reader;
 use crate::transaction::exchange::LocalCommand;
-use crate::transaction::participant::CROWDED;
 
 impl Shard {
     /// Whether a turn without requests must draw a horizon: a borrower has moved the store past
@@ -399,36 +398,13 @@ impl Shard {
             }
             Message::Probe { transaction } => self.accept_probe(from, transaction),
             Message::Lock(request) => self.accept_lock(request, wire),
-            Message::Reserve { transaction, locks, offset } => {
-                self.accept_reservation(
-                    from,
-                    transaction,
-                    (locks, local_base().plus(offset)),
-                    wire,
-                );
-            }
-            Message::Run { transaction, batch, keep_locks, offset } => {
-                self.accept_run(
-                    transaction,
-                    (batch, keep_locks),
-                    base.map(|it| it.plus(offset)),
-                    wire,
-                );
-            }
-            Message::Unlock { transaction, aof_shards } => {
-                self.accept_unlock(transaction, aof_shards, wire)
+            // `Lock` takes no locks, and this release sends none.
+            Message::Unlock { .. } | Message::Locked { .. } | Message::LockQueueFull { .. } => {}
+            Message::Run { transaction, batch, offset, .. } => {
+                self.accept_run(transaction, batch, base.map(|it| it.plus(offset)), wire);
             }
             Message::Fetched { transaction, part, item } => {
                 self.take_result(transaction, part, OpResult::Output(Ok(Output::Item(item))));
-            }
-            Message::Locked { transaction, watch_ok } => {
-                self.take_lock_answer(
-                    transaction,
-                    watch_ok.then_some(()).ok_or(Abort::WatchedKeyChanged),
-                );
-            }
-            Message::LockQueueFull { transaction } => {
-                self.take_lock_answer(transaction, Err(Abort::Refused(CROWDED)))
             }
             Message::Monitor(lines) => self.worker.receive_monitor_lines(&self.env, &lines, wire),
             Message::Publish { publication, count } => {

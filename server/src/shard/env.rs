@@ -5,17 +5,15 @@ use std::sync::atomic::Ordering;
 
 use velodrome_config::{Config, ReadPreference};
 use velodrome_control::ControlRequest;
-use velodrome_control::features::Features;
 use velodrome_data::{ExecContext, ResultLimit};
 use velodrome_metrics::Metrics;
 use velodrome_metrics::command_times::{HEAVY_VALUE_BYTES, TIME_ALL_BELOW_US};
 use velodrome_metrics::hot_keys::Moment;
 use velodrome_process::usage::Process;
-use velodrome_protocol::resp::{Args, Encoder, Proto};
+use velodrome_protocol::resp::{Encoder, Proto};
 use velodrome_ring::replication::Level;
 
 use crate::cluster::links::Links;
-use crate::cluster::old_commands;
 use crate::limits::{
     BATCH_CAPACITY_KEPT_BYTES, INVALIDATIONS_WAITING_MAX, LOCK_WAITERS_MAX, PUBLISHED_BYTES_MAX,
 };
@@ -182,35 +180,11 @@ impl Env {
         self.routes.peer(address).is_some_and(|peer| linked(peer.member))
     }
 
-    /// The features of the node at this address, if there is a link to it.
-    pub(crate) fn features_of(&self, address: u16) -> Option<Features> {
-        let member = self.routes.peer(address)?.member;
-        self.links.all.iter().find(|link| link.peer == member).map(|link| link.features)
-    }
-
-    /// The error for a request that the node at this address is too old to support; `None` if it
-    /// may be sent.
-    #[inline]
-    pub(crate) fn unsupported_error(&self, address: u16, args: Args<'_>) -> Option<String> {
-        if self.routes.is_local(address) {
-            return None;
-        }
-        old_commands::rejection(self.features_of(address)?, args)
-    }
-
     /// Whether requests for this address can be sent at the moment.
     pub(crate) fn reaches(&self, address: u16) -> bool {
         let linked =
             |member| self.links.all.iter().any(|link| link.peer == member && !link.is_full);
         self.routes.peer(address).is_some_and(|peer| linked(peer.member))
-    }
-
-    /// Whether this node is in a cluster whose members all take part in distributed transactions.
-    pub(crate) fn distributes_transactions(&self) -> bool {
-        match &self.routes.cluster {
-            Some(cluster) => !self.links.any_lacks(cluster, Features::TRANSACTIONS),
-            None => self.routes.is_clustered(),
-        }
     }
 
     /// Whether this shard serves the slot. Always true on a standalone node, whose shards never
@@ -288,8 +262,7 @@ impl Env {
             else {
                 continue;
             };
-            let may_ask =
-                link.features.contains(Features::INTEREST) && link.interest.should_ask(now_ms);
+            let may_ask = link.interest.should_ask(now_ms);
             let is_wanted = link.interest.is_possible(now_ms);
             // Always the same shard, so that the messages of one publisher keep their order.
             let address = peer.addresses.start + self.id % peer.addresses.len() as u16;

@@ -60,11 +60,6 @@ impl Shard {
             interest: Interest::default(),
             is_full,
         });
-        self.env.links.record_features(peer.node, features);
-        if let Some((cluster, me)) = self.env.routes.cluster.as_ref().zip(self.store.replication.me)
-        {
-            self.store.engine.effects_mut().choose_forms(&self.env.links, cluster, me.node);
-        }
         self.store.replica_reconnected(&self.env, peer);
         self.store.request_leases(&mut self.env);
         self.worker.repeat_prefixes(&mut self.env);
@@ -135,8 +130,7 @@ impl Shard {
     }
 
     fn take_chunk(&mut self, (conn, peer): (ConnId, Member), chunk: &[u8]) -> Option<()> {
-        let mut links = self.env.links.all.iter_mut();
-        let link = links.find(|it| it.conn == conn && it.features.contains(Features::CHUNKS))?;
+        let link = self.env.links.all.iter_mut().find(|link| link.conn == conn)?;
         let mut frames = std::mem::take(&mut link.chunks);
         frames.extend_from_slice(chunk);
         let consumed = self.take_frames((conn, peer), &frames, true)?;
@@ -201,8 +195,7 @@ impl Shard {
             };
             let Some(out) = wire.output(link.conn) else { continue };
             let before = out.len();
-            if link.features.contains(Features::CLOCK)
-                && now_ms >= link.clock_sent_ms + CLOCK_SYNC_INTERVAL_MS
+            if now_ms >= link.clock_sent_ms + CLOCK_SYNC_INTERVAL_MS
                 && let Some(first) = self.env.mail.outbox.get_mut(peer.addresses.start)
             {
                 link.clock_sent_ms = now_ms;

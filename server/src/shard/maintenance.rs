@@ -76,7 +76,6 @@ impl Shard {
         self.worker.resume_awaiting_stores(|_| true);
         self.worker.close_hung_up_waiters(wire);
         self.worker.retry_waits(&self.env, false);
-        self.refuse_overdue_locks(wire);
         self.end_overdue_rounds();
         self.probe_coordinators(wire);
         self.resolve_due_records(wire);

@@ -115,8 +115,6 @@ impl Shard {
 
     /// Applies a new cluster state.
     pub(crate) fn adopt_cluster(&mut self, cluster: Arc<Cluster>, me: Member) {
-        self.env.links.forget_departed(&cluster);
-        self.store.engine.effects_mut().choose_forms(&self.env.links, &cluster, me.node);
         self.store.replication.alive.retain(|(member, _)| cluster.is_member(*member));
         self.store.adopt_replicas(&mut self.env, &cluster, me);
         self.reroute(Arc::new(self.env.routes.next(me, cluster.clone())));

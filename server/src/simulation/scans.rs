@@ -72,8 +72,6 @@ impl Actor for Scanner {
 fn scan_finds_all_keys_under_faults() {
     each_seed("scans", 3, |seed| {
         let mut sim = SimCluster::new(seed);
-        // The previous release does not report which slots it has lost.
-        sim.old_node = None;
         sim.run_until("cluster formation", SimCluster::is_fully_replicated);
         let sets: String = (0..KEYS).map(|key| format!("SET key:{key} 1\r\n")).collect();
         sim.exchange(0, false, &sets, &"+OK\r\n".repeat(KEYS));

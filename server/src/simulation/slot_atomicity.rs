@@ -97,8 +97,6 @@ impl Actor for SlotWriter {
 fn writes_within_a_slot_survive_atomically() {
     each_seed("slot atomicity", 4, |seed| {
         let mut sim = SimCluster::new(seed);
-        // The previous release does not support compound changes.
-        sim.old_node = None;
         sim.run_until("cluster formation", SimCluster::is_fully_replicated);
         (0..4).for_each(|_| {
             sim.connect(SlotWriter { operations_left: OPERATIONS, pending: (0, false) })

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use velodrome_config::Consistency;
-use velodrome_control::features::Features;
 use velodrome_data::{self as data, Failure};
 use velodrome_engine::{Cursor, SLOT_COUNT};
 use velodrome_protocol::command::{ClientCommand, Command, Route, Scan, flags};
@@ -25,7 +24,7 @@ use crate::transaction::exchange::{Action, LocalCommand, View};
 use crate::transaction::job::{
     concerns_keys, is_irrevocable, locks_of, needs_all_primaries, scope_of,
 };
-use crate::transaction::plan::{Isolation, SPANS_NODES};
+use crate::transaction::plan::Isolation;
 use crate::transaction::rounds::Origin;
 use crate::transaction::sweep::CURSOR_MASK;
 use crate::transaction::wait::Wait;
@@ -49,9 +48,6 @@ pub(super) async fn run(
 
     let is_swap =
         matches!(call.command, Command::SwapDb { .. }) && attempt.rounds.view().is_replicated;
-    if is_swap && !attempt.rounds.view().is_distributed {
-        return Err(SPANS_NODES.into());
-    }
     let view = attempt.rounds.view();
     // Even a flush that finds no keys: the replica may still have some.
     if flushes_all_replicas(attempt, call)
@@ -139,18 +135,10 @@ async fn gather(attempt: &mut Attempt, call: &Call<'_>, reply: &mut Reply) -> Re
     // The parts are numbers and errors, which are easier to merge in RESP.
     let proto = if is_memcached { Proto::Resp2 } else { attempt.proto() };
     let caller = Caller { proto, ..attempt.origin.caller };
-    let mut scope = scope_of(&call.command, call.source, &caller);
-    if call.source == Source::Script
-        && scope == Scope::Cluster
-        && !attempt.rounds.view().is_distributed
-        && !matches!(call.command, Command::Cluster(_))
-    {
-        // Until the rolling upgrade is finished, a script reaches one node only.
-        scope = Scope::Node;
-    }
+    let scope = scope_of(&call.command, call.source, &caller);
     let locks = locks_of(call.spec, &call.command);
     let mut shards = match attempt.rounds.isolation() {
-        Isolation::Node(_) if !locks.is_empty() && scope != Scope::Core => {
+        Isolation::Node if !locks.is_empty() && scope != Scope::Core => {
             attempt.rounds.lockable_shards()
         }
         _ => attempt.rounds.view().shards_within(scope),
@@ -220,13 +208,9 @@ async fn gather_from_primaries(
     Ok(replies.drain(primaries.len()..).take(shards.len()).collect())
 }
 
-/// For each shard, the groups that it is the primary of, with their epochs. Older releases cannot
-/// be asked.
+/// For each shard, the groups that it is the primary of, with their epochs.
 fn expected_primaries(view: &View) -> BTreeMap<u16, Vec<(u16, u32)>> {
-    let can_check = |shard: &u16| {
-        view.features_of(*shard).is_some_and(|it| it.contains(Features::PRIMARY_CHECKS))
-    };
-    let shards = view.routes.all_shards().iter().copied().filter(can_check);
+    let shards = view.routes.all_shards().iter().copied().filter(|shard| view.reaches(*shard));
     let mut primaries: BTreeMap<_, _> = shards.map(|shard| (shard, Vec::new())).collect();
     for (group, state) in (0..).zip(view.routes.cluster.iter().flat_map(|it| &it.groups)) {
         if let Some(epochs) = primaries.get_mut(&view.routes.core(group * SLOTS_PER_GROUP as u16)) {
@@ -315,11 +299,8 @@ async fn ask_runs(
     for run in runs {
         let [from, count, slot] =
             [run.from.0, count, run.from.slot() as u64].map(|it| it.to_string());
-        let features = attempt.rounds.view().features_of(run.shard);
-        let takes_slot = features.is_some_and(|it| it.contains(Features::SCAN_SLOT));
         // If an option is given twice, the last one counts.
         let options = [b"COUNT", count.as_bytes(), b"SLOT", slot.as_bytes()];
-        let options = options.into_iter().take(if takes_slot { 4 } else { 2 });
         let words = [b"SCAN", from.as_bytes()].into_iter().chain(call.args.slice(2).iter());
         attempt.rounds.add_command((run.shard, NO_SLOT), attempt.origin, words.chain(options));
     }
@@ -336,7 +317,7 @@ fn take_page(page: Encoded<'_>, run: &Run, keys: &mut Vec<u8>, count: &mut usize
     let (cursor, end) = (Cursor(cursor & CURSOR_MASK), Cursor::at(run.end));
     let next = if cursor == Cursor(0) { end } else { cursor.min(end) };
     for key in page.next().unwrap_or(Encoded(b"")).elements() {
-        // A shard that was not told the slot goes on with its next run.
+        // A shard with other routes may end its run at a later slot.
         if Cursor::at(slot(key.bulk()).into()) < next {
             keys.extend_from_slice(key.0);
             *count += 1;

@@ -24,7 +24,6 @@ use crate::mail::step::{Abort, DbKey, OpResult, Parked, Task};
 use crate::transaction::exchange::{Action, Link, LongScript};
 use crate::transaction::job::{Job, locks_of, locks_of_blocked, mode_of, sorts_by_other_slots};
 use crate::transaction::participant::TOO_LARGE;
-use crate::transaction::plan::SPANS_NODES;
 use crate::transaction::reply_size::HeldBytes;
 use crate::transaction::rounds::{Origin, Rounds};
 use crate::transaction::side_effects::SideEffects;
@@ -163,27 +162,25 @@ impl Attempt {
     }
 
     /// The shard of a slot, which the next round locks if necessary.
-    pub(super) fn owner(&mut self, slot: u16, mode: Mode) -> Result<(u16, u16), Failure> {
+    pub(super) fn owner(&mut self, slot: u16, mode: Mode) -> (u16, u16) {
         let shard = self.shard_of(slot);
-        if !self.rounds.may_lock(shard) {
-            return Err(SPANS_NODES.into());
-        }
+        debug_assert!(self.rounds.may_lock(shard), "the plan covers every key");
         self.rounds.require_slot(slot, mode);
         if mode == Mode::Exclusive {
             self.rounds.mark_written();
         }
-        Ok((shard, slot))
+        (shard, slot)
     }
 
-    /// Adds a command that one shard runs. It fails if the attempt cannot lock that shard.
-    fn add_call(&mut self, call: &Call<'_>) -> Result<(), Failure> {
+    /// Adds a command that one shard runs.
+    fn add_call(&mut self, call: &Call<'_>) {
         self.origin.spec = Some(call.spec);
         let place = match call.command.route() {
-            Route::Key(key) => self.owner(slot(key), mode_of(call.spec))?,
+            Route::Key(key) => self.owner(slot(key), mode_of(call.spec)),
             _ => {
                 let locks = locks_of(call.spec, &call.command);
                 let first = first_slot(&call.command).expect("it has one owner");
-                let place = self.owner(first, Mode::Shared)?;
+                let place = self.owner(first, Mode::Shared);
                 self.rounds.require(&locks);
                 if call.spec.flags.contains(flags::WRITE) {
                     self.rounds.mark_written();
@@ -194,7 +191,6 @@ impl Attempt {
         let is_logged = call.source == Source::Script && self.rounds.view().logs_script_calls;
         let origin = Origin { is_timed: call.source == Source::Multi || is_logged, ..self.origin };
         self.rounds.add_command(place, origin, call.args.iter());
-        Ok(())
     }
 
     fn finish_call(&mut self, call: &Call<'_>, reply: &[u8], took_ns: u64) {
@@ -275,14 +271,10 @@ impl Keyspace for Attempt {
         let before = self.link.get().reply_size.held();
         let mut outcome = Ok(());
         for operation in operations {
-            match self.owner(slot(&operation.key), Mode::of(operation.writes())) {
-                Ok(place) => {
-                    let caller = Caller { db: operation.db, ..self.origin.caller };
-                    let task = Task::Apply(operation.into_owned());
-                    self.rounds.add_task(place, Origin { caller, ..self.origin }, task);
-                }
-                Err(failure) => outcome = Err(failure),
-            }
+            let place = self.owner(slot(&operation.key), Mode::of(operation.writes()));
+            let caller = Caller { db: operation.db, ..self.origin.caller };
+            let task = Task::Apply(operation.into_owned());
+            self.rounds.add_task(place, Origin { caller, ..self.origin }, task);
         }
         for index in 0..self.run_round().await {
             let OpResult::Output(output) = self.rounds.take(index) else {
@@ -329,7 +321,7 @@ impl Transaction for Attempt {
     }
 
     async fn abort_for_memory(&mut self) {
-        if self.rounds.can_restart() && !self.has_flushed {
+        if self.rounds.is_isolated() && !self.has_flushed {
             self.rounds.abort::<()>(Abort::Refused(TOO_LARGE)).await;
         }
     }
@@ -359,27 +351,21 @@ impl Transaction for Attempt {
     }
 
     async fn run_on_owners(&mut self, calls: &[Call<'_>], reply: &mut Reply) {
-        let mut refusals = Vec::new();
-        for (at, call) in calls.iter().enumerate() {
+        for call in calls {
             self.show(call);
-            refusals.extend(self.add_call(call).err().map(|failure| (at, failure)));
+            self.add_call(call);
         }
         self.run_round().await;
-        let (mut refusals, mut results) = (refusals.into_iter().peekable(), 0..);
-        for (at, call) in calls.iter().enumerate() {
-            let (start, mut took_ns) = (reply.bytes.len(), 0);
-            if let Some((_, failure)) = refusals.next_if(|(refused, _)| *refused == at) {
-                reply.encoder(self.proto()).error(&failure);
-            } else if let Some(index) = results.next() {
-                took_ns = match self.rounds.take(index) {
-                    OpResult::Snapshot(item) => Box::pin(self.write_long(call, item, reply)).await,
-                    result => {
-                        let (bytes, value, took_ns) = reply_of(result);
-                        reply.extend(&bytes, value);
-                        took_ns
-                    }
-                };
-            }
+        for (index, call) in calls.iter().enumerate() {
+            let start = reply.bytes.len();
+            let took_ns = match self.rounds.take(index) {
+                OpResult::Snapshot(item) => Box::pin(self.write_long(call, item, reply)).await,
+                result => {
+                    let (bytes, value, took_ns) = reply_of(result);
+                    reply.extend(&bytes, value);
+                    took_ns
+                }
+            };
             self.finish_call(call, &reply.bytes[start..], took_ns);
         }
     }
@@ -479,7 +465,7 @@ impl Unblocking for Attempt {
                 continue;
             }
             // A key that was only evicted or found expired is not locked yet.
-            let Ok(place) = self.owner(slot(&key.1), Mode::Exclusive) else { continue };
+            let place = self.owner(slot(&key.1), Mode::Exclusive);
             let task = Task::FindReady { key: key.clone(), skipped: self.serving.finished.clone() };
             self.rounds.add_task(place, self.origin, task);
             self.run_round().await;

@@ -51,7 +51,7 @@ pub(super) async fn for_each(
         attempt.rounds.view().pair_limits.check(keys)?;
     }
     let writes = matches!(action, EachKey::Delete | EachKey::Set(_));
-    for piece in deal(attempt, keys, Mode::of(writes)).await? {
+    for piece in deal(attempt, keys, Mode::of(writes)).await {
         steps::pause_if_long(keys.len()).await;
         match action {
             EachKey::Delete => add_keys(attempt, b"DEL", &piece, keys),
@@ -81,7 +81,7 @@ pub(super) async fn write_values(
     keys: Keys<'_>,
     out: &mut Encoder<'_>,
 ) -> Result<Vec<(usize, ZeroCopyValue)>, Failure> {
-    let pieces = deal(attempt, keys, Mode::Shared).await?;
+    let pieces = deal(attempt, keys, Mode::Shared).await;
     let found = read_values(attempt, keys, pieces).await;
     // A piece has its keys in the order of the command, so each key takes its piece's next value.
     let mut piece_of: Vec<u32> = steps::zeroed(keys.len()).await;
@@ -114,14 +114,14 @@ pub(super) async fn write_values(
 }
 
 /// Deals keys to their shards, in pieces that take about equally long.
-async fn deal(attempt: &mut Attempt, keys: Keys<'_>, mode: Mode) -> Result<Vec<Piece>, Failure> {
+async fn deal(attempt: &mut Attempt, keys: Keys<'_>, mode: Mode) -> Vec<Piece> {
     // In a cluster, one key may be refused while others are served.
     let keys_max = if attempt.rounds.view().is_replicated { 1 } else { KEYS_PER_OP_MAX };
     let mut pieces: Vec<Piece> = Vec::new();
     let mut shards = vec![Dealt::default(); attempt.rounds.view().routes.end().into()];
     let mut unserved = Dealt::default();
     let add = |index: usize| {
-        let place = attempt.owner(slot(keys.key(index)), mode)?;
+        let place = attempt.owner(slot(keys.key(index)), mode);
         let bytes = keys.value(index).map_or(0, <[u8]>::len);
         // A slot without a primary has no address, and aborts the round.
         let dealt = shards.get_mut(usize::from(place.0)).unwrap_or(&mut unserved);
@@ -138,9 +138,8 @@ async fn deal(attempt: &mut Attempt, keys: Keys<'_>, mode: Mode) -> Result<Vec<P
         dealt.bytes += keys.key(index).len() + bytes;
         pieces[at].indices.push(index as u32);
         pieces[at].value_bytes += bytes;
-        Ok::<(), Failure>(())
     };
-    steps::try_for_each(keys.len(), 0..keys.len(), add).await?;
+    steps::for_each(keys.len(), 0..keys.len(), add).await;
     for (shard, dealt) in (0..).zip(shards).filter(|(_, dealt)| dealt.keys > KEYS_PER_OP_MAX) {
         // Growing would copy them in one step. A key may have a value, and a command of its own.
         attempt.rounds.reserve_arguments(
@@ -149,7 +148,7 @@ async fn deal(attempt: &mut Attempt, keys: Keys<'_>, mode: Mode) -> Result<Vec<P
             dealt.bytes + NAME_LEN_MAX * dealt.keys,
         );
     }
-    Ok(pieces)
+    pieces
 }
 
 /// Adds a piece of `MSET` or `MSETEX`.

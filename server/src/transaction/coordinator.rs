@@ -13,7 +13,6 @@ use velodrome_transactions::{
 };
 
 use crate::cluster::links::node_lost_reply;
-use crate::cluster::old_commands;
 use crate::limits::{CLUSTER_RESTARTS_MAX, RESTARTS_MAX};
 use crate::mail::batch::{Caller, Message, TransactionId};
 
@@ -99,9 +98,7 @@ impl Coordinator {
                 Outcome::Reply(reply) => {
                     let is_wrong_type = reply.bytes.starts_with(b"-WRONGTYPE");
                     let passes = PASSING.iter().any(|code| reply.bytes.starts_with(code));
-                    let have_parted =
-                        !fails_on_wrong_type && reply.bytes.starts_with(b"-CROSSSLOT");
-                    if !(passes || have_parted || is_wrong_type && !fails_on_wrong_type) {
+                    if !(passes || is_wrong_type && !fails_on_wrong_type) {
                         return reply;
                     }
                     false
@@ -139,9 +136,8 @@ impl Coordinator {
                 Abort::TooLate | Abort::Conflict => {
                     debug_assert!(!job.keeps_position(), "it has declared all its locks");
                     (restarts, locking) = (restarts + 1, Locking::InOrder);
-                    let is_distributed = self.link.get().view.is_distributed;
-                    if restarts >= if is_distributed { CLUSTER_RESTARTS_MAX } else { RESTARTS_MAX }
-                    {
+                    let is_clustered = self.link.get().view.routes.is_clustered();
+                    if restarts >= if is_clustered { CLUSTER_RESTARTS_MAX } else { RESTARTS_MAX } {
                         learnt = LockSet::whole(Mode::Exclusive);
                     }
                     Action::Restart
@@ -357,23 +353,17 @@ impl Coordinator {
     }
 }
 
-/// The error if a queued command is refused for lack of memory, or its node is too old for it.
+/// The error if a queued command is refused for lack of memory.
 fn refusal_of_exec<'a>(
     attempt: &Attempt,
     queued: impl Iterator<Item = Args<'a>>,
 ) -> Option<String> {
-    let features = match attempt.rounds.isolation() {
-        Isolation::Node(home) if !attempt.rounds.can_restart() => {
-            attempt.rounds.view().features_of(home)
-        }
-        _ => None,
-    };
-    queued.filter_map(|args| Call::decode(args, Source::Multi).ok()).find_map(|call| {
-        if call.spec.flags.contains(flags::DENYOOM) && attempt.is_full(call.spec, call.args) {
-            return Some(format!("EXECABORT Transaction discarded because of: {OUT_OF_MEMORY}"));
-        }
-        old_commands::rejection(features?, call.args)
-    })
+    queued
+        .filter_map(|args| Call::decode(args, Source::Multi).ok())
+        .any(|call| {
+            call.spec.flags.contains(flags::DENYOOM) && attempt.is_full(call.spec, call.args)
+        })
+        .then(|| format!("EXECABORT Transaction discarded because of: {OUT_OF_MEMORY}"))
 }
 
 fn unserved_error(job: &Job) -> &'static str {

@@ -102,8 +102,6 @@ pub(crate) struct View {
     pub(crate) is_replicated: bool,
     /// This node, once it has joined its cluster.
     pub(crate) member: Option<Member>,
-    /// All members of its cluster take part in distributed transactions.
-    pub(crate) is_distributed: bool,
     /// The node's default consistency level.
     pub(crate) consistency: Consistency,
     /// Replies to writes wait for the append-only log.
@@ -212,7 +210,7 @@ pub(crate) struct Exchange {
     results: Vec<Option<OpResult>>,
     first_part: u32,
     missing: usize,
-    /// Steps and lock requests that have not been answered.
+    /// Steps that have not been answered.
     open: usize,
     /// The shards of other nodes that were sent to.
     remote_shards: Vec<u16>,

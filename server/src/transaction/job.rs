@@ -65,8 +65,6 @@ pub(crate) struct Declared {
     pub(crate) locks: LockSet,
     /// Lets commands on other keys pass while a large command has its locks.
     pub(crate) filter: Option<Arc<KeyFilter>>,
-    /// The lock that it needs on all of its node if that is another one, where it cannot restart.
-    pub(crate) remote_lock: Option<Mode>,
     /// It needs its locks and its clock before its first operation.
     pub(crate) locks_first: bool,
 }
@@ -88,7 +86,7 @@ impl Job {
                     }
                 }
                 declared.locks = locks_of(spec, &command);
-                declared.note(spec, &command);
+                declared.note(&command);
             }
             Work::Exec { queued, watched } => {
                 let mut slots: Vec<_> = watched.iter().map(|it| (it.1, Mode::Shared)).collect();
@@ -103,7 +101,7 @@ impl Job {
                     slots.extend_from_slice(locks.slots());
                     let irrevocable = is_irrevocable(&command).then_some(Mode::Exclusive);
                     whole = whole.max(locks.whole_mode()).max(irrevocable);
-                    declared.note(spec, &command);
+                    declared.note(&command);
                 }
                 declared.locks = slots.into_iter().collect();
                 whole.into_iter().for_each(|mode| declared.locks.merge(&LockSet::whole(mode)));
@@ -198,11 +196,8 @@ impl Declared {
         Self { locks: slots.collect(), filter: Some(Arc::new(filter)), ..Self::default() }
     }
 
-    fn note(&mut self, spec: &Spec, command: &Command<'_>) {
+    fn note(&mut self, command: &Command<'_>) {
         let is_script = matches!(command, Command::Eval { .. });
-        if is_script {
-            self.remote_lock = self.remote_lock.max(Some(mode_of(spec)));
-        }
         let has_keys = matches!(command.route(), Route::Key(_) | Route::Keys(_));
         self.locks_first |= is_script || !(has_keys || matches!(command, Command::Watch { .. }));
     }

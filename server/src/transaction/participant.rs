@@ -113,8 +113,6 @@ pub(crate) struct Participant {
     /// Its coordinator spells operations as commands, and leaves notifications and blocked clients
     /// to this shard.
     pub(crate) speaks_commands: bool,
-    /// The other shards on which this one has reserved locks for it.
-    pub(crate) reserved: Vec<u16>,
     /// One of its groups has changed its primary, or has changed under its locks.
     has_void_locks: bool,
     /// Its changes are in prepared records with this id.
@@ -131,10 +129,8 @@ pub(crate) enum State {
     /// It waits for its next step, or for its end.
     #[default]
     Idle,
-    /// It waits for its position.
-    Unordered,
-    /// Its first step has waited for locks since this time.
-    Locking { since_ms: u64 },
+    /// Its first step waits for locks.
+    Locking,
     /// Its first step has its locks.
     Running,
 }
@@ -157,12 +153,8 @@ pub(crate) struct PendingStep {
     pub(crate) is_spelt: bool,
     /// It is refused as a whole if it needs memory that its shard lacks.
     pub(crate) needs_admission: bool,
-    /// It only reserves locks, and nobody expects its results.
-    pub(crate) is_silent: bool,
-    /// The coordinator expects `Locked` before the replies.
-    pub(crate) announces_lock: bool,
-    /// It ends with a commit, which the append-only log writes together with this many shards'.
-    pub(crate) commits: Option<u16>,
+    /// It ends with a commit.
+    pub(crate) commits: bool,
 }
 
 /// A command on thousands of elements of one key.
@@ -195,9 +187,7 @@ impl PendingStep {
             reply_bytes: 0,
             is_spelt: false,
             needs_admission: false,
-            is_silent: false,
-            announces_lock: false,
-            commits: None,
+            commits: false,
         }
     }
 }
@@ -430,9 +420,9 @@ impl Participant {
     pub(crate) fn set_state(&mut self, next: State) {
         let is_valid = matches!(
             (self.state, next),
-            (State::Idle, State::Unordered | State::Locking { .. } | State::Running)
-                | (State::Unordered | State::Running, State::Idle)
-                | (State::Locking { .. }, State::Running)
+            (State::Idle, State::Locking | State::Running)
+                | (State::Running, State::Idle)
+                | (State::Locking, State::Running)
         );
         assert!(is_valid, "a participant cannot go from {:?} to {next:?}", self.state);
         self.state = next;
@@ -449,15 +439,6 @@ impl Participant {
     /// Whether it has all its changes, and its locks have kept all other writers out.
     pub(crate) fn is_intact(&self) -> bool {
         self.failure.is_none() && !self.has_void_locks && self.steps.is_empty()
-    }
-
-    /// Whether it holds all these locks, or waits for them.
-    pub(crate) fn has_requested(&self, locks: &LockSet) -> bool {
-        let requested = self.steps.iter().map(|it| &it.step.locks);
-        requested.chain([&self.journal().locks]).any(|own| {
-            own.whole_mode() >= locks.whole_mode()
-                && locks.slots().iter().all(|(slot, mode)| own.covers(*slot, *mode))
-        })
     }
 
     /// Enters the locks that it took while the table was empty.

@@ -10,20 +10,13 @@ use crate::mail::batch::Scope;
 use crate::mail::routes::NO_ADDRESS;
 use crate::mail::step::Abort;
 use crate::transaction::exchange::View;
-use crate::transaction::job::{
-    Declared, Job, Work, needs_all_primaries, scope_of, sorts_by_other_slots,
-};
-
-/// The reply to a transaction on keys of several nodes, while one member cannot take part.
-pub(crate) const SPANS_NODES: &str = "CROSSSLOT These keys are on several nodes, and one node runs an \
-    older release without distributed transactions: finish the rolling upgrade, or give the keys the \
-    same {hash tag}";
+use crate::transaction::job::{Declared, Job, Work, needs_all_primaries, scope_of};
 
 /// How an attempt is isolated from others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Isolation {
-    /// It holds its locks until it ends. They are all on the node of this shard.
-    Node(u16),
+    /// It holds its locks until it ends. They are all on this node.
+    Node,
     /// It holds its locks until it ends, on any nodes, and commits atomically.
     Cluster(Locking),
     /// Each shard runs its part of a round as a transaction of its own.
@@ -58,17 +51,14 @@ pub(super) fn plan(
         let is_snapshot = matches!(command, Command::DbSize | Command::Keys { .. })
             && scope == Scope::Cluster
             && !is_relaxed;
-        if view.is_distributed && (is_snapshot || matches!(command, Command::SwapDb { .. })) {
+        if routes.is_clustered() && (is_snapshot || matches!(command, Command::SwapDb { .. })) {
             // Under load, a lock on all keys is never free at once.
             return Ok((Isolation::Cluster(Locking::InOrder), locks));
         }
         let shards = view.shards_within(scope);
         let is_whole_node = shards == routes.local_shards() && !matches!(command, Command::Scan(_));
         let is_atomic = is_whole_node && !locks.is_empty();
-        return Ok((
-            if is_atomic { Isolation::Node(view.shard) } else { Isolation::PerShard },
-            locks,
-        ));
+        return Ok((if is_atomic { Isolation::Node } else { Isolation::PerShard }, locks));
     }
     let shards = routes.shards_of(locks.slots());
     if !shards.iter().all(|shard| view.reaches(*shard)) {
@@ -80,25 +70,15 @@ pub(super) fn plan(
         // The key may have changed on its new shard.
         return Err(Abort::WatchedKeyChanged);
     }
-    if view.is_distributed && !is_per_shard(job, view) {
+    if routes.is_clustered() && !is_per_shard(job, view) {
         locks.merge(learnt);
         let locking = if locks.whole_mode().is_some() { Locking::InOrder } else { locking };
         return Ok((Isolation::Cluster(locking), locks));
     }
-    let home = shards.first().copied().unwrap_or(view.shard);
-    if !shards.iter().all(|shard| routes.on_same_node(home, *shard)) {
-        return match job.has_independent_keys() && !job.blocks() {
-            true => Ok((Isolation::PerShard, locks)),
-            false => Err(Abort::Refused(SPANS_NODES)),
-        };
+    if !shards.iter().all(|shard| routes.is_local(*shard)) {
+        return Ok((Isolation::PerShard, locks));
     }
-    let has_other_nodes = routes.all_shards().len() > routes.local_shards().len();
-    if has_other_nodes && command.as_ref().is_some_and(sorts_by_other_slots) {
-        return Err(Abort::Refused(SPANS_NODES));
-    }
-    if !routes.is_local(home) {
-        declared.remote_lock.into_iter().for_each(|mode| locks.merge(&LockSet::whole(mode)));
-    } else if !learnt.is_empty() {
+    if !learnt.is_empty() {
         // Slots that have moved to another node meanwhile fail when they are used.
         let is_here = |(slot, _): &&(u16, Mode)| routes.is_local(routes.core(*slot));
         locks.merge(&learnt.slots().iter().filter(is_here).copied().collect());
@@ -110,7 +90,7 @@ pub(super) fn plan(
         // Replicas get a transaction's changes late, so nothing may change its slots before.
         locks = locks.with_filter(declared.filter.take());
     }
-    Ok((Isolation::Node(home), locks))
+    Ok((Isolation::Node, locks))
 }
 
 /// Whether a job needs no isolation across nodes: `WATCH`, memcached's `get`, and commands on

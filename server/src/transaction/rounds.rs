@@ -1,8 +1,7 @@
 //! The messages of one attempt: rounds of operations, then a commit or a rollback.
 //!
 //! Shards of this node get typed steps (`mail/step.rs`), and those of other nodes get remote steps
-//! (`mail/distributed.rs`). While release 1398903 is in the cluster, a transaction stays on one
-//! node, and another node gets `Lock`, `Run` and `Unlock`.
+//! (`mail/distributed.rs`). A command that needs no isolation across shards sends `Run` instead.
 
 use smallvec::SmallVec;
 use velodrome_protocol::command::Spec;
@@ -11,8 +10,7 @@ use velodrome_ring::cluster::group_of;
 use velodrome_transactions::{LockSet, Mode};
 
 use crate::mail::batch::{
-    Caller, LockRequest, Message, NO_SLOT, Request, SlotSet, Ticket, TransactionBatch,
-    TransactionId,
+    Caller, Message, NO_SLOT, Request, Ticket, TransactionBatch, TransactionId,
 };
 use crate::mail::distributed::{Commit, CommitId, LockShards, RemoteStage, RemoteStep};
 use crate::mail::groups::GroupSet;
@@ -122,13 +120,9 @@ impl Rounds {
         self.locks
     }
 
-    /// Whether the attempt can take further locks, roll back and restart.
-    pub(super) fn can_restart(&self) -> bool {
-        match self.isolation {
-            Isolation::Node(home) => self.view.routes.is_local(home),
-            Isolation::Cluster(_) => true,
-            Isolation::PerShard => false,
-        }
+    /// Whether the attempt holds locks until it ends, and so can roll back and restart.
+    pub(super) fn is_isolated(&self) -> bool {
+        self.isolation != Isolation::PerShard
     }
 
     /// The client, if it watches keys of this shard. Another shard may have missed the end of an
@@ -149,19 +143,13 @@ impl Rounds {
 
     /// Whether an attempt with locks could lock this shard.
     pub(super) fn may_lock(&self, shard: u16) -> bool {
-        match self.isolation {
-            Isolation::Node(home) => self.view.routes.on_same_node(home, shard),
-            Isolation::Cluster(_) | Isolation::PerShard => true,
-        }
+        self.isolation != Isolation::Node || self.view.routes.is_local(shard)
     }
 
     /// The shards that a lock on all keys covers.
     pub(super) fn lockable_shards(&self) -> Vec<u16> {
         let routes = &self.view.routes;
         match self.isolation {
-            Isolation::Node(home) if let Some(peer) = routes.peer(home) => {
-                peer.addresses.clone().collect()
-            }
             Isolation::Cluster(_) => {
                 let mut shards = [routes.local_shards(), routes.all_shards()].concat();
                 shards.sort_unstable();
@@ -174,7 +162,7 @@ impl Rounds {
 
     /// Whether it has locks to take and has not asked for them.
     pub(super) fn is_unused(&self) -> bool {
-        self.stage == Stage::Unlocked && self.isolation != Isolation::PerShard
+        self.stage == Stage::Unlocked && self.is_isolated()
     }
 
     pub(super) fn expect_last_round(&mut self) {
@@ -200,7 +188,7 @@ impl Rounds {
 
     /// Adds the locks that the attempt does not have yet to the next round.
     pub(super) fn require(&mut self, locks: &LockSet) {
-        if !self.can_restart() {
+        if !self.is_isolated() {
             return;
         }
         if let Some(mode) = locks.whole_mode().filter(|it| self.locks.whole_mode() < Some(*it)) {
@@ -214,7 +202,7 @@ impl Rounds {
     }
 
     pub(super) fn require_slot(&mut self, slot: u16, mode: Mode) {
-        if self.can_restart() && !self.locks.covers(slot, mode) {
+        if self.is_isolated() && !self.locks.covers(slot, mode) {
             self.locks.add(slot, mode);
             self.step(self.view.routes.core(slot)).locks.add(slot, mode);
         }
@@ -316,20 +304,13 @@ impl Rounds {
         }
         if let Isolation::Cluster(_) = self.isolation {
             self.send_in_cluster(steps);
-        } else if !steps.is_empty() {
-            let is_last = self.is_last_round && !self.can_restart();
-            let unused = |it: &Participant| steps.iter().all(|(shard, _)| *shard != it.shard);
-            // A participant without operations would not hear of the commit.
-            let commits = is_last && !self.link.get().participants.iter().any(unused);
-            steps.into_iter().for_each(|(shard, step)| self.send(shard, step, commits));
-            if commits && self.isolation != Isolation::PerShard {
-                self.stage = Stage::Committed;
-            }
+        } else {
+            steps.into_iter().for_each(|(shard, step)| self.send(shard, step));
         }
         if !self.link.get().is_answered() {
             self.link.flush().await;
         }
-        if self.stage == Stage::Committed && matches!(self.isolation, Isolation::Cluster(_)) {
+        if self.stage == Stage::Committed {
             let doubt = self.doubt_in_replies();
             if let Some(abort) = doubt {
                 return self.abort(abort).await;
@@ -351,7 +332,6 @@ impl Rounds {
     fn reads_in_one_trip(&self, steps: &[(u16, Step)]) -> bool {
         self.may_guess_clock
             && !self.has_written
-            && self.can_restart()
             && self.commits_with_step()
             && self.watcher.is_none()
             && steps.len() == self.declared().len()
@@ -364,11 +344,6 @@ impl Rounds {
 
     /// The declared locks, by shard in ascending order.
     fn declared(&self) -> SmallVec<[(u16, LockSet); 1]> {
-        let home = match self.isolation {
-            Isolation::Node(home) => home,
-            Isolation::Cluster(_) => self.view.shard,
-            Isolation::PerShard => return SmallVec::new(),
-        };
         let (routes, slots) = (&self.view.routes, self.locks.slots());
         let shards: SmallVec<[u16; 8]> = match self.locks.whole_mode() {
             Some(_) => {
@@ -379,7 +354,7 @@ impl Rounds {
                 shards.dedup();
                 shards
             }
-            None if slots.is_empty() => SmallVec::from_slice(&[home]),
+            None if slots.is_empty() => SmallVec::from_slice(&[self.view.shard]),
             None => routes.shards_of(slots),
         };
         if let [shard] = shards[..] {
@@ -406,40 +381,21 @@ impl Rounds {
         let participants = declared.iter().map(|it| Participant::new(it.0));
         // Operations that were added are not sent yet, so only the locks are awaited.
         let unsent = if first.is_empty() { self.link.get().hold_round() } else { 0 };
-        if self.can_restart() {
-            self.link.get().participants.extend(participants);
-            // A hot key would otherwise stay locked for a further round trip.
-            let may_commit = self.commits_with_step();
-            let steps = declared.into_iter().map(|(shard, locks)| {
-                self.link.get().open();
-                let step = first.pop().map(|(_, step)| Step { may_commit, ..step });
-                let step = step.unwrap_or_else(|| Step::new(self.attempt, Order::Offset(0)));
-                (
-                    shard,
-                    Step {
-                        locks,
-                        watcher: self.watcher_on(shard),
-                        rollback: self.rollback,
-                        ..step
-                    },
-                )
-            });
-            let steps = steps.collect();
-            self.link.push(Action::Begin(steps));
-            self.link.flush().await;
-        } else {
-            // Another node's shards are locked in ascending order. The first request names all
-            // slots, so that the node can give them one position.
-            for (at, participant) in participants.enumerate() {
-                let slots = SlotSet::of(if at == 0 { &self.locks } else { &declared[at].1 });
-                // A batch, even an empty one, tells the node that no further request follows.
-                let empty = || Step::new(self.attempt, Order::Offset(0));
-                let last = (at + 1 == declared.len())
-                    .then(|| first.pop().map_or_else(empty, |(_, step)| step));
-                self.lock_remote(participant, slots, last);
-                self.link.flush().await;
-            }
-        }
+        self.link.get().participants.extend(participants);
+        // A hot key would otherwise stay locked for a further round trip.
+        let may_commit = self.commits_with_step();
+        let steps = declared.into_iter().map(|(shard, locks)| {
+            self.link.get().open();
+            let step = first.pop().map(|(_, step)| Step { may_commit, ..step });
+            let step = step.unwrap_or_else(|| Step::new(self.attempt, Order::Offset(0)));
+            (
+                shard,
+                Step { locks, watcher: self.watcher_on(shard), rollback: self.rollback, ..step },
+            )
+        });
+        let steps = steps.collect();
+        self.link.push(Action::Begin(steps));
+        self.link.flush().await;
         self.link.get().resume_round(unsent);
         self.read_clock();
     }
@@ -587,30 +543,14 @@ impl Rounds {
         }
     }
 
-    fn lock_remote(&mut self, participant: Participant, slots: SlotSet, last: Option<Step>) {
-        let keep_locks =
-            !(self.is_last_round && last.as_ref().is_some_and(|it| !it.ops.is_empty()));
-        let batch = last.map(|step| self.batch_of(participant.shard, step));
-        if !keep_locks {
-            self.stage = Stage::Committed;
-        }
-        let (transaction, watcher) = (self.attempt, self.watcher_on(participant.shard));
-        let mut exchange = self.link.get();
-        exchange.participants.push(participant);
-        exchange.open();
-        let request = LockRequest { transaction, slots, watcher, batch, keep_locks };
-        exchange.send(participant.shard, Message::Lock(request));
-    }
-
-    fn send(&mut self, shard: u16, mut step: Step, commits: bool) {
-        let is_participant = self.link.get().participants.iter().any(|it| it.shard == shard);
-        if !(self.can_restart() && self.view.routes.is_local(shard)) {
-            let (batch, keep_locks) = (self.batch_of(shard, step), is_participant && !commits);
-            let message = Message::Run { transaction: self.attempt, batch, keep_locks, offset: 0 };
+    fn send(&mut self, shard: u16, mut step: Step) {
+        if !(self.is_isolated() && self.view.routes.is_local(shard)) {
+            let (transaction, batch) = (self.attempt, self.batch_of(shard, step));
+            let message = Message::Run { transaction, batch, keep_locks: false, offset: 0 };
             return self.link.get().send(shard, message);
         }
         let mut exchange = self.link.get();
-        if !is_participant {
+        if exchange.participants.iter().all(|it| it.shard != shard) {
             exchange.participants.push(Participant::new(shard));
         }
         let position = exchange.position.expect("the declared locks are held");
@@ -621,13 +561,7 @@ impl Rounds {
     }
 
     fn batch_of(&mut self, shard: u16, step: Step) -> TransactionBatch {
-        let mut batch = self.spelling.spell(&self.link, step, self.view.features_of(shard));
-        // Only shards of one node have a log to write together.
-        let participants = self.link.get().participants.len();
-        if self.has_written && participants > 1 && !self.can_restart() && self.may_lock(shard) {
-            batch.aof_shards = participants as u16;
-        }
-        batch
+        self.spelling.spell(&self.link, step, self.view.features_of(shard))
     }
 
     /// Whether its commit involves several groups or another node, and so takes [`Rounds::decide`].
@@ -666,19 +600,9 @@ impl Rounds {
 
     /// Commits on all participants. Returns the error reply if the changes may not last.
     pub(super) async fn commit(&mut self, origin: Origin) -> Option<Vec<u8>> {
-        let origin = Origin { caller: Caller { proto: Proto::Resp2, ..origin.caller }, ..origin };
-        let participants = self.link.get().participants.clone();
-        match self.stage {
-            Stage::Committed => {}
-            _ if self.can_restart() => self.commit_locally(&participants, origin.caller),
-            _ if self.has_written => {
-                // `Unlock` has no reply, but a last batch is answered once its changes will last.
-                for Participant { shard, .. } in participants {
-                    self.add_command((shard, NO_SLOT), origin, [&b"DBSIZE"[..]].into_iter());
-                }
-                self.expect_last_round();
-            }
-            _ => self.finish(false),
+        if self.is_isolated() && self.stage != Stage::Committed {
+            let participants = self.link.get().participants.clone();
+            self.commit_locally(&participants, Caller { proto: Proto::Resp2, ..origin.caller });
         }
         // Nothing can fail the attempt now, other than the loss of a participant's node.
         let len = if self.len > 0 { self.run().await } else { 0 };
@@ -708,15 +632,12 @@ impl Rounds {
         }
     }
 
-    /// Ends the attempt on all participants, without a reply. The previous release cannot roll back.
+    /// Ends the attempt on all participants, without a reply.
     pub(super) fn finish(&mut self, commits: bool) {
         let (transaction, mut exchange) = (self.attempt, self.link.get());
         let commit = Ending::Commit { aof_shards: 0, acknowledgement: None };
         for Participant { shard, .. } in std::mem::take(&mut exchange.participants) {
             exchange.actions.push_back(match self.view.routes.is_local(shard) {
-                _ if !self.can_restart() => {
-                    Action::Send(shard, Message::Unlock { transaction, aof_shards: 0 })
-                }
                 true => {
                     Action::End(shard, transaction, if commits { commit } else { Ending::RollBack })
                 }

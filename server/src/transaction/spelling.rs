@@ -4,7 +4,6 @@ use velodrome_control::features::Features;
 use velodrome_data::{Output, WireOperation, WireReply};
 use velodrome_transactions::Reply;
 
-use crate::cluster::old_commands;
 use crate::mail::batch::{BatchOp, OpKind, TransactionBatch};
 use crate::mail::step::{Op, OpResult, Step, Task};
 use crate::transaction::exchange::Link;
@@ -17,7 +16,7 @@ pub(super) struct Spelling {
 }
 
 impl Spelling {
-    /// Spells a step's operations as commands. Those that the shard's release lacks fail at once.
+    /// Spells a step's operations as commands.
     pub(super) fn spell(
         &mut self,
         link: &Link,
@@ -58,14 +57,7 @@ impl Spelling {
                 OpKind::Fetch if is_uncounted => OpKind::FetchToMove,
                 kind => kind,
             };
-            let features = features.filter(|_| kind.is_command());
-            match features.and_then(|it| old_commands::rejection(it, args.get(request.args))) {
-                Some(text) => {
-                    let error = Reply::of(request.caller.proto, |out| out.error(&text));
-                    link.get().fill(part, OpResult::reply(error.bytes));
-                }
-                None => batch_ops.push(BatchOp { request, kind }),
-            }
+            batch_ops.push(BatchOp { request, kind });
         }
         TransactionBatch { aof_shards: 0, args, ops: batch_ops }
     }

@@ -10,9 +10,8 @@ use velodrome_protocol::command::Command;
 use velodrome_protocol::glob;
 use velodrome_protocol::resp::{Encoder, Proto};
 
-/// The part of a `SCAN` cursor that says where it stands. Old releases put a shard's index above it.
-pub(crate) const CURSOR_BITS: u32 = 44;
-pub(crate) const CURSOR_MASK: u64 = (1 << CURSOR_BITS) - 1;
+/// The part of a `SCAN` cursor that says where it stands.
+pub(crate) const CURSOR_MASK: u64 = (1 << 44) - 1;
 
 /// A command in progress that looks at every item of this shard, a few in each turn.
 #[derive(Debug)]

@@ -19,7 +19,17 @@ import redis
 
 from cluster.failover import Writer, check_counters
 from cluster.upgrade_load import Client, Load
-from cluster.upgrade_workloads import Batches, MovedJobs, PoppedJobs, Renames, Streams, Transfers, Unions, UntaggedKeys
+from cluster.upgrade_workloads import (
+    Batches,
+    MovedJobs,
+    PoppedJobs,
+    RelaxedBatches,
+    Renames,
+    Streams,
+    Transfers,
+    Unions,
+    UntaggedKeys,
+)
 from harness import Skipped, equal
 from node import Cluster, extract_previous_release
 
@@ -71,20 +81,16 @@ def upgrade(cluster, previous, velodrome):
             cluster[index].process.terminate()
             cluster[index].replace(binary)
             cluster.wait_until_healthy()
-            check_cross_shard_commands(cluster, previous, f"phase{phase}")
+            check_cross_shard_commands(cluster, f"phase{phase}")
         load.wait_for_steps(STEPS_BETWEEN_RESTARTS)
 
 
-def check_cross_shard_commands(cluster, previous, name):
+def check_cross_shard_commands(cluster, name):
     """Uses keys on different shards of each node through all nodes at once, so that the versions meet in each role."""
     workloads = []
-    for node, tags in zip(cluster.nodes, tags_by_node(cluster, name), strict=True):
-        workloads += [kind(tags) for kind in (MovedJobs, PoppedJobs, Renames, Unions)]
-        # As a primary, the previous release fails scripts and forwarded XREADGROUPs that span its shards.
-        if node.config.velodrome == previous:
-            workloads.append(Transfers(tags, uses_scripts=False))
-        else:
-            workloads += [Transfers(tags), Streams(tags)]
+    for tags in tags_by_node(cluster, name):
+        kinds = (MovedJobs, PoppedJobs, RelaxedBatches, Renames, Streams, Transfers, Unions)
+        workloads += [kind(tags) for kind in kinds]
     with Load(cluster, workloads, tolerates_failover=False) as load:
         load.wait_for_steps(CROSS_SHARD_STEPS)
 

@@ -29,10 +29,6 @@ class Uncertain(Exception):
     """The request may or may not have been applied."""
 
 
-class CrossSlot(Rejected):
-    """The keys are on several nodes. A script can also get this if its keys fail over while it runs."""
-
-
 class Client:
     """A connection to one node, which is reopened after a failure. A missing reply raises `TimeoutError`."""
 
@@ -77,8 +73,6 @@ class Client:
         # `RawClient` asserts that the connection stays open.
         except (ConnectionError, AssertionError) as error:
             raise Uncertain(requests, error) from None
-        if reply.startswith(b"-CROSSSLOT"):
-            raise CrossSlot(requests, reply)
         if reply.startswith(REJECTIONS):
             raise Rejected(requests, reply)
         # During a failover, an error can also replace one element of a reply, such as that of MGET.

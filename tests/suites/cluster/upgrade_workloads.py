@@ -7,8 +7,8 @@ import collections
 import contextlib
 from collections.abc import Iterator, Sequence
 
-from cluster.upgrade_load import Client, CrossSlot, Request, Uncertain
-from harness import equal
+from cluster.upgrade_load import Client, Rejected, Request, Uncertain
+from harness import equal, eventually
 
 BLOCK_MS = 20
 BLOCK_S = BLOCK_MS / 1000
@@ -55,9 +55,8 @@ class Transfers:
         redis.call('incrby', ARGV[1], ARGV[3])
         return redis.call('rpush', ARGV[2], ARGV[4])"""
 
-    def __init__(self, keys: Sequence[str], *, uses_scripts: bool = True) -> None:
+    def __init__(self, keys: Sequence[str]) -> None:
         self._ledger, *self._accounts = (f"{key}:transfers" for key in keys)
-        self._uses_scripts = uses_scripts
         self._entries = Writes()
 
     def prepare(self, client: Client) -> None:
@@ -68,7 +67,7 @@ class Transfers:
         source, target = client.rng.sample(self._accounts, 2)
         amount = client.rng.randrange(1, 100)
         entry = f"{source} {target} {amount} ".encode() + client.unique_value()
-        if self._uses_scripts and (script := client.rng.choice([None, self.DECLARED, self.UNDECLARED])):
+        if script := client.rng.choice([None, self.DECLARED, self.UNDECLARED]):
             declared = 3 if script == self.DECLARED else 1
             with self._entries.record(entry):
                 reply = client.call("EVAL", script, declared, source, target, self._ledger, amount, entry)
@@ -263,6 +262,39 @@ class Batches:
         equal([key for key, value in self._expected.items() if found[key] != value], [], "keys with a lost MSET or DEL")
 
 
+class RelaxedBatches:
+    """Commands on independent keys of one node at consistency level `one`, for which release 9101214 asks for locks."""
+
+    WAIT_MAX_S = 20
+
+    def __init__(self, keys: Sequence[str]) -> None:
+        self._prefixes = keys
+
+    def prepare(self, client: Client) -> None:
+        """Each client has its own keys."""
+
+    def step(self, client: Client) -> None:
+        eventually(lambda: self._succeeds(client), self.WAIT_MAX_S, "commands at consistency one succeed")
+
+    def _succeeds(self, client: Client) -> bool:
+        # At this level the node does not retry while a group changes its primary.
+        with contextlib.suppress(Rejected, Uncertain):
+            self._write_and_read(client)
+            return True
+        return False
+
+    def _write_and_read(self, client: Client) -> None:
+        keys, value = [f"{it}:relaxed:{client.name}" for it in self._prefixes], client.unique_value()
+        equal(client.call("CLIENT", "CONSISTENCY", "ONE"), b"+OK")
+        equal(client.call("MSET", *(word for key in keys for word in (key, value))), b"+OK")
+        equal(client.call("MGET", *keys), [value] * len(keys))
+        equal(client.call("LCS", *keys[:2]), value)
+        equal(client.call("DEL", *keys), len(keys))
+
+    def verify(self, client: Client) -> None:
+        """Each step has checked its replies."""
+
+
 class UntaggedKeys:
     """Multi-key writes on keys without a common hash tag. A failover may tear them, but must not leave them locked."""
 
@@ -274,10 +306,8 @@ class UntaggedKeys:
     def step(self, client: Client) -> None:
         first, second = client.rng.sample(self.KEYS, 2)
         requests: list[Request] = [("RENAME", first, second), ("LMOVE", first, second, "LEFT", "RIGHT")]
-        # Most pairs are on different nodes, and get CROSSSLOT.
-        with contextlib.suppress(CrossSlot):
-            client.call(*client.rng.choice(requests))
-            client.transaction(("RPUSH", first, "x"), ("LPOP", second))
+        client.call(*client.rng.choice(requests))
+        client.transaction(("RPUSH", first, "x"), ("LPOP", second))
 
     def verify(self, client: Client) -> None:
         client.call("DEL", *self.KEYS)

@@ -14,11 +14,6 @@ use crate::expire::condition_allows;
 use crate::limits::FIELD_EXPIRY_MS_MAX;
 use crate::{CommandEffects, ExecContext, invalid_expire, write_engine_error};
 
-/// The error while the cluster has nodes of the previous release, which would misread expiring
-/// fields.
-pub(crate) const FIELD_TTL_UNSUPPORTED: &str = "ERR some nodes of the cluster do not support hash field \
-                                      expiration yet: upgrade all of them first";
-
 /// How a command changes a field's expiry time.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum FieldExpiry {
@@ -48,9 +43,6 @@ pub(super) fn run(
     };
     let Ok(found) = look_up_for_write(engine, key, Kind::Hash, ctx) else { return wrong_type(out) };
     let Some(field_expiry) = field_expiry(expiry, ctx) else { return invalid_expire(name, out) };
-    if matches!(field_expiry, FieldExpiry::At(1..)) && !engine.effects().supports_edits() {
-        return out.error(FIELD_TTL_UNSUPPORTED);
-    }
     let start = out.bytes().len();
     let names = match command {
         FieldCommand::SetEx { exist: None, .. } if field_expiry != FieldExpiry::Keep => 0,
@@ -275,7 +267,6 @@ mod tests {
     use rand::rngs::SmallRng;
     use rand::{Rng, SeedableRng};
 
-    use super::*;
     use crate::test_client::{START_MS, TestClient, check};
 
     #[test]
@@ -383,23 +374,6 @@ mod tests {
             ),
             ("HSETEX h FIELDS 1 a 1 EX", "-ERR missing expire time"),
         ]);
-    }
-
-    #[test]
-    fn field_ttls_are_rejected_while_older_nodes_are_present() {
-        let mut client = TestClient::new();
-        let error = format!("-{FIELD_TTL_UNSUPPORTED}");
-        client.engine.effects_mut().has_older_nodes = true;
-        client.check(&[
-            ("HSETEX h EX 10 FIELDS 1 a 1", &error),
-            ("HSETEX h FIELDS 1 a 1", ":1"),
-            ("HEXPIRE h 10 FIELDS 1 a", &error),
-            ("HGETEX h EX 10 FIELDS 1 a", &error),
-            ("HGETEX h FIELDS 1 a", "*1 $1 1"),
-            ("HPERSIST h FIELDS 1 a", "*1 :-1"),
-        ]);
-        client.engine.effects_mut().has_older_nodes = false;
-        client.check(&[("HEXPIRE h 10 FIELDS 1 a", "*1 :1")]);
     }
 
     #[test]

@@ -206,8 +206,7 @@ impl Removal {
             return None;
         };
         let view = paged_view(engine, (db, key), now_ms).filter(|it| it.kind() == Kind::Sorted)?;
-        // Otherwise replicas would be sent the whole set for every step.
-        let ranks = long_ranks(&view, range).filter(|_| engine.effects().supports_edits())?;
+        let ranks = long_ranks(&view, range)?;
         Some(Self { start: ranks.start, len: ranks.end - ranks.start, removed: 0 })
     }
 

@@ -20,7 +20,6 @@ use velodrome_engine::{Engine, Item, Key, Write};
 use velodrome_protocol::command::{Expiry, Restore};
 use velodrome_protocol::resp::Encoder;
 
-use crate::collections::fields::FIELD_TTL_UNSUPPORTED;
 use crate::collections::streams::entry_of;
 use crate::collections::{CollectionRef, apply_edits, look_up_for_write, wrong_type};
 use crate::get::read;
@@ -210,9 +209,6 @@ pub(crate) fn restore(
     let budget = ctx.result_limit.value_budget();
     let stored = match Object::parse(*kind, &mut from).filter(|_| from.0.is_empty()) {
         None => Err(Corrupt),
-        Some(object) if object.has_field_ttls() && !engine.effects().supports_edits() => {
-            return out.error(FIELD_TTL_UNSUPPORTED);
-        }
         Some(Object::String(text)) => text.read(&mut { budget }).map(|value| {
             let write = Write { expiry: item_expiry, ..Write::plain(&value) };
             engine.set(key, write, ctx.now_ms).map(|_| ())

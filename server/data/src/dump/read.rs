@@ -287,11 +287,6 @@ impl<'a> Object<'a> {
         }
     }
 
-    /// Whether fields of a hash may expire.
-    pub(super) fn has_field_ttls(&self) -> bool {
-        matches!(self, Self::ExpiringHash(_) | Self::ExpiringHashListpack(_))
-    }
-
     /// The edits that append the rows to a collection of `position` rows.
     pub(super) fn edits(self, mut position: u64, budget: Budget) -> Result<Edits, RestoreError> {
         let mut to = Restorer::new(self.kind().ok_or(Corrupt)?, budget);

@@ -6,7 +6,6 @@
 //! ```
 
 use velodrome_config::Consistency;
-use velodrome_control::features::Features;
 use velodrome_ring::cluster::{Cluster, GROUP_COUNT, group_of};
 use velodrome_ring::replication::{Action, Promise};
 
@@ -77,15 +76,8 @@ impl Store {
         let requested_ms = env.ctx.now_ms;
         for at in 0..self.replication.lease_grantors.len() {
             let grantor = self.replication.lease_grantors[at];
-            match env.features_of(grantor) {
-                Some(features) if features.contains(Features::LEASES) => {
-                    env.send(grantor, Message::LeaseRequest { requested_ms });
-                }
-                Some(_) => {
-                    self.replication.leases.do_without(grantor);
-                    self.replication.read_leases.are_stale = true;
-                }
-                None => {}
+            if env.has_link(grantor) {
+                env.send(grantor, Message::LeaseRequest { requested_ms });
             }
         }
     }

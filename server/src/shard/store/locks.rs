@@ -3,7 +3,7 @@
 use velodrome_transactions::{LockSet, Mode};
 
 use crate::cluster::ledger;
-use crate::mail::batch::{Message, Request, TransactionId};
+use crate::mail::batch::{Request, TransactionId};
 use crate::mail::step::{Abort, Step};
 use crate::planted::Bug;
 use crate::shard::env::Env;
@@ -44,15 +44,15 @@ impl Store {
     /// Requests the locks of a participant's next step. Returns whether that can run, or has failed.
     pub(crate) fn request_locks(
         &mut self,
-        env: &mut Env,
+        env: &Env,
         id: TransactionId,
         participant: &mut Participant,
     ) -> bool {
-        let (latest, now_ms) = (env.mail.order.current(), env.ctx.now_ms);
+        let latest = env.mail.order.current();
         let (position, locks) = (participant.journal().position, &mut self.participants().locks);
         let Step { locks: wanted, now_ms: clock_ms, may_wait, .. } = &participant.steps[0].step;
         if wanted.is_empty() {
-            self.locks_granted(env, id, participant);
+            self.locks_granted(env, participant);
         } else if !*may_wait && !locks.is_free(wanted, position) {
             participant.steps[0].results.end = Some(Err(Abort::Conflict));
             participant.set_state(State::Running);
@@ -64,27 +64,22 @@ impl Store {
             participant.set_state(State::Running);
         } else if locks.is_idle() && !participant.is_registered {
             locks.record_set(wanted, position);
-            self.locks_granted(env, id, participant);
+            self.locks_granted(env, participant);
         } else {
             let wanted = wanted.clone();
             participant.register(id, locks);
             match locks.acquire(position, wanted, LockWaiter::Step(id)) {
-                Some(_) => self.locks_granted(env, id, participant),
-                None => participant.set_state(State::Locking { since_ms: now_ms }),
+                Some(_) => self.locks_granted(env, participant),
+                None => participant.set_state(State::Locking),
             }
         }
         participant.state() == State::Running
     }
 
     /// Starts a participant's next step, which has its locks.
-    pub(crate) fn locks_granted(
-        &mut self,
-        env: &mut Env,
-        id: TransactionId,
-        participant: &mut Participant,
-    ) {
+    pub(crate) fn locks_granted(&mut self, env: &Env, participant: &mut Participant) {
         participant.set_state(State::Running);
-        let PendingStep { step, announces_lock, results, .. } = &mut participant.steps[0];
+        let PendingStep { step, results, .. } = &mut participant.steps[0];
         let now_ms = step
             .now_ms
             .or(participant.now_ms)
@@ -102,8 +97,6 @@ impl Store {
             results.end = Some(Err(Abort::TooLate));
         } else if !watch_ok {
             results.end = Some(Err(Abort::WatchedKeyChanged));
-        } else if *announces_lock {
-            env.send(id.shard, Message::Locked { transaction: id, watch_ok });
         }
         let granted: LockSet = std::mem::take(&mut step.locks);
         participant.now_ms = Some(now_ms);

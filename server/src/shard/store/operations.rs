@@ -22,7 +22,7 @@ use crate::shard::env::Env;
 use crate::shard::store::Store;
 use crate::tracking::Reader;
 use crate::transaction::participant::{Participant, TOO_LARGE};
-use crate::transaction::sweep::{CURSOR_BITS, CURSOR_MASK, Found, Sweep};
+use crate::transaction::sweep::{CURSOR_MASK, Found, Sweep};
 
 const TOO_MANY_CHANGES: &str = "ERR the transaction was rolled back because its changes exceed \
                                 1 GiB on one shard: write less at a time";
@@ -241,8 +241,8 @@ impl Store {
         watch.watch(caller.client, (caller.db, key.slot, bytes), found, bytes_max)
     }
 
-    /// Writes a page of this shard's keys. If it was asked for a slot, the page ends at the first
-    /// slot of another shard, and its cursor means the same everywhere.
+    /// Writes a page of this shard's keys. It ends at the first slot of another shard, and its
+    /// cursor means the same everywhere.
     pub(crate) fn scan(
         &mut self,
         env: &Env,
@@ -252,23 +252,11 @@ impl Store {
         out: &mut Encoder<'_>,
     ) {
         let from = Cursor(scan.cursor & CURSOR_MASK);
+        let end = env.routes.end_of_run(from.slot().min(SLOT_COUNT - 1));
         let mut page = data::Page::default();
-        let mut scan_until = |end| page.scan(&mut self.engine, scan, (from, end), caller.db, ctx);
-        let next = if scan.slot.is_some() {
-            let end = env.routes.end_of_run(from.slot().min(SLOT_COUNT - 1));
-            let next = scan_until(end).unwrap_or(Cursor::at(end));
-            if next.slot() < SLOT_COUNT { next.0 } else { 0 }
-        } else {
-            // An old release expects the shard's index among all above the cursor.
-            let shards = env.routes.within(caller.scope, &env.id);
-            let at = shards.iter().position(|shard| *shard == env.id).unwrap_or(0) as u64;
-            match scan_until(SLOT_COUNT) {
-                Some(cursor) => (at << CURSOR_BITS) | cursor.0,
-                None if at + 1 < shards.len() as u64 => (at + 1) << CURSOR_BITS,
-                None => 0,
-            }
-        };
-        page.write(next, out);
+        let next = page.scan(&mut self.engine, scan, (from, end), caller.db, ctx);
+        let next = next.unwrap_or(Cursor::at(end));
+        page.write(if next.slot() < SLOT_COUNT { next.0 } else { 0 }, out);
     }
 
     /// Answers whether this shard is the primary of exactly these groups, in these epochs.

@@ -410,7 +410,7 @@ impl Store {
     pub(crate) fn follow(&mut self, env: &mut Env) {
         let mut changes = std::mem::take(&mut self.engine.effects_mut().recorded);
         self.replication.effects += changes.len() as u64;
-        if changes.len() > 1 && !self.engine.effects().has_older_nodes {
+        if changes.len() > 1 {
             self.replicate_compound(env, &mut changes);
         }
         for (slot, change, is_requested) in changes.drain(..) {

@@ -210,8 +210,6 @@ impl Worker {
             } else if !is_routable {
                 queue.waiting.push_front(waiting);
                 break;
-            } else if let Some(error) = env.unsupported_error(to, waiting.args.all()) {
-                self.refuse_retry(env, key.from, &waiting.request, &error);
             } else {
                 self.forward_request(env, (to, conn), key, &waiting);
                 queue.running += 1;

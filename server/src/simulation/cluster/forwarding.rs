@@ -1,17 +1,11 @@
 //! Tests requests that are forwarded to another node, especially blocking commands.
 
-use velodrome_control::features::Features;
 use velodrome_net::{Chunk, Event as WireEvent};
 use velodrome_protocol::resp::ArgumentBuffer;
-use velodrome_transactions::{LockSet, Mode};
 
 use super::{HistoryClient, SimCluster};
 use crate::cluster::links::write_frame;
-use crate::limits::CHUNK_BYTES;
-use crate::mail::batch::{
-    ForwardedRequest, LockRequest, MessageBatch, SlotSet, TransactionBatch, TransactionId,
-};
-use crate::node::turn::Turn;
+use crate::mail::batch::{ForwardedRequest, MessageBatch};
 use crate::session::wire::Wire;
 use crate::simulation::seeds::each_seed;
 
@@ -146,21 +140,6 @@ fn blocked_client_is_served_after_links_reconnect() {
 }
 
 #[test]
-fn command_unsupported_by_an_old_node_is_rejected_before_forwarding() {
-    let mut sim = SimCluster::<HistoryClient>::with_options(1, false, CHUNK_BYTES);
-    (sim.old_node, sim.old_features) = (Some(1), Features::CLOCK);
-    sim.run_until("cluster formation", SimCluster::is_fully_replicated);
-    sim.advance_time(1_000);
-    let (key, client) = (sim.key_on_node(1), sim.connect_to(0));
-    let rejection = "-ERR 'rpush' needs a node that runs an older release";
-    assert!(sim.request(client, &format!("RPUSH {key} a")).starts_with(rejection));
-    let replies = sim.request(client, &format!("MULTI\nSET {key} 1\nRPUSH {key} a\nEXEC"));
-    assert!(replies.starts_with(&format!("+OK +QUEUED +QUEUED {rejection}")), "{replies}");
-    assert!(sim.request(client, &format!("BLPOP {key} 0")).starts_with("-ERR 'blpop' needs"));
-    assert_eq!(sim.request(client, &format!("SETNX {key} 2")), ":1");
-}
-
-#[test]
 fn command_of_a_newer_release_gets_an_error_and_keeps_the_link_open() {
     let mut sim = SimCluster::<HistoryClient>::formed(1);
     let client = sim.connect_to(0);
@@ -185,34 +164,4 @@ fn command_of_a_newer_release_gets_an_error_and_keeps_the_link_open() {
     assert!(!turn.wire.has_hung_up(conn));
     let sent = turn.wire.take(conn, usize::MAX);
     assert!(String::from_utf8_lossy(&sent).contains("-ERR this command involves a node"));
-}
-
-#[test]
-fn a_late_unlock_does_not_release_the_reservation_of_a_retry() {
-    let mut sims = (0..).map(SimCluster::<HistoryClient>::formed);
-    let mut sim = sims.find(|sim| sim.shard_count > 1).expect("some have two shards");
-    let Turn { shard, wire, .. } = &mut sim.nodes[0].as_mut().expect("it runs").shards.turns[1];
-    let routes = shard.env.routes.clone();
-    let slot = (0..).find(|slot| routes.core(*slot) == 1).expect("the shard has slots");
-    let coordinator = (0..).map(|slot| routes.core(slot)).find(|it| !routes.is_local(*it));
-    let id =
-        TransactionId { shard: coordinator.expect("it is a cluster"), table_index: 0, serial: 1 };
-    let lock = || LockRequest {
-        transaction: id,
-        slots: SlotSet::One(slot),
-        watcher: None,
-        batch: Some(TransactionBatch::default()),
-        keep_locks: true,
-    };
-
-    shard.accept_lock(lock(), wire);
-    let reserved = shard.env.mail.order.advance();
-    shard.accept_reservation(0, id, (LockSet::one(slot, Mode::Exclusive), reserved), wire);
-    shard.accept_unlock(id, 0, wire);
-    assert!(!shard.store.is_unlocked(slot, Mode::Shared));
-
-    shard.accept_lock(lock(), wire);
-    assert_eq!(shard.store.participants().get(id).map(|it| it.journal().position), Some(reserved));
-    shard.accept_unlock(id, 0, wire);
-    assert!(shard.store.is_unlocked(slot, Mode::Exclusive));
 }

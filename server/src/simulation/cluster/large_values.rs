@@ -1,7 +1,5 @@
 //! Tests commands that move large values between nodes.
 
-use velodrome_control::features::Features;
-
 use super::{HistoryClient, SimCluster};
 use crate::simulation::seeds::each_seed;
 
@@ -78,7 +76,6 @@ fn a_moved_value_reaches_each_replica_once_and_in_slices() {
 #[test]
 fn large_values_move_through_a_node_that_takes_only_replicated_collections_in_slices() {
     let mut sim = SimCluster::with_options(1, true, 30_000);
-    let released = Features::read(&[0xff, 0xff, 0xff, 1]).expect("the first 22 features");
-    (sim.old_node, sim.old_features, sim.delay_ms_max) = (Some(1), released, 1);
+    (sim.old_node, sim.delay_ms_max) = (Some(1), 1);
     move_values(&mut sim);
 }

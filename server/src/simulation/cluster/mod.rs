@@ -121,8 +121,6 @@ pub(super) struct SimCluster<A> {
     wall_offset_ms: i64,
     /// The node that runs the previous release, if any.
     pub(super) old_node: Option<usize>,
-    /// The features that `old_node` supports.
-    old_features: Features,
     /// Links send payloads of at least this size in chunks.
     chunk_bytes: usize,
     /// The most bytes that a link transfers in one step.
@@ -315,7 +313,6 @@ impl<A: Actor> SimCluster<A> {
             aofs: is_durable.then(|| vec![Vec::new(); count]),
             wall_offset_ms: 0,
             old_node: None,
-            old_features: Features::CLOCK.union(Features::COLLECTIONS),
             chunk_bytes,
             link_read_bytes_max: usize::MAX,
         };
@@ -457,7 +454,7 @@ impl<A: Actor> SimCluster<A> {
             return;
         }
         let features = match self.old_node {
-            Some(old_node) if [one, other].contains(&old_node) => self.old_features,
+            Some(old_node) if [one, other].contains(&old_node) => Features::REQUIRED,
             _ => Features::SUPPORTED,
         };
         let ends = [(one, members[1]), (other, members[0])].map(|(at, peer)| {
@@ -912,10 +909,6 @@ fn run(seed: u64, consistency: Option<Consistency>) -> bool {
 }
 
 fn run_history(mut sim: SimCluster<HistoryClient>) -> bool {
-    if sim.old_node.is_some() && sim.consistency.is_none() {
-        // The previous release grants no leases.
-        sim.consistency = Some(Consistency::Quorum);
-    }
     sim.run_until("cluster formation", SimCluster::is_fully_replicated);
     let keys: Vec<String> = (0..KEYS).map(|key| format!("key:{key}")).collect();
     let history = Rc::new(RefCell::new(Vec::new()));
@@ -982,9 +975,9 @@ fn every_protocol_reaches_the_keys_of_all_nodes() {
 
 /// A client of the first node writes a large value to the second over slow links. Returns how many
 /// small requests to that node complete in the meantime.
-fn replies_during_large_write(seed: u64, old_node: Option<usize>) -> usize {
+fn replies_during_large_write(seed: u64) -> usize {
     let mut sim = SimCluster::<HistoryClient>::with_options(seed, false, 4_000);
-    (sim.old_node, sim.delay_ms_max) = (old_node, 1);
+    sim.delay_ms_max = 1;
     sim.run_until("cluster formation", SimCluster::is_fully_replicated);
     sim.link_read_bytes_max = 4_000;
     let is_on_second_node = |key: &String| {
@@ -1025,17 +1018,9 @@ fn replies_during_large_write(seed: u64, old_node: Option<usize>) -> usize {
 #[test]
 fn small_requests_do_not_wait_for_large_values() {
     each_seed("large values", 5, |seed| {
-        let reply_count = replies_during_large_write(seed, None);
+        let reply_count = replies_during_large_write(seed);
         println!("{reply_count} replies in the meantime");
         assert!(reply_count >= 3);
-    });
-}
-
-/// The previous release would close a link on which it received chunks.
-#[test]
-fn previous_release_gets_large_values_unchunked() {
-    each_seed("large values, old node", 5, |seed| {
-        println!("{} replies in the meantime", replies_during_large_write(seed, Some(1)));
     });
 }
 
@@ -1233,7 +1218,7 @@ fn large_collections_are_replicated_in_slices() {
         sim.exchange(0, false, "ZCARD sorted\r\nLLEN {k}list\r\n", &lens);
         let shards = sim.nodes.iter().flatten().flat_map(|node| &node.shards.turns);
         let sliced: u64 = shards.map(|turn| turn.shard.env.links.sliced_count).sum();
-        assert!(sliced > 0 || sim.old_node.is_some(), "no collection was sliced");
+        assert!(sliced > 0, "no collection was sliced");
     });
 }
 

@@ -1,24 +1,14 @@
 //! Tests the replication of changes to parts of strings.
 
-use velodrome_control::features::Features;
-
 use super::{HistoryClient, SimCluster};
 use crate::simulation::seeds::each_seed;
-
-/// For each shard of the cluster, whether it replicates whole strings.
-fn sends_whole_strings(sim: &SimCluster<HistoryClient>) -> Vec<bool> {
-    let turns = sim.nodes.iter().flatten().flat_map(|node| &node.shards.turns);
-    turns.map(|turn| turn.shard.store.engine.effects().needs_whole_strings).collect()
-}
 
 #[test]
 fn patches_survive_failovers_and_resynchronisation() {
     each_seed("patches", 2, |seed| {
         let mut sim = SimCluster::<HistoryClient>::with_options(seed, false, 4_000);
-        sim.old_node = None;
         sim.run_until("cluster formation", SimCluster::is_fully_replicated);
         sim.advance_time(1000);
-        assert!(!sends_whole_strings(&sim).contains(&true));
         sim.exchange(
             0,
             false,
@@ -43,13 +33,4 @@ fn patches_survive_failovers_and_resynchronisation() {
         sim.recover_and_check_replicas();
         sim.exchange(0, false, "BITCOUNT bits\r\n", &format!(":{}\r\n", count + 1));
     });
-}
-
-#[test]
-fn no_node_sends_patches_while_one_cannot_apply_them() {
-    let mut sim = SimCluster::<HistoryClient>::with_options(1, false, 4_000);
-    (sim.old_node, sim.old_features) = (Some(1), Features::CLOCK.union(Features::COMPOUND_CHANGES));
-    sim.run_until("cluster formation", SimCluster::is_fully_replicated);
-    sim.advance_time(1000);
-    assert!(!sends_whole_strings(&sim).contains(&false));
 }

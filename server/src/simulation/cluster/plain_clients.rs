@@ -4,7 +4,6 @@ use velodrome_config::Consistency;
 use velodrome_ring::cluster::Change;
 
 use super::{HistoryClient, SimCluster, TestConn};
-use crate::limits::CHUNK_BYTES;
 use crate::simulation::seeds::each_seed;
 
 type Sim = SimCluster<HistoryClient>;
@@ -138,16 +137,12 @@ fn swapdb_covers_all_nodes() {
 }
 
 #[test]
-fn only_independent_keys_span_nodes_beside_an_old_node() {
-    let mut sim = Sim::with_options(1, false, CHUNK_BYTES);
-    sim.old_node = Some(1);
-    sim.run_until("cluster formation", SimCluster::is_fully_replicated);
-    sim.advance_time(1_000);
-    let (one, other, client) = (sim.key_on_node(0), sim.key_on_node(2), sim.connect_to(0));
-    let requests = format!("MSET {one} a {other} b\nMGET {one} {other}");
-    assert_eq!(sim.request(client, &requests), "+OK *2 $1 a $1 b");
-    let since_ms = sim.now_ms;
-    let reply = sim.request(client, &format!("RENAME {one} {other}"));
-    assert!(reply.starts_with("-CROSSSLOT") && reply.contains("older release"), "{reply}");
-    assert!(sim.now_ms < since_ms + 100);
+fn independent_keys_of_one_remote_node_work_without_isolation() {
+    let mut sim = Sim::formed(1);
+    let (key, client) = (sim.key_on_node(1), sim.connect_to(0));
+    let (one, other) = (format!("{{{key}}}1"), format!("{{{key}}}2"));
+    let requests = format!("CLIENT CONSISTENCY ONE\nMSET {one} ab {other} b\nLCS {one} {other}");
+    assert_eq!(sim.request(client, &requests), "+OK +OK $1 b");
+    let requests = format!("WATCH {one} {other}\nDEL {other}\nMULTI\nGET {one}\nEXEC");
+    assert_eq!(sim.request(client, &requests), "+OK :1 +OK +QUEUED *-1");
 }
