@@ -41,16 +41,6 @@ const SECTIONS: [Section; 17] = [
     ("shards", true, sections::shards),
 ];
 
-/// The sections that have none of the shards' metrics. Clients ask for them when they connect.
-const NODE_SECTIONS: [&str; 5] = ["server", "cpu", "modules", "cluster", "nodes"];
-
-/// Whether the requested sections need current metrics of all shards.
-pub(crate) fn needs_all_shards(requested: &[Vec<u8>]) -> bool {
-    SECTIONS.iter().any(|(name, is_default, _)| {
-        !NODE_SECTIONS.contains(name) && is_requested(requested, name, *is_default)
-    })
-}
-
 /// INFO: writes the requested sections. `reports` has each shard's subscriptions and errors
 /// (`Shard::info_report`); everything else comes from the published metrics.
 pub(crate) fn info<'a>(

@@ -40,11 +40,10 @@ use crate::shard::Shard;
 pub(crate) use cluster::{cluster_stats, moved, operation_of};
 pub(crate) use discovery::{is_cluster_enabled, observe_info};
 pub(crate) use functions::change_of;
-pub(crate) use info::{info, needs_all_shards};
+pub(crate) use info::info;
 pub(crate) use latency::histograms;
 pub(crate) use memcached::stats as memcached_stats;
 pub(crate) use memory::memory;
-pub(crate) use settings::is_already_set;
 
 /// What happens to the connection after the reply is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -58,12 +58,6 @@ pub(crate) fn set(shard: &mut Shard, pairs: Keys<'_>, out: &mut Encoder<'_>) {
     }
 }
 
-/// Whether CONFIG SET would succeed and change nothing, as when an operator applies its settings
-/// periodically. It then needs no other shard.
-pub(crate) fn is_already_set(shard: &Shard, pairs: Keys<'_>) -> bool {
-    changed_config(shard, pairs).is_ok_and(|config| config == shard.env.config)
-}
-
 /// The configuration that CONFIG SET asks for, or its error reply.
 fn changed_config(shard: &Shard, pairs: Keys<'_>) -> Result<Config, String> {
     let text = |bytes| {
@@ -186,8 +180,6 @@ pub(crate) fn reset_stats(shard: &mut Shard, out: &mut Encoder<'_>) {
 mod tests {
     use crate::simulation::test_client::TestClient;
     use velodrome_engine::limits::MEMORY_BYTES_MIN;
-    use velodrome_protocol::command::{Command, ConfigCommand};
-    use velodrome_protocol::resp::ArgumentBuffer;
 
     #[test]
     fn config_get_uses_redis_names() {
@@ -223,26 +215,6 @@ mod tests {
         assert_eq!(shard.store.engine.limits().items_max, Some(100));
         assert_eq!(shard.store.engine.limits().value_len_max, 1000);
         assert_eq!(shard.env.ctx.default_ttl_ms, 5000);
-    }
-
-    #[test]
-    fn only_valid_and_equal_values_are_already_set() {
-        let mut conversation = TestClient::new();
-        conversation.check(&[("CONFIG SET timeout 30", "+OK")]);
-        for (pairs, expected) in [
-            ("timeout 30 hz 10", true),
-            ("timeout 30 default-ttl 5", false),
-            ("timeout 30 timeout 30", false),
-            ("hz 11", false),
-        ] {
-            let mut buffer = ArgumentBuffer::default();
-            buffer.push(["CONFIG", "SET"].into_iter().chain(pairs.split(' ')).map(str::as_bytes));
-            let Ok(Command::Config(ConfigCommand::Set { pairs })) = Command::decode(buffer.all())
-            else {
-                panic!("{pairs}");
-            };
-            assert_eq!(super::is_already_set(&conversation.shard, pairs), expected);
-        }
     }
 
     #[test]

@@ -668,8 +668,5 @@ impl<W: Wire> Turn<W> {
         if self.shard.env.metrics.turn_times.add(turn_ns) {
             self.shard.turns_took(thread_cpu_ns());
         }
-        if std::mem::take(&mut self.shard.worker.has_reported) {
-            self.shard.leave_report();
-        }
     }
 }

@@ -17,7 +17,6 @@
 //! | `serve` | runs it where its keys are, whoever has sent it |
 //! | `multi` | `MULTI` and `WATCH` |
 //! | `inline_command`, `inline_exec`, `inline_scan`, `inline_transaction` | short transactions in stores that this shard has acquired |
-//! | `inline_admin` | commands about all shards, when the others have nothing to add |
 //! | `coordinate`, `blocked` | polls transactions; registers and wakes blocked clients |
 //! | `pipelining` | when a connection goes on before its transaction has replied |
 //! | `participate`, `operations` | locks, steps and commit; one operation of a step |
@@ -31,7 +30,6 @@ mod blocked;
 mod coordinate;
 mod distributed;
 pub(crate) mod gates;
-mod inline_admin;
 mod inline_command;
 mod inline_exec;
 mod inline_scan;

@@ -333,11 +333,7 @@ impl Shard {
                 self.store.wait(&mut self.env, from, request, wait);
                 return Err(Stop::Deferred);
             }
-            _ => {
-                self.worker.has_reported |=
-                    matches!(command, Command::Info { .. }) && from != self.env.id;
-                admin::run_on_every_shard(self, &request.caller, command, out);
-            }
+            _ => admin::run_on_every_shard(self, &request.caller, command, out),
         }
         Ok(())
     }

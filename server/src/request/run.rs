@@ -8,7 +8,7 @@ use velodrome_data as data;
 use velodrome_engine::Key;
 use velodrome_metrics::command_times::HEAVY_VALUE_BYTES;
 use velodrome_protocol::command::{
-    ClusterCommand, Command, CommandError, ConfigCommand, Keys, Route, Spec, flags,
+    ClusterCommand, Command, CommandError, Keys, Route, Spec, flags,
 };
 use velodrome_protocol::resp::{Args, ArgumentRange, Proto, ProtocolError};
 use velodrome_ring::replication::Level;
@@ -487,18 +487,10 @@ impl Shard {
         if matches!(command, Command::DbSize) && self.count_keys_inline(session, wire).is_ok() {
             return;
         }
-        if let Command::Config(ConfigCommand::Set { pairs }) = command
-            && session.replies.is_empty()
-            && admin::is_already_set(self, *pairs)
-        {
-            return reply(session, wire, |out| out.ok());
-        }
         if let Command::Info { sections } = command {
             admin::observe_info(session, *sections);
         }
-        if !self.run_admin_inline(session, spec, command, wire) {
-            self.transact(session, self.work_of(spec, args), wire);
-        }
+        self.transact(session, self.work_of(spec, args), wire);
     }
 
     /// Runs a command about the connection or the node.

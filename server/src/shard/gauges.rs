@@ -25,17 +25,6 @@ impl Shard {
         text
     }
 
-    /// Ends a turn in which another shard has asked for a report. If nothing follows, the next INFO
-    /// need not wake this shard.
-    #[cold]
-    pub(crate) fn leave_report(&mut self) {
-        // A report grows with the subscriptions.
-        if self.env.node_state.subscribers.of(self.env.id) == 0 {
-            let report = self.info_report();
-            self.store.leave_report(&self.env, report);
-        }
-    }
-
     /// Publishes this shard's metrics to the rest of the node.
     pub(crate) fn publish(&mut self) {
         let rates = || self.worker.sessions().map(|session| session.profile.activity.per_s);

@@ -198,7 +198,6 @@ impl Loans {
             self.for_each(|other| other.participants().see_time(env.ctx.now_ms));
         }
         store.participants().see_time(env.ctx.now_ms);
-        store.withdraw_report(env);
         self.stores[usize::from(shard)] = Some(store);
         self.borrowed.push(shard);
         Ok(())

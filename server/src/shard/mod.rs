@@ -23,7 +23,6 @@ pub(crate) mod env;
 mod functions;
 mod gauges;
 pub(crate) mod host;
-mod idle_reports;
 pub(crate) mod input;
 pub(crate) mod links;
 pub(crate) mod loans;

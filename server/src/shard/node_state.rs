@@ -27,7 +27,6 @@ use crate::durability::snapshot::{SnapshotHost, Snapshots};
 use crate::limits::{MAPPINGS_DEFAULT, NO_QUORUM_WAIT_MS_MAX, RETRY_WAIT_MS_MAX};
 use crate::pubsub::interest::Silence;
 use crate::shard::client_budget::ClientUsage;
-use crate::shard::idle_reports::IdleReports;
 use crate::shard::memory_pool::Pool;
 use crate::shard::scripts::ScriptSources;
 use crate::transaction::busy::BusyScripts;
@@ -98,7 +97,6 @@ pub(crate) struct NodeState {
     config: Mutex<Arc<Config>>,
     /// Indexed by shard.
     pub(crate) gauges: Vec<CachePadded<Gauges>>,
-    pub(crate) idle_reports: IdleReports,
     /// Open connections, incremented by the accepting shard at handover.
     pub(crate) connections: PerShard,
     /// Bytes of large requests and pub/sub messages that a shard has sent to other local shards and
@@ -177,7 +175,6 @@ impl NodeState {
             silence: Silence::default(),
             alerts: Mutex::default(),
             has_warned_of_queues: AtomicBool::new(false),
-            idle_reports: IdleReports::new(shards),
             full_below: PerShard::new(shards),
             awaited_slots: AwaitedSlots::default(),
             heap_survey: HeapSurvey::new(shards),

@@ -10,7 +10,6 @@ impl Shard {
     pub(crate) fn begin_turn(&mut self, now_ms: u64, now_ns: u64, wire: &mut impl Wire) {
         let now_ms = now_ms.max(self.store.now_ms());
         self.env.ctx.now_ms = now_ms;
-        self.store.withdraw_report(&self.env);
         if self.store.take_was_borrowed() {
             self.worker.served_other_shard = true;
             self.env.budget.mark_busy(now_ns);

@@ -26,8 +26,6 @@ pub(super) struct Handover {
     alarms: Alarms,
     /// It was borrowed since its owner last had it.
     was_borrowed: bool,
-    /// Its owner has left a report for INFO.
-    has_report: bool,
     /// The shards with requests that wait until a lock is released.
     lock_watchers: ShardSet,
 }
@@ -55,20 +53,6 @@ impl Store {
         self.handover.alarms = alarms;
         self.engine.effects_mut().has_changed = false;
         self.hand_over(env);
-    }
-
-    /// Leaves the owner's report for INFO until the store is next used.
-    pub(crate) fn leave_report(&mut self, env: &Env, report: String) {
-        self.handover.has_report = true;
-        env.node_state.idle_reports.leave(self.id, report, env.ctx.now_ms);
-    }
-
-    /// Begins a turn or a loan, either of which may change the metrics.
-    #[inline]
-    pub(crate) fn withdraw_report(&mut self, env: &Env) {
-        if std::mem::take(&mut self.handover.has_report) {
-            env.node_state.idle_reports.withdraw(self.id);
-        }
     }
 
     /// Whether the store was borrowed since the last call.

@@ -45,8 +45,6 @@ pub(crate) struct Worker {
     pub(crate) shutdown_requested: Option<Shutdown>,
     /// This shard has done work for another shard since the last tick.
     pub(crate) served_other_shard: bool,
-    /// It has answered another shard's INFO in this turn.
-    pub(crate) has_reported: bool,
     pub(crate) sessions: Sessions,
     pub(crate) forwarding: Forwarding,
     /// Administrative operations on the cluster, users, functions or scripts, each with a ticket if
@@ -69,7 +67,6 @@ impl Worker {
             scratch: Vec::new(),
             shutdown_requested: None,
             served_other_shard: false,
-            has_reported: false,
             sessions: Sessions::default(),
             forwarding: Forwarding::default(),
             operations: Vec::new(),
