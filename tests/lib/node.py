@@ -65,7 +65,7 @@ class ServerProcess:
         cwd: pathlib.Path | None = None,
     ) -> None:
         self.command = [str(word) for word in (*prefix, *command)]
-        self._log_path = log_path
+        self.log_path = log_path
         with open(log_path, "ab", buffering=0) as log:
             log.write(f"--- started at {time.time():.3f}\n".encode())
             self._log_offset = log.tell()
@@ -101,7 +101,7 @@ class ServerProcess:
 
     def log(self) -> str:
         """The output of this process, without that of earlier ones in the same file."""
-        return self._log_path.read_bytes()[self._log_offset :].decode(errors="replace")
+        return self.log_path.read_bytes()[self._log_offset :].decode(errors="replace")
 
     def log_tail(self) -> str:
         return self.log()[-LOG_TAIL_LEN:]
@@ -145,9 +145,11 @@ class NodeConfig:
 
 
 class Node:
-    """A running server. `http=True` also opens an HTTP port, at `http_url`."""
+    """A running server. `http=True` also opens an HTTP port, at `http_url`. `env` adds environment variables."""
 
-    def __init__(self, config: NodeConfig, flags: Sequence[str] = (), *, http: bool = False) -> None:
+    def __init__(
+        self, config: NodeConfig, flags: Sequence[str] = (), *, http: bool = False, env: Mapping[str, str] | None = None
+    ) -> None:
         self.config = config
         self.is_velodrome = config.velodrome is not None
         self.host = HOST
@@ -157,6 +159,7 @@ class Node:
         self.directory = pathlib.Path(tempfile.mkdtemp(prefix="velodrome-test-"))
         self.unix_socket = self.directory / "socket"
         self._flags = list(flags)
+        self._env = dict(env or {})
         self._start()
 
     def __enter__(self) -> Self:
@@ -212,7 +215,7 @@ class Node:
     def _start(self) -> None:
         command = self._command() + self._flags
         # HTTP is off by default. The variable, unlike the flag, can be overridden by `flags`.
-        env = clean_environment() | {"VELODROME_HTTP_PORT": "0"}
+        env = clean_environment() | {"VELODROME_HTTP_PORT": "0"} | self._env
         # However few CPUs there are, every shard serves clients, as on a large machine.
         env["VELODROME_CONNECTION_SHARDS"] = str(self.config.shards)
         self.process = ServerProcess(command, self.directory / "output", env=env, cwd=self.directory)

@@ -71,9 +71,9 @@ class Executor:
         for chunk in self._chunks(instances):
             if chunk[0].case.session:
                 with Connection(port, self._protocol) as connection:
-                    replies |= self._exchange(connection, port, chunk)
+                    replies |= self.exchange(connection, port, chunk)
             else:
-                replies |= self._exchange(shared, port, chunk)
+                replies |= self.exchange(shared, port, chunk)
         return replies
 
     def _chunks(self, instances: list[Instance]) -> Iterator[list[Instance]]:
@@ -82,7 +82,8 @@ class Executor:
             while chunk := list(itertools.islice(group, size)):
                 yield chunk
 
-    def _exchange(self, connection: Connection, port: int, chunk: list[Instance]) -> dict[Instance, list[Reply]]:
+    def exchange(self, connection: Connection, port: int, chunk: list[Instance]) -> dict[Instance, list[Reply]]:
+        """Sends cases on this connection: several if they are pipelined, otherwise one."""
         first = chunk[0]
         match self._mode:
             case Mode.BARE:

@@ -74,7 +74,7 @@ def _observe_once(deployment: Deployment, batch: list[Instance], client: Client,
     mode, protocol = conditions.mode, conditions.protocol
     with contextlib.ExitStack() as stack:
         admin = stack.enter_context(Connection(deployment.ports[client.node]))
-        _load_fixtures(admin, batch)
+        load_fixtures(admin, batch)
         subscriber = stack.enter_context(contextlib.closing(Subscriber(deployment, client, protocol)))
         # The fixtures' notifications may still be in flight.
         subscriber.drain(admin)
@@ -91,20 +91,20 @@ def _observe_once(deployment: Deployment, batch: list[Instance], client: Client,
         for (_, key), events in notifications.items():
             if key in unsorted:
                 events.sort(key=repr)
-        replies = {instance: _canonical_replies(instance, replies[instance]) for instance in batch}
+        replies = {instance: canonical_replies(instance, replies[instance]) for instance in batch}
         if mode is Mode.SCRIPT and protocol == 3:
             replies = {instance: list(map(through_lua, replies[instance])) for instance in batch}
         return Observation(replies, read_contents(admin, list_keys(admin), batch), notifications)
 
 
-def _load_fixtures(connection: Connection, batch: list[Instance]) -> None:
+def load_fixtures(connection: Connection, batch: list[Instance]) -> None:
     connection.require("FLUSHALL")
     requests = [words for instance in batch for words in instance.setup]
     for words, reply in zip(requests, connection.pipeline(requests), strict=True):
         assert not error_of(reply), f"the fixture {words} failed: {show(reply)}"
 
 
-def _canonical_replies(instance: Instance, replies: list[Reply]) -> list[Reply]:
+def canonical_replies(instance: Instance, replies: list[Reply]) -> list[Reply]:
     return [
         canonical(request.command, reply, ordered=not instance.case.generated)
         if "?" not in request.marks or (error_of(reply) and "!" not in request.marks)

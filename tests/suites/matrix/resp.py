@@ -81,6 +81,8 @@ class Connection:
         self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self._input = b""
         self._consumed = 0
+        # The payloads of the invalidation messages that `read` has skipped.
+        self.invalidations: list[Reply] = []
         if protocol != 2:
             self.require("HELLO", protocol)
 
@@ -128,7 +130,10 @@ class Connection:
         if kind in b"~>%":
             elements = [self.read() for _ in range(int(rest) * (2 if kind == b"%" else 1))]
             # Invalidation messages may arrive at any time.
-            return self.read() if kind == b">" and elements[0] == b"invalidate" else Frame(kind, elements)
+            if kind == b">" and elements[0] == b"invalidate":
+                self.invalidations.append(elements[1])
+                return self.read()
+            return Frame(kind, elements)
         if kind == b"=":
             return Frame(kind, self._read_string(int(rest)))
         if kind == b"-" and rest.startswith((b"NOQUORUM", b"UNCERTAIN", b"CLUSTERDOWN")):

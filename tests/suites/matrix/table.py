@@ -147,9 +147,9 @@ def slot_of(key: bytes) -> int:
     return binascii.crc_hqx(tag[1] if tag else key, 0) % SLOTS
 
 
-def read_cases() -> list[Case]:
+def read_cases(directory: pathlib.Path = DIRECTORY / "cases", pattern: str = "*.txt") -> list[Case]:
     cases = []
-    for path in sorted((DIRECTORY / "cases").glob("*.txt")):
+    for path in sorted(directory.glob(pattern)):
         section = Case("", ())
         for number, line in lines_of(path):
             if line.startswith("["):

@@ -1,0 +1,66 @@
+"""The routes, the setups that they run in, and the servers that stand for them."""
+
+import dataclasses
+
+from node import Node, NodeConfig
+
+SHARDS = 3
+# With a threshold that no command reaches, the latency monitor runs but its events do not depend on the machine.
+LATENCY_THRESHOLD_MS = 60_000
+
+
+@dataclasses.dataclass(frozen=True)
+class Route:
+    name: str
+    shards: int = SHARDS
+    # The value of VELODROME_FORBID_ROUTES.
+    forbidden: str = ""
+
+
+SINGLE_SHARD = Route("single-shard", shards=1)
+ROUTES = (
+    SINGLE_SHARD,
+    Route("sharded"),
+    # No shard borrows a store, so requests for another shard's keys go by message.
+    Route("no-borrow", forbidden="borrow"),
+    # Nor does any transaction run its steps without locks.
+    Route("no-direct", forbidden="borrow,direct"),
+)
+
+
+@dataclasses.dataclass(frozen=True)
+class Setup:
+    """Features that could change a request's route. They are also off, because observing must not hide a route."""
+
+    name: str
+    has_events: bool = False
+    has_key_patterns: bool = False
+    has_tracking: bool = False
+    # MONITOR, the latency monitor, and a slow log of every command.
+    has_logs: bool = False
+
+    @property
+    def settings(self) -> dict[str, str | int]:
+        return {
+            "notify-keyspace-events": "KEA" if self.has_events else "",
+            "slowlog-log-slower-than": 0 if self.has_logs else 60_000_000,
+            "slowlog-max-len": 100_000,
+            "latency-monitor-threshold": LATENCY_THRESHOLD_MS if self.has_logs else 0,
+        }
+
+
+# Longest first, because they run in parallel.
+SETUPS = (
+    Setup("all", has_events=True, has_key_patterns=True, has_tracking=True, has_logs=True),
+    Setup("logs", has_logs=True),
+    Setup("plain"),
+    Setup("tracking", has_tracking=True),
+    Setup("events", has_events=True),
+    Setup("acl", has_key_patterns=True),
+)
+
+
+def start_route(velodrome: str, route: Route) -> Node:
+    env = {"VELODROME_FORBID_ROUTES": route.forbidden} if route.forbidden else {}
+    flags = ["--eviction=noeviction", "--max-memory=1gb", "--log-format=json"]
+    return Node(NodeConfig(velodrome=velodrome, shards=route.shards), flags, env=env)
