@@ -377,6 +377,9 @@ pub(crate) const MONITOR_ARG_BYTES_MAX: usize = 64 << 10;
 /// monitors, and unread by a monitor.
 pub(crate) const MONITOR_BYTES_MAX: usize = 1 << 20;
 
+/// The denials of one transaction that reach `ACL LOG` and the audit log. All count as errors.
+pub(crate) const DENIALS_PER_TRANSACTION_MAX: usize = 1024;
+
 /// While a shard has this many undelivered bytes in transit to other local shards, PUBLISH by its
 /// clients waits, and messages from other nodes are not relayed.
 pub(crate) const PUBLISHED_BYTES_MAX: usize = 16 << 20;

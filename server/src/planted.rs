@@ -11,6 +11,8 @@ pub(crate) enum Bug {
     PipelinedRestart,
     /// A borrower overtakes the batches that are in transit to the store.
     SkippedBatches,
+    /// A script that continues with a coordinator does not enter the locks that it has.
+    UnlockedContinuation,
     /// Each step reads the clock again.
     RunningClock,
     /// An admitted transaction stops at the memory limit.

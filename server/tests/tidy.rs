@@ -60,6 +60,7 @@ const IO_AND_CLOCK_PATHS: [&str; 5] =
 
 /// The server's modules, from the lowest layer to the highest. Each may use those before it.
 /// `shard` and the modules after it all add methods to `Shard`, and these may call each other.
+/// `transaction/runtime` belongs to the layer of `request`.
 const LAYERS: [&str; 15] = [
     "planted",
     "limits",
@@ -76,6 +77,26 @@ const LAYERS: [&str; 15] = [
     "request",
     "node",
     "simulation",
+];
+
+/// The duties of the request path: the only file of the server that has each, and what marks it.
+const DUTIES: [(&str, &[&str]); 4] = [
+    (
+        "request/step.rs",
+        &[
+            "data::run(",
+            "data::on_key",
+            "data::on_shard(",
+            "data::get_in_place(",
+            "operation.apply(",
+        ],
+    ),
+    (
+        "request/record.rs",
+        &["calls.count", "calls.failed(", "calls.rejected(", "calls.record_reply("],
+    ),
+    ("shard/worker/users.rs", &["denials.add("]),
+    ("mail/client.rs", &["audit::report("]),
 ];
 
 fn workspace() -> &'static Path {
@@ -102,7 +123,10 @@ fn crates_use_only_allowed_dependencies() {
 #[test]
 fn modules_use_only_lower_layers() {
     let layer_of = |module: &[String]| {
-        let top_module = module.first().map_or("", |top_module| top_module);
+        let top_module = match module {
+            [top, next, ..] if top == "transaction" && next == "runtime" => "request",
+            _ => module.first().map_or("", |top_module| top_module),
+        };
         LAYERS.iter().position(|known| *known == top_module)
     };
     let sources = read_modules(&workspace().join("server/src"));
@@ -136,6 +160,39 @@ fn sans_io_crates_use_no_io_or_clock() {
             let forbidden = IO_AND_CLOCK_PATHS.iter().find(names);
             assert_eq!(forbidden, None, "{}:{}: take it as an argument", file.display(), index + 1);
         }
+    }
+}
+
+#[test]
+fn each_duty_of_the_request_path_has_one_place() {
+    let (mut files, mut violations) = (Vec::new(), Vec::new());
+    collect_sources(&workspace().join("server/src"), &mut files);
+    collect_sources(&workspace().join("server/transactions/src"), &mut files);
+    for file in &files {
+        let text = fs::read_to_string(file).expect("the file can be read");
+        let code = text.split("#[cfg(test)]\nmod tests").next().unwrap_or_default();
+        for (home, marks) in DUTIES {
+            let found: Vec<_> = marks.iter().filter(|mark| code.contains(**mark)).collect();
+            match file.ends_with(home) {
+                true => assert!(!found.is_empty(), "{home} has none of {marks:?}"),
+                false if found.is_empty() => {}
+                false => {
+                    violations.push(format!("{}: {found:?} belongs in {home}", file.display()))
+                }
+            }
+        }
+    }
+    assert!(violations.is_empty(), "{violations:#?}");
+}
+
+/// The compiler keeps other crates from the rules of a user.
+#[test]
+fn permissions_are_checked_in_one_place() {
+    let mut files = Vec::new();
+    collect_sources(&workspace().join("server/access/src"), &mut files);
+    for file in files {
+        let text = fs::read_to_string(&file).expect("the file can be read");
+        assert!(!text.contains("pub fn check"), "{}: use `User::authorize`", file.display());
     }
 }
 

@@ -9,7 +9,8 @@ use velodrome_data::ExecContext;
 use velodrome_protocol::command::Spec;
 use velodrome_protocol::resp::{Args, Encoder};
 
-use super::user::User;
+use crate::permission::Denial;
+use crate::user::User;
 
 /// Maximum entries that a shard keeps for ACL LOG.
 const ENTRIES_MAX: usize = 128;
@@ -20,28 +21,14 @@ const COALESCE_WINDOW_MS: u64 = 60_000;
 /// Maximum denials that a shard reports per second, so that clients cannot flood the server log.
 const EVENTS_PER_S_MAX: u32 = 20;
 
-/// The commands that are audited.
+/// The commands that are audited. None of them names a key.
 static AUDITED: LazyLock<User> = LazyLock::new(|| {
     let rules = "+@dangerous -keys -info -role -lastsave -gauges -hotkeys -bigkeys -keytree -memory \
                  -slowlog +slowlog|reset -latency +latency|reset -config|get -client|list \
                  -cluster|replicas -cluster|slaves -acl|getuser -acl|list -acl|users -acl|dryrun -acl|log \
-                 -sort -sort_ro";
+                 -sort -sort_ro -restore -restore-asking";
     User::parse("audit", rules).expect("these commands exist")
 });
-
-/// A denied request.
-pub struct Denial<'a> {
-    /// `command`, `key`, `channel`, `database` or `auth`.
-    pub reason: &'static str,
-    /// `multi` within a transaction, else `toplevel`.
-    pub context: &'static str,
-    /// The command, key, channel or database that was denied.
-    pub object: &'a [u8],
-    /// The user who was denied.
-    pub user: &'a str,
-    /// The command that the user tried to run.
-    pub command: &'static str,
-}
 
 /// The latest denials of one shard, newest first.
 #[derive(Debug, Default)]
@@ -105,13 +92,24 @@ impl DenialLog {
         }
     }
 
-    /// Records a denial for ACL LOG, coalescing it with a recent identical one. `sequence` is its
-    /// node-wide sequence number; `client` describes the connection.
-    pub fn add(&mut self, denial: &Denial<'_>, sequence: u64, client: String, now_ms: u64) {
-        let Denial { reason, context, object, user, .. } = *denial;
+    /// Records a denial of the client at `address` in the audit log, and for ACL LOG, where it is
+    /// coalesced with a recent identical one. `sequence` is its node-wide sequence number; `client`
+    /// describes the connection.
+    pub fn add(
+        &mut self,
+        denial: &Denial,
+        sequence: u64,
+        (address, client): (&str, String),
+        now_ms: u64,
+    ) {
+        let Denial { object, user, command, .. } = denial;
+        let (reason, context) = (denial.reason.name(), denial.context.name());
         *self.counts.entry(reason).or_default() += 1;
         let object = &object[..object.len().min(OBJECT_BYTES_MAX)];
         let user = &user[..user.floor_char_boundary(OBJECT_BYTES_MAX)];
+        if self.may_report(now_ms) {
+            tracing::warn!(target: "audit", user, %address, command, reason, "denied");
+        }
         let duplicate = self.entries.iter().position(|entry| {
             now_ms < entry.updated_ms + COALESCE_WINDOW_MS
                 && (entry.reason, entry.context) == (reason, context)
@@ -140,7 +138,7 @@ impl DenialLog {
 
     /// Counts a denial, and returns whether the per-second limit allows writing it to the server
     /// log.
-    pub fn may_report(&mut self, now_ms: u64) -> bool {
+    fn may_report(&mut self, now_ms: u64) -> bool {
         let now_s = now_ms / 1000;
         if self.events.0 != now_s {
             self.events = (now_s, 0);
@@ -198,6 +196,13 @@ mod tests {
             let spec = find_full(name.as_bytes()).unwrap();
             assert_eq!(is_audited(spec), reported, "{name}");
         }
+    }
+
+    /// The request path looks for audited commands only among those without keys.
+    #[test]
+    fn no_audited_command_names_a_key() {
+        let keyed = crate::user::every_command().filter(|it| is_audited(it) && !it.keys.is_empty());
+        assert_eq!(keyed.map(|spec| spec.full_name).collect::<Vec<_>>(), [""; 0]);
     }
 
     #[test]

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `user` | one user: passwords and Redis ACL rules |
 //! | `selector` | permissions for commands, keys, channels and databases |
+//! | `permission` | the check of a command, and its errors |
 //! | `users` | all users of the node |
 //! | `audit` | denials and audit events |
 //! | `keys` | roles and API keys |
@@ -12,6 +13,7 @@
 
 pub mod audit;
 mod keys;
+pub mod permission;
 mod rate;
 mod selector;
 mod sessions;

@@ -53,7 +53,7 @@ struct KeyPattern {
 
 /// What a user was denied access to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Denied<'a> {
+pub(crate) enum Denied<'a> {
     /// The command itself.
     Command,
     /// This key.
@@ -246,7 +246,12 @@ impl Selector {
 
     /// Checks whether a user may run this request in database `db`. Its arity must already be
     /// validated.
-    pub fn check<'a>(&self, spec: &'static Spec, args: Args<'a>, db: u8) -> Result<(), Denied<'a>> {
+    pub(crate) fn check<'a>(
+        &self,
+        spec: &'static Spec,
+        args: Args<'a>,
+        db: u8,
+    ) -> Result<(), Denied<'a>> {
         if spec.flags.contains(flags::NO_AUTH) {
             return Ok(());
         }

@@ -12,8 +12,9 @@ use velodrome_protocol::command::{Spec, find_full};
 use velodrome_protocol::resp::Args;
 
 use crate::RateLimit;
-pub use crate::selector::{Denied, Selector, every_command, is_word};
+use crate::selector::Denied;
 use crate::selector::{SYNTAX, UNKNOWN, suggestion};
+pub use crate::selector::{Selector, every_command, is_word};
 
 /// Maximum combined length of a user's name and rules, in bytes.
 const USER_BYTES_MAX: usize = 16 << 10;
@@ -236,7 +237,12 @@ impl User {
 
     /// Checks whether the user may run this request in database `db`. Its arity must already be
     /// validated. The denial is that of a selector which allows the command, if there is one.
-    pub fn check<'a>(&self, spec: &'static Spec, args: Args<'a>, db: u8) -> Result<(), Denied<'a>> {
+    pub(crate) fn check<'a>(
+        &self,
+        spec: &'static Spec,
+        args: Args<'a>,
+        db: u8,
+    ) -> Result<(), Denied<'a>> {
         let mut denied = Denied::Command;
         for selector in self.all_selectors() {
             match selector.check(spec, args, db) {

@@ -7,6 +7,8 @@ pub struct EventClasses(u16);
 /// In Redis's order: the ten classes that `A` stands for, `n`, the channels `K` and `E`, and `m`.
 const LETTERS: [char; 14] = ['g', '$', 'l', 's', 'h', 'z', 'x', 'e', 't', 'd', 'n', 'K', 'E', 'm'];
 const ALL: u16 = (1 << 10) - 1;
+/// The classes `x` and `e`.
+const REMOVALS: u16 = 0b11 << 6;
 const CHANNELS: u16 = 0b11 << 11;
 
 impl EventClasses {
@@ -36,6 +38,12 @@ impl EventClasses {
     #[inline]
     pub fn is_enabled(self) -> bool {
         self.0 & CHANNELS != 0
+    }
+
+    /// Whether any notification is named after a command, unlike those of expiry and eviction.
+    #[inline]
+    pub fn concerns_commands(self) -> bool {
+        self.0 & !(CHANNELS | REMOVALS) != 0 && self.is_enabled()
     }
 }
 

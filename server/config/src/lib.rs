@@ -45,7 +45,7 @@ pub use choice::{
 pub use error::{ConfigError, Origin};
 pub use error::{distance, nearest};
 pub use events::EventClasses;
-pub use load::{Action, INVITATION_VAR, Loaded};
+pub use load::{Action, FORBID_ROUTES_VAR, INVITATION_VAR, Loaded};
 pub use output_limits::{OutputLimit, OutputLimits};
 pub use redis_files::RedisFiles;
 pub use save::{SaveRule, SaveRules};

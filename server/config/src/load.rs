@@ -22,11 +22,14 @@ pub const INVITATION_VAR: &str = "VELODROME_INVITATION";
 
 /// The environment variable that names the configuration file.
 const CONFIG_FILE_VAR: &str = "VELODROME_CONFIG";
-/// `VELODROME_*` variables that are not settings. The last five are used by tests.
-const NON_SETTING_VARS: [&str; 8] = [
+/// Lets tests forbid shortcuts of the request path: `borrow`, `direct`, or both with a comma.
+pub const FORBID_ROUTES_VAR: &str = "VELODROME_FORBID_ROUTES";
+/// `VELODROME_*` variables that are not settings. The last six are used by tests.
+const NON_SETTING_VARS: [&str; 9] = [
     CONFIG_FILE_VAR,
     INVITATION_VAR,
     "VELODROME_LOCAL_PARENT",
+    FORBID_ROUTES_VAR,
     "VELODROME_BINARY",
     "VELODROME_SEED",
     "VELODROME_SEEDS",

@@ -56,14 +56,6 @@ impl Calls {
         self.called[usize::from(spec.id)] += count;
     }
 
-    /// Reverts the last count, for a command that does not count or will be retried and counted
-    /// again.
-    pub fn uncount(&mut self, spec: &Spec) {
-        // It may have been CONFIG RESETSTAT.
-        let called = &mut self.called[usize::from(spec.id)];
-        *called = called.saturating_sub(1);
-    }
-
     /// Counts the command as failed if its reply is an error. A prefix of `reply` is enough.
     #[inline]
     pub fn record_reply(&mut self, spec: &Spec, reply: &[u8]) {

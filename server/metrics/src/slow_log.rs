@@ -33,6 +33,35 @@ pub struct Measured {
     pub reply_bytes: usize,
 }
 
+/// From where on a command may belong in a command log, among the latency spikes, or to a session of
+/// HOTKEYS.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Thresholds {
+    /// The shortest execution time.
+    pub took_ns: u64,
+    /// The longest request that does not.
+    pub request_bytes: usize,
+    /// The longest reply that does not.
+    pub reply_bytes: usize,
+    /// The slow log also gets the calls of scripts, because its threshold is so low that every
+    /// command is timed.
+    pub logs_script_calls: bool,
+}
+
+impl Thresholds {
+    /// The most that RESP adds to an argument: its length, and two line ends.
+    const FRAMING_BYTES_MAX: usize = 16;
+
+    /// Whether a command may have reached one of them.
+    #[inline]
+    pub fn are_reached(&self, measured: Measured, args: Args<'_>) -> bool {
+        measured.took_ns >= self.took_ns
+            || measured.reply_bytes > self.reply_bytes
+            || args.total_len_max() + (args.len() + 1) * Self::FRAMING_BYTES_MAX
+                > self.request_bytes
+    }
+}
+
 /// A command's arguments as a log keeps them.
 #[derive(Debug)]
 pub struct Excerpt(Vec<Vec<u8>>);

@@ -1,7 +1,8 @@
 //! ACL: users and their permissions.
 
 use velodrome_access::new_secret;
-use velodrome_access::user::{Denied, Selector, User, every_command};
+use velodrome_access::permission::Context;
+use velodrome_access::user::{Selector, User, every_command};
 use velodrome_access::users::{Edit, Users};
 use velodrome_protocol::command::{AclCommand, CATEGORIES, Spec, find};
 use velodrome_protocol::resp::{Args, Encoder};
@@ -121,12 +122,6 @@ fn dry_run(users: &Users, name: &[u8], request: Args<'_>, out: &mut Encoder<'_>)
         Ok(spec) => spec,
         Err(error) => return out.error(&error.to_string()),
     };
-    let denied = match user.check(spec, request, 0) {
-        Ok(()) => return out.ok(),
-        Err(Denied::Command) => format!("run the '{}' command", spec.full_name),
-        Err(Denied::Key(key)) => format!("access the '{}' key", text(key)),
-        Err(Denied::Channel(channel)) => format!("access the '{}' channel", text(channel)),
-        Err(Denied::Database(db)) => format!("access database {db}"),
-    };
-    out.bulk_str(&format!("This user has no permissions to {denied}"));
+    let Err(denial) = user.authorize(spec, request, 0, Context::TopLevel) else { return out.ok() };
+    out.bulk_str(&format!("This user has no permissions to {}", denial.action()));
 }

@@ -2,7 +2,7 @@
 //!
 //! After a failed AUTH the connection keeps its previous permissions.
 
-use velodrome_access::audit::Denial;
+use velodrome_access::permission::{Context, Denial, Reason};
 use velodrome_access::user::DEFAULT;
 use velodrome_protocol::REDIS_VERSION;
 use velodrome_protocol::command::Hello;
@@ -56,10 +56,9 @@ pub(super) fn log_in(
         session.log_in(found);
         return if awaits_cluster { Err(AWAITS_CLUSTER) } else { Ok(()) };
     }
-    let object = command.to_ascii_uppercase();
-    let context = if session.queued.is_some() { "multi" } else { "toplevel" };
-    let denial =
-        Denial { reason: "auth", context, object: object.as_bytes(), user: &user, command };
+    let (object, user) = (command.to_ascii_uppercase().into(), user.into());
+    let context = if session.queued.is_some() { Context::Multi } else { Context::TopLevel };
+    let denial = Denial { reason: Reason::Auth, context, object, user, command };
     shard.worker.deny(&shard.env, session, &denial);
     Err(if awaits_cluster { AWAITS_CLUSTER } else { WRONGPASS })
 }

@@ -10,6 +10,7 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
+use velodrome_access::permission::Denial;
 use velodrome_config::Consistency;
 use velodrome_data::{ItemTransfer, WaitCondition, ZeroCopyValue};
 use velodrome_engine::LargeRequest;
@@ -21,6 +22,7 @@ use velodrome_ring::replication::Promise;
 use velodrome_transactions::Reply;
 
 use crate::limits::BATCH_CAPACITY_KEPT_BYTES;
+use crate::mail::client::Client;
 use crate::mail::distributed::{CommitRequest, LockShards, RemoteStep, Veto};
 use crate::mail::groups::GroupSet;
 use crate::mail::listener_kind::ListenerKind;
@@ -317,6 +319,9 @@ pub(crate) enum Message {
     /// A forwarded request was slow or large.
     #[serde(skip)]
     Notable { conn: ConnId, command: LoggedCommand },
+    /// A command of a client's transaction was denied.
+    #[serde(skip)]
+    Denied { client: Arc<Client>, denial: Box<Denial> },
     /// Output for clients that run MONITOR.
     #[serde(skip)]
     Monitor(String),
@@ -438,6 +443,7 @@ impl Message {
                 | Self::Published { .. }
                 | Self::Invalidate(_)
                 | Self::Notable { .. }
+                | Self::Denied { .. }
                 | Self::Adopt { .. }
                 | Self::MemoryRequest
         )
@@ -473,6 +479,9 @@ pub(crate) struct MessageBatch {
     /// paired with its index in `requests`, in ascending order.
     #[serde(skip)]
     attached: VecDeque<(usize, LargeRequest)>,
+    /// The clients whose scripts are among the requests.
+    #[serde(skip)]
+    pub(crate) clients: Vec<Arc<Client>>,
     pub(crate) reply_spans: Vec<ReplySpan>,
     /// Empty batches being returned to the receiver. Without them, a shard that sends more than it
     /// receives would run out.
@@ -500,6 +509,13 @@ impl MessageBatch {
     #[inline]
     pub(crate) fn concerns_store(&self) -> bool {
         self.has_store_message || !self.requests.is_empty()
+    }
+
+    /// Lets the receiver check and record the calls of a client's script.
+    pub(crate) fn add_client(&mut self, client: Arc<Client>) {
+        if self.clients.last().is_none_or(|last| !Arc::ptr_eq(last, &client)) {
+            self.clients.push(client);
+        }
     }
 
     pub(crate) fn push_message(&mut self, message: Message) {
@@ -653,6 +669,7 @@ impl MessageBatch {
         self.reply_spans.shrink_to(BATCH_CAPACITY_KEPT_BYTES / size_of::<ReplySpan>());
         (self.reply_bytes_taken, self.requests_taken, self.replies_taken) = (0, 0, 0);
         self.entries.clear();
+        self.clients.clear();
         self.has_store_message = false;
     }
 }

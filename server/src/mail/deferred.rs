@@ -29,6 +29,8 @@ pub(crate) struct DeferredReply {
     pub(crate) proto: Proto,
     pub(crate) bytes: SmallVec<[u8; 16]>,
     pub(crate) tail: Option<ZeroCopyValue>,
+    /// Large values within `bytes`, in a reply to a client of this shard.
+    pub(crate) values: Vec<(usize, ZeroCopyValue)>,
     /// Outstanding acknowledgements: one per group, plus one for the append-only log.
     pub(crate) pending_acks: u32,
     /// At least one acknowledgement will never arrive.

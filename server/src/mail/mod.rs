@@ -2,6 +2,7 @@
 //! receiver, itself included. Other threads notify shards with `ShardEvent`s.
 
 pub(crate) mod batch;
+pub(crate) mod client;
 pub(crate) mod deferred;
 pub(crate) mod distributed;
 pub(crate) mod event;

@@ -1,8 +1,7 @@
 //! Keyspace notifications, with the same channels and event names as Redis.
 //!
 //! Events derive from the effects of commands, expiry and eviction. Only a key's primary publishes
-//! them. While they are enabled, every command on keys takes the path of requests from other
-//! shards, or of transactions, and `Store::observe` names them.
+//! them. Every route names them with `Store::observe`, and whoever has a store publishes them.
 
 use hashbrown::HashSet;
 use velodrome_config::EventClasses;
@@ -143,7 +142,16 @@ impl Events {
         self.absent.insert(key.into());
     }
 
+    #[inline]
     pub(crate) fn record(&mut self, effect: &Effect<'_>) {
+        let is_background =
+            matches!(effect.change, Change::Removed { cause: Cause::Expired | Cause::Evicted, .. });
+        if is_background || self.classes.concerns_commands() {
+            self.name(effect);
+        }
+    }
+
+    fn name(&mut self, effect: &Effect<'_>) {
         let Names { written, removed, sets_ttl } = self.names;
         // These commands replace a key as a whole, perhaps in another database.
         if let Change::Written { key, .. } | Change::Edited { key, .. } = effect.change

@@ -1,21 +1,30 @@
 //! MULTI, EXEC, DISCARD, WATCH and UNWATCH.
 //!
-//! Unless it can run at once (`inline_exec.rs`), EXEC becomes a transaction that locks all queued and
-//! watched slots. Nothing runs unless every watched key is unchanged.
+//! A short `EXEC` runs as a direct transaction without an undo log, so it must be certain beforehand that
+//! it neither waits nor runs out of memory. This is what redis-py's `pipeline()` sends. Any other
+//! locks all queued and watched slots. Nothing runs unless every watched key is unchanged.
 
+use velodrome_data as data;
+use velodrome_metrics::command_times::HEAVY_VALUE_BYTES;
 use velodrome_protocol::command::{ClientCommand, Command, CommandError, Keys, Route, Spec, flags};
-use velodrome_protocol::resp::Args;
+use velodrome_protocol::resp::{Args, Encoder};
 use velodrome_ring::slot;
-use velodrome_transactions::Mode;
+use velodrome_sync::ShardSet;
+use velodrome_transactions::{COMMANDS_PER_ROUND_MAX, Call, Mode};
 
-use crate::limits::{INPUT_BYTES_ALWAYS, KEYS_PER_OP_MAX};
-use crate::mail::batch::Message;
-use crate::request::operations::WATCHED_MUCH;
-use crate::session::Session;
+use crate::limits::{INPUT_BYTES_ALWAYS, KEYS_PER_OP_MAX, OVERDRAFT_BYTES_MIN};
+use crate::mail::batch::{Caller, Message};
+use crate::request::Outcome;
 use crate::session::output::reply;
 use crate::session::wire::Wire;
+use crate::session::{MultiQueue, Session};
 use crate::shard::Shard;
-use crate::transaction::job::{Work, places_of, sorts_by_other_slots};
+use crate::shard::loans::Obstacle;
+use crate::shard::worker::lost_replies::close_for_lost_result;
+use crate::transaction::job::{Work, keys_of, places_of, sorts_by_other_slots};
+use crate::transaction::runtime::direct::Origin;
+use crate::transaction::runtime::operations::WATCHED_MUCH;
+use crate::transaction::side_effects::SideEffects;
 
 const NESTED_MULTI: &str = "ERR MULTI calls can not be nested";
 const EXEC_ALONE: &str = "ERR EXEC without MULTI";
@@ -29,71 +38,64 @@ const QUEUE_FULL: CommandError = CommandError::Static(
 );
 
 impl Shard {
-    pub(crate) fn run_multi_command(
+    pub(super) fn run_multi_command(
         &mut self,
         session: &mut Session,
-        spec: &'static Spec,
-        command: &Command<'_>,
-        args: Args<'_>,
+        call: &Call<'_>,
         wire: &mut impl Wire,
-    ) {
-        let queueing = session.queued.is_some();
-        match command {
-            Command::Multi if queueing => self.fail(session, NESTED_MULTI, wire),
-            Command::Exec if !queueing => self.fail(session, EXEC_ALONE, wire),
-            Command::Discard if !queueing => self.fail(session, DISCARD_ALONE, wire),
-            Command::Watch { .. } if queueing => self.fail(session, LATE_WATCH, wire),
+    ) -> Outcome {
+        let (spec, queueing) = (call.spec, session.queued.is_some());
+        match call.command {
+            Command::Multi if queueing => self.fail(session, spec, NESTED_MULTI, wire),
+            Command::Exec if !queueing => self.fail(session, spec, EXEC_ALONE, wire),
+            Command::Discard if !queueing => self.fail(session, spec, DISCARD_ALONE, wire),
+            Command::Watch { .. } if queueing => self.fail(session, spec, LATE_WATCH, wire),
             Command::Multi => {
                 session.queued = Some(self.worker.sessions.spare_queue.take().unwrap_or_default());
                 reply(session, wire, |out| out.ok());
             }
-            Command::Exec => self.exec(session, args, wire),
-            Command::Discard => {
+            Command::Exec => return self.exec(session, call, wire),
+            Command::Watch { keys } => {
+                session.count_watched(keys.iter().map(|(key, _)| key));
+                session.watch(places_of(keys, &self.env.routes));
+                return self.transact(session, call, wire);
+            }
+            _ => {
                 session.queued = None;
                 self.unwatch(session);
                 reply(session, wire, |out| out.ok());
             }
-            Command::Watch { keys } => {
-                session.count_watched(keys.iter().map(|(key, _)| key));
-                session.watch(places_of(*keys, &self.env.routes));
-                match self.watch_inline(session, *keys) {
-                    Some(true) => reply(session, wire, |out| out.ok()),
-                    Some(false) => self.fail(session, WATCHED_MUCH, wire),
-                    None => self.transact(session, self.work_of(spec, args), wire),
-                }
-            }
-            _ => {
-                self.unwatch(session);
-                reply(session, wire, |out| out.ok());
-            }
         }
+        Outcome::Ran
     }
 
-    /// Watches keys at once if this shard can acquire their stores. Returns whether there is memory for all.
-    fn watch_inline(&mut self, session: &Session, keys: Keys<'_>) -> Option<bool> {
-        let is_possible = keys.len() <= KEYS_PER_OP_MAX
-            && !self.store.replication.is_enabled()
-            && self.is_in_order(session)
-            && keys.iter().all(|(key, _)| self.acquire_store_of(slot(key), Mode::Shared).is_ok());
-        let (caller, now_ms) = (session.caller(), self.env.ctx.now_ms);
-        let watch = |(key, _)| {
+    /// Watches keys in stores that this shard has acquired.
+    pub(crate) fn watch(&mut self, caller: &Caller, keys: Keys<'_>, out: &mut Encoder<'_>) {
+        let all = keys.iter().all(|(key, _)| {
             self.stamp(slot(key), Mode::Shared);
-            let shard = self.env.routes.core(slot(key));
-            self.with_store(shard, |it| it.store.start_watching(&it.env, &caller, key, now_ms))
-        };
-        is_possible.then(|| keys.iter().all(watch))
+            let store = self.loans.store(&mut self.store, self.env.routes.core(slot(key)));
+            store.start_watching(&self.env, caller, key, self.env.ctx.now_ms)
+        });
+        if all { out.ok() } else { out.error(WATCHED_MUCH) }
     }
 
-    /// Queues a command after MULTI.
-    pub(crate) fn queue(
+    /// Queues a command after MULTI. Returns false if it must wait.
+    #[inline(never)]
+    pub(super) fn queue(
         &mut self,
         session: &mut Session,
         spec: &'static Spec,
-        command: Option<&Command<'_>>,
         args: Args<'_>,
         wire: &mut impl Wire,
-    ) {
-        let Some(queued) = session.queued.as_mut() else { return };
+    ) -> bool {
+        // Errors in the arguments are answered when the command runs, like its other errors.
+        let command = spec.decode(args);
+        let command = command.as_ref().ok();
+        if command.is_some_and(|it| self.awaits_publishers(it)) {
+            session.is_delayed = true;
+            return false;
+        }
+        let queued = session.queued.as_mut().expect("it is within MULTI");
         // A command without a reply would leave a gap in EXEC's array.
         let mute = matches!(command, Some(Command::Client(ClientCommand::Reply { .. })));
         let refused = if mute || spec.flags.contains(flags::NO_MULTI) {
@@ -106,7 +108,8 @@ impl Shard {
             None
         };
         if let Some(refused) = refused {
-            return self.reject(session, Some(spec), &refused, wire);
+            self.reject(session, Some(spec), &refused, wire);
+            return true;
         }
         let range = queued.args.push_received(args);
         queued.commands.push((spec, range));
@@ -115,37 +118,145 @@ impl Shard {
             Some((_, Route::Key(key))) => queued.touch(slot(key)),
             Some((command, Route::Keys(keys))) => {
                 keys.iter().for_each(|(key, _)| queued.touch(slot(key)));
-                queued.has_multi_key |= keys.len() > 1 && !velodrome_data::is_bulk(command);
+                queued.has_multi_key |= keys.len() > 1 && !data::is_bulk(command);
                 queued.needs_coordinator |=
                     keys.len() > KEYS_PER_OP_MAX || sorts_by_other_slots(command);
             }
             Some(_) => queued.needs_coordinator = true,
         }
-        queued.may_be_long |= command.is_some_and(velodrome_data::may_be_long);
-        queued.may_amplify |= command.is_some_and(velodrome_data::may_amplify);
+        queued.may_be_long |= command.is_some_and(data::may_be_long);
+        queued.may_amplify |= command.is_some_and(data::may_amplify);
         queued.flags = queued.flags.and(spec.flags);
         // It is timed when it runs.
         self.env.metrics.runs_elsewhere = true;
         reply(session, wire, |out| out.encoded(b"+QUEUED\r\n"));
+        true
     }
 
-    fn exec(&mut self, session: &mut Session, args: Args<'_>, wire: &mut impl Wire) {
-        let Some(queued) = session.queued.as_ref() else { return };
-        match self.hold_for_exec(session, queued) {
-            Ok(shards) => return self.exec_inline(session, shards, wire),
-            Err(obstacle) if self.postpone(session, obstacle) => return,
+    fn exec(&mut self, session: &mut Session, call: &Call<'_>, wire: &mut impl Wire) -> Outcome {
+        let mut queued = session.queued.take().expect("it is within MULTI");
+        queued.exec_name = call.args.get(0).try_into().unwrap_or(*b"EXEC");
+        match self.acquire_for_exec(session, &queued) {
+            Ok(written) => {
+                self.exec_at_once(session, (call.spec, &queued), written, wire);
+                queued.clear();
+                self.worker.sessions.spare_queue = Some(queued);
+                return Outcome::Ran;
+            }
+            Err(obstacle) if self.postpone(session, obstacle) => {
+                session.queued = Some(queued);
+                return Outcome::Ran;
+            }
             Err(_) => {}
         }
-        let Some(mut queued) = session.queued.take() else { return };
-        queued.exec_name = args.get(0).try_into().unwrap_or(*b"EXEC");
         if queued.has_error {
             self.unwatch(session);
-            return self.fail(session, ABORTED, wire);
+            self.fail(session, call.spec, ABORTED, wire);
+            return Outcome::Ran;
         }
         queued.keeps_position =
-            self.pipelines_exec(session, &queued) && self.is_self_contained(session, &queued);
+            self.pipelines_exec(session, &queued) && self.is_self_contained(&queued);
         let watched = std::mem::take(&mut session.watching);
-        self.transact(session, Work::Exec { queued, watched }, wire);
+        self.coordinate(session, Work::Exec { queued, watched }, None, wire)
+    }
+
+    /// Acquires the stores of a transaction that can run at once. Returns those that it may write.
+    fn acquire_for_exec(
+        &mut self,
+        session: &Session,
+        queued: &MultiQueue,
+    ) -> Result<ShardSet, Obstacle> {
+        if !(self.may_run_direct()
+            && session.watching.iter().all(|(shard, slot)| self.env.routes.core(*slot) == *shard)
+            && self.is_in_order(session)
+            && self.is_self_contained(queued))
+        {
+            return Err(Obstacle::Other);
+        }
+        let (writes, mut shards) = (queued.flags.contains(flags::WRITE), ShardSet::default());
+        for slot in queued.slots() {
+            shards.insert(self.acquire_store_of(slot, Mode::of(writes))?);
+        }
+        for (_, slot) in &session.watching {
+            self.acquire_store_of(*slot, Mode::Shared)?;
+        }
+        let growth_bytes = match queued.may_amplify {
+            true => self.growth_bytes_max(queued, session.db).ok_or(Obstacle::Other)?,
+            false => 0,
+        };
+        if writes && { shards }.any(|shard| self.acquired_store(shard).is_tight(growth_bytes))
+            || queued.may_be_long && self.has_long_command(queued, session.db)
+        {
+            return Err(Obstacle::Other);
+        }
+        session.watching.iter().for_each(|(_, slot)| self.stamp(*slot, Mode::Shared));
+        queued.slots().for_each(|slot| self.stamp(slot, Mode::of(writes)));
+        Ok(if writes { shards } else { ShardSet::default() })
+    }
+
+    /// Whether a transaction is short, needs only its own slots, and has nothing to undo.
+    #[inline]
+    fn is_self_contained(&self, queued: &MultiQueue) -> bool {
+        // Only a coordinator can undo the moving of data between shards.
+        let moves_data = |command: Command<'_>| {
+            matches!(command.route(), Route::Keys(keys) if self.only_shard_of(keys).is_none())
+                && !data::is_bulk(&command)
+        };
+        !(queued.has_error || queued.needs_coordinator)
+            && queued.commands.len() <= COMMANDS_PER_ROUND_MAX
+            && queued.args.len_bytes() < HEAVY_VALUE_BYTES
+            && !(queued.has_multi_key && decoded(queued).any(moves_data))
+            && !(self.worker.has_awaited_slots && queued.slots().any(|it| self.is_awaited_slot(it)))
+    }
+
+    /// The most memory that the queued commands take beyond their arguments. `None` if it may be
+    /// more than a transaction's overdraft.
+    #[inline(never)]
+    fn growth_bytes_max(&mut self, queued: &MultiQueue, db: u8) -> Option<u64> {
+        let (now_ms, mut sum) = (self.env.ctx.now_ms, 0_u64);
+        for command in decoded(queued).filter(data::may_amplify) {
+            let shard = self.env.routes.core(slot(keys_of(&command).next()?));
+            let engine = &self.acquired_store(shard).engine;
+            sum = sum.checked_add(data::growth_bytes_max(engine, &command, db, now_ms)?)?;
+        }
+        (sum <= OVERDRAFT_BYTES_MIN).then_some(sum)
+    }
+
+    /// Whether a queued command is long with the keys as they are before the transaction.
+    #[inline(never)]
+    fn has_long_command(&mut self, queued: &MultiQueue, db: u8) -> bool {
+        decoded(queued).filter(data::may_be_long).any(|command| {
+            let first = keys_of(&command).next();
+            first.is_some_and(|key| self.is_long_in(self.env.routes.core(slot(key)), &command, db))
+        })
+    }
+
+    /// Runs a transaction in stores that have been acquired, unless a watched key has changed.
+    fn exec_at_once(
+        &mut self,
+        session: &mut Session,
+        (spec, queued): (&Spec, &MultiQueue),
+        written: ShardSet,
+        wire: &mut impl Wire,
+    ) {
+        let (origin, mut is_clean) = (Origin::of(session, self.env.id), true);
+        for (shard, _) in session.watching.drain(..) {
+            let watch = &mut self.loans.store(&mut self.store, shard).engine.effects_mut().watch;
+            is_clean &= watch.clean(session.id, self.env.ctx.now_ms);
+            watch.forget(session.id);
+        }
+        if !is_clean {
+            let exec = Some((queued.exec_name, session.db));
+            self.commit_side_effects(&mut SideEffects::default(), origin.client.as_ref(), exec);
+            return reply(session, wire, |out| out.null_array());
+        }
+        let (results, awaits_log, is_incomplete) =
+            self.exec_direct(queued, (&origin, written), wire);
+        if is_incomplete && !written.is_empty() {
+            close_for_lost_result(session, wire);
+        }
+        self.record_reply(spec, &results);
+        self.send_reply(session, results, awaits_log, wire);
     }
 
     /// Removes all keys that a client watches, on every shard.
@@ -154,7 +265,7 @@ impl Shard {
     }
 
     /// Removes a client from the shards of its watched keys.
-    pub(super) fn end_watch(&mut self, watched: &[(u16, u16)], watcher: u64) {
+    pub(crate) fn end_watch(&mut self, watched: &[(u16, u16)], watcher: u64) {
         let mut shards: Vec<u16> = watched.iter().map(|(shard, _)| *shard).collect();
         shards.sort_unstable();
         shards.dedup();
@@ -167,4 +278,9 @@ impl Shard {
             }
         }
     }
+}
+
+/// The commands of a transaction that needs no coordinator.
+fn decoded(queued: &MultiQueue) -> impl Iterator<Item = Command<'_>> {
+    queued.calls().map(|(spec, args)| spec.decode(args).expect("it was decoded when it was queued"))
 }

@@ -1,115 +1,36 @@
 //! Requests on the shard that has their keys, whoever has sent them.
 
-use velodrome_data::{self as data, ExecContext, ZeroCopyValue};
+use std::sync::Arc;
+
+use velodrome_data::{self as data, ZeroCopyValue};
 use velodrome_engine::Key;
-use velodrome_metrics::Metrics;
-use velodrome_protocol::command::{Command, Route, Spec, flags};
+use velodrome_protocol::command::{Command, Route, Scan, Spec, flags};
 use velodrome_protocol::resp::{Args, ArgumentBuffer, Encoder};
 use velodrome_transactions::{Call, Position};
 
 use crate::cluster::replication::Unavailable;
 use crate::limits::CHUNK_BYTES;
 use crate::mail::batch::Request;
-use crate::request::inline_transaction::Reach;
+use crate::mail::client::Client;
+use crate::request::record;
+use crate::request::step::{Step, UNKNOWN};
 use crate::session::wire::Wire;
 use crate::shard::Shard;
-use crate::shard::budget::TurnBudget;
-use crate::shard::consumers::Engine;
 use crate::transaction::job::{Job, keys_of, locks_of, mode_of};
 use crate::transaction::participant::LockWaiter;
+use crate::transaction::runtime::direct::{BegunScript, Interrupted, Origin};
 use crate::transaction::table::{Recipient, Start};
 
-pub(super) const LINK_FLOODED: &str =
+pub(crate) const LINK_FLOODED: &str =
     "TRYAGAIN Too many large replies are in transit to another node; pipeline fewer of them";
 
-pub(super) const UNKNOWN: &str = "ERR this command involves a node whose older release lacks it: finish \
-                       the rolling upgrade first";
-
-/// What it takes to run a command that has no undo log.
-pub(super) struct Executor<'s> {
-    engine: &'s mut Engine,
-    budget: &'s mut TurnBudget,
-    metrics: &'s mut Metrics,
-    spec: &'static Spec,
-    command: &'s Command<'s>,
-    db: u8,
-    ctx: &'s ExecContext,
-    /// It is part of an `EXEC` that has been admitted.
-    is_admitted: bool,
-}
-
-impl Executor<'_> {
-    /// Lets the command exceed the memory limit, because it is part of an admitted transaction.
-    #[inline(always)]
-    pub(super) fn admitted(self) -> Self {
-        Self { is_admitted: true, ..self }
-    }
-
-    /// Runs the command, and counts how much it has produced and whether it has failed.
-    #[inline(always)]
-    pub(super) fn run(
-        &mut self,
-        out: &mut Encoder<'_>,
-        command: impl FnOnce(&mut Engine, &mut Encoder<'_>) -> Option<ZeroCopyValue>,
-    ) -> Option<ZeroCopyValue> {
-        let start = out.written_len();
-        let mut value = command(self.engine, out);
-        if out.written_from(start).starts_with(b"-") {
-            value = self.failed(start, out);
-        }
-        let len = out.written_len() - start;
-        self.metrics.reply_bytes = len + value.as_ref().map_or(0, |tail| tail.value.len());
-        self.budget.add_output(len);
-        self.budget.record_codec_time(self.engine.codec_ns());
-        value
-    }
-
-    /// As in Redis, a command without the flag `denyoom` is never refused for lack of memory, so
-    /// that a full node can be drained.
-    #[cold]
-    fn failed(&mut self, start: usize, out: &mut Encoder<'_>) -> Option<ZeroCopyValue> {
-        let Self { spec, command, db, ctx, .. } = *self;
-        let mut value = None;
-        if data::is_out_of_memory(&out.written_from(start)[1..])
-            && (self.is_admitted || !spec.flags.contains(flags::DENYOOM))
-        {
-            out.bytes().truncate(start);
-            let run = |engine: &mut Engine| data::run(engine, command, None, db, ctx, out);
-            value = self.engine.without_memory_limit(run).flatten();
-        }
-        self.metrics.calls.record_reply(spec, out.written_from(start));
-        value
-    }
-}
-
 impl Shard {
-    #[inline(always)]
-    pub(super) fn executor<'s>(
-        &'s mut self,
-        spec: &'static Spec,
-        command: &'s Command<'s>,
-        db: u8,
-        ctx: &'s ExecContext,
-    ) -> Executor<'s> {
-        let (engine, budget) = (&mut self.store.engine, &mut self.env.budget);
-        Executor {
-            engine,
-            budget,
-            metrics: &mut self.env.metrics,
-            spec,
-            command,
-            db,
-            ctx,
-            is_admitted: false,
-        }
-    }
-
     /// Runs a forwarded request at the current position, or lets it wait for its locks. Either way
-    /// the reply goes to `from`.
+    /// the reply goes to `from`. `clients` are those of the scripts in its batch.
     #[inline]
-    pub(crate) fn run_request(
+    pub(crate) fn serve_request(
         &mut self,
-        from: u16,
+        (from, clients): (u16, &[Arc<Client>]),
         request: &Request,
         (spec, command): (&'static Spec, &Command<'_>),
         args: Args<'_>,
@@ -117,14 +38,51 @@ impl Shard {
         wire: &mut impl Wire,
     ) {
         let position = self.env.mail.order.current();
-        let is_simple = key.is_some() && spec.routes_by_key && !data::may_be_long(command);
+        let key = key.filter(|_| spec.routes_by_key);
         let locks = &mut self.store.participants().locks;
-        if is_simple && locks.is_idle() {
+        if key.is_some() && !data::may_be_long(command) && locks.is_idle() {
             locks.record(request.slot, mode_of(spec), position);
-        } else if !self.admit_request(from, request, (spec, command), args, wire) {
+        } else if let Command::Eval { .. } = command {
+            let client = clients.iter().rfind(|it| it.id == request.caller.client).cloned();
+            return self.serve_script(
+                (from, client),
+                request,
+                &Call::of_client(spec, command, args),
+                wire,
+            );
+        } else if !self.lock_request(from, request, (spec, command), args, wire) {
             return;
         }
-        self.run_admitted(from, request, (spec, command), args, key);
+        self.serve_unlocked(from, request, (spec, command), args, key);
+        if self.store.engine.effects().waiters.is_touched() {
+            self.serve_touched(Start::At(position), wire);
+        }
+    }
+
+    #[inline(never)]
+    fn serve_script(
+        &mut self,
+        (from, client): (u16, Option<Arc<Client>>),
+        request: &Request,
+        call: &Call<'_>,
+        wire: &mut impl Wire,
+    ) {
+        let position = self.env.mail.order.current();
+        let origin =
+            Origin { caller: request.caller, client, client_shard: from, may_borrow: false };
+        match self.run_direct(call, &origin, wire) {
+            Ok((reply, true)) => self.store.reply_when_durable(from, request, reply),
+            Ok((reply, false)) => {
+                self.env.answer(from, request.ticket, origin.caller.proto, |out| {
+                    out.encoded(&reply.bytes)
+                });
+                self.keep_reply(reply);
+            }
+            Err(Interrupted { script, .. }) => {
+                let start = (position, script);
+                return self.coordinate_request((from, origin.client), request, call, start, wire);
+            }
+        }
         if self.store.engine.effects().waiters.is_touched() {
             self.serve_touched(Start::At(position), wire);
         }
@@ -133,7 +91,7 @@ impl Shard {
     /// Returns true if a request may run now. Otherwise it waits for its locks, has become a
     /// transaction, or has its reply.
     #[inline(never)]
-    fn admit_request(
+    fn lock_request(
         &mut self,
         from: u16,
         request: &Request,
@@ -142,29 +100,11 @@ impl Shard {
         wire: &mut impl Wire,
     ) -> bool {
         let position = self.env.mail.order.current();
-        if matches!(command, Command::Eval { .. })
-            && let Ok(reply) = self.run_transaction_inline(
-                request.caller,
-                &Call::of_client(spec, command, args),
-                Reach::Shard,
-            )
-        {
-            self.env.answer(from, request.ticket, request.caller.proto, |out| {
-                out.encoded(&reply.bytes)
-            });
-            if self.store.engine.effects().waiters.is_touched() {
-                self.serve_touched(Start::At(position), wire);
-            }
-            return false;
-        }
         let wanted = locks_of(spec, command);
         let locks = &self.store.participants().locks;
         let is_unlocked = locks.admits(&wanted, |filter| filter.allows(spec, command));
-        // In a cluster, an earlier request that waits for its locks may yet have to be retried. Scripts
-        // have none before them.
-        let may_begin = is_unlocked
-            || !self.store.replication.is_enabled()
-            || matches!(command, Command::Eval { .. });
+        // In a cluster, an earlier request that waits for its locks may yet have to be retried.
+        let may_begin = is_unlocked || !self.store.replication.is_enabled();
         if may_begin
             && self.transact_request((from, position), request, (spec, command), args, wire)
         {
@@ -187,7 +127,7 @@ impl Shard {
     }
 
     /// Runs a request as a transaction at `position` if it needs one, and returns whether it does.
-    pub(super) fn transact_request(
+    pub(crate) fn transact_request(
         &mut self,
         (from, position): (u16, Position),
         request: &Request,
@@ -197,46 +137,55 @@ impl Shard {
     ) -> bool {
         let is_multi_key =
             matches!(command.route(), Route::Keys(_)) && command.block_ms().is_none();
-        let needs_transaction = matches!(command, Command::Eval { .. })
-            || is_multi_key && self.store.needs_admission(spec, args)
+        let needs_transaction = is_multi_key && self.store.needs_admission(spec, args)
             || self.is_long(command, request.caller.db)
                 // A replica runs no transactions, and a request that must be retried keeps its order.
                 && self.env.serves(request.slot)
-                && self.may_run(request, (spec, command)).is_ok();
-        if !needs_transaction {
-            return false;
+                && self.store.may_run(&self.env, request, (spec, command)).is_ok();
+        if needs_transaction {
+            let call = Call::of_client(spec, command, args);
+            self.coordinate_request((from, None), request, &call, (position, None), wire);
         }
-        if keys_of(command).next().is_some() && !self.env.serves(request.slot)
-            || self.worker.forwarding.must_queue(from, request)
-        {
-            self.worker.queue_retry(&mut self.env, from, request, spec, args);
-            return true;
+        needs_transaction
+    }
+
+    /// Coordinates a request from `position` on, or continues its script.
+    fn coordinate_request(
+        &mut self,
+        (from, client): (u16, Option<Arc<Client>>),
+        request: &Request,
+        call: &Call<'_>,
+        (position, script): (Position, Option<Box<BegunScript>>),
+        wire: &mut impl Wire,
+    ) {
+        let has_moved = keys_of(&call.command).next().is_some() && !self.env.serves(request.slot);
+        if script.is_none() && (has_moved || self.worker.forwarding.must_queue(from, request)) {
+            return self.worker.queue_retry(&mut self.env, from, request, call.spec, call.args);
         }
         if self.store.replication.is_enabled() {
             self.worker.forwarding.begin_transaction_of(from, request);
         }
-        let work = self.work_of(spec, args);
-        let job = Job { work, caller: request.caller, client_shard: from, user: None };
+        let work = self.work_of(call.spec, call.args);
+        let job = Job { work, caller: request.caller, client_shard: from, client };
         let recipient = Recipient::Shard { from, request: *request };
-        self.transact_for(recipient, job, Start::At(position), wire);
-        true
+        self.coordinate_for(recipient, job, (Start::At(position), script), wire);
     }
 
     /// Answers another shard's request with an error.
     pub(crate) fn answer_error(&mut self, from: u16, request: &Request, spec: &Spec, text: &str) {
-        self.env.metrics.calls.failed(spec, text.as_bytes());
+        self.record_failure(spec, text);
         self.env.answer(from, request.ticket, request.caller.proto, |out| out.error(text));
     }
 
     /// Answers a request of a later release, whose command or options this one lacks.
     #[cold]
     pub(crate) fn answer_unknown(&mut self, from: u16, request: &Request) {
-        self.env.metrics.calls.rejected(None, UNKNOWN);
+        self.record_rejection(None, UNKNOWN);
         self.env.answer(from, request.ticket, request.caller.proto, |out| out.error(UNKNOWN));
     }
 
     /// Runs a request whose slots are free; `key` is its key if it was prefetched.
-    pub(crate) fn run_admitted(
+    pub(crate) fn serve_unlocked(
         &mut self,
         from: u16,
         request: &Request,
@@ -247,57 +196,34 @@ impl Shard {
         if self.worker.forwarding.must_queue(from, request) {
             return self.worker.queue_retry(&mut self.env, from, request, spec, args);
         }
-        match self.may_run(request, (spec, command)) {
+        match self.store.may_run(&self.env, request, (spec, command)) {
             Ok(()) => {}
             Err(Unavailable::Retry) => {
                 return self.worker.queue_retry(&mut self.env, from, request, spec, args);
             }
             Err(Unavailable::Error(text)) => return self.answer_error(from, request, spec, text),
         }
-        let caller = request.caller;
-        if self.env.config.keyspace_events.is_enabled() || caller.tracks || caller.no_loop {
-            return self.run_observed(from, request, (spec, command), key);
+        if let Command::Scan(scan) = command {
+            return self.scan_slot(from, request, scan);
         }
-        self.run_now(from, request, (spec, command), key);
-    }
-
-    /// Runs a command that others hear of, or whose client wants to hear when what it reads changes.
-    #[cold]
-    fn run_observed(
-        &mut self,
-        from: u16,
-        request: &Request,
-        (spec, command): (&'static Spec, &Command<'_>),
-        key: Option<&Key<'_>>,
-    ) {
-        self.store.observe(&self.env, from, &request.caller, spec, Some(command), keys_of(command));
-        self.run_now(from, request, (spec, command), key);
-        self.store.engine.effects_mut().readers.set_writer(None);
-    }
-
-    #[inline]
-    fn run_now(
-        &mut self,
-        from: u16,
-        request: &Request,
-        (spec, command): (&'static Spec, &Command<'_>),
-        key: Option<&Key<'_>>,
-    ) {
-        let (ctx, db) = (&self.env.context_of(&request.caller), request.caller.db);
-        let replies = &mut self.env.mail.outbox[from].reply_bytes;
-        let start = replies.len();
-        let mut out = Encoder::new(replies, request.caller.proto);
-        let (engine, budget, metrics) =
-            (&mut self.store.engine, &mut self.env.budget, &mut self.env.metrics);
-        let mut is_data_command = true;
-        let tail = Executor { engine, budget, metrics, spec, command, db, ctx, is_admitted: false }
-            .run(&mut out, |engine, out| {
-                let ran = data::run(engine, command, key, db, ctx, out);
-                is_data_command = ran.is_some();
-                ran.flatten()
-            });
-        if !is_data_command {
-            return self.scan_slot(from, request, command);
+        let (Self { env, store, .. }, caller) = (&mut *self, &request.caller);
+        let is_observed = store.is_observed(caller);
+        if is_observed {
+            store.observe(env, from, caller, spec, Some(command), keys_of(command));
+        }
+        let ctx = &env.context_of(caller);
+        let step = Step { spec, command, key, db: caller.db, ctx, is_admitted: false };
+        let mut out = Encoder::new(&mut env.mail.outbox[from].reply_bytes, caller.proto);
+        let (start, tail) =
+            (out.written_len(), step.run(&mut env.budget, &mut store.engine, &mut out));
+        record::reply(
+            &mut env.metrics,
+            &mut env.budget,
+            spec,
+            (out.written_from(start), tail.as_ref()),
+        );
+        if is_observed {
+            store.engine.effects_mut().readers.set_writer(None);
         }
         if (tail.is_some() || out.written_len() - start >= CHUNK_BYTES)
             && !self.env.routes.is_local(from)
@@ -309,8 +235,7 @@ impl Shard {
 
     /// SCAN with a slot, the only forwarded request that needs the shard's routes.
     #[cold]
-    fn scan_slot(&mut self, from: u16, request: &Request, command: &Command<'_>) {
-        let Command::Scan(scan) = command else { return self.answer_unknown(from, request) };
+    fn scan_slot(&mut self, from: u16, request: &Request, scan: &Scan<'_>) {
         let (mut page, caller) = (Vec::new(), &request.caller);
         self.store.scan(
             &self.env,

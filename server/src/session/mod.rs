@@ -30,6 +30,7 @@ use velodrome_protocol::resp::{Args, ArgumentBuffer, ArgumentRange, Proto};
 
 use crate::limits::{REPLIES_WAITING_MAX, STUCK_MS_MIN};
 use crate::mail::batch::{Caller, Scope, TransactionId};
+use crate::mail::client::Client;
 use crate::pubsub::Topics;
 use crate::session::parser::Parser;
 use crate::session::received::Received;
@@ -127,9 +128,10 @@ impl MultiQueue {
         self.flags.contains(flags::WRITE) || self.flags.contains(flags::NOSCRIPT)
     }
 
-    /// The arguments of each command queued by MULTI.
-    pub(crate) fn requests(&self) -> impl ExactSizeIterator<Item = Args<'_>> {
-        self.commands.iter().map(|(_, range)| self.args.get(*range))
+    /// Each command queued by MULTI, with its arguments.
+    #[inline]
+    pub(crate) fn calls(&self) -> impl ExactSizeIterator<Item = (&'static Spec, Args<'_>)> {
+        self.commands.iter().map(|(spec, range)| (*spec, self.args.get(*range)))
     }
 
     /// The MULTI queue's memory usage, without spare capacity, which is not resident if it is large.
@@ -165,6 +167,8 @@ pub(crate) struct Profile {
     pub(crate) peer: String,
     /// The node's address as the client reached it.
     pub(crate) local: String,
+    /// The result of [`Session::client`], until the user or the name changes.
+    pub(crate) client: Option<Arc<Client>>,
     pub(crate) connected_ms: u64,
     /// It belongs to the HTTP thread.
     pub(crate) is_http: bool,
@@ -234,7 +238,7 @@ pub(crate) struct Session {
     /// Narrower than the whole cluster for cluster-aware clients, which route requests themselves.
     pub(crate) scope: Scope,
     pub(crate) reply_mode: ReplyMode,
-    /// The transaction for which the next command waits; see `request/pipelining.rs`.
+    /// The transaction for which the next command waits; see `transaction/runtime/pipelining.rs`.
     pub(crate) transaction: Option<TransactionId>,
     /// That transaction is a blocking command.
     pub(crate) is_blocking: bool,
@@ -343,9 +347,9 @@ impl Session {
 
     /// Gives the connection a user's permissions; `None` revokes them all.
     pub(crate) fn log_in(&mut self, user: Option<Arc<User>>) {
+        (self.user, self.profile.client, self.is_unrestricted) = (user, None, false);
         self.is_unrestricted =
-            user.as_ref().is_some_and(|it| it.is_unrestricted() && !self.is_limited(it));
-        self.user = user;
+            self.user.as_ref().is_some_and(|it| it.is_unrestricted()) && !self.is_limited();
     }
 
     /// Sets or removes the connection's rate limit.
@@ -354,16 +358,44 @@ impl Session {
         self.log_in(self.user.clone());
     }
 
-    fn is_limited(&self, user: &User) -> bool {
-        user.rate.is_some() || self.profile.throttle.is_some()
+    /// Whether a rate limit applies.
+    #[inline]
+    pub(crate) fn is_limited(&self) -> bool {
+        !self.is_unrestricted
+            && (self.user.as_ref().is_some_and(|it| it.rate.is_some())
+                || self.profile.throttle.is_some())
     }
 
-    /// Whether a request may run at once: ACL rules allow it and no rate limit applies. Callers
-    /// test `is_unrestricted` first.
-    #[inline(never)]
-    pub(crate) fn may_run(&self, spec: Option<&'static Spec>, args: Args<'_>) -> bool {
-        let (Some(user), Some(spec)) = (&self.user, spec) else { return false };
-        !self.is_limited(user) && user.check(spec, args, self.db).is_ok()
+    /// The client as its transactions know it. `shard` has its connection.
+    #[inline]
+    pub(crate) fn client(&mut self, shard: u16) -> Arc<Client> {
+        let Profile { client, peer, name, is_http, .. } = &mut *self.profile;
+        client.take_if(|it| it.name != *name);
+        let describe = || {
+            let (peer, name, user) = (peer.clone(), name.clone(), self.user.clone());
+            let is_restricted = user.as_ref().is_some_and(|it| !it.is_unrestricted());
+            let (id, conn, is_http) = (self.id, self.conn, *is_http);
+            Arc::new(Client { id, shard, conn, peer, name, user, is_restricted, is_http })
+        };
+        client.get_or_insert_with(describe).clone()
+    }
+
+    /// Lets the next command go on. `CLIENT CACHING` has applied to the whole transaction.
+    pub(crate) fn end_transaction(&mut self) {
+        (self.transaction, self.is_blocking) = (None, false);
+        self.end_caching();
+    }
+
+    /// Ends the effect of `CLIENT CACHING` after the command or transaction that has followed it.
+    #[inline]
+    pub(crate) fn end_caching(&mut self) {
+        if let Some(tracking) = &mut self.tracking
+            && self.queued.is_none()
+            && self.transaction.is_none()
+            && !self.last_command.is_some_and(|spec| spec.full_name.starts_with("client|"))
+        {
+            tracking.caching = false;
+        }
     }
 
     /// Records the current command and its first key as a sample that represents `weight` requests.

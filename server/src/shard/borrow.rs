@@ -13,12 +13,10 @@ use crate::shard::store::handover::Alarms;
 
 impl Shard {
     /// Whether this shard takes part in lending. In a cluster, a write needs the links of its
-    /// store's owner. While commands are checked or observed, their shards do that.
+    /// store's owner. A shard that is paused, monitored or loading must see its commands.
     #[inline]
     pub(crate) fn shares_stores(&self) -> bool {
-        self.env.node_state.shard_count() > 1
-            && !self.worker.restricted
-            && !self.env.routes.is_clustered()
+        self.env.allowed_routes.borrow && !self.worker.restricted && !self.env.routes.is_clustered()
     }
 
     /// Lends the store between two turns. Without `alarms` it is kept.
@@ -81,10 +79,7 @@ impl Shard {
     /// A store that this shard has acquired.
     #[inline]
     pub(crate) fn acquired_store(&mut self, shard: u16) -> &mut Store {
-        match shard == self.env.id {
-            true => &mut self.store,
-            false => self.loans.get_mut(shard).expect("the store is borrowed"),
-        }
+        self.loans.store(&mut self.store, shard)
     }
 
     /// All stores that this shard has acquired.
@@ -100,19 +95,13 @@ impl Shard {
         debug_assert_eq!(self.store.id, self.env.id);
         let is_borrowed = shard != self.env.id;
         if is_borrowed {
-            self.swap_store(shard);
+            self.loans.swap(shard, &mut self.store);
         }
         let result = run(self);
         if is_borrowed {
-            self.swap_store(shard);
+            self.loans.swap(shard, &mut self.store);
         }
         result
-    }
-
-    #[inline(always)]
-    fn swap_store(&mut self, shard: u16) {
-        self.loans.swap(shard, &mut self.store);
-        self.env.budget.rebase_codec_time(self.store.engine.codec_ns());
     }
 
     /// Takes over the serving of clients that a command has unblocked in a borrowed store.
@@ -122,18 +111,6 @@ impl Shard {
         if let Some(store) = store.filter(|store| store.engine.effects().waiters.is_touched()) {
             let keys = store.engine.effects_mut().waiters.take_touched();
             self.store.engine.effects_mut().waiters.touch(keys);
-        }
-    }
-
-    /// Ends a write to several stores that was not a coordinated transaction.
-    pub(crate) fn finish_writes(&mut self, shards: ShardSet) {
-        let is_logged_together = self.store.aof.is_some() && shards.count() > 1;
-        let id = is_logged_together.then(|| self.worker.transactions.unused_id(self.env.id));
-        for shard in shards {
-            let store = self.loans.get_mut(shard).unwrap_or(&mut self.store);
-            id.inspect(|id| store.end_aof_transaction(&self.env, *id, shards.count() as u16));
-            store.count_changes(&mut self.env);
-            self.adopt_touched_keys(shard);
         }
     }
 

@@ -36,8 +36,7 @@ pub(crate) struct TurnBudget {
     slice_expired: bool,
     /// Every time slice expires immediately, because the shard is waiting for memory.
     is_paused: bool,
-    /// Time spent on compression and decompression, in total and in the current slice.
-    codec_ns: u64,
+    /// Time spent on compression and decompression in the current slice.
     slice_codec_ns: u64,
 }
 
@@ -57,7 +56,6 @@ impl Default for TurnBudget {
             slice_end_ns: TURN_SLICE_NS_MAX,
             slice_expired: false,
             is_paused: false,
-            codec_ns: 0,
             slice_codec_ns: 0,
         }
     }
@@ -142,23 +140,15 @@ impl TurnBudget {
         self.slice_expired |= now_ns >= self.slice_end_ns;
     }
 
-    /// Takes the cumulative compression and decompression time, so that a batch with many
-    /// compressed values can end before the next clock read.
+    /// Takes an engine's cumulative compression and decompression time before and after a command,
+    /// so that a batch with many compressed values ends its slice without reading the clock.
     #[inline]
-    pub(crate) fn record_codec_time(&mut self, codec_ns: u64) {
-        if codec_ns != self.codec_ns {
+    pub(crate) fn record_codec_time(&mut self, before_ns: u64, after_ns: u64) {
+        if after_ns != before_ns {
             // The total restarts from 0 when counters are reset.
-            self.slice_codec_ns += codec_ns.saturating_sub(self.codec_ns);
-            self.codec_ns = codec_ns;
+            self.slice_codec_ns += after_ns.saturating_sub(before_ns);
             self.slice_expired |= self.slice_codec_ns >= TURN_SLICE_NS_MAX;
         }
-    }
-
-    /// Takes the cumulative codec time of the engine that [`TurnBudget::record_codec_time`] is
-    /// given from now on.
-    #[inline]
-    pub(crate) fn rebase_codec_time(&mut self, codec_ns: u64) {
-        self.codec_ns = codec_ns;
     }
 
     /// Notes that other shards have produced replies from this one's store since its last turn.
@@ -371,15 +361,15 @@ mod tests {
     fn codec_time_expires_slice_between_clock_reads() {
         let mut budget = TurnBudget::default();
         budget.begin_turn(1_000);
-        budget.record_codec_time(TURN_SLICE_NS_MAX - 1);
+        budget.record_codec_time(0, TURN_SLICE_NS_MAX - 1);
         assert!(!budget.slice_expired());
-        budget.record_codec_time(TURN_SLICE_NS_MAX);
+        budget.record_codec_time(7, 8);
         assert!(budget.slice_expired());
         budget.begin_slice(2_000);
-        budget.record_codec_time(TURN_SLICE_NS_MAX);
+        budget.record_codec_time(TURN_SLICE_NS_MAX, TURN_SLICE_NS_MAX);
         assert!(!budget.slice_expired(), "nothing was compressed in this slice");
-        budget.record_codec_time(5);
-        budget.record_codec_time(5 + TURN_SLICE_NS_MAX);
+        budget.record_codec_time(TURN_SLICE_NS_MAX, 5);
+        budget.record_codec_time(5, 5 + TURN_SLICE_NS_MAX);
         assert!(budget.slice_expired());
     }
 

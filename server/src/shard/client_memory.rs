@@ -152,7 +152,7 @@ impl Shard {
     /// Resumes large requests: all of them if there is free memory, otherwise one at a time. A
     /// client that blocks the others by making no progress loses its turn or, if it is to blame for
     /// the shortage, its connection.
-    pub(crate) fn admit(&mut self, wire: &mut impl Wire) {
+    pub(crate) fn resume_large_requests(&mut self, wire: &mut impl Wire) {
         if self.has_client_memory(wire) {
             self.client_memory.admitted = None;
             let waiting: Vec<ConnId> =

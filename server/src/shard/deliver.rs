@@ -1,6 +1,8 @@
 //! Processes batches from other shards: requests to run, replies to this shard's requests, and
 //! messages.
 
+use std::sync::Arc;
+
 use velodrome_data::Output;
 use velodrome_engine::Key;
 use velodrome_net::ConnId;
@@ -11,6 +13,7 @@ use velodrome_transactions::{Position, Reply};
 use crate::limits::{COMMANDS_PER_BATCH_MAX, REPLY_COPIED_BYTES_MAX};
 use crate::mail::Delivery;
 use crate::mail::batch::{BatchEntry, Message, MessageBatch, Request, TakenRun, Ticket};
+use crate::mail::client::Client;
 use crate::mail::mailbox::Endpoint;
 use crate::mail::step::OpResult;
 use crate::session::Session;
@@ -185,7 +188,14 @@ impl Shard {
                     self.store.engine.offer(large_request);
                 }
                 let args = batch.args_of(at);
-                self.run_forwarded(from, forwarded.spec, &request, args, key.as_ref(), wire);
+                self.run_forwarded(
+                    (from, &batch.clients),
+                    forwarded.spec,
+                    &request,
+                    args,
+                    key.as_ref(),
+                    wire,
+                );
                 if large_request.is_some() {
                     self.store.engine.end_offer();
                 }
@@ -207,7 +217,7 @@ impl Shard {
     #[inline]
     fn run_forwarded(
         &mut self,
-        from: u16,
+        (from, clients): (u16, &[Arc<Client>]),
         spec: Option<&'static Spec>,
         request: &Request,
         args: Args<'_>,
@@ -215,10 +225,10 @@ impl Shard {
         wire: &mut impl Wire,
     ) {
         let Some(spec) = spec else { return self.answer_unknown(from, request) };
-        // Matched by reference, as in `Shard::decode_and_run`.
+        // Matched by reference, as in `Shard::run_admitted`.
         match &spec.decode(args) {
             Ok(command) => self.run_timed(from, request, spec, args, wire, |shard, wire| {
-                shard.run_request(from, request, (spec, command), args, key, wire);
+                shard.serve_request((from, clients), request, (spec, command), args, key, wire);
             }),
             Err(error) => self.answer_error(from, request, spec, &error.to_string()),
         }
@@ -351,7 +361,7 @@ impl Shard {
     /// Counts an error that no command has caused. Returns whether the connection closes instead.
     #[cold]
     fn hides_lost_reply(&mut self, session: &mut Session, reply_index: u32, reply: &[u8]) -> bool {
-        self.env.metrics.calls.error(&reply[1..]);
+        self.record_rejection(None, &String::from_utf8_lossy(&reply[1..]));
         close_instead(&self.env, session, reply_index)
     }
 
@@ -385,7 +395,7 @@ impl Shard {
             Message::StepResults(results) => self.take_step_results(from, results),
             Message::End { transaction, ending } => self.end_participant(transaction, ending, wire),
             Message::OnConnection { transaction, part, args } => {
-                self.run_local_command(transaction, part, LocalCommand::OnConnection(args));
+                self.run_local_command(transaction, part, LocalCommand::OnConnection(args), wire);
             }
             Message::RemoteStep(step) => self.accept_remote_step(step, wire),
             Message::LockShards(request) => self.accept_lock_shards(request),
@@ -438,6 +448,9 @@ impl Shard {
                 self.take_long_reply(conn, reply_index, reply, wire);
             }
             Message::Notable { conn, command } => self.log_request(Some(conn), &command),
+            Message::Denied { client, denial } => {
+                self.worker.deny_in_transaction(&self.env, &client, &denial)
+            }
             // Already handled by the link.
             Message::Clock { .. } => {}
             Message::LeaseRequest { requested_ms } => {

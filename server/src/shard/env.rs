@@ -3,12 +3,13 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use velodrome_config::{Config, ReadPreference};
+use velodrome_config::{Config, FORBID_ROUTES_VAR, ReadPreference};
 use velodrome_control::ControlRequest;
 use velodrome_data::{ExecContext, ResultLimit};
 use velodrome_metrics::Metrics;
 use velodrome_metrics::command_times::{HEAVY_VALUE_BYTES, TIME_ALL_BELOW_US};
 use velodrome_metrics::hot_keys::Moment;
+use velodrome_metrics::slow_log::Thresholds;
 use velodrome_process::usage::Process;
 use velodrome_protocol::resp::{Encoder, Proto};
 use velodrome_ring::replication::Level;
@@ -47,8 +48,16 @@ pub(crate) struct Env {
     /// Requests for the control thread, sent at the end of the turn.
     pub(crate) control_requests: Vec<ControlRequest>,
     pub(crate) metrics: Metrics,
-    /// Longer replies go into the command log.
-    pub(crate) large_reply_bytes: usize,
+    pub(crate) thresholds: Thresholds,
+    pub(crate) allowed_routes: AllowedRoutes,
+}
+
+/// The shortcuts that requests may take. Tests forbid them with `VELODROME_FORBID_ROUTES`, to
+/// compare their results with those of messages and locks.
+#[derive(Clone, Copy)]
+pub(crate) struct AllowedRoutes {
+    pub(crate) borrow: bool,
+    pub(crate) direct: bool,
 }
 
 impl Env {
@@ -59,6 +68,9 @@ impl Env {
         routes: Arc<Routes>,
         mailboxes: Arc<Mailboxes>,
     ) -> Self {
+        let forbidden = std::env::var(FORBID_ROUTES_VAR).unwrap_or_default();
+        let allows = |route| forbidden.split(',').all(|name| name != route);
+        let borrow = allows("borrow") && node_state.shard_count() > 1;
         Self {
             id,
             ctx: ExecContext {
@@ -77,7 +89,8 @@ impl Env {
             links: Links::default(),
             control_requests: Vec::new(),
             metrics: Metrics::default(),
-            large_reply_bytes: usize::MAX,
+            thresholds: Thresholds::default(),
+            allowed_routes: AllowedRoutes { borrow, direct: allows("direct") },
             config,
             node_state,
             routes,
@@ -117,17 +130,21 @@ impl Env {
     pub(crate) fn choose_timing(&mut self) {
         let Config { slowlog_slower_than_us, large_request_bytes, large_reply_bytes, .. } =
             self.config;
-        let time_all = (0..TIME_ALL_BELOW_US).contains(&slowlog_slower_than_us)
+        let logs_script_calls = (0..TIME_ALL_BELOW_US).contains(&slowlog_slower_than_us);
+        let time_all = logs_script_calls
             || (0..HEAVY_VALUE_BYTES as i64).contains(&large_request_bytes)
             || self.metrics.is_tracking_keys();
         self.metrics.command_times.set_time_all(time_all);
-        self.large_reply_bytes = usize::try_from(large_reply_bytes).unwrap_or(usize::MAX);
-    }
-
-    /// Whether the slow log gets the commands of scripts. It does at a threshold so low that every command is timed.
-    #[inline]
-    pub(crate) fn logs_script_calls(&self) -> bool {
-        (0..TIME_ALL_BELOW_US).contains(&self.config.slowlog_slower_than_us)
+        // A negative threshold, which disables its log, becomes a very high one.
+        let slow_ns = slowlog_slower_than_us.cast_unsigned().saturating_mul(1000);
+        let spike_ms = Some(self.config.latency_threshold_ms).filter(|ms| *ms > 0);
+        let took_ns = spike_ms.map_or(slow_ns, |ms| slow_ns.min(ms.saturating_mul(1_000_000)));
+        self.thresholds = Thresholds {
+            took_ns: if self.metrics.is_tracking_keys() { 0 } else { took_ns },
+            request_bytes: large_request_bytes.cast_unsigned() as usize,
+            reply_bytes: large_reply_bytes.cast_unsigned() as usize,
+            logs_script_calls,
+        };
     }
 
     /// Reads the clocks for hot key tracking.
@@ -237,6 +254,12 @@ impl Env {
         let shards = if is_dropped { Vec::new() } else { self.subscribed_shards() };
         shards.iter().for_each(|shard| self.send_publication(*shard, publication.clone(), count));
         shards.len()
+    }
+
+    /// Whether a message could reach any subscriber.
+    pub(crate) fn may_have_subscribers(&self) -> bool {
+        let has_subscribers = |shard: &u16| self.node_state.subscribers.of(*shard) > 0;
+        self.routes.is_clustered() || self.routes.local_shards().iter().any(has_subscribers)
     }
 
     /// The local shards with subscribers.

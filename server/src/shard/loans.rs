@@ -198,6 +198,8 @@ impl Loans {
             self.for_each(|other| other.participants().see_time(env.ctx.now_ms));
         }
         store.participants().see_time(env.ctx.now_ms);
+        // What its owner's maintenance has left comes before the borrower's notifications.
+        store.publish_events(env);
         self.stores[usize::from(shard)] = Some(store);
         self.borrowed.push(shard);
         Ok(())
@@ -238,6 +240,12 @@ impl Loans {
     #[inline]
     pub(crate) fn has_any(&self) -> bool {
         !self.borrowed.is_empty()
+    }
+
+    /// A store that this shard has acquired: its `own`, or a borrowed one.
+    #[inline(always)]
+    pub(crate) fn store<'a>(&'a mut self, own: &'a mut Store, shard: u16) -> &'a mut Store {
+        if shard == own.id { own } else { self.get_mut(shard).expect("the store is borrowed") }
     }
 
     /// A borrowed store.
@@ -340,11 +348,14 @@ impl Engines for AcquiredStores<'_> {
 
     #[inline]
     fn of(&self, slot: u16) -> &Engine {
-        &self.loans.get(self.routes.core(slot)).unwrap_or(self.own).engine
+        match self.routes.core(slot) {
+            shard if shard == self.own.id => &self.own.engine,
+            shard => &self.loans.get(shard).expect("the store is borrowed").engine,
+        }
     }
 
     #[inline]
     fn of_mut(&mut self, slot: u16) -> &mut Engine {
-        &mut self.loans.get_mut(self.routes.core(slot)).unwrap_or(self.own).engine
+        &mut self.loans.store(self.own, self.routes.core(slot)).engine
     }
 }

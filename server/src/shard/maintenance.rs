@@ -91,7 +91,7 @@ impl Shard {
         self.warn_of_unread_replies(wire);
         self.report_clients(wire);
         self.wake_unstalled(wire);
-        self.admit(wire);
+        self.resume_large_requests(wire);
         self.shed(wire);
         // A lower quota would evict.
         if !self.env.node_state.is_replaying() && !self.worker.is_pausing(&self.env) {
@@ -99,7 +99,7 @@ impl Shard {
         }
         self.store.engine.effects_mut().readers.cleanup_step();
         self.store.engine.effects_mut().readers.shrink(self.env.reader_limits(self.env.id));
-        self.store.send_invalidations(&mut self.env);
+        self.store.notify_clients(&mut self.env);
         self.env.metrics.command_times.tick();
         self.env.end_overdue_tracking();
         self.store.replication.sample_lag(self.env.ctx.now_ms);

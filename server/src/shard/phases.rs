@@ -13,7 +13,6 @@ impl Shard {
         if self.store.take_was_borrowed() {
             self.worker.served_other_shard = true;
             self.env.budget.mark_busy(now_ns);
-            self.env.budget.rebase_codec_time(self.store.engine.codec_ns());
         }
         self.worker.sync_users(&mut self.env, wire);
         self.worker.sessions.monitor_buffer.is_enabled = self.env.node_state.is_monitored();
@@ -51,12 +50,8 @@ impl Shard {
             }
         }
         self.worker.send_to_monitors(&mut self.env, wire);
-        if !self.store.engine.effects().events.is_empty() {
-            self.store.publish_events(&mut self.env);
-        }
-        if self.store.engine.effects().readers.has_invalidations() {
-            self.store.send_invalidations(&mut self.env);
-        }
+        self.store.notify_clients(&mut self.env);
+        self.loans.for_each(|store| store.notify_clients(&mut self.env));
         if !self.worker.tracking.queued.is_empty() {
             self.worker.overtake_blocked(wire);
         }

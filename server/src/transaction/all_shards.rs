@@ -12,10 +12,9 @@ use velodrome_ring::slot;
 use velodrome_transactions::{Call, LockSet, Mode, Reply, Source, Transaction};
 
 use crate::cluster::replication::lacks_replica;
-use crate::limits::PUBLISHED_BYTES_MAX;
 use crate::mail::batch::{Caller, NO_SLOT, Scope};
+use crate::mail::client::audit;
 use crate::mail::groups::GroupSet;
-
 use crate::mail::step::{Abort, Task};
 use crate::pubsub::Publication;
 use crate::transaction::attempt::{Attempt, failure_of};
@@ -63,6 +62,10 @@ pub(super) async fn run(
         }
         attempt.rounds.forbid_rollback();
     }
+    // A client's own command is audited when it arrives.
+    if call.source != Source::Client {
+        audit(attempt.client.as_deref(), call.spec, call.source);
+    }
     match &call.command {
         Command::Watch { keys } => {
             for (key, _) in keys.iter() {
@@ -76,7 +79,7 @@ pub(super) async fn run(
         Command::Publish { topic, channel, text } => {
             // The receivers are counted now, and get the message at commit.
             let publication = Publication::new(*topic, channel, text);
-            if !attempt.side_effects.publish(publication, 4 * PUBLISHED_BYTES_MAX) {
+            if !attempt.side_effects.publish(publication) {
                 return Err(PUBLISHED_TOO_MUCH.into());
             }
             let mut shards = attempt.rounds.view().routes.local_shards().to_vec();
@@ -92,7 +95,12 @@ pub(super) async fn run(
                 Source::Script => LocalCommand::ForScript { args, proto, now_ms },
                 _ => LocalCommand::OnConnection(args),
             };
+            let start = reply.bytes.len();
             run_locally(attempt, command, reply).await;
+            if matches!(call.command, Command::Acl(_)) && call.source == Source::Multi {
+                run_locally(attempt, LocalCommand::ReadClient, reply).await;
+            }
+            adopt_client(attempt, &call.command, &reply.bytes[start..]);
         }
         _ => gather(attempt, call, reply).await?,
     }
@@ -111,9 +119,27 @@ async fn run_locally(attempt: &mut Attempt, command: LocalCommand, reply: &mut R
     attempt.link.push(Action::Local { part, command: Box::new(command) });
     attempt.run_round().await;
     reply.extend(&attempt.take_reply(0).0, None);
-    // SELECT and HELLO apply to the rest of the transaction.
-    let connection = attempt.link.get().connection.take();
-    connection.into_iter().for_each(|(db, proto)| attempt.select(db, proto));
+}
+
+/// Applies what a command has changed in the connection to the rest of its transaction. After a
+/// restart, the connection also has the changes of later commands that can be repeated.
+fn adopt_client(attempt: &mut Attempt, command: &Command<'_>, reply: &[u8]) {
+    let Some((caller, client)) = attempt.link.get().connection.take() else { return };
+    match command {
+        _ if reply.starts_with(b"-") => {}
+        Command::Select { .. } => attempt.origin.caller.db = caller.db,
+        Command::Client(ClientCommand::Caching { .. }) => {
+            attempt.origin.caller.tracks = caller.tracks
+        }
+        _ if is_irrevocable(command) => {
+            attempt.origin.caller = caller;
+            // A user who has deleted itself keeps its restrictions until its connection closes.
+            if client.user.is_some() {
+                attempt.client = Some(client);
+            }
+        }
+        _ => {}
+    }
 }
 
 /// Appends the reply that is composed of these parts.

@@ -10,6 +10,7 @@ use velodrome_data::{
     EachKey, ExecContext, Failure, ItemTransfer, Keyspace, Operation, Output, ZeroCopyValue,
     write_long_reply,
 };
+use velodrome_metrics::slow_log::Measured;
 use velodrome_protocol::command::{Command, Keys, Route, Spec, flags};
 use velodrome_protocol::resp::{Args, ArgumentBuffer, Encoder, Proto};
 use velodrome_ring::slot;
@@ -20,6 +21,7 @@ use velodrome_transactions::{
 
 use crate::limits::{CLAIMS_PER_ROUND_MAX, KEYS_PER_OP_MAX, SCRIPT_MS_MAX};
 use crate::mail::batch::{Caller, Message, NO_SLOT, Ticket, TransactionId};
+use crate::mail::client::Client;
 use crate::mail::step::{Abort, DbKey, OpResult, Parked, Task};
 use crate::transaction::exchange::{Action, Link, LongScript};
 use crate::transaction::job::{Job, locks_of, locks_of_blocked, mode_of, sorts_by_other_slots};
@@ -52,7 +54,8 @@ pub(super) struct Attempt {
     pub(super) origin: Origin,
     pub(super) side_effects: SideEffects,
     id: TransactionId,
-    user: Option<Arc<User>>,
+    /// Its user may change within `EXEC`.
+    pub(super) client: Option<Arc<Client>>,
     /// When the running command of `EXEC` began.
     call_began_ns: u64,
     /// When the running command of a script began.
@@ -99,7 +102,7 @@ impl Attempt {
             },
             side_effects: SideEffects::default(),
             id,
-            user: job.user.clone(),
+            client: job.client.clone(),
             call_began_ns: 0,
             script_call_began_ns: 0,
             large_values: Vec::new(),
@@ -188,32 +191,21 @@ impl Attempt {
                 place
             }
         };
-        let is_logged = call.source == Source::Script && self.rounds.view().logs_script_calls;
+        let is_logged =
+            call.source == Source::Script && self.rounds.view().thresholds.logs_script_calls;
         let origin = Origin { is_timed: call.source == Source::Multi || is_logged, ..self.origin };
         self.rounds.add_command(place, origin, call.args.iter());
     }
 
-    fn finish_call(&mut self, call: &Call<'_>, reply: &[u8], took_ns: u64) {
-        match call.source {
-            Source::Client | Source::Blocked => {}
-            Source::Multi => {
-                self.side_effects.count(call.spec, reply);
-                self.side_effects.time(call, took_ns, self.rounds.view().slow_ns);
-            }
-            Source::Script => {
-                self.side_effects.count(call.spec, reply);
-                if self.rounds.view().logs_script_calls {
-                    self.side_effects.time_script_call(call, took_ns, self.rounds.view().slow_ns);
-                }
-                self.link.get().reply_size.end_script_call();
-            }
+    fn finish_call(&mut self, call: &Call<'_>, reply: &[u8], measured: Measured) {
+        self.side_effects.end_call(call, reply, (measured, 1), &self.rounds.view().thresholds);
+        if call.source == Source::Script {
+            self.link.get().reply_size.end_script_call();
         }
     }
 
     fn show(&mut self, call: &Call<'_>) {
-        // Any other command of a client is shown when it arrives.
-        let is_shown = matches!(call.source, Source::Multi | Source::Script) || call.is_script();
-        if is_shown && self.rounds.view().is_monitored {
+        if self.rounds.view().is_monitored {
             self.side_effects.monitor(call, self.origin.caller.db);
         }
         if call.source == Source::Script
@@ -298,6 +290,8 @@ impl Keyspace for Attempt {
 }
 
 impl Transaction for Attempt {
+    const SENDS_ROUNDS: bool = true;
+
     fn proto(&self) -> Proto {
         self.origin.caller.proto
     }
@@ -306,8 +300,8 @@ impl Transaction for Attempt {
         (self.origin.caller.db, self.origin.caller.proto) = (db, proto);
     }
 
-    fn user(&self) -> Option<Arc<User>> {
-        self.user.clone()
+    fn user(&self) -> Option<&User> {
+        self.client.as_ref()?.restricted_user()
     }
 
     fn is_full(&self, spec: &'static Spec, args: Args<'_>) -> bool {
@@ -357,16 +351,18 @@ impl Transaction for Attempt {
         }
         self.run_round().await;
         for (index, call) in calls.iter().enumerate() {
-            let start = reply.bytes.len();
+            let (start, mut shared_bytes) = (reply.bytes.len(), 0);
             let took_ns = match self.rounds.take(index) {
                 OpResult::Snapshot(item) => Box::pin(self.write_long(call, item, reply)).await,
                 result => {
                     let (bytes, value, took_ns) = reply_of(result);
+                    shared_bytes = value.as_ref().map_or(0, |it| it.value.len());
                     reply.extend(&bytes, value);
                     took_ns
                 }
             };
-            self.finish_call(call, &reply.bytes[start..], took_ns);
+            let reply_bytes = reply.bytes.len() - start + shared_bytes;
+            self.finish_call(call, &reply.bytes[start..], Measured { took_ns, reply_bytes });
         }
     }
 
@@ -413,7 +409,7 @@ impl Transaction for Attempt {
                 self.call_began_ns
             })
         };
-        self.finish_call(call, reply, took_ns);
+        self.finish_call(call, reply, Measured { took_ns, reply_bytes: reply.len() });
     }
 
     fn record_error(&mut self, error: CallError, reply: &[u8]) {

@@ -4,30 +4,32 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use smallvec::SmallVec;
 use velodrome_config::Consistency;
 use velodrome_data::{self as data, OUT_OF_MEMORY};
 use velodrome_protocol::command::{Command, flags};
 use velodrome_protocol::resp::{Args, ArgumentBuffer};
 use velodrome_transactions::{
-    Call, LockSet, Mode, Reply, Source, Transaction, exec, run_script, serve_blocked, try_blocking,
+    Call, Interpreter, LockSet, Mode, Position, Reply, Source, Transaction, exec, run_script,
+    serve_blocked, try_blocking,
 };
 
 use crate::cluster::links::node_lost_reply;
 use crate::limits::{CLUSTER_RESTARTS_MAX, RESTARTS_MAX};
 use crate::mail::batch::{Caller, Message, TransactionId};
-
-use crate::mail::step::{Abort, BlockedCommand, Parked, Rollback};
+use crate::mail::step::{Abort, BlockedCommand, DbKey, Parked, Rollback};
 use crate::planted::Bug;
-
 use crate::transaction::all_shards::REPLICA_DOWN;
 use crate::transaction::arguments::Arguments;
 use crate::transaction::atomic_commit::AtomicCommit;
 pub(crate) use crate::transaction::attempt::Host;
 use crate::transaction::attempt::{Attempt, failure_of};
-use crate::transaction::exchange::{Action, Link, Wake};
+use crate::transaction::exchange::{Action, Link, Participant, Wake};
 use crate::transaction::job::{Declared, Job, Resolution, Work, locks_of_blocked};
+use crate::transaction::participant::Journal;
 use crate::transaction::plan::{Isolation, Locking, plan};
 use crate::transaction::rounds::Rounds;
+use crate::transaction::side_effects::SideEffects;
 use crate::transaction::wait::Wait;
 
 /// The reply when no node serves a key in time.
@@ -52,6 +54,60 @@ pub(crate) struct Coordinator {
     id: TransactionId,
 }
 
+/// A script that has begun as a direct transaction, and becomes the first attempt of its job.
+pub(crate) struct Continuation {
+    interpreter: Interpreter,
+    side_effects: SideEffects,
+    position: Position,
+    now_ms: u64,
+    participants: SmallVec<[Participant; 2]>,
+    locks: LockSet,
+    has_written: bool,
+    ready_keys: Vec<DbKey>,
+}
+
+impl Continuation {
+    pub(crate) fn new(
+        interpreter: Interpreter,
+        side_effects: SideEffects,
+        (position, now_ms): (Position, u64),
+    ) -> Self {
+        let (participants, locks, has_written, ready_keys) = Default::default();
+        Self {
+            interpreter,
+            side_effects,
+            position,
+            now_ms,
+            participants,
+            locks,
+            has_written,
+            ready_keys,
+        }
+    }
+
+    /// Adds the script's part on a shard, whose changes may go to the append-only log.
+    pub(crate) fn add(&mut self, shard: u16, journal: &mut Journal, is_logged: bool) {
+        let has_changes = is_logged && journal.has_entries();
+        self.participants.push(Participant { has_changes, ..Participant::new(shard) });
+        self.locks.merge(&journal.locks);
+        self.has_written |= journal.has_written();
+        self.ready_keys.append(&mut journal.ready_keys);
+    }
+
+    /// Gives an attempt what the script has got so far, and returns its interpreter.
+    fn resume(self, attempt: &mut Attempt) -> Interpreter {
+        let mut exchange = attempt.link.get();
+        (exchange.participants, exchange.position) = (self.participants, Some(self.position));
+        exchange.clock_ms = Some(self.now_ms);
+        exchange.reply_size.begin_script();
+        drop(exchange);
+        attempt.rounds.resume(self.locks, self.has_written);
+        attempt.side_effects = self.side_effects;
+        attempt.add_ready_keys(self.ready_keys.into_iter());
+        self.interpreter
+    }
+}
+
 /// What a committed attempt has come to.
 enum Outcome {
     Reply(Reply),
@@ -65,7 +121,7 @@ impl Coordinator {
     }
 
     /// Runs a job to its end, and returns its reply.
-    pub(crate) async fn run(self, job: Rc<Job>) -> Reply {
+    pub(crate) async fn run(self, job: Rc<Job>, continuation: Option<Box<Continuation>>) -> Reply {
         if let Work::Resolve(resolution) = &job.work {
             Box::pin(AtomicCommit::resolve(&self.link, self.id, **resolution)).await;
             return Reply::default();
@@ -74,7 +130,7 @@ impl Coordinator {
         if is_replicated && let Some(wait) = job.command().and_then(|(_, it)| Wait::of(&it)) {
             return Box::pin(wait.run(&self.link, self.id, job.caller)).await;
         }
-        match self.transact(&job).await {
+        match self.transact(&job, continuation).await {
             Outcome::Reply(reply) => reply,
             Outcome::Parked(_) => unreachable!("only `block` runs blocking commands"),
         }
@@ -85,7 +141,7 @@ impl Coordinator {
         let mut fails_on_wrong_type = true;
         loop {
             // Boxed, because thousands of clients may be parked.
-            let is_registered = match Box::pin(self.transact(&job)).await {
+            let is_registered = match Box::pin(self.transact(&job, None)).await {
                 Outcome::Parked(Parked(blocked)) => {
                     job = Rc::new(job.with_args(Arguments::copied(blocked.args.all())));
                     if !self.link.get().may_park {
@@ -117,7 +173,7 @@ impl Coordinator {
     }
 
     /// Makes attempts until one commits, or the job fails.
-    async fn transact(&self, job: &Job) -> Outcome {
+    async fn transact(&self, job: &Job, mut continuation: Option<Box<Continuation>>) -> Outcome {
         let (mut learnt, mut restarts, mut deadline_ms) = (LockSet::default(), 0, None);
         let (mut has_lost_key, mut locking) = (false, Locking::AtOnce);
         let error = |text: &str| Outcome::Reply(Reply::of(job.caller.proto, |out| out.error(text)));
@@ -128,7 +184,10 @@ impl Coordinator {
                 true => Rollback::IfStuck,
                 false => Rollback::AlsoForEviction,
             };
-            let abort = match self.attempt(job, (&mut learnt, locking), rollback).await {
+            let abort = match self
+                .attempt(job, (&mut learnt, locking), rollback, continuation.take())
+                .await
+            {
                 Ok(outcome) => return outcome,
                 Err(abort) => abort,
             };
@@ -165,6 +224,8 @@ impl Coordinator {
                     Action::Delay
                 }
                 Abort::WatchedKeyChanged => {
+                    // Monitors see the EXEC.
+                    self.link.push(Action::Commit(SideEffects::default()));
                     return Outcome::Reply(Reply::of(job.caller.proto, |out| out.null_array()));
                 }
                 Abort::Refused(REPLICA_DOWN) if deadline_ms.is_some() && job.is_on_all_keys() => {
@@ -184,6 +245,7 @@ impl Coordinator {
         job: &Job,
         (learnt, locking): (&mut LockSet, Locking),
         rollback: Rollback,
+        continuation: Option<Box<Continuation>>,
     ) -> Result<Outcome, Abort> {
         let mut declared = job.declared().await;
         let plan = plan(job, &mut declared, (learnt, locking), &self.link.get().view)?;
@@ -192,11 +254,15 @@ impl Coordinator {
             rounds.allow_guessed_clock();
         }
         let mut attempt = Attempt::new(self.link.clone(), self.host.clone(), self.id, job, rounds);
-        let outcome =
-            match self.link.unless_aborted(self.execute(&mut attempt, job, &declared)).await {
-                Ok(outcome) => self.commit(&mut attempt, job, outcome).await,
-                aborted => aborted,
-            };
+        let script = continuation.map(|it| it.resume(&mut attempt));
+        let outcome = match self
+            .link
+            .unless_aborted(self.execute(&mut attempt, job, &declared, script))
+            .await
+        {
+            Ok(outcome) => self.commit(&mut attempt, job, outcome).await,
+            aborted => aborted,
+        };
         let outcome = outcome.map_err(|abort| attempt.rounds.consequence_of(abort));
         if outcome.is_err() {
             if Bug::LeakedSideEffects.is_planted() {
@@ -211,7 +277,13 @@ impl Coordinator {
     }
 
     /// Runs the job's commands, and serves the clients that they unblock.
-    async fn execute(&self, attempt: &mut Attempt, job: &Job, declared: &Declared) -> Outcome {
+    async fn execute(
+        &self,
+        attempt: &mut Attempt,
+        job: &Job,
+        declared: &Declared,
+        mut script: Option<Interpreter>,
+    ) -> Outcome {
         if declared.locks_first {
             attempt.rounds.lock().await;
         }
@@ -220,11 +292,13 @@ impl Coordinator {
         match &job.work {
             Work::Command { args, .. } => {
                 let call = Call::decode(args.all(), Source::Client).expect("it was decoded before");
-                if call.spec.flags.contains(flags::DENYOOM) && attempt.is_full(call.spec, call.args)
+                if script.is_none()
+                    && call.spec.flags.contains(flags::DENYOOM)
+                    && attempt.is_full(call.spec, call.args)
                 {
                     reply.encoder(job.caller.proto).error(OUT_OF_MEMORY);
                 } else if call.is_script() {
-                    run_script(attempt, &call, &mut reply).await;
+                    run_script(attempt, &call, &mut script, &mut reply).await;
                 } else {
                     if attempt.has_one_owner(&call.command) || job.has_one_round() {
                         attempt.expect_last_round();
@@ -240,10 +314,12 @@ impl Coordinator {
                     }
                 }
             }
-            Work::Exec { queued, .. } => match refusal_of_exec(attempt, queued.requests()) {
-                Some(text) => reply.encoder(job.caller.proto).error(&text),
-                None => Box::pin(exec(attempt, queued.requests(), &mut reply)).await,
-            },
+            Work::Exec { queued, .. } => {
+                match refusal_of_exec(attempt, queued.calls().map(|it| it.1)) {
+                    Some(text) => reply.encoder(job.caller.proto).error(&text),
+                    None => Box::pin(exec(attempt, queued.calls(), &mut reply)).await,
+                }
+            }
             Work::Serve(keys) => attempt.add_ready_keys(keys.iter().cloned()),
             Work::Resolve(_) => unreachable!("it makes no attempts"),
         }

@@ -15,12 +15,14 @@ use smallvec::SmallVec;
 use velodrome_config::Consistency;
 use velodrome_control::features::Features;
 use velodrome_data::{ExecContext, PairLimits};
+use velodrome_metrics::slow_log::Thresholds;
 use velodrome_protocol::resp::{ArgumentBuffer, Proto};
 use velodrome_ring::replication::Member;
 use velodrome_scripts::Script;
 use velodrome_transactions::{Position, Reply};
 
 use crate::mail::batch::{Caller, Message, Scope, TransactionId};
+use crate::mail::client::Client;
 use crate::mail::distributed::Veto;
 use crate::mail::groups::GroupSet;
 use crate::mail::routes::Routes;
@@ -72,6 +74,8 @@ pub(crate) enum Action {
 pub(crate) enum LocalCommand {
     /// One that was queued by `MULTI`.
     OnConnection(ArgumentBuffer),
+    /// Only reports the client's state, which another thread may have changed.
+    ReadClient,
     /// One that a script calls.
     ForScript { args: ArgumentBuffer, proto: Proto, now_ms: u64 },
     /// One whose reply is composed of all shards' parts.
@@ -111,10 +115,7 @@ pub(crate) struct View {
     pub(crate) can_reject_writes: bool,
     /// The memory limit is so low that every write is refused.
     pub(crate) is_starved: bool,
-    /// A command that takes this long goes into the slow log.
-    pub(crate) slow_ns: u64,
-    /// So does a command of a script.
-    pub(crate) logs_script_calls: bool,
+    pub(crate) thresholds: Thresholds,
     /// How long a transaction may wait for keys that no node serves.
     pub(crate) retry_timeout_ms: u64,
 }
@@ -187,8 +188,8 @@ pub(crate) struct Exchange {
     pub(crate) wake: Option<Wake>,
     /// The current attempt may park its client; see [`Action::AwaitAnnouncement`].
     pub(crate) may_park: bool,
-    /// The database and the protocol of the connection after a local command.
-    pub(crate) connection: Option<(u8, Proto)>,
+    /// The client's state after a command about its connection.
+    pub(crate) connection: Option<(Caller, Arc<Client>)>,
     /// For `WAIT`: the groups that the connection may have written.
     pub(crate) written_groups: GroupSet,
     /// When the current round ends without the results that are missing.

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use velodrome_access::user::User;
 use velodrome_collections::steps;
 use velodrome_data as data;
 use velodrome_engine::SLOT_COUNT;
@@ -15,6 +14,7 @@ use velodrome_transactions::{KeyFilter, LockSet, Mode, Source};
 
 use crate::limits::KEYS_PER_OP_MAX;
 use crate::mail::batch::{Caller, Scope};
+use crate::mail::client::Client;
 use crate::mail::distributed::Commit;
 use crate::mail::routes::Routes;
 use crate::mail::step::{BlockedCommand, DbKey};
@@ -28,8 +28,8 @@ pub(crate) struct Job {
     pub(crate) caller: Caller,
     /// The shard that has the client.
     pub(crate) client_shard: u16,
-    /// Whose permissions apply; `None` if the client may do everything.
-    pub(crate) user: Option<Arc<User>>,
+    /// `None` if it is internal, or another node has forwarded it.
+    pub(crate) client: Option<Arc<Client>>,
 }
 
 #[derive(Debug)]
@@ -91,9 +91,8 @@ impl Job {
             Work::Exec { queued, watched } => {
                 let mut slots: Vec<_> = watched.iter().map(|it| (it.1, Mode::Shared)).collect();
                 let mut whole = None;
-                for args in queued.requests() {
-                    let spec = Spec::lookup_valid(args);
-                    let Some((spec, Ok(command))) = spec.map(|it| (it, it.decode(args))) else {
+                for (spec, args) in queued.calls() {
+                    let Ok(command) = spec.decode(args) else {
                         declared.locks_first = true;
                         continue;
                     };
@@ -113,6 +112,15 @@ impl Job {
             Work::Resolve(_) => {}
         }
         declared
+    }
+
+    /// The client's command in the table, unless the job is internal.
+    pub(crate) fn spec(&self) -> Option<&'static Spec> {
+        match self.work {
+            Work::Command { spec, .. } => Some(spec),
+            Work::Exec { .. } => velodrome_protocol::command::find(b"exec"),
+            Work::Serve(_) | Work::Resolve(_) => None,
+        }
     }
 
     /// The command, if the job is one.
@@ -164,13 +172,13 @@ impl Job {
 
     /// A job that no client has asked for.
     pub(crate) fn internal(work: Work, shard: u16) -> Self {
-        Self { work, caller: Caller::internal(), client_shard: shard, user: None }
+        Self { work, caller: Caller::internal(), client_shard: shard, client: None }
     }
 
     /// The same job for the same command with other arguments.
     pub(super) fn with_args(&self, args: Arguments) -> Self {
         let Work::Command { spec, .. } = self.work else { unreachable!("only commands block") };
-        Self { work: Work::Command { spec, args }, user: self.user.clone(), ..*self }
+        Self { work: Work::Command { spec, args }, client: self.client.clone(), ..*self }
     }
 
     /// The client whose watched keys must be unchanged.

@@ -2,7 +2,8 @@
 //!
 //! That is a command on keys of several shards or on all shards, `EXEC`, a script, or a blocking
 //! command. The crate `velodrome_transactions` has these as `async` functions. This module gives
-//! them a transaction to run in, and `request/` moves its messages.
+//! them a transaction to run in, and `runtime/` connects it to the event loop. It begins as a *direct*
+//! transaction if it is probably short, and gets a coordinator when it has to wait.
 //!
 //! A transaction has one position in the node's serial order (`mail/order.rs`), and requests the
 //! locks for its declared keys there, on all shards at once. Locks are granted in the order of
@@ -15,6 +16,7 @@
 //!
 //! | module | side | job |
 //! |---|---|---|
+//! | `runtime` | both | direct transactions; polls coordinators and runs participants |
 //! | `job`, `arguments` | coordinator | what to run, and the locks that it declares |
 //! | `coordinator` | coordinator | attempts, restarts, commit, and waiting for keys |
 //! | `plan` | coordinator | how an attempt is isolated, and what it locks first |
@@ -45,6 +47,7 @@ pub(crate) mod participant;
 pub(crate) mod plan;
 pub(crate) mod reply_size;
 mod rounds;
+pub(crate) mod runtime;
 pub(crate) mod side_effects;
 mod spelling;
 pub(crate) mod sweep;

@@ -107,6 +107,13 @@ impl Rounds {
         }
     }
 
+    /// Goes on with the locks, the position and the clock that a direct transaction has got.
+    pub(super) fn resume(&mut self, locks: LockSet, has_written: bool) {
+        (self.stage, self.locks) = (Stage::Locked, locks);
+        (self.has_written, self.is_admitted) = (has_written, has_written);
+        self.read_clock();
+    }
+
     pub(super) fn view(&self) -> &View {
         &self.view
     }

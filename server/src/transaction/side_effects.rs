@@ -2,30 +2,39 @@
 //! commit, so an attempt that is rolled back leaves no trace.
 
 use smallvec::SmallVec;
-use velodrome_metrics::calls::Calls;
+use velodrome_access::audit::OBJECT_BYTES_MAX;
+use velodrome_access::permission::Denial;
+use velodrome_metrics::slow_log::{Measured, Thresholds};
 use velodrome_protocol::command::Spec;
 use velodrome_protocol::resp::ArgumentBuffer;
 use velodrome_transactions::{Call, CallError, Source};
 
-use crate::limits::{MONITOR_BYTES_MAX, PUBLISHED_BYTES_MAX};
+use crate::limits::{DENIALS_PER_TRANSACTION_MAX, MONITOR_BYTES_MAX, PUBLISHED_BYTES_MAX};
 use crate::pubsub::Publication;
 use crate::pubsub::events::Event;
 
-/// The side effects of one attempt.
+/// The side effects of one attempt. `request/record.rs` applies them.
 #[derive(Debug, Default)]
 pub(crate) struct SideEffects {
+    /// How often each command was called by `EXEC` or by a script.
+    pub(crate) calls: SmallVec<[(&'static Spec, u64); 4]>,
+    /// The calls that were timed, with their sampling weights.
+    pub(crate) timings: SmallVec<[(&'static Spec, u64, u32); 2]>,
+    /// `None` while there are none, as in most transactions.
+    pub(crate) rare: Option<Box<RareEffects>>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct RareEffects {
     /// Keyspace notifications and published messages, in the order of their commands.
     pub(crate) messages: Vec<Announcement>,
     messages_bytes: usize,
-    /// How often each command was called by `EXEC` or by a script.
-    calls: SmallVec<[(&'static Spec, u64); 4]>,
     /// How often each error occurred with each code.
-    errors: Vec<(Counted, Vec<u8>, u64)>,
-    /// The time that each command of `EXEC` and each slow one of a script took, with its arguments if
-    /// that was long.
-    pub(crate) timings: Vec<(&'static Spec, u64, Option<ArgumentBuffer>)>,
-    /// The memory of the timings of scripts.
-    script_timings_bytes: usize,
+    pub(crate) errors: Vec<(Counted, Vec<u8>, u64)>,
+    pub(crate) denials: Vec<Denial>,
+    /// The calls that may belong in a command log.
+    pub(crate) notable: Vec<(&'static Spec, Measured, ArgumentBuffer)>,
+    notable_bytes: usize,
     /// The commands for `MONITOR`, and how many more did not fit.
     pub(crate) monitored: Vec<Monitored>,
     pub(crate) unmonitored: usize,
@@ -34,7 +43,7 @@ pub(crate) struct SideEffects {
 
 /// How an error is counted.
 #[derive(Clone, Copy, Debug)]
-enum Counted {
+pub(crate) enum Counted {
     Failed(&'static Spec),
     Rejected(Option<&'static Spec>),
     /// It is about to be counted again, as the reply of a script.
@@ -72,83 +81,108 @@ pub(crate) struct Monitored {
 
 impl SideEffects {
     /// Adds a keyspace notification. Beyond the limit it is dropped, as it would be in transit.
-    pub(super) fn notify(&mut self, event: Event) {
-        if self.messages_bytes <= PUBLISHED_BYTES_MAX {
-            self.messages_bytes += size_of::<Announcement>() + event.key.len();
-            self.messages.push(Announcement::Event(event));
+    pub(crate) fn notify(&mut self, event: Event) {
+        let rare = self.rare.get_or_insert_default();
+        if rare.messages_bytes <= PUBLISHED_BYTES_MAX {
+            rare.messages_bytes += size_of::<Announcement>() + event.key.len();
+            rare.messages.push(Announcement::Event(event));
         }
     }
 
     /// Adds a published message. Returns false if the transaction has published too much.
-    pub(super) fn publish(&mut self, publication: Publication, bytes_max: usize) -> bool {
-        let fits = self.messages_bytes <= bytes_max;
+    pub(crate) fn publish(&mut self, publication: Publication) -> bool {
+        let rare = self.rare.get_or_insert_default();
+        let fits = rare.messages_bytes <= 4 * PUBLISHED_BYTES_MAX;
         if fits {
-            self.messages_bytes += size_of::<Announcement>() + publication.len();
-            self.messages.push(Announcement::Publication(publication));
+            rare.messages_bytes += size_of::<Announcement>() + publication.len();
+            rare.messages.push(Announcement::Publication(publication));
         }
         fits
     }
 
-    pub(super) fn monitor(&mut self, call: &Call<'_>, db: u8) {
-        if self.monitored_bytes > MONITOR_BYTES_MAX {
-            self.unmonitored += 1;
+    /// Shows a command to monitors, unless they have seen it arrive.
+    pub(crate) fn monitor(&mut self, call: &Call<'_>, db: u8) {
+        if !(matches!(call.source, Source::Multi | Source::Script) || call.is_script()) {
+            return;
+        }
+        let rare = self.rare.get_or_insert_default();
+        if rare.monitored_bytes > MONITOR_BYTES_MAX {
+            rare.unmonitored += 1;
             return;
         }
         let (args, is_from_script) = (ArgumentBuffer::of(call.args), call.source == Source::Script);
-        self.monitored_bytes += args.len_bytes();
-        self.monitored.push(Monitored { spec: call.spec, args, db, is_from_script });
+        rare.monitored_bytes += args.len_bytes();
+        rare.monitored.push(Monitored { spec: call.spec, args, db, is_from_script });
     }
 
-    /// Counts a command that has ended with this reply.
-    pub(crate) fn count(&mut self, spec: &'static Spec, reply: &[u8]) {
+    /// Records a command of `EXEC` or of a script that has ended with this reply. It was timed unless
+    /// its sampling weight is 0.
+    #[inline]
+    pub(crate) fn end_call(
+        &mut self,
+        call: &Call<'_>,
+        reply: &[u8],
+        (measured, weight): (Measured, u32),
+        thresholds: &Thresholds,
+    ) {
+        let is_logged = match call.source {
+            Source::Client | Source::Blocked => return,
+            Source::Multi => {
+                self.timings.extend((weight > 0).then_some((call.spec, measured.took_ns, weight)));
+                true
+            }
+            Source::Script => thresholds.logs_script_calls,
+        };
+        self.count(call.spec, reply);
+        if is_logged && thresholds.are_reached(measured, call.args) {
+            self.keep_notable(call, measured);
+        }
+    }
+
+    #[cold]
+    fn keep_notable(&mut self, call: &Call<'_>, measured: Measured) {
+        let rare = self.rare.get_or_insert_default();
+        // The queue of MULTI has a limit of its own, but a script may call without end.
+        if call.source == Source::Multi || rare.notable_bytes <= MONITOR_BYTES_MAX {
+            rare.notable_bytes += size_of::<ArgumentBuffer>() + call.args.total_len_max();
+            rare.notable.push((call.spec, measured, ArgumentBuffer::of(call.args)));
+        }
+    }
+
+    #[inline]
+    fn count(&mut self, spec: &'static Spec, reply: &[u8]) {
         match self.calls.iter_mut().find(|(other, _)| other.id == spec.id) {
             Some((_, count)) => *count += 1,
             None => self.calls.push((spec, 1)),
         }
-        self.count_error(Counted::Failed(spec), reply);
+        if reply.starts_with(b"-") {
+            self.count_error(Counted::Failed(spec), reply);
+        }
     }
 
     pub(crate) fn record_error(&mut self, error: CallError, reply: &[u8]) {
         match error {
             CallError::Rejected(spec) => self.count_error(Counted::Rejected(spec), reply),
+            CallError::Denied(spec, mut denial) => {
+                self.count_error(Counted::Rejected(Some(spec)), reply);
+                denial.object = denial.object.iter().copied().take(OBJECT_BYTES_MAX).collect();
+                let denials = &mut self.rare.get_or_insert_default().denials;
+                denials.extend((denials.len() < DENIALS_PER_TRANSACTION_MAX).then_some(*denial));
+            }
             CallError::Invalid(spec) => self.count(spec, reply),
             CallError::PassedOn => self.count_error(Counted::Twice, reply),
         }
     }
 
-    #[inline]
+    #[cold]
     fn count_error(&mut self, counted: Counted, reply: &[u8]) {
         let Some(error) = reply.strip_prefix(b"-") else { return };
         // With the space that ends it, as the statistics expect.
         let code = error.split_inclusive(u8::is_ascii_whitespace).next().unwrap_or_default();
-        match self.errors.iter_mut().find(|it| it.0 == counted && it.1 == code) {
+        let errors = &mut self.rare.get_or_insert_default().errors;
+        match errors.iter_mut().find(|it| it.0 == counted && it.1 == code) {
             Some((.., count)) => *count += 1,
-            None => self.errors.push((counted, code.to_vec(), 1)),
-        }
-    }
-
-    /// Adds the commands that were called, and their errors, to the statistics.
-    pub(crate) fn add_calls_to(&self, calls: &mut Calls) {
-        self.calls.iter().for_each(|(spec, count)| calls.count_many(spec, *count));
-        for (counted, code, count) in &self.errors {
-            (0..*count).for_each(|_| match *counted {
-                Counted::Failed(spec) => calls.failed(spec, code),
-                Counted::Rejected(spec) => calls.rejected(spec, &String::from_utf8_lossy(code)),
-                Counted::Twice => calls.uncount_error(code),
-            });
-        }
-    }
-
-    pub(super) fn time(&mut self, call: &Call<'_>, took_ns: u64, slow_ns: u64) {
-        let args = (took_ns >= slow_ns).then(|| ArgumentBuffer::of(call.args));
-        self.timings.push((call.spec, took_ns, args));
-    }
-
-    /// Keeps a script's call for the slow log, if it was slow and the script has not made too many of those.
-    pub(super) fn time_script_call(&mut self, call: &Call<'_>, took_ns: u64, slow_ns: u64) {
-        if took_ns >= slow_ns && self.script_timings_bytes <= MONITOR_BYTES_MAX {
-            self.script_timings_bytes += size_of::<ArgumentBuffer>() + call.args.total_len_max();
-            self.time(call, took_ns, slow_ns);
+            None => errors.push((counted, code.to_vec(), 1)),
         }
     }
 }

@@ -89,8 +89,6 @@ pub(crate) struct Transaction {
     pub(crate) job: Rc<Job>,
     pub(crate) link: Link,
     pub(crate) recipient: Recipient,
-    /// The client's address and name, for `MONITOR` and the slow log.
-    pub(crate) client: Option<(String, String)>,
     /// When its request started waiting.
     pub(crate) since_ns: u64,
     pub(crate) blocking: Option<Blocking>,
@@ -181,13 +179,12 @@ impl Transaction {
         future: Pin<Box<dyn Future<Output = Reply>>>,
     ) -> Self {
         let state = State::Running;
-        let (client, since_ns, blocking, counted_bytes) = (None, 0, None, 0);
+        let (since_ns, blocking, counted_bytes) = (0, None, 0);
         Self {
             id,
             job,
             link,
             recipient,
-            client,
             since_ns,
             blocking,
             is_between_attempts: false,

@@ -1,5 +1,6 @@
 //! One command within a transaction, whoever issued it.
 
+use velodrome_access::permission::{Context, Denial};
 use velodrome_data::{lacked_memory, run_on_keys};
 use velodrome_protocol::command::{Command, CommandError, Route, Spec};
 use velodrome_protocol::resp::Args;
@@ -77,4 +78,14 @@ impl<'a> Call<'a> {
         }
         transaction.end_call(self, &reply.bytes[start..]);
     }
+}
+
+/// Checks a command of `EXEC` or of a script against the current permissions of the client.
+#[inline]
+pub(crate) fn authorize(
+    transaction: &impl Transaction,
+    (spec, args): (&'static Spec, Args<'_>),
+    context: Context,
+) -> Result<(), Box<Denial>> {
+    transaction.user().map_or(Ok(()), |it| it.authorize(spec, args, transaction.db(), context))
 }

@@ -19,6 +19,6 @@ pub use key_filter::KeyFilter;
 pub use locks::{LockSet, Locks, Mode, TooLate};
 pub use position::Position;
 pub use reply::Reply;
-pub use script::{NOT_FROM_SCRIPTS, run_script};
+pub use script::{Interpreter, NOT_FROM_SCRIPTS, run_script};
 pub use transaction::{BlockedClient, CallError, Resume, Transaction, Unblocking};
 pub use undo::Undo;

@@ -1,12 +1,12 @@
 //! `EVAL`, `EVALSHA` and `FCALL`: a script that awaits each command that it calls.
 
-use velodrome_access::user::{Denied, User};
+use velodrome_access::permission::Context;
 use velodrome_data::{Failure, NO_DATABASE, OUT_OF_MEMORY};
 use velodrome_protocol::command::{Command, CommandError, Spec, flags, is_unsupported_command};
 use velodrome_protocol::resp::{Args, Proto};
-use velodrome_scripts::{Event, Script};
+use velodrome_scripts::{Event, Script, ScriptRun};
 
-use crate::call::{Call, Source};
+use crate::call::{Call, Source, authorize};
 use crate::reply::Reply;
 use crate::transaction::{CallError, Resume, Transaction};
 
@@ -27,19 +27,41 @@ const NAME_LEN_MAX: usize = 64;
 /// Enough for the replies to most calls.
 const ANSWER_CAPACITY: usize = 256;
 
-/// What a script may call.
-struct Permissions<'a> {
-    user: Option<&'a User>,
+/// A script that has begun. Its state is outside its future, so another transaction can continue it
+/// with the call at which that future was dropped.
+pub struct Interpreter {
+    run: ScriptRun,
+    /// What the script waits for; `None` once that is in `answer`.
+    event: Option<Event>,
+    answer: Reply,
+    /// The database that it has selected.
+    db: u8,
+    /// Its calls since it last yielded, or their equivalent.
+    work: u32,
     is_read_only: bool,
-    /// Memory is not checked again: the script has written, or was admitted by its flags.
-    is_admitted: bool,
+    has_written: bool,
 }
 
-/// Runs a script, and appends its reply.
-pub async fn run_script(transaction: &mut impl Transaction, call: &Call<'_>, reply: &mut Reply) {
+/// Runs a script, or continues the one in `interpreter`, and appends its reply.
+pub async fn run_script(
+    transaction: &mut impl Transaction,
+    call: &Call<'_>,
+    interpreter: &mut Option<Interpreter>,
+    reply: &mut Reply,
+) {
     let (start, db, proto) = (reply.bytes.len(), transaction.db(), transaction.proto());
-    transaction.begin_call(call);
-    if let Err(text) = interpret(transaction, call, reply).await {
+    let begun = match interpreter {
+        Some(begun) => Ok(begun),
+        None => {
+            transaction.begin_call(call);
+            Interpreter::start(transaction, call).map(|it| interpreter.insert(it))
+        }
+    };
+    let outcome = match begun {
+        Ok(begun) => begun.run(transaction, call, reply).await,
+        Err(text) => Err(text),
+    };
+    if let Err(text) = outcome {
         reply.encoder(proto).error(&text);
     }
     // A script's SELECT and `redis.setresp` end with it.
@@ -47,114 +69,121 @@ pub async fn run_script(transaction: &mut impl Transaction, call: &Call<'_>, rep
     transaction.end_call(call, &reply.bytes[start..]);
 }
 
-async fn interpret(
-    transaction: &mut impl Transaction,
-    call: &Call<'_>,
-    reply: &mut Reply,
-) -> Result<(), Failure> {
-    let (proto, user) = (transaction.proto(), transaction.user());
-    let mut run = transaction.start_script(&call.command)?;
-    let mut permissions = admit(transaction, run.script(), call, user.as_deref())?;
-    let mut answer = Reply { bytes: Vec::with_capacity(ANSWER_CAPACITY), values: Vec::new() };
-    let (mut has_written, mut work) = (false, 0);
-    let start = reply.bytes.len();
-    loop {
-        let event = run.resume(Some(answer.flatten()), &mut reply.encoder(proto));
-        if answer.bytes.starts_with(b"-")
-            && reply.bytes[start..].starts_with(answer.bytes.trim_ascii_end())
+impl Interpreter {
+    /// The script that it runs.
+    #[must_use]
+    pub fn script(&self) -> &Script {
+        self.run.script()
+    }
+
+    /// Decides by a script's flags whether it may start. As in Redis, one that declares flags is
+    /// admitted or refused as a whole, and any other at its first write.
+    fn start(transaction: &mut impl Transaction, call: &Call<'_>) -> Result<Self, Failure> {
+        let run = transaction.start_script(&call.command)?;
+        let script = run.script();
+        let is_read_only_command = matches!(call.command, Command::Eval { read_only: true, .. });
+        if script.declares_writes && !script.allows_oom && transaction.is_full(call.spec, call.args)
         {
-            transaction.record_error(CallError::PassedOn, &answer.bytes);
+            return Err(OUT_OF_MEMORY.into());
         }
-        answer.bytes.clear();
-        match event {
-            Event::Finished => return Ok(()),
-            Event::Call => {
-                transaction.select(transaction.db(), run.proto());
-                let checked = check(transaction, run.args(), &permissions)
-                    .map_err(|text| (CallError::Rejected(Spec::lookup(run.args())), text));
-                match checked.and_then(|spec| decode(spec, run.args())) {
-                    Ok(called) => {
-                        has_written |= called.spec.flags.contains(flags::WRITE);
-                        permissions.is_admitted |= has_written;
-                        run_called(transaction, &called, &mut answer).await;
-                        limit_copies(transaction, &mut answer);
-                    }
-                    Err((error, text)) => {
-                        answer.encoder(run.proto()).error(&text);
-                        transaction.record_error(error, &answer.bytes);
-                    }
+        if script.declares_writes && is_read_only_command {
+            return Err(DECLARES_WRITES.into());
+        }
+        Ok(Self {
+            is_read_only: is_read_only_command || script.read_only,
+            run,
+            event: None,
+            answer: Reply { bytes: Vec::with_capacity(ANSWER_CAPACITY), values: Vec::new() },
+            db: transaction.db(),
+            work: 0,
+            has_written: false,
+        })
+    }
+
+    async fn run(
+        &mut self,
+        transaction: &mut impl Transaction,
+        call: &Call<'_>,
+        reply: &mut Reply,
+    ) -> Result<(), Failure> {
+        let (start, proto) = (reply.bytes.len(), transaction.proto());
+        loop {
+            if self.work >= CALLS_PER_YIELD {
+                match transaction.yield_script(&self.run, call, self.has_written).await {
+                    Resume::Continue => self.work = 0,
+                    Resume::Killed => return Err(killed(self.script()).into()),
+                    Resume::TimedOut => return Err(TIMED_OUT.into()),
                 }
             }
-            Event::AclCheck => {
-                check_acl(run.args(), user.as_deref(), transaction.db(), &mut answer)
+            if self.event.is_none() {
+                let answer = self.answer.flatten();
+                self.event = Some(self.run.resume(Some(answer), &mut reply.encoder(proto)));
+                if answer.starts_with(b"-")
+                    && reply.bytes[start..].starts_with(answer.trim_ascii_end())
+                {
+                    transaction.record_error(CallError::PassedOn, answer);
+                }
             }
-            Event::Yield => {}
+            self.answer.bytes.clear();
+            transaction.select(self.db, self.run.proto());
+            match self.event {
+                Some(Event::Finished) => return Ok(()),
+                Some(Event::Call) => self.answer_call(transaction).await,
+                Some(Event::AclCheck) => check_acl(transaction, self.run.args(), &mut self.answer),
+                Some(Event::Yield) | None => self.work += CALLS_PER_SLICE - 1,
+            }
+            (self.event, self.work) = (None, self.work + 1);
         }
-        work += if matches!(event, Event::Yield) { CALLS_PER_SLICE } else { 1 };
-        if work >= CALLS_PER_YIELD {
-            match transaction.yield_script(&run, call, has_written).await {
-                Resume::Continue => work = 0,
-                Resume::Killed => return Err(killed(run.script()).into()),
-                Resume::TimedOut => return Err(TIMED_OUT.into()),
+    }
+
+    /// Runs the command that the script calls. Nothing changes in `self` before it has ended.
+    async fn answer_call(&mut self, transaction: &mut impl Transaction) {
+        let args = self.run.args();
+        match self.admit(transaction, args).and_then(|spec| decode(spec, args)) {
+            Ok(call) => {
+                run_called(transaction, &call, &mut self.answer).await;
+                limit_copies(transaction, &mut self.answer);
+                self.has_written |= call.spec.flags.contains(flags::WRITE);
+                self.db = transaction.db();
+            }
+            Err((error, text)) => {
+                self.answer.encoder(self.run.proto()).error(&text);
+                transaction.record_error(error, &self.answer.bytes);
             }
         }
     }
-}
 
-/// Decides by a script's flags whether it may start. As in Redis, one that declares flags is
-/// admitted or refused as a whole, and any other at its first write.
-fn admit<'a>(
-    transaction: &impl Transaction,
-    script: &Script,
-    call: &Call<'_>,
-    user: Option<&'a User>,
-) -> Result<Permissions<'a>, Failure> {
-    let is_read_only_command = matches!(call.command, Command::Eval { read_only: true, .. });
-    if script.declares_writes && !script.allows_oom && transaction.is_full(call.spec, call.args) {
-        return Err(OUT_OF_MEMORY.into());
-    }
-    if script.declares_writes && is_read_only_command {
-        return Err(DECLARES_WRITES.into());
-    }
-    let is_read_only = is_read_only_command || script.read_only;
-    Ok(Permissions { user, is_read_only, is_admitted: script.declares_writes })
-}
-
-/// Looks up a command that the script calls, if it may.
-fn check(
-    transaction: &impl Transaction,
-    args: Args<'_>,
-    permissions: &Permissions<'_>,
-) -> Result<&'static Spec, Failure> {
-    let spec = Spec::of(args).map_err(|error| match error {
-        CommandError::WrongArity { .. } => {
-            "ERR Wrong number of args calling Redis command from script"
+    /// Looks up a command that the script calls, if it may.
+    fn admit(
+        &self,
+        transaction: &impl Transaction,
+        args: Args<'_>,
+    ) -> Result<&'static Spec, (CallError, Failure)> {
+        let reject = |text: &'static str| (CallError::Rejected(Spec::lookup(args)), text.into());
+        let spec = Spec::of(args).map_err(|error| match error {
+            CommandError::WrongArity { .. } => {
+                reject("ERR Wrong number of args calling Redis command from script")
+            }
+            _ if is_unsupported_subcommand(args) => reject(NOT_FROM_SCRIPTS),
+            _ => reject("ERR Unknown Redis command called from script"),
+        })?;
+        if spec.flags.contains(flags::NOSCRIPT) {
+            return Err(reject(NOT_FROM_SCRIPTS));
         }
-        _ if is_unsupported_subcommand(args) => NOT_FROM_SCRIPTS,
-        _ => "ERR Unknown Redis command called from script",
-    })?;
-    if spec.flags.contains(flags::NOSCRIPT) {
-        return Err(NOT_FROM_SCRIPTS.into());
+        let writes = spec.flags.contains(flags::WRITE) || spec.flags.contains(flags::MAY_REPLICATE);
+        if self.is_read_only && writes {
+            return Err(reject(READ_ONLY));
+        }
+        if let Err(denial) = authorize(transaction, (spec, args), Context::Script) {
+            let text = denial.error().into();
+            return Err((CallError::Denied(spec, denial), text));
+        }
+        let is_admitted = self.has_written || self.script().declares_writes;
+        if !is_admitted && spec.flags.contains(flags::DENYOOM) && transaction.is_full(spec, args) {
+            return Err(reject(OUT_OF_MEMORY));
+        }
+        Ok(spec)
     }
-    let writes = spec.flags.contains(flags::WRITE) || spec.flags.contains(flags::MAY_REPLICATE);
-    if permissions.is_read_only && writes {
-        return Err(READ_ONLY.into());
-    }
-    if let Some(Err(denied)) = permissions.user.map(|user| user.check(spec, args, transaction.db()))
-    {
-        let what = match denied {
-            Denied::Command => "run this command or subcommand",
-            Denied::Key(_) => "access at least one of the keys mentioned in the command arguments",
-            Denied::Channel(_) => "publish to the channel mentioned in the command",
-            Denied::Database(_) => "use this database",
-        };
-        return Err(format!("ERR The user executing the script can't {what}").into());
-    }
-    let needs_memory = !permissions.is_admitted && spec.flags.contains(flags::DENYOOM);
-    if needs_memory && transaction.is_full(spec, args) {
-        return Err(OUT_OF_MEMORY.into());
-    }
-    Ok(spec)
 }
 
 /// Whether this is one of Redis's administrative subcommands that Velodrome lacks, such as `CLUSTER RESET`.
@@ -194,12 +223,12 @@ fn limit_copies(transaction: &impl Transaction, answer: &mut Reply) {
 }
 
 /// `redis.acl_check_cmd`: whether the client may run a command.
-fn check_acl(args: Args<'_>, user: Option<&User>, db: u8, answer: &mut Reply) {
+fn check_acl(transaction: &impl Transaction, args: Args<'_>, answer: &mut Reply) {
     let mut out = answer.encoder(Proto::Resp3);
     let Ok(spec) = Spec::of(args) else {
         return out.error("ERR Invalid command passed to redis.acl_check_cmd()");
     };
-    let is_allowed = user.is_none_or(|user| user.check(spec, args, db).is_ok());
+    let is_allowed = authorize(transaction, (spec, args), Context::Script).is_ok();
     out.encoded(if is_allowed { b"#t\r\n" } else { b"#f\r\n" });
 }
 

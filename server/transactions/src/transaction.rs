@@ -1,7 +1,6 @@
 //! What commands, `EXEC` and scripts may ask of the transaction that they run in.
 
-use std::sync::Arc;
-
+use velodrome_access::permission::Denial;
 use velodrome_access::user::User;
 use velodrome_data::{Keyspace, ZeroCopyValue};
 use velodrome_protocol::command::{Command, Spec};
@@ -17,6 +16,9 @@ use crate::reply::Reply;
 /// dropped at the point where it waits.
 #[expect(async_fn_in_trait, reason = "the futures never leave their thread")]
 pub trait Transaction: Keyspace {
+    /// Whether operations may travel as messages, so that it pays to collect them into rounds.
+    const SENDS_ROUNDS: bool;
+
     /// The protocol in which the following commands reply.
     fn proto(&self) -> Proto;
 
@@ -24,7 +26,7 @@ pub trait Transaction: Keyspace {
     fn select(&mut self, db: u8, proto: Proto);
 
     /// The user whose permissions apply; `None` if the client may do everything.
-    fn user(&self) -> Option<Arc<User>>;
+    fn user(&self) -> Option<&User>;
 
     /// Whether a command with these arguments would find a shard without free memory.
     fn is_full(&self, spec: &'static Spec, args: Args<'_>) -> bool;
@@ -55,7 +57,7 @@ pub trait Transaction: Keyspace {
     /// Records the end of the innermost command that has begun.
     fn end_call(&mut self, call: &Call<'_>, reply: &[u8]);
 
-    /// Records an error reply to a script that no call has recorded, or what the script did with it.
+    /// Records an error reply that no call has recorded, or what a script did with one.
     fn record_error(&mut self, error: CallError, reply: &[u8]);
 
     /// Prepares the script that an `EVAL` or `FCALL` names.
@@ -96,11 +98,13 @@ pub trait BlockedClient {
     fn args(&self) -> Args<'_>;
 }
 
-/// What the statistics must know of an error reply to a script.
-#[derive(Clone, Copy, Debug)]
+/// What the statistics must know of an error reply within a transaction.
+#[derive(Debug)]
 pub enum CallError {
     /// The command was not allowed to run. `None` if it is unknown.
     Rejected(Option<&'static Spec>),
+    /// The user lacks a permission for it.
+    Denied(&'static Spec, Box<Denial>),
     /// Its arguments were invalid, which Redis counts as a call that has failed.
     Invalid(&'static Spec),
     /// The script has ended with this error, so it counts only once.

@@ -1,6 +1,7 @@
 //! Whether a command may read or change its keys on this shard: memory, primaries and replicas.
 
 use smallvec::smallvec;
+use velodrome_config::Consistency;
 use velodrome_data as data;
 use velodrome_protocol::command::{Command, Route, Spec, flags};
 use velodrome_protocol::resp::Args;
@@ -9,10 +10,11 @@ use velodrome_ring::replication::{Level, Refusal, SILENCE_MS_MAX};
 
 use crate::cluster::replication::{Groups, Replication, Unavailable};
 use crate::limits::TIGHT_BYTES;
-use crate::mail::batch::Request;
+use crate::mail::batch::{Request, Ticket};
 use crate::session::Session;
 use crate::shard::env::Env;
 use crate::shard::store::Store;
+use crate::transaction::job::keys_of;
 
 const NO_QUORUM: &str = "NOQUORUM Too few replicas of this key are reachable; nothing was written";
 
@@ -70,6 +72,54 @@ impl Store {
             && (spec.flags.contains(flags::WRITE)
                 || session.consistency.is_some()
                 || !self.has_latest(env, slot, key))
+    }
+
+    /// Whether a request may read or change its keys here and now.
+    #[inline]
+    pub(crate) fn may_run(
+        &mut self,
+        env: &Env,
+        request: &Request,
+        (spec, command): (&Spec, &Command<'_>),
+    ) -> Result<(), Unavailable> {
+        if !self.replication.is_enabled() {
+            return Ok(());
+        }
+        if let Route::Key(key) = command.route() {
+            debug_assert_eq!(request.slot, velodrome_ring::slot(key), "{}", spec.full_name);
+        }
+        if !spec.flags.contains(flags::WRITE) {
+            let consistency = request.caller.consistency;
+            let may_be_old = consistency == Some(Consistency::One);
+            let is_whole = matches!(request.ticket, Ticket::Reply { .. });
+            // A lease comes soon, or another primary. A part of a command cannot wait, so the replicas are asked.
+            let is_sure =
+                |slot| !is_whole || consistency.is_some() || self.is_leased(env, group_of(slot));
+            let serves = |slot| {
+                self.serves(env, slot) && is_sure(slot)
+                    || may_be_old && self.serves_from_replica(env, slot)
+            };
+            let served = match command.route() {
+                Route::Key(_) => serves(request.slot),
+                Route::Keys(keys) => keys.iter().all(|(key, _)| serves(velodrome_ring::slot(key))),
+                Route::Slot(slot) => serves(slot),
+                _ => true,
+            };
+            return if served { Ok(()) } else { Err(Unavailable::Retry) };
+        }
+        let level = env.level_of(request);
+        let is_in_doubt = match command.route() {
+            Route::Key(_) => self.ledger().is_in_doubt(request.slot),
+            _ => keys_of(command).any(|key| self.ledger().is_in_doubt(velodrome_ring::slot(key))),
+        };
+        if is_in_doubt {
+            return Err(Unavailable::Retry);
+        }
+        if let Route::Key(_) = command.route() {
+            return self.may_write_group(env, spec, group_of(request.slot), level);
+        }
+        let mut groups = groups_of(command, request.slot).into_iter();
+        groups.try_for_each(|group| self.may_write_group(env, spec, group, level))
     }
 
     /// Whether this shard may run a write command on a group now, and the group's replicas have memory for it.

@@ -24,7 +24,7 @@ impl Store {
             aof.record_enabled();
             let consumers = self.engine.effects_mut();
             (consumers.is_recording, consumers.aof_records) = (true, Some(Records::default()));
-            self.aof = Some(AofHandle::new(aof, env.id));
+            (self.aof, self.records_changes) = (Some(AofHandle::new(aof, env.id)), true);
             return self.replication.mark_positions_unlogged();
         }
         self.submit_to_aof(env);

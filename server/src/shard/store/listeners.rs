@@ -4,7 +4,7 @@ use velodrome_data::wait_conditions;
 use velodrome_protocol::command::Topic;
 use velodrome_ring::slot;
 
-use crate::mail::batch::{BlockRequest, Message};
+use crate::mail::batch::{BlockRequest, Caller, Message};
 use crate::mail::step::{DbKey, OpResult, Parked};
 use crate::pubsub::Publication;
 use crate::pubsub::events::{Event, put_sources_first};
@@ -77,18 +77,47 @@ impl Store {
         OpResult::Ready { clients: ready.local, has_more: ready.has_more }
     }
 
-    /// Publishes this turn's keyspace notifications, and those caused by expiry and eviction since
-    /// the last turn.
-    pub(crate) fn publish_events(&mut self, env: &mut Env) {
-        let mut events = std::mem::take(&mut self.engine.effects_mut().events.pending);
-        put_sources_first(&mut events, |event| event.side);
-        for event in events {
-            self.publish_event(env, &event);
+    /// Sends the notifications and invalidations that are pending. Whoever has the store does that
+    /// before its turn ends.
+    #[inline]
+    pub(crate) fn notify_clients(&mut self, env: &mut Env) {
+        self.publish_events(env);
+        if self.engine.effects().readers.has_invalidations() {
+            self.send_invalidations(env);
         }
     }
 
+    /// Whether notifications need to know which command runs.
+    #[inline]
+    pub(crate) fn names_events(&self) -> bool {
+        self.engine.effects().events.classes.concerns_commands()
+    }
+
+    /// Whether a caller's commands need [`Store::observe`].
+    #[inline]
+    pub(crate) fn is_observed(&self, caller: &Caller) -> bool {
+        caller.tracks || caller.no_loop || self.names_events()
+    }
+
+    /// Publishes the keyspace notifications that are pending.
+    #[inline]
+    pub(crate) fn publish_events(&mut self, env: &mut Env) {
+        if !self.engine.effects().events.is_empty() {
+            let events = std::mem::take(&mut self.engine.effects_mut().events.pending);
+            self.publish_all(env, events);
+        }
+    }
+
+    pub(crate) fn publish_all(&self, env: &mut Env, mut events: Vec<Event>) {
+        put_sources_first(&mut events, |event| event.side);
+        events.iter().for_each(|event| self.publish_event(env, event));
+    }
+
     /// Publishes one keyspace notification.
-    pub(crate) fn publish_event(&mut self, env: &mut Env, Event { db, name, key, .. }: &Event) {
+    pub(crate) fn publish_event(&self, env: &mut Env, Event { db, name, key, .. }: &Event) {
+        if !env.may_have_subscribers() {
+            return;
+        }
         let classes = self.engine.effects().events.classes;
         if classes.has('K') {
             let channel = [format!("__keyspace@{db}__:").as_bytes(), key].concat();
@@ -120,7 +149,7 @@ impl Store {
     }
 
     /// Sends invalidations to the shards whose clients may have cached the changed keys.
-    pub(crate) fn send_invalidations(&mut self, env: &mut Env) {
+    fn send_invalidations(&mut self, env: &mut Env) {
         let (flushed_shards, invalidations) =
             self.engine.effects_mut().readers.take_invalidations();
         for shard in flushed_shards {

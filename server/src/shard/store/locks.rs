@@ -118,8 +118,7 @@ impl Store {
             self.follow(env);
             self.count_changes(env);
         }
-        self.engine.effects_mut().commit(participant.journal_mut());
-        self.engine.add_lookups(std::mem::take(&mut participant.lookups));
+        self.commit_changes(participant);
         self.commit_records(participant);
         self.end_aof_transaction(
             env,
@@ -134,6 +133,13 @@ impl Store {
             self.resume_groups(env, participant);
         }
         acks
+    }
+
+    /// The part of a commit that concerns neither replicas nor other shards.
+    #[inline]
+    pub(crate) fn commit_changes(&mut self, participant: &mut Participant) {
+        self.engine.effects_mut().commit(participant.journal_mut());
+        self.engine.add_lookups(std::mem::take(&mut participant.lookups));
     }
 
     /// Undoes a participant's changes. If it has flushed a database, they stand instead.

@@ -2,7 +2,7 @@
 //!
 //! | module | job |
 //! |---|---|
-//! | `admission`, `locks`, `operations`, `swap` | whether a command may run, locks and commit, running it |
+//! | `admission`, `locks`, `operations` | whether a command may run, locks and commit, running it |
 //! | `replies` | defers replies until the log and enough replicas have the changes |
 //! | `listeners` | blocked clients, client tracking and keyspace notifications |
 //! | `quota`, `memory_requests`, `maintenance` | its share of the node's memory |
@@ -28,7 +28,6 @@ mod replica_memory;
 mod replication;
 pub(crate) mod replies;
 mod snapshot;
-mod swap;
 
 use crate::cluster::ledger::Ledger;
 use crate::cluster::replication::Replication;

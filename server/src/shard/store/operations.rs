@@ -1,7 +1,7 @@
 //! Runs the operations of transactions against the engine.
 
 use velodrome_config::Consistency;
-use velodrome_data::{self as data, ExecContext, Failure, Operation, Output};
+use velodrome_data::{self as data, ExecContext, Failure, Operation};
 use velodrome_engine::{Cursor, Effects, Item, SLOT_COUNT, Stats};
 use velodrome_protocol::command::{Command, Keys, Scan, Spec, flags};
 use velodrome_protocol::resp::Encoder;
@@ -72,15 +72,16 @@ impl Store {
         (participant.journal().entries_bytes() > UNCOMMITTED_BYTES_MAX).then_some(TOO_MANY_CHANGES)
     }
 
-    /// Applies a part of a multi-key command.
-    pub(crate) fn apply(
+    /// Checks that a part of a multi-key command may run, saves what it may change, and registers who
+    /// observes it.
+    pub(crate) fn admit_operation(
         &mut self,
         env: &mut Env,
         participant: &mut Participant,
         op: &Op,
         operation: &Operation<'_>,
-        (ctx, minds_eviction): (&ExecContext, bool),
-    ) -> Result<Result<Output, Failure>, Stop> {
+        minds_eviction: bool,
+    ) -> Result<(), Stop> {
         let (Operation { db, key, .. }, caller) = (operation, op.request.caller);
         if !self.has_room(env, operation.stored_len()) {
             return Err(Stop::Paused);
@@ -104,22 +105,12 @@ impl Store {
         if operation.writes() {
             participant.undo.save_key(&self.engine, *db, key);
         }
-        if let Some(spec) = op.spec {
+        if let Some(spec) = op.spec.filter(|_| self.is_observed(&caller)) {
             self.participants().activate(participant);
             self.observe(env, op.client_shard, &caller, spec, None, [&key[..]].into_iter());
             self.participants().deactivate(participant);
         }
-        let run = |engine: &mut Engine| operation.apply(engine, ctx, caller.proto);
-        let lacks_memory = |it: &Result<_, Failure>| {
-            it.as_ref().is_err_and(|it| data::is_out_of_memory(it.as_bytes()))
-        };
-        Ok(self.run_journaled(
-            env,
-            participant,
-            if operation.writes() { Writes::OneKey } else { Writes::Nothing },
-            run,
-            lacks_memory,
-        ))
+        Ok(())
     }
 
     /// Runs an operation with its effects going to its transaction's journal. The transaction was
@@ -302,7 +293,7 @@ impl Store {
             self.remember_reader(env, reader, keys.clone());
         }
         let effects = self.engine.effects_mut();
-        if effects.events.classes.is_enabled() {
+        if effects.events.classes.concerns_commands() {
             effects.events.begin(spec, command);
         }
         effects.readers.set_writer(caller.no_loop.then_some(reader));

@@ -11,11 +11,12 @@ use velodrome_protocol::command::Command;
 use velodrome_protocol::resp::Encoder;
 use velodrome_ring::cluster::{GROUP_COUNT, group_of};
 use velodrome_ring::replication::{Level, Outcome};
+use velodrome_transactions::Reply;
 
 use crate::cluster::replication::Groups;
 use crate::durability::handover::AwaitingFsync;
 use crate::durability::records::Records;
-use crate::mail::batch::{Request, Ticket};
+use crate::mail::batch::{Message, Request, Ticket};
 use crate::mail::deferred::{Counted, DeferredReply};
 use crate::mail::groups::GroupSet;
 use crate::shard::consumers::RecordedChange;
@@ -158,6 +159,14 @@ impl Store {
         }
     }
 
+    /// Sends a reply once the append-only log has all that this store has recorded so far.
+    pub(crate) fn reply_when_durable(&mut self, to: u16, request: &Request, reply: Reply) {
+        let (bytes, values) = (SmallVec::from_vec(reply.bytes), reply.values);
+        let deferred = DeferredReply { bytes, values, ..self.deferred_reply(to, request) };
+        let number = self.deferred_replies.defer(deferred);
+        self.await_log(number);
+    }
+
     /// An empty reply that waits for one confirmation.
     fn deferred_reply(&self, to: u16, request: &Request) -> DeferredReply {
         let (ticket, proto) = (request.ticket, request.caller.proto);
@@ -171,6 +180,7 @@ impl Store {
             proto,
             bytes,
             tail,
+            values: Vec::new(),
             pending_acks: left,
             uncertain,
             uncertain_error: doubt,
@@ -273,6 +283,7 @@ impl Store {
             proto,
             bytes,
             tail,
+            values,
             uncertain,
             uncertain_error: doubt,
             counted,
@@ -285,6 +296,12 @@ impl Store {
         if uncertain {
             Encoder::new(&mut batch.reply_bytes, proto).error(doubt);
             return batch.push_reply(ticket, None);
+        }
+        if let Ticket::Reply { conn, reply_index } = ticket
+            && !values.is_empty()
+        {
+            let reply = Reply { bytes: bytes.into_vec(), values };
+            return batch.push_message(Message::LongReply { conn, reply_index, reply });
         }
         batch.reply_bytes.extend_from_slice(&bytes);
         batch.push_reply(ticket, tail);
@@ -308,7 +325,7 @@ impl Store {
     /// Confirms a deferred reply once everything so far is durable.
     fn await_log(&mut self, number: u64) {
         if let Some(end) = &mut self.aof {
-            let is_next = end.counted_bytes > 0;
+            let is_next = end.counted_bytes > 0 || !self.awaiting_fsync.transactions.is_empty();
             self.awaiting_fsync.replies.push_back((end.submitted + u64::from(is_next), number));
         }
     }

@@ -2,17 +2,20 @@
 
 use std::sync::{Arc, LazyLock};
 
-use velodrome_access::audit::{Denial, OBJECT_BYTES_MAX};
-use velodrome_access::user::{Denied, User};
-use velodrome_protocol::command::{CommandError, Spec};
+use velodrome_access::permission::{Context, Denial};
+use velodrome_access::user::User;
+use velodrome_protocol::command::{CommandError, Spec, flags};
 use velodrome_protocol::resp::{Args, Encoder};
 
+use crate::mail::client::Client;
 use crate::session::description::write_line;
 use crate::session::output::flush_replies;
 use crate::session::wire::Wire;
 use crate::session::{Profile, Session};
 use crate::shard::env::Env;
 use crate::shard::worker::Worker;
+
+const NOAUTH: &str = "NOAUTH Authentication required.";
 
 /// The user of the HTTP thread's own connections.
 static HTTP_USER: LazyLock<Arc<User>> = LazyLock::new(|| User::unrestricted("http", None).into());
@@ -24,64 +27,49 @@ impl Worker {
         if profile.is_http { Some(HTTP_USER.clone()) } else { anonymous_user() }
     }
 
-    /// Why a request may not run, if that is so. The denial is on record then. Only the client's own shard
-    /// asks this: other shards and nodes do not check again.
-    pub(crate) fn denial(
+    /// Why a client may not send a request, if that is so. A denial is on record then.
+    #[inline]
+    pub(crate) fn refusal(
         &mut self,
         env: &Env,
         session: &Session,
         spec: &'static Spec,
         args: Args<'_>,
     ) -> Option<CommandError> {
-        let user = session.user.as_ref().filter(|_| !session.is_unrestricted)?;
-        let denied = user.check(spec, args, session.db).err()?;
-        let number;
-        let (reason, object) = match denied {
-            Denied::Command => ("command", spec.full_name.as_bytes()),
-            Denied::Key(key) => ("key", key),
-            Denied::Channel(channel) => ("channel", channel),
-            Denied::Database(db) => {
-                number = db.to_string();
-                ("database", number.as_bytes())
-            }
+        let Some(user) = &session.user else {
+            return (!spec.flags.contains(flags::NO_AUTH)).then_some(CommandError::Static(NOAUTH));
         };
-        let context = if session.queued.is_some() { "multi" } else { "toplevel" };
-        let (user, command) = (&user.name, spec.full_name);
-        self.deny(env, session, &Denial { reason, context, object, user, command });
-        Some(match denied {
-            Denied::Command => CommandError::Formatted(
-                format!(
-                    "NOPERM this user has no permissions to run the '{}' command",
-                    spec.full_name
-                )
-                .into(),
-            ),
-            Denied::Key(_) => CommandError::Static(
-                "NOPERM this user has no permissions to access one of the keys used as arguments",
-            ),
-            Denied::Channel(_) => CommandError::Static(
-                "NOPERM this user has no permissions to access one of the channels used as arguments",
-            ),
-            Denied::Database(db) => CommandError::Formatted(
-                format!("NOPERM this user has no permissions to access database {db}").into(),
-            ),
-        })
+        if session.is_unrestricted {
+            return None;
+        }
+        let context = if session.queued.is_some() { Context::Multi } else { Context::TopLevel };
+        let denial = user.authorize(spec, args, session.db, context).err()?;
+        self.deny(env, session, &denial);
+        Some(CommandError::Formatted(denial.error().into()))
     }
 
     /// Records a denial in the ACL log and the audit log.
     #[cold]
-    pub(crate) fn deny(&mut self, env: &Env, session: &Session, denial: &Denial<'_>) {
-        let now_ms = env.ctx.now_ms;
-        let mut client = String::new();
-        write_line(&mut client, session, env.id, now_ms);
-        let denials = &mut self.access.denials;
-        if denials.may_report(now_ms) {
-            let Denial { user, command, reason, .. } = *denial;
-            let user = &user[..user.floor_char_boundary(OBJECT_BYTES_MAX)];
-            let address = &session.profile.peer;
-            tracing::warn!(target: "audit", user, %address, command, reason, "denied");
+    pub(crate) fn deny(&mut self, env: &Env, session: &Session, denial: &Denial) {
+        let mut line = String::new();
+        write_line(&mut line, session, env.id, env.ctx.now_ms);
+        self.log_denial(env, denial, (&session.profile.peer, line));
+    }
+
+    /// The same for a command of a transaction, whose client may have disconnected.
+    pub(crate) fn deny_in_transaction(&mut self, env: &Env, client: &Client, denial: &Denial) {
+        let Client { id, peer, name, .. } = client;
+        let mut line = String::new();
+        match self.session(client.conn).filter(|session| session.id == *id) {
+            Some(session) => write_line(&mut line, session, env.id, env.ctx.now_ms),
+            None => line = format!("id={id} addr={peer} name={name}"),
         }
-        denials.add(denial, env.node_state.users.next_denial_sequence(), client, now_ms);
+        self.log_denial(env, denial, (peer, line));
+    }
+
+    fn log_denial(&mut self, env: &Env, denial: &Denial, client: (&str, String)) {
+        let sequence = env.node_state.users.next_denial_sequence();
+        self.access.denials.add(denial, sequence, client, env.ctx.now_ms);
     }
 
     /// ACL ACT: lets the HTTP thread run commands as a user. If the user does not exist or is

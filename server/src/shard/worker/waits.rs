@@ -148,7 +148,8 @@ impl Worker {
         let Some(id) = session.transaction.filter(|_| session.is_blocking) else { return };
         let job = self.transaction(id).job.clone();
         if let Work::Command { spec, args } = &job.work
-            && let Some(denial) = self.denial(env, session, spec, args.all())
+            && session.user.is_some()
+            && let Some(denial) = self.refusal(env, session, spec, args.all())
         {
             self.end_wait(id, Some(denial.to_string()));
         }

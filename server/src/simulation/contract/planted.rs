@@ -18,6 +18,11 @@ fn a_late_lock_is_found() {
 }
 
 #[test]
+fn a_continuation_without_locks_is_found() {
+    assert_found(Bug::UnlockedContinuation, histories::requests_are_strictly_serializable);
+}
+
+#[test]
 fn overtaking_is_found() {
     assert_found(Bug::Overtaking, histories::pipelined_requests_take_effect_in_program_order);
 }

@@ -1,25 +1,24 @@
 //! One operation of a transaction, on the shard that owns its keys.
 
 use velodrome_data::{self as data, ExecContext, Failure};
-use velodrome_protocol::command::{Command, Route, SetCondition, Spec, flags};
+use velodrome_protocol::command::{Command, Spec, flags};
 use velodrome_protocol::resp::Encoder;
 
 use crate::admin;
 use crate::cluster::replication::Unavailable;
 use crate::mail::batch::Request;
 use crate::mail::step::{Abort, Op, OpResult, Order, Rollback, Task};
-use crate::request::serve::UNKNOWN;
+use crate::request::step::{Step, UNKNOWN, apply};
 use crate::session::wire::Wire;
 use crate::shard::Shard;
-use crate::shard::consumers::Engine;
-use crate::shard::store::operations::{Stop, Writes};
+use crate::shard::store::operations::Stop;
 use crate::transaction::combine::encoded;
 use crate::transaction::job::keys_of;
 use crate::transaction::participant::{MOVES, Participant, PendingStep};
 use crate::transaction::sweep::{Found, Sweep};
 use crate::transaction::wait::Wait;
 
-pub(super) const WATCHED_MUCH: &str =
+pub(crate) const WATCHED_MUCH: &str =
     "ERR too many watched keys for client-memory-max; EXEC or UNWATCH";
 
 /// What has become of an operation.
@@ -106,13 +105,8 @@ impl Shard {
         let args = match &op.task {
             Task::Run => step.step.args.get(op.request.args),
             Task::Apply(operation) => {
-                let output = self.store.apply(
-                    &mut self.env,
-                    participant,
-                    op,
-                    operation,
-                    (&ctx, minds_eviction),
-                )?;
+                let store = (&mut *self.store, participant);
+                let output = apply(&mut self.env, store, (op, operation), (&ctx, minds_eviction))?;
                 self.env.budget.check_time(wire.now_ns());
                 return Ok(OpResult::Output(output));
             }
@@ -202,7 +196,6 @@ impl Shard {
         step.reply_bytes +=
             bytes.len() + value.as_ref().filter(|_| is_copied).map_or(0, |it| it.value.len());
         self.env.budget.add_output(bytes.len());
-        self.env.budget.record_codec_time(self.store.engine.codec_ns());
         Ok(OpResult::Reply { bytes, value, took_ns })
     }
 
@@ -216,13 +209,9 @@ impl Shard {
         out: &mut Encoder<'_>,
     ) -> Result<Option<Option<data::ZeroCopyValue>>, Stop> {
         self.admit_data_command(participant, op, (spec, command), minds_eviction)?;
-        let run = |engine: &mut Engine| {
-            out.bytes().clear();
-            let ran = data::run(engine, command, None, op.request.caller.db, ctx, out);
-            (ran, data::lacked_memory(command, out.written_from(0)))
-        };
-        let (writes, lookups_before) = (writes_of(spec, command), participant.lookups);
-        let (ran, _) = self.store.run_journaled(&mut self.env, participant, writes, run, |it| it.1);
+        let (db, lookups_before) = (op.request.caller.db, participant.lookups);
+        let step = Step { spec, command, key: None, db, ctx, is_admitted: true };
+        let ran = step.run_journaled(&mut self.env, (&mut self.store, participant), out);
         if !op.counts_lookups {
             participant.lookups = lookups_before;
         }
@@ -252,7 +241,7 @@ impl Shard {
         }
         if self.store.replication.is_enabled() {
             self.store.participants().activate(participant);
-            let admitted = self.may_run(&op.request, (spec, command));
+            let admitted = self.store.may_run(&self.env, &op.request, (spec, command));
             self.store.participants().deactivate(participant);
             admitted.map_err(Stop::Unavailable)?;
             participant.doubtful.extend(self.store.doubtful_groups(
@@ -264,10 +253,7 @@ impl Shard {
         if writes {
             participant.undo.save(&self.store.engine, command, caller.db);
         }
-        if !(caller.tracks
-            || caller.no_loop
-            || self.store.engine.effects().events.classes.is_enabled())
-        {
+        if !self.store.is_observed(&caller) {
             return Ok(());
         }
         self.store.participants().activate(participant);
@@ -336,18 +322,5 @@ impl Shard {
             _ => admin::run_on_every_shard(self, &request.caller, command, out),
         }
         Ok(())
-    }
-}
-
-fn writes_of(spec: &Spec, command: &Command<'_>) -> Writes {
-    match command {
-        _ if !spec.flags.contains(flags::WRITE) => Writes::Nothing,
-        _ if matches!(command.route(), Route::Key(_)) => Writes::OneKey,
-        Command::MSetEx { pairs, condition: SetCondition::Nx, .. } => {
-            let lens = pairs.iter().map(|(key, value)| key.len() + value.map_or(0, <[u8]>::len));
-            Writes::Once { bytes: lens.sum::<usize>() as u64 }
-        }
-        Command::ReadStreams(_) => Writes::Once { bytes: 0 },
-        _ => Writes::Repeatably,
     }
 }

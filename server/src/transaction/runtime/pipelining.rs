@@ -23,12 +23,12 @@ use crate::transaction::job::Work;
 impl Shard {
     /// Whether the pipeline may go on while a coordinator runs this `EXEC`, provided that it is
     /// self-contained. It then must not restart.
-    pub(super) fn pipelines_exec(&self, session: &Session, queued: &MultiQueue) -> bool {
+    pub(crate) fn pipelines_exec(&self, session: &Session, queued: &MultiQueue) -> bool {
         self.may_run_ahead(session) && session.watching.is_empty() && !queued.may_be_long
     }
 
     /// Whether the pipeline may go on while the shard of its keys runs this script.
-    pub(super) fn pipelines_script(
+    pub(crate) fn pipelines_script(
         &self,
         session: &Session,
         script: &Command<'_>,
@@ -37,8 +37,7 @@ impl Shard {
         // Serving a client that is blocked on several slots takes further locks.
         let may_unblock = || keys.iter().any(|(key, _)| self.is_awaited_slot(slot(key)));
         self.may_run_ahead(session)
-            && !self.worker.restricted
-            && !(self.worker.has_awaited_slots && may_unblock())
+            && !may_unblock()
             && (self.worker.host.script_of(script).is_ok_and(|it| it.uses_only_declared_keys)
                 || Bug::PipelinedRestart.is_planted())
     }
@@ -63,7 +62,8 @@ impl Shard {
             }
         };
         if is_final {
-            (session.transaction, session.ran_transaction) = (None, false);
+            session.end_transaction();
+            session.ran_transaction = false;
         }
     }
 

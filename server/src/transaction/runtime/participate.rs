@@ -10,12 +10,12 @@ use velodrome_transactions::Position;
 use crate::limits::OPS_PER_SLICE_MAX;
 use crate::mail::batch::{Message, TransactionId};
 use crate::mail::step::{Abort, Ending, Order, Step, StepEnd, StepResults};
-use crate::request::operations::Progress;
-use crate::request::remote::report_end;
 use crate::session::wire::Wire;
 use crate::shard::Shard;
 use crate::shard::store::replies::UNCERTAIN;
 use crate::transaction::participant::{CROWDED, LockWaiter, Participant, PendingStep, State};
+use crate::transaction::runtime::operations::Progress;
+use crate::transaction::runtime::remote::report_end;
 use crate::transaction::table::Start;
 
 /// Where a participant stands after it has run for a while.
@@ -129,7 +129,7 @@ impl Shard {
                         {
                             return;
                         }
-                        shard.run_admitted(from, &request, call, args, None);
+                        shard.serve_unlocked(from, &request, call, args, None);
                         if shard.store.engine.effects().waiters.is_touched() {
                             shard.serve_touched(Start::At(position), wire);
                         }

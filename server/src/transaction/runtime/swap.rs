@@ -12,6 +12,7 @@ use crate::cluster::replication::Unavailable;
 use crate::limits::SCAN_STEP_ITEMS_MAX;
 use crate::mail::batch::Request;
 use crate::mail::step::{Op, Task};
+use crate::request::step;
 use crate::session::wire::Wire;
 use crate::shard::env::Env;
 use crate::shard::store::Store;
@@ -96,7 +97,7 @@ impl Store {
         let mut apply = |db, action| {
             let operation = Operation { db, key: key.into(), action };
             // Half a swap must not commit, so any failure aborts the transaction.
-            match self.apply(env, participant, &op, &operation, (ctx, false)) {
+            match step::apply(env, (self, participant), (&op, &operation), (ctx, false)) {
                 Ok(Ok(output)) => Ok(output),
                 Err(Stop::Unavailable(unavailable)) => Err(Stop::Unavailable(unavailable)),
                 Ok(Err(_)) | Err(_) => Err(Stop::Unavailable(Unavailable::Error(NO_MEMORY))),

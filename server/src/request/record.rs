@@ -1,27 +1,176 @@
-//! How long commands take, and how large they are. Each is measured where it runs, and logged by its client's shard.
+//! What statistics, command logs and monitors learn of a call, whichever route it has taken.
+//!
+//! The client's shard counts a request once it has run or was forwarded. Its reply and its time are
+//! recorded where it runs, and logged by the shard that knows its client. The calls of `EXEC` and of
+//! scripts wait in their transaction's [`SideEffects`] until it commits.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use velodrome_data::ZeroCopyValue;
+use velodrome_metrics::Metrics;
 use velodrome_metrics::command_times::TimingSample;
 use velodrome_metrics::latency_events::Spike;
 use velodrome_metrics::slow_log::{Excerpt, LoggedCommand, Measured, SlowCommand};
 use velodrome_net::ConnId;
-use velodrome_protocol::command::{CommandLog, Spec, flags};
+use velodrome_protocol::command::{Command, CommandLog, Route, Spec, flags};
 use velodrome_protocol::resp::{Args, ArgumentBuffer};
 use velodrome_ring::group_of;
+use velodrome_transactions::Reply;
 
 use crate::mail::batch::{Message, NO_SLOT, Request, Ticket};
+use crate::mail::client::Client;
 use crate::mail::step::Op;
+use crate::pubsub::events::{Side, put_sources_first};
+use crate::request::Outcome;
+use crate::session::Session;
 use crate::session::wire::Wire;
 use crate::shard::Shard;
+use crate::shard::budget::TurnBudget;
 use crate::shard::store::maintenance::value_len_of;
+use crate::transaction::side_effects::{Announcement, Counted, RareEffects, SideEffects};
 
 /// About what a request takes beside its command: its bytes come and go.
 const REQUEST_NS: u64 = 1000;
-/// The most that RESP adds to an argument: its length, and two line ends.
-const FRAMING_BYTES_MAX: usize = 16;
+
+/// Records the reply to the current command: its size, and its error if it is one. A large value
+/// is not copied, so it does not count against the turn.
+#[inline(always)]
+pub(crate) fn reply(
+    metrics: &mut Metrics,
+    budget: &mut TurnBudget,
+    spec: &Spec,
+    (bytes, tail): (&[u8], Option<&ZeroCopyValue>),
+) {
+    metrics.calls.record_reply(spec, bytes);
+    metrics.reply_bytes = bytes.len() + tail.map_or(0, |tail| tail.value.len());
+    budget.add_output(bytes.len());
+}
+
+/// Whether a command is about the node. What the HTTP thread asks of that, for the dashboard above
+/// all, is none of the users' commands.
+pub(crate) fn is_about_node(command: &Command<'_>) -> bool {
+    matches!(command.route(), Route::AllShards | Route::Connection)
+        && !matches!(command, Command::Eval { .. })
+}
 
 impl Shard {
+    /// Whether monitors see a request now. They see `EXEC` and scripts with their commands, at commit.
+    #[inline(always)]
+    pub(super) fn shows_on_arrival(&self, session: &Session, spec: &Spec, args: Args<'_>) -> bool {
+        #[cold]
+        fn is_transaction(session: &Session, spec: &Spec, args: Args<'_>) -> bool {
+            match spec.decode(args) {
+                Ok(Command::Exec) => session.queued.as_ref().is_some_and(|it| !it.has_error),
+                command => matches!(command, Ok(Command::Eval { .. })),
+            }
+        }
+        self.worker.sessions.monitor_buffer.is_enabled && !is_transaction(session, spec, args)
+    }
+
+    /// Records a client's request that has run, was forwarded, or has begun as a transaction.
+    #[inline(always)]
+    pub(super) fn record_request(
+        &mut self,
+        session: &mut Session,
+        (spec, args): (&Spec, Args<'_>),
+        outcome: Outcome,
+        is_shown: bool,
+    ) {
+        if outcome == Outcome::Ran {
+            self.count_call(spec);
+        }
+        if is_shown {
+            self.worker.show(&self.env, session, spec, args);
+        }
+        session.end_caching();
+    }
+
+    #[inline(always)]
+    pub(crate) fn count_call(&mut self, spec: &Spec) {
+        self.env.metrics.calls.count(spec);
+    }
+
+    /// Like [`reply`], for one that has been assembled.
+    #[inline]
+    pub(crate) fn record_reply(&mut self, spec: &Spec, assembled: &Reply) {
+        reply(&mut self.env.metrics, &mut self.env.budget, spec, (&assembled.bytes, None));
+        self.env.metrics.reply_bytes = assembled.len_bytes();
+    }
+
+    /// Records the error of a command that has run.
+    pub(super) fn record_failure(&mut self, spec: &Spec, error: &str) {
+        self.env.metrics.calls.failed(spec, error.as_bytes());
+    }
+
+    /// Records the error of a request that has not run. There is no `spec` if the command is unknown
+    /// or not at fault.
+    pub(crate) fn record_rejection(&mut self, spec: Option<&Spec>, error: &str) {
+        self.env.metrics.calls.rejected(spec, error);
+    }
+
+    /// Applies the side effects of a transaction that commits. If it is an `EXEC`, `exec` is its
+    /// spelling and the database in which it began.
+    #[inline]
+    pub(crate) fn commit_side_effects(
+        &mut self,
+        side_effects: &mut SideEffects,
+        client: Option<&Arc<Client>>,
+        exec: Option<([u8; 4], u8)>,
+    ) {
+        let metrics = &mut self.env.metrics;
+        side_effects.calls.iter().for_each(|(spec, count)| metrics.calls.count_many(spec, *count));
+        for &(spec, took_ns, weight) in &side_effects.timings {
+            metrics.command_times.add(spec, 0, took_ns, weight);
+        }
+        if side_effects.rare.is_some() || self.worker.sessions.monitor_buffer.is_enabled {
+            self.commit_rare_effects(side_effects.rare.take().unwrap_or_default(), client, exec);
+        }
+    }
+
+    #[inline(never)]
+    fn commit_rare_effects(
+        &mut self,
+        mut rare: Box<RareEffects>,
+        client: Option<&Arc<Client>>,
+        exec: Option<([u8; 4], u8)>,
+    ) {
+        let calls = &mut self.env.metrics.calls;
+        for (counted, code, count) in &rare.errors {
+            (0..*count).for_each(|_| match *counted {
+                Counted::Failed(spec) => calls.failed(spec, code),
+                Counted::Rejected(spec) => calls.rejected(spec, &String::from_utf8_lossy(code)),
+                Counted::Twice => calls.uncount_error(code),
+            });
+        }
+        // Notifications of earlier commands come first.
+        self.store.publish_events(&mut self.env);
+        put_sources_first(&mut rare.messages, |message| match message {
+            Announcement::Event(event) => event.side,
+            Announcement::Publication(_) => Side::Neither,
+        });
+        for message in &rare.messages {
+            match message {
+                Announcement::Event(event) => self.store.publish_event(&mut self.env, event),
+                Announcement::Publication(it) => {
+                    _ = self.env.broadcast_publication(it, false, None)
+                }
+            }
+        }
+        let (peer, name) = client.map_or(("", ""), |it| (&it.peer, &it.name));
+        for (spec, measured, args) in &rare.notable {
+            self.log_command(spec, *measured, args.all(), (peer, name));
+        }
+        if self.worker.sessions.monitor_buffer.is_enabled {
+            self.worker.show_transaction(&self.env, &rare.monitored, rare.unmonitored, peer, exec);
+        }
+        // Only the client's shard can describe its connection.
+        for (denial, client) in rare.denials.into_iter().zip(client.into_iter().cycle()) {
+            let (client, denial) = (client.clone(), Box::new(denial));
+            self.env.send(client.shard, Message::Denied { client, denial });
+        }
+    }
+
     /// Starts to time a command unless its weight is 0.
     #[inline]
     pub(crate) fn begin_timing(&self, weight: u32, wire: &impl Wire) -> Option<TimingSample> {
@@ -31,7 +180,7 @@ impl Shard {
     /// Whether the command that has just run was timed, or has a reply for the command log.
     #[inline]
     pub(crate) fn is_measured(&self, timed: Option<TimingSample>) -> bool {
-        timed.is_some() || self.env.metrics.reply_bytes > self.env.large_reply_bytes
+        timed.is_some() || self.env.metrics.reply_bytes > self.env.thresholds.reply_bytes
     }
 
     /// Ends the timing of a command of this shard's client.
@@ -44,7 +193,7 @@ impl Shard {
         wire: &impl Wire,
     ) {
         if let Some(measured) = self.measure(timed, spec, args, wire)
-            && self.may_be_notable(measured, args)
+            && self.env.thresholds.are_reached(measured, args)
         {
             self.log_command(spec, measured, args, client);
         }
@@ -103,7 +252,7 @@ impl Shard {
 
     /// Ends the timing of a transaction's operation. `is_separate` unless it runs within the timing
     /// of its client's command.
-    pub(super) fn op_took(
+    pub(crate) fn op_took(
         &mut self,
         began_ns: u64,
         op: &Op,
@@ -121,20 +270,6 @@ impl Shard {
             self.add_group_time(op.request.slot, took_ns + REQUEST_NS);
         }
         took_ns
-    }
-
-    /// Whether a command may belong in a command log, among the latency spikes, or to a session of HOTKEYS.
-    #[inline]
-    pub(super) fn may_be_notable(&self, measured: Measured, args: Args<'_>) -> bool {
-        let [(slow_us, _), (large_bytes, _), _] = self.env.config.command_log_limits();
-        let spike_ms = self.env.config.latency_threshold_ms;
-        let request_bytes_max = args.total_len_max() + (args.len() + 1) * FRAMING_BYTES_MAX;
-        // A negative threshold, which disables its log, becomes a very high one.
-        measured.took_ns / 1000 >= slow_us.cast_unsigned()
-            || request_bytes_max as u64 > large_bytes.cast_unsigned()
-            || measured.reply_bytes > self.env.large_reply_bytes
-            || spike_ms > 0 && measured.took_ns / 1_000_000 >= spike_ms
-            || self.env.metrics.is_tracking_keys()
     }
 
     /// The command logs whose thresholds a command reaches, each with the amount to log.
@@ -156,14 +291,14 @@ impl Shard {
     }
 
     /// Has a notable forwarded request logged by the shard that knows its client.
-    pub(super) fn report_if_notable(
+    pub(crate) fn report_if_notable(
         &mut self,
         from: u16,
         request: &Request,
         measured: Measured,
         args: Args<'_>,
     ) {
-        let spec = Spec::of(args).ok().filter(|_| self.may_be_notable(measured, args));
+        let spec = Spec::of(args).ok().filter(|_| self.env.thresholds.are_reached(measured, args));
         let Some(command) = spec.and_then(|spec| self.note(spec, measured, args)) else { return };
         match request.ticket {
             Ticket::Reply { conn, .. } if self.env.routes.is_local(from) => {
@@ -182,7 +317,7 @@ impl Shard {
     }
 
     /// Records a command wherever it is notable.
-    pub(super) fn log_command(
+    pub(crate) fn log_command(
         &mut self,
         spec: &'static Spec,
         measured: Measured,

@@ -7,7 +7,7 @@ use velodrome_protocol::resp::{Args, ArgumentRange};
 
 use crate::admin;
 use crate::limits::REQUESTS_IN_FLIGHT_MAX;
-use crate::mail::batch::{ForwardedRequest, Scope, Ticket};
+use crate::mail::batch::{ForwardedRequest, Scope};
 use crate::mail::routes::NO_ADDRESS;
 use crate::session::sent_reads::SentRead;
 use crate::session::{Postponed, ReplyMode, Session};
@@ -47,7 +47,7 @@ impl Shard {
 
     /// Sends a command to the shard that runs it, which may be this one, and reserves its reply's
     /// place.
-    pub(crate) fn send_request(
+    pub(super) fn forward(
         &mut self,
         session: &mut Session,
         core: u16,
@@ -87,14 +87,14 @@ impl Shard {
     /// Sends a long command to the shard of its key, where it becomes a transaction. The rest of
     /// the pipeline waits, so that the connection has one long reply at a time.
     #[cold]
-    pub(super) fn send_long_request(
+    pub(super) fn forward_long(
         &mut self,
         session: &mut Session,
         (core, slot): (u16, u16),
         spec: &'static Spec,
         args: Args<'_>,
     ) {
-        self.send_request(session, core, slot, spec, args);
+        self.forward(session, core, slot, spec, args);
         session.postponed = Postponed::Next;
     }
 
@@ -116,7 +116,7 @@ impl Shard {
             session.waits_until_ms = None;
             session.tracking.iter_mut().for_each(|tracking| tracking.has_read_replica = true);
             let level = session.consistency.replace(Consistency::One);
-            self.send_request(session, copy, slot, spec, args);
+            self.forward(session, copy, slot, spec, args);
             session.consistency = level;
             return;
         }
@@ -189,22 +189,6 @@ impl Shard {
             self.reply_with_error(session, UNSERVED);
         }
         false
-    }
-
-    /// Reserves the place of a reply that comes later.
-    pub(crate) fn reserve_reply(&mut self, session: &mut Session) -> Ticket {
-        let place =
-            session.replies.reserve(session.reply_mode != ReplyMode::On, self.env.id, false);
-        self.env.mail.outstanding += 1;
-        self.env.metrics.runs_elsewhere = true;
-        Ticket::Reply { conn: session.conn, reply_index: place }
-    }
-
-    /// Answers the current request with an error, after all earlier ones.
-    pub(crate) fn reply_with_error(&mut self, session: &mut Session, text: &str) {
-        self.env.metrics.calls.error(text.as_bytes());
-        let ticket = self.reserve_reply(session);
-        self.env.answer(self.env.id, ticket, session.proto, |out| out.error(text));
     }
 
     /// Sends a long request to another shard in the buffer that received it, without a copy. `None`

@@ -100,7 +100,7 @@ impl Shard {
             matches!(&command, Command::ReadStreams(read) if read.claim_idle_ms.is_some());
         for &shard in &shards {
             if self.acquire_store(shard).is_ok() {
-                let store = self.loans.get_mut(shard).unwrap_or(&mut self.store);
+                let store = self.loans.store(&mut self.store, shard);
                 store.add_local_waiter(&self.env, &parked);
             } else if self.env.routes.is_local(shard) {
                 self.env.send(shard, Message::Park(parked.clone()));
@@ -129,10 +129,10 @@ impl Shard {
         keys.retain(|(_, key)| is_served(self.env.routes.core(slot(key))));
         if !keys.is_empty() {
             let start = if Bug::LateServing.is_planted() { Start::Later } else { start };
-            self.transact_for(
+            self.coordinate_for(
                 Recipient::Nobody,
                 Job::internal(Work::Serve(keys), self.env.id),
-                start,
+                (start, None),
                 wire,
             );
         }
@@ -140,7 +140,7 @@ impl Shard {
 
     /// Serves the clients whose keys the command of this shard's client has just changed.
     #[cold]
-    pub(super) fn serve_touched_now(&mut self, wire: &mut impl Wire) {
+    pub(crate) fn serve_touched_now(&mut self, wire: &mut impl Wire) {
         if !self.env.has_undelivered() {
             self.serve_touched(Start::Now, wire);
         }

@@ -5,13 +5,11 @@ use std::ops::Range;
 use std::rc::Rc;
 
 use smallvec::SmallVec;
-use velodrome_access::users::Edit;
-use velodrome_control::Operation;
 use velodrome_data::{CommandEffects as _, Event, PairLimits};
 use velodrome_metrics::slow_log::Measured;
 use velodrome_protocol::command::{Command, Spec, flags};
 use velodrome_protocol::resp::{Args, ArgumentBuffer, Encoded, Proto};
-use velodrome_transactions::{NOT_FROM_SCRIPTS, Reply};
+use velodrome_transactions::{NOT_FROM_SCRIPTS, Position, Reply};
 
 use crate::admin::{self, After};
 use crate::cluster::ledger;
@@ -20,7 +18,8 @@ use crate::mail::batch::{Message, Request, Ticket, TransactionId};
 use crate::mail::distributed::Veto;
 use crate::mail::groups::GroupSet;
 use crate::mail::step::{Ending, OpResult, Order, Step, StepResults};
-use crate::pubsub::events::{Side, put_sources_first};
+use crate::request::Outcome;
+use crate::request::record::is_about_node;
 use crate::request::serve::LINK_FLOODED;
 use crate::session::output::{flush_replies, reply_with};
 use crate::session::wire::Wire;
@@ -34,26 +33,26 @@ use crate::transaction::combine::Combine;
 use crate::transaction::coordinator::Coordinator;
 use crate::transaction::exchange::{Action, Exchange, Link, LocalCommand, View};
 use crate::transaction::job::{Job, Resolution, Work, places_of};
-use crate::transaction::side_effects::{Announcement, SideEffects};
+use crate::transaction::runtime::direct::BegunScript;
 use crate::transaction::table::{Polled, Recipient, Start, State, Transaction};
 
 impl Shard {
-    /// Runs a client's request as a transaction.
-    pub(super) fn transact(&mut self, session: &mut Session, work: Work, wire: &mut impl Wire) {
-        let user = session.user.clone().filter(|_| !session.is_unrestricted);
-        let is_exec = matches!(work, Work::Exec { .. });
-        let job = Job { work, caller: session.caller(), client_shard: self.env.id, user };
-        let conn = session.conn;
-        let id = self.create(job, Recipient::Client { conn, reply_index: None });
+    /// Coordinates a client's request, or continues its script.
+    pub(crate) fn coordinate(
+        &mut self,
+        session: &mut Session,
+        work: Work,
+        script: Option<Box<BegunScript>>,
+        wire: &mut impl Wire,
+    ) -> Outcome {
+        let (caller, client, conn) =
+            (session.caller(), Some(session.client(self.env.id)), session.conn);
+        let job = Job { work, caller, client_shard: self.env.id, client };
+        let start = if self.is_in_order(session) { Start::Now } else { Start::Later };
+        let (id, start) =
+            self.create(job, Recipient::Client { conn, reply_index: None }, (start, script));
         self.worker.transaction(id).link.get().written_groups =
             session.write_order.written_groups();
-        let profile = &session.profile;
-        // The session cannot be looked up while it is in use, and may be gone afterwards.
-        if self.worker.sessions.monitor_buffer.is_enabled || is_exec || self.env.logs_script_calls()
-        {
-            self.worker.transaction(id).client = Some((profile.peer.clone(), profile.name.clone()));
-        }
-        let start = if self.is_in_order(session) { Start::Now } else { Start::Later };
         let Some(reply) = self.drive(id, start, wire) else {
             let is_silent = session.reply_mode != ReplyMode::On;
             let reply_index = Some(session.replies.reserve(is_silent, self.env.id, false));
@@ -61,32 +60,33 @@ impl Shard {
             (session.transaction, session.ran_transaction) = (Some(id), true);
             session.is_blocking = self.worker.transaction(id).blocking.is_some();
             self.env.metrics.runs_elsewhere = true;
-            return self.continue_pipeline(session);
+            self.continue_pipeline(session);
+            return Outcome::Pending;
         };
         if self.has_lost_result(id) {
             close_for_lost_result(session, wire);
         }
         self.conclude(id, &reply);
-        self.env.budget.add_output(reply.bytes.len());
         reply_with(session, wire, reply);
+        Outcome::Ran
     }
 
     /// The work of a transaction that is the current request.
-    pub(super) fn work_of(&self, spec: &'static Spec, args: Args<'_>) -> Work {
+    pub(crate) fn work_of(&self, spec: &'static Spec, args: Args<'_>) -> Work {
         let (request, parsed) =
             (self.store.engine.offered(), self.batch_buffers.shared_arguments());
         Work::Command { spec, args: Arguments::of(args, request, parsed) }
     }
 
     /// Runs a job that has no connection here.
-    pub(super) fn transact_for(
+    pub(crate) fn coordinate_for(
         &mut self,
         recipient: Recipient,
         job: Job,
-        start: Start,
+        start: (Start, Option<Box<BegunScript>>),
         wire: &mut impl Wire,
     ) {
-        let id = self.create(job, recipient);
+        let (id, start) = self.create(job, recipient, start);
         match self.drive(id, start, wire) {
             Some(reply) => self.hand_over_reply(id, reply, wire),
             None => self.env.metrics.runs_elsewhere |= !matches!(recipient, Recipient::Nobody),
@@ -103,11 +103,24 @@ impl Shard {
 
     fn resolve(&mut self, resolution: Resolution, wire: &mut impl Wire) {
         let job = Job::internal(Work::Resolve(Box::new(resolution)), self.env.id);
-        self.transact_for(Recipient::Nobody, job, Start::Later, wire);
+        self.coordinate_for(Recipient::Nobody, job, (Start::Later, None), wire);
     }
 
-    fn create(&mut self, job: Job, recipient: Recipient) -> TransactionId {
+    /// Returns the transaction's id, and where its first new attempt starts.
+    fn create(
+        &mut self,
+        job: Job,
+        recipient: Recipient,
+        (mut start, script): (Start, Option<Box<BegunScript>>),
+    ) -> (TransactionId, Start) {
         let (id, job) = (self.worker.transactions.next_id(self.env.id), Rc::new(job));
+        let continuation = script.map(|script| {
+            let position = match std::mem::replace(&mut start, Start::Later) {
+                Start::At(position) => position,
+                Start::Now | Start::Later => self.take_position(),
+            };
+            Box::new(self.hand_over(*script, id, position))
+        });
         let link = Link::new(Exchange::new(id, self.view()));
         let coordinator = Coordinator::new(link.clone(), self.worker.host.clone(), id);
         let blocking = job.blocks().then(|| job.command()).flatten().and_then(|(spec, command)| {
@@ -119,7 +132,7 @@ impl Shard {
                 Transaction::new(id, job, link, recipient, future)
             }
             None => {
-                let future = Box::pin(coordinator.run(job.clone()));
+                let future = Box::pin(coordinator.run(job.clone(), continuation));
                 Transaction::new(id, job, link, recipient, future)
             }
         };
@@ -127,12 +140,18 @@ impl Shard {
             (self.env.metrics.command_times.since_ns, blocking);
         self.worker.transactions.insert(transaction);
         self.check_announcement(id);
-        id
+        (id, start)
+    }
+
+    /// A position of its own for a transaction, after all that has run here.
+    fn take_position(&mut self) -> Position {
+        let position = self.env.mail.order.advance();
+        self.env.mail.order.advance();
+        position
     }
 
     fn view(&self) -> View {
         let links = self.env.links.all.iter().filter(|link| !link.is_full);
-        let slow_us = u64::try_from(self.env.config.slowlog_slower_than_us).unwrap_or(u64::MAX);
         View {
             shard: self.env.id,
             routes: self.env.routes.clone(),
@@ -147,12 +166,7 @@ impl Shard {
             is_monitored: self.worker.sessions.monitor_buffer.is_enabled,
             can_reject_writes: self.store.engine.policy().can_reject_writes(),
             is_starved: self.store.is_starved(&self.env),
-            slow_ns: if self.env.metrics.is_tracking_keys() {
-                0
-            } else {
-                slow_us.saturating_mul(1000)
-            },
-            logs_script_calls: self.env.logs_script_calls(),
+            thresholds: self.env.thresholds,
             retry_timeout_ms: self.env.node_state.retry_timeout_ms(),
         }
     }
@@ -285,13 +299,18 @@ impl Shard {
                             Message::OnConnection { transaction: id, part, args },
                         );
                     }
-                    (command, _) => self.run_local_command(id, part, command),
+                    (command, _) => self.run_local_command(id, part, command, wire),
                 }
             }
             Action::Park(parked) => self.park(id, parked),
-            Action::Commit(side_effects) => {
+            Action::Commit(mut side_effects) => {
                 self.worker.transaction(id).has_committed = true;
-                self.publish_side_effects(id, side_effects);
+                let job = self.worker.transaction(id).job.clone();
+                let exec = match &job.work {
+                    Work::Exec { queued, .. } => Some((queued.exec_name, job.caller.db)),
+                    _ => None,
+                };
+                self.commit_side_effects(&mut side_effects, job.client.as_ref(), exec);
             }
             Action::RestartAt(position) => {
                 self.prepare_next_attempt(id);
@@ -363,9 +382,7 @@ impl Shard {
                 if has_only_slots
                     && steps.iter().all(|(shard, step)| self.can_run(*shard, step)) =>
             {
-                let position = self.env.mail.order.advance();
-                self.env.mail.order.advance();
-                Some(position)
+                Some(self.take_position())
             }
             _ => None,
         };
@@ -385,7 +402,7 @@ impl Shard {
     fn send_for(&mut self, id: TransactionId, to: u16, mut message: Message, wire: &mut impl Wire) {
         match &mut message {
             Message::Unblock { client } if self.acquire_store(to).is_ok() => {
-                let store = self.loans.get_mut(to).unwrap_or(&mut self.store);
+                let store = self.loans.store(&mut self.store, to);
                 return store.unblocked(&self.env, self.env.id, *client);
             }
             Message::Claim { blocked, ticket, is_servable } if to == self.env.id => {
@@ -456,6 +473,7 @@ impl Shard {
         id: TransactionId,
         part: u32,
         command: LocalCommand,
+        wire: &mut impl Wire,
     ) {
         let mut reply = Reply::default();
         if !self.worker.transactions.get(id).is_some_and(|it| it.link.get().awaits(part)) {
@@ -463,10 +481,14 @@ impl Shard {
         }
         match command {
             LocalCommand::OnConnection(args) => {
-                if let Some(operation) = self.run_for_exec(id, &args, &mut reply) {
-                    let ticket = Ticket::TransactionPart { transaction: id, part };
-                    return self.worker.operations.push((Some(ticket), operation));
+                let ticket = Ticket::TransactionPart { transaction: id, part };
+                if !self.run_for_exec((id, ticket), Some(&args), &mut reply, wire) {
+                    return;
                 }
+            }
+            LocalCommand::ReadClient => {
+                let ticket = Ticket::TransactionPart { transaction: id, part };
+                self.run_for_exec((id, ticket), None, &mut reply, wire);
             }
             LocalCommand::ForScript { args, proto, now_ms } => {
                 let command = Command::decode(args.all()).expect("the script's call was decoded");
@@ -484,42 +506,39 @@ impl Shard {
         self.take_result(id, part, OpResult::reply(reply.bytes));
     }
 
-    /// Runs a queued command about the connection, unless the client has disconnected. A change of a
-    /// cluster's users or functions is returned instead, for the control thread.
+    /// Runs a queued command about the connection, if there is one, and tells its transaction the
+    /// client's state. Does nothing if the client has disconnected. Returns false if another thread
+    /// answers under `ticket`.
     fn run_for_exec(
         &mut self,
-        id: TransactionId,
-        args: &ArgumentBuffer,
+        (id, ticket): (TransactionId, Ticket),
+        args: Option<&ArgumentBuffer>,
         reply: &mut Reply,
-    ) -> Option<Operation> {
-        let Recipient::Client { conn, .. } = self.worker.transaction(id).recipient else {
-            return None;
+        wire: &mut impl Wire,
+    ) -> bool {
+        let Transaction { recipient, link, .. } = self.worker.transaction(id);
+        let (Recipient::Client { conn, .. }, link) = (*recipient, link.clone()) else {
+            return true;
         };
-        let mut session = self.worker.take_session(conn)?;
-        let link = self.worker.transaction(id).link.clone();
-        let command = Command::decode(args.all()).expect("the queued command was decoded");
-        let now_ms = link.get().clock_ms.unwrap_or(self.env.ctx.now_ms);
-        let now_ms = if command == Command::Time { now_ms } else { self.env.ctx.now_ms };
-        let now_ms = std::mem::replace(&mut self.env.ctx.now_ms, now_ms);
-        let mut out = reply.encoder(session.proto);
-        let change = match &command {
-            _ if !self.env.config.is_clustered() => None,
-            Command::Acl(command) => Edit::of(command).map(|edit| Ok(Operation::Users(edit))),
-            Command::Function(_) => admin::change_of(self, &session, &command),
-            _ => None,
-        };
-        match &change {
-            None => {
-                session.closing |= admin::run_on_connection(self, &mut session, &command, &mut out)
-                    == After::Close;
-            }
-            Some(Err(text)) => out.error(text),
-            Some(Ok(_)) => {}
+        let Some(mut session) = self.worker.take_session(conn) else { return true };
+        let mut is_answered = true;
+        if let Some(args) = args {
+            let command = Command::decode(args.all()).expect("the queued command was decoded");
+            let clock_ms = link.get().clock_ms.filter(|_| command == Command::Time);
+            let now_ms = self.env.ctx.now_ms;
+            self.env.ctx.now_ms = clock_ms.unwrap_or(now_ms);
+            let out = &mut reply.encoder(session.proto);
+            let after = self.run_on_connection(&mut session, &command, out, |_, _| {
+                is_answered = false;
+                ticket
+            });
+            session.closing |= after == After::Close;
+            self.env.ctx.now_ms = now_ms;
         }
-        self.env.ctx.now_ms = now_ms;
-        link.get().connection = Some((session.db, session.proto));
+        self.renew_user(&mut session, wire);
+        link.get().connection = Some((session.caller(), session.client(self.env.id)));
         self.worker.put_session(session);
-        change?.ok()
+        is_answered
     }
 
     /// Writes a reply from all shards' parts and this shard's state.
@@ -566,60 +585,6 @@ impl Shard {
         }
     }
 
-    fn publish_side_effects(&mut self, id: TransactionId, side_effects: SideEffects) {
-        side_effects.add_calls_to(&mut self.env.metrics.calls);
-        let SideEffects { mut messages, timings, monitored, unmonitored, .. } = side_effects;
-        if !messages.is_empty() {
-            // Notifications of earlier commands come first.
-            self.store.publish_events(&mut self.env);
-        }
-        put_sources_first(&mut messages, |message| match message {
-            Announcement::Event(event) => event.side,
-            Announcement::Publication(_) => Side::Neither,
-        });
-        for message in messages {
-            match message {
-                Announcement::Event(event) => self.store.publish_event(&mut self.env, &event),
-                Announcement::Publication(publication) => {
-                    _ = self.env.broadcast_publication(&publication, false, None)
-                }
-            }
-        }
-        let is_exec = matches!(self.worker.transaction(id).job.work, Work::Exec { .. });
-        let is_shown =
-            self.worker.sessions.monitor_buffer.is_enabled && (is_exec || !monitored.is_empty());
-        let is_named = is_shown || timings.iter().any(|(.., args)| args.is_some());
-        let (peer, name) = if is_named { self.client_of(id) } else { Default::default() };
-        for (spec, took_ns, args) in timings {
-            self.env.metrics.command_times.add(spec, 0, took_ns, 1);
-            let measured = Measured { took_ns, reply_bytes: 0 };
-            args.inspect(|args| self.log_command(spec, measured, args.all(), (&peer, &name)));
-        }
-        if is_shown {
-            let job = &self.worker.transaction(id).job;
-            let exec = match &job.work {
-                Work::Exec { queued, .. } => Some((queued.exec_name, job.caller.db)),
-                _ => None,
-            };
-            self.worker.show_transaction(&self.env, &monitored, unmonitored, &peer, exec);
-        }
-    }
-
-    /// The address and the name of a transaction's client, if it is connected to this shard.
-    fn client_of(&mut self, id: TransactionId) -> (String, String) {
-        let Transaction { client, recipient, .. } = self.worker.transaction(id);
-        match (client.clone(), *recipient) {
-            (Some(client), _) => client,
-            (None, Recipient::Client { conn, .. }) => {
-                let session = self.worker.session(conn);
-                session
-                    .map(|it| (it.profile.peer.clone(), it.profile.name.clone()))
-                    .unwrap_or_default()
-            }
-            (None, _) => Default::default(),
-        }
-    }
-
     /// Records the time of a transaction that had to wait. It took as long as it had its locks. One
     /// that ends at its first poll is timed like any other command.
     fn time_transaction(&mut self, id: TransactionId, now_ns: u64, reply_bytes: usize) {
@@ -628,28 +593,30 @@ impl Shard {
         let (job, recipient, since_ns) = (job.clone(), *recipient, *since_ns);
         let began_ns = link.get().began_ns.unwrap_or(now_ns);
         let has_waited = blocking.as_ref().is_some_and(|it| it.registered.is_some());
-        let (spec, args) = match &job.work {
-            Work::Command { spec, args } => (*spec, Some(args.all())),
-            Work::Exec { .. } => {
-                (velodrome_protocol::command::find(b"exec").expect("it exists"), None)
-            }
-            Work::Serve(_) | Work::Resolve(_) => return,
-        };
+        let Some(spec) = job.spec() else { return };
         // The time for which a command waits says nothing.
         let mut took_ns = 0;
         if !(has_waited || spec.name.starts_with("wait")) {
             took_ns = now_ns.saturating_sub(began_ns);
             self.env.metrics.command_times.add(spec, began_ns.saturating_sub(since_ns), took_ns, 1);
         }
-        let Some(args) = args.filter(|_| !spec.flags.contains(flags::SKIP_SLOWLOG)) else { return };
+        let mut exec = ArgumentBuffer::default();
+        let args = match &job.work {
+            Work::Command { args, .. } => args.all(),
+            _ => {
+                exec.push([spec.name.as_bytes()].into_iter());
+                exec.all()
+            }
+        };
         let measured = Measured { took_ns, reply_bytes };
         match recipient {
             Recipient::Shard { from, request } => {
                 self.report_if_notable(from, &request, measured, args)
             }
-            _ if self.may_be_notable(measured, args) => {
-                let (peer, name) = self.client_of(id);
-                self.log_command(spec, measured, args, (&peer, &name));
+            _ if let Some(client) = &job.client
+                && self.env.thresholds.are_reached(measured, args) =>
+            {
+                self.log_command(spec, measured, args, (&client.peer, &client.name));
             }
             _ => {}
         }
@@ -669,21 +636,19 @@ impl Shard {
         if let Some(blocking) = transaction.blocking.take() {
             self.store.unregister(&mut self.env, &blocking, transaction.job.caller.client);
         }
-        match &transaction.job.work {
-            Work::Command { spec, .. } => {
-                // It has erased its own call.
-                if spec.full_name == "config|resetstat" {
-                    self.env.metrics.calls.count(spec);
-                }
-                self.env.metrics.calls.record_reply(spec, &reply.bytes);
-                self.env.metrics.reply_bytes = reply.len_bytes();
+        if let Some(spec) = transaction.job.spec() {
+            self.record_reply(spec, reply);
+            // One that ends at its first poll is counted like any other request.
+            let has_waited =
+                matches!(transaction.recipient, Recipient::Client { reply_index: Some(_), .. });
+            let is_internal = transaction.job.client.as_ref().is_some_and(|it| it.is_http)
+                && transaction.job.command().is_some_and(|(_, command)| is_about_node(&command));
+            if has_waited && !is_internal {
+                self.count_call(spec);
             }
-            Work::Exec { watched, .. } => {
-                let spec = velodrome_protocol::command::find(b"exec").expect("it exists");
-                self.env.metrics.calls.record_reply(spec, &reply.bytes);
-                self.end_watch(watched, transaction.job.caller.client);
-            }
-            Work::Serve(_) | Work::Resolve(_) => {}
+        }
+        if let Work::Exec { watched, .. } = &transaction.job.work {
+            self.end_watch(watched, transaction.job.caller.client);
         }
         if let Recipient::Client { conn, reply_index: Some(_) } = transaction.recipient
             && matches!(transaction.job.work, Work::Command { spec, .. } if spec.name == "watch")
@@ -718,7 +683,7 @@ impl Shard {
                     close_for_lost_result(&mut session, wire);
                 }
                 if session.transaction == Some(id) {
-                    (session.transaction, session.is_blocking) = (None, false);
+                    session.end_transaction();
                 }
                 let reply_index = reply_index.expect("it has waited");
                 if !(is_lost(&reply.bytes) && close_instead(&self.env, &mut session, reply_index)) {
@@ -730,7 +695,6 @@ impl Shard {
                 self.worker.wake(conn);
             }
             Recipient::Shard { from, request } => {
-                self.env.budget.add_output(reply.bytes.len());
                 self.worker.end_transaction_of(&mut self.env, from, &request, &reply.bytes);
                 self.return_reply(from, &request, reply, only_reads);
             }

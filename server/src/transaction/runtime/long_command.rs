@@ -21,12 +21,12 @@ use crate::transaction::participant::{LongOperation, Participant};
 impl Shard {
     /// Whether a command on keys of the current store is too long to run at once.
     #[inline]
-    pub(super) fn is_long(&self, command: &Command<'_>, db: u8) -> bool {
+    pub(crate) fn is_long(&self, command: &Command<'_>, db: u8) -> bool {
         data::is_long(&self.store.engine, command, db, self.env.ctx.now_ms)
     }
 
     /// The same for the store of a shard, which has been acquired.
-    pub(super) fn is_long_in(&mut self, shard: u16, command: &Command<'_>, db: u8) -> bool {
+    pub(crate) fn is_long_in(&mut self, shard: u16, command: &Command<'_>, db: u8) -> bool {
         let now_ms = self.env.ctx.now_ms;
         data::is_long(&self.acquired_store(shard).engine, command, db, now_ms)
     }

@@ -8,9 +8,9 @@ use crate::mail::batch::{Message, TransactionId};
 use crate::mail::distributed::{LockShards, RemoteStage, RemoteStep};
 
 use crate::mail::step::{Abort, Ending, Order, Step};
-use crate::request::remote::{report_end, spelt_step};
 use crate::session::wire::Wire;
 use crate::shard::Shard;
+use crate::transaction::runtime::remote::{report_end, spelt_step};
 
 use crate::transaction::participant::Participant;
 

@@ -1,0 +1,155 @@
+//! Commands about the connection or the node, sent on their own or queued by `MULTI`. They are
+//! implemented in `admin/`, or by another thread.
+
+use velodrome_access::users::Edit;
+use velodrome_control::Operation;
+use velodrome_protocol::command::{ClientCommand, Command};
+use velodrome_protocol::resp::Encoder;
+use velodrome_transactions::Call;
+
+use crate::admin::{self, After};
+use crate::limits::PUBLISHED_BYTES_MAX;
+use crate::mail::batch::Ticket;
+use crate::pubsub::Publication;
+use crate::session::output::{flush_replies, push};
+use crate::session::wire::Wire;
+use crate::session::{Postponed, Session};
+use crate::shard::Shard;
+
+impl Shard {
+    /// Runs a command that a client has sent on its own.
+    pub(super) fn run_connection_command(
+        &mut self,
+        session: &mut Session,
+        call: &Call<'_>,
+        wire: &mut impl Wire,
+    ) {
+        let command = &call.command;
+        session.postponed =
+            if self.postpones(session, command) { Postponed::This } else { Postponed::None };
+        session.is_delayed |= !session.must_retry() && self.awaits_publishers(command);
+        if session.must_retry() {
+            return;
+        }
+        match *command {
+            Command::Publish { topic, channel, text } => {
+                self.publish_for(session, &Publication::new(topic, channel, text));
+            }
+            Command::Sync => self.sync(session),
+            Command::Save if let Some(snapshots) = self.env.node_state.snapshots.clone() => {
+                let ticket = self.reserve_reply(session);
+                if snapshots.request_with_reply(self.env.id, ticket).is_err() {
+                    let refuse = |out: &mut Encoder<'_>| out.error(admin::SAVE_IN_PROGRESS);
+                    self.env.answer(self.env.id, ticket, session.proto, refuse);
+                }
+            }
+            _ => self.run_and_reply(session, call, wire),
+        }
+    }
+
+    fn run_and_reply(&mut self, session: &mut Session, call: &Call<'_>, wire: &mut impl Wire) {
+        let mut reply = self.new_reply();
+        let out = &mut reply.encoder(session.proto);
+        let reserve = |shard: &mut Self, session: &mut Session| {
+            // The rest of a pipeline must see the change.
+            session.postponed = Postponed::Next;
+            shard.reserve_reply(session)
+        };
+        let after = self.run_on_connection(session, &call.command, out, reserve);
+        self.record_reply(call.spec, &reply);
+        match call.command {
+            _ if reply.bytes.is_empty() => {}
+            // To Redis a confirmation is a message, which CLIENT REPLY does not concern.
+            Command::Subscribe { .. } | Command::Unsubscribe { .. } if reply.bytes[0] != b'-' => {
+                push(session, wire, |out| out.encoded(&reply.bytes));
+            }
+            // The reply follows the prefixes to this shard's store, so no read overtakes them.
+            Command::Client(ClientCommand::Tracking(options)) if options.broadcast => {
+                let ticket = reserve(self, session);
+                self.env
+                    .answer(self.env.id, ticket, session.proto, |out| out.encoded(&reply.bytes));
+            }
+            _ => self.send_reply(session, reply, false, wire),
+        }
+        self.renew_user(session, wire);
+        match after {
+            After::Nothing => {}
+            After::Unwatch => self.unwatch(session),
+            After::Close => {
+                session.closing = true;
+                flush_replies(session, wire);
+            }
+            After::Shutdown(shutdown) => self.worker.shutdown_requested = Some(shutdown),
+        }
+    }
+
+    /// Runs a command, for a client or for its `EXEC`. Another thread changes the cluster, users and
+    /// functions; it answers under the ticket from `reserve`, and nothing is written here.
+    pub(crate) fn run_on_connection(
+        &mut self,
+        session: &mut Session,
+        command: &Command<'_>,
+        out: &mut Encoder<'_>,
+        reserve: impl FnOnce(&mut Self, &mut Session) -> Ticket,
+    ) -> After {
+        let is_clustered = self.env.config.is_clustered();
+        let operation = match command {
+            Command::Cluster(command) if is_clustered => admin::operation_of(command).map(Ok),
+            Command::Acl(command) => Edit::of(command)
+                .filter(|edit| is_clustered || edit.needs_disk())
+                .map(|edit| Ok(Operation::Users(edit))),
+            _ => admin::change_of(self, session, command),
+        };
+        match operation {
+            None => return admin::run_on_connection(self, session, command, out),
+            Some(Err(text)) => out.error(&text),
+            Some(Ok(operation)) => {
+                let ticket = reserve(self, session);
+                self.worker.operations.push((Some(ticket), operation));
+            }
+        }
+        After::Nothing
+    }
+
+    /// Lets a client's next command see a change of users.
+    pub(crate) fn renew_user(&mut self, session: &mut Session, wire: &mut impl Wire) {
+        if self.worker.sync_users(&mut self.env, wire) {
+            self.worker.renew(&mut self.env, session, false, wire);
+        }
+    }
+
+    fn publish_for(&mut self, session: &mut Session, publication: &Publication) {
+        let ticket = self.own_request(session, 0).ticket;
+        // Its own message waits behind this reply, where those of later commands could overtake it.
+        if session.topics.is_some() {
+            session.postponed = Postponed::Next;
+        }
+        self.worker.send_message(&mut self.env, ticket, publication);
+    }
+
+    /// Whether a command must wait for a later turn.
+    ///
+    /// Some need all earlier replies: a subscriber's messages could overtake them, and users, scripts
+    /// and snapshots are not ordered by locks. Publishers wait while other shards have too many
+    /// messages to deliver.
+    fn postpones(&self, session: &Session, command: &Command<'_>) -> bool {
+        match command {
+            Command::Subscribe { .. }
+            | Command::Unsubscribe { .. }
+            | Command::Acl(_)
+            | Command::Script(_)
+            | Command::Function(_)
+            | Command::Save
+            | Command::BgSave
+            | Command::BgRewriteAof
+            | Command::Shutdown(_)
+            | Command::Sync
+            | Command::Auth { .. }
+            | Command::Hello(_) => !session.replies.is_empty(),
+            Command::Publish { .. } => {
+                self.env.node_state.cross_shard_bytes.of(self.env.id) > PUBLISHED_BYTES_MAX
+            }
+            _ => false,
+        }
+    }
+}

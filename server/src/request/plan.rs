@@ -1,0 +1,283 @@
+//! Where a client's request runs.
+//!
+//! A short command runs as one step if this shard can acquire the stores of its keys: its own, and
+//! those that it can borrow (`shard/loans.rs`). A store that is busy is worth a short wait. Otherwise
+//! the command is forwarded if one shard has all its keys, and is a transaction if not.
+
+use velodrome_data as data;
+use velodrome_metrics::command_times::HEAVY_VALUE_BYTES;
+use velodrome_protocol::command::{Command, Keys, Route, Spec, flags};
+use velodrome_protocol::resp::{Args, Proto};
+use velodrome_ring::{group_of, slot};
+use velodrome_sync::ShardSet;
+use velodrome_transactions::Call;
+
+use crate::limits::{KEYS_PER_OP_MAX, VALUE_BYTES_PER_OP_MAX};
+use crate::planted::Bug;
+use crate::request::step::Stores;
+use crate::session::wire::Wire;
+use crate::session::{Postponed, Session};
+use crate::shard::Shard;
+use crate::shard::loans::Obstacle;
+use crate::shard::parsed::LocatedKey;
+use crate::shard::store::maintenance::value_len_of;
+use crate::transaction::job::{keys_of, locks_of, mode_of, sorts_by_other_slots};
+
+/// How a request runs.
+pub(super) enum Plan {
+    /// At once and without locks. The stores are acquired, and the slots stamped with its position.
+    Step(Stores),
+    /// On the shard of its keys, which may be this one, in the order of the batches.
+    Forward {
+        shard: u16,
+        slot: u16,
+    },
+    Transaction,
+    /// It is `MULTI`, `EXEC`, `DISCARD`, `WATCH` or `UNWATCH`.
+    Multi,
+    /// It is about the connection or the node.
+    Connection,
+    /// Not now. Its session says what it waits for.
+    Wait,
+}
+
+impl Shard {
+    /// Plans any command. `key` is given if its route is one key.
+    #[inline(always)]
+    pub(super) fn plan(
+        &mut self,
+        session: &mut Session,
+        call: &Call<'_>,
+        key: Option<&LocatedKey<'_>>,
+    ) -> Plan {
+        let Call { spec, ref command, args, .. } = *call;
+        if call.is_script() || self.may_unblock(session, call) {
+            return Plan::Transaction;
+        }
+        if command.block_ms().is_some() {
+            return self.acquire_for_pop(session, call).map_or(Plan::Transaction, Plan::Step);
+        }
+        match command.route() {
+            Route::Key(_) => self.plan_key(session, spec, args, key.expect("it was located")),
+            Route::Keys(keys) => self.plan_keys(session, call, keys),
+            Route::Slot(slot) => Plan::Forward { shard: self.env.routes.core(slot), slot },
+            // Without locks, it could overtake an earlier request that waits for its own.
+            Route::AllShards
+                if !session.replies.is_empty() && locks_of(spec, command).is_empty() =>
+            {
+                session.postponed = Postponed::This;
+                Plan::Wait
+            }
+            Route::AllShards => {
+                session.postponed = Postponed::None;
+                Plan::Transaction
+            }
+            Route::Connection => Plan::Connection,
+            Route::Transaction => Plan::Multi,
+        }
+    }
+
+    /// Plans a command on one key.
+    #[inline(always)]
+    pub(super) fn plan_key(
+        &mut self,
+        session: &mut Session,
+        spec: &Spec,
+        args: Args<'_>,
+        key: &LocatedKey<'_>,
+    ) -> Plan {
+        let (shard, slot) = (key.core, key.slot);
+        let is_own = shard == self.env.id;
+        if !(is_own || self.loans.may_borrow()) || !self.is_in_order(session) {
+            return Plan::Forward { shard, slot };
+        }
+        if !is_own && let Err(obstacle) = self.borrow_for_key(shard, args) {
+            let waits = self.postpone(session, obstacle);
+            return if waits { Plan::Wait } else { Plan::Forward { shard, slot } };
+        }
+        let (position, mode) = (self.env.mail.order.current(), mode_of(spec));
+        let store = self.acquired_store(shard);
+        if !store.is_unlocked(slot, mode) {
+            return Plan::Forward { shard, slot };
+        }
+        store.participants().locks.record(slot, mode, position);
+        Plan::Step(Stores::of(shard))
+    }
+
+    #[inline(never)]
+    fn borrow_for_key(&mut self, shard: u16, args: Args<'_>) -> Result<(), Obstacle> {
+        // The owner frees memory for a large value, and takes it over without a copy.
+        if args.len() > 2
+            && value_len_of(args) >= HEAVY_VALUE_BYTES
+            && value_len_of(args) > self.store.engine.inline_len_max()
+        {
+            return Err(Obstacle::Other);
+        }
+        self.acquire_store(shard)?;
+        self.loans.contention.count_foreign_keys(1);
+        Ok(())
+    }
+
+    /// Plans a command on several keys.
+    fn plan_keys(&mut self, session: &mut Session, call: &Call<'_>, keys: Keys<'_>) -> Plan {
+        let Call { spec, ref command, .. } = *call;
+        if keys.len() > KEYS_PER_OP_MAX
+            || sorts_by_other_slots(command)
+            || self.writes_several_groups(spec, keys)
+        {
+            return Plan::Transaction;
+        }
+        let only = self.only_shard_of(keys);
+        if only.is_some_and(|shard| self.decompresses_much(session.db, command, shard)) {
+            return Plan::Transaction;
+        }
+        match (self.acquire_for_step(session, call, keys, only), only) {
+            (Ok(stores), _) => Plan::Step(stores),
+            (Err(obstacle), _) if self.postpone(session, obstacle) => Plan::Wait,
+            (_, Some(shard)) if !(shard == self.env.id && self.is_long(command, session.db)) => {
+                Plan::Forward { shard, slot: slot(keys.key(0)) }
+            }
+            _ => Plan::Transaction,
+        }
+    }
+
+    /// Acquires the stores of a command that is short and has nothing to undo. `only` is the shard
+    /// that has all its keys, if there is one.
+    fn acquire_for_step(
+        &mut self,
+        session: &Session,
+        call: &Call<'_>,
+        keys: Keys<'_>,
+        only: Option<u16>,
+    ) -> Result<Stores, Obstacle> {
+        let Call { spec, ref command, args, .. } = *call;
+        let (is_own, writes) = (only == Some(self.env.id), spec.flags.contains(flags::WRITE));
+        let written_bytes = if writes { args.lens().sum() } else { 0 };
+        let needs_replicas =
+            |(key, _)| self.store.needs_acknowledgement(&self.env, session, spec, slot(key), key);
+        if !(is_own || self.loans.may_borrow() && written_bytes < HEAVY_VALUE_BYTES)
+            || only.is_none() && !data::is_bulk(command) && !fails_only_at_first_write(command)
+            || !self.is_in_order(session)
+            || self.store.replication.is_enabled() && keys.iter().any(needs_replicas)
+        {
+            return Err(Obstacle::Other);
+        }
+        let (mut slots, mut all) = ([0; KEYS_PER_OP_MAX], ShardSet::default());
+        for (entry, (key, _)) in slots.iter_mut().zip(keys.iter()) {
+            *entry = slot(key);
+            all.insert(self.acquire_store_of(*entry, mode_of(spec))?);
+        }
+        if writes && { all }.any(|shard| self.acquired_store(shard).is_tight(written_bytes as u64))
+            || !is_own && self.reads_much(command, session.db)
+            || only.is_some_and(|shard| self.is_long_in(shard, command, session.db))
+        {
+            return Err(Obstacle::Other);
+        }
+        // Each loan may have advanced the position.
+        slots[..keys.len()].iter().for_each(|slot| self.stamp(*slot, mode_of(spec)));
+        Ok(Stores { only, all })
+    }
+
+    /// Acquires the stores of a blocking command if one of its keys has something to consume. It then
+    /// runs like its non-blocking form, whereas a transaction would copy pages for its undo log.
+    fn acquire_for_pop(&mut self, session: &Session, call: &Call<'_>) -> Result<Stores, Obstacle> {
+        let keys = data::blocking_keys(&call.command).filter(|keys| keys.len() <= KEYS_PER_OP_MAX);
+        let keys = keys.filter(|_| !self.store.replication.is_enabled()).ok_or(Obstacle::Other)?;
+        // Each loan may advance the clock, so all come before the keys are read.
+        let stores = self.acquire_for_step(session, call, keys, self.only_shard_of(keys))?;
+        let ctx = self.env.context_of(&session.caller());
+        let is_ready = data::wait_conditions(&call.command).into_iter().any(|(key, condition)| {
+            let engine = &self.acquired_store(self.env.routes.core(slot(key))).engine;
+            let key = engine.hasher().key(session.db, slot(key), key);
+            condition.is_consuming() && condition.available(engine, &key, &ctx) > 0
+        });
+        is_ready.then_some(stores).ok_or(Obstacle::Other)
+    }
+
+    /// Gives back the stores that a step does not need, if it may take long.
+    #[inline]
+    pub(super) fn shed_loans_for(
+        &mut self,
+        call: &Call<'_>,
+        only: Option<u16>,
+        wire: &mut impl Wire,
+    ) {
+        if let Some(shard) = only.filter(|_| self.loans.has_any())
+            && !data::is_bulk(&call.command)
+            && !self.env.metrics.command_times.is_fast(call.spec, call.args)
+        {
+            self.shed_loans(shard, wire);
+        }
+    }
+
+    /// Whether a client's next command may take the current position: everything below the horizon
+    /// has been delivered, and so have the client's earlier requests.
+    #[inline]
+    pub(crate) fn is_in_order(&self, session: &Session) -> bool {
+        !self.env.has_undelivered()
+            && (session.replies.is_empty()
+                || Bug::Overtaking.is_planted()
+                || self.env.mail.order.is_ordered(session.last_send)
+                    && !self.worker.forwarding.has_queue(self.env.id, session.conn))
+    }
+
+    /// Whether a client is blocked on this slot of this node, with a command that uses further
+    /// ones.
+    #[inline]
+    pub(crate) fn is_awaited_slot(&self, slot: u16) -> bool {
+        self.worker.has_awaited_slots
+            && self.env.node_state.awaited_slots.contains(slot)
+            && self.env.routes.is_local(self.env.routes.core(slot))
+    }
+
+    /// Whether a command may unblock a client whose own command uses further slots.
+    fn may_unblock(&self, session: &Session, call: &Call<'_>) -> bool {
+        self.worker.has_awaited_slots
+            && call.spec.flags.contains(flags::WRITE)
+            && !matches!(session.proto, Proto::Memcached(_))
+            && keys_of(&call.command).any(|key| self.is_awaited_slot(slot(key)))
+    }
+
+    /// Whether a command needs an atomic commit, even if its keys are on one shard.
+    fn writes_several_groups(&self, spec: &Spec, keys: Keys<'_>) -> bool {
+        let group = |key| group_of(slot(key));
+        spec.flags.contains(flags::WRITE)
+            && self.env.routes.is_clustered()
+            && keys.iter().any(|(key, _)| group(key) != group(keys.key(0)))
+    }
+
+    /// Whether a command reads values that are better read in pieces, or sent in place.
+    fn reads_much(&mut self, command: &Command<'_>, db: u8) -> bool {
+        let (Command::MGet { keys } | Command::BitOp { keys, .. }) = command else { return false };
+        let (now_ms, stores) = (self.env.ctx.now_ms, &mut self.acquired_stores());
+        data::has_long_values(stores)
+            && data::value_lengths(stores, keys, db, now_ms).1 > VALUE_BYTES_PER_OP_MAX
+    }
+
+    /// Whether an MGET on one shard would decompress so much that it must be spread over turns. One
+    /// that is refused because of its length is not spread.
+    fn decompresses_much(&mut self, db: u8, command: &Command<'_>, shard: u16) -> bool {
+        let (items, raw_bytes) = self.store.engine.compressed();
+        let (Command::MGet { keys }, 1..) = (command, items) else { return false };
+        let (decompressed, all) = if shard == self.env.id {
+            data::value_lengths(&mut self.store.engine, keys, db, self.env.ctx.now_ms)
+        } else {
+            // Assumes that the values on other shards are like this shard's.
+            let len = keys.len() * (raw_bytes / items) as usize;
+            (len, len)
+        };
+        decompressed > VALUE_BYTES_PER_OP_MAX
+            && self.env.ctx.result_limit.budget().check(all).is_ok()
+    }
+}
+
+/// Whether a command never has anything to undo, although it may write to several stores.
+fn fails_only_at_first_write(command: &Command<'_>) -> bool {
+    matches!(
+        command,
+        Command::BitOp { .. }
+            | Command::PfCountOrMerge { .. }
+            | Command::ListMove { .. }
+            | Command::MultiPop { .. }
+    )
+}

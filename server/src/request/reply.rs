@@ -1,0 +1,146 @@
+//! Replies that no command writes itself: errors, and those that wait for the append-only log.
+
+use velodrome_protocol::command::{CommandError, Spec};
+use velodrome_protocol::resp::{ArgumentRange, ProtocolError};
+use velodrome_transactions::Reply;
+
+use crate::limits::REPLY_COPIED_BYTES_MAX;
+use crate::mail::batch::{Request, Ticket};
+use crate::session::output::{flush_replies, reply, reply_with};
+use crate::session::wire::Wire;
+use crate::session::{ReplyMode, Session};
+use crate::shard::Shard;
+
+impl Shard {
+    /// Sends the reply to the current request, or defers it until its changes are durable. The
+    /// connection's next commands run meanwhile.
+    #[inline]
+    pub(crate) fn send_reply(
+        &mut self,
+        session: &mut Session,
+        ready: Reply,
+        awaits_log: bool,
+        wire: &mut impl Wire,
+    ) {
+        if awaits_log {
+            let request = self.own_request(session, 0);
+            self.store.reply_when_durable(self.env.id, &request, ready);
+        } else if ready.values.is_empty() && ready.bytes.len() <= REPLY_COPIED_BYTES_MAX {
+            reply(session, wire, |out| out.encoded(&ready.bytes));
+            self.keep_reply(ready);
+        } else {
+            reply_with(session, wire, ready);
+        }
+    }
+
+    /// Keeps the memory of a short reply that has been copied.
+    #[inline]
+    pub(super) fn keep_reply(&mut self, reply: Reply) {
+        if reply.bytes.capacity() <= REPLY_COPIED_BYTES_MAX {
+            self.worker.scratch = reply.bytes;
+        }
+    }
+
+    /// An empty reply, in the memory of an earlier one.
+    #[inline]
+    pub(crate) fn new_reply(&mut self) -> Reply {
+        let mut bytes = std::mem::take(&mut self.worker.scratch);
+        bytes.clear();
+        Reply { bytes, values: Vec::new() }
+    }
+
+    /// The current request as if another shard had sent it, so that its reply can be deferred.
+    pub(super) fn own_request(&mut self, session: &mut Session, slot: u16) -> Request {
+        let is_silent = session.reply_mode != ReplyMode::On;
+        let reply_index = session.replies.reserve(is_silent, self.env.id, false);
+        self.env.mail.outstanding += 1;
+        let ticket = Ticket::Reply { conn: session.conn, reply_index };
+        Request { ticket, caller: session.caller(), slot, args: ArgumentRange::default() }
+    }
+
+    /// Reserves the place of a reply that another shard or thread writes.
+    pub(crate) fn reserve_reply(&mut self, session: &mut Session) -> Ticket {
+        self.env.metrics.runs_elsewhere = true;
+        self.own_request(session, 0).ticket
+    }
+
+    /// Answers a request that does not run. An open transaction will fail because of it; if the
+    /// request is EXEC itself, the transaction fails at once.
+    #[cold]
+    pub(super) fn reject(
+        &mut self,
+        session: &mut Session,
+        spec: Option<&'static Spec>,
+        refused: &CommandError,
+        wire: &mut impl Wire,
+    ) {
+        if *refused == CommandError::CrossProtocol {
+            return hang_up(session, wire);
+        }
+        let mut text = refused.to_string();
+        if spec.is_some_and(|spec| spec.name == "exec") {
+            let why = text.strip_prefix("ERR ").unwrap_or(&text);
+            text = format!("EXECABORT Transaction discarded because of: {why}");
+            session.queued = None;
+            self.unwatch(session);
+        } else if let Some(queued) = &mut session.queued {
+            queued.has_error = true;
+        }
+        self.record_rejection(spec, &text);
+        reply(session, wire, |out| out.error(&text));
+    }
+
+    /// Answers the current command, whose arguments make no sense.
+    #[cold]
+    pub(super) fn reject_arguments(
+        &mut self,
+        session: &mut Session,
+        spec: &Spec,
+        refused: &CommandError,
+        wire: &mut impl Wire,
+    ) {
+        match refused {
+            CommandError::CrossProtocol => hang_up(session, wire),
+            _ => self.fail(session, spec, &refused.to_string(), wire),
+        }
+    }
+
+    /// Answers the current command, which has run, with an error.
+    pub(super) fn fail(
+        &mut self,
+        session: &mut Session,
+        spec: &Spec,
+        text: &str,
+        wire: &mut impl Wire,
+    ) {
+        let failure = Reply::of(session.proto, |out| out.error(text));
+        self.record_reply(spec, &failure);
+        reply_with(session, wire, failure);
+    }
+
+    /// Answers the current request with an error about its route, after all earlier ones.
+    pub(super) fn reply_with_error(&mut self, session: &mut Session, text: &str) {
+        self.record_rejection(None, text);
+        let ticket = self.reserve_reply(session);
+        self.env.answer(self.env.id, ticket, session.proto, |out| out.error(text));
+    }
+
+    /// Answers bytes that are not a request, and closes the connection.
+    pub(crate) fn refuse_protocol(
+        &mut self,
+        session: &mut Session,
+        error: &ProtocolError,
+        wire: &mut impl Wire,
+    ) {
+        self.record_rejection(None, "ERR Protocol error");
+        reply(session, wire, |out| out.protocol_error(*error));
+        session.closing = true;
+        flush_replies(session, wire);
+    }
+}
+
+/// Leaves a browser without a reply. The rest of what it sent may be commands of another website.
+fn hang_up(session: &mut Session, wire: &mut impl Wire) {
+    session.closing = true;
+    wire.close(session.conn);
+}

@@ -1,0 +1,371 @@
+//! One command in the stores of its keys. Every route ends here, and nothing else calls command code.
+//!
+//! A step tells the consumers of effects who runs what (`Store::observe`), runs the command, and
+//! charges the turn for compression. It checks no permission, takes no lock and records nothing.
+
+use velodrome_config::Consistency;
+use velodrome_data::{self as data, ExecContext, Failure, Operation, Output, ZeroCopyValue};
+use velodrome_engine::Key;
+use velodrome_protocol::command::{Command, Route, SetCondition, Spec, flags};
+use velodrome_protocol::resp::{Args, Encoder};
+use velodrome_ring::replication::Level;
+use velodrome_ring::{group_of, slot};
+use velodrome_sync::ShardSet;
+use velodrome_transactions::Reply;
+
+use crate::limits::{DIRECT_SEND_BYTES_MIN, DIRECT_SEND_MEAN_RECORD_BYTES};
+use crate::mail::batch::Caller;
+use crate::mail::step::Op;
+use crate::request::record;
+use crate::session::Session;
+use crate::session::output::{replies_directly, reply_now, reply_with_tail};
+use crate::session::wire::Wire;
+use crate::shard::Shard;
+use crate::shard::budget::TurnBudget;
+use crate::shard::consumers::Engine;
+use crate::shard::env::Env;
+use crate::shard::parsed::LocatedKey;
+use crate::shard::store::Store;
+use crate::shard::store::operations::{Stop, Writes};
+use crate::transaction::job::keys_of;
+use crate::transaction::participant::Participant;
+
+pub(crate) const UNKNOWN: &str = "ERR this command involves a node whose older release lacks it: \
+                                  finish the rolling upgrade first";
+
+/// The stores of a command's keys, which this shard has acquired.
+#[derive(Clone, Copy)]
+pub(crate) struct Stores {
+    /// The shard that has all keys, if there is one.
+    pub(crate) only: Option<u16>,
+    pub(crate) all: ShardSet,
+}
+
+impl Stores {
+    #[inline(always)]
+    pub(crate) fn of(shard: u16) -> Self {
+        let mut all = ShardSet::default();
+        all.insert(shard);
+        Self { only: Some(shard), all }
+    }
+}
+
+/// A command that is about to run.
+#[derive(Clone, Copy)]
+pub(crate) struct Step<'a> {
+    pub(crate) spec: &'static Spec,
+    pub(crate) command: &'a Command<'a>,
+    /// Its key, if its route is one key and that has been hashed.
+    pub(crate) key: Option<&'a Key<'a>>,
+    pub(crate) db: u8,
+    pub(crate) ctx: &'a ExecContext,
+    /// It is part of a transaction that has been admitted, so it may exceed the memory limit.
+    pub(crate) is_admitted: bool,
+}
+
+impl Step<'_> {
+    /// Runs the command in one store, without an undo log.
+    #[inline(always)]
+    pub(crate) fn run(
+        &self,
+        budget: &mut TurnBudget,
+        engine: &mut Engine,
+        out: &mut Encoder<'_>,
+    ) -> Option<ZeroCopyValue> {
+        let (start, codec_ns) = (out.written_len(), engine.codec_ns());
+        let mut tail = match self.key {
+            Some(key) => data::on_key(engine, self.command, key, self.ctx, out),
+            None => self.run_any(engine, out).unwrap_or_else(|| {
+                out.error(UNKNOWN);
+                None
+            }),
+        };
+        if out.written_from(start).starts_with(b"-") {
+            tail = self.repeat_beyond_limit(engine, start, out);
+        }
+        budget.record_codec_time(codec_ns, engine.codec_ns());
+        tail
+    }
+
+    /// Runs the command in one store, with its effects going to a transaction's journal. `None` if
+    /// it is not about data.
+    pub(crate) fn run_journaled(
+        &self,
+        env: &mut Env,
+        (store, participant): (&mut Store, &mut Participant),
+        out: &mut Encoder<'_>,
+    ) -> Option<Option<ZeroCopyValue>> {
+        let (start, codec_ns) = (out.written_len(), store.engine.codec_ns());
+        let run = |engine: &mut Engine| {
+            out.bytes().truncate(start);
+            let ran = self.run_any(engine, out);
+            (ran, data::lacked_memory(self.command, out.written_from(start)))
+        };
+        let (ran, _) = store.run_journaled(env, participant, self.writes(), run, |it| it.1);
+        env.budget.record_codec_time(codec_ns, store.engine.codec_ns());
+        ran
+    }
+
+    #[inline(never)]
+    fn run_any(&self, engine: &mut Engine, out: &mut Encoder<'_>) -> Option<Option<ZeroCopyValue>> {
+        data::run(engine, self.command, self.key, self.db, self.ctx, out)
+    }
+
+    /// As in Redis, a command without the flag `denyoom` is never refused for lack of memory, so
+    /// that a full node can be drained.
+    #[cold]
+    fn repeat_beyond_limit(
+        self,
+        engine: &mut Engine,
+        start: usize,
+        out: &mut Encoder<'_>,
+    ) -> Option<ZeroCopyValue> {
+        let may_exceed = self.is_admitted || !self.spec.flags.contains(flags::DENYOOM);
+        if !(may_exceed && data::is_out_of_memory(&out.written_from(start)[1..])) {
+            return None;
+        }
+        out.bytes().truncate(start);
+        engine.without_memory_limit(|engine| self.run_any(engine, out)).flatten()
+    }
+
+    fn writes(&self) -> Writes {
+        match self.command {
+            _ if !self.spec.flags.contains(flags::WRITE) => Writes::Nothing,
+            command if matches!(command.route(), Route::Key(_)) => Writes::OneKey,
+            Command::MSetEx { pairs, condition: SetCondition::Nx, .. } => {
+                let lens =
+                    pairs.iter().map(|(key, value)| key.len() + value.map_or(0, <[u8]>::len));
+                Writes::Once { bytes: lens.sum::<usize>() as u64 }
+            }
+            Command::ReadStreams(_) => Writes::Once { bytes: 0 },
+            _ => Writes::Repeatably,
+        }
+    }
+}
+
+impl Shard {
+    /// Runs a client's command on one key. It is [`Shard::step`] for when nothing observes the
+    /// command and no reply has to wait.
+    #[inline(always)]
+    pub(super) fn step_on_key(
+        &mut self,
+        session: &mut Session,
+        (spec, command): (&'static Spec, &Command<'_>),
+        args: Args<'_>,
+        located: &LocatedKey<'_>,
+        wire: &mut impl Wire,
+    ) {
+        let LocatedKey { bytes, slot, core: shard, .. } = *located;
+        let Self { env, store, loans, .. } = self;
+        let store = loans.store(store, shard);
+        let hashed;
+        let key = match &located.local_key {
+            Some(key) if key.db == session.db => key,
+            // Its store was busy, or a SELECT has run, since the batch was prepared.
+            _ => {
+                hashed = store.engine.hasher().key(session.db, slot, bytes);
+                &hashed
+            }
+        };
+        if data::is_long(&store.engine, command, key.db, env.ctx.now_ms) {
+            return self.forward_long(session, (shard, slot), spec, args);
+        }
+        if store.needs_acknowledgement(env, session, spec, slot, bytes) {
+            return self.step_acknowledged(session, (spec, command), args, (shard, key), wire);
+        }
+        if session.tracking.is_some() || store.names_events() {
+            return self.step(session, (spec, command), Some(key), Stores::of(shard), wire);
+        }
+        let (ctx, engine) = (&env.context_of(&session.caller()), &mut store.engine);
+        if !(engine.has_records_above(DIRECT_SEND_MEAN_RECORD_BYTES)
+            && matches!(command, Command::Get { .. })
+            && get_long_value(env, (engine, key, ctx), session, wire))
+        {
+            let step = Step { spec, command, key: Some(key), db: key.db, ctx, is_admitted: false };
+            reply_with_tail(session, wire, |out| {
+                let (start, tail) = (out.written_len(), step.run(&mut env.budget, engine, out));
+                let reply = (out.written_from(start), tail.as_ref());
+                record::reply(&mut env.metrics, &mut env.budget, spec, reply);
+                tail
+            });
+        }
+        if shard != self.env.id {
+            self.adopt_touched_keys(shard);
+        }
+    }
+
+    /// Runs a command on one key that the append-only log or replicas may have to confirm.
+    #[inline(never)]
+    fn step_acknowledged(
+        &mut self,
+        session: &mut Session,
+        (spec, command): (&'static Spec, &Command<'_>),
+        args: Args<'_>,
+        (shard, key): (u16, &Key<'_>),
+        wire: &mut impl Wire,
+    ) {
+        let (Self { env, store, .. }, group) = (&mut *self, group_of(key.slot));
+        let needs_no_replica = !store.replication.is_enabled()
+            || session.consistency.unwrap_or(env.config.consistency) == Consistency::One
+                && !store.awaits_log()
+                && !store.ledger().is_in_doubt(key.slot)
+                && store.may_write_group(env, spec, group, Level::One).is_ok();
+        if needs_no_replica {
+            return self.step(session, (spec, command), Some(key), Stores::of(shard), wire);
+        }
+        let request = self.own_request(session, key.slot);
+        self.serve_unlocked(self.env.id, &request, (spec, command), args, Some(key));
+    }
+
+    /// Runs a client's command in stores that this shard has acquired, and replies.
+    #[inline(never)]
+    pub(super) fn step(
+        &mut self,
+        session: &mut Session,
+        (spec, command): (&'static Spec, &Command<'_>),
+        key: Option<&Key<'_>>,
+        stores: Stores,
+        wire: &mut impl Wire,
+    ) {
+        let (caller, writes) = (session.caller(), spec.flags.contains(flags::WRITE));
+        let ctx = &self.env.context_of(&caller);
+        let step = Step { spec, command, key, db: caller.db, ctx, is_admitted: false };
+        let run = |shard: &mut Self, out: &mut Encoder<'_>| {
+            let (start, tail) = (out.written_len(), shard.run_step(&step, stores, &caller, out));
+            let reply = (out.written_from(start), tail.as_ref());
+            record::reply(&mut shard.env.metrics, &mut shard.env.budget, spec, reply);
+            tail
+        };
+        if writes && self.store.awaits_log() {
+            let mut reply = Reply::default();
+            let tail = run(self, &mut reply.encoder(caller.proto));
+            reply.extend(b"", tail);
+            let awaits_log = self.end_writes(stores.all);
+            return self.send_reply(session, reply, awaits_log, wire);
+        }
+        reply_with_tail(session, wire, |out| run(self, out));
+        if writes {
+            self.end_writes(stores.all);
+        } else if let Some(shard) = stores.only {
+            self.adopt_touched_keys(shard);
+        }
+    }
+
+    /// Runs a step of this shard's client, without an undo log, and publishes its notifications.
+    #[inline]
+    pub(crate) fn run_step(
+        &mut self,
+        step: &Step<'_>,
+        stores: Stores,
+        caller: &Caller,
+        out: &mut Encoder<'_>,
+    ) -> Option<ZeroCopyValue> {
+        let is_observed = self.store.is_observed(caller);
+        if is_observed {
+            self.begin_observed(step, stores.all, caller);
+        }
+        let tail = match stores.only {
+            Some(shard) => {
+                let store = self.loans.store(&mut self.store, shard);
+                step.run(&mut self.env.budget, &mut store.engine, out)
+            }
+            None => {
+                data::on_keys(&mut self.acquired_stores(), step.command, step.db, step.ctx, out);
+                None
+            }
+        };
+        if is_observed {
+            self.end_observed(step, stores.all);
+        }
+        tail
+    }
+
+    #[inline(never)]
+    fn begin_observed(&mut self, step: &Step<'_>, shards: ShardSet, caller: &Caller) {
+        let (Self { env, store, loans, .. }, has_one) = (self, shards.count() == 1);
+        for shard in shards {
+            let store = loans.store(store, shard);
+            store.publish_events(env);
+            let is_here = |key: &&[u8]| has_one || env.routes.core(slot(key)) == shard;
+            let keys = keys_of(step.command).filter(is_here);
+            store.observe(env, env.id, caller, step.spec, Some(step.command), keys);
+        }
+    }
+
+    /// Publishes a step's notifications at once, so that they keep the order of a client's commands.
+    #[inline(never)]
+    fn end_observed(&mut self, step: &Step<'_>, shards: ShardSet) {
+        let mut events = Vec::new();
+        for shard in shards {
+            let consumers = self.acquired_store(shard).engine.effects_mut();
+            consumers.readers.set_writer(None);
+            events.append(&mut consumers.events.pending);
+        }
+        if shards.count() > 1 {
+            // The order in which one store would have produced them.
+            events.sort_by_cached_key(|event| {
+                keys_of(step.command).position(|key| *key == *event.key)
+            });
+        }
+        self.store.publish_all(&mut self.env, events);
+    }
+
+    /// Ends a step or a direct transaction that may have written to these stores. Returns whether its
+    /// reply must wait for the append-only log.
+    #[inline]
+    pub(crate) fn end_writes(&mut self, mut shards: ShardSet) -> bool {
+        let mut has_logged = false;
+        for shard in shards {
+            has_logged |= self.loans.store(&mut self.store, shard).count_changes(&mut self.env);
+            self.adopt_touched_keys(shard);
+        }
+        let awaits_log = has_logged && self.store.awaits_log();
+        if awaits_log {
+            // The reply waits in this shard's store, so that must be in the same frame of the log.
+            shards.insert(self.env.id);
+        }
+        if has_logged && shards.count() > 1 {
+            let id = self.worker.transactions.unused_id(self.env.id);
+            for shard in shards {
+                let store = self.loans.store(&mut self.store, shard);
+                store.end_aof_transaction(&self.env, id, shards.count() as u16);
+            }
+        }
+        awaits_log
+    }
+}
+
+/// Applies a part of a multi-key command, with its effects going to a transaction's journal.
+pub(crate) fn apply(
+    env: &mut Env,
+    (store, participant): (&mut Store, &mut Participant),
+    (op, operation): (&Op, &Operation<'_>),
+    (ctx, minds_eviction): (&ExecContext, bool),
+) -> Result<Result<Output, Failure>, Stop> {
+    store.admit_operation(env, participant, op, operation, minds_eviction)?;
+    let writes = if operation.writes() { Writes::OneKey } else { Writes::Nothing };
+    let run = |engine: &mut Engine| operation.apply(engine, ctx, op.request.caller.proto);
+    let lacks_memory = |result: &Result<_, Failure>| {
+        result.as_ref().is_err_and(|it| data::is_out_of_memory(it.as_bytes()))
+    };
+    Ok(store.run_journaled(env, participant, writes, run, lacks_memory))
+}
+
+/// Answers a GET straight from the value's record. Returns false if that does not pay.
+#[inline(never)]
+fn get_long_value(
+    env: &mut Env,
+    (engine, key, ctx): (&mut Engine, &Key<'_>, &ExecContext),
+    session: &Session,
+    wire: &mut impl Wire,
+) -> bool {
+    if !replies_directly(session) {
+        return false;
+    }
+    let Some(value) = data::get_in_place(engine, key, DIRECT_SEND_BYTES_MIN, ctx) else {
+        return false;
+    };
+    env.metrics.reply_bytes = reply_now(session, wire, value);
+    env.budget.add_output(env.metrics.reply_bytes);
+    true
+}

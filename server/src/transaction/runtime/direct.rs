@@ -1,0 +1,672 @@
+//! A transaction in stores that this shard has acquired: its steps are function calls.
+//!
+//! Nothing else runs meanwhile, so it needs no locks and no messages, and its position may move
+//! until it ends. If it has to wait, a script *continues*: it fixes its position, enters its locks,
+//! and goes on with a coordinator at the call where it stopped. Any other command is rolled back
+//! unnoticed, and starts again there. A short `EXEC` is checked beforehand (`request/multi.rs`), so it
+//! never waits and keeps no undo log.
+
+use std::sync::Arc;
+use std::task::{Context, Waker};
+
+use smallvec::SmallVec;
+use velodrome_access::user::User;
+use velodrome_collections::steps::SHORT_ROWS_MAX;
+use velodrome_data::{EachKey, ExecContext, Failure, Keyspace, Operation, Output, ZeroCopyValue};
+use velodrome_metrics::command_times::HEAVY_VALUE_BYTES;
+use velodrome_metrics::slow_log::Measured;
+use velodrome_protocol::command::{Command, Keys, Route, Spec, flags};
+use velodrome_protocol::resp::{Args, ArgumentBuffer, ArgumentRange, Encoded, Encoder, Proto};
+use velodrome_ring::slot;
+use velodrome_scripts::ScriptRun;
+use velodrome_sync::ShardSet;
+use velodrome_transactions::{
+    Call, CallError, Interpreter, LockSet, Mode, Position, Reply, Resume, Source, Transaction,
+    exec, run_script, try_blocking,
+};
+
+use crate::admin;
+use crate::limits::KEYS_PER_OP_MAX;
+use crate::mail::batch::{Caller, NO_SLOT, Request, Ticket, TransactionId};
+use crate::mail::client::Client;
+use crate::mail::step::{Op, Task};
+use crate::planted::Bug;
+use crate::pubsub::Publication;
+use crate::request::step::{self, Step, Stores};
+use crate::session::wire::Wire;
+use crate::session::{MultiQueue, Session};
+use crate::shard::Shard;
+use crate::shard::loans::Obstacle;
+use crate::shard::store::maintenance::value_len_of;
+use crate::shard::store::operations::Stop;
+use crate::transaction::coordinator::{Continuation, Host};
+use crate::transaction::job::{is_irrevocable, keys_of, locks_of, mode_of, sorts_by_other_slots};
+use crate::transaction::participant::Participant;
+use crate::transaction::reply_size::ReplySize;
+use crate::transaction::side_effects::SideEffects;
+
+/// No other shard hears of it, so it needs no id of its own.
+const ID: TransactionId = TransactionId { shard: 0, table_index: u32::MAX, serial: 0 };
+
+/// Copying this much takes about as long as an operation.
+const BYTES_PER_OPERATION: usize = 1024;
+
+/// For whom a direct transaction runs.
+pub(crate) struct Origin {
+    pub(crate) caller: Caller,
+    pub(crate) client: Option<Arc<Client>>,
+    /// The shard that has the client.
+    pub(crate) client_shard: u16,
+    /// False if it has a position in a batch, which a loan would move.
+    pub(crate) may_borrow: bool,
+}
+
+impl Origin {
+    /// A client of this shard.
+    #[inline]
+    pub(crate) fn of(session: &mut Session, shard: u16) -> Self {
+        let client = Some(session.client(shard));
+        Self { caller: session.caller(), client, client_shard: shard, may_borrow: true }
+    }
+}
+
+/// A direct transaction that could not finish.
+pub(crate) struct Interrupted {
+    pub(crate) obstacle: Obstacle,
+    /// A script that has begun, and must be continued or rolled back. Without one, nothing has happened.
+    pub(crate) script: Option<Box<BegunScript>>,
+}
+
+/// A script between two calls.
+pub(crate) struct BegunScript {
+    pub(crate) parts: Parts,
+    interpreter: Interpreter,
+    side_effects: SideEffects,
+    now_ms: u64,
+}
+
+impl BegunScript {
+    /// Whether it could start again unnoticed. A function may keep state in its library.
+    pub(crate) fn may_repeat(&self) -> bool {
+        !self.interpreter.script().is_function()
+    }
+}
+
+/// A transaction's locks, undo log and journal in each store that it has used.
+pub(crate) type Parts = SmallVec<[(u16, Box<Participant>); 4]>;
+
+/// Why operations stop being function calls.
+struct Waits;
+
+struct Direct<'s, W> {
+    shard: &'s mut Shard,
+    wire: &'s W,
+    origin: &'s Origin,
+    /// The origin's, with the database and the protocol that a script has selected.
+    caller: Caller,
+    now_ms: u64,
+    /// `None` if it is certain to run to its end.
+    parts: Option<Parts>,
+    side_effects: SideEffects,
+    reply_size: ReplySize,
+    /// Its operations so far. Long values count as several.
+    operations: usize,
+    /// The running call with several owners, and when it began if that is timed.
+    running: Option<&'static Spec>,
+    call_began_ns: u64,
+    /// The running call has changed something, so it cannot be continued from its beginning.
+    is_within_write: bool,
+    obstacle: Obstacle,
+}
+
+impl Shard {
+    /// Runs a command at the current position. Returns its reply, and whether that must wait for the
+    /// append-only log.
+    pub(crate) fn run_direct(
+        &mut self,
+        call: &Call<'_>,
+        origin: &Origin,
+        wire: &impl Wire,
+    ) -> Result<(Reply, bool), Interrupted> {
+        let declared = match call.command {
+            Command::Eval { keys, .. } | Command::Watch { keys } => Some(keys),
+            _ => None,
+        };
+        let declared = || declared.into_iter().flat_map(|keys| keys.iter().map(|(key, _)| key));
+        self.acquire_declared(call, declared().chain(keys_of(&call.command)), origin)
+            .map_err(|obstacle| Interrupted { obstacle, script: None })?;
+        let (mut reply, mut interpreter) = (self.new_reply(), None);
+        let mut direct = Direct::new(self, origin, Some(Parts::new()), wire);
+        if poll_once(direct.run_command(call, &mut interpreter, &mut reply)) {
+            let awaits_log = direct.commit(ShardSet::default(), None);
+            self.record_reply(call.spec, &reply);
+            return Ok((reply, awaits_log));
+        }
+        let interpreter = interpreter.filter(|_| !direct.is_within_write);
+        if interpreter.is_some() {
+            declared().for_each(|key| direct.lock(slot(key), mode_of(call.spec)));
+        }
+        let Direct { parts, side_effects, now_ms, obstacle, .. } = direct;
+        let parts = parts.expect("it keeps an undo log");
+        let Some(interpreter) = interpreter else {
+            self.roll_back_direct(parts);
+            return Err(Interrupted { obstacle, script: None });
+        };
+        let script = BegunScript { parts, interpreter, side_effects, now_ms };
+        Err(Interrupted { obstacle, script: Some(Box::new(script)) })
+    }
+
+    /// Runs an `EXEC` that cannot fail or wait. It may write to the stores of `written`. Returns its
+    /// reply, whether that must wait for the append-only log, and whether it lacks a result.
+    pub(crate) fn exec_direct(
+        &mut self,
+        queued: &MultiQueue,
+        (origin, written): (&Origin, ShardSet),
+        wire: &impl Wire,
+    ) -> (Reply, bool, bool) {
+        let mut reply = self.new_reply();
+        let mut direct = Direct::new(self, origin, None, wire);
+        assert!(poll_once(exec(&mut direct, queued.calls(), &mut reply)), "it was checked");
+        let awaits_log = direct.commit(written, Some(queued.exec_name));
+        (reply, awaits_log, direct.reply_size.is_incomplete())
+    }
+
+    /// Whether transactions may run without locks. With replicas, a commit needs its locks until they
+    /// have confirmed it.
+    #[inline]
+    pub(crate) fn may_run_direct(&self) -> bool {
+        !self.store.replication.is_enabled() && self.env.allowed_routes.direct
+    }
+
+    fn acquire_declared<'k>(
+        &mut self,
+        call: &Call<'_>,
+        mut keys: impl Iterator<Item = &'k [u8]>,
+        origin: &Origin,
+    ) -> Result<(), Obstacle> {
+        // Only a coordinator admits or refuses writes near the memory limit.
+        let may_write = call.is_script() || call.spec.flags.contains(flags::WRITE);
+        if !self.may_run_direct() || may_write && self.store.is_tight(0) {
+            return Err(Obstacle::Other);
+        }
+        keys.try_for_each(|key| self.acquire_for(slot(key), mode_of(call.spec), origin).map(drop))?;
+        if let Command::Sort { keys, .. } = &call.command {
+            let source = self.env.routes.core(slot(keys.key(keys.len() - 1)));
+            if self.is_long_in(source, &call.command, origin.caller.db) {
+                return Err(Obstacle::Other);
+            }
+        }
+        Ok(())
+    }
+
+    /// Acquires the store of a slot that may be used at once, and returns its shard.
+    fn acquire_for(&mut self, slot: u16, mode: Mode, origin: &Origin) -> Result<u16, Obstacle> {
+        if !origin.may_borrow && self.env.routes.core(slot) != self.env.id {
+            return Err(Obstacle::Other);
+        }
+        let shard = self.acquire_store_of(slot, mode)?;
+        let is_tight = mode == Mode::Exclusive && self.acquired_store(shard).is_tight(0);
+        if is_tight { Err(Obstacle::Other) } else { Ok(shard) }
+    }
+
+    pub(crate) fn roll_back_direct(&mut self, parts: Parts) {
+        for (shard, mut participant) in parts {
+            let store = self.loans.store(&mut self.store, shard);
+            store.roll_back(&mut self.env, &mut participant);
+            store.participants().retire(participant);
+        }
+    }
+
+    /// Makes a script that has begun the first attempt of coordinated transaction `id`, at
+    /// `position`. Nothing else has run since it began, so its locks are granted.
+    pub(crate) fn hand_over(
+        &mut self,
+        script: BegunScript,
+        id: TransactionId,
+        position: Position,
+    ) -> Continuation {
+        let BegunScript { parts, interpreter, side_effects, now_ms } = script;
+        let mut continuation = Continuation::new(interpreter, side_effects, (position, now_ms));
+        for (shard, mut participant) in parts {
+            let store = self.acquired_store(shard);
+            let journal = participant.journal_mut();
+            journal.position = position;
+            continuation.add(shard, journal, store.aof.is_some());
+            if Bug::UnlockedContinuation.is_planted() {
+                participant.is_registered = true;
+            }
+            participant.register(id, &mut store.participants().locks);
+            store.participants().put(id, participant);
+        }
+        continuation
+    }
+}
+
+/// Polls a future that nobody will wake. Returns whether it has ended.
+#[inline(always)]
+fn poll_once(future: impl Future<Output = ()>) -> bool {
+    std::pin::pin!(future).poll(&mut Context::from_waker(Waker::noop())).is_ready()
+}
+
+/// Ends the one poll of the transaction, unless there is a result.
+async fn unless_waiting<T>(result: Result<T, Waits>) -> T {
+    match result {
+        Ok(value) => value,
+        Err(Waits) => std::future::pending().await,
+    }
+}
+
+impl<'s, W: Wire> Direct<'s, W> {
+    #[inline]
+    fn new(shard: &'s mut Shard, origin: &'s Origin, parts: Option<Parts>, wire: &'s W) -> Self {
+        Self {
+            now_ms: shard.env.ctx.now_ms,
+            shard,
+            wire,
+            origin,
+            caller: origin.caller,
+            parts,
+            side_effects: SideEffects::default(),
+            reply_size: ReplySize::default(),
+            operations: 0,
+            running: None,
+            call_began_ns: 0,
+            is_within_write: false,
+            obstacle: Obstacle::Other,
+        }
+    }
+
+    async fn run_command(
+        &mut self,
+        call: &Call<'_>,
+        interpreter: &mut Option<Interpreter>,
+        reply: &mut Reply,
+    ) {
+        if call.is_script() {
+            run_script(self, call, interpreter, reply).await;
+        } else if call.command.block_ms().is_some() {
+            *reply = unless_waiting(try_blocking(self, call).await.map_err(|_| Waits)).await;
+        } else {
+            call.run(self, reply).await;
+        }
+    }
+
+    /// Returns whether the reply must wait for the append-only log.
+    #[inline]
+    fn commit(&mut self, mut written: ShardSet, exec_name: Option<[u8; 4]>) -> bool {
+        let shard = &mut *self.shard;
+        for (owner, mut participant) in self.parts.iter_mut().flat_map(|parts| parts.drain(..)) {
+            let store = shard.loans.store(&mut shard.store, owner);
+            // Only now is the position final.
+            let (journal, position) = (participant.journal(), shard.env.mail.order.current());
+            store.participants().locks.record_set(&journal.locks, position);
+            if journal.has_written() {
+                written.insert(owner);
+            }
+            store.commit_changes(&mut participant);
+            store.participants().retire(participant);
+        }
+        let awaits_log = shard.end_writes(written);
+        let exec = exec_name.map(|name| (name, self.origin.caller.db));
+        shard.commit_side_effects(&mut self.side_effects, self.origin.client.as_ref(), exec);
+        awaits_log
+    }
+
+    fn wait_for(&mut self, obstacle: Obstacle) -> Waits {
+        self.obstacle = obstacle;
+        Waits
+    }
+
+    /// Claims a slot, and returns its shard.
+    fn enter(&mut self, slot: u16, mode: Mode) -> Result<u16, Waits> {
+        if self.shard.is_awaited_slot(slot) {
+            return Err(Waits);
+        }
+        let owner =
+            self.shard.acquire_for(slot, mode, self.origin).map_err(|it| self.wait_for(it))?;
+        self.check_clock(owner)?;
+        self.participant(owner).journal_mut().locks.add(slot, mode);
+        Ok(owner)
+    }
+
+    /// Claims a slot that has been acquired.
+    fn lock(&mut self, slot: u16, mode: Mode) {
+        self.participant(self.shard.env.routes.core(slot)).journal_mut().locks.add(slot, mode);
+    }
+
+    /// A loan advances the clock if the store has seen a later time. The next try has that too.
+    fn check_clock(&mut self, shard: u16) -> Result<(), Waits> {
+        let is_current = self.shard.env.ctx.now_ms == self.now_ms;
+        if is_current { Ok(()) } else { Err(self.wait_for(Obstacle::Busy(shard))) }
+    }
+
+    /// Its part in a store that has been acquired.
+    fn participant(&mut self, shard: u16) -> &mut Participant {
+        let parts = self.parts.as_mut().expect("it keeps an undo log");
+        let at = parts.iter().position(|it| it.0 == shard).unwrap_or_else(|| {
+            let position = self.shard.env.mail.order.current();
+            let mut participant = self.shard.acquired_store(shard).participants().create(position);
+            participant.now_ms = Some(self.now_ms);
+            parts.push((shard, participant));
+            parts.len() - 1
+        });
+        &mut parts[at].1
+    }
+
+    /// Runs an operation in a store whose slots it has claimed.
+    fn operate<R>(
+        &mut self,
+        (owner, writes): (u16, bool),
+        spec: Option<&'static Spec>,
+        run: impl FnOnce(&mut Shard, &mut Participant, &Op, &ExecContext) -> Result<R, Stop>,
+    ) -> Result<R, Waits> {
+        let ticket = Ticket::TransactionPart { transaction: ID, part: 0 };
+        let request =
+            Request { ticket, caller: self.caller, slot: NO_SLOT, args: ArgumentRange::default() };
+        let (client_shard, task) = (self.origin.client_shard, Task::Run);
+        let op = Op { request, spec, client_shard, is_timed: false, counts_lookups: true, task };
+        let ctx = self.context();
+        let parts = self.parts.iter_mut().flatten();
+        let (_, participant) = { parts }.find(|it| it.0 == owner).expect("it has entered");
+        let (result, is_excessive) = self.shard.with_store(owner, |shard| {
+            (run(shard, participant, &op, &ctx), shard.store.excess_of(participant).is_some())
+        });
+        self.is_within_write |= writes && result.is_ok() || is_excessive;
+        if !participant.journal().events.is_empty() {
+            participant.journal_mut().events.drain(..).for_each(|it| self.side_effects.notify(it));
+        }
+        result.ok().filter(|_| !is_excessive).ok_or(Waits)
+    }
+
+    /// Runs a command whose keys share a shard, with the undo log.
+    fn run_journaled(&mut self, call: &Call<'_>, reply: &mut Reply) -> Result<(), Waits> {
+        if value_len_of(call.args) >= HEAVY_VALUE_BYTES
+            || matches!(call.command.route(), Route::Keys(keys) if keys.len() > KEYS_PER_OP_MAX)
+        {
+            return Err(Waits);
+        }
+        let mut owner = 0;
+        for key in keys_of(&call.command) {
+            owner = self.enter(slot(key), mode_of(call.spec))?;
+        }
+        if self.shard.is_long_in(owner, &call.command, self.caller.db) {
+            return Err(Waits);
+        }
+        let (command, out) = ((call.spec, &call.command), &mut reply.encoder(self.caller.proto));
+        let place = (owner, call.spec.flags.contains(flags::WRITE));
+        let value = self.operate(place, Some(call.spec), |shard, participant, op, ctx| {
+            shard.run_data_command(participant, op, command, (ctx, true), out)
+        })?;
+        reply.extend(b"", value.ok_or(Waits)?);
+        Ok(())
+    }
+
+    /// Runs a command of an `EXEC` that has all its stores.
+    #[inline]
+    fn run_unjournaled(&mut self, call: &Call<'_>, reply: &mut Reply) {
+        let Self { shard, caller, .. } = self;
+        let (ctx, start, hashed) = (&shard.env.context_of(caller), reply.bytes.len(), &mut None);
+        let stores = match call.command.route() {
+            Route::Key(bytes) => {
+                let key =
+                    hashed.insert(shard.store.engine.hasher().key(caller.db, slot(bytes), bytes));
+                Stores::of(shard.env.routes.core(key.slot))
+            }
+            _ => {
+                let owners = keys_of(&call.command).map(|key| shard.env.routes.core(slot(key)));
+                let all: ShardSet = owners.collect();
+                Stores { only: { all }.next().filter(|_| all.count() == 1), all }
+            }
+        };
+        let (spec, command, key) = (call.spec, &call.command, hashed.as_ref());
+        let step = Step { spec, command, key, db: caller.db, ctx, is_admitted: true };
+        let tail = shard.run_step(&step, stores, caller, &mut reply.encoder(caller.proto));
+        match self.reply_size.add_reply(&reply.bytes[start..], tail.as_ref(), ctx.result_limit) {
+            Ok(()) => reply.values.extend(tail.map(|tail| (reply.bytes.len(), tail))),
+            Err(over) => {
+                reply.bytes.truncate(start);
+                over.write(&mut reply.encoder(caller.proto));
+            }
+        }
+    }
+
+    fn apply_now(&mut self, operation: &Operation<'_>) -> Result<Result<Output, Failure>, Waits> {
+        if operation.stored_len() >= HEAVY_VALUE_BYTES || self.operations >= SHORT_ROWS_MAX {
+            return Err(Waits);
+        }
+        let owner = self.enter(slot(&operation.key), Mode::of(operation.writes()))?;
+        let spec = self.running;
+        let output =
+            self.operate((owner, operation.writes()), spec, |shard, participant, op, ctx| {
+                step::apply(
+                    &mut shard.env,
+                    (&mut shard.store, participant),
+                    (op, operation),
+                    (ctx, true),
+                )
+            })?;
+        self.operations += 1 + output.as_ref().map_or(0, Output::len_bytes) / BYTES_PER_OPERATION;
+        // Work on a long string would stall the stores' owners, and its result cannot be stored.
+        let is_heavy = matches!(&output, Ok(Output::Item(Some(item)))
+            if !item.is_collection() && item.value_len() >= HEAVY_VALUE_BYTES);
+        if is_heavy { Err(Waits) } else { Ok(output) }
+    }
+
+    /// Runs a command that names no key, if that takes no message.
+    fn run_keyless(&mut self, call: &Call<'_>, out: &mut Encoder<'_>) -> Result<(), Waits> {
+        let shards = 0..self.shard.env.node_state.shard_count() as u16;
+        let is_alone = call.source == Source::Client;
+        match call.command {
+            Command::Publish { topic, channel, text } => {
+                let Shard { env, worker, .. } = &mut *self.shard;
+                let is_elsewhere = |it: u16| it != env.id && worker.host.has_subscribers(it);
+                if { shards }.any(is_elsewhere)
+                    || !self.side_effects.publish(Publication::new(topic, channel, text))
+                {
+                    return Err(Waits);
+                }
+                out.integer(worker.count_subscribers(topic, channel) as i64);
+            }
+            Command::Watch { keys } => self.shard.watch(&self.caller, keys, out),
+            Command::DbSize if is_alone => self.shard.count_keys(&self.caller, out).ok_or(Waits)?,
+            Command::Scan(scan) if is_alone => {
+                self.shard.scan_page(&self.caller, &scan, out).ok_or(Waits)?;
+            }
+            _ if admin::run_for_script(self.shard, &call.command, out) => {}
+            _ => {
+                // A coordinator would be too late for these locks, and would restart the script.
+                let changes_all =
+                    is_irrevocable(&call.command) && call.command.route() == Route::AllShards;
+                let needed = locks_of(call.spec, &call.command).whole_mode();
+                if let Some(mode) = needed.max(changes_all.then_some(Mode::Exclusive)) {
+                    self.enter_node(mode)?;
+                }
+                return Err(Waits);
+            }
+        }
+        Ok(())
+    }
+
+    /// Claims all slots of the node, or none.
+    fn enter_node(&mut self, mode: Mode) -> Result<(), Waits> {
+        let shards = 0..self.shard.env.node_state.shard_count() as u16;
+        for shard in shards.clone() {
+            let may_acquire = self.origin.may_borrow || shard == self.shard.env.id;
+            if !(may_acquire
+                && self.shard.acquire_store(shard).is_ok()
+                && self.shard.acquired_store(shard).participants().locks.is_idle())
+            {
+                return Err(Waits);
+            }
+        }
+        self.check_clock(self.shard.env.id)?;
+        let whole = LockSet::whole(mode);
+        shards.for_each(|shard| self.participant(shard).journal_mut().locks.merge(&whole));
+        Ok(())
+    }
+
+    /// The sampling weight of a call; 0 if it is not timed. A script's calls are part of its time.
+    #[inline]
+    fn weight_of(&mut self, call: &Call<'_>) -> u32 {
+        let env = &mut self.shard.env;
+        match call.source {
+            Source::Multi => env.metrics.command_times.weight_of(call.spec, call.args, 0),
+            Source::Script => env.thresholds.logs_script_calls.into(),
+            Source::Client | Source::Blocked => 0,
+        }
+    }
+
+    #[inline]
+    fn record_call(&mut self, call: &Call<'_>, reply: &[u8], measured: Measured, weight: u32) {
+        self.is_within_write = false;
+        if self.shard.worker.sessions.monitor_buffer.is_enabled && !call.is_script() {
+            self.side_effects.monitor(call, self.caller.db);
+        }
+        self.side_effects.end_call(call, reply, (measured, weight), &self.shard.env.thresholds);
+    }
+}
+
+impl<W: Wire> Keyspace for Direct<'_, W> {
+    fn context(&self) -> ExecContext {
+        ExecContext { now_ms: self.now_ms, ..self.shard.env.context_of(&self.caller) }
+    }
+
+    fn db(&self) -> u8 {
+        self.caller.db
+    }
+
+    fn collection_seed(&self) -> u64 {
+        self.shard.store.engine.collection_seed()
+    }
+
+    async fn apply<'a>(
+        &mut self,
+        operations: impl Iterator<Item = Operation<'a>>,
+        mut receive: impl FnMut(Output) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        for operation in operations {
+            receive(unless_waiting(self.apply_now(&operation)).await?)?;
+        }
+        Ok(())
+    }
+
+    async fn for_each(&mut self, action: EachKey, keys: Keys<'_>) -> Result<i64, Failure> {
+        let name: &[u8] = match action {
+            _ if keys.len() > KEYS_PER_OP_MAX => unless_waiting(Err(Waits)).await,
+            EachKey::Delete => b"DEL",
+            EachKey::Exists => b"EXISTS",
+            EachKey::Touch => b"TOUCH",
+            EachKey::Probe | EachKey::Set(_) => unless_waiting(Err(Waits)).await,
+        };
+        let mode = Mode::of(name == b"DEL");
+        unless_waiting(keys.iter().try_for_each(|(key, _)| self.enter(slot(key), mode).map(drop)))
+            .await;
+        let (mut args, mut count) = (ArgumentBuffer::default(), 0);
+        for (key, _) in keys.iter() {
+            let (range, mut reply) = (args.push([name, key].into_iter()), Reply::default());
+            let call = Call::decode(args.get(range), Source::Script).expect("it takes one key");
+            unless_waiting(self.run_journaled(&call, &mut reply)).await;
+            count += Encoded(&reply.bytes).integer();
+        }
+        Ok(count)
+    }
+
+    async fn write_values(&mut self, _: Keys<'_>, _: &mut Encoder<'_>) -> Result<(), Failure> {
+        unless_waiting(Err(Waits)).await
+    }
+}
+
+impl<W: Wire> Transaction for Direct<'_, W> {
+    const SENDS_ROUNDS: bool = false;
+
+    fn proto(&self) -> Proto {
+        self.caller.proto
+    }
+
+    fn select(&mut self, db: u8, proto: Proto) {
+        (self.caller.db, self.caller.proto) = (db, proto);
+    }
+
+    fn user(&self) -> Option<&User> {
+        self.origin.client.as_ref()?.restricted_user()
+    }
+
+    /// It writes to no store that is short of memory.
+    fn is_full(&self, _: &'static Spec, _: Args<'_>) -> bool {
+        false
+    }
+
+    async fn abort_for_memory(&mut self) {
+        self.is_within_write = true;
+        unless_waiting(Err(Waits)).await
+    }
+
+    #[inline]
+    fn has_one_owner(&self, command: &Command<'_>) -> bool {
+        self.parts.is_none()
+            || match command.route() {
+                Route::Key(_) => true,
+                Route::Keys(keys) => {
+                    !sorts_by_other_slots(command) && self.shard.only_shard_of(keys).is_some()
+                }
+                _ => false,
+            }
+    }
+
+    async fn run_on_owners(&mut self, calls: &[Call<'_>], reply: &mut Reply) {
+        for call in calls {
+            let (weight, start, values) =
+                (self.weight_of(call), reply.bytes.len(), reply.values.len());
+            let began_ns = if weight > 0 { self.wire.now_ns() } else { 0 };
+            match self.parts {
+                Some(_) => unless_waiting(self.run_journaled(call, reply)).await,
+                None => self.run_unjournaled(call, reply),
+            }
+            let took_ns = if weight > 0 { self.wire.now_ns().saturating_sub(began_ns) } else { 0 };
+            let shared_bytes: usize =
+                reply.values[values..].iter().map(|it| it.1.value.len()).sum();
+            let measured =
+                Measured { took_ns, reply_bytes: reply.bytes.len() - start + shared_bytes };
+            self.record_call(call, &reply.bytes[start..], measured, weight);
+        }
+    }
+
+    async fn run_on_node(&mut self, call: &Call<'_>, reply: &mut Reply) {
+        unless_waiting(self.run_keyless(call, &mut reply.encoder(self.caller.proto))).await;
+    }
+
+    fn take_large_values(&mut self) -> Vec<(usize, ZeroCopyValue)> {
+        Vec::new()
+    }
+
+    fn expect_last_round(&mut self) {}
+
+    /// Any call but a script may be continued from its beginning, so it is shown at its end.
+    fn begin_call(&mut self, call: &Call<'_>) {
+        self.running = Some(call.spec);
+        if call.is_script() && self.shard.worker.sessions.monitor_buffer.is_enabled {
+            self.side_effects.monitor(call, self.caller.db);
+        } else if call.source == Source::Script && self.shard.env.thresholds.logs_script_calls {
+            self.call_began_ns = self.wire.now_ns();
+        }
+    }
+
+    fn end_call(&mut self, call: &Call<'_>, reply: &[u8]) {
+        let weight = self.weight_of(call);
+        let took_ns =
+            if weight > 0 { self.wire.now_ns().saturating_sub(self.call_began_ns) } else { 0 };
+        self.record_call(call, reply, Measured { took_ns, reply_bytes: reply.len() }, weight);
+    }
+
+    fn record_error(&mut self, error: CallError, reply: &[u8]) {
+        self.side_effects.record_error(error, reply);
+    }
+
+    fn start_script(&mut self, command: &Command<'_>) -> Result<ScriptRun, String> {
+        self.shard.worker.host.start_script(command)
+    }
+
+    async fn yield_script(&mut self, _: &ScriptRun, _: &Call<'_>, _: bool) -> Resume {
+        unless_waiting(Err(Waits)).await
+    }
+}

@@ -1,0 +1,24 @@
+//! Transactions in the event loop: the methods of `Shard` that start, drive and end them.
+//!
+//! | module | job |
+//! |---|---|
+//! | `direct`, `keyspace` | runs one without locks or messages, until it has to wait |
+//! | `coordinate`, `blocked` | polls coordinators; registers and wakes blocked clients |
+//! | `pipelining` | when a connection goes on before its transaction has replied |
+//! | `participate`, `operations` | locks, steps and commit; one operation of a step |
+//! | `long_command`, `swap` | operations on thousands of elements or keys, which must not stall the shard |
+//! | `distributed`, `remote` | steps from a coordinator on another node, which spells them as commands |
+//! | `atomic_commit` | commit across groups |
+
+mod atomic_commit;
+mod blocked;
+mod coordinate;
+pub(crate) mod direct;
+mod distributed;
+mod keyspace;
+mod long_command;
+pub(crate) mod operations;
+mod participate;
+mod pipelining;
+mod remote;
+mod swap;
