@@ -40,8 +40,8 @@ HOST = "127.0.0.1"
 # A node serves cluster clients on its RESP port plus this offset.
 CLUSTER_PORT_OFFSET = 10_000
 # Below 32,768, so that no outgoing connection gets the port before the server binds it. Shuffled, so that concurrent
-# runs rarely try the same one.
-PORT_RANGE = range(11_000, 21_000)
+# runs rarely try the same one. INTEROP_PORTS gives a run a part of the range for itself.
+PORT_RANGE = range(*map(int, os.environ.get("INTEROP_PORTS", "11000-21000").split("-")))
 PORTS = itertools.cycle(random.sample(PORT_RANGE, len(PORT_RANGE)))
 PREVIOUS_RELEASE = pathlib.Path(__file__).parents[1] / "data" / "previous_release.xz"
 
