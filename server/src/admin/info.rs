@@ -86,7 +86,7 @@ pub(crate) fn info<'a>(
         errors: &errors,
         functions,
         pause: shard.worker.sessions.pause,
-        tracked_prefixes: shard.store.engine.effects().readers.prefix_count(),
+        tracked_prefixes: shard.store.consumers().readers.prefix_count(),
         commands: OnceCell::new(),
         subscribed: count_names(names.into_iter()),
     };

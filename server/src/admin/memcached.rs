@@ -39,11 +39,11 @@ pub(crate) fn run_on_connection(
         MemcachedCommand::Nodes => nodes(shard, &ClientView::of(shard, session), bytes),
         MemcachedCommand::Mechanisms => form.encode_ok("PLAIN", "PLAIN", bytes),
         MemcachedCommand::Auth { user, password } => {
-            shard.store.engine.effects_mut().counts().add(Event::Auth);
+            shard.store.consumers_mut().counts().add(Event::Auth);
             match log_in(shard, session, user, password, "mcauth") {
                 Ok(()) => form.encode_ok("STORED", "Authenticated", bytes),
                 Err(text) => {
-                    shard.store.engine.effects_mut().counts().add(Event::AuthError);
+                    shard.store.consumers_mut().counts().add(Event::AuthError);
                     out.error(text);
                 }
             }

@@ -32,7 +32,7 @@ pub(crate) fn memory(shard: &mut Shard, command: MemoryCommand<'_>, out: &mut En
         MemoryCommand::Forecast => {
             let curves = ShardCurves {
                 limit_bytes: limits(shard).0,
-                curves: shard.store.engine.hit_ratio_curves(),
+                curves: shard.store.engine_mut().hit_ratio_curves(),
             };
             out.bulk_str(&serde_json::to_string(&curves).expect("numbers are JSON"));
         }
@@ -43,8 +43,8 @@ pub(crate) fn memory(shard: &mut Shard, command: MemoryCommand<'_>, out: &mut En
         }
         MemoryCommand::MallocStats => out.verbatim(*b"txt", sources(&sum(shard)).as_bytes()),
         MemoryCommand::Purge => {
-            shard.store.engine.compact_now();
-            shard.store.engine.maintain(shard.env.ctx.now_ms, RECLAIM_STEPS_PER_TURN_MAX);
+            shard.store.engine_mut().compact_now();
+            shard.store.engine_mut().maintain(shard.env.ctx.now_ms, RECLAIM_STEPS_PER_TURN_MAX);
             out.ok();
         }
         MemoryCommand::Help => container_help(b"memory", out),
@@ -104,8 +104,8 @@ fn stats(shard: &Shard, out: &mut Encoder<'_>) {
 
 /// MEMORY MAP: describes this shard's segments as JSON.
 fn map(shard: &Shard) -> String {
-    let stats = shard.store.engine.stats();
-    let segments = shard.store.engine.segment_map(SEGMENTS_LISTED_MAX, shard.env.ctx.now_ms);
+    let stats = shard.store.engine().stats();
+    let segments = shard.store.engine().segment_map(SEGMENTS_LISTED_MAX, shard.env.ctx.now_ms);
     let segments = segments.iter().map(|segment| {
         serde_json::json!({
             "kind": segment.kind,

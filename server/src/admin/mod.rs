@@ -294,7 +294,7 @@ fn swap_databases(shard: &mut Shard, dbs: [i64; 2], out: &mut Encoder<'_>) {
         return out.error(NO_DATABASE);
     };
     let (dbs, now_ms) = ([one, other], shard.env.ctx.now_ms);
-    let engine = &mut shard.store.engine;
+    let engine = shard.store.engine_mut();
     if dbs[0] != dbs[1] {
         for db in dbs {
             for (slot, key) in engine.effects_mut().watch.watched(db) {
@@ -354,12 +354,12 @@ pub(crate) fn run_on_every_shard(
             out.ok();
         }
         Command::Memcached(MemcachedCommand::Stats { group: b"reset" }) => {
-            shard.store.engine.effects_mut().memcached = MemcachedStats::default();
+            shard.store.consumers_mut().memcached = MemcachedStats::default();
             out.ok();
         }
         Command::Memcached(_) => {
             shard.publish();
-            out.bulk_str(&shard.store.engine.effects().memcached.to_text());
+            out.bulk_str(&shard.store.consumers().memcached.to_text());
         }
         Command::Memory(command) => memory(shard, *command, out),
         Command::Cluster(ClusterCommand::Stats) => out.bulk_str(&cluster_stats::of_shard(shard)),
@@ -395,7 +395,7 @@ pub(crate) fn run_on_every_shard(
         Command::SwapDb { dbs } => {
             swap_databases(shard, *dbs, out);
             // With an append-only log, the swap is replayed after a snapshot that is in progress.
-            if shard.store.aof.is_none() {
+            if shard.store.aof().is_none() {
                 shard.env.node_state.snapshots.iter().for_each(|snapshots| snapshots.invalidate());
             }
         }

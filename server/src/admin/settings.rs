@@ -102,7 +102,7 @@ fn apply(shard: &mut Shard, config: Config) -> Result<(), String> {
         true => memory_bytes_max(shard, &config),
         false => shard.env.node_state.memory_bytes_max.load(Ordering::Relaxed),
     };
-    let mut limits = *shard.store.engine.limits();
+    let mut limits = *shard.store.engine().limits();
     limits.value_len_max = config.value_len_max;
     let mut setting_name = "proto-max-bulk-len";
     if max_items_changed {
@@ -113,11 +113,11 @@ fn apply(shard: &mut Shard, config: Config) -> Result<(), String> {
         (limits.memory_bytes_max, setting_name) =
             (shard.store.memory_quota(&shard.env, memory_bytes), "maxmemory");
     }
-    shard.store.engine.set_limits(limits).map_err(|error| {
+    shard.store.engine_mut().set_limits(limits).map_err(|error| {
         format!("ERR CONFIG SET failed (possibly related to argument '{setting_name}') - {error}")
     })?;
-    shard.store.engine.set_policy(config.eviction);
-    shard.store.engine.set_compression(config.compression());
+    shard.store.engine_mut().set_policy(config.eviction);
+    shard.store.engine_mut().set_compression(config.compression());
     shard.env.node_state.memory_bytes_max.store(memory_bytes, Ordering::Relaxed);
     shard.env.ctx.default_ttl_ms = config.default_ttl_ms;
     shard.env.ctx.stream_node_entries_max = config.stream_node_entries_max;
@@ -128,9 +128,9 @@ fn apply(shard: &mut Shard, config: Config) -> Result<(), String> {
         logging::set_level(config.log_level);
     }
     shard.store.set_aof_enabled(&mut shard.env, config.appendonly);
-    shard.store.aof.iter().for_each(|aof| aof.set_fsync_policy(config.appendfsync));
-    shard.store.engine.effects_mut().events.classes = config.keyspace_events;
-    shard.store.engine.effects_mut().refresh_listeners();
+    shard.store.aof().inspect(|aof| aof.set_fsync_policy(config.appendfsync));
+    shard.store.consumers_mut().events.classes = config.keyspace_events;
+    shard.store.consumers_mut().refresh_listeners();
     shard.env.node_state.set_config(&config);
     shard.env.config = config;
     shard.env.choose_timing();
@@ -158,8 +158,8 @@ fn memory_bytes_max(shard: &Shard, config: &Config) -> u64 {
 
 /// Runs this shard's part of CONFIG RESETSTAT.
 pub(crate) fn reset_stats(shard: &mut Shard, out: &mut Encoder<'_>) {
-    shard.store.engine.effects_mut().queues.reset_evicted();
-    shard.store.engine.reset_stats();
+    shard.store.consumers_mut().queues.reset_evicted();
+    shard.store.engine_mut().reset_stats();
     shard.env.metrics.calls = Calls::default();
     shard.env.metrics.turn_times.reset();
     shard.env.metrics.command_times.reset();
@@ -211,9 +211,9 @@ mod tests {
             ("CONFIG RESETSTAT", "+OK"),
         ]);
         let shard = &conversation.shard;
-        assert_eq!(shard.store.engine.limits().memory_bytes_max, 24 << 20);
-        assert_eq!(shard.store.engine.limits().items_max, Some(100));
-        assert_eq!(shard.store.engine.limits().value_len_max, 1000);
+        assert_eq!(shard.store.engine().limits().memory_bytes_max, 24 << 20);
+        assert_eq!(shard.store.engine().limits().items_max, Some(100));
+        assert_eq!(shard.store.engine().limits().value_len_max, 1000);
         assert_eq!(shard.env.ctx.default_ttl_ms, 5000);
     }
 
@@ -224,18 +224,18 @@ mod tests {
             ("CONFIG SET maxmemory 100", "+OK"),
             ("CONFIG GET maxmemory", "*2 $9 maxmemory $3 100"),
         ]);
-        assert_eq!(conversation.shard.store.engine.limits().memory_bytes_max, MEMORY_BYTES_MIN);
+        assert_eq!(conversation.shard.store.engine().limits().memory_bytes_max, MEMORY_BYTES_MIN);
         conversation.check(&[("CONFIG SET maxmemory 32mb", "+OK")]);
-        assert_eq!(conversation.shard.store.engine.limits().memory_bytes_max, 32 << 20);
+        assert_eq!(conversation.shard.store.engine().limits().memory_bytes_max, 32 << 20);
     }
 
     #[test]
     fn spare_memory_is_scaled_with_the_limit() {
         let mut conversation = TestClient::new();
-        assert!(conversation.shard.store.engine.effects().memory.give(4 << 20));
+        assert!(conversation.shard.store.consumers().memory.give(4 << 20));
         // This leaves 15 of the 30 MiB that are beyond the shard's minimum.
         conversation.check(&[("CONFIG SET maxmemory 17mb", "+OK")]);
-        let engine = &conversation.shard.store.engine;
+        let engine = conversation.shard.store.engine();
         assert_eq!(engine.limits().memory_bytes_max, 17 << 20);
         assert_eq!(engine.effects().memory.spare_bytes(), 2 << 20);
     }

@@ -62,9 +62,9 @@ impl CompressionWorker {
     pub(crate) fn exchange(self: &Arc<Self>, shard: &mut Shard) -> bool {
         let results = &self.results[usize::from(shard.env.id)];
         if let Some(done) = results.pop() {
-            shard.store.engine.finish_compression(done, shard.env.ctx.now_ms);
+            shard.store.engine_mut().finish_compression(done, shard.env.ctx.now_ms);
         }
-        if shard.store.engine.has_compression_jobs() {
+        if shard.store.engine().has_compression_jobs() {
             self.take_jobs(shard);
         }
         !results.is_empty()
@@ -72,7 +72,7 @@ impl CompressionWorker {
 
     #[cold]
     fn take_jobs(self: &Arc<Self>, shard: &mut Shard) {
-        while let Some(job) = shard.store.engine.next_compression_job(shard.env.ctx.now_ms) {
+        while let Some(job) = shard.store.engine_mut().next_compression_job(shard.env.ctx.now_ms) {
             assert!(self.jobs.push((shard.env.id, job)).is_ok(), "a shard's jobs are bounded");
             self.thread.get_or_init(|| self.start()).unpark();
         }

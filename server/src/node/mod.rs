@@ -50,7 +50,6 @@ use velodrome_tuning::{self as tuning, Host, Plan};
 use crate::allocator::mimalloc::MIMALLOC;
 use crate::allocator::survey::ShardHeap;
 use crate::durability::aof::Aof;
-use crate::durability::handover::AofHandle;
 use crate::durability::positions;
 use crate::durability::positions::LoggedPosition;
 use crate::durability::snapshot::Snapshots;
@@ -723,7 +722,7 @@ fn build(
         (mailboxes.clone(), shard_params.lending.clone()),
     );
     let aof = node_state.aof.clone().filter(|aof| aof.is_on());
-    shard.store.aof = aof.map(|aof| AofHandle::new(aof, id));
+    shard.store.attach_aof(aof);
     shard.env.ctx.now_ms = clock.now_ms();
     shard.env.ctx.default_ttl_ms = config.default_ttl_ms;
     shard.env.set_client_memory_max(node_state.client_memory_bytes_max(config, *memory_bytes_max));
@@ -751,7 +750,7 @@ fn load(
     replay_rx: Receiver<ReplayEvent>,
 ) -> Result<(), Failure> {
     let ShardParams { config, node_state, routes, .. } = shard_params;
-    let (has_aof, shards) = (turn.shard.store.aof.is_some(), node_state.shard_count() as u16);
+    let (has_aof, shards) = (turn.shard.store.aof().is_some(), node_state.shard_count() as u16);
     let routes = routes.clone();
     let owns_slot: Box<dyn Fn(u16) -> bool> = match config.is_clustered() {
         true => Box::new(move |slot| core_in_order(group_of(slot), shards) == id),
@@ -760,12 +759,12 @@ fn load(
     if config.is_clustered() {
         // As a replica, the shard evicts nothing until a primary does.
         let now_ms = turn.shard.env.ctx.now_ms;
-        turn.shard.store.engine.set_replica(0..SLOT_COUNT as u16, true, now_ms);
+        turn.shard.store.engine_mut().set_replica(0..SLOT_COUNT as u16, true, now_ms);
     }
-    let replay = Replay::begin(&mut turn.shard.store.engine, replay_rx, owns_slot, has_aof);
+    let replay = Replay::begin(turn.shard.store.engine_mut(), replay_rx, owns_slot, has_aof);
     let positions = turn.load(replay)?;
     turn.shard.publish();
-    let engine = &mut turn.shard.store.engine;
+    let engine = turn.shard.store.engine_mut();
     if !config.is_clustered() {
         if let Some(records) = &mut engine.effects_mut().aof_records {
             positions::push_standalone(&positions, records.bytes_mut());
@@ -776,7 +775,7 @@ fn load(
                     `velodrome data import`";
         return Err(Failure::new(UNUSABLE, text.into()));
     } else {
-        turn.shard.store.replication.recovered = positions;
+        turn.shard.store.replication_mut().recovered = positions;
     }
     Ok(())
 }

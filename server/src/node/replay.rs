@@ -316,7 +316,7 @@ mod tests {
 
     /// Replays changes into a shard, with a second of maintenance after each hundred.
     fn replay(client: &mut TestClient, changes: &[Change<'_>]) {
-        let (engine, now_ms) = (&mut client.shard.store.engine, &mut client.shard.env.ctx.now_ms);
+        let (engine, now_ms) = (client.shard.store.engine_mut(), &mut client.shard.env.ctx.now_ms);
         let (_, events) = sync_channel(1);
         let mut replay = Replay::begin(engine, events, Box::new(|_| true), false);
         for (change, number) in changes.iter().zip(1..) {
@@ -360,7 +360,7 @@ mod tests {
             (Policy::default(), 10_000, 10_000, None),
         ] {
             let mut client = TestClient::new();
-            let engine = &mut client.shard.store.engine;
+            let engine = client.shard.store.engine_mut();
             engine.set_policy(policy);
             engine.set_limits(Limits { items_max, ..*engine.limits() }).unwrap();
             let (past_ms, value) = (client.shard.env.ctx.now_ms - 60_000, vec![7; len]);

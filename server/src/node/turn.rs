@@ -88,7 +88,7 @@ impl Turn<Driver> {
     pub(crate) fn load(&mut self, mut replay: Replay) -> Result<LoggedPositions, Failure> {
         loop {
             if let Some(positions) =
-                replay.step(&mut self.shard.store.engine, self.clock.now_ms())?
+                replay.step(self.shard.store.engine_mut(), self.clock.now_ms())?
             {
                 return Ok(positions);
             }
@@ -136,7 +136,7 @@ impl Turn<Driver> {
             self.turn();
         }
         while !self.shard.store.submit_to_aof(&mut self.shard.env)
-            && self.shard.store.aof_backpressure != Backpressure::Reject
+            && self.shard.store.aof_backpressure() != Backpressure::Reject
         {
             std::thread::yield_now();
             _ = self.shard.store.update_backpressure(&self.shard.env, self.wire.now_ns());
@@ -459,7 +459,7 @@ impl<W: Wire> Turn<W> {
         if self.shard.draw_horizon(&mut self.endpoint) {
             self.spin.record_arrival();
         }
-        if self.shard.store.replication.is_enabled() && self.shard.env.has_undelivered() {
+        if self.shard.store.is_replicated() && self.shard.env.has_undelivered() {
             // The process may have been suspended since this turn began, and its leases may have
             // expired.
             self.shard.env.ctx.now_ms = self.clock.ms_at(self.wire.now_ns());
@@ -645,12 +645,13 @@ impl<W: Wire> Turn<W> {
         if self
             .heap
             .as_mut()
-            .is_some_and(|heap| heap.follow(&env.node_state.heap_survey, &mut store.engine))
+            .is_some_and(|heap| heap.follow(&env.node_state.heap_survey, store.engine_mut()))
         {
             let all = env.routes.local_shards().iter().copied().collect();
             self.shard.nudge(all, &mut self.wire);
         }
-        self.shard.store.engine.is_defragmenting() && !self.shard.worker.is_pausing(&self.shard.env)
+        self.shard.store.engine().is_defragmenting()
+            && !self.shard.worker.is_pausing(&self.shard.env)
     }
 
     /// Wakes the shards that have waited for locks, and records the turn's duration. Once per

@@ -178,13 +178,14 @@ impl Shard {
                 Some(queued) => self.is_paused_for_exec(queued),
                 None => self.is_paused_for(spec, command.ok()),
             }
-            || self.store.aof_backpressure == Backpressure::Delay && does.contains(flags::WRITE)
+            || self.store.aof_backpressure() == Backpressure::Delay && does.contains(flags::WRITE)
             || throttle.is_some_and(|it| !it.try_acquire(self.env.ctx.now_ms))
         {
             Verdict::Waits
         } else if let Some(excess) = self.rate_limit_error(session, spec) {
             Verdict::Refused(Some(spec), excess)
-        } else if self.store.aof_backpressure == Backpressure::Reject && does.contains(flags::WRITE)
+        } else if self.store.aof_backpressure() == Backpressure::Reject
+            && does.contains(flags::WRITE)
         {
             refused(AOF_WRITE_ERROR)
         } else {
@@ -200,11 +201,11 @@ impl Shard {
 
     /// Determines whether commands must be checked one by one before they run, and whether reads remove expired keys.
     pub(crate) fn restrict(&mut self) {
-        self.store.engine.pause_expiry(self.worker.is_pausing(&self.env));
+        self.store.engine_mut().pause_expiry(self.worker.is_pausing(&self.env));
         self.worker.restricted = self.worker.is_pausing(&self.env)
             || self.store.is_starved(&self.env)
             || self.worker.sessions.monitor_buffer.is_enabled
-            || self.store.aof_backpressure != Backpressure::Admit
+            || self.store.aof_backpressure() != Backpressure::Admit
             || self.env.node_state.is_loading()
             || self.env.routes.awaits_cluster()
             || self.env.node_state.busy_scripts.is_any_busy();

@@ -30,7 +30,7 @@ impl Shard {
     #[inline]
     pub(crate) fn hash(&self, located: &mut LocatedKey<'_>) {
         if located.core == self.env.id {
-            let key = self.store.engine.hasher().key(located.db, located.slot, located.bytes);
+            let key = self.store.engine().hasher().key(located.db, located.slot, located.bytes);
             located.local_key = Some(key);
         }
     }
@@ -195,7 +195,7 @@ impl Shard {
     /// if the request is not in such a buffer.
     #[cold]
     fn attach(&mut self, core: u16, args: Args<'_>) -> Option<ArgumentRange> {
-        let collected = self.store.engine.offered()?;
+        let collected = self.store.engine().offered()?;
         let bytes = collected.memory_bytes();
         let range = self.env.mail.outbox[core].attach(args, collected)?;
         self.env.node_state.cross_shard_bytes.add(self.env.id, bytes);

@@ -84,7 +84,7 @@ impl Shard {
             Verdict::Queues(_) | Verdict::Waits => return false,
             Verdict::Refused(spec, error) => self.reject(session, spec, &error, wire),
         }
-        if self.store.engine.effects().waiters.is_touched() {
+        if self.store.consumers().waiters.is_touched() {
             self.serve_touched_now(wire);
         }
         if session.reply_mode != ReplyMode::On {

@@ -216,7 +216,7 @@ impl Shard {
         let (now_ms, mut sum) = (self.env.ctx.now_ms, 0_u64);
         for command in decoded(queued).filter(data::may_amplify) {
             let shard = self.env.routes.core(slot(keys_of(&command).next()?));
-            let engine = &self.acquired_store(shard).engine;
+            let engine = self.acquired_store(shard).engine();
             sum = sum.checked_add(data::growth_bytes_max(engine, &command, db, now_ms)?)?;
         }
         (sum <= OVERDRAFT_BYTES_MIN).then_some(sum)
@@ -241,7 +241,7 @@ impl Shard {
     ) {
         let (origin, mut is_clean) = (Origin::of(session, self.env.id), true);
         for (shard, _) in session.watching.drain(..) {
-            let watch = &mut self.loans.store(&mut self.store, shard).engine.effects_mut().watch;
+            let watch = &mut self.loans.store(&mut self.store, shard).consumers_mut().watch;
             is_clean &= watch.clean(session.id, self.env.ctx.now_ms);
             watch.forget(session.id);
         }
@@ -272,7 +272,7 @@ impl Shard {
         for shard in shards {
             // The client's next WATCH may run here before a message would arrive.
             if self.acquire_store(shard).is_ok() {
-                self.acquired_store(shard).engine.effects_mut().watch.forget(watcher);
+                self.acquired_store(shard).consumers_mut().watch.forget(watcher);
             } else if self.env.mail.outbox.get_mut(shard).is_some() {
                 self.env.send(shard, Message::Unwatch { watcher });
             }

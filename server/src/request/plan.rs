@@ -109,7 +109,7 @@ impl Shard {
         // The owner frees memory for a large value, and takes it over without a copy.
         if args.len() > 2
             && value_len_of(args) >= HEAVY_VALUE_BYTES
-            && value_len_of(args) > self.store.engine.inline_len_max()
+            && value_len_of(args) > self.store.engine().inline_len_max()
         {
             return Err(Obstacle::Other);
         }
@@ -158,7 +158,7 @@ impl Shard {
         if !(is_own || self.loans.may_borrow() && written_bytes < HEAVY_VALUE_BYTES)
             || only.is_none() && !data::is_bulk(command) && !fails_only_at_first_write(command)
             || !self.is_in_order(session)
-            || self.store.replication.is_enabled() && keys.iter().any(needs_replicas)
+            || self.store.is_replicated() && keys.iter().any(needs_replicas)
         {
             return Err(Obstacle::Other);
         }
@@ -182,12 +182,12 @@ impl Shard {
     /// runs like its non-blocking form, whereas a transaction would copy pages for its undo log.
     fn acquire_for_pop(&mut self, session: &Session, call: &Call<'_>) -> Result<Stores, Obstacle> {
         let keys = data::blocking_keys(&call.command).filter(|keys| keys.len() <= KEYS_PER_OP_MAX);
-        let keys = keys.filter(|_| !self.store.replication.is_enabled()).ok_or(Obstacle::Other)?;
+        let keys = keys.filter(|_| !self.store.is_replicated()).ok_or(Obstacle::Other)?;
         // Each loan may advance the clock, so all come before the keys are read.
         let stores = self.acquire_for_step(session, call, keys, self.only_shard_of(keys))?;
         let ctx = self.env.context_of(&session.caller());
         let is_ready = data::wait_conditions(&call.command).into_iter().any(|(key, condition)| {
-            let engine = &self.acquired_store(self.env.routes.core(slot(key))).engine;
+            let engine = self.acquired_store(self.env.routes.core(slot(key))).engine();
             let key = engine.hasher().key(session.db, slot(key), key);
             condition.is_consuming() && condition.available(engine, &key, &ctx) > 0
         });
@@ -257,10 +257,10 @@ impl Shard {
     /// Whether an MGET on one shard would decompress so much that it must be spread over turns. One
     /// that is refused because of its length is not spread.
     fn decompresses_much(&mut self, db: u8, command: &Command<'_>, shard: u16) -> bool {
-        let (items, raw_bytes) = self.store.engine.compressed();
+        let (items, raw_bytes) = self.store.engine().compressed();
         let (Command::MGet { keys }, 1..) = (command, items) else { return false };
         let (decompressed, all) = if shard == self.env.id {
-            data::value_lengths(&mut self.store.engine, keys, db, self.env.ctx.now_ms)
+            data::value_lengths(self.store.engine_mut(), keys, db, self.env.ctx.now_ms)
         } else {
             // Assumes that the values on other shards are like this shard's.
             let len = keys.len() * (raw_bytes / items) as usize;

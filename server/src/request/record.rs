@@ -235,7 +235,7 @@ impl Shard {
         if let Some(client) = times.cost_client.filter(|_| spec.full_name != "client|cost") {
             self.env.metrics.costs.add(client, queued_ns, took_ns);
         }
-        if self.store.replication.is_enabled()
+        if self.store.is_replicated()
             && let Some((key, _)) = spec.keys_in(args).next()
         {
             self.add_group_time(
@@ -266,7 +266,7 @@ impl Shard {
         if let Some(client) = op.request.caller.cost_client().filter(|_| is_counted) {
             self.env.metrics.costs.add(client, 0, took_ns);
         }
-        if is_counted && self.store.replication.is_enabled() && op.request.slot != NO_SLOT {
+        if is_counted && self.store.is_replicated() && op.request.slot != NO_SLOT {
             self.add_group_time(op.request.slot, took_ns + REQUEST_NS);
         }
         took_ns

@@ -54,7 +54,7 @@ impl Shard {
             return;
         }
         self.serve_unlocked(from, request, (spec, command), args, key);
-        if self.store.engine.effects().waiters.is_touched() {
+        if self.store.consumers().waiters.is_touched() {
             self.serve_touched(Start::At(position), wire);
         }
     }
@@ -83,7 +83,7 @@ impl Shard {
                 return self.coordinate_request((from, origin.client), request, call, start, wire);
             }
         }
-        if self.store.engine.effects().waiters.is_touched() {
+        if self.store.consumers().waiters.is_touched() {
             self.serve_touched(Start::At(position), wire);
         }
     }
@@ -104,7 +104,7 @@ impl Shard {
         let locks = &self.store.participants().locks;
         let is_unlocked = locks.admits(&wanted, |filter| filter.allows(spec, command));
         // In a cluster, an earlier request that waits for its locks may yet have to be retried.
-        let may_begin = is_unlocked || !self.store.replication.is_enabled();
+        let may_begin = is_unlocked || !self.store.is_replicated();
         if may_begin
             && self.transact_request((from, position), request, (spec, command), args, wire)
         {
@@ -162,7 +162,7 @@ impl Shard {
         if script.is_none() && (has_moved || self.worker.forwarding.must_queue(from, request)) {
             return self.worker.queue_retry(&mut self.env, from, request, call.spec, call.args);
         }
-        if self.store.replication.is_enabled() {
+        if self.store.is_replicated() {
             self.worker.forwarding.begin_transaction_of(from, request);
         }
         let work = self.work_of(call.spec, call.args);
@@ -215,7 +215,7 @@ impl Shard {
         let step = Step { spec, command, key, db: caller.db, ctx, is_admitted: false };
         let mut out = Encoder::new(&mut env.mail.outbox[from].reply_bytes, caller.proto);
         let (start, tail) =
-            (out.written_len(), step.run(&mut env.budget, &mut store.engine, &mut out));
+            (out.written_len(), step.run(&mut env.budget, store.engine_mut(), &mut out));
         record::reply(
             &mut env.metrics,
             &mut env.budget,
@@ -223,7 +223,7 @@ impl Shard {
             (out.written_from(start), tail.as_ref()),
         );
         if is_observed {
-            store.engine.effects_mut().readers.set_writer(None);
+            store.consumers_mut().readers.set_writer(None);
         }
         if (tail.is_some() || out.written_len() - start >= CHUNK_BYTES)
             && !self.env.routes.is_local(from)

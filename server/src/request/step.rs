@@ -95,14 +95,14 @@ impl Step<'_> {
         (store, participant): (&mut Store, &mut Participant),
         out: &mut Encoder<'_>,
     ) -> Option<Option<ZeroCopyValue>> {
-        let (start, codec_ns) = (out.written_len(), store.engine.codec_ns());
+        let (start, codec_ns) = (out.written_len(), store.engine().codec_ns());
         let run = |engine: &mut Engine| {
             out.bytes().truncate(start);
             let ran = self.run_any(engine, out);
             (ran, data::lacked_memory(self.command, out.written_from(start)))
         };
         let (ran, _) = store.run_journaled(env, participant, self.writes(), run, |it| it.1);
-        env.budget.record_codec_time(codec_ns, store.engine.codec_ns());
+        env.budget.record_codec_time(codec_ns, store.engine().codec_ns());
         ran
     }
 
@@ -163,11 +163,11 @@ impl Shard {
             Some(key) if key.db == session.db => key,
             // Its store was busy, or a SELECT has run, since the batch was prepared.
             _ => {
-                hashed = store.engine.hasher().key(session.db, slot, bytes);
+                hashed = store.engine().hasher().key(session.db, slot, bytes);
                 &hashed
             }
         };
-        if data::is_long(&store.engine, command, key.db, env.ctx.now_ms) {
+        if data::is_long(store.engine(), command, key.db, env.ctx.now_ms) {
             return self.forward_long(session, (shard, slot), spec, args);
         }
         if store.needs_acknowledgement(env, session, spec, slot, bytes) {
@@ -176,7 +176,7 @@ impl Shard {
         if session.tracking.is_some() || store.names_events() {
             return self.step(session, (spec, command), Some(key), Stores::of(shard), wire);
         }
-        let (ctx, engine) = (&env.context_of(&session.caller()), &mut store.engine);
+        let (ctx, engine) = (&env.context_of(&session.caller()), store.engine_mut());
         if !(engine.has_records_above(DIRECT_SEND_MEAN_RECORD_BYTES)
             && matches!(command, Command::Get { .. })
             && get_long_value(env, (engine, key, ctx), session, wire))
@@ -205,7 +205,7 @@ impl Shard {
         wire: &mut impl Wire,
     ) {
         let (Self { env, store, .. }, group) = (&mut *self, group_of(key.slot));
-        let needs_no_replica = !store.replication.is_enabled()
+        let needs_no_replica = !store.is_replicated()
             || session.consistency.unwrap_or(env.config.consistency) == Consistency::One
                 && !store.awaits_log()
                 && !store.ledger().is_in_doubt(key.slot)
@@ -267,7 +267,7 @@ impl Shard {
         let tail = match stores.only {
             Some(shard) => {
                 let store = self.loans.store(&mut self.store, shard);
-                step.run(&mut self.env.budget, &mut store.engine, out)
+                step.run(&mut self.env.budget, store.engine_mut(), out)
             }
             None => {
                 data::on_keys(&mut self.acquired_stores(), step.command, step.db, step.ctx, out);
@@ -297,7 +297,7 @@ impl Shard {
     fn end_observed(&mut self, step: &Step<'_>, shards: ShardSet) {
         let mut events = Vec::new();
         for shard in shards {
-            let consumers = self.acquired_store(shard).engine.effects_mut();
+            let consumers = self.acquired_store(shard).consumers_mut();
             consumers.readers.set_writer(None);
             events.append(&mut consumers.events.pending);
         }

@@ -92,7 +92,7 @@ impl Shard {
     /// nest.
     #[inline(always)]
     pub(crate) fn with_store<R>(&mut self, shard: u16, run: impl FnOnce(&mut Self) -> R) -> R {
-        debug_assert_eq!(self.store.id, self.env.id);
+        debug_assert_eq!(self.store.id(), self.env.id);
         let is_borrowed = shard != self.env.id;
         if is_borrowed {
             self.loans.swap(shard, &mut self.store);
@@ -108,9 +108,9 @@ impl Shard {
     #[inline]
     pub(crate) fn adopt_touched_keys(&mut self, shard: u16) {
         let store = self.loans.get_mut(shard);
-        if let Some(store) = store.filter(|store| store.engine.effects().waiters.is_touched()) {
-            let keys = store.engine.effects_mut().waiters.take_touched();
-            self.store.engine.effects_mut().waiters.touch(keys);
+        if let Some(store) = store.filter(|store| store.consumers().waiters.is_touched()) {
+            let keys = store.consumers_mut().waiters.take_touched();
+            self.store.consumers_mut().waiters.touch(keys);
         }
     }
 

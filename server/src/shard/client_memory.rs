@@ -55,10 +55,10 @@ impl Shard {
     /// The memory that this shard's clients currently use.
     pub(crate) fn client_bytes(&self, wire: &impl Wire) -> usize {
         let cross_shard_bytes = self.env.node_state.cross_shard_bytes.of(self.env.id);
-        let pinned = self.store.engine.pinned_bytes() as usize;
+        let pinned = self.store.engine().pinned_bytes() as usize;
         let table_bytes = self.worker.transactions.reply_bytes()
-            + self.store.engine.effects().watch.memory_bytes()
-            + self.store.engine.effects().readers.memory_bytes()
+            + self.store.consumers().watch.memory_bytes()
+            + self.store.consumers().readers.memory_bytes()
             + self.worker.pubsub.subscriptions.memory_bytes()
             + self.env.links.lanes_bytes;
         self.client_memory.sessions_bytes
@@ -89,7 +89,7 @@ impl Shard {
 
     /// Lets the other shards know how much memory each client of this one uses.
     pub(crate) fn report_clients(&mut self, wire: &impl Wire) {
-        let pinned_bytes = self.store.engine.pinned_bytes() as usize;
+        let pinned_bytes = self.store.engine().pinned_bytes() as usize;
         let clients = self.worker.sessions().map(|session| memory_of(session, pinned_bytes, wire));
         self.client_memory.bytes = self.client_bytes(wire);
         // Output for a slow node counts as one more client, so that no other is blamed for it.
@@ -215,7 +215,7 @@ impl Shard {
         if excess == 0 {
             return;
         }
-        let pinned_bytes = self.store.engine.pinned_bytes() as usize;
+        let pinned_bytes = self.store.engine().pinned_bytes() as usize;
         let mut slow: Vec<(usize, ConnId)> = self
             .worker
             .sessions()

@@ -144,7 +144,7 @@ impl Shard {
         self.batch_buffers.runs = runs;
         while let Some(large_request) = batch.take_attached() {
             self.env.node_state.cross_shard_bytes.sub(from, large_request.memory_bytes());
-            self.store.engine.release_large(large_request);
+            self.store.engine_mut().release_large(large_request);
         }
         if is_full_batch {
             self.env.budget.check_time(wire.now_ns());
@@ -167,10 +167,10 @@ impl Shard {
             keys.extend(range.clone().map(|at| {
                 let forwarded = &batch.requests[at];
                 let bytes = forwarded.spec?.only_key(batch.args_of(at))?;
-                Some(self.store.engine.hasher().key(run.caller.db, forwarded.slot, bytes))
+                Some(self.store.engine().hasher().key(run.caller.db, forwarded.slot, bytes))
             }));
         }
-        self.store.engine.prefetch(keys.iter().flatten());
+        self.store.engine().prefetch(keys.iter().flatten());
         let (mut remaining_keys, mut first_unexecuted) = (keys.iter(), None);
         'runs: for (run, range) in runs {
             self.env.metrics.command_times.begin_run(batch.queued_ns, run.caller.cost_client());
@@ -185,7 +185,7 @@ impl Shard {
                 }
                 let large_request = batch.attached(at);
                 if let Some(large_request) = large_request {
-                    self.store.engine.offer(large_request);
+                    self.store.engine_mut().offer(large_request);
                 }
                 let args = batch.args_of(at);
                 self.run_forwarded(
@@ -197,7 +197,7 @@ impl Shard {
                     wire,
                 );
                 if large_request.is_some() {
-                    self.store.engine.end_offer();
+                    self.store.engine_mut().end_offer();
                 }
                 if self.env.budget.output_exhausted() {
                     first_unexecuted = Some(at + 1);
@@ -369,7 +369,7 @@ impl Shard {
     pub(crate) fn awaited(&self) -> usize {
         self.env.mail.outstanding
             - self.worker.forwarding.local_count()
-            - self.store.deferred_replies.local_count()
+            - self.store.deferred_replies().local_count()
     }
 
     /// Whether this shard is waiting for other shards: for replies, or for the next step of a
@@ -378,7 +378,7 @@ impl Shard {
         self.awaited() > 0
             || self.worker.transactions.are_under_way()
             || !self.worker.sessions.awaiting_stores.is_empty()
-            || !self.store.engine.effects().transactions.is_idle()
+            || !self.store.consumers().transactions.is_idle()
     }
 
     /// Handles a message. `base` is the position of its batch, if that is from this node.
@@ -430,7 +430,7 @@ impl Shard {
                 self.worker.invalidate(&mut self.env, invalidations, wire)
             }
             Message::StopTracking { client } => {
-                self.store.engine.effects_mut().readers.forget(Reader { shard: from, client });
+                self.store.consumers_mut().readers.forget(Reader { shard: from, client });
             }
             Message::TrackPrefixes(prefixes) => self.store.listen(&mut self.env, from, prefixes),
             Message::Park(parked) => self.store.add_local_waiter(&self.env, &parked),
@@ -461,7 +461,7 @@ impl Shard {
                 self.worker.redirected(&mut self.env, (from, to), keys.as_deref(), wire)
             }
             Message::RedirectBroken { from, to } => self.worker.redirect_broken(from, to, wire),
-            Message::Unwatch { watcher } => self.store.engine.effects_mut().watch.forget(watcher),
+            Message::Unwatch { watcher } => self.store.consumers_mut().watch.forget(watcher),
             Message::Adopt { socket, listener } => {
                 self.worker.sessions.pending_sockets.push((socket, listener))
             }

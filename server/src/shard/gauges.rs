@@ -38,13 +38,13 @@ impl Shard {
             blocked: (self.worker.sessions().filter(|it| it.is_delayed).count()
                 + self.worker.transactions.parked()) as u64,
             tracking: self.worker.tracking.len() as u64,
-            tracked_keys: self.store.engine.effects().readers.len() as u64,
-            tracked_reads: self.store.engine.effects().readers.read_count() as u64,
+            tracked_keys: self.store.consumers().readers.len() as u64,
+            tracked_reads: self.store.consumers().readers.read_count() as u64,
             watching: self.worker.sessions().filter(|session| !session.watching.is_empty()).count()
                 as u64,
-            watched_keys: self.store.engine.effects().watch.key_count() as u64,
-            blocking_keys: self.store.engine.effects().waiters.keys().count() as u64,
-            blocking_group_keys: self.store.engine.effects().waiters.group_key_count() as u64,
+            watched_keys: self.store.consumers().watch.key_count() as u64,
+            blocking_keys: self.store.consumers().waiters.keys().count() as u64,
+            blocking_group_keys: self.store.consumers().waiters.group_key_count() as u64,
             subscribers: self.env.node_state.subscribers.of(self.env.id) as u64,
             evicted_clients: self.worker.sessions.evicted,
             input_bytes_per_s: rates().map(|rate| rate.input_bytes).sum(),
@@ -54,18 +54,18 @@ impl Shard {
             denied_keys: denied("key"),
             denied_channels: denied("channel"),
             commands: self.env.metrics.calls.sum(),
-            changes: self.store.engine.effects().changes,
+            changes: self.store.consumers().changes,
             client_bytes: self.client_memory.bytes as u64,
             input_bytes: self.worker.sessions.input_bytes,
             output_bytes: self.worker.sessions.output_bytes,
             turns: self.env.metrics.turns,
             longest_turn_us: self.env.metrics.turn_times.longest_us(),
-            waiting: self.store.engine.effects().transactions.locks.waiting() as u64,
+            waiting: self.store.consumers().transactions.locks.waiting() as u64,
             gathers: (self.worker.transactions.len() - self.worker.transactions.parked()) as u64,
-            replicated_effects: self.store.replication.effects,
-            unconfirmed_effects: self.store.replication.unconfirmed(),
-            replication_lag_ms: self.store.replication.lag_ms,
-            evicted_queues: self.store.engine.effects().queues.evicted(),
+            replicated_effects: self.store.replication().effects,
+            unconfirmed_effects: self.store.replication().unconfirmed(),
+            replication_lag_ms: self.store.replication().lag_ms,
+            evicted_queues: self.store.consumers().queues.evicted(),
             queue_reads: QUEUE_READS.iter().map(|id| self.env.metrics.calls.called[*id]).sum(),
             published_to_nodes: self.env.metrics.published_to_nodes,
             crossed: self.env.metrics.cross_shard_commands,
@@ -73,7 +73,7 @@ impl Shard {
             cpu_us: self.env.metrics.poll_times.cpu_ns / 1000,
             total: self.env.metrics.command_times.latencies.total,
             executed: self.env.metrics.command_times.latencies.executed,
-            ..Snapshot::from_engine(&self.store.engine)
+            ..Snapshot::from_engine(self.store.engine())
         };
         let gauges = &self.env.node_state.gauges[usize::from(self.env.id)];
         gauges.publish(&snapshot, self.env.ctx.now_ms);

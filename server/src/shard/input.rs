@@ -256,11 +256,11 @@ impl Shard {
             let input = &inputs[run[0].input];
             let large_request = input.bytes.large_request();
             if let Some(large_request) = large_request {
-                self.store.engine.offer(large_request);
+                self.store.engine_mut().offer(large_request);
             }
             commands += self.execute_run(input, run, &prepared[first..], wire);
             if large_request.is_some() {
-                self.store.engine.end_offer();
+                self.store.engine_mut().end_offer();
             }
             first += run.len();
         }
@@ -277,7 +277,7 @@ impl Shard {
             self.hash(key);
             key.local_key.inspect(|key| self.store.prefetch_slot(key.slot, writes));
         }
-        self.store.engine.prefetch(prepared.iter().filter_map(PreparedRequest::hashed_key));
+        self.store.engine().prefetch(prepared.iter().filter_map(PreparedRequest::hashed_key));
     }
 
     /// Borrows the stores that a batch needs, as far as they are free, and prefetches in all.
@@ -287,7 +287,7 @@ impl Shard {
             if self.acquire_store(key.core).is_ok() {
                 let store = self.acquired_store(key.core);
                 store.prefetch_slot(key.slot, writes);
-                key.local_key = Some(store.engine.hasher().key(key.db, key.slot, key.bytes));
+                key.local_key = Some(store.engine().hasher().key(key.db, key.slot, key.bytes));
             }
         }
         self.acquired_stores().prefetch(prepared.iter().filter_map(PreparedRequest::hashed_key));
@@ -373,7 +373,7 @@ impl Shard {
         }
         let request_len = request.end - request.start;
         if request_len > HEAVY_VALUE_BYTES && !self.may_write(session, prepared) {
-            if self.store.memory_requests.has_waiting_write() {
+            if self.store.memory_requests().has_waiting_write() {
                 // Other shards are freeing memory, so this turn has time for other clients.
                 self.env.budget.begin_slice(wire.now_ns());
             }
@@ -457,7 +457,7 @@ impl Shard {
         session.pending = pending;
         session.awaits_bytes = awaits_bytes;
         if let Some(large_request) = large_request {
-            self.store.engine.release_large(large_request);
+            self.store.engine_mut().release_large(large_request);
             self.end_large_request(conn, wire);
         }
         if partial.is_none_or(|partial| self.collect(conn, partial, wire)) {
@@ -471,7 +471,7 @@ impl Shard {
     /// Reserves buffer space for the current argument of an incomplete request. Returns whether
     /// there is already something to parse.
     fn collect(&mut self, conn: ConnId, partial: PartialRequest, wire: &mut impl Wire) -> bool {
-        let inline_len_max = self.store.engine.inline_len_max();
+        let inline_len_max = self.store.engine().inline_len_max();
         if partial.is_large(inline_len_max) {
             self.worker.sessions.large_request_until_ms =
                 self.env.ctx.now_ms + LARGE_REQUEST_THROTTLE_MS;

@@ -160,7 +160,7 @@ impl Shard {
         batch.queued_ns = self.env.metrics.poll_times.latest.since_ns;
         if let Some(link) = self.env.links.all.iter_mut().find(|link| link.conn == conn) {
             if is_chunked {
-                link.slice_receiver.receive(&mut batch, self.store.engine.collection_seed())?;
+                link.slice_receiver.receive(&mut batch, self.store.engine().collection_seed())?;
             }
             if let Some(peer_ms) = batch.take_clock() {
                 link.update_clock_offset(self.env.ctx.now_ms, peer_ms);
@@ -222,10 +222,10 @@ impl Shard {
             }
             let mut largest_write_bytes = written;
             if !link.lane.is_empty() {
-                let release = |value| self.store.engine.release(value);
+                let release = |value| self.store.engine_mut().release(value);
                 let completed_bytes = link.lane.send(link.conn, self.env.id, wire, release);
                 largest_write_bytes = largest_write_bytes.max(completed_bytes);
-                self.store.replication.mark_sending(now_ms, link.peer, link.lane.groups());
+                self.store.replication_mut().mark_sending(now_ms, link.peer, link.lane.groups());
             }
             if largest_write_bytes >= LARGE_FRAME_BYTES {
                 // Bytes that the other node has already read no longer count.
@@ -306,10 +306,10 @@ impl Shard {
         self.lose_coordinated(addresses);
         self.lose_participants(addresses, wire);
         self.lose_tracking(addresses, wire);
-        self.store.engine.effects_mut().watch.interrupt(addresses);
+        self.store.consumers_mut().watch.interrupt(addresses);
         self.store.cancel_waits(&mut self.env, addresses);
         // Otherwise elements would be kept for clients that never fetch them.
-        self.store.engine.effects_mut().waiters.remove_shards(addresses);
+        self.store.consumers_mut().waiters.remove_shards(addresses);
         peer.into_iter().for_each(|peer| self.worker.register_waits_again(&self.env, peer));
     }
 
@@ -317,7 +317,7 @@ impl Shard {
     /// directions.
     fn lose_tracking(&mut self, addresses: &Range<u16>, wire: &mut impl Wire) {
         self.worker.invalidate_all(&mut self.env, wire);
-        let consumers = self.store.engine.effects_mut();
+        let consumers = self.store.consumers_mut();
         let mut lost = consumers.readers.tracking_shards();
         lost.retain(|shard| addresses.contains(shard));
         if !lost.is_empty() {

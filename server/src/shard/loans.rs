@@ -109,7 +109,7 @@ impl Loans {
     #[inline]
     pub(super) fn lend(&self, own: &mut CurrentStore) -> ShardSet {
         let store = own.0.take().expect("the store is lent once");
-        self.lending.cell(store.id).lend(store)
+        self.lending.cell(store.id()).lend(store)
     }
 
     /// Keeps the shard's own store until its next turn. Returns the shards to nudge.
@@ -209,13 +209,13 @@ impl Loans {
     /// one that this shard has already, would skip a batch.
     fn move_past(&self, env: &mut Env, store: &Store) -> bool {
         if store.position() <= env.mail.order.latest() {
-            return !has_pending_batches(env, store.id);
+            return !has_pending_batches(env, store.id());
         }
         let horizon = env.mailboxes.draw_number();
         if self
             .borrowed
             .iter()
-            .chain(&[env.id, store.id])
+            .chain(&[env.id, store.id()])
             .any(|shard| has_pending_batches(env, *shard))
         {
             return false;
@@ -245,7 +245,7 @@ impl Loans {
     /// A store that this shard has acquired: its `own`, or a borrowed one.
     #[inline(always)]
     pub(crate) fn store<'a>(&'a mut self, own: &'a mut Store, shard: u16) -> &'a mut Store {
-        if shard == own.id { own } else { self.get_mut(shard).expect("the store is borrowed") }
+        if shard == own.id() { own } else { self.get_mut(shard).expect("the store is borrowed") }
     }
 
     /// A borrowed store.
@@ -289,7 +289,7 @@ impl Loans {
 
     /// Ends a loan, and nudges the shards that have waited for it and those in `nudged`.
     fn put_back(&self, env: &Env, store: Box<Store>, mut nudged: ShardSet, woken: &mut Woken) {
-        let id = store.id;
+        let id = store.id();
         let returned = self.lending.cell(id).give_back(store);
         if returned.is_recalled {
             woken.recalling.insert(id);
@@ -338,24 +338,24 @@ impl Engines for AcquiredStores<'_> {
 
     #[inline]
     fn any(&self) -> &Engine {
-        &self.own.engine
+        self.own.engine()
     }
 
     fn all(&self) -> impl Iterator<Item = &Engine> {
         let borrowed = self.loans.borrowed.iter().filter_map(|shard| self.loans.get(*shard));
-        borrowed.chain([&*self.own]).map(|store| &store.engine)
+        borrowed.chain([&*self.own]).map(|store| store.engine())
     }
 
     #[inline]
     fn of(&self, slot: u16) -> &Engine {
         match self.routes.core(slot) {
-            shard if shard == self.own.id => &self.own.engine,
-            shard => &self.loans.get(shard).expect("the store is borrowed").engine,
+            shard if shard == self.own.id() => self.own.engine(),
+            shard => self.loans.get(shard).expect("the store is borrowed").engine(),
         }
     }
 
     #[inline]
     fn of_mut(&mut self, slot: u16) -> &mut Engine {
-        &mut self.loans.store(self.own, self.routes.core(slot)).engine
+        self.loans.store(self.own, self.routes.core(slot)).engine_mut()
     }
 }

@@ -26,7 +26,7 @@ impl Shard {
         if was_pending {
             self.env.budget.begin_maintenance(wire.now_ns());
         }
-        let mut progress = self.store.engine.maintain(now_ms, 1);
+        let mut progress = self.store.engine_mut().maintain(now_ms, 1);
         if progress.more && !was_pending {
             self.env.budget.begin_maintenance(wire.now_ns());
         }
@@ -34,12 +34,11 @@ impl Shard {
             if !progress.more || self.env.budget.slice_expired() {
                 break;
             }
-            progress = self.store.engine.maintain(now_ms, 1);
+            progress = self.store.engine_mut().maintain(now_ms, 1);
             self.env.budget.check_time(wire.now_ns());
         }
         self.env.budget.end_maintenance(progress.more);
-        if self.store.needs_snapshot && !self.store.engine.is_correcting_expiries() {
-            self.store.needs_snapshot = false;
+        if self.store.take_needs_snapshot() {
             self.env.node_state.snapshots.iter().for_each(|snapshots| snapshots.restart());
         }
         // While the data is loading, the limit is temporarily higher.
@@ -53,14 +52,11 @@ impl Shard {
     pub(crate) fn wants_ticks(&self) -> bool {
         self.worker.sessions.count > 0
             || self.worker.served_other_shard
-            || self.store.flush_at_ms.is_some()
-            || self.store.engine.pinned_bytes() > 0
+            || self.store.wants_ticks(&self.env)
             || self.env.node_state.cross_shard_bytes.of(self.env.id) > 0
             || !self.env.links.is_empty()
             || self.worker.has_retries()
             || self.worker.transactions.are_under_way()
-            || self.store.engine.effects().readers.needs_cleanup()
-            || self.store.engine.effects().readers.exceeds(self.env.reader_limits(self.env.id))
             || !self.store.is_published(&self.env)
     }
 
@@ -97,12 +93,12 @@ impl Shard {
         if !self.env.node_state.is_replaying() && !self.worker.is_pausing(&self.env) {
             self.store.balance_quota(&mut self.env);
         }
-        self.store.engine.effects_mut().readers.cleanup_step();
-        self.store.engine.effects_mut().readers.shrink(self.env.reader_limits(self.env.id));
+        self.store.consumers_mut().readers.cleanup_step();
+        self.store.consumers_mut().readers.shrink(self.env.reader_limits(self.env.id));
         self.store.notify_clients(&mut self.env);
         self.env.metrics.command_times.tick();
         self.env.end_overdue_tracking();
-        self.store.replication.sample_lag(self.env.ctx.now_ms);
+        self.store.replication_mut().sample_lag(self.env.ctx.now_ms);
         self.env.mail.remote_outstanding = self.worker.sessions().map(|it| it.replies.len()).sum();
         self.publish();
         self.store.check_queues(&self.env);

@@ -104,8 +104,7 @@ impl Shard {
 
     /// Whether a transaction has used up its time slice, and goes on in the next turn.
     pub(crate) fn has_long_work(&self) -> bool {
-        self.worker.transactions.has_runnable()
-            || self.store.engine.effects().transactions.has_paused()
+        self.worker.transactions.has_runnable() || self.store.consumers().transactions.has_paused()
     }
 
     pub(crate) fn has_transaction_work(&self) -> bool {
@@ -114,10 +113,10 @@ impl Shard {
 
     /// Applies a new cluster state.
     pub(crate) fn adopt_cluster(&mut self, cluster: Arc<Cluster>, me: Member) {
-        self.store.replication.alive.retain(|(member, _)| cluster.is_member(*member));
+        self.store.replication_mut().alive.retain(|(member, _)| cluster.is_member(*member));
         self.store.adopt_replicas(&mut self.env, &cluster, me);
         self.reroute(Arc::new(self.env.routes.next(me, cluster.clone())));
-        if self.store.replication.is_enabled() {
+        if self.store.is_replicated() {
             self.store.find_lease_grantors(&mut self.env, &cluster);
         }
     }
@@ -144,7 +143,7 @@ impl Shard {
         let moving: Vec<u16> = (0..SLOT_COUNT as u16).filter(moves).collect();
         if moving.iter().any(|slot| self.env.routes.core(*slot) == self.env.id) {
             // These slots will be written on another shard, which does not know who read them here.
-            self.store.engine.effects_mut().readers.all_changed();
+            self.store.consumers_mut().readers.all_changed();
         }
         if !moving.is_empty() {
             // Requests in flight may be forwarded via the old shard, and later ones must not
@@ -163,7 +162,7 @@ impl Shard {
         for peer in routes.peers().iter().filter(|it| !cluster.is_member(it.member)) {
             // A node that has left still gets its replies.
             if !self.env.has_link(peer.addresses.start) {
-                self.store.engine.effects_mut().watch.forget_shards(&peer.addresses);
+                self.store.consumers_mut().watch.forget_shards(&peer.addresses);
                 peer.addresses.clone().for_each(|address| self.env.mail.outbox[address].clear());
             }
         }

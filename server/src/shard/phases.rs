@@ -25,10 +25,7 @@ impl Shard {
             self.worker.resume_awaiting_stores(|shard| nudges.contains(shard));
         }
         self.store.send_durable_replies(&mut self.env);
-        self.store.records_changes =
-            self.store.replication.is_enabled() || self.store.aof.is_some();
-        self.store.replication.begin_turn();
-        self.store.participants().begin_turn(now_ms);
+        self.store.begin_turn(now_ms);
         self.restrict();
         self.env.budget.begin_turn(now_ns);
         self.env.metrics.poll_times.poll(now_ns);
@@ -45,7 +42,7 @@ impl Shard {
             }
             self.run_transactions(wire);
             self.run_participants(wire);
-            if self.store.engine.effects().waiters.is_touched() {
+            if self.store.consumers().waiters.is_touched() {
                 self.serve_touched(Start::Later, wire);
             }
         }

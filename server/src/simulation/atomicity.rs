@@ -328,10 +328,10 @@ fn shutdown_leaves_no_partial_transaction() {
         node.stop();
         let values = node.shards().zip(&keys).map(|(shard, key)| {
             let slot = velodrome_ring::slot(key.as_bytes());
-            let key = shard.store.engine.hasher().key(0, slot, key.as_bytes());
+            let key = shard.store.engine().hasher().key(0, slot, key.as_bytes());
             shard
                 .store
-                .engine
+                .engine()
                 .peek(&key, shard.env.ctx.now_ms)
                 .map(|item| item.value.as_bytes().into_owned())
         });

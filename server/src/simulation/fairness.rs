@@ -85,7 +85,7 @@ fn a_long_command_is_run_in_slices() {
     let mut before = 0;
     while before < 3000 {
         harness.turn();
-        let written = harness.shard().store.engine.len(0) as usize - before;
+        let written = harness.shard().store.engine().len(0) as usize - before;
         assert!((1..=OPS_PER_SLICE_MAX).contains(&written), "{written} in one turn");
         before += written;
     }
@@ -140,7 +140,7 @@ fn values_that_are_slow_to_decompress_are_read_in_slices() {
             harness.turn();
         }
         harness.replies(conn).clear();
-        assert_eq!(harness.shard().store.engine.stats().compressed_items, count as u64);
+        assert_eq!(harness.shard().store.engine().stats().compressed_items, count as u64);
         let request = format!("MGET {}\r\n", keys.join(" "));
         harness.send(conn, request.as_bytes());
         harness.turn();

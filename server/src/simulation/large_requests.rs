@@ -35,10 +35,10 @@ impl ShardHarness {
     /// Lets the shard free memory. Returns how many turns that took.
     fn drain_frees(&mut self) -> usize {
         let now_ms = self.shard().env.ctx.now_ms;
-        let turns = (1..).find(|_| !self.shard().store.engine.maintain(now_ms, 1).more);
-        let longest = self.shard().store.engine.stats().longest_step.bytes;
+        let turns = (1..).find(|_| !self.shard().store.engine_mut().maintain(now_ms, 1).more);
+        let longest = self.shard().store.engine().stats().longest_step.bytes;
         assert!(longest <= STEP_BYTES_MAX, "{longest} bytes in a step");
-        assert_eq!(self.shard().store.engine.pinned_bytes(), 0);
+        assert_eq!(self.shard().store.engine().pinned_bytes(), 0);
         turns.expect("the loop ends")
     }
 }
@@ -78,8 +78,8 @@ fn requests_with_very_many_keys_are_read_in_place_and_keep_their_order() {
         }
         assert!(was_in_place && replies == expected.as_bytes(), "chunks of {chunk_len}");
         let now_ms = harness.shard().env.ctx.now_ms;
-        assert!((0..100_000).any(|_| !harness.shard().store.engine.maintain(now_ms, 1).more));
-        assert_eq!(harness.shard().store.engine.pinned_bytes(), 0);
+        assert!((0..100_000).any(|_| !harness.shard().store.engine_mut().maintain(now_ms, 1).more));
+        assert_eq!(harness.shard().store.engine().pinned_bytes(), 0);
     }
 }
 
@@ -119,7 +119,7 @@ fn partial_request_of_a_closed_client_is_accounted_and_freed_incrementally() {
         assert!(closes_with_last_chunk || turns >= steps, "freed in {turns} steps");
         harness.tick();
         assert_eq!(harness.shard().client_memory.bytes, 0);
-        assert_eq!(harness.shard().store.engine.stats().large_bytes, 0);
+        assert_eq!(harness.shard().store.engine().stats().large_bytes, 0);
     }
 }
 

@@ -6,15 +6,12 @@ impl Shard {
     /// Lists the state that a shard without clients should not have. Empty if nothing has leaked.
     pub(crate) fn leaked_state(&mut self) -> Vec<String> {
         let outgoing = self.env.mail.outbox.unsent();
-        let watched = usize::from(!self.store.engine.effects_mut().watch.is_empty());
+        let watched = usize::from(!self.store.consumers_mut().watch.is_empty());
         let counts = [
             ("slot locks or waiters", usize::from(!self.store.participants().is_idle())),
             ("transactions", self.worker.transactions.len()),
             ("bytes of transactions' replies", self.worker.transactions.reply_bytes()),
-            (
-                "queues of blocked clients",
-                usize::from(!self.store.engine.effects().waiters.is_empty()),
-            ),
+            ("queues of blocked clients", usize::from(!self.store.consumers().waiters.is_empty())),
             ("awaited slots", usize::from(!self.env.node_state.awaited_slots.is_empty())),
             ("requests that wait for locks", self.env.node_state.lock_waiters.of(self.env.id)),
             ("outstanding requests", self.env.mail.outstanding),

@@ -12,7 +12,6 @@ use velodrome_process::clock::Clock;
 use super::actor::{Actor, Client, ConnState};
 use super::wire::SimulatedWire;
 use crate::durability::aof::Aof;
-use crate::durability::handover::AofHandle;
 use crate::durability::records::Records;
 use crate::mail::batch::{Message, Scope};
 use crate::mail::mailbox::Mailboxes;
@@ -179,8 +178,8 @@ impl Shards {
 /// Makes a shard log its changes, as after a start with `--appendonly yes`.
 fn enable_aof(shard: &mut Shard, aof: &Arc<Aof>) {
     aof.set_on(true);
-    shard.store.aof = Some(AofHandle::new(aof.clone(), shard.env.id));
-    let consumers = shard.store.engine.effects_mut();
+    shard.store.attach_aof(Some(aof.clone()));
+    let consumers = shard.store.consumers_mut();
     (consumers.is_recording, consumers.aof_records) = (true, Some(Records::default()));
 }
 

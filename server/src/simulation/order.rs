@@ -15,7 +15,7 @@ fn check(seed: u64, sim_config: SimConfig, workload: Workload) -> [u64; 2] {
         node.connect(ModelClient::new(name, sim_config.shards, workload));
     }
     node.run();
-    let stats = node.shards().map(|shard| shard.store.engine.stats());
+    let stats = node.shards().map(|shard| shard.store.engine().stats());
     stats.fold([0; 2], |[compressions, decompressions], it| {
         [compressions + it.compressions, decompressions + it.decompressions]
     })

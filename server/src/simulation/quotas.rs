@@ -78,25 +78,25 @@ impl Actor for Writer {
 /// The sum of all shards' quotas and the unassigned memory.
 fn quotas(node: &Node<Writer>) -> u64 {
     let unassigned =
-        node.shards().map(|shard| shard.store.engine.effects().memory.unassigned_bytes()).max();
-    let quotas = node.shards().map(|shard| shard.store.engine.limits().memory_bytes_max);
+        node.shards().map(|shard| shard.store.consumers().memory.unassigned_bytes()).max();
+    let quotas = node.shards().map(|shard| shard.store.engine().limits().memory_bytes_max);
     quotas.sum::<u64>() + unassigned.unwrap_or(0)
 }
 
 fn evicted(node: &Node<Writer>) -> u64 {
-    node.shards().map(|shard| shard.store.engine.stats().evicted).sum()
+    node.shards().map(|shard| shard.store.engine().stats().evicted).sum()
 }
 
 fn item_quotas(node: &Node<Writer>) -> u64 {
-    node.shards().filter_map(|shard| shard.store.engine.limits().items_max).sum()
+    node.shards().filter_map(|shard| shard.store.engine().limits().items_max).sum()
 }
 
 fn used_bytes(node: &Node<Writer>) -> u64 {
-    node.shards().map(|shard| shard.store.engine.accounted_bytes()).sum()
+    node.shards().map(|shard| shard.store.engine().accounted_bytes()).sum()
 }
 
 fn items(node: &Node<Writer>) -> u64 {
-    node.shards().map(|shard| shard.store.engine.stats().items).sum()
+    node.shards().map(|shard| shard.store.engine().stats().items).sum()
 }
 
 /// Runs until the writer has all its replies, with a check after every step.
@@ -134,7 +134,7 @@ fn memory_moves_to_where_it_is_needed_and_none_is_lost() {
         run_checked(&mut node, within_limit);
         assert_eq!(quotas(&node), limit, "quota was lost");
         assert_eq!(evicted(&node), 0, "the others had free memory");
-        let grown = node.turns[0].shard.store.engine.limits().memory_bytes_max;
+        let grown = node.turns[0].shard.store.engine().limits().memory_bytes_max;
         assert!(grown >= 2 * quota, "the flooded shard has {grown} bytes");
         // Quota that a shard no longer needs moves to one that is short of memory.
         enqueue_more(&mut node, |writer| {
@@ -143,7 +143,7 @@ fn memory_moves_to_where_it_is_needed_and_none_is_lost() {
         });
         run_checked(&mut node, within_limit);
         assert_eq!(quotas(&node), limit);
-        let other = node.turns[2].shard.store.engine.limits().memory_bytes_max;
+        let other = node.turns[2].shard.store.engine().limits().memory_bytes_max;
         assert!(other >= 2 * quota, "the second flooded shard has {other} bytes");
     });
 }
@@ -208,7 +208,7 @@ fn full_node_evicts_for_a_value_larger_than_the_quota_of_a_shard() {
         run_checked(&mut node, |_| {});
         let shard = &mut node.turns[0].shard;
         assert!(
-            shard.store.engine.shortfall_for(20 << 20) > 0
+            shard.store.engine().shortfall_for(20 << 20) > 0
                 && !shard.store.awaits_room(&mut shard.env, 20 << 20)
         );
     });
@@ -235,7 +235,7 @@ fn cold_items_are_evicted_for_fresh_items_of_other_shards() {
         enqueue_more(&mut node, |writer| writer.flood(2, 900, 10_000));
         run_checked(&mut node, within_limit);
         assert_eq!(quotas(&node), 16 << 20, "quota was lost");
-        let kept = node.turns[2].shard.store.engine.stats().items;
+        let kept = node.turns[2].shard.store.engine().stats().items;
         assert!(kept > 700, "{policy}: {kept} of 900 fresh items are left");
     });
 }
@@ -300,7 +300,7 @@ fn equally_loaded_shards_keep_equal_quotas() {
             assert!(quotas(node) <= 16 << 20 && used_bytes(node) <= 16 << 20)
         });
         for shard in node.shards() {
-            let bytes = shard.store.engine.limits().memory_bytes_max;
+            let bytes = shard.store.engine().limits().memory_bytes_max;
             assert!((3 << 20..5 << 20).contains(&bytes), "shard {} has {bytes}", shard.env.id);
         }
         // Their earlier memory requests failed, which must not prevent later ones.
@@ -308,7 +308,7 @@ fn equally_loaded_shards_keep_equal_quotas() {
         run_checked(&mut node, |node| {
             assert!(quotas(node) <= 16 << 20 && used_bytes(node) <= 16 << 20)
         });
-        let bytes = node.turns[1].shard.store.engine.limits().memory_bytes_max;
+        let bytes = node.turns[1].shard.store.engine().limits().memory_bytes_max;
         assert!(bytes > 8 << 20, "the shard that needs more has {bytes}");
     });
 }
@@ -358,7 +358,7 @@ fn item_quota_moves_to_where_it_is_needed() {
         enqueue_more(&mut node, |writer| writer.flood(0, 900, 20));
         run_checked(&mut node, within_limit);
         assert_eq!(item_quotas(&node), limit, "quota was lost");
-        let items_max = |shard: &Shard| shard.store.engine.limits().items_max.unwrap_or(0);
+        let items_max = |shard: &Shard| shard.store.engine().limits().items_max.unwrap_or(0);
         assert!(items_max(&node.turns[0].shard) > 250, "{}", items_max(&node.turns[0].shard));
         enqueue_more(&mut node, |writer| {
             writer.flood(3, 900, 20);

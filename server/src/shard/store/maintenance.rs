@@ -103,6 +103,21 @@ impl Store {
         published.accounted_bytes.load(Ordering::Relaxed) == self.engine.accounted_bytes()
             && published.items.load(Ordering::Relaxed) == self.engine.stats().items
     }
+
+    /// Returns true once after a clock step, when all expiry times have been corrected.
+    pub(crate) fn take_needs_snapshot(&mut self) -> bool {
+        self.needs_snapshot
+            && !self.engine.is_correcting_expiries()
+            && std::mem::take(&mut self.needs_snapshot)
+    }
+
+    pub(crate) fn wants_ticks(&self, env: &Env) -> bool {
+        let readers = &self.consumers().readers;
+        self.flush_at_ms.is_some()
+            || self.engine.pinned_bytes() > 0
+            || readers.needs_cleanup()
+            || readers.exceeds(env.reader_limits(env.id))
+    }
 }
 
 /// Length of the value that a request for one key writes. Requests without a value return some

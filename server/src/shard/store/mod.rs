@@ -29,12 +29,14 @@ mod replication;
 pub(crate) mod replies;
 mod snapshot;
 
+use std::sync::Arc;
+
 use crate::cluster::ledger::Ledger;
 use crate::cluster::replication::Replication;
-use crate::durability::aof::Backpressure;
+use crate::durability::aof::{Aof, Backpressure};
 use crate::durability::handover::{AofHandle, AwaitingFsync, SnapshotCursor};
 use crate::mail::deferred::DeferredReplies;
-use crate::shard::consumers::Engine;
+use crate::shard::consumers::{Consumers, Engine};
 use crate::shard::env::Env;
 use crate::shard::store::handover::Handover;
 use crate::shard::store::memory_requests::MemoryRequests;
@@ -43,28 +45,28 @@ use crate::shard::store::quota::NodeLimits;
 /// A shard's data, with its locks, its memory quota, its replicas and its files.
 pub(crate) struct Store {
     /// The shard that owns it.
-    pub(crate) id: u16,
+    id: u16,
     handover: Handover,
-    pub(crate) engine: Engine,
+    engine: Engine,
     /// When a delayed memcached `flush_all` is due.
-    pub(crate) flush_at_ms: Option<u64>,
+    flush_at_ms: Option<u64>,
     /// The system clock was stepped, so the expiry times on disk are stale.
-    pub(crate) needs_snapshot: bool,
+    needs_snapshot: bool,
     /// How many turns have been spent freeing memory for the waiting large value.
     reclaim_turns: u32,
     /// The node-wide limits from which this shard's quota is derived.
     node_limits: NodeLimits,
-    pub(crate) memory_requests: MemoryRequests,
-    pub(crate) replication: Replication,
+    memory_requests: MemoryRequests,
+    replication: Replication,
     /// Replies deferred until an fsync or until replicas acknowledge.
-    pub(crate) deferred_replies: DeferredReplies,
-    pub(crate) aof: Option<AofHandle>,
+    deferred_replies: DeferredReplies,
+    aof: Option<AofHandle>,
     awaiting_fsync: AwaitingFsync,
     /// Backpressure from the append-only log for this turn.
-    pub(crate) aof_backpressure: Backpressure,
-    pub(crate) snapshot_cursor: SnapshotCursor,
+    aof_backpressure: Backpressure,
+    snapshot_cursor: SnapshotCursor,
     /// This shard's changes are replicated or written to the append-only log.
-    pub(crate) records_changes: bool,
+    records_changes: bool,
 }
 
 impl Store {
@@ -92,10 +94,20 @@ impl Store {
         store
     }
 
+    pub(crate) fn attach_aof(&mut self, aof: Option<Arc<Aof>>) {
+        self.aof = aof.map(|aof| AofHandle::new(aof, self.id));
+    }
+
+    pub(crate) fn begin_turn(&mut self, now_ms: u64) {
+        self.records_changes = self.is_replicated() || self.aof.is_some();
+        self.replication.begin_turn();
+        self.participants().begin_turn(now_ms);
+    }
+
     /// Whether it has work for its owner that needs no event to continue.
     #[inline]
     pub(crate) fn has_work(&self) -> bool {
-        let consumers = self.engine.effects();
+        let consumers = self.consumers();
         self.has_transaction_work()
             || consumers.transactions.has_paused()
             || !consumers.events.is_empty()
@@ -107,11 +119,65 @@ impl Store {
     /// Whether transactions can continue here, or blocked clients be served.
     #[inline]
     pub(crate) fn has_transaction_work(&self) -> bool {
-        self.engine.effects().transactions.has_work() || self.engine.effects().waiters.is_touched()
+        self.consumers().transactions.has_work() || self.consumers().waiters.is_touched()
     }
 
     #[inline]
     pub(crate) fn ledger(&self) -> &Ledger {
-        &self.engine.effects().ledger
+        &self.consumers().ledger
+    }
+
+    #[inline]
+    pub(crate) fn id(&self) -> u16 {
+        self.id
+    }
+
+    #[inline]
+    pub(crate) fn engine(&self) -> &Engine {
+        &self.engine
+    }
+
+    #[inline]
+    pub(crate) fn engine_mut(&mut self) -> &mut Engine {
+        &mut self.engine
+    }
+
+    #[inline]
+    pub(crate) fn consumers(&self) -> &Consumers {
+        self.engine.effects()
+    }
+
+    #[inline]
+    pub(crate) fn consumers_mut(&mut self) -> &mut Consumers {
+        self.engine.effects_mut()
+    }
+
+    #[inline]
+    pub(crate) fn is_replicated(&self) -> bool {
+        self.replication.is_enabled()
+    }
+
+    pub(crate) fn replication(&self) -> &Replication {
+        &self.replication
+    }
+
+    pub(crate) fn replication_mut(&mut self) -> &mut Replication {
+        &mut self.replication
+    }
+
+    pub(crate) fn aof(&self) -> Option<&AofHandle> {
+        self.aof.as_ref()
+    }
+
+    pub(crate) fn aof_backpressure(&self) -> Backpressure {
+        self.aof_backpressure
+    }
+
+    pub(crate) fn deferred_replies(&self) -> &DeferredReplies {
+        &self.deferred_replies
+    }
+
+    pub(crate) fn memory_requests(&self) -> &MemoryRequests {
+        &self.memory_requests
     }
 }

@@ -237,8 +237,8 @@ fn nothing_of_a_dead_nodes_clients_stays_on_the_others() {
             let mut left = shard.leaked_state();
             left.retain(|it| !it.ends_with("unsent message batches"));
             assert_eq!(left, [""; 0], "node {at}");
-            assert!(shard.store.engine.effects().readers.is_idle());
-            assert!(shard.store.deferred_replies.ids().is_empty());
+            assert!(shard.store.consumers().readers.is_idle());
+            assert!(shard.store.deferred_replies().ids().is_empty());
         }
     }
 }

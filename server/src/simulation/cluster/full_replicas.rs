@@ -13,12 +13,17 @@ fn cluster_with_small_node(seed: u64, policy: Policy) -> SimCluster<HistoryClien
     let mut sim = SimCluster::formed(seed);
     for at in 0..sim.nodes.len() {
         for shard in sim.shards_of(at) {
-            shard.store.engine.set_policy(policy);
+            shard.store.engine_mut().set_policy(policy);
             if at != SMALL {
-                let limits = Limits { memory_bytes_max: 48 << 20, ..*shard.store.engine.limits() };
-                shard.store.engine.set_limits(limits).expect("the address space is large enough");
+                let limits =
+                    Limits { memory_bytes_max: 48 << 20, ..*shard.store.engine().limits() };
+                shard
+                    .store
+                    .engine_mut()
+                    .set_limits(limits)
+                    .expect("the address space is large enough");
                 // Stops the other shards from claiming this memory as spare.
-                shard.store.engine.effects_mut().memory.fair_share_bytes = 48 << 20;
+                shard.store.consumers_mut().memory.fair_share_bytes = 48 << 20;
             }
         }
     }
@@ -76,7 +81,7 @@ fn primaries_evict_for_a_small_replica() {
             assert_eq!(write(&mut sim, client, &format!("k{round}"), 50, 4_000).len(), 50);
         }
         sim.recover_and_check_replicas();
-        let used: u64 = sim.shards_of(SMALL).map(|it| it.store.engine.accounted_bytes()).sum();
+        let used: u64 = sim.shards_of(SMALL).map(|it| it.store.engine().accounted_bytes()).sum();
         assert!(used <= sim.shard_count as u64 * (2 << 20), "{used}");
     });
 }
@@ -109,8 +114,8 @@ fn a_replica_with_lower_limits_for_items_and_values_loses_nothing() {
     let mut sim = cluster_with_small_node(1, Policy::NoEviction);
     for shard in sim.shards_of(SMALL) {
         let limits =
-            Limits { items_max: Some(20), value_len_max: 100, ..*shard.store.engine.limits() };
-        shard.store.engine.set_limits(limits).expect("the limits are valid");
+            Limits { items_max: Some(20), value_len_max: 100, ..*shard.store.engine().limits() };
+        shard.store.engine_mut().set_limits(limits).expect("the limits are valid");
     }
     let (client, mut stored) = (sim.connect_to(0), Vec::new());
     for round in 0..20 {

@@ -332,7 +332,7 @@ impl<A: Actor> SimCluster<A> {
             let Turn { shard, .. } = turn;
             let positions = RefCell::new(LoggedPositions::new());
             let mut commit_records = Vec::new();
-            shard.store.engine.set_replica(0..SLOT_COUNT as u16, true, self.now_ms);
+            shard.store.engine_mut().set_replica(0..SLOT_COUNT as u16, true, self.now_ms);
             for records in aof {
                 let on_marker = |metadata: &[u8]| {
                     positions.borrow_mut().extend(LoggedPosition::read(metadata));
@@ -342,13 +342,13 @@ impl<A: Actor> SimCluster<A> {
                     let effect = effect.expect("the record is valid");
                     shard
                         .store
-                        .engine
+                        .engine_mut()
                         .load(&effect, self.now_ms)
                         .expect("the data fitted before the restart");
                 }
             }
-            shard.store.replication.recovered = positions.into_inner();
-            let consumers = shard.store.engine.effects_mut();
+            shard.store.replication_mut().recovered = positions.into_inner();
+            let consumers = shard.store.consumers_mut();
             commit_records.into_iter().for_each(|record| consumers.ledger.apply(record));
             (consumers.is_recording, consumers.aof_records) = (true, Some(Records::default()));
         }
@@ -574,7 +574,7 @@ impl<A: Actor> SimCluster<A> {
             turn.shard.store.follow(&mut turn.shard.env);
             turn.shard.store.log_positions(&turn.shard.env);
             let aof_records =
-                turn.shard.store.engine.effects_mut().aof_records.replace(Records::default());
+                turn.shard.store.consumers_mut().aof_records.replace(Records::default());
             let aof_records = aof_records.map(Records::into_bytes);
             aofs[at][shard].extend(aof_records.filter(|records| !records.is_empty()));
         }
@@ -762,7 +762,7 @@ impl<A: Actor> SimCluster<A> {
                 let node = self.node_of(**replica).and_then(|at| self.nodes[at].as_ref());
                 node.is_some_and(|node| {
                     let mut shards = node.shards.turns.iter().map(|turn| &turn.shard);
-                    shards.any(|shard| shard.store.replication.is_complete(number, epoch))
+                    shards.any(|shard| shard.store.replication().is_complete(number, epoch))
                 })
             };
             let intact = replicas.iter().filter(is_intact).count();
@@ -822,11 +822,16 @@ impl<A: Actor> SimCluster<A> {
             &self.nodes[at].as_ref().expect("the node is running").shards.turns
         {
             let (now_ms, slots) = (shard.env.ctx.now_ms, 0..SLOT_COUNT as u16);
-            let rest =
-                shard.store.engine.export_range(slots, 0, usize::MAX, now_ms, &mut |key, item| {
+            let rest = shard.store.engine().export_range(
+                slots,
+                0,
+                usize::MAX,
+                now_ms,
+                &mut |key, item| {
                     let expires_at_ms = item.expires_at_ms.expect("every item has a TTL").get();
                     ttls_ms.insert(key.bytes.to_vec(), expires_at_ms - now_ms);
-                });
+                },
+            );
             assert_eq!(rest, None, "one export covers all items");
         }
         ttls_ms
@@ -892,10 +897,15 @@ pub(super) fn items(turns: &mut [Turn<SimulatedWire>]) -> Items {
         let mut from = Some(0);
         while let Some(start) = from {
             let slots = 0..SLOT_COUNT as u16;
-            from =
-                shard.store.engine.export_range(slots, start, 1 << 20, now_ms, &mut |key, item| {
+            from = shard.store.engine().export_range(
+                slots,
+                start,
+                1 << 20,
+                now_ms,
+                &mut |key, item| {
                     items.insert((key.slot, key.bytes.to_vec()), item.value.as_bytes().to_vec());
-                });
+                },
+            );
         }
     }
     items

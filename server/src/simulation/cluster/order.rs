@@ -194,7 +194,7 @@ fn planted_reorderings_are_found() {
 fn drop_leases(sim: &mut SimCluster<HistoryClient>, at: usize) {
     let seals = sim.cluster.groups.iter().map(|it| u64::from(it.configuration.epoch)).sum();
     for shard in sim.shards_of(at) {
-        let replication = &mut shard.store.replication;
+        let replication = shard.store.replication_mut();
         replication.leases = Leases::default();
         replication.leases.configure(seals);
         replication.read_leases.revoke_all();

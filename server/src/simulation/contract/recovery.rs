@@ -130,7 +130,7 @@ fn large_requests(keys: &Keys, rng: &mut SmallRng) -> Vec<Request> {
 fn restart(disk: &SimulatedDisk, producers: &[Producer]) -> Vec<Vec<Reply>> {
     let sim_config = SimConfig { shards: 1, quota_bytes: QUOTA_BYTES, ..SimConfig::default() };
     let mut node = Node::new(0, sim_config);
-    let engine = &mut node.turns[0].shard.store.engine;
+    let engine = node.turns[0].shard.store.engine_mut();
     let recovered = recover(disk, &mut |chunk, _| {
         for effect in chunk.effects(&|_| {}) {
             engine.load(&effect.expect("a valid record"), START_MS).expect("the data fits");

@@ -21,7 +21,7 @@ impl Shard {
         let caller = Caller { consistency, ..Caller::internal() };
         let request = Request { ticket, caller, slot: NO_SLOT, args: ArgumentRange::default() };
         let participant =
-            self.store.replication.me.and_then(|me| id.participant(me, &self.env.routes));
+            self.store.replication().me.and_then(|me| id.participant(me, &self.env.routes));
         let refused = (Vote::No, GroupSet::default());
         let (vote, confirming) = match phase {
             Phase::Validate => {

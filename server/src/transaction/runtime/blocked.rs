@@ -123,7 +123,7 @@ impl Shard {
     /// `start` later, they are served before anything that comes after that command.
     #[cold]
     pub(crate) fn serve_touched(&mut self, start: Start, wire: &mut impl Wire) {
-        let mut keys = self.store.engine.effects_mut().waiters.take_touched();
+        let mut keys = self.store.consumers_mut().waiters.take_touched();
         // The waiters of a key that has moved register again on its new shard.
         let is_served = |shard| shard == self.env.id || self.loans.get(shard).is_some();
         keys.retain(|(_, key)| is_served(self.env.routes.core(slot(key))));

@@ -74,7 +74,7 @@ impl Shard {
     /// The work of a transaction that is the current request.
     pub(crate) fn work_of(&self, spec: &'static Spec, args: Args<'_>) -> Work {
         let (request, parsed) =
-            (self.store.engine.offered(), self.batch_buffers.shared_arguments());
+            (self.store.engine().offered(), self.batch_buffers.shared_arguments());
         Work::Command { spec, args: Arguments::of(args, request, parsed) }
     }
 
@@ -157,14 +157,14 @@ impl Shard {
             routes: self.env.routes.clone(),
             links: links.map(|link| (link.peer, link.features)).collect(),
             ctx: self.env.ctx,
-            collection_seed: self.store.engine.collection_seed(),
-            pair_limits: PairLimits::of(&self.store.engine),
-            is_replicated: self.store.replication.is_enabled(),
-            member: self.store.replication.me,
+            collection_seed: self.store.engine().collection_seed(),
+            pair_limits: PairLimits::of(self.store.engine()),
+            is_replicated: self.store.is_replicated(),
+            member: self.store.replication().me,
             consistency: self.env.config.consistency,
             awaits_log: self.store.awaits_log(),
             is_monitored: self.worker.sessions.monitor_buffer.is_enabled,
-            can_reject_writes: self.store.engine.policy().can_reject_writes(),
+            can_reject_writes: self.store.engine().policy().can_reject_writes(),
             is_starved: self.store.is_starved(&self.env),
             thresholds: self.env.thresholds,
             retry_timeout_ms: self.env.node_state.retry_timeout_ms(),
@@ -559,7 +559,7 @@ impl Shard {
                 admin::memcached_stats(self, form, group, parts, &mut reply.bytes);
             }
             (Proto::Memcached(form), None, _) => {
-                self.store.engine.effects_mut().counts().add(Event::Flush);
+                self.store.consumers_mut().counts().add(Event::Flush);
                 form.encode_ok("OK", "", &mut reply.bytes);
             }
             (.., Combine::Info(sections)) => {
@@ -664,7 +664,9 @@ impl Shard {
         let (job, recipient) = (transaction.job.clone(), transaction.recipient);
         drop(transaction);
         if let Some(Job { work: Work::Command { args, .. }, .. }) = Rc::into_inner(job) {
-            args.into_request().into_iter().for_each(|it| self.store.engine.release_large(it));
+            args.into_request()
+                .into_iter()
+                .for_each(|it| self.store.engine_mut().release_large(it));
         }
         recipient
     }

@@ -175,7 +175,7 @@ impl Shard {
     /// have confirmed it.
     #[inline]
     pub(crate) fn may_run_direct(&self) -> bool {
-        !self.store.replication.is_enabled() && self.env.allowed_routes.direct
+        !self.store.is_replicated() && self.env.allowed_routes.direct
     }
 
     fn acquire_declared<'k>(
@@ -231,7 +231,7 @@ impl Shard {
             let store = self.acquired_store(shard);
             let journal = participant.journal_mut();
             journal.position = position;
-            continuation.add(shard, journal, store.aof.is_some());
+            continuation.add(shard, journal, store.aof().is_some());
             if Bug::UnlockedContinuation.is_planted() {
                 participant.is_registered = true;
             }
@@ -409,7 +409,7 @@ impl<'s, W: Wire> Direct<'s, W> {
         let stores = match call.command.route() {
             Route::Key(bytes) => {
                 let key =
-                    hashed.insert(shard.store.engine.hasher().key(caller.db, slot(bytes), bytes));
+                    hashed.insert(shard.store.engine().hasher().key(caller.db, slot(bytes), bytes));
                 Stores::of(shard.env.routes.core(key.slot))
             }
             _ => {
@@ -536,7 +536,7 @@ impl<W: Wire> Keyspace for Direct<'_, W> {
     }
 
     fn collection_seed(&self) -> u64 {
-        self.shard.store.engine.collection_seed()
+        self.shard.store.engine().collection_seed()
     }
 
     async fn apply<'a>(

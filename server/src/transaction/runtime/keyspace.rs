@@ -58,6 +58,6 @@ impl Shard {
         let store = self.acquired_store(shard);
         let locks = &mut store.participants().locks;
         locks.is_idle().then(|| locks.record_set(&LockSet::whole(Mode::Shared), position))?;
-        Some(&mut store.engine)
+        Some(store.engine_mut())
     }
 }

@@ -22,13 +22,13 @@ impl Shard {
     /// Whether a command on keys of the current store is too long to run at once.
     #[inline]
     pub(crate) fn is_long(&self, command: &Command<'_>, db: u8) -> bool {
-        data::is_long(&self.store.engine, command, db, self.env.ctx.now_ms)
+        data::is_long(self.store.engine(), command, db, self.env.ctx.now_ms)
     }
 
     /// The same for the store of a shard, which has been acquired.
     pub(crate) fn is_long_in(&mut self, shard: u16, command: &Command<'_>, db: u8) -> bool {
         let now_ms = self.env.ctx.now_ms;
-        data::is_long(&self.acquired_store(shard).engine, command, db, now_ms)
+        data::is_long(self.acquired_store(shard).engine(), command, db, now_ms)
     }
 
     /// The long operation that a participant's command is, if any.
@@ -39,7 +39,7 @@ impl Shard {
         (db, now_ms): (u8, u64),
         wire: &impl Wire,
     ) -> Option<LongOperation> {
-        let engine = &self.store.engine;
+        let engine = self.store.engine();
         if let Some(removal) = Removal::of(engine, command, db, now_ms) {
             return Some(LongOperation::Removal { removal, began_ns: wire.now_ns() });
         }
@@ -59,7 +59,7 @@ impl Shard {
         wire: &impl Wire,
     ) -> Result<OpResult, Stop> {
         let Route::Key(bytes) = command.route() else { unreachable!("it has one key") };
-        let key = self.store.engine.hasher().key(caller.db, slot(bytes), bytes);
+        let key = self.store.engine().hasher().key(caller.db, slot(bytes), bytes);
         let LongOperation::Removal { removal, began_ns } = long else {
             let fetch = |engine: &mut Engine| ItemTransfer::of(engine, &key, ctx);
             let item = self.store.run_journaled(

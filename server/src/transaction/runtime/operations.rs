@@ -66,11 +66,11 @@ impl Shard {
             Err(Stop::Failed(failure)) => failed(failure),
         };
         step.results.results.push((part, result));
-        if self.store.engine.effects().waiters.is_touched() {
+        if self.store.consumers().waiters.is_touched() {
             participant
                 .journal_mut()
                 .ready_keys
-                .extend(self.store.engine.effects_mut().waiters.take_flushed());
+                .extend(self.store.consumers_mut().waiters.take_flushed());
         }
         if !participant.speaks_commands {
             let journal = participant.journal_mut();
@@ -128,7 +128,7 @@ impl Shard {
             return Err(Stop::Paused);
         }
         if let Command::SwapDb { dbs } = command
-            && self.store.replication.is_enabled()
+            && self.store.is_replicated()
         {
             self.store.swap_keys(
                 &mut self.env,
@@ -234,12 +234,12 @@ impl Shard {
         if minds_eviction
             && journal.has_evictions()
             && keys_of(command).any(|key| {
-                journal.was_evicted(self.store.engine.effects().databases.store(caller.db), key)
+                journal.was_evicted(self.store.consumers().databases.store(caller.db), key)
             })
         {
             return Err(Stop::Evicted);
         }
-        if self.store.replication.is_enabled() {
+        if self.store.is_replicated() {
             self.store.participants().activate(participant);
             let admitted = self.store.may_run(&self.env, &op.request, (spec, command));
             self.store.participants().deactivate(participant);
@@ -251,7 +251,7 @@ impl Shard {
             ));
         }
         if writes {
-            participant.undo.save(&self.store.engine, command, caller.db);
+            participant.undo.save(self.store.engine(), command, caller.db);
         }
         if !self.store.is_observed(&caller) {
             return Ok(());
@@ -310,7 +310,7 @@ impl Shard {
             Command::Publish { topic, channel, .. } => {
                 out.integer(self.worker.count_subscribers(*topic, channel) as i64);
             }
-            Command::WaitAof { local: true, .. } if self.store.aof.is_none() => {
+            Command::WaitAof { local: true, .. } if self.store.aof().is_none() => {
                 out.error(
                     "ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled.",
                 );

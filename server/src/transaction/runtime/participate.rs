@@ -124,13 +124,13 @@ impl Shard {
                     self.env.metrics.command_times.cost_client = request.caller.cost_client();
                     self.run_timed(from, &request, spec, args.all(), wire, |shard, wire| {
                         let (call, args) = ((spec, &command), args.all());
-                        if shard.store.replication.is_enabled()
+                        if shard.store.is_replicated()
                             && shard.transact_request((from, position), &request, call, args, wire)
                         {
                             return;
                         }
                         shard.serve_unlocked(from, &request, call, args, None);
-                        if shard.store.engine.effects().waiters.is_touched() {
+                        if shard.store.consumers().waiters.is_touched() {
                             shard.serve_touched(Start::At(position), wire);
                         }
                     });
@@ -232,7 +232,7 @@ impl Shard {
         let mut report = std::mem::replace(&mut step.results, StepResults::new(id));
         if is_over {
             let (journal, now_ms) = (participant.journal(), participant.now_ms.unwrap_or_default());
-            let has_changes = self.store.aof.is_some() && journal.has_entries();
+            let has_changes = self.store.aof().is_some() && journal.has_entries();
             report.end.get_or_insert(Ok(StepEnd {
                 position: journal.position,
                 now_ms,
@@ -247,7 +247,7 @@ impl Shard {
             step.step.may_commit = false;
         }
         match id.shard == self.env.id {
-            true => self.take_step_results(self.store.id, report),
+            true => self.take_step_results(self.store.id(), report),
             false => self.env.send(id.shard, Message::StepResults(report)),
         }
     }
@@ -291,10 +291,10 @@ impl Shard {
         let (position, serves) = (participant.journal().position, participant.speaks_commands);
         if participant.is_registered {
             // It has paused or waited, so the saved items may no longer share their pages.
-            participant.undo.discard(&mut self.store.engine);
+            participant.undo.discard(self.store.engine_mut());
         }
         self.store.participants().retire(participant);
-        if serves && self.store.engine.effects().waiters.is_touched() {
+        if serves && self.store.consumers().waiters.is_touched() {
             self.serve_touched(Start::At(position), wire);
         }
     }

@@ -68,7 +68,7 @@ impl Shard {
         step.needs_admission
             && !participant.journal().has_written()
             && step.step.ops.iter().any(needs_memory)
-            && self.store.engine.is_full()
+            && self.store.engine().is_full()
     }
 
     /// Answers a step that is over. Returns whether the transaction has ended here.

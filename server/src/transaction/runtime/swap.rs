@@ -63,12 +63,12 @@ impl Store {
     ) -> Option<Box<[u8]>> {
         while swap.keys.is_empty() {
             let next = (swap.next_slot..SLOT_COUNT as u16)
-                .find(|slot| env.serves(*slot) && self.engine.slot_len(*slot) > 0)?;
+                .find(|slot| env.serves(*slot) && self.engine().slot_len(*slot) > 0)?;
             swap.next_slot = next + 1;
             for db in dbs {
                 let mut cursor = Some(Cursor::at(next.into()));
                 while let Some(from) = cursor.filter(|it| it.slot() == usize::from(next)) {
-                    cursor = self.engine.scan(
+                    cursor = self.engine_mut().scan(
                         db,
                         from,
                         SCAN_STEP_ITEMS_MAX,
