@@ -137,7 +137,7 @@ pub(crate) fn run_on_every_shard(
             out.integer(shard.worker.unblock(*id, *with_error).into());
         }
         ClientCommand::Throttle { id, per_s } => {
-            let mut sessions = shard.worker.sessions.by_conn.iter_mut().flatten();
+            let mut sessions = shard.worker.sessions_mut();
             let found = sessions.find(|session| session.id == *id && !session.profile.is_http);
             out.integer(found.is_some().into());
             found.into_iter().for_each(|session| session.throttle(RateLimit::new(*per_s)));
@@ -149,8 +149,8 @@ pub(crate) fn run_on_every_shard(
             let until_ms = now_ms.saturating_add(*timeout_ms);
             let requested = ClientPause { until_ms, writes_only: *writes_only };
             // A new pause never shortens or weakens the current one.
-            let before = Some(shard.worker.sessions.pause).filter(|pause| pause.until_ms > now_ms);
-            shard.worker.sessions.pause = before.map_or(requested, |before| ClientPause {
+            let before = Some(shard.worker.clients().pause).filter(|pause| pause.until_ms > now_ms);
+            shard.worker.clients_mut().pause = before.map_or(requested, |before| ClientPause {
                 until_ms: until_ms.max(before.until_ms),
                 writes_only: writes_only & before.writes_only,
             });
@@ -170,7 +170,8 @@ pub(crate) fn run_on_every_shard(
         }
         ClientCommand::Unpause => {
             // Ends the pause at the end of this turn; 0 would mean that there was none.
-            shard.worker.sessions.pause.until_ms = shard.worker.sessions.pause.until_ms.min(1);
+            shard.worker.clients_mut().pause.until_ms =
+                shard.worker.clients().pause.until_ms.min(1);
             shard.restrict();
             out.ok();
         }
@@ -186,17 +187,16 @@ fn kill(
     out: &mut Encoder<'_>,
     matches: impl Fn(&Session) -> bool,
 ) {
-    let mut killed = 0;
-    for session in
-        shard.worker.sessions.by_conn.iter_mut().flatten().filter(|session| matches(session))
-    {
+    let (mut killed, mut others) = (0, Vec::new());
+    for session in shard.worker.sessions_mut().filter(|session| matches(session)) {
         killed += 1;
         if session.id == caller.client {
             session.closing = true;
         } else {
-            shard.worker.sessions.to_kill.push(session.conn);
+            others.push(session.conn);
         }
     }
+    shard.worker.clients_mut().to_kill.extend(others);
     out.integer(killed);
 }
 
@@ -207,7 +207,7 @@ fn filter_error(shard: &Shard, filter: &ClientFilter<'_>) -> Option<String> {
             let name = String::from_utf8_lossy(name);
             shard
                 .worker
-                .access
+                .access()
                 .users
                 .get(&name)
                 .is_none()
@@ -352,12 +352,12 @@ mod tests {
             ("CLIENT KILL USER nobody", "-ERR No such user 'nobody'"),
             ("CLIENT KILL USER default MAXAGE 100", ":0"),
         ]);
-        assert_eq!(conversation.shard.worker.sessions.to_kill.len(), 2);
-        conversation.shard.worker.sessions.to_kill.clear();
+        assert_eq!(conversation.shard.worker.clients().to_kill.len(), 2);
+        conversation.shard.worker.clients_mut().to_kill.clear();
         conversation.check(&[("CLIENT KILL TYPE normal", ":2")]);
         conversation.check(&[("CLIENT KILL SKIPME no LADDR 127.0.0.1:6379", ":3")]);
         assert_eq!(
-            conversation.shard.worker.sessions.to_kill.len(),
+            conversation.shard.worker.clients().to_kill.len(),
             4,
             "the caller is closed after its reply"
         );
@@ -367,8 +367,7 @@ mod tests {
     #[test]
     fn unread_output_is_listed() {
         let mut conversation = TestClient::with_clients(1);
-        let session =
-            conversation.shard.worker.sessions.by_conn.iter_mut().flatten().next().unwrap();
+        let session = conversation.shard.worker.sessions_mut().next().unwrap();
         session.profile.unread_bytes = 100_000;
         let line = conversation.send("CLIENT LIST");
         assert!(line.contains(" obl=16384 oll=6 omem=83616 "), "{line}");
@@ -379,18 +378,21 @@ mod tests {
         let mut conversation = TestClient::new();
         let now_ms = conversation.shard.env.ctx.now_ms;
         conversation.check(&[("CLIENT PAUSE 100 WRITE", "+OK")]);
-        assert_eq!(conversation.shard.worker.sessions.pause.until_ms, now_ms + 100);
-        assert!(conversation.shard.worker.sessions.pause.writes_only);
+        assert_eq!(conversation.shard.worker.clients().pause.until_ms, now_ms + 100);
+        assert!(conversation.shard.worker.clients().pause.writes_only);
         conversation.check(&[("CLIENT PAUSE 50", "+OK")]);
         assert_eq!(
-            conversation.shard.worker.sessions.pause.until_ms,
+            conversation.shard.worker.clients().pause.until_ms,
             now_ms + 100,
             "the later end"
         );
-        assert!(!conversation.shard.worker.sessions.pause.writes_only, "the stricter mode");
+        assert!(!conversation.shard.worker.clients().pause.writes_only, "the stricter mode");
         conversation.check(&[("CLIENT UNPAUSE", "+OK")]);
-        assert!(conversation.shard.worker.sessions.pause.until_ms < now_ms);
+        assert!(conversation.shard.worker.clients().pause.until_ms < now_ms);
         conversation.check(&[("CLIENT PAUSE 10 WRITE", "+OK")]);
-        assert!(conversation.shard.worker.sessions.pause.writes_only, "the previous one has ended");
+        assert!(
+            conversation.shard.worker.clients().pause.writes_only,
+            "the previous one has ended"
+        );
     }
 }

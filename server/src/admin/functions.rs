@@ -87,7 +87,10 @@ pub(super) fn persist_script(shard: &mut Shard, caller: &Caller, sha1: &str, tex
         && is_local_client(caller.client);
     if is_first_shard && !shard.env.node_state.script_store.get().scripts.contains_key(sha1) {
         let change = Lesson::Keep { sha1: sha1.to_owned(), text: text.to_vec() };
-        shard.worker.operations.push((None, Operation::ChangeScripts(change, SimpleReply::Ok)));
+        shard
+            .worker
+            .operations_mut()
+            .push((None, Operation::ChangeScripts(change, SimpleReply::Ok)));
     }
 }
 
@@ -132,7 +135,7 @@ fn load(
     sources: &[&[u8]],
     before: Before,
 ) -> Result<(Lesson, Vec<String>), String> {
-    let mut scripts = shard.worker.host.scripts();
+    let mut scripts = shard.worker.host().scripts();
     let added = scripts.validate_libraries(sources, &shard.env.node_state)?;
     let names: Vec<String> = added.iter().map(|library| library.name.clone()).collect();
     let libraries = names.iter().cloned().zip(sources.iter().map(|text| text.to_vec())).collect();
@@ -153,7 +156,7 @@ fn list(
     with_code: bool,
     out: &mut Encoder<'_>,
 ) -> Result<(), String> {
-    let mut scripts = shard.worker.host.scripts();
+    let mut scripts = shard.worker.host().scripts();
     let functions = scripts.functions(&shard.env.node_state)?;
     let is_selected = |name: &str| {
         pattern.is_none_or(|pattern| glob::matches_ignore_case(pattern, name.as_bytes()))
@@ -193,12 +196,12 @@ fn list(
 /// One shard's reply to FUNCTION STATS. Only a shard that is running a script has a longer reply
 /// than the others.
 pub(super) fn stats(shard: &mut Shard, out: &mut Encoder<'_>) {
-    let running = shard.worker.transactions.running_script(shard.env.ctx.now_ms);
-    let (libraries, functions) = match shard.worker.host.scripts().functions(&shard.env.node_state)
-    {
-        Ok(functions) => (functions.libraries().len(), functions.count()),
-        Err(text) => return out.error(&text),
-    };
+    let running = shard.worker.transactions().running_script(shard.env.ctx.now_ms);
+    let (libraries, functions) =
+        match shard.worker.host().scripts().functions(&shard.env.node_state) {
+            Ok(functions) => (functions.libraries().len(), functions.count()),
+            Err(text) => return out.error(&text),
+        };
     out.map(2);
     out.bulk_str("running_script");
     match running {

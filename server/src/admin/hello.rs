@@ -28,7 +28,7 @@ pub(crate) fn auth(
     out: &mut Encoder<'_>,
 ) {
     let is_known = !shard.env.routes.awaits_cluster();
-    if is_known && user.is_none() && shard.worker.access.users.default_user().is_nopass {
+    if is_known && user.is_none() && shard.worker.access().users.default_user().is_nopass {
         return out.error(NO_PASSWORD);
     }
     match log_in(shard, session, user.unwrap_or(DEFAULT.as_bytes()), password, "auth") {
@@ -51,7 +51,7 @@ pub(super) fn log_in(
 ) -> Result<(), &'static str> {
     let awaits_cluster = shard.env.routes.awaits_cluster();
     let user = String::from_utf8_lossy(user);
-    let found = shard.worker.access.users.authenticate(&user, password).cloned();
+    let found = shard.worker.access().users.authenticate(&user, password).cloned();
     if found.is_some() {
         session.log_in(found);
         return if awaits_cluster { Err(AWAITS_CLUSTER) } else { Ok(()) };
@@ -117,7 +117,7 @@ mod tests {
             ("AUTH other secret", &format!("-{WRONGPASS}")),
         ]);
         let mut closed = TestClient::new();
-        closed.shard.worker.access.users = Users::with_password(Some("secret")).into();
+        closed.shard.worker.access_mut().users = Users::with_password(Some("secret")).into();
         closed.session().log_in(None);
         closed.check(&[
             ("HELLO 3", &format!("-{HELLO_NOAUTH}")),

@@ -56,7 +56,7 @@ pub(crate) fn info<'a>(
     }
     let functions = shard
         .worker
-        .host
+        .host()
         .scripts()
         .functions(&shard.env.node_state)
         .map(|it| (it.libraries().len(), it.count()))
@@ -85,7 +85,7 @@ pub(crate) fn info<'a>(
         sum: &sum,
         errors: &errors,
         functions,
-        pause: shard.worker.sessions.pause,
+        pause: shard.worker.clients().pause,
         tracked_prefixes: shard.store.consumers().readers.prefix_count(),
         commands: OnceCell::new(),
         subscribed: count_names(names.into_iter()),

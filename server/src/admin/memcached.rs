@@ -188,7 +188,7 @@ fn settings(shard: &Shard, stat: &mut Stat<'_>) {
     stat("cas_enabled", &"yes");
     stat(
         "auth_enabled_sasl",
-        &if shard.worker.access.users.anonymous_user().is_none() { "yes" } else { "no" },
+        &if shard.worker.access().users.anonymous_user().is_none() { "yes" } else { "no" },
     );
     stat("item_size_max", &config.value_len_max);
     stat("flush_enabled", &"yes");

@@ -118,7 +118,7 @@ pub(crate) fn run_on_connection(
             shard.env.node_state.scripts.flush();
             shard
                 .worker
-                .operations
+                .operations_mut()
                 .push((None, Operation::ChangeScripts(Lesson::Forget, SimpleReply::Ok)));
             out.ok();
         }
@@ -377,7 +377,7 @@ pub(crate) fn run_on_every_shard(
         Command::Config(ConfigCommand::Set { pairs }) => settings::set(shard, *pairs, out),
         Command::Config(ConfigCommand::ResetStat) => settings::reset_stats(shard, out),
         Command::Script(ScriptCommand::Load { script }) => {
-            match shard.worker.host.load_script(script) {
+            match shard.worker.host().load_script(script) {
                 Ok(sha1) => {
                     functions::persist_script(shard, caller, &sha1, script);
                     out.bulk_str(&sha1);
@@ -386,7 +386,11 @@ pub(crate) fn run_on_every_shard(
             }
         }
         Command::Script(ScriptCommand::Kill) | Command::Function(FunctionCommand::Kill) => {
-            match shard.worker.transactions.kill_scripts(matches!(command, Command::Function(_))) {
+            match shard
+                .worker
+                .transactions_mut()
+                .kill_scripts(matches!(command, Command::Function(_)))
+            {
                 Ok(any) => out.integer(any.into()),
                 Err(text) => out.error(text),
             }
@@ -400,17 +404,17 @@ pub(crate) fn run_on_every_shard(
             }
         }
         Command::Acl(AclCommand::ResetLog) => {
-            shard.worker.access.denials.reset();
+            shard.worker.access_mut().denials.reset();
             out.ok();
         }
         Command::Acl(AclCommand::Log { count }) => {
-            shard.worker.access.denials.write(*count, &shard.env.ctx, out);
+            shard.worker.access().denials.write(*count, &shard.env.ctx, out);
         }
         Command::Slowlog(log, command) => latency::slowlog(shard, *log, *command, out),
         Command::TrackHotKeys(command) => latency::track_hot_keys(shard, *command, out),
         Command::Latency(command) => latency::latency(shard, command, out),
         Command::PubSub(command) => {
-            pubsub::write_shard_reply(&shard.worker.pubsub.subscriptions, command, out)
+            pubsub::write_shard_reply(&shard.worker.pubsub().subscriptions, command, out)
         }
         // Only a node of another version sends such a command here.
         _ => out.error("ERR this command does not run on shards"),

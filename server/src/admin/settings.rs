@@ -165,13 +165,8 @@ pub(crate) fn reset_stats(shard: &mut Shard, out: &mut Encoder<'_>) {
     shard.env.metrics.command_times.reset();
     shard.env.metrics.turns = 0;
     shard.env.metrics.cross_shard_commands = 0;
-    shard.worker.sessions.rejected = 0;
-    shard.worker.sessions.evicted = 0;
+    shard.worker.reset_stats();
     shard.env.node_state.client_usage.output_limit_disconnections.store(0, Ordering::Relaxed);
-    shard.worker.access.denials.counts = Default::default();
-    shard.worker.sessions.accepted = 0;
-    shard.worker.sessions.input_bytes = 0;
-    shard.worker.sessions.output_bytes = 0;
     shard.publish();
     out.ok();
 }

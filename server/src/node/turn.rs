@@ -217,9 +217,9 @@ impl<W: Wire> Turn<W> {
         // Links stay open until the thread exits. A transaction continues even if its client has
         // disconnected.
         let clients = self.wire.connections() - self.shard.env.links.count();
-        let is_drained = self.shard.worker.sessions.count == 0
+        let is_drained = self.shard.worker.clients().count == 0
             && clients == 0
-            && self.shard.worker.transactions.len() == 0
+            && self.shard.worker.transactions().len() == 0
             && self.endpoint.is_flushed();
         if is_drained && !std::mem::replace(&mut self.is_drained, true) {
             self.mailboxes.drained();
@@ -404,7 +404,7 @@ impl<W: Wire> Turn<W> {
         let shards = 0..self.shard.env.node_state.shard_count() as u16;
         let open: usize = shards.map(|shard| connections.of(shard)).sum();
         if open >= self.shard.env.config.maxclients {
-            self.shard.worker.sessions.rejected += 1;
+            self.shard.worker.clients_mut().rejected += 1;
             return clients::send_max_clients_error(&socket, listener_kind);
         }
         let to = match listener_kind.scope() {
@@ -466,7 +466,7 @@ impl<W: Wire> Turn<W> {
         }
         self.shard.deliver_waiting(&mut self.wire);
         for (socket, listener_kind) in
-            std::mem::take(&mut self.shard.worker.sessions.pending_sockets)
+            std::mem::take(&mut self.shard.worker.clients_mut().pending_sockets)
         {
             let profile = clients::profile(&socket, listener_kind);
             self.adopt(socket, profile, listener_kind.scope());
@@ -511,7 +511,7 @@ impl<W: Wire> Turn<W> {
     fn post_batches(&mut self) {
         // Submit these before any reply is sent, so that the client's next operation is ordered
         // after them.
-        for (ticket, operation) in std::mem::take(&mut self.shard.worker.operations) {
+        for (ticket, operation) in std::mem::take(self.shard.worker.operations_mut()) {
             self.submit_operation(ticket, operation);
         }
         let Self { shard, mailboxes, endpoint, wire, .. } = self;
@@ -589,7 +589,7 @@ impl<W: Wire> Turn<W> {
 
     /// Closes killed connections, and those whose peers have stopped sending once they are done.
     fn close_finished(&mut self) {
-        for conn in std::mem::take(&mut self.shard.worker.sessions.to_kill) {
+        for conn in std::mem::take(&mut self.shard.worker.clients_mut().to_kill) {
             self.wire.abort(conn);
         }
         let Self { shard, wire, half_closed, .. } = self;
@@ -623,10 +623,10 @@ impl<W: Wire> Turn<W> {
         if !self.tick_set && self.shard.wants_ticks() {
             self.tick_set = true;
             let in_ms =
-                if self.shard.worker.sessions.count > 0 { TICK_MS } else { LINK_HEARTBEAT_MS };
+                if self.shard.worker.clients().count > 0 { TICK_MS } else { LINK_HEARTBEAT_MS };
             self.wire.set_timer(in_ms, TICK);
         }
-        if let Some(shutdown) = self.shard.worker.shutdown_requested.take() {
+        if let Some(shutdown) = self.shard.worker.clients_mut().shutdown_requested.take() {
             tracing::info!("a client sent SHUTDOWN");
             if let (Some(save), Some(snapshots)) =
                 (shutdown.save, &self.shard.env.node_state.snapshots)

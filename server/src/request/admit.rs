@@ -99,7 +99,7 @@ impl Shard {
         let is_unchecked = session.is_unrestricted
             && session.queued.is_none()
             && session.topics.is_none()
-            && !self.worker.restricted;
+            && !self.restricted;
         match spec {
             Some(spec) if is_unchecked => Verdict::Runs(spec),
             _ => self.check(session, spec, args),
@@ -118,8 +118,7 @@ impl Shard {
             Err(error) => return Verdict::Refused(Spec::lookup(args), error),
         };
         let queues = session.queued.is_some() && !runs_within_multi(spec);
-        let has_obstacles =
-            self.worker.restricted || session.topics.is_some() || session.is_limited();
+        let has_obstacles = self.restricted || session.topics.is_some() || session.is_limited();
         let verdict = if has_obstacles {
             self.find_obstacle(session, (spec, args), queues)
         } else {
@@ -202,9 +201,9 @@ impl Shard {
     /// Determines whether commands must be checked one by one before they run, and whether reads remove expired keys.
     pub(crate) fn restrict(&mut self) {
         self.store.engine_mut().pause_expiry(self.worker.is_pausing(&self.env));
-        self.worker.restricted = self.worker.is_pausing(&self.env)
+        self.restricted = self.worker.is_pausing(&self.env)
             || self.store.is_starved(&self.env)
-            || self.worker.sessions.monitor_buffer.is_enabled
+            || self.worker.is_monitored()
             || self.store.aof_backpressure() != Backpressure::Admit
             || self.env.node_state.is_loading()
             || self.env.routes.awaits_cluster()
@@ -214,7 +213,7 @@ impl Shard {
     /// Whether CLIENT PAUSE delays a command. Those who watch over the node are never delayed: they would take it
     /// for dead.
     fn is_paused_for(&mut self, spec: &Spec, command: Option<&Command<'_>>) -> bool {
-        match self.worker.sessions.pause.writes_only {
+        match self.worker.clients().pause.writes_only {
             true if spec.flags.contains(flags::WRITE) => {
                 !command.is_some_and(|it| self.has_no_writes(it))
             }
@@ -229,7 +228,7 @@ impl Shard {
     }
 
     fn is_paused_for_exec(&mut self, queued: &MultiQueue) -> bool {
-        !self.worker.sessions.pause.writes_only
+        !self.worker.clients().pause.writes_only
             || queued.commands.iter().any(|(spec, range)| {
                 self.is_paused_for(spec, spec.decode(queued.args.get(*range)).ok().as_ref())
             })
@@ -238,7 +237,7 @@ impl Shard {
     /// Whether a command runs a script or function with the flag `no-writes`.
     fn has_no_writes(&mut self, command: &Command<'_>) -> bool {
         matches!(command, Command::Eval { .. })
-            && self.worker.host.script_of(command).is_ok_and(|script| script.read_only)
+            && self.worker.host().script_of(command).is_ok_and(|script| script.read_only)
     }
 
     /// Counts a request against its user's limit, and says so if it is one too many.

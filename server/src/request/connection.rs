@@ -79,7 +79,9 @@ impl Shard {
                 session.closing = true;
                 flush_replies(session, wire);
             }
-            After::Shutdown(shutdown) => self.worker.shutdown_requested = Some(shutdown),
+            After::Shutdown(shutdown) => {
+                self.worker.clients_mut().shutdown_requested = Some(shutdown)
+            }
         }
     }
 
@@ -105,7 +107,7 @@ impl Shard {
             Some(Err(text)) => out.error(&text),
             Some(Ok(operation)) => {
                 let ticket = reserve(self, session);
-                self.worker.operations.push((Some(ticket), operation));
+                self.worker.operations_mut().push((Some(ticket), operation));
             }
         }
         After::Nothing

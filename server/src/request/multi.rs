@@ -51,7 +51,8 @@ impl Shard {
             Command::Discard if !queueing => self.fail(session, spec, DISCARD_ALONE, wire),
             Command::Watch { .. } if queueing => self.fail(session, spec, LATE_WATCH, wire),
             Command::Multi => {
-                session.queued = Some(self.worker.sessions.spare_queue.take().unwrap_or_default());
+                session.queued =
+                    Some(self.worker.clients_mut().spare_queue.take().unwrap_or_default());
                 reply(session, wire, |out| out.ok());
             }
             Command::Exec => return self.exec(session, call, wire),
@@ -140,7 +141,7 @@ impl Shard {
             Ok(written) => {
                 self.exec_at_once(session, (call.spec, &queued), written, wire);
                 queued.clear();
-                self.worker.sessions.spare_queue = Some(queued);
+                self.worker.clients_mut().spare_queue = Some(queued);
                 return Outcome::Ran;
             }
             Err(obstacle) if self.postpone(session, obstacle) => {
@@ -206,7 +207,7 @@ impl Shard {
             && queued.commands.len() <= COMMANDS_PER_ROUND_MAX
             && queued.args.len_bytes() < HEAVY_VALUE_BYTES
             && !(queued.has_multi_key && decoded(queued).any(moves_data))
-            && !(self.worker.has_awaited_slots && queued.slots().any(|it| self.is_awaited_slot(it)))
+            && !(self.has_awaited_slots && queued.slots().any(|it| self.is_awaited_slot(it)))
     }
 
     /// The most memory that the queued commands take beyond their arguments. `None` if it may be

@@ -218,21 +218,21 @@ impl Shard {
             && (session.replies.is_empty()
                 || Bug::Overtaking.is_planted()
                 || self.env.mail.order.is_ordered(session.last_send)
-                    && !self.worker.forwarding.has_queue(self.env.id, session.conn))
+                    && !self.worker.forwarding().has_queue(self.env.id, session.conn))
     }
 
     /// Whether a client is blocked on this slot of this node, with a command that uses further
     /// ones.
     #[inline]
     pub(crate) fn is_awaited_slot(&self, slot: u16) -> bool {
-        self.worker.has_awaited_slots
+        self.has_awaited_slots
             && self.env.node_state.awaited_slots.contains(slot)
             && self.env.routes.is_local(self.env.routes.core(slot))
     }
 
     /// Whether a command may unblock a client whose own command uses further slots.
     fn may_unblock(&self, session: &Session, call: &Call<'_>) -> bool {
-        self.worker.has_awaited_slots
+        self.has_awaited_slots
             && call.spec.flags.contains(flags::WRITE)
             && !matches!(session.proto, Proto::Memcached(_))
             && keys_of(&call.command).any(|key| self.is_awaited_slot(slot(key)))

@@ -65,7 +65,7 @@ impl Shard {
                 command => matches!(command, Ok(Command::Eval { .. })),
             }
         }
-        self.worker.sessions.monitor_buffer.is_enabled && !is_transaction(session, spec, args)
+        self.worker.is_monitored() && !is_transaction(session, spec, args)
     }
 
     /// Records a client's request that has run, was forwarded, or has begun as a transaction.
@@ -123,7 +123,7 @@ impl Shard {
         for &(spec, took_ns, weight) in &side_effects.timings {
             metrics.command_times.add(spec, 0, took_ns, weight);
         }
-        if side_effects.rare.is_some() || self.worker.sessions.monitor_buffer.is_enabled {
+        if side_effects.rare.is_some() || self.worker.is_monitored() {
             self.commit_rare_effects(side_effects.rare.take().unwrap_or_default(), client, exec);
         }
     }
@@ -161,7 +161,7 @@ impl Shard {
         for (spec, measured, args) in &rare.notable {
             self.log_command(spec, *measured, args.all(), (peer, name));
         }
-        if self.worker.sessions.monitor_buffer.is_enabled {
+        if self.worker.is_monitored() {
             self.worker.show_transaction(&self.env, &rare.monitored, rare.unmonitored, peer, exec);
         }
         // Only the client's shard can describe its connection.

@@ -37,14 +37,14 @@ impl Shard {
     #[inline]
     pub(super) fn keep_reply(&mut self, reply: Reply) {
         if reply.bytes.capacity() <= REPLY_COPIED_BYTES_MAX {
-            self.worker.scratch = reply.bytes;
+            self.batch_buffers.reply = reply.bytes;
         }
     }
 
     /// An empty reply, in the memory of an earlier one.
     #[inline]
     pub(crate) fn new_reply(&mut self) -> Reply {
-        let mut bytes = std::mem::take(&mut self.worker.scratch);
+        let mut bytes = std::mem::take(&mut self.batch_buffers.reply);
         bytes.clear();
         Reply { bytes, values: Vec::new() }
     }

@@ -159,11 +159,11 @@ impl Shard {
         wire: &mut impl Wire,
     ) {
         let has_moved = keys_of(&call.command).next().is_some() && !self.env.serves(request.slot);
-        if script.is_none() && (has_moved || self.worker.forwarding.must_queue(from, request)) {
+        if script.is_none() && (has_moved || self.worker.forwarding().must_queue(from, request)) {
             return self.worker.queue_retry(&mut self.env, from, request, call.spec, call.args);
         }
         if self.store.is_replicated() {
-            self.worker.forwarding.begin_transaction_of(from, request);
+            self.worker.forwarding_mut().begin_transaction_of(from, request);
         }
         let work = self.work_of(call.spec, call.args);
         let job = Job { work, caller: request.caller, client_shard: from, client };
@@ -193,7 +193,7 @@ impl Shard {
         args: Args<'_>,
         key: Option<&Key<'_>>,
     ) {
-        if self.worker.forwarding.must_queue(from, request) {
+        if self.worker.forwarding().must_queue(from, request) {
             return self.worker.queue_retry(&mut self.env, from, request, spec, args);
         }
         match self.store.may_run(&self.env, request, (spec, command)) {

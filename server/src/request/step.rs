@@ -325,7 +325,7 @@ impl Shard {
             shards.insert(self.env.id);
         }
         if has_logged && shards.count() > 1 {
-            let id = self.worker.transactions.unused_id(self.env.id);
+            let id = self.worker.transactions_mut().unused_id(self.env.id);
             for shard in shards {
                 let store = self.loans.store(&mut self.store, shard);
                 store.end_aof_transaction(&self.env, id, shards.count() as u16);

@@ -104,8 +104,7 @@ impl Shard {
         let needs_client = !session.is_unrestricted
             || session.tracking.is_some()
             || self.env.thresholds.logs_script_calls;
-        let may_forward =
-            !(is_clustered && needs_client || self.worker.sessions.monitor_buffer.is_enabled);
+        let may_forward = !(is_clustered && needs_client || self.worker.is_monitored());
         let is_own = home == self.env.id;
         let is_pipelined = may_forward
             && !(is_own && self.is_in_order(session))

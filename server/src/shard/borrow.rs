@@ -16,7 +16,7 @@ impl Shard {
     /// store's owner. A shard that is paused, monitored or loading must see its commands.
     #[inline]
     pub(crate) fn shares_stores(&self) -> bool {
-        self.env.allowed_routes.borrow && !self.worker.restricted && !self.env.routes.is_clustered()
+        self.env.allowed_routes.borrow && !self.restricted && !self.env.routes.is_clustered()
     }
 
     /// Lends the store between two turns. Without `alarms` it is kept.
@@ -150,7 +150,7 @@ impl Shard {
             _ => return false,
         };
         session.postponed = Postponed::Store;
-        self.worker.sessions.awaiting_stores.push((session.conn, shard));
+        self.worker.clients_mut().awaiting_stores.push((session.conn, shard));
         true
     }
 }

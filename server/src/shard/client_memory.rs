@@ -56,10 +56,10 @@ impl Shard {
     pub(crate) fn client_bytes(&self, wire: &impl Wire) -> usize {
         let cross_shard_bytes = self.env.node_state.cross_shard_bytes.of(self.env.id);
         let pinned = self.store.engine().pinned_bytes() as usize;
-        let table_bytes = self.worker.transactions.reply_bytes()
+        let table_bytes = self.worker.transactions().reply_bytes()
             + self.store.consumers().watch.memory_bytes()
             + self.store.consumers().readers.memory_bytes()
-            + self.worker.pubsub.subscriptions.memory_bytes()
+            + self.worker.pubsub().subscriptions.memory_bytes()
             + self.env.links.lanes_bytes;
         self.client_memory.sessions_bytes
             + table_bytes
@@ -70,7 +70,7 @@ impl Shard {
 
     /// How much each connection may currently buffer.
     pub(crate) fn allowance(&self, wire: &impl Wire) -> Allowance {
-        let connections = self.worker.sessions.count * self.env.node_state.connection_shards;
+        let connections = self.worker.clients().count * self.env.node_state.connection_shards;
         self.env.client_budget.allowance(self.client_bytes(wire), connections)
     }
 
@@ -176,7 +176,7 @@ impl Shard {
         }
         tracing::warn!("closed a client that sends too slowly while client-memory-max is reached");
         wire.abort(conn);
-        self.worker.sessions.evicted += 1;
+        self.worker.clients_mut().evicted += 1;
     }
 
     /// Called after a large request has run. If it was the admitted one, admits the next.
@@ -235,7 +235,7 @@ impl Shard {
                 "closed a client that makes no progress while client-memory-max is reached"
             );
             wire.abort(conn);
-            self.worker.sessions.evicted += 1;
+            self.worker.clients_mut().evicted += 1;
             excess = excess.saturating_sub(bytes);
         }
     }

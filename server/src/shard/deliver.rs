@@ -32,7 +32,7 @@ impl Shard {
     /// this shard's position, or a blocked client's time is up.
     #[inline]
     pub(crate) fn needs_horizon(&self) -> bool {
-        let deadline_ms = self.worker.transactions.next_deadline_ms();
+        let deadline_ms = self.worker.transactions().next_deadline_ms();
         self.store.position() > self.env.mail.order.latest()
             || deadline_ms.is_some_and(|deadline_ms| deadline_ms <= self.env.ctx.now_ms)
     }
@@ -49,7 +49,7 @@ impl Shard {
         self.env.mail.order.set_horizon(horizon, is_flushed);
         self.env.mail.horizon_ms = self.env.ctx.now_ms;
         self.env.mail.undelivered.extend(deliveries);
-        self.worker.has_awaited_slots = !self.env.node_state.awaited_slots.is_empty();
+        self.has_awaited_slots = !self.env.node_state.awaited_slots.is_empty();
         let has_arrived = self.env.has_undelivered();
         self.env.mail.undelivered.extend(self.env.mail.remote.drain(..));
         has_arrived
@@ -77,7 +77,7 @@ impl Shard {
     fn deliver_some(&mut self, delivery: &mut Delivery, wire: &mut impl Wire) -> bool {
         let Delivery { from, position: base, ref mut batch } = *delivery;
         // Moving quota does not count as work, or two full shards would keep each other awake.
-        self.worker.served_other_shard |= batch.entries.iter().any(|entry| !entry.is_quota());
+        self.served_other_shard |= batch.entries.iter().any(|entry| !entry.is_quota());
         self.env.metrics.command_times.since_ns = batch.queued_ns;
         while let Some(entry) = batch.entries.front() {
             match entry {
@@ -368,7 +368,7 @@ impl Shard {
     /// The number of requests awaiting a reply from other local shards.
     pub(crate) fn awaited(&self) -> usize {
         self.env.mail.outstanding
-            - self.worker.forwarding.local_count()
+            - self.worker.forwarding().local_count()
             - self.store.deferred_replies().local_count()
     }
 
@@ -376,8 +376,8 @@ impl Shard {
     /// transaction.
     pub(crate) fn awaits_other_shards(&self) -> bool {
         self.awaited() > 0
-            || self.worker.transactions.are_under_way()
-            || !self.worker.sessions.awaiting_stores.is_empty()
+            || self.worker.transactions().are_under_way()
+            || !self.worker.clients().awaiting_stores.is_empty()
             || !self.store.consumers().transactions.is_idle()
     }
 
@@ -463,7 +463,7 @@ impl Shard {
             Message::RedirectBroken { from, to } => self.worker.redirect_broken(from, to, wire),
             Message::Unwatch { watcher } => self.store.consumers_mut().watch.forget(watcher),
             Message::Adopt { socket, listener } => {
-                self.worker.sessions.pending_sockets.push((socket, listener))
+                self.worker.clients_mut().pending_sockets.push((socket, listener))
             }
             Message::Routes(routes) => self.reroute(routes),
             Message::Remote { from, batch } => {

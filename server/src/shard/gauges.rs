@@ -19,7 +19,7 @@ impl Shard {
     pub(crate) fn info_report(&mut self) -> String {
         self.publish();
         let mut text = String::new();
-        self.worker.pubsub.subscriptions.write_fingerprints(&mut text);
+        self.worker.pubsub().subscriptions.write_fingerprints(&mut text);
         text.push('\n');
         self.env.metrics.calls.write_errors(&mut text);
         text
@@ -28,16 +28,16 @@ impl Shard {
     /// Publishes this shard's metrics to the rest of the node.
     pub(crate) fn publish(&mut self) {
         let rates = || self.worker.sessions().map(|session| session.profile.activity.per_s);
-        let denied = |reason| self.worker.access.denials.counts.get(reason).copied().unwrap_or(0);
+        let denied = |reason| self.worker.access().denials.counts.get(reason).copied().unwrap_or(0);
         let snapshot = Snapshot {
             // The HTTP thread's connections do not count as clients.
             sessions: self.worker.sessions().filter(|session| !session.profile.is_http).count()
                 as u64,
-            accepted: self.worker.sessions.accepted,
-            rejected: self.worker.sessions.rejected,
+            accepted: self.worker.clients().accepted,
+            rejected: self.worker.clients().rejected,
             blocked: (self.worker.sessions().filter(|it| it.is_delayed).count()
-                + self.worker.transactions.parked()) as u64,
-            tracking: self.worker.tracking.len() as u64,
+                + self.worker.transactions().parked()) as u64,
+            tracking: self.worker.tracking().len() as u64,
             tracked_keys: self.store.consumers().readers.len() as u64,
             tracked_reads: self.store.consumers().readers.read_count() as u64,
             watching: self.worker.sessions().filter(|session| !session.watching.is_empty()).count()
@@ -46,7 +46,7 @@ impl Shard {
             blocking_keys: self.store.consumers().waiters.keys().count() as u64,
             blocking_group_keys: self.store.consumers().waiters.group_key_count() as u64,
             subscribers: self.env.node_state.subscribers.of(self.env.id) as u64,
-            evicted_clients: self.worker.sessions.evicted,
+            evicted_clients: self.worker.clients().evicted,
             input_bytes_per_s: rates().map(|rate| rate.input_bytes).sum(),
             output_bytes_per_s: rates().map(|rate| rate.output_bytes).sum(),
             denied_logins: denied("auth"),
@@ -56,12 +56,13 @@ impl Shard {
             commands: self.env.metrics.calls.sum(),
             changes: self.store.consumers().changes,
             client_bytes: self.client_memory.bytes as u64,
-            input_bytes: self.worker.sessions.input_bytes,
-            output_bytes: self.worker.sessions.output_bytes,
+            input_bytes: self.worker.clients().input_bytes,
+            output_bytes: self.worker.clients().output_bytes,
             turns: self.env.metrics.turns,
             longest_turn_us: self.env.metrics.turn_times.longest_us(),
             waiting: self.store.consumers().transactions.locks.waiting() as u64,
-            gathers: (self.worker.transactions.len() - self.worker.transactions.parked()) as u64,
+            gathers: (self.worker.transactions().len() - self.worker.transactions().parked())
+                as u64,
             replicated_effects: self.store.replication().effects,
             unconfirmed_effects: self.store.replication().unconfirmed(),
             replication_lag_ms: self.store.replication().lag_ms,

@@ -68,7 +68,7 @@ impl Shard {
         wire: &mut impl Wire,
     ) {
         let (now_ms, poll) = (self.env.ctx.now_ms, self.env.metrics.poll_times.latest);
-        self.worker.sessions.input_bytes += chunk.len() as u64;
+        self.worker.clients_mut().input_bytes += chunk.len() as u64;
         let Some(session) = self.worker.session(conn) else { return };
         session.active_ms = now_ms;
         session.profile.activity.total.input_bytes += chunk.len() as u64;
@@ -129,14 +129,14 @@ impl Shard {
         let mut arguments = std::mem::take(&mut self.batch_buffers.arguments);
         let mut requests = std::mem::take(&mut self.batch_buffers.requests);
         let (mut budget, mut commands) = (COMMANDS_PER_TURN_MAX, 0);
-        if self.worker.served_other_shard {
+        if self.served_other_shard {
             self.env.budget.begin_slice(wire.now_ns());
         }
         self.env.budget.set_produced_max(self.env.client_budget.turn_output_bytes_max());
         while budget > 0 && !self.env.budget.is_exhausted() && self.has_window() {
             arguments.clear();
             requests.clear();
-            let batch_max = self.worker.sessions.backlog.batch_len_max(commands).min(budget);
+            let batch_max = self.worker.clients().backlog.batch_len_max(commands).min(budget);
             self.parse(inputs, &mut arguments, &mut requests, batch_max, wire);
             if requests.is_empty() {
                 break;
@@ -154,7 +154,7 @@ impl Shard {
         let unreached = inputs.iter().rev().take_while(|input| input.executed_len.get() == 0);
         let connections = inputs.len() - unreached.count();
         let is_exhausted = self.env.budget.is_exhausted();
-        self.worker.sessions.backlog.end_turn(Served { connections, commands, is_exhausted });
+        self.worker.clients_mut().backlog.end_turn(Served { connections, commands, is_exhausted });
         inputs.drain(..).for_each(|input| self.keep_rest(input, wire));
         connections
     }
@@ -169,7 +169,7 @@ impl Shard {
     /// Adds connections with requests left from an earlier turn.
     fn take_backlog(&mut self, inputs: &mut Vec<Input>, wire: &mut impl Wire) {
         let (poll, received) = (self.env.metrics.poll_times.latest, inputs.len());
-        while let Some(conn) = self.worker.sessions.backlog.pop(inputs.len() - received) {
+        while let Some(conn) = self.worker.clients_mut().backlog.pop(inputs.len() - received) {
             let Some(session) = self.worker.session(conn) else { continue };
             session.in_backlog = false;
             if session.is_stalled() {
@@ -473,7 +473,7 @@ impl Shard {
     fn collect(&mut self, conn: ConnId, partial: PartialRequest, wire: &mut impl Wire) -> bool {
         let inline_len_max = self.store.engine().inline_len_max();
         if partial.is_large(inline_len_max) {
-            self.worker.sessions.large_request_until_ms =
+            self.worker.clients_mut().large_request_until_ms =
                 self.env.ctx.now_ms + LARGE_REQUEST_THROTTLE_MS;
         }
         let Some(session) = self.worker.session(conn) else { return false };
@@ -490,7 +490,7 @@ impl Shard {
     /// Whether receives should be throttled: either memory is low, or a large request is or
     /// recently was being assembled, which copies everything received.
     pub(crate) fn receives_little(&self, wire: &impl Wire) -> bool {
-        self.env.ctx.now_ms < self.worker.sessions.large_request_until_ms
+        self.env.ctx.now_ms < self.worker.clients().large_request_until_ms
             || self.allowance(wire).is_tight
     }
 
@@ -511,7 +511,7 @@ impl Shard {
             self.worker.forget_reader(&mut self.env, session.id);
         }
         self.store.release_input(std::mem::take(&mut session.pending));
-        self.worker.sessions.count -= 1;
+        self.worker.clients_mut().count -= 1;
     }
 }
 

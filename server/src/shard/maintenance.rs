@@ -20,7 +20,7 @@ impl Shard {
         let now_ms = self.env.ctx.now_ms;
         if self.worker.is_pausing(&self.env) {
             // Nothing expires or is evicted during CLIENT PAUSE.
-            return (false, Some(self.worker.sessions.pause.until_ms));
+            return (false, Some(self.worker.clients().pause.until_ms));
         }
         let was_pending = self.env.budget.has_pending_maintenance();
         if was_pending {
@@ -50,19 +50,19 @@ impl Shard {
 
     /// Whether there are clients to check or metrics to publish.
     pub(crate) fn wants_ticks(&self) -> bool {
-        self.worker.sessions.count > 0
-            || self.worker.served_other_shard
+        self.worker.clients().count > 0
+            || self.served_other_shard
             || self.store.wants_ticks(&self.env)
             || self.env.node_state.cross_shard_bytes.of(self.env.id) > 0
             || !self.env.links.is_empty()
             || self.worker.has_retries()
-            || self.worker.transactions.are_under_way()
+            || self.worker.transactions().are_under_way()
             || !self.store.is_published(&self.env)
     }
 
     /// Runs the periodic checks.
     pub(crate) fn tick(&mut self, wire: &mut impl Wire) {
-        self.worker.served_other_shard = false;
+        self.served_other_shard = false;
         if !self.worker.is_pausing(&self.env) {
             self.store.flush_if_due(&self.env);
         }
@@ -76,10 +76,10 @@ impl Shard {
         self.probe_coordinators(wire);
         self.resolve_due_records(wire);
         if self.env.node_state.snapshots.as_ref().is_some_and(|snapshots| snapshots.is_final()) {
-            self.worker.transactions.abort_long_scripts(self.env.ctx.now_ms);
+            self.worker.transactions_mut().abort_long_scripts(self.env.ctx.now_ms);
         }
         self.worker.close_overdue(&self.env, wire);
-        for session in self.worker.sessions.by_conn.iter_mut().flatten() {
+        for session in self.worker.sessions_mut() {
             session.profile.activity.total.output_bytes = session.sent_total;
             session.profile.activity.tick(self.env.ctx.now_ms);
             session.free_watch_count();
@@ -109,7 +109,7 @@ impl Shard {
     fn warn_of_unread_replies(&mut self, wire: &impl Wire) {
         let now_ms = self.env.ctx.now_ms;
         let (mut clients, mut first) = (0, None);
-        for session in self.worker.sessions.by_conn.iter_mut().flatten() {
+        for session in self.worker.sessions_mut() {
             let is_stalled = session.output_stalled
                 && session
                     .slow_since_ms

@@ -67,6 +67,12 @@ pub(crate) struct Shard {
     pub(crate) worker: Worker,
     pub(crate) client_memory: ClientMemory,
     pub(crate) batch_buffers: BatchBuffers,
+    /// Commands must be checked before they run; see `Shard::restrict`.
+    pub(crate) restricted: bool,
+    /// The node had awaited slots at the last horizon; see `AwaitedSlots`.
+    pub(crate) has_awaited_slots: bool,
+    /// This shard has done work for another shard since the last tick.
+    served_other_shard: bool,
 }
 
 impl Shard {
@@ -88,27 +94,31 @@ impl Shard {
             env,
             client_memory: ClientMemory::default(),
             batch_buffers: BatchBuffers::default(),
+            restricted: false,
+            has_awaited_slots: false,
+            served_other_shard: false,
         }
     }
 
     /// Whether there is work that needs no event to continue.
     pub(crate) fn has_work(&self) -> bool {
-        !self.worker.sessions.backlog.is_empty()
-            || self.worker.transactions.has_runnable()
+        !self.worker.clients().backlog.is_empty()
+            || self.worker.transactions().has_runnable()
             || !self.env.mail.remote.is_empty()
             || !self.env.mail.undelivered.is_empty()
-            || !self.worker.sessions.monitor_buffer.is_empty()
+            || !self.worker.clients().monitor_buffer.is_empty()
             || self.store.has_work()
             || self.env.has_own_batch()
     }
 
     /// Whether a transaction has used up its time slice, and goes on in the next turn.
     pub(crate) fn has_long_work(&self) -> bool {
-        self.worker.transactions.has_runnable() || self.store.consumers().transactions.has_paused()
+        self.worker.transactions().has_runnable()
+            || self.store.consumers().transactions.has_paused()
     }
 
     pub(crate) fn has_transaction_work(&self) -> bool {
-        self.worker.transactions.has_runnable() || self.store.has_transaction_work()
+        self.worker.transactions().has_runnable() || self.store.has_transaction_work()
     }
 
     /// Applies a new cluster state.
@@ -172,7 +182,7 @@ impl Shard {
     pub(crate) fn answered_all(&mut self, conn: ConnId) -> bool {
         let transaction = self.worker.session(conn).and_then(|session| session.transaction);
         let is_parked = transaction
-            .and_then(|id| self.worker.transactions.get(id))
+            .and_then(|id| self.worker.transactions_mut().get(id))
             .is_some_and(|it| it.state() == State::Parked);
         self.worker.session(conn).is_none_or(|session| {
             let runnable = session.in_backlog || session.is_stalled() && !session.closing;

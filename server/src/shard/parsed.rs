@@ -58,7 +58,7 @@ impl<'a> PreparedRequest<'a> {
     }
 }
 
-/// Scratch vectors for a batch, kept to reuse their allocations; empty between batches.
+/// Scratch vectors for a batch, kept to reuse their allocations.
 #[derive(Debug, Default)]
 pub(crate) struct BatchBuffers {
     pub(super) arguments: ArgBuf,
@@ -69,6 +69,8 @@ pub(crate) struct BatchBuffers {
     /// Requests from other shards, and their keys.
     pub(crate) runs: Vec<TakenRun>,
     pub(crate) keys: Vec<Option<Key<'static>>>,
+    /// The memory of an earlier reply.
+    pub(crate) reply: Vec<u8>,
 }
 
 impl BatchBuffers {

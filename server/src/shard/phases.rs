@@ -11,17 +11,17 @@ impl Shard {
         let now_ms = now_ms.max(self.store.now_ms());
         self.env.ctx.now_ms = now_ms;
         if self.store.take_was_borrowed() {
-            self.worker.served_other_shard = true;
+            self.served_other_shard = true;
             self.env.budget.mark_busy(now_ns);
         }
         self.worker.sync_users(&mut self.env, wire);
-        self.worker.sessions.monitor_buffer.is_enabled = self.env.node_state.is_monitored();
+        self.worker.clients_mut().monitor_buffer.is_enabled = self.env.node_state.is_monitored();
         if self.store.update_backpressure(&self.env, now_ns) {
             self.worker.resume_delayed_clients();
         }
         let nudges = self.env.mailboxes.take_nudges(self.env.id);
         if !nudges.is_empty() {
-            self.worker.transactions.resume_delayed();
+            self.worker.transactions_mut().resume_delayed();
             self.worker.resume_awaiting_stores(|shard| nudges.contains(shard));
         }
         self.store.send_durable_replies(&mut self.env);
@@ -49,7 +49,7 @@ impl Shard {
         self.worker.send_to_monitors(&mut self.env, wire);
         self.store.notify_clients(&mut self.env);
         self.loans.for_each(|store| store.notify_clients(&mut self.env));
-        if !self.worker.tracking.queued.is_empty() {
+        if !self.worker.tracking().queued.is_empty() {
             self.worker.overtake_blocked(wire);
         }
     }

@@ -149,11 +149,14 @@ fn stalled_client_is_closed_under_client_memory_pressure() {
         "{}",
         harness.shard().client_memory.bytes
     );
-    assert!(harness.shard().worker.sessions.count >= 1, "nothing is evicted once the limit is met");
+    assert!(
+        harness.shard().worker.clients().count >= 1,
+        "nothing is evicted once the limit is met"
+    );
     let left: Vec<ConnId> = conns.into_iter().filter(|conn| harness.is_reading(*conn)).collect();
     assert_eq!(
         left.len(),
-        harness.shard().worker.sessions.count,
+        harness.shard().worker.clients().count,
         "the remaining clients are read from"
     );
 }

@@ -9,8 +9,8 @@ impl Shard {
         let watched = usize::from(!self.store.consumers_mut().watch.is_empty());
         let counts = [
             ("slot locks or waiters", usize::from(!self.store.participants().is_idle())),
-            ("transactions", self.worker.transactions.len()),
-            ("bytes of transactions' replies", self.worker.transactions.reply_bytes()),
+            ("transactions", self.worker.transactions().len()),
+            ("bytes of transactions' replies", self.worker.transactions().reply_bytes()),
             ("queues of blocked clients", usize::from(!self.store.consumers().waiters.is_empty())),
             ("awaited slots", usize::from(!self.env.node_state.awaited_slots.is_empty())),
             ("requests that wait for locks", self.env.node_state.lock_waiters.of(self.env.id)),
@@ -22,18 +22,15 @@ impl Shard {
             ("unsent message batches", outgoing),
             ("watch tables", watched),
             ("monitors", self.env.node_state.monitors.of(self.env.id)),
-            ("clients that track keys", self.worker.tracking.len()),
+            ("clients that track keys", self.worker.tracking().len()),
             ("subscribers", self.env.node_state.subscribers.of(self.env.id)),
-            ("bytes of subscriptions", self.worker.pubsub.subscriptions.memory_bytes()),
-            ("publishes awaiting a receiver count", self.worker.pubsub.pending_counts()),
+            ("bytes of subscriptions", self.worker.pubsub().subscriptions.memory_bytes()),
+            ("publishes awaiting a receiver count", self.worker.pubsub().pending_counts()),
             ("bytes queued for monitors", self.env.node_state.monitor_bytes.of(self.env.id)),
-            ("connections in the backlog", (!self.worker.sessions.backlog.is_empty()).into()),
-            ("sessions", self.worker.sessions.by_conn.iter().flatten().count()),
+            ("connections in the backlog", (!self.worker.clients().backlog.is_empty()).into()),
+            ("sessions", self.worker.sessions().count()),
         ];
-        assert_eq!(
-            self.worker.sessions.count,
-            self.worker.sessions.by_conn.iter().flatten().count()
-        );
+        assert_eq!(self.worker.clients().count, self.worker.sessions().count());
         let left = counts.into_iter().filter(|(_, count)| *count > 0);
         left.map(|(name, count)| format!("{count} {name}")).collect()
     }

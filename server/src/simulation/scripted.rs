@@ -277,7 +277,7 @@ fn flush_does_not_invalidate_a_watch_on_a_missing_key() {
 fn write_pause_delays_a_writing_transaction() {
     let pause = |node: &mut Node<ScriptedClient>, until_ms| {
         for shard in node.shards_mut() {
-            shard.worker.sessions.pause = ClientPause { until_ms, writes_only: true };
+            shard.worker.clients_mut().pause = ClientPause { until_ms, writes_only: true };
         }
     };
     for seed in 0..20 {

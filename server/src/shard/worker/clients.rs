@@ -6,6 +6,7 @@ use rustix::net::{SendFlags, send};
 use socket2::{SockAddr, SockRef};
 use velodrome_metrics::activity::Activity;
 use velodrome_net::ConnId;
+use velodrome_protocol::command::Shutdown;
 
 use crate::limits::CPU_AFFINITY_SLACK_CONNECTIONS;
 use crate::mail::batch::Scope;
@@ -27,7 +28,7 @@ pub(crate) struct Sessions {
     /// Accepted sockets waiting to be registered with the driver.
     pub(crate) pending_sockets: Vec<(OwnedFd, ListenerKind)>,
     /// Indexed by connection index.
-    pub(crate) by_conn: Vec<Option<Box<Session>>>,
+    pub(super) by_conn: Vec<Option<Box<Session>>>,
     pub(crate) count: usize,
     /// The empty queue of an earlier MULTI, kept for its memory.
     pub(crate) spare_queue: Option<Box<MultiQueue>>,
@@ -37,6 +38,8 @@ pub(crate) struct Sessions {
     pub(crate) awaiting_stores: Vec<(ConnId, u16)>,
     /// Connections that CLIENT KILL closes at the end of the turn.
     pub(crate) to_kill: Vec<ConnId>,
+    /// A client sent SHUTDOWN.
+    pub(crate) shutdown_requested: Option<Shutdown>,
     /// Connections accepted since the start, and the bytes received from them.
     pub(crate) accepted: u64,
     pub(crate) input_bytes: u64,
@@ -92,6 +95,10 @@ impl Worker {
 
     pub(crate) fn sessions(&self) -> impl Iterator<Item = &Session> {
         self.sessions.by_conn.iter().flatten().map(Box::as_ref)
+    }
+
+    pub(crate) fn sessions_mut(&mut self) -> impl Iterator<Item = &mut Session> {
+        self.sessions.by_conn.iter_mut().flatten().map(Box::as_mut)
     }
 
     pub(crate) fn take_session(&mut self, conn: ConnId) -> Option<Box<Session>> {

@@ -189,7 +189,7 @@ impl Worker {
     /// Makes connections wait for their outstanding replies, because later requests will take
     /// another path.
     pub(crate) fn drain_pipelines(&mut self) {
-        for session in self.sessions.by_conn.iter_mut().flatten() {
+        for session in self.sessions_mut() {
             if session.postponed == Postponed::None && !session.replies.is_empty() {
                 session.postponed = Postponed::Next;
             }

@@ -24,7 +24,6 @@ use std::rc::Rc;
 
 use velodrome_access::Access;
 use velodrome_control::Operation;
-use velodrome_protocol::command::Shutdown;
 
 use crate::mail::batch::Ticket;
 use crate::shard::env::Env;
@@ -37,44 +36,95 @@ use crate::transaction::table::Transactions;
 
 /// A shard's clients, with their transactions, subscriptions and scripts.
 pub(crate) struct Worker {
-    pub(crate) access: Access,
-    /// Commands must be checked before they run; see `Shard::restrict`.
-    pub(crate) restricted: bool,
-    pub(crate) scratch: Vec<u8>,
-    /// A client sent SHUTDOWN.
-    pub(crate) shutdown_requested: Option<Shutdown>,
-    /// This shard has done work for another shard since the last tick.
-    pub(crate) served_other_shard: bool,
-    pub(crate) sessions: Sessions,
-    pub(crate) forwarding: Forwarding,
+    access: Access,
+    sessions: Sessions,
+    forwarding: Forwarding,
     /// Administrative operations on the cluster, users, functions or scripts, each with a ticket if
     /// a client is waiting for the reply.
-    pub(crate) operations: Vec<(Option<Ticket>, Operation)>,
+    operations: Vec<(Option<Ticket>, Operation)>,
     /// The transactions that this shard coordinates.
-    pub(crate) transactions: Transactions,
-    /// The node had awaited slots at the last horizon; see `AwaitedSlots`.
-    pub(crate) has_awaited_slots: bool,
-    pub(crate) host: Rc<ShardHost>,
-    pub(crate) pubsub: PubSub,
-    pub(crate) tracking: TrackingClients,
+    transactions: Transactions,
+    host: Rc<ShardHost>,
+    pubsub: PubSub,
+    tracking: TrackingClients,
 }
 
 impl Worker {
     pub(super) fn new(env: &Env) -> Self {
         Self {
             access: Access { users: env.node_state.users.get(), ..Access::default() },
-            restricted: false,
-            scratch: Vec::new(),
-            shutdown_requested: None,
-            served_other_shard: false,
             sessions: Sessions::default(),
             forwarding: Forwarding::default(),
             operations: Vec::new(),
             transactions: Transactions::default(),
-            has_awaited_slots: false,
             host: Rc::new(ShardHost::new(env.node_state.clone())),
             pubsub: PubSub::default(),
             tracking: TrackingClients::default(),
         }
+    }
+
+    /// CONFIG RESETSTAT.
+    pub(crate) fn reset_stats(&mut self) {
+        let Sessions { accepted, rejected, evicted, input_bytes, output_bytes, .. } =
+            &mut self.sessions;
+        (*accepted, *rejected, *evicted, *input_bytes, *output_bytes) = (0, 0, 0, 0, 0);
+        self.access.denials.counts = Default::default();
+    }
+
+    #[inline]
+    pub(crate) fn is_monitored(&self) -> bool {
+        self.sessions.monitor_buffer.is_enabled
+    }
+
+    #[inline]
+    pub(crate) fn clients(&self) -> &Sessions {
+        &self.sessions
+    }
+
+    #[inline]
+    pub(crate) fn clients_mut(&mut self) -> &mut Sessions {
+        &mut self.sessions
+    }
+
+    #[inline]
+    pub(crate) fn transactions(&self) -> &Transactions {
+        &self.transactions
+    }
+
+    #[inline]
+    pub(crate) fn transactions_mut(&mut self) -> &mut Transactions {
+        &mut self.transactions
+    }
+
+    pub(crate) fn access(&self) -> &Access {
+        &self.access
+    }
+
+    pub(crate) fn access_mut(&mut self) -> &mut Access {
+        &mut self.access
+    }
+
+    pub(crate) fn forwarding(&self) -> &Forwarding {
+        &self.forwarding
+    }
+
+    pub(crate) fn forwarding_mut(&mut self) -> &mut Forwarding {
+        &mut self.forwarding
+    }
+
+    pub(crate) fn operations_mut(&mut self) -> &mut Vec<(Option<Ticket>, Operation)> {
+        &mut self.operations
+    }
+
+    pub(crate) fn host(&self) -> &Rc<ShardHost> {
+        &self.host
+    }
+
+    pub(crate) fn pubsub(&self) -> &PubSub {
+        &self.pubsub
+    }
+
+    pub(crate) fn tracking(&self) -> &TrackingClients {
+        &self.tracking
     }
 }

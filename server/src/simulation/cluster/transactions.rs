@@ -183,7 +183,7 @@ fn no_lock_and_no_record_outlives_its_transaction() {
             for shard in sim.shards_of(at) {
                 assert!(shard.store.ledger().is_empty(), "{:?}", shard.store.ledger());
                 assert!(
-                    shard.store.participants().is_idle() && shard.worker.transactions.len() == 0
+                    shard.store.participants().is_idle() && shard.worker.transactions().len() == 0
                 );
             }
         }

@@ -45,7 +45,7 @@ impl Shard {
             blocking.announced =
                 wait_conditions(command).iter().map(|(key, _)| slot(key)).collect();
             self.env.node_state.awaited_slots.add(&blocking.announced);
-            self.worker.has_awaited_slots = true;
+            self.has_awaited_slots = true;
             let mail = &self.env.mail;
             let has_unordered = mail.outbox.has_local() || !mail.order.are_all_ordered();
             let is_local = |slot: &u16| self.env.routes.is_local(self.env.routes.core(*slot));
@@ -155,14 +155,14 @@ impl Shard {
         wire: &mut impl Wire,
     ) {
         if let Some(Transaction { recipient: Recipient::Client { conn, .. }, .. }) =
-            self.worker.transactions.get(id)
+            self.worker.transactions_mut().get(id)
             && wire.has_hung_up(*conn)
         {
             wire.close(*conn);
             self.worker.end_wait(id, None);
         }
         let is_pausing = self.worker.is_pausing(&self.env);
-        let is_claimed = self.worker.transactions.get(id).is_some_and(|transaction| {
+        let is_claimed = self.worker.transactions_mut().get(id).is_some_and(|transaction| {
             // Another node's client may push while CLIENT PAUSE delays the writes of this one's.
             let may_run = is_servable
                 && !(is_pausing && transaction.job.may_write())

@@ -113,7 +113,7 @@ impl Shard {
         recipient: Recipient,
         (mut start, script): (Start, Option<Box<BegunScript>>),
     ) -> (TransactionId, Start) {
-        let (id, job) = (self.worker.transactions.next_id(self.env.id), Rc::new(job));
+        let (id, job) = (self.worker.transactions_mut().next_id(self.env.id), Rc::new(job));
         let continuation = script.map(|script| {
             let position = match std::mem::replace(&mut start, Start::Later) {
                 Start::At(position) => position,
@@ -122,7 +122,7 @@ impl Shard {
             Box::new(self.hand_over(*script, id, position))
         });
         let link = Link::new(Exchange::new(id, self.view()));
-        let coordinator = Coordinator::new(link.clone(), self.worker.host.clone(), id);
+        let coordinator = Coordinator::new(link.clone(), self.worker.host().clone(), id);
         let blocking = job.blocks().then(|| job.command()).flatten().and_then(|(spec, command)| {
             Some(self.begin_blocking(spec, &command, command.block_ms()?))
         });
@@ -138,7 +138,7 @@ impl Shard {
         };
         (transaction.since_ns, transaction.blocking) =
             (self.env.metrics.command_times.since_ns, blocking);
-        self.worker.transactions.insert(transaction);
+        self.worker.transactions_mut().insert(transaction);
         self.check_announcement(id);
         (id, start)
     }
@@ -163,7 +163,7 @@ impl Shard {
             member: self.store.replication().me,
             consistency: self.env.config.consistency,
             awaits_log: self.store.awaits_log(),
-            is_monitored: self.worker.sessions.monitor_buffer.is_enabled,
+            is_monitored: self.worker.is_monitored(),
             can_reject_writes: self.store.engine().policy().can_reject_writes(),
             is_starved: self.store.is_starved(&self.env),
             thresholds: self.env.thresholds,
@@ -174,7 +174,7 @@ impl Shard {
     /// Continues the transactions that have their answers, as far as the time slice allows.
     pub(crate) fn run_transactions(&mut self, wire: &mut impl Wire) {
         while !self.env.budget.slice_expired()
-            && let Some(id) = self.worker.transactions.next_runnable()
+            && let Some(id) = self.worker.transactions_mut().next_runnable()
         {
             if std::mem::take(&mut self.worker.transaction(id).is_between_attempts) {
                 self.prepare_next_attempt(id);
@@ -196,7 +196,7 @@ impl Shard {
     }
 
     fn prepare_next_attempt(&mut self, id: TransactionId) {
-        let (view, attempt) = (self.view(), self.worker.transactions.next_attempt(id));
+        let (view, attempt) = (self.view(), self.worker.transactions_mut().next_attempt(id));
         let link = &self.worker.transaction(id).link;
         link.get().view = view;
         link.get().next_attempt = attempt;
@@ -228,7 +228,7 @@ impl Shard {
         (link.get().now_ms, link.get().now_ns) = (self.env.ctx.now_ms, wire.now_ns());
         loop {
             self.store.publish_fullness(&self.env);
-            let polled = self.worker.transactions.poll(id);
+            let polled = self.worker.transactions_mut().poll(id);
             let mut next = State::Awaiting;
             while let Some(action) = link.next_action() {
                 next = self.carry_out_action(id, action, &mut start, wire).unwrap_or(next);
@@ -250,8 +250,8 @@ impl Shard {
                 let attempt = link.get().attempt;
                 self.store.participants().register(attempt);
                 self.loans.for_each(|store| store.participants().register(attempt));
-                self.worker.transactions.set_state(id, next);
-                self.worker.transactions.update(id);
+                self.worker.transactions_mut().set_state(id, next);
+                self.worker.transactions_mut().update(id);
                 self.worker.wake_if_due(id);
                 return None;
             }
@@ -423,17 +423,17 @@ impl Shard {
 
     /// Takes what a shard of this node reports of a step.
     pub(crate) fn take_step_results(&mut self, from: u16, report: StepResults) {
-        if let Some(id) = self.worker.transactions.of_attempt(report.transaction) {
+        if let Some(id) = self.worker.transactions().of_attempt(report.transaction) {
             self.worker.transaction(id).link.get().take_report(from, report);
-            self.worker.transactions.update(id);
+            self.worker.transactions_mut().update(id);
         }
     }
 
     /// Takes the result of one operation.
     pub(crate) fn take_result(&mut self, id: TransactionId, part: u32, result: OpResult) {
-        if let Some(transaction) = self.worker.transactions.get(id) {
+        if let Some(transaction) = self.worker.transactions_mut().get(id) {
             transaction.link.get().fill(part, result);
-            self.worker.transactions.update(id);
+            self.worker.transactions_mut().update(id);
         }
     }
 
@@ -444,26 +444,26 @@ impl Shard {
         attempt: TransactionId,
         outcome: Result<GroupSet, Veto>,
     ) {
-        if let Some(id) = self.worker.transactions.of_attempt(attempt) {
+        if let Some(id) = self.worker.transactions().of_attempt(attempt) {
             self.worker.transaction(id).link.get().take_step_end(from, outcome);
-            self.worker.transactions.update(id);
+            self.worker.transactions_mut().update(id);
         }
     }
 
     /// Aborts the transactions that involve these shards.
     pub(crate) fn lose_coordinated(&mut self, shards: &Range<u16>) {
-        for id in self.worker.transactions.ids(|it| it.state() != State::Parked) {
+        for id in self.worker.transactions().ids(|it| it.state() != State::Parked) {
             self.worker.transaction(id).link.get().lose(shards);
-            self.worker.transactions.update(id);
+            self.worker.transactions_mut().update(id);
         }
     }
 
     /// Ends the rounds whose time is up.
     pub(crate) fn end_overdue_rounds(&mut self) {
         let now_ms = self.env.ctx.now_ms;
-        for id in self.worker.transactions.ids(|it| it.link.get().is_round_overdue(now_ms)) {
+        for id in self.worker.transactions().ids(|it| it.link.get().is_round_overdue(now_ms)) {
             self.worker.transaction(id).link.get().end_round();
-            self.worker.transactions.update(id);
+            self.worker.transactions_mut().update(id);
         }
     }
 
@@ -476,7 +476,7 @@ impl Shard {
         wire: &mut impl Wire,
     ) {
         let mut reply = Reply::default();
-        if !self.worker.transactions.get(id).is_some_and(|it| it.link.get().awaits(part)) {
+        if !self.worker.transactions_mut().get(id).is_some_and(|it| it.link.get().awaits(part)) {
             return;
         }
         match command {
@@ -632,7 +632,7 @@ impl Shard {
 
     /// Removes a transaction that has its reply. Returns who gets that.
     fn conclude(&mut self, id: TransactionId, reply: &Reply) -> Recipient {
-        let mut transaction = self.worker.transactions.remove(id);
+        let mut transaction = self.worker.transactions_mut().remove(id);
         if let Some(blocking) = transaction.blocking.take() {
             self.store.unregister(&mut self.env, &blocking, transaction.job.caller.client);
         }

@@ -459,7 +459,7 @@ impl<'s, W: Wire> Direct<'s, W> {
         match call.command {
             Command::Publish { topic, channel, text } => {
                 let Shard { env, worker, .. } = &mut *self.shard;
-                let is_elsewhere = |it: u16| it != env.id && worker.host.has_subscribers(it);
+                let is_elsewhere = |it: u16| it != env.id && worker.host().has_subscribers(it);
                 if { shards }.any(is_elsewhere)
                     || !self.side_effects.publish(Publication::new(topic, channel, text))
                 {
@@ -519,7 +519,7 @@ impl<'s, W: Wire> Direct<'s, W> {
     #[inline]
     fn record_call(&mut self, call: &Call<'_>, reply: &[u8], measured: Measured, weight: u32) {
         self.is_within_write = false;
-        if self.shard.worker.sessions.monitor_buffer.is_enabled && !call.is_script() {
+        if self.shard.worker.is_monitored() && !call.is_script() {
             self.side_effects.monitor(call, self.caller.db);
         }
         self.side_effects.end_call(call, reply, (measured, weight), &self.shard.env.thresholds);
@@ -644,7 +644,7 @@ impl<W: Wire> Transaction for Direct<'_, W> {
     /// Any call but a script may be continued from its beginning, so it is shown at its end.
     fn begin_call(&mut self, call: &Call<'_>) {
         self.running = Some(call.spec);
-        if call.is_script() && self.shard.worker.sessions.monitor_buffer.is_enabled {
+        if call.is_script() && self.shard.worker.is_monitored() {
             self.side_effects.monitor(call, self.caller.db);
         } else if call.source == Source::Script && self.shard.env.thresholds.logs_script_calls {
             self.call_began_ns = self.wire.now_ns();
@@ -663,7 +663,7 @@ impl<W: Wire> Transaction for Direct<'_, W> {
     }
 
     fn start_script(&mut self, command: &Command<'_>) -> Result<ScriptRun, String> {
-        self.shard.worker.host.start_script(command)
+        self.shard.worker.host().start_script(command)
     }
 
     async fn yield_script(&mut self, _: &ScriptRun, _: &Call<'_>, _: bool) -> Resume {

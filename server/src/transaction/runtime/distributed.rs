@@ -83,7 +83,7 @@ impl Shard {
 
     /// Answers a participant on another node, if the attempt is over.
     pub(crate) fn accept_probe(&mut self, from: u16, transaction: TransactionId) {
-        if self.worker.transactions.of_attempt(transaction).is_none() {
+        if self.worker.transactions().of_attempt(transaction).is_none() {
             self.env.send(from, Message::Finish { transaction, commits: false });
         }
     }

@@ -38,7 +38,7 @@ impl Shard {
         let may_unblock = || keys.iter().any(|(key, _)| self.is_awaited_slot(slot(key)));
         self.may_run_ahead(session)
             && !may_unblock()
-            && (self.worker.host.script_of(script).is_ok_and(|it| it.uses_only_declared_keys)
+            && (self.worker.host().script_of(script).is_ok_and(|it| it.uses_only_declared_keys)
                 || Bug::PipelinedRestart.is_planted())
     }
 
