@@ -197,6 +197,20 @@ fn permissions_are_checked_in_one_place() {
 }
 
 #[test]
+fn worker_store_and_session_have_private_fields() {
+    for (module, name) in
+        [("shard/worker", "Worker"), ("shard/store", "Store"), ("session", "Session")]
+    {
+        let file = workspace().join("server/src").join(module).join("mod.rs");
+        let text = fs::read_to_string(file).expect("the file can be read");
+        let (_, rest) = text.split_once(&format!("struct {name} {{\n")).expect("it is declared");
+        for line in rest.lines().take_while(|line| *line != "}").map(str::trim_start) {
+            assert!(!line.starts_with("pub ") && !line.starts_with("pub("), "{name}: {line}");
+        }
+    }
+}
+
+#[test]
 fn every_file_is_a_module() {
     let mut files = Vec::new();
     let crates = ALLOWED_DEPENDENCIES.iter().map(|(directory, _)| *directory).chain(["server"]);

@@ -21,7 +21,7 @@ pub(super) fn acl(
     // Not the shard's copy, which lacks changes made earlier in the same transaction.
     let users = &shard.env.node_state.users.get();
     match command {
-        AclCommand::WhoAmI => out.bulk_str(session.user.as_ref().map_or("", |user| &user.name)),
+        AclCommand::WhoAmI => out.bulk_str(session.user().map_or("", |user| &user.name)),
         AclCommand::Users => {
             out.array(users.iter().len());
             users.iter().for_each(|user| out.bulk_str(&user.name));

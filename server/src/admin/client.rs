@@ -29,60 +29,60 @@ pub(crate) fn run_on_connection(
     out: &mut Encoder<'_>,
 ) {
     match command {
-        ClientCommand::Id => out.integer(session.id as i64),
+        ClientCommand::Id => out.integer(session.id() as i64),
         ClientCommand::Info => {
             let mut line = String::new();
             write_line(&mut line, session, shard.env.id, shard.env.ctx.now_ms);
             out.verbatim(*b"txt", line.as_bytes());
         }
-        ClientCommand::GetName if session.profile.name.is_empty() => out.null(),
-        ClientCommand::GetName => out.bulk_str(&session.profile.name),
+        ClientCommand::GetName if session.profile().name.is_empty() => out.null(),
+        ClientCommand::GetName => out.bulk_str(&session.profile().name),
         ClientCommand::SetName { name } => {
-            session.profile.name = String::from_utf8_lossy(name).into_owned();
+            session.profile_mut().name = String::from_utf8_lossy(name).into_owned();
             out.ok();
         }
         ClientCommand::SetInfo { attribute, value } => {
             let value = String::from_utf8_lossy(value).into_owned();
             match attribute {
-                ClientAttribute::LibName => session.profile.lib_name = value,
-                ClientAttribute::LibVersion => session.profile.lib_version = value,
+                ClientAttribute::LibName => session.profile_mut().lib_name = value,
+                ClientAttribute::LibVersion => session.profile_mut().lib_version = value,
             }
             out.ok();
         }
         ClientCommand::Capabilities { redirect } => {
-            session.profile.follows_redirects |= redirect;
+            session.profile_mut().follows_redirects |= redirect;
             out.ok();
         }
         ClientCommand::Reply { mode } => reply_mode(session, *mode, out),
         ClientCommand::NoEvict { on } => {
-            session.profile.no_evict = *on;
+            session.profile_mut().no_evict = *on;
             out.ok();
         }
         ClientCommand::NoTouch { on } => {
-            session.no_touch = *on;
+            session.options_mut().no_touch = *on;
             out.ok();
         }
         ClientCommand::Cost { on } => {
-            session.reports_cost = *on;
+            session.options_mut().reports_cost = *on;
             out.ok();
         }
         ClientCommand::Consistency { level } if level.eq_ignore_ascii_case(b"default") => {
-            session.consistency = None;
+            session.options_mut().consistency = None;
             out.ok();
         }
         ClientCommand::Consistency { level } => {
             match Consistency::parse(&String::from_utf8_lossy(level)) {
                 Ok(level) => {
-                    session.consistency = Some(level);
+                    session.options_mut().consistency = Some(level);
                     out.ok();
                 }
                 Err(error) => out.error(&format!("ERR {error}, or default")),
             }
         }
         ClientCommand::Caching { yes } => {
-            tracking::choose_caching(session.tracking.as_deref_mut(), *yes, out)
+            tracking::choose_caching(session.tracking_mut().as_deref_mut(), *yes, out)
         }
-        ClientCommand::TrackingInfo => tracking::info(session.tracking.as_deref(), out),
+        ClientCommand::TrackingInfo => tracking::info(session.tracking(), out),
         ClientCommand::GetRedir => out.integer(redirect(session)),
         ClientCommand::Help => container_help(b"client", out),
         _ => unreachable!("{command:?} concerns every shard"),
@@ -93,12 +93,12 @@ pub(crate) fn run_on_connection(
 fn reply_mode(session: &mut Session, mode: Mode, out: &mut Encoder<'_>) {
     match mode {
         Mode::On => {
-            session.reply_mode = ReplyMode::On;
+            session.options_mut().reply_mode = ReplyMode::On;
             out.ok();
         }
-        Mode::Off => session.reply_mode = ReplyMode::Off,
-        Mode::Skip if session.reply_mode == ReplyMode::Off => {}
-        Mode::Skip => session.reply_mode = ReplyMode::SkipNext,
+        Mode::Off => session.options_mut().reply_mode = ReplyMode::Off,
+        Mode::Skip if session.options().reply_mode == ReplyMode::Off => {}
+        Mode::Skip => session.options_mut().reply_mode = ReplyMode::SkipNext,
     }
 }
 
@@ -138,12 +138,12 @@ pub(crate) fn run_on_every_shard(
         }
         ClientCommand::Throttle { id, per_s } => {
             let mut sessions = shard.worker.sessions_mut();
-            let found = sessions.find(|session| session.id == *id && !session.profile.is_http);
+            let found = sessions.find(|session| session.id() == *id && !session.profile().is_http);
             out.integer(found.is_some().into());
             found.into_iter().for_each(|session| session.throttle(RateLimit::new(*per_s)));
         }
         ClientCommand::KillAddress { address } => {
-            kill(shard, caller, out, |session| session.profile.peer.as_bytes() == *address);
+            kill(shard, caller, out, |session| session.profile().peer.as_bytes() == *address);
         }
         ClientCommand::Pause { timeout_ms, writes_only } => {
             let until_ms = now_ms.saturating_add(*timeout_ms);
@@ -190,10 +190,10 @@ fn kill(
     let (mut killed, mut others) = (0, Vec::new());
     for session in shard.worker.sessions_mut().filter(|session| matches(session)) {
         killed += 1;
-        if session.id == caller.client {
-            session.closing = true;
+        if session.id() == caller.client {
+            session.close();
         } else {
-            others.push(session.conn);
+            others.push(session.conn());
         }
     }
     shard.worker.clients_mut().to_kill.extend(others);
@@ -222,7 +222,7 @@ fn filter_error(shard: &Shard, filter: &ClientFilter<'_>) -> Option<String> {
 
 /// The client type of a session. Links to other nodes are not clients.
 fn kind_of(session: &Session) -> ClientKind {
-    if session.topics.is_some() { ClientKind::PubSub } else { ClientKind::Normal }
+    if session.topics().is_some() { ClientKind::PubSub } else { ClientKind::Normal }
 }
 
 /// The clients that CLIENT LIST or CLIENT KILL selects.
@@ -260,10 +260,10 @@ impl<'a> Selection<'a> {
     }
 
     fn contains(&self, session: &Session, now_ms: u64) -> bool {
-        let id = session.id as i64;
+        let id = session.id() as i64;
         self.ids.as_ref().is_none_or(|ids| ids.contains(&id))
             && !self.excluded_ids.contains(&id)
-            && self.skipped != Some(session.id)
+            && self.skipped != Some(session.id())
             && self
                 .conditions
                 .iter()
@@ -272,9 +272,9 @@ impl<'a> Selection<'a> {
 }
 
 fn has(session: &Session, property: ClientProperty<'_>, now_ms: u64) -> bool {
-    let profile = &session.profile;
+    let profile = session.profile();
     match property {
-        ClientProperty::Ids(ids) => ids.iter().any(|id| parse_i64(id) == Some(session.id as i64)),
+        ClientProperty::Ids(ids) => ids.iter().any(|id| parse_i64(id) == Some(session.id() as i64)),
         ClientProperty::Kind(kind) => kind == kind_of(session),
         ClientProperty::User(user) => user == user_of(session).as_bytes(),
         ClientProperty::Address(address) => address == profile.peer.as_bytes(),
@@ -291,11 +291,13 @@ fn has(session: &Session, property: ClientProperty<'_>, now_ms: u64) -> bool {
             letters.iter().all(|letter| flags.as_bytes().contains(letter))
         }
         ClientProperty::Capabilities(letters) => letters.is_empty() || profile.follows_redirects,
-        ClientProperty::Database(db) => db == u64::from(session.db),
+        ClientProperty::Database(db) => db == u64::from(session.db()),
         ClientProperty::AgeMin(min_s) => {
             now_ms.saturating_sub(profile.connected_ms) / 1000 >= min_s
         }
-        ClientProperty::IdleMin(min_s) => now_ms.saturating_sub(session.active_ms) / 1000 >= min_s,
+        ClientProperty::IdleMin(min_s) => {
+            now_ms.saturating_sub(session.inbound().active_ms) / 1000 >= min_s
+        }
     }
 }
 
@@ -330,7 +332,7 @@ mod tests {
             ("PING", ""),
             ("CLIENT REPLY ON", "+OK"),
         ]);
-        assert!(conversation.session().no_touch);
+        assert!(conversation.session().options().no_touch);
         let info = conversation.send("CLIENT INFO");
         assert!(info.contains("id=7 addr=10.0.0.7:700 laddr=127.0.0.1:6379 "), "{info}");
         assert!(info.contains("lib-name=redis-py lib-ver=8.1"), "{info}");
@@ -361,14 +363,14 @@ mod tests {
             4,
             "the caller is closed after its reply"
         );
-        assert!(conversation.shard.worker.sessions().any(|session| session.closing));
+        assert!(conversation.shard.worker.sessions().any(|session| session.is_closing()));
     }
 
     #[test]
     fn unread_output_is_listed() {
         let mut conversation = TestClient::with_clients(1);
         let session = conversation.shard.worker.sessions_mut().next().unwrap();
-        session.profile.unread_bytes = 100_000;
+        session.profile_mut().unread_bytes = 100_000;
         let line = conversation.send("CLIENT LIST");
         assert!(line.contains(" obl=16384 oll=6 omem=83616 "), "{line}");
     }

@@ -52,13 +52,13 @@ pub(crate) struct ClientView<'a> {
 impl<'a> ClientView<'a> {
     /// The cluster topology as it is reported to the client of `session`.
     pub(crate) fn of(shard: &'a Shard, session: &'a Session) -> Self {
-        let local = session.profile.local.rsplit_once(':');
+        let local = session.profile().local.rsplit_once(':');
         let tcp = local.and_then(|(ip, port)| Some((ip, port.parse().ok().filter(|p| *p > 0)?)));
         // A client on a Unix socket runs on this machine.
         let (ip, port) = tcp.unwrap_or(("127.0.0.1", 0));
         let reached = shard.env.config.announce.is_none().then(|| ip.trim_matches(['[', ']']));
         let (cluster, me) = cluster_and_self(shard);
-        Self { cluster, me, reached, port, is_encrypted: session.profile.is_encrypted }
+        Self { cluster, me, reached, port, is_encrypted: session.profile().is_encrypted }
     }
 
     /// The MOVED error for a slot; `None` if this node is the best one to serve it.
@@ -415,9 +415,9 @@ mod tests {
         assert!(shards.starts_with("*1 *4 $5 slots *2 :0 :16383 $5 nodes *1 *14 "), "{shards}");
         assert!(conversation.send("CLUSTER STATUS").contains("\"primaries\":512"));
         assert!(conversation.send("CLUSTER LOCATE a").contains("\"slot\":15495"));
-        conversation.session().profile.local = "[::1]:6379".into();
+        conversation.session().profile_mut().local = "[::1]:6379".into();
         assert!(conversation.send("CLUSTER SLOTS").contains("$3 ::1 :6379"));
-        conversation.session().profile.local = "/run/velodrome.sock:0".into();
+        conversation.session().profile_mut().local = "/run/velodrome.sock:0".into();
         assert!(conversation.send("CLUSTER SLOTS").contains("$9 127.0.0.1 :6379"));
     }
 

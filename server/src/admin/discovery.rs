@@ -32,7 +32,7 @@ pub(crate) fn observe_info(session: &mut Session, sections: Args<'_>) {
     let is_probe = |section: &[u8]| {
         section.eq_ignore_ascii_case(b"server") || section.eq_ignore_ascii_case(b"cluster")
     };
-    let profile = &mut session.profile;
+    let profile = session.profile_mut();
     if sections.iter().any(is_probe) {
         profile.expects_cluster.get_or_insert(false);
     }
@@ -42,10 +42,10 @@ pub(crate) fn observe_info(session: &mut Session, sections: Args<'_>) {
 
 /// Whether INFO reports `cluster_enabled:1` to this client.
 pub(crate) fn is_cluster_enabled(config: &Config, session: &Session) -> bool {
-    let profile = &session.profile;
+    let profile = session.profile();
     let may_be_old_cluster_client = profile.activity.has_read_info
         && profile.lib_name.is_empty()
-        && (session.proto, session.db) == (Proto::Resp2, 0);
+        && (session.proto(), session.db()) == (Proto::Resp2, 0);
     is_on_cluster_port(config, session)
         || config.advertises_cluster_mode()
             && profile.expects_cluster.unwrap_or(may_be_old_cluster_client)
@@ -54,19 +54,20 @@ pub(crate) fn is_cluster_enabled(config: &Config, session: &Session) -> bool {
 /// Whether a client that asks for the slots or nodes gets them.
 pub(super) fn gets_topology(config: &Config, session: &mut Session) -> bool {
     // Without its cache, rueidis sends the same requests as a cluster client, so only its name is left.
-    let library = session.profile.lib_name.split('(').next().unwrap_or_default();
-    let always_probes = session.tracking.as_ref().is_some_and(|it| it.opt_in)
-        || ["rueidis", "valkey"].contains(&library);
+    let library = session.profile().lib_name.split('(').next().unwrap_or_default();
+    let always_probes =
+        session.tracking().is_some_and(|it| it.opt_in) || ["rueidis", "valkey"].contains(&library);
     // With several seed addresses, such a client would fail on a real cluster that denied being one.
     let is_probe = always_probes && !config.advertises_cluster_mode();
-    is_on_cluster_port(config, session) || *session.profile.expects_cluster.get_or_insert(!is_probe)
+    is_on_cluster_port(config, session)
+        || *session.profile_mut().expects_cluster.get_or_insert(!is_probe)
 }
 
 pub(super) fn cluster_info(config: &Config, session: &Session) -> ClusterInfo {
-    match session.profile.expects_cluster {
+    match session.profile().expects_cluster {
         _ if is_cluster_enabled(config, session) => ClusterInfo::Whole,
         Some(true) => ClusterInfo::Whole,
-        None if session.profile.activity.has_read_info => ClusterInfo::WithoutState,
+        None if session.profile().activity.has_read_info => ClusterInfo::WithoutState,
         _ => ClusterInfo::Rejected,
     }
 }
@@ -75,19 +76,19 @@ pub(super) fn cluster_info(config: &Config, session: &Session) -> ClusterInfo {
 /// every server with it, and would take one that replies for a Sentinel without data. They name
 /// their connection, and inspect the server first unless they are too old for CLIENT SETINFO.
 pub(super) fn expects_sentinel(session: &Session) -> bool {
-    let profile = &session.profile;
+    let profile = session.profile();
     profile.name.is_empty() || !profile.lib_name.is_empty() && !profile.activity.has_inspected
 }
 
 /// With `--cluster-port 0`, the ordinary port is the cluster port. No program probes over HTTP.
 fn is_on_cluster_port(config: &Config, session: &Session) -> bool {
-    let is_shared = match session.profile.is_encrypted {
+    let is_shared = match session.profile().is_encrypted {
         true => config.cluster_tls_port() == config.tls_port,
         false => config.cluster_port() == config.resp_port,
     };
     config.cluster_mode != ClusterMode::Off
-        && (session.scope != Scope::Cluster
-            || config.is_clustered() && (is_shared || session.profile.is_http))
+        && (session.options().scope != Scope::Cluster
+            || config.is_clustered() && (is_shared || session.profile().is_http))
 }
 
 #[cfg(test)]
@@ -126,7 +127,7 @@ mod tests {
             for ((port_per_core, scope), expected) in ports.into_iter().zip(expected) {
                 let mut client = TestClient::new();
                 client.shard.env.config.port_per_core = port_per_core;
-                client.session().scope = scope;
+                client.session().options_mut().scope = scope;
                 let last = requests.split(';').fold(String::new(), |_, it| client.send(it));
                 assert!(last.contains(expected), "{requests} at {port_per_core} {scope:?}: {last}");
             }

@@ -68,8 +68,8 @@ pub(crate) fn change_of(
         let (change, reply) = script_change_of(shard, command)?;
         // Cluster-aware clients send the command to every node, so the cluster accepts a repeated
         // change. For other clients, conflicts are checked here.
-        let is_plain =
-            session.scope == Scope::Cluster && shard.env.config.cluster_client_port != Some(0);
+        let is_plain = session.options().scope == Scope::Cluster
+            && shard.env.config.cluster_client_port != Some(0);
         if is_plain && shard.env.config.is_clustered() {
             let mut store = Programs::clone(&shard.env.node_state.script_store.get());
             store.learn(change.clone()).map_err(|reason| format!("ERR {reason}"))?;
@@ -87,10 +87,8 @@ pub(super) fn persist_script(shard: &mut Shard, caller: &Caller, sha1: &str, tex
         && is_local_client(caller.client);
     if is_first_shard && !shard.env.node_state.script_store.get().scripts.contains_key(sha1) {
         let change = Lesson::Keep { sha1: sha1.to_owned(), text: text.to_vec() };
-        shard
-            .worker
-            .operations_mut()
-            .push((None, Operation::ChangeScripts(change, SimpleReply::Ok)));
+        let operation = Operation::ChangeScripts(change, SimpleReply::Ok);
+        shard.worker.operations_mut().push((None, operation));
     }
 }
 

@@ -57,7 +57,7 @@ pub(super) fn log_in(
         return if awaits_cluster { Err(AWAITS_CLUSTER) } else { Ok(()) };
     }
     let (object, user) = (command.to_ascii_uppercase().into(), user.into());
-    let context = if session.queued.is_some() { Context::Multi } else { Context::TopLevel };
+    let context = if session.queued().is_some() { Context::Multi } else { Context::TopLevel };
     let denial = Denial { reason: Reason::Auth, context, object, user, command };
     shard.worker.deny(&shard.env, session, &denial);
     Err(if awaits_cluster { AWAITS_CLUSTER } else { WRONGPASS })
@@ -76,14 +76,14 @@ pub(crate) fn hello(
                 return out.error(text);
             }
         }
-        None if session.user.is_none() => return out.error(HELLO_NOAUTH),
+        None if session.user().is_none() => return out.error(HELLO_NOAUTH),
         None => {}
     }
     if let Some(name) = hello.name {
-        session.profile.name = String::from_utf8_lossy(name).into_owned();
+        session.profile_mut().name = String::from_utf8_lossy(name).into_owned();
     }
-    session.proto = hello.version.unwrap_or(session.proto);
-    out.set_proto(session.proto);
+    session.options_mut().proto = hello.version.unwrap_or(session.proto());
+    out.set_proto(session.proto());
     out.map(7);
     out.bulk_str("server");
     // redis-py enables some features only for servers of this name. INFO identifies Velodrome.
@@ -91,9 +91,9 @@ pub(crate) fn hello(
     out.bulk_str("version");
     out.bulk_str(REDIS_VERSION);
     out.bulk_str("proto");
-    out.integer(session.proto.number());
+    out.integer(session.proto().number());
     out.bulk_str("id");
-    out.integer(session.id as i64);
+    out.integer(session.id() as i64);
     out.bulk_str("mode");
     out.bulk_str("standalone");
     out.bulk_str("role");
@@ -124,15 +124,15 @@ mod tests {
             ("AUTH wrong", &format!("-{WRONGPASS}")),
             ("HELLO 3 AUTH default wrong", &format!("-{WRONGPASS}")),
         ]);
-        assert!(closed.session().user.is_none() && closed.session().proto.number() == 2);
+        assert!(closed.session().user().is_none() && closed.session().proto().number() == 2);
         let hello = format!("%7 $6 server $5 redis $7 version $5 {REDIS_VERSION} ");
         let reply = closed.send("HELLO 3 AUTH default secret SETNAME me");
         assert!(reply.starts_with(&hello), "{reply}");
         assert!(reply.contains("$5 proto :3 $2 id :7 $4 mode $10 standalone"), "{reply}");
         assert!(reply.ends_with("$4 role $6 master $7 modules *0"), "{reply}");
-        assert!(closed.session().is_unrestricted);
+        assert!(closed.session().is_unrestricted());
         closed.check(&[("CLIENT GETNAME", "$2 me"), ("AUTH wrong", &format!("-{WRONGPASS}"))]);
-        assert!(closed.session().is_unrestricted, "a failed AUTH takes nothing away");
+        assert!(closed.session().is_unrestricted(), "a failed AUTH takes nothing away");
         closed.check(&[("HELLO 4", "-NOPROTO unsupported protocol version")]);
         assert!(closed.send("HELLO").contains(":3"), "the version stays");
         assert!(closed.send("HELLO 2").starts_with("*14 "));

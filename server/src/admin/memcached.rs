@@ -127,8 +127,8 @@ pub(crate) fn stats(
         }
         b"conns" => {
             for session in shard.worker.sessions() {
-                let (id, profile) = (session.id, &session.profile);
-                let idle_ms = shard.env.ctx.now_ms.saturating_sub(session.active_ms);
+                let (id, profile) = (session.id(), session.profile());
+                let idle_ms = shard.env.ctx.now_ms.saturating_sub(session.inbound().active_ms);
                 stat(&format!("{id}:addr"), &format_args!("tcp:{}", profile.peer));
                 stat(&format!("{id}:listen_addr"), &format_args!("tcp:{}", profile.local));
                 stat(&format!("{id}:secs_since_last_cmd"), &(idle_ms / 1000));

@@ -71,7 +71,7 @@ pub(crate) fn run_on_connection(
 ) -> After {
     if let Command::Config(ConfigCommand::Get { .. }) | Command::Client(ClientCommand::Id) = command
     {
-        session.profile.activity.has_inspected = true;
+        session.profile_mut().activity.has_inspected = true;
     }
     match command {
         Command::Ping { message } if session.in_subscriber_mode() => {
@@ -86,7 +86,7 @@ pub(crate) fn run_on_connection(
             return After::Close;
         }
         Command::ReplicaConfig { is_rdb_only } => {
-            session.profile.wants_rdb |= is_rdb_only;
+            session.profile_mut().wants_rdb |= is_rdb_only;
             out.ok();
         }
         Command::Acl(command) => acl::acl(shard, session, command, out),
@@ -95,7 +95,7 @@ pub(crate) fn run_on_connection(
             shard.worker.forget_subscriptions(&shard.env, session);
             shard.worker.end_tracking(&mut shard.env, session);
             session.reset();
-            session.log_in(shard.worker.first_user(&session.profile));
+            session.log_in(shard.worker.first_user(session.profile()));
             out.simple("RESET");
             return After::Unwatch;
         }
@@ -116,18 +116,16 @@ pub(crate) fn run_on_connection(
         }
         Command::Script(ScriptCommand::Flush { .. }) => {
             shard.env.node_state.scripts.flush();
-            shard
-                .worker
-                .operations_mut()
-                .push((None, Operation::ChangeScripts(Lesson::Forget, SimpleReply::Ok)));
+            let operation = Operation::ChangeScripts(Lesson::Forget, SimpleReply::Ok);
+            shard.worker.operations_mut().push((None, operation));
             out.ok();
         }
         Command::Function(command) => functions::function(shard, command, out),
-        Command::Monitor if session.transaction.is_some() => {
+        Command::Monitor if session.transaction().is_some() => {
             out.error("ERR MONITOR isn't allowed for DENY BLOCKING client");
         }
         // Redis does not reply to a client that is already monitoring.
-        Command::Monitor if session.is_monitor => {}
+        Command::Monitor if session.profile().is_monitor => {}
         Command::Monitor => {
             shard.worker.start_monitoring(&shard.env, session);
             out.ok();
@@ -138,9 +136,9 @@ pub(crate) fn run_on_connection(
             if shard.env.config.cluster_mode == ClusterMode::Off {
                 out.error(NO_CLUSTER);
             } else {
-                session.profile.expects_cluster.get_or_insert(true);
+                session.profile_mut().expects_cluster.get_or_insert(true);
                 if *command != Command::Asking {
-                    session.reads_replicas = *command == Command::ReadOnly;
+                    session.options_mut().reads_replicas = *command == Command::ReadOnly;
                 }
                 out.ok();
             }
@@ -281,7 +279,7 @@ fn save(shard: &Shard, command: &Command<'_>, out: &mut Encoder<'_>) {
 fn select(shard: &Shard, session: &mut Session, db: i64, out: &mut Encoder<'_>) {
     match shard.env.ctx.database(db) {
         Some(db) => {
-            session.db = db;
+            session.options_mut().db = db;
             out.ok();
         }
         None => out.error(NO_DATABASE),
@@ -386,11 +384,8 @@ pub(crate) fn run_on_every_shard(
             }
         }
         Command::Script(ScriptCommand::Kill) | Command::Function(FunctionCommand::Kill) => {
-            match shard
-                .worker
-                .transactions_mut()
-                .kill_scripts(matches!(command, Command::Function(_)))
-            {
+            let is_function = matches!(command, Command::Function(_));
+            match shard.worker.transactions_mut().kill_scripts(is_function) {
                 Ok(any) => out.integer(any.into()),
                 Err(text) => out.error(text),
             }

@@ -41,7 +41,7 @@ pub(crate) fn sentinel(
 
 /// This node's address: the announced one, or else the one that this client connected to.
 fn address(shard: &Shard, session: &Session) -> (String, String) {
-    let local = session.profile.local.rsplit_once(':').filter(|(_, port)| *port != "0");
+    let local = session.profile().local.rsplit_once(':').filter(|(_, port)| *port != "0");
     let (host, port) = local.unwrap_or(("127.0.0.1", ""));
     let announced = shard.env.config.announce.as_ref();
     let host = announced.map_or(host.trim_matches(['[', ']']), |address| &address.host);

@@ -10,14 +10,14 @@
 //! ```
 //!
 //! Small messages therefore overtake large ones. Order is preserved where it matters:
-//! - A client's next request waits for the reply to a large one ([`Postponed::Next`]).
+//! - A client's next request waits for the reply to a large one ([`Session::drain`]).
 //! - While the lane has replication messages of a group, later ones of that group also use the
 //!   lane. The same applies to pub/sub messages.
 //! - Replies carry their index, and a transaction awaits the replies to one message before sending
 //!   the next. The exception is a link failure, so all links to that node are closed together
 //!   ([`Shard::lost`]).
 //!
-//! [`Postponed::Next`]: crate::session::Postponed::Next
+//! [`Session::drain`]: crate::session::Session::drain
 //! [`Shard::lost`]: crate::shard::Shard::lost
 
 use std::collections::VecDeque;

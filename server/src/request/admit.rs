@@ -12,7 +12,7 @@ use velodrome_ring::slot;
 
 use crate::durability::aof::Backpressure;
 use crate::durability::handover::AOF_WRITE_ERROR;
-use crate::session::{MultiQueue, Postponed, Session};
+use crate::session::{MultiQueue, Session};
 use crate::shard::Shard;
 use crate::shard::node_state::AWAITS_CLUSTER;
 use crate::shard::parsed::LocatedKey;
@@ -93,12 +93,12 @@ impl Shard {
         if self.env.routes.cluster.is_some()
             && spec.is_some_and(|spec| !keeps_write_order(session, spec, args, key))
         {
-            session.postponed = Postponed::This;
+            session.wait_for_replies();
             return Verdict::Waits;
         }
-        let is_unchecked = session.is_unrestricted
-            && session.queued.is_none()
-            && session.topics.is_none()
+        let is_unchecked = session.is_unrestricted()
+            && session.queued().is_none()
+            && session.topics().is_none()
             && !self.restricted;
         match spec {
             Some(spec) if is_unchecked => Verdict::Runs(spec),
@@ -117,8 +117,8 @@ impl Shard {
             Ok(spec) => spec,
             Err(error) => return Verdict::Refused(Spec::lookup(args), error),
         };
-        let queues = session.queued.is_some() && !runs_within_multi(spec);
-        let has_obstacles = self.restricted || session.topics.is_some() || session.is_limited();
+        let queues = session.queued().is_some() && !runs_within_multi(spec);
+        let has_obstacles = self.restricted || session.topics().is_some() || session.is_limited();
         let verdict = if has_obstacles {
             self.find_obstacle(session, (spec, args), queues)
         } else {
@@ -126,7 +126,9 @@ impl Shard {
                 .refusal(&self.env, session, spec, args)
                 .map(|it| Verdict::Refused(Some(spec), it))
         };
-        session.is_delayed |= matches!(verdict, Some(Verdict::Waits));
+        if matches!(verdict, Some(Verdict::Waits)) {
+            session.delay();
+        }
         verdict.unwrap_or(if queues { Verdict::Queues(spec) } else { Verdict::Runs(spec) })
     }
 
@@ -141,32 +143,32 @@ impl Shard {
         let command = spec.decode(args);
         let command = command.as_ref();
         // EXEC counts as everything that was queued.
-        let within = session.queued.as_ref().filter(|_| matches!(command, Ok(Command::Exec)));
+        let within = session.queued().filter(|_| matches!(command, Ok(Command::Exec)));
         let does = spec.flags.and(within.map_or(Flags::NONE, |queued| queued.flags));
         let refused = |text| Verdict::Refused(Some(spec), CommandError::Static(text));
         let is_early = self.env.routes.awaits_cluster() && needs_cluster(spec, command);
         let needs_user = !spec.flags.contains(flags::NO_AUTH);
-        let throttle = session.profile.throttle.as_ref();
-        Some(if is_early && self.env.ctx.now_ms < session.profile.connected_ms + JOIN_WAIT_MS_MAX {
+        let (profile, throttle) = (session.profile(), session.profile().throttle.as_ref());
+        Some(if is_early && self.env.ctx.now_ms < profile.connected_ms + JOIN_WAIT_MS_MAX {
             Verdict::Waits
         } else if is_early && needs_user {
             refused(AWAITS_CLUSTER)
         } else if self.env.node_state.is_loading()
             && !does.contains(flags::LOADING)
-            && !session.profile.is_importer
-            && (session.user.is_some() || !needs_user)
+            && !profile.is_importer
+            && (session.user().is_some() || !needs_user)
         {
             refused(LOADS)
         } else if let Some(error) = self.worker.refusal(&self.env, session, spec, args) {
             Verdict::Refused(Some(spec), error)
         } else if let Some(text) = self.env.node_state.busy_scripts.busy_error(spec, command.ok())
-            && !(session.profile.is_http || session.profile.is_memcached)
+            && !(profile.is_http || profile.is_memcached)
         {
             refused(text)
         } else if session.in_subscriber_mode() && !serves_listeners(command) {
             let text = format!("ERR Can't execute '{}': {LISTENS}", spec.full_name);
             Verdict::Refused(Some(spec), CommandError::Formatted(text.into()))
-        } else if session.is_monitor && spec.touches_keys() {
+        } else if profile.is_monitor && spec.touches_keys() {
             refused(MONITORS)
         } else if self.store.is_starved(&self.env)
             && (queues && !spec.flags.contains(flags::NO_MULTI) || does.contains(flags::DENYOOM))
@@ -242,7 +244,7 @@ impl Shard {
 
     /// Counts a request against its user's limit, and says so if it is one too many.
     fn rate_limit_error(&self, session: &Session, spec: &Spec) -> Option<CommandError> {
-        let user = session.user.as_ref()?;
+        let user = session.user()?;
         let rate = user.rate.as_ref().filter(|_| RateLimit::applies_to(spec))?;
         (!rate.try_acquire(self.env.ctx.now_ms)).then(|| {
             let (name, per_s) = (&user.name, rate.per_s);
@@ -262,13 +264,14 @@ fn keeps_write_order(
     args: Args<'_>,
     key: Option<&LocatedKey<'_>>,
 ) -> bool {
-    if session.replies.is_empty() {
-        session.write_order.reset();
+    if session.replies().is_empty() {
+        session.pipeline_mut().write_order.reset();
     }
     let only_slot = || {
         let mut slots = spec.keys_in(args).map(|(key, _)| slot(key));
         slots.next().filter(|first| slots.all(|slot| slot == *first))
     };
-    let is_queued = session.queued.is_some() && spec.name != "exec";
-    is_queued || session.write_order.admit(spec, args, || key.map(|it| it.slot).or_else(only_slot))
+    let is_queued = session.queued().is_some() && spec.name != "exec";
+    let write_order = &mut session.pipeline_mut().write_order;
+    is_queued || write_order.admit(spec, args, || key.map(|it| it.slot).or_else(only_slot))
 }

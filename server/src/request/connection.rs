@@ -11,9 +11,9 @@ use crate::admin::{self, After};
 use crate::limits::PUBLISHED_BYTES_MAX;
 use crate::mail::batch::Ticket;
 use crate::pubsub::Publication;
+use crate::session::Session;
 use crate::session::output::{flush_replies, push};
 use crate::session::wire::Wire;
-use crate::session::{Postponed, Session};
 use crate::shard::Shard;
 
 impl Shard {
@@ -25,11 +25,11 @@ impl Shard {
         wire: &mut impl Wire,
     ) {
         let command = &call.command;
-        session.postponed =
-            if self.postpones(session, command) { Postponed::This } else { Postponed::None };
-        session.is_delayed |= !session.must_retry() && self.awaits_publishers(command);
-        if session.must_retry() {
-            return;
+        session.end_wait_for_replies();
+        if self.postpones(session, command) {
+            return session.wait_for_replies();
+        } else if self.awaits_publishers(command) {
+            return session.delay();
         }
         match *command {
             Command::Publish { topic, channel, text } => {
@@ -40,7 +40,7 @@ impl Shard {
                 let ticket = self.reserve_reply(session);
                 if snapshots.request_with_reply(self.env.id, ticket).is_err() {
                     let refuse = |out: &mut Encoder<'_>| out.error(admin::SAVE_IN_PROGRESS);
-                    self.env.answer(self.env.id, ticket, session.proto, refuse);
+                    self.env.answer(self.env.id, ticket, session.proto(), refuse);
                 }
             }
             _ => self.run_and_reply(session, call, wire),
@@ -49,10 +49,10 @@ impl Shard {
 
     fn run_and_reply(&mut self, session: &mut Session, call: &Call<'_>, wire: &mut impl Wire) {
         let mut reply = self.new_reply();
-        let out = &mut reply.encoder(session.proto);
+        let out = &mut reply.encoder(session.proto());
         let reserve = |shard: &mut Self, session: &mut Session| {
             // The rest of a pipeline must see the change.
-            session.postponed = Postponed::Next;
+            session.drain();
             shard.reserve_reply(session)
         };
         let after = self.run_on_connection(session, &call.command, out, reserve);
@@ -67,7 +67,7 @@ impl Shard {
             Command::Client(ClientCommand::Tracking(options)) if options.broadcast => {
                 let ticket = reserve(self, session);
                 self.env
-                    .answer(self.env.id, ticket, session.proto, |out| out.encoded(&reply.bytes));
+                    .answer(self.env.id, ticket, session.proto(), |out| out.encoded(&reply.bytes));
             }
             _ => self.send_reply(session, reply, false, wire),
         }
@@ -76,12 +76,10 @@ impl Shard {
             After::Nothing => {}
             After::Unwatch => self.unwatch(session),
             After::Close => {
-                session.closing = true;
+                session.close();
                 flush_replies(session, wire);
             }
-            After::Shutdown(shutdown) => {
-                self.worker.clients_mut().shutdown_requested = Some(shutdown)
-            }
+            After::Shutdown(how) => self.worker.clients_mut().shutdown_requested = Some(how),
         }
     }
 
@@ -123,8 +121,8 @@ impl Shard {
     fn publish_for(&mut self, session: &mut Session, publication: &Publication) {
         let ticket = self.own_request(session, 0).ticket;
         // Its own message waits behind this reply, where those of later commands could overtake it.
-        if session.topics.is_some() {
-            session.postponed = Postponed::Next;
+        if session.topics().is_some() {
+            session.drain();
         }
         self.worker.send_message(&mut self.env, ticket, publication);
     }
@@ -147,7 +145,7 @@ impl Shard {
             | Command::Shutdown(_)
             | Command::Sync
             | Command::Auth { .. }
-            | Command::Hello(_) => !session.replies.is_empty(),
+            | Command::Hello(_) => !session.replies().is_empty(),
             Command::Publish { .. } => {
                 self.env.node_state.cross_shard_bytes.of(self.env.id) > PUBLISHED_BYTES_MAX
             }

@@ -9,8 +9,8 @@ use crate::admin;
 use crate::limits::REQUESTS_IN_FLIGHT_MAX;
 use crate::mail::batch::{ForwardedRequest, Scope};
 use crate::mail::routes::NO_ADDRESS;
+use crate::session::Session;
 use crate::session::sent_reads::SentRead;
-use crate::session::{Postponed, ReplyMode, Session};
 use crate::shard::Shard;
 use crate::shard::parsed::LocatedKey;
 use crate::shard::store::maintenance::value_len_of;
@@ -58,11 +58,11 @@ impl Shard {
         if !self.env.routes.is_local(core) {
             return self.send_to_other_node(session, core, slot, spec, args);
         }
-        let place = session.replies.reserve(session.reply_mode != ReplyMode::On, core, false);
+        let place = session.reserve_reply(core, false);
         let heavy = args.len() > 2 && value_len_of(args) >= HEAVY_VALUE_BYTES;
         let attached = if heavy { self.attach(core, args) } else { None };
         let offset = self.env.mail.order.next_offset();
-        session.last_send = self.env.mail.order.outgoing();
+        session.pipeline_mut().last_send = self.env.mail.order.outgoing();
         let batch = &mut self.env.mail.outbox[core];
         let args = attached.unwrap_or_else(|| batch.args.push_received(args));
         let request = ForwardedRequest {
@@ -73,14 +73,14 @@ impl Shard {
             offset,
             is_large: heavy,
         };
-        batch.push_request(session.conn, session.caller(), request);
+        batch.push_request(session.conn(), session.caller(), request);
         self.env.mail.outstanding += 1;
         self.env.metrics.runs_elsewhere = true;
         self.env.budget.record_forwarded();
         let lock_waiters = self.env.node_state.lock_waiters.of(self.env.id);
         if lock_waiters > if heavy { 0 } else { self.env.lock_waiters_max } {
             // It may have to wait too, and is copied for that.
-            session.postponed = Postponed::Next;
+            session.drain();
         }
     }
 
@@ -95,7 +95,7 @@ impl Shard {
         args: Args<'_>,
     ) {
         self.forward(session, core, slot, spec, args);
-        session.postponed = Postponed::Next;
+        session.drain();
     }
 
     /// Sends a command to a shard of another node.
@@ -113,11 +113,11 @@ impl Shard {
             && let Some(copy) = self.store.replica_of(&self.env, slot)
             && (!self.env.reaches(to) || self.env.reads_nearest() && self.env.routes.is_local(copy))
         {
-            session.waits_until_ms = None;
-            session.tracking.iter_mut().for_each(|tracking| tracking.has_read_replica = true);
-            let level = session.consistency.replace(Consistency::One);
+            session.inbound_mut().waits_until_ms = None;
+            session.tracking_mut().iter_mut().for_each(|tracking| tracking.has_read_replica = true);
+            let level = session.options_mut().consistency.replace(Consistency::One);
             self.forward(session, copy, slot, spec, args);
-            session.consistency = level;
+            session.options_mut().consistency = level;
             return;
         }
         if let Some(text) = self.redirection(session, slot) {
@@ -128,9 +128,10 @@ impl Shard {
         }
         self.env.metrics.runs_elsewhere = true;
         let writes = spec.flags.contains(flags::WRITE);
-        let place = session.replies.reserve(session.reply_mode != ReplyMode::On, to, writes);
+        let place = session.reserve_reply(to, writes);
+        let is_first = session.replies().len() == 1;
         if writes {
-            session.sent_reads.note_write(slot, session.replies.len() == 1);
+            session.pipeline_mut().sent_reads.note_write(slot, is_first);
         } else {
             let read = SentRead {
                 reply_index: place,
@@ -139,7 +140,7 @@ impl Shard {
                 caller: session.caller(),
                 args: ArgumentRange::default(),
             };
-            session.sent_reads.push(read, args, session.replies.len() == 1);
+            session.pipeline_mut().sent_reads.push(read, args, is_first);
         }
         let batch = &mut self.env.mail.outbox[to];
         let before = batch.args.len_bytes();
@@ -147,7 +148,7 @@ impl Shard {
         let heavy = writes && batch.args.len_bytes() - before >= self.env.links.chunk_bytes;
         self.env.mail.remote_outstanding += 1;
         if heavy || self.env.mail.remote_outstanding > REQUESTS_IN_FLIGHT_MAX {
-            session.postponed = Postponed::Next;
+            session.drain();
         }
         let request = ForwardedRequest {
             spec: Some(spec),
@@ -157,35 +158,36 @@ impl Shard {
             offset: 0,
             is_large: heavy,
         };
-        batch.push_request(session.conn, session.caller(), request);
+        batch.push_request(session.conn(), session.caller(), request);
     }
 
     /// The MOVED error for a cluster client, if another node serves the slot.
     pub(super) fn redirection(&self, session: &Session, slot: u16) -> Option<String> {
         let to = self.env.routes.core(slot);
-        let is_elsewhere =
-            session.scope != Scope::Cluster && to != NO_ADDRESS && !self.env.routes.is_local(to);
+        let is_elsewhere = session.options().scope != Scope::Cluster
+            && to != NO_ADDRESS
+            && !self.env.routes.is_local(to);
         is_elsewhere.then(|| admin::moved(self, session, slot)).flatten()
     }
 
     /// Whether a client is content with what any replica has, if the primary is gone.
     fn may_read_replicas(&self, session: &Session) -> bool {
-        session.consistency.unwrap_or(self.env.config.consistency) == Consistency::One
+        session.options().consistency.unwrap_or(self.env.config.consistency) == Consistency::One
     }
 
     /// Whether a shard of another node can be reached. If not, the request waits for a while, and
     /// is then refused.
     fn may_send(&mut self, session: &mut Session, to: u16) -> bool {
         if self.env.reaches(to) {
-            session.waits_until_ms = None;
+            session.inbound_mut().waits_until_ms = None;
             return true;
         }
         let now_ms = self.env.ctx.now_ms;
         let until_ms = now_ms + self.env.node_state.retry_timeout_ms();
-        if *session.waits_until_ms.get_or_insert(until_ms) > now_ms {
-            session.is_delayed = true;
+        if *session.inbound_mut().waits_until_ms.get_or_insert(until_ms) > now_ms {
+            session.delay();
         } else {
-            session.waits_until_ms = None;
+            session.inbound_mut().waits_until_ms = None;
             self.reply_with_error(session, UNSERVED);
         }
         false

@@ -43,8 +43,8 @@ use crate::mail::client::audit;
 use crate::request::admit::Verdict;
 use crate::request::plan::Plan;
 use crate::request::record::is_about_node;
+use crate::session::Session;
 use crate::session::wire::Wire;
-use crate::session::{ReplyMode, Session};
 use crate::shard::Shard;
 use crate::shard::parsed::LocatedKey;
 
@@ -87,9 +87,7 @@ impl Shard {
         if self.store.consumers().waiters.is_touched() {
             self.serve_touched_now(wire);
         }
-        if session.reply_mode != ReplyMode::On {
-            session.reply_mode = session.reply_mode.after_command();
-        }
+        session.advance_reply_mode();
         true
     }
 
@@ -105,7 +103,9 @@ impl Shard {
         wire: &mut impl Wire,
     ) -> Outcome {
         let Some(key) = key.filter(|key| {
-            spec.routes_by_key && !session.reads_replicas && !self.is_awaited_slot(key.slot)
+            spec.routes_by_key
+                && !session.options().reads_replicas
+                && !self.is_awaited_slot(key.slot)
         }) else {
             return self.decode_and_run(session, spec, args, key, wire);
         };
@@ -139,17 +139,17 @@ impl Shard {
             }
         };
         // After READONLY, a replica may answer reads.
-        let is_relaxed = session.reads_replicas
-            && session.consistency.is_none()
+        let is_relaxed = session.options().reads_replicas
+            && session.options().consistency.is_none()
             && spec.flags.contains(flags::READONLY);
         if is_relaxed {
-            session.consistency = Some(Consistency::One);
+            session.options_mut().consistency = Some(Consistency::One);
         }
         let located;
         let key = match call.command.route() {
             Route::Key(bytes) if key.is_some_and(|key| std::ptr::eq(key.bytes, bytes)) => key,
             Route::Key(bytes) => {
-                located = self.locate(session.db, bytes);
+                located = self.locate(session.db(), bytes);
                 Some(&located)
             }
             _ => None,
@@ -158,13 +158,13 @@ impl Shard {
         let auditee = (key.is_none() && is_audited(spec)).then(|| session.client(self.env.id));
         let outcome = self.dispatch(session, &call, key, wire);
         if is_relaxed {
-            session.consistency = None;
+            session.options_mut().consistency = None;
         }
         if let Some(client) = auditee.filter(|_| !session.must_retry()) {
             audit(Some(&client), spec, call.source);
         }
         match outcome {
-            Outcome::Ran if session.profile.is_http && is_about_node(&call.command) => {
+            Outcome::Ran if session.profile().is_http && is_about_node(&call.command) => {
                 Outcome::Internal
             }
             outcome => outcome,

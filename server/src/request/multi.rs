@@ -44,14 +44,14 @@ impl Shard {
         call: &Call<'_>,
         wire: &mut impl Wire,
     ) -> Outcome {
-        let (spec, queueing) = (call.spec, session.queued.is_some());
+        let (spec, queueing) = (call.spec, session.queued().is_some());
         match call.command {
             Command::Multi if queueing => self.fail(session, spec, NESTED_MULTI, wire),
             Command::Exec if !queueing => self.fail(session, spec, EXEC_ALONE, wire),
             Command::Discard if !queueing => self.fail(session, spec, DISCARD_ALONE, wire),
             Command::Watch { .. } if queueing => self.fail(session, spec, LATE_WATCH, wire),
             Command::Multi => {
-                session.queued =
+                *session.queued_mut() =
                     Some(self.worker.clients_mut().spare_queue.take().unwrap_or_default());
                 reply(session, wire, |out| out.ok());
             }
@@ -62,7 +62,7 @@ impl Shard {
                 return self.transact(session, call, wire);
             }
             _ => {
-                session.queued = None;
+                *session.queued_mut() = None;
                 self.unwatch(session);
                 reply(session, wire, |out| out.ok());
             }
@@ -93,10 +93,10 @@ impl Shard {
         let command = spec.decode(args);
         let command = command.as_ref().ok();
         if command.is_some_and(|it| self.awaits_publishers(it)) {
-            session.is_delayed = true;
+            session.delay();
             return false;
         }
-        let queued = session.queued.as_mut().expect("it is within MULTI");
+        let queued = session.queued_mut().as_mut().expect("it is within MULTI");
         // A command without a reply would leave a gap in EXEC's array.
         let mute = matches!(command, Some(Command::Client(ClientCommand::Reply { .. })));
         let refused = if mute || spec.flags.contains(flags::NO_MULTI) {
@@ -135,7 +135,7 @@ impl Shard {
     }
 
     fn exec(&mut self, session: &mut Session, call: &Call<'_>, wire: &mut impl Wire) -> Outcome {
-        let mut queued = session.queued.take().expect("it is within MULTI");
+        let mut queued = session.queued_mut().take().expect("it is within MULTI");
         queued.exec_name = call.args.get(0).try_into().unwrap_or(*b"EXEC");
         match self.acquire_for_exec(session, &queued) {
             Ok(written) => {
@@ -145,7 +145,7 @@ impl Shard {
                 return Outcome::Ran;
             }
             Err(obstacle) if self.postpone(session, obstacle) => {
-                session.queued = Some(queued);
+                *session.queued_mut() = Some(queued);
                 return Outcome::Ran;
             }
             Err(_) => {}
@@ -157,7 +157,7 @@ impl Shard {
         }
         queued.keeps_position =
             self.pipelines_exec(session, &queued) && self.is_self_contained(&queued);
-        let watched = std::mem::take(&mut session.watching);
+        let watched = std::mem::take(session.watching_mut());
         self.coordinate(session, Work::Exec { queued, watched }, None, wire)
     }
 
@@ -168,7 +168,7 @@ impl Shard {
         queued: &MultiQueue,
     ) -> Result<ShardSet, Obstacle> {
         if !(self.may_run_direct()
-            && session.watching.iter().all(|(shard, slot)| self.env.routes.core(*slot) == *shard)
+            && session.watching().iter().all(|(shard, slot)| self.env.routes.core(*slot) == *shard)
             && self.is_in_order(session)
             && self.is_self_contained(queued))
         {
@@ -178,19 +178,19 @@ impl Shard {
         for slot in queued.slots() {
             shards.insert(self.acquire_store_of(slot, Mode::of(writes))?);
         }
-        for (_, slot) in &session.watching {
+        for (_, slot) in session.watching() {
             self.acquire_store_of(*slot, Mode::Shared)?;
         }
         let growth_bytes = match queued.may_amplify {
-            true => self.growth_bytes_max(queued, session.db).ok_or(Obstacle::Other)?,
+            true => self.growth_bytes_max(queued, session.db()).ok_or(Obstacle::Other)?,
             false => 0,
         };
         if writes && { shards }.any(|shard| self.acquired_store(shard).is_tight(growth_bytes))
-            || queued.may_be_long && self.has_long_command(queued, session.db)
+            || queued.may_be_long && self.has_long_command(queued, session.db())
         {
             return Err(Obstacle::Other);
         }
-        session.watching.iter().for_each(|(_, slot)| self.stamp(*slot, Mode::Shared));
+        session.watching().iter().for_each(|(_, slot)| self.stamp(*slot, Mode::Shared));
         queued.slots().for_each(|slot| self.stamp(slot, Mode::of(writes)));
         Ok(if writes { shards } else { ShardSet::default() })
     }
@@ -241,13 +241,14 @@ impl Shard {
         wire: &mut impl Wire,
     ) {
         let (origin, mut is_clean) = (Origin::of(session, self.env.id), true);
-        for (shard, _) in session.watching.drain(..) {
+        let id = session.id();
+        for (shard, _) in session.watching_mut().drain(..) {
             let watch = &mut self.loans.store(&mut self.store, shard).consumers_mut().watch;
-            is_clean &= watch.clean(session.id, self.env.ctx.now_ms);
-            watch.forget(session.id);
+            is_clean &= watch.clean(id, self.env.ctx.now_ms);
+            watch.forget(id);
         }
         if !is_clean {
-            let exec = Some((queued.exec_name, session.db));
+            let exec = Some((queued.exec_name, session.db()));
             self.commit_side_effects(&mut SideEffects::default(), origin.client.as_ref(), exec);
             return reply(session, wire, |out| out.null_array());
         }
@@ -262,7 +263,7 @@ impl Shard {
 
     /// Removes all keys that a client watches, on every shard.
     pub(crate) fn unwatch(&mut self, session: &mut Session) {
-        self.end_watch(&std::mem::take(&mut session.watching), session.id);
+        self.end_watch(&std::mem::take(session.watching_mut()), session.id());
     }
 
     /// Removes a client from the shards of its watched keys.

@@ -15,8 +15,8 @@ use velodrome_transactions::Call;
 use crate::limits::{KEYS_PER_OP_MAX, VALUE_BYTES_PER_OP_MAX};
 use crate::planted::Bug;
 use crate::request::step::Stores;
+use crate::session::Session;
 use crate::session::wire::Wire;
-use crate::session::{Postponed, Session};
 use crate::shard::Shard;
 use crate::shard::loans::Obstacle;
 use crate::shard::parsed::LocatedKey;
@@ -63,13 +63,13 @@ impl Shard {
             Route::Slot(slot) => Plan::Forward { shard: self.env.routes.core(slot), slot },
             // Without locks, it could overtake an earlier request that waits for its own.
             Route::AllShards
-                if !session.replies.is_empty() && locks_of(spec, command).is_empty() =>
+                if !session.replies().is_empty() && locks_of(spec, command).is_empty() =>
             {
-                session.postponed = Postponed::This;
+                session.wait_for_replies();
                 Plan::Wait
             }
             Route::AllShards => {
-                session.postponed = Postponed::None;
+                session.end_wait_for_replies();
                 Plan::Transaction
             }
             Route::Connection => Plan::Connection,
@@ -128,13 +128,13 @@ impl Shard {
             return Plan::Transaction;
         }
         let only = self.only_shard_of(keys);
-        if only.is_some_and(|shard| self.decompresses_much(session.db, command, shard)) {
+        if only.is_some_and(|shard| self.decompresses_much(session.db(), command, shard)) {
             return Plan::Transaction;
         }
         match (self.acquire_for_step(session, call, keys, only), only) {
             (Ok(stores), _) => Plan::Step(stores),
             (Err(obstacle), _) if self.postpone(session, obstacle) => Plan::Wait,
-            (_, Some(shard)) if !(shard == self.env.id && self.is_long(command, session.db)) => {
+            (_, Some(shard)) if !(shard == self.env.id && self.is_long(command, session.db())) => {
                 Plan::Forward { shard, slot: slot(keys.key(0)) }
             }
             _ => Plan::Transaction,
@@ -168,8 +168,8 @@ impl Shard {
             all.insert(self.acquire_store_of(*entry, mode_of(spec))?);
         }
         if writes && { all }.any(|shard| self.acquired_store(shard).is_tight(written_bytes as u64))
-            || !is_own && self.reads_much(command, session.db)
-            || only.is_some_and(|shard| self.is_long_in(shard, command, session.db))
+            || !is_own && self.reads_much(command, session.db())
+            || only.is_some_and(|shard| self.is_long_in(shard, command, session.db()))
         {
             return Err(Obstacle::Other);
         }
@@ -188,7 +188,7 @@ impl Shard {
         let ctx = self.env.context_of(&session.caller());
         let is_ready = data::wait_conditions(&call.command).into_iter().any(|(key, condition)| {
             let engine = self.acquired_store(self.env.routes.core(slot(key))).engine();
-            let key = engine.hasher().key(session.db, slot(key), key);
+            let key = engine.hasher().key(session.db(), slot(key), key);
             condition.is_consuming() && condition.available(engine, &key, &ctx) > 0
         });
         is_ready.then_some(stores).ok_or(Obstacle::Other)
@@ -215,10 +215,10 @@ impl Shard {
     #[inline]
     pub(crate) fn is_in_order(&self, session: &Session) -> bool {
         !self.env.has_undelivered()
-            && (session.replies.is_empty()
+            && (session.replies().is_empty()
                 || Bug::Overtaking.is_planted()
-                || self.env.mail.order.is_ordered(session.last_send)
-                    && !self.worker.forwarding().has_queue(self.env.id, session.conn))
+                || self.env.mail.order.is_ordered(session.pipeline().last_send)
+                    && !self.worker.forwarding().has_queue(self.env.id, session.conn()))
     }
 
     /// Whether a client is blocked on this slot of this node, with a command that uses further
@@ -234,7 +234,7 @@ impl Shard {
     fn may_unblock(&self, session: &Session, call: &Call<'_>) -> bool {
         self.has_awaited_slots
             && call.spec.flags.contains(flags::WRITE)
-            && !matches!(session.proto, Proto::Memcached(_))
+            && !matches!(session.proto(), Proto::Memcached(_))
             && keys_of(&call.command).any(|key| self.is_awaited_slot(slot(key)))
     }
 

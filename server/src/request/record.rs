@@ -61,7 +61,7 @@ impl Shard {
         #[cold]
         fn is_transaction(session: &Session, spec: &Spec, args: Args<'_>) -> bool {
             match spec.decode(args) {
-                Ok(Command::Exec) => session.queued.as_ref().is_some_and(|it| !it.has_error),
+                Ok(Command::Exec) => session.queued().is_some_and(|it| !it.has_error),
                 command => matches!(command, Ok(Command::Eval { .. })),
             }
         }
@@ -311,7 +311,7 @@ impl Shard {
     /// Logs a forwarded request of the client on `conn`.
     pub(crate) fn log_request(&mut self, conn: Option<ConnId>, command: &LoggedCommand) {
         let profile =
-            conn.and_then(|conn| self.worker.session(conn)).map(|session| &session.profile);
+            conn.and_then(|conn| self.worker.session(conn)).map(|session| session.profile());
         let (peer, name) = profile.map(|it| (it.peer.clone(), it.name.clone())).unwrap_or_default();
         self.write_logs(command, (&peer, &name));
     }

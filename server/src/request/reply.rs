@@ -6,9 +6,9 @@ use velodrome_transactions::Reply;
 
 use crate::limits::REPLY_COPIED_BYTES_MAX;
 use crate::mail::batch::{Request, Ticket};
+use crate::session::Session;
 use crate::session::output::{flush_replies, reply, reply_with};
 use crate::session::wire::Wire;
-use crate::session::{ReplyMode, Session};
 use crate::shard::Shard;
 
 impl Shard {
@@ -51,10 +51,9 @@ impl Shard {
 
     /// The current request as if another shard had sent it, so that its reply can be deferred.
     pub(super) fn own_request(&mut self, session: &mut Session, slot: u16) -> Request {
-        let is_silent = session.reply_mode != ReplyMode::On;
-        let reply_index = session.replies.reserve(is_silent, self.env.id, false);
+        let reply_index = session.reserve_reply(self.env.id, false);
         self.env.mail.outstanding += 1;
-        let ticket = Ticket::Reply { conn: session.conn, reply_index };
+        let ticket = Ticket::Reply { conn: session.conn(), reply_index };
         Request { ticket, caller: session.caller(), slot, args: ArgumentRange::default() }
     }
 
@@ -81,9 +80,9 @@ impl Shard {
         if spec.is_some_and(|spec| spec.name == "exec") {
             let why = text.strip_prefix("ERR ").unwrap_or(&text);
             text = format!("EXECABORT Transaction discarded because of: {why}");
-            session.queued = None;
+            *session.queued_mut() = None;
             self.unwatch(session);
-        } else if let Some(queued) = &mut session.queued {
+        } else if let Some(queued) = session.queued_mut() {
             queued.has_error = true;
         }
         self.record_rejection(spec, &text);
@@ -113,7 +112,7 @@ impl Shard {
         text: &str,
         wire: &mut impl Wire,
     ) {
-        let failure = Reply::of(session.proto, |out| out.error(text));
+        let failure = Reply::of(session.proto(), |out| out.error(text));
         self.record_reply(spec, &failure);
         reply_with(session, wire, failure);
     }
@@ -122,7 +121,7 @@ impl Shard {
     pub(super) fn reply_with_error(&mut self, session: &mut Session, text: &str) {
         self.record_rejection(None, text);
         let ticket = self.reserve_reply(session);
-        self.env.answer(self.env.id, ticket, session.proto, |out| out.error(text));
+        self.env.answer(self.env.id, ticket, session.proto(), |out| out.error(text));
     }
 
     /// Answers bytes that are not a request, and closes the connection.
@@ -134,13 +133,13 @@ impl Shard {
     ) {
         self.record_rejection(None, "ERR Protocol error");
         reply(session, wire, |out| out.protocol_error(*error));
-        session.closing = true;
+        session.close();
         flush_replies(session, wire);
     }
 }
 
 /// Leaves a browser without a reply. The rest of what it sent may be commands of another website.
 fn hang_up(session: &mut Session, wire: &mut impl Wire) {
-    session.closing = true;
-    wire.close(session.conn);
+    session.close();
+    wire.close(session.conn());
 }

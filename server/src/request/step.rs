@@ -160,10 +160,10 @@ impl Shard {
         let store = loans.store(store, shard);
         let hashed;
         let key = match &located.local_key {
-            Some(key) if key.db == session.db => key,
+            Some(key) if key.db == session.db() => key,
             // Its store was busy, or a SELECT has run, since the batch was prepared.
             _ => {
-                hashed = store.engine().hasher().key(session.db, slot, bytes);
+                hashed = store.engine().hasher().key(session.db(), slot, bytes);
                 &hashed
             }
         };
@@ -173,7 +173,7 @@ impl Shard {
         if store.needs_acknowledgement(env, session, spec, slot, bytes) {
             return self.step_acknowledged(session, (spec, command), args, (shard, key), wire);
         }
-        if session.tracking.is_some() || store.names_events() {
+        if session.tracking().is_some() || store.names_events() {
             return self.step(session, (spec, command), Some(key), Stores::of(shard), wire);
         }
         let (ctx, engine) = (&env.context_of(&session.caller()), store.engine_mut());
@@ -206,7 +206,7 @@ impl Shard {
     ) {
         let (Self { env, store, .. }, group) = (&mut *self, group_of(key.slot));
         let needs_no_replica = !store.is_replicated()
-            || session.consistency.unwrap_or(env.config.consistency) == Consistency::One
+            || session.options().consistency.unwrap_or(env.config.consistency) == Consistency::One
                 && !store.awaits_log()
                 && !store.ledger().is_in_doubt(key.slot)
                 && store.may_write_group(env, spec, group, Level::One).is_ok();

@@ -6,8 +6,8 @@ use crate::durability::export::Export;
 use crate::limits::EXPORT_UNSENT_BYTES_MAX;
 use crate::mail::batch::Ticket;
 use crate::mail::event::ExportPart;
+use crate::session::Session;
 use crate::session::wire::Wire;
-use crate::session::{Postponed, Session};
 use crate::shard::Shard;
 
 /// Otherwise a Redis replica would load the file and then wait for changes that never come.
@@ -16,16 +16,16 @@ const NO_REPLICAS: &str = "ERR Velodrome cannot be the primary of a Redis replic
 impl Shard {
     /// Starts the export. The client has all its earlier replies.
     pub(super) fn sync(&mut self, session: &mut Session) {
-        if !session.profile.wants_rdb || session.profile.is_http {
+        if !session.profile().wants_rdb || session.profile().is_http {
             return self.reply_with_error(session, NO_REPLICAS);
         }
         let (ticket, shard) = (self.reserve_reply(session), self.env.id);
-        session.postponed = Postponed::Next;
+        session.drain();
         if let Err(text) =
-            (Export { mailboxes: self.env.mailboxes.clone(), shard, ticket, client: session.id })
+            (Export { mailboxes: self.env.mailboxes.clone(), shard, ticket, client: session.id() })
                 .start()
         {
-            self.env.answer(shard, ticket, session.proto, |out| out.error(&text));
+            self.env.answer(shard, ticket, session.proto(), |out| out.error(&text));
         }
     }
 
@@ -40,13 +40,13 @@ impl Shard {
         let Ticket::Reply { conn, .. } = ticket else {
             unreachable!("SYNC runs in no transaction")
         };
-        let session = self.worker.session(conn).filter(|session| session.id == client);
+        let session = self.worker.session(conn).filter(|session| session.id() == client);
         let end = match (part, session) {
             (ExportPart::Bytes(bytes, permit), Some(session)) => {
                 wire.send_bytes(conn, bytes);
                 wire.uncork(conn);
                 if wire.unsent_bytes(conn) > EXPORT_UNSENT_BYTES_MAX {
-                    session.profile.export_permit = Some(permit);
+                    session.profile_mut().export_permit = Some(permit);
                     return wire.notify_when_sent(conn);
                 }
                 // It fails only if the export has ended.

@@ -11,8 +11,8 @@ use crate::admin;
 use crate::limits::KEYS_PER_OP_MAX;
 use crate::mail::routes::NO_ADDRESS;
 use crate::request::Outcome;
+use crate::session::Session;
 use crate::session::wire::Wire;
-use crate::session::{Postponed, Session};
 use crate::shard::Shard;
 use crate::transaction::job::keys_of;
 use crate::transaction::runtime::direct::{Interrupted, Origin};
@@ -61,7 +61,7 @@ impl Shard {
         match call.command {
             Command::Eval { keys, .. } => return !self.forward_script(session, call, keys),
             // The HTTP thread checks the permissions for the command within.
-            Command::Cluster(ClusterCommand::Call { .. }) if !session.profile.is_http => {
+            Command::Cluster(ClusterCommand::Call { .. }) if !session.profile().is_http => {
                 self.fail(session, call.spec, INTERNAL_CALL, wire);
                 return false;
             }
@@ -71,9 +71,9 @@ impl Shard {
         if !matches!(call.command.route(), Route::Key(_) | Route::Keys(_)) {
             return true;
         }
-        if self.env.routes.is_clustered() && !session.replies.is_empty() {
+        if self.env.routes.is_clustered() && !session.replies().is_empty() {
             // Its locks would overtake an earlier request that is being retried.
-            session.postponed = Postponed::This;
+            session.wait_for_replies();
             return false;
         }
         let mut slots = keys_of(&call.command).map(slot);
@@ -101,8 +101,8 @@ impl Shard {
             return false;
         }
         // Other nodes know neither what the client may do, nor what it reads, nor its address.
-        let needs_client = !session.is_unrestricted
-            || session.tracking.is_some()
+        let needs_client = !session.is_unrestricted()
+            || session.tracking().is_some()
             || self.env.thresholds.logs_script_calls;
         let may_forward = !(is_clustered && needs_client || self.worker.is_monitored());
         let is_own = home == self.env.id;
@@ -120,8 +120,8 @@ impl Shard {
         }
         self.forward(session, home, first, call.spec, call.args);
         // The script may restart at a later position, and must still precede the next request.
-        if !is_pipelined && session.postponed == Postponed::None {
-            (session.postponed, session.ran_transaction) = (Postponed::Next, true);
+        if !is_pipelined && session.drain() {
+            session.pipeline_mut().ran_transaction = true;
         }
         true
     }

@@ -14,7 +14,7 @@ const FIRST_OUTPUT_BYTES: usize = 16 << 10;
 pub(crate) fn write_line(text: &mut String, session: &Session, core: u16, now_ms: u64) {
     let (profile, activity) = (&session.profile, &session.profile.activity);
     let age_s = now_ms.saturating_sub(profile.connected_ms) / 1000;
-    let idle_s = now_ms.saturating_sub(session.active_ms) / 1000;
+    let idle_s = now_ms.saturating_sub(session.inbound.active_ms) / 1000;
     let queued = session.queued.as_ref();
     let multi = queued.map_or(-1, |queued| queued.commands.len() as i64);
     let multi_bytes = queued.map_or(0, |queued| queued.args.len_bytes());
@@ -25,11 +25,11 @@ pub(crate) fn write_line(text: &mut String, session: &Session, core: u16, now_ms
     // The rest it keeps in a list of blocks of that size.
     let output_len = output_bytes.div_ceil(FIRST_OUTPUT_BYTES);
     let total = size_of::<Session>()
-        + session.pending.memory_bytes()
+        + session.inbound.pending.memory_bytes()
         + first_bytes
         + output_bytes
         + multi_bytes;
-    let resp = session.proto.number();
+    let resp = session.options.proto.number();
     let redirect = redirect(session);
     let [channels, patterns, shard_channels] =
         session.topics.as_ref().map_or([0; 3], |topics| topics.counts());
@@ -48,12 +48,12 @@ pub(crate) fn write_line(text: &mut String, session: &Session, core: u16, now_ms
         session.conn.index(),
         profile.name,
         flags(session),
-        session.db,
+        session.options.db,
         if session.watching.is_empty() { 0 } else { profile.watched_keys.len() },
-        session.pending.len(),
-        session.pending.memory_bytes().saturating_sub(session.pending.len()),
+        session.inbound.pending.len(),
+        session.inbound.pending.memory_bytes().saturating_sub(session.inbound.pending.len()),
         // 'w': its next command waits until it has read its replies.
-        if session.output_stalled { 'w' } else { 'r' },
+        if session.inbound.output_stalled { 'w' } else { 'r' },
         session.last_command.map_or("NULL", |spec| spec.full_name),
         user_of(session),
         profile.lib_name,
@@ -93,15 +93,15 @@ pub(crate) fn redirect(session: &Session) -> i64 {
 pub(crate) fn flags(session: &Session) -> String {
     let tracking = session.tracking.as_deref();
     let letters = [
-        ('O', session.is_monitor),
+        ('O', session.profile.is_monitor),
         ('P', session.topics.is_some()),
         ('x', session.queued.is_some()),
-        ('b', session.is_delayed || session.is_blocking),
+        ('b', session.is_delayed() || session.is_blocking()),
         ('c', session.closing),
         ('U', session.profile.local.starts_with('/')),
-        ('r', session.reads_replicas),
+        ('r', session.options.reads_replicas),
         ('e', session.profile.no_evict),
-        ('T', session.no_touch),
+        ('T', session.options.no_touch),
         ('t', tracking.is_some()),
         ('R', tracking.is_some_and(|tracking| tracking.is_broken)),
         ('B', tracking.is_some_and(|tracking| tracking.broadcast)),

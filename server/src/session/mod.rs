@@ -4,11 +4,14 @@
 //! selected database, the MULTI queue and the outstanding replies.
 
 pub(crate) mod description;
+pub(crate) mod input;
 pub(crate) mod output;
 pub(crate) mod parser;
+mod progress;
 pub(crate) mod received;
 pub(crate) mod replies;
 pub(crate) mod sent_reads;
+mod wait;
 pub(crate) mod wire;
 pub(crate) mod write_order;
 
@@ -22,27 +25,27 @@ use velodrome_access::RateLimit;
 use velodrome_access::user::User;
 use velodrome_config::Consistency;
 use velodrome_metrics::activity::Activity;
-use velodrome_metrics::waits::Backlog;
 use velodrome_net::ConnId;
 use velodrome_protocol::command::{Flags, Spec, flags};
 use velodrome_protocol::memcached::Framing;
 use velodrome_protocol::resp::{Args, ArgumentBuffer, ArgumentRange, Proto};
 
-use crate::limits::{REPLIES_WAITING_MAX, STUCK_MS_MIN};
-use crate::mail::batch::{Caller, Scope, TransactionId};
+use crate::mail::batch::{Caller, Scope};
 use crate::mail::client::Client;
 use crate::pubsub::Topics;
+use crate::session::input::Inbound;
 use crate::session::parser::Parser;
-use crate::session::received::Received;
 use crate::session::replies::ReplyQueue;
 use crate::session::sent_reads::SentReads;
+use crate::session::wait::Wait;
 use crate::session::write_order::WriteOrder;
 use crate::tracking::Tracking;
 
 /// CLIENT REPLY: which replies the client wants.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum ReplyMode {
     /// All.
+    #[default]
     On,
     /// None.
     Off,
@@ -50,39 +53,6 @@ pub(crate) enum ReplyMode {
     SkipNext,
     /// All but the reply to the current command.
     Skipping,
-}
-
-impl ReplyMode {
-    /// The CLIENT REPLY mode after the current command.
-    pub(crate) fn after_command(self) -> Self {
-        match self {
-            Self::SkipNext => Self::Skipping,
-            Self::Skipping | Self::On => Self::On,
-            Self::Off => Self::Off,
-        }
-    }
-}
-
-/// Why a connection's next command waits.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Postponed {
-    None,
-    /// It could overtake the current one, which is a forwarded script that may restart, or large and
-    /// in transit to another node. So it waits for all earlier replies.
-    Next,
-    /// The current one has not run, and waits for all earlier replies.
-    This,
-    /// The current one has not run, and waits for a store.
-    Store,
-}
-
-/// How long a connection's next command has waited for stores.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Waited {
-    /// How often it has found one busy.
-    pub(crate) retries: u16,
-    /// When it first met a lock.
-    pub(crate) since_ms: Option<u64>,
 }
 
 /// The commands queued between MULTI and EXEC.
@@ -200,34 +170,17 @@ pub(crate) struct Profile {
     pub(crate) over_soft_limit_since_ms: Option<u64>,
     /// The last tick at which it waited for the server or received output. That is not idleness.
     pub(crate) busy_ms: u64,
+    /// The client runs MONITOR.
+    pub(crate) is_monitor: bool,
     /// Commands that this monitor missed because it did not read.
     pub(crate) monitor_dropped: usize,
 }
 
-#[derive(Debug)]
-pub(crate) struct Session {
-    pub(crate) conn: ConnId,
-    /// Unique within the node's lifetime.
-    pub(crate) id: u64,
-    pub(crate) parser: Parser,
-    /// Received bytes that have not been executed: an incomplete request, or requests for a later
-    /// turn.
-    pub(crate) pending: Received,
-    /// When the pending bytes started waiting.
-    pub(crate) leftover: Backlog,
-    /// The last turn in which any of its requests ran.
-    pub(crate) served_turn: u64,
-    /// Its position among this turn's inputs.
-    pub(crate) input: Option<usize>,
-    pub(crate) replies: ReplyQueue,
-    pub(crate) write_order: WriteOrder,
-    pub(crate) sent_reads: SentReads,
+/// What the client has chosen for its commands and replies.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Options {
     pub(crate) proto: Proto,
     pub(crate) db: u8,
-    /// `None` until the client has authenticated.
-    pub(crate) user: Option<Arc<User>>,
-    /// The user has all permissions and no rate limit, so its requests need no check.
-    pub(crate) is_unrestricted: bool,
     pub(crate) no_touch: bool,
     /// CLIENT CONSISTENCY.
     pub(crate) consistency: Option<Consistency>,
@@ -238,54 +191,54 @@ pub(crate) struct Session {
     /// Narrower than the whole cluster for cluster-aware clients, which route requests themselves.
     pub(crate) scope: Scope,
     pub(crate) reply_mode: ReplyMode,
-    /// The transaction for which the next command waits; see `transaction/runtime/pipelining.rs`.
-    pub(crate) transaction: Option<TransactionId>,
-    /// That transaction is a blocking command.
-    pub(crate) is_blocking: bool,
-    /// The last command was a transaction that had to wait, so the next one probably is too.
-    pub(crate) ran_transaction: bool,
+}
+
+/// What keeps a connection's requests in order while earlier ones are in flight.
+#[derive(Debug, Default)]
+pub(crate) struct Pipeline {
+    pub(crate) write_order: WriteOrder,
+    pub(crate) sent_reads: SentReads,
     /// The batches that carry its latest request to a shard of this node; see `OrderCursor`.
     pub(crate) last_send: u64,
-    /// The peer does not read its replies.
-    pub(crate) output_stalled: bool,
+    /// The last command was a transaction that had to wait, so the next one probably is too.
+    pub(crate) ran_transaction: bool,
+}
+
+#[derive(Debug)]
+pub(crate) struct Session {
+    conn: ConnId,
+    /// Unique within the node's lifetime.
+    id: u64,
+    inbound: Inbound,
+    wait: Wait,
+    /// The next command waits for all earlier replies, also after `wait` has ended; see
+    /// [`Session::drain`].
+    is_draining: bool,
+    replies: ReplyQueue,
+    pipeline: Pipeline,
+    options: Options,
+    /// `None` until the client has authenticated.
+    user: Option<Arc<User>>,
+    /// The user has all permissions and no rate limit, so its requests need no check.
+    is_unrestricted: bool,
     /// The warning about its unread replies has been logged.
-    pub(crate) warned_unread: bool,
-    /// The client runs MONITOR.
-    pub(crate) is_monitor: bool,
-    /// Its next command is delayed by CLIENT PAUSE or THROTTLE, or because its keys are currently
-    /// not served.
-    pub(crate) is_delayed: bool,
-    pub(crate) postponed: Postponed,
-    pub(crate) waited: Waited,
-    /// The deadline for the next command's keys to be served.
-    pub(crate) waits_until_ms: Option<u64>,
+    warned_unread: bool,
     /// The connection closes after its last reply.
-    pub(crate) closing: bool,
-    /// Reading from the socket is paused.
-    pub(crate) paused: bool,
-    /// Reading is paused until another connection's large request is done.
-    pub(crate) awaits_memory: bool,
-    /// The pending bytes are an incomplete request.
-    pub(crate) awaits_bytes: bool,
-    /// Its memory usage, as last counted by the shard.
-    pub(crate) counted_bytes: usize,
-    /// It is in the shard's backlog.
-    pub(crate) in_backlog: bool,
-    pub(crate) active_ms: u64,
+    closing: bool,
     /// Since when the peer has not read any of its replies.
-    pub(crate) slow_since_ms: Option<u64>,
+    slow_since_ms: Option<u64>,
     /// Bytes that the peer had read at the last check.
-    pub(crate) sent_total: u64,
+    sent_total: u64,
     /// The current command or, between commands, the last one.
-    pub(crate) last_command: Option<&'static Spec>,
-    pub(crate) queued: Option<Box<MultiQueue>>,
+    last_command: Option<&'static Spec>,
+    queued: Option<Box<MultiQueue>>,
     /// Its subscriptions; `None` if it has none.
-    pub(crate) topics: Option<Box<Topics>>,
+    topics: Option<Box<Topics>>,
     /// CLIENT TRACKING
-    pub(crate) tracking: Option<Box<Tracking>>,
+    tracking: Option<Box<Tracking>>,
     /// The shard and slot of every watched key.
-    pub(crate) watching: Vec<(u16, u16)>,
-    pub(crate) profile: Box<Profile>,
+    watching: Vec<(u16, u16)>,
+    profile: Box<Profile>,
 }
 
 impl Session {
@@ -298,42 +251,16 @@ impl Session {
         Self {
             conn,
             id,
-            parser,
-            pending: Received::default(),
-            leftover: Backlog::default(),
-            served_turn: 0,
-            input: None,
+            inbound: Inbound { parser, active_ms: profile.connected_ms, ..Inbound::default() },
+            wait: Wait::None,
+            is_draining: false,
             replies: ReplyQueue::default(),
-            write_order: WriteOrder::default(),
-            sent_reads: SentReads::default(),
-            proto,
-            db: 0,
+            pipeline: Pipeline::default(),
+            options: Options { proto, ..Options::default() },
             user: None,
             is_unrestricted: false,
-            no_touch: false,
-            consistency: None,
-            reads_replicas: false,
-            reports_cost: false,
-            scope: Scope::Cluster,
-            reply_mode: ReplyMode::On,
-            transaction: None,
-            is_blocking: false,
-            ran_transaction: false,
-            last_send: 0,
-            output_stalled: false,
             warned_unread: false,
-            is_monitor: false,
-            is_delayed: false,
-            postponed: Postponed::None,
-            waited: Waited::default(),
-            waits_until_ms: None,
             closing: false,
-            paused: false,
-            awaits_memory: false,
-            awaits_bytes: false,
-            counted_bytes: 0,
-            in_backlog: false,
-            active_ms: profile.connected_ms,
             slow_since_ms: None,
             sent_total: 0,
             last_command: None,
@@ -380,18 +307,12 @@ impl Session {
         client.get_or_insert_with(describe).clone()
     }
 
-    /// Lets the next command go on. `CLIENT CACHING` has applied to the whole transaction.
-    pub(crate) fn end_transaction(&mut self) {
-        (self.transaction, self.is_blocking) = (None, false);
-        self.end_caching();
-    }
-
     /// Ends the effect of `CLIENT CACHING` after the command or transaction that has followed it.
     #[inline]
     pub(crate) fn end_caching(&mut self) {
         if let Some(tracking) = &mut self.tracking
             && self.queued.is_none()
-            && self.transaction.is_none()
+            && !matches!(self.wait, Wait::Transaction { .. })
             && !self.last_command.is_some_and(|spec| spec.full_name.starts_with("client|"))
         {
             tracking.caching = false;
@@ -413,9 +334,10 @@ impl Session {
     /// Sets the reply format and `noreply` for the current memcached request.
     #[inline]
     pub(crate) fn set_reply_framing(&mut self, framing: &Framing) {
-        if let Proto::Memcached(form) = &mut self.proto {
+        if let Proto::Memcached(form) = &mut self.options.proto {
             *form = framing.format;
-            self.reply_mode = if framing.noreply { ReplyMode::Skipping } else { ReplyMode::On };
+            self.options.reply_mode =
+                if framing.noreply { ReplyMode::Skipping } else { ReplyMode::On };
         }
     }
 
@@ -427,12 +349,12 @@ impl Session {
             if hashes.len() == WATCHED_KEYS_COUNTED_MAX {
                 break;
             }
-            hashes.insert(hashes.hasher().hash_one((self.db, key)));
+            hashes.insert(hashes.hasher().hash_one((self.options.db, key)));
         }
     }
 
     /// Forgets the keys of a WATCH that has ended.
-    pub(crate) fn free_watch_count(&mut self) {
+    fn free_watch_count(&mut self) {
         if self.watching.is_empty() && !self.profile.watched_keys.is_empty() {
             self.profile.watched_keys.clear();
             self.profile.watched_keys.shrink_to(WATCHED_KEYS_KEPT);
@@ -446,57 +368,23 @@ impl Session {
         self.watching.dedup();
     }
 
-    /// Whether the current command has not run, and will be tried again.
-    #[inline]
-    pub(crate) fn must_retry(&self) -> bool {
-        self.is_delayed || matches!(self.postponed, Postponed::This | Postponed::Store)
-    }
-
-    /// Whether the connection's next command must wait.
-    pub(crate) fn is_stalled(&self) -> bool {
-        self.transaction.is_some()
-            || self.output_stalled
-            || self.is_delayed
-            || self.postponed != Postponed::None
-                && (self.postponed == Postponed::Store || !self.replies.is_empty())
-            || self.closing
-            || self.replies.len() >= REPLIES_WAITING_MAX
-    }
-
     /// Memory retained between turns, for unexecuted requests and for replies that cannot be sent
     /// yet.
     pub(crate) fn memory_bytes(&self) -> usize {
         let queued = self.queued.as_ref().map_or(0, |queued| queued.memory_bytes());
-        self.pending.memory_bytes() + queued + self.replies.ready_bytes()
-    }
-
-    /// Whether the client has kept memory for too long without progress. Reading is not enough for
-    /// one that receives pushes: it must catch up, because backpressure cannot stop them.
-    pub(crate) fn is_stuck(&self, now_ms: u64) -> bool {
-        let receives_pushes = self.topics.is_some() || self.profile.has_tracked;
-        let since_ms =
-            if receives_pushes { self.profile.unread_since_ms } else { self.slow_since_ms };
-        since_ms.is_some_and(|it| now_ms >= it + STUCK_MS_MIN) || self.is_stuck_mid_request(now_ms)
-    }
-
-    /// Whether the client is in the middle of a request or transaction, and has sent nothing for
-    /// too long although the shard is reading from it.
-    pub(crate) fn is_stuck_mid_request(&self, now_ms: u64) -> bool {
-        let waits_for_server = self.paused || self.in_backlog || self.is_stalled();
-        let is_mid_request = !self.pending.is_empty() || self.queued.is_some();
-        !waits_for_server && is_mid_request && now_ms >= self.active_ms + STUCK_MS_MIN
+        self.inbound.pending.memory_bytes() + queued + self.replies.ready_bytes()
     }
 
     /// Whether only subscription commands are allowed, because a RESP2 client could not distinguish
     /// a message from a reply.
     pub(crate) fn in_subscriber_mode(&self) -> bool {
-        self.topics.is_some() && self.proto == Proto::Resp2
+        self.topics.is_some() && self.options.proto == Proto::Resp2
     }
 
     /// The client state that accompanies its requests to other shards.
     pub(crate) fn caller(&self) -> Caller {
-        let Self { id: client, proto, db, no_touch, consistency, scope, reports_cost, .. } = *self;
-        let tracking = self.tracking.as_deref();
+        let Options { proto, db, no_touch, consistency, scope, reports_cost, .. } = self.options;
+        let (client, tracking) = (self.id, self.tracking());
         let tracks = tracking.is_some_and(Tracking::tracks_reads);
         let no_loop = tracking.is_some_and(|tracking| tracking.no_loop);
         Caller { client, proto, db, no_touch, consistency, scope, reports_cost, tracks, no_loop }
@@ -504,15 +392,163 @@ impl Session {
 
     /// RESET: restores everything that the client may have changed, except its user.
     pub(crate) fn reset(&mut self) {
-        self.proto = Proto::Resp2;
-        self.db = 0;
-        self.no_touch = false;
-        self.consistency = None;
-        self.reads_replicas = false;
-        self.reports_cost = false;
-        self.reply_mode = ReplyMode::On;
+        self.options = Options { scope: self.options.scope, ..Options::default() };
         self.queued = None;
         self.profile.name.clear();
         self.profile.no_evict = false;
+    }
+
+    /// Reserves the position of a reply that will come from a shard.
+    #[inline]
+    pub(crate) fn reserve_reply(&mut self, from: u16, writes: bool) -> u32 {
+        self.replies.reserve(self.options.reply_mode != ReplyMode::On, from, writes)
+    }
+
+    /// Applies CLIENT REPLY SKIP after a command.
+    #[inline]
+    pub(crate) fn advance_reply_mode(&mut self) {
+        let mode = &mut self.options.reply_mode;
+        if matches!(mode, ReplyMode::SkipNext | ReplyMode::Skipping) {
+            *mode = if *mode == ReplyMode::SkipNext { ReplyMode::Skipping } else { ReplyMode::On };
+        }
+    }
+
+    /// Closes the connection after its last reply.
+    pub(crate) fn close(&mut self) {
+        self.closing = true;
+    }
+
+    #[inline]
+    pub(crate) fn is_closing(&self) -> bool {
+        self.closing
+    }
+
+    #[inline]
+    pub(crate) fn conn(&self) -> ConnId {
+        self.conn
+    }
+
+    #[inline]
+    pub(crate) fn id(&self) -> u64 {
+        self.id
+    }
+
+    #[cfg(test)]
+    pub(crate) fn set_id(&mut self, id: u64) {
+        self.id = id;
+    }
+
+    #[inline]
+    pub(crate) fn proto(&self) -> Proto {
+        self.options.proto
+    }
+
+    #[inline]
+    pub(crate) fn db(&self) -> u8 {
+        self.options.db
+    }
+
+    #[inline]
+    pub(crate) fn user(&self) -> Option<&Arc<User>> {
+        self.user.as_ref()
+    }
+
+    #[inline]
+    pub(crate) fn is_unrestricted(&self) -> bool {
+        self.is_unrestricted
+    }
+
+    pub(crate) fn last_command(&self) -> Option<&'static Spec> {
+        self.last_command
+    }
+
+    #[inline]
+    pub(crate) fn set_last_command(&mut self, spec: Option<&'static Spec>) {
+        self.last_command = spec;
+    }
+
+    #[inline]
+    pub(crate) fn inbound(&self) -> &Inbound {
+        &self.inbound
+    }
+
+    #[inline]
+    pub(crate) fn inbound_mut(&mut self) -> &mut Inbound {
+        &mut self.inbound
+    }
+
+    #[inline]
+    pub(crate) fn replies(&self) -> &ReplyQueue {
+        &self.replies
+    }
+
+    #[inline]
+    pub(crate) fn replies_mut(&mut self) -> &mut ReplyQueue {
+        &mut self.replies
+    }
+
+    #[inline]
+    pub(crate) fn pipeline(&self) -> &Pipeline {
+        &self.pipeline
+    }
+
+    #[inline]
+    pub(crate) fn pipeline_mut(&mut self) -> &mut Pipeline {
+        &mut self.pipeline
+    }
+
+    #[inline]
+    pub(crate) fn options(&self) -> &Options {
+        &self.options
+    }
+
+    #[inline]
+    pub(crate) fn options_mut(&mut self) -> &mut Options {
+        &mut self.options
+    }
+
+    #[inline]
+    pub(crate) fn profile(&self) -> &Profile {
+        &self.profile
+    }
+
+    #[inline]
+    pub(crate) fn profile_mut(&mut self) -> &mut Profile {
+        &mut self.profile
+    }
+
+    #[inline]
+    pub(crate) fn queued(&self) -> Option<&MultiQueue> {
+        self.queued.as_deref()
+    }
+
+    pub(crate) fn queued_mut(&mut self) -> &mut Option<Box<MultiQueue>> {
+        &mut self.queued
+    }
+
+    #[inline]
+    pub(crate) fn topics(&self) -> Option<&Topics> {
+        self.topics.as_deref()
+    }
+
+    pub(crate) fn topics_mut(&mut self) -> &mut Option<Box<Topics>> {
+        &mut self.topics
+    }
+
+    #[inline]
+    pub(crate) fn tracking(&self) -> Option<&Tracking> {
+        self.tracking.as_deref()
+    }
+
+    pub(crate) fn tracking_mut(&mut self) -> &mut Option<Box<Tracking>> {
+        &mut self.tracking
+    }
+
+    pub(crate) fn watching(&self) -> &[(u16, u16)] {
+        &self.watching
+    }
+
+    pub(crate) fn watching_mut(&mut self) -> &mut Vec<(u16, u16)> {
+        &mut self.watching
     }
 }

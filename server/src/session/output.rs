@@ -10,7 +10,7 @@ use velodrome_transactions::Reply;
 
 use crate::limits::{REPLY_COPIED_BYTES_MAX, TRANSACTION_CORK_US_MAX};
 use crate::session::wire::Wire;
-use crate::session::{Postponed, ReplyMode, Session};
+use crate::session::{ReplyMode, Session};
 
 /// Writes the reply to the current command.
 #[inline]
@@ -32,7 +32,7 @@ pub(crate) fn reply_with_tail(
     wire: &mut impl Wire,
     write: impl FnOnce(&mut Encoder<'_>) -> Option<ZeroCopyValue>,
 ) {
-    let (proto, is_enabled) = (session.proto, session.reply_mode == ReplyMode::On);
+    let (proto, is_enabled) = (session.proto(), session.options.reply_mode == ReplyMode::On);
     let is_direct = session.replies.is_empty();
     let mut discarded = Vec::new();
     let out = match is_enabled {
@@ -54,14 +54,14 @@ pub(crate) fn reply_with_tail(
 
 /// Whether the reply to the current command is the next that the client gets.
 pub(crate) fn replies_directly(session: &Session) -> bool {
-    session.reply_mode == ReplyMode::On && session.replies.is_empty()
+    session.options.reply_mode == ReplyMode::On && session.replies.is_empty()
 }
 
 /// Sends a string as the reply without copying it first. Returns the reply's length.
 pub(crate) fn reply_now(session: &Session, wire: &mut impl Wire, value: &[u8]) -> usize {
     assert!(replies_directly(session));
     let mut header = Vec::new();
-    Encoder::new(&mut header, session.proto).bulk_header(value.len());
+    Encoder::new(&mut header, session.proto()).bulk_header(value.len());
     let parts = [&header, value, b"\r\n"];
     wire.send_now(session.conn, &parts.map(IoSlice::new));
     parts.iter().map(|part| part.len()).sum()
@@ -69,7 +69,7 @@ pub(crate) fn reply_now(session: &Session, wire: &mut impl Wire, value: &[u8]) -
 
 /// Like [`reply`], for a reply that has been assembled.
 pub(crate) fn reply_with(session: &mut Session, wire: &mut impl Wire, reply: Reply) {
-    if session.reply_mode != ReplyMode::On {
+    if session.options.reply_mode != ReplyMode::On {
         return;
     }
     if session.replies.is_empty() {
@@ -85,7 +85,7 @@ pub(crate) fn push(
     wire: &mut impl Wire,
     write: impl FnOnce(&mut Encoder<'_>),
 ) {
-    let proto = session.proto;
+    let proto = session.proto();
     if session.replies.is_empty() {
         if let Some(out) = wire.output(session.conn) {
             write(&mut Encoder::new(out, proto));
@@ -147,11 +147,11 @@ fn send_part(conn: ConnId, wire: &mut impl Wire, bytes: &[u8], tail: Option<Zero
 pub(crate) fn flush_replies(session: &mut Session, wire: &mut impl Wire) {
     send_ready(session, wire);
     if session.replies.is_empty() {
-        session.postponed = Postponed::None;
+        session.end_wait_for_replies();
     }
     cork_while_waiting(session, wire);
     if session.closing
-        && (session.replies.is_empty() && session.transaction.is_none()
+        && (session.replies.is_empty() && session.transaction().is_none()
             || session.replies.is_cut_off())
     {
         wire.close(session.conn);
@@ -161,10 +161,11 @@ pub(crate) fn flush_replies(session: &mut Session, wire: &mut impl Wire) {
 /// Corks the output while a later reply is outstanding, so that both are sent together: a send
 /// costs more than the delay. The reply to a blocking command may take for ever.
 pub(crate) fn cork_while_waiting(session: &Session, wire: &mut impl Wire) {
-    if session.replies.len() <= usize::from(session.is_blocking) || session.replies.is_cut_off() {
+    if session.replies.len() <= usize::from(session.is_blocking()) || session.replies.is_cut_off() {
         wire.uncork(session.conn);
     } else {
-        wire.cork(session.conn, session.ran_transaction.then_some(TRANSACTION_CORK_US_MAX));
+        let us_max = session.pipeline.ran_transaction.then_some(TRANSACTION_CORK_US_MAX);
+        wire.cork(session.conn, us_max);
     }
 }
 

@@ -4,8 +4,8 @@ use velodrome_sync::ShardSet;
 use velodrome_transactions::Mode;
 
 use crate::limits::{LOCK_PATIENCE_MS, STORE_RETRIES_MAX};
+use crate::session::Session;
 use crate::session::wire::Wire;
-use crate::session::{Postponed, Session};
 use crate::shard::Shard;
 use crate::shard::loans::{AcquiredStores, Obstacle};
 use crate::shard::store::Store;
@@ -129,7 +129,8 @@ impl Shard {
     /// transactions. Without this wait, a loaded node would never return to borrowing.
     #[cold]
     pub(crate) fn postpone(&mut self, session: &mut Session, obstacle: Obstacle) -> bool {
-        let (now_ms, id, waited) = (self.env.ctx.now_ms, self.env.id, &mut session.waited);
+        let (now_ms, id) = (self.env.ctx.now_ms, self.env.id);
+        let waited = &mut session.inbound_mut().waited;
         let shard = match obstacle {
             _ if !self.loans.may_borrow() => return false,
             Obstacle::Busy(shard)
@@ -149,8 +150,8 @@ impl Shard {
             }
             _ => return false,
         };
-        session.postponed = Postponed::Store;
-        self.worker.clients_mut().awaiting_stores.push((session.conn, shard));
+        session.wait_for_store();
+        self.worker.clients_mut().awaiting_stores.push((session.conn(), shard));
         true
     }
 }

@@ -37,7 +37,7 @@ struct Admitted {
 /// from as long as there is memory: its EOF comes after everything it has sent, and must be seen
 /// before an element is popped for it.
 pub(super) fn input_bytes_max(session: &Session, allowance: Allowance) -> usize {
-    match session.is_blocking && !allowance.is_tight {
+    match session.is_blocking() && !allowance.is_tight {
         true => allowance.unsent_bytes,
         false => allowance.unparsed_bytes,
     }
@@ -46,8 +46,8 @@ pub(super) fn input_bytes_max(session: &Session, allowance: Allowance) -> usize 
 /// The memory that closing a connection would free. A value that is sent directly from storage
 /// takes extra memory only once its key has been overwritten, and is then among the `pinned_bytes`.
 fn memory_of(session: &Session, pinned_bytes: usize, wire: &impl Wire) -> usize {
-    let copied = wire.buffered_bytes(session.conn);
-    let replaced = (wire.unsent_bytes(session.conn) - copied).min(pinned_bytes);
+    let copied = wire.buffered_bytes(session.conn());
+    let replaced = (wire.unsent_bytes(session.conn()) - copied).min(pinned_bytes);
     copied + replaced + session.memory_bytes()
 }
 
@@ -101,13 +101,13 @@ impl Shard {
     pub(crate) fn recount(&mut self, conn: ConnId) {
         let Some(session) = self.worker.session(conn) else { return };
         let bytes = session.memory_bytes();
-        let before = std::mem::replace(&mut session.counted_bytes, bytes);
+        let before = std::mem::replace(&mut session.inbound_mut().counted_bytes, bytes);
         self.client_memory.sessions_bytes = self.client_memory.sessions_bytes + bytes - before;
     }
 
     /// Subtracts a closed session's memory.
     pub(crate) fn discount(&mut self, session: &Session) {
-        self.client_memory.sessions_bytes -= session.counted_bytes;
+        self.client_memory.sessions_bytes -= session.inbound().counted_bytes;
     }
 
     /// Resumes reading from a connection once it is back within its allowance.
@@ -115,13 +115,14 @@ impl Shard {
         let now_ms = self.env.ctx.now_ms;
         let allowance = self.allowance(wire);
         let Some(session) = self.worker.session(conn) else { return };
-        if session.paused
-            && !session.awaits_memory
-            && (session.awaits_bytes
-                || session.pending.len() <= input_bytes_max(session, allowance) / 2)
+        let inbound = session.inbound();
+        if inbound.paused
+            && !inbound.awaits_memory
+            && (inbound.awaits_bytes
+                || inbound.pending.len() <= input_bytes_max(session, allowance) / 2)
         {
-            session.paused = false;
-            session.active_ms = now_ms;
+            let inbound = session.inbound_mut();
+            (inbound.paused, inbound.active_ms) = (false, now_ms);
             wire.resume(conn);
         }
     }
@@ -142,9 +143,8 @@ impl Shard {
             return;
         }
         let Some(session) = self.worker.session(conn) else { return };
-        session.awaits_memory = true;
-        if !session.paused {
-            session.paused = true;
+        session.inbound_mut().awaits_memory = true;
+        if !std::mem::replace(&mut session.inbound_mut().paused, true) {
             wire.pause(conn);
         }
     }
@@ -155,20 +155,24 @@ impl Shard {
     pub(crate) fn resume_large_requests(&mut self, wire: &mut impl Wire) {
         if self.has_client_memory(wire) {
             self.client_memory.admitted = None;
-            let waiting: Vec<ConnId> =
-                self.worker.sessions().filter(|it| it.awaits_memory).map(|it| it.conn).collect();
+            let waiting: Vec<ConnId> = self
+                .worker
+                .sessions()
+                .filter(|it| it.inbound().awaits_memory)
+                .map(|it| it.conn())
+                .collect();
             return waiting.into_iter().for_each(|conn| self.unthrottle(conn, wire));
         }
         let Some(Admitted { conn, since_ms }) = self.client_memory.admitted else {
             return self.admit_next(wire);
         };
         let now_ms = self.env.ctx.now_ms;
-        let Some(session) = self.worker.session(conn).filter(|it| it.awaits_bytes) else {
+        let Some(session) = self.worker.session(conn).filter(|it| it.inbound().awaits_bytes) else {
             return self.admit_next(wire);
         };
         let slow = session.is_stuck_mid_request(now_ms) || now_ms >= since_ms + ADMITTED_MS_MAX;
         let bytes = session.memory_bytes();
-        if !(slow && self.worker.sessions().any(|it| it.awaits_memory)) {
+        if !(slow && self.worker.sessions().any(|it| it.inbound().awaits_memory)) {
             return;
         }
         if !self.env.client_budget.blames(bytes, self.client_bytes(wire)) {
@@ -188,8 +192,10 @@ impl Shard {
 
     /// Admits the large request that has received the most bytes.
     fn admit_next(&mut self, wire: &mut impl Wire) {
-        let waiting = self.worker.sessions().filter(|it| it.awaits_memory);
-        let next = waiting.max_by_key(|session| session.pending.len()).map(|session| session.conn);
+        let waiting = self.worker.sessions().filter(|it| it.inbound().awaits_memory);
+        let next = waiting
+            .max_by_key(|session| session.inbound().pending.len())
+            .map(|session| session.conn());
         self.client_memory.admitted =
             next.map(|conn| Admitted { conn, since_ms: self.env.ctx.now_ms });
         next.into_iter().for_each(|conn| self.unthrottle(conn, wire));
@@ -197,7 +203,7 @@ impl Shard {
 
     fn unthrottle(&mut self, conn: ConnId, wire: &mut impl Wire) {
         if let Some(session) = self.worker.session(conn) {
-            session.awaits_memory = false;
+            session.inbound_mut().awaits_memory = false;
         }
         self.resume_reading(conn, wire);
     }
@@ -209,7 +215,7 @@ impl Shard {
         if !allowance.is_tight {
             return;
         }
-        self.worker.sessions().for_each(|session| wire.trim(session.conn));
+        self.worker.sessions().for_each(|session| wire.trim(session.conn()));
         let (budget, own_bytes) = (&self.env.client_budget, self.client_bytes(wire));
         let mut excess = budget.excess_bytes(own_bytes);
         if excess == 0 {
@@ -219,8 +225,8 @@ impl Shard {
         let mut slow: Vec<(usize, ConnId)> = self
             .worker
             .sessions()
-            .filter(|session| session.is_stuck(self.env.ctx.now_ms) && !session.profile.no_evict)
-            .map(|session| (memory_of(session, pinned_bytes, wire), session.conn))
+            .filter(|session| session.is_stuck(self.env.ctx.now_ms) && !session.profile().no_evict)
+            .map(|session| (memory_of(session, pinned_bytes, wire), session.conn()))
             .filter(|(bytes, _)| {
                 *bytes > allowance.unparsed_bytes && budget.blames(*bytes, own_bytes)
             })

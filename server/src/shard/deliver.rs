@@ -281,7 +281,7 @@ impl Shard {
                     {
                         let mut ready = Reply { bytes, values: Vec::new() };
                         ready.extend(b"", tail);
-                        session.replies.fill(reply_index, ready);
+                        session.replies_mut().fill(reply_index, ready);
                         send_ready(session, wire);
                     }
                 }
@@ -299,17 +299,17 @@ impl Shard {
         self.env.mail.count_replies(true, 1);
         let Some(mut session) = self.worker.take_session(conn) else { return };
         close_if_flooded(&self.env, &session, true, wire);
-        session.replies.fill(index, reply);
+        session.replies_mut().fill(index, reply);
         self.resume_answered(session, wire);
     }
 
     /// Sends a connection's replies that are ready, and lets it go on.
     #[inline]
     fn resume_answered(&mut self, mut session: Box<Session>, wire: &mut impl Wire) {
-        let conn = session.conn;
+        let conn = session.conn();
         flush_replies(&mut session, wire);
         enforce_output_limit(&self.env, &session, wire);
-        session.output_stalled &= !session.replies.is_empty();
+        session.inbound_mut().output_stalled &= !session.replies().is_empty();
         self.worker.put_session(session);
         self.worker.wake(conn);
     }
@@ -351,8 +351,9 @@ impl Shard {
             if is_lost(bytes) && self.hides_lost_reply(session, reply_index, bytes) {
                 continue;
             }
-            let out = wire.output(session.conn);
-            if !out.is_some_and(|out| session.replies.write_in_order(reply_index, bytes, out)) {
+            let out = wire.output(session.conn());
+            if !out.is_some_and(|out| session.replies_mut().write_in_order(reply_index, bytes, out))
+            {
                 store_reply(session, reply_index, bytes, wire);
             }
         }
@@ -501,12 +502,14 @@ impl Shard {
 fn store_reply(session: &mut Session, reply_index: u32, bytes: &[u8], wire: &mut impl Wire) {
     // Send the replies that were queued behind the previous one.
     send_ready(session, wire);
-    if session.replies.is_front(reply_index) {
-        session.replies.drop_front();
-        if let Some(out) = wire.output(session.conn) {
+    if session.replies().is_front(reply_index) {
+        session.replies_mut().drop_front();
+        if let Some(out) = wire.output(session.conn()) {
             out.extend_from_slice(bytes);
         }
     } else {
-        session.replies.fill(reply_index, Reply { bytes: bytes.to_vec(), values: Vec::new() });
+        session
+            .replies_mut()
+            .fill(reply_index, Reply { bytes: bytes.to_vec(), values: Vec::new() });
     }
 }

@@ -27,21 +27,24 @@ impl Shard {
 
     /// Publishes this shard's metrics to the rest of the node.
     pub(crate) fn publish(&mut self) {
-        let rates = || self.worker.sessions().map(|session| session.profile.activity.per_s);
+        let rates = || self.worker.sessions().map(|session| session.profile().activity.per_s);
         let denied = |reason| self.worker.access().denials.counts.get(reason).copied().unwrap_or(0);
         let snapshot = Snapshot {
             // The HTTP thread's connections do not count as clients.
-            sessions: self.worker.sessions().filter(|session| !session.profile.is_http).count()
+            sessions: self.worker.sessions().filter(|session| !session.profile().is_http).count()
                 as u64,
             accepted: self.worker.clients().accepted,
             rejected: self.worker.clients().rejected,
-            blocked: (self.worker.sessions().filter(|it| it.is_delayed).count()
+            blocked: (self.worker.sessions().filter(|it| it.is_delayed()).count()
                 + self.worker.transactions().parked()) as u64,
             tracking: self.worker.tracking().len() as u64,
             tracked_keys: self.store.consumers().readers.len() as u64,
             tracked_reads: self.store.consumers().readers.read_count() as u64,
-            watching: self.worker.sessions().filter(|session| !session.watching.is_empty()).count()
-                as u64,
+            watching: self
+                .worker
+                .sessions()
+                .filter(|session| !session.watching().is_empty())
+                .count() as u64,
             watched_keys: self.store.consumers().watch.key_count() as u64,
             blocking_keys: self.store.consumers().waiters.keys().count() as u64,
             blocking_group_keys: self.store.consumers().waiters.group_key_count() as u64,

@@ -17,10 +17,12 @@ use crate::limits::{
     ARGUMENTS_PER_BATCH_MAX, COMMANDS_PER_CONNECTION_PER_TURN_MAX, COMMANDS_PER_TURN_MAX,
     INPUT_BYTES_ALWAYS, LARGE_REQUEST_THROTTLE_MS,
 };
+use crate::session::Session;
+use crate::session::input::{Inbound, Waited};
 use crate::session::output::cork_while_waiting;
+use crate::session::parser::Parser;
 use crate::session::received::{PartialRequest, Received};
 use crate::session::wire::Wire;
-use crate::session::{Postponed, Session, Waited};
 use crate::shard::Shard;
 use crate::shard::client_memory::input_bytes_max;
 use crate::shard::parsed::{ParsedRequest, PreparedRequest, recycle_vec};
@@ -70,30 +72,32 @@ impl Shard {
         let (now_ms, poll) = (self.env.ctx.now_ms, self.env.metrics.poll_times.latest);
         self.worker.clients_mut().input_bytes += chunk.len() as u64;
         let Some(session) = self.worker.session(conn) else { return };
-        session.active_ms = now_ms;
-        session.profile.activity.total.input_bytes += chunk.len() as u64;
-        let received = session.input.map_or(&session.pending, |input| &inputs[input].bytes).len();
-        if session.awaits_bytes && received > INPUT_BYTES_ALWAYS {
+        session.profile_mut().activity.total.input_bytes += chunk.len() as u64;
+        let inbound = session.inbound_mut();
+        inbound.active_ms = now_ms;
+        let received = inbound.input.map_or(&inbound.pending, |input| &inputs[input].bytes).len();
+        if inbound.awaits_bytes && received > INPUT_BYTES_ALWAYS {
             self.throttle_large_request(conn, received, wire);
         }
         let Some(session) = self.worker.session(conn) else { return };
-        if let Some(input) = session.input {
+        let (is_stalled, inbound) = (session.is_stalled(), session.inbound_mut());
+        if let Some(input) = inbound.input {
             return inputs[input].bytes.append(&chunk);
         }
-        if session.pending.is_empty() && !session.is_stalled() {
-            session.input = Some(inputs.len());
-            return inputs.push(Input::new(session, Received::Chunk(chunk), poll.since_ns));
+        if inbound.pending.is_empty() && !is_stalled {
+            inbound.input = Some(inputs.len());
+            return inputs.push(Input::new(conn, inbound, Received::Chunk(chunk), poll.since_ns));
         }
-        session.pending.append(&chunk);
+        inbound.pending.append(&chunk);
         // A connection in the backlog keeps its position there.
-        if !session.is_stalled() && !session.in_backlog {
-            session.input = Some(inputs.len());
-            let pending = std::mem::take(&mut session.pending);
-            return inputs.push(Input::new(session, pending, poll.since_ns));
+        if !is_stalled && !inbound.in_backlog {
+            inbound.input = Some(inputs.len());
+            let pending = std::mem::take(&mut inbound.pending);
+            return inputs.push(Input::new(conn, inbound, pending, poll.since_ns));
         }
         // Complete requests may have arrived.
-        session.awaits_bytes = false;
-        session.leftover.advance(0, session.pending.len(), poll);
+        inbound.awaits_bytes = false;
+        inbound.leftover.advance(0, inbound.pending.len(), poll);
         self.recount(conn);
         self.pause_if_full(conn, wire);
     }
@@ -101,13 +105,14 @@ impl Shard {
     /// Stops reading from a connection that has buffered more than its allowance.
     fn pause_if_full(&mut self, conn: ConnId, wire: &mut impl Wire) {
         let Some(session) = self.worker.session(conn) else { return };
-        if session.paused || session.awaits_bytes || session.pending.len() <= INPUT_BYTES_ALWAYS {
+        let Inbound { paused, awaits_bytes, ref pending, .. } = *session.inbound();
+        if paused || awaits_bytes || pending.len() <= INPUT_BYTES_ALWAYS {
             return;
         }
         let allowance = self.allowance(wire);
         let Some(session) = self.worker.session(conn) else { return };
-        if session.pending.len() > input_bytes_max(session, allowance) {
-            session.paused = true;
+        if session.inbound().pending.len() > input_bytes_max(session, allowance) {
+            session.inbound_mut().paused = true;
             wire.pause(conn);
         }
     }
@@ -171,18 +176,19 @@ impl Shard {
         let (poll, received) = (self.env.metrics.poll_times.latest, inputs.len());
         while let Some(conn) = self.worker.clients_mut().backlog.pop(inputs.len() - received) {
             let Some(session) = self.worker.session(conn) else { continue };
-            session.in_backlog = false;
-            if session.is_stalled() {
+            let (is_stalled, inbound) = (session.is_stalled(), session.inbound_mut());
+            inbound.in_backlog = false;
+            if is_stalled {
                 continue;
             }
-            if session.pending.is_empty() {
+            if inbound.pending.is_empty() {
                 self.resume_reading(conn, wire);
                 continue;
             }
-            session.input = Some(inputs.len());
+            inbound.input = Some(inputs.len());
             let (pending, since_ns) =
-                (std::mem::take(&mut session.pending), session.leftover.since_ns(poll));
-            inputs.push(Input::new(session, pending, since_ns));
+                (std::mem::take(&mut inbound.pending), inbound.leftover.since_ns(poll));
+            inputs.push(Input::new(conn, inbound, pending, since_ns));
         }
     }
 
@@ -204,11 +210,11 @@ impl Shard {
                 input.ended = true;
                 continue;
             };
-            let expected_bytes = session.replies.len() * bytes_per_reply;
-            let queued_bytes = session.replies.ready_bytes() + expected_bytes;
-            session.output_stalled =
+            let expected_bytes = session.replies().len() * bytes_per_reply;
+            let queued_bytes = session.replies().ready_bytes() + expected_bytes;
+            session.inbound_mut().output_stalled =
                 wire.unsent_bytes(input.conn) + queued_bytes > allowance.unsent_bytes;
-            if session.output_stalled {
+            if session.inbound().output_stalled {
                 wire.notify_when_sent(input.conn);
             }
             if session.is_stalled() {
@@ -217,10 +223,11 @@ impl Shard {
             }
             // Before authentication requests run one at a time, because AUTH changes the limits for
             // the next one. Anything after a transaction that waits would be parsed for nothing.
-            let limits = if session.user.is_none() { &unauthenticated } else { &authenticated };
-            let one_at_a_time =
-                session.user.is_none() || std::mem::take(&mut session.ran_transaction);
-            while !input.ended && input.parse_one(index, session, arguments, requests, limits) {
+            let limits = if session.user().is_none() { &unauthenticated } else { &authenticated };
+            let one_at_a_time = session.user().is_none()
+                || std::mem::take(&mut session.pipeline_mut().ran_transaction);
+            let parser = &mut session.inbound_mut().parser;
+            while !input.ended && input.parse_one(index, parser, arguments, requests, limits) {
                 if is_full(requests, requests_max) {
                     return;
                 }
@@ -301,7 +308,7 @@ impl Shard {
         requests: &[ParsedRequest],
         prepared: &mut Vec<PreparedRequest<'a>>,
     ) {
-        let db = self.worker.session(input.conn).map_or(0, |session| session.db);
+        let db = self.worker.session(input.conn).map_or(0, |session| session.db());
         let bytes = input.bytes.as_slice();
         for request in requests {
             let args = arguments.args_in(&bytes[request.start..request.end], request.spans.clone());
@@ -322,10 +329,10 @@ impl Shard {
     ) -> usize {
         let Some(mut session) = self.worker.take_session(input.conn) else { return 0 };
         self.env.budget.begin_run(self.allowance(wire).unsent_bytes);
-        let cost_client = session.reports_cost.then_some(session.id);
+        let cost_client = session.options().reports_cost.then_some(session.id());
         self.env.metrics.command_times.begin_run(input.since_ns, cost_client);
         // CLIENT COST reports the time on each key's own shard.
-        let resumes_loans = session.reports_cost && self.loans.suspend();
+        let resumes_loans = session.options().reports_cost && self.loans.suspend();
         let mut commands = 0;
         for (index, (request, prepared_request)) in requests.iter().zip(prepared).enumerate() {
             let is_next = input.executed_len.get() == request.start;
@@ -343,15 +350,15 @@ impl Shard {
         if resumes_loans {
             self.loans.allow(true, self.env.ctx.now_ms);
         }
-        if session.postponed == Postponed::Store && session.queued.is_none() {
+        if session.awaits_store() && session.queued().is_none() {
             let waiting = &prepared[commands..requests.len()];
             let keys = waiting.iter().filter(|request| request.key.is_some()).count();
             self.loans.contention.count_foreign_keys(keys as u32);
         }
         if let Some(last) = requests[..commands].last() {
             input.framing.set(last.framing);
-            session.waited = Waited::default();
-            session.profile.activity.total.commands += commands as u64;
+            session.inbound_mut().waited = Waited::default();
+            session.profile_mut().activity.total.commands += commands as u64;
         }
         self.worker.put_session(session);
         commands
@@ -369,7 +376,7 @@ impl Shard {
             return false;
         }
         if prepared.spec.is_some() {
-            session.last_command = prepared.spec;
+            session.set_last_command(prepared.spec);
         }
         let request_len = request.end - request.start;
         if request_len > HEAVY_VALUE_BYTES && !self.may_write(session, prepared) {
@@ -393,7 +400,7 @@ impl Shard {
             return false;
         }
         if self.is_measured(timed) {
-            let client = (&*session.profile.peer, &*session.profile.name);
+            let client = (&*session.profile().peer, &*session.profile().name);
             if let Some(spec) = prepared.spec {
                 self.end_timing(timed, (spec, prepared.args), client, wire);
             }
@@ -418,7 +425,7 @@ impl Shard {
     /// Whether there is enough free memory for what a large request may write on this shard.
     #[cold]
     fn may_write(&mut self, session: &Session, prepared: &PreparedRequest<'_>) -> bool {
-        let runs_here = session.queued.is_none()
+        let runs_here = session.queued().is_none()
             && prepared.key.as_ref().is_some_and(|key| key.core == self.env.id);
         !runs_here || self.store.has_room_for(&mut self.env, prepared.args)
     }
@@ -431,31 +438,32 @@ impl Shard {
         let Some(session) = self.worker.session(conn) else {
             return self.store.release_input(input.bytes);
         };
-        assert!(session.pending.is_empty(), "the input took all pending bytes");
-        session.input = None;
-        if !session.replies.is_empty() {
+        assert!(session.inbound().pending.is_empty(), "the input took all pending bytes");
+        session.inbound_mut().input = None;
+        if !session.replies().is_empty() {
             cork_while_waiting(session, wire);
         }
         enforce_output_limit(&self.env, session, wire);
-        if session.closing {
+        if session.is_closing() {
             return self.store.release_input(input.bytes);
         }
+        let inbound = session.inbound_mut();
         if input.executed_len.get() < input.parsed_len {
             // The rest will be parsed again from its start.
-            session.parser.restart(input.framing.get());
+            inbound.parser.restart(input.framing.get());
         }
         let has_trailing_bytes = input.executed_len.get() > 0 && input.bytes.has_trailing();
         let awaits_bytes =
             input.incomplete && input.executed_len.get() == input.parsed_len && !has_trailing_bytes;
-        let partial = awaits_bytes.then(|| session.parser.partial_request());
+        let partial = awaits_bytes.then(|| inbound.parser.partial_request());
         let (pending, large_request) = input.bytes.into_rest(input.executed_len.get());
         let runnable_bytes = if awaits_bytes { 0 } else { pending.len() };
-        session.leftover.advance(input.executed_len.get(), runnable_bytes, poll);
+        inbound.leftover.advance(input.executed_len.get(), runnable_bytes, poll);
         if input.executed_len.get() > 0 {
-            session.served_turn = turn;
+            inbound.served_turn = turn;
         }
-        session.pending = pending;
-        session.awaits_bytes = awaits_bytes;
+        inbound.pending = pending;
+        inbound.awaits_bytes = awaits_bytes;
         if let Some(large_request) = large_request {
             self.store.engine_mut().release_large(large_request);
             self.end_large_request(conn, wire);
@@ -477,7 +485,7 @@ impl Shard {
                 self.env.ctx.now_ms + LARGE_REQUEST_THROTTLE_MS;
         }
         let Some(session) = self.worker.session(conn) else { return false };
-        match session.pending.prepare_for_more(partial, inline_len_max) {
+        match session.inbound_mut().pending.prepare_for_more(partial, inline_len_max) {
             Ok(moved) => moved,
             Err(error) => {
                 tracing::warn!(%error, "closed a client: no memory for its request");
@@ -502,28 +510,28 @@ impl Shard {
     pub(crate) fn closed(&mut self, conn: ConnId) {
         let Some(mut session) = self.worker.take_session(conn) else { return };
         self.unwatch(&mut session);
-        session.transaction.into_iter().for_each(|id| self.worker.end_wait(id, None));
+        session.transaction().into_iter().for_each(|id| self.worker.end_wait(id, None));
         self.discount(&session);
         self.worker.end_monitoring(&self.env, &mut session);
         self.worker.forget_subscriptions(&self.env, &mut session);
         self.worker.end_tracking(&mut self.env, &mut session);
-        if session.profile.has_tracked {
-            self.worker.forget_reader(&mut self.env, session.id);
+        if session.profile().has_tracked {
+            self.worker.forget_reader(&mut self.env, session.id());
         }
-        self.store.release_input(std::mem::take(&mut session.pending));
+        self.store.release_input(std::mem::take(&mut session.inbound_mut().pending));
         self.worker.clients_mut().count -= 1;
     }
 }
 
 impl Input {
-    fn new(session: &Session, bytes: Received, since_ns: u64) -> Self {
+    fn new(conn: ConnId, inbound: &Inbound, bytes: Received, since_ns: u64) -> Self {
         Self {
-            conn: session.conn,
-            served_turn: session.served_turn,
+            conn,
+            served_turn: inbound.served_turn,
             bytes,
             since_ns,
             executed_len: Cell::new(0),
-            framing: Cell::new(session.parser.framing()),
+            framing: Cell::new(inbound.parser.framing()),
             parsed_len: 0,
             commands: 0,
             incomplete: false,
@@ -535,7 +543,7 @@ impl Input {
     fn parse_one(
         &mut self,
         index: usize,
-        session: &mut Session,
+        parser: &mut Parser,
         arguments: &mut ArgBuf,
         requests: &mut Vec<ParsedRequest>,
         limits: &RequestLimits,
@@ -543,10 +551,10 @@ impl Input {
         let first = arguments.len();
         loop {
             let rest = &self.bytes.as_slice()[self.parsed_len..];
-            let (consumed, protocol_error) = match session.parser.next(rest, arguments, limits) {
+            let (consumed, protocol_error) = match parser.next(rest, arguments, limits) {
                 Parsed::Command { consumed } => (consumed, None),
                 Parsed::Empty { consumed } => {
-                    self.skip(index, consumed, session.parser.framing(), requests);
+                    self.skip(index, consumed, parser.framing(), requests);
                     continue;
                 }
                 Parsed::Incomplete { .. } => {
@@ -563,7 +571,7 @@ impl Input {
             self.commands += 1;
             self.ended |= self.commands >= COMMANDS_PER_CONNECTION_PER_TURN_MAX;
             let spans = first..arguments.len();
-            let framing = session.parser.framing();
+            let framing = parser.framing();
             requests.push(ParsedRequest {
                 input: index,
                 start,

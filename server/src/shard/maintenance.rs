@@ -6,7 +6,7 @@
 
 use velodrome_net::ConnId;
 
-use crate::limits::{BACKGROUND_STEPS_PER_TURN_MAX, UNREAD_WARN_MS};
+use crate::limits::BACKGROUND_STEPS_PER_TURN_MAX;
 use crate::session::wire::Wire;
 use crate::shard::Shard;
 
@@ -79,11 +79,7 @@ impl Shard {
             self.worker.transactions_mut().abort_long_scripts(self.env.ctx.now_ms);
         }
         self.worker.close_overdue(&self.env, wire);
-        for session in self.worker.sessions_mut() {
-            session.profile.activity.total.output_bytes = session.sent_total;
-            session.profile.activity.tick(self.env.ctx.now_ms);
-            session.free_watch_count();
-        }
+        self.worker.sessions_mut().for_each(|session| session.tick(self.env.ctx.now_ms));
         self.warn_of_unread_replies(wire);
         self.report_clients(wire);
         self.wake_unstalled(wire);
@@ -99,7 +95,8 @@ impl Shard {
         self.env.metrics.command_times.tick();
         self.env.end_overdue_tracking();
         self.store.replication_mut().sample_lag(self.env.ctx.now_ms);
-        self.env.mail.remote_outstanding = self.worker.sessions().map(|it| it.replies.len()).sum();
+        self.env.mail.remote_outstanding =
+            self.worker.sessions().map(|it| it.replies().len()).sum();
         self.publish();
         self.store.check_queues(&self.env);
     }
@@ -110,15 +107,12 @@ impl Shard {
         let now_ms = self.env.ctx.now_ms;
         let (mut clients, mut first) = (0, None);
         for session in self.worker.sessions_mut() {
-            let is_stalled = session.output_stalled
-                && session
-                    .slow_since_ms
-                    .is_some_and(|since_ms| now_ms >= since_ms + UNREAD_WARN_MS);
-            if is_stalled && !session.warned_unread {
-                session.warned_unread = true;
+            if session.take_unread_warning(now_ms) {
                 clients += 1;
-                first
-                    .get_or_insert((session.profile.peer.clone(), wire.unsent_bytes(session.conn)));
+                first.get_or_insert((
+                    session.profile().peer.clone(),
+                    wire.unsent_bytes(session.conn()),
+                ));
             }
         }
         if let Some((peer, unread_bytes)) = first {
@@ -138,8 +132,8 @@ impl Shard {
         let unstalled: Vec<ConnId> = self
             .worker
             .sessions()
-            .filter(|session| session.output_stalled)
-            .map(|session| session.conn)
+            .filter(|session| session.inbound().output_stalled)
+            .map(|session| session.conn())
             .filter(|conn| wire.unsent_bytes(*conn) <= stall_bytes)
             .collect();
         unstalled.into_iter().for_each(|conn| self.worker.sent(conn));

@@ -180,14 +180,15 @@ impl Shard {
 
     /// Whether a connection has no request left to run and no reply outstanding.
     pub(crate) fn answered_all(&mut self, conn: ConnId) -> bool {
-        let transaction = self.worker.session(conn).and_then(|session| session.transaction);
+        let transaction = self.worker.session(conn).and_then(|session| session.transaction());
         let is_parked = transaction
             .and_then(|id| self.worker.transactions_mut().get(id))
             .is_some_and(|it| it.state() == State::Parked);
         self.worker.session(conn).is_none_or(|session| {
-            let runnable = session.in_backlog || session.is_stalled() && !session.closing;
+            let runnable =
+                session.inbound().in_backlog || session.is_stalled() && !session.is_closing();
             // A blocked client that has disconnected must not be given an element.
-            is_parked || session.replies.is_empty() && !runnable
+            is_parked || session.replies().is_empty() && !runnable
         })
     }
 
@@ -195,9 +196,9 @@ impl Shard {
     /// command that waits for other clients or for replicas are dropped.
     pub(crate) fn ran_all(&mut self, conn: ConnId) -> bool {
         let has_none = |session: &mut Session| {
-            let is_waiting = session.transaction.is_some()
-                && session.last_command.is_some_and(|spec| spec.name.starts_with("wait"));
-            session.pending.is_empty() || session.awaits_bytes || is_waiting
+            let is_waiting = session.transaction().is_some()
+                && session.last_command().is_some_and(|spec| spec.name.starts_with("wait"));
+            session.inbound().pending.is_empty() || session.inbound().awaits_bytes || is_waiting
         };
         self.worker.session(conn).is_none_or(has_none) || self.answered_all(conn)
     }

@@ -67,7 +67,7 @@ fn requests_with_very_many_keys_are_read_in_place_and_keep_their_order() {
             harness.turn();
             replies.append(harness.replies(conn));
             let worker = &mut harness.shard().worker;
-            if let Some(id) = worker.session(conn).unwrap().transaction {
+            if let Some(id) = worker.session(conn).unwrap().transaction() {
                 let work = &worker.transaction(id).job.work;
                 was_in_place |=
                     matches!(work, Work::Command { args: Arguments::InPlace { .. }, .. });

@@ -73,7 +73,7 @@ impl TestClient {
             let conn = ConnId::new(0, *id as u32);
             wire.open(conn);
             shard.worker.open(&shard.env, conn, client_info(*id), Scope::Cluster);
-            shard.worker.session(conn).expect("the session was just opened").id = *id;
+            shard.worker.session(conn).expect("the session was just opened").set_id(*id);
         }
         shard.env.ctx.now_ms = START_MS;
         Self {
@@ -132,7 +132,7 @@ impl TestClient {
         shard.begin_turn(shard.env.ctx.now_ms, 0, wire);
         let mut session = shard.worker.take_session(*conn).expect("the client is connected");
         let spec = Spec::lookup_valid(args);
-        session.last_command = spec;
+        session.set_last_command(spec);
         let ran = shard.run(&mut session, spec, args, None, wire);
         shard.worker.put_session(session);
         assert!(ran, "{request}: the command did not run immediately");

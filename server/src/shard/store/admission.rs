@@ -70,7 +70,7 @@ impl Store {
     ) -> bool {
         self.records_changes
             && (spec.flags.contains(flags::WRITE)
-                || session.consistency.is_some()
+                || session.options().consistency.is_some()
                 || !self.has_latest(env, slot, key))
     }
 

@@ -43,8 +43,7 @@ impl Store {
     /// Whether the store converts expiry times as this shard does. A sleeping owner notices a step
     /// of the system clock late.
     pub(crate) fn has_wall_clock_of(&self, env: &Env) -> bool {
-        self.engine.effects().wall_offset_ms.abs_diff(env.ctx.wall_offset_ms)
-            <= 2 * WALL_STEP_MS_MIN
+        self.consumers().wall_offset_ms.abs_diff(env.ctx.wall_offset_ms) <= 2 * WALL_STEP_MS_MIN
     }
 
     /// Prepares the store for being lent.
@@ -66,7 +65,7 @@ impl Store {
     pub(crate) fn end_loan(&mut self, env: &mut Env) -> ShardSet {
         self.handover.was_borrowed = true;
         self.hand_over(env);
-        let needs_upkeep = self.engine.effects().has_changed && self.follow_up_changes(env);
+        let needs_upkeep = self.consumers().has_changed && self.follow_up_changes(env);
         let is_logged = self.submit_to_aof(env);
         let mut woken = self.take_lock_watchers();
         if needs_upkeep || !is_logged || !self.handover.alarms.is_ticking || self.has_work() {

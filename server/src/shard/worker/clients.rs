@@ -11,9 +11,10 @@ use velodrome_protocol::command::Shutdown;
 use crate::limits::CPU_AFFINITY_SLACK_CONNECTIONS;
 use crate::mail::batch::Scope;
 use crate::mail::listener_kind::{ListenerKind, Service};
+use crate::session::input::Inbound;
 use crate::session::output::flush_replies;
 use crate::session::wire::Wire;
-use crate::session::{MultiQueue, Postponed, Profile, Session};
+use crate::session::{MultiQueue, Profile, Session};
 use crate::shard::env::Env;
 use crate::shard::node_state::NodeState;
 use crate::shard::worker::Worker;
@@ -70,7 +71,7 @@ impl Worker {
         let user = self.first_user(&profile);
         let mut session = Session::new(conn, env.node_state.next_client_id(env.id), profile);
         session.log_in(user);
-        session.scope = scope;
+        session.options_mut().scope = scope;
         if self.sessions.by_conn.len() <= conn.index() {
             self.sessions.by_conn.resize_with(conn.index() + 1, || None);
         }
@@ -82,12 +83,12 @@ impl Worker {
 
     /// Stops running commands, because the node is draining.
     pub(crate) fn stop(&mut self, wire: &mut impl Wire) {
-        let conns: Vec<ConnId> = self.sessions().map(|session| session.conn).collect();
+        let conns: Vec<ConnId> = self.sessions().map(|session| session.conn()).collect();
         for conn in conns {
             if let Some(mut session) = self.take_session(conn) {
-                session.closing = true;
+                session.close();
                 flush_replies(&mut session, wire);
-                session.transaction.into_iter().for_each(|id| self.end_wait(id, None));
+                session.transaction().into_iter().for_each(|id| self.end_wait(id, None));
                 self.put_session(session);
             }
         }
@@ -103,20 +104,20 @@ impl Worker {
 
     pub(crate) fn take_session(&mut self, conn: ConnId) -> Option<Box<Session>> {
         let entry = self.sessions.by_conn.get_mut(conn.index())?;
-        if entry.as_ref()?.conn != conn {
+        if entry.as_ref()?.conn() != conn {
             return None;
         }
         entry.take()
     }
 
     pub(crate) fn put_session(&mut self, session: Box<Session>) {
-        let index = session.conn.index();
+        let index = session.conn().index();
         self.sessions.by_conn[index] = Some(session);
     }
 
     pub(crate) fn session(&mut self, conn: ConnId) -> Option<&mut Session> {
         let session = self.sessions.by_conn.get_mut(conn.index())?.as_mut()?;
-        (session.conn == conn).then_some(session)
+        (session.conn() == conn).then_some(session)
     }
 
     /// Whether CLIENT PAUSE is in force.
@@ -127,10 +128,9 @@ impl Worker {
     /// Puts a connection that may continue into the backlog.
     pub(crate) fn wake(&mut self, conn: ConnId) {
         let Some(session) = self.session(conn) else { return };
-        let has_work = session.paused || !session.pending.is_empty();
-        if has_work && !session.in_backlog && !session.is_stalled() {
-            session.in_backlog = true;
-            let served_turn = session.served_turn;
+        let Inbound { paused, ref pending, in_backlog, served_turn, .. } = *session.inbound();
+        if (paused || !pending.is_empty()) && !in_backlog && !session.is_stalled() {
+            session.inbound_mut().in_backlog = true;
             self.sessions.backlog.push(served_turn, conn);
         }
     }
@@ -139,8 +139,8 @@ impl Worker {
     pub(crate) fn sent(&mut self, conn: ConnId) {
         if let Some(session) = self.session(conn) {
             // It fails only if the export has ended.
-            _ = session.profile.export_permit.take().map(|permit| permit.send(()));
-            session.output_stalled = false;
+            _ = session.profile_mut().export_permit.take().map(|permit| permit.send(()));
+            session.inbound_mut().output_stalled = false;
             self.wake(conn);
         }
     }
@@ -156,10 +156,11 @@ impl Worker {
 
     /// Retries delayed commands.
     pub(crate) fn resume_delayed_clients(&mut self) {
-        let delayed: Vec<_> = self.sessions().filter(|s| s.is_delayed).map(|s| s.conn).collect();
+        let delayed: Vec<_> =
+            self.sessions().filter(|s| s.is_delayed()).map(|s| s.conn()).collect();
         for conn in delayed {
             if let Some(session) = self.session(conn) {
-                session.is_delayed = false;
+                session.retry();
                 self.wake(conn);
             }
         }
@@ -169,9 +170,8 @@ impl Worker {
     pub(crate) fn resume_awaiting_stores(&mut self, is_due: impl Fn(u16) -> bool) {
         let mut awaiting = std::mem::take(&mut self.sessions.awaiting_stores);
         for (conn, _) in awaiting.extract_if(.., |(_, shard)| is_due(*shard)) {
-            if let Some(session) = self.session(conn).filter(|it| it.postponed == Postponed::Store)
-            {
-                session.postponed = Postponed::None;
+            if let Some(session) = self.session(conn).filter(|it| it.awaits_store()) {
+                session.retry();
                 self.wake(conn);
             }
         }

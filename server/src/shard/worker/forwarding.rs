@@ -22,7 +22,6 @@ use crate::cluster::links::node_lost_reply;
 use crate::limits::RETRIES_WAITING_MAX;
 use crate::mail::batch::{ForwardedRequest, Request, Ticket};
 use crate::planted::Bug;
-use crate::session::Postponed;
 use crate::shard::env::Env;
 use crate::shard::worker::Worker;
 use crate::shard::worker::lost_replies::is_lost;
@@ -190,8 +189,8 @@ impl Worker {
     /// another path.
     pub(crate) fn drain_pipelines(&mut self) {
         for session in self.sessions_mut() {
-            if session.postponed == Postponed::None && !session.replies.is_empty() {
-                session.postponed = Postponed::Next;
+            if !session.replies().is_empty() {
+                session.drain();
             }
         }
     }

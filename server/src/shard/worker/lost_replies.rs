@@ -13,9 +13,9 @@ use velodrome_transactions::Reply;
 
 use crate::cluster::links::{LOST_READ, node_lost_reply};
 use crate::mail::batch::{Request, Ticket};
+use crate::session::Session;
 use crate::session::output::flush_replies;
 use crate::session::wire::Wire;
-use crate::session::{Postponed, Session};
 use crate::shard::env::Env;
 use crate::shard::store::replies::UNREAD;
 use crate::shard::worker::Worker;
@@ -33,12 +33,14 @@ pub(crate) fn is_lost(reply: &[u8]) -> bool {
 /// errors. Returns whether it does.
 #[cold]
 pub(crate) fn close_instead(env: &Env, session: &mut Session, reply_index: u32) -> bool {
-    let is_plain = !session.profile.is_http && session.consistency.is_none();
+    let is_plain = !session.profile().is_http && session.options().consistency.is_none();
     let closes = is_plain
         && env.routes.is_clustered()
         && env.config.on_uncertain == OnUncertain::Close
-        && session.replies.lose(reply_index);
-    session.closing |= closes;
+        && session.replies_mut().lose(reply_index);
+    if closes {
+        session.close();
+    }
     closes
 }
 
@@ -46,33 +48,33 @@ pub(crate) fn close_instead(env: &Env, session: &mut Session, reply_index: u32) 
 #[cold]
 pub(crate) fn close_for_lost_result(session: &mut Session, wire: &mut impl Wire) {
     tracing::warn!(
-        peer = session.profile.peer,
+        peer = session.profile().peer,
         "closed a client whose transaction has committed with a reply beyond the result limit: \
          read less in one transaction"
     );
-    session.closing = true;
-    wire.abort(session.conn);
+    session.close();
+    wire.abort(session.conn());
 }
 
 impl Worker {
     /// Repeats or fails the requests that this shard's clients have sent to these shards.
     pub(crate) fn lose_replies(&mut self, env: &mut Env, lost: &Range<u16>, wire: &mut impl Wire) {
-        let waiting = self.sessions().filter(|it| !it.replies.is_empty());
-        for conn in waiting.map(|it| it.conn).collect::<Vec<ConnId>>() {
+        let waiting = self.sessions().filter(|it| !it.replies().is_empty());
+        for conn in waiting.map(|it| it.conn()).collect::<Vec<ConnId>>() {
             let Some(mut session) = self.take_session(conn) else { continue };
             // A lost write may yet run, so nothing could be ordered against it.
-            if session.replies.awaited_from(lost).iter().all(|(_, writes)| !writes) {
+            if session.replies().awaited_from(lost).iter().all(|(_, writes)| !writes) {
                 self.repeat_reads(env, &mut session, lost);
             }
-            for (reply_index, writes) in session.replies.awaited_from(lost) {
+            for (reply_index, writes) in session.replies().awaited_from(lost) {
                 env.metrics.calls.error(&node_lost_reply(writes, Proto::Resp2)[1..]);
-                if let Proto::Memcached(_) = session.proto {
+                if let Proto::Memcached(_) = session.proto() {
                     // A memcached client could mistake the rest of a reply for the next one.
                     wire.abort(conn);
                 }
                 if !close_instead(env, &mut session, reply_index) {
-                    let bytes = node_lost_reply(writes, session.proto);
-                    session.replies.fill(reply_index, Reply { bytes, values: Vec::new() });
+                    let bytes = node_lost_reply(writes, session.proto());
+                    session.replies_mut().fill(reply_index, Reply { bytes, values: Vec::new() });
                 }
             }
             flush_replies(&mut session, wire);
@@ -82,16 +84,18 @@ impl Worker {
     }
 
     fn repeat_reads(&mut self, env: &mut Env, session: &mut Session, lost: &Range<u16>) {
-        let awaited = session.replies.awaited_from(lost).into_iter().map(|it| it.0).collect();
-        for (read, args) in session.sent_reads.repeatable(&awaited) {
-            let ticket = Ticket::Reply { conn: session.conn, reply_index: read.reply_index };
+        let awaited = session.replies().awaited_from(lost).into_iter().map(|it| it.0).collect();
+        let mut repeated = Vec::new();
+        for (read, args) in session.pipeline().sent_reads.repeatable(&awaited) {
+            let ticket = Ticket::Reply { conn: session.conn(), reply_index: read.reply_index };
             let request = Request { ticket, caller: read.caller, slot: read.slot, args: read.args };
             env.mail.outstanding += 1;
             self.queue_retry(env, env.id, &request, read.spec, args);
-            session.replies.redirect(read.reply_index, env.id);
-            if session.postponed == Postponed::None {
-                session.postponed = Postponed::Next;
-            }
+            repeated.push(read.reply_index);
+        }
+        for reply_index in repeated {
+            session.replies_mut().redirect(reply_index, env.id);
+            session.drain();
         }
     }
 }

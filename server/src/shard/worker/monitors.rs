@@ -36,21 +36,21 @@ impl MonitorBuffer {
 
 impl Worker {
     pub(crate) fn start_monitoring(&mut self, env: &Env, session: &mut Session) {
-        session.is_monitor = true;
+        session.profile_mut().is_monitor = true;
         self.sessions.monitor_buffer.is_enabled = true;
         env.node_state.add_monitor(env.id);
     }
 
     /// Ends MONITOR, if the client runs it.
     pub(crate) fn end_monitoring(&mut self, env: &Env, session: &mut Session) {
-        if std::mem::take(&mut session.is_monitor) {
+        if std::mem::take(&mut session.profile_mut().is_monitor) {
             env.node_state.remove_monitor(env.id);
         }
     }
 
     /// Records a command that has run, unless it is an admin command.
     pub(crate) fn show(&mut self, env: &Env, session: &Session, spec: &Spec, args: Args<'_>) {
-        self.show_as(env, &session.profile.peer, session.db, spec, args);
+        self.show_as(env, &session.profile().peer, session.db(), spec, args);
     }
 
     fn show_as(&mut self, env: &Env, peer: &str, db: u8, spec: &Spec, args: Args<'_>) {
@@ -136,16 +136,20 @@ impl Worker {
     /// Writes lines to the monitors that have read most of the earlier ones.
     fn write_to_monitors(&mut self, env: &Env, lines: &str, wire: &mut impl Wire) {
         let wall_ms = env.ctx.wall_ms();
-        for session in
-            self.sessions.by_conn.iter_mut().flatten().filter(|session| session.is_monitor)
+        for session in self
+            .sessions
+            .by_conn
+            .iter_mut()
+            .flatten()
+            .filter(|session| session.profile().is_monitor)
         {
-            if wire.unsent_bytes(session.conn) > MONITOR_BYTES_MAX {
-                session.profile.monitor_dropped += lines.matches('\n').count();
+            if wire.unsent_bytes(session.conn()) > MONITOR_BYTES_MAX {
+                session.profile_mut().monitor_dropped += lines.matches('\n').count();
                 continue;
             }
-            let Some(out) = wire.output(session.conn) else { continue };
+            let Some(out) = wire.output(session.conn()) else { continue };
             let mut notice = String::new();
-            append_dropped_notice(&mut notice, &mut session.profile.monitor_dropped, wall_ms);
+            append_dropped_notice(&mut notice, &mut session.profile_mut().monitor_dropped, wall_ms);
             out.extend_from_slice(notice.as_bytes());
             out.extend_from_slice(lines.as_bytes());
         }

@@ -55,15 +55,15 @@ impl Worker {
     ) {
         let subscriptions = &self.pubsub.subscriptions;
         let bytes_max = env.client_budget.table_bytes_max(subscriptions.memory_bytes());
-        if !subscriptions.has_capacity(session.topics.as_deref(), names, bytes_max) {
+        if !subscriptions.has_capacity(session.topics(), names, bytes_max) {
             return out.error(TOO_MANY_SUBSCRIPTIONS);
         }
-        if session.topics.is_none() {
+        if session.topics().is_none() {
             env.node_state.subscribers.add(env.id, 1);
         }
-        let topics = session.topics.get_or_insert_default();
+        let (conn, topics) = (session.conn(), session.topics_mut().get_or_insert_default());
         for name in names.iter() {
-            self.pubsub.subscriptions.add(session.conn, topics, topic, name);
+            self.pubsub.subscriptions.add(conn, topics, topic, name);
             write_confirmation(
                 out,
                 reply_kind(topic, ["subscribe", "psubscribe", "ssubscribe"]),
@@ -83,19 +83,19 @@ impl Worker {
         names: Args<'_>,
         out: &mut Encoder<'_>,
     ) {
-        let mut topics = session.topics.take().unwrap_or_default();
+        let mut topics = session.topics_mut().take().unwrap_or_default();
         let was_subscribed = !topics.is_empty();
         let kind = reply_kind(topic, ["unsubscribe", "punsubscribe", "sunsubscribe"]);
         let all = if names.is_empty() { topics.names(topic) } else { Vec::new() };
         for name in names.iter().chain(all.iter().map(|name| &name[..])) {
-            self.pubsub.subscriptions.remove(session.conn, &mut topics, topic, name);
+            self.pubsub.subscriptions.remove(session.conn(), &mut topics, topic, name);
             write_confirmation(out, kind, Some(name), topics.count(topic));
         }
         if names.is_empty() && all.is_empty() {
             write_confirmation(out, kind, None, topics.count(topic));
         }
         if !topics.is_empty() {
-            session.topics = Some(topics);
+            *session.topics_mut() = Some(topics);
         } else if was_subscribed {
             env.node_state.subscribers.sub(env.id, 1);
         }
@@ -103,10 +103,10 @@ impl Worker {
 
     /// Removes all subscriptions of a client that disconnects or sends RESET.
     pub(crate) fn forget_subscriptions(&mut self, env: &Env, session: &mut Session) {
-        let Some(mut topics) = session.topics.take() else { return };
+        let Some(mut topics) = session.topics_mut().take() else { return };
         for topic in [Topic::Channel, Topic::Pattern, Topic::ShardChannel] {
             for name in topics.names(topic) {
-                self.pubsub.subscriptions.remove(session.conn, &mut topics, topic, &name);
+                self.pubsub.subscriptions.remove(session.conn(), &mut topics, topic, &name);
             }
         }
         env.node_state.subscribers.sub(env.id, 1);
@@ -200,7 +200,7 @@ impl Worker {
         {
             let session = sessions.by_conn.get_mut(conn.index()).and_then(Option::as_mut);
             let (Some(session), Some(out)) = (session, wire.output(conn)) else { continue };
-            if publication.is_foreign_event && session.scope != Scope::Cluster {
+            if publication.is_foreign_event && session.options().scope != Scope::Cluster {
                 continue;
             }
             if publisher == Some(conn) {
@@ -208,11 +208,11 @@ impl Worker {
                 env.budget.add_output(publication.len());
             } else {
                 let start = out.len();
-                publication.write(pattern, &mut Encoder::new(out, session.proto));
+                publication.write(pattern, &mut Encoder::new(out, session.proto()));
                 env.budget.add_output(out.len() - start);
             }
             receivers += 1;
-            if !session.replies.is_empty() {
+            if !session.replies().is_empty() {
                 // Output that is corked for a later reply would delay the message.
                 wire.uncork(conn);
             }

@@ -32,12 +32,12 @@ impl Worker {
             self.end_tracking(env, session);
             return out.ok();
         }
-        if let Some(error) = validate_options(session.tracking.as_deref(), options) {
+        if let Some(error) = validate_options(session.tracking(), options) {
             return out.error(&error);
         }
         let TrackingOptions { redirect, broadcast, opt_in, opt_out, no_loop, .. } = *options;
-        let has_read_replica = session.tracking.as_ref().is_some_and(|it| it.has_read_replica);
-        let before = session.tracking.take().map(|before| before.prefixes);
+        let has_read_replica = session.tracking().is_some_and(|it| it.has_read_replica);
+        let before = session.tracking_mut().take().map(|before| before.prefixes);
         let mut prefixes = before.unwrap_or_default();
         let mut added: Vec<Box<[u8]>> = options.prefixes().map(Box::from).collect();
         if broadcast && prefixes.is_empty() && added.is_empty() {
@@ -62,23 +62,23 @@ impl Worker {
             has_read_replica,
             ..Tracking::default()
         };
-        self.tracking.conns.insert(session.id, session.conn);
-        session.profile.has_tracked = true;
+        self.tracking.conns.insert(session.id(), session.conn());
+        session.profile_mut().has_tracked = true;
         if broadcast {
-            self.tracking.listeners.insert(session.id, session.conn);
+            self.tracking.listeners.insert(session.id(), session.conn());
         }
         if is_new {
             self.send_prefixes(env);
         }
-        session.tracking = Some(Box::new(tracking));
+        *session.tracking_mut() = Some(Box::new(tracking));
         out.ok();
     }
 
     /// Ends CLIENT TRACKING, if it is on.
     pub(crate) fn end_tracking(&mut self, env: &mut Env, session: &mut Session) {
-        let Some(tracking) = session.tracking.take() else { return };
-        self.tracking.conns.remove(&session.id);
-        self.tracking.listeners.remove(&session.id);
+        let Some(tracking) = session.tracking_mut().take() else { return };
+        self.tracking.conns.remove(&session.id());
+        self.tracking.listeners.remove(&session.id());
         let all = &mut self.tracking.prefixes;
         let before = all.len();
         for prefix in &tracking.prefixes {
@@ -129,7 +129,7 @@ impl Worker {
                 Invalidation::All => self.invalidate_all(env, wire),
                 Invalidation::Read { client, key } => {
                     let Some(conn) = self.tracking.conns.get(&client).copied() else { continue };
-                    let tracking = self.session(conn).and_then(|it| it.tracking.as_ref());
+                    let tracking = self.session(conn).and_then(|it| it.tracking());
                     if tracking.is_some_and(|it| it.wants_invalidation_of_read(&key)) {
                         self.invalidate_at(env, conn, Some(&[key]), wire);
                     }
@@ -147,7 +147,7 @@ impl Worker {
         let listeners: Vec<(u64, ConnId)> =
             self.tracking.listeners.iter().map(|(id, conn)| (*id, *conn)).collect();
         for (id, conn) in listeners {
-            let Some(tracking) = self.session(conn).and_then(|it| it.tracking.as_ref()) else {
+            let Some(tracking) = self.session(conn).and_then(|it| it.tracking()) else {
                 continue;
             };
             let keys = changes.iter().filter(|(by, _)| *by != id).map(|(_, key)| key);
@@ -172,7 +172,7 @@ impl Worker {
         wire: &mut impl Wire,
     ) {
         let Some(session) = self.session(conn) else { return };
-        let (from, redirect) = (session.id, session.tracking.as_ref().and_then(|it| it.redirect));
+        let (from, redirect) = (session.id(), session.tracking().and_then(|it| it.redirect));
         if let Some(to) = redirect {
             let shard = env.node_state.shard_of_client(to);
             return env.send(
@@ -181,7 +181,7 @@ impl Worker {
             );
         }
         // As in Redis, a RESP2 client receives invalidations only through REDIRECT.
-        if session.proto == Proto::Resp3 {
+        if session.proto() == Proto::Resp3 {
             write_invalidation(env, session, keys, wire);
             self.note_queued(conn);
         }
@@ -200,11 +200,11 @@ impl Worker {
             .by_conn
             .iter_mut()
             .flatten()
-            .find(|session| session.id == to && !session.closing)
+            .find(|session| session.id() == to && !session.is_closing())
         {
-            Some(session) if session.proto == Proto::Resp2 && session.topics.is_none() => {}
+            Some(session) if session.proto() == Proto::Resp2 && session.topics().is_none() => {}
             Some(session) => {
-                let conn = session.conn;
+                let conn = session.conn();
                 write_invalidation(env, session, keys, wire);
                 self.note_queued(conn);
             }
@@ -218,10 +218,10 @@ impl Worker {
     pub(crate) fn redirect_broken(&mut self, from: u64, to: u64, wire: &mut impl Wire) {
         let Some(conn) = self.tracking.conns.get(&from).copied() else { return };
         let Some(session) = self.session(conn) else { return };
-        if let Some(tracking) = &mut session.tracking {
+        if let Some(tracking) = session.tracking_mut() {
             tracking.is_broken = true;
         }
-        if session.proto == Proto::Resp3 {
+        if session.proto() == Proto::Resp3 {
             push(session, wire, |out| {
                 out.push(2);
                 out.bulk_str("tracking-redir-broken");
@@ -233,7 +233,7 @@ impl Worker {
 
     /// Remembers a connection whose latest invalidation waits behind a reply.
     fn note_queued(&mut self, conn: ConnId) {
-        let is_queued = self.session(conn).is_some_and(|session| !session.replies.is_empty());
+        let is_queued = self.session(conn).is_some_and(|session| !session.replies().is_empty());
         if is_queued && self.tracking.queued.last() != Some(&conn) {
             self.tracking.queued.push(conn);
         }
@@ -246,12 +246,12 @@ impl Worker {
         conns.sort_unstable();
         conns.dedup();
         conns.retain(|conn| {
-            let id = self.session(*conn).and_then(|session| session.transaction);
+            let id = self.session(*conn).and_then(|session| session.transaction());
             let is_blocked =
                 id.and_then(|id| self.transactions.get(id)).is_some_and(|it| it.is_blocked());
             let Some(session) = self.session(*conn) else { return false };
             let has_sent = is_blocked && send_pushes(session, wire);
-            !has_sent && session.replies.ready_bytes() > 0
+            !has_sent && session.replies().ready_bytes() > 0
         });
         self.tracking.queued = conns;
     }
@@ -263,7 +263,7 @@ fn write_invalidation(
     keys: Option<&[Arc<[u8]>]>,
     wire: &mut impl Wire,
 ) {
-    let proto = session.proto;
+    let proto = session.proto();
     push(session, wire, |out| {
         if proto == Proto::Resp3 {
             out.push(2);

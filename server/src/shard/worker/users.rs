@@ -36,14 +36,14 @@ impl Worker {
         spec: &'static Spec,
         args: Args<'_>,
     ) -> Option<CommandError> {
-        let Some(user) = &session.user else {
+        let Some(user) = session.user() else {
             return (!spec.flags.contains(flags::NO_AUTH)).then_some(CommandError::Static(NOAUTH));
         };
-        if session.is_unrestricted {
+        if session.is_unrestricted() {
             return None;
         }
-        let context = if session.queued.is_some() { Context::Multi } else { Context::TopLevel };
-        let denial = user.authorize(spec, args, session.db, context).err()?;
+        let context = if session.queued().is_some() { Context::Multi } else { Context::TopLevel };
+        let denial = user.authorize(spec, args, session.db(), context).err()?;
         self.deny(env, session, &denial);
         Some(CommandError::Formatted(denial.error().into()))
     }
@@ -53,14 +53,14 @@ impl Worker {
     pub(crate) fn deny(&mut self, env: &Env, session: &Session, denial: &Denial) {
         let mut line = String::new();
         write_line(&mut line, session, env.id, env.ctx.now_ms);
-        self.log_denial(env, denial, (&session.profile.peer, line));
+        self.log_denial(env, denial, (&session.profile().peer, line));
     }
 
     /// The same for a command of a transaction, whose client may have disconnected.
     pub(crate) fn deny_in_transaction(&mut self, env: &Env, client: &Client, denial: &Denial) {
         let Client { id, peer, name, .. } = client;
         let mut line = String::new();
-        match self.session(client.conn).filter(|session| session.id == *id) {
+        match self.session(client.conn).filter(|session| session.id() == *id) {
             Some(session) => write_line(&mut line, session, env.id, env.ctx.now_ms),
             None => line = format!("id={id} addr={peer} name={name}"),
         }
@@ -75,7 +75,7 @@ impl Worker {
     /// ACL ACT: lets the HTTP thread run commands as a user. If the user does not exist or is
     /// disabled, those commands are rejected.
     pub(crate) fn act_as(&self, session: &mut Session, name: &[u8], out: &mut Encoder<'_>) {
-        if !session.profile.is_http {
+        if !session.profile().is_http {
             return out.error("ERR ACL ACT is for the HTTP server's own connections: use AUTH");
         }
         let name = std::str::from_utf8(name).unwrap_or_default();
@@ -99,7 +99,7 @@ impl Worker {
         let users = env.node_state.users.get();
         let have_joined = !self.access.users.is_cluster_wide() && users.is_cluster_wide();
         self.access.users = users;
-        let conns: Vec<_> = self.sessions().map(|session| session.conn).collect();
+        let conns: Vec<_> = self.sessions().map(|session| session.conn()).collect();
         for conn in conns {
             let Some(mut session) = self.take_session(conn) else { continue };
             self.renew(env, &mut session, have_joined, wire);
@@ -118,7 +118,7 @@ impl Worker {
         have_joined: bool,
         wire: &mut impl Wire,
     ) {
-        let Some(before) = &session.user else {
+        let Some(before) = session.user() else {
             return session.log_in(self.access.users.anonymous_user().cloned());
         };
         if Arc::ptr_eq(before, &HTTP_USER) {
@@ -131,7 +131,7 @@ impl Worker {
         }
         let user = self.access.users.get(&before.name);
         let user = user.filter(|user| !have_joined || user.has_passwords_of(before)).cloned();
-        let topics = session.topics.as_ref();
+        let topics = session.topics();
         let may_stay =
             user.as_ref().is_some_and(|user| topics.is_none_or(|it| it.are_allowed(user)));
         session.log_in(user);
@@ -143,13 +143,13 @@ impl Worker {
     /// Closes a connection after the replies to the commands that it has already run. It receives
     /// no more push messages.
     fn expel(&mut self, env: &mut Env, session: &mut Session, wire: &mut impl Wire) {
-        session.closing = true;
+        session.close();
         self.forget_subscriptions(env, session);
         self.end_monitoring(env, session);
         self.end_tracking(env, session);
-        if let Some(id) = session.transaction.filter(|_| session.is_blocking) {
+        if let Some(id) = session.transaction().filter(|_| session.is_blocking()) {
             self.end_wait(id, None);
-            return wire.abort(session.conn);
+            return wire.abort(session.conn());
         }
         flush_replies(session, wire);
     }

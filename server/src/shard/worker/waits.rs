@@ -35,8 +35,8 @@ impl Worker {
 
     /// A key of another node may be ready for a client.
     pub(crate) fn key_ready(&mut self, env: &Env, conn: ConnId, client: u64, wire: &mut impl Wire) {
-        let session = self.session(conn).filter(|session| session.id == client);
-        let Some(id) = session.and_then(|session| session.transaction) else { return };
+        let session = self.session(conn).filter(|session| session.id() == client);
+        let Some(id) = session.and_then(|session| session.transaction()) else { return };
         if self.transaction(id).blocking.is_none() {
             return;
         }
@@ -106,10 +106,10 @@ impl Worker {
 
     /// Closes the blocked clients that have gone unnoticed, because they are not read from.
     pub(crate) fn close_hung_up_waiters(&mut self, wire: &mut impl Wire) {
-        let unread = self.sessions().filter(|it| it.paused && it.is_blocking);
+        let unread = self.sessions().filter(|it| it.inbound().paused && it.is_blocking());
         let gone: Vec<_> = unread
-            .filter(|it| wire.has_hung_up(it.conn))
-            .map(|it| (it.conn, it.transaction))
+            .filter(|it| wire.has_hung_up(it.conn()))
+            .map(|it| (it.conn(), it.transaction()))
             .collect();
         for (conn, id) in gone {
             wire.close(conn);
@@ -145,10 +145,10 @@ impl Worker {
 
     /// Fails a blocking command that its user may no longer run.
     pub(super) fn deny_blocked(&mut self, env: &Env, session: &Session) {
-        let Some(id) = session.transaction.filter(|_| session.is_blocking) else { return };
+        let Some(id) = session.transaction().filter(|_| session.is_blocking()) else { return };
         let job = self.transaction(id).job.clone();
         if let Work::Command { spec, args } = &job.work
-            && session.user.is_some()
+            && session.user().is_some()
             && let Some(denial) = self.refusal(env, session, spec, args.all())
         {
             self.end_wait(id, Some(denial.to_string()));

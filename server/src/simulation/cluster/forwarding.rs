@@ -97,7 +97,7 @@ fn blocked_clients_of_two_nodes_may_have_the_same_id() {
     for worker in workers {
         let shard =
             sim.shards_of(worker.node_index).nth(worker.shard).expect("the client's shard exists");
-        shard.worker.session(worker.conn).expect("the connection is open").id = 77;
+        shard.worker.session(worker.conn).expect("the connection is open").set_id(77);
         sim.send(worker, &format!("BLPOP {key} 0"));
         sim.advance_time(200);
     }

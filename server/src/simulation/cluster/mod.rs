@@ -688,7 +688,7 @@ impl<A: Actor> SimCluster<A> {
         turn.shard.env.node_state.connections.add(shard as u16, 1);
         turn.shard.worker.open(&turn.shard.env, conn, client_info, Scope::Cluster);
         let session = turn.shard.worker.session(conn).expect("the connection is open");
-        session.consistency = self.consistency;
+        session.options_mut().consistency = self.consistency;
         (shard, conn)
     }
 

@@ -21,9 +21,9 @@ use crate::mail::step::{Ending, OpResult, Order, Step, StepResults};
 use crate::request::Outcome;
 use crate::request::record::is_about_node;
 use crate::request::serve::LINK_FLOODED;
+use crate::session::Session;
 use crate::session::output::{flush_replies, reply_with};
 use crate::session::wire::Wire;
-use crate::session::{ReplyMode, Session};
 use crate::shard::Shard;
 use crate::shard::worker::forwarding::is_forwarded;
 use crate::shard::worker::lost_replies::{close_for_lost_result, close_instead, is_lost};
@@ -46,19 +46,17 @@ impl Shard {
         wire: &mut impl Wire,
     ) -> Outcome {
         let (caller, client, conn) =
-            (session.caller(), Some(session.client(self.env.id)), session.conn);
+            (session.caller(), Some(session.client(self.env.id)), session.conn());
         let job = Job { work, caller, client_shard: self.env.id, client };
         let start = if self.is_in_order(session) { Start::Now } else { Start::Later };
         let (id, start) =
             self.create(job, Recipient::Client { conn, reply_index: None }, (start, script));
         self.worker.transaction(id).link.get().written_groups =
-            session.write_order.written_groups();
+            session.pipeline().write_order.written_groups();
         let Some(reply) = self.drive(id, start, wire) else {
-            let is_silent = session.reply_mode != ReplyMode::On;
-            let reply_index = Some(session.replies.reserve(is_silent, self.env.id, false));
+            let reply_index = Some(session.reserve_reply(self.env.id, false));
             self.worker.transaction(id).recipient = Recipient::Client { conn, reply_index };
-            (session.transaction, session.ran_transaction) = (Some(id), true);
-            session.is_blocking = self.worker.transaction(id).blocking.is_some();
+            session.wait_for_transaction(id, self.worker.transaction(id).blocking.is_some());
             self.env.metrics.runs_elsewhere = true;
             self.continue_pipeline(session);
             return Outcome::Pending;
@@ -527,12 +525,14 @@ impl Shard {
             let clock_ms = link.get().clock_ms.filter(|_| command == Command::Time);
             let now_ms = self.env.ctx.now_ms;
             self.env.ctx.now_ms = clock_ms.unwrap_or(now_ms);
-            let out = &mut reply.encoder(session.proto);
+            let out = &mut reply.encoder(session.proto());
             let after = self.run_on_connection(&mut session, &command, out, |_, _| {
                 is_answered = false;
                 ticket
             });
-            session.closing |= after == After::Close;
+            if after == After::Close {
+                session.close();
+            }
             self.env.ctx.now_ms = now_ms;
         }
         self.renew_user(&mut session, wire);
@@ -684,12 +684,12 @@ impl Shard {
                 if has_lost_result {
                     close_for_lost_result(&mut session, wire);
                 }
-                if session.transaction == Some(id) {
+                if session.transaction() == Some(id) {
                     session.end_transaction();
                 }
                 let reply_index = reply_index.expect("it has waited");
                 if !(is_lost(&reply.bytes) && close_instead(&self.env, &mut session, reply_index)) {
-                    session.replies.fill(reply_index, reply);
+                    session.replies_mut().fill(reply_index, reply);
                 }
                 flush_replies(&mut session, wire);
                 enforce_output_limit(&self.env, &session, wire);

@@ -24,7 +24,7 @@ impl Shard {
     /// Whether the pipeline may go on while a coordinator runs this `EXEC`, provided that it is
     /// self-contained. It then must not restart.
     pub(crate) fn pipelines_exec(&self, session: &Session, queued: &MultiQueue) -> bool {
-        self.may_run_ahead(session) && session.watching.is_empty() && !queued.may_be_long
+        self.may_run_ahead(session) && session.watching().is_empty() && !queued.may_be_long
     }
 
     /// Whether the pipeline may go on while the shard of its keys runs this script.
@@ -44,12 +44,12 @@ impl Shard {
 
     /// Lets a connection go on if the position of its transaction has become final.
     pub(super) fn continue_pipeline(&mut self, session: &mut Session) {
-        let Some(id) = session.transaction else { return };
-        let may_run_ahead = self.may_run_ahead(session) && !session.is_blocking;
+        let Some(id) = session.transaction() else { return };
+        let may_run_ahead = self.may_run_ahead(session) && !session.is_blocking();
         let transaction = self.worker.transaction(id);
         let is_final = match &transaction.job.work {
             Work::Exec { queued, .. } if queued.keeps_position => {
-                session.last_send = self.env.mail.order.outgoing();
+                session.pipeline_mut().last_send = self.env.mail.order.outgoing();
                 true
             }
             // Its end would also end the client's next WATCH.
@@ -63,12 +63,12 @@ impl Shard {
         };
         if is_final {
             session.end_transaction();
-            session.ran_transaction = false;
+            session.pipeline_mut().ran_transaction = false;
         }
     }
 
     fn may_run_ahead(&self, session: &Session) -> bool {
-        !self.env.routes.is_clustered() && session.replies.len() < PIPELINED_REPLIES_MAX
+        !self.env.routes.is_clustered() && session.replies().len() < PIPELINED_REPLIES_MAX
     }
 }
 

@@ -1,0 +1,79 @@
+//! Whether a client is idle, slow or stuck, from what it has sent and read at each tick.
+
+use crate::limits::{
+    HANDSHAKE_MS_MAX, OUTPUT_SLOW_BYTES, OUTPUT_SLOW_MS_MAX, STUCK_MS_MIN, UNREAD_WARN_MS,
+};
+use crate::session::Session;
+use crate::session::wire::Wire;
+
+impl Session {
+    /// Updates the clocks, and returns how many bytes the peer has read since the last tick.
+    pub(crate) fn record_progress(&mut self, now_ms: u64, wire: &impl Wire) -> u64 {
+        let unsent = wire.unsent_bytes(self.conn);
+        // A closed connection has no total.
+        let read_bytes = wire.sent_total(self.conn).saturating_sub(self.sent_total);
+        self.sent_total += read_bytes;
+        let stalled_since_ms = self.slow_since_ms.filter(|_| read_bytes == 0);
+        self.slow_since_ms = (unsent > 0).then(|| stalled_since_ms.unwrap_or(now_ms));
+        if self.waits_for_server() || !self.replies.is_empty() || unsent > 0 || read_bytes > 0 {
+            self.profile.busy_ms = now_ms;
+        }
+        let profile = &mut self.profile;
+        profile.unread_bytes = unsent;
+        profile.unread_since_ms = (unsent > 0).then(|| profile.unread_since_ms.unwrap_or(now_ms));
+        read_bytes
+    }
+
+    /// Why the session has timed out, if it has.
+    pub(crate) fn timeout(&self, now_ms: u64, timeout_ms: u64) -> Option<&'static str> {
+        let since = |then_ms: u64| now_ms.saturating_sub(then_ms);
+        let is_slow = self.slow_since_ms.is_some_and(|it| since(it) > OUTPUT_SLOW_MS_MAX);
+        let is_listening = self.profile.is_monitor || self.topics.is_some();
+        let idle_ms = since(self.inbound.active_ms.max(self.profile.busy_ms));
+        if is_slow && self.profile.unread_bytes > OUTPUT_SLOW_BYTES && self.topics.is_none() {
+            Some("unread output for too long")
+        } else if self.user.is_none() && since(self.inbound.active_ms) > HANDSHAKE_MS_MAX {
+            Some("no authentication in time")
+        } else if timeout_ms > 0 && idle_ms > timeout_ms && !is_listening && !self.profile.is_http {
+            Some("idle")
+        } else {
+            None
+        }
+    }
+
+    /// Whether the client has kept memory for too long without progress. Reading is not enough for
+    /// one that receives pushes: it must catch up, because backpressure cannot stop them.
+    pub(crate) fn is_stuck(&self, now_ms: u64) -> bool {
+        let receives_pushes = self.topics.is_some() || self.profile.has_tracked;
+        let since_ms =
+            if receives_pushes { self.profile.unread_since_ms } else { self.slow_since_ms };
+        since_ms.is_some_and(|it| now_ms >= it + STUCK_MS_MIN) || self.is_stuck_mid_request(now_ms)
+    }
+
+    /// Whether the client is in the middle of a request or transaction, and has sent nothing for
+    /// too long although the shard is reading from it.
+    pub(crate) fn is_stuck_mid_request(&self, now_ms: u64) -> bool {
+        let is_mid_request = !self.inbound.pending.is_empty() || self.queued.is_some();
+        is_mid_request
+            && !self.waits_for_server()
+            && now_ms >= self.inbound.active_ms + STUCK_MS_MIN
+    }
+
+    fn waits_for_server(&self) -> bool {
+        self.inbound.paused || self.inbound.in_backlog || self.is_stalled()
+    }
+
+    /// Updates the statistics for CLIENT LIST.
+    pub(crate) fn tick(&mut self, now_ms: u64) {
+        self.profile.activity.total.output_bytes = self.sent_total;
+        self.profile.activity.tick(now_ms);
+        self.free_watch_count();
+    }
+
+    /// Returns true once, when its commands have waited for long because it does not read.
+    pub(crate) fn take_unread_warning(&mut self, now_ms: u64) -> bool {
+        self.inbound.output_stalled
+            && self.slow_since_ms.is_some_and(|since_ms| now_ms >= since_ms + UNREAD_WARN_MS)
+            && !std::mem::replace(&mut self.warned_unread, true)
+    }
+}

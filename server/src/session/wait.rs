@@ -1,0 +1,126 @@
+//! Why a connection's next command waits before admission.
+//!
+//! Only a command that is being run begins a wait, and none runs during one. So every transition
+//! leads from or to `Wait::None`. To add a reason, add a variant, a method that begins it and one
+//! that ends it; whatever calls the latter must wake the connection.
+//!
+//! Draining, unread output and closing are not variants: they can begin during any wait, and
+//! outlast it.
+
+use crate::limits::REPLIES_WAITING_MAX;
+use crate::mail::batch::TransactionId;
+use crate::session::Session;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+// An explicit tag, because every request reads it: a niche would have to be decoded.
+#[repr(u8)]
+pub(super) enum Wait {
+    None,
+    /// The current command has not run, and waits for all earlier replies.
+    Replies,
+    /// It has not run, and waits for a store.
+    Store,
+    /// It has not run because of CLIENT PAUSE or THROTTLE, or because its keys are not served.
+    Delay,
+    /// It runs as this transaction; see `transaction/runtime/pipelining.rs`.
+    Transaction {
+        id: TransactionId,
+        is_blocking: bool,
+    },
+}
+
+impl Session {
+    /// Whether the connection's next command must wait.
+    #[inline]
+    pub(crate) fn is_stalled(&self) -> bool {
+        let awaits_replies = match self.wait {
+            Wait::None => self.is_draining,
+            Wait::Replies => true,
+            Wait::Store | Wait::Delay | Wait::Transaction { .. } => return true,
+        };
+        awaits_replies && !self.replies.is_empty()
+            || self.inbound.output_stalled
+            || self.closing
+            || self.replies.len() >= REPLIES_WAITING_MAX
+    }
+
+    /// Whether the current command has not run, and will be tried again.
+    #[inline]
+    pub(crate) fn must_retry(&self) -> bool {
+        matches!(self.wait, Wait::Replies | Wait::Store | Wait::Delay)
+    }
+
+    /// Makes the next command wait for all earlier replies, because it could overtake their
+    /// requests. Returns false if it already waits for them, or for a store.
+    pub(crate) fn drain(&mut self) -> bool {
+        !matches!(self.wait, Wait::Replies | Wait::Store)
+            && !std::mem::replace(&mut self.is_draining, true)
+    }
+
+    pub(crate) fn wait_for_replies(&mut self) {
+        self.begin_wait(Wait::Replies);
+        self.is_draining = false;
+    }
+
+    /// Also ends draining, and lets a command that waits for a store try again.
+    #[inline]
+    pub(crate) fn end_wait_for_replies(&mut self) {
+        self.is_draining = false;
+        if matches!(self.wait, Wait::Replies | Wait::Store) {
+            self.wait = Wait::None;
+        }
+    }
+
+    pub(crate) fn wait_for_store(&mut self) {
+        self.begin_wait(Wait::Store);
+        self.is_draining = false;
+    }
+
+    #[inline]
+    pub(crate) fn awaits_store(&self) -> bool {
+        matches!(self.wait, Wait::Store)
+    }
+
+    pub(crate) fn delay(&mut self) {
+        self.begin_wait(Wait::Delay);
+    }
+
+    pub(crate) fn is_delayed(&self) -> bool {
+        self.wait == Wait::Delay
+    }
+
+    /// Ends a delay, or a wait for a store.
+    pub(crate) fn retry(&mut self) {
+        debug_assert!(matches!(self.wait, Wait::Store | Wait::Delay), "{:?}", self.wait);
+        self.wait = Wait::None;
+    }
+
+    pub(crate) fn wait_for_transaction(&mut self, id: TransactionId, is_blocking: bool) {
+        self.begin_wait(Wait::Transaction { id, is_blocking });
+        self.pipeline.ran_transaction = true;
+    }
+
+    pub(crate) fn transaction(&self) -> Option<TransactionId> {
+        if let Wait::Transaction { id, .. } = self.wait { Some(id) } else { None }
+    }
+
+    pub(crate) fn is_blocking(&self) -> bool {
+        matches!(self.wait, Wait::Transaction { is_blocking: true, .. })
+    }
+
+    /// Lets the next command go on. `CLIENT CACHING` has applied to the whole transaction.
+    pub(crate) fn end_transaction(&mut self) {
+        debug_assert!(self.transaction().is_some(), "{:?}", self.wait);
+        self.wait = Wait::None;
+        self.end_caching();
+    }
+
+    fn begin_wait(&mut self, wait: Wait) {
+        debug_assert_eq!(
+            self.wait,
+            Wait::None,
+            "a command has run during a wait, and began {wait:?}"
+        );
+        self.wait = wait;
+    }
+}
