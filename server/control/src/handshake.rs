@@ -12,7 +12,7 @@
 //! Each MAC is an HMAC over both `Hello`s, so it cannot be replayed on another connection. No byte
 //! after the status is read here: those belong to the connection's next owner.
 //!
-//! Fields that the previous release does not know follow the `Hello`, where it ignores them.
+//! New fields follow the `Hello`, where earlier releases ignore them.
 
 use std::io;
 

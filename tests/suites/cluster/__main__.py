@@ -76,8 +76,7 @@ def functions_reach_all_nodes(cluster):
 
     clients = [node.client() for node in cluster.nodes]
     library = "#!lua name=lib\nredis.register_function('twice', function(keys) return redis.call('get', keys[1]) * 2 end)"
-    # A node accepts functions only once it has confirmed that all its peers support them.
-    eventually(lambda: try_load_library(clients[0], library), 20, "a node accepts the library")
+    clients[0].function_load(library)
     for node in cluster.nodes:
         with RawClient(node) as conn:
             equal(conn.call("FUNCTION", "LOAD", library), b"-ERR Library 'lib' already exists\r\n")
@@ -92,15 +91,6 @@ def functions_reach_all_nodes(cluster):
     clients[2].function_delete("lib")
     eventually(lambda: not any(client.function_list() for client in clients), 5, "all nodes delete it")
     equal(clients[0].flushall(), True)
-
-
-def try_load_library(client, library):
-    from redis import ResponseError
-
-    try:
-        return client.function_load(library)
-    except ResponseError as error:
-        assert "some nodes do not support functions yet" in str(error), error
 
 
 def pubsub_across_nodes(cluster):
