@@ -208,8 +208,7 @@ struct Node {
     responses((status = 200, body = Node), (status = 401, body = Problem)))]
 async fn node(State(app): State<AppState>, Extension(user): Extension<Arc<User>>) -> Json<Node> {
     let Identity { driver, driver_fallback_reason: fallback_reason, .. } = app.backend.identity();
-    let mut sum = Snapshot::default();
-    app.backend.gauges().iter().for_each(|gauges| sum.add(&gauges.snapshot()));
+    let sum = Snapshot::sum(app.backend.gauges().iter().map(|gauges| gauges.snapshot()));
     let databases = usize::from(app.config.databases);
     Json(Node {
         name: app.backend.identity().name.to_owned(),

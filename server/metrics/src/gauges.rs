@@ -386,6 +386,13 @@ impl Gauges {
 }
 
 impl Snapshot {
+    /// The metrics of several shards together.
+    pub fn sum(shards: impl Iterator<Item = Self>) -> Self {
+        let mut sum = Self::default();
+        shards.for_each(|shard| sum.add(&shard));
+        sum
+    }
+
     /// The engine's metrics; all others are 0.
     pub fn from_engine(engine: &Engine<impl Effects>) -> Self {
         let stats = engine.stats();

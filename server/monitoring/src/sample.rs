@@ -35,8 +35,7 @@ impl MetricsReading {
     /// Sums all shards into one and excludes replica items, giving this node's contribution to the
     /// cluster totals.
     pub fn summed(&self) -> Self {
-        let mut sum = Snapshot::default();
-        self.shards.iter().for_each(|shard| sum.add(shard));
+        let mut sum = Snapshot::sum(self.shards.iter().copied());
         sum.items = sum.keys.iter().sum();
         // An idle shard's metrics are still current, however long ago it published them.
         let earliest_ms = self.at_ms.saturating_sub(IDLE_PUBLISH_MS);

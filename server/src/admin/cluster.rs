@@ -364,8 +364,7 @@ fn join(shard: &Shard, nodes: &[u8]) -> Result<(), String> {
     if node_state.is_member() {
         return Err("ERR this node belongs to a cluster already".to_owned());
     }
-    let items: u64 = node_state.gauges.iter().map(|gauges| gauges.snapshot().items).sum();
-    if items > 0 || node_state.is_loading() {
+    if node_state.totals().items > 0 || node_state.is_loading() {
         let text = "ERR this node has keys of its own, which it would lose: copy them with `velodrome data \
                     import`, then FLUSHALL";
         return Err(text.to_owned());

@@ -63,8 +63,7 @@ pub(crate) fn info<'a>(
         .unwrap_or_default();
     let shards: Vec<Snapshot> =
         shard.env.node_state.gauges.iter().map(|gauges| gauges.snapshot()).collect();
-    let mut sum = Snapshot::default();
-    shards.iter().for_each(|snapshot| sum.add(snapshot));
+    let sum = Snapshot::sum(shards.iter().copied());
     let (mut errors, mut names) = (BTreeMap::new(), Vec::new());
     for text in reports.filter(|text| !text.is_empty()) {
         let (own_names, own_errors) = text.split_once('\n').unwrap_or((text, ""));

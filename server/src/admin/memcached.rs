@@ -88,8 +88,7 @@ pub(crate) fn stats(
     if group == b"reset" {
         return form.encode_ok("RESET", "", out);
     }
-    let (mut sum, mut counts) = (Snapshot::default(), MemcachedStats::default());
-    shard.env.node_state.gauges.iter().for_each(|gauges| sum.add(&gauges.snapshot()));
+    let (sum, mut counts) = (shard.env.node_state.totals(), MemcachedStats::default());
     shard_replies.iter().for_each(|reply| counts.add_text(reply.text()));
     let mut stat = |name: &str, value: &dyn Display| {
         form.stat(Some((name, &value.to_string())), out);

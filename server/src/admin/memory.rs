@@ -38,10 +38,13 @@ pub(crate) fn memory(shard: &mut Shard, command: MemoryCommand<'_>, out: &mut En
         }
         MemoryCommand::Doctor => {
             let (limit, limit_clients) = limits(shard);
-            let text = diagnosis(&sum(shard), &Process::read(), limit, limit_clients);
+            let text =
+                diagnosis(&shard.env.node_state.totals(), &Process::read(), limit, limit_clients);
             out.verbatim(*b"txt", text.as_bytes());
         }
-        MemoryCommand::MallocStats => out.verbatim(*b"txt", sources(&sum(shard)).as_bytes()),
+        MemoryCommand::MallocStats => {
+            out.verbatim(*b"txt", sources(&shard.env.node_state.totals()).as_bytes())
+        }
         MemoryCommand::Purge => {
             shard.store.engine_mut().compact_now();
             shard.store.engine_mut().maintain(shard.env.ctx.now_ms, RECLAIM_STEPS_PER_TURN_MAX);
@@ -52,12 +55,6 @@ pub(crate) fn memory(shard: &mut Shard, command: MemoryCommand<'_>, out: &mut En
     }
 }
 
-fn sum(shard: &Shard) -> Snapshot {
-    let mut sum = Snapshot::default();
-    shard.env.node_state.gauges.iter().for_each(|gauges| sum.add(&gauges.snapshot()));
-    sum
-}
-
 /// The limits on data and on client buffers, in bytes.
 fn limits(shard: &Shard) -> (u64, u64) {
     let limit = shard.env.node_state.memory_bytes_max.load(Ordering::Relaxed);
@@ -65,7 +62,7 @@ fn limits(shard: &Shard) -> (u64, u64) {
 }
 
 fn stats(shard: &Shard, out: &mut Encoder<'_>) {
-    let sum = sum(shard);
+    let sum = shard.env.node_state.totals();
     let (limit, limit_clients) = limits(shard);
     let process = Process::read();
     let total = sum.accounted_bytes + sum.client_bytes;

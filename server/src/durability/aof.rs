@@ -290,12 +290,6 @@ impl Aof {
         self.is_disk_full.load(Ordering::Relaxed) || self.has_ended.load(Ordering::Relaxed)
     }
 
-    /// Wakes the shards, whose replies may be waiting for an fsync.
-    fn wake_shards(&self) {
-        let shards = 0..self.queues.len() as u16;
-        shards.filter_map(|shard| self.mailboxes.waker(shard)).for_each(|waker| waker.wake());
-    }
-
     /// The number of gaps in the AOF so far: periods in which it was disabled or the disk may have
     /// lost changes. A snapshot that begins now covers them.
     pub(crate) fn gaps(&self) -> u64 {
@@ -377,7 +371,7 @@ impl<D: Disk> AofThread<D> {
             match self.work(boot_ns()) {
                 Err(error) => {
                     self.aof.has_ended.store(true, Ordering::SeqCst);
-                    self.aof.wake_shards();
+                    self.aof.mailboxes.wake_all();
                     tracing::error!(%error, "the disk may have lost changes: stopping the node");
                     signals::request_stop();
                     return Err(error);
@@ -471,7 +465,7 @@ impl<D: Disk> AofThread<D> {
                         tracing::error!(
                             "no space left for the append-only log: rejecting writes until space is freed"
                         );
-                        self.aof.wake_shards();
+                        self.aof.mailboxes.wake_all();
                     }
                     return Ok(NextStep::Pause(DISK_FULL_RETRY));
                 }

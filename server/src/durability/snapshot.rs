@@ -274,11 +274,6 @@ impl Snapshots {
         aof.has_gap() || grown >= growth_min.max(self.last.bytes.load(Ordering::Relaxed))
     }
 
-    fn wake_shards(&self) {
-        let shards = 0..self.queues.len() as u16;
-        shards.filter_map(|shard| self.mailboxes.waker(shard)).for_each(|waker| waker.wake());
-    }
-
     /// Records the outcome of a snapshot and replies to the clients waiting in SAVE.
     fn report_outcome(&self, outcome: Result<(), String>) {
         self.has_failed.store(outcome.is_err(), Ordering::Relaxed);
@@ -442,7 +437,7 @@ impl<D: Disk> SnapshotThread<D> {
             ends,
         });
         self.shared.current_id.fetch_add(1, Ordering::Release);
-        self.shared.wake_shards();
+        self.shared.mailboxes.wake_all();
         Ok(())
     }
 
@@ -466,7 +461,7 @@ impl<D: Disk> SnapshotThread<D> {
             }
         }
         if len > 0 {
-            shared.wake_shards();
+            shared.mailboxes.wake_all();
             current.write_frame(disk, &items, 0)?;
             return Ok(Step::Progressed);
         }
@@ -486,7 +481,7 @@ impl<D: Disk> SnapshotThread<D> {
                 return Err(io::ErrorKind::StorageFull.into());
             }
             // A sleeping shard may not have handed over its last changes.
-            shared.wake_shards();
+            shared.mailboxes.wake_all();
             shared.aof().into_iter().for_each(|aof| aof.request_sync());
             return Ok(Step::Waiting);
         }

@@ -145,7 +145,7 @@ impl Mailboxes {
         self.wake_all();
     }
 
-    fn wake_all(&self) {
+    pub(crate) fn wake_all(&self) {
         self.wakers.iter().filter_map(OnceLock::get).for_each(Waker::wake);
     }
 

@@ -186,8 +186,7 @@ impl Node {
         threads.extend(blocking_tasks);
         if let Some((data_dir, recovered)) = data_dir.as_ref().zip(recovered) {
             start_persistence(&shard_params.node_state, data_dir, &recovered)?;
-            let items: u64 =
-                shard_params.node_state.gauges.iter().map(|gauges| gauges.snapshot().items).sum();
+            let items = shard_params.node_state.totals().items;
             let Recovered { snapshot_bytes, aof_bytes, .. } = recovered;
             tracing::info!(items, snapshot_bytes, aof_bytes = aof_bytes, "the data is loaded");
         }
@@ -289,8 +288,7 @@ impl Node {
         is_closed.store(true, Ordering::Release);
         // By then every shard has seen the flag and published its item count.
         std::thread::sleep(METRICS_WAIT);
-        let items =
-            self.node_state.gauges.iter().map(|gauges| gauges.snapshot().items).sum::<u64>();
+        let items = self.node_state.totals().items;
         if items > 0 {
             is_closed.store(false, Ordering::Release);
         }

@@ -12,7 +12,7 @@ use velodrome_access::users::LatestUsers;
 use velodrome_config::Config;
 use velodrome_control::scripts::ScriptStore;
 use velodrome_control::status;
-use velodrome_metrics::gauges::Gauges;
+use velodrome_metrics::gauges::{Gauges, Snapshot};
 use velodrome_monitoring::sample::MetricsReading;
 use velodrome_protocol::command::CommandLog;
 use velodrome_ring::cluster::{Cluster, NodeInfo};
@@ -182,6 +182,11 @@ impl NodeState {
             log_ids: Default::default(),
             group_ns: (0..GROUP_COUNT).map(|_| AtomicU64::new(0)).collect(),
         }
+    }
+
+    /// The sum of the metrics that the shards have published.
+    pub(crate) fn totals(&self) -> Snapshot {
+        Snapshot::sum(self.gauges.iter().map(|gauges| gauges.snapshot()))
     }
 
     /// Records the I/O backend. All shards use the same one.

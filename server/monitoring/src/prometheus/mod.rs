@@ -144,8 +144,7 @@ pub fn json(scrape: &Scrape<'_>) -> Value {
 
 /// All Prometheus metric families of one scrape.
 fn families(scrape: &Scrape<'_>) -> Vec<Family> {
-    let mut sum = Snapshot::default();
-    scrape.reading.shards.iter().for_each(|shard| sum.add(shard));
+    let sum = Snapshot::sum(scrape.reading.shards.iter().copied());
     let mut commands: Vec<CommandStats> = called_or_rejected(scrape.gauges).collect();
     let failures = failure_families(scrape, &commands);
     commands.retain(|command| command.calls > 0);
