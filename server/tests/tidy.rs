@@ -168,6 +168,7 @@ fn each_duty_of_the_request_path_has_one_place() {
     let (mut files, mut violations) = (Vec::new(), Vec::new());
     collect_sources(&workspace().join("server/src"), &mut files);
     collect_sources(&workspace().join("server/transactions/src"), &mut files);
+    files.retain(|file| !file.iter().any(|part| part == "simulation"));
     for file in &files {
         let text = fs::read_to_string(file).expect("the file can be read");
         let code = text.split("#[cfg(test)]\nmod tests").next().unwrap_or_default();

@@ -29,8 +29,10 @@ impl Features {
     /// Strings are sent in slices too, and so are the values of transactions and of replies: the
     /// server's `cluster/slices.rs`.
     pub const ALL_SLICES: Features = Features(1 << 23);
+    /// A forwarded request is logged and audited by its client's node: `Message::Report`.
+    pub const CLIENT_REPORTS: Features = Features(1 << 24);
     /// The features of this release: all of the above.
-    pub const SUPPORTED: Features = Features((1 << 24) - 1);
+    pub const SUPPORTED: Features = Features((1 << 25) - 1);
 
     /// Whether all `required` features are in this set.
     pub fn contains(self, required: Features) -> bool {

@@ -5,6 +5,7 @@
 
 use std::collections::VecDeque;
 
+use serde::{Deserialize, Serialize};
 use velodrome_access::audit::first_secret_arg;
 use velodrome_protocol::command::{CommandLog, Spec};
 use velodrome_protocol::resp::{Args, Encoder};
@@ -63,7 +64,7 @@ impl Thresholds {
 }
 
 /// A command's arguments as a log keeps them.
-#[derive(Debug)]
+#[derive(Debug, Serialize, Deserialize)]
 pub struct Excerpt(Vec<Vec<u8>>);
 
 impl Excerpt {
@@ -75,7 +76,7 @@ impl Excerpt {
 }
 
 /// A command on its way to the logs.
-#[derive(Debug)]
+#[derive(Debug, Serialize, Deserialize)]
 pub struct LoggedCommand {
     /// Each log whose threshold it reaches, with its time or size.
     pub amounts: Vec<(CommandLog, u64)>,
@@ -93,7 +94,7 @@ pub struct SlowCommand<'a> {
     pub amount: u64,
     /// The command.
     pub excerpt: &'a Excerpt,
-    /// The client's address and name; empty if the client is connected to another shard.
+    /// The client's address and name; empty if it has disconnected.
     pub client: (&'a str, &'a str),
 }
 

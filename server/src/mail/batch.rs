@@ -14,7 +14,6 @@ use velodrome_access::permission::Denial;
 use velodrome_config::Consistency;
 use velodrome_data::{ItemTransfer, WaitCondition, ZeroCopyValue};
 use velodrome_engine::LargeRequest;
-use velodrome_metrics::slow_log::LoggedCommand;
 use velodrome_net::ConnId;
 use velodrome_protocol::command::Spec;
 use velodrome_protocol::resp::{Args, ArgumentBuffer, ArgumentRange, Proto};
@@ -22,7 +21,7 @@ use velodrome_ring::replication::Promise;
 use velodrome_transactions::Reply;
 
 use crate::limits::BATCH_CAPACITY_KEPT_BYTES;
-use crate::mail::client::Client;
+use crate::mail::client::{Client, Report};
 use crate::mail::distributed::{CommitRequest, LockShards, RemoteStep, Veto};
 use crate::mail::groups::GroupSet;
 use crate::mail::listener_kind::ListenerKind;
@@ -289,6 +288,8 @@ pub(crate) enum Message {
     HasSubscribers { asked_ms: u64 },
     /// Reply to [`Message::HasSubscribers`].
     NoSubscribers { asked_ms: u64 },
+    /// Something to log about a client of the receiver.
+    Report { conn: ConnId, client: u64, report: Report },
     // Add new inter-node messages here (see `server/control/src/features.rs`).
     // The variants below never leave the node. Skipped variants must come last, because serde
     // numbers the others differently when serialising and deserialising.
@@ -316,9 +317,6 @@ pub(crate) enum Message {
     /// The reply to a forwarded request, if it is too long to copy into the batch.
     #[serde(skip)]
     LongReply { conn: ConnId, reply_index: u32, reply: Reply },
-    /// A forwarded request was slow or large.
-    #[serde(skip)]
-    Notable { conn: ConnId, command: LoggedCommand },
     /// A command of a client's transaction was denied.
     #[serde(skip)]
     Denied { client: Arc<Client>, denial: Box<Denial> },
@@ -442,7 +440,7 @@ impl Message {
                 | Self::Publish { .. }
                 | Self::Published { .. }
                 | Self::Invalidate(_)
-                | Self::Notable { .. }
+                | Self::Report { .. }
                 | Self::Denied { .. }
                 | Self::Adopt { .. }
                 | Self::MemoryRequest

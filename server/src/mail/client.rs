@@ -2,8 +2,10 @@
 
 use std::sync::Arc;
 
+use serde::{Deserialize, Serialize};
 use velodrome_access::audit;
 use velodrome_access::user::User;
+use velodrome_metrics::slow_log::LoggedCommand;
 use velodrome_net::ConnId;
 use velodrome_protocol::command::Spec;
 use velodrome_transactions::Source;
@@ -30,18 +32,27 @@ impl Client {
     pub(crate) fn restricted_user(&self) -> Option<&User> {
         self.user.as_deref().filter(|_| self.is_restricted)
     }
+
+    /// A client of another node, as far as its request tells.
+    pub(crate) fn remote(shard: u16, conn: ConnId, id: u64) -> Self {
+        let (peer, name, user, is_restricted, is_http) = Default::default();
+        Self { id, shard, conn, peer, name, user, is_restricted, is_http }
+    }
+
+    /// Writes the audit record of an administrative command.
+    pub(crate) fn audit(&self, spec: &Spec, source: Source) {
+        // The HTTP thread reports by itself who sends one.
+        if !self.is_http || source == Source::Script {
+            audit::report(spec, self.user.as_ref().map_or("", |user| &user.name), &self.peer);
+        }
+    }
 }
 
-/// Writes the audit record of an administrative command. There is no `client` for a script that
-/// another node has forwarded.
-pub(crate) fn audit(client: Option<&Client>, spec: &Spec, source: Source) {
-    match client {
-        _ if !audit::is_audited(spec) => {}
-        // The HTTP thread reports by itself who sends one.
-        Some(client) if client.is_http && source != Source::Script => {}
-        Some(Client { user, peer, .. }) => {
-            audit::report(spec, user.as_ref().map_or("", |user| &user.name), peer);
-        }
-        None => audit::report(spec, "", &"another node"),
-    }
+/// What a forwarded request has left for the logs of the shard that knows its client.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Report {
+    /// It was slow or large.
+    Command(LoggedCommand),
+    /// Its script has called the administrative command with this full name.
+    Audit { command: String },
 }

@@ -39,7 +39,6 @@ use velodrome_protocol::command::{Route, Spec, flags};
 use velodrome_protocol::resp::Args;
 use velodrome_transactions::Call;
 
-use crate::mail::client::audit;
 use crate::request::admit::Verdict;
 use crate::request::plan::Plan;
 use crate::request::record::is_about_node;
@@ -161,7 +160,7 @@ impl Shard {
             session.options_mut().consistency = None;
         }
         if let Some(client) = auditee.filter(|_| !session.must_retry()) {
-            audit(Some(&client), spec, call.source);
+            client.audit(spec, call.source);
         }
         match outcome {
             Outcome::Ran if session.profile().is_http && is_about_node(&call.command) => {

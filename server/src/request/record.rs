@@ -7,19 +7,20 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use velodrome_control::features::Features;
 use velodrome_data::ZeroCopyValue;
 use velodrome_metrics::Metrics;
 use velodrome_metrics::command_times::TimingSample;
 use velodrome_metrics::latency_events::Spike;
 use velodrome_metrics::slow_log::{Excerpt, LoggedCommand, Measured, SlowCommand};
 use velodrome_net::ConnId;
-use velodrome_protocol::command::{Command, CommandLog, Route, Spec, flags};
+use velodrome_protocol::command::{Command, CommandLog, Route, Spec, find_full, flags};
 use velodrome_protocol::resp::{Args, ArgumentBuffer};
 use velodrome_ring::group_of;
-use velodrome_transactions::Reply;
+use velodrome_transactions::{Reply, Source};
 
 use crate::mail::batch::{Message, NO_SLOT, Request, Ticket};
-use crate::mail::client::Client;
+use crate::mail::client::{Client, Report};
 use crate::mail::step::Op;
 use crate::pubsub::events::{Side, put_sources_first};
 use crate::request::Outcome;
@@ -28,7 +29,7 @@ use crate::session::wire::Wire;
 use crate::shard::Shard;
 use crate::shard::budget::TurnBudget;
 use crate::shard::store::maintenance::value_len_of;
-use crate::transaction::side_effects::{Announcement, Counted, RareEffects, SideEffects};
+use crate::transaction::side_effects::{Announcement, Counted, Notable, RareEffects, SideEffects};
 
 /// About what a request takes beside its command: its bytes come and go.
 const REQUEST_NS: u64 = 1000;
@@ -157,15 +158,21 @@ impl Shard {
                 }
             }
         }
-        let (peer, name) = client.map_or(("", ""), |it| (&it.peer, &it.name));
-        for (spec, measured, args) in &rare.notable {
-            self.log_command(spec, *measured, args.all(), (peer, name));
+        let Some(client) = client else { return };
+        for Notable { spec, measured, args, client: changed } in &rare.notable {
+            self.log_for(changed.as_ref().unwrap_or(client), spec, *measured, args.all());
         }
         if self.worker.is_monitored() {
-            self.worker.show_transaction(&self.env, &rare.monitored, rare.unmonitored, peer, exec);
+            self.worker.show_transaction(
+                &self.env,
+                &rare.monitored,
+                rare.unmonitored,
+                &client.peer,
+                exec,
+            );
         }
         // Only the client's shard can describe its connection.
-        for (denial, client) in rare.denials.into_iter().zip(client.into_iter().cycle()) {
+        for denial in rare.denials {
             let (client, denial) = (client.clone(), Box::new(denial));
             self.env.send(client.shard, Message::Denied { client, denial });
         }
@@ -194,8 +201,9 @@ impl Shard {
     ) {
         if let Some(measured) = self.measure(timed, spec, args, wire)
             && self.env.thresholds.are_reached(measured, args)
+            && let Some(command) = self.note(spec, measured, args)
         {
-            self.log_command(spec, measured, args, client);
+            self.write_logs(&command, client);
         }
     }
 
@@ -301,31 +309,47 @@ impl Shard {
         let spec = Spec::of(args).ok().filter(|_| self.env.thresholds.are_reached(measured, args));
         let Some(command) = spec.and_then(|spec| self.note(spec, measured, args)) else { return };
         match request.ticket {
-            Ticket::Reply { conn, .. } if self.env.routes.is_local(from) => {
-                self.env.send(from, Message::Notable { conn, command });
-            }
-            _ => self.log_request(None, &command),
+            Ticket::Reply { conn, .. } => self.report_command((from, conn, request.caller.client), command),
+            _ => self.write_logs(&command, ("", "")),
         }
     }
 
-    /// Logs a forwarded request of the client on `conn`.
-    pub(crate) fn log_request(&mut self, conn: Option<ConnId>, command: &LoggedCommand) {
-        let profile =
-            conn.and_then(|conn| self.worker.session(conn)).map(|session| session.profile());
-        let (peer, name) = profile.map(|it| (it.peer.clone(), it.name.clone())).unwrap_or_default();
-        self.write_logs(command, (&peer, &name));
-    }
-
-    /// Records a command wherever it is notable.
-    pub(crate) fn log_command(
+    /// Records a command of a transaction wherever it is notable.
+    pub(crate) fn log_for(
         &mut self,
+        client: &Client,
         spec: &'static Spec,
         measured: Measured,
         args: Args<'_>,
-        client: (&str, &str),
     ) {
-        if let Some(command) = self.note(spec, measured, args) {
-            self.write_logs(&command, client);
+        match self.note(spec, measured, args) {
+            None => {}
+            Some(command) if client.peer.is_empty() => {
+                self.report_command((client.shard, client.conn, client.id), command)
+            }
+            Some(command) => self.write_logs(&command, (&client.peer, &client.name)),
+        }
+    }
+
+    fn report_command(&mut self, (shard, conn, client): (u16, ConnId, u64), command: LoggedCommand) {
+        if self.env.supports(shard, Features::CLIENT_REPORTS) {
+            self.env
+                .send(shard, Message::Report { conn, client, report: Report::Command(command) });
+        } else {
+            self.write_logs(&command, ("", ""));
+        }
+    }
+
+    /// Logs what another shard reports of a client of this one.
+    pub(crate) fn take_report(&mut self, conn: ConnId, id: u64, report: &Report) {
+        let session = self.worker.session(conn).filter(|session| session.id() == id);
+        let gone = || Arc::new(Client::remote(self.env.id, conn, id));
+        let client = session.map_or_else(gone, |session| session.client(self.env.id));
+        match report {
+            Report::Command(command) => self.write_logs(command, (&client.peer, &client.name)),
+            Report::Audit { command } => {
+                find_full(command.as_bytes()).inspect(|spec| client.audit(spec, Source::Script));
+            }
         }
     }
 

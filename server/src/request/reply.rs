@@ -86,6 +86,8 @@ impl Shard {
             queued.has_error = true;
         }
         self.record_rejection(spec, &text);
+        // It has no time to log.
+        self.env.metrics.runs_elsewhere = true;
         reply(session, wire, |out| out.error(&text));
     }
 

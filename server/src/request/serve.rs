@@ -10,7 +10,7 @@ use velodrome_transactions::{Call, Position};
 
 use crate::cluster::replication::Unavailable;
 use crate::limits::CHUNK_BYTES;
-use crate::mail::batch::Request;
+use crate::mail::batch::{Request, Ticket};
 use crate::mail::client::Client;
 use crate::request::record;
 use crate::request::step::{Step, UNKNOWN};
@@ -44,6 +44,12 @@ impl Shard {
             locks.record(request.slot, mode_of(spec), position);
         } else if let Command::Eval { .. } = command {
             let client = clients.iter().rfind(|it| it.id == request.caller.client).cloned();
+            let client = client.or_else(|| match request.ticket {
+                Ticket::Reply { conn, .. } => {
+                    Some(Client::remote(from, conn, request.caller.client).into())
+                }
+                _ => None,
+            });
             return self.serve_script(
                 (from, client),
                 request,

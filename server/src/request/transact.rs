@@ -100,11 +100,10 @@ impl Shard {
         if !keys.iter().all(|(key, _)| is_with_home(routes.core(slot(key)))) {
             return false;
         }
-        // Other nodes know neither what the client may do, nor what it reads, nor its address.
-        let needs_client = !session.is_unrestricted()
-            || session.tracking().is_some()
-            || self.env.thresholds.logs_script_calls;
-        let may_forward = !(is_clustered && needs_client || self.worker.is_monitored());
+        // Other nodes know neither what the client may do nor what it reads.
+        let needs_client = !session.is_unrestricted() || session.tracking().is_some();
+        let may_forward =
+            !(is_clustered && needs_client || self.worker.is_monitored());
         let is_own = home == self.env.id;
         let is_pipelined = may_forward
             && !(is_own && self.is_in_order(session))

@@ -82,12 +82,11 @@ impl Effects for Consumers {
         }
         if let Change::Removed { cause: Cause::Expired, .. } = effect.change {
             self.transactions.expired(effect.slot);
-        } else {
-            self.changes += u64::from(!self.is_replaying);
         }
         if self.transactions.has_locks() && self.withhold(effect) {
             return;
         }
+        self.changes += u64::from(is_counted(effect) && !self.is_replaying);
         if !self.watch.is_empty() {
             notify_watchers(&mut self.watch, effect);
         }
@@ -196,6 +195,7 @@ impl Consumers {
         } else if effect.key().is_none() {
             register_reads(journal, &mut self.readers);
         }
+        journal.changes += u64::from(is_counted(effect));
         let has_consumers = self.is_recording || !self.watch.is_empty() || !self.readers.is_idle();
         journal.record(has_consumers.then(|| Entry {
             change: replication::Change::of(effect, &mut self.scratch),
@@ -230,6 +230,7 @@ impl Consumers {
                 self.readers.changed(&effect);
             }
         }
+        self.changes += std::mem::take(&mut journal.changes);
         self.watch.sleeps = false;
         self.readers.set_writer(None);
         if !journal.reads.is_empty() {
@@ -285,6 +286,12 @@ impl Consumers {
         let change = replication::Change::of(effect, &mut self.scratch);
         self.recorded.push((effect.slot, change, !is_background));
     }
+}
+
+/// Whether an effect counts as a change. Every shard has that of `SWAPDB`, so the first counts it.
+#[inline]
+fn is_counted(effect: &Effect<'_>) -> bool {
+    !matches!(effect.change, Change::Removed { cause: Cause::Expired, .. } | Change::Swapped { .. })
 }
 
 fn register_reads(journal: &mut Journal, readers: &mut Readers) {

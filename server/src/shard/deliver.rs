@@ -448,7 +448,7 @@ impl Shard {
                 self.env.metrics.cross_shard_commands += u64::from(from != self.env.id);
                 self.take_long_reply(conn, reply_index, reply, wire);
             }
-            Message::Notable { conn, command } => self.log_request(Some(conn), &command),
+            Message::Report { conn, client, report } => self.take_report(conn, client, &report),
             Message::Denied { client, denial } => {
                 self.worker.deny_in_transaction(&self.env, &client, &denial)
             }

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 
 use velodrome_config::{Config, FORBID_ROUTES_VAR, ReadPreference};
 use velodrome_control::ControlRequest;
+use velodrome_control::features::Features;
 use velodrome_data::{ExecContext, ResultLimit};
 use velodrome_metrics::Metrics;
 use velodrome_metrics::command_times::{HEAVY_VALUE_BYTES, TIME_ALL_BELOW_US};
@@ -195,6 +196,13 @@ impl Env {
     pub(crate) fn has_link(&self, address: u16) -> bool {
         let linked = |member| self.links.all.iter().any(|link| link.peer == member);
         self.routes.peer(address).is_some_and(|peer| linked(peer.member))
+    }
+
+    /// Whether the node at this address is this one, or is linked and has a feature.
+    pub(crate) fn supports(&self, address: u16, feature: Features) -> bool {
+        let member = self.routes.peer(address).map(|peer| peer.member);
+        self.routes.is_local(address)
+            || self.links.all.iter().any(|it| Some(it.peer) == member && it.features.contains(feature))
     }
 
     /// Whether requests for this address can be sent at the moment.

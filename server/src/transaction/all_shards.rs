@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use velodrome_access::audit::is_audited;
 use velodrome_config::Consistency;
+use velodrome_control::features::Features;
 use velodrome_data::{self as data, Failure};
 use velodrome_engine::{Cursor, SLOT_COUNT};
 use velodrome_protocol::command::{ClientCommand, Command, Route, Scan, flags};
@@ -12,8 +14,8 @@ use velodrome_ring::slot;
 use velodrome_transactions::{Call, LockSet, Mode, Reply, Source, Transaction};
 
 use crate::cluster::replication::lacks_replica;
-use crate::mail::batch::{Caller, NO_SLOT, Scope};
-use crate::mail::client::audit;
+use crate::mail::batch::{Caller, Message, NO_SLOT, Scope};
+use crate::mail::client::Report;
 use crate::mail::groups::GroupSet;
 use crate::mail::step::{Abort, Task};
 use crate::pubsub::Publication;
@@ -63,8 +65,8 @@ pub(super) async fn run(
         attempt.rounds.forbid_rollback();
     }
     // A client's own command is audited when it arrives.
-    if call.source != Source::Client {
-        audit(attempt.client.as_deref(), call.spec, call.source);
+    if call.source != Source::Client && is_audited(call.spec) {
+        audit(attempt, call);
     }
     match &call.command {
         Command::Watch { keys } => {
@@ -107,6 +109,21 @@ pub(super) async fn run(
     Ok(())
 }
 
+/// Has an administrative command audited by the node that knows its client.
+fn audit(attempt: &Attempt, call: &Call<'_>) {
+    let Some(client) = &attempt.client else { return };
+    let view = attempt.rounds.view();
+    let takes_reports = |it: Features| it.contains(Features::CLIENT_REPORTS);
+    if view.routes.is_local(client.shard)
+        || !view.features_of(client.shard).is_some_and(takes_reports)
+    {
+        return client.audit(call.spec, call.source);
+    }
+    let report = Report::Audit { command: call.spec.full_name.to_owned() };
+    let message = Message::Report { conn: client.conn, client: client.id, report };
+    attempt.link.push(Action::Send(client.shard, message));
+}
+
 /// Whether a command is a flush at consistency `all`.
 fn flushes_all_replicas(attempt: &Attempt, call: &Call<'_>) -> bool {
     attempt.rounds.view().level_of(&attempt.origin.caller) == Consistency::All
@@ -135,6 +152,8 @@ fn adopt_client(attempt: &mut Attempt, command: &Command<'_>, reply: &[u8]) {
             attempt.origin.caller = caller;
             // A user who has deleted itself keeps its restrictions until its connection closes.
             if client.user.is_some() {
+                attempt.side_effects.rare.get_or_insert_default().changed_client =
+                    Some(client.clone());
                 attempt.client = Some(client);
             }
         }

@@ -56,7 +56,13 @@ pub(super) async fn for_each(
         match action {
             EachKey::Delete => add_keys(attempt, b"DEL", &piece, keys),
             EachKey::Exists => add_keys(attempt, b"EXISTS", &piece, keys),
-            EachKey::Touch | EachKey::Probe => add_keys(attempt, b"TOUCH", &piece, keys),
+            EachKey::Touch => add_keys(attempt, b"TOUCH", &piece, keys),
+            EachKey::Probe => {
+                // It belongs to a write, so the client does not cache what it finds.
+                let tracks = std::mem::take(&mut attempt.origin.caller.tracks);
+                add_keys(attempt, b"TOUCH", &piece, keys);
+                attempt.origin.caller.tracks = tracks;
+            }
             EachKey::Set(expiry) => {
                 let (word, time) = expiry.to_set_option();
                 let time = time.map(|time| time.to_string()).unwrap_or_default();

@@ -260,11 +260,13 @@ impl Coordinator {
             .unless_aborted(self.execute(&mut attempt, job, &declared, script))
             .await
         {
-            Ok(outcome) => self.commit(&mut attempt, job, outcome).await,
-            aborted => aborted,
+            Ok(outcome) if !self.is_repeated(&outcome) => {
+                self.commit(&mut attempt, job, outcome).await
+            }
+            uncommitted => uncommitted,
         };
         let outcome = outcome.map_err(|abort| attempt.rounds.consequence_of(abort));
-        if outcome.is_err() {
+        if outcome.as_ref().ok().is_none_or(|outcome| self.is_repeated(outcome)) {
             if Bug::LeakedSideEffects.is_planted() {
                 self.link.push(Action::Commit(std::mem::take(&mut attempt.side_effects)));
             }
@@ -274,6 +276,13 @@ impl Coordinator {
             *learnt = attempt.rounds.into_locks();
         }
         outcome
+    }
+
+    /// Whether a client may not park yet, so that its command runs again and must count only then.
+    /// With replicas it commits all the same, which confirms what it has read.
+    fn is_repeated(&self, outcome: &Outcome) -> bool {
+        let exchange = self.link.get();
+        matches!(outcome, Outcome::Parked(_)) && !exchange.may_park && !exchange.view.is_replicated
     }
 
     /// Runs the job's commands, and serves the clients that they unblock.

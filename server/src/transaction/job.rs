@@ -28,7 +28,7 @@ pub(crate) struct Job {
     pub(crate) caller: Caller,
     /// The shard that has the client.
     pub(crate) client_shard: u16,
-    /// `None` if it is internal, or another node has forwarded it.
+    /// `None` if it is internal, or a forwarded command that is no script.
     pub(crate) client: Option<Arc<Client>>,
 }
 

@@ -204,6 +204,8 @@ pub(crate) struct Journal {
     entries: Vec<Entry>,
     entries_bytes: usize,
     has_written: bool,
+    /// How many of its effects count as changes.
+    pub(crate) changes: u64,
     /// Keys of its slots that were evicted, by store, each with the number of entries before that.
     evicted: HashMap<(u8, Box<[u8]>), usize>,
     pub(crate) events: Vec<Event>,

@@ -1,15 +1,18 @@
 //! What others see of a transaction. It is collected while an attempt runs and takes effect at
 //! commit, so an attempt that is rolled back leaves no trace.
 
+use std::sync::Arc;
+
 use smallvec::SmallVec;
 use velodrome_access::audit::OBJECT_BYTES_MAX;
-use velodrome_access::permission::Denial;
+use velodrome_access::permission::{Context, Denial};
 use velodrome_metrics::slow_log::{Measured, Thresholds};
 use velodrome_protocol::command::Spec;
 use velodrome_protocol::resp::ArgumentBuffer;
 use velodrome_transactions::{Call, CallError, Source};
 
 use crate::limits::{DENIALS_PER_TRANSACTION_MAX, MONITOR_BYTES_MAX, PUBLISHED_BYTES_MAX};
+use crate::mail::client::Client;
 use crate::pubsub::Publication;
 use crate::pubsub::events::Event;
 
@@ -33,12 +36,23 @@ pub(crate) struct RareEffects {
     pub(crate) errors: Vec<(Counted, Vec<u8>, u64)>,
     pub(crate) denials: Vec<Denial>,
     /// The calls that may belong in a command log.
-    pub(crate) notable: Vec<(&'static Spec, Measured, ArgumentBuffer)>,
+    pub(crate) notable: Vec<Notable>,
+    /// The client, if `EXEC` has changed its name or its user.
+    pub(crate) changed_client: Option<Arc<Client>>,
     notable_bytes: usize,
     /// The commands for `MONITOR`, and how many more did not fit.
     pub(crate) monitored: Vec<Monitored>,
     pub(crate) unmonitored: usize,
     monitored_bytes: usize,
+}
+
+#[derive(Debug)]
+pub(crate) struct Notable {
+    pub(crate) spec: &'static Spec,
+    pub(crate) measured: Measured,
+    pub(crate) args: ArgumentBuffer,
+    /// [`RareEffects::changed_client`] at the time.
+    pub(crate) client: Option<Arc<Client>>,
 }
 
 /// How an error is counted.
@@ -145,7 +159,8 @@ impl SideEffects {
         // The queue of MULTI has a limit of its own, but a script may call without end.
         if call.source == Source::Multi || rare.notable_bytes <= MONITOR_BYTES_MAX {
             rare.notable_bytes += size_of::<ArgumentBuffer>() + call.args.total_len_max();
-            rare.notable.push((call.spec, measured, ArgumentBuffer::of(call.args)));
+            let (args, client) = (ArgumentBuffer::of(call.args), rare.changed_client.clone());
+            rare.notable.push(Notable { spec: call.spec, measured, args, client });
         }
     }
 
@@ -164,7 +179,9 @@ impl SideEffects {
         match error {
             CallError::Rejected(spec) => self.count_error(Counted::Rejected(spec), reply),
             CallError::Denied(spec, mut denial) => {
-                self.count_error(Counted::Rejected(Some(spec)), reply);
+                // Redis counts only the error for a queued command.
+                let rejected = Some(spec).filter(|_| denial.context == Context::Script);
+                self.count_error(Counted::Rejected(rejected), reply);
                 denial.object = denial.object.iter().copied().take(OBJECT_BYTES_MAX).collect();
                 let denials = &mut self.rare.get_or_insert_default().denials;
                 denials.extend((denials.len() < DENIALS_PER_TRANSACTION_MAX).then_some(*denial));

@@ -7,7 +7,7 @@ use crate::command::{Command, CommandError, Decoded};
 use crate::resp::{Args, parse_i64};
 
 /// A log of the commands that exceeded a threshold.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum CommandLog {
     /// By execution time: the slow log.
     Slow,

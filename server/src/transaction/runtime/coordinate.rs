@@ -616,7 +616,7 @@ impl Shard {
             _ if let Some(client) = &job.client
                 && self.env.thresholds.are_reached(measured, args) =>
             {
-                self.log_command(spec, measured, args, (&client.peer, &client.name));
+                self.log_for(client, spec, measured, args);
             }
             _ => {}
         }

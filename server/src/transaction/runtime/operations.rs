@@ -172,6 +172,8 @@ impl Shard {
                 self.store.participants().activate(participant);
                 admin::run_on_every_shard(self, &op.request.caller, command, &mut out);
                 self.store.participants().deactivate(participant);
+                participant.journal_mut().changes +=
+                    u64::from(self.env.id == 0 && participant.journal().has_written());
                 None
             }
             None => {
