@@ -27,36 +27,32 @@ mod forward;
 mod multi;
 mod plan;
 pub(crate) mod record;
-mod reply;
-pub(crate) mod serve;
+pub(crate) mod reply;
+mod serve;
 pub(crate) mod step;
 mod sync;
 mod transact;
 
 use velodrome_access::audit::is_audited;
 use velodrome_config::Consistency;
-use velodrome_protocol::command::{Route, Spec, flags};
+use velodrome_data as data;
+use velodrome_engine::Key;
+use velodrome_protocol::command::{Command, Route, Spec, flags};
 use velodrome_protocol::resp::Args;
+use velodrome_ring::group_of;
+use velodrome_ring::replication::Level;
 use velodrome_transactions::Call;
 
+use crate::limits::DIRECT_SEND_MEAN_RECORD_BYTES;
 use crate::request::admit::Verdict;
 use crate::request::plan::Plan;
-use crate::request::record::is_about_node;
+use crate::request::record::{Outcome, is_about_node};
+use crate::request::step::{Step, Stores, get_long_value};
 use crate::session::Session;
+use crate::session::output::reply_with_tail;
 use crate::session::wire::Wire;
 use crate::shard::Shard;
 use crate::shard::parsed::LocatedKey;
-
-/// Who counts a request that does not have to be tried again.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Outcome {
-    /// It has run or was forwarded, and counts now.
-    Ran,
-    /// It is a transaction that waits, and counts at its end.
-    Pending,
-    /// It is the HTTP thread's own, and does not count.
-    Internal,
-}
 
 impl Shard {
     /// Runs one request. `spec` is its row in the command table, `key` its key if it has exactly
@@ -195,5 +191,78 @@ impl Shard {
             Plan::Wait => debug_assert!(session.must_retry()),
         }
         Outcome::Ran
+    }
+
+    /// Runs a client's command on one key. It is [`Shard::step`] for when nothing observes the
+    /// command and no reply has to wait.
+    #[inline(always)]
+    fn step_on_key(
+        &mut self,
+        session: &mut Session,
+        (spec, command): (&'static Spec, &Command<'_>),
+        args: Args<'_>,
+        located: &LocatedKey<'_>,
+        wire: &mut impl Wire,
+    ) {
+        let LocatedKey { bytes, slot, core: shard, .. } = *located;
+        let Self { env, store, loans, .. } = self;
+        let store = loans.store(store, shard);
+        let hashed;
+        let key = match &located.local_key {
+            Some(key) if key.db == session.db() => key,
+            // Its store was busy, or a SELECT has run, since the batch was prepared.
+            _ => {
+                hashed = store.engine().hasher().key(session.db(), slot, bytes);
+                &hashed
+            }
+        };
+        if data::is_long(store.engine(), command, key.db, env.ctx.now_ms) {
+            return self.forward_long(session, (shard, slot), spec, args);
+        }
+        if store.needs_acknowledgement(env, session, spec, slot, bytes) {
+            return self.step_acknowledged(session, (spec, command), args, (shard, key), wire);
+        }
+        if session.tracking().is_some() || store.names_events() {
+            return self.step(session, (spec, command), Some(key), Stores::of(shard), wire);
+        }
+        let (ctx, engine) = (&env.context_of(&session.caller()), store.engine_mut());
+        if !(engine.has_records_above(DIRECT_SEND_MEAN_RECORD_BYTES)
+            && matches!(command, Command::Get { .. })
+            && get_long_value(env, (engine, key, ctx), session, wire))
+        {
+            let step = Step { spec, command, key: Some(key), db: key.db, ctx, is_admitted: false };
+            reply_with_tail(session, wire, |out| {
+                let (start, tail) = (out.written_len(), step.run(&mut env.budget, engine, out));
+                let reply = (out.written_from(start), tail.as_ref());
+                record::reply(&mut env.metrics, &mut env.budget, spec, reply);
+                tail
+            });
+        }
+        if shard != self.env.id {
+            self.adopt_touched_keys(shard);
+        }
+    }
+
+    /// Runs a command on one key that the append-only log or replicas may have to confirm.
+    #[inline(never)]
+    fn step_acknowledged(
+        &mut self,
+        session: &mut Session,
+        (spec, command): (&'static Spec, &Command<'_>),
+        args: Args<'_>,
+        (shard, key): (u16, &Key<'_>),
+        wire: &mut impl Wire,
+    ) {
+        let (Self { env, store, .. }, group) = (&mut *self, group_of(key.slot));
+        let needs_no_replica = !store.is_replicated()
+            || session.options().consistency.unwrap_or(env.config.consistency) == Consistency::One
+                && !store.awaits_log()
+                && !store.ledger().is_in_doubt(key.slot)
+                && store.may_write_group(env, spec, group, Level::One).is_ok();
+        if needs_no_replica {
+            return self.step(session, (spec, command), Some(key), Stores::of(shard), wire);
+        }
+        let request = self.own_request(session, key.slot);
+        self.serve_unlocked(self.env.id, &request, (spec, command), args, Some(key));
     }
 }

@@ -6,15 +6,14 @@
 
 use velodrome_data as data;
 use velodrome_metrics::command_times::HEAVY_VALUE_BYTES;
-use velodrome_protocol::command::{ClientCommand, Command, CommandError, Keys, Route, Spec, flags};
-use velodrome_protocol::resp::{Args, Encoder};
+use velodrome_protocol::command::{ClientCommand, Command, CommandError, Route, Spec, flags};
+use velodrome_protocol::resp::Args;
 use velodrome_ring::slot;
 use velodrome_sync::ShardSet;
 use velodrome_transactions::{COMMANDS_PER_ROUND_MAX, Call, Mode};
 
 use crate::limits::{INPUT_BYTES_ALWAYS, KEYS_PER_OP_MAX, OVERDRAFT_BYTES_MIN};
-use crate::mail::batch::{Caller, Message};
-use crate::request::Outcome;
+use crate::request::record::Outcome;
 use crate::session::output::reply;
 use crate::session::wire::Wire;
 use crate::session::{MultiQueue, Session};
@@ -23,7 +22,6 @@ use crate::shard::loans::Obstacle;
 use crate::shard::worker::lost_replies::close_for_lost_result;
 use crate::transaction::job::{Work, keys_of, places_of, sorts_by_other_slots};
 use crate::transaction::runtime::direct::Origin;
-use crate::transaction::runtime::operations::WATCHED_MUCH;
 use crate::transaction::side_effects::SideEffects;
 
 const NESTED_MULTI: &str = "ERR MULTI calls can not be nested";
@@ -68,16 +66,6 @@ impl Shard {
             }
         }
         Outcome::Ran
-    }
-
-    /// Watches keys in stores that this shard has acquired.
-    pub(crate) fn watch(&mut self, caller: &Caller, keys: Keys<'_>, out: &mut Encoder<'_>) {
-        let all = keys.iter().all(|(key, _)| {
-            self.stamp(slot(key), Mode::Shared);
-            let store = self.loans.store(&mut self.store, self.env.routes.core(slot(key)));
-            store.start_watching(&self.env, caller, key, self.env.ctx.now_ms)
-        });
-        if all { out.ok() } else { out.error(WATCHED_MUCH) }
     }
 
     /// Queues a command after MULTI. Returns false if it must wait.
@@ -259,26 +247,6 @@ impl Shard {
         }
         self.record_reply(spec, &results);
         self.send_reply(session, results, awaits_log, wire);
-    }
-
-    /// Removes all keys that a client watches, on every shard.
-    pub(crate) fn unwatch(&mut self, session: &mut Session) {
-        self.end_watch(&std::mem::take(session.watching_mut()), session.id());
-    }
-
-    /// Removes a client from the shards of its watched keys.
-    pub(crate) fn end_watch(&mut self, watched: &[(u16, u16)], watcher: u64) {
-        let mut shards: Vec<u16> = watched.iter().map(|(shard, _)| *shard).collect();
-        shards.sort_unstable();
-        shards.dedup();
-        for shard in shards {
-            // The client's next WATCH may run here before a message would arrive.
-            if self.acquire_store(shard).is_ok() {
-                self.acquired_store(shard).consumers_mut().watch.forget(watcher);
-            } else if self.env.mail.outbox.get_mut(shard).is_some() {
-                self.env.send(shard, Message::Unwatch { watcher });
-            }
-        }
     }
 }
 

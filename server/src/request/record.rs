@@ -23,7 +23,6 @@ use crate::mail::batch::{Message, NO_SLOT, Request, Ticket};
 use crate::mail::client::{Client, Report};
 use crate::mail::step::Op;
 use crate::pubsub::events::{Side, put_sources_first};
-use crate::request::Outcome;
 use crate::session::Session;
 use crate::session::wire::Wire;
 use crate::shard::Shard;
@@ -33,6 +32,17 @@ use crate::transaction::side_effects::{Announcement, Counted, Notable, RareEffec
 
 /// About what a request takes beside its command: its bytes come and go.
 const REQUEST_NS: u64 = 1000;
+
+/// Who counts a request that does not have to be tried again.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Outcome {
+    /// It has run or was forwarded, and counts now.
+    Ran,
+    /// It is a transaction that waits, and counts at its end.
+    Pending,
+    /// It is the HTTP thread's own, and does not count.
+    Internal,
+}
 
 /// Records the reply to the current command: its size, and its error if it is one. A large value
 /// is not copied, so it does not count against the turn.
@@ -125,14 +135,14 @@ impl Shard {
             metrics.command_times.add(spec, 0, took_ns, weight);
         }
         if side_effects.rare.is_some() || self.worker.is_monitored() {
-            self.commit_rare_effects(side_effects.rare.take().unwrap_or_default(), client, exec);
+            self.commit_rare_effects(*side_effects.rare.take().unwrap_or_default(), client, exec);
         }
     }
 
     #[inline(never)]
     fn commit_rare_effects(
         &mut self,
-        mut rare: Box<RareEffects>,
+        mut rare: RareEffects,
         client: Option<&Arc<Client>>,
         exec: Option<([u8; 4], u8)>,
     ) {
@@ -309,7 +319,9 @@ impl Shard {
         let spec = Spec::of(args).ok().filter(|_| self.env.thresholds.are_reached(measured, args));
         let Some(command) = spec.and_then(|spec| self.note(spec, measured, args)) else { return };
         match request.ticket {
-            Ticket::Reply { conn, .. } => self.report_command((from, conn, request.caller.client), command),
+            Ticket::Reply { conn, .. } => {
+                self.report_command((from, conn, request.caller.client), command)
+            }
             _ => self.write_logs(&command, ("", "")),
         }
     }
@@ -331,7 +343,11 @@ impl Shard {
         }
     }
 
-    fn report_command(&mut self, (shard, conn, client): (u16, ConnId, u64), command: LoggedCommand) {
+    fn report_command(
+        &mut self,
+        (shard, conn, client): (u16, ConnId, u64),
+        command: LoggedCommand,
+    ) {
         if self.env.supports(shard, Features::CLIENT_REPORTS) {
             self.env
                 .send(shard, Message::Report { conn, client, report: Report::Command(command) });

@@ -11,6 +11,9 @@ use crate::session::output::{flush_replies, reply, reply_with};
 use crate::session::wire::Wire;
 use crate::shard::Shard;
 
+pub(crate) const LINK_FLOODED: &str =
+    "TRYAGAIN Too many large replies are in transit to another node; pipeline fewer of them";
+
 impl Shard {
     /// Sends the reply to the current request, or defers it until its changes are durable. The
     /// connection's next commands run meanwhile.

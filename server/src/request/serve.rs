@@ -13,6 +13,7 @@ use crate::limits::CHUNK_BYTES;
 use crate::mail::batch::{Request, Ticket};
 use crate::mail::client::Client;
 use crate::request::record;
+use crate::request::reply::LINK_FLOODED;
 use crate::request::step::{Step, UNKNOWN};
 use crate::session::wire::Wire;
 use crate::shard::Shard;
@@ -20,9 +21,6 @@ use crate::transaction::job::{Job, keys_of, locks_of, mode_of};
 use crate::transaction::participant::LockWaiter;
 use crate::transaction::runtime::direct::{BegunScript, Interrupted, Origin};
 use crate::transaction::table::{Recipient, Start};
-
-pub(crate) const LINK_FLOODED: &str =
-    "TRYAGAIN Too many large replies are in transit to another node; pipeline fewer of them";
 
 impl Shard {
     /// Runs a forwarded request at the current position, or lets it wait for its locks. Either way

@@ -3,17 +3,15 @@
 //! A step tells the consumers of effects who runs what (`Store::observe`), runs the command, and
 //! charges the turn for compression. It checks no permission, takes no lock and records nothing.
 
-use velodrome_config::Consistency;
 use velodrome_data::{self as data, ExecContext, Failure, Operation, Output, ZeroCopyValue};
 use velodrome_engine::Key;
 use velodrome_protocol::command::{Command, Route, SetCondition, Spec, flags};
-use velodrome_protocol::resp::{Args, Encoder};
-use velodrome_ring::replication::Level;
-use velodrome_ring::{group_of, slot};
+use velodrome_protocol::resp::Encoder;
+use velodrome_ring::slot;
 use velodrome_sync::ShardSet;
 use velodrome_transactions::Reply;
 
-use crate::limits::{DIRECT_SEND_BYTES_MIN, DIRECT_SEND_MEAN_RECORD_BYTES};
+use crate::limits::DIRECT_SEND_BYTES_MIN;
 use crate::mail::batch::Caller;
 use crate::mail::step::Op;
 use crate::request::record;
@@ -24,7 +22,6 @@ use crate::shard::Shard;
 use crate::shard::budget::TurnBudget;
 use crate::shard::consumers::Engine;
 use crate::shard::env::Env;
-use crate::shard::parsed::LocatedKey;
 use crate::shard::store::Store;
 use crate::shard::store::operations::{Stop, Writes};
 use crate::transaction::job::keys_of;
@@ -144,79 +141,6 @@ impl Step<'_> {
 }
 
 impl Shard {
-    /// Runs a client's command on one key. It is [`Shard::step`] for when nothing observes the
-    /// command and no reply has to wait.
-    #[inline(always)]
-    pub(super) fn step_on_key(
-        &mut self,
-        session: &mut Session,
-        (spec, command): (&'static Spec, &Command<'_>),
-        args: Args<'_>,
-        located: &LocatedKey<'_>,
-        wire: &mut impl Wire,
-    ) {
-        let LocatedKey { bytes, slot, core: shard, .. } = *located;
-        let Self { env, store, loans, .. } = self;
-        let store = loans.store(store, shard);
-        let hashed;
-        let key = match &located.local_key {
-            Some(key) if key.db == session.db() => key,
-            // Its store was busy, or a SELECT has run, since the batch was prepared.
-            _ => {
-                hashed = store.engine().hasher().key(session.db(), slot, bytes);
-                &hashed
-            }
-        };
-        if data::is_long(store.engine(), command, key.db, env.ctx.now_ms) {
-            return self.forward_long(session, (shard, slot), spec, args);
-        }
-        if store.needs_acknowledgement(env, session, spec, slot, bytes) {
-            return self.step_acknowledged(session, (spec, command), args, (shard, key), wire);
-        }
-        if session.tracking().is_some() || store.names_events() {
-            return self.step(session, (spec, command), Some(key), Stores::of(shard), wire);
-        }
-        let (ctx, engine) = (&env.context_of(&session.caller()), store.engine_mut());
-        if !(engine.has_records_above(DIRECT_SEND_MEAN_RECORD_BYTES)
-            && matches!(command, Command::Get { .. })
-            && get_long_value(env, (engine, key, ctx), session, wire))
-        {
-            let step = Step { spec, command, key: Some(key), db: key.db, ctx, is_admitted: false };
-            reply_with_tail(session, wire, |out| {
-                let (start, tail) = (out.written_len(), step.run(&mut env.budget, engine, out));
-                let reply = (out.written_from(start), tail.as_ref());
-                record::reply(&mut env.metrics, &mut env.budget, spec, reply);
-                tail
-            });
-        }
-        if shard != self.env.id {
-            self.adopt_touched_keys(shard);
-        }
-    }
-
-    /// Runs a command on one key that the append-only log or replicas may have to confirm.
-    #[inline(never)]
-    fn step_acknowledged(
-        &mut self,
-        session: &mut Session,
-        (spec, command): (&'static Spec, &Command<'_>),
-        args: Args<'_>,
-        (shard, key): (u16, &Key<'_>),
-        wire: &mut impl Wire,
-    ) {
-        let (Self { env, store, .. }, group) = (&mut *self, group_of(key.slot));
-        let needs_no_replica = !store.is_replicated()
-            || session.options().consistency.unwrap_or(env.config.consistency) == Consistency::One
-                && !store.awaits_log()
-                && !store.ledger().is_in_doubt(key.slot)
-                && store.may_write_group(env, spec, group, Level::One).is_ok();
-        if needs_no_replica {
-            return self.step(session, (spec, command), Some(key), Stores::of(shard), wire);
-        }
-        let request = self.own_request(session, key.slot);
-        self.serve_unlocked(self.env.id, &request, (spec, command), args, Some(key));
-    }
-
     /// Runs a client's command in stores that this shard has acquired, and replies.
     #[inline(never)]
     pub(super) fn step(
@@ -353,7 +277,7 @@ pub(crate) fn apply(
 
 /// Answers a GET straight from the value's record. Returns false if that does not pay.
 #[inline(never)]
-fn get_long_value(
+pub(super) fn get_long_value(
     env: &mut Env,
     (engine, key, ctx): (&mut Engine, &Key<'_>, &ExecContext),
     session: &Session,

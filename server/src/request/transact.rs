@@ -10,7 +10,7 @@ use velodrome_transactions::Call;
 use crate::admin;
 use crate::limits::KEYS_PER_OP_MAX;
 use crate::mail::routes::NO_ADDRESS;
-use crate::request::Outcome;
+use crate::request::record::Outcome;
 use crate::session::Session;
 use crate::session::wire::Wire;
 use crate::shard::Shard;
@@ -102,15 +102,15 @@ impl Shard {
         }
         // Other nodes know neither what the client may do nor what it reads.
         let needs_client = !session.is_unrestricted() || session.tracking().is_some();
-        let may_forward =
-            !(is_clustered && needs_client || self.worker.is_monitored());
+        let may_forward = !(is_clustered && needs_client || self.worker.is_monitored());
         let is_own = home == self.env.id;
         let is_pipelined = may_forward
             && !(is_own && self.is_in_order(session))
             && self.pipelines_script(session, &call.command, keys);
         // Only its coordinator learns of a script's commit, and can go on before the fsync.
         let awaits_fsync = self.store.awaits_log() && !is_clustered;
-        if !(is_pipelined || may_forward && !is_own && !awaits_fsync) {
+        let is_forwarded = is_pipelined || may_forward && !is_own && !awaits_fsync;
+        if !is_forwarded {
             let moved = self.redirection(session, first);
             return moved.map(|text| self.reply_with_error(session, &text)).is_some();
         }

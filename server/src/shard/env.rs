@@ -202,7 +202,11 @@ impl Env {
     pub(crate) fn supports(&self, address: u16, feature: Features) -> bool {
         let member = self.routes.peer(address).map(|peer| peer.member);
         self.routes.is_local(address)
-            || self.links.all.iter().any(|it| Some(it.peer) == member && it.features.contains(feature))
+            || self
+                .links
+                .all
+                .iter()
+                .any(|it| Some(it.peer) == member && it.features.contains(feature))
     }
 
     /// Whether requests for this address can be sent at the moment.

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `direct`, `keyspace` | runs one without locks or messages, until it has to wait |
 //! | `coordinate`, `blocked` | polls coordinators; registers and wakes blocked clients |
+//! | `watch` | begins and ends `WATCH` |
 //! | `pipelining` | when a connection goes on before its transaction has replied |
 //! | `participate`, `operations` | locks, steps and commit; one operation of a step |
 //! | `long_command`, `swap` | operations on thousands of elements or keys, which must not stall the shard |
@@ -17,8 +18,9 @@ pub(crate) mod direct;
 mod distributed;
 mod keyspace;
 mod long_command;
-pub(crate) mod operations;
+mod operations;
 mod participate;
 mod pipelining;
 mod remote;
 mod swap;
+mod watch;

@@ -15,11 +15,9 @@ use crate::shard::store::operations::Stop;
 use crate::transaction::combine::encoded;
 use crate::transaction::job::keys_of;
 use crate::transaction::participant::{MOVES, Participant, PendingStep};
+use crate::transaction::runtime::watch::WATCHED_MUCH;
 use crate::transaction::sweep::{Found, Sweep};
 use crate::transaction::wait::Wait;
-
-pub(crate) const WATCHED_MUCH: &str =
-    "ERR too many watched keys for client-memory-max; EXEC or UNWATCH";
 
 /// What has become of an operation.
 pub(super) enum Progress {
