@@ -377,6 +377,9 @@ pub(crate) const MONITOR_ARG_BYTES_MAX: usize = 64 << 10;
 /// monitors, and unread by a monitor.
 pub(crate) const MONITOR_BYTES_MAX: usize = 1 << 20;
 
+/// How many of a connection's `RESTORE` commands are audited. An import would flood the server log.
+pub(crate) const AUDITED_RESTORES_MAX: usize = 100;
+
 /// The denials of one transaction that reach `ACL LOG` and the audit log. All count as errors.
 pub(crate) const DENIALS_PER_TRANSACTION_MAX: usize = 1024;
 

@@ -21,12 +21,12 @@ const COALESCE_WINDOW_MS: u64 = 60_000;
 /// Maximum denials that a shard reports per second, so that clients cannot flood the server log.
 const EVENTS_PER_S_MAX: u32 = 20;
 
-/// The commands that are audited. None of them names a key.
+/// The commands that are audited.
 static AUDITED: LazyLock<User> = LazyLock::new(|| {
     let rules = "+@dangerous -keys -info -role -lastsave -gauges -hotkeys -bigkeys -keytree -memory \
                  -slowlog +slowlog|reset -latency +latency|reset -config|get -client|list \
                  -cluster|replicas -cluster|slaves -acl|getuser -acl|list -acl|users -acl|dryrun -acl|log \
-                 -sort -sort_ro -restore -restore-asking";
+                 -sort -sort_ro";
     User::parse("audit", rules).expect("these commands exist")
 });
 
@@ -198,11 +198,12 @@ mod tests {
         }
     }
 
-    /// The request path looks for audited commands only among those without keys.
+    /// The request path looks for no other audited commands among those with keys.
     #[test]
-    fn no_audited_command_names_a_key() {
+    fn restore_is_the_only_audited_command_with_a_key() {
         let keyed = crate::user::every_command().filter(|it| is_audited(it) && !it.keys.is_empty());
-        assert_eq!(keyed.map(|spec| spec.full_name).collect::<Vec<_>>(), [""; 0]);
+        let keyed: Vec<_> = keyed.map(|spec| (spec.full_name, spec.routes_by_key)).collect();
+        assert_eq!(keyed, [("restore", false), ("restore-asking", false)]);
     }
 
     #[test]

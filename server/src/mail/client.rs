@@ -1,6 +1,7 @@
 //! Who has sent a transaction.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use serde::{Deserialize, Serialize};
 use velodrome_access::audit;
@@ -9,6 +10,8 @@ use velodrome_metrics::slow_log::LoggedCommand;
 use velodrome_net::ConnId;
 use velodrome_protocol::command::Spec;
 use velodrome_transactions::Source;
+
+use crate::limits::AUDITED_RESTORES_MAX;
 
 /// A client as permissions and logs know it. This outlives its connection, and goes with its scripts
 /// to other shards of the node.
@@ -24,6 +27,8 @@ pub(crate) struct Client {
     /// The user lacks some permission.
     pub(crate) is_restricted: bool,
     pub(crate) is_http: bool,
+    /// How often it has called `RESTORE`.
+    pub(crate) restores: AtomicUsize,
 }
 
 impl Client {
@@ -35,14 +40,16 @@ impl Client {
 
     /// A client of another node, as far as its request tells.
     pub(crate) fn remote(shard: u16, conn: ConnId, id: u64) -> Self {
-        let (peer, name, user, is_restricted, is_http) = Default::default();
-        Self { id, shard, conn, peer, name, user, is_restricted, is_http }
+        let (peer, name, user, is_restricted, is_http, restores) = Default::default();
+        Self { id, shard, conn, peer, name, user, is_restricted, is_http, restores }
     }
 
     /// Writes the audit record of an administrative command.
     pub(crate) fn audit(&self, spec: &Spec, source: Source) {
+        let is_import = !spec.keys.is_empty()
+            && self.restores.fetch_add(1, Ordering::Relaxed) >= AUDITED_RESTORES_MAX;
         // The HTTP thread reports by itself who sends one.
-        if !self.is_http || source == Source::Script {
+        if !is_import && (!self.is_http || source == Source::Script) {
             audit::report(spec, self.user.as_ref().map_or("", |user| &user.name), &self.peer);
         }
     }

@@ -150,7 +150,7 @@ impl Shard {
             _ => None,
         };
         // The command may delete its own user.
-        let auditee = (key.is_none() && is_audited(spec)).then(|| session.client(self.env.id));
+        let auditee = is_audited(spec).then(|| session.client(self.env.id));
         let outcome = self.dispatch(session, &call, key, wire);
         if is_relaxed {
             session.options_mut().consistency = None;

@@ -169,6 +169,7 @@ impl Shard {
             }
         }
         let Some(client) = client else { return };
+        rare.restores.iter().for_each(|(spec, source)| self.audit(client, spec, *source));
         for Notable { spec, measured, args, client: changed } in &rare.notable {
             self.log_for(changed.as_ref().unwrap_or(client), spec, *measured, args.all());
         }
@@ -341,6 +342,16 @@ impl Shard {
             }
             Some(command) => self.write_logs(&command, (&client.peer, &client.name)),
         }
+    }
+
+    /// Has an administrative command audited by the node that knows its client.
+    pub(crate) fn audit(&mut self, client: &Client, spec: &Spec, source: Source) {
+        let Client { shard, conn, id, .. } = *client;
+        if self.env.routes.is_local(shard) || !self.env.supports(shard, Features::CLIENT_REPORTS) {
+            return client.audit(spec, source);
+        }
+        let report = Report::Audit { command: spec.full_name.to_owned() };
+        self.env.send(shard, Message::Report { conn, client: id, report });
     }
 
     fn report_command(

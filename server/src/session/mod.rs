@@ -302,7 +302,17 @@ impl Session {
             let (peer, name, user) = (peer.clone(), name.clone(), self.user.clone());
             let is_restricted = user.as_ref().is_some_and(|it| !it.is_unrestricted());
             let (id, conn, is_http) = (self.id, self.conn, *is_http);
-            Arc::new(Client { id, shard, conn, peer, name, user, is_restricted, is_http })
+            Arc::new(Client {
+                id,
+                shard,
+                conn,
+                peer,
+                name,
+                user,
+                is_restricted,
+                is_http,
+                restores: 0.into(),
+            })
         };
         client.get_or_insert_with(describe).clone()
     }

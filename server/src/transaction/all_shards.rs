@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use velodrome_access::audit::is_audited;
 use velodrome_config::Consistency;
-use velodrome_control::features::Features;
 use velodrome_data::{self as data, Failure};
 use velodrome_engine::{Cursor, SLOT_COUNT};
 use velodrome_protocol::command::{ClientCommand, Command, Route, Scan, flags};
@@ -14,8 +13,7 @@ use velodrome_ring::slot;
 use velodrome_transactions::{Call, LockSet, Mode, Reply, Source, Transaction};
 
 use crate::cluster::replication::lacks_replica;
-use crate::mail::batch::{Caller, Message, NO_SLOT, Scope};
-use crate::mail::client::Report;
+use crate::mail::batch::{Caller, NO_SLOT, Scope};
 use crate::mail::groups::GroupSet;
 use crate::mail::step::{Abort, Task};
 use crate::pubsub::Publication;
@@ -66,7 +64,7 @@ pub(super) async fn run(
     }
     // A client's own command is audited when it arrives.
     if call.source != Source::Client && is_audited(call.spec) {
-        audit(attempt, call);
+        attempt.link.push(Action::Audit(attempt.client.clone(), call.spec, call.source));
     }
     match &call.command {
         Command::Watch { keys } => {
@@ -107,21 +105,6 @@ pub(super) async fn run(
         _ => gather(attempt, call, reply).await?,
     }
     Ok(())
-}
-
-/// Has an administrative command audited by the node that knows its client.
-fn audit(attempt: &Attempt, call: &Call<'_>) {
-    let Some(client) = &attempt.client else { return };
-    let view = attempt.rounds.view();
-    let takes_reports = |it: Features| it.contains(Features::CLIENT_REPORTS);
-    if view.routes.is_local(client.shard)
-        || !view.features_of(client.shard).is_some_and(takes_reports)
-    {
-        return client.audit(call.spec, call.source);
-    }
-    let report = Report::Audit { command: call.spec.full_name.to_owned() };
-    let message = Message::Report { conn: client.conn, client: client.id, report };
-    attempt.link.push(Action::Send(client.shard, message));
 }
 
 /// Whether a command is a flush at consistency `all`.

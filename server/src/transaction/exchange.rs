@@ -16,10 +16,11 @@ use velodrome_config::Consistency;
 use velodrome_control::features::Features;
 use velodrome_data::{ExecContext, PairLimits};
 use velodrome_metrics::slow_log::Thresholds;
+use velodrome_protocol::command::Spec;
 use velodrome_protocol::resp::{ArgumentBuffer, Proto};
 use velodrome_ring::replication::Member;
 use velodrome_scripts::Script;
-use velodrome_transactions::{Position, Reply};
+use velodrome_transactions::{Position, Reply, Source};
 
 use crate::mail::batch::{Caller, Message, Scope, TransactionId};
 use crate::mail::client::Client;
@@ -51,6 +52,8 @@ pub(crate) enum Action {
     Park(Parked),
     /// Publishes the side effects of the attempt that commits.
     Commit(SideEffects),
+    /// Writes the audit record of an administrative command of `EXEC` or of a script.
+    Audit(Option<Arc<Client>>, &'static Spec, Source),
     /// Has another transaction finish an atomic commit.
     Resolve(Resolution),
     /// Lets other work run first.

@@ -7,11 +7,13 @@ use smallvec::SmallVec;
 use velodrome_access::audit::OBJECT_BYTES_MAX;
 use velodrome_access::permission::{Context, Denial};
 use velodrome_metrics::slow_log::{Measured, Thresholds};
-use velodrome_protocol::command::Spec;
+use velodrome_protocol::command::{Command, Spec};
 use velodrome_protocol::resp::ArgumentBuffer;
 use velodrome_transactions::{Call, CallError, Source};
 
-use crate::limits::{DENIALS_PER_TRANSACTION_MAX, MONITOR_BYTES_MAX, PUBLISHED_BYTES_MAX};
+use crate::limits::{
+    AUDITED_RESTORES_MAX, DENIALS_PER_TRANSACTION_MAX, MONITOR_BYTES_MAX, PUBLISHED_BYTES_MAX,
+};
 use crate::mail::client::Client;
 use crate::pubsub::Publication;
 use crate::pubsub::events::Event;
@@ -35,6 +37,8 @@ pub(crate) struct RareEffects {
     /// How often each error occurred with each code.
     pub(crate) errors: Vec<(Counted, Vec<u8>, u64)>,
     pub(crate) denials: Vec<Denial>,
+    /// For the audit log. Other audited commands cannot be undone, so they do not wait for a commit.
+    pub(crate) restores: Vec<(&'static Spec, Source)>,
     /// The calls that may belong in a command log.
     pub(crate) notable: Vec<Notable>,
     /// The client, if `EXEC` has changed its name or its user.
@@ -148,6 +152,12 @@ impl SideEffects {
             Source::Script => thresholds.logs_script_calls,
         };
         self.count(call.spec, reply);
+        if let Command::Restore { .. } = call.command {
+            let restores = &mut self.rare.get_or_insert_default().restores;
+            restores.extend(
+                (restores.len() < AUDITED_RESTORES_MAX).then_some((call.spec, call.source)),
+            );
+        }
         if is_logged && thresholds.are_reached(measured, call.args) {
             self.keep_notable(call, measured);
         }

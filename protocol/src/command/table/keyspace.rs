@@ -210,12 +210,14 @@ pub(super) const SPECS: &[Spec] = &[
         .complexity("O(N log N) with N the elements of a sorted set, O(N) for other types")
         .categories(&["keyspace", "dangerous"])
         .keys(&[KeySpec::one(1, &["OW", "update"])])
+        .not_routed_by_key()
         .args(RESTORE),
     Spec::new("restore-asking", -4, WRITE.and(DENYOOM).and(ASKING), restore)
         .doc("3.0.0", "Creates a key from a DUMP payload during slot migration")
         .complexity("O(N log N) with N the elements of a sorted set, O(N) for other types")
         .categories(&["keyspace", "dangerous"])
         .keys(&[KeySpec::one(1, &["OW", "update"])])
+        .not_routed_by_key()
         .args(RESTORE),
     Spec::new("move", 3, WRITE.and(FAST), |args| {
         Ok(Command::Move { key: args.get(1), db: database(args.get(2))? })

@@ -299,6 +299,9 @@ impl Shard {
                     (command, _) => self.run_local_command(id, part, command, wire),
                 }
             }
+            Action::Audit(client, spec, source) => {
+                client.iter().for_each(|it| self.audit(it, spec, source))
+            }
             Action::Park(parked) => self.park(id, parked),
             Action::Commit(mut side_effects) => {
                 self.worker.transaction(id).has_committed = true;
