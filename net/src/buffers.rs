@@ -23,6 +23,11 @@ use std::slice;
 
 use rustix::mm::{MapFlags, ProtFlags, mmap_anonymous, munmap};
 
+/// The blocks that [`Chunk::copied`] maps at a time, and their length. A longer chunk gets a
+/// mapping of its own.
+const COPY_BLOCKS: u16 = 16;
+const COPY_BLOCK_LEN: usize = 64 << 10;
+
 /// An anonymous, zeroed mapping. A page becomes resident only when it is written.
 pub(crate) struct Mapping {
     base: NonNull<u8>,
@@ -151,6 +156,15 @@ impl BlockWriter {
         }))
     }
 
+    /// Copies `bytes` into the free space; `None` if they do not fit.
+    fn copy(&mut self, bytes: &[u8]) -> Option<Chunk> {
+        let filled = self.fill(|free| {
+            free.get_mut(..bytes.len()).ok_or(io::ErrorKind::WriteZero)?.copy_from_slice(bytes);
+            Ok(bytes.len())
+        });
+        Some(filled?.ok()?.0)
+    }
+
     fn space(&mut self) -> Option<(u16, usize)> {
         if let Some((block, filled)) = self.current {
             if self.blocks.block_len - filled >= self.space_min {
@@ -178,13 +192,24 @@ impl Chunk {
     /// A chunk with a copy of `bytes`, for data that did not come from a socket. Panics if `bytes`
     /// is empty.
     pub fn copied(bytes: &[u8]) -> Chunk {
-        let blocks = Blocks::new(1, bytes.len()).expect("memory for one chunk");
-        let mut writer = BlockWriter::new(blocks);
-        let filled = writer.fill(|free| {
-            free.copy_from_slice(bytes);
-            Ok(bytes.len())
-        });
-        filled.expect("the first block is free").expect("copying cannot fail").0
+        assert!(!bytes.is_empty(), "a chunk is never empty");
+        thread_local! {
+            // Simulations copy thousands of chunks, and a mapping for each is 40 % of their time.
+            static LATEST: RefCell<Option<BlockWriter>> = const { RefCell::new(None) };
+        }
+        LATEST.with_borrow_mut(|latest| {
+            if let Some(chunk) = latest.as_mut().and_then(|writer| writer.copy(bytes)) {
+                return chunk;
+            }
+            let writer = |count, block_len| {
+                BlockWriter::new(Blocks::new(count, block_len).expect("memory for a chunk"))
+            };
+            let chunk = match bytes.len() {
+                ..=COPY_BLOCK_LEN => latest.insert(writer(COPY_BLOCKS, COPY_BLOCK_LEN)).copy(bytes),
+                len => writer(1, len).copy(bytes),
+            };
+            chunk.expect("the first block is free")
+        })
     }
 }
 
@@ -217,24 +242,16 @@ impl fmt::Debug for Chunk {
 mod tests {
     use super::*;
 
-    fn put(writer: &mut BlockWriter, bytes: &[u8]) -> Option<Chunk> {
-        let filled = writer.fill(|free| {
-            free[..bytes.len()].copy_from_slice(bytes);
-            Ok(bytes.len())
-        });
-        filled.map(|filled| filled.unwrap().0)
-    }
-
     #[test]
     fn a_block_is_freed_once_its_writer_and_chunks_release_it() {
         let blocks = Blocks::new(2, 8).unwrap();
         let mut writer = BlockWriter::new(blocks.clone());
-        let one = put(&mut writer, b"1234567").unwrap();
-        let two = put(&mut writer, b"abcdefgh").unwrap();
-        assert!(put(&mut writer, b"x").is_none(), "both blocks are in use");
+        let one = writer.copy(b"1234567").unwrap();
+        let two = writer.copy(b"abcdefgh").unwrap();
+        assert!(writer.copy(b"x").is_none(), "both blocks are in use");
         assert_eq!((&*one, &*two), (&b"1234567"[..], &b"abcdefgh"[..]));
         drop(one);
-        let three = put(&mut writer, b"yz").unwrap();
+        let three = writer.copy(b"yz").unwrap();
         assert_eq!((&*three, &*two), (&b"yz"[..], &b"abcdefgh"[..]));
         assert!(!blocks.has_free());
         drop(two);
@@ -243,7 +260,15 @@ mod tests {
 
     #[test]
     fn a_chunk_outlives_its_pool() {
-        let chunk = Chunk::copied(b"still here");
+        let chunk = BlockWriter::new(Blocks::new(1, 16).unwrap()).copy(b"still here").unwrap();
         assert_eq!(&*chunk, b"still here");
+    }
+
+    #[test]
+    fn copied_chunks_of_any_length_keep_their_bytes() {
+        let lens = [vec![1_000; 2_000], vec![1, COPY_BLOCK_LEN, COPY_BLOCK_LEN + 1, 1]].concat();
+        let all: Vec<_> = lens.iter().enumerate().map(|(at, len)| vec![at as u8; *len]).collect();
+        let chunks: Vec<_> = all.iter().map(|bytes| Chunk::copied(bytes)).collect();
+        assert!(chunks.iter().zip(&all).all(|(chunk, bytes)| **chunk == **bytes));
     }
 }
