@@ -503,6 +503,7 @@ impl CoreAllocator {
 
 impl Group {
     /// The core that hosts the group on `node`, if it is a replica or learner.
+    #[inline]
     #[must_use]
     pub fn core(&self, node: NodeId) -> Option<u16> {
         self.cores.iter().find(|(owner, _)| *owner == node).map(|&(_, core)| core)

@@ -72,7 +72,7 @@ impl Routes {
             Self {
                 cluster: None,
                 shards,
-                run_starts: run_starts(&addresses),
+                run_starts: run_starts(&addresses, 1),
                 addresses,
                 peers: Vec::new(),
                 end: shards,
@@ -147,7 +147,7 @@ impl Routes {
             }
         }
         let (local_shards, shards) = (self.local_shards.clone(), self.shards);
-        let run_starts = run_starts(&addresses);
+        let run_starts = run_starts(&addresses, SLOTS_PER_GROUP);
         let mut primaries = cluster.groups.iter().map(|group| group.configuration.primary);
         let was_served =
             self.was_served || primaries.all(|it| it.is_some_and(|it| cluster.is_member(it)));
@@ -240,6 +240,13 @@ impl Routes {
         self.run_starts.get(next).map_or(SLOT_COUNT, |start| usize::from(*start))
     }
 
+    /// The shards that lose slots under `next`, possibly repeated. `NO_ADDRESS` stands for slots
+    /// that get a primary.
+    pub(crate) fn shards_losing_slots<'a>(&'a self, next: &'a Self) -> impl Iterator<Item = u16> {
+        let starts = [0].iter().chain(&self.run_starts).chain(&next.run_starts);
+        starts.filter(|slot| self.core(**slot) != next.core(**slot)).map(|slot| self.core(*slot))
+    }
+
     /// Whether two shards belong to one node.
     pub(crate) fn on_same_node(&self, one: u16, other: u16) -> bool {
         match (self.is_local(one), self.is_local(other)) {
@@ -274,17 +281,15 @@ impl Routes {
     pub(crate) fn with_slots(&self, slots: impl Iterator<Item = (u16, u16)>) -> Self {
         let mut next = self.clone();
         slots.for_each(|(slot, address)| next.addresses[usize::from(slot)] = address);
-        next.run_starts = run_starts(&next.addresses);
+        next.run_starts = run_starts(&next.addresses, 1);
         next
     }
 }
 
-fn run_starts(addresses: &[u16; SLOT_COUNT]) -> Vec<u16> {
-    (1..)
-        .zip(addresses.windows(2))
-        .filter(|(_, two)| two[0] != two[1])
-        .map(|(slot, _)| slot)
-        .collect()
+/// The slots at which the address changes, which it does only at multiples of `step`.
+fn run_starts(addresses: &[u16; SLOT_COUNT], step: usize) -> Vec<u16> {
+    let slots = (step..SLOT_COUNT).step_by(step);
+    slots.filter(|slot| addresses[slot - 1] != addresses[*slot]).map(|slot| slot as u16).collect()
 }
 
 /// The lowest `count` adjacent addresses from `first` on that no peer has.
@@ -303,6 +308,21 @@ fn free_addresses(peers: &[Peer], mut first: u16, count: u16) -> Option<Range<u1
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_moved_slot_is_noticed_anywhere_in_a_run() {
+        let routes = Routes::standalone(2);
+        assert_eq!(routes.shards_losing_slots(&routes).next(), None);
+        for slot in [0, 1, 8_191, 8_192, 9_000, 16_383] {
+            let from = routes.core(slot);
+            let next = routes.with_slots([(slot, 1 - from)].into_iter());
+            let [mut there, mut back] = [(&routes, &next), (&next, &routes)]
+                .map(|(old, new)| old.shards_losing_slots(new).collect::<Vec<_>>());
+            there.dedup();
+            back.dedup();
+            assert_eq!((there, back), (vec![from], vec![1 - from]), "slot {slot}");
+        }
+    }
 
     #[test]
     fn addresses_are_reused_long_after_a_restart() {

@@ -41,7 +41,6 @@ use std::sync::Arc;
 use velodrome_config::Config;
 use velodrome_net::ConnId;
 use velodrome_protocol::resp::{Proto, SimpleReply};
-use velodrome_ring::SLOT_COUNT;
 use velodrome_ring::cluster::Cluster;
 use velodrome_ring::replication::Member;
 
@@ -149,13 +148,11 @@ impl Shard {
             peer.addresses.clone().for_each(|address| self.env.mail.outbox[address].clear());
         }
         self.forget_departed(&routes);
-        let moves = |slot: &u16| self.env.routes.core(*slot) != routes.core(*slot);
-        let moving: Vec<u16> = (0..SLOT_COUNT as u16).filter(moves).collect();
-        if moving.iter().any(|slot| self.env.routes.core(*slot) == self.env.id) {
+        if self.env.routes.shards_losing_slots(&routes).any(|shard| shard == self.env.id) {
             // These slots will be written on another shard, which does not know who read them here.
             self.store.consumers_mut().readers.all_changed();
         }
-        if !moving.is_empty() {
+        if self.env.routes.shards_losing_slots(&routes).next().is_some() {
             // Requests in flight may be forwarded via the old shard, and later ones must not
             // overtake them.
             self.worker.drain_pipelines();
