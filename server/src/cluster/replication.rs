@@ -38,6 +38,8 @@ pub(crate) struct Replication {
     pub(crate) me: Option<Member>,
     /// By group; empty on a standalone node.
     pub(crate) replicas: Vec<Option<Replica<Change>>>,
+    /// The groups that have a replica in `replicas`: in a large cluster, only a few.
+    pub(crate) hosted: GroupSet,
     /// Leases that this shard has granted and received.
     pub(crate) leases: Leases,
     /// The shards that replicate groups of which this shard is the primary.
@@ -72,7 +74,7 @@ pub(crate) struct Replication {
     /// Changes replicated since startup.
     pub(crate) effects: u64,
     /// For groups with a replica that lags: a version that it lacks, and when that was first seen.
-    lagging: HashMap<usize, (u64, u64)>,
+    lagging: HashMap<u16, (u64, u64)>,
     /// The age of the oldest of those versions at the last sample.
     pub(crate) lag_ms: u64,
 }
@@ -140,6 +142,15 @@ impl Replication {
         self.replicas.get(usize::from(group))?.as_ref()
     }
 
+    /// Adds or removes the replica of a group.
+    pub(crate) fn set_replica(&mut self, group: u16, replica: Option<Replica<Change>>) {
+        match replica {
+            Some(_) => self.hosted.add(group),
+            None => self.hosted.remove(group),
+        }
+        self.replicas[usize::from(group)] = replica;
+    }
+
     /// The replica of a group, for deferring a reply on it. Marks the group as changed.
     #[inline]
     pub(crate) fn replica_for_wait(&mut self, group: u16) -> Option<&mut Replica<Change>> {
@@ -150,17 +161,15 @@ impl Replication {
 
     /// The replication lag in changes: the sum over all groups of the slowest replica's lag.
     pub(crate) fn unconfirmed(&self) -> u64 {
-        let active =
-            self.replicas.iter().enumerate().filter(|(group, _)| self.active.contains(*group));
-        let replicas = active.filter_map(|(_, replica)| replica.as_ref());
+        let replicas = self.active.iter().filter_map(|group| self.replica(group));
         replicas.filter_map(|it| it.lags().filter_map(|(_, lag)| lag).max()).sum()
     }
 
     /// Measures the replication lag as a time. It is short by at most the interval between two calls.
     pub(crate) fn sample_lag(&mut self, now_ms: u64) {
         let before = std::mem::take(&mut self.lagging);
-        for (group, replica) in self.replicas.iter().enumerate() {
-            let Some(replica) = replica else { continue };
+        for group in self.hosted.iter() {
+            let Some(replica) = self.replica(group) else { continue };
             let Some(lag @ 1..) = replica.lags().filter_map(|(_, lag)| lag).max() else { continue };
             let latest = replica.standing().position.0;
             let still_lacked = before.get(&group).filter(|(version, _)| *version > latest - lag);
@@ -176,8 +185,8 @@ impl Replication {
 
     /// The groups that this shard is the primary of, ascending, with their epochs.
     pub(crate) fn primary_epochs(&self) -> impl Iterator<Item = (u16, u32)> {
-        (0..).zip(&self.replicas).filter_map(|(group, replica)| {
-            let primary = replica.as_ref().filter(|replica| replica.is_primary())?;
+        self.hosted.iter().filter_map(|group| {
+            let primary = self.replica(group).filter(|replica| replica.is_primary())?;
             Some((group, primary.position().epoch()))
         })
     }
@@ -190,13 +199,12 @@ impl Replication {
 
     /// Schedules the replication positions of all groups to be written to the append-only log.
     pub(crate) fn mark_positions_unlogged(&mut self) {
-        let groups: Vec<u16> = self.groups().collect();
-        groups.into_iter().for_each(|group| self.unlogged_positions.add(group));
+        self.hosted.iter().for_each(|group| self.unlogged_positions.add(group));
     }
 
     /// The groups that have a replica on this shard.
     pub(crate) fn groups(&self) -> impl Iterator<Item = u16> + '_ {
-        (0..).zip(&self.replicas).filter(|(_, replica)| replica.is_some()).map(|(group, _)| group)
+        self.hosted.iter()
     }
 
     /// Whether this shard's replica of a group is fully synchronised in `epoch`.

@@ -14,6 +14,10 @@ impl GroupSet {
         self.0[usize::from(group / 64)] |= 1 << (group % 64);
     }
 
+    pub(crate) fn remove(&mut self, group: u16) {
+        self.0[usize::from(group / 64)] &= !(1 << (group % 64));
+    }
+
     /// Removes and returns the lowest group. Ascending order walks memory sequentially, which suits
     /// the hardware prefetcher.
     pub(crate) fn take(&mut self) -> Option<u16> {

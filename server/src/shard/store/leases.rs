@@ -6,7 +6,7 @@
 //! ```
 
 use velodrome_config::Consistency;
-use velodrome_ring::cluster::{Cluster, GROUP_COUNT, group_of};
+use velodrome_ring::cluster::{Cluster, group_of};
 use velodrome_ring::replication::{Action, Promise};
 
 use crate::cluster::replication::ReadLeases;
@@ -55,17 +55,14 @@ impl Store {
     /// primary.
     pub(crate) fn find_lease_grantors(&mut self, env: &mut Env, cluster: &Cluster) {
         let mut grantors = Vec::new();
-        for (group, state) in (0..).zip(&cluster.groups) {
-            let replica = self.replication.replicas[usize::from(group)].as_ref();
-            if replica.is_some_and(|replica| replica.is_primary()) {
-                let replicas = state.configuration.copies.iter();
-                grantors.extend(
-                    replicas.filter_map(|replica| env.routes.replica_address(group, *replica)),
-                );
+        for (group, _) in self.replication.primary_epochs() {
+            let replicas = cluster.groups[usize::from(group)].configuration.copies.iter();
+            for grantor in replicas.filter_map(|it| env.routes.replica_address(group, *it)) {
+                if let Err(at) = grantors.binary_search(&grantor) {
+                    grantors.insert(at, grantor);
+                }
             }
         }
-        grantors.sort_unstable();
-        grantors.dedup();
         self.replication.lease_grantors = grantors;
         self.request_leases(env);
         self.replication.read_leases.are_stale = true;
@@ -100,7 +97,7 @@ impl Store {
         if !std::mem::take(&mut self.replication.read_leases.are_stale) {
             return;
         }
-        (0..GROUP_COUNT as u16).for_each(|group| self.renew_reads_of(env, group));
+        self.replication.hosted.iter().for_each(|group| self.renew_reads_of(env, group));
     }
 
     /// Updates a group's read state, since the end of a turn may have confirmed its changes, or

@@ -26,6 +26,7 @@ use crate::limits::{
     COMMANDS_PER_BATCH_MAX, COMPOUND_CHANGE_BYTES_MAX, RANGE_BYTES_MAX, UNCOMMITTED_BYTES_MAX,
 };
 use crate::mail::batch::{BatchEntry, Message};
+use crate::mail::groups::GroupSet;
 use crate::mail::replication::{Change, GroupMessage};
 use crate::shard::consumers::{Engine, RecordedChange};
 use crate::shard::env::Env;
@@ -52,17 +53,19 @@ impl Store {
         }
         let mut leases = std::mem::take(&mut self.replication.leases);
         for (group, state) in (0..).zip(&cluster.groups) {
-            let entry = &mut self.replication.replicas[usize::from(group)];
-            if entry.is_none() && state.core(me.node) == Some(env.id) {
-                *entry = Some(Replica::new(me));
+            let is_assigned = state.core(me.node) == Some(env.id);
+            if !self.replication.hosted.contains(group.into()) {
+                if !is_assigned {
+                    continue;
+                }
+                self.replication.set_replica(group, Some(Replica::new(me)));
                 self.engine.set_replica(slots_of(group), true, env.ctx.now_ms);
             }
             self.step(env, group, |replica, _, actions| {
                 replica.configure(&state.configuration, &leases, actions);
             });
-            if state.core(me.node) != Some(env.id)
-                && self.replication.replicas[usize::from(group)].take().is_some()
-            {
+            if !is_assigned {
+                self.replication.set_replica(group, None);
                 self.clear_group(env, group);
                 self.replication.unlogged_positions.add(group);
             }
@@ -87,13 +90,14 @@ impl Store {
         (consumers.is_recording, consumers.replicates) = (true, true);
         let recovered = std::mem::take(&mut self.replication.recovered);
         self.replication.replicas = (0..GROUP_COUNT).map(|_| None).collect();
+        self.replication.hosted = GroupSet::default();
         for (group, state) in (0..).zip(&cluster.groups) {
             let replication_position =
                 recovered.get(&group).and_then(|logged| logged.within(cluster));
             match replication_position.filter(|_| state.core(me.node) == Some(env.id)) {
                 Some(replication_position) => {
                     let replica = Replica::returned(me, replication_position);
-                    self.replication.replicas[usize::from(group)] = Some(replica);
+                    self.replication.set_replica(group, Some(replica));
                 }
                 None => self.clear_group(env, group),
             }
@@ -370,8 +374,7 @@ impl Store {
     pub(crate) fn replica_reconnected(&mut self, env: &Env, to: Member) {
         self.record_liveness(env, to);
         self.replication.replicas.iter_mut().flatten().for_each(|replica| replica.reconnected(to));
-        (0..self.replication.replicas.len() as u16)
-            .for_each(|group| self.replication.active.add(group));
+        self.replication.hosted.iter().for_each(|group| self.replication.active.add(group));
     }
 
     /// Records that another node is alive.
