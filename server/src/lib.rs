@@ -19,3 +19,8 @@ mod tracking;
 mod transaction;
 
 pub use allocator::lazy_free::NodeAllocator;
+
+// As in the binary. The simulations allocate much, and the C library's allocator is slower.
+#[cfg(test)]
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

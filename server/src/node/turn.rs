@@ -13,7 +13,7 @@ use std::time::Duration;
 use velodrome_control::status::WAITING;
 use velodrome_control::{self as control, ControlHandle, ControlRequest, Operation};
 use velodrome_net::{CloseReason, ConnId, Driver, Event, Wait, mono_ns};
-use velodrome_process::clock::{Clock, thread_cpu_ns};
+use velodrome_process::clock::Clock;
 use velodrome_process::failure::Failure;
 use velodrome_process::signals;
 use velodrome_ring::programs::Lesson;
@@ -114,7 +114,7 @@ impl Turn<Driver> {
             // `Node::start` wakes this thread when all shards have loaded.
             std::thread::park_timeout(timeout);
         }
-        self.shard.env.metrics.turn_times.start(thread_cpu_ns());
+        self.shard.env.metrics.turn_times.start(self.wire.cpu_ns());
         let has_siblings = self.shard.env.node_state.shard_count() > 1;
         lazy_free::enable();
         while !self.stopped() {
@@ -667,7 +667,7 @@ impl<W: Wire> Turn<W> {
         self.shard.env.metrics.turns += 1;
         let turn_ns = self.shard.env.metrics.poll_times.turn_ended(self.wire.now_ns());
         if self.shard.env.metrics.turn_times.add(turn_ns) {
-            self.shard.turns_took(thread_cpu_ns());
+            self.shard.turns_took(self.wire.cpu_ns());
         }
     }
 }

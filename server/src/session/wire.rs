@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use velodrome_engine::LargeValue;
 use velodrome_net::{ConnId, Driver, Event, Waker, mono_ns};
-use velodrome_process::clock::{boot_ns, wall_ms};
+use velodrome_process::clock::{boot_ns, thread_cpu_ns, wall_ms};
 
 /// The connections of one shard.
 pub(crate) trait Wire {
@@ -14,6 +14,8 @@ pub(crate) trait Wire {
     fn now_ns(&self) -> u64;
     /// Wall time in milliseconds since the Unix epoch.
     fn wall_ms(&self) -> u64;
+    /// The thread's CPU time in nanoseconds.
+    fn cpu_ns(&self) -> u64;
     /// The next event since the last turn.
     fn next_event(&mut self) -> Option<Event>;
     /// Takes over an accepted socket, encrypted if there is a `session`.
@@ -74,6 +76,10 @@ impl Wire for Driver {
 
     fn wall_ms(&self) -> u64 {
         wall_ms()
+    }
+
+    fn cpu_ns(&self) -> u64 {
+        thread_cpu_ns()
     }
 
     #[inline]

@@ -96,7 +96,10 @@ impl SimulatedWire {
     /// Lets the peer read at most `len_max` bytes of its replies.
     pub(super) fn take(&mut self, conn: ConnId, len_max: usize) -> Vec<u8> {
         let Some(connection) = self.connections.get_mut(&conn) else { return Vec::new() };
-        let len = if connection.corked { 0 } else { connection.output.len().min(len_max) };
+        if connection.corked || connection.output.is_empty() {
+            return Vec::new();
+        }
+        let len = connection.output.len().min(len_max);
         connection.read_bytes += len as u64;
         let bytes = connection.output.drain(..len).collect();
         if connection.state == SocketState::Closing && connection.output.is_empty() {
@@ -142,6 +145,10 @@ impl Wire for SimulatedWire {
 
     fn wall_ms(&self) -> u64 {
         (START_MS + self.now_ns.get() / 1_000_000).saturating_add_signed(self.wall_offset_ms)
+    }
+
+    fn cpu_ns(&self) -> u64 {
+        0
     }
 
     fn next_event(&mut self) -> Option<Event> {

@@ -544,6 +544,9 @@ impl<A: Actor> SimCluster<A> {
                 node.is_some_and(|node| node.shards.turns[end.shard].wire.contains(end.conn))
             })
         };
+        if !self.links.iter().any(|link| link.is_cut) {
+            return;
+        }
         let kept: Vec<bool> = self.links.iter().map(|link| !link.is_cut || is_open(link)).collect();
         let mut kept = kept.into_iter();
         self.links.retain(|_| kept.next().unwrap_or(true));
