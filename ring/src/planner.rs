@@ -90,6 +90,16 @@ impl Planner {
 
     /// The changes to propose now. Call again after each committed change, and about every 100 ms.
     pub fn plan(&mut self, now_ms: u64, cluster: &Cluster) -> Plan {
+        self.plan_groups(now_ms, cluster, 0..GROUP_COUNT as u16)
+    }
+
+    /// Like [`Planner::plan`], but leaves all other groups as they are. For simulations.
+    pub fn plan_groups(
+        &mut self,
+        now_ms: u64,
+        cluster: &Cluster,
+        groups: impl Iterator<Item = u16>,
+    ) -> Plan {
         let mut plan = Plan::default();
         if cluster.id == 0 {
             return plan;
@@ -100,7 +110,7 @@ impl Planner {
         self.plan_nodes(now_ms, cluster, &mut plan.changes);
         let mut proposals = Vec::new();
         let mut limiter = MigrationLimiter::new(cluster);
-        for group in 0..GROUP_COUNT as u16 {
+        for group in groups {
             let view = GroupView::new(cluster, group);
             let proposal = match view.configuration.primary {
                 _ if view.configuration.copies.is_empty() => {

@@ -20,6 +20,8 @@ use velodrome_ring::replication::Member;
 use velodrome_transactions::Mode;
 
 use crate::mail::batch::Scope;
+#[cfg(test)]
+use crate::mail::groups::GroupSet;
 
 /// The address of a slot that currently has no primary.
 pub(crate) const NO_ADDRESS: u16 = u16::MAX;
@@ -48,6 +50,9 @@ pub(crate) struct Routes {
     all_shards: Vec<u16>,
     /// Every group has had a primary at some point since this node started.
     was_served: bool,
+    /// The groups that a simulated cluster creates. The others have no keys and need no primary.
+    #[cfg(test)]
+    pub(crate) groups: GroupSet,
 }
 
 /// Another node.
@@ -79,6 +84,8 @@ impl Routes {
                 local_shards,
                 all_shards,
                 was_served: true,
+                #[cfg(test)]
+                groups: GroupSet::ALL,
             }
         }
     }
@@ -161,6 +168,8 @@ impl Routes {
             local_shards,
             all_shards,
             was_served,
+            #[cfg(test)]
+            groups: self.groups,
         }
     }
 
@@ -173,6 +182,9 @@ impl Routes {
     /// The address of each group's primary, in group order; `NO_ADDRESS` if it is down.
     pub(crate) fn primaries(&self) -> impl Iterator<Item = u16> {
         let addresses = self.addresses.iter().step_by(SLOTS_PER_GROUP);
+        #[cfg(test)]
+        let addresses =
+            addresses.enumerate().filter(|it| self.groups.contains(it.0)).map(|it| it.1);
         addresses
             .map(|address| if self.all_shards.contains(address) { *address } else { NO_ADDRESS })
     }

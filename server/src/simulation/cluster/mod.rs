@@ -19,7 +19,7 @@ mod transactions;
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, HashSet, VecDeque};
-use std::ops::RangeInclusive;
+use std::ops::{Range, RangeInclusive};
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -31,9 +31,9 @@ use velodrome_control::{self as control, ControlRequest};
 use velodrome_engine::aof;
 use velodrome_net::{Chunk, CloseReason, ConnId, Event as WireEvent};
 use velodrome_protocol::resp::encode_command;
-use velodrome_ring::cluster::{Change, Cluster, GROUP_COUNT, Layout, NodeInfo, group_of};
+use velodrome_ring::cluster::{Change, Cluster, Layout, NodeInfo, SLOTS_PER_GROUP, group_of};
 use velodrome_ring::planner::Planner;
-use velodrome_ring::replication::Member;
+use velodrome_ring::replication::{Configuration, Member};
 use velodrome_ring::{NodeId, SLOT_COUNT};
 
 use super::actor::{Actor, Argv, Client, ConnState, Reply, argv, wrap_in_script};
@@ -48,6 +48,7 @@ use crate::durability::records::Records;
 use crate::limits::CHUNK_BYTES;
 use crate::mail::batch::Scope;
 use crate::mail::event::ShardEvent;
+use crate::mail::groups::GroupSet;
 use crate::mail::routes::Routes;
 use crate::node::turn::Turn;
 use crate::session::Profile;
@@ -94,6 +95,15 @@ struct TestConn {
 /// A shard's append-only log records, one entry per turn.
 type AofTurns = Vec<Vec<u8>>;
 
+/// When shards run their turns.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Wakeups {
+    /// At any time, even without work. Timers fire early in about one turn of seven.
+    Constant,
+    /// For events and pending work, as in production. Timers fire when due, and early only as a fault.
+    OnDemand,
+}
+
 pub(super) struct SimCluster<A> {
     pub(super) rng: SmallRng,
     pub(super) now_ms: u64,
@@ -105,6 +115,9 @@ pub(super) struct SimCluster<A> {
     /// Pairs of nodes that are partitioned from each other.
     pub(super) partitions: Vec<(NodeId, NodeId)>,
     cluster: Cluster,
+    /// The groups that get replicas; by default all. Keys of the others are never served.
+    groups: GroupSet,
+    wakeups: Wakeups,
     planner: Planner,
     commits: VecDeque<(u64, Change)>,
     /// The clients, each with its node.
@@ -301,6 +314,8 @@ impl<A: Actor> SimCluster<A> {
             links: Vec::new(),
             partitions: Vec::new(),
             cluster: Cluster::new(Layout { copies: replicas, virtual_nodes: 20 }),
+            groups: GroupSet::ALL,
+            wakeups: Wakeups::Constant,
             planner: Planner::new(count, 2_000),
             commits: VecDeque::new(),
             clients: Vec::new(),
@@ -322,6 +337,23 @@ impl<A: Actor> SimCluster<A> {
         sim.commit(Change::Begin { id: 1, layout });
         (0..count).for_each(|node| sim.start(node));
         sim
+    }
+
+    /// Creates only the groups of these keys. Call it before the cluster has formed.
+    fn serve_only(&mut self, keys: &[String]) {
+        assert!(self.links.is_empty(), "the planner has not run yet");
+        self.groups =
+            keys.iter().map(|key| group_of(velodrome_ring::slot(key.as_bytes()))).collect();
+        let unserved = self.unserved_routes();
+        for at in 0..self.nodes.len() {
+            self.shards_of(at).for_each(|shard| shard.env.routes = unserved.clone());
+        }
+    }
+
+    fn unserved_routes(&self) -> Arc<Routes> {
+        let mut routes = Routes::unserved(self.shard_count as u16);
+        routes.groups = self.groups;
+        Arc::new(routes)
     }
 
     /// Replays a node's append-only log.
@@ -367,7 +399,7 @@ impl<A: Actor> SimCluster<A> {
         let Self { shard_count: shards, wall_offset_ms, .. } = *self;
         let sim_config = SimConfig { shards, wall_offset_ms, ..SimConfig::default() };
         let mut shards = Shards::new(self.seed, &sim_config);
-        let unserved = Arc::new(Routes::unserved(self.shard_count as u16));
+        let unserved = self.unserved_routes();
         for Turn { shard, .. } in &mut shards.turns {
             (shard.env.routes, shard.env.links.chunk_bytes) = (unserved.clone(), self.chunk_bytes);
         }
@@ -422,7 +454,7 @@ impl<A: Actor> SimCluster<A> {
                 self.commit(Change::Down { member, is_down });
             }
         }
-        let plan = self.planner.plan(self.now_ms, &self.cluster);
+        let plan = self.planner.plan_groups(self.now_ms, &self.cluster, self.groups.iter());
         for change in plan.changes {
             let delay_ms = self.rng.random_range(0..=self.delay_ms_max);
             self.commits.push_back((self.now_ms + delay_ms, change));
@@ -567,11 +599,24 @@ impl<A: Actor> SimCluster<A> {
                     node.shards.mailboxes.notify(shard, ShardEvent::Control(event)).is_ok(),
                     "the mailbox has capacity"
                 );
+                node.shards.turns[usize::from(shard)].wire.events.push_back(WireEvent::Mailbox);
             }
         }
         let turn = &mut node.shards.turns[shard];
         turn.wire.report_sent();
-        turn.wire.set_time(now_ms * 1_000_000, now_ms % 50 < 5 || self.rng.random_ratio(1, 20));
+        let now_ns = now_ms * 1_000_000;
+        match self.wakeups {
+            Wakeups::Constant => {
+                turn.wire.set_time(now_ns, now_ms % 50 < 5 || self.rng.random_ratio(1, 20));
+            }
+            Wakeups::OnDemand => {
+                turn.wire.set_time(now_ns, self.faults_enabled && self.rng.random_ratio(1, 20));
+                turn.wire.fire_due_timers(now_ns);
+                if turn.wire.events.is_empty() && !turn.has_work() {
+                    return;
+                }
+            }
+        }
         turn.turn();
         if let Some(aofs) = &mut self.aofs {
             turn.shard.store.follow(&mut turn.shard.env);
@@ -759,7 +804,8 @@ impl<A: Actor> SimCluster<A> {
     /// Writes survive only while no majority of a group's replicas loses its state at once.
     fn can_crash_safely(&self, at: usize) -> bool {
         let Some(node) = &self.nodes[at] else { return false };
-        (0..).zip(&self.cluster.groups).all(|(number, group)| {
+        self.groups.iter().all(|number| {
+            let group = &self.cluster.groups[usize::from(number)];
             let (replicas, epoch) = (&group.configuration.copies, group.configuration.epoch);
             let is_intact = |replica: &&Member| {
                 let node = self.node_of(**replica).and_then(|at| self.nodes[at].as_ref());
@@ -794,7 +840,7 @@ impl<A: Actor> SimCluster<A> {
     }
 
     fn describe(&self) -> String {
-        let unserved = self.cluster.groups.iter().filter(|it| it.configuration.primary.is_none());
+        let unserved = self.configurations().filter(|it| it.primary.is_none());
         let waiting: Vec<_> = self
             .clients
             .iter()
@@ -806,7 +852,7 @@ impl<A: Actor> SimCluster<A> {
             "{} ms, {} groups without a primary, clients {waiting:?}, nodes {nodes:?}, first group {:?}",
             self.now_ms,
             unserved.count(),
-            self.cluster.groups[0]
+            self.configurations().next()
         )
     }
 
@@ -840,10 +886,13 @@ impl<A: Actor> SimCluster<A> {
         ttls_ms
     }
 
+    fn configurations(&self) -> impl Iterator<Item = &Configuration> {
+        self.groups.iter().map(|group| &self.cluster.groups[usize::from(group)].configuration)
+    }
+
     /// Whether every group has a primary and three running replicas.
     pub(super) fn is_fully_replicated(&self) -> bool {
-        self.cluster.groups.iter().all(|group| {
-            let configuration = &group.configuration;
+        self.configurations().all(|configuration| {
             configuration.primary.is_some()
                 && configuration.copies.len() == 3
                 && configuration.copies.iter().all(|replica| self.node_of(*replica).is_some())
@@ -868,14 +917,13 @@ impl<A: Actor> SimCluster<A> {
         self.check_replicas();
     }
 
-    fn check_replicas(&mut self) {
-        let all: Vec<_> = (0..self.nodes.len()).map(|at| self.items(at)).collect();
-        for group in 0..GROUP_COUNT as u16 {
-            let replicas = self.cluster.groups[usize::from(group)].configuration.copies.clone();
+    fn check_replicas(&self) {
+        for group in self.groups.iter() {
+            let replicas = &self.cluster.groups[usize::from(group)].configuration.copies;
+            let slots = group * SLOTS_PER_GROUP as u16..(group + 1) * SLOTS_PER_GROUP as u16;
             let items_of = |replica: &Member| {
-                let items = &all[replica.node.0 as usize - 1];
-                let in_group = items.iter().filter(|((slot, _), _)| group_of(*slot) == group);
-                in_group.collect::<Vec<_>>()
+                let node = self.nodes[replica.node.0 as usize - 1].as_ref();
+                items_in(&node.expect("the node is running").shards.turns, slots.clone())
             };
             let first = items_of(&replicas[0]);
             for replica in &replicas[1..] {
@@ -894,12 +942,16 @@ pub(super) type Items = BTreeMap<(u16, Vec<u8>), Vec<u8>>;
 
 /// The items of these shards.
 pub(super) fn items(turns: &mut [Turn<SimulatedWire>]) -> Items {
+    items_in(turns, 0..SLOT_COUNT as u16)
+}
+
+fn items_in(turns: &[Turn<SimulatedWire>], slots: Range<u16>) -> Items {
     let mut items = Items::new();
     for Turn { shard, .. } in turns {
         let now_ms = shard.env.ctx.now_ms;
         let mut from = Some(0);
         while let Some(start) = from {
-            let slots = 0..SLOT_COUNT as u16;
+            let slots = slots.clone();
             from = shard.store.engine().export_range(
                 slots,
                 start,
@@ -1192,9 +1244,8 @@ fn large_collections_are_replicated_in_slices() {
     each_seed("large collections", 2, |seed| {
         let mut sim = SimCluster::<HistoryClient>::with_options(seed, false, 1_000);
         sim.run_until("cluster formation", SimCluster::is_fully_replicated);
-        let members = |range: std::ops::Range<u32>, each: &dyn Fn(u32) -> String| {
-            range.map(each).collect::<String>()
-        };
+        let members =
+            |range: Range<u32>, each: &dyn Fn(u32) -> String| range.map(each).collect::<String>();
         let scored = |range| members(range, &|it| format!(" {} member:{it}", it % 7));
         let elements = members(0..900, &|it| format!(" element:{it}"));
         let fill = format!("ZADD sorted{}\r\nRPUSH {{k}}list{elements}\r\n", scored(0..900));

@@ -8,7 +8,7 @@ use rand::Rng;
 use rand::rngs::SmallRng;
 use velodrome_config::Consistency;
 
-use super::{CLIENTS, SimCluster, chunk_bytes_for};
+use super::{CLIENTS, SimCluster, Wakeups, chunk_bytes_for};
 use crate::limits::FORGET_MS;
 use crate::planted::{Bug, PLANTED};
 use crate::simulation::actor::{Actor, Argv, Reply, argv};
@@ -18,14 +18,23 @@ use crate::simulation::serial_order::is_serializable;
 
 const ACCOUNTS: usize = 5;
 const FAULTY_MS: u64 = 4_000;
+/// One seed in this many has all groups. A prime, so that it meets every other option.
+const ALL_GROUPS_EVERY: u64 = 11;
 /// Moves `ARGV[3]` between two undeclared accounts, and counts that in a third key.
 const TRANSFER: &str = "redis.call('DECRBY',ARGV[1],ARGV[3]);redis.call('INCRBY',ARGV[2],ARGV[3]);\
                         return{redis.call('INCR',ARGV[4])}";
 
 /// A cluster of the current release. Every other one has append-only logs.
-fn cluster<A: Actor>(seed: u64) -> SimCluster<A> {
+///
+/// Replicating the groups without keys costs several times as much as everything else. So they exist
+/// for only a few seeds, in which the planner's limits spread migrations over many rounds.
+fn cluster<A: Actor>(seed: u64, keys: &[String]) -> SimCluster<A> {
     let mut sim = SimCluster::with_options(seed, seed % 2 == 1, chunk_bytes_for(seed).max(200));
     sim.old_node = None;
+    sim.wakeups = Wakeups::OnDemand;
+    if !seed.is_multiple_of(ALL_GROUPS_EVERY) {
+        sim.serve_only(keys);
+    }
     // These clients get `UNCERTAIN`, and their reads are confirmed without leases.
     sim.consistency = (seed % 5 == 4).then_some(Consistency::Quorum);
     sim.run_until("cluster formation", SimCluster::is_fully_replicated);
@@ -49,8 +58,8 @@ fn run_with_faults<A: Actor>(sim: &mut SimCluster<A>) {
 #[test]
 fn multi_key_histories_are_strictly_serializable() {
     each_seed("distributed histories", 12, |seed| {
-        let (mut sim, history) = (cluster(seed), Rc::new(RefCell::new(Vec::new())));
         let keys: Vec<_> = (0..4).map(|key| format!("key:{seed}:{key}")).collect();
+        let (mut sim, history) = (cluster(seed, &keys), Rc::new(RefCell::new(Vec::new())));
         for _ in 0..CLIENTS {
             sim.connect(HistoryClient::new(keys.clone(), history.clone(), true));
         }
@@ -71,14 +80,15 @@ struct Teller {
 }
 
 impl Teller {
-    fn counter(&self) -> String {
-        format!("transfers:{}", self.number)
-    }
-
     fn check_transfers(&mut self, count: i64) {
         let (min, max) = (std::mem::replace(&mut self.transfers.0, count), self.transfers.1);
         assert!((min..=max).contains(&count), "{count} transfers instead of {min} to {max}");
     }
+}
+
+/// The key that counts a teller's transfers.
+fn counter(teller: usize) -> String {
+    format!("transfers:{teller}")
 }
 
 fn accounts() -> String {
@@ -104,7 +114,7 @@ impl Actor for Teller {
         }
         let [from, to] = [(); 2].map(|()| format!("account:{}", rng.random_range(0..ACCOUNTS)));
         let (amount, counter, kind) =
-            (rng.random_range(1..1000), self.counter(), rng.random_range(0..6));
+            (rng.random_range(1..1000), counter(self.number), rng.random_range(0..6));
         let requests = match kind {
             0 => format!("MGET {}", accounts()),
             1 => format!("EVAL return(redis.call('MGET',unpack(ARGV))) 0 {}", accounts()),
@@ -149,7 +159,9 @@ impl Actor for Teller {
 }
 
 fn run_bank(seed: u64) -> SimCluster<Teller> {
-    let mut sim = cluster(seed);
+    let keys: Vec<_> =
+        accounts().split(' ').map(String::from).chain((0..CLIENTS).map(counter)).collect();
+    let mut sim = cluster(seed, &keys);
     for number in 0..CLIENTS {
         let until_ms = sim.now_ms + FAULTY_MS;
         sim.connect(Teller { number, until_ms, transfers: (0, 0), pending: (0, false) });
@@ -161,8 +173,7 @@ fn run_bank(seed: u64) -> SimCluster<Teller> {
     };
     assert_eq!(accounts().split(' ').map(|key| read(&mut sim, key)).sum::<i64>(), 0);
     for client in 0..CLIENTS {
-        let counter = sim.clients[client].1.actor.counter();
-        let count = read(&mut sim, &counter);
+        let count = read(&mut sim, &counter(client));
         sim.clients[client].1.actor.check_transfers(count);
     }
     sim
