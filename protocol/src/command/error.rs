@@ -1,5 +1,7 @@
 //! Errors for invalid requests, with the exact texts that clients expect.
 
+use std::borrow::Cow;
+
 /// Why a request was rejected without being executed. The message starts with the error code and
 /// contains no newlines, as `Encoder::error` expects.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -77,8 +79,15 @@ impl CommandError {
     }
 }
 
+impl From<CommandError> for Cow<'static, str> {
+    #[cold]
+    fn from(error: CommandError) -> Self {
+        error.to_string().into()
+    }
+}
+
 /// Truncates an argument at its first NUL byte, and to `len_max` bytes.
-fn quoted(word: &[u8], len_max: usize) -> std::borrow::Cow<'_, str> {
+fn quoted(word: &[u8], len_max: usize) -> Cow<'_, str> {
     let word = word.split(|byte| *byte == 0).next().unwrap_or_default();
     String::from_utf8_lossy(&word[..word.len().min(len_max)])
 }

@@ -12,7 +12,7 @@ use velodrome_protocol::resp::Encoder;
 use crate::bits::BAD_OFFSET;
 use crate::get::read;
 use crate::patch::with_default_ttl;
-use crate::{CommandEffects, ExecContext, object, write_engine_error};
+use crate::{CommandEffects, ExecContext, Failure, engine_failure, object};
 
 /// Rewriting this many unchanged bytes is cheaper than a separate write.
 const GAP_BYTES_MAX: usize = 16 << 10;
@@ -23,10 +23,10 @@ pub(crate) fn run(
     fields: &BitFields<'_>,
     ctx: &ExecContext,
     out: &mut Encoder<'_>,
-) {
+) -> Result<(), Failure> {
     let required_len = required_len(fields);
     if required_len > engine.limits().value_len_max {
-        return out.error(BAD_OFFSET);
+        return Err(BAD_OFFSET.into());
     }
     let item = read(engine, key, ctx);
     let bytes = item.map(|item| item.value.as_bytes()).unwrap_or_default();
@@ -39,9 +39,7 @@ pub(crate) fn run(
     // Write the last patch first: it extends the value for the others.
     for (at, patch) in overlay.patches().into_iter().rev() {
         let set = |engine: &mut Engine<_>| engine.set_range(key, at, &patch, tag, ctx.now_ms);
-        if let Err(error) = with_default_ttl(engine, key, ctx, set) {
-            return write_engine_error(engine, &error, out);
-        }
+        with_default_ttl(engine, key, ctx, set).map_err(|error| engine_failure(engine, &error))?;
     }
     out.array(results.len());
     for result in results {
@@ -50,6 +48,7 @@ pub(crate) fn run(
             None => out.null(),
         }
     }
+    Ok(())
 }
 
 fn last_byte(field: &BitField) -> usize {

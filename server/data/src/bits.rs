@@ -14,8 +14,8 @@ use crate::get::{bounds, clamp_range, read};
 use crate::patch::with_default_ttl;
 use crate::simd::vectorised;
 use crate::{
-    Action, CommandEffects, ExecContext, Failure, ItemTransfer, KeyCounts, Keyspace, object,
-    write_engine_error,
+    Action, CommandEffects, ExecContext, Failure, ItemTransfer, KeyCounts, Keyspace,
+    engine_failure, object,
 };
 
 /// The reply when a bit is beyond the longest possible value.
@@ -42,10 +42,10 @@ pub(crate) fn set(
     on: bool,
     ctx: &ExecContext,
     out: &mut Encoder<'_>,
-) {
+) -> Result<(), Failure> {
     let at = (offset / 8) as usize;
     if at >= engine.limits().value_len_max {
-        return out.error(BAD_OFFSET);
+        return Err(BAD_OFFSET.into());
     }
     let item = engine.peek(key, ctx.now_ms);
     let old = item.and_then(|item| item.value.as_bytes().get(at).copied());
@@ -55,11 +55,10 @@ pub(crate) fn set(
         let len = item.map_or(0, |item| item.value.len()).max(at + 1);
         let tag = object::tag_of_patched(len);
         let set = |engine: &mut Engine<_>| engine.set_range(key, at, &[new], tag, ctx.now_ms);
-        if let Err(error) = with_default_ttl(engine, key, ctx, set) {
-            return write_engine_error(engine, &error, out);
-        }
+        with_default_ttl(engine, key, ctx, set).map_err(|error| engine_failure(engine, &error))?;
     }
     out.integer((old.unwrap_or(0) & mask(offset) != 0).into());
+    Ok(())
 }
 
 /// A byte in which only this bit is set.

@@ -7,7 +7,9 @@ use velodrome_protocol::resp::{Encoder, parse_i64};
 
 use crate::limits::FLOAT_LEN_BYTES_MAX;
 use crate::set::item_expiry;
-use crate::{CommandEffects, ExecContext, decimal, invalid_expire, object, write_engine_error};
+use crate::{
+    CommandEffects, ExecContext, Failure, decimal, engine_failure, invalid_expire, object,
+};
 
 const CROSSED_BOUNDS: &str = "ERR LBOUND can't be greater than UBOUND";
 
@@ -20,9 +22,9 @@ pub(crate) fn run(
     increment: &BoundedIncrement<'_>,
     ctx: &ExecContext,
     out: &mut Encoder<'_>,
-) {
+) -> Result<(), Failure> {
     let BoundedIncrement { by, saturates, expiry, keeps_ttl } = *increment;
-    let Some(new_expiry) = item_expiry(expiry, ctx) else { return invalid_expire("increx", out) };
+    let new_expiry = item_expiry(expiry, ctx).ok_or_else(|| invalid_expire("increx"))?;
     let item = engine.peek(key, ctx.now_ms);
     let has_ttl = item.is_some_and(|item| item.expires_at_ms.is_some());
     let changes_ttl = expiry != Expiry::None && !(keeps_ttl && has_ttl);
@@ -33,13 +35,9 @@ pub(crate) fn run(
         Some(item) if item.value.len() > FLOAT_LEN_BYTES_MAX => b"".into(),
         Some(item) => item.value.as_bytes(),
     };
-    let outcome = match by {
-        Increment::Integer(delta, bounds) => add_integer(&value, delta, bounds, saturates),
-        Increment::Float(delta, bounds) => add_float(&value, delta, bounds, saturates),
-    };
-    let (value, applied) = match outcome {
-        Ok(outcome) => outcome,
-        Err(text) => return out.error(text),
+    let (value, applied) = match by {
+        Increment::Integer(delta, bounds) => add_integer(&value, delta, bounds, saturates)?,
+        Increment::Float(delta, bounds) => add_float(&value, delta, bounds, saturates)?,
     };
     let is_float = matches!(by, Increment::Float(..));
     if applied.is_some() {
@@ -55,9 +53,7 @@ pub(crate) fn run(
         });
         let written = engine.set(key, write, ctx.now_ms);
         engine.effects_mut().set_event_names(&[]);
-        if let Err(error) = written {
-            return write_engine_error(engine, &error, out);
-        }
+        written.map_err(|error| engine_failure(engine, &error))?;
     }
     out.array(2);
     for number in [&value, applied.as_deref().unwrap_or("0")] {
@@ -67,6 +63,7 @@ pub(crate) fn run(
             None => out.bulk_str(number),
         }
     }
+    Ok(())
 }
 
 fn add_integer(

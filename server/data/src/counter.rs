@@ -6,11 +6,11 @@ use velodrome_collections::Kind;
 use velodrome_engine::{Engine, EngineError, ExpiryUpdate, Key, Write};
 use velodrome_protocol::resp::Encoder;
 
-use crate::collections;
 use crate::decimal::{self, SumError};
 use crate::limits::FLOAT_LEN_BYTES_MAX;
 use crate::patch::with_default_ttl;
 use crate::{CommandEffects, ExecContext, object, write_engine_error};
+use crate::{Failure, collections, engine_failure};
 
 /// INCR, DECR, INCRBY and DECRBY.
 #[inline]
@@ -51,7 +51,7 @@ pub(crate) fn add_float(
     delta: &[u8],
     ctx: &ExecContext,
     out: &mut Encoder<'_>,
-) {
+) -> Result<(), Failure> {
     let now_ms = ctx.now_ms;
     let (sum, item_expiry) = match engine.peek(key, now_ms) {
         // Such a long value cannot be a number, so it is not decompressed.
@@ -61,20 +61,18 @@ pub(crate) fn add_float(
         Some(item) => (decimal::sum(&item.value.as_bytes(), delta), ExpiryUpdate::Keep),
         None => (decimal::sum(b"0", delta), ctx.default_expiry()),
     };
-    let sum = match sum {
-        Ok(sum) => sum,
-        Err(SumError::NotANumber) => return out.error("ERR value is not a valid float"),
-        Err(SumError::Infinite) => return out.error("ERR increment would produce NaN or Infinity"),
-    };
+    let sum = sum.map_err(|error| match error {
+        SumError::NotANumber => "ERR value is not a valid float",
+        SumError::Infinite => "ERR increment would produce NaN or Infinity",
+    })?;
     let write = Write {
         expiry: item_expiry,
         tag: object::tag_of_sum(&sum),
         ..Write::plain(sum.as_bytes())
     };
-    match engine.set(key, write, now_ms) {
-        Ok(_) => out.bulk_str(&sum),
-        Err(error) => write_engine_error(engine, &error, out),
-    }
+    engine.set(key, write, now_ms).map_err(|error| engine_failure(engine, &error))?;
+    out.bulk_str(&sum);
+    Ok(())
 }
 
 #[cfg(test)]

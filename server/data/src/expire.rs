@@ -8,34 +8,31 @@ use velodrome_engine::{Engine, EngineError, ExpiryUpdate, Key};
 use velodrome_protocol::command::{ExpireCondition, Expiry, TimeUnit};
 use velodrome_protocol::resp::Encoder;
 
-use crate::{CommandEffects, ExecContext, clamp_expiry, invalid_expire, write_engine_error};
+use crate::{CommandEffects, ExecContext, Failure, clamp_expiry, engine_failure, invalid_expire};
 
-/// EXPIRE, PEXPIRE, EXPIREAT and PEXPIREAT.
+/// EXPIRE, PEXPIRE, EXPIREAT and PEXPIREAT. Returns whether the key has changed.
 pub(crate) fn expire(
     engine: &mut Engine<impl CommandEffects>,
     key: &Key<'_>,
     expiry: Expiry,
     condition: ExpireCondition,
     ctx: &ExecContext,
-    out: &mut Encoder<'_>,
-) {
-    let Ok(Some(expires_at_ms)) = ctx.expiry_time(expiry) else {
-        return invalid_expire(name(expiry), out);
-    };
-    if !matches!(condition, ExpireCondition::Always) {
-        let Some(item) = engine.peek(key, ctx.now_ms) else { return out.integer(0) };
-        let current_ms = item.expires_at_ms.map(|at| at.get() as i64);
-        if !condition_allows(condition, current_ms, expires_at_ms) {
-            return out.integer(0);
-        }
+) -> Result<bool, Failure> {
+    let expires_at_ms = ctx.expiry_time(expiry).ok().flatten();
+    let expires_at_ms = expires_at_ms.ok_or_else(|| invalid_expire(name(expiry)))?;
+    let is_allowed = matches!(condition, ExpireCondition::Always)
+        || engine.peek(key, ctx.now_ms).is_some_and(|item| {
+            let current_ms = item.expires_at_ms.map(|at| at.get() as i64);
+            condition_allows(condition, current_ms, expires_at_ms)
+        });
+    if !is_allowed {
+        return Ok(false);
     }
     if ctx.is_past(expires_at_ms) {
-        return out.integer(engine.delete(key, ctx.now_ms).into());
+        return Ok(engine.delete(key, ctx.now_ms));
     }
-    match engine.set_expiry(key, Some(clamp_expiry(expires_at_ms as u64)), ctx.now_ms) {
-        Ok(done) => out.integer(done.into()),
-        Err(error) => write_engine_error(engine, &error, out),
-    }
+    let changed = engine.set_expiry(key, Some(clamp_expiry(expires_at_ms as u64)), ctx.now_ms);
+    changed.map_err(|error| engine_failure(engine, &error))
 }
 
 /// The name of the EXPIRE variant that takes this kind of expiry, for error messages.
@@ -97,16 +94,12 @@ pub(crate) fn persist(
     engine: &mut Engine<impl CommandEffects>,
     key: &Key<'_>,
     ctx: &ExecContext,
-    out: &mut Encoder<'_>,
-) {
+) -> Result<bool, Failure> {
     let has_ttl = engine.peek(key, ctx.now_ms).is_some_and(|item| item.expires_at_ms.is_some());
-    if !has_ttl {
-        return out.integer(0);
-    }
-    match engine.set_expiry(key, None, ctx.now_ms) {
-        Ok(done) => out.integer(done.into()),
-        Err(error) => write_engine_error(engine, &error, out),
-    }
+    Ok(has_ttl
+        && engine
+            .set_expiry(key, None, ctx.now_ms)
+            .map_err(|error| engine_failure(engine, &error))?)
 }
 
 /// Gives a newly created key the default TTL.

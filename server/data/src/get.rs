@@ -6,15 +6,16 @@ use std::sync::Arc;
 
 use velodrome_collections::Kind;
 use velodrome_collections::steps::complete;
-use velodrome_engine::{Engine, EngineError, Item, Key, ValueRef};
-use velodrome_protocol::command::Expiry;
+use velodrome_engine::{Engine, Item, Key, ValueRef};
+use velodrome_protocol::command::{CommandError, Expiry};
 use velodrome_protocol::resp::Encoder;
 
 use crate::collections::{self, CollectionRef};
 use crate::expire::remaining_ms;
 use crate::set::write_version;
 use crate::{
-    CommandEffects, ExecContext, ZeroCopyValue, clamp_expiry, invalid_expire, write_engine_error,
+    CommandEffects, ExecContext, Failure, ZeroCopyValue, clamp_expiry, engine_failure,
+    invalid_expire,
 };
 
 /// Looks up a key for a client's read.
@@ -49,6 +50,18 @@ pub(crate) fn value(value: ValueRef<'_>, out: &mut Encoder<'_>) -> Option<ZeroCo
             None
         }
     }
+}
+
+/// Like [`value`], for an item that may be missing.
+pub(crate) fn value_or_null(
+    item: Option<Item<'_>>,
+    out: &mut Encoder<'_>,
+) -> Option<ZeroCopyValue> {
+    let Some(item) = item else {
+        out.null();
+        return None;
+    };
+    value(item.value, out)
 }
 
 /// Writes a value into the reply, even a large one.
@@ -103,13 +116,7 @@ pub(crate) fn get_if_string(
     ctx: &ExecContext,
     out: &mut Encoder<'_>,
 ) -> Option<ZeroCopyValue> {
-    match read(engine, key, ctx).filter(|item| !Kind::is_collection_tag(item.tag)) {
-        Some(item) => value(item.value, out),
-        None => {
-            out.null();
-            None
-        }
-    }
+    value_or_null(read(engine, key, ctx).filter(|item| !Kind::is_collection_tag(item.tag)), out)
 }
 
 /// GETITEM: version, TTL in milliseconds (-1 for none), client flags and value, which for a hash is
@@ -161,24 +168,15 @@ pub(crate) fn get_ex(
     expiry: Option<Expiry>,
     ctx: &ExecContext,
     out: &mut Encoder<'_>,
-) -> Option<ZeroCopyValue> {
+) -> Result<Option<ZeroCopyValue>, Failure> {
     if engine.peek(key, ctx.now_ms).is_none() {
-        return get(engine, key, ctx, out);
+        return Ok(get(engine, key, ctx, out));
     }
-    let Some(expiry) = expiry else {
-        write_engine_error(engine, &EngineError::NotAnInteger, out);
-        return None;
-    };
-    let expires_at_ms = match ctx.expiry_time(expiry) {
-        Ok(expires_at_ms) if expiry.is_positive() => expires_at_ms,
-        _ => {
-            invalid_expire("getex", out);
-            return None;
-        }
-    };
-    let updated = match expires_at_ms {
+    let expiry = expiry.ok_or(CommandError::NotInteger)?;
+    let expires_at_ms = ctx.expiry_time(expiry).ok().filter(|_| expiry.is_positive());
+    let updated = match expires_at_ms.ok_or_else(|| invalid_expire("getex"))? {
         Some(expires_at_ms) if ctx.is_past(expires_at_ms) => {
-            return get_del(engine, key, ctx, out);
+            return Ok(get_del(engine, key, ctx, out));
         }
         Some(expires_at_ms) => {
             engine.set_expiry(key, Some(clamp_expiry(expires_at_ms as u64)), ctx.now_ms)
@@ -186,11 +184,8 @@ pub(crate) fn get_ex(
         None if expiry == Expiry::Persist => engine.set_expiry(key, None, ctx.now_ms),
         None => Ok(true),
     };
-    if let Err(error) = updated {
-        write_engine_error(engine, &error, out);
-        return None;
-    }
-    get(engine, key, ctx, out)
+    updated.map_err(|error| engine_failure(engine, &error))?;
+    Ok(get(engine, key, ctx, out))
 }
 
 /// STRLEN.

@@ -80,7 +80,7 @@ use velodrome_collections::Kind;
 use velodrome_engine::limits::EXPIRES_AT_MS_MAX;
 use velodrome_engine::{Effects, Engine, EngineError, ExpiryUpdate, Key, LargeValue};
 use velodrome_protocol::command::{
-    Command, Expiry, ExpiryOverflow, MemcachedCommand, MemoryCommand, Route,
+    Command, CommandError, Expiry, ExpiryOverflow, MemcachedCommand, MemoryCommand, Route,
 };
 use velodrome_protocol::resp::Encoder;
 
@@ -168,8 +168,14 @@ fn on_key_cold(
     ctx: &ExecContext,
     out: &mut Encoder<'_>,
 ) -> Option<ZeroCopyValue> {
-    Access::of(command, ctx)
-        .run(engine, key, ctx, |engine| dispatch(engine, command, key, ctx, out))
+    let start = out.written_len();
+    let run = |engine: &mut Engine<_>| dispatch(engine, command, key, ctx, out);
+    Access::of(command, ctx).run(engine, key, ctx, run).unwrap_or_else(|failure| {
+        // A write replies before it applies its edits, which the engine may reject.
+        out.bytes().truncate(start);
+        out.error(&failure);
+        None
+    })
 }
 
 #[inline(never)]
@@ -179,77 +185,78 @@ fn dispatch(
     key: &Key<'_>,
     ctx: &ExecContext,
     out: &mut Encoder<'_>,
-) -> Option<ZeroCopyValue> {
+) -> Result<Option<ZeroCopyValue>, Failure> {
     if needs_string(command)
         && engine.peek(key, ctx.now_ms).is_some_and(|item| Kind::is_collection_tag(item.tag))
     {
         // The access counts all the same.
         get::read(engine, key, ctx);
-        collections::wrong_type(out);
-        return None;
+        return Err(WRONG_TYPE.into());
     }
     match command {
-        Command::Set(set) => return set::set(engine, set, key, ctx, out),
+        Command::Set(set) => return Ok(set::set(engine, set, key, ctx, out)),
         Command::IncrBy { delta, .. } => counter::add(engine, key, *delta, ctx, out),
         Command::GetEx { expiry, .. } => return get::get_ex(engine, key, *expiry, ctx, out),
-        Command::GetDel { .. } => return get::get_del(engine, key, ctx, out),
+        Command::GetDel { .. } => return Ok(get::get_del(engine, key, ctx, out)),
         Command::MGet { .. } => {
             out.array(1);
-            return get::get_if_string(engine, key, ctx, out);
+            return Ok(get::get_if_string(engine, key, ctx, out));
         }
         Command::StrLen { .. } => get::len(engine, key, ctx, out),
         Command::GetRange { start, end, .. } => {
             get::range(engine, key, *start, *end, ctx, out);
         }
         Command::IncrByFloat { delta, .. } => {
-            counter::add_float(engine, key, delta, ctx, out);
+            counter::add_float(engine, key, delta, ctx, out)?;
         }
-        Command::IncrEx { increment, .. } => bounded_counter::run(engine, key, increment, ctx, out),
-        Command::Append { value, .. } => patch::append(engine, key, value, ctx, out),
+        Command::IncrEx { increment, .. } => {
+            bounded_counter::run(engine, key, increment, ctx, out)?
+        }
+        Command::Append { value, .. } => patch::append(engine, key, value, ctx, out)?,
         Command::SetRange { offset, value, .. } => {
-            patch::set_range(engine, key, *offset, value, ctx, out);
+            patch::set_range(engine, key, *offset, value, ctx, out)?;
         }
-        Command::GetItem { .. } => return get::get_item(engine, key, ctx, out),
+        Command::GetItem { .. } => return Ok(get::get_item(engine, key, ctx, out)),
         Command::DelEx { condition, .. } => set::delete_if(engine, key, *condition, ctx, out),
         Command::Digest { .. } => set::digest(engine, key, ctx, out),
         Command::Expire { expiry, condition, .. } => {
-            expire::expire(engine, key, *expiry, *condition, ctx, out);
+            out.integer(expire::expire(engine, key, *expiry, *condition, ctx)?.into());
         }
         Command::Ttl { unit, absolute, .. } => {
             expire::ttl(engine, key, *unit, *absolute, ctx, out);
         }
-        Command::Persist { .. } => expire::persist(engine, key, ctx, out),
+        Command::Persist { .. } => out.integer(expire::persist(engine, key, ctx)?.into()),
         Command::Dump { .. } => dump::dump(engine, key, ctx, out),
         Command::DumpItem { .. } => dump::dump_item(engine, key, ctx, out),
-        Command::Restore { restore, .. } => dump::restore(engine, key, restore, ctx, out),
+        Command::Restore { restore, .. } => dump::restore(engine, key, restore, ctx, out)?,
         Command::Type { .. } => object::type_name(engine, key, ctx, out),
         Command::Object(command) => object::object(engine, command, key, ctx, out),
         Command::Memory(MemoryCommand::Usage { .. }) => object::memory_usage(engine, key, ctx, out),
-        Command::Move { db, .. } => transfer::move_to(engine, key, *db, ctx, out),
+        Command::Move { db, .. } => out.integer(transfer::move_to(engine, key, *db, ctx)?.into()),
         Command::GetBit { offset, .. } => bits::get(engine, key, *offset, ctx, out),
-        Command::SetBit { offset, on, .. } => bits::set(engine, key, *offset, *on, ctx, out),
+        Command::SetBit { offset, on, .. } => bits::set(engine, key, *offset, *on, ctx, out)?,
         Command::BitCount { range, .. } => bits::count(engine, key, *range, ctx, out),
         Command::BitPos { on, range, .. } => bits::find(engine, key, *on, *range, ctx, out),
-        Command::BitField { fields, .. } => bitfield::run(engine, key, fields, ctx, out),
-        Command::Hash { command, .. } => hashes::run(engine, command, key, ctx, out),
-        Command::List { command, .. } => lists::run(engine, command, key, ctx, out),
-        Command::SetMembers { command, .. } => sets::run(engine, command, key, ctx, out),
-        Command::SortedSet { command, .. } => sorted::run(engine, command, key, ctx, out),
-        Command::Geo { command, .. } => geo::run(engine, command, key, ctx, out),
-        Command::Stream { command, .. } => streams::run(engine, command, key, ctx, out),
-        Command::PfAdd { elements, .. } => hyperloglog::add(engine, key, *elements, ctx, out),
-        Command::PfCountOrMerge { stores: false, .. } => match hyperloglog::count(engine, key, ctx)
-        {
-            Ok(cardinality) => out.integer(cardinality),
-            Err(text) => out.error(text),
-        },
+        Command::BitField { fields, .. } => bitfield::run(engine, key, fields, ctx, out)?,
+        Command::Hash { command, .. } => hashes::run(engine, command, key, ctx, out)?,
+        Command::List { command, .. } => lists::run(engine, command, key, ctx, out)?,
+        Command::SetMembers { command, .. } => sets::run(engine, command, key, ctx, out)?,
+        Command::SortedSet { command, .. } => sorted::run(engine, command, key, ctx, out)?,
+        Command::Geo { command, .. } => geo::run(engine, command, key, ctx, out)?,
+        Command::Stream { command, .. } => streams::run(engine, command, key, ctx, out)?,
+        Command::PfAdd { elements, .. } => {
+            out.integer(hyperloglog::add(engine, key, *elements, ctx)?.into())
+        }
+        Command::PfCountOrMerge { stores: false, .. } => {
+            out.integer(hyperloglog::count(engine, key, ctx)?)
+        }
         Command::Del { .. } => out.integer(engine.delete(key, ctx.now_ms).into()),
         Command::Exists { .. } => out.integer(engine.count_lookup(key, ctx.now_ms).into()),
         Command::Touch { .. } => out.integer(access::touch(engine, key, ctx.now_ms).into()),
         // A multi-key command that was given one key.
         _ => on_keys(engine, command, key.db, ctx, out),
     }
-    None
+    Ok(None)
 }
 
 /// Whether a command must fail with WRONGTYPE on a non-string key. GET and SET check that
@@ -386,13 +393,8 @@ pub(crate) fn engine_failure(engine: &Engine<impl CommandEffects>, error: &Engin
     }
 }
 
+/// The error for an expiry time that does not fit into 64 bits.
 #[cold]
-pub(crate) fn too_long(out: &mut Encoder<'_>) {
-    out.error(TOO_LONG);
-}
-
-/// Writes the error for an expiry time that does not fit into 64 bits.
-#[cold]
-pub(crate) fn invalid_expire(command: &'static str, out: &mut Encoder<'_>) {
-    out.error(&velodrome_protocol::command::CommandError::InvalidExpire { command }.to_string());
+pub(crate) fn invalid_expire(command: &'static str) -> Failure {
+    CommandError::InvalidExpire { command }.into()
 }

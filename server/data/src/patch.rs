@@ -4,7 +4,7 @@ use velodrome_engine::{Engine, EngineError, Key};
 use velodrome_protocol::resp::Encoder;
 
 use crate::expire::apply_default_ttl;
-use crate::{CommandEffects, ExecContext, object, too_long, write_engine_error};
+use crate::{CommandEffects, ExecContext, Failure, TOO_LONG, engine_failure, object};
 
 pub(crate) fn append(
     engine: &mut Engine<impl CommandEffects>,
@@ -12,12 +12,13 @@ pub(crate) fn append(
     tail: &[u8],
     ctx: &ExecContext,
     out: &mut Encoder<'_>,
-) {
+) -> Result<(), Failure> {
     let found = engine.peek(key, ctx.now_ms);
     let tag = found.map_or(0, |item| object::tag_of_patched(item.value.len() + tail.len()));
     let append = |engine: &mut Engine<_>| engine.append(key, tail, tag, ctx.now_ms);
     let len = with_default_ttl(engine, key, ctx, append);
-    write_reply(engine, len, out);
+    out.integer(len.map_err(|error| engine_failure(engine, &error))? as i64);
+    Ok(())
 }
 
 /// SETRANGE fills a gap after the old end with zeros. Writing nothing does not create the key.
@@ -28,20 +29,22 @@ pub(crate) fn set_range(
     patch: &[u8],
     ctx: &ExecContext,
     out: &mut Encoder<'_>,
-) {
+) -> Result<(), Failure> {
     let old_len = engine.peek(key, ctx.now_ms).map_or(0, |item| item.value.len());
     if patch.is_empty() {
-        return out.integer(old_len as i64);
+        out.integer(old_len as i64);
+        return Ok(());
     }
     let len_max = engine.limits().value_len_max as u64;
     if offset.checked_add(patch.len() as u64).is_none_or(|len| len > len_max) {
-        return too_long(out);
+        return Err(TOO_LONG.into());
     }
     let offset = offset as usize;
     let tag = object::tag_of_patched(old_len.max(offset + patch.len()));
     let set = |engine: &mut Engine<_>| engine.set_range(key, offset, patch, tag, ctx.now_ms);
     let len = with_default_ttl(engine, key, ctx, set);
-    write_reply(engine, len, out);
+    out.integer(len.map_err(|error| engine_failure(engine, &error))? as i64);
+    Ok(())
 }
 
 /// Runs a change that may create its key, which then gets the default TTL.
@@ -58,18 +61,6 @@ pub(crate) fn with_default_ttl<T, L: CommandEffects>(
         apply_default_ttl(engine, key, ctx)?;
     }
     Ok(changed)
-}
-
-/// Replies to APPEND or SETRANGE with the new length or the engine's error.
-fn write_reply(
-    engine: &Engine<impl CommandEffects>,
-    len: Result<usize, EngineError>,
-    out: &mut Encoder<'_>,
-) {
-    match len {
-        Ok(len) => out.integer(len as i64),
-        Err(error) => write_engine_error(engine, &error, out),
-    }
 }
 
 #[cfg(test)]

@@ -3,15 +3,13 @@
 //! A command that returns the old value must return exactly the one that it replaced.
 
 use velodrome_collections::Kind;
-use velodrome_engine::{
-    Condition, Engine, ExpiryUpdate, Item, Key, Stored, ValueRef, Version, Write,
-};
+use velodrome_engine::{Condition, Engine, ExpiryUpdate, Item, Key, Stored, Version, Write};
 use velodrome_protocol::command::{Expiry, Set, SetCondition, SetReply};
 use velodrome_protocol::resp::Encoder;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::collections;
-use crate::get::{read, value};
+use crate::get::{read, value_or_null};
 use crate::{
     CommandEffects, ExecContext, ZeroCopyValue, clamp_expiry, invalid_expire, write_engine_error,
 };
@@ -31,7 +29,7 @@ pub(crate) fn set(
             (SetReply::SetExStatus, _) => "psetex",
             _ => "set",
         };
-        invalid_expire(command, out);
+        out.error(&invalid_expire(command));
         return None;
     };
     let Some(condition) = condition(engine, set.condition, key, ctx) else {
@@ -143,12 +141,6 @@ pub(crate) fn write_version(version: Version, out: &mut Encoder<'_>) {
     out.bulk_str(&version.0.to_string());
 }
 
-/// An old value, kept until its write is done.
-enum OldValue {
-    Bytes(Vec<u8>),
-    Large(std::sync::Arc<velodrome_engine::LargeValue>),
-}
-
 /// GETSET and SET with GET: replies with the previous value, whether or not the write's condition
 /// holds.
 fn set_returning_old(
@@ -163,23 +155,14 @@ fn set_returning_old(
         collections::wrong_type(out);
         return None;
     }
-    let old = item.map(|item| match item.value {
-        ValueRef::Inline(bytes) => OldValue::Bytes(bytes.to_vec()),
-        ValueRef::Large(large) => OldValue::Large(large.clone()),
-        ValueRef::Compressed(_) | ValueRef::Collection(_) => {
-            OldValue::Bytes(item.value.as_bytes().into_owned())
-        }
-    });
+    let start = out.written_len();
+    let old = value_or_null(item, out);
     if let Err(error) = engine.set(key, write, ctx.now_ms) {
+        out.bytes().truncate(start);
         write_engine_error(engine, &error, out);
         return None;
     }
-    match old {
-        Some(OldValue::Bytes(bytes)) => out.bulk(&bytes),
-        Some(OldValue::Large(large)) => return value(ValueRef::Large(&large), out),
-        None => out.null(),
-    }
-    None
+    old
 }
 
 /// DELEX and DELIFEQ: deletes the key if it meets the condition.

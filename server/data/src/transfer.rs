@@ -16,9 +16,7 @@ use velodrome_protocol::command::Keys;
 use velodrome_protocol::resp::Encoder;
 
 use crate::get::read;
-use crate::{
-    Action, CommandEffects, ExecContext, Failure, Keyspace, Operation, write_engine_error,
-};
+use crate::{Action, CommandEffects, ExecContext, Failure, Keyspace, Operation, engine_failure};
 
 /// The reply when there is nothing to rename.
 pub const NO_KEY: &str = "ERR no such key";
@@ -302,26 +300,21 @@ pub(crate) async fn copy(
     Ok(())
 }
 
-/// MOVE: moves a key to another database.
+/// MOVE: moves a key to another database. Returns whether it did.
 pub(crate) fn move_to(
     engine: &mut Engine<impl CommandEffects>,
     key: &Key<'_>,
     db: i64,
     ctx: &ExecContext,
-    out: &mut Encoder<'_>,
-) {
-    let Some(db) = ctx.database(db) else { return out.error(NO_DATABASE) };
+) -> Result<bool, Failure> {
+    let db = ctx.database(db).ok_or(NO_DATABASE)?;
     if db == key.db {
-        return out.error(SAME_OBJECT);
+        return Err(SAME_OBJECT.into());
     }
     let to = engine.hasher().key(db, key.slot, key.bytes);
-    if engine.peek(&to, ctx.now_ms).is_some() {
-        return out.integer(0);
-    }
-    match engine.rename(key, &to, ctx.now_ms) {
-        Ok(moved) => out.integer(moved.into()),
-        Err(error) => write_engine_error(engine, &error, out),
-    }
+    let is_free = engine.peek(&to, ctx.now_ms).is_none();
+    Ok(is_free
+        && engine.rename(key, &to, ctx.now_ms).map_err(|error| engine_failure(engine, &error))?)
 }
 
 #[cfg(test)]

@@ -87,8 +87,8 @@ pub fn combine(replies: &[Encoded<'_>], count: u64, out: &mut Encoder<'_>) {
         };
         read(in_directories).for_each(|(name, stats)| directories.add(name, &stats));
         read(outside).for_each(|(name, stats)| keys.add(name, &stats));
-        directories.omitted.add(&KeyStats::of(directories_omitted));
-        keys.omitted.add(&KeyStats::of(keys_omitted));
+        directories.omitted.add(&KeyStats::read(directories_omitted.items()));
+        keys.omitted.add(&KeyStats::read(keys_omitted.items()));
     }
     let mut largest = Largest::new(count);
     directories.first.iter().for_each(|(name, stats)| largest.add(name, stats));
@@ -127,10 +127,8 @@ fn write<'a>(
 
 /// Parses the directory list or key list of a shard's KEYTREE reply.
 fn read<'v>(list: &'v Value<'_>) -> impl Iterator<Item = (&'v [u8], KeyStats)> {
-    let entries = if let Value::Array(entries) = list { &entries[..] } else { &[] };
-    entries.iter().filter_map(|entry| {
-        let Value::Array(fields) = entry else { return None };
-        let [Value::Bulk(name), values @ ..] = &fields[..] else { return None };
+    list.items().iter().filter_map(|entry| {
+        let [Value::Bulk(name), values @ ..] = entry.items() else { return None };
         Some((&name[..], KeyStats::read(values)))
     })
 }
@@ -231,11 +229,6 @@ impl KeyStats {
     fn write(&self, now_ms: u64, out: &mut Encoder<'_>) {
         let values = [self.keys, self.bytes, self.expiring, remaining_ms(self.next_ms, now_ms)];
         values.into_iter().for_each(|value| out.integer(value));
-    }
-
-    /// Parses the totals of what a list omits.
-    fn of(values: &Value<'_>) -> Self {
-        if let Value::Array(values) = values { Self::read(values) } else { Self::default() }
     }
 
     fn read(values: &[Value<'_>]) -> Self {

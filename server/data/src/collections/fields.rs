@@ -9,10 +9,10 @@ use velodrome_protocol::command::{ExpireCondition, Expiry, FieldCommand, Keys, T
 use velodrome_protocol::resp::{Args, Encoder};
 
 use super::hashes::write_values;
-use super::{apply_edits, apply_or_replace_reply, look_up_for_write, wrong_type};
+use super::{apply_edits_with_events, look_up_for_write};
 use crate::expire::condition_allows;
 use crate::limits::FIELD_EXPIRY_MS_MAX;
-use crate::{CommandEffects, ExecContext, invalid_expire, write_engine_error};
+use crate::{CommandEffects, ExecContext, Failure, invalid_expire};
 
 /// How a command changes a field's expiry time.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -31,7 +31,7 @@ pub(super) fn run(
     key: &Key<'_>,
     ctx: &ExecContext,
     out: &mut Encoder<'_>,
-) {
+) -> Result<(), Failure> {
     let (expiry, name) = match command {
         FieldCommand::Expire { expiry, .. } => (*expiry, name(*expiry)),
         FieldCommand::GetEx { expiry, .. } => (*expiry, "hgetex"),
@@ -41,9 +41,8 @@ pub(super) fn run(
         FieldCommand::Persist { .. } => (Expiry::Persist, ""),
         FieldCommand::GetDel { .. } => (Expiry::Px(0), ""),
     };
-    let Ok(found) = look_up_for_write(engine, key, Kind::Hash, ctx) else { return wrong_type(out) };
-    let Some(field_expiry) = field_expiry(expiry, ctx) else { return invalid_expire(name, out) };
-    let start = out.bytes().len();
+    let found = look_up_for_write(engine, key, Kind::Hash, ctx)?;
+    let field_expiry = field_expiry(expiry, ctx).ok_or_else(|| invalid_expire(name))?;
     let names = match command {
         FieldCommand::SetEx { exist: None, .. } if field_expiry != FieldExpiry::Keep => 0,
         FieldCommand::SetEx { pairs, .. } => pairs.len(),
@@ -56,14 +55,15 @@ pub(super) fn run(
     match command {
         FieldCommand::SetEx { pairs, key_exists, exist, .. } => {
             let is_met = |exist| pairs.iter().all(|(name, _)| fields.get(name).is_some() == exist);
-            if !exist.is_none_or(is_met)
-                || key_exists.is_some_and(|exists| exists == found.view().is_empty())
-            {
-                return out.integer(0);
+            let is_allowed = exist.is_none_or(is_met)
+                && key_exists.is_none_or(|exists| exists != found.view().is_empty());
+            out.integer(is_allowed.into());
+            if !is_allowed {
+                return Ok(());
             }
             let edits = fields.write_edits(pairs, field_expiry);
             drop(found);
-            return set(engine, key, (&edits, pairs, field_expiry), ctx, out);
+            return set(engine, key, (&edits, pairs, field_expiry), ctx);
         }
         FieldCommand::Expire { fields: names, condition, .. } => {
             out.array(names.len());
@@ -81,20 +81,17 @@ pub(super) fn run(
                 fields.set_expiry(row, field_expiry);
                 Some(row.value)
             });
-            if !write_values(found.collect(), ctx, out) {
-                return;
-            }
+            write_values(found.collect(), ctx, out)?;
         }
     }
     let edits = fields.into_edits();
     drop(found);
-    engine.effects_mut().set_event_names(match field_expiry {
+    let events: &[&str] = match field_expiry {
         FieldExpiry::Past => &["hdel"],
         FieldExpiry::At(0) => &["hpersist"],
         FieldExpiry::At(_) | FieldExpiry::Keep => &["hexpire"],
-    });
-    apply_or_replace_reply(engine, key, &edits, ctx, start, out);
-    engine.effects_mut().set_event_names(&[]);
+    };
+    apply_edits_with_events(engine, key, &edits, events, ctx)
 }
 
 /// Applies the edits of HSETEX. Already expired fields are written and then deleted, so that both
@@ -104,24 +101,18 @@ fn set(
     key: &Key<'_>,
     (edits, pairs, field_expiry): (&Edits, &Keys<'_>, FieldExpiry),
     ctx: &ExecContext,
-    out: &mut Encoder<'_>,
-) {
-    engine.effects_mut().set_event_names(match field_expiry {
+) -> Result<(), Failure> {
+    let events: &[&str] = match field_expiry {
         FieldExpiry::At(1..) => &["hset", "hexpire"],
         _ => &["hset"],
-    });
-    let mut result = apply_edits(engine, key, edits, ctx);
-    if field_expiry == FieldExpiry::Past && result.is_ok() {
+    };
+    apply_edits_with_events(engine, key, edits, events, ctx)?;
+    if field_expiry == FieldExpiry::Past {
         let mut removals = Edits::new(Kind::Hash);
         pairs.iter().for_each(|(name, _)| removals.remove(name));
-        engine.effects_mut().set_event_names(&["hdel"]);
-        result = apply_edits(engine, key, &removals, ctx);
+        apply_edits_with_events(engine, key, &removals, &["hdel"], ctx)?;
     }
-    engine.effects_mut().set_event_names(&[]);
-    match result {
-        Ok(()) => out.integer(1),
-        Err(error) => write_engine_error(engine, &error, out),
-    }
+    Ok(())
 }
 
 /// The name of the HEXPIRE variant that takes this kind of expiry, for error messages.

@@ -6,7 +6,7 @@
 use std::ops::Range;
 
 use velodrome_collections::steps::{self, SHORT_ROWS_MAX, complete};
-use velodrome_collections::{Edits, Kind, Row, View};
+use velodrome_collections::{Kind, Row, View};
 use velodrome_engine::{Engine, Key};
 use velodrome_protocol::command::{
     CommandError, GeoCommand, GeoFrom, GeoSearch, GeoShape, Keys, LATITUDE_MAX, parse_coordinates,
@@ -14,8 +14,8 @@ use velodrome_protocol::command::{
 use velodrome_protocol::resp::{Args, Encoder};
 
 use super::{
-    CollectionRef, apply_or_replace_reply, look_up_for_read, look_up_for_write, sorted,
-    store_result, write_each, wrong_type,
+    CollectionRef, apply_edits, look_up_for_read, look_up_for_write, sorted, store_result,
+    write_each,
 };
 use crate::limits::RESERVED_ROWS_MAX;
 use crate::{CommandEffects, ExecContext, Failure, Keyspace};
@@ -230,24 +230,16 @@ pub(crate) fn run(
     key: &Key<'_>,
     ctx: &ExecContext,
     out: &mut Encoder<'_>,
-) {
-    if let GeoCommand::Add { options, points } = command {
-        let pairs = match parse_scored_members(*points) {
-            Ok(pairs) => pairs,
-            Err(error) => return out.error(&error.to_string()),
-        };
-        let Ok(found) = look_up_for_write(engine, key, Kind::Sorted, ctx) else {
-            return wrong_type(out);
-        };
-        let start = out.written_len();
-        let edits: Edits = sorted::add(&found.view(), *options, pairs.into_iter(), out);
-        drop(found);
-        return apply_or_replace_reply(engine, key, &edits, ctx, start, out);
-    }
-    match look_up_for_read(engine, key, Kind::Sorted, ctx) {
-        Ok(found) => write_reply(&found.view(), command, out),
-        Err(_) => wrong_type(out),
-    }
+) -> Result<(), Failure> {
+    let GeoCommand::Add { options, points } = command else {
+        write_reply(&look_up_for_read(engine, key, Kind::Sorted, ctx)?.view(), command, out);
+        return Ok(());
+    };
+    let pairs = parse_scored_members(*points)?;
+    let found = look_up_for_write(engine, key, Kind::Sorted, ctx)?;
+    let edits = sorted::add(&found.view(), *options, pairs.into_iter(), out)?;
+    drop(found);
+    apply_edits(engine, key, &edits, ctx)
 }
 
 /// Parses the arguments of GEOADD into scores and members.

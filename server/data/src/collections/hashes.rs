@@ -9,10 +9,10 @@ use velodrome_protocol::resp::{Encoder, parse_i64};
 use super::random::Sample;
 use super::{
     Names, apply_edits, bulk_or_null, count_distinct, fields, look_up_for_read, look_up_for_write,
-    scan, write_all_rows, write_each, wrong_type,
+    scan, write_all_rows, write_each,
 };
 use crate::decimal::{self, SumError};
-use crate::{CommandEffects, ExecContext, write_engine_error};
+use crate::{CommandEffects, ExecContext, Failure, engine_failure};
 
 /// Runs a hash command (HSET, HGET and so on) and writes its reply.
 pub(crate) fn run(
@@ -21,38 +21,26 @@ pub(crate) fn run(
     key: &Key<'_>,
     ctx: &ExecContext,
     out: &mut Encoder<'_>,
-) {
-    let planned = match command {
+) -> Result<(), Failure> {
+    match command {
         HashCommand::Read(HashRead::Random { count, with_values }) => {
-            return random(engine, (*count, *with_values), key, ctx, out);
+            random(engine, (*count, *with_values), key, ctx, out)
         }
-        HashCommand::Read(command) => match look_up_for_read(engine, key, Kind::Hash, ctx) {
-            Ok(found) => return write_reply(&found.view(), command, ctx, out),
-            Err(_) => return wrong_type(out),
-        },
-        HashCommand::Fields(command) => return fields::run(engine, command, key, ctx, out),
-        HashCommand::Write(command) => match look_up_for_write(engine, key, Kind::Hash, ctx) {
-            Ok(found)
-                if let HashWrite::Set { pairs } = command
-                    && let Some(len) = found.paged_len() =>
+        HashCommand::Read(command) => {
+            write_reply(&look_up_for_read(engine, key, Kind::Hash, ctx)?.view(), command, ctx, out)
+        }
+        HashCommand::Fields(command) => fields::run(engine, command, key, ctx, out),
+        HashCommand::Write(command) => {
+            let found = look_up_for_write(engine, key, Kind::Hash, ctx)?;
+            if let HashWrite::Set { pairs } = command
+                && let Some(len) = found.paged_len()
             {
                 return set_in_pages(engine, key, (pairs, len), ctx, out);
             }
-            Ok(found) => plan_write(&found.view(), command),
-            Err(_) => return wrong_type(out),
-        },
-    };
-    let (edits, reply) = match planned {
-        Ok(planned) => planned,
-        Err(text) => return out.error(text),
-    };
-    if let Err(error) = apply_edits(engine, key, &edits, ctx) {
-        return write_engine_error(engine, &error, out);
-    }
-    match reply {
-        Reply::Ok => out.ok(),
-        Reply::Number(number) => out.integer(number),
-        Reply::Text(text) => out.bulk_str(&text),
+            let edits = plan_write(&found.view(), command, out)?;
+            drop(found);
+            apply_edits(engine, key, &edits, ctx)
+        }
     }
 }
 
@@ -63,51 +51,49 @@ fn set_in_pages(
     (pairs, len): (&Keys<'_>, u64),
     ctx: &ExecContext,
     out: &mut Encoder<'_>,
-) {
+) -> Result<(), Failure> {
     let mut edits = Edits::new(Kind::Hash);
     put_pairs(&mut edits, pairs);
-    match engine.edit(key, &edits, ctx.default_expiry(), ctx.now_ms) {
-        Ok(grown) => out.integer(grown.expect("it is out of line").saturating_sub(len) as i64),
-        Err(error) => write_engine_error(engine, &error, out),
-    }
+    let edited = engine.edit(key, &edits, ctx.default_expiry(), ctx.now_ms);
+    let grown = edited.map_err(|error| engine_failure(engine, &error))?;
+    out.integer(grown.expect("it is out of line").saturating_sub(len) as i64);
+    Ok(())
 }
 
 fn put_pairs(edits: &mut Edits, pairs: &Keys<'_>) {
     edits.put_all(pairs.iter().map(|(name, value)| Row::pair(name, value.unwrap_or_default())));
 }
 
-/// The reply once the hash is changed.
-enum Reply {
-    Ok,
-    Number(i64),
-    Text(String),
-}
-
-/// The edits that a command makes to a hash, and its reply.
-fn plan_write(hash: &View<'_>, command: &HashWrite<'_>) -> Result<(Edits, Reply), &'static str> {
+/// Writes the reply of a command that changes a hash, and returns its edits.
+fn plan_write(
+    hash: &View<'_>,
+    command: &HashWrite<'_>,
+    out: &mut Encoder<'_>,
+) -> Result<Edits, Failure> {
     let mut edits = Edits::new(Kind::Hash);
     let value_of = |field: &[u8]| hash.get(field).map(|row| row.value);
     let expiry_of = |field: &[u8]| hash.get(field).map_or(0, |row| row.expires_at_ms());
-    let reply = match command {
-        HashWrite::Set { pairs } | HashWrite::MSet { pairs } => {
+    match command {
+        HashWrite::MSet { pairs } => {
             put_pairs(&mut edits, pairs);
-            if matches!(command, HashWrite::MSet { .. }) {
-                return Ok((edits, Reply::Ok));
-            }
-            let (hash, names) = (Lookup::new(*hash, pairs.len()), pairs.iter().map(|pair| pair.0));
-            Reply::Number(count_distinct(&names.filter(|name| hash.get(name).is_none()).collect()))
+            out.ok();
         }
-        HashWrite::SetNx { field, .. } if hash.get(field).is_some() => Reply::Number(0),
+        HashWrite::Set { pairs } => {
+            put_pairs(&mut edits, pairs);
+            let (hash, names) = (Lookup::new(*hash, pairs.len()), pairs.iter().map(|pair| pair.0));
+            out.integer(count_distinct(&names.filter(|name| hash.get(name).is_none()).collect()));
+        }
+        HashWrite::SetNx { field, .. } if hash.get(field).is_some() => out.integer(0),
         HashWrite::SetNx { field: name, value } => {
             edits.put(&Row { name, value, score: 0.0 });
-            Reply::Number(1)
+            out.integer(1);
         }
         HashWrite::Del { fields } => {
             let hash = Lookup::new(*hash, fields.len());
             let existing: Names<'_> =
                 fields.iter().filter(|field| hash.get(field).is_some()).collect();
             existing.iter().for_each(|field| edits.remove(field));
-            Reply::Number(count_distinct(&existing))
+            out.integer(count_distinct(&existing));
         }
         HashWrite::IncrBy { field, delta } => {
             let old = value_of(field).map_or(Some(0), parse_i64);
@@ -118,7 +104,7 @@ fn plan_write(hash: &View<'_>, command: &HashWrite<'_>) -> Result<(Edits, Reply)
                 itoa::Buffer::new().format(sum).as_bytes(),
                 expiry_of(field),
             ));
-            Reply::Number(sum)
+            out.integer(sum);
         }
         HashWrite::IncrByFloat { field, delta } => {
             // Validate the increment first, whatever the field contains.
@@ -132,21 +118,26 @@ fn plan_write(hash: &View<'_>, command: &HashWrite<'_>) -> Result<(Edits, Reply)
                 SumError::Infinite => "ERR increment would produce NaN or Infinity",
             })?;
             edits.put(&Row::with_expiry(field, sum.as_bytes(), expiry_of(field)));
-            Reply::Text(sum)
+            out.bulk_str(&sum);
         }
-    };
-    Ok((edits, reply))
+    }
+    Ok(edits)
 }
 
 /// Replies to a read-only hash command other than HRANDFIELD.
-fn write_reply(hash: &View<'_>, command: &HashRead<'_>, ctx: &ExecContext, out: &mut Encoder<'_>) {
+fn write_reply(
+    hash: &View<'_>,
+    command: &HashRead<'_>,
+    ctx: &ExecContext,
+    out: &mut Encoder<'_>,
+) -> Result<(), Failure> {
     let value_of = |field: &[u8]| hash.get(field).map(|row| row.value);
     match command {
         HashRead::Get { field } => bulk_or_null(value_of(field), out),
         HashRead::MGet { fields } => {
             let hash = Lookup::new(*hash, fields.len());
             let values = fields.iter().map(|field| hash.get(field).map(|row| row.value));
-            write_values(values.collect(), ctx, out);
+            write_values(values.collect(), ctx, out)?;
         }
         HashRead::Ttls { fields, unit, absolute } => {
             fields::write_ttls(hash, *fields, (*unit, *absolute), ctx, out);
@@ -160,6 +151,7 @@ fn write_reply(hash: &View<'_>, command: &HashRead<'_>, ctx: &ExecContext, out: 
         HashRead::Random { .. } => unreachable!("handled by `run`"),
         HashRead::Scan(options) => scan::by_hash(hash, options, out),
     }
+    Ok(())
 }
 
 /// Replies to HGETALL, HKEYS or HVALS.
@@ -173,22 +165,19 @@ pub(super) async fn write_all(hash: &View<'_>, command: &HashRead<'_>, out: &mut
     write_each(len, column, out, |text, out| out.bulk(text)).await;
 }
 
-/// Writes the field values of HMGET, HGETEX or HGETDEL, with null for missing ones. Writes an error
-/// and returns false if they exceed the reply size limit.
+/// Writes the field values of HMGET, HGETEX or HGETDEL, with null for missing ones. Fails if
+/// they exceed the reply size limit.
 pub(super) fn write_values(
     found: Vec<Option<&[u8]>>,
     ctx: &ExecContext,
     out: &mut Encoder<'_>,
-) -> bool {
+) -> Result<(), Failure> {
     // The same long value may be requested many times.
     let len: usize = found.iter().flatten().map(|value| value.len()).sum();
-    if let Err(over) = ctx.result_limit.budget().check(len) {
-        over.write(out);
-        return false;
-    }
+    ctx.result_limit.budget().check(len)?;
     out.array(found.len());
     found.into_iter().for_each(|value| bulk_or_null(value, out));
-    true
+    Ok(())
 }
 
 /// HRANDFIELD.
@@ -198,25 +187,20 @@ fn random(
     key: &Key<'_>,
     ctx: &ExecContext,
     out: &mut Encoder<'_>,
-) {
-    let (len, has_expired) = match look_up_for_read(engine, key, Kind::Hash, ctx) {
-        Ok(found) => (found.view().len(), found.view().hidden() > 0),
-        Err(_) => return wrong_type(out),
-    };
+) -> Result<(), Failure> {
+    let found = look_up_for_read(engine, key, Kind::Hash, ctx)?;
+    let (len, has_expired) = (found.view().len(), found.view().hidden() > 0);
     let ranks = if has_expired { unexpired_ranks(engine, key, ctx) } else { None };
     let len = ranks.as_ref().map_or(len, |ranks| ranks.len() as u64);
-    let sample = match (Sample::draw(engine, len, count.unwrap_or(1), ctx), ranks) {
-        (Ok(sample), Some(ranks)) => sample.map_positions(&ranks),
-        (Ok(sample), None) => sample,
-        (Err(over), _) => return over.write(out),
-    };
-    let Ok(found) = look_up_for_write(engine, key, Kind::Hash, ctx) else { return };
-    let mut rows = match sample.rows(found.view(), with_values, ctx) {
-        Ok(rows) => rows,
-        Err(over) => return over.write(out),
-    };
+    let mut sample = Sample::draw(engine, len, count.unwrap_or(1), ctx)?;
+    if let Some(ranks) = ranks {
+        sample = sample.map_positions(&ranks);
+    }
+    let found = look_up_for_write(engine, key, Kind::Hash, ctx)?;
+    let mut rows = sample.rows(found.view(), with_values, ctx)?;
     if count.is_none() {
-        return bulk_or_null(rows.next().map(|row| row.name), out);
+        bulk_or_null(rows.next().map(|row| row.name), out);
+        return Ok(());
     }
     out.pairs(rows.len(), with_values);
     for row in rows {
@@ -226,6 +210,7 @@ fn random(
             out.bulk(row.value);
         }
     }
+    Ok(())
 }
 
 /// The ranks of a hash's live fields, if expired ones remain that cannot be removed right now;

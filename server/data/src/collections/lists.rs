@@ -3,17 +3,17 @@
 use std::ops::Range;
 
 use velodrome_collections::steps::complete;
-use velodrome_collections::{Edits, Kind, View};
+use velodrome_collections::{Edits, Kind, Row, View};
 use velodrome_engine::{Engine, Key};
 use velodrome_protocol::command::{CommandError, End, ListCommand};
 use velodrome_protocol::resp::{Encoder, parse_i64};
 
 use super::{
-    apply_edits, apply_or_replace_reply, bulk_or_null, look_up_for_read, look_up_for_write,
-    resolve_range, row_at, write_each, wrong_type,
+    apply_edits, bulk_or_null, look_up_for_read, look_up_for_write, resolve_range, row_at,
+    write_each,
 };
 use crate::transfer::NO_KEY;
-use crate::{CommandEffects, ExecContext, write_engine_error};
+use crate::{CommandEffects, ExecContext, Failure};
 
 const OUT_OF_RANGE: &str = "ERR index out of range";
 
@@ -24,38 +24,41 @@ pub(crate) fn run(
     key: &Key<'_>,
     ctx: &ExecContext,
     out: &mut Encoder<'_>,
-) {
+) -> Result<(), Failure> {
     if is_read_only(command) {
-        return match look_up_for_read(engine, key, Kind::List, ctx) {
-            Ok(found) => write_reply(&found.view(), command, out),
-            Err(_) => wrong_type(out),
-        };
+        return write_reply(&look_up_for_read(engine, key, Kind::List, ctx)?.view(), command, out);
     }
-    let Ok(found) = look_up_for_write(engine, key, Kind::List, ctx) else { return wrong_type(out) };
-    let (view, start) = (found.view(), out.written_len());
-    let edits = match command {
-        ListCommand::Push { end, elements, if_exists } => {
-            let (len, mut edits) = (view.len(), Edits::new(Kind::List));
-            if *if_exists && len == 0 {
-                return out.integer(0);
-            }
+    let found = look_up_for_write(engine, key, Kind::List, ctx)?;
+    let (list, mut edits) = (found.view(), Edits::new(Kind::List));
+    let len = list.len();
+    match command {
+        ListCommand::Push { if_exists: true, .. } if len == 0 => out.integer(0),
+        ListCommand::Push { end, elements, .. } => {
             for (element, position) in elements.iter().zip(len..) {
                 edits.insert(if *end == End::First { 0 } else { position }, element);
             }
-            let count = elements.len() as i64;
-            drop(found);
-            // Reply with the length only once the push has succeeded; blocked clients may then pop
-            // from it.
-            return match apply_edits(engine, key, &edits, ctx) {
-                Ok(()) => out.integer(len as i64 + count),
-                Err(error) => write_engine_error(engine, &error, out),
-            };
+            out.integer(len as i64 + elements.len() as i64);
         }
-        ListCommand::Pop { end, count } => pop(&view, *end, *count, out),
-        ListCommand::Set { index, element } => set(&view, index, element, out),
+        ListCommand::Pop { end, count } => {
+            let popped = count.unwrap_or(1).min(len);
+            match count {
+                Some(_) if len == 0 => out.null_array(),
+                None if len == 0 => out.null(),
+                Some(_) => out.array(popped as usize),
+                None => {}
+            }
+            edits = pop(&list, *end, popped, out);
+        }
+        ListCommand::Set { .. } if len == 0 => return Err(NO_KEY.into()),
+        ListCommand::Set { index, element } => {
+            let position = resolve_index(index, len)?.ok_or(OUT_OF_RANGE)?;
+            // Insert first, so that the list is never empty in between.
+            edits.insert(position, element);
+            edits.cut(position + 1, 1);
+            out.ok();
+        }
         ListCommand::Trim { start, stop } => {
-            let (kept, len, mut edits) =
-                (resolve_range(*start, *stop, view.len()), view.len(), Edits::new(Kind::List));
+            let kept = resolve_range(*start, *stop, len);
             if kept.end < len {
                 edits.cut(kept.end, len - kept.end);
             }
@@ -64,28 +67,29 @@ pub(crate) fn run(
             }
             out.ok();
             if len > 0 && edits.is_empty() {
-                drop(found);
-                return engine.effects_mut().notify(key.db, "ltrim", key.bytes);
+                engine.effects_mut().notify(key.db, "ltrim", key.bytes);
             }
-            edits
         }
-        ListCommand::Remove { count, element } => remove(&view, *count, element, out),
+        ListCommand::Remove { count, element } => {
+            let matches_max = if *count == 0 { usize::MAX } else { count.unsigned_abs() as usize };
+            let mut positions = find(&list, element, *count < 0, usize::MAX, 0..matches_max);
+            // Remove from the end, so that the remaining positions stay valid.
+            positions.sort_unstable();
+            positions.iter().rev().for_each(|position| edits.cut(*position, 1));
+            out.integer(positions.len() as i64);
+        }
         ListCommand::Insert { after, pivot, element } => {
-            let mut edits = Edits::new(Kind::List);
-            let position = view.rows().position(|row| row.name == *pivot);
-            match position {
+            match list.rows().position(|row| row.name == *pivot) {
                 Some(position) => {
                     edits.insert(position as u64 + u64::from(*after), element);
-                    out.integer(view.len() as i64 + 1);
+                    out.integer(len as i64 + 1);
                 }
-                None => out.integer(if view.is_empty() { 0 } else { -1 }),
+                None => out.integer(if len == 0 { 0 } else { -1 }),
             }
-            edits
         }
-        _ => return,
-    };
-    drop(found);
-    apply_or_replace_reply(engine, key, &edits, ctx, start, out);
+        _ => {}
+    }
+    apply_edits(engine, key, &edits, ctx)
 }
 
 pub(crate) fn is_read_only(command: &ListCommand<'_>) -> bool {
@@ -106,14 +110,18 @@ pub(super) async fn write_range(list: &View<'_>, positions: Range<u64>, out: &mu
 }
 
 /// Replies to LLEN, LINDEX, LRANGE and LPOS.
-fn write_reply(list: &View<'_>, command: &ListCommand<'_>, out: &mut Encoder<'_>) {
+fn write_reply(
+    list: &View<'_>,
+    command: &ListCommand<'_>,
+    out: &mut Encoder<'_>,
+) -> Result<(), Failure> {
     match command {
         ListCommand::Len => out.integer(list.len() as i64),
-        ListCommand::Get { index } => match resolve_index(index, list.len()) {
-            _ if list.is_empty() => out.null(),
-            Ok(position) => bulk_or_null(position.map(|position| row_at(list, position).name), out),
-            Err(error) => out.error(&error.to_string()),
-        },
+        ListCommand::Get { .. } if list.is_empty() => out.null(),
+        ListCommand::Get { index } => {
+            let position = resolve_index(index, list.len())?;
+            bulk_or_null(position.map(|position| row_at(list, position).name), out);
+        }
         ListCommand::Range { start, stop } => {
             complete(write_range(list, resolve_range(*start, *stop, list.len()), out));
         }
@@ -121,16 +129,8 @@ fn write_reply(list: &View<'_>, command: &ListCommand<'_>, out: &mut Encoder<'_>
             let matches_max = count.map_or(1, |count| if count == 0 { u64::MAX } else { count });
             let scan_limit = if *len_max == 0 { usize::MAX } else { *len_max as usize };
             let skipped = rank.unsigned_abs() as usize - 1;
-            let (len, is_match) = (list.len(), |row: &[u8]| row == *element);
-            let found: Vec<u64> = if *rank > 0 {
-                let positions =
-                    (0..).zip(list.rows()).take(scan_limit).filter(|(_, row)| is_match(row.name));
-                positions.map(|(at, _)| at).skip(skipped).take(matches_max as usize).collect()
-            } else {
-                let rows = (0..len).rev().zip(list.rows_before(len)).take(scan_limit);
-                let positions = rows.filter(|(_, row)| is_match(row.name)).map(|(at, _)| at);
-                positions.skip(skipped).take(matches_max as usize).collect()
-            };
+            let matches = skipped..skipped.saturating_add(matches_max as usize);
+            let found = find(list, element, *rank < 0, scan_limit, matches);
             match (count, found.first()) {
                 (Some(_), _) => {
                     out.array(found.len());
@@ -142,6 +142,7 @@ fn write_reply(list: &View<'_>, command: &ListCommand<'_>, out: &mut Encoder<'_>
         }
         _ => {}
     }
+    Ok(())
 }
 
 /// Resolves an index to a position. Negative indexes count from the end.
@@ -151,68 +152,37 @@ fn resolve_index(index: &[u8], len: u64) -> Result<Option<u64>, CommandError> {
     Ok(u64::try_from(position).ok().filter(|position| *position < len))
 }
 
-/// LPOP and RPOP: writes the elements at one end of a list. Returns the edits that remove them.
-fn pop(list: &View<'_>, end: End, count: Option<u64>, out: &mut Encoder<'_>) -> Edits {
+/// Writes `count` elements, starting at one end of a list. Returns the edits that remove them.
+pub(crate) fn pop(list: &View<'_>, end: End, count: u64, out: &mut Encoder<'_>) -> Edits {
     let (len, mut edits) = (list.len(), Edits::new(Kind::List));
-    let popped = count.unwrap_or(1).min(len);
-    match count {
-        Some(_) if len == 0 => out.null_array(),
-        None if len == 0 => out.null(),
-        Some(_) => out.array(popped as usize),
-        None => {}
-    }
-    if popped > 0 {
-        write_from_end(list, end, popped, out);
-        edits.cut(if end == End::First { 0 } else { len - popped }, popped);
+    if count > 0 {
+        let write = |row: Row<'_>| out.bulk(row.name);
+        match end {
+            End::First => list.rows().take(count as usize).for_each(write),
+            End::Last => list.rows_before(len).take(count as usize).for_each(write),
+        }
+        edits.cut(if end == End::First { 0 } else { len - count }, count);
     }
     edits
 }
 
-/// Writes `count` elements, starting at one end of a list.
-pub(crate) fn write_from_end(list: &View<'_>, end: End, count: u64, out: &mut Encoder<'_>) {
-    match end {
-        End::First => list.rows().take(count as usize).for_each(|row| out.bulk(row.name)),
-        End::Last => {
-            let rows = list.rows_before(list.len()).take(count as usize);
-            rows.for_each(|row| out.bulk(row.name));
-        }
-    }
-}
-
-/// LSET: writes the reply and returns the edits that replace the element.
-fn set(list: &View<'_>, index: &[u8], element: &[u8], out: &mut Encoder<'_>) -> Edits {
-    let mut edits = Edits::new(Kind::List);
-    match resolve_index(index, list.len()) {
-        _ if list.is_empty() => out.error(NO_KEY),
-        Err(error) => out.error(&error.to_string()),
-        Ok(None) => out.error(OUT_OF_RANGE),
-        Ok(Some(position)) => {
-            // Insert first, so that the list is never empty in between.
-            edits.insert(position, element);
-            edits.cut(position + 1, 1);
-            out.ok();
-        }
-    }
-    edits
-}
-
-/// LREM: removes up to `count` equal elements from the start, or from the end if it is negative, or all for 0.
-fn remove(list: &View<'_>, count: i64, element: &[u8], out: &mut Encoder<'_>) -> Edits {
-    let matches_max = if count == 0 { usize::MAX } else { count.unsigned_abs() as usize };
-    let (len, is_match) = (list.len(), |row: &[u8]| row == element);
-    let mut found: Vec<u64> = if count >= 0 {
-        let positions = (0..).zip(list.rows()).filter(|(_, row)| is_match(row.name));
-        positions.take(matches_max).map(|(at, _)| at).collect()
+/// The positions of an element among the first `scan_limit`, or the last. `matches` selects some of
+/// them, counted from that end.
+fn find(
+    list: &View<'_>,
+    element: &[u8],
+    is_from_end: bool,
+    scan_limit: usize,
+    matches: Range<usize>,
+) -> Vec<u64> {
+    let position = |(at, row): (u64, Row<'_>)| (row.name == element).then_some(at);
+    if is_from_end {
+        let rows = (0..list.len()).rev().zip(list.rows_before(list.len())).take(scan_limit);
+        rows.filter_map(position).take(matches.end).skip(matches.start).collect()
     } else {
-        let rows = (0..len).rev().zip(list.rows_before(len));
-        rows.filter(|(_, row)| is_match(row.name)).take(matches_max).map(|(at, _)| at).collect()
-    };
-    // Remove from the end, so that the remaining positions stay valid.
-    found.sort_unstable();
-    let mut edits = Edits::new(Kind::List);
-    found.iter().rev().for_each(|position| edits.cut(*position, 1));
-    out.integer(found.len() as i64);
-    edits
+        let rows = (0..).zip(list.rows()).take(scan_limit);
+        rows.filter_map(position).take(matches.end).skip(matches.start).collect()
+    }
 }
 
 #[cfg(test)]

@@ -24,7 +24,7 @@ use super::{geo, hashes, lists, merges, resolve_range, sort, sorted, streams, wr
 use crate::access::Access;
 use crate::limits::REMOVALS_PER_STEP_MAX;
 use crate::transfer::hash_key;
-use crate::{CommandEffects, ExecContext, Failure, ItemTransfer, engine_failure};
+use crate::{CommandEffects, ExecContext, Failure, ItemTransfer};
 
 /// Whether a command can be long at all.
 #[inline]
@@ -225,10 +225,9 @@ impl Removal {
         edits.cut(self.start, count);
         // It frees memory, so a full node must not refuse it halfway.
         let access = if self.removed == 0 { Access::Write } else { Access::Unrecorded };
-        let edited = access.run(engine, key, ctx, |engine| {
+        access.run(engine, key, ctx, |engine| {
             engine.without_memory_limit(|it| super::apply_edits(it, key, &edits, ctx))
-        });
-        edited.map_err(|error| engine_failure(engine, &error))?;
+        })?;
         self.removed += count;
         Ok((self.removed == self.len).then_some(self.len))
     }

@@ -2,6 +2,7 @@
 //!
 //! A command reads the collection through a view, decides what to change, and has the engine apply
 //! these edits. Replicas and the append-only log replay the edits, so random choices are made here.
+//! The command replies first: if it then fails, the error replaces its reply.
 
 pub(crate) mod fields;
 pub(crate) mod geo;
@@ -24,15 +25,12 @@ use hashbrown::HashSet;
 use smallvec::SmallVec;
 use velodrome_collections::steps::{self, ROWS_PER_STEP, SHORT_ROWS_MAX};
 use velodrome_collections::{Collection, Edits, Kind, Row, View};
-use velodrome_engine::{Engine, EngineError, Item, Key, ValueRef};
+use velodrome_engine::{Engine, Item, Key, ValueRef};
 use velodrome_protocol::resp::Encoder;
 
 use crate::get::read;
 use crate::limits::RESERVED_REPLY_BYTES_MAX;
-use crate::{
-    Action, CommandEffects, ExecContext, Failure, ItemTransfer, Keyspace, engine_failure,
-    write_engine_error,
-};
+use crate::{Action, CommandEffects, ExecContext, Failure, ItemTransfer, Keyspace, engine_failure};
 
 /// The error for a key of the wrong type.
 pub const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wrong kind of value";
@@ -161,11 +159,12 @@ pub(crate) fn apply_edits(
     key: &Key<'_>,
     edits: &Edits,
     ctx: &ExecContext,
-) -> Result<(), EngineError> {
-    match edits.is_empty() {
-        true => Ok(()),
-        false => engine.edit(key, edits, ctx.default_expiry(), ctx.now_ms).map(drop),
+) -> Result<(), Failure> {
+    if !edits.is_empty() {
+        let edited = engine.edit(key, edits, ctx.default_expiry(), ctx.now_ms);
+        edited.map_err(|error| engine_failure(engine, &error))?;
     }
+    Ok(())
 }
 
 /// Applies edits whose keyspace events are not named after their command.
@@ -179,23 +178,7 @@ fn apply_edits_with_events(
     engine.effects_mut().set_event_names(events);
     let changed = apply_edits(engine, key, edits, ctx);
     engine.effects_mut().set_event_names(&[]);
-    changed.map_err(|error| engine_failure(engine, &error))
-}
-
-/// Applies edits whose reply has already been written from `start` on. If the engine rejects them,
-/// replaces that reply with the error.
-pub(crate) fn apply_or_replace_reply(
-    engine: &mut Engine<impl CommandEffects>,
-    key: &Key<'_>,
-    edits: &Edits,
-    ctx: &ExecContext,
-    start: usize,
-    out: &mut Encoder<'_>,
-) {
-    if let Err(error) = apply_edits(engine, key, edits, ctx) {
-        out.bytes().truncate(start);
-        write_engine_error(engine, &error, out);
-    }
+    changed
 }
 
 /// Replaces the key's value with a collection of `count` rows, and replies with `count`. An empty

@@ -45,9 +45,9 @@ pub(crate) async fn set_move(
 ) -> Result<(), Failure> {
     let (db, source, destination) = (keyspace.db(), keys.key(0), keys.key(1));
     let reads = [
-        Operation::new(db, source, Action::SetLen),
+        Operation::new(db, source, Action::Len(Kind::Set)),
         Operation::new(db, source, Action::Contains(member.into())),
-        Operation::new(db, destination, Action::SetLen),
+        Operation::new(db, destination, Action::Len(Kind::Set)),
     ];
     let [source_len, contains, destination_len] = keyspace.apply_all(reads).await?;
     // The type of the destination matters only if the source exists.
@@ -90,7 +90,7 @@ async fn first_non_empty(
     keys: &Keys<'_>,
     sorted: bool,
 ) -> Result<Option<usize>, Failure> {
-    let (db, len) = (keyspace.db(), || if sorted { Action::SortedLen } else { Action::ListLen });
+    let (db, len) = (keyspace.db(), || Action::Len(if sorted { Kind::Sorted } else { Kind::List }));
     let (mut first, mut at) = (None, 0);
     let receive = |len: Output| {
         if first.is_none() && len.into_number()? > 0 {
@@ -110,10 +110,10 @@ pub(crate) async fn range_store(
     range: &SortedRange<'_>,
     out: &mut Encoder<'_>,
 ) -> Result<(), Failure> {
-    range.check().map_err(|error| error.to_string())?;
+    range.check()?;
     let item = keyspace.fetch(keys.key(1)).await?;
     let source = CollectionRef::fetched(item.as_ref(), Kind::Sorted, keyspace.collection_seed())?;
-    let ranks = sorted::ranks(&source.view(), range).map_err(|error| error.to_string())?;
+    let ranks = sorted::ranks(&source.view(), range)?;
     let count = (ranks.end - ranks.start) as usize;
     let rows = source.view().rows_from(ranks.start).take(count);
     store_result(keyspace, keys.key(0), (Kind::Sorted, count), rows, out).await
@@ -206,10 +206,7 @@ pub(crate) fn multi_pop(
     let edits = if sorted {
         sorted::pop(&view, end, popped, count.is_some(), &mut out)
     } else {
-        let mut edits = Edits::new(kind);
-        lists::write_from_end(&view, end, popped, &mut out);
-        edits.cut(if end == End::First { 0 } else { len - popped }, popped);
-        edits
+        lists::pop(&view, end, popped, &mut out)
     };
     drop(found);
     apply_edits_with_events(engine, key, &edits, pop_events(sorted, end), ctx)?;
@@ -225,30 +222,21 @@ fn pop_events(sorted: bool, end: End) -> &'static [&'static str] {
     }
 }
 
-/// Applies [`Action::Add`].
-pub(crate) fn add(
+/// Applies [`Action::Add`] if `adds`, and otherwise [`Action::Discard`].
+pub(crate) fn set_membership(
     engine: &mut Engine<impl CommandEffects>,
     key: &Key<'_>,
     member: &[u8],
+    adds: bool,
     ctx: &ExecContext,
 ) -> Result<Output, Failure> {
+    let is_member = look_up_for_write(engine, key, Kind::Set, ctx)?.view().get(member).is_some();
     let mut edits = Edits::new(Kind::Set);
-    if look_up_for_write(engine, key, Kind::Set, ctx)?.view().get(member).is_none() {
-        edits.put(&Row::named(member));
+    match (adds, is_member) {
+        (true, false) => edits.put(&Row::named(member)),
+        (false, true) => edits.remove(member),
+        _ => {}
     }
-    apply_edits_with_events(engine, key, &edits, &["sadd"], ctx).map(|()| Output::Done)
-}
-
-/// Applies [`Action::Discard`].
-pub(crate) fn discard(
-    engine: &mut Engine<impl CommandEffects>,
-    key: &Key<'_>,
-    member: &[u8],
-    ctx: &ExecContext,
-) -> Result<Output, Failure> {
-    let mut edits = Edits::new(Kind::Set);
-    if look_up_for_write(engine, key, Kind::Set, ctx)?.view().get(member).is_some() {
-        edits.remove(member);
-    }
-    apply_edits_with_events(engine, key, &edits, &["srem"], ctx).map(|()| Output::Done)
+    let events = if adds { &["sadd"] } else { &["srem"] };
+    apply_edits_with_events(engine, key, &edits, events, ctx).map(|()| Output::Done)
 }

@@ -8,10 +8,9 @@ use velodrome_protocol::resp::Encoder;
 
 use super::random::Sample;
 use super::{
-    Names, apply_or_replace_reply, count_distinct, look_up_for_read, look_up_for_write, scan,
-    write_all_rows, wrong_type,
+    Names, apply_edits, count_distinct, look_up_for_read, look_up_for_write, scan, write_all_rows,
 };
-use crate::{CommandEffects, ExecContext};
+use crate::{CommandEffects, ExecContext, Failure};
 
 /// Runs a single-key set command (SADD, SPOP and so on) and writes its reply.
 pub(crate) fn run(
@@ -20,13 +19,10 @@ pub(crate) fn run(
     key: &Key<'_>,
     ctx: &ExecContext,
     out: &mut Encoder<'_>,
-) {
-    let start = out.written_len();
+) -> Result<(), Failure> {
     let edits = match command {
         SetCommand::Add { members } | SetCommand::Remove { members } => {
-            let Ok(found) = look_up_for_write(engine, key, Kind::Set, ctx) else {
-                return wrong_type(out);
-            };
+            let found = look_up_for_write(engine, key, Kind::Set, ctx)?;
             let (view, mut edits) =
                 (Lookup::new(found.view(), members.len()), Edits::new(Kind::Set));
             let adds = matches!(command, SetCommand::Add { .. });
@@ -41,45 +37,31 @@ pub(crate) fn run(
             out.integer(count_distinct(&changed));
             edits
         }
-        SetCommand::Pop { .. } | SetCommand::Random { .. } => {
-            let (count, pops) = match command {
-                SetCommand::Pop { count } => (count.map(|count| count as i64), true),
-                SetCommand::Random { count } => (*count, false),
-                _ => return,
-            };
-            let Ok(found) = look_up_for_read(engine, key, Kind::Set, ctx) else {
-                return wrong_type(out);
-            };
-            let len = found.view().len();
-            let sample = Sample::draw(engine, len, count.unwrap_or(1), ctx);
-            let Ok(found) = look_up_for_write(engine, key, Kind::Set, ctx) else { return };
-            let edits = match sample.and_then(|sample| sample.rows(found.view(), false, ctx)) {
-                Ok(rows) => write_sample(rows, count, pops, out),
-                Err(over) => return over.write(out),
-            };
-            if !pops {
-                return;
-            }
-            edits
+        SetCommand::Pop { count } => {
+            sample(engine, key, (count.map(|count| count as i64), true), ctx, out)?
         }
+        SetCommand::Random { count } => sample(engine, key, (*count, false), ctx, out)?,
         _ => {
-            return match look_up_for_read(engine, key, Kind::Set, ctx) {
-                Ok(found) => write_reply(&found.view(), command, out),
-                Err(_) => wrong_type(out),
-            };
+            write_reply(&look_up_for_read(engine, key, Kind::Set, ctx)?.view(), command, out);
+            return Ok(());
         }
     };
-    apply_or_replace_reply(engine, key, &edits, ctx, start, out);
+    apply_edits(engine, key, &edits, ctx)
 }
 
 /// Replies to SRANDMEMBER or, if `pops`, to SPOP, for which it returns the edits that remove the
 /// members.
-fn write_sample<'a>(
-    rows: impl ExactSizeIterator<Item = Row<'a>>,
-    count: Option<i64>,
-    pops: bool,
+fn sample(
+    engine: &mut Engine<impl CommandEffects>,
+    key: &Key<'_>,
+    (count, pops): (Option<i64>, bool),
+    ctx: &ExecContext,
     out: &mut Encoder<'_>,
-) -> Edits {
+) -> Result<Edits, Failure> {
+    let len = look_up_for_read(engine, key, Kind::Set, ctx)?.view().len();
+    let sample = Sample::draw(engine, len, count.unwrap_or(1), ctx)?;
+    let found = look_up_for_write(engine, key, Kind::Set, ctx)?;
+    let rows = sample.rows(found.view(), false, ctx)?;
     match count {
         None if rows.len() == 0 => out.null(),
         None => {}
@@ -93,7 +75,7 @@ fn write_sample<'a>(
             edits.remove(row.name);
         }
     }
-    edits
+    Ok(edits)
 }
 
 /// Replies to SCARD, SISMEMBER, SMISMEMBER, SSCAN and SMEMBERS.

@@ -14,11 +14,11 @@ use velodrome_protocol::resp::{Encoder, parse_f64};
 
 use super::random::Sample;
 use super::{
-    CollectionRef, Names, apply_or_replace_reply, bulk_or_null, count_distinct, look_up_for_read,
-    look_up_for_write, resolve_range, row_at, scan, write_each, wrong_type,
+    CollectionRef, Names, apply_edits, bulk_or_null, count_distinct, look_up_for_read,
+    look_up_for_write, resolve_range, row_at, scan, write_each,
 };
 use crate::get::read;
-use crate::{CommandEffects, ExecContext};
+use crate::{CommandEffects, ExecContext, Failure};
 
 const NOT_A_FLOAT: &str = "ERR value is not a valid float";
 const NAN_SCORE: &str = "ERR resulting score is not a number (NaN)";
@@ -30,14 +30,12 @@ pub(crate) fn run(
     key: &Key<'_>,
     ctx: &ExecContext,
     out: &mut Encoder<'_>,
-) {
-    let start = out.written_len();
+) -> Result<(), Failure> {
     if let SortedSetCommand::Count(range)
     | SortedSetCommand::Range(range)
     | SortedSetCommand::RemoveRange(range) = command
-        && let Err(error) = range.check()
     {
-        return out.error(&error.to_string());
+        range.check()?;
     }
     if let SortedSetCommand::Random { count, with_scores } = command {
         return random(engine, *count, *with_scores, key, ctx, out);
@@ -45,35 +43,29 @@ pub(crate) fn run(
     if let SortedSetCommand::Scan(options) = command {
         let (seed, item) = (engine.collection_seed(), read(engine, key, ctx));
         let version = item.map(|item| item.version).unwrap_or_default();
-        return match CollectionRef::of(item, Kind::Sorted, seed) {
-            Ok(found) => scan::sorted_set((&found.view(), version), options, out),
-            Err(_) => wrong_type(out),
-        };
+        let found = CollectionRef::of(item, Kind::Sorted, seed)?;
+        scan::sorted_set((&found.view(), version), options, out);
+        return Ok(());
     }
     if !is_write(command) {
-        return match look_up_for_read(engine, key, Kind::Sorted, ctx) {
-            Ok(found) => write_reply(&found.view(), command, out),
-            Err(_) => wrong_type(out),
-        };
+        let found = look_up_for_read(engine, key, Kind::Sorted, ctx)?;
+        return write_reply(&found.view(), command, out);
     }
     // Scores are checked before the key.
     let mut scores = SmallVec::<[f64; 8]>::new();
     if let SortedSetCommand::Add { pairs, .. } = command {
         scores.reserve(pairs.len() / 2);
         for at in (0..pairs.len()).step_by(2) {
-            let Some(score) = parse_f64(pairs.get(at)) else { return out.error(NOT_A_FLOAT) };
-            scores.push(score);
+            scores.push(parse_f64(pairs.get(at)).ok_or(NOT_A_FLOAT)?);
         }
     }
-    let Ok(found) = look_up_for_write(engine, key, Kind::Sorted, ctx) else {
-        return wrong_type(out);
-    };
+    let found = look_up_for_write(engine, key, Kind::Sorted, ctx)?;
     let view = found.view();
     let edits = match command {
         SortedSetCommand::Add { options, pairs } => {
             let pairs =
                 scores.iter().enumerate().map(|(at, score)| (*score, pairs.get(2 * at + 1)));
-            add(&view, *options, pairs, out)
+            add(&view, *options, pairs, out)?
         }
         SortedSetCommand::Remove { members } => {
             let mut edits = Edits::new(Kind::Sorted);
@@ -82,17 +74,14 @@ pub(crate) fn run(
             out.integer(count_distinct(&existing));
             edits
         }
-        SortedSetCommand::RemoveRange(range) => match ranks(&view, range) {
-            Ok(ranks) => {
-                let mut edits = Edits::new(Kind::Sorted);
-                if !ranks.is_empty() {
-                    edits.cut(ranks.start, ranks.end - ranks.start);
-                }
-                out.integer((ranks.end - ranks.start) as i64);
-                edits
+        SortedSetCommand::RemoveRange(range) => {
+            let (ranks, mut edits) = (ranks(&view, range)?, Edits::new(Kind::Sorted));
+            if !ranks.is_empty() {
+                edits.cut(ranks.start, ranks.end - ranks.start);
             }
-            Err(error) => return out.error(&error.to_string()),
-        },
+            out.integer((ranks.end - ranks.start) as i64);
+            edits
+        }
         SortedSetCommand::Pop { end, count } => {
             let popped = count.unwrap_or(1).min(view.len());
             let nested = count.is_some() && out.is_resp3();
@@ -102,10 +91,10 @@ pub(crate) fn run(
             }
             pop(&view, *end, popped, nested, out)
         }
-        _ => return,
+        _ => return Ok(()),
     };
     drop(found);
-    apply_or_replace_reply(engine, key, &edits, ctx, start, out);
+    apply_edits(engine, key, &edits, ctx)
 }
 
 pub(crate) fn is_write(command: &SortedSetCommand<'_>) -> bool {
@@ -151,7 +140,7 @@ pub(super) fn add<'a>(
     options: AddOptions,
     pairs: impl ExactSizeIterator<Item = (f64, &'a [u8])>,
     out: &mut Encoder<'_>,
-) -> Edits {
+) -> Result<Edits, Failure> {
     let (is_single, sorted) = (pairs.len() == 1, Lookup::new(*sorted, pairs.len()));
     let (mut edits, mut added, mut changed) = (Edits::new(Kind::Sorted), 0, 0);
     // A member may be repeated.
@@ -162,8 +151,7 @@ pub(super) fn add<'a>(
         let old = pending_score.or_else(|| sorted.get(member).map(|row| row.score));
         let score = old.filter(|_| options.increments).map_or(given, |old| old + given);
         if score.is_nan() {
-            out.error(NAN_SCORE);
-            return Edits::new(Kind::Sorted);
+            return Err(NAN_SCORE.into());
         }
         let is_allowed = match old {
             None => !options.only_existing,
@@ -193,11 +181,15 @@ pub(super) fn add<'a>(
         None if options.increments => out.null(),
         _ => out.integer(if options.counts_changed { changed } else { added }),
     }
-    edits
+    Ok(edits)
 }
 
 /// Replies to a read-only sorted set command, such as ZSCORE, ZRANK, ZCOUNT or ZRANGE.
-fn write_reply(sorted: &View<'_>, command: &SortedSetCommand<'_>, out: &mut Encoder<'_>) {
+fn write_reply(
+    sorted: &View<'_>,
+    command: &SortedSetCommand<'_>,
+    out: &mut Encoder<'_>,
+) -> Result<(), Failure> {
     let write_score = |row: Option<Row<'_>>, out: &mut Encoder<'_>| match row {
         Some(row) => out.double(row.score),
         None => out.null(),
@@ -209,26 +201,24 @@ fn write_reply(sorted: &View<'_>, command: &SortedSetCommand<'_>, out: &mut Enco
             let sorted = Lookup::new(*sorted, members.len());
             sorted.for_each(members.iter(), |row| write_score(row, out));
         }
-        SortedSetCommand::Rank { member, reversed, with_score } => {
-            let Some((rank, score)) = sorted.rank_of(member) else {
-                return if *with_score { out.null_array() } else { out.null() };
-            };
-            let rank = if *reversed { sorted.len() - 1 - rank } else { rank };
-            if *with_score {
-                out.array(2);
+        SortedSetCommand::Rank { member, reversed, with_score } => match sorted.rank_of(member) {
+            None if *with_score => out.null_array(),
+            None => out.null(),
+            Some((rank, score)) => {
+                if *with_score {
+                    out.array(2);
+                }
+                out.integer(if *reversed { sorted.len() - 1 - rank } else { rank } as i64);
+                if *with_score {
+                    out.double(score);
+                }
             }
-            out.integer(rank as i64);
-            if *with_score {
-                out.double(score);
-            }
-        }
-        SortedSetCommand::Count(range) => match ranks(sorted, range) {
-            Ok(ranks) => out.integer((ranks.end - ranks.start) as i64),
-            Err(error) => out.error(&error.to_string()),
         },
+        SortedSetCommand::Count(range) => out.integer(ranks(sorted, range)?.count() as i64),
         SortedSetCommand::Range(range) => complete(write_range(sorted, range, out)),
         _ => out.integer(sorted.len() as i64),
     }
+    Ok(())
 }
 
 /// Replies to ZRANGE and its older forms.
@@ -352,21 +342,16 @@ fn random(
     key: &Key<'_>,
     ctx: &ExecContext,
     out: &mut Encoder<'_>,
-) {
-    let len = match look_up_for_read(engine, key, Kind::Sorted, ctx) {
-        Ok(found) => found.view().len(),
-        Err(_) => return wrong_type(out),
-    };
-    let sample = Sample::draw(engine, len, count.unwrap_or(1), ctx);
-    let Ok(found) = look_up_for_write(engine, key, Kind::Sorted, ctx) else { return };
-    match sample.and_then(|sample| sample.rows(found.view(), with_scores, ctx)) {
-        Ok(mut rows) if count.is_none() => bulk_or_null(rows.next().map(|row| row.name), out),
-        Ok(rows) => {
-            let len = rows.len();
-            complete(write_members(rows, len, with_scores, out));
-        }
-        Err(over) => over.write(out),
+) -> Result<(), Failure> {
+    let len = look_up_for_read(engine, key, Kind::Sorted, ctx)?.view().len();
+    let sample = Sample::draw(engine, len, count.unwrap_or(1), ctx)?;
+    let found = look_up_for_write(engine, key, Kind::Sorted, ctx)?;
+    let mut rows = sample.rows(found.view(), with_scores, ctx)?;
+    match (count, rows.len()) {
+        (None, _) => bulk_or_null(rows.next().map(|row| row.name), out),
+        (Some(_), len) => complete(write_members(rows, len, with_scores, out)),
     }
+    Ok(())
 }
 
 #[cfg(test)]

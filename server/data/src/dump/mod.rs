@@ -21,11 +21,11 @@ use velodrome_protocol::command::{Expiry, Restore};
 use velodrome_protocol::resp::Encoder;
 
 use crate::collections::streams::entry_of;
-use crate::collections::{CollectionRef, apply_edits, look_up_for_write, wrong_type};
+use crate::collections::{CollectionRef, WrongType, apply_edits, look_up_for_write};
 use crate::get::read;
 use crate::set::item_expiry;
-use crate::{Budget, CommandEffects, ExecContext, invalid_expire, write_engine_error};
-use read::RestoreError::{self, Corrupt};
+use crate::{Budget, CommandEffects, ExecContext, Failure, engine_failure, invalid_expire};
+use read::RestoreError::Corrupt;
 use read::{LZF_RATIO_MAX, Object, Reader};
 
 pub use functions::{dump_functions, parse_functions};
@@ -186,60 +186,47 @@ pub(crate) fn restore(
     command: &Restore<'_>,
     ctx: &ExecContext,
     out: &mut Encoder<'_>,
-) {
+) -> Result<(), Failure> {
     let Restore { ttl_ms, payload, replace: replaces, is_absolute, append: appends, .. } = *command;
     if !replaces && !appends && engine.peek(key, ctx.now_ms).is_some() {
-        return out.error("BUSYKEY Target key name already exists.");
+        return Err("BUSYKEY Target key name already exists.".into());
     }
     if ttl_ms < 0 {
-        return out.error("ERR Invalid TTL value, must be >= 0");
+        return Err("ERR Invalid TTL value, must be >= 0".into());
     }
     let expiry = match ttl_ms {
         0 => Expiry::Persist,
         _ if is_absolute => Expiry::PxAt(ttl_ms),
         _ => Expiry::Px(ttl_ms),
     };
-    let Some(item_expiry) = item_expiry(expiry, ctx) else { return invalid_expire("restore", out) };
-    let Some((kind, object)) =
-        strip_footer(payload).filter(|_| has_known_version(payload)).and_then(<[u8]>::split_first)
-    else {
-        return out.error(CORRUPT_PAYLOAD);
-    };
+    let item_expiry = item_expiry(expiry, ctx).ok_or_else(|| invalid_expire("restore"))?;
+    let object = strip_footer(payload).filter(|_| has_known_version(payload));
+    let (kind, object) = object.and_then(<[u8]>::split_first).ok_or(CORRUPT_PAYLOAD)?;
     let mut from = Reader(object);
-    let budget = ctx.result_limit.value_budget();
-    let stored = match Object::parse(*kind, &mut from).filter(|_| from.0.is_empty()) {
-        None => Err(Corrupt),
-        Some(Object::String(text)) => text.read(&mut { budget }).map(|value| {
+    let mut budget = ctx.result_limit.value_budget();
+    match Object::parse(*kind, &mut from).filter(|_| from.0.is_empty()).ok_or(Corrupt)? {
+        Object::String(text) => {
+            let value = text.read(&mut budget)?;
             let write = Write { expiry: item_expiry, ..Write::plain(&value) };
-            engine.set(key, write, ctx.now_ms).map(|_| ())
-        }),
-        Some(object) if appends => {
-            let Some(kind) = object.kind() else { return wrong_type(out) };
-            let Ok(found) = look_up_for_write(engine, key, kind, ctx) else {
-                return wrong_type(out);
-            };
-            let len = found.view().len();
-            drop(found);
-            object.edits(len, budget).map(|edits| apply_edits(engine, key, &edits, ctx))
+            engine.set(key, write, ctx.now_ms).map_err(|error| engine_failure(engine, &error))?;
         }
-        Some(object) => object.edits(0, budget).and_then(|edits| {
+        object if appends => {
+            let kind = object.kind().ok_or(WrongType)?;
+            let len = look_up_for_write(engine, key, kind, ctx)?.view().len();
+            apply_edits(engine, key, &object.edits(len, budget)?, ctx)?;
+        }
+        object => {
+            let edits = object.edits(0, budget)?;
             let flat = flat_from_edits(&edits, engine.collection_seed());
-            match flat.is_empty() {
-                true => Err(Corrupt),
-                false => {
-                    Ok(engine.set_collection(key, edits.kind(), &flat, item_expiry, ctx.now_ms))
-                }
+            if flat.is_empty() {
+                return Err(Corrupt.into());
             }
-        }),
-    };
-    match stored {
-        Ok(Ok(())) => {
-            command.idle_s.inspect(|s| engine.set_idle_ms(key, s.saturating_mul(1000), ctx.now_ms));
-            command.frequency.inspect(|counter| engine.set_frequency(key, *counter));
-            out.ok();
+            let stored = engine.set_collection(key, edits.kind(), &flat, item_expiry, ctx.now_ms);
+            stored.map_err(|error| engine_failure(engine, &error))?;
         }
-        Ok(Err(error)) => write_engine_error(engine, &error, out),
-        Err(Corrupt) => out.error("ERR Bad data format"),
-        Err(RestoreError::TooLarge(over)) => over.write(out),
     }
+    command.idle_s.inspect(|s| engine.set_idle_ms(key, s.saturating_mul(1000), ctx.now_ms));
+    command.frequency.inspect(|counter| engine.set_frequency(key, *counter));
+    out.ok();
+    Ok(())
 }

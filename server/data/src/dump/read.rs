@@ -9,7 +9,7 @@ use self::RestoreError::Corrupt;
 use super::compact::{Element, Encoding, elements, int_le, lzf_decompress, uint_be};
 use crate::collections::streams::stored::RdbStream;
 use crate::limits::FIELD_EXPIRY_MS_MAX;
-use crate::{Budget, OverBudget};
+use crate::{Budget, Failure, OverBudget};
 
 /// Three bytes of LZF expand to at most 264.
 pub(super) const LZF_RATIO_MAX: usize = 88;
@@ -25,6 +25,15 @@ pub(crate) enum RestoreError {
 impl From<OverBudget> for RestoreError {
     fn from(over: OverBudget) -> Self {
         Self::TooLarge(over)
+    }
+}
+
+impl From<RestoreError> for Failure {
+    fn from(error: RestoreError) -> Self {
+        match error {
+            Corrupt => "ERR Bad data format".into(),
+            RestoreError::TooLarge(over) => over.into(),
+        }
     }
 }
 

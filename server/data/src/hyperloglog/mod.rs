@@ -21,12 +21,12 @@ use velodrome_protocol::command::Keys;
 use velodrome_protocol::resp::{Args, Encoder};
 
 use self::union::Union;
+use crate::collections::{WRONG_TYPE, WrongType};
 use crate::get::read;
 use crate::patch::with_default_ttl;
 use crate::simd::vectorised;
 use crate::{
-    Action, CommandEffects, ExecContext, Failure, ItemTransfer, KeyCounts, Keyspace, collections,
-    write_engine_error,
+    Action, CommandEffects, ExecContext, Failure, ItemTransfer, KeyCounts, Keyspace, engine_failure,
 };
 
 const INDEX_BITS: u32 = 14;
@@ -67,7 +67,7 @@ impl<'a> Encoded<'a> {
     /// A missing key counts as empty.
     fn of_item(item: Option<&'a ItemTransfer>) -> Result<Self, &'static str> {
         match item {
-            Some(item) if item.is_collection() => Err(collections::WRONG_TYPE),
+            Some(item) if item.is_collection() => Err(WRONG_TYPE),
             Some(item) => Self::of(item.value()),
             None => Ok(Self::Sparse(EMPTY_RUNS)),
         }
@@ -425,36 +425,30 @@ fn store(
     }
 }
 
-/// PFADD.
+/// PFADD. Returns whether the key has changed.
 pub(crate) fn add(
     engine: &mut Engine<impl CommandEffects>,
     key: &Key<'_>,
     elements: Args<'_>,
     ctx: &ExecContext,
-    out: &mut Encoder<'_>,
-) {
-    let new = match engine.peek(key, ctx.now_ms) {
-        None => add_to_sparse(EMPTY_RUNS, elements)
-            .map(|new| new.unwrap_or_else(|| [header(true), EMPTY_RUNS.into()].concat()))
-            .map(|new| Some(Update::Whole(new))),
-        Some(item) if Kind::is_collection_tag(item.tag) => Err(collections::WRONG_TYPE),
+) -> Result<bool, Failure> {
+    let update = match engine.peek(key, ctx.now_ms) {
+        None => {
+            let empty = || [header(true), EMPTY_RUNS.into()].concat();
+            Some(Update::Whole(add_to_sparse(EMPTY_RUNS, elements)?.unwrap_or_else(empty)))
+        }
+        Some(item) if Kind::is_collection_tag(item.tag) => return Err(WrongType.into()),
         Some(item) => {
             let bytes = item.value.as_bytes();
-            Encoded::of(&bytes).and_then(|encoded| match encoded {
-                Encoded::Dense(_) => Ok(add_to_dense(&bytes, elements)),
-                Encoded::Sparse(runs) => Ok(add_to_sparse(runs, elements)?.map(Update::Whole)),
-            })
+            match Encoded::of(&bytes)? {
+                Encoded::Dense(_) => add_to_dense(&bytes, elements),
+                Encoded::Sparse(runs) => add_to_sparse(runs, elements)?.map(Update::Whole),
+            }
         }
     };
-    let new = match new {
-        Ok(new) => new,
-        Err(text) => return out.error(text),
-    };
-    let stored = new.as_ref().map_or(Ok(()), |update| store(engine, key, update, ctx));
-    match stored {
-        Ok(()) => out.integer(new.is_some().into()),
-        Err(error) => write_engine_error(engine, &error, out),
-    }
+    let Some(update) = update else { return Ok(false) };
+    store(engine, key, &update, ctx).map_err(|error| engine_failure(engine, &error))?;
+    Ok(true)
 }
 
 /// PFCOUNT of one key.
@@ -464,7 +458,7 @@ pub(crate) fn count(
     ctx: &ExecContext,
 ) -> Result<i64, &'static str> {
     let item = match read(engine, key, ctx) {
-        Some(item) if Kind::is_collection_tag(item.tag) => return Err(collections::WRONG_TYPE),
+        Some(item) if Kind::is_collection_tag(item.tag) => return Err(WRONG_TYPE),
         Some(item) => (key.slot, item.version),
         None => return Ok(0),
     };

@@ -21,13 +21,13 @@ pub use local::{PairLimits, has_long_values, on_keys, value_lengths};
 pub(crate) use operation::owned;
 pub use operation::{Action, Operation, Output};
 use velodrome_engine::ExpiryUpdate;
-use velodrome_protocol::command::{Command, CommandError, Expiry, Keys, Route, SetCondition};
+use velodrome_protocol::command::{Command, Expiry, Keys, Route, SetCondition};
 use velodrome_protocol::resp::Encoder;
 pub use wire::{WireOperation, WireReply};
 
 use crate::collections::{geo, merges, moves, sort, streams};
 use crate::set::item_expiry;
-use crate::{ExecContext, bits, hyperloglog, lcs, transfer};
+use crate::{ExecContext, bits, hyperloglog, invalid_expire, lcs, transfer};
 
 /// Runs a multi-key command and writes its reply or its failure.
 ///
@@ -165,6 +165,5 @@ async fn set_ex(
 }
 
 fn expiry_of_pairs(expiry: Expiry, ctx: &ExecContext) -> Result<ExpiryUpdate, Failure> {
-    item_expiry(expiry, ctx)
-        .ok_or_else(|| CommandError::InvalidExpire { command: "msetex" }.to_string().into())
+    item_expiry(expiry, ctx).ok_or_else(|| invalid_expire("msetex"))
 }

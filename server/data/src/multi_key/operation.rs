@@ -49,12 +49,8 @@ pub enum Action<'a> {
     Exists,
     /// The length of a string: `Number` or `WrongType`.
     StringLen,
-    /// The length of a list: `Number` or `WrongType`.
-    ListLen,
-    /// The cardinality of a set: `Number` or `WrongType`.
-    SetLen,
-    /// The cardinality of a sorted set: `Number` or `WrongType`.
-    SortedLen,
+    /// The length of a list, set or sorted set: `Number` or `WrongType`.
+    Len(Kind),
     /// The value of a string: `Element` or `WrongType`.
     Get,
     /// The value of a hash field: `Element` or `WrongType`.
@@ -147,9 +143,7 @@ impl<'a> Operation<'a> {
             | Action::FetchToMove
             | Action::Exists
             | Action::StringLen
-            | Action::ListLen
-            | Action::SetLen
-            | Action::SortedLen
+            | Action::Len(_)
             | Action::Get
             | Action::GetField(_)
             | Action::Peek(_)
@@ -182,7 +176,7 @@ impl<'a> Operation<'a> {
             Action::FetchToMove
             | Action::Put(_)
             | Action::Exists
-            | Action::SetLen
+            | Action::Len(Kind::Set)
             | Action::Peek(_)
             | Action::Push(..)
             | Action::Rotate { .. }
@@ -190,8 +184,7 @@ impl<'a> Operation<'a> {
             Action::Remove
             | Action::Delete
             | Action::StringLen
-            | Action::ListLen
-            | Action::SortedLen
+            | Action::Len(_)
             | Action::Pop(_)
             | Action::Contains(_)
             | Action::Add(_)
@@ -243,9 +236,9 @@ impl<'a> Operation<'a> {
             }
             Action::Exists => Ok(Output::Number(engine.peek(key, ctx.now_ms).is_some().into())),
             Action::StringLen => Ok(string_len(engine, key, ctx)),
-            Action::ListLen => Ok(len(engine, key, Kind::List, ctx)),
-            Action::SetLen => Ok(len(engine, key, Kind::Set, ctx)),
-            Action::SortedLen => Ok(len(engine, key, Kind::Sorted, ctx)),
+            Action::Len(kind) => {
+                Ok(inspect(engine, key, *kind, ctx, |it| Output::Number(it.len())))
+            }
             Action::Get => Ok(get(engine, key, ctx)),
             Action::GetField(field) => Ok(inspect(engine, key, Kind::Hash, ctx, |hash| {
                 Output::Element(hash.get(field).map(|row| row.value.to_vec()))
@@ -262,8 +255,8 @@ impl<'a> Operation<'a> {
             Action::MultiPop { sorted, end, count } => {
                 moves::multi_pop(engine, key, (*sorted, *end, *count), ctx, proto)
             }
-            Action::Add(member) => moves::add(engine, key, member, ctx),
-            Action::Discard(member) => moves::discard(engine, key, member, ctx),
+            Action::Add(member) => moves::set_membership(engine, key, member, true, ctx),
+            Action::Discard(member) => moves::set_membership(engine, key, member, false, ctx),
             Action::CheckStream { query, is_repeated } => {
                 query.check(engine, key, *is_repeated, ctx)
             }
@@ -282,9 +275,7 @@ impl Action<'_> {
             Self::Delete => Action::Delete,
             Self::Exists => Action::Exists,
             Self::StringLen => Action::StringLen,
-            Self::ListLen => Action::ListLen,
-            Self::SetLen => Action::SetLen,
-            Self::SortedLen => Action::SortedLen,
+            Self::Len(kind) => Action::Len(kind),
             Self::Get => Action::Get,
             Self::GetField(field) => Action::GetField(owned(field)),
             Self::Peek(end) => Action::Peek(end),
@@ -353,15 +344,6 @@ fn get(engine: &mut Engine<impl CommandEffects>, key: &Key<'_>, ctx: &ExecContex
         Some(item) if Kind::is_collection_tag(item.tag) => Output::WrongType,
         item => Output::Element(item.map(|item| item.value.as_bytes().into_owned())),
     }
-}
-
-fn len(
-    engine: &Engine<impl CommandEffects>,
-    key: &Key<'_>,
-    kind: Kind,
-    ctx: &ExecContext,
-) -> Output {
-    inspect(engine, key, kind, ctx, |view| Output::Number(view.len()))
 }
 
 /// Reads from a collection.

@@ -4,6 +4,7 @@ use velodrome_protocol::resp::{ArgBuf, Args, Encoder, Proto, RequestLimits, Requ
 use super::local::LocalKeyspace;
 use super::*;
 use crate::test_client::{TestClient, check};
+use velodrome_collections::Kind;
 use velodrome_collections::steps::complete;
 
 #[test]
@@ -292,7 +293,7 @@ fn commands_behave_the_same_on_an_engine_and_over_the_wire() {
 #[test]
 fn malformed_replies_are_failures() {
     let pop = Action::MultiPop { sorted: false, end: End::First, count: None };
-    for action in [Action::Fetch, Action::Delete, Action::ListLen, Action::Get, pop] {
+    for action in [Action::Fetch, Action::Delete, Action::Len(Kind::List), Action::Get, pop] {
         let (_, decoder) = Operation::new(0, &b"k"[..], action).into_wire();
         for reply in ["", "-", ":", "*1\r\n", "$9\r\na", ":1\r\n:2\r\n", "*9000000000000000000\r\n"]
         {

@@ -3,6 +3,7 @@
 //! The protocol between nodes has no typed operations apart from fetching, storing and removing an
 //! item. The others are sent as ordinary commands, which are answered in the client's protocol.
 
+use velodrome_collections::Kind;
 use velodrome_protocol::command::{End, StreamId};
 use velodrome_protocol::resp::{Encoded, ReplyParser, Value};
 
@@ -57,9 +58,10 @@ impl Operation<'_> {
             Action::Delete => (command("DEL", &[]), Expected::Done),
             Action::Exists => (command("TOUCH", &[]), Expected::Number),
             Action::StringLen => (command("STRLEN", &[]), Expected::Number),
-            Action::ListLen => (command("LLEN", &[]), Expected::Number),
-            Action::SetLen => (command("SCARD", &[]), Expected::Number),
-            Action::SortedLen => (command("ZCARD", &[]), Expected::Number),
+            Action::Len(Kind::List) => (command("LLEN", &[]), Expected::Number),
+            Action::Len(Kind::Set) => (command("SCARD", &[]), Expected::Number),
+            Action::Len(Kind::Sorted) => (command("ZCARD", &[]), Expected::Number),
+            Action::Len(kind) => unreachable!("no command asks for the length of a {kind:?}"),
             Action::Get => (command("GET", &[]), Expected::Element),
             Action::GetField(field) => (command("HGET", &[&field]), Expected::Element),
             Action::Peek(end) => {

@@ -33,11 +33,9 @@ impl GroupReader<'_> {
         let (Self { group, consumer, .. }, mut edits) = (self, Edits::new(Kind::Stream));
         touch_consumer(stream, (group, consumer), true, ctx, &mut edits);
         let rows = name(CONSUMER_PENDING, &[group, consumer]);
-        let end = stream.ranks(&rows).end;
-        let first =
-            after.next().map_or(end, |next| stream.view.rank(0.0, &with_id(rows, next)).min(end));
-        let pending = stream.view.rows_from(first).take(self.count_max.min((end - first) as usize));
-        let ids: Vec<StreamId> = pending.map(|row| id_of(row.name)).collect();
+        let pending =
+            after.next().map(|next| stream.rows_from_id(rows, next)).into_iter().flatten();
+        let ids: Vec<StreamId> = pending.take(self.count_max).map(|row| id_of(row.name)).collect();
         out.array(ids.len());
         for id in ids {
             match stream.entry(id) {

@@ -10,10 +10,10 @@ use velodrome_protocol::command::{
 use velodrome_protocol::resp::Encoder;
 
 use super::{
-    CONSUMER, CONSUMER_PENDING, GROUP, Meta, PENDING, Stream, error_name, id_at, id_of, name,
-    number, numbers, with_id, write_entry, write_id,
+    CONSUMER, CONSUMER_PENDING, GROUP, Meta, PENDING, Stream, error_name, id_at, id_of, last_part,
+    name, number, numbers, with_id, write_entry, write_id,
 };
-use crate::ExecContext;
+use crate::{ExecContext, Failure};
 
 const NO_STREAM: &str = "ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use \
                          the MKSTREAM option to create an empty stream automatically.";
@@ -163,20 +163,14 @@ pub(super) fn touch_consumer(
     }
 }
 
-pub(super) fn write_no_group(group: &[u8], key: &Key<'_>, out: &mut Encoder<'_>) {
-    out.error(&format!(
-        "NOGROUP No such consumer group '{}' for key name '{}'",
-        error_name(group),
-        error_name(key.bytes)
-    ));
+pub(super) fn no_group(group: &[u8], key: &Key<'_>) -> Failure {
+    let (group, key) = (error_name(group), error_name(key.bytes));
+    format!("NOGROUP No such consumer group '{group}' for key name '{key}'").into()
 }
 
-pub(super) fn write_no_key_or_group(group: &[u8], key: &Key<'_>, out: &mut Encoder<'_>) {
-    out.error(&format!(
-        "NOGROUP No such key '{}' or consumer group '{}'",
-        error_name(key.bytes),
-        error_name(group)
-    ));
+pub(super) fn no_key_or_group(group: &[u8], key: &Key<'_>) -> Failure {
+    let (group, key) = (error_name(group), error_name(key.bytes));
+    format!("NOGROUP No such key '{key}' or consumer group '{group}'").into()
 }
 
 /// XACK, XNACK, XCLAIM, XAUTOCLAIM and XGROUP: writes the reply and returns the edits to apply.
@@ -186,8 +180,10 @@ pub(super) fn edits(
     key: &Key<'_>,
     ctx: &ExecContext,
     out: &mut Encoder<'_>,
-) -> Edits {
+) -> Result<Edits, Failure> {
     let mut edits = Edits::new(Kind::Stream);
+    let find_group =
+        |group: &[u8]| ConsumerGroup::of(stream, group).ok_or_else(|| no_key_or_group(group, key));
     match command {
         StreamCommand::Ack { group, ids } => {
             let ids: BTreeSet<StreamId> =
@@ -201,10 +197,8 @@ pub(super) fn edits(
             }
             out.integer(acknowledged);
         }
-        StreamCommand::Release { group, .. } if ConsumerGroup::of(stream, group).is_none() => {
-            write_no_key_or_group(group, key, out);
-        }
         StreamCommand::Release { group, ids, count, force } => {
+            find_group(group)?;
             let (mut released, mut counts) = (0, BTreeMap::new());
             for id in ids.iter().filter_map(|id| StreamId::parse(id, 0).ok()) {
                 let old = PendingEntry::of(stream, group, id);
@@ -223,10 +217,7 @@ pub(super) fn edits(
             out.integer(released);
         }
         StreamCommand::Claim { group, consumer, ids, claim } => {
-            let Some(mut consumer_group) = ConsumerGroup::of(stream, group) else {
-                write_no_key_or_group(group, key, out);
-                return edits;
-            };
+            let mut consumer_group = find_group(group)?;
             if claim.last_id > consumer_group.last {
                 consumer_group.last = claim.last_id;
                 consumer_group.put(group, &mut edits);
@@ -240,45 +231,33 @@ pub(super) fn edits(
             write_claimed(stream, &claimed, claim, out);
         }
         StreamCommand::AutoClaim { group, consumer, start, count, claim } => {
-            if ConsumerGroup::of(stream, group).is_none() {
-                write_no_key_or_group(group, key, out);
-                return edits;
-            }
-            let ranks = stream.ranks(&name(PENDING, &[group]));
-            let first = stream.view.rank(0.0, &with_id(name(PENDING, &[group]), *start));
-            let scan_limit =
-                (ranks.end - first.min(ranks.end)).min(count.saturating_mul(ATTEMPTS_PER_CLAIM));
-            let (mut claimed, mut deleted, mut next) =
-                (Vec::new(), Vec::new(), StreamId::default());
-            let mut rows =
-                stream.view.rows_from(first).take((ranks.end - first.min(ranks.end)) as usize);
+            find_group(group)?;
+            let mut ids =
+                stream.rows_from_id(name(PENDING, &[group]), *start).map(|row| id_of(row.name));
+            let (mut claimed, mut deleted) = (Vec::new(), Vec::new());
             let mut claimer =
                 Claimer { stream, group, consumer, claim, ctx, last: BTreeMap::new() };
-            for _ in 0..scan_limit {
+            for _ in 0..count.saturating_mul(ATTEMPTS_PER_CLAIM) {
                 if (claimed.len() + deleted.len()) as u64 == *count {
                     break;
                 }
-                let Some(row) = rows.next() else { break };
-                let id = id_of(row.name);
+                let Some(id) = ids.next() else { break };
                 match claimer.claim_entry(id, &mut edits) {
                     Some(true) => claimed.push(id),
                     Some(false) => deleted.push(id),
                     None => {}
                 }
             }
-            if let Some(row) = rows.next() {
-                next = id_of(row.name);
-            }
             touch_consumer(stream, (group, consumer), !claimed.is_empty(), ctx, &mut edits);
             out.array(3);
-            write_id(next, out);
+            write_id(ids.next().unwrap_or_default(), out);
             write_claimed(stream, &claimed, claim, out);
             out.array(deleted.len());
             deleted.iter().for_each(|id| write_id(*id, out));
         }
-        _ => xgroup(stream, command, key, ctx, &mut edits, out),
+        _ => xgroup(stream, command, key, ctx, &mut edits, out)?,
     }
-    edits
+    Ok(edits)
 }
 
 /// Claims entries for a consumer.
@@ -345,16 +324,17 @@ fn xgroup(
     ctx: &ExecContext,
     edits: &mut Edits,
     out: &mut Encoder<'_>,
-) {
+) -> Result<(), Failure> {
     let creates = matches!(command, StreamCommand::CreateGroup { mkstream: true, .. });
     if !stream.exists() && !creates {
-        return out.error(NO_STREAM);
+        return Err(NO_STREAM.into());
     }
     let find_group = |group: &[u8]| ConsumerGroup::of(stream, group);
+    let require_group = |group: &[u8]| find_group(group).ok_or_else(|| no_group(group, key));
     match command {
         StreamCommand::CreateGroup { group, id, entries_read, .. } => {
             if find_group(group).is_some() {
-                return out.error(BUSY_GROUP);
+                return Err(BUSY_GROUP.into());
             }
             if !stream.exists() {
                 Meta::default().put(edits);
@@ -363,9 +343,7 @@ fn xgroup(
             out.ok();
         }
         StreamCommand::SetGroupId { group, id, entries_read } => {
-            if find_group(group).is_none() {
-                return write_no_group(group, key, out);
-            }
+            require_group(group)?;
             ConsumerGroup::at(stream, *id, *entries_read).put(group, edits);
             out.ok();
         }
@@ -381,9 +359,7 @@ fn xgroup(
             out.integer(exists.into());
         }
         StreamCommand::CreateConsumer { group, consumer } => {
-            if find_group(group).is_none() {
-                return write_no_group(group, key, out);
-            }
+            require_group(group)?;
             let is_new = stream.view.get(&name(CONSUMER, &[group, consumer])).is_none();
             if is_new {
                 touch_consumer(stream, (group, consumer), false, ctx, edits);
@@ -391,9 +367,7 @@ fn xgroup(
             out.integer(is_new.into());
         }
         StreamCommand::DeleteConsumer { group, consumer } => {
-            if find_group(group).is_none() {
-                return write_no_group(group, key, out);
-            }
+            require_group(group)?;
             let mut pending = 0;
             for row in stream.rows(&name(CONSUMER_PENDING, &[group, consumer])) {
                 edits.remove(row.name);
@@ -407,6 +381,7 @@ fn xgroup(
         }
         _ => {}
     }
+    Ok(())
 }
 
 /// XPENDING.
@@ -417,10 +392,8 @@ pub(super) fn pending(
     key: &Key<'_>,
     ctx: &ExecContext,
     out: &mut Encoder<'_>,
-) {
-    if ConsumerGroup::of(stream, group).is_none() {
-        return write_no_key_or_group(group, key, out);
-    }
+) -> Result<(), Failure> {
+    ConsumerGroup::of(stream, group).ok_or_else(|| no_key_or_group(group, key))?;
     let pel_prefix = name(PENDING, &[group]);
     let Some(range) = range else {
         let ranks = stream.ranks(&pel_prefix);
@@ -428,7 +401,8 @@ pub(super) fn pending(
         out.integer((ranks.end - ranks.start) as i64);
         if ranks.is_empty() {
             (0..2).for_each(|_| out.null());
-            return out.null_array();
+            out.null_array();
+            return Ok(());
         }
         for rank in [ranks.start, ranks.end - 1] {
             let id = stream.view.rows_from(rank).next().map(|row| id_of(row.name));
@@ -447,17 +421,15 @@ pub(super) fn pending(
             out.bulk(&consumer);
             out.bulk_str(&count.to_string());
         }
-        return;
+        return Ok(());
     };
     // Each consumer's pending entries have their own rows.
     let rows = match range.consumer {
         Some(consumer) => name(CONSUMER_PENDING, &[group, consumer]),
         None => pel_prefix,
     };
-    let first = stream.view.rank(0.0, &with_id(rows.clone(), range.start));
-    let end = stream.ranks(&rows).end;
     let now_ms = ctx.wall_ms();
-    let listed = stream.view.rows_from(first).take(end.saturating_sub(first) as usize);
+    let listed = stream.rows_from_id(rows, range.start);
     let listed = listed.map(|row| (id_of(row.name), row)).take_while(|(id, _)| *id <= range.end);
     let listed = listed.filter_map(|(id, row)| match range.consumer {
         Some(_) => Some((id, PendingEntry::of(stream, group, id)?)),
@@ -474,18 +446,10 @@ pub(super) fn pending(
         out.integer(if delivery.is_released() { -1 } else { idle(&delivery) as i64 });
         out.integer(delivery.count as i64);
     }
+    Ok(())
 }
 
 /// Decodes the consumer's name from its row name.
 pub(super) fn consumer_of(row: &Row<'_>, group: &[u8]) -> Vec<u8> {
-    let escaped = row.name.get(name(CONSUMER, &[group]).len()..).unwrap_or_default();
-    let mut bytes = escaped[..escaped.len().saturating_sub(2)].iter();
-    let mut consumer = Vec::new();
-    while let Some(byte) = bytes.next() {
-        consumer.push(*byte);
-        if *byte == 0 {
-            bytes.next();
-        }
-    }
-    consumer
+    last_part(row.name, name(CONSUMER, &[group]).len())
 }

@@ -4,13 +4,13 @@ use velodrome_engine::Key;
 use velodrome_protocol::command::StreamId;
 use velodrome_protocol::resp::Encoder;
 
-use super::groups::{ConsumerGroup, PendingEntry, consumer_of, write_no_group};
+use super::groups::{ConsumerGroup, PendingEntry, consumer_of, no_group};
 use super::{
-    CONSUMER, CONSUMER_PENDING, ENTRY, GROUP, PENDING, Stream, id_of, name, number, write_entry,
+    CONSUMER, CONSUMER_PENDING, ENTRY, GROUP, PENDING, Stream, id_of, last_part, name, number,
+    write_entry,
 };
-use crate::ExecContext;
 use crate::queue::{Backlog, GroupBacklog};
-use crate::transfer::NO_KEY;
+use crate::{ExecContext, Failure};
 use velodrome_collections::View;
 
 /// Entries per radix tree node in Redis.
@@ -31,23 +31,11 @@ fn count(out: &mut Encoder<'_>, name: &str, count: Option<u64>) {
 
 /// Decodes a group's name from its row name.
 pub(super) fn group_of(row: &[u8]) -> Vec<u8> {
-    let escaped = &row[1..row.len().saturating_sub(2).max(1)];
-    let mut group = Vec::new();
-    let mut bytes = escaped.iter();
-    while let Some(byte) = bytes.next() {
-        group.push(*byte);
-        if *byte == 0 {
-            bytes.next();
-        }
-    }
-    group
+    last_part(row, 1)
 }
 
 /// XINFO STREAM.
 pub(super) fn stream(stream: &Stream<'_>, full: Option<u64>, out: &mut Encoder<'_>) {
-    if !stream.exists() {
-        return out.error(NO_KEY);
-    }
     let (len, meta) = (stream.len(), stream.meta);
     let nodes = len.div_ceil(ENTRIES_PER_NODE);
     out.map(if full.is_some() { 9 } else { 10 });
@@ -115,8 +103,7 @@ pub(super) fn stream(stream: &Stream<'_>, full: Option<u64>, out: &mut Encoder<'
             out.array(count_max.min(stream.count(&pel_prefix) as usize));
             for row in stream.rows(&pel_prefix).take(count_max) {
                 let id = id_of(row.name);
-                let pending = super::with_id(name(PENDING, &[&group]), id);
-                let delivery = stream.view.get(&pending).map(|row| PendingEntry::read(&row));
+                let delivery = PendingEntry::of(stream, &group, id);
                 out.array(3);
                 out.bulk_str(&id.to_string());
                 out.integer(delivery.map_or(0, |it| it.at_ms) as i64);
@@ -128,9 +115,6 @@ pub(super) fn stream(stream: &Stream<'_>, full: Option<u64>, out: &mut Encoder<'
 
 /// XINFO GROUPS.
 pub(super) fn groups(stream: &Stream<'_>, out: &mut Encoder<'_>) {
-    if !stream.exists() {
-        return out.error(NO_KEY);
-    }
     out.array(stream.count(&[GROUP]) as usize);
     for row in stream.rows(&[GROUP]) {
         let (group, found) = (group_of(row.name), ConsumerGroup::read(&row));
@@ -173,13 +157,8 @@ pub(super) fn consumers(
     key: &Key<'_>,
     ctx: &ExecContext,
     out: &mut Encoder<'_>,
-) {
-    if !stream.exists() {
-        return out.error(NO_KEY);
-    }
-    if ConsumerGroup::of(stream, group).is_none() {
-        return write_no_group(group, key, out);
-    }
+) -> Result<(), Failure> {
+    ConsumerGroup::of(stream, group).ok_or_else(|| no_group(group, key))?;
     out.array(stream.count(&name(CONSUMER, &[group])) as usize);
     for row in stream.rows(&name(CONSUMER, &[group])) {
         let consumer = consumer_of(&row, group);
@@ -196,4 +175,5 @@ pub(super) fn consumers(
             Some(number(row.value, 1)).filter(|active_ms| *active_ms > 0).map_or(-1, since),
         );
     }
+    Ok(())
 }

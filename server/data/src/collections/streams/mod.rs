@@ -40,9 +40,9 @@ use velodrome_protocol::resp::{Args, Encoder};
 
 pub(crate) use self::info::backlog;
 use self::producers::Message;
-use super::{apply_or_replace_reply, look_up_for_read, look_up_for_write, write_each, wrong_type};
+use super::{apply_edits_with_events, look_up_for_read, look_up_for_write, write_each};
 use crate::transfer::NO_KEY;
-use crate::{CommandEffects, ExecContext};
+use crate::{CommandEffects, ExecContext, Failure};
 
 const META: u8 = 0;
 const ENTRY: u8 = 1;
@@ -82,6 +82,19 @@ fn name(kind: u8, parts: &[&[u8]]) -> Vec<u8> {
         name.extend([0, 0]);
     }
     name
+}
+
+/// Decodes the last group or consumer name in a row's [`name`], given the length of what precedes it.
+fn last_part(name: &[u8], prefix_len: usize) -> Vec<u8> {
+    let escaped = name.get(prefix_len..name.len().saturating_sub(2)).unwrap_or_default();
+    let (mut part, mut bytes) = (Vec::new(), escaped.iter());
+    while let Some(byte) = bytes.next() {
+        part.push(*byte);
+        if *byte == 0 {
+            bytes.next();
+        }
+    }
+    part
 }
 
 /// Appends a big-endian stream ID to a row name.
@@ -212,6 +225,17 @@ impl<'a> Stream<'a> {
         self.view.rows_from(ranks.start).take((ranks.end - ranks.start) as usize)
     }
 
+    /// The rows whose names are `prefix` followed by an ID, from `first` on.
+    fn rows_from_id(
+        &self,
+        prefix: Vec<u8>,
+        first: StreamId,
+    ) -> impl Iterator<Item = Row<'a>> + use<'a> {
+        let end = self.ranks(&prefix).end;
+        let start = self.view.rank(0.0, &with_id(prefix, first)).min(end);
+        self.view.rows_from(start).take((end - start) as usize)
+    }
+
     fn entries(&self) -> &Range<u64> {
         self.entries.get_or_init(|| self.ranks(&[ENTRY]))
     }
@@ -284,17 +308,13 @@ pub(crate) fn run(
     key: &Key<'_>,
     ctx: &ExecContext,
     out: &mut Encoder<'_>,
-) {
+) -> Result<(), Failure> {
     if is_read_only(command) {
-        return match look_up_for_read(engine, key, Kind::Stream, ctx) {
-            Ok(found) => write_reply(&Stream::of(found.view()), command, key, ctx, out),
-            Err(_) => wrong_type(out),
-        };
+        let found = look_up_for_read(engine, key, Kind::Stream, ctx)?;
+        return write_reply(&Stream::of(found.view()), command, key, ctx, out);
     }
-    let Ok(found) = look_up_for_write(engine, key, Kind::Stream, ctx) else {
-        return wrong_type(out);
-    };
-    let (stream, start) = (Stream::of(found.view()), out.written_len());
+    let found = look_up_for_write(engine, key, Kind::Stream, ctx)?;
+    let stream = Stream::of(found.view());
     let ids = match command {
         StreamCommand::Delete { ids } | StreamCommand::DeleteEach { ids, group: None, .. }
             if stream.exists() =>
@@ -310,13 +330,10 @@ pub(crate) fn run(
         }
         _ => None,
     };
-    if let Some(error) = ids.and_then(|ids| ids.iter().find_map(|id| StreamId::parse(id, 0).err()))
-    {
-        return out.error(&error.to_string());
+    if let Some(ids) = ids {
+        ids.iter().try_for_each(|id| StreamId::parse(id, 0).map(drop))?;
     }
-    if let Err(over) = cost::charge(&stream, command, &mut ctx.result_limit.budget()) {
-        return over.write(out);
-    }
+    cost::charge(&stream, command, &mut ctx.result_limit.budget())?;
     let mut events = match command {
         StreamCommand::Claim { group, consumer, .. }
         | StreamCommand::AutoClaim { group, consumer, .. } => {
@@ -325,18 +342,19 @@ pub(crate) fn run(
         _ => &[],
     };
     let edits = match command {
-        StreamCommand::Add { if_exists: true, .. } if !stream.exists() => return out.null(),
+        StreamCommand::Add { if_exists: true, .. } if !stream.exists() => {
+            out.null();
+            return Ok(());
+        }
         StreamCommand::Add { message, trim, id, fields, .. } => {
             let message = message.map(|message| Message::of(message, *fields));
             // With an explicit ID it comes from a primary, which has already found that it is new.
             let repeatable = message.as_ref().filter(|_| *id == NewId::Auto);
             if let Some(id) = repeatable.and_then(|it| it.entry(&stream, ctx.wall_ms())) {
-                return write_id(id, out);
+                write_id(id, out);
+                return Ok(());
             }
-            let Some((edits, cut)) = add(&stream, (*id, message), *fields, trim.as_ref(), ctx, out)
-            else {
-                return;
-            };
+            let (edits, cut) = add(&stream, (*id, message), *fields, trim.as_ref(), ctx, out)?;
             if cut > 0 {
                 events = &["xadd", "xtrim"];
             }
@@ -353,10 +371,12 @@ pub(crate) fn run(
             out.integer(deletion::trim(&stream, trim, None, ctx, &mut edits) as i64);
             edits
         }
-        StreamCommand::Configure { .. } | StreamCommand::RecordMessage { .. }
+        StreamCommand::Configure { .. }
+        | StreamCommand::RecordMessage { .. }
+        | StreamCommand::SetId { .. }
             if !stream.exists() =>
         {
-            return out.error(NO_KEY);
+            return Err(NO_KEY.into());
         }
         StreamCommand::Configure { duration_s, messages_max } => {
             out.ok();
@@ -365,11 +385,11 @@ pub(crate) fn run(
         StreamCommand::RecordMessage { producer, message, id } => {
             let (message, mut edits) = (Message::new(producer, message), Edits::new(Kind::Stream));
             match message.entry(&stream, ctx.wall_ms()) {
-                _ if !stream.has(*id) => return out.error("ERR No such message in stream"),
+                _ if !stream.has(*id) => return Err("ERR No such message in stream".into()),
                 Some(known) if known != *id => {
-                    return out.error(
-                        "ERR IID already exists for this producer with a different stream ID",
-                    );
+                    let text =
+                        "ERR IID already exists for this producer with a different stream ID";
+                    return Err(text.into());
                 }
                 Some(_) => {}
                 None => message.remember(&stream, *id, ctx.wall_ms(), &mut edits),
@@ -379,23 +399,19 @@ pub(crate) fn run(
         }
         StreamCommand::SetId { id, entries_added, max_deleted } => {
             let meta = &stream.meta;
-            if !stream.exists() {
-                return out.error(NO_KEY);
-            }
             if *id < meta.max_deleted {
-                return out.error(
-                    "ERR The ID specified in XSETID is smaller than current max_deleted_entry_id",
-                );
+                let text =
+                    "ERR The ID specified in XSETID is smaller than current max_deleted_entry_id";
+                return Err(text.into());
             }
             if stream.len() > 0 && *id < stream.end_id(true) {
-                return out.error(
-                    "ERR The ID specified in XSETID is smaller than the target stream top item",
-                );
+                let text =
+                    "ERR The ID specified in XSETID is smaller than the target stream top item";
+                return Err(text.into());
             }
             if entries_added.is_some_and(|added| added < stream.len()) {
-                return out.error(
-                    "ERR The entries_added specified in XSETID is smaller than the target stream length",
-                );
+                let text = "ERR The entries_added specified in XSETID is smaller than the target stream length";
+                return Err(text.into());
             }
             let mut edits = Edits::new(Kind::Stream);
             let added = entries_added.unwrap_or(meta.added);
@@ -405,7 +421,7 @@ pub(crate) fn run(
             out.ok();
             edits
         }
-        _ => groups::edits(&stream, command, key, ctx, out),
+        _ => groups::edits(&stream, command, key, ctx, out)?,
     };
     // As in Redis, changes to consumer groups do not abort a transaction that watches the stream.
     let changes_entries = matches!(
@@ -418,10 +434,9 @@ pub(crate) fn run(
     let skips_watchers = stream.exists() && !changes_entries;
     drop(found);
     engine.effects_mut().set_skip_watchers(skips_watchers);
-    engine.effects_mut().set_event_names(events);
-    apply_or_replace_reply(engine, key, &edits, ctx, start, out);
-    engine.effects_mut().set_event_names(&[]);
+    let changed = apply_edits_with_events(engine, key, &edits, events, ctx);
     engine.effects_mut().set_skip_watchers(false);
+    changed
 }
 
 pub(crate) fn is_read_only(command: &StreamCommand<'_>) -> bool {
@@ -436,7 +451,7 @@ pub(crate) fn is_read_only(command: &StreamCommand<'_>) -> bool {
     )
 }
 
-/// The edits of XADD, and how many entries they trim. `None` if it has written an error.
+/// The edits of XADD, and how many entries they trim.
 fn add(
     stream: &Stream<'_>,
     (id, message): (NewId, Option<Message<'_>>),
@@ -444,29 +459,20 @@ fn add(
     trim: Option<&Trim>,
     ctx: &ExecContext,
     out: &mut Encoder<'_>,
-) -> Option<(Edits, u64)> {
+) -> Result<(Edits, u64), Failure> {
     let (mut edits, mut meta) = (Edits::new(Kind::Stream), stream.meta);
     let id = match id {
         NewId::Explicit(id) => Some(id),
         NewId::Auto if ctx.wall_ms() > meta.last.ms => Some(StreamId { ms: ctx.wall_ms(), seq: 0 }),
         NewId::Auto => meta.last.next(),
         NewId::AutoSequence(ms) if ms == meta.last.ms => {
-            let seq = meta.last.seq.checked_add(1);
-            let Some(seq) = seq else {
-                out.error(ID_TOO_SMALL);
-                return None;
-            };
-            Some(StreamId { ms, seq })
+            Some(StreamId { ms, seq: meta.last.seq.checked_add(1).ok_or(ID_TOO_SMALL)? })
         }
         NewId::AutoSequence(ms) => Some(StreamId { ms, seq: 0 }),
     };
-    let Some(id) = id.filter(|_| meta.last != StreamId::MAX) else {
-        out.error(IDS_EXHAUSTED);
-        return None;
-    };
+    let id = id.filter(|_| meta.last != StreamId::MAX).ok_or(IDS_EXHAUSTED)?;
     if id <= meta.last {
-        out.error(ID_TOO_SMALL);
-        return None;
+        return Err(ID_TOO_SMALL.into());
     }
     (meta.last, meta.added) = (id, meta.added.saturating_add(1));
     meta.put(&mut edits);
@@ -474,7 +480,7 @@ fn add(
     let cut = trim.map_or(0, |trim| deletion::trim(stream, trim, Some(id), ctx, &mut edits));
     message.inspect(|message| message.remember(stream, id, ctx.wall_ms(), &mut edits));
     write_id(id, out);
-    Some((edits, cut))
+    Ok((edits, cut))
 }
 
 /// XDEL: writes the reply and returns the edits that remove the entries.
@@ -500,7 +506,7 @@ fn write_reply(
     key: &Key<'_>,
     ctx: &ExecContext,
     out: &mut Encoder<'_>,
-) {
+) -> Result<(), Failure> {
     match command {
         StreamCommand::Len => out.integer(stream.len() as i64),
         StreamCommand::Range { count: Some(0), .. } if stream.exists() => out.null_array(),
@@ -509,15 +515,21 @@ fn write_reply(
             complete(write_range(&stream.view, ranks, *reversed, out));
         }
         StreamCommand::Pending { group, range } => {
-            groups::pending(stream, group, range.as_ref(), key, ctx, out);
+            groups::pending(stream, group, range.as_ref(), key, ctx, out)?;
+        }
+        StreamCommand::Info { .. }
+        | StreamCommand::InfoGroups
+        | StreamCommand::InfoConsumers { .. }
+            if !stream.exists() =>
+        {
+            return Err(NO_KEY.into());
         }
         StreamCommand::Info { full } => info::stream(stream, *full, out),
         StreamCommand::InfoGroups => info::groups(stream, out),
-        StreamCommand::InfoConsumers { group } => {
-            info::consumers(stream, group, key, ctx, out);
-        }
+        StreamCommand::InfoConsumers { group } => info::consumers(stream, group, key, ctx, out)?,
         _ => {}
     }
+    Ok(())
 }
 
 /// The ranks of the entries that XRANGE or XREVRANGE returns.

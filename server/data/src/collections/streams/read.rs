@@ -9,8 +9,8 @@ use velodrome_protocol::command::{StreamId, StreamRead};
 use velodrome_protocol::resp::{Encoder, Proto};
 
 use super::delivery::GroupReader;
-use super::groups::ConsumerGroup;
-use super::{Stream, cost, error_name, write_entry};
+use super::groups::{ConsumerGroup, no_key_or_group};
+use super::{Stream, cost, write_entry};
 use crate::collections::{apply_edits_with_events, look_up_for_read, look_up_for_write};
 use crate::multi_key::owned;
 use crate::{Action, CommandEffects, ExecContext, Failure, Keyspace, Operation, Output};
@@ -134,11 +134,8 @@ impl StreamQuery<'_> {
         if let Some([group, _]) = &self.group
             && ConsumerGroup::of(&stream, group).is_none()
         {
-            return Err(Failure::Owned(format!(
-                "NOGROUP No such key '{}' or consumer group '{}' in XREADGROUP with GROUP option",
-                error_name(key.bytes),
-                error_name(group)
-            )));
+            let missing = no_key_or_group(group, key);
+            return Err(format!("{missing} in XREADGROUP with GROUP option").into());
         }
         let mut budget = ctx.result_limit.budget();
         cost::charge_read(&stream, self, is_repeated, &mut budget)?;
