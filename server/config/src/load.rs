@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use super::args::{self, Arguments};
 use super::error::nearest;
 use super::error::{ConfigError, Origin};
-use super::redis_conf::{self, Translation};
+use super::redis_conf::{self, INCLUDES_MAX, Translation};
 use super::setting::{Kind, Setting, env_name};
 use super::settings::FILE_LEN_MAX;
 use super::{Config, file, memcached_flags, rules, sections, settings};
@@ -78,9 +78,28 @@ impl Loaded {
         self.origins.get(index)
     }
 
-    /// The effective configuration as a human-readable table.
+    /// The output of `--check-config`: each setting with its value and origin, under its heading.
     pub fn table(&self) -> String {
-        table(&self.config, &self.origins)
+        let rows = || settings::all().map(|(_, setting)| setting.shown(&self.config));
+        let name_width = settings::all().map(|(_, setting)| setting.name.len()).max().unwrap_or(0);
+        let value_width = rows().map(|value| value.chars().count().clamp(1, 32)).max().unwrap_or(0);
+        let mut out = String::new();
+        let mut heading = "";
+        for ((group, setting), origin) in settings::all().zip(&self.origins) {
+            if group != heading {
+                out.push_str(if heading.is_empty() { "" } else { "\n" });
+                out.push_str(group);
+                out.push('\n');
+                heading = group;
+            }
+            let value = match setting.shown(&self.config) {
+                value if value.is_empty() => "-".into(),
+                value => value,
+            };
+            let name = setting.name;
+            out.push_str(&format!("  {name:name_width$}  {value:value_width$}  {origin}\n"));
+        }
+        out
     }
 }
 
@@ -123,8 +142,11 @@ impl Config {
         layers.close_default_ports(arguments.has_port_zero);
         layers.report_ignored("the command line", arguments.ignored.clone());
         if let Some(nodes) = env.get(INVITATION_VAR) {
-            let (peers, _) = settings::find("peers").expect("the setting exists");
-            layers.apply(peers, nodes, Origin::Environment(INVITATION_VAR.into()));
+            layers.apply(
+                settings::named("peers"),
+                nodes,
+                Origin::Environment(INVITATION_VAR.into()),
+            );
             layers.config.join.clear();
         }
         layers.read_secret(read_file);
@@ -265,11 +287,7 @@ impl Layers {
         };
         for name in DEFAULT_PORTS {
             if *self.origin_mut(name) == Origin::Default {
-                self.apply(
-                    settings::find(name).expect("the setting exists").0,
-                    "0",
-                    origin.clone(),
-                );
+                self.apply(settings::named(name), "0", origin.clone());
                 self.notices.push(format!(
                     "{name} is disabled because port 0 disables TCP: set it explicitly to enable it"
                 ));
@@ -384,13 +402,9 @@ impl Layers {
             .map(|(_, text)| &**text)
             .collect();
         for (name, text) in &extracted.values {
-            let (setting, _) = settings::find(name).expect("the setting exists");
             let text = if *name == "bind" { addresses.join(",") } else { text.clone() };
-            self.apply(
-                setting,
-                &text,
-                Origin::File { path: path.into(), line: 1, key: (*name).into() },
-            );
+            let origin = Origin::File { path: path.into(), line: 1, key: (*name).into() };
+            self.apply(settings::named(name), &text, origin);
         }
         self.report_ignored(path, extracted.ignored);
     }
@@ -405,7 +419,7 @@ impl Layers {
     ) {
         self.config.eviction = velodrome_engine::Policy::NoEviction;
         let (mut unused, mut save) = (Vec::new(), None);
-        let directives = redis_conf::read(path, text, read_file, &mut self.problems);
+        let directives = redis_conf::read(path, text, read_file, INCLUDES_MAX, &mut self.problems);
         let sets_password =
             directives.iter().any(|it| it.name == "requirepass" && !it.words.concat().is_empty());
         for directive in directives {
@@ -424,12 +438,9 @@ impl Layers {
                     let all: &mut String = save.get_or_insert_default();
                     *all = if rules.is_empty() { rules } else { format!("{all} {rules}") };
                     let all = all.clone();
-                    self.apply(settings::find("save").expect("the setting exists").0, &all, origin);
+                    self.apply(settings::named("save"), &all, origin);
                 }
-                Translation::Sets(name, text) => {
-                    let (setting, _) = settings::find(name).expect("the setting exists");
-                    self.apply(setting, &text, origin);
-                }
+                Translation::Sets(name, text) => self.apply(settings::named(name), &text, origin),
                 Translation::Ignored => unused.push(directive.name),
                 Translation::Rejected(reason) => self.problems.push(origin.error_message(&reason)),
             }
@@ -507,8 +518,7 @@ impl Layers {
 
     fn apply_flags(&mut self, arguments: &Arguments) {
         for (name, text) in &arguments.values {
-            let (setting, _) =
-                settings::find(name).expect("flags are generated from the settings table");
+            let setting = settings::named(name);
             self.apply(setting, text, Origin::Flag(name.to_string()));
             if setting.kind == Kind::Secret {
                 self.notices.push(format!(
@@ -527,31 +537,6 @@ fn unknown_key(key: &str) -> String {
         Some(suggestion) => format!("unknown key: did you mean {suggestion}?"),
         None => "unknown key: keys are the flags in velodrome --help, with _ instead of -".into(),
     }
-}
-
-/// Formats the output of `--check-config`: each setting with its value and origin, under its
-/// heading. `origins` is in the order of `settings::all`.
-pub(crate) fn table(config: &Config, origins: &[Origin]) -> String {
-    let rows = || settings::all().map(|(_, setting)| setting.shown(config));
-    let name_width = settings::all().map(|(_, setting)| setting.name.len()).max().unwrap_or(0);
-    let value_width = rows().map(|value| value.chars().count().clamp(1, 32)).max().unwrap_or(0);
-    let mut out = String::new();
-    let mut heading = "";
-    for ((group, setting), origin) in settings::all().zip(origins) {
-        if group != heading {
-            out.push_str(if heading.is_empty() { "" } else { "\n" });
-            out.push_str(group);
-            out.push('\n');
-            heading = group;
-        }
-        let value = match setting.shown(config) {
-            value if value.is_empty() => "-".into(),
-            value => value,
-        };
-        let name = setting.name;
-        out.push_str(&format!("  {name:name_width$}  {value:value_width$}  {origin}\n"));
-    }
-    out
 }
 
 #[cfg(test)]
@@ -874,7 +859,7 @@ mod tests {
         let config = Config { requirepass: Some("hunter2".into()), ..Config::default() };
         let mut origins = vec![Origin::Default; settings::all().count()];
         origins[0] = Origin::Environment("VELODROME_BIND".into());
-        let table = table(&config, &origins);
+        let table = Layers { config, origins, ..Layers::new() }.loaded(Action::CheckConfig).table();
         assert!(!table.contains("hunter2"), "{table}");
         assert!(table.contains("(set, not shown)"), "{table}");
         assert!(table.contains("environment VELODROME_BIND"), "{table}");

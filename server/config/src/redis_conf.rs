@@ -35,7 +35,7 @@ pub(crate) struct Directive {
 /// Redis's default snapshot schedule.
 pub(crate) const SAVE_DEFAULT: &str = "3600 1 300 100 60 10000";
 /// Maximum depth of `include` directives.
-const INCLUDES_MAX: usize = 8;
+pub(crate) const INCLUDES_MAX: usize = 8;
 
 /// Unsupported directives and their alternatives. `no`, `0` and an empty value are always accepted.
 const UNSUPPORTED: &[(&str, &str)] = &[
@@ -73,26 +73,16 @@ pub(crate) fn is_redis_conf(text: &str) -> bool {
     is_name && !name.is_empty() && !value.trim_start().starts_with('=')
 }
 
-/// Parses the directives of a file and its includes. Appends errors to `problems`.
+/// Parses the directives of a file and, down to `includes_left` levels, of its includes. Appends
+/// errors to `problems`.
 pub(crate) fn read(
     path: &str,
     text: &str,
     read_file: &dyn Fn(&Path) -> io::Result<String>,
+    includes_left: usize,
     problems: &mut Vec<String>,
 ) -> Vec<Directive> {
     let mut found = Vec::new();
-    parse_into(path, text, read_file, &mut (INCLUDES_MAX, problems), &mut found);
-    found
-}
-
-/// Appends the directives of a redis.conf to `found`, following `include` recursively.
-fn parse_into(
-    path: &str,
-    text: &str,
-    read_file: &dyn Fn(&Path) -> io::Result<String>,
-    (includes_left, problems): &mut (usize, &mut Vec<String>),
-    found: &mut Vec<Directive>,
-) {
     for (index, line) in text.trim_start_matches('\u{feff}').lines().enumerate() {
         let line = line.trim();
         if line.is_empty() || line.starts_with('#') {
@@ -120,23 +110,20 @@ fn parse_into(
                 }
             });
             match text {
-                Ok(_) if *includes_left == 0 => {
+                Ok(_) if includes_left == 0 => {
                     problems.push(origin.error_message("too many includes; check for a cycle"))
                 }
                 // A cycle with several files in each step would take exponential time.
                 Ok(_) if problems.last().is_some_and(|it| it.contains("too many includes")) => {}
-                Ok(text) => parse_into(
-                    &included,
-                    &text,
-                    read_file,
-                    &mut (*includes_left - 1, problems),
-                    found,
-                ),
+                Ok(text) => {
+                    found.extend(read(&included, &text, read_file, includes_left - 1, problems))
+                }
                 Err(error) => problems
                     .push(origin.error_message(&format!("'{included}' cannot be read: {error}"))),
             }
         }
     }
+    found
 }
 
 /// The files that an `include` names, in alphabetical order. As in Redis, wildcards may match nothing.
@@ -268,7 +255,8 @@ mod tests {
             ("user default on ~* &* +@all", None),
             ("user ann on nopass ~* &* +@all", None),
         ] {
-            let directives = read("redis.conf", line, &|_| Ok(String::new()), &mut Vec::new());
+            let directives =
+                read("redis.conf", line, &|_| Ok(String::new()), INCLUDES_MAX, &mut Vec::new());
             assert_eq!(unrestricted_default_user(&directives[0]), expected, "{line}");
         }
     }

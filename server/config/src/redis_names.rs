@@ -1,6 +1,5 @@
 //! CONFIG GET and CONFIG SET: settings under their Redis parameter names.
 
-use super::setting::Setting;
 use super::settings::{self, max_memory_without_minimum};
 use super::{Config, LogLevel, address, rules, size};
 
@@ -134,11 +133,11 @@ pub fn get_flag(config: &Config, name: &str) -> Option<(&'static str, String)> {
 
 /// Formats a parameter's value as Redis's CONFIG GET would.
 fn show(config: &Config, name: &str, parameter: &Parameter) -> String {
-    let (Mutable(setting) | Immutable(setting)) = parameter else {
-        let Fixed(value) = parameter else { unreachable!("the other variants name a setting") };
-        return (*value).into();
+    let setting = match parameter {
+        Mutable(setting) | Immutable(setting) => setting,
+        Fixed(value) => return (*value).into(),
     };
-    let text = || (setting_of(setting).show)(config);
+    let text = || (settings::named(setting).show)(config);
     match name {
         "maxmemory-policy" => config.eviction.redis_name().into(),
         "loglevel" => redis_level(config.log_level).into(),
@@ -153,11 +152,6 @@ fn show(config: &Config, name: &str, parameter: &Parameter) -> String {
         }
         _ => text(),
     }
-}
-
-/// Looks up the setting that a CONFIG parameter maps to, by its flag name.
-fn setting_of(name: &str) -> &'static Setting {
-    settings::find(name).expect("every parameter maps to an existing setting").0
 }
 
 /// The name under which CONFIG SET changes a setting; `None` if that needs a restart.
@@ -193,7 +187,7 @@ pub fn set(config: &mut Config, pairs: &[(&str, &str)]) -> Result<(), String> {
                 let is_type_error = is_number(&show(config, known, &parameter))
                     && !is_number(value)
                     && !value.ends_with('%');
-                let set = (setting_of(setting).set)(&mut next, value);
+                let set = (settings::named(setting).set)(&mut next, value);
                 set.map_err(|reason| if is_type_error { NO_INTEGER.into() } else { reason })
             }
             // Tools write back what CONFIG GET * has listed. Other names may be those of secrets.

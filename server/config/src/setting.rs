@@ -54,6 +54,24 @@ pub struct Setting {
     pub show: fn(&Config) -> String,
 }
 
+/// The `set` and `show` of a [`Setting`].
+type Accessors = (fn(&mut Config, &str) -> Result<(), String>, fn(&Config) -> String);
+
+/// The `Accessors` of a field of `Config`, from its parser and, unless that is `Display`, its
+/// formatter.
+macro_rules! field {
+    ($($name:ident).+, $parse:expr) => {
+        field!($($name).+, $parse, |value| format!("{value}"))
+    };
+    ($($name:ident).+, $parse:expr, $show:expr) => {
+        (
+            |config, text| $parse(text).map(|value| config.$($name).+ = value),
+            |config| $show(config.$($name).+.clone()),
+        )
+    };
+}
+pub(crate) use field;
+
 /// An alias under which bare numbers have the setting's own unit.
 pub(crate) const fn plain(name: &'static str) -> Alias {
     Alias { name, unit: "" }
@@ -66,12 +84,11 @@ pub(crate) fn env_name(name: &str) -> String {
 
 impl Setting {
     /// A setting with one value and no aliases.
-    pub const fn new(
+    pub(crate) const fn new(
         name: &'static str,
         value: &'static str,
         help: &'static str,
-        set: fn(&mut Config, &str) -> Result<(), String>,
-        show: fn(&Config) -> String,
+        (set, show): Accessors,
     ) -> Setting {
         Setting { name, value, help, kind: Kind::Single, aliases: &[], env: &[], set, show }
     }
@@ -111,11 +128,7 @@ impl Setting {
 
     /// The current value, with secrets redacted.
     pub fn shown(&self, config: &Config) -> String {
-        match (self.kind, (self.show)(config)) {
-            (Kind::Secret | Kind::SecretWithoutFlag, text) if !text.is_empty() => {
-                "(set, not shown)".into()
-            }
-            (_, text) => text,
-        }
+        let text = (self.show)(config);
+        if self.kind.is_secret() && !text.is_empty() { "(set, not shown)".into() } else { text }
     }
 }

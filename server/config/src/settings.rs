@@ -4,12 +4,12 @@
 //! Each field of `Config` has exactly one row (each threshold, for `alerts`), and no two rows share a
 //! name.
 
-use velodrome_engine::Codec;
+use velodrome_engine::{Codec, Policy};
 use velodrome_tuning::limits::SHARDS_MAX;
 
 use super::address::{
-    Address, parse_announce, parse_bind, parse_cores, parse_name, parse_origins, parse_peers,
-    parse_port, show_bind, show_peers,
+    parse_announce, parse_bind, parse_cores, parse_name, parse_origins, parse_peers, parse_port,
+    show_bind, show_peers,
 };
 use super::choice::{
     self, ClientCertificates, ClusterMode, CompressionChoice, Consistency, DriverChoice,
@@ -17,7 +17,7 @@ use super::choice::{
 };
 use super::events::EventClasses;
 use super::save::SaveRules;
-use super::setting::{Alias, Kind, Setting, plain};
+use super::setting::{Alias, Kind, Setting, field, plain};
 use super::size::{self, MemoryLimit};
 use super::size::{parse_ms, show_seconds};
 use super::thresholds::{parse_fractional_ms, parse_ratio, show_fractional_ms, show_ratio};
@@ -52,37 +52,38 @@ pub fn find(name: &str) -> Option<(&'static Setting, &'static str)> {
     all().find_map(|(_, setting)| setting.unit_of(name).map(|unit| (setting, unit)))
 }
 
+/// The setting with this flag, which must exist.
+pub(crate) fn named(name: &str) -> &'static Setting {
+    find(name).expect("the setting exists").0
+}
+
 const NETWORK: [Setting; 6] = [
     Setting::new(
         "bind",
         "ADDR",
         "Comma-separated addresses to listen on; * means all interfaces. Non-loopback addresses \
          require --requirepass or --insecure",
-        |c, text| parse_bind(text).map(|bind| c.bind = bind),
-        |c| show_bind(&c.bind, ","),
+        field!(bind, parse_bind, |it: Vec<_>| show_bind(&it, ",")),
     )
     .kind(Kind::List),
     Setting::new(
         "resp-port",
         "PORT",
         "TCP port for the Redis protocol (RESP); 0 disables it",
-        |c, text| parse_port(text).map(|port| c.resp_port = port),
-        |c| c.resp_port.to_string(),
+        field!(resp_port, parse_port),
     ),
     Setting::new(
         "memcached-port",
         "PORT",
         "TCP port for the memcached protocol; 0 disables it",
-        |c, text| parse_port(text).map(|port| c.memcached_port = port),
-        |c| c.memcached_port.to_string(),
+        field!(memcached_port, parse_port),
     ),
     Setting::new(
         "http-port",
         "PORT",
         "TCP port for the REST API, the dashboard and Prometheus metrics (alias: --port); 0 \
          disables it",
-        |c, text| parse_port(text).map(|port| c.http_port = port),
-        |c| c.http_port.to_string(),
+        field!(http_port, parse_port),
     )
     .aliases(&[plain("port")])
     .env(&[plain("PORT")]),
@@ -90,8 +91,7 @@ const NETWORK: [Setting; 6] = [
         "unix-socket",
         "PATH",
         "Also accept Redis clients on this Unix socket, created with mode 0600",
-        |c, text| path(text).map(|path| c.unix_socket = path),
-        |c| show_path(&c.unix_socket),
+        field!(unix_socket, path, show_path),
     )
     .aliases(&[plain("unixsocket")]),
     Setting::new(
@@ -99,8 +99,7 @@ const NETWORK: [Setting; 6] = [
         "",
         "Allow listening on non-loopback addresses without a password, like protected-mode no in \
          Redis",
-        |c, text| parse_bool(text).map(|on| c.insecure = on),
-        |c| if c.insecure { "yes".into() } else { "no".into() },
+        field!(insecure, parse_bool, show_bool),
     )
     .kind(Kind::Switch),
 ];
@@ -111,62 +110,52 @@ const TLS: [Setting; 8] = [
         "PORT",
         "TLS port for the Redis protocol; 0 disables it. Add --resp-port 0 to reject plaintext \
          Redis connections",
-        |c, text| parse_port(text).map(|port| c.tls_port = port),
-        |c| c.tls_port.to_string(),
+        field!(tls_port, parse_port),
     ),
     Setting::new(
         "memcached-tls-port",
         "PORT",
         "TLS port for the memcached protocol; 0 disables it",
-        |c, text| parse_port(text).map(|port| c.memcached_tls_port = port),
-        |c| c.memcached_tls_port.to_string(),
+        field!(memcached_tls_port, parse_port),
     ),
     Setting::new(
         "http-tls-port",
         "PORT",
         "HTTPS port; 0 disables it",
-        |c, text| parse_port(text).map(|port| c.http_tls_port = port),
-        |c| c.http_tls_port.to_string(),
+        field!(http_tls_port, parse_port),
     ),
     Setting::new(
         "tls-cert-file",
         "FILE",
         "The node's certificate (PEM), followed by any intermediate certificates. Certificate, \
          key and CA files are reloaded when they change",
-        |c, text| path(text).map(|path| c.tls.certificate = path),
-        |c| show_path(&c.tls.certificate),
+        field!(tls.certificate, path, show_path),
     ),
     Setting::new(
         "tls-key-file",
         "FILE",
         "The certificate's private key (PEM, not encrypted)",
-        |c, text| path(text).map(|path| c.tls.key = path),
-        |c| show_path(&c.tls.key),
+        field!(tls.key, path, show_path),
     ),
     Setting::new(
         "tls-ca-cert-file",
         "FILE",
         "CA certificates (PEM) used to verify clients and other nodes",
-        |c, text| path(text).map(|path| c.tls.ca_certificates = path),
-        |c| show_path(&c.tls.ca_certificates),
+        field!(tls.ca_certificates, path, show_path),
     ),
     Setting::new(
         "tls-auth-clients",
         "CHOICE",
         "Require client certificates (mutual TLS): yes, no, optional, or auto, which means yes if \
          --tls-ca-cert-file is set",
-        |c, text| {
-            auto_or(text, ClientCertificates::parse).map(|choice| c.tls.auth_clients = choice)
-        },
-        |c| c.tls.auth_clients.map_or("auto", ClientCertificates::name).into(),
+        field!(tls.auth_clients, |text| auto_or(text, ClientCertificates::parse), show_auto),
     ),
     Setting::new(
         "tls-cluster",
         "CHOICE",
         "Use mutual TLS between cluster nodes: yes or no. Every node needs a certificate signed \
          by a CA in --tls-ca-cert-file",
-        |c, text| parse_bool(text).map(|on| c.tls_cluster = on),
-        |c| if c.tls_cluster { "yes".into() } else { "no".into() },
+        field!(tls_cluster, parse_bool, show_bool),
     ),
 ];
 
@@ -176,23 +165,20 @@ const HTTP: [Setting; 3] = [
         "ORIGIN",
         "Comma-separated origins allowed to make cross-origin (CORS) requests, such as \
          https://app.example; * allows any",
-        |c, text| parse_origins(text).map(|origins| c.cors_origins = origins),
-        |c| c.cors_origins.join(","),
+        field!(cors_origins, parse_origins, |it: Vec<_>| it.join(",")),
     )
     .kind(Kind::List),
     Setting::new(
         "http-rate-max",
         "N",
         "Rate limit in requests per second per client address; 0 means unlimited",
-        |c, text| parse_integer(text, 0, u32::MAX).map(|n| c.http_rate_max = n),
-        |c| c.http_rate_max.to_string(),
+        field!(http_rate_max, |text| parse_integer(text, 0, u32::MAX)),
     ),
     Setting::new(
         "http-body-max",
         "SIZE",
         "Maximum size of an HTTP request body, up to 64mb",
-        |c, text| body_max(text).map(|bytes| c.http_body_max = bytes),
-        |c| size::show(c.http_body_max),
+        field!(http_body_max, |text| size_between(text, 1, HTTP_BODY_MAX), size::show),
     ),
 ];
 
@@ -202,8 +188,7 @@ const CLIENTS: [Setting; 19] = [
         "PASSWORD",
         "Password of the default user. Command lines are visible to other users of the host, so \
          prefer the configuration file or VELODROME_REQUIREPASS",
-        |c, text| password(text).map(|password| c.requirepass = password),
-        |c| c.requirepass.clone().unwrap_or_default(),
+        field!(requirepass, password, show_optional),
     )
     .kind(Kind::Secret),
     Setting::new(
@@ -211,23 +196,20 @@ const CLIENTS: [Setting; 19] = [
         "FILE",
         "ACL file with users and their permissions, in the format of ACL LIST. ACL LOAD reloads \
          it and ACL SAVE rewrites it",
-        |c, text| path(text).map(|path| c.acl_file = path),
-        |c| show_path(&c.acl_file),
+        field!(acl_file, path, show_path),
     ),
     Setting::new(
         "maxclients",
         "N",
         "Maximum number of concurrent client connections",
-        |c, text| parse_integer(text, 1, CLIENTS_MAX).map(|n| c.maxclients = n),
-        |c| c.maxclients.to_string(),
+        field!(maxclients, |text| parse_integer(text, 1, CLIENTS_MAX)),
     )
     .aliases(&[plain("max-clients")]),
     Setting::new(
         "timeout",
         "SECONDS",
         "Close client connections that have been idle for this long; 0 disables the timeout",
-        |c, text| parse_ms(text, 1000).map(|ms| c.timeout_ms = ms),
-        |c| show_seconds(c.timeout_ms),
+        field!(timeout_ms, |text| parse_ms(text, 1000), show_seconds),
     ),
     Setting::new(
         "client-memory-max",
@@ -235,8 +217,7 @@ const CLIENTS: [Setting; 19] = [
         "Memory limit for all client buffers together; beyond it, the heaviest clients \
          are disconnected if they stall. A size, a percentage of --max-memory such as 10%, or auto for the larger \
          of 64mb and 10%",
-        |c, text| MemoryLimit::parse(text).map(|limit| c.client_memory = limit),
-        |c| c.client_memory.show(),
+        field!(client_memory, MemoryLimit::parse, MemoryLimit::show),
     ),
     Setting::new(
         "client-output-buffer-limit",
@@ -244,114 +225,95 @@ const CLIENTS: [Setting; 19] = [
         "Unread output at which a client is disconnected, as in Redis: a class (normal or pubsub), \
          a hard limit, a soft limit, and the seconds that the soft limit may be exceeded, such as \
          'pubsub 64mb 16mb 60'. 0 means no limit",
-        |c, text| c.output_limits.with(text).map(|limits| c.output_limits = limits),
-        |c| c.output_limits.show(),
+        (
+            |c, text| c.output_limits.with(text).map(|limits| c.output_limits = limits),
+            |c| c.output_limits.show(),
+        ),
     ),
     Setting::new(
         "sentinel-master",
         "NAME",
         "Master name reported to clients that discover their server through Redis Sentinel. Most \
          clients accept any name",
-        |c, text| parse_name(text).map(|name| c.sentinel_master = name),
-        |c| c.sentinel_master.clone(),
+        field!(sentinel_master, parse_name),
     ),
     Setting::new(
         "databases",
         "N",
         "Number of logical databases (SELECT), up to 16",
-        |c, text| parse_integer(text, 1, DATABASES_MAX).map(|n| c.databases = n),
-        |c| c.databases.to_string(),
+        field!(databases, |text| parse_integer(text, 1, DATABASES_MAX)),
     ),
     Setting::new(
         "slowlog-log-slower-than",
         "US",
         "Record commands slower than this many microseconds in the slow log (SLOWLOG); 0 records \
          every command, -1 disables it",
-        |c, text| parse_integer(text, -1, i64::MAX).map(|n| c.slowlog_slower_than_us = n),
-        |c| c.slowlog_slower_than_us.to_string(),
+        field!(slowlog_slower_than_us, |text| parse_integer(text, -1, i64::MAX)),
     ),
     Setting::new(
         "slowlog-max-len",
         "N",
         "Maximum number of slow log entries",
-        |c, text| parse_integer(text, 0, SLOWLOG_ENTRIES_MAX).map(|n| c.slowlog_entries_max = n),
-        |c| c.slowlog_entries_max.to_string(),
+        field!(slowlog_entries_max, |text| parse_integer(text, 0, SLOWLOG_ENTRIES_MAX)),
     ),
     Setting::new(
         "commandlog-request-larger-than",
         "SIZE",
         "Record commands with a larger request in the command log (COMMANDLOG); -1 disables it",
-        |c, text| parse_threshold(text).map(|bytes| c.large_request_bytes = bytes),
-        |c| c.large_request_bytes.to_string(),
+        field!(large_request_bytes, parse_threshold),
     ),
     Setting::new(
         "commandlog-large-request-max-len",
         "N",
         "Maximum number of entries in the log of large requests",
-        |c, text| {
-            parse_integer(text, 0, SLOWLOG_ENTRIES_MAX).map(|n| c.large_request_entries_max = n)
-        },
-        |c| c.large_request_entries_max.to_string(),
+        field!(large_request_entries_max, |text| parse_integer(text, 0, SLOWLOG_ENTRIES_MAX)),
     ),
     Setting::new(
         "commandlog-reply-larger-than",
         "SIZE",
         "Record commands with a larger reply in the command log (COMMANDLOG); -1 disables it",
-        |c, text| parse_threshold(text).map(|bytes| c.large_reply_bytes = bytes),
-        |c| c.large_reply_bytes.to_string(),
+        field!(large_reply_bytes, parse_threshold),
     ),
     Setting::new(
         "commandlog-large-reply-max-len",
         "N",
         "Maximum number of entries in the log of large replies",
-        |c, text| {
-            parse_integer(text, 0, SLOWLOG_ENTRIES_MAX).map(|n| c.large_reply_entries_max = n)
-        },
-        |c| c.large_reply_entries_max.to_string(),
+        field!(large_reply_entries_max, |text| parse_integer(text, 0, SLOWLOG_ENTRIES_MAX)),
     ),
     Setting::new(
         "latency-monitor-threshold",
         "MS",
         "Record commands and event-loop iterations slower than this many milliseconds in the \
          latency monitor (LATENCY); 0 disables it",
-        |c, text| parse_integer(text, 0, DURATION_MS_MAX).map(|n| c.latency_threshold_ms = n),
-        |c| c.latency_threshold_ms.to_string(),
+        field!(latency_threshold_ms, |text| parse_integer(text, 0, DURATION_MS_MAX)),
     ),
     Setting::new(
         "busy-reply-threshold",
         "MS",
         "Reject the commands of Redis clients with BUSY while a script has run for this many \
          milliseconds. With 0, only requests for the script's keys wait, and all others are served",
-        |c, text| parse_integer(text, 0, u64::MAX).map(|n| c.busy_reply_threshold_ms = n),
-        |c| c.busy_reply_threshold_ms.to_string(),
+        field!(busy_reply_threshold_ms, |text| parse_integer(text, 0, u64::MAX)),
     ),
     Setting::new(
         "stream-node-max-entries",
         "N",
         "XADD and XTRIM with ~ remove entries in blocks of at most this many, and of about 4 KiB \
          at most; 0 limits only the size",
-        |c, text| {
-            let entries = parse_integer(text, 0, u64::MAX)?;
-            c.stream_node_entries_max = entries.try_into().unwrap_or(u16::MAX);
-            Ok(())
-        },
-        |c| c.stream_node_entries_max.to_string(),
+        field!(stream_node_entries_max, stream_node_entries),
     ),
     Setting::new(
         "tracking-table-max-keys",
         "N",
         "Maximum number of keys tracked for client-side caching (CLIENT TRACKING); 0 means \
          unlimited. The table never uses more than a quarter of --client-memory-max",
-        |c, text| parse_integer(text, 0, usize::MAX).map(|n| c.tracking_keys_max = n),
-        |c| c.tracking_keys_max.to_string(),
+        field!(tracking_keys_max, |text| parse_integer(text, 0, usize::MAX)),
     ),
     Setting::new(
         "notify-keyspace-events",
         "CLASSES",
         "Keyspace notifications to publish over pub/sub, with the same event classes as in Redis; \
          KEA enables the usual set",
-        |c, text| EventClasses::parse(text).map(|classes| c.keyspace_events = classes),
-        |c| c.keyspace_events.show(),
+        field!(keyspace_events, EventClasses::parse, EventClasses::show),
     ),
 ];
 
@@ -361,8 +323,7 @@ const MEMORY: [Setting; 8] = [
         "SIZE",
         "Memory limit for data: a size such as 512mb or 4gb, a percentage of RAM such as 50%, or \
          auto for 60% of RAM and at most 75% of a container's limit",
-        |c, text| max_memory(text).map(|limit| c.max_memory = limit),
-        |c| c.max_memory.show(),
+        field!(max_memory, max_memory, MemoryLimit::show),
     )
     .aliases(&[
         plain("maxmemory"),
@@ -375,10 +336,7 @@ const MEMORY: [Setting; 8] = [
         "max-items",
         "N",
         "Maximum number of keys; 0 means unlimited",
-        |c, text| {
-            parse_integer(text, 0, u64::MAX).map(|n| c.max_items = Some(n).filter(|n| *n > 0))
-        },
-        |c| c.max_items.unwrap_or(0).to_string(),
+        field!(max_items, max_items, |it: Option<u64>| it.unwrap_or(0).to_string()),
     )
     .aliases(&[plain("capacity"), plain("max-size")])
     .env(&[plain("MAX_SIZE")]),
@@ -388,24 +346,21 @@ const MEMORY: [Setting; 8] = [
         "Eviction policy once --max-memory or --max-items is reached: lru, lfu, fifo, random, \
          ttl, s3fifo, noeviction, or a Redis maxmemory-policy such as volatile-lru. Use \
          noeviction for data that must not be lost, such as job queues",
-        |c, text| choice::policy(text).map(|eviction| c.eviction = eviction),
-        |c| c.eviction.name().into(),
+        field!(eviction, choice::policy, |it| Policy::name(it).into()),
     )
     .aliases(&[plain("eviction-policy"), plain("maxmemory-policy"), plain("policy")]),
     Setting::new(
         "default-ttl",
         "SECONDS",
         "TTL of keys that are written without one; 0 means no expiry",
-        |c, text| parse_ms(text, 1000).map(|ms| c.default_ttl_ms = ms),
-        |c| show_seconds(c.default_ttl_ms),
+        field!(default_ttl_ms, |text| parse_ms(text, 1000), show_seconds),
     )
     .env(&[plain("DEFAULT_TTL")]),
     Setting::new(
         "value-len-max",
         "SIZE",
         "Maximum size of a value, up to 512mb",
-        |c, text| value_len(text).map(|len| c.value_len_max = len),
-        |c| size::show(c.value_len_max as u64),
+        field!(value_len_max, value_len, |len| size::show(len as u64)),
     )
     .aliases(&[plain("proto-max-bulk-len")]),
     Setting::new(
@@ -414,22 +369,19 @@ const MEMORY: [Setting; 8] = [
         "Codec for values larger than --compression-threshold: lz4 (values up to 1 MiB), zstd (up \
          to 512 KiB), gzip (up to 128 KiB) or none. A value is stored compressed only if that \
          saves at least 12.5%",
-        |c, text| CompressionChoice::parse(text).map(|codec| c.compression = codec),
-        |c| c.compression.name().into(),
+        field!(compression, CompressionChoice::parse),
     ),
     Setting::new(
         "compression-level",
         "N",
         "Compression level: 1 to 19 for zstd, 1 to 9 for gzip, or auto for zstd 3 and gzip 6",
-        |c, text| compression_level(text).map(|level| c.compression_level = level),
-        |c| c.compression_level.map_or("auto".into(), |level| level.to_string()),
+        field!(compression_level, compression_level, show_auto),
     ),
     Setting::new(
         "compression-threshold",
         "SIZE",
         "Compress only values larger than this",
-        |c, text| threshold(text).map(|len| c.compression_threshold = len),
-        |c| size::show(c.compression_threshold as u64),
+        field!(compression_threshold, threshold, |len| size::show(len as u64)),
     ),
 ];
 
@@ -439,42 +391,38 @@ const CPU: [Setting; 5] = [
         "N",
         "Number of shards. Each is one thread that owns a partition of the keyspace; auto starts \
          one per CPU and, on a multi-core host, leaves one CPU free",
-        |c, text| auto_or(text, |text| parse_integer(text, 1, SHARDS_MAX)).map(|n| c.shards = n),
-        |c| c.shards.map_or("auto".into(), |n| n.to_string()),
+        field!(shards, |text| auto_or(text, |text| parse_integer(text, 1, SHARDS_MAX)), show_auto),
     ),
     Setting::new(
         "connection-shards",
         "N",
         "Maximum number of shards that serve client connections; auto uses every shard or, if \
          there are more shards than CPUs, one per CPU",
-        |c, text| {
-            auto_or(text, |text| parse_integer(text, 1, SHARDS_MAX))
-                .map(|n| c.connection_shards = n)
-        },
-        |c| c.connection_shards.map_or("auto".into(), |n| n.to_string()),
+        field!(
+            connection_shards,
+            |text| auto_or(text, |text| parse_integer(text, 1, SHARDS_MAX)),
+            show_auto
+        ),
     ),
     Setting::new(
         "cores",
         "LIST",
         "CPUs to run the shards on, such as 0,2-5; auto uses every CPU available to the process",
-        |c, text| auto_or(text, parse_cores).map(|cores| c.cores = cores),
-        |c| c.cores.clone().unwrap_or("auto".into()),
+        field!(cores, |text| auto_or(text, parse_cores), show_auto),
     )
     .kind(Kind::List),
     Setting::new(
         "driver",
         "NAME",
         "Network I/O backend: io_uring, epoll, or auto for io_uring with a fallback to epoll",
-        |c, text| DriverChoice::parse(text).map(|driver| c.driver = driver),
-        |c| c.driver.name().into(),
+        field!(driver, DriverChoice::parse),
     ),
     Setting::new(
         "busy-poll-us",
         "N",
         "Microseconds that an idle shard busy-polls the NIC before it sleeps, such as 50; 0 \
          disables busy polling. Requires io_uring and Linux 6.9 or later",
-        |c, text| parse_integer(text, 0, BUSY_POLL_US_MAX).map(|us| c.busy_poll_us = us),
-        |c| c.busy_poll_us.to_string(),
+        field!(busy_poll_us, |text| parse_integer(text, 0, BUSY_POLL_US_MAX)),
     ),
 ];
 
@@ -485,8 +433,7 @@ const CLUSTER: [Setting; 18] = [
         "Bootstrap a new cluster from these nodes: comma-separated host or host:port. Every node \
          can use the same list. Nodes on one host can be listed by HTTP URL, such as \
          http://localhost:8080,http://localhost:8081",
-        |c, text| parse_peers(text).map(|peers| c.peers = peers),
-        |c| show_peers(&c.peers),
+        field!(peers, parse_peers, |it: Vec<_>| show_peers(&it)),
     )
     .kind(Kind::List)
     .aliases(&[plain("cache-nodes")])
@@ -495,8 +442,7 @@ const CLUSTER: [Setting; 18] = [
         "join",
         "LIST",
         "Join an existing cluster through these seed nodes: comma-separated host or host:port",
-        |c, text| parse_peers(text).map(|nodes| c.join = nodes),
-        |c| show_peers(&c.join),
+        field!(join, parse_peers, |it: Vec<_>| show_peers(&it)),
     )
     .kind(Kind::List),
     Setting::new(
@@ -504,15 +450,13 @@ const CLUSTER: [Setting; 18] = [
         "PORT",
         "TCP and UDP port for node-to-node traffic, used only with --peers or --join; 0 forces \
          standalone mode. auto is 7946, or --http-port + 10000 if --peers lists local URLs",
-        |c, text| auto_or(text, parse_port).map(|port| c.peer_port = port),
-        |c| c.peer_port.map_or("auto".into(), |port| port.to_string()),
+        field!(peer_port, |text| auto_or(text, parse_port), show_auto),
     ),
     Setting::new(
         "cluster-secret",
         "SECRET",
         "Shared secret with which cluster nodes authenticate each other",
-        |c, text| cluster_secret(text).map(|secret| c.cluster_secret = secret),
-        |c| c.cluster_secret.clone().unwrap_or_default(),
+        field!(cluster_secret, cluster_secret, show_optional),
     )
     .kind(Kind::SecretWithoutFlag),
     Setting::new(
@@ -521,15 +465,13 @@ const CLUSTER: [Setting; 18] = [
         "File containing the shared secret with which cluster nodes authenticate each other (or \
          set VELODROME_CLUSTER_SECRET). Required when a cluster node listens on a non-loopback \
          address",
-        |c, text| path(text).map(|path| c.cluster_secret_file = path),
-        |c| show_path(&c.cluster_secret_file),
+        field!(cluster_secret_file, path, show_path),
     ),
     Setting::new(
         "node-id",
         "NAME",
         "Name of this node; generated if not set",
-        |c, text| parse_name(text).map(|id| c.node_id = Some(id)),
-        |c| c.node_id.clone().unwrap_or_default(),
+        field!(node_id, |text| parse_name(text).map(Some), show_optional),
     )
     .env(&[plain("NODE_ID")]),
     Setting::new(
@@ -537,72 +479,63 @@ const CLUSTER: [Setting; 18] = [
         "N",
         "Replication factor: the number of nodes that store each key, including the primary; 1 to \
          7. Read when the cluster is bootstrapped",
-        |c, text| parse_integer(text, 1, REPLICAS_MAX).map(|n| c.replicas = n),
-        |c| c.replicas.to_string(),
+        field!(replicas, |text| parse_integer(text, 1, REPLICAS_MAX)),
     ),
     Setting::new(
         "consistency",
         "LEVEL",
         "Write consistency: how many replicas, counting the primary, must acknowledge a write \
          before the client gets its reply: one, quorum (a majority) or all",
-        |c, text| Consistency::parse(text).map(|level| c.consistency = level),
-        |c| c.consistency.name().into(),
+        field!(consistency, Consistency::parse),
     ),
     Setting::new(
         "read-preference",
         "MODE",
         "Where to serve reads that may be stale (at consistency one, or after READONLY): primary, \
          or nearest to use this node's replica if it has one",
-        |c, text| ReadPreference::parse(text).map(|preference| c.read_preference = preference),
-        |c| c.read_preference.name().into(),
+        field!(read_preference, ReadPreference::parse),
     ),
     Setting::new(
         "on-uncertain",
         "ACTION",
         "What a client gets when a failover leaves the outcome of its request unknown: close to \
          close its connection, or error for the error UNCERTAIN",
-        |c, text| OnUncertain::parse(text).map(|action| c.on_uncertain = action),
-        |c| c.on_uncertain.name().into(),
+        field!(on_uncertain, OnUncertain::parse),
     ),
     Setting::new(
         "zone",
         "NAME",
         "Failure domain of this node, such as a rack or an availability zone. Replicas are spread \
          across zones where possible",
-        |c, text| zone(text).map(|zone| c.zone = zone),
-        |c| c.zone.clone().unwrap_or_default(),
+        field!(zone, zone, show_optional),
     ),
     Setting::new(
         "announce",
         "HOST[:PORT]",
         "Address to advertise to Redis Cluster clients if they cannot reach the node's own, for \
          example behind Docker or NAT",
-        |c, text| parse_announce(text).map(|address| c.announce = address),
-        |c| c.announce.as_ref().map(Address::to_string).unwrap_or_default(),
+        field!(announce, parse_announce, show_optional),
     ),
     Setting::new(
         "cluster-mode",
         "MODE",
         "forward serves both Redis Cluster clients and standalone clients, whose requests any \
          node forwards to the key's primary. off rejects Redis Cluster clients",
-        |c, text| cluster_mode(text).map(|mode| c.cluster_mode = mode),
-        |c| c.cluster_mode.name().into(),
+        field!(cluster_mode, cluster_mode),
     ),
     Setting::new(
         "cluster-port",
         "PORT",
         "Port advertised to Redis Cluster clients, on which a node serves only its own slots. \
          auto is --resp-port + 10000; 0 advertises --resp-port instead",
-        |c, text| auto_or(text, parse_port).map(|port| c.cluster_client_port = port),
-        |c| c.cluster_client_port.map_or("auto".into(), |port| port.to_string()),
+        field!(cluster_client_port, |text| auto_or(text, parse_port), show_auto),
     ),
     Setting::new(
         "port-per-core",
         "",
         "Give each shard its own port and advertise it to Redis Cluster clients, which avoids \
          forwarding requests between shards",
-        |c, text| parse_bool(text).map(|on| c.port_per_core = on),
-        |c| if c.port_per_core { "yes".into() } else { "no".into() },
+        field!(port_per_core, parse_bool, show_bool),
     )
     .kind(Kind::Switch),
     Setting::new(
@@ -610,18 +543,18 @@ const CLUSTER: [Setting; 18] = [
         "PORT",
         "First of the consecutive ports used by --port-per-core. auto is 27900 for --resp-port \
          6379, 28000 for 6380, and so on",
-        |c, text| {
-            auto_or(text, |text| parse_integer(text, 1, CORE_PORT_MAX)).map(|n| c.core_port = n)
-        },
-        |c| c.core_port.map_or("auto".into(), |port| port.to_string()),
+        field!(
+            core_port,
+            |text| auto_or(text, |text| parse_integer(text, 1, CORE_PORT_MAX)),
+            show_auto
+        ),
     ),
     Setting::new(
         "virtual-nodes",
         "N",
         "Virtual nodes per node on the consistent-hashing ring. Read when the cluster is \
          bootstrapped",
-        |c, text| parse_integer(text, 1, VIRTUAL_NODES_MAX).map(|n| c.virtual_nodes = n),
-        |c| c.virtual_nodes.to_string(),
+        field!(virtual_nodes, |text| parse_integer(text, 1, VIRTUAL_NODES_MAX)),
     )
     .env(&[plain("VIRTUAL_NODES")]),
     Setting::new(
@@ -629,8 +562,7 @@ const CLUSTER: [Setting; 18] = [
         "MS",
         "Interval between failure-detection probes of other nodes. A longer interval delays \
          failover",
-        |c, text| parse_ms(text, 1).map(|ms| c.health_check_interval_ms = ms),
-        |c| c.health_check_interval_ms.to_string(),
+        field!(health_check_interval_ms, |text| parse_ms(text, 1)),
     )
     .env(&[plain("HEALTH_CHECK_INTERVAL")]),
 ];
@@ -641,16 +573,14 @@ const PERSISTENCE: [Setting; 5] = [
         "PATH",
         "Directory for the append-only log, snapshots and cluster state. Only one node can use it \
          at a time",
-        |c, text| path(text).map(|path| c.data_dir = path),
-        |c| show_path(&c.data_dir),
+        field!(data_dir, path, show_path),
     )
     .aliases(&[plain("dir")]),
     Setting::new(
         "appendonly",
         "",
         "Write every change to an append-only log (AOF) in --data-dir, and replay it on restart",
-        |c, text| parse_bool(text).map(|on| c.appendonly = on),
-        |c| if c.appendonly { "yes".into() } else { "no".into() },
+        field!(appendonly, parse_bool, show_bool),
     )
     .kind(Kind::Switch),
     Setting::new(
@@ -658,24 +588,21 @@ const PERSISTENCE: [Setting; 5] = [
         "POLICY",
         "When to fsync the append-only log: always (before replying to a write), everysec, or no \
          (left to the operating system)",
-        |c, text| FsyncPolicy::parse(text).map(|sync| c.appendfsync = sync),
-        |c| c.appendfsync.name().into(),
+        field!(appendfsync, FsyncPolicy::parse),
     ),
     Setting::new(
         "save",
         "RULES",
         "Snapshot schedule as pairs of seconds and changes, such as '3600 1 300 100'; a snapshot \
          is also written on shutdown. Not needed with --appendonly",
-        |c, text| SaveRules::parse(text).map(|rules| c.save = rules),
-        |c| c.save.show(),
+        field!(save, SaveRules::parse, |it| SaveRules::show(&it)),
     ),
     Setting::new(
         "recover",
         "MODE",
         "What to do if the append-only log is corrupt: refuse (do not start) or truncate (discard \
          everything from the first corrupt frame). Cluster nodes always truncate",
-        |c, text| RecoveryMode::parse(text).map(|mode| c.recover = mode),
-        |c| c.recover.name().into(),
+        field!(recover, RecoveryMode::parse),
     ),
 ];
 
@@ -684,74 +611,64 @@ const OBSERVABILITY: [Setting; 10] = [
         "log-format",
         "FORMAT",
         "Server log format: pretty, json, or auto for pretty on a terminal and json otherwise",
-        |c, text| LogFormat::parse(text).map(|format| c.log_format = format),
-        |c| c.log_format.name().into(),
+        field!(log_format, LogFormat::parse),
     ),
     Setting::new(
         "log-level",
         "LEVEL",
         "Server log level: error, warn, info, debug, trace or off",
-        |c, text| LogLevel::parse(text).map(|level| c.log_level = level),
-        |c| c.log_level.name().into(),
+        field!(log_level, LogLevel::parse),
     ),
     Setting::new(
         "alert-hit-ratio",
         "RATIO",
         "Alert if the hit ratio falls below this value, such as 0.9 or 90%; 0 disables the alert",
-        |c, text| parse_ratio(text).map(|ratio| c.alerts.hit_ratio_permille = ratio),
-        |c| show_ratio(c.alerts.hit_ratio_permille),
+        field!(alerts.hit_ratio_permille, parse_ratio, show_ratio),
     ),
     Setting::new(
         "alert-p99-ms",
         "MS",
         "Alert if p99 latency, including queueing time, exceeds this many milliseconds; 0 \
          disables the alert",
-        |c, text| parse_fractional_ms(text).map(|us| c.alerts.p99_us = us),
-        |c| show_fractional_ms(c.alerts.p99_us),
+        field!(alerts.p99_us, parse_fractional_ms, show_fractional_ms),
     ),
     Setting::new(
         "alert-memory",
         "RATIO",
         "Alert if memory usage exceeds this fraction of --max-memory, under noeviction or a \
          volatile-* policy; 0 disables the alert",
-        |c, text| parse_ratio(text).map(|ratio| c.alerts.memory_permille = ratio),
-        |c| show_ratio(c.alerts.memory_permille),
+        field!(alerts.memory_permille, parse_ratio, show_ratio),
     ),
     Setting::new(
         "alert-node-down",
         "SECONDS",
         "Alert if another node has been down for this long; 0 disables the alert",
-        |c, text| parse_ms(text, 1000).map(|ms| c.alerts.node_down_ms = ms),
-        |c| show_seconds(c.alerts.node_down_ms),
+        field!(alerts.node_down_ms, |text| parse_ms(text, 1000), show_seconds),
     ),
     Setting::new(
         "alert-rebalance",
         "SECONDS",
         "Alert if rebalancing has been running for this long; 0 disables the alert",
-        |c, text| parse_ms(text, 1000).map(|ms| c.alerts.rebalance_ms = ms),
-        |c| show_seconds(c.alerts.rebalance_ms),
+        field!(alerts.rebalance_ms, |text| parse_ms(text, 1000), show_seconds),
     ),
     Setting::new(
         "alert-queue-eviction",
         "yes|no",
         "Alert if keys are evicted while the node is used as a job queue",
-        |c, text| parse_bool(text).map(|on| c.alerts.queue_eviction = on),
-        |c| if c.alerts.queue_eviction { "yes".into() } else { "no".into() },
+        field!(alerts.queue_eviction, parse_bool, show_bool),
     ),
     Setting::new(
         "metrics-redis-names",
         "yes|no",
         "Also export metrics under the names used by redis_exporter and memcached_exporter, for \
          existing dashboards",
-        |c, text| parse_bool(text).map(|on| c.metrics_redis_names = on),
-        |c| if c.metrics_redis_names { "yes".into() } else { "no".into() },
+        field!(metrics_redis_names, parse_bool, show_bool),
     ),
     Setting::new(
         "metrics-key-names",
         "yes|no",
         "Label hot-key metrics with key names; no labels them by rank instead",
-        |c, text| parse_bool(text).map(|on| c.metrics_key_names = on),
-        |c| if c.metrics_key_names { "yes".into() } else { "no".into() },
+        field!(metrics_key_names, parse_bool, show_bool),
     ),
 ];
 
@@ -766,11 +683,11 @@ where
     }
 }
 
-/// Parses the limit on HTTP request bodies, which are buffered in memory.
-fn body_max(text: &str) -> Result<u64, String> {
+/// Parses a size in `min..=max`.
+fn size_between(text: &str, min: u64, max: u64) -> Result<u64, String> {
     match size::parse(text)? {
-        bytes @ 1..=HTTP_BODY_MAX => Ok(bytes),
-        _ => Err(format!("'{text}' is out of range: expected 1 to {}", size::show(HTTP_BODY_MAX))),
+        bytes if (min..=max).contains(&bytes) => Ok(bytes),
+        _ => Err(format!("'{text}' is out of range: expected {min} to {}", size::show(max))),
     }
 }
 
@@ -796,12 +713,17 @@ pub fn max_memory_without_minimum(text: &str) -> Result<MemoryLimit, String> {
     }
 }
 
+fn max_items(text: &str) -> Result<Option<u64>, String> {
+    parse_integer(text, 0, u64::MAX).map(|count| (count > 0).then_some(count))
+}
+
+fn stream_node_entries(text: &str) -> Result<u16, String> {
+    parse_integer(text, 0, u64::MAX).map(|entries| entries.try_into().unwrap_or(u16::MAX))
+}
+
 /// Parses `value-len-max` (Redis's `proto-max-bulk-len`).
 fn value_len(text: &str) -> Result<usize, String> {
-    match size::parse(text)? {
-        len @ 1..=VALUE_LEN_MAX => Ok(len as usize),
-        _ => Err(format!("'{text}' is out of range: expected 1 to {}", size::show(VALUE_LEN_MAX))),
-    }
+    size_between(text, 1, VALUE_LEN_MAX).map(|len| len as usize)
 }
 
 /// Parses a compression level. `rules` checks that the chosen codec supports it.
@@ -811,10 +733,7 @@ pub(super) fn compression_level(text: &str) -> Result<Option<u8>, String> {
 
 /// Parses the size above which values are compressed.
 pub(super) fn threshold(text: &str) -> Result<usize, String> {
-    match size::parse(text)? {
-        len @ 0..=VALUE_LEN_MAX => Ok(len as usize),
-        _ => Err(format!("'{text}' is out of range: expected 0 to {}", size::show(VALUE_LEN_MAX))),
-    }
+    size_between(text, 0, VALUE_LEN_MAX).map(|len| len as usize)
 }
 
 /// Returns `None` for `auto`, and parses anything else with `parse`.
@@ -874,8 +793,20 @@ fn path(text: &str) -> Result<Option<std::path::PathBuf>, String> {
     Ok(Some(std::path::PathBuf::from(text)).filter(|path| !path.as_os_str().is_empty()))
 }
 
-fn show_path(path: &Option<std::path::PathBuf>) -> String {
-    path.as_ref().map(|path| path.display().to_string()).unwrap_or_default()
+fn show_bool(is_on: bool) -> String {
+    if is_on { "yes" } else { "no" }.into()
+}
+
+fn show_auto(value: Option<impl ToString>) -> String {
+    value.map_or("auto".into(), |value| value.to_string())
+}
+
+fn show_optional(value: Option<impl ToString>) -> String {
+    value.as_ref().map(ToString::to_string).unwrap_or_default()
+}
+
+fn show_path(path: Option<std::path::PathBuf>) -> String {
+    show_optional(path.as_deref().map(std::path::Path::display))
 }
 
 /// Maximum number of databases (`SELECT n`).
@@ -888,7 +819,7 @@ pub const MEMORY_BYTES_MIN: u64 = 1 << 20;
 pub const MEMORY_BYTES_MAX: u64 = 1 << 46;
 /// Upper bound for `value-len-max`, in bytes.
 pub const VALUE_LEN_MAX: u64 = 512 << 20;
-/// Upper bound for `http-body-max`, in bytes.
+/// Upper bound for `http-body-max`, in bytes. Request bodies are buffered in memory.
 const HTTP_BODY_MAX: u64 = 64 << 20;
 /// Default limit on the length of a value, in bytes.
 pub const VALUE_LEN_DEFAULT: u64 = 64 << 20;
