@@ -4,15 +4,14 @@ use std::fs::OpenOptions;
 use std::io::{self, Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
-use std::process::ExitCode;
 
 use clap::Parser;
 use velodrome_access::users::{Edit, Users};
 use velodrome_access::{Role, new_key};
 use velodrome_protocol::resp::Value;
 
+use crate::Failure;
 use crate::connection::NodeOptions;
-use crate::{Failure, finish};
 
 const AFTER_HELP: &str = "\
 Nodes store only a hash of the key, so save it now: it cannot be shown again. HTTP clients send just
@@ -41,11 +40,7 @@ pub(crate) struct ApiKey {
     node: NodeOptions,
 }
 
-pub(crate) fn run(args: &ApiKey) -> ExitCode {
-    finish("api-key", create(args))
-}
-
-fn create(ApiKey { name, role, file, node }: &ApiKey) -> Result<String, Failure> {
+pub(crate) fn run(ApiKey { name, role, file, node }: &ApiKey) -> Result<String, Failure> {
     let key = new_key()?;
     let rules = format!("on >{key} {}", role.rules());
     match file {

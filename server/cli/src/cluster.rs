@@ -2,7 +2,6 @@
 
 use std::io::{self, IsTerminal};
 use std::path::PathBuf;
-use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Parser, Subcommand};
@@ -11,7 +10,7 @@ use velodrome_control::status::{Location, MAJORITY_LOSS, ReplicaLocation, Status
 use crate::connection::{Connection, NodeOptions};
 use crate::data::backup::{backup, restore};
 use crate::table::table;
-use crate::{Failure, finish_with_status};
+use crate::{Failure, Output};
 
 /// A cluster notices a failure within this many polls of its status.
 const FAILURE_POLLS_MAX: usize = 20;
@@ -76,16 +75,11 @@ enum Action {
     },
 }
 
-pub(crate) fn run(cluster: &Cluster) -> ExitCode {
-    finish_with_status("cluster", execute(cluster))
-}
-
-/// Returns the output, and whether to exit with success.
-fn execute(cluster: &Cluster) -> Result<(String, bool), Failure> {
+pub(crate) fn run(cluster: &Cluster) -> Result<Output, Failure> {
     let Cluster { action, node, json } = cluster;
     let done = |text: String| match json {
-        true => (format!("{}\n", serde_json::json!({ "done": text.trim_end() })), true),
-        false => (format!("{}\n", text.trim_end()), true),
+        true => Output::from(format!("{}\n", serde_json::json!({ "done": text.trim_end() }))),
+        false => Output::from(format!("{}\n", text.trim_end())),
     };
     let args = match action {
         Action::Backup { directory } => return backup(node, directory).map(done),
@@ -106,21 +100,16 @@ fn execute(cluster: &Cluster) -> Result<(String, bool), Failure> {
         confirm_forget(node)?;
     }
     let reply = connection.call(&args)?;
-    if let Action::RestartCheck = action {
-        let restart_blocker = restart_blocker(&serde_json::from_str(&reply)?);
-        let is_ok = restart_blocker.is_none();
-        let text = restart_blocker.map_or("Any node may be restarted now.".to_owned(), |reason| {
-            format!("Do not restart a node yet: {reason}.")
-        });
-        return Ok((text + "\n", is_ok));
-    }
-    let text = match action {
-        Action::Status if !json => status(&serde_json::from_str(&reply)?),
-        Action::Locate { .. } if !json => location(&serde_json::from_str(&reply)?),
-        Action::Status | Action::Locate { .. } => format!("{reply}\n"),
-        _ => return Ok(done(reply)),
-    };
-    Ok((text, true))
+    Ok(match action {
+        Action::RestartCheck => match restart_blocker(&serde_json::from_str(&reply)?) {
+            Some(reason) => Output(format!("Do not restart a node yet: {reason}.\n"), false),
+            None => Output("Any node may be restarted now.\n".into(), true),
+        },
+        Action::Status if !json => status(&serde_json::from_str(&reply)?).into(),
+        Action::Locate { .. } if !json => location(&serde_json::from_str(&reply)?).into(),
+        Action::Status | Action::Locate { .. } => format!("{reply}\n").into(),
+        _ => done(reply),
+    })
 }
 
 /// Whether the cluster has no Raft leader that could remove this member.

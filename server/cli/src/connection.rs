@@ -14,7 +14,7 @@ use velodrome_control::status::WAITING;
 use velodrome_protocol::resp::{ReplyParser, Value, encode_command};
 use velodrome_tls::{client_config, explain, own_client_config};
 
-use crate::{EXIT_USAGE, Failure};
+use crate::{Failure, usage_error};
 
 /// Timeout for connecting, and for each read and write.
 const IO_TIMEOUT: Duration = Duration::from_secs(10);
@@ -89,7 +89,6 @@ impl TlsOptions {
 impl NodeOptions {
     /// Connects and authenticates.
     pub(crate) fn open(&self) -> Result<Connection, Failure> {
-        let usage_error = |text: String| Failure { code: EXIT_USAGE, text };
         let node_config = self.connect.is_none().then(Config::from_environment);
         let address = self.address()?;
         let password = match &self.password_file {
@@ -155,10 +154,7 @@ pub(crate) fn local_address(node_config: &Config, port: u16) -> String {
 /// Parses `--connect`. Brackets around IPv6 addresses are optional, because older nodes print them
 /// without.
 pub(crate) fn parse_address(text: &str, port_default: u16) -> Result<String, Failure> {
-    let invalid = |reason: String| Failure {
-        code: EXIT_USAGE,
-        text: format!("--connect: '{text}' {reason}"),
-    };
+    let invalid = |reason: String| usage_error(format!("--connect: '{text}' {reason}"));
     if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit()) {
         return Err(invalid(format!(
             "is only a port: expected HOST:PORT, such as 127.0.0.1:{text}"
@@ -213,40 +209,32 @@ impl RequestError {
 impl From<RequestError> for Failure {
     fn from(failure: RequestError) -> Self {
         const PASSWORD_HINT: &str = "set VELODROME_REQUIREPASS or pass --password-file";
-        let (code, text) = match failure {
+        match failure {
             RequestError::Io { address, error } if error.kind() == io::ErrorKind::UnexpectedEof => {
-                (
-                    EXIT_USAGE,
-                    format!(
-                        "{address} closed the connection: if that is a TLS port, pass --tls --cacert FILE"
-                    ),
-                )
+                usage_error(format!(
+                    "{address} closed the connection: if that is a TLS port, pass --tls --cacert FILE"
+                ))
             }
-            RequestError::Io { address, error } => (
-                EXIT_USAGE,
-                format!(
-                    "no node answers at {address} ({error}): specify one with --connect HOST:PORT"
-                ),
-            ),
+            RequestError::Io { address, error } => usage_error(format!(
+                "no node answers at {address} ({error}): specify one with --connect HOST:PORT"
+            )),
             RequestError::Rejected(text) if text.starts_with("NOAUTH") => {
-                (1, format!("the node requires a password: {PASSWORD_HINT}"))
+                format!("the node requires a password: {PASSWORD_HINT}").into()
             }
             RequestError::Rejected(text) if text.starts_with("WRONGPASS") => {
-                (1, format!("invalid user name or password: {PASSWORD_HINT}"))
+                format!("invalid user name or password: {PASSWORD_HINT}").into()
             }
-            RequestError::Rejected(text) if text.starts_with(NOPERM_PREFIX) => (
-                1,
+            RequestError::Rejected(ref text)
+                if let Some(reason) = text.strip_prefix(NOPERM_PREFIX) =>
+            {
                 format!(
-                    "{}: an admin can grant the permission with ACL SETUSER, or create a \
-                     read-only key with velodrome api-key NAME --role read",
-                    &text[NOPERM_PREFIX.len()..]
-                ),
-            ),
-            RequestError::Rejected(text) => {
-                (1, text.strip_prefix("ERR ").unwrap_or(&text).to_owned())
+                    "{reason}: an admin can grant the permission with ACL SETUSER, or create a \
+                     read-only key with velodrome api-key NAME --role read"
+                )
+                .into()
             }
-        };
-        Self { code, text }
+            RequestError::Rejected(text) => text.strip_prefix("ERR ").unwrap_or(&text).into(),
+        }
     }
 }
 

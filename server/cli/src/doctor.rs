@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::process::ExitCode;
 
 use clap::Parser;
 use serde::Serialize;
@@ -19,7 +18,7 @@ use velodrome_tuning::{self as tuning, Verdict};
 
 use crate::connection::{Connection, NOPERM_PREFIX, NodeOptions, RequestError, lossy_string};
 use crate::table::{bytes, has_colour, number};
-use crate::{EXIT_USAGE, Failure, finish_with_status, tune};
+use crate::{Failure, Output, tune, usage_error};
 
 /// Minimum number of reads or calls for a meaningful statistic.
 const CALLS_MIN: u64 = 1000;
@@ -74,11 +73,11 @@ struct Finding {
     fix: String,
 }
 
-pub(crate) fn run(doctor: &Doctor) -> ExitCode {
+pub(crate) fn run(doctor: &Doctor) -> Result<Output, Failure> {
+    let (findings, denied) =
+        run_checks(&doctor.node).map_err(|failure| usage_error(failure.text))?;
     let render = if doctor.json { json } else { report };
-    let result = run_checks(&doctor.node);
-    let output = result.map(|(findings, denied)| (render(&findings, &denied), findings.is_empty()));
-    finish_with_status("doctor", output.map_err(|failure| Failure { code: EXIT_USAGE, ..failure }))
+    Ok(Output(render(&findings, &denied), findings.is_empty()))
 }
 
 /// Returns the findings, and the commands that the user lacks permission to run.
@@ -95,7 +94,7 @@ fn run_checks(node: &NodeOptions) -> Result<(Vec<Finding>, Vec<&'static str>), F
 
 /// Returns the important tuning findings for this host.
 fn host_findings() -> Result<Vec<Finding>, Failure> {
-    let findings = tune::local_findings().map_err(|text| Failure { code: EXIT_USAGE, text })?;
+    let findings = tune::local_findings()?;
     let important = findings.into_iter().filter(|finding| finding.verdict == Verdict::Important);
     let output = important.map(|finding| {
         let tuning::Finding { check, found, wanted, why: reason, fix, .. } = finding;

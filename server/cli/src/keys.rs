@@ -2,16 +2,15 @@
 
 use std::cmp::Reverse;
 use std::io::{self, IsTerminal};
-use std::process::ExitCode;
 
 use clap::{ArgGroup, Parser};
 use serde::Serialize;
 use velodrome_monitoring::prometheus::HotKey;
 use velodrome_protocol::resp::Value;
 
+use crate::Failure;
 use crate::connection::{Connection, NodeOptions, RequestError, lossy_string};
 use crate::table::{bar, bytes, duration, number, sanitise, table};
-use crate::{Failure, finish};
 
 /// The COUNT argument of KEYTREE. Only the largest of the returned entries are shown.
 const KEYTREE_COUNT: &str = "10000";
@@ -58,11 +57,7 @@ pub(crate) struct Keys {
     node: NodeOptions,
 }
 
-pub(crate) fn run(keys: &Keys) -> ExitCode {
-    finish("keys", execute(keys))
-}
-
-fn execute(keys: &Keys) -> Result<String, Failure> {
+pub(crate) fn run(keys: &Keys) -> Result<String, Failure> {
     let mut connection = keys.node.open()?;
     let bars = io::stdout().is_terminal();
     if let Some(prefix) = &keys.tree {

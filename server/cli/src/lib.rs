@@ -40,32 +40,52 @@ pub fn run_subcommand(args: impl IntoIterator<Item = OsString>) -> Option<ExitCo
     let name = args.first()?.to_str()?.to_owned();
     // The program name shown in help and error messages.
     args[0] = format!("velodrome {name}").into();
-    match name.as_str() {
-        "api-key" => Some(parse_and_run(&args, api_key::run)),
-        "cluster" => Some(parse_and_run(&args, cluster::run)),
-        "data" => Some(parse_and_run(&args, data::run)),
-        "doctor" => Some(parse_and_run(&args, doctor::run)),
-        "keys" => Some(parse_and_run(&args, keys::run)),
-        "local" => Some(parse_and_run(&args, local::run)),
-        "ready" => Some(parse_and_run(&args, ready::run)),
-        "top" => Some(parse_and_run(&args, top::run)),
-        "tune" => Some(parse_and_run(&args, tune::run)),
-        _ => None,
+    let outcome = match name.as_str() {
+        "api-key" => parse_and_run(&args, api_key::run),
+        "cluster" => parse_and_run(&args, cluster::run),
+        "data" => parse_and_run(&args, data::run),
+        "doctor" => parse_and_run(&args, doctor::run),
+        "keys" => parse_and_run(&args, keys::run),
+        "local" => parse_and_run(&args, local::run),
+        "ready" => parse_and_run(&args, ready::run),
+        "top" => parse_and_run(&args, top::run),
+        "tune" => parse_and_run(&args, tune::run),
+        _ => return None,
+    };
+    Some(outcome.unwrap_or_else(|Failure { code, text }| {
+        eprintln!("velodrome {name}: {text}");
+        code.into()
+    }))
+}
+
+/// What a sub-command prints, and whether it exits with success.
+struct Output(String, bool);
+
+impl From<String> for Output {
+    fn from(text: String) -> Self {
+        Self(text, true)
     }
 }
 
-fn parse_and_run<A: Parser>(args: &[OsString], run: fn(&A) -> ExitCode) -> ExitCode {
+fn parse_and_run<A: Parser, O: Into<Output>>(
+    args: &[OsString],
+    run: fn(&A) -> Result<O, Failure>,
+) -> Result<ExitCode, Failure> {
     let command = A::command().max_term_width(100).disable_help_subcommand(true);
     let matches = command.try_get_matches_from(args);
-    match matches.and_then(|matches| A::from_arg_matches(&matches)) {
-        Ok(args) => run(&args),
-        Err(error) => {
-            // `--help` goes to standard output and is not an error.
-            let code = if error.use_stderr() { EXIT_USAGE } else { 0 };
-            let _ = error.print();
-            code.into()
+    let code = match matches.and_then(|matches| A::from_arg_matches(&matches)) {
+        Ok(args) => {
+            let Output(text, is_ok) = run(&args)?.into();
+            print(&text);
+            u8::from(!is_ok)
         }
-    }
+        Err(error) => {
+            let _ = error.print();
+            // `--help` goes to standard output and is not an error.
+            if error.use_stderr() { EXIT_USAGE } else { 0 }
+        }
+    };
+    Ok(code.into())
 }
 
 /// If `velodrome local` started this process, arranges for it to terminate when that parent exits.
@@ -80,23 +100,8 @@ pub fn exit_with_parent() {
     }
 }
 
-/// Prints a sub-command's output or error, and returns the exit code.
-fn finish(name: &str, outcome: Result<String, Failure>) -> ExitCode {
-    finish_with_status(name, outcome.map(|text| (text, true)))
-}
-
-/// Like `finish`, but exits with 1 if the flag that accompanies the output is false.
-fn finish_with_status(name: &str, outcome: Result<(String, bool), Failure>) -> ExitCode {
-    match outcome {
-        Ok((text, is_ok)) => {
-            print(&text);
-            u8::from(!is_ok).into()
-        }
-        Err(Failure { code, text }) => {
-            eprintln!("velodrome {name}: {text}");
-            code.into()
-        }
-    }
+fn usage_error(text: impl Into<String>) -> Failure {
+    Failure::new(EXIT_USAGE, text.into())
 }
 
 /// Prints to standard output. A closed pipe is not an error.

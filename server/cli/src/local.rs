@@ -7,7 +7,7 @@ use std::fs::{self, File};
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitCode, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use clap::Parser;
@@ -17,7 +17,7 @@ use signal_hook::iterator::Signals;
 use velodrome_tuning::Host;
 
 use crate::connection::{Connection, RequestError, connect_tcp, password};
-use crate::{Failure, PARENT_PID_VAR, finish, print};
+use crate::{Failure, PARENT_PID_VAR, print};
 
 const NODES_MAX: i64 = 16;
 /// How long the nodes may take to form a cluster.
@@ -58,11 +58,7 @@ struct Node {
 /// The running nodes. Dropping this stops them.
 struct Nodes(Vec<Node>);
 
-pub(crate) fn run(local: &Local) -> ExitCode {
-    finish("local", execute(local).map(|()| String::new()).map_err(Failure::from))
-}
-
-fn execute(local: &Local) -> Result<(), String> {
+pub(crate) fn run(local: &Local) -> Result<String, Failure> {
     let signals = Signals::new([SIGINT, SIGTERM, SIGHUP, SIGCHLD]);
     let mut signals = signals.map_err(|error| format!("signals: {error}"))?;
     let log_dir = std::env::temp_dir().join(format!("velodrome-local-{}", std::process::id()));
@@ -72,18 +68,19 @@ fn execute(local: &Local) -> Result<(), String> {
     let deadline = Instant::now() + START_TIMEOUT;
     while !nodes.are_ready() {
         if let Some(failed) = nodes.reap_exited().first() {
-            return Err(failed.clone());
+            return Err(failed.clone().into());
         }
         if signals.pending().any(|signal| signal != SIGCHLD) {
             drop(nodes);
             let _ = fs::remove_dir_all(&log_dir);
-            return Ok(());
+            return Ok(String::new());
         }
         if Instant::now() > deadline {
             let (log_dir, after_s) = (log_dir.display(), START_TIMEOUT.as_secs());
             return Err(format!(
                 "the cluster did not form within {after_s} s: see the server logs in {log_dir}"
-            ));
+            )
+            .into());
         }
         std::thread::sleep(POLL_INTERVAL);
     }
@@ -104,7 +101,7 @@ fn execute(local: &Local) -> Result<(), String> {
     } else {
         eprintln!("The logs are still in {}", log_dir.display());
     }
-    Ok(())
+    Ok(String::new())
 }
 
 /// Spawns the node processes on free loopback ports, with their server logs in `log_dir`.

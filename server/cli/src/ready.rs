@@ -1,13 +1,12 @@
 //! `velodrome ready`: a readiness probe for containers and scripts.
 
 use std::io::{self, Read, Write};
-use std::process::ExitCode;
 
 use clap::Parser;
 use velodrome_config::Config;
 
 use crate::connection::{TlsOptions, connect_tcp, local_address, parse_address};
-use crate::{EXIT_USAGE, Failure, finish};
+use crate::{Failure, usage_error};
 
 /// The HTTP port if `--connect` has none.
 const PORT_DEFAULT: u16 = 8080;
@@ -29,11 +28,7 @@ pub(crate) struct Ready {
     trust: TlsOptions,
 }
 
-pub(crate) fn run(ready: &Ready) -> ExitCode {
-    finish("ready", execute(ready))
-}
-
-fn execute(ready: &Ready) -> Result<String, Failure> {
+pub(crate) fn run(ready: &Ready) -> Result<String, Failure> {
     let mut trust = ready.trust.clone();
     let (address, is_encrypted) = match &ready.connect {
         Some(text) => (parse_address(text, PORT_DEFAULT)?, ready.tls),
@@ -43,9 +38,8 @@ fn execute(ready: &Ready) -> Result<String, Failure> {
                 node_config.has_only_https() || ready.tls && node_config.http_tls_port != 0;
             let port = if is_encrypted { node_config.http_tls_port } else { node_config.http_port };
             if port == 0 {
-                let text =
-                    "VELODROME_HTTP_PORT is 0, but the readiness check needs HTTP".to_owned();
-                return Err(Failure { code: EXIT_USAGE, text });
+                let text = "VELODROME_HTTP_PORT is 0, but the readiness check needs HTTP";
+                return Err(usage_error(text));
             }
             let address = local_address(&node_config, port);
             trust.own = Some(node_config.tls);
@@ -53,10 +47,9 @@ fn execute(ready: &Ready) -> Result<String, Failure> {
         }
     };
     let unreachable_error = |error: io::Error| {
-        let text = format!(
+        usage_error(format!(
             "cannot reach a node over HTTP at {address} ({error}): specify one with --connect"
-        );
-        Failure { code: EXIT_USAGE, text }
+        ))
     };
     let response =
         get_ready(&address, is_encrypted.then_some(&trust)).map_err(unreachable_error)?;
@@ -65,7 +58,7 @@ fn execute(ready: &Ready) -> Result<String, Failure> {
     }
     let (_, problem) = response.split_once("\r\n\r\n").unwrap_or_default();
     let problem: serde_json::Value = serde_json::from_str(problem)?;
-    Err(Failure { code: 1, text: problem["detail"].as_str().unwrap_or("not ready").to_owned() })
+    Err(problem["detail"].as_str().unwrap_or("not ready").into())
 }
 
 fn get_ready(address: &str, trust: Option<&TlsOptions>) -> io::Result<String> {

@@ -3,14 +3,13 @@
 //! Only `apply` and `undo` change the host's settings.
 
 use std::path::{Path, PathBuf};
-use std::process::ExitCode;
 
 use clap::{Args, Parser, Subcommand};
 use velodrome_net::{Driver, DriverConfig, DriverKind};
 use velodrome_tuning::{self as tuning, Finding, IoUring, Outcome, Verdict};
 
 use crate::table::has_colour;
-use crate::{Failure, finish_with_status};
+use crate::{Failure, Output};
 
 const AFTER_HELP: &str = "\
 Examples:
@@ -43,15 +42,9 @@ enum Action {
         explain: bool,
     },
     /// Apply the safe sysctl and sysfs settings, saving the previous values
-    Apply {
-        #[command(flatten)]
-        change: Change,
-    },
+    Apply(Change),
     /// Restore the values that apply saved
-    Undo {
-        #[command(flatten)]
-        change: Change,
-    },
+    Undo(Change),
     /// Print systemd units and a sysctl file for hosts like this one
     Systemd {
         #[command(flatten)]
@@ -61,10 +54,7 @@ enum Action {
         output: Option<PathBuf>,
     },
     /// Print a file for /etc/sysctl.d
-    Sysctl {
-        #[command(flatten)]
-        view: Root,
-    },
+    Sysctl(Root),
 }
 
 #[derive(Args)]
@@ -102,15 +92,10 @@ impl Change {
     }
 }
 
-pub(crate) fn run(tune: &Tune) -> ExitCode {
-    finish_with_status("tune", execute(&tune.action).map_err(Failure::from))
-}
-
-/// Returns the output, and whether to exit with success.
-fn execute(action: &Action) -> Result<(String, bool), String> {
-    match action {
+pub(crate) fn run(tune: &Tune) -> Result<Output, Failure> {
+    match &tune.action {
         Action::Check { view, explain } => Ok(check(view, *explain, &findings(&view.at)?)),
-        Action::Apply { change } => {
+        Action::Apply(change) => {
             let (root, state) = (&change.view.at.root, change.state());
             let findings = findings(&change.view.at)?;
             let outcomes = tuning::apply(root, &state, &findings, change.dry_run)?;
@@ -120,13 +105,15 @@ fn execute(action: &Action) -> Result<(String, bool), String> {
                 "nothing to set: all safe settings are already applied\n",
             ))
         }
-        Action::Undo { change } => {
+        Action::Undo(change) => {
             at(&change.view.at)?;
             let outcomes = tuning::undo(&change.view.at.root, &change.state(), change.dry_run)?;
             Ok(format_outcomes(change, &outcomes, "nothing to undo\n"))
         }
-        Action::Systemd { view, output } => systemd(&findings(view)?, output.as_deref()),
-        Action::Sysctl { view } => Ok((tuning::sysctl_file(&findings(view)?), true)),
+        Action::Systemd { view, output } => {
+            Ok(systemd(&findings(view)?, output.as_deref())?.into())
+        }
+        Action::Sysctl(root) => Ok(tuning::sysctl_file(&findings(root)?).into()),
     }
 }
 
@@ -157,25 +144,25 @@ fn probe() -> IoUring {
     }
 }
 
-fn check(view: &View, explain: bool, findings: &[Finding]) -> (String, bool) {
+fn check(view: &View, explain: bool, findings: &[Finding]) -> Output {
     let is_ok = findings.iter().all(|finding| finding.verdict != Verdict::Important);
     if view.json {
-        return (tuning::json(findings), is_ok);
+        return Output(tuning::json(findings), is_ok);
     }
-    (tuning::table(findings, has_colour(), explain), is_ok)
+    Output(tuning::table(findings, has_colour(), explain), is_ok)
 }
 
-fn format_outcomes(change: &Change, outcomes: &[Outcome], empty_message: &str) -> (String, bool) {
+fn format_outcomes(change: &Change, outcomes: &[Outcome], empty_message: &str) -> Output {
     let is_ok = !outcomes.iter().any(Outcome::is_failed);
     let text = match (change.view.json, outcomes.is_empty()) {
         (true, _) => tuning::outcomes_json(outcomes),
         (false, true) => empty_message.to_owned(),
         (false, false) => tuning::outcomes_table(outcomes),
     };
-    (text, is_ok)
+    Output(text, is_ok)
 }
 
-fn systemd(findings: &[Finding], output: Option<&Path>) -> Result<(String, bool), String> {
+fn systemd(findings: &[Finding], output: Option<&Path>) -> Result<String, String> {
     let binary = std::env::current_exe()
         .map_err(|error| format!("cannot locate this executable: {error}"))?;
     let files = tuning::systemd_files(findings, &binary.to_string_lossy());
@@ -192,5 +179,5 @@ fn systemd(findings: &[Finding], output: Option<&Path>) -> Result<(String, bool)
             }
         }
     }
-    Ok((report, true))
+    Ok(report)
 }

@@ -1,7 +1,7 @@
 //! `data verify`, `dump` and `repair`: offline access to a data directory.
 
 use std::cell::Cell;
-use std::fmt::Write;
+use std::fmt::{Display, Write};
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
@@ -22,10 +22,10 @@ pub(super) enum Action {
 }
 
 pub(super) fn execute(action: Action, directory: &Path) -> Result<String, Failure> {
-    let unusable = |error: io::Error| Failure {
-        code: UNUSABLE,
-        text: format!("{}: {error}", directory.display()),
+    let failure = |code, reason: &dyn Display| {
+        Failure::new(code, format!("{}: {reason}", directory.display()))
     };
+    let unusable = |error: io::Error| failure(UNUSABLE, &error);
     let data_dir = match action {
         Action::Repair => {
             // `open` would create the directory if its name is misspelt.
@@ -34,13 +34,7 @@ pub(super) fn execute(action: Action, directory: &Path) -> Result<String, Failur
         }
         Action::Verify | Action::Dump => {
             DataDir::open_to_read(directory).map_err(|error| match error.kind() {
-                ErrorKind::WouldBlock => Failure {
-                    code: IN_USE,
-                    text: format!(
-                        "{}: in use by a node; stop that node first",
-                        directory.display()
-                    ),
-                },
+                ErrorKind::WouldBlock => failure(IN_USE, &"in use by a node; stop that node first"),
                 _ => unusable(error),
             })?
         }

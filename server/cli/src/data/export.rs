@@ -11,17 +11,15 @@ use std::time::Instant;
 
 use clap::{Args, ValueEnum};
 use velodrome_data::file::{Dialect, RdbWriter};
-use velodrome_data::parse_functions;
 use velodrome_process::failure::UNUSABLE;
 use velodrome_protocol::resp::{Value, encode_command};
 
 use super::failover::retrying;
-use super::import::usage_error;
-use super::keyspace::{Fingerprinter, key_counts, scan, unsigned};
+use super::keyspace::{Fingerprinter, key_counts, libraries, scan, unsigned};
 use super::progress::Progress;
-use crate::Failure;
 use crate::connection::{Connection, NodeOptions, RequestError};
 use crate::table::number;
+use crate::{Failure, usage_error};
 
 /// Requests in one pipeline: at most this many, and fewer if their replies might exceed the size.
 const PIPELINE_KEYS_MAX: usize = 256;
@@ -152,7 +150,7 @@ fn require_whole_keyspace(connection: &mut Connection) -> Result<(), Failure> {
             Err(RequestError::Rejected(text)) if text.starts_with("MOVED") => {
                 let text =
                     "this port serves only one node's keys: connect to the node's --resp-port";
-                return Err(usage_error(text.into()));
+                return Err(usage_error(text));
             }
             reply => reply?,
         };
@@ -173,10 +171,7 @@ struct Exporter<'a> {
 
 impl Exporter<'_> {
     fn copy_all(&mut self, databases: &[(u64, u64)]) -> Result<(), Failure> {
-        let libraries = self
-            .connection
-            .call_with(&["FUNCTION", "DUMP"], |reply| parse_functions(reply.as_bytes()?))?;
-        libraries.iter().for_each(|source| self.rdb.function(source));
+        libraries(self.connection)?.iter().for_each(|source| self.rdb.function(source));
         for &(database, keys) in databases {
             self.connection.call(&["SELECT", &database.to_string()])?;
             self.rdb.database(database, keys);

@@ -22,7 +22,7 @@ use super::sink::Sink;
 use super::target::Target;
 use super::verify::Verifier;
 use crate::connection::NodeOptions;
-use crate::{EXIT_USAGE, Failure};
+use crate::{Failure, usage_error};
 
 const AFTER_HELP: &str = "\
 Examples:
@@ -117,11 +117,9 @@ pub(super) fn execute(import: &Import) -> Result<String, Failure> {
     let url = Url::parse(&import.from);
     if import.follow {
         return match &url {
-            Some(url) if url.is_redis && url.database.is_none() => {
-                follow(url, &import.node)
-            }
+            Some(url) if url.is_redis && url.database.is_none() => follow(url, &import.node),
             _ => Err(usage_error(
-                "--follow needs a running Redis and replicates all databases: use redis://HOST:PORT".into(),
+                "--follow needs a running Redis and replicates all databases: use redis://HOST:PORT",
             )),
         };
     }
@@ -130,8 +128,7 @@ pub(super) fn execute(import: &Import) -> Result<String, Failure> {
         (_, Some(_)) => {
             return Err(usage_error(
                 "--resume needs a running Redis: use --keep instead to skip the keys that an \
-             earlier import copied"
-                    .into(),
+             earlier import copied",
             ));
         }
         _ => None,
@@ -142,7 +139,7 @@ pub(super) fn execute(import: &Import) -> Result<String, Failure> {
         }
         Some(_) if import.pattern.is_some() => {
             return Err(usage_error(
-                "--pattern is not supported for memcached, which can only list all keys".into(),
+                "--pattern is not supported for memcached, which can only list all keys",
             ));
         }
         Some(url) => Box::new(Memcached::open(&url.address)?),
@@ -153,8 +150,7 @@ pub(super) fn execute(import: &Import) -> Result<String, Failure> {
         None => {
             return Err(usage_error(
                 "the source is neither a supported URL nor a file: expected \
-                 redis://HOST:PORT, memcached://HOST:PORT or the path of a dump.rdb"
-                    .into(),
+                 redis://HOST:PORT, memcached://HOST:PORT or the path of a dump.rdb",
             ));
         }
     };
@@ -190,10 +186,6 @@ pub(super) fn execute(import: &Import) -> Result<String, Failure> {
         let _ = fs::remove_file(path);
     }
     target.finish(progress.started.elapsed())
-}
-
-pub(super) fn usage_error(text: String) -> Failure {
-    Failure { code: EXIT_USAGE, text }
 }
 
 impl Url {
@@ -255,7 +247,7 @@ impl Checkpoint {
         let written = fs::write(&temp_path, serde_json::to_vec(self)?);
         written
             .and_then(|()| fs::rename(&temp_path, path))
-            .map_err(|error| Failure { code: 1, text: format!("{}: {error}", path.display()) })
+            .map_err(|error| format!("{}: {error}", path.display()).into())
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::hash::{BuildHasher, RandomState};
 
+use velodrome_data::parse_functions;
 use velodrome_protocol::resp::Value;
 
 use crate::connection::{Connection, RequestError, lossy_string};
@@ -35,6 +36,11 @@ pub(super) fn key_counts(connection: &mut Connection) -> Result<Vec<(u64, u64)>,
     }
     connection.call(&["SELECT", "0"])?;
     Ok(counts)
+}
+
+/// The sources of the function libraries.
+pub(super) fn libraries(connection: &mut Connection) -> Result<Vec<Vec<u8>>, RequestError> {
+    connection.call_with(&["FUNCTION", "DUMP"], |reply| parse_functions(reply.as_bytes()?))
 }
 
 /// An integer reply that is not negative.

@@ -10,10 +10,10 @@ use std::time::Instant;
 use percent_encoding::percent_decode;
 use velodrome_config::Address;
 
-use super::import::{Source, usage_error};
+use super::import::Source;
 use super::sink::Sink;
-use crate::Failure;
 use crate::connection::connect_tcp;
+use crate::{Failure, usage_error};
 
 const PORT: u16 = 11211;
 /// Keys per `get` request.

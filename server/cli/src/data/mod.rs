@@ -19,11 +19,10 @@ mod target;
 mod verify;
 
 use std::path::PathBuf;
-use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 
-use crate::finish;
+use crate::Failure;
 
 const AFTER_HELP: &str = "\
 Stop the node before running verify, dump or repair on its directory. `dump` prints one JSON object
@@ -61,21 +60,15 @@ enum Action {
     },
 }
 
-pub(super) fn run(data: &Data) -> ExitCode {
-    finish(
-        "data",
-        match &data.action {
-            Action::Import(import) => import::execute(import),
-            Action::Export(export) => export::execute(export),
-            Action::Verify { directory } => match backup::file_in(directory) {
-                Some(path) => backup::verify(&path)
-                    .map(|contents| format!("the backup is complete: {contents}\n")),
-                None => directory::execute(directory::Action::Verify, directory),
-            },
-            Action::Dump { directory } => directory::execute(directory::Action::Dump, directory),
-            Action::Repair { directory } => {
-                directory::execute(directory::Action::Repair, directory)
-            }
+pub(super) fn run(data: &Data) -> Result<String, Failure> {
+    match &data.action {
+        Action::Import(import) => import::execute(import),
+        Action::Export(export) => export::execute(export),
+        Action::Verify { directory } => match backup::file_in(directory) {
+            Some(path) => Ok(format!("the backup is complete: {}\n", backup::verify(&path)?)),
+            None => directory::execute(directory::Action::Verify, directory),
         },
-    )
+        Action::Dump { directory } => directory::execute(directory::Action::Dump, directory),
+        Action::Repair { directory } => directory::execute(directory::Action::Repair, directory),
+    }
 }

@@ -8,9 +8,9 @@ use velodrome_data::file::{Checksum, HEADER_LEN, MAGICS, RdbRecord, parse_record
 use velodrome_process::failure::DAMAGED;
 use velodrome_protocol::glob;
 
-use super::import::{Source, usage_error};
+use super::import::Source;
 use super::sink::{RecordLoader, Sink};
-use crate::Failure;
+use crate::{Failure, usage_error};
 
 /// Minimum read size in bytes. Reads grow for larger values.
 const READ_BYTES: usize = 4 << 20;

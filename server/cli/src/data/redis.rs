@@ -4,15 +4,14 @@ use std::collections::VecDeque;
 
 use serde::{Deserialize, Serialize};
 use velodrome_data::file::{object_of, split_payload};
-use velodrome_data::parse_functions;
 use velodrome_process::clock::wall_ms;
 use velodrome_protocol::resp::{Value, encode_command};
 
 use super::import::{Source, Url};
-use super::keyspace::scan;
+use super::keyspace::{libraries, scan, unsigned};
 use super::sink::Sink;
-use crate::Failure;
 use crate::connection::{Connection, RequestError, TlsOptions, lossy_string};
+use crate::{Failure, usage_error};
 
 const PORT: u16 = 6379;
 
@@ -76,11 +75,9 @@ impl Redis {
                 Position { databases, cursor: "0".into() }
             }
         };
-        let known =
-            connection.call_with(&["COMMAND", "INFO", "HPEXPIRETIME"], |reply| match reply {
-                Value::Array(known) => Some(known.iter().any(|it| matches!(it, Value::Array(_)))),
-                _ => Some(false),
-            });
+        let has_entry =
+            |reply: &Value<'_>| Some(reply.items().iter().any(|it| matches!(it, Value::Array(_))));
+        let known = connection.call_with(&["COMMAND", "INFO", "HPEXPIRETIME"], has_entry);
         let has_field_expiry = match known {
             Err(failure @ RequestError::Io { .. }) => return Err(source_error(failure)),
             // Old and third-party servers may lack COMMAND INFO.
@@ -91,10 +88,7 @@ impl Redis {
     }
 
     fn copy_functions(&mut self, target: &mut dyn Sink) -> Result<(), Failure> {
-        let dumped = self
-            .connection
-            .call_with(&["FUNCTION", "DUMP"], |reply| parse_functions(reply.as_bytes()?));
-        match dumped {
+        match libraries(&mut self.connection) {
             Ok(texts) => texts.iter().try_for_each(|text| target.library(text)),
             // Only Redis 7.0 and later support functions.
             Err(RequestError::Rejected(_)) => Ok(()),
@@ -116,10 +110,8 @@ impl Redis {
         for name in names {
             let kind =
                 source.receive(|reply| reply.as_bytes().map(lossy_string)).map_err(source_error)?;
-            let ttl_ms = source.receive(|reply| match reply {
-                Value::Integer(ttl_ms) => Some(u64::try_from(*ttl_ms).ok()),
-                _ => None,
-            });
+            let ttl_ms =
+                source.receive(|reply| matches!(reply, Value::Integer(_)).then(|| unsigned(reply)));
             // PX rejects 0, so round the TTL up to 1 ms.
             let ttl_ms = ttl_ms.map_err(source_error)?.map(|ttl_ms| ttl_ms.max(1));
             let key = Key { name, kind, ttl_ms };
@@ -239,18 +231,13 @@ fn databases(connection: &mut Connection) -> Result<Vec<(u64, u64)>, Failure> {
 pub(super) fn source_error(failure: RequestError) -> Failure {
     match failure {
         RequestError::Io { address, error } => {
-            super::import::usage_error(format!("cannot reach Redis at {address}: {error}"))
+            usage_error(format!("cannot reach Redis at {address}: {error}"))
         }
         RequestError::Rejected(text)
             if text.starts_with("NOAUTH") || text.starts_with("WRONGPASS") =>
         {
-            Failure {
-                code: 1,
-                text: "the source requires a valid password: use redis://:PASSWORD@HOST".into(),
-            }
+            "the source requires a valid password: use redis://:PASSWORD@HOST".into()
         }
-        RequestError::Rejected(text) => {
-            Failure { code: 1, text: format!("the source rejected a command: {text}") }
-        }
+        RequestError::Rejected(text) => format!("the source rejected a command: {text}").into(),
     }
 }

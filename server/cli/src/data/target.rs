@@ -10,6 +10,7 @@ use velodrome_process::clock::wall_ms;
 use velodrome_protocol::resp::{Value, encode_command};
 
 use super::failover::is_transient;
+use super::keyspace::unsigned;
 use super::sink::Sink;
 use crate::Failure;
 use crate::connection::{Connection, RequestError, lossy_string};
@@ -111,10 +112,7 @@ impl Target {
 
     fn exists(&mut self, key: &[u8]) -> Result<bool, Failure> {
         self.flush()?;
-        let mut request = Vec::new();
-        encode_command(&mut request, &[b"EXISTS", key]);
-        self.connection.send(&request)?;
-        Ok(self.connection.receive(|reply| Some(*reply == Value::Integer(1)))?)
+        Ok(self.connection.call_with(&[b"EXISTS", key], unsigned)? == 1)
     }
 
     /// Queues the requests for one key.
@@ -206,24 +204,17 @@ impl Sink for Target {
             return Ok(());
         }
         let expires_at_ms = expires_at_ms.unwrap_or(0).to_string();
-        let request = |(at, payload)| -> [&[u8]; 6] {
-            let (mode, payload): (&[u8], &Vec<u8>) =
-                (if at == 0 { b"REPLACE" } else { b"APPEND" }, payload);
-            [b"RESTORE", key, expires_at_ms.as_bytes(), payload, mode, b"ABSTTL"]
-        };
-        let requests: Vec<_> = payloads.iter().enumerate().map(request).collect();
+        let requests: Vec<_> = restore_requests(key, &expires_at_ms, &payloads).collect();
         self.send(&requests.iter().map(<[_; 6]>::as_slice).collect::<Vec<_>>())
     }
 
     fn library(&mut self, text: &[u8]) -> Result<(), Failure> {
         self.flush()?;
-        let (mut request, args) = (Vec::new(), [&b"FUNCTION"[..], b"LOAD", b"REPLACE", text]);
-        if self.keep {
-            encode_command(&mut request, &[args[0], args[1], text]);
-        } else {
-            encode_command(&mut request, &args);
-        }
-        match self.connection.send(&request).and_then(|()| self.connection.receive(|_| Some(()))) {
+        let request: &[&[u8]] = match self.keep {
+            true => &[b"FUNCTION", b"LOAD", text],
+            false => &[b"FUNCTION", b"LOAD", b"REPLACE", text],
+        };
+        match self.connection.call_with(request, |_| Some(())) {
             Ok(()) => self.tally.libraries += 1,
             Err(error) if is_transient(&error) => return Err(self.failure(error)),
             Err(RequestError::Rejected(text)) if self.keep && text.ends_with("already exists") => {}
@@ -271,6 +262,18 @@ impl Sink for Target {
         }
         first_failure.map_or(Ok(()), |error| Err(self.failure(error)))
     }
+}
+
+/// The commands that restore a value from its chunks.
+pub(super) fn restore_requests<'a>(
+    key: &'a [u8],
+    expires_at_ms: &'a str,
+    payloads: &'a [Vec<u8>],
+) -> impl Iterator<Item = [&'a [u8]; 6]> {
+    payloads.iter().enumerate().map(move |(at, payload)| {
+        let mode: &[u8] = if at == 0 { b"REPLACE" } else { b"APPEND" };
+        [b"RESTORE", key, expires_at_ms.as_bytes(), payload, mode, b"ABSTTL"]
+    })
 }
 
 /// The evictions on all nodes that reply. `None` if the user may not ask.

@@ -4,11 +4,10 @@ use std::collections::{BTreeMap, HashSet};
 use std::time::Duration;
 
 use velodrome_data::file::{digest, split_payload, string_digest};
-use velodrome_data::parse_functions;
 use velodrome_process::clock::wall_ms;
 use velodrome_protocol::resp::{Value, encode_command};
 
-use super::keyspace::{Fingerprint, Fingerprinter, key_counts, scan, unsigned};
+use super::keyspace::{Fingerprint, Fingerprinter, key_counts, libraries, scan, unsigned};
 use super::sink::Sink;
 use crate::Failure;
 use crate::connection::Connection;
@@ -185,10 +184,7 @@ impl Sink for Verifier {
 
     fn library(&mut self, text: &[u8]) -> Result<(), Failure> {
         self.flush()?;
-        let libraries = self
-            .connection
-            .call_with(&["FUNCTION", "DUMP"], |reply| parse_functions(reply.as_bytes()?))?;
-        if !libraries.iter().any(|library| library == text) {
+        if !libraries(&mut self.connection)?.iter().any(|library| library == text) {
             self.record(
                 "missing among the function libraries",
                 text.split(|byte| *byte == b'\n').next(),

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use velodrome_monitoring::sample::{MetricsReading, Sample};
 
 use crate::Failure;
-use crate::connection::{Connection, NodeOptions, RequestError};
+use crate::connection::{Connection, NodeOptions};
 use crate::top::lists::{List, Lists, Tab};
 
 /// A message from the polling thread to the UI.
@@ -51,10 +51,6 @@ impl Feed {
         Ok(sample)
     }
 
-    fn list(&mut self, tab: Tab) -> Result<List, RequestError> {
-        self.lists.fetch(&mut self.connection, tab)
-    }
-
     /// Polls a sample and the current tab's list once per interval, and the list immediately when
     /// `tabs` delivers a tab switch. Returns when the UI exits.
     pub(super) fn poll(
@@ -78,13 +74,9 @@ impl Feed {
             if is_due {
                 next = Instant::now() + interval;
             }
-            let result = match feed.take() {
-                Some(feed) => Ok(feed),
-                None => Feed::open(node),
-            };
-            let result = result.and_then(|mut feed| {
+            let result = feed.take().map_or_else(|| Feed::open(node), Ok).and_then(|mut feed| {
                 let sample = if is_due { Some(feed.sample()?) } else { None };
-                let list = feed.list(tab)?;
+                let list = feed.lists.fetch(&mut feed.connection, tab)?;
                 Ok((feed, sample, list))
             });
             let sent = match result {

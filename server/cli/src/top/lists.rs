@@ -186,14 +186,14 @@ impl Lists {
 }
 
 /// The value of `name=value` in a line of such pairs.
-fn field<'a>(line: &'a str, separator: char, name: &str) -> &'a str {
-    let mut pairs = line.split(separator).filter_map(|pair| pair.split_once('='));
+fn field<'a>(line: &'a str, name: &str) -> &'a str {
+    let mut pairs = line.split(' ').filter_map(|pair| pair.split_once('='));
     pairs.find(|(known, _)| *known == name).map_or("", |(_, value)| value)
 }
 
 /// Converts a line of CLIENT LIST to a row.
 fn client(line: &str) -> Vec<Cell> {
-    let text = |name: &str| field(line, ' ', name);
+    let text = |name: &str| field(line, name);
     let numeric = |name: &str| text(name).parse::<u64>().unwrap_or(0);
     let time = |name: &str| Cell::number(numeric(name) as f64, duration(numeric(name) * 1000));
     let memory = numeric("tot-mem");
@@ -214,8 +214,8 @@ fn client(line: &str) -> Vec<Cell> {
 
 /// Converts an entry of SLOWLOG GET (id, time, duration, arguments, client) to a row.
 fn slow(entry: &Value<'_>, now_s: u64) -> Option<Vec<Cell>> {
-    let Value::Array(fields) = entry else { return None };
-    let [_, Value::Integer(at_s), Value::Integer(us), Value::Array(args), client, ..] = &fields[..]
+    let [_, Value::Integer(at_s), Value::Integer(us), Value::Array(args), client, ..] =
+        entry.items()
     else {
         return None;
     };

@@ -9,17 +9,16 @@ mod sizes;
 mod view;
 
 use std::io::{self, IsTerminal, Write};
-use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Parser;
 use velodrome_monitoring::sample::Sample;
 use velodrome_monitoring::sizes::SizingReport;
 
+use crate::Failure;
 use crate::connection::NodeOptions;
 use crate::table::{bytes, number};
 use crate::top::feed::Feed;
-use crate::{Failure, finish};
 
 /// Lines between repeated headings in line mode.
 const LINES_PER_HEADING: usize = 20;
@@ -54,22 +53,23 @@ pub(super) struct Top {
     node: NodeOptions,
 }
 
-pub(super) fn run(top: &Top) -> ExitCode {
-    finish("top", if top.sizes { sizing_report(top) } else { execute(top).map(|()| String::new()) })
-}
-
-fn sizing_report(top: &Top) -> Result<String, Failure> {
-    let sizes = top.node.open()?.call_with(&["MEMORY", "FORECAST"], SizingReport::from_reply)?;
-    Ok(if top.json { serde_json::to_string(&sizes)? + "\n" } else { sizes::report(&sizes) })
-}
-
-fn execute(top: &Top) -> Result<(), Failure> {
+pub(super) fn run(top: &Top) -> Result<String, Failure> {
+    if top.sizes {
+        let sizes =
+            top.node.open()?.call_with(&["MEMORY", "FORECAST"], SizingReport::from_reply)?;
+        return Ok(if top.json {
+            serde_json::to_string(&sizes)? + "\n"
+        } else {
+            sizes::report(&sizes)
+        });
+    }
     let interval = Duration::from_secs(top.interval.into());
     let feed = Feed::open(&top.node)?;
-    if io::stdout().is_terminal() && !top.once && !top.json {
-        return screen::show(&top.node, feed, interval);
+    match io::stdout().is_terminal() && !top.once && !top.json {
+        true => screen::show(&top.node, feed, interval)?,
+        false => print_lines(top, feed, interval)?,
     }
-    print_lines(top, feed, interval)
+    Ok(String::new())
 }
 
 /// Prints one line per interval until standard output is closed.

@@ -34,8 +34,7 @@ pub(super) fn show(node: &NodeOptions, feed: Feed, interval: Duration) -> Result
     let node = node.clone();
     // Never joined: the thread may be blocked on the node.
     std::thread::spawn(move || feed.poll(&node, interval, &tab_switches, &sender));
-    let terminal_error =
-        |error: io::Error| Failure { code: 1, text: format!("terminal error: {error}") };
+    let terminal_error = |error: io::Error| format!("terminal error: {error}");
     let mut signals = Signals::new([SIGHUP, SIGINT, SIGTERM]).map_err(terminal_error)?;
     // Signals need their own thread, because crossterm never returns once the terminal has hung up.
     std::thread::spawn(move || {

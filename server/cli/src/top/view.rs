@@ -66,6 +66,7 @@ struct Order {
     ascending: bool,
 }
 
+#[derive(Default)]
 pub(super) struct View {
     title: String,
     sample: Option<Sample>,
@@ -87,20 +88,7 @@ impl View {
         let mut orders = [Order::default(); Tab::ALL.len()];
         // Newest slow log entries first.
         orders[Tab::SlowLog as usize] = Order { column: 1, ascending: true };
-        Self {
-            title,
-            sample: None,
-            history: VecDeque::new(),
-            poll_error: None,
-            tab: Tab::default(),
-            list: List::new(),
-            orders,
-            filter: String::new(),
-            is_editing_filter: false,
-            is_paused: false,
-            shows_help: false,
-            scroll_offset: 0,
-        }
+        Self { title, orders, ..Self::default() }
     }
 
     /// Applies an update. Returns whether a redraw is needed.

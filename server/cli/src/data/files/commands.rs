@@ -8,8 +8,7 @@ use velodrome_protocol::resp::{
     ArgBuf, Args, ArgumentBuffer, ArgumentRange, Parsed, RequestLimits, RequestParser,
 };
 
-use crate::Failure;
-use crate::data::import::usage_error;
+use crate::{Failure, usage_error};
 
 /// Minimum read size in bytes. Reads grow for larger commands.
 const READ_BYTES: usize = 1 << 20;

@@ -5,9 +5,8 @@ use std::path::{Path, PathBuf};
 
 use velodrome_protocol::resp::inline_words;
 
-use crate::Failure;
 use crate::connection::lossy_string;
-use crate::data::import::usage_error;
+use crate::{Failure, usage_error};
 
 /// What Redis's directory can contain. As in Redis, an append-only file takes precedence.
 const DEFAULT_NAMES: [&str; 3] = ["appendonlydir", "appendonly.aof", "dump.rdb"];

@@ -16,10 +16,10 @@ use velodrome_data::file::MAGICS;
 
 use self::commands::CommandReader;
 use self::replay::Replay;
-use super::import::{Source, usage_error};
+use super::import::Source;
 use super::rdb::Rdb;
 use super::sink::Sink;
-use crate::Failure;
+use crate::{Failure, usage_error};
 
 /// Opens an RDB file, an append-only file, a manifest, or a directory with these.
 pub(super) fn open(path: &Path, pattern: Option<String>) -> Result<Box<dyn Source>, Failure> {

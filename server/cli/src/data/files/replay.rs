@@ -22,6 +22,7 @@ use crate::connection::lossy_string;
 use crate::data::keyspace::unsigned;
 use crate::data::replication::{is_repeated_message, without_trim_limit};
 use crate::data::sink::{RecordLoader, Sink, UNSUPPORTED_TYPE};
+use crate::data::target::restore_requests;
 
 const NOW_MS: u64 = 1;
 /// An expiry time before 2001 comes from a relative TTL, which releases before Redis 6.2 log for RESTORE.
@@ -92,13 +93,9 @@ impl Replay {
                 let expires_at_ms = expires_at_ms.unwrap_or(0).to_string();
                 let payloads = restore_payloads_from_rdb(*kind, object)
                     .ok_or_else(|| failed("it is corrupt".into()))?;
-                for (at, payload) in payloads.iter().enumerate() {
-                    let mode: &[u8] = if at == 0 { b"REPLACE" } else { b"APPEND" };
+                for args in restore_requests(name, &expires_at_ms, &payloads) {
                     let mut request = ArgumentBuffer::default();
-                    request.push(
-                        [b"RESTORE", &name[..], expires_at_ms.as_bytes(), payload, mode, b"ABSTTL"]
-                            .into_iter(),
-                    );
+                    request.push(args.into_iter());
                     self.run(request.all(), target).map_err(failed)?;
                 }
             }

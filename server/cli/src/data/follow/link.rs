@@ -10,10 +10,9 @@ use std::time::{Duration, Instant};
 
 use velodrome_protocol::resp::{ReplyParser, Value, encode_command};
 
-use crate::Failure;
 use crate::connection::{Connection, RequestError, Stream};
-use crate::data::import::usage_error;
 use crate::data::redis::source_error;
+use crate::{Failure, usage_error};
 
 /// Interval between REPLCONF ACKs. After a diskless transfer, Redis sends no writes until it gets one.
 const ACK_INTERVAL: Duration = Duration::from_millis(200);
@@ -119,7 +118,7 @@ impl Link {
     /// The next command or transaction that has arrived whole. It is empty for a ping.
     pub(super) fn next_change(&mut self) -> Result<Option<Vec<Command>>, Failure> {
         loop {
-            let invalid = |_| usage_error("the source sent an invalid replication stream".into());
+            let invalid = |_| usage_error("the source sent an invalid replication stream");
             let parsed = ReplyParser::new().next(&self.received[self.at..]).map_err(invalid)?;
             let Some((len, value)) = parsed else { return Ok(None) };
             let mut command: Command =
@@ -178,7 +177,7 @@ impl Link {
                     return Ok(String::from_utf8_lossy(rest[..end].trim_ascii()).into_owned());
                 }
             } else if self.is_lost {
-                return Err(usage_error("the source closed the connection: see its log".into()));
+                return Err(usage_error("the source closed the connection: see its log"));
             } else {
                 self.receive();
             }

@@ -28,16 +28,16 @@ use self::link::{Command, Link, Position};
 use self::members::Members;
 use self::source::{Copies, Key, KeyCopy, Source};
 use super::failover::is_transient;
-use super::import::{Source as _, Url, usage_error};
+use super::import::{Source as _, Url};
 use super::keyspace::scan;
 use super::progress::Progress;
 use super::rdb::Rdb;
 use super::replication::{is_repeated_message, without_trim_limit};
 use super::sink::{self, RecordLoader, Sink};
 use super::target::Target;
-use crate::Failure;
 use crate::connection::{NodeOptions, RequestError};
 use crate::table::number;
+use crate::{Failure, usage_error};
 
 /// Interval between progress reports: on a terminal, and otherwise.
 const REPORT_INTERVALS: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(60)];
