@@ -112,14 +112,11 @@ pub fn recover<D: Disk>(disk: &D, on_chunk: &mut ChunkSink<'_>) -> io::Result<Re
         let is_last = index + 1 == files.len();
         if let Some(header) = header {
             let before = recovered.snapshot_bytes + recovered.aof_bytes;
-            reader.read_frames(header.run_id, from, &mut next, &mut |chunk, bytes| {
-                on_chunk(chunk, before + bytes)
-            })?;
+            let mut on_chunk = |chunk, bytes| on_chunk(chunk, before + bytes);
+            reader.read_frames(header.run_id, from, &mut next, &mut on_chunk)?;
             // The snapshot covers all earlier frames, so damage among them can be skipped.
             while next < from && reader.skip_damage(header.run_id, from, &mut next)? {
-                reader.read_frames(header.run_id, from, &mut next, &mut |chunk, bytes| {
-                    on_chunk(chunk, before + bytes)
-                })?;
+                reader.read_frames(header.run_id, from, &mut next, &mut on_chunk)?;
             }
             recovered.aof_bytes += reader.offset;
             if files.get(index + 1) == Some(&next) {

@@ -146,14 +146,7 @@ impl<D: Disk> Writer<D> {
 
     /// Records where the append-only log ends, so that recovery can detect a lost tail.
     pub fn write_end_marker(&self) -> io::Result<()> {
-        let file = self.disk.create(END)?;
-        self.disk.write(
-            &file,
-            0,
-            &FileHeader { run_id: self.run_id, first_frame: self.next_frame }.encode(),
-        )?;
-        self.disk.sync(&file)?;
-        self.disk.sync_dir()
+        self.create_with_header(END).map(drop)
     }
 
     fn begin_file(&mut self) -> Result<(), WriteError> {
@@ -161,17 +154,20 @@ impl<D: Disk> Writer<D> {
             self.sync()?;
         }
         self.file = None;
-        let file = self.disk.create(&file_name(self.next_frame, AOF))?;
-        self.disk.write(
-            &file,
-            0,
-            &FileHeader { run_id: self.run_id, first_frame: self.next_frame }.encode(),
-        )?;
-        self.disk.sync(&file)?;
-        self.disk.sync_dir()?;
+        let file = self.create_with_header(&file_name(self.next_frame, AOF))?;
         let end = FileHeader::LEN as u64;
         self.file = Some(OpenFile { file, end, preallocated_len: end });
         Ok(())
+    }
+
+    /// Durably creates a file whose header names the next frame.
+    fn create_with_header(&self, name: &str) -> io::Result<D::File> {
+        let file = self.disk.create(name)?;
+        let header = FileHeader { run_id: self.run_id, first_frame: self.next_frame };
+        self.disk.write(&file, 0, &header.encode())?;
+        self.disk.sync(&file)?;
+        self.disk.sync_dir()?;
+        Ok(file)
     }
 }
 
