@@ -87,14 +87,7 @@ fn is_pretty(format: LogFormat, terminal: bool) -> bool {
 }
 
 fn filter(level: LogLevel) -> Targets {
-    let level = match level {
-        LogLevel::Off => LevelFilter::OFF,
-        LogLevel::Error => LevelFilter::ERROR,
-        LogLevel::Warn => LevelFilter::WARN,
-        LogLevel::Info => LevelFilter::INFO,
-        LogLevel::Debug => LevelFilter::DEBUG,
-        LogLevel::Trace => LevelFilter::TRACE,
-    };
+    let level: LevelFilter = level.name().parse().expect("the levels have the names of `tracing`");
     // These libraries log every step, or log routine events as errors. Their callers log what
     // matters.
     let library = if level >= LevelFilter::DEBUG { level } else { LevelFilter::OFF };
