@@ -43,7 +43,14 @@ fn pcall(lua: &mut Stack<'_>) -> Result<i32> {
     if lua.top() == 0 {
         return Err(Error::argument(1, "value expected"));
     }
-    if !call_with_status(lua)? && lua.value(2) == Value::Table {
+    lua.push_boolean(true);
+    lua.insert(1);
+    if lua.try_call(lua.top() - 2)? {
+        return Ok(lua.top());
+    }
+    lua.push_boolean(false);
+    lua.replace(1);
+    if lua.value(2) == Value::Table {
         lua.push_field(2, "err");
         if lua.to_bytes(3).is_some() {
             lua.replace(2);
@@ -76,19 +83,6 @@ fn xpcall(lua: &mut Stack<'_>) -> Result<i32> {
         lua.replace(4);
     }
     Ok(2)
-}
-
-/// Calls the first stack value with the rest as arguments. Leaves the status, followed by the
-/// results or the error.
-fn call_with_status(lua: &mut Stack<'_>) -> Result<bool> {
-    lua.push_boolean(true);
-    lua.insert(1);
-    let is_ok = lua.try_call(lua.top() - 2)?;
-    if !is_ok {
-        lua.push_boolean(false);
-        lua.replace(1);
-    }
-    Ok(is_ok)
 }
 
 /// Lua's `loadstring`, restricted to source text and the sandbox's globals.

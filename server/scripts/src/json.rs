@@ -312,10 +312,12 @@ impl Reader<'_, '_> {
                 self.depth_left -= 1;
                 self.lua.ensure_slots(3)?;
                 let table = self.lua.push_table(0, 0)?;
-                match opening {
-                    b'{' => self.object(table)?,
+                match (opening, self.next()) {
+                    (b'{', Some(b'}')) | (b'[', Some(b']')) => {}
+                    (b'{', _) => self.object(table)?,
                     _ => self.array(table)?,
                 }
+                self.at += 1;
                 self.depth_left += 1;
                 Ok(())
             }
@@ -351,12 +353,8 @@ impl Reader<'_, '_> {
         Ok(())
     }
 
-    /// Parses the members of a JSON object, after its `{`, into the Lua table at `table`.
+    /// Parses the members of a JSON object, up to its `}`, into the Lua table at `table`.
     fn object(&mut self, table: i32) -> Result<()> {
-        if self.next() == Some(b'}') {
-            self.at += 1;
-            return Ok(());
-        }
         loop {
             if self.next() != Some(b'"') {
                 return self.expected("object key string");
@@ -370,20 +368,14 @@ impl Reader<'_, '_> {
             self.lua.set(table)?;
             match self.next() {
                 Some(b',') => self.at += 1,
-                Some(b'}') => break,
+                Some(b'}') => return Ok(()),
                 _ => return self.expected("comma or object end"),
             }
         }
-        self.at += 1;
-        Ok(())
     }
 
-    /// Parses the elements of a JSON array, after its `[`, into the Lua table at `table`.
+    /// Parses the elements of a JSON array, up to its `]`, into the Lua table at `table`.
     fn array(&mut self, table: i32) -> Result<()> {
-        if self.next() == Some(b']') {
-            self.at += 1;
-            return Ok(());
-        }
         for key in 1.. {
             self.value()?;
             self.lua.set_item(table, key)?;
@@ -393,7 +385,6 @@ impl Reader<'_, '_> {
                 _ => return self.expected("comma or array end"),
             }
         }
-        self.at += 1;
         Ok(())
     }
 
