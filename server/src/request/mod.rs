@@ -238,7 +238,7 @@ impl Shard {
                 tail
             });
         }
-        if shard != self.env.id {
+        if store.consumers().waiters.is_touched() {
             self.adopt_touched_keys(shard);
         }
     }

@@ -10,7 +10,7 @@ use velodrome_protocol::command::{Command, Keys, Route, Spec, flags};
 use velodrome_protocol::resp::{Args, Proto};
 use velodrome_ring::{group_of, slot};
 use velodrome_sync::ShardSet;
-use velodrome_transactions::Call;
+use velodrome_transactions::{Call, Mode};
 
 use crate::limits::{KEYS_PER_OP_MAX, VALUE_BYTES_PER_OP_MAX};
 use crate::planted::Bug;
@@ -162,20 +162,45 @@ impl Shard {
         {
             return Err(Obstacle::Other);
         }
-        let (mut slots, mut all) = ([0; KEYS_PER_OP_MAX], ShardSet::default());
-        for (entry, (key, _)) in slots.iter_mut().zip(keys.iter()) {
-            *entry = slot(key);
-            all.insert(self.acquire_store_of(*entry, mode_of(spec))?);
-        }
+        let mode = mode_of(spec);
+        let stores = match only {
+            Some(shard)
+                if self.acquire_store(shard).is_ok() && self.stamp_if_idle(shard, keys, mode) =>
+            {
+                Stores::of(shard)
+            }
+            _ => Stores { only, all: self.acquire_slots(keys, mode)? },
+        };
+        let all = stores.all;
         if writes && { all }.any(|shard| self.acquired_store(shard).is_tight(written_bytes as u64))
             || !is_own && self.reads_much(command, session.db())
             || only.is_some_and(|shard| self.is_long_in(shard, command, session.db()))
         {
             return Err(Obstacle::Other);
         }
+        Ok(stores)
+    }
+
+    /// Acquires the stores of keys whose slots are unlocked, and stamps those.
+    fn acquire_slots(&mut self, keys: Keys<'_>, mode: Mode) -> Result<ShardSet, Obstacle> {
+        let (mut slots, mut shards) = ([0; KEYS_PER_OP_MAX], ShardSet::default());
+        for (entry, (key, _)) in slots.iter_mut().zip(keys.iter()) {
+            *entry = slot(key);
+            shards.insert(self.acquire_store_of(*entry, mode)?);
+        }
         // Each loan may have advanced the position.
-        slots[..keys.len()].iter().for_each(|slot| self.stamp(*slot, mode_of(spec)));
-        Ok(Stores { only, all })
+        slots[..keys.len()].iter().for_each(|slot| self.stamp(*slot, mode));
+        Ok(shards)
+    }
+
+    /// Stamps the slots of keys in one store, unless that has locks.
+    fn stamp_if_idle(&mut self, shard: u16, keys: Keys<'_>, mode: Mode) -> bool {
+        let position = self.env.mail.order.current();
+        let locks = &mut self.acquired_store(shard).participants().locks;
+        if locks.is_idle() {
+            keys.iter().for_each(|(key, _)| locks.record(slot(key), mode, position));
+        }
+        locks.is_idle()
     }
 
     /// Acquires the stores of a blocking command if one of its keys has something to consume. It then

@@ -77,8 +77,7 @@ impl Store {
         OpResult::Ready { clients: ready.local, has_more: ready.has_more }
     }
 
-    /// Sends the notifications and invalidations that are pending. Whoever has the store does that
-    /// before its turn ends.
+    /// Sends the notifications and invalidations that are pending.
     #[inline]
     pub(crate) fn notify_clients(&mut self, env: &mut Env) {
         self.publish_events(env);
