@@ -38,8 +38,8 @@ impl Client {
         self.user.as_deref().filter(|_| self.is_restricted)
     }
 
-    /// A client of another node, as far as its request tells.
-    pub(crate) fn remote(shard: u16, conn: ConnId, id: u64) -> Self {
+    /// A client that is known only by its request: one of another node, or one that has disconnected.
+    pub(crate) fn anonymous(shard: u16, conn: ConnId, id: u64) -> Self {
         let (peer, name, user, is_restricted, is_http, restores) = Default::default();
         Self { id, shard, conn, peer, name, user, is_restricted, is_http, restores }
     }

@@ -142,6 +142,7 @@ impl Shard {
         }
         let located;
         let key = match call.command.route() {
+            _ if call.is_script() => None,
             Route::Key(bytes) if key.is_some_and(|key| std::ptr::eq(key.bytes, bytes)) => key,
             Route::Key(bytes) => {
                 located = self.locate(session.db(), bytes);
@@ -150,7 +151,7 @@ impl Shard {
             _ => None,
         };
         // The command may delete its own user.
-        let auditee = is_audited(spec).then(|| session.client(self.env.id));
+        let auditee = is_audited(spec).then(|| session.client(self.env.id).clone());
         let outcome = self.dispatch(session, &call, key, wire);
         if is_relaxed {
             session.options_mut().consistency = None;
@@ -166,7 +167,7 @@ impl Shard {
         }
     }
 
-    /// Plans and executes any command. `key` is given if its route is one key.
+    /// Plans and executes any command.
     #[inline(always)]
     fn dispatch(
         &mut self,

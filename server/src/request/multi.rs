@@ -122,6 +122,7 @@ impl Shard {
         true
     }
 
+    #[inline(never)]
     fn exec(&mut self, session: &mut Session, call: &Call<'_>, wire: &mut impl Wire) -> Outcome {
         let mut queued = session.queued_mut().take().expect("it is within MULTI");
         queued.exec_name = call.args.get(0).try_into().unwrap_or(*b"EXEC");
@@ -228,16 +229,16 @@ impl Shard {
         written: ShardSet,
         wire: &mut impl Wire,
     ) {
-        let (origin, mut is_clean) = (Origin::of(session, self.env.id), true);
-        let id = session.id();
+        let (id, mut is_clean) = (session.id(), true);
         for (shard, _) in session.watching_mut().drain(..) {
             let watch = &mut self.loans.store(&mut self.store, shard).consumers_mut().watch;
             is_clean &= watch.clean(id, self.env.ctx.now_ms);
             watch.forget(id);
         }
+        let origin = Origin::of(session, self.env.id);
         if !is_clean {
-            let exec = Some((queued.exec_name, session.db()));
-            self.commit_side_effects(&mut SideEffects::default(), origin.client.as_ref(), exec);
+            let exec = Some((queued.exec_name, origin.caller.db));
+            self.commit_side_effects(&mut SideEffects::default(), origin.client, exec);
             return reply(session, wire, |out| out.null_array());
         }
         let (results, awaits_log, is_incomplete) =

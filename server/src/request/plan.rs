@@ -42,7 +42,7 @@ pub(super) enum Plan {
 }
 
 impl Shard {
-    /// Plans any command. `key` is given if its route is one key.
+    /// Plans any command. `key` is given if it is no script and its route is one key.
     #[inline(always)]
     pub(super) fn plan(
         &mut self,

@@ -370,8 +370,8 @@ impl Shard {
     /// Logs what another shard reports of a client of this one.
     pub(crate) fn take_report(&mut self, conn: ConnId, id: u64, report: &Report) {
         let session = self.worker.session(conn).filter(|session| session.id() == id);
-        let gone = || Arc::new(Client::remote(self.env.id, conn, id));
-        let client = session.map_or_else(gone, |session| session.client(self.env.id));
+        let gone = || Arc::new(Client::anonymous(self.env.id, conn, id));
+        let client = session.map_or_else(gone, |session| session.client(self.env.id).clone());
         match report {
             Report::Command(command) => self.write_logs(command, (&client.peer, &client.name)),
             Report::Audit { command } => {

@@ -41,19 +41,8 @@ impl Shard {
         if key.is_some() && !data::may_be_long(command) && locks.is_idle() {
             locks.record(request.slot, mode_of(spec), position);
         } else if let Command::Eval { .. } = command {
-            let client = clients.iter().rfind(|it| it.id == request.caller.client).cloned();
-            let client = client.or_else(|| match request.ticket {
-                Ticket::Reply { conn, .. } => {
-                    Some(Client::remote(from, conn, request.caller.client).into())
-                }
-                _ => None,
-            });
-            return self.serve_script(
-                (from, client),
-                request,
-                &Call::of_client(spec, command, args),
-                wire,
-            );
+            let call = Call::of_client(spec, command, args);
+            return self.serve_script((from, clients), request, &call, wire);
         } else if !self.lock_request(from, request, (spec, command), args, wire) {
             return;
         }
@@ -66,12 +55,21 @@ impl Shard {
     #[inline(never)]
     fn serve_script(
         &mut self,
-        (from, client): (u16, Option<Arc<Client>>),
+        (from, clients): (u16, &[Arc<Client>]),
         request: &Request,
         call: &Call<'_>,
         wire: &mut impl Wire,
     ) {
         let position = self.env.mail.order.current();
+        let anonymous;
+        let client =
+            match (clients.iter().rfind(|it| it.id == request.caller.client), request.ticket) {
+                (None, Ticket::Reply { conn, .. }) => {
+                    anonymous = Arc::new(Client::anonymous(from, conn, request.caller.client));
+                    Some(&anonymous)
+                }
+                (client, _) => client,
+            };
         let origin =
             Origin { caller: request.caller, client, client_shard: from, may_borrow: false };
         match self.run_direct(call, &origin, wire) {
@@ -84,7 +82,13 @@ impl Shard {
             }
             Err(Interrupted { script, .. }) => {
                 let start = (position, script);
-                return self.coordinate_request((from, origin.client), request, call, start, wire);
+                return self.coordinate_request(
+                    (from, client.cloned()),
+                    request,
+                    call,
+                    start,
+                    wire,
+                );
             }
         }
         if self.store.consumers().waiters.is_touched() {

@@ -115,7 +115,7 @@ impl Shard {
             return moved.map(|text| self.reply_with_error(session, &text)).is_some();
         }
         if self.env.routes.is_local(home) {
-            self.env.mail.outbox[home].add_client(session.client(self.env.id));
+            self.env.mail.outbox[home].add_client(session.client(self.env.id).clone());
         }
         self.forward(session, home, first, call.spec, call.args);
         // The script may restart at a later position, and must still precede the next request.

@@ -295,26 +295,16 @@ impl Session {
 
     /// The client as its transactions know it. `shard` has its connection.
     #[inline]
-    pub(crate) fn client(&mut self, shard: u16) -> Arc<Client> {
+    pub(crate) fn client(&mut self, shard: u16) -> &Arc<Client> {
         let Profile { client, peer, name, is_http, .. } = &mut *self.profile;
         client.take_if(|it| it.name != *name);
         let describe = || {
             let (peer, name, user) = (peer.clone(), name.clone(), self.user.clone());
             let is_restricted = user.as_ref().is_some_and(|it| !it.is_unrestricted());
-            let (id, conn, is_http) = (self.id, self.conn, *is_http);
-            Arc::new(Client {
-                id,
-                shard,
-                conn,
-                peer,
-                name,
-                user,
-                is_restricted,
-                is_http,
-                restores: 0.into(),
-            })
+            let anonymous = Client::anonymous(shard, self.conn, self.id);
+            Arc::new(Client { peer, name, user, is_restricted, is_http: *is_http, ..anonymous })
         };
-        client.get_or_insert_with(describe).clone()
+        client.get_or_insert_with(describe)
     }
 
     /// Ends the effect of `CLIENT CACHING` after the command or transaction that has followed it.

@@ -45,7 +45,7 @@ impl Shard {
         wire: &mut impl Wire,
     ) -> Outcome {
         let (caller, client, conn) =
-            (session.caller(), Some(session.client(self.env.id)), session.conn());
+            (session.caller(), Some(session.client(self.env.id).clone()), session.conn());
         let job = Job { work, caller, client_shard: self.env.id, client };
         let start = if self.is_in_order(session) { Start::Now } else { Start::Later };
         let (id, start) =
@@ -538,7 +538,7 @@ impl Shard {
             self.env.ctx.now_ms = now_ms;
         }
         self.renew_user(&mut session, wire);
-        link.get().connection = Some((session.caller(), session.client(self.env.id)));
+        link.get().connection = Some((session.caller(), session.client(self.env.id).clone()));
         self.worker.put_session(session);
         is_answered
     }

@@ -52,21 +52,21 @@ const ID: TransactionId = TransactionId { shard: 0, table_index: u32::MAX, seria
 const BYTES_PER_OPERATION: usize = 1024;
 
 /// For whom a direct transaction runs.
-pub(crate) struct Origin {
+pub(crate) struct Origin<'a> {
     pub(crate) caller: Caller,
-    pub(crate) client: Option<Arc<Client>>,
+    pub(crate) client: Option<&'a Arc<Client>>,
     /// The shard that has the client.
     pub(crate) client_shard: u16,
     /// False if it has a position in a batch, which a loan would move.
     pub(crate) may_borrow: bool,
 }
 
-impl Origin {
+impl<'a> Origin<'a> {
     /// A client of this shard.
     #[inline]
-    pub(crate) fn of(session: &mut Session, shard: u16) -> Self {
-        let client = Some(session.client(shard));
-        Self { caller: session.caller(), client, client_shard: shard, may_borrow: true }
+    pub(crate) fn of(session: &'a mut Session, shard: u16) -> Self {
+        let (caller, client) = (session.caller(), Some(session.client(shard)));
+        Self { caller, client, client_shard: shard, may_borrow: true }
     }
 }
 
@@ -101,7 +101,7 @@ struct Waits;
 struct Direct<'s, W> {
     shard: &'s mut Shard,
     wire: &'s W,
-    origin: &'s Origin,
+    origin: &'s Origin<'s>,
     /// The origin's, with the database and the protocol that a script has selected.
     caller: Caller,
     now_ms: u64,
@@ -125,15 +125,10 @@ impl Shard {
     pub(crate) fn run_direct(
         &mut self,
         call: &Call<'_>,
-        origin: &Origin,
+        origin: &Origin<'_>,
         wire: &impl Wire,
     ) -> Result<(Reply, bool), Interrupted> {
-        let declared = match call.command {
-            Command::Eval { keys, .. } | Command::Watch { keys } => Some(keys),
-            _ => None,
-        };
-        let declared = || declared.into_iter().flat_map(|keys| keys.iter().map(|(key, _)| key));
-        self.acquire_declared(call, declared().chain(keys_of(&call.command)), origin)
+        self.acquire_declared(call, origin)
             .map_err(|obstacle| Interrupted { obstacle, script: None })?;
         let (mut reply, mut interpreter) = (self.new_reply(), None);
         let mut direct = Direct::new(self, origin, Some(Parts::new()), wire);
@@ -144,7 +139,7 @@ impl Shard {
         }
         let interpreter = interpreter.filter(|_| !direct.is_within_write);
         if interpreter.is_some() {
-            declared().for_each(|key| direct.lock(slot(key), mode_of(call.spec)));
+            keys_of(&call.command).for_each(|key| direct.lock(slot(key), mode_of(call.spec)));
         }
         let Direct { parts, side_effects, now_ms, obstacle, .. } = direct;
         let parts = parts.expect("it keeps an undo log");
@@ -161,7 +156,7 @@ impl Shard {
     pub(crate) fn exec_direct(
         &mut self,
         queued: &MultiQueue,
-        (origin, written): (&Origin, ShardSet),
+        (origin, written): (&Origin<'_>, ShardSet),
         wire: &impl Wire,
     ) -> (Reply, bool, bool) {
         let mut reply = self.new_reply();
@@ -178,18 +173,19 @@ impl Shard {
         !self.store.is_replicated() && self.env.allowed_routes.direct
     }
 
-    fn acquire_declared<'k>(
-        &mut self,
-        call: &Call<'_>,
-        mut keys: impl Iterator<Item = &'k [u8]>,
-        origin: &Origin,
-    ) -> Result<(), Obstacle> {
+    fn acquire_declared(&mut self, call: &Call<'_>, origin: &Origin<'_>) -> Result<(), Obstacle> {
         // Only a coordinator admits or refuses writes near the memory limit.
-        let may_write = call.is_script() || call.spec.flags.contains(flags::WRITE);
-        if !self.may_run_direct() || may_write && self.store.is_tight(0) {
+        let mode = mode_of(call.spec);
+        if !self.may_run_direct() || mode == Mode::Exclusive && self.store.is_tight(0) {
             return Err(Obstacle::Other);
         }
-        keys.try_for_each(|key| self.acquire_for(slot(key), mode_of(call.spec), origin).map(drop))?;
+        let mut acquire = |key| self.acquire_for(slot(key), mode, origin).map(drop);
+        match call.command {
+            Command::Eval { keys, .. } | Command::Watch { keys } => {
+                keys.iter().try_for_each(|(key, _)| acquire(key))?;
+            }
+            _ => keys_of(&call.command).try_for_each(acquire)?,
+        }
         if let Command::Sort { keys, .. } = &call.command {
             let source = self.env.routes.core(slot(keys.key(keys.len() - 1)));
             if self.is_long_in(source, &call.command, origin.caller.db) {
@@ -200,7 +196,7 @@ impl Shard {
     }
 
     /// Acquires the store of a slot that may be used at once, and returns its shard.
-    fn acquire_for(&mut self, slot: u16, mode: Mode, origin: &Origin) -> Result<u16, Obstacle> {
+    fn acquire_for(&mut self, slot: u16, mode: Mode, origin: &Origin<'_>) -> Result<u16, Obstacle> {
         if !origin.may_borrow && self.env.routes.core(slot) != self.env.id {
             return Err(Obstacle::Other);
         }
@@ -258,7 +254,12 @@ async fn unless_waiting<T>(result: Result<T, Waits>) -> T {
 
 impl<'s, W: Wire> Direct<'s, W> {
     #[inline]
-    fn new(shard: &'s mut Shard, origin: &'s Origin, parts: Option<Parts>, wire: &'s W) -> Self {
+    fn new(
+        shard: &'s mut Shard,
+        origin: &'s Origin<'s>,
+        parts: Option<Parts>,
+        wire: &'s W,
+    ) -> Self {
         Self {
             now_ms: shard.env.ctx.now_ms,
             shard,
@@ -308,7 +309,7 @@ impl<'s, W: Wire> Direct<'s, W> {
         }
         let awaits_log = shard.end_writes(written);
         let exec = exec_name.map(|name| (name, self.origin.caller.db));
-        shard.commit_side_effects(&mut self.side_effects, self.origin.client.as_ref(), exec);
+        shard.commit_side_effects(&mut self.side_effects, self.origin.client, exec);
         awaits_log
     }
 
@@ -588,7 +589,7 @@ impl<W: Wire> Transaction for Direct<'_, W> {
     }
 
     fn user(&self) -> Option<&User> {
-        self.origin.client.as_ref()?.restricted_user()
+        self.origin.client?.restricted_user()
     }
 
     /// It writes to no store that is short of memory.
