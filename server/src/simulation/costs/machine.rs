@@ -8,11 +8,12 @@ use rand::rngs::SmallRng;
 use velodrome_net::{Chunk, ConnId, Event};
 
 use super::instructions::uncounted;
+use super::settings::{AofCpu, Setting, has_last_reply};
 use crate::limits::{RECLAIM_SPIN_NS_MAX, SPIN_US_MAX};
 use crate::mail::batch::Scope;
 use crate::node::turn::Turn;
 use crate::session::Profile;
-use crate::simulation::node::{Shards, SimConfig};
+use crate::simulation::node::Shards;
 use crate::simulation::wire::SimulatedWire;
 
 const POLL_NS: u64 = 800;
@@ -93,6 +94,7 @@ struct Cpu {
 
 pub(super) struct Machine<F> {
     cpus: Vec<Cpu>,
+    aof: Option<AofCpu>,
     load: Load<F>,
     rng: SmallRng,
     now_ns: u64,
@@ -103,27 +105,35 @@ pub(super) struct Machine<F> {
 
 impl<F: Fn(&mut SmallRng) -> Vec<String>> Machine<F> {
     pub(super) fn new(shards: usize, load: Load<F>) -> Self {
-        let sim_config = SimConfig {
-            shards,
-            mailbox_batches: 64,
-            quota_bytes: 32 << 20,
-            ..SimConfig::default()
-        };
-        let cpu = |(id, mut turn): (usize, Turn<SimulatedWire>)| {
+        Self::with_setting(shards, load, Setting::Default)
+    }
+
+    pub(super) fn with_setting(shards: usize, load: Load<F>, setting: Setting) -> Self {
+        let mut turns = Shards::new(1, &setting.sim_config(shards)).turns;
+        for turn in &mut turns {
             turn.wire = SimulatedWire::new(1);
             turn.shard.env.set_client_memory_max(1 << 40);
-            let numbers = (id..load.clients).step_by(shards);
-            let clients: Vec<_> = numbers.map(|it| ConnId::new(1, (it / shards) as u32)).collect();
-            for conn in &clients {
-                turn.wire.open(*conn);
-                turn.shard.worker.open(&turn.shard.env, *conn, Profile::default(), Scope::Cluster);
-            }
+        }
+        let client = |number: usize| (number % shards, ConnId::new(1, (number / shards) as u32));
+        let clients: Vec<_> = (0..load.clients).map(client).collect();
+        for &(id, conn) in &clients {
+            let Turn { wire, shard, .. } = &mut turns[id];
+            wire.open(conn);
+            shard.worker.open(&shard.env, conn, Profile::default(), Scope::Cluster);
+        }
+        let aof = setting.apply(&mut turns, &clients);
+        let cpu = |(id, turn)| {
+            let clients: Vec<_> = clients.iter().filter(|it| it.0 == id).map(|it| it.1).collect();
             let arrivals = clients.iter().map(|conn| (load.pause_ns, *conn)).collect();
-            Cpu { turn, phase: Phase::Woken, next_ns: Some(0), clients, arrivals, work_ns: 0 }
+            let mut cpu =
+                Cpu { turn, phase: Phase::Woken, next_ns: Some(0), clients, arrivals, work_ns: 0 };
+            // Applying the setting takes no time.
+            cpu.new_work_ns(load.costs);
+            cpu
         };
-        let cpus = Shards::new(1, &sim_config).turns.into_iter().enumerate().map(cpu).collect();
+        let cpus = turns.into_iter().enumerate().map(cpu).collect();
         let rng = SmallRng::seed_from_u64(1);
-        Self { cpus, load, rng, now_ns: 0, shared_until_ns: 0, counts: Counts::default() }
+        Self { cpus, aof, load, rng, now_ns: 0, shared_until_ns: 0, counts: Counts::default() }
     }
 
     /// Runs until this many pipelines have their replies.
@@ -137,8 +147,12 @@ impl<F: Fn(&mut SmallRng) -> Vec<String>> Machine<F> {
                 return Counts { commands, batches, elapsed_ns, ..self.counts };
             }
             let due = self.cpus.iter().zip(0..).filter_map(|(cpu, id)| Some((cpu.due_ns()?, id)));
-            let (due_ns, id) =
-                uncounted(|| due.min()).expect("a client waits, but all shards sleep");
+            let due = uncounted(|| due.min());
+            if self.aof.as_ref().is_some_and(|aof| due.is_none_or(|it| aof.due_ns() <= it.0)) {
+                self.step_aof();
+                continue;
+            }
+            let (due_ns, id) = due.expect("a client waits, but all shards sleep");
             self.now_ns = self.now_ns.max(due_ns);
             if self.step(id) {
                 uncounted(|| self.wake_others());
@@ -204,6 +218,19 @@ impl<F: Fn(&mut SmallRng) -> Vec<String>> Machine<F> {
         phase != Phase::Woken
     }
 
+    /// Runs the AOF thread. Its wake-ups are not counted, because they cost the shards nothing.
+    fn step_aof(&mut self) {
+        let aof = self.aof.as_mut().expect("the AOF is on");
+        self.now_ns = self.now_ns.max(aof.due_ns());
+        for id in aof.step(self.now_ns, self.cpus.len()) {
+            let cpu = &mut self.cpus[id];
+            cpu.turn.wire.events.push_back(Event::Mailbox);
+            if cpu.next_ns.is_none() && matches!(cpu.phase, Phase::Polling { .. }) {
+                (cpu.phase, cpu.next_ns) = (Phase::Woken, Some(self.now_ns + WAKE_UP_NS));
+            }
+        }
+    }
+
     /// Queues work for the CPU of the load generator, and returns when it ends.
     fn take_shared_cpu(&mut self, duration_ns: u64) -> u64 {
         self.shared_until_ns = self.shared_until_ns.max(self.now_ns) + duration_ns;
@@ -250,7 +277,9 @@ impl Cpu {
     }
 
     fn is_signalled(&self, now_ns: u64) -> bool {
-        self.turn.endpoint().has_work() || self.arrivals.front().is_some_and(|it| it.0 <= now_ns)
+        self.turn.endpoint().has_work()
+            || !self.turn.wire.events.is_empty()
+            || self.arrivals.front().is_some_and(|it| it.0 <= now_ns)
     }
 
     /// Receives the pipelines that have arrived. Each ends with a mark, to recognise its last
@@ -265,12 +294,7 @@ impl Cpu {
 
     /// Returns the clients that have all their replies now.
     fn take_replies(&mut self) -> Vec<ConnId> {
-        let is_answered = |conn: &ConnId| {
-            let bytes = self.turn.wire.take(*conn, usize::MAX);
-            let is_error = |line: &[u8]| line.starts_with(b"-");
-            assert!(!bytes.split(|it| *it == b'\n').any(is_error), "{}", bytes.escape_ascii());
-            bytes.ends_with(b"+PONG\r\n")
-        };
+        let is_answered = |conn: &ConnId| has_last_reply(&self.turn.wire.take(*conn, usize::MAX));
         self.clients.iter().copied().filter(is_answered).collect()
     }
 

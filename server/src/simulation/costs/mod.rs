@@ -6,11 +6,13 @@
 mod instructions;
 mod machine;
 mod predictions;
+mod settings;
 
 use rand::Rng;
 use rand::rngs::SmallRng;
 
 use self::machine::{Costs, Counts, Load, Machine};
+use self::settings::Setting;
 use super::node::key_on;
 
 const KEYS: u32 = 20_000;
@@ -71,6 +73,7 @@ struct Run {
     pause_ns: u64,
     pipelines: u64,
     costs: Costs,
+    setting: Setting,
 }
 
 impl Run {
@@ -89,6 +92,7 @@ impl Run {
             pause_ns: 50_000,
             pipelines: 50 * shards as u64,
             costs: Costs::NOMINAL,
+            setting: Setting::Default,
         }
     }
 
@@ -96,12 +100,32 @@ impl Run {
         self.warmed_up().run(self.pipelines)
     }
 
+    /// Prints the result, and returns it if a hundred pipelines exceed one of these ceilings.
+    fn excess(self, wake_ups: u64, batches: u64) -> Option<String> {
+        let (Self { workload, popularity, shards, clients, setting, .. }, counts) =
+            (self, self.counts());
+        let result = format!(
+            "{workload:9} {setting:?}, {popularity:?}, {shards} shards, {clients} clients: \
+             {:.2} wake-ups and {:.2} batches a pipeline",
+            counts.wake_ups as f64 / counts.pipelines as f64,
+            counts.batches as f64 / counts.pipelines as f64,
+        );
+        println!("{result}");
+        let exceeds = 100 * counts.wake_ups > wake_ups * counts.pipelines
+            || 100 * counts.batches > batches * counts.pipelines;
+        exceeds.then(|| format!("{result}; ceilings for 100: {wake_ups} and {batches}"))
+    }
+
     /// The machine after it has run the pipelines once.
     fn warmed_up(self) -> Machine<impl Fn(&mut SmallRng) -> Vec<String>> {
-        let Self { workload, popularity, shards, clients, pause_ns, pipelines, costs } = self;
+        let Self { workload, popularity, shards, clients, pause_ns, pipelines, costs, setting } =
+            self;
         let pipeline = move |rng: &mut SmallRng| pipeline(workload, popularity, rng);
-        let mut machine =
-            Machine::new(shards, Load { clients, pause_ns, lends: true, costs, pipeline });
+        let mut machine = Machine::with_setting(
+            shards,
+            Load { clients, pause_ns, lends: true, costs, pipeline },
+            setting,
+        );
         machine.run(pipelines);
         machine
     }
@@ -109,12 +133,7 @@ impl Run {
 
 #[test]
 fn a_light_load_wakes_no_other_shard_and_sends_no_message() {
-    for workload in WORKLOADS {
-        for (shards, popularity) in [(16, Popularity::Zipf), (64, Popularity::Uniform)] {
-            let counts = Run { popularity, ..Run::light(workload, shards) }.counts();
-            assert_eq!((counts.wake_ups, counts.batches), (0, 0), "{workload} on {shards} shards");
-        }
-    }
+    assert_none(&light_excesses(Setting::Default));
 }
 
 #[test]
@@ -173,40 +192,83 @@ fn a_pipeline_by_message_does_not_wait_for_each_reply() {
     assert!(batches(&exec("a#", "b#"), 16) <= 4 * batches(&exec(&key, &other), 1));
 }
 
-/// The ceilings are for a hundred pipelines of each workload.
-fn check_saturated(shards: usize, popularity: Popularity, wake_ups: Ceilings, batches: Ceilings) {
-    let exceeds = |(workload, (wake_ups, batches)): &(&'static str, (u64, u64))| {
-        let counts = Run { popularity, ..Run::saturated(workload, shards) }.counts();
-        println!(
-            "{workload:9} {popularity:?}, {shards} shards: {:.2} wake-ups and {:.2} batches a pipeline",
-            counts.wake_ups as f64 / counts.pipelines as f64,
-            counts.batches as f64 / counts.pipelines as f64,
-        );
-        100 * counts.wake_ups > wake_ups * counts.pipelines
-            || 100 * counts.batches > batches * counts.pipelines
+/// The ceilings of a saturated machine, for a hundred pipelines of each workload.
+struct Saturated {
+    shards: usize,
+    popularity: Popularity,
+    wake_ups: Ceilings,
+    batches: Ceilings,
+}
+
+const SIXTEEN_SHARDS: Saturated = Saturated {
+    shards: 16,
+    popularity: Popularity::Uniform,
+    wake_ups: [20, 10, 10, 10, 10, 40, 10, 60, 30],
+    batches: [10, 680, 680, 1680, 3150, 480, 680, 130, 2080],
+};
+const HOT_KEYS: Saturated = Saturated {
+    shards: 16,
+    popularity: Popularity::Zipf,
+    wake_ups: [20, 10, 10, 10, 10, 40, 20, 40, 160],
+    batches: [10, 660, 660, 1440, 3160, 220, 660, 200, 340],
+};
+const SIXTY_FOUR_SHARDS: Saturated = Saturated {
+    shards: 64,
+    popularity: Popularity::Uniform,
+    wake_ups: [20, 10, 10, 10, 10, 70, 10, 60, 180],
+    batches: [10, 1990, 1990, 2360, 12250, 130, 1990, 80, 1420],
+};
+
+impl Saturated {
+    /// The results that exceed their ceilings.
+    fn excesses(&self, setting: Setting) -> Vec<String> {
+        let Self { shards, popularity, wake_ups, batches } = *self;
+        let excess = |(workload, (wake_ups, batches))| {
+            let run = Run { popularity, setting, ..Run::saturated(workload, shards) };
+            run.excess(wake_ups, batches)
+        };
+        WORKLOADS.into_iter().zip(wake_ups.into_iter().zip(batches)).filter_map(excess).collect()
+    }
+}
+
+/// The results of light loads that have any wake-up or message.
+fn light_excesses(setting: Setting) -> Vec<String> {
+    let excesses = |(shards, popularity)| {
+        WORKLOADS.into_iter().filter_map(move |workload| {
+            Run { popularity, setting, ..Run::light(workload, shards) }.excess(0, 0)
+        })
     };
-    let ceilings = wake_ups.into_iter().zip(batches);
-    let exceeded: Vec<_> = WORKLOADS.into_iter().zip(ceilings).filter(exceeds).collect();
-    assert!(exceeded.is_empty(), "these ceilings are exceeded: {exceeded:?}");
+    [(16, Popularity::Zipf), (64, Popularity::Uniform)].into_iter().flat_map(excesses).collect()
+}
+
+#[track_caller]
+fn assert_none(excesses: &[String]) {
+    assert!(excesses.is_empty(), "these ceilings are exceeded:\n{}", excesses.join("\n"));
 }
 
 #[test]
 fn sixteen_saturated_shards_stay_within_their_ceilings() {
-    let wake_ups = [20, 10, 10, 10, 10, 40, 10, 60, 30];
-    let batches = [10, 680, 680, 1680, 3150, 480, 680, 130, 2080];
-    check_saturated(16, Popularity::Uniform, wake_ups, batches);
+    assert_none(&SIXTEEN_SHARDS.excesses(Setting::Default));
 }
 
 #[test]
 fn hot_keys_stay_within_their_ceilings() {
-    let wake_ups = [20, 10, 10, 10, 10, 40, 20, 40, 160];
-    let batches = [10, 660, 660, 1440, 3160, 220, 660, 200, 340];
-    check_saturated(16, Popularity::Zipf, wake_ups, batches);
+    assert_none(&HOT_KEYS.excesses(Setting::Default));
 }
 
 #[test]
 fn sixty_four_saturated_shards_stay_within_their_ceilings() {
-    let wake_ups = [20, 10, 10, 10, 10, 70, 10, 60, 180];
-    let batches = [10, 1990, 1990, 2360, 12250, 130, 1990, 80, 1420];
-    check_saturated(64, Popularity::Uniform, wake_ups, batches);
+    assert_none(&SIXTY_FOUR_SHARDS.excesses(Setting::Default));
+}
+
+#[test]
+fn the_ceilings_hold_with_every_setting() {
+    let mut excesses = Vec::new();
+    for setting in Setting::OTHERS {
+        excesses.extend(light_excesses(setting));
+        for ceilings in [SIXTEEN_SHARDS, HOT_KEYS, SIXTY_FOUR_SHARDS] {
+            excesses.extend(ceilings.excesses(setting));
+        }
+    }
+    assert_none(&excesses);
 }
