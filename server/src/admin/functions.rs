@@ -13,7 +13,7 @@ use crate::mail::remote::is_local_client;
 use crate::session::Session;
 use crate::shard::Shard;
 
-/// Runs a FUNCTION subcommand on the client's own shard.
+/// Runs a FUNCTION subcommand that changes nothing, on the client's own shard.
 pub(super) fn function(shard: &mut Shard, command: &FunctionCommand<'_>, out: &mut Encoder<'_>) {
     let result = match command {
         FunctionCommand::List { pattern, with_code } => list(shard, *pattern, *with_code, out),
@@ -26,16 +26,7 @@ pub(super) fn function(shard: &mut Shard, command: &FunctionCommand<'_>, out: &m
             container_help(b"function", out);
             Ok(())
         }
-        _ => match script_change_of(shard, command) {
-            Ok((change, reply)) => match shard.env.node_state.script_store.apply(change) {
-                Ok(()) => {
-                    reply.write(out);
-                    Ok(())
-                }
-                Err(reason) => Err(format!("ERR {reason}")),
-            },
-            Err(text) => Err(text),
-        },
+        _ => unreachable!("`change_of` takes {command:?}"),
     };
     if let Err(text) = result {
         out.error(&text);

@@ -21,7 +21,6 @@ mod settings;
 use std::sync::atomic::Ordering;
 
 use velodrome_config::ClusterMode;
-use velodrome_control::Operation;
 use velodrome_data::{MemcachedStats, NO_DATABASE};
 use velodrome_monitoring::by_command::{CommandLatency, by_command};
 use velodrome_protocol::command::{
@@ -29,8 +28,7 @@ use velodrome_protocol::command::{
     LatencyCommand, MemcachedCommand, MemoryCommand, ObjectCommand, PubSubCommand, ScriptCommand,
     SentinelCommand, Shutdown, find, help, metadata,
 };
-use velodrome_protocol::resp::{Args, Encoder, SimpleReply};
-use velodrome_ring::programs::Lesson;
+use velodrome_protocol::resp::{Args, Encoder};
 
 use crate::mail::batch::Caller;
 use crate::pubsub;
@@ -113,12 +111,6 @@ pub(crate) fn run_on_connection(
         }
         Command::Unsubscribe { topic, names } => {
             shard.worker.unsubscribe(&shard.env, session, *topic, *names, out)
-        }
-        Command::Script(ScriptCommand::Flush { .. }) => {
-            shard.env.node_state.scripts.flush();
-            let operation = Operation::ChangeScripts(Lesson::Forget, SimpleReply::Ok);
-            shard.worker.operations_mut().push((None, operation));
-            out.ok();
         }
         Command::Function(command) => functions::function(shard, command, out),
         Command::Monitor if session.transaction().is_some() => {

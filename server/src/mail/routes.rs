@@ -131,13 +131,13 @@ impl Routes {
         for Peer { member, addresses, replica_addresses } in &mut peers {
             for (address, group) in replica_addresses.iter_mut().zip(&cluster.groups) {
                 *address =
-                    group.core(member.node).map_or(NO_ADDRESS, |core| addresses.start + core);
+                    group.shard_of(member.node).map_or(NO_ADDRESS, |core| addresses.start + core);
             }
         }
         let mut addresses = Box::new([NO_ADDRESS; SLOT_COUNT]);
         for (group, slots) in cluster.groups.iter().zip(addresses.chunks_mut(SLOTS_PER_GROUP)) {
             let Some(primary) = group.configuration.primary else { continue };
-            let Some(core) = group.core(primary.node) else { continue };
+            let Some(core) = group.shard_of(primary.node) else { continue };
             let first = match peers.iter().find(|peer| peer.member == primary) {
                 Some(peer) => peer.addresses.start,
                 None if primary == me => 0,
@@ -175,7 +175,7 @@ impl Routes {
 
     /// The address of the shard that serves a slot.
     #[inline]
-    pub(crate) fn core(&self, slot: u16) -> u16 {
+    pub(crate) fn shard_of(&self, slot: u16) -> u16 {
         self.addresses[usize::from(slot)]
     }
 
@@ -191,12 +191,12 @@ impl Routes {
 
     /// Whether this node belongs to a cluster or is waiting to join one.
     pub(crate) fn is_clustered(&self) -> bool {
-        self.cluster.is_some() || self.core(0) == NO_ADDRESS
+        self.cluster.is_some() || self.shard_of(0) == NO_ADDRESS
     }
 
     /// Whether this node has not joined its cluster yet, and so knows neither keys nor users.
     pub(crate) fn awaits_cluster(&self) -> bool {
-        self.cluster.is_none() && self.core(0) == NO_ADDRESS
+        self.cluster.is_none() && self.shard_of(0) == NO_ADDRESS
     }
 
     /// Whether the keys that this node counts are its share of the cluster's. After a restart they
@@ -207,7 +207,7 @@ impl Routes {
 
     /// Whether this is a standalone node with a single shard.
     pub(crate) fn has_one_shard(&self) -> bool {
-        self.cluster.is_none() && self.shards == 1 && self.core(0) != NO_ADDRESS
+        self.cluster.is_none() && self.shards == 1 && self.shard_of(0) != NO_ADDRESS
     }
 
     /// Whether the address belongs to a shard of this node.
@@ -238,7 +238,7 @@ impl Routes {
     /// The shards that serve these slots, in ascending order.
     pub(crate) fn shards_of(&self, slots: &[(u16, Mode)]) -> SmallVec<[u16; 8]> {
         let mut shards = SmallVec::new();
-        for shard in slots.iter().map(|(slot, _)| self.core(*slot)) {
+        for shard in slots.iter().map(|(slot, _)| self.shard_of(*slot)) {
             if let Err(at) = shards.binary_search(&shard) {
                 shards.insert(at, shard);
             }
@@ -256,7 +256,9 @@ impl Routes {
     /// that get a primary.
     pub(crate) fn shards_losing_slots<'a>(&'a self, next: &'a Self) -> impl Iterator<Item = u16> {
         let starts = [0].iter().chain(&self.run_starts).chain(&next.run_starts);
-        starts.filter(|slot| self.core(**slot) != next.core(**slot)).map(|slot| self.core(*slot))
+        starts
+            .filter(|slot| self.shard_of(**slot) != next.shard_of(**slot))
+            .map(|slot| self.shard_of(*slot))
     }
 
     /// Whether two shards belong to one node.
@@ -326,7 +328,7 @@ mod tests {
         let routes = Routes::standalone(2);
         assert_eq!(routes.shards_losing_slots(&routes).next(), None);
         for slot in [0, 1, 8_191, 8_192, 9_000, 16_383] {
-            let from = routes.core(slot);
+            let from = routes.shard_of(slot);
             let next = routes.with_slots([(slot, 1 - from)].into_iter());
             let [mut there, mut back] = [(&routes, &next), (&next, &routes)]
                 .map(|(old, new)| old.shards_losing_slots(new).collect::<Vec<_>>());

@@ -752,7 +752,7 @@ fn load(
     let routes = routes.clone();
     let owns_slot: Box<dyn Fn(u16) -> bool> = match config.is_clustered() {
         true => Box::new(move |slot| core_in_order(group_of(slot), shards) == id),
-        false => Box::new(move |slot| routes.core(slot) == id),
+        false => Box::new(move |slot| routes.shard_of(slot) == id),
     };
     if config.is_clustered() {
         // As a replica, the shard evicts nothing until a primary does.

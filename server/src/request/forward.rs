@@ -21,7 +21,7 @@ impl Shard {
     #[inline(always)]
     pub(crate) fn locate<'a>(&self, db: u8, bytes: &'a [u8]) -> LocatedKey<'a> {
         let slot = velodrome_ring::slot(bytes);
-        LocatedKey { bytes, slot, core: self.env.routes.core(slot), db, local_key: None }
+        LocatedKey { bytes, slot, core: self.env.routes.shard_of(slot), db, local_key: None }
     }
 
     /// Hashes a key if this shard owns it; other shards hash their own keys. A batch locates all
@@ -40,7 +40,8 @@ impl Shard {
         if self.env.routes.has_one_shard() {
             return Some(self.env.id);
         }
-        let mut cores = keys.iter().map(|(key, _)| self.env.routes.core(velodrome_ring::slot(key)));
+        let mut cores =
+            keys.iter().map(|(key, _)| self.env.routes.shard_of(velodrome_ring::slot(key)));
         let first = cores.next()?;
         cores.all(|core| core == first).then_some(first)
     }
@@ -163,7 +164,7 @@ impl Shard {
 
     /// The MOVED error for a cluster client, if another node serves the slot.
     pub(super) fn redirection(&self, session: &Session, slot: u16) -> Option<String> {
-        let to = self.env.routes.core(slot);
+        let to = self.env.routes.shard_of(slot);
         let is_elsewhere = session.options().scope != Scope::Cluster
             && to != NO_ADDRESS
             && !self.env.routes.is_local(to);

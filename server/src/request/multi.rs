@@ -157,7 +157,10 @@ impl Shard {
         queued: &MultiQueue,
     ) -> Result<ShardSet, Obstacle> {
         if !(self.may_run_direct()
-            && session.watching().iter().all(|(shard, slot)| self.env.routes.core(*slot) == *shard)
+            && session
+                .watching()
+                .iter()
+                .all(|(shard, slot)| self.env.routes.shard_of(*slot) == *shard)
             && self.is_in_order(session)
             && self.is_self_contained(queued))
         {
@@ -205,7 +208,7 @@ impl Shard {
     fn growth_bytes_max(&mut self, queued: &MultiQueue, db: u8) -> Option<u64> {
         let (now_ms, mut sum) = (self.env.ctx.now_ms, 0_u64);
         for command in decoded(queued).filter(data::may_amplify) {
-            let shard = self.env.routes.core(slot(keys_of(&command).next()?));
+            let shard = self.env.routes.shard_of(slot(keys_of(&command).next()?));
             let engine = self.acquired_store(shard).engine();
             sum = sum.checked_add(data::growth_bytes_max(engine, &command, db, now_ms)?)?;
         }
@@ -217,7 +220,9 @@ impl Shard {
     fn has_long_command(&mut self, queued: &MultiQueue, db: u8) -> bool {
         decoded(queued).filter(data::may_be_long).any(|command| {
             let first = keys_of(&command).next();
-            first.is_some_and(|key| self.is_long_in(self.env.routes.core(slot(key)), &command, db))
+            first.is_some_and(|key| {
+                self.is_long_in(self.env.routes.shard_of(slot(key)), &command, db)
+            })
         })
     }
 

@@ -60,7 +60,7 @@ impl Shard {
         match command.route() {
             Route::Key(_) => self.plan_key(session, spec, args, key.expect("it was located")),
             Route::Keys(keys) => self.plan_keys(session, call, keys),
-            Route::Slot(slot) => Plan::Forward { shard: self.env.routes.core(slot), slot },
+            Route::Slot(slot) => Plan::Forward { shard: self.env.routes.shard_of(slot), slot },
             // Without locks, it could overtake an earlier request that waits for its own.
             Route::AllShards
                 if !session.replies().is_empty() && locks_of(spec, command).is_empty() =>
@@ -212,7 +212,7 @@ impl Shard {
         let stores = self.acquire_for_step(session, call, keys, self.only_shard_of(keys))?;
         let ctx = self.env.context_of(&session.caller());
         let is_ready = data::wait_conditions(&call.command).into_iter().any(|(key, condition)| {
-            let engine = self.acquired_store(self.env.routes.core(slot(key))).engine();
+            let engine = self.acquired_store(self.env.routes.shard_of(slot(key))).engine();
             let key = engine.hasher().key(session.db(), slot(key), key);
             condition.is_consuming() && condition.available(engine, &key, &ctx) > 0
         });
@@ -252,7 +252,7 @@ impl Shard {
     pub(crate) fn is_awaited_slot(&self, slot: u16) -> bool {
         self.has_awaited_slots
             && self.env.node_state.awaited_slots.contains(slot)
-            && self.env.routes.is_local(self.env.routes.core(slot))
+            && self.env.routes.is_local(self.env.routes.shard_of(slot))
     }
 
     /// Whether a command may unblock a client whose own command uses further slots.

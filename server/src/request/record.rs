@@ -33,10 +33,10 @@ use crate::transaction::side_effects::{Announcement, Counted, Notable, RareEffec
 /// About what a request takes beside its command: its bytes come and go.
 const REQUEST_NS: u64 = 1000;
 
-/// Who counts a request that does not have to be tried again.
+/// When a request is counted.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Outcome {
-    /// It has run or was forwarded, and counts now.
+    /// It counts now, unless its session says that it must be tried again.
     Ran,
     /// It is a transaction that waits, and counts at its end.
     Pending,

@@ -210,7 +210,7 @@ impl Shard {
         for shard in shards {
             let store = loans.store(store, shard);
             store.publish_events(env);
-            let is_here = |key: &&[u8]| has_one || env.routes.core(slot(key)) == shard;
+            let is_here = |key: &&[u8]| has_one || env.routes.shard_of(slot(key)) == shard;
             let keys = keys_of(step.command).filter(is_here);
             store.observe(env, env.id, caller, step.spec, Some(step.command), keys);
         }

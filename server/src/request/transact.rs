@@ -79,7 +79,7 @@ impl Shard {
         let mut slots = keys_of(&call.command).map(slot);
         if let Some(first) = slots.next()
             && let Some(text) = self.redirection(session, first)
-            && slots.all(|slot| self.env.routes.core(slot) == self.env.routes.core(first))
+            && slots.all(|slot| self.env.routes.shard_of(slot) == self.env.routes.shard_of(first))
         {
             self.reply_with_error(session, &text);
             return false;
@@ -92,12 +92,12 @@ impl Shard {
     fn forward_script(&mut self, session: &mut Session, call: &Call<'_>, keys: Keys<'_>) -> bool {
         let Some(first) = keys.iter().next().map(|(key, _)| slot(key)) else { return false };
         let routes = &self.env.routes;
-        let (home, is_clustered) = (routes.core(first), routes.is_clustered());
+        let (home, is_clustered) = (routes.shard_of(first), routes.is_clustered());
         let is_with_home = |shard| match routes.is_local(home) {
             true => shard == home,
             false => [home, shard].contains(&NO_ADDRESS) || routes.on_same_node(home, shard),
         };
-        if !keys.iter().all(|(key, _)| is_with_home(routes.core(slot(key)))) {
+        if !keys.iter().all(|(key, _)| is_with_home(routes.shard_of(slot(key)))) {
             return false;
         }
         // Other nodes know neither what the client may do nor what it reads.

@@ -59,7 +59,7 @@ impl Shard {
     /// Acquires a slot's store, if the slot may be used without a lock. Returns its shard.
     #[inline]
     pub(crate) fn acquire_store_of(&mut self, slot: u16, mode: Mode) -> Result<u16, Obstacle> {
-        let shard = self.env.routes.core(slot);
+        let shard = self.env.routes.shard_of(slot);
         self.acquire_store(shard)?;
         let store = self.acquired_store(shard);
         store.prefetch_slot(slot, mode == Mode::Exclusive);
@@ -70,7 +70,7 @@ impl Shard {
     #[inline]
     pub(crate) fn stamp(&mut self, slot: u16, mode: Mode) {
         let position = self.env.mail.order.current();
-        self.acquired_store(self.env.routes.core(slot))
+        self.acquired_store(self.env.routes.shard_of(slot))
             .participants()
             .locks
             .record(slot, mode, position);

@@ -220,7 +220,7 @@ impl Env {
     /// disagree on routes.
     #[inline]
     pub(crate) fn serves(&self, slot: u16) -> bool {
-        self.routes.cluster.is_none() || self.routes.core(slot) == self.id
+        self.routes.cluster.is_none() || self.routes.shard_of(slot) == self.id
     }
 
     /// Whether received batches are still unprocessed. If so, further ones stay in the mailbox.

@@ -41,12 +41,12 @@ pub(crate) struct Input {
     /// Everything before this position has run. A cell, because the current requests borrow the
     /// bytes.
     executed_len: Cell<usize>,
-    /// The parser's framing state at `done`.
+    /// The parser's framing state at `executed_len`.
     framing: Cell<Framing>,
     /// Everything before this position has been parsed.
     parsed_len: usize,
     commands: usize,
-    /// The bytes after `parsed` are not a complete request.
+    /// The bytes after `parsed_len` are not a complete request.
     incomplete: bool,
     /// No more of it is parsed in this turn.
     ended: bool,

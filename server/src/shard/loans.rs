@@ -348,7 +348,7 @@ impl Engines for AcquiredStores<'_> {
 
     #[inline]
     fn of(&self, slot: u16) -> &Engine {
-        match self.routes.core(slot) {
+        match self.routes.shard_of(slot) {
             shard if shard == self.own.id() => self.own.engine(),
             shard => self.loans.get(shard).expect("the store is borrowed").engine(),
         }
@@ -356,6 +356,6 @@ impl Engines for AcquiredStores<'_> {
 
     #[inline]
     fn of_mut(&mut self, slot: u16) -> &mut Engine {
-        self.loans.store(self.own, self.routes.core(slot)).engine_mut()
+        self.loans.store(self.own, self.routes.shard_of(slot)).engine_mut()
     }
 }

@@ -98,7 +98,7 @@ pub(super) fn key_on(shards: usize, shard: usize, name: &str) -> String {
     let routes = routes_of(shards);
     (0..)
         .map(|n| format!("{name}:{n}"))
-        .find(|key| routes.core(velodrome_ring::slot(key.as_bytes())) == shard as u16)
+        .find(|key| routes.shard_of(velodrome_ring::slot(key.as_bytes())) == shard as u16)
         .expect("every shard has slots")
 }
 
@@ -256,7 +256,7 @@ impl<A: Actor> Node<A> {
     /// Moves every slot to the next shard.
     pub(super) fn move_every_slot(&mut self) {
         let count = self.turns.len() as u16;
-        let next = (0..16384).map(|slot| (slot, (self.routes.core(slot) + 1) % count));
+        let next = (0..16384).map(|slot| (slot, (self.routes.shard_of(slot) + 1) % count));
         let routes = Arc::new(self.routes.with_slots(next));
         self.routes = routes.clone();
         self.shards_mut().for_each(|shard| shard.env.routes = routes.clone());
@@ -398,7 +398,7 @@ impl<A: Actor> Node<A> {
             1 => self.routes.as_ref().clone(),
             _ => {
                 let spread = routes_of(cores);
-                self.routes.with_slots((0..16384).map(|slot| (slot, spread.core(slot))))
+                self.routes.with_slots((0..16384).map(|slot| (slot, spread.shard_of(slot))))
             }
         };
         self.routes = Arc::new(next);

@@ -69,7 +69,7 @@ pub(super) async fn run(
     match &call.command {
         Command::Watch { keys } => {
             for (key, _) in keys.iter() {
-                let place = (attempt.rounds.view().routes.core(slot(key)), slot(key));
+                let place = (attempt.rounds.view().routes.shard_of(slot(key)), slot(key));
                 attempt.rounds.add_command(place, attempt.origin, [b"WATCH", key].into_iter());
             }
             attempt.rounds.expect_last_round();
@@ -241,7 +241,9 @@ fn expected_primaries(view: &View) -> BTreeMap<u16, Vec<(u16, u32)>> {
     let shards = view.routes.all_shards().iter().copied().filter(|shard| view.reaches(*shard));
     let mut primaries: BTreeMap<_, _> = shards.map(|shard| (shard, Vec::new())).collect();
     for (group, state) in (0..).zip(view.routes.cluster.iter().flat_map(|it| &it.groups)) {
-        if let Some(epochs) = primaries.get_mut(&view.routes.core(group * SLOTS_PER_GROUP as u16)) {
+        if let Some(epochs) =
+            primaries.get_mut(&view.routes.shard_of(group * SLOTS_PER_GROUP as u16))
+        {
             epochs.push((group, state.configuration.epoch));
         }
     }
@@ -305,7 +307,7 @@ fn runs_from(view: &View, mut from: Cursor, scope: Scope, width: usize) -> Vec<R
     let mut runs = Vec::new();
     while runs.len() < width && from.slot() < SLOT_COUNT {
         let (shard, end) =
-            (view.routes.core(from.slot() as u16), view.routes.end_of_run(from.slot()));
+            (view.routes.shard_of(from.slot() as u16), view.routes.end_of_run(from.slot()));
         if scope == Scope::Cluster || view.routes.within(scope, &view.shard).contains(&shard) {
             runs.push(Run { from, shard, end });
         }

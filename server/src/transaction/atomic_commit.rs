@@ -95,7 +95,10 @@ impl AtomicCommit<'_> {
         let (routes, mut primaries) =
             (&self.link.get().view.routes, BTreeMap::<u16, GroupSet>::new());
         for group in self.commit.groups.iter() {
-            primaries.entry(routes.core(group * SLOTS_PER_GROUP as u16)).or_default().add(group);
+            primaries
+                .entry(routes.shard_of(group * SLOTS_PER_GROUP as u16))
+                .or_default()
+                .add(group);
         }
         primaries.into_iter().collect()
     }

@@ -161,7 +161,7 @@ impl Attempt {
     }
 
     fn shard_of(&self, slot: u16) -> u16 {
-        self.rounds.view().routes.core(slot)
+        self.rounds.view().routes.shard_of(slot)
     }
 
     /// The shard of a slot, which the next round locks if necessary.

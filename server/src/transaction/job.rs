@@ -251,7 +251,7 @@ pub(super) fn locks_of_blocked(client: &BlockedCommand) -> LockSet {
 
 /// The shard and the slot of each key.
 pub(crate) fn places_of(keys: Keys<'_>, routes: &Routes) -> Vec<(u16, u16)> {
-    keys.iter().map(|(key, _)| slot(key)).map(|slot| (routes.core(slot), slot)).collect()
+    keys.iter().map(|(key, _)| slot(key)).map(|slot| (routes.shard_of(slot), slot)).collect()
 }
 
 /// The keys by which a command is routed.

@@ -65,7 +65,7 @@ pub(super) fn plan(
         return Err(Abort::Unserved);
     }
     if let Work::Exec { watched, .. } = &job.work
-        && watched.iter().any(|(shard, slot)| routes.core(*slot) != *shard)
+        && watched.iter().any(|(shard, slot)| routes.shard_of(*slot) != *shard)
     {
         // The key may have changed on its new shard.
         return Err(Abort::WatchedKeyChanged);
@@ -80,7 +80,7 @@ pub(super) fn plan(
     }
     if !learnt.is_empty() {
         // Slots that have moved to another node meanwhile fail when they are used.
-        let is_here = |(slot, _): &&(u16, Mode)| routes.is_local(routes.core(*slot));
+        let is_here = |(slot, _): &&(u16, Mode)| routes.is_local(routes.shard_of(*slot));
         locks.merge(&learnt.slots().iter().filter(is_here).copied().collect());
         learnt.whole_mode().into_iter().for_each(|mode| locks.merge(&LockSet::whole(mode)));
     } else if !view.is_replicated && declared.filter.is_some() {

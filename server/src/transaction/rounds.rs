@@ -211,7 +211,7 @@ impl Rounds {
     pub(super) fn require_slot(&mut self, slot: u16, mode: Mode) {
         if self.is_isolated() && !self.locks.covers(slot, mode) {
             self.locks.add(slot, mode);
-            self.step(self.view.routes.core(slot)).locks.add(slot, mode);
+            self.step(self.view.routes.shard_of(slot)).locks.add(slot, mode);
         }
     }
 
@@ -369,7 +369,7 @@ impl Rounds {
         }
         let mut shares = vec![Vec::new(); shards.len()];
         for (slot, mode) in slots {
-            let at = shards.binary_search(&routes.core(*slot)).expect("all shards are listed");
+            let at = shards.binary_search(&routes.shard_of(*slot)).expect("all shards are listed");
             shares[at].push((*slot, *mode));
         }
         let locks_of = |slots: Vec<_>| {

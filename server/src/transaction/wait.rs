@@ -187,7 +187,7 @@ impl Wait {
 
 /// The shards that are the primaries of these groups, each once; `NO_ADDRESS` stands for none.
 fn primaries(view: &View, groups: GroupSet) -> Vec<u16> {
-    let primary = |group| view.routes.core(group * SLOTS_PER_GROUP as u16);
+    let primary = |group| view.routes.shard_of(group * SLOTS_PER_GROUP as u16);
     let mut shards: Vec<u16> = groups.iter().map(primary).collect();
     shards.sort_unstable();
     shards.dedup();

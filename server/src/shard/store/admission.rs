@@ -146,7 +146,7 @@ impl Store {
     /// Whether this shard answers reads of a slot with its replica: the primary is gone, or farther away than wanted.
     #[cold]
     pub(crate) fn serves_from_replica(&self, env: &Env, slot: u16) -> bool {
-        let may_stand_in = env.reads_nearest() || !env.reaches(env.routes.core(slot));
+        let may_stand_in = env.reads_nearest() || !env.reaches(env.routes.shard_of(slot));
         may_stand_in && self.replica_of(env, slot) == Some(env.id)
     }
 

@@ -34,7 +34,7 @@ impl Store {
     /// Registers a client of this node with those of its keys that this shard owns.
     pub(crate) fn add_local_waiter(&mut self, env: &Env, parked: &Parked) {
         let conditions = wait_conditions(&parked.0.decode().1).into_iter();
-        let own = conditions.filter(|(key, _)| env.routes.core(slot(key)) == self.id);
+        let own = conditions.filter(|(key, _)| env.routes.shard_of(slot(key)) == self.id);
         let queues = own.map(|(key, it)| ((parked.0.caller.db, key.into()), it)).collect();
         self.engine.effects_mut().waiters.add(&Waiter::Local(parked.clone()), queues);
         self.engine.effects_mut().refresh_listeners();

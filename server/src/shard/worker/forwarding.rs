@@ -198,7 +198,7 @@ impl Worker {
     /// Forwards a queue's next batch, unless earlier requests are running or no shard is reachable.
     fn advance_queue(&mut self, env: &mut Env, key: QueueKey) {
         let Some(mut queue) = self.forwarding.queues.remove(&key) else { return };
-        let to = env.routes.core(key.slot);
+        let to = env.routes.shard_of(key.slot);
         let is_routable = env.routes.is_local(to) || env.reaches(to);
         let conn = ConnId::new(self.forwarding.next_id, BATCH_CONN_INDEX);
         let mut may_send = queue.running == 0;

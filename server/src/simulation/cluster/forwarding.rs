@@ -41,7 +41,7 @@ fn a_script_may_declare_keys_of_several_shards_of_one_node() {
     let routes = sim.shards_of(0).next().expect("it has shards").env.routes.clone();
     let [one, other] = [0, 1].map(|shard| {
         let mut keys = (0..).map(|number| format!("key:{number}"));
-        keys.find(|key| routes.core(velodrome_ring::slot(key.as_bytes())) == shard)
+        keys.find(|key| routes.shard_of(velodrome_ring::slot(key.as_bytes())) == shard)
             .expect("every shard has groups")
     });
     let script = "redis.call('incr',KEYS[1]);return(redis.call('incr',KEYS[2]))";

@@ -48,7 +48,7 @@ impl Shard {
             self.has_awaited_slots = true;
             let mail = &self.env.mail;
             let has_unordered = mail.outbox.has_local() || !mail.order.are_all_ordered();
-            let is_local = |slot: &u16| self.env.routes.is_local(self.env.routes.core(*slot));
+            let is_local = |slot: &u16| self.env.routes.is_local(self.env.routes.shard_of(*slot));
             // Another node's shards do not see the announcement, and only wake the client.
             let concerns_node = blocking.announced.iter().any(is_local);
             let turns = self.env.mailboxes.current_turns().filter(|_| concerns_node);
@@ -83,7 +83,7 @@ impl Shard {
         let (_, command) = parked.0.decode();
         let conditions = wait_conditions(&command);
         let mut shards: SmallVec<[u16; 2]> =
-            conditions.iter().map(|(key, _)| self.env.routes.core(slot(key))).collect();
+            conditions.iter().map(|(key, _)| self.env.routes.shard_of(slot(key))).collect();
         shards.sort_unstable();
         shards.dedup();
         let transaction = self.worker.transaction(id);
@@ -105,8 +105,9 @@ impl Shard {
             } else if self.env.routes.is_local(shard) {
                 self.env.send(shard, Message::Park(parked.clone()));
             } else if self.env.has_link(shard) {
-                let own =
-                    conditions.iter().filter(|(key, _)| self.env.routes.core(slot(key)) == shard);
+                let own = conditions
+                    .iter()
+                    .filter(|(key, _)| self.env.routes.shard_of(slot(key)) == shard);
                 let keys = own.map(|(key, it)| (SharedBytes((*key).into()), it.clone())).collect();
                 let since_ms = blocking.since_ms;
                 self.env
@@ -126,7 +127,7 @@ impl Shard {
         let mut keys = self.store.consumers_mut().waiters.take_touched();
         // The waiters of a key that has moved register again on its new shard.
         let is_served = |shard| shard == self.env.id || self.loans.get(shard).is_some();
-        keys.retain(|(_, key)| is_served(self.env.routes.core(slot(key))));
+        keys.retain(|(_, key)| is_served(self.env.routes.shard_of(slot(key))));
         if !keys.is_empty() {
             let start = if Bug::LateServing.is_planted() { Start::Later } else { start };
             self.coordinate_for(

@@ -73,7 +73,8 @@ impl<'a> Origin<'a> {
 /// A direct transaction that could not finish.
 pub(crate) struct Interrupted {
     pub(crate) obstacle: Obstacle,
-    /// A script that has begun, and must be continued or rolled back. Without one, nothing has happened.
+    /// A script that has begun, and must be continued or rolled back. Without one, the data is
+    /// unchanged. A script that runs out of memory within a call is rolled back at once.
     pub(crate) script: Option<Box<BegunScript>>,
 }
 
@@ -114,6 +115,9 @@ struct Direct<'s, W> {
     /// The running call with several owners, and when it began if that is timed.
     running: Option<&'static Spec>,
     call_began_ns: u64,
+    /// The locks of that call, if a script has made it. They are claimed before its first operation,
+    /// so that it does not stop between two writes.
+    unclaimed: Option<LockSet>,
     /// The running call has changed something, so it cannot be continued from its beginning.
     is_within_write: bool,
     obstacle: Obstacle,
@@ -187,7 +191,7 @@ impl Shard {
             _ => keys_of(&call.command).try_for_each(acquire)?,
         }
         if let Command::Sort { keys, .. } = &call.command {
-            let source = self.env.routes.core(slot(keys.key(keys.len() - 1)));
+            let source = self.env.routes.shard_of(slot(keys.key(keys.len() - 1)));
             if self.is_long_in(source, &call.command, origin.caller.db) {
                 return Err(Obstacle::Other);
             }
@@ -197,7 +201,7 @@ impl Shard {
 
     /// Acquires the store of a slot that may be used at once, and returns its shard.
     fn acquire_for(&mut self, slot: u16, mode: Mode, origin: &Origin<'_>) -> Result<u16, Obstacle> {
-        if !origin.may_borrow && self.env.routes.core(slot) != self.env.id {
+        if !origin.may_borrow && self.env.routes.shard_of(slot) != self.env.id {
             return Err(Obstacle::Other);
         }
         let shard = self.acquire_store_of(slot, mode)?;
@@ -272,6 +276,7 @@ impl<'s, W: Wire> Direct<'s, W> {
             operations: 0,
             running: None,
             call_began_ns: 0,
+            unclaimed: None,
             is_within_write: false,
             obstacle: Obstacle::Other,
         }
@@ -332,7 +337,7 @@ impl<'s, W: Wire> Direct<'s, W> {
 
     /// Claims a slot that has been acquired.
     fn lock(&mut self, slot: u16, mode: Mode) {
-        self.participant(self.shard.env.routes.core(slot)).journal_mut().locks.add(slot, mode);
+        self.participant(self.shard.env.routes.shard_of(slot)).journal_mut().locks.add(slot, mode);
     }
 
     /// A loan advances the clock if the store has seen a later time. The next try has that too.
@@ -411,10 +416,10 @@ impl<'s, W: Wire> Direct<'s, W> {
             Route::Key(bytes) => {
                 let key =
                     hashed.insert(shard.store.engine().hasher().key(caller.db, slot(bytes), bytes));
-                Stores::of(shard.env.routes.core(key.slot))
+                Stores::of(shard.env.routes.shard_of(key.slot))
             }
             _ => {
-                let owners = keys_of(&call.command).map(|key| shard.env.routes.core(slot(key)));
+                let owners = keys_of(&call.command).map(|key| shard.env.routes.shard_of(slot(key)));
                 let all: ShardSet = owners.collect();
                 Stores { only: { all }.next().filter(|_| all.count() == 1), all }
             }
@@ -434,6 +439,9 @@ impl<'s, W: Wire> Direct<'s, W> {
     fn apply_now(&mut self, operation: &Operation<'_>) -> Result<Result<Output, Failure>, Waits> {
         if operation.stored_len() >= HEAVY_VALUE_BYTES || self.operations >= SHORT_ROWS_MAX {
             return Err(Waits);
+        }
+        if let Some(locks) = self.unclaimed.take() {
+            locks.slots().iter().try_for_each(|(slot, mode)| self.enter(*slot, *mode).map(drop))?;
         }
         let owner = self.enter(slot(&operation.key), Mode::of(operation.writes()))?;
         let spec = self.running;
@@ -645,6 +653,8 @@ impl<W: Wire> Transaction for Direct<'_, W> {
     /// Any call but a script may be continued from its beginning, so it is shown at its end.
     fn begin_call(&mut self, call: &Call<'_>) {
         self.running = Some(call.spec);
+        self.unclaimed =
+            (call.source == Source::Script).then(|| locks_of(call.spec, &call.command));
         if call.is_script() && self.shard.worker.is_monitored() {
             self.side_effects.monitor(call, self.caller.db);
         } else if call.source == Source::Script && self.shard.env.thresholds.logs_script_calls {

@@ -25,8 +25,10 @@ impl Shard {
         (caller.scope == Scope::Cluster && scan.count <= SCAN_ITEMS_MAX as u64).then_some(())?;
         let (mut next, mut page) = (Cursor(scan.cursor & CURSOR_MASK), Page::default());
         while next.slot() < SLOT_COUNT && (page.key_count() as u64) < scan.count {
-            let (shard, end) =
-                (self.env.routes.core(next.slot() as u16), self.env.routes.end_of_run(next.slot()));
+            let (shard, end) = (
+                self.env.routes.shard_of(next.slot() as u16),
+                self.env.routes.end_of_run(next.slot()),
+            );
             let lacking = Scan { count: scan.count - page.key_count() as u64, ..*scan };
             self.acquire_store(shard).ok()?;
             let ctx = self.env.context_of(caller);

@@ -17,7 +17,7 @@ impl Shard {
     pub(crate) fn watch(&mut self, caller: &Caller, keys: Keys<'_>, out: &mut Encoder<'_>) {
         let all = keys.iter().all(|(key, _)| {
             self.stamp(slot(key), Mode::Shared);
-            let store = self.loans.store(&mut self.store, self.env.routes.core(slot(key)));
+            let store = self.loans.store(&mut self.store, self.env.routes.shard_of(slot(key)));
             store.start_watching(&self.env, caller, key, self.env.ctx.now_ms)
         });
         if all { out.ok() } else { out.error(WATCHED_MUCH) }
