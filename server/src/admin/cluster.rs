@@ -76,7 +76,7 @@ impl<'a> ClientView<'a> {
         let members = configuration.primary.iter().chain(&configuration.copies);
         let node = members.map(|member| member.node).find(is_up).unwrap_or(self.me);
         let has_ports = self.info(node).is_some_and(|info| !self.core_ports(info).is_empty());
-        (node, has_ports.then(|| group.shard_of(node).unwrap_or(0)))
+        (node, has_ports.then(|| group.core(node).unwrap_or(0)))
     }
 
     fn info(&self, node: NodeId) -> Option<&NodeInfo> {

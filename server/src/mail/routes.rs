@@ -131,13 +131,13 @@ impl Routes {
         for Peer { member, addresses, replica_addresses } in &mut peers {
             for (address, group) in replica_addresses.iter_mut().zip(&cluster.groups) {
                 *address =
-                    group.shard_of(member.node).map_or(NO_ADDRESS, |core| addresses.start + core);
+                    group.core(member.node).map_or(NO_ADDRESS, |core| addresses.start + core);
             }
         }
         let mut addresses = Box::new([NO_ADDRESS; SLOT_COUNT]);
         for (group, slots) in cluster.groups.iter().zip(addresses.chunks_mut(SLOTS_PER_GROUP)) {
             let Some(primary) = group.configuration.primary else { continue };
-            let Some(core) = group.shard_of(primary.node) else { continue };
+            let Some(core) = group.core(primary.node) else { continue };
             let first = match peers.iter().find(|peer| peer.member == primary) {
                 Some(peer) => peer.addresses.start,
                 None if primary == me => 0,

@@ -59,18 +59,38 @@ impl Shard {
     pub(crate) fn deliver_waiting(&mut self, wire: &mut impl Wire) {
         // Nothing published or pushed after a permission was revoked may reach the user.
         self.worker.sync_users(&mut self.env, wire);
+        if !self.deliver_all(wire) {
+            return;
+        }
+        self.env.mail.order.advance();
+        // After the batches, because a push in them may have claimed a client before its timeout.
+        self.worker.end_overdue_waits(self.env.mail.horizon_ms);
+    }
+
+    /// Sends the replies whose changes have become durable. Those for this shard's clients need no
+    /// position, so they skip the mailbox.
+    pub(super) fn send_durable_replies(&mut self, wire: &mut impl Wire) {
+        let (id, is_idle) = (self.env.id, !self.env.has_own_batch() && !self.env.has_undelivered());
+        self.store.send_durable_replies(&mut self.env);
+        if is_idle && let Some(batch) = self.env.take_batch(id) {
+            self.env.mail.undelivered.push_back(Delivery { from: id, position: None, batch });
+            assert!(self.deliver_all(wire), "replies never wait for a later turn");
+        }
+    }
+
+    /// Returns false if batches are left for another turn.
+    fn deliver_all(&mut self, wire: &mut impl Wire) -> bool {
         while let Some(mut delivery) = self.env.mail.undelivered.pop_front() {
             if !self.deliver_some(&mut delivery, wire) {
-                return self.env.mail.undelivered.push_front(delivery);
+                self.env.mail.undelivered.push_front(delivery);
+                return false;
             }
             if self.env.routes.is_local(delivery.from) {
                 delivery.batch.clear();
                 self.env.mail.pool.recycle(delivery.from, delivery.batch);
             }
         }
-        self.env.mail.order.advance();
-        // After the batches, because a push in them may have claimed a client before its timeout.
-        self.worker.end_overdue_waits(self.env.mail.horizon_ms);
+        true
     }
 
     /// Processes a batch's entries; returns false if some are left for another turn.

@@ -24,11 +24,11 @@ impl Shard {
             self.worker.transactions_mut().resume_delayed();
             self.worker.resume_awaiting_stores(|shard| nudges.contains(shard));
         }
-        self.store.send_durable_replies(&mut self.env);
         self.store.begin_turn(now_ms);
         self.restrict();
         self.env.budget.begin_turn(now_ns);
         self.env.metrics.poll_times.poll(now_ns);
+        self.send_durable_replies(wire);
         if self.env.has_undelivered() {
             self.deliver_waiting(wire);
         }

@@ -330,7 +330,7 @@ impl Rounds {
 
     /// Whether each shard may commit its step at once, without a word from the others.
     fn commits_with_step(&self) -> bool {
-        let is_acknowledged = self.view.is_replicated || self.view.awaits_log;
+        let is_acknowledged = self.view.is_replicated || self.view.awaits_log && self.has_written;
         self.is_last_round && !self.may_block && !is_acknowledged
     }
 

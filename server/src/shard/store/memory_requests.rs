@@ -189,12 +189,18 @@ impl Store {
     /// Whether the owner would request memory, or collect some, if it had a turn now.
     pub(super) fn has_memory_to_request(&self, env: &Env) -> bool {
         let (now_ms, requests) = (env.ctx.now_ms, &self.memory_requests);
-        let spare_bytes = self.engine.effects().memory.spare_bytes();
-        let available_bytes = self.engine.limits().memory_bytes_max + spare_bytes;
+        let memory = &self.engine.effects().memory;
+        let available_bytes = self.engine.limits().memory_bytes_max + memory.spare_bytes();
         let lacks_margin = |bytes: u64| bytes + margin_of(bytes) > available_bytes;
-        let is_short = spare_bytes == 0 && self.engine.is_low_on_memory();
-        requests.request.is_some()
-            || is_short && now_ms >= requests.backoff_until_ms
+        let is_short = memory.spare_bytes() == 0 && self.engine.is_low_on_memory();
+        // One shard requests at a time, unless another would have to reject writes.
+        let may_request = || memory.pool.requester().is_none() || !self.engine.can_evict_any();
+        let is_due = |request: &MemoryRequest| {
+            memory.pool.granted.bytes(memory.generation) > 0
+                || now_ms >= request.since_ms + MEMORY_REQUEST_MS_MAX
+        };
+        let is_ready = || is_short && now_ms >= requests.backoff_until_ms && may_request();
+        requests.request.as_ref().map_or_else(is_ready, is_due)
             || self.engine.limit_for_busy_collections(now_ms).is_some_and(lacks_margin)
     }
 

@@ -53,7 +53,7 @@ impl Store {
         }
         let mut leases = std::mem::take(&mut self.replication.leases);
         for (group, state) in (0..).zip(&cluster.groups) {
-            let is_assigned = state.shard_of(me.node) == Some(env.id);
+            let is_assigned = state.core(me.node) == Some(env.id);
             if !self.replication.hosted.contains(group.into()) {
                 if !is_assigned {
                     continue;
@@ -94,7 +94,7 @@ impl Store {
         for (group, state) in (0..).zip(&cluster.groups) {
             let replication_position =
                 recovered.get(&group).and_then(|logged| logged.within(cluster));
-            match replication_position.filter(|_| state.shard_of(me.node) == Some(env.id)) {
+            match replication_position.filter(|_| state.core(me.node) == Some(env.id)) {
                 Some(replication_position) => {
                     let replica = Replica::returned(me, replication_position);
                     self.replication.set_replica(group, Some(replica));
@@ -398,7 +398,7 @@ impl Store {
     pub(crate) fn replica_of(&self, env: &Env, slot: u16) -> Option<u16> {
         let cluster = env.routes.cluster.as_ref()?;
         let addresses = cluster.holders(group_of(slot)).filter_map(|replica| {
-            let core = cluster.group(slot).shard_of(replica.node)?;
+            let core = cluster.group(slot).core(replica.node)?;
             if Some(replica) == self.replication.me {
                 return Some(core);
             }

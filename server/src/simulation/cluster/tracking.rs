@@ -34,7 +34,7 @@ fn replicated_key(sim: &Sim) -> String {
     let is_replicated = |key: &String| {
         let group =
             &sim.cluster.groups[usize::from(group_of(velodrome_ring::slot(key.as_bytes())))];
-        sim.primary_of(key) != 0 && group.shard_of(NodeId(1)).is_some()
+        sim.primary_of(key) != 0 && group.core(NodeId(1)).is_some()
     };
     (0..).map(|number| format!("key:{number}")).find(is_replicated).expect("there are many keys")
 }

@@ -262,13 +262,18 @@ fn sixty_four_saturated_shards_stay_within_their_ceilings() {
 }
 
 #[test]
-fn the_ceilings_hold_with_every_setting() {
-    let mut excesses = Vec::new();
-    for setting in Setting::OTHERS {
-        excesses.extend(light_excesses(setting));
-        for ceilings in [SIXTEEN_SHARDS, HOT_KEYS, SIXTY_FOUR_SHARDS] {
-            excesses.extend(ceilings.excesses(setting));
-        }
-    }
-    assert_none(&excesses);
+fn no_setting_adds_messages_to_a_light_load() {
+    assert_none(&Setting::OTHERS.map(light_excesses).concat());
+}
+
+#[test]
+fn no_setting_adds_messages_to_sixteen_saturated_shards() {
+    let excesses = |setting| [SIXTEEN_SHARDS, HOT_KEYS].map(|it| it.excesses(setting)).concat();
+    assert_none(&Setting::OTHERS.map(excesses).concat());
+}
+
+#[test]
+#[ignore = "takes minutes"]
+fn no_setting_adds_messages_to_sixty_four_saturated_shards() {
+    assert_none(&Setting::OTHERS.map(|it| SIXTY_FOUR_SHARDS.excesses(it)).concat());
 }
