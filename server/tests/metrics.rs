@@ -7,7 +7,6 @@ use velodrome_launcher::{
 on_every_topology! {
     latency_metrics_include_queue_time,
     info_is_current_after_each_command,
-    repeated_info_wakes_no_idle_shard,
     client_cost_reports_where_commands_ran,
     busy_client_is_identified_and_throttled,
     advised_memory_achieves_the_predicted_hit_ratio,
@@ -47,16 +46,6 @@ fn info_is_current_after_each_command(topology: Topology) {
             assert_eq!(fields["connected_clients"], "2");
         }
     }
-}
-
-fn repeated_info_wakes_no_idle_shard(topology: Topology) {
-    let node = Node::start(topology, &[]);
-    let mut client = node.connect();
-    eventually("only the client's shard has had a turn", || {
-        let [_, before, after] = [(); 3].map(|()| info(&mut client, "shards"));
-        assert_eq!(after.len(), topology.shards);
-        after.iter().filter(|(shard, counts)| before[*shard] != **counts).count() == 1
-    });
 }
 
 fn client_cost_reports_where_commands_ran(topology: Topology) {

@@ -36,7 +36,8 @@ const LISTENS: &str = "only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RE
 
 /// Commands that run at once even within MULTI.
 fn runs_within_multi(spec: &Spec) -> bool {
-    matches!(spec.full_name, "multi" | "exec" | "discard" | "watch" | "quit" | "reset")
+    spec.flags.contains(flags::NOSCRIPT)
+        && matches!(spec.full_name, "multi" | "exec" | "discard" | "watch" | "quit" | "reset")
 }
 
 /// Commands for clients that cannot tell messages from replies.

@@ -122,7 +122,6 @@ impl Shard {
         true
     }
 
-    #[inline(never)]
     fn exec(&mut self, session: &mut Session, call: &Call<'_>, wire: &mut impl Wire) -> Outcome {
         let mut queued = session.queued_mut().take().expect("it is within MULTI");
         queued.exec_name = call.args.get(0).try_into().unwrap_or(*b"EXEC");

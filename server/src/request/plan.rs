@@ -104,7 +104,7 @@ impl Shard {
         Plan::Step(Stores::of(shard))
     }
 
-    #[inline(never)]
+    #[inline(always)]
     fn borrow_for_key(&mut self, shard: u16, args: Args<'_>) -> Result<(), Obstacle> {
         // The owner frees memory for a large value, and takes it over without a copy.
         if args.len() > 2

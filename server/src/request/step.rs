@@ -176,7 +176,7 @@ impl Shard {
     }
 
     /// Runs a step of this shard's client, without an undo log, and publishes its notifications.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn run_step(
         &mut self,
         step: &Step<'_>,

@@ -135,7 +135,7 @@ impl SideEffects {
 
     /// Records a command of `EXEC` or of a script that has ended with this reply. It was timed unless
     /// its sampling weight is 0.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn end_call(
         &mut self,
         call: &Call<'_>,
@@ -146,20 +146,27 @@ impl SideEffects {
         let is_logged = match call.source {
             Source::Client | Source::Blocked => return,
             Source::Multi => {
-                self.timings.extend((weight > 0).then_some((call.spec, measured.took_ns, weight)));
+                if weight > 0 {
+                    self.timings.push((call.spec, measured.took_ns, weight));
+                }
                 true
             }
             Source::Script => thresholds.logs_script_calls,
         };
         self.count(call.spec, reply);
         if let Command::Restore { .. } = call.command {
-            let restores = &mut self.rare.get_or_insert_default().restores;
-            restores.extend(
-                (restores.len() < AUDITED_RESTORES_MAX).then_some((call.spec, call.source)),
-            );
+            self.keep_restore(call);
         }
         if is_logged && thresholds.are_reached(measured, call.args) {
             self.keep_notable(call, measured);
+        }
+    }
+
+    #[cold]
+    fn keep_restore(&mut self, call: &Call<'_>) {
+        let restores = &mut self.rare.get_or_insert_default().restores;
+        if restores.len() < AUDITED_RESTORES_MAX {
+            restores.push((call.spec, call.source));
         }
     }
 

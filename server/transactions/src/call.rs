@@ -57,6 +57,7 @@ impl<'a> Call<'a> {
     }
 
     /// Runs any command but a script, and appends its reply. A blocking command does not block.
+    #[inline]
     pub async fn run(&self, transaction: &mut impl Transaction, reply: &mut Reply) {
         if transaction.has_one_owner(&self.command) {
             return transaction.run_on_owners(std::slice::from_ref(self), reply).await;

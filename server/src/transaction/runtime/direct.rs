@@ -428,7 +428,8 @@ impl<'s, W: Wire> Direct<'s, W> {
         let step = Step { spec, command, key, db: caller.db, ctx, is_admitted: true };
         let tail = shard.run_step(&step, stores, caller, &mut reply.encoder(caller.proto));
         match self.reply_size.add_reply(&reply.bytes[start..], tail.as_ref(), ctx.result_limit) {
-            Ok(()) => reply.values.extend(tail.map(|tail| (reply.bytes.len(), tail))),
+            Ok(()) if let Some(tail) = tail => reply.values.push((reply.bytes.len(), tail)),
+            Ok(()) => {}
             Err(over) => {
                 reply.bytes.truncate(start);
                 over.write(&mut reply.encoder(caller.proto));
