@@ -364,7 +364,14 @@ fn routes_follow_the_tables_keys() {
             // Blocking commands are handled on the connection's shard first.
             let is_blocking = spec.flags.contains(BLOCKING) && !spec.keys.is_empty();
             let expected = spec.routes_by_key && spec.only_key(args).is_some();
-            assert_eq!(expected, routed_by_key && !is_blocking, "{}", spec.full_name);
+            // So is RESTORE, which is audited there.
+            let is_audited = matches!(command, Command::Restore { .. });
+            assert_eq!(
+                expected,
+                routed_by_key && !is_blocking && !is_audited,
+                "{}",
+                spec.full_name
+            );
             if command.route() != Route::Transaction {
                 match command.route() {
                     Route::Key(found) => {
