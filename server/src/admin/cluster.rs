@@ -364,6 +364,9 @@ fn join(shard: &Shard, nodes: &[u8]) -> Result<(), String> {
     if node_state.is_member() {
         return Err("ERR this node belongs to a cluster already".to_owned());
     }
+    if nodes.trim_ascii().is_empty() {
+        return Err("ERR name the cluster's nodes, as HOST:PORT,HOST:PORT".to_owned());
+    }
     if node_state.totals().items > 0 || node_state.is_loading() {
         let text = "ERR this node has keys of its own, which it would lose: copy them with `velodrome data \
                     import`, then FLUSHALL";

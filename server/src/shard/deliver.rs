@@ -246,12 +246,13 @@ impl Shard {
     ) {
         let Some(spec) = spec else { return self.answer_unknown(from, request) };
         // Matched by reference, as in `Shard::run_admitted`.
-        match &spec.decode(args) {
-            Ok(command) => self.run_timed(from, request, spec, args, wire, |shard, wire| {
+        let command = &spec.decode(args);
+        self.run_timed(from, request, spec, args, wire, |shard, wire| match command {
+            Ok(command) => {
                 shard.serve_request((from, clients), request, (spec, command), args, key, wire);
-            }),
-            Err(error) => self.answer_error(from, request, spec, &error.to_string()),
-        }
+            }
+            Err(error) => shard.answer_error(from, request, spec, &error.to_string()),
+        });
     }
 
     /// Processes the next replies in the batch, all for one connection. The replies that become

@@ -13,6 +13,7 @@ use smallvec::SmallVec;
 use velodrome_access::user::User;
 use velodrome_collections::steps::SHORT_ROWS_MAX;
 use velodrome_data::{EachKey, ExecContext, Failure, Keyspace, Operation, Output, ZeroCopyValue};
+use velodrome_engine::Lookups;
 use velodrome_metrics::command_times::HEAVY_VALUE_BYTES;
 use velodrome_metrics::slow_log::Measured;
 use velodrome_protocol::command::{Command, Keys, Route, Spec, flags};
@@ -112,15 +113,24 @@ struct Direct<'s, W> {
     reply_size: ReplySize,
     /// Its operations so far. Long values count as several.
     operations: usize,
-    /// The running call with several owners, and when it began if that is timed.
-    running: Option<&'static Spec>,
-    call_began_ns: u64,
-    /// The locks of that call, if a script has made it. They are claimed before its first operation,
-    /// so that it does not stop between two writes.
-    unclaimed: Option<LockSet>,
+    /// The running call, if it has several owners or none.
+    running: Option<RunningCall>,
     /// The running call has changed something, so it cannot be continued from its beginning.
     is_within_write: bool,
     obstacle: Obstacle,
+}
+
+/// A call that is made of several operations.
+struct RunningCall {
+    spec: &'static Spec,
+    began_ns: u64,
+    /// Its locks, if a script has made it. They are claimed before its first operation, so that it
+    /// does not stop between two writes.
+    unclaimed: Option<LockSet>,
+    /// The hits and misses of each part, and the number of messages, before it. A coordinator would
+    /// repeat its reads.
+    lookups: SmallVec<[Lookups; 4]>,
+    messages_len: usize,
 }
 
 impl Shard {
@@ -143,6 +153,7 @@ impl Shard {
         }
         let interpreter = interpreter.filter(|_| !direct.is_within_write);
         if interpreter.is_some() {
+            direct.forget_running_call();
             keys_of(&call.command).for_each(|key| direct.lock(slot(key), mode_of(call.spec)));
         }
         let Direct { parts, side_effects, now_ms, obstacle, .. } = direct;
@@ -275,8 +286,6 @@ impl<'s, W: Wire> Direct<'s, W> {
             reply_size: ReplySize::default(),
             operations: 0,
             running: None,
-            call_began_ns: 0,
-            unclaimed: None,
             is_within_write: false,
             obstacle: Obstacle::Other,
         }
@@ -316,6 +325,15 @@ impl<'s, W: Wire> Direct<'s, W> {
         let exec = exec_name.map(|name| (name, self.origin.caller.db));
         shard.commit_side_effects(&mut self.side_effects, self.origin.client, exec);
         awaits_log
+    }
+
+    /// Takes back what the reads of an interrupted call have counted and announced.
+    fn forget_running_call(&mut self) {
+        let Some(RunningCall { lookups, messages_len, .. }) = self.running.take() else { return };
+        for (at, (_, part)) in self.parts.iter_mut().flatten().enumerate() {
+            part.lookups = lookups.get(at).copied().unwrap_or_default();
+        }
+        self.side_effects.rare.iter_mut().for_each(|rare| rare.messages.truncate(messages_len));
     }
 
     fn wait_for(&mut self, obstacle: Obstacle) -> Waits {
@@ -441,11 +459,11 @@ impl<'s, W: Wire> Direct<'s, W> {
         if operation.stored_len() >= HEAVY_VALUE_BYTES || self.operations >= SHORT_ROWS_MAX {
             return Err(Waits);
         }
-        if let Some(locks) = self.unclaimed.take() {
+        if let Some(locks) = self.running.as_mut().and_then(|call| call.unclaimed.take()) {
             locks.slots().iter().try_for_each(|(slot, mode)| self.enter(*slot, *mode).map(drop))?;
         }
         let owner = self.enter(slot(&operation.key), Mode::of(operation.writes()))?;
-        let spec = self.running;
+        let spec = self.running.as_ref().map(|call| call.spec);
         let output =
             self.operate((owner, operation.writes()), spec, |shard, participant, op, ctx| {
                 step::apply(
@@ -653,20 +671,27 @@ impl<W: Wire> Transaction for Direct<'_, W> {
 
     /// Any call but a script may be continued from its beginning, so it is shown at its end.
     fn begin_call(&mut self, call: &Call<'_>) {
-        self.running = Some(call.spec);
-        self.unclaimed =
-            (call.source == Source::Script).then(|| locks_of(call.spec, &call.command));
-        if call.is_script() && self.shard.worker.is_monitored() {
-            self.side_effects.monitor(call, self.caller.db);
-        } else if call.source == Source::Script && self.shard.env.thresholds.logs_script_calls {
-            self.call_began_ns = self.wire.now_ns();
+        if call.is_script() {
+            if self.shard.worker.is_monitored() {
+                self.side_effects.monitor(call, self.caller.db);
+            }
+            return;
         }
+        let is_from_script = call.source == Source::Script;
+        let is_timed = is_from_script && self.shard.env.thresholds.logs_script_calls;
+        self.running = Some(RunningCall {
+            spec: call.spec,
+            began_ns: if is_timed { self.wire.now_ns() } else { 0 },
+            unclaimed: is_from_script.then(|| locks_of(call.spec, &call.command)),
+            lookups: self.parts.iter().flatten().map(|(_, part)| part.lookups).collect(),
+            messages_len: self.side_effects.rare.as_ref().map_or(0, |rare| rare.messages.len()),
+        });
     }
 
     fn end_call(&mut self, call: &Call<'_>, reply: &[u8]) {
-        let weight = self.weight_of(call);
-        let took_ns =
-            if weight > 0 { self.wire.now_ns().saturating_sub(self.call_began_ns) } else { 0 };
+        let (weight, running) = (self.weight_of(call), self.running.take());
+        let timed = running.filter(|_| weight > 0);
+        let took_ns = timed.map_or(0, |it| self.wire.now_ns().saturating_sub(it.began_ns));
         self.record_call(call, reply, Measured { took_ns, reply_bytes: reply.len() }, weight);
     }
 
