@@ -189,12 +189,13 @@ impl Shard {
     }
 
     fn acquire_declared(&mut self, call: &Call<'_>, origin: &Origin<'_>) -> Result<(), Obstacle> {
-        // Only a coordinator admits or refuses writes near the memory limit.
+        // Near the memory limit, only a coordinator admits or refuses writes and the flags of scripts.
         let mode = mode_of(call.spec);
-        if !self.may_run_direct() || mode == Mode::Exclusive && self.store.is_tight(0) {
+        let needs_memory = mode == Mode::Exclusive || call.is_script();
+        if !self.may_run_direct() || needs_memory && self.store.is_tight(0) {
             return Err(Obstacle::Other);
         }
-        let mut acquire = |key| self.acquire_for(slot(key), mode, origin).map(drop);
+        let mut acquire = |key| self.acquire_for(slot(key), (mode, needs_memory), origin).map(drop);
         match call.command {
             Command::Eval { keys, .. } | Command::Watch { keys } => {
                 keys.iter().try_for_each(|(key, _)| acquire(key))?;
@@ -211,12 +212,17 @@ impl Shard {
     }
 
     /// Acquires the store of a slot that may be used at once, and returns its shard.
-    fn acquire_for(&mut self, slot: u16, mode: Mode, origin: &Origin<'_>) -> Result<u16, Obstacle> {
+    fn acquire_for(
+        &mut self,
+        slot: u16,
+        (mode, needs_memory): (Mode, bool),
+        origin: &Origin<'_>,
+    ) -> Result<u16, Obstacle> {
         if !origin.may_borrow && self.env.routes.shard_of(slot) != self.env.id {
             return Err(Obstacle::Other);
         }
         let shard = self.acquire_store_of(slot, mode)?;
-        let is_tight = mode == Mode::Exclusive && self.acquired_store(shard).is_tight(0);
+        let is_tight = needs_memory && self.acquired_store(shard).is_tight(0);
         if is_tight { Err(Obstacle::Other) } else { Ok(shard) }
     }
 
@@ -346,8 +352,10 @@ impl<'s, W: Wire> Direct<'s, W> {
         if self.shard.is_awaited_slot(slot) {
             return Err(Waits);
         }
-        let owner =
-            self.shard.acquire_for(slot, mode, self.origin).map_err(|it| self.wait_for(it))?;
+        let owner = self
+            .shard
+            .acquire_for(slot, (mode, mode == Mode::Exclusive), self.origin)
+            .map_err(|it| self.wait_for(it))?;
         self.check_clock(owner)?;
         self.participant(owner).journal_mut().locks.add(slot, mode);
         Ok(owner)
