@@ -14,8 +14,8 @@ use velodrome_protocol::command::{
 use velodrome_protocol::glob;
 use velodrome_protocol::resp::Args;
 
-/// A user's own permissions, or one of its rules in parentheses.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// A user's own permissions, or one of its rules in parentheses. The default permits nothing.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Selector {
     commands: Commands,
     /// Key patterns. A pattern that covers all keys is the only entry.
@@ -69,7 +69,7 @@ pub(crate) const UNKNOWN: &str = "Unknown command or category name in ACL";
 const ALL: &str = "*";
 
 static EVERY_COMMAND: LazyLock<Commands> = LazyLock::new(|| {
-    let mut commands = Commands { rules: vec!["+@all".to_owned()], ..Commands::none() };
+    let mut commands = Commands { rules: vec!["+@all".to_owned()], ..Commands::default() };
     every_command().for_each(|spec| commands.set(spec, true));
     commands
 });
@@ -80,11 +80,6 @@ pub fn every_command() -> impl Iterator<Item = &'static Spec> {
 }
 
 impl Selector {
-    /// One that permits nothing.
-    pub(crate) fn none() -> Self {
-        Self { commands: Commands::none(), keys: Vec::new(), channels: Vec::new(), databases: None }
-    }
-
     /// Applies a rule about commands, keys, channels or databases.
     pub(crate) fn apply_rule(&mut self, rule: &str) -> Result<(), &'static str> {
         let lower = rule.to_ascii_lowercase();
@@ -93,7 +88,7 @@ impl Selector {
         }
         match &*lower {
             "allcommands" | "+@all" => self.commands = EVERY_COMMAND.clone(),
-            "nocommands" | "-@all" => self.commands = Commands::none(),
+            "nocommands" | "-@all" => self.commands = Commands::default(),
             "allkeys" => self.keys = vec![KeyPattern::all()],
             "resetkeys" => self.keys.clear(),
             "allchannels" => self.channels = vec![ALL.to_owned()],
@@ -172,13 +167,8 @@ impl Selector {
         // Redis can be configured to allow new users all channels, so the reset is explicit.
         let reset = if self.allows_all_channels() { "" } else { "resetchannels" };
         let databases = self.databases_text().unwrap_or_default();
-        let parts = [
-            &*self.keys_text(),
-            reset,
-            &*self.channels_text(),
-            &*databases,
-            &*self.commands_text(),
-        ];
+        let (keys, channels) = (self.keys_text(), self.channels_text());
+        let parts = [&keys, reset, &channels, &databases, &self.commands_text()];
         parts.into_iter().filter(|text| !text.is_empty()).collect::<Vec<_>>().join(" ")
     }
 
@@ -227,13 +217,8 @@ impl Selector {
     pub fn is_unrestricted(&self) -> bool {
         self.allows_all_keys()
             && self.allows_all_channels()
-            && self.allows_all_commands()
+            && self.commands.allowed == EVERY_COMMAND.allowed
             && self.databases.is_none()
-    }
-
-    /// Whether no command is forbidden.
-    pub fn allows_all_commands(&self) -> bool {
-        self.commands.allowed == EVERY_COMMAND.allowed
     }
 
     fn allows_all_keys(&self) -> bool {
@@ -258,12 +243,10 @@ impl Selector {
         if !self.commands.allows(spec) {
             return Err(Denied::Command);
         }
-        if !self.allows_all_keys() {
-            let denied =
-                spec.keys_in(args).find(|(key, key_flags)| !self.allows_key(key, key_flags));
-            if let Some((key, _)) = denied {
-                return Err(Denied::Key(key));
-            }
+        if !self.allows_all_keys()
+            && let Some((key, _)) = spec.keys_in(args).find(|(key, how)| !self.allows_key(key, how))
+        {
+            return Err(Denied::Key(key));
         }
         if !self.allows_all_channels()
             && let Some((channels, are_patterns)) = channels_of(spec, args)
@@ -319,11 +302,13 @@ impl KeyPattern {
     }
 }
 
-impl Commands {
-    fn none() -> Commands {
+impl Default for Commands {
+    fn default() -> Commands {
         Commands { rules: vec!["-@all".to_owned()], allowed: [0; SPEC_COUNT.div_ceil(64)] }
     }
+}
 
+impl Commands {
     #[inline]
     fn allows(&self, spec: &Spec) -> bool {
         self.allowed[usize::from(spec.id) / 64] >> (spec.id % 64) & 1 == 1

@@ -3,7 +3,6 @@
 //! Users are described by Redis ACL rules: `on >secret ~orders:* +@read -keys`. A request is allowed
 //! if the user's own permissions, or any one of its selectors in parentheses, allow all of it.
 
-use std::fmt::Write as _;
 use std::sync::Arc;
 
 use sha2::{Digest, Sha256};
@@ -12,8 +11,7 @@ use velodrome_protocol::command::{Spec, find_full};
 use velodrome_protocol::resp::Args;
 
 use crate::RateLimit;
-use crate::selector::Denied;
-use crate::selector::{SYNTAX, UNKNOWN, suggestion};
+use crate::selector::{Denied, SYNTAX, UNKNOWN, suggestion};
 pub use crate::selector::{Selector, every_command, is_word};
 
 /// Maximum combined length of a user's name and rules, in bytes.
@@ -25,7 +23,7 @@ pub const DEFAULT: &str = "default";
 pub type Hash = [u8; 32];
 
 /// An ACL user and its permissions.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct User {
     /// The username.
     pub name: Arc<str>,
@@ -45,25 +43,13 @@ pub struct User {
 impl User {
     /// A user without permissions, as `ACL SETUSER name` creates it.
     pub fn new(name: &str) -> User {
-        User {
-            name: name.into(),
-            is_enabled: false,
-            is_nopass: false,
-            rate: None,
-            passwords: Vec::new(),
-            root: Selector::none(),
-            selectors: Vec::new(),
-        }
+        User { name: name.into(), ..User::default() }
     }
 
     /// A user with all permissions.
     pub fn unrestricted(name: &str, password: Option<&str>) -> User {
-        let mut user = User::new(name);
-        user.is_enabled = true;
+        let mut user = User::parse(name, "on ~* &* +@all").expect("these rules exist");
         user.set_password(password);
-        for rule in ["allcommands", "allkeys", "allchannels"] {
-            user.apply_rule(rule).expect("these rules exist");
-        }
         user
     }
 
@@ -145,7 +131,7 @@ impl User {
     }
 
     fn add_selector(&mut self, rules: &str) -> Result<(), &'static str> {
-        let mut selector = Selector::none();
+        let mut selector = Selector::default();
         for rule in rules.split_whitespace() {
             // It would end the selector when the rules are read again.
             if rule.ends_with(')') {
@@ -174,25 +160,19 @@ impl User {
     /// The rules that define this user, as ACL LIST shows them. They contain no password, only
     /// hashes.
     pub fn rules(&self) -> String {
-        let mut text = self.flags().collect::<Vec<_>>().join(" ");
-        let mut add = |word: &str| {
-            text.push(' ');
-            text.push_str(word);
-        };
-        self.passwords().for_each(|password| add(&format!("#{password}")));
-        add(&self.root.rules());
-        self.selectors.iter().for_each(|selector| add(&format!("({})", selector.rules())));
-        self.rate.iter().for_each(|rate| add(&format!("rate={}", rate.per_s)));
-        text
+        let mut rules: Vec<String> = self.flags().map(str::to_owned).collect();
+        rules.extend(self.passwords().map(|password| format!("#{password}")));
+        rules.push(self.root.rules());
+        rules.extend(self.selectors.iter().map(|selector| format!("({})", selector.rules())));
+        rules.extend(self.rate.iter().map(|rate| format!("rate={}", rate.per_s)));
+        rules.join(" ")
     }
 
     /// The same without the rules for commands that only other servers have.
     pub(crate) fn supported_rules(&self) -> String {
         let mut user = self.clone();
-        user.selectors
-            .iter_mut()
-            .chain([&mut user.root])
-            .for_each(Selector::drop_unsupported_rules);
+        user.root.drop_unsupported_rules();
+        user.selectors.iter_mut().for_each(Selector::drop_unsupported_rules);
         user.rules()
     }
 
@@ -277,32 +257,18 @@ pub fn hash(password: &[u8]) -> Hash {
 }
 
 fn parse_hash(digits: &str) -> Result<Hash, &'static str> {
-    let is_lower = !digits.contains(|it: char| it.is_ascii_uppercase());
-    from_hex(digits).filter(|_| is_lower).ok_or(
+    let byte = |at: usize| u8::from_str_radix(digits.get(2 * at..2 * at + 2)?, 16).ok();
+    let hash: Hash = std::array::from_fn(|at| byte(at).unwrap_or(0));
+    (to_hex(&hash) == digits).then_some(hash).ok_or(
         "The password hash must be exactly 64 characters and contain only lowercase hexadecimal \
          characters",
     )
 }
 
 /// Encodes bytes as hexadecimal.
-pub fn to_hex(bytes: &[u8]) -> String {
-    bytes.iter().fold(String::with_capacity(2 * bytes.len()), |mut text, byte| {
-        // Writing to a string cannot fail.
-        let _ = write!(text, "{byte:02x}");
-        text
-    })
-}
-
-/// Decodes a hash from hexadecimal.
-pub fn from_hex(text: &str) -> Option<Hash> {
-    if text.len() != 64 || !text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-        return None;
-    }
-    let mut bytes = [0; 32];
-    for (at, byte) in bytes.iter_mut().enumerate() {
-        *byte = u8::from_str_radix(&text[2 * at..2 * at + 2], 16).ok()?;
-    }
-    Some(bytes)
+pub(crate) fn to_hex(bytes: &[u8]) -> String {
+    let digits = bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]);
+    digits.filter_map(|digit| char::from_digit(digit.into(), 16)).collect()
 }
 
 #[cfg(test)]
