@@ -166,33 +166,26 @@ fn authorities(setting: &str, path: &Path) -> Result<Arc<RootCertStore>, String>
 }
 
 fn certificates(setting: &str, path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
-    let expected = "certificates in PEM";
-    let found = read_pem(path)
-        .and_then(|text| CertificateDer::pem_slice_iter(&text).collect::<Result<Vec<_>, _>>());
-    match found {
-        Ok(found) if found.is_empty() => {
-            Err(pem_error(setting, path, expected, &pem::Error::NoItemsFound))
-        }
-        found => found.map_err(|error| pem_error(setting, path, expected, &error)),
-    }
+    read_pem(setting, path, "certificates in PEM", |text| {
+        let found: Vec<_> = CertificateDer::pem_slice_iter(text).collect::<Result<_, _>>()?;
+        if found.is_empty() { Err(pem::Error::NoItemsFound) } else { Ok(found) }
+    })
 }
 
 fn private_key(setting: &str, path: &Path) -> Result<PrivateKeyDer<'static>, String> {
     let expected = "a private key in PEM without a password (`openssl pkey` removes one)";
-    let key = read_pem(path).and_then(|text| PrivateKeyDer::from_pem_slice(&text));
-    key.map_err(|error| pem_error(setting, path, expected, &error))
+    read_pem(setting, path, expected, PrivateKeyDer::from_pem_slice)
 }
 
-/// Drops byte-order marks, each of which would hide a section. Concatenated files have several.
-fn read_pem(path: &Path) -> Result<Vec<u8>, pem::Error> {
-    let bytes = std::fs::read(path).map_err(pem::Error::Io)?;
-    Ok(String::from_utf8_lossy(&bytes).replace('\u{feff}', "").into_bytes())
-}
-
-fn pem_error(setting: &str, path: &Path, expected: &str, error: &pem::Error) -> String {
-    let path = path.display();
-    match error {
-        pem::Error::Io(error) => format!("{setting}: {path}: {error}"),
-        error => format!("{setting}: {path}: {error}: expected {expected}"),
-    }
+fn read_pem<T>(
+    setting: &str,
+    path: &Path,
+    expected: &str,
+    parse: fn(&[u8]) -> Result<T, pem::Error>,
+) -> Result<T, String> {
+    let file = format!("{setting}: {}", path.display());
+    let bytes = std::fs::read(path).map_err(|error| format!("{file}: {error}"))?;
+    // Each byte-order mark would hide a section. Concatenated files have several.
+    let text = String::from_utf8_lossy(&bytes).replace('\u{feff}', "");
+    parse(text.as_bytes()).map_err(|error| format!("{file}: {error}: expected {expected}"))
 }
