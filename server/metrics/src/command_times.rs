@@ -101,7 +101,7 @@ impl Default for CommandTimes {
             specs.for_each(|spec| fast_args_max[usize::from(spec.id)] = args_max);
         }
         Self {
-            by_id: Vec::new(),
+            by_id: (0..SPEC_COUNT).map(|_| None).collect(),
             latencies: Latencies::default(),
             queued_ns: 0,
             period: PERIODS[0],
@@ -197,9 +197,6 @@ impl CommandTimes {
         let calls = u64::from(weight);
         self.queued_ns += queued_ns * calls;
         self.latencies.add(queued_ns, took_ns, calls);
-        if self.by_id.is_empty() {
-            self.by_id.resize_with(SPEC_COUNT, || None);
-        }
         let times = self.by_id[usize::from(spec.id)].get_or_insert_default();
         times.sum_ns += took_ns * calls;
         times.latencies.add(queued_ns, took_ns, calls);
@@ -207,7 +204,7 @@ impl CommandTimes {
 
     /// Resets all timings.
     pub fn reset(&mut self) {
-        self.by_id = Vec::new();
+        self.by_id.fill_with(|| None);
         self.latencies = Latencies::default();
         self.queued_ns = 0;
         self.sampled_args_max.fill(0);
@@ -215,11 +212,10 @@ impl CommandTimes {
 
     /// The total time of all calls of each command in microseconds, by `Spec::id`.
     pub fn sums_us(&self) -> impl Iterator<Item = u64> {
-        let sums = self.by_id.iter().map(|it| it.as_ref().map_or(0, |it| it.sum_ns / 1000));
-        sums.chain(std::iter::repeat(0)).take(SPEC_COUNT)
+        self.by_id.iter().map(|it| it.as_ref().map_or(0, |it| it.sum_ns / 1000))
     }
 
-    /// The latencies of each command, by `Spec::id`. Empty if none was timed.
+    /// The latencies of each command, by `Spec::id`; `None` if it was not timed.
     pub fn latencies_by_id(&self) -> impl Iterator<Item = Option<&Latencies>> {
         self.by_id.iter().map(|times| times.as_ref().map(|times| &times.latencies))
     }

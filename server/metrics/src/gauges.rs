@@ -25,9 +25,9 @@ macro_rules! metrics {
             $($(#[$doc])* pub $name: AtomicU64,)+
             $($(#[$doc_max])* pub $max: AtomicU64,)+
             /// Keys in each database, excluding replica slots, which `items` includes.
-            pub keys: [AtomicU64; DATABASES_MAX],
+            pub keys: Counters<DATABASES_MAX>,
             /// Items with a TTL in each database.
-            pub expires: [AtomicU64; DATABASES_MAX],
+            pub expires: Counters<DATABASES_MAX>,
             /// Calls of each command.
             pub calls: CallGauges,
             /// Failed calls of each command.
@@ -45,7 +45,7 @@ macro_rules! metrics {
             /// CPU time of the turns.
             turn_times: BucketGauges,
             /// Start of the current rate measurement: its time and the number of commands by then.
-            measured: [AtomicU64; 2],
+            measured: Counters<2>,
         }
 
         /// The metrics of one shard, or the sums of several, at one moment.
@@ -71,14 +71,10 @@ macro_rules! metrics {
                 let metrics = &Snapshot { commands_per_s, published_ms: now_ms, ..*metrics };
                 $(self.$name.store(metrics.$name, Ordering::Relaxed);)+
                 $(self.$max.store(metrics.$max, Ordering::Relaxed);)+
-                for (gauge, value) in self.keys.iter().zip(metrics.keys) {
-                    gauge.store(value, Ordering::Relaxed);
-                }
-                for (gauge, value) in self.expires.iter().zip(metrics.expires) {
-                    gauge.store(value, Ordering::Relaxed);
-                }
-                self.total.publish(&metrics.total);
-                self.executed.publish(&metrics.executed);
+                self.keys.publish(metrics.keys);
+                self.expires.publish(metrics.expires);
+                self.total.publish(metrics.total.0);
+                self.executed.publish(metrics.executed.0);
             }
 
             /// The metrics as last published.
@@ -86,10 +82,10 @@ macro_rules! metrics {
                 Snapshot {
                     $($name: self.$name.load(Ordering::Relaxed),)+
                     $($max: self.$max.load(Ordering::Relaxed),)+
-                    keys: self.keys.each_ref().map(|gauge| gauge.load(Ordering::Relaxed)),
-                    expires: self.expires.each_ref().map(|gauge| gauge.load(Ordering::Relaxed)),
-                    total: self.total.read(),
-                    executed: self.executed.read(),
+                    keys: self.keys.read(),
+                    expires: self.expires.read(),
+                    total: Buckets(self.total.read()),
+                    executed: Buckets(self.executed.read()),
                 }
             }
         }
@@ -260,55 +256,35 @@ metrics! {
     step_entries,
 }
 
-/// [`Buckets`] that other threads can read.
+/// An array of metrics that other threads can read.
 #[derive(Debug)]
-struct BucketGauges([AtomicU64; BUCKET_COUNT]);
+pub struct Counters<const N: usize>([AtomicU64; N]);
 
-impl Default for BucketGauges {
+/// One metric per command, by `Spec::id`.
+pub type CallGauges = Box<Counters<SPEC_COUNT>>;
+type BucketGauges = Counters<BUCKET_COUNT>;
+
+impl<const N: usize> Default for Counters<N> {
     fn default() -> Self {
-        Self([const { AtomicU64::new(0) }; BUCKET_COUNT])
+        Self([const { AtomicU64::new(0) }; N])
     }
 }
 
-impl BucketGauges {
-    fn publish(&self, metrics: &Buckets) {
-        for (gauge, value) in self.0.iter().zip(metrics.0) {
+impl<const N: usize> Counters<N> {
+    fn publish(&self, values: impl IntoIterator<Item = u64>) {
+        for (gauge, value) in self.0.iter().zip(values) {
             gauge.store(value, Ordering::Relaxed);
         }
     }
 
-    fn read(&self) -> Buckets {
-        Buckets(self.0.each_ref().map(|gauge| gauge.load(Ordering::Relaxed)))
-    }
-}
-
-/// One metric per command on a shard, by `Spec::id`.
-#[derive(Debug)]
-pub struct CallGauges(Box<[AtomicU64]>);
-
-impl Default for CallGauges {
-    fn default() -> Self {
-        Self((0..SPEC_COUNT).map(|_| AtomicU64::new(0)).collect())
-    }
-}
-
-impl CallGauges {
-    fn publish(&self, metrics: impl Iterator<Item = u64>) {
-        for (gauge, value) in self.0.iter().zip(metrics) {
-            gauge.store(value, Ordering::Relaxed);
-        }
+    /// The value at this index.
+    pub fn get(&self, at: usize) -> u64 {
+        self.0[at].load(Ordering::Relaxed)
     }
 
-    /// The counter of the command with this `Spec::id`.
-    pub fn get(&self, id: usize) -> u64 {
-        self.0[id].load(Ordering::Relaxed)
-    }
-
-    /// Adds each command's counter to its entry in `sums`, indexed by `Spec::id`.
-    pub fn add_to(&self, sums: &mut [u64]) {
-        for (sum, gauge) in sums.iter_mut().zip(&self.0) {
-            *sum += gauge.load(Ordering::Relaxed);
-        }
+    /// All values.
+    pub fn read(&self) -> [u64; N] {
+        self.0.each_ref().map(|gauge| gauge.load(Ordering::Relaxed))
     }
 }
 
@@ -331,12 +307,12 @@ impl Default for TimeGauges {
 impl TimeGauges {
     fn publish<'a>(&self, times: impl Iterator<Item = Option<&'a Latencies>>) {
         // After CONFIG RESETSTAT there are no timings, but existing gauges must be zeroed.
-        for (gauges, latencies) in self.0.iter().zip(times.chain(std::iter::repeat(None))) {
+        for (gauges, latencies) in self.0.iter().zip(times) {
             if latencies.is_some() || gauges.get().is_some() {
                 let Latencies { executed, total } = latencies.copied().unwrap_or_default();
                 let gauges = gauges.get_or_init(Box::default);
-                gauges.executed.publish(&executed);
-                gauges.total.publish(&total);
+                gauges.executed.publish(executed.0);
+                gauges.total.publish(total.0);
             }
         }
     }
@@ -344,8 +320,8 @@ impl TimeGauges {
     /// Merges this command's latency histograms into `executed` and `total`.
     pub fn add_to(&self, id: usize, executed: &mut Buckets, total: &mut Buckets) {
         if let Some(gauges) = self.0[id].get() {
-            executed.merge(&gauges.executed.read());
-            total.merge(&gauges.total.read());
+            executed.merge(&Buckets(gauges.executed.read()));
+            total.merge(&Buckets(gauges.total.read()));
         }
     }
 }
@@ -362,24 +338,23 @@ impl Gauges {
 
     /// Replaces the histogram of turn times. Only the shard that owns it may call this.
     pub fn publish_turn_times(&self, times: &Buckets) {
-        self.turn_times.publish(times);
+        self.turn_times.publish(times.0);
     }
 
     /// The CPU times of the shard's turns, as last published.
     pub fn turn_times(&self) -> Buckets {
-        self.turn_times.read()
+        Buckets(self.turn_times.read())
     }
 
     /// Commands per second over the last complete interval, which lasts at least a second.
     fn commands_per_s(&self, commands: u64, now_ms: u64) -> u64 {
-        let [since_ms, before] = self.measured.each_ref().map(|word| word.load(Ordering::Relaxed));
+        let [since_ms, before] = self.measured.read();
         let rate = self.commands_per_s.load(Ordering::Relaxed);
         let elapsed_ms = now_ms.saturating_sub(since_ms);
         if elapsed_ms < RATE_MS_MIN {
             return rate;
         }
-        self.measured[0].store(now_ms, Ordering::Relaxed);
-        self.measured[1].store(commands, Ordering::Relaxed);
+        self.measured.publish([now_ms, commands]);
         // The first measurement has no start, and CONFIG RESETSTAT sets the count back to 0.
         if since_ms == 0 { 0 } else { commands.saturating_sub(before) * 1000 / elapsed_ms }
     }

@@ -1,6 +1,6 @@
 //! LATENCY GRAPH and LATENCY DOCTOR: latency spikes as text for people.
 
-use velodrome_protocol::resp::{Encoded, Encoder, Reply};
+use velodrome_protocol::resp::{Encoded, Encoder};
 
 /// The length of the longest bar, in characters.
 const BAR_LEN_MAX: i64 = 50;
@@ -24,7 +24,7 @@ pub fn graph(event: &str, history: Encoded<'_>, out: &mut Encoder<'_>) {
         format!("{at_s} {ms:>6} ms {bar}\n")
     };
     let lines: String = spikes.iter().map(line).collect();
-    write_text(&format!("{event} - high {high} ms, low {low} ms\n{lines}"), out);
+    out.verbatim(*b"txt", format!("{event} - high {high} ms, low {low} ms\n{lines}").as_bytes());
 }
 
 /// Explains a reply to LATENCY LATEST.
@@ -46,15 +46,11 @@ pub fn doctor(latest: Encoded<'_>, out: &mut Encoder<'_>) {
         )
     };
     let text: String = latest.elements().map(describe).collect();
-    write_text(if text.is_empty() { NO_SPIKES } else { &text }, out);
+    out.verbatim(*b"txt", if text.is_empty() { NO_SPIKES } else { &text }.as_bytes());
 }
 
 fn field(row: Encoded<'_>, at: usize) -> Encoded<'_> {
     row.elements().nth(at).expect("a shard of this node has written all fields")
-}
-
-fn write_text(text: &str, out: &mut Encoder<'_>) {
-    out.write(Reply::Verbatim { format: *b"txt", text: text.as_bytes() });
 }
 
 #[cfg(test)]

@@ -3,66 +3,50 @@
 //! The replies come from Velodrome's own encoder, but possibly on another node. A malformed one is
 //! read up to the first invalid element.
 
+use std::cmp::Reverse;
+
 use velodrome_protocol::resp::{Encoded, Encoder, Value};
 
-/// The elements of all replies, each with its leading integer.
-fn elements<'a>(replies: &[Encoded<'a>]) -> Vec<(i64, Encoded<'a>)> {
-    let all = replies.iter().flat_map(|reply| reply.elements());
-    all.map(|element| (element.elements().next().map_or(0, Encoded::integer), element)).collect()
+/// The elements of all replies, sorted by a function of their leading integers.
+fn sorted<'a, K: Ord>(replies: &[Encoded<'a>], key: fn(i64) -> K) -> Vec<Encoded<'a>> {
+    let mut all: Vec<_> = replies.iter().flat_map(|reply| reply.elements()).collect();
+    all.sort_by_cached_key(|element| key(element.elements().next().map_or(0, Encoded::integer)));
+    all
 }
 
-fn write_array(elements: &[(i64, Encoded<'_>)], out: &mut Encoder<'_>) {
+fn write_array<'a>(elements: impl ExactSizeIterator<Item = Encoded<'a>>, out: &mut Encoder<'_>) {
     out.array(elements.len());
-    elements.iter().for_each(|(_, element)| out.encoded(element.0));
+    elements.for_each(|element| out.encoded(element.0));
 }
 
 /// SLOWLOG GET: at most `count_max` entries, highest id first.
 pub fn newest(replies: &[Encoded<'_>], count_max: usize, out: &mut Encoder<'_>) {
-    let mut all = elements(replies);
-    all.sort_by_key(|(id, _)| std::cmp::Reverse(*id));
-    all.truncate(count_max);
-    write_array(&all, out);
+    write_array(sorted(replies, Reverse).into_iter().take(count_max), out);
 }
 
 /// ACL LOG: at most `count_max` entries, latest first, without their sequence numbers.
 pub fn newest_unwrapped(replies: &[Encoded<'_>], count_max: usize, out: &mut Encoder<'_>) {
-    let mut all = elements(replies);
-    all.sort_by_key(|(order, _)| std::cmp::Reverse(*order));
-    all.truncate(count_max);
-    for (_, element) in &mut all {
-        *element = element.elements().nth(1).unwrap_or(Encoded(b"*0\r\n"));
-    }
-    write_array(&all, out);
+    let newest = sorted(replies, Reverse).into_iter().take(count_max);
+    write_array(newest.map(|it| it.elements().nth(1).unwrap_or(Encoded(b"*0\r\n"))), out);
 }
 
 /// LATENCY HISTORY: earliest spike first.
 pub fn earliest(replies: &[Encoded<'_>], out: &mut Encoder<'_>) {
-    let mut all = elements(replies);
-    all.sort_by_key(|(at_s, _)| *at_s);
-    write_array(&all, out);
+    write_array(sorted(replies, |at_s| at_s).into_iter(), out);
 }
 
 /// Merges LATENCY LATEST replies: each event once, with its latest and its longest spike.
 pub fn latest(replies: &[Encoded<'_>], out: &mut Encoder<'_>) {
+    use Value::{Bulk, Integer};
     let mut kinds: Vec<(&[u8], [i64; 3])> = Vec::new();
-    for reply in replies {
-        let Some(Value::Array(elements)) = reply.value() else { continue };
-        for element in elements {
-            let Value::Array(fields) = element else { continue };
-            use Value::{Bulk, Integer};
-            let [Bulk(name), Integer(at_s), Integer(ms), Integer(max_ms)] = fields[..] else {
-                continue;
-            };
-            match kinds.iter_mut().find(|(known, _)| *known == name) {
-                Some((_, known)) => {
-                    let longest = known[2].max(max_ms);
-                    if at_s > known[0] {
-                        *known = [at_s, ms, longest];
-                    }
-                    known[2] = longest;
-                }
-                None => kinds.push((name, [at_s, ms, max_ms])),
-            }
+    for event in replies.iter().flat_map(|reply| reply.elements()).filter_map(Encoded::value) {
+        let [Bulk(name), Integer(at_s), Integer(ms), Integer(max_ms)] = *event.items() else {
+            continue;
+        };
+        match kinds.iter_mut().find(|(known, _)| *known == name) {
+            Some((_, known)) if at_s > known[0] => *known = [at_s, ms, known[2].max(max_ms)],
+            Some((_, known)) => known[2] = known[2].max(max_ms),
+            None => kinds.push((name, [at_s, ms, max_ms])),
         }
     }
     out.array(kinds.len());

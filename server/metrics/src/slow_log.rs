@@ -15,16 +15,6 @@ const ARGS_MAX: usize = 32;
 /// Bytes kept per argument.
 const ARG_BYTES_MAX: usize = 128;
 
-#[derive(Debug)]
-struct Entry {
-    id: u64,
-    at_s: u64,
-    amount: u64,
-    args: Vec<Vec<u8>>,
-    peer: String,
-    name: String,
-}
-
 /// What a command has cost.
 #[derive(Clone, Copy, Debug)]
 pub struct Measured {
@@ -64,14 +54,26 @@ impl Thresholds {
 }
 
 /// A command's arguments as a log keeps them.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Excerpt(Vec<Vec<u8>>);
 
 impl Excerpt {
     /// Shortens the arguments and removes secrets.
     #[must_use]
     pub fn of(spec: &'static Spec, args: Args<'_>) -> Self {
-        Self(truncated_args(spec, args))
+        let kept_count = if args.len() > ARGS_MAX { ARGS_MAX - 1 } else { args.len() };
+        let secret = first_secret_arg(spec, args);
+        let shorten = |(index, arg): (usize, &[u8])| match arg.len() {
+            _ if secret.is_some_and(|from| index >= from) => b"(redacted)".to_vec(),
+            ..=ARG_BYTES_MAX => arg.to_vec(),
+            len => {
+                let more = format!("... ({} more bytes)", len - ARG_BYTES_MAX);
+                [&arg[..ARG_BYTES_MAX], more.as_bytes()].concat()
+            }
+        };
+        let omitted = args.len() - kept_count;
+        let more = (omitted > 0).then(|| format!("... ({omitted} more arguments)").into_bytes());
+        Self(args.iter().take(kept_count).enumerate().map(shorten).chain(more).collect())
     }
 }
 
@@ -85,7 +87,8 @@ pub struct LoggedCommand {
 }
 
 /// A slow command.
-pub struct SlowCommand<'a> {
+#[derive(Debug)]
+pub struct SlowCommand {
     /// Higher than that of all earlier entries.
     pub id: u64,
     /// When it ended, as Unix time in seconds.
@@ -93,27 +96,19 @@ pub struct SlowCommand<'a> {
     /// How long it took in microseconds, or its size in bytes.
     pub amount: u64,
     /// The command.
-    pub excerpt: &'a Excerpt,
+    pub excerpt: Excerpt,
     /// The client's address and name; empty if it has disconnected.
-    pub client: (&'a str, &'a str),
+    pub client: [String; 2],
 }
 
 /// The slow commands of one shard.
 #[derive(Debug, Default)]
-pub struct SlowLog(VecDeque<Entry>);
+pub struct SlowLog(VecDeque<SlowCommand>);
 
 impl SlowLog {
     /// Adds a command and removes the oldest entries beyond `len_max`.
-    pub fn record(&mut self, slow: &SlowCommand<'_>, len_max: usize) {
-        let (peer, name) = slow.client;
-        self.0.push_front(Entry {
-            id: slow.id,
-            at_s: slow.at_s,
-            amount: slow.amount,
-            args: slow.excerpt.0.clone(),
-            peer: peer.to_owned(),
-            name: name.to_owned(),
-        });
+    pub fn record(&mut self, slow: SlowCommand, len_max: usize) {
+        self.0.push_front(slow);
         self.0.truncate(len_max);
     }
 
@@ -140,34 +135,11 @@ impl SlowLog {
             out.integer(entry.id as i64);
             out.integer(entry.at_s as i64);
             out.integer(entry.amount as i64);
-            out.array(entry.args.len());
-            entry.args.iter().for_each(|arg| out.bulk(arg));
-            out.bulk_str(&entry.peer);
-            out.bulk_str(&entry.name);
+            out.array(entry.excerpt.0.len());
+            entry.excerpt.0.iter().for_each(|arg| out.bulk(arg));
+            entry.client.iter().for_each(|text| out.bulk_str(text));
         }
     }
-}
-
-/// The arguments, truncated and redacted for the slow log.
-fn truncated_args(spec: &'static Spec, args: Args<'_>) -> Vec<Vec<u8>> {
-    let count = args.len();
-    let kept_count = if count > ARGS_MAX { ARGS_MAX - 1 } else { count };
-    let secret = first_secret_arg(spec, args);
-    let mut truncated_args: Vec<Vec<u8>> = Vec::with_capacity(kept_count + 1);
-    for (index, arg) in args.iter().take(kept_count).enumerate() {
-        truncated_args.push(match arg.len() {
-            _ if secret.is_some_and(|from| index >= from) => b"(redacted)".to_vec(),
-            ..=ARG_BYTES_MAX => arg.to_vec(),
-            len => {
-                let more = format!("... ({} more bytes)", len - ARG_BYTES_MAX);
-                [&arg[..ARG_BYTES_MAX], more.as_bytes()].concat()
-            }
-        });
-    }
-    if count > kept_count {
-        truncated_args.push(format!("... ({} more arguments)", count - kept_count).into_bytes());
-    }
-    truncated_args
 }
 
 #[cfg(test)]
@@ -186,10 +158,10 @@ mod tests {
     fn record(log: &mut SlowLog, id: u64, command: &str, arg: &str, count: usize) {
         let spans = vec![Span::of_request(0, arg.len()); count];
         let args = Args::new(arg.as_bytes(), &spans);
-        let client = ("10.0.0.1:7", "me");
+        let client = ["10.0.0.1:7", "me"].map(String::from);
         let spec = find_full(command.as_bytes()).unwrap();
         log.record(
-            &SlowCommand { id, at_s: 5, amount: 9, excerpt: &Excerpt::of(spec, args), client },
+            SlowCommand { id, at_s: 5, amount: 9, excerpt: Excerpt::of(spec, args), client },
             2,
         );
     }

@@ -38,8 +38,9 @@ pub fn by_command(shards: &[CachePadded<Gauges>]) -> impl Iterator<Item = Comman
 pub fn called_or_rejected(shards: &[CachePadded<Gauges>]) -> impl Iterator<Item = CommandStats> {
     let mut attempts = vec![0; SPEC_COUNT];
     for gauges in shards {
-        gauges.calls.add_to(&mut attempts);
-        gauges.calls_rejected.add_to(&mut attempts);
+        for (id, sum) in attempts.iter_mut().enumerate() {
+            *sum += gauges.calls.get(id) + gauges.calls_rejected.get(id);
+        }
     }
     let all = COMMANDS.iter().flat_map(|spec| std::iter::once(spec).chain(spec.subcommands));
     let used: Vec<_> = all.filter(|spec| attempts[usize::from(spec.id)] > 0).collect();

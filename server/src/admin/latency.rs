@@ -156,11 +156,11 @@ mod tests {
                     id,
                     at_s: 0,
                     amount: 1,
-                    excerpt: &Excerpt::of(spec, args),
-                    client: ("", ""),
+                    excerpt: Excerpt::of(spec, args),
+                    client: Default::default(),
                 };
                 conversation.shard.env.metrics.command_logs[super::CommandLog::Slow as usize]
-                    .record(&slow, 3);
+                    .record(slow, 3);
             }
         }
         conversation.check(&[

@@ -384,8 +384,9 @@ impl Shard {
         for &(log, amount) in &command.amounts {
             let (id, at_s) = (self.env.node_state.next_log_id(log), self.env.ctx.wall_ms() / 1000);
             let (_, entries_max) = self.env.config.command_log_limits()[log as usize];
-            let entry = SlowCommand { id, at_s, amount, excerpt: &command.excerpt, client };
-            self.env.metrics.command_logs[log as usize].record(&entry, entries_max);
+            let (excerpt, client) = (command.excerpt.clone(), [client.0.into(), client.1.into()]);
+            let entry = SlowCommand { id, at_s, amount, excerpt, client };
+            self.env.metrics.command_logs[log as usize].record(entry, entries_max);
         }
     }
 
