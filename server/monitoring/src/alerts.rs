@@ -124,19 +124,18 @@ impl Alerts {
             self.hit_ratio(sample, thresholds),
             p99(sample, thresholds),
             memory(sample, thresholds),
-            self.nodes_down(at_ms, cluster, thresholds),
-            self.rebalance(at_ms, cluster, thresholds),
-            queue_eviction(sample, cluster, thresholds),
+            self.nodes_down(at_ms, &cluster.down, thresholds.node_down_ms),
+            self.rebalance(at_ms, cluster.misplaced, thresholds.rebalance_ms),
+            queue_eviction(sample, cluster.queue_problem.as_deref(), thresholds),
         ];
         let mut changes = Vec::new();
         for measurement in measurements {
             let condition = self.conditions.entry(measurement.name).or_default();
-            changes.extend(condition.evaluate(at_ms, measurement));
-        }
-        for change in &changes {
-            if let Transition::Resolved(resolved) = change {
+            let change = condition.evaluate(at_ms, measurement);
+            if let Some(Transition::Resolved(resolved)) = &change {
                 self.recent.push_front(resolved.clone());
             }
+            changes.extend(change);
         }
         self.recent.truncate(RECENT_MAX);
         changes
@@ -159,107 +158,58 @@ impl Alerts {
         let ratio =
             if self.recent_reads >= READS_MIN { self.recent_hits / self.recent_reads } else { 1.0 };
         let min_ratio = f64::from(thresholds.hit_ratio_permille) / 1000.0;
+        let text = format!("Low cache hit ratio: {:.1}%", ratio * 100.0);
         Measurement {
-            name: "hit-ratio",
-            severity: Severity::Warning,
-            text: format!("Low cache hit ratio: {:.1}%", ratio * 100.0),
-            value: ratio,
-            threshold: min_ratio,
             is_breached: ratio < min_ratio,
             // Scale the margin by the distance to 1, so that recovery stays reachable.
             is_recovered: ratio >= min_ratio + MARGIN * (1.0 - min_ratio),
-            fire_after_ms: FIRE_AFTER_MS,
-            lasted_ms: 0,
+            ..Measurement::level("hit-ratio", text, ratio, min_ratio)
         }
     }
 
     /// Compares the longest current node outage with its alert threshold.
-    fn nodes_down(
-        &mut self,
-        at_ms: u64,
-        cluster: &ClusterHealth,
-        limits: &Thresholds,
-    ) -> Measurement {
-        self.down_since_ms.retain(|node, _| cluster.down.contains(node));
-        for node in &cluster.down {
+    fn nodes_down(&mut self, at_ms: u64, down: &[String], max_ms: u64) -> Measurement {
+        self.down_since_ms.retain(|node, _| down.contains(node));
+        for node in down {
             self.down_since_ms.entry(node.clone()).or_insert(at_ms);
         }
         let down_ms = |since_ms: &u64| at_ms.saturating_sub(*since_ms);
-        let overdue = self.down_since_ms.iter().filter(|it| down_ms(it.1) >= limits.node_down_ms);
+        let overdue = self.down_since_ms.iter().filter(|it| down_ms(it.1) >= max_ms);
         let names: Vec<&str> = overdue.map(|(node, _)| node.as_str()).collect();
         let longest_ms = self.down_since_ms.values().map(down_ms).max().unwrap_or(0);
-        Measurement {
-            name: "node-down",
-            severity: Severity::Critical,
-            text: format!("Node down for {} s: {}", longest_ms / 1000, names.join(", ")),
-            is_recovered: names.is_empty(),
-            ..Measurement::from_duration(longest_ms, limits.node_down_ms)
-        }
+        let text = format!("Node down for {} s: {}", longest_ms / 1000, names.join(", "));
+        let measurement = Measurement::duration("node-down", text, longest_ms, max_ms);
+        Measurement { severity: Severity::Critical, is_recovered: names.is_empty(), ..measurement }
     }
 
     /// Compares the duration of the current rebalance with its alert threshold.
-    fn rebalance(
-        &mut self,
-        at_ms: u64,
-        cluster: &ClusterHealth,
-        limits: &Thresholds,
-    ) -> Measurement {
-        self.rebalance_since_ms =
-            (cluster.misplaced > 0).then(|| self.rebalance_since_ms.unwrap_or(at_ms));
+    fn rebalance(&mut self, at_ms: u64, misplaced: usize, max_ms: u64) -> Measurement {
+        self.rebalance_since_ms = (misplaced > 0).then(|| self.rebalance_since_ms.unwrap_or(at_ms));
         let took_ms = self.rebalance_since_ms.map_or(0, |since_ms| at_ms.saturating_sub(since_ms));
-        Measurement {
-            name: "rebalance",
-            severity: Severity::Warning,
-            text: format!(
-                "Rebalance has taken {} s: {} slot groups remain to be migrated",
-                took_ms / 1000,
-                cluster.misplaced
-            ),
-            ..Measurement::from_duration(took_ms, limits.rebalance_ms)
-        }
+        let took_s = took_ms / 1000;
+        let text = format!(
+            "Rebalance has taken {took_s} s: {misplaced} slot groups remain to be migrated"
+        );
+        Measurement::duration("rebalance", text, took_ms, max_ms)
     }
 }
 
 /// Compares the p99 latency, including queue time, with its alert threshold.
 fn p99(sample: &Sample, thresholds: &Thresholds) -> Measurement {
-    let (us, max_us) = (sample.total.map_or(0, |it| it.p99_us) as f64, thresholds.p99_us as f64);
-    Measurement {
-        name: "p99-latency",
-        severity: Severity::Warning,
-        text: format!("High p99 latency: {:.1} ms", us / 1000.0),
-        value: us / 1000.0,
-        threshold: max_us / 1000.0,
-        is_breached: us > max_us,
-        is_recovered: us <= max_us * (1.0 - MARGIN),
-        fire_after_ms: FIRE_AFTER_MS,
-        lasted_ms: 0,
-    }
+    let ms = sample.total.map_or(0, |it| it.p99_us) as f64 / 1000.0;
+    let text = format!("High p99 latency: {ms:.1} ms");
+    Measurement::level("p99-latency", text, ms, thresholds.p99_us as f64 / 1000.0)
 }
 
 /// Compares the used fraction of `maxmemory` with its alert threshold.
 fn memory(sample: &Sample, thresholds: &Thresholds) -> Measurement {
     let used = sample.memory_bytes as f64 / sample.memory_max_bytes.max(1) as f64;
-    let max_ratio = f64::from(thresholds.memory_permille) / 1000.0;
-    Measurement {
-        name: "memory",
-        severity: Severity::Warning,
-        text: format!("High memory usage: {:.1}%", used * 100.0),
-        value: used,
-        threshold: max_ratio,
-        is_breached: used > max_ratio,
-        is_recovered: used <= max_ratio * (1.0 - MARGIN),
-        fire_after_ms: FIRE_AFTER_MS,
-        lasted_ms: 0,
-    }
+    let text = format!("High memory usage: {:.1}%", used * 100.0);
+    Measurement::level("memory", text, used, f64::from(thresholds.memory_permille) / 1000.0)
 }
 
 /// Fires at the first eviction that endangers a queue, and stays until the policy is changed.
-fn queue_eviction(
-    sample: &Sample,
-    cluster: &ClusterHealth,
-    thresholds: &Thresholds,
-) -> Measurement {
-    let problem = cluster.queue_problem.as_ref();
+fn queue_eviction(sample: &Sample, problem: Option<&str>, thresholds: &Thresholds) -> Measurement {
     Measurement {
         name: "queue-eviction",
         severity: Severity::Critical,
@@ -290,19 +240,26 @@ struct Measurement {
 }
 
 impl Measurement {
-    /// A duration metric. Its alert fires as soon as the threshold is reached.
-    fn from_duration(ms: u64, max_ms: u64) -> Self {
+    /// A metric that must not stay above its threshold.
+    fn level(name: &'static str, text: String, value: f64, threshold: f64) -> Self {
         Self {
-            name: "",
+            name,
             severity: Severity::Warning,
-            text: String::new(),
-            value: ms as f64 / 1000.0,
-            threshold: max_ms as f64 / 1000.0,
-            is_breached: ms >= max_ms,
-            is_recovered: ms < max_ms,
-            fire_after_ms: 0,
-            lasted_ms: ms,
+            text,
+            value,
+            threshold,
+            is_breached: value > threshold,
+            is_recovered: value <= threshold * (1.0 - MARGIN),
+            fire_after_ms: FIRE_AFTER_MS,
+            lasted_ms: 0,
         }
+    }
+
+    /// A duration metric. Its alert fires as soon as the threshold is reached.
+    fn duration(name: &'static str, text: String, ms: u64, max_ms: u64) -> Self {
+        let level = Self::level(name, text, ms as f64 / 1000.0, max_ms as f64 / 1000.0);
+        let is_breached = ms >= max_ms;
+        Self { is_breached, is_recovered: !is_breached, fire_after_ms: 0, lasted_ms: ms, ..level }
     }
 }
 
