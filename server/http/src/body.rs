@@ -5,30 +5,30 @@
 //! flags: all other JSON, and strings that look like integers.
 
 use std::collections::BTreeMap;
+use std::iter::zip;
 use std::time::Duration;
 
 use axum::extract::path::ErrorKind;
-use axum::extract::rejection::{BytesRejection, PathRejection};
+use axum::extract::rejection::PathRejection;
 use axum::extract::{FromRequest, FromRequestParts, Path, Request};
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, StatusCode, header};
-use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
 use serde::de::{DeserializeOwned, Error as _, IgnoredAny};
 use serde::{Deserialize, Deserializer, Serialize};
-use serde_json::Value as Json;
 use serde_json::value::{RawValue, to_raw_value};
+use serde_json::{Value as Json, json};
 use utoipa::openapi::RefOr;
 use utoipa::openapi::schema::{ObjectBuilder, Schema, SchemaType};
 use utoipa::{PartialSchema, ToSchema};
 use velodrome_collections::Kind;
-use velodrome_config::{Consistency, distance};
+use velodrome_config::distance;
 use velodrome_data::{IS_JSON, IS_TEXT, entry_of, kind_of_flags};
 use velodrome_protocol::resp::Value;
 
-use crate::gateway::CONSISTENCY;
+use crate::gateway::bytes_of;
 use crate::guard::header_text;
 use crate::parse_error;
 use crate::problem::Problem;
@@ -43,10 +43,6 @@ pub(crate) struct StoredValue {
 }
 
 impl StoredValue {
-    pub(crate) fn raw(bytes: Bytes) -> Self {
-        Self { bytes, flags: 0 }
-    }
-
     /// Text, which reads back as a JSON string even if it looks like a number.
     pub(crate) fn text(text: String) -> Self {
         Self { flags: if is_integer(&text) { IS_TEXT } else { 0 }, bytes: text.into() }
@@ -112,33 +108,28 @@ impl AnyJson {
     }
 }
 
+/// The fields of a JSON object, unparsed.
+pub(crate) type Fields<'a> = BTreeMap<String, &'a RawValue>;
+
+/// Parses a part of a document; `None` if it has another type.
+pub(crate) fn part_as<'a, T: Deserialize<'a>>(json: &'a RawValue) -> Option<T> {
+    serde_json::from_str(json.get()).ok()
+}
+
 /// Whether two JSON values are equal, ignoring whitespace and field order.
 fn is_same(one: &RawValue, other: &RawValue) -> bool {
-    fn read<'a, T: Deserialize<'a>>(json: &'a RawValue) -> Option<T> {
-        serde_json::from_str(json.get()).ok()
-    }
-    type Fields<'a> = BTreeMap<String, &'a RawValue>;
     if one.get() == other.get() {
-        return true;
-    }
-    match (one.get().as_bytes().first(), other.get().as_bytes().first()) {
-        (Some(b'{'), Some(b'{')) => {
-            let (Some(one), Some(other)) = (read::<Fields<'_>>(one), read::<Fields<'_>>(other))
-            else {
-                return false;
-            };
-            let mut pairs = one.iter().zip(&other);
-            one.len() == other.len() && pairs.all(|(a, b)| a.0 == b.0 && is_same(a.1, b.1))
-        }
-        (Some(b'['), Some(b'[')) => {
-            let both = read::<Vec<&RawValue>>(one).zip(read::<Vec<&RawValue>>(other));
-            both.is_some_and(|(one, other)| {
-                one.len() == other.len() && one.iter().zip(other).all(|(a, b)| is_same(a, b))
-            })
-        }
-        (Some(b'"'), Some(b'"')) => read::<String>(one) == read::<String>(other),
+        true
+    } else if let Some((one, other)) = part_as::<Fields<'_>>(one).zip(part_as::<Fields<'_>>(other))
+    {
+        one.keys().eq(other.keys()) && zip(one, other).all(|(a, b)| is_same(a.1, b.1))
+    } else if let Some((one, other)) = part_as::<Vec<_>>(one).zip(part_as::<Vec<_>>(other)) {
+        one.len() == other.len() && zip(one, other).all(|(a, b)| is_same(a, b))
+    } else if let Some(text) = part_as::<String>(one) {
+        Some(text) == part_as(other)
+    } else {
         // Numbers longer than 15 characters may lose precision as `f64`, so they must match verbatim.
-        _ => one.get().len().max(other.get().len()) <= 15 && read::<Json>(one) == read(other),
+        one.get().len().max(other.get().len()) <= 15 && part_as::<Json>(one) == part_as(other)
     }
 }
 
@@ -172,40 +163,31 @@ fn json_of_string(bytes: &[u8], flags: u32) -> Json {
             text.parse().map_or(Json::Null, |number: i64| number.into())
         }
         Ok(text) => text.into(),
-        Err(_) => serde_json::json!({ "base64": BASE64_STANDARD.encode(bytes) }),
+        Err(_) => json!({ "base64": BASE64_STANDARD.encode(bytes) }),
     }
 }
 
 /// Converts a collection to JSON. `elements` contains its members, or alternating names and values.
 pub(crate) fn json_of_collection(elements: &[Value<'_>], flags: u32) -> AnyJson {
-    let json = |value: &Value<'_>| json_of_string(value.as_bytes().unwrap_or_default(), 0);
-    let pairs = elements.chunks_exact(2);
-    match kind_of_flags(flags) {
-        Kind::Hash => {
-            let name = |value: &Value<'_>| {
-                String::from_utf8_lossy(value.as_bytes().unwrap_or_default()).into_owned()
-            };
-            Json::Object(pairs.map(|pair| (name(&pair[0]), json(&pair[1]))).collect())
-        }
-        Kind::List | Kind::Set => Json::Array(elements.iter().map(json).collect()),
-        Kind::Sorted => {
-            let member = |pair: &[Value<'_>]| {
-                serde_json::json!({ "member": json(&pair[0]), "score": number(json(&pair[1])) })
-            };
-            Json::Array(pairs.map(member).collect())
-        }
-        Kind::Stream => {
-            let bytes = |value: &'_ Value<'_>| value.as_bytes().unwrap_or_default().to_vec();
-            let entry = |pair: &[Value<'_>]| {
-                let (id, fields) = entry_of(&bytes(&pair[0]), &bytes(&pair[1]))?;
-                let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-                let fields = fields.chunks_exact(2).map(|it| (text(&it[0]), json_of_string(&it[1], 0)));
-                Some(serde_json::json!({ "id": id, "fields": Json::Object(fields.collect()) }))
-            };
-            Json::Array(pairs.filter_map(entry).collect())
-        }
-    }
-    .into()
+    let json = |value| json_of_string(bytes_of(value), 0);
+    let field = |name: &[u8], value: &[u8]| {
+        (String::from_utf8_lossy(name).into_owned(), json_of_string(value, 0))
+    };
+    let entry = |[id, fields]: &[Value<'_>; 2]| {
+        let (id, fields) = entry_of(bytes_of(id), bytes_of(fields))?;
+        let fields: Json = fields.chunks_exact(2).map(|it| field(&it[0], &it[1])).collect();
+        Some(json!({ "id": id, "fields": fields }))
+    };
+    let pairs = elements.as_chunks().0.iter();
+    let all: Json = match kind_of_flags(flags) {
+        Kind::Hash => pairs.map(|[name, value]| field(bytes_of(name), bytes_of(value))).collect(),
+        Kind::List | Kind::Set => elements.iter().map(json).collect(),
+        Kind::Sorted => pairs
+            .map(|[member, score]| json!({ "member": json(member), "score": number(json(score)) }))
+            .collect(),
+        Kind::Stream => pairs.filter_map(entry).collect(),
+    };
+    all.into()
 }
 
 /// Converts a sorted-set score to a JSON number. Infinite scores remain strings.
@@ -250,7 +232,7 @@ pub(crate) async fn bytes<S: Send + Sync>(request: Request, state: &S) -> Result
     let read = read.map_err(|_| {
         Problem::new(StatusCode::REQUEST_TIMEOUT, "Timed out reading the request body")
     })?;
-    read.map_err(|rejection: BytesRejection| match rejection.status() {
+    read.map_err(|rejection| match rejection.status() {
         StatusCode::PAYLOAD_TOO_LARGE => {
             Problem::new(rejection.status(), "The body is too large: raise --http-body-max")
         }
@@ -400,16 +382,6 @@ impl<S: Send + Sync, T: DeserializeOwned> FromRequestParts<S> for QueryParams<T>
         let query = serde_urlencoded::Deserializer::new(pairs);
         serde_path_to_error::deserialize(query).map(Self).map_err(parse_error::in_query)
     }
-}
-
-/// Middleware that runs a request's commands at the level in `X-Consistency-Level`.
-pub(crate) async fn apply_consistency(request: Request, next: Next) -> Result<Response, Problem> {
-    let Some(level) = request.headers().get("x-consistency-level") else {
-        return Ok(next.run(request).await);
-    };
-    let level = Consistency::parse(&String::from_utf8_lossy(level.as_bytes()))
-        .map_err(|error| Problem::bad_request(format!("X-Consistency-Level: {error}")))?;
-    Ok(CONSISTENCY.scope(level, next.run(request)).await)
 }
 
 #[cfg(test)]

@@ -16,7 +16,7 @@ use crate::body::{
     AnyJson, JsonBody, LegacySuccess, PathParams, QueryParams, StoredValue, json_of,
     json_of_collection,
 };
-use crate::gateway::{Batch, Reply};
+use crate::gateway::{Batch, Reply, bytes_of};
 use crate::guard::{header_text, reject_unverifiable_get};
 use crate::problem::Problem;
 use crate::ttl::{Span, requested_ttl_ms, seconds};
@@ -56,10 +56,14 @@ impl KeyRequest {
         self.app.gateway.call(&args).await
     }
 
-    /// Reads the key's value, version and TTL with GETITEM. A missing key is a 404.
+    /// Reads the key's value, version and TTL.
+    async fn fetch(&self) -> Result<Option<FetchedItem>, Problem> {
+        Ok(FetchedItem::of(&self.call(b"GETITEM", &[]).await?))
+    }
+
+    /// The same, but a missing key is a 404.
     async fn find(&self) -> Result<FetchedItem, Problem> {
-        FetchedItem::of(&self.call(b"GETITEM", &[]).await?)
-            .ok_or_else(|| Problem::key_not_found(&self.key))
+        self.fetch().await?.ok_or_else(|| Problem::key_not_found(&self.key))
     }
 
     async fn exists(&self) -> Result<bool, Problem> {
@@ -114,14 +118,10 @@ impl FetchedItem {
         let [version, Value::Integer(ttl_ms), Value::Integer(flags), value] = &fields[..] else {
             return None;
         };
+        let flags = *flags as u32;
         let stored = match value {
-            Value::Array(fields) => {
-                StoredValue::from_json(&json_of_collection(fields, *flags as u32))
-            }
-            value => {
-                let bytes = reply.share(value.as_bytes().unwrap_or_default());
-                StoredValue { bytes, flags: *flags as u32 }
-            }
+            Value::Array(fields) => StoredValue::from_json(&json_of_collection(fields, flags)),
+            value => StoredValue { bytes: reply.share(bytes_of(value)), flags },
         };
         let version = String::from_utf8_lossy(version.as_bytes()?).into_owned();
         Some(Self { stored, version, ttl_ms: *ttl_ms })
@@ -149,7 +149,7 @@ async fn get(entry: KeyRequest, headers: HeaderMap) -> Result<Response, Problem>
         return Ok((StatusCode::NOT_MODIFIED, [(header::ETAG, tag)]).into_response());
     }
     if body::prefers(&headers, "application/octet-stream") {
-        return Ok(raw(&found, tag));
+        return Ok(raw(found, &tag));
     }
     let routing = Routing::of(&entry);
     let (key, value, ttl_ms) = (entry.key, found.json(), found.ttl_ms);
@@ -159,20 +159,17 @@ async fn get(entry: KeyRequest, headers: HeaderMap) -> Result<Response, Problem>
 
 /// Responds with the raw value. The headers prevent a browser from running it as a script on the
 /// dashboard's origin.
-fn raw(found: &FetchedItem, tag: String) -> Response {
-    let fixed = HeaderValue::from_static;
+fn raw(found: FetchedItem, tag: &str) -> Response {
     let headers = [
-        (header::CONTENT_TYPE, fixed("application/octet-stream")),
-        (header::CONTENT_SECURITY_POLICY, fixed("sandbox")),
-        (header::X_CONTENT_TYPE_OPTIONS, fixed("nosniff")),
+        ("content-type", "application/octet-stream"),
+        ("content-security-policy", "sandbox"),
+        ("x-content-type-options", "nosniff"),
+        ("etag", tag),
+        ("x-ttl", &seconds(found.ttl_ms).to_string()),
+        ("x-ttl-ms", &found.ttl_ms.to_string()),
     ];
-    let (ttl, ttl_ms) = (seconds(found.ttl_ms).to_string(), found.ttl_ms.to_string());
-    let metadata = [(header::ETAG, tag), (TTL, ttl), (TTL_MS, ttl_ms)];
-    (headers, metadata, found.stored.bytes.clone()).into_response()
+    (headers, found.stored.bytes).into_response()
 }
-
-const TTL: header::HeaderName = header::HeaderName::from_static("x-ttl");
-const TTL_MS: header::HeaderName = header::HeaderName::from_static("x-ttl-ms");
 
 fn etag(version: &str) -> String {
     format!("\"{version}\"")
@@ -238,7 +235,7 @@ async fn store(
     let (headers, method) = (request.headers().clone(), request.method().clone());
     let bytes = body::bytes(request, &entry.app).await?;
     let (stored, ttl_ms) = if body::is_raw(&headers) {
-        (StoredValue::raw(bytes), None)
+        (StoredValue { bytes, flags: 0 }, None)
     } else {
         let new_value: NewValue = body::parse(&bytes)?;
         let value = new_value.value.ok_or_else(|| entry.bad_request("Value is required"))?;
@@ -246,15 +243,14 @@ async fn store(
     };
     let in_query = requested_ttl_ms(query.ttl, query.ttl_ms)?;
     let ttl_ms = ttl_ms.or(in_query).unwrap_or(0);
-    let condition = Condition::of(&headers)?.resolve(&entry).await?;
+    let condition = Condition::of(&headers, &entry).await?;
     // POST returns 201 even for an existing key, for compatibility.
     let mut existed = false;
     let existed_out = (method == Method::PUT).then_some(&mut existed);
     let version = entry.write(&stored, Some(ttl_ms), condition, existed_out).await?;
     let status = if existed { StatusCode::OK } else { StatusCode::CREATED };
-    let tag = etag(&version);
-    Ok((status, [(header::ETAG, tag)], Json(SetResponse::of(entry, ttl_ms, version)))
-        .into_response())
+    let tag = [(header::ETAG, etag(&version))];
+    Ok((status, tag, Json(SetResponse::of(entry, ttl_ms, version))).into_response())
 }
 
 impl SetResponse {
@@ -270,16 +266,12 @@ impl SetResponse {
     }
 }
 
-/// The precondition of a write.
-pub(crate) enum Condition {
+/// A precondition that one SET or DELEX can check atomically.
+enum Condition {
     Always,
     Absent,
     Present,
     Version(String),
-    /// The version must be one of these.
-    OneOf(Vec<String>),
-    /// The version must not be one of these.
-    NoneOf(Vec<String>),
 }
 
 /// Extracts the versions from a list of ETags. Weak tags are accepted: compressing proxies weaken tags,
@@ -294,41 +286,30 @@ fn versions(tags: &str) -> impl Iterator<Item = &str> {
 }
 
 impl Condition {
-    /// Parses the `If-Match` and `If-None-Match` headers.
-    fn of(headers: &HeaderMap) -> Result<Self, Problem> {
+    /// Parses the `If-Match` and `If-None-Match` headers. A list of ETags is compared with the key's
+    /// current version, which then becomes the condition.
+    async fn of(headers: &HeaderMap, entry: &KeyRequest) -> Result<Self, Problem> {
         // An unreadable header matches nothing.
         let text =
             |name| headers.get(name).map(|it: &HeaderValue| it.to_str().unwrap_or("?").trim());
-        let listed = |tags| versions(tags).map(str::to_owned).collect();
-        match (text(header::IF_MATCH), text(header::IF_NONE_MATCH)) {
-            (None, None) => Ok(Self::Always),
-            (None, Some("*")) => Ok(Self::Absent),
-            (Some("*"), None) => Ok(Self::Present),
-            (Some(tags), None) => Ok(Self::OneOf(listed(tags))),
-            (None, Some(tags)) => Ok(Self::NoneOf(listed(tags))),
-            _ => Err(Problem::bad_request("Expected If-Match or If-None-Match, not both")),
+        let (tags, must_match) = match (text(header::IF_MATCH), text(header::IF_NONE_MATCH)) {
+            (None, None) => return Ok(Self::Always),
+            (None, Some("*")) => return Ok(Self::Absent),
+            (Some("*"), None) => return Ok(Self::Present),
+            (Some(tags), None) => (tags, true),
+            (None, Some(tags)) => (tags, false),
+            _ => return Err(Problem::bad_request("Expected If-Match or If-None-Match, not both")),
+        };
+        let listed: Vec<&str> = versions(tags).collect();
+        if must_match && let [only] = listed[..] {
+            return Ok(Self::Version(only.to_owned()));
         }
-    }
-
-    /// Reduces an ETag list to a condition that one SET or DELEX can check atomically, reading the
-    /// key's current version if necessary.
-    async fn resolve(self, entry: &KeyRequest) -> Result<Self, Problem> {
-        let (listed, must_match) = match self {
-            Self::OneOf(mut one) if one.len() == 1 => return Ok(Self::Version(one.remove(0))),
-            Self::OneOf(listed) => (listed, true),
-            Self::NoneOf(listed) => (listed, false),
-            other => return Ok(other),
-        };
-        let found = match entry.find().await {
-            Err(problem) if problem.status == 404 && !must_match => return Ok(Self::Absent),
-            Err(problem) if problem.status == 404 => {
-                return Err(precondition_failed(&entry.key, None));
+        match entry.fetch().await?.map(|found| found.version) {
+            None if !must_match => Ok(Self::Absent),
+            Some(version) if listed.contains(&&*version) == must_match => {
+                Ok(Self::Version(version))
             }
-            found => found?,
-        };
-        match listed.contains(&found.version) == must_match {
-            true => Ok(Self::Version(found.version)),
-            false => Err(precondition_failed(&entry.key, Some(found.version))),
+            version => Err(precondition_failed(&entry.key, version)),
         }
     }
 }
@@ -339,9 +320,18 @@ fn precondition_failed(key: &str, version: Option<String>) -> Problem {
 }
 
 impl KeyRequest {
+    /// Writes a value unconditionally. Without `ttl_ms` it gets the node's default TTL.
+    pub(crate) async fn set(
+        &self,
+        stored: &StoredValue,
+        ttl_ms: Option<i64>,
+    ) -> Result<(), Problem> {
+        self.write(stored, ttl_ms.or(Some(0)), Condition::Always, None).await.map(drop)
+    }
+
     /// Writes a value. Returns its new version, or a 412 problem if the precondition fails. Without
     /// `ttl_ms` the key keeps its TTL. `existed` is set to whether the key existed before.
-    pub(crate) async fn write(
+    async fn write(
         &self,
         stored: &StoredValue,
         ttl_ms: Option<i64>,
@@ -366,9 +356,6 @@ impl KeyRequest {
             Condition::Absent => args.push(b"NX"),
             Condition::Present => args.push(b"XX"),
             Condition::Version(version) => args.extend([b"IFVERSION", version.as_bytes()]),
-            Condition::OneOf(_) | Condition::NoneOf(_) => {
-                return Err(precondition_failed(&self.key, None));
-            }
         }
         let mut batch = Batch::default();
         if existed.is_some() {
@@ -402,11 +389,10 @@ pub(crate) struct Removed {
     responses((status = 200, body = Removed), (status = 404, body = Problem),
         (status = 412, body = Problem)))]
 async fn delete(entry: KeyRequest, headers: HeaderMap) -> Result<Json<Removed>, Problem> {
-    let condition = Condition::of(&headers)?;
-    if let Condition::Absent = condition {
+    let condition = Condition::of(&headers, &entry).await?;
+    if header_text(&headers, header::IF_NONE_MATCH).map(str::trim) == Some("*") {
         return Err(entry.bad_request("If-None-Match: * is not valid for DELETE"));
     }
-    let condition = condition.resolve(&entry).await?;
     let extra_args: &[&[u8]] = match &condition {
         Condition::Version(version) => &[b"IFVERSION", version.as_bytes()],
         _ => &[],
@@ -614,7 +600,8 @@ async fn set_by_query(
 ) -> Result<Response, Problem> {
     reject_unverifiable_get(&Method::GET, &headers)?;
     let stored = StoredValue::text(value);
-    set(&KeyRequest { app, key }, &stored, requested_ttl_ms(ttl, ttl_ms)?, &headers).await
+    KeyRequest { app, key }.set(&stored, requested_ttl_ms(ttl, ttl_ms)?).await?;
+    Ok(LegacySuccess::respond(&headers, "OK".into(), "OK"))
 }
 
 #[derive(Deserialize, ToSchema)]
@@ -638,18 +625,8 @@ async fn set_by_body(
     JsonBody(JsonPair { key, value, ttl, ttl_ms }): JsonBody<JsonPair>,
 ) -> Result<Response, Problem> {
     let stored = StoredValue::from_json(&value);
-    set(&KeyRequest { app, key }, &stored, requested_ttl_ms(ttl, ttl_ms)?, &headers).await
-}
-
-/// Performs the unconditional write of the legacy `GET /set` and `POST /set`.
-async fn set(
-    entry: &KeyRequest,
-    stored: &StoredValue,
-    ttl_ms: Option<i64>,
-    headers: &HeaderMap,
-) -> Result<Response, Problem> {
-    entry.write(stored, Some(ttl_ms.unwrap_or(0)), Condition::Always, None).await?;
-    Ok(LegacySuccess::respond(headers, "OK".into(), "OK"))
+    KeyRequest { app, key }.set(&stored, requested_ttl_ms(ttl, ttl_ms)?).await?;
+    Ok(LegacySuccess::respond(&headers, "OK".into(), "OK"))
 }
 
 #[derive(Deserialize, IntoParams)]

@@ -71,13 +71,12 @@ async fn clients(
     State(app): State<AppState>,
     QueryParams(nodes): QueryParams<Nodes>,
 ) -> Result<Json<Clients>, Problem> {
-    let lists = nodes
-        .call(&app, &[b"CLIENT", b"LIST"], |node, list| parse_clients(node, &text(Some(list))))
-        .await?;
+    let lists = nodes.call(&app, &[b"CLIENT", b"LIST"], parse_clients).await?;
     Ok(Json(Clients { clients: lists.into_iter().flatten().collect() }))
 }
 
-fn parse_clients(node: &str, lines: &str) -> Vec<Client> {
+fn parse_clients(node: &str, list: &Value<'_>) -> Vec<Client> {
+    let lines = text(Some(list));
     let clients = lines.lines().map(|line| {
         let fields: HashMap<&str, &str> =
             line.split(' ').filter_map(|field| field.split_once('=')).collect();
@@ -158,12 +157,9 @@ async fn change(
     id: &str,
     request: &[&[u8]],
 ) -> Result<StatusCode, Problem> {
-    let found = app
-        .gateway
-        .call_on(node.name(app), request, |_, count| matches!(count, Value::Integer(1..)))
-        .await?;
-    match found.contains(&true) {
+    let is_changed = |_: &str, count: &Value<'_>| matches!(count, Value::Integer(1..));
+    match app.gateway.call_on(node.name(app), request, is_changed).await?.contains(&true) {
         true => Ok(StatusCode::NO_CONTENT),
-        false => Err(Problem::new(StatusCode::NOT_FOUND, format!("There is no client {id}"))),
+        false => Err(Problem::not_found(format!("There is no client {id}"))),
     }
 }

@@ -57,17 +57,19 @@ fn url_of_name(app: &AppState, cluster: &Cluster, name: &str) -> String {
 
 /// The names of the nodes that are down.
 pub(crate) fn down_nodes(app: &AppState) -> Vec<String> {
-    let cluster = app.backend.cluster(&app.config);
+    let cluster = app.cluster();
     let down_nodes = cluster.nodes.values().filter(|node| node.is_down);
     down_nodes.map(|node| node.info.name.clone()).collect()
 }
 
+/// A key's primary; `None` during a failover.
+pub(crate) fn primary_of<'a>(cluster: &'a Cluster, key: &[u8]) -> Option<&'a NodeInfo> {
+    Some(&cluster.nodes.get(&cluster.primary(velodrome_ring::slot(key))?.node)?.info)
+}
+
 /// The URL of a key's primary; empty during a failover.
 pub(crate) fn url_of_primary(app: &AppState, key: &[u8]) -> String {
-    let cluster = app.backend.cluster(&app.config);
-    let primary = cluster.primary(velodrome_ring::slot(key));
-    let node = primary.and_then(|primary| cluster.nodes.get(&primary.node));
-    node.map_or_else(String::new, |node| url_of(app, &node.info))
+    primary_of(&app.cluster(), key).map_or_else(String::new, |node| url_of(app, node))
 }
 
 /// The node's client addresses. A disabled port is 0.
@@ -103,7 +105,7 @@ async fn addresses(
         needs_certificate: config.tls.client_certificates() == ClientCertificates::Yes,
         unix_socket: config.unix_socket.as_ref().map(|path| path.display().to_string()),
         memcached_port: config.memcached_port,
-        user: app.backend.users().get().anonymous_user().is_none().then(|| user.name.to_string()),
+        user: app.needs_password().then(|| user.name.to_string()),
     })
 }
 
@@ -158,7 +160,7 @@ struct NodeOverview {
 #[utoipa::path(get, path = "/cluster/overview", tag = "Cluster",
     responses((status = 200, body = Overview)))]
 async fn overview(State(app): State<AppState>) -> Json<Overview> {
-    let cluster = app.backend.cluster(&app.config);
+    let cluster = app.cluster();
     let nodes = cluster.nodes.iter().map(|(id, node)| NodeOverview {
         name: node.info.name.clone(),
         url: (node.info.http_port != 0).then(|| url_of(&app, &node.info)),
@@ -212,7 +214,7 @@ async fn locate(
 ) -> Result<Json<KeyLocation>, Problem> {
     let text = app.gateway.call_text(&[b"CLUSTER", b"LOCATE", key.as_bytes()]).await?;
     let location: Location = parse_reply(&text)?;
-    let cluster = app.backend.cluster(&app.config);
+    let cluster = app.cluster();
     let urls = cluster.nodes.values().map(|node| url_of(&app, &node.info));
     Ok(Json(KeyLocation {
         node_url: url_of_primary(&app, key.as_bytes()),
@@ -277,29 +279,25 @@ struct Member {
 #[utoipa::path(get, path = "/cluster/info", tag = "Cluster",
     responses((status = 200, body = ClusterInfo)))]
 async fn info(State(app): State<AppState>) -> Result<Json<ClusterInfo>, Problem> {
-    let stats = stats_of_all(&app).await?;
-    let uptimes: HashMap<String, u64> = (stats.nodes.into_iter())
-        .filter_map(|node| Some((node.name, node.counters?.uptime_ms / 1000)))
-        .collect();
-    let (cluster, now_ms) = (app.backend.cluster(&app.config), app.clock.now_ms());
+    let stats = stats_of_all(&app).await?.nodes;
+    let cluster = app.cluster();
     let nodes = cluster.nodes.values().map(|node| {
-        let uptime = uptimes.get(&node.info.name).copied();
-        let healthy = !node.is_down;
+        let reported = stats.iter().find(|it| it.name == node.info.name);
         Member {
             url: url_of(&app, &node.info),
-            healthy,
+            healthy: !node.is_down,
             node_id: node.info.name.clone(),
-            uptime,
+            uptime: reported.and_then(|it| Some(it.counters.as_ref()?.uptime_ms / 1000)),
             last_check: wall_ms(),
-            consecutive_failures: u32::from(!healthy) * FAILURES_UNTIL_DOWN,
-            error: (!healthy).then_some("The node is unreachable"),
+            consecutive_failures: u32::from(node.is_down) * FAILURES_UNTIL_DOWN,
+            error: node.is_down.then_some("The node is unreachable"),
         }
     });
     let active = cluster.nodes.values().filter(|node| !node.is_down);
     Ok(Json(ClusterInfo {
         coordinator: Coordinator {
             port: app.config.announced_http_port(),
-            uptime: now_ms.saturating_sub(app.backend.identity().started_ms) / 1000,
+            uptime: app.uptime_ms() / 1000,
         },
         ring: Ring {
             virtual_nodes: cluster.layout.virtual_nodes,
@@ -353,41 +351,43 @@ struct NodeTotals {
 }
 
 /// The hit ratio; `None` if there were no reads.
-pub(crate) fn hit_rate(hits: u64, misses: u64) -> Option<f64> {
-    let reads = hits + misses;
-    (reads > 0).then(|| hits as f64 / reads as f64)
+pub(crate) fn hit_rate(counters: &StatsCounters) -> Option<f64> {
+    let reads = counters.hits + counters.misses;
+    (reads > 0).then(|| counters.hits as f64 / reads as f64)
+}
+
+pub(crate) fn memory_mb(counters: &StatsCounters) -> String {
+    format!("{:.2}", counters.memory_bytes as f64 / f64::from(1 << 20))
 }
 
 /// Returns statistics aggregated over all nodes.
 #[utoipa::path(get, path = "/cluster/stats", tag = "Cluster",
     responses((status = 200, body = ClusterTotals)))]
 async fn stats(State(app): State<AppState>) -> Result<Json<ClusterTotals>, Problem> {
-    let cluster = app.backend.cluster(&app.config);
+    let cluster = app.cluster();
     let nodes = stats_of_all(&app).await?.nodes.into_iter().map(|node| {
         let counters = node.counters.unwrap_or_default();
         NodeTotals {
             node_url: url_of_name(&app, &cluster, &node.name),
             node_id: node.name,
             is_reachable: node.is_reachable,
-            hit_rate: hit_rate(counters.hits, counters.misses),
+            hit_rate: hit_rate(&counters),
             counters,
         }
     });
     let nodes: Vec<NodeTotals> = nodes.collect();
-    let sum =
-        |counter: fn(&StatsCounters) -> u64| nodes.iter().map(|node| counter(&node.counters)).sum();
-    let (hits, misses, bytes): (u64, u64, u64) =
-        (sum(|it| it.hits), sum(|it| it.misses), sum(|it| it.memory_bytes));
+    let mut sum = StatsCounters::default();
+    nodes.iter().for_each(|node| sum.add(&node.counters));
     Ok(Json(ClusterTotals {
         total_nodes: nodes.len(),
-        total_hits: hits,
-        total_misses: misses,
-        total_size: sum(|it| it.items),
-        total_memory_mb: format!("{:.2}", bytes as f64 / f64::from(1 << 20)),
-        overall_hit_rate: format!("{:.2}", hit_rate(hits, misses).unwrap_or(0.0) * 100.0),
-        total_sets: sum(|it| it.sets),
-        total_deletes: sum(|it| it.deletes),
-        total_evictions: sum(|it| it.evictions),
+        total_hits: sum.hits,
+        total_misses: sum.misses,
+        total_size: sum.items,
+        total_memory_mb: memory_mb(&sum),
+        overall_hit_rate: format!("{:.2}", hit_rate(&sum).unwrap_or(0.0) * 100.0),
+        total_sets: sum.sets,
+        total_deletes: sum.deletes,
+        total_evictions: sum.evictions,
         per_node: nodes,
         timestamp: wall_ms(),
     }))
@@ -454,12 +454,12 @@ async fn status(State(app): State<AppState>) -> Result<Json<ClusterStatus>, Prob
     let Status { leader, term, nodes, this_node, .. } = status_of(&app).await?;
     // A single node is its own leader without an election.
     let leader = if nodes.len() == 1 { Some(this_node) } else { leader };
-    let cluster = app.backend.cluster(&app.config);
+    let cluster = app.cluster();
     let nodes = nodes.into_iter().map(|node| NodeState::of(&app, node, &cluster)).collect();
     Ok(Json(ClusterStatus { leader, term, nodes, timestamp: wall_ms() }))
 }
 
-pub(crate) async fn status_of(app: &AppState) -> Result<Status, Problem> {
+async fn status_of(app: &AppState) -> Result<Status, Problem> {
     parse_reply(&app.gateway.call_text(&[b"CLUSTER", b"STATUS"]).await?)
 }
 
@@ -495,7 +495,7 @@ struct Topology {
     responses((status = 200, body = Topology)))]
 async fn topology(State(app): State<AppState>) -> Result<Json<Topology>, Problem> {
     let status = status_of(&app).await?;
-    let cluster = app.backend.cluster(&app.config);
+    let cluster = app.cluster();
     let index: HashMap<NodeId, usize> = (cluster.nodes.values())
         .filter_map(|node| {
             let at = status.nodes.iter().position(|known| known.name == node.info.name)?;
@@ -604,45 +604,37 @@ async fn add_node(
     Extension(user): Extension<Arc<User>>,
     JsonBody(target): JsonBody<NodeUrl>,
 ) -> Result<Json<NodeAdded>, Problem> {
-    let cluster = app.backend.cluster(&app.config);
+    let cluster = app.cluster();
     let (url, node) = target.find(&cluster, app.backend.id())?;
+    let added = |status| Ok(Json(NodeAdded { message: "Node added successfully", status }));
     if let Some(node) = node {
-        let status = if node.is_down { "unhealthy" } else { "healthy" };
-        return Ok(Json(NodeAdded { message: "Node added successfully", status }));
+        return added(if node.is_down { "unhealthy" } else { "healthy" });
     }
-    let own_address =
-        cluster.nodes.get(&app.backend.id()).map(|node| node.info.peer_address.clone());
-    let own_address = own_address.filter(|address| !address.is_empty());
-    let local_peer = parse_peers(&format!("http://{url}")).ok().and_then(|mut found| found.pop());
-    let local_peer = local_peer.filter(|node| node.http_port.is_some());
     // Readmit the node if it has left the cluster.
     if app.gateway.call_text(&[b"CLUSTER", b"STAY", url.as_bytes()]).await.is_ok() {
-        return Ok(Json(NodeAdded { message: "Node added successfully", status: "joining" }));
+        return added("joining");
     }
+    let own_address = cluster.nodes.get(&app.backend.id()).map(|node| &node.info.peer_address);
+    let Some(own_address) = own_address.filter(|address| !address.is_empty()) else {
+        let text = "This node is standalone: start every node with --peers listing the others";
+        return Err(Problem::new(StatusCode::NOT_IMPLEMENTED, text));
+    };
     let mut reason = "Nodes join on their own".to_owned();
-    if let (Some(_), Some(node)) = (&own_address, local_peer) {
+    let local_peer = parse_peers(&format!("http://{url}")).ok().and_then(|mut found| found.pop());
+    if let Some(node) = local_peer.filter(|node| node.http_port.is_some()) {
         // Invite a standalone node on this host. The invitation uses this node's password rather than
         // the caller's, so check the caller's permission here.
         if !user.may_run("cluster|join") {
             let text = format!("'{}' has no permission to run CLUSTER JOIN", user.name);
-            return Err(Problem::new(StatusCode::FORBIDDEN, text));
+            return Err(Problem::forbidden(text));
         }
         match invitation::invite(&app.config, &node).await {
-            Ok(()) => {
-                let (message, status) = ("Node added successfully", "joining");
-                return Ok(Json(NodeAdded { message, status }));
-            }
+            Ok(()) => return added("joining"),
             Err(rejection) => reason = format!("{url} cannot join: {rejection}"),
         }
     }
-    Err(Problem::not_implemented(match own_address {
-        Some(own_address) => {
-            format!("{reason}: start velodrome on {url} with --join {own_address}")
-        }
-        None => {
-            "This node is standalone: start every node with --peers listing the others".to_owned()
-        }
-    }))
+    let text = format!("{reason}: start velodrome on {url} with --join {own_address}");
+    Err(Problem::new(StatusCode::NOT_IMPLEMENTED, text))
 }
 
 #[derive(Serialize, ToSchema)]
@@ -660,12 +652,9 @@ async fn remove_node(
     State(app): State<AppState>,
     JsonBody(target): JsonBody<NodeUrl>,
 ) -> Result<Json<NodeRemoved>, Problem> {
-    let cluster = app.backend.cluster(&app.config);
+    let cluster = app.cluster();
     let (url, node) = target.find(&cluster, app.backend.id())?;
-    let Some(node) = node else {
-        let text = format!("There is no node {url}");
-        return Err(Problem::new(StatusCode::NOT_FOUND, text));
-    };
+    let node = node.ok_or_else(|| Problem::not_found(format!("There is no node {url}")))?;
     let operation: &[u8] = if node.is_down { b"FORGET" } else { b"LEAVE" };
     let args = [b"CLUSTER", operation, node.info.name.as_bytes()];
     let message = app.gateway.call_text(&args).await?;
@@ -692,7 +681,7 @@ struct HealthResult {
 async fn check_health(State(app): State<AppState>) -> Result<Json<HealthCheckResponse>, Problem> {
     let stats = tokio::time::timeout(Duration::from_secs(5), stats_of_all(&app)).await;
     let reachable = stats.map_err(|_| Problem::timed_out())??.nodes;
-    let cluster = app.backend.cluster(&app.config);
+    let cluster = app.cluster();
     let results = cluster.nodes.values().map(|node| HealthResult {
         node_url: url_of(&app, &node.info),
         healthy: reachable.iter().any(|known| known.name == node.info.name && known.is_reachable),
@@ -719,7 +708,7 @@ async fn operate(
     if !["failover", "leave", "stay", "forget"].contains(&&*operation) {
         let text =
             format!("Unknown operation {operation}: expected failover, leave, stay or forget");
-        return Err(Problem::new(StatusCode::NOT_FOUND, text));
+        return Err(Problem::not_found(text));
     }
     let args = [b"CLUSTER", operation.as_bytes(), name.as_bytes()];
     Ok(Json(OperationResponse { message: app.gateway.call_text(&args).await? }))

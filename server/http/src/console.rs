@@ -13,7 +13,7 @@ use velodrome_protocol::resp::Value;
 
 use crate::AppState;
 use crate::body::JsonBody;
-use crate::gateway::{Batch, integer, spec_of, text};
+use crate::gateway::{Batch, display_name, integer, spec_of, text};
 use crate::problem::Problem;
 
 /// Maximum number of commands per request.
@@ -55,12 +55,19 @@ pub(crate) fn routes() -> OpenApiRouter<AppState> {
     OpenApiRouter::new().routes(routes!(command)).routes(routes!(commands)).routes(routes!(binary))
 }
 
+/// Makes a batch of a client's pipeline.
+pub(crate) fn batch_of(commands: &[Vec<impl AsRef<[u8]>>]) -> Result<Batch, Problem> {
+    if commands.len() > COMMANDS_MAX {
+        let text = format!("{} commands: expected at most {COMMANDS_MAX}", commands.len());
+        return Err(Problem::bad_request(text));
+    }
+    let mut batch = Batch::default();
+    add_all(&mut batch, commands).map(|()| batch)
+}
+
 /// Adds a client's commands to the batch. A transaction must end within them, because the next request gets
 /// another connection, on which its commands would run at once.
-pub(crate) fn add_all(
-    batch: &mut Batch,
-    commands: &[Vec<impl AsRef<[u8]>>],
-) -> Result<(), Problem> {
+fn add_all(batch: &mut Batch, commands: &[Vec<impl AsRef<[u8]>>]) -> Result<(), Problem> {
     let delimits =
         |args: &&Vec<_>| ["multi", "exec", "discard"].iter().any(|name| is_command(args, name));
     if commands.iter().rfind(delimits).is_some_and(|args| is_command(args, "multi")) {
@@ -83,8 +90,8 @@ fn add(batch: &mut Batch, args: &[impl AsRef<[u8]>]) -> Result<(), Problem> {
     }
     // The shard rejects unknown commands.
     if let Some(spec) = spec_of(&args).filter(|spec| UNSUPPORTED.contains(&spec.full_name)) {
-        let name = spec.full_name.replace('|', " ").to_ascii_uppercase();
-        let text = format!("{name} is not supported over HTTP: use the Redis protocol");
+        let text =
+            format!("{} is not supported over HTTP: use the Redis protocol", display_name(spec));
         return Err(Problem::bad_request(text));
     }
     batch.add_stateful(&args);
@@ -136,21 +143,18 @@ async fn command(
 ) -> Result<Json<CommandResponse>, Problem> {
     let (db, databases) = (db.unwrap_or(0), app.config.databases);
     if db >= databases {
-        return Err(Problem::bad_request(format!(
-            "There is no database {db}: there are {databases}"
-        )));
+        let text = format!("There is no database {db}: there are {databases}");
+        return Err(Problem::bad_request(text));
     }
-    let db = db.to_string();
     let mut batch = Batch::default();
     batch.add_setup(&[b"HELLO", b"3"]);
-    batch.add_setup(&[b"SELECT", db.as_bytes()]);
+    batch.add_setup(&[b"SELECT", db.to_string().as_bytes()]);
     batch.add_setup(&[b"CLIENT", b"COST", b"ON"]);
     // Discard the cost of the preceding setup commands.
     batch.add_setup(&[b"CLIENT", b"COST", b"GET"]);
     if queued.len() > COMMANDS_MAX || !queued.is_empty() && !is_command(&args, "exec") {
-        return Err(Problem::bad_request(format!(
-            "queued: expected at most {COMMANDS_MAX} commands, and EXEC in args"
-        )));
+        let text = format!("queued: expected at most {COMMANDS_MAX} commands, and EXEC in args");
+        return Err(Problem::bad_request(text));
     }
     let multi = (!queued.is_empty()).then(|| vec!["MULTI".to_owned()]);
     add_all(&mut batch, &multi.into_iter().chain(queued).chain([args]).collect::<Vec<_>>())?;
@@ -168,7 +172,7 @@ async fn command(
         executed_us: microseconds(run.get(3)),
     });
     let ran_on: Vec<Execution> = runs.collect();
-    let received_by = (app.backend.identity().name, core_of(&text(Some(&client.value()))));
+    let received_by = (app.name(), core_of(&text(Some(&client.value()))));
     let hops = ran_on.iter().filter(|run| (&*run.node, run.core) != received_by).count();
     Ok(Json(CommandResponse { reply: to_typed_json(&reply.value()), ran_on, hops }))
 }
@@ -190,12 +194,6 @@ fn core_of(client: &str) -> u64 {
 /// Converts a reply to JSON, tagged with its RESP type.
 fn to_typed_json(value: &Value<'_>) -> JsonValue {
     let all = |values: &[Value<'_>]| values.iter().map(to_typed_json).collect::<Vec<_>>();
-    let entries = |pairs: &[(Value<'_>, Value<'_>)]| {
-        pairs
-            .iter()
-            .map(|(key, value)| json!([to_typed_json(key), to_typed_json(value)]))
-            .collect::<Vec<_>>()
-    };
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     match value {
         Value::Simple(status) => json!({ "type": "status", "value": text(status) }),
@@ -220,7 +218,10 @@ fn to_typed_json(value: &Value<'_>) -> JsonValue {
             json!({ "type": "list", "items": all(values) })
         }
         Value::Set(values) => json!({ "type": "set", "items": all(values) }),
-        Value::Map(pairs) => json!({ "type": "map", "entries": entries(pairs) }),
+        Value::Map(pairs) => {
+            let entries = pairs.iter().map(|(key, value)| [key, value].map(to_typed_json));
+            json!({ "type": "map", "entries": entries.collect::<Vec<_>>() })
+        }
         Value::Attributed { value, .. } => to_typed_json(value),
     }
 }
@@ -245,18 +246,11 @@ async fn binary(
     State(app): State<AppState>,
     JsonBody(BinaryCommands { commands }): JsonBody<BinaryCommands>,
 ) -> Result<Json<BinaryReplies>, Problem> {
-    if commands.len() > COMMANDS_MAX {
-        let count = commands.len();
-        return Err(Problem::bad_request(format!(
-            "{count} commands: expected at most {COMMANDS_MAX}"
-        )));
-    }
     let not_base64 =
         |_| Problem::bad_request("Invalid Base64: encode every argument and the command name");
-    let mut batch = Batch::default();
     let decoded =
         commands.iter().map(|args| args.iter().map(|it| BASE64_STANDARD.decode(it)).collect());
-    add_all(&mut batch, &decoded.collect::<Result<Vec<Vec<_>>, _>>().map_err(not_base64)?)?;
+    let batch = batch_of(&decoded.collect::<Result<Vec<Vec<_>>, _>>().map_err(not_base64)?)?;
     let replies = app.gateway.run(batch).await?;
     let replies = replies.iter().map(|reply| in_base64(&reply.value())).collect();
     Ok(Json(BinaryReplies { replies }))
@@ -297,7 +291,7 @@ async fn commands() -> Json<Commands> {
     });
     let commands =
         all.filter(|spec| !UNSUPPORTED.contains(&spec.full_name)).map(|spec| Description {
-            name: spec.full_name.replace('|', " ").to_ascii_uppercase(),
+            name: display_name(spec),
             syntax: help::usage(spec),
             summary: spec.summary,
             group: spec.group,

@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use axum::http::StatusCode;
-use bytes::{Bytes, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 use futures_util::stream::{self, Stream, StreamExt};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
@@ -23,7 +23,7 @@ use velodrome_access::audit;
 use velodrome_access::user::User;
 use velodrome_config::Consistency;
 use velodrome_protocol::command::{Spec, find, find_full};
-use velodrome_protocol::resp::{ReplyParser, Value, encode_command};
+use velodrome_protocol::resp::{Encoded, ReplyParser, Value, encode_command};
 
 use crate::backend::Backend;
 use crate::problem::Problem;
@@ -46,7 +46,6 @@ const BUFFERED_KIB_MAX: usize = 256 << 10;
 /// A pool of RESP connections to the shards.
 pub(crate) struct Gateway {
     backend: Arc<dyn Backend>,
-    shards: u16,
     /// The shard that gets the next connection.
     next: AtomicU16,
     idle: Mutex<Vec<Connection>>,
@@ -58,28 +57,32 @@ pub(crate) struct Gateway {
 /// A pipeline of commands.
 #[derive(Default)]
 pub(crate) struct Batch {
+    /// The encoded commands that run first. Their replies are discarded.
+    setup: Vec<Vec<u8>>,
+    /// The caller's commands, and their number.
     bytes: Vec<u8>,
     count: usize,
-    /// The number of setup replies before, and cleanup replies after, the caller's replies.
-    skipped: (usize, usize),
-    /// Whether a command may change the connection's state, so that it needs a RESET.
-    needs_reset: bool,
-    /// The byte offset of the caller's first command.
-    setup_end: usize,
+    /// Whether one of them may change the connection's state, so that it needs a RESET.
+    is_stateful: bool,
     /// The commands to record in the audit log.
     audited: Vec<&'static Spec>,
     /// The caller's permissions have been checked already.
     is_permitted: bool,
 }
 
+/// Who has sent a request, and what it has selected for its commands.
+#[derive(Clone)]
+pub(crate) struct Caller {
+    pub(crate) user: Arc<User>,
+    pub(crate) address: IpAddr,
+    pub(crate) db: u8,
+    pub(crate) consistency: Option<Consistency>,
+}
+
 tokio::task_local! {
-    /// The database selected by the current request.
-    pub(crate) static DATABASE: u32;
-    /// The consistency level of the current request, if it sets one.
-    pub(crate) static CONSISTENCY: Consistency;
-    /// The user and address of the current request. Its commands run with that user's permissions.
-    /// Outside a request, commands are unrestricted.
-    pub(crate) static CALLER: (Arc<User>, IpAddr);
+    /// The current request's commands run with its user's permissions. Outside a request, commands
+    /// are unrestricted.
+    pub(crate) static CALLER: Caller;
 }
 
 /// Looks up a command or subcommand in the command table.
@@ -87,6 +90,11 @@ pub(crate) fn spec_of(args: &[&[u8]]) -> Option<&'static Spec> {
     let spec = find(args.first()?)?;
     let sub = args.get(1).and_then(|word| spec.subcommand(word));
     Some(sub.unwrap_or(spec))
+}
+
+/// A command's name as people write it: `CLIENT KILL`.
+pub(crate) fn display_name(spec: &Spec) -> String {
+    spec.full_name.replace('|', " ").to_ascii_uppercase()
 }
 
 /// The reply to one command.
@@ -113,30 +121,21 @@ impl AsRef<[u8]> for CountedReply {
 }
 
 impl Batch {
-    /// Adds a setup command, which runs before the caller's commands. Its reply is discarded.
+    /// A batch of one command that does not change the connection's state.
+    pub(crate) fn of(args: &[&[u8]]) -> Self {
+        let mut batch = Self::default();
+        batch.add(args);
+        batch
+    }
+
+    /// Adds a setup command, which runs before the caller's commands and needs no permission.
     pub(crate) fn add_setup(&mut self, args: &[&[u8]]) {
-        assert_eq!(self.count, self.skipped.0, "setup commands must come first");
-        self.add_stateful(args);
-        self.skipped.0 += 1;
-        self.setup_end = self.bytes.len();
-    }
-
-    /// Runs the caller's commands, but not the setup commands, with this user's permissions.
-    fn act_as(&mut self, user: &str) {
-        self.insert_setup(&[b"ACL", b"ACT", user.as_bytes()]);
-    }
-
-    /// Inserts a state-changing setup command just before the caller's commands.
-    fn insert_setup(&mut self, args: &[&[u8]]) {
-        let commands = self.bytes.split_off(self.setup_end);
-        encode_command(&mut self.bytes, args);
-        self.bytes.extend(commands);
-        (self.count, self.skipped.0, self.needs_reset) = (self.count + 1, self.skipped.0 + 1, true);
+        encode_command(self.setup.push_mut(Vec::new()), args);
     }
 
     /// Adds a command that may change the connection's state, such as SELECT.
     pub(crate) fn add_stateful(&mut self, args: &[&[u8]]) {
-        self.needs_reset = true;
+        self.is_stateful = true;
         self.add(args);
     }
 
@@ -147,19 +146,31 @@ impl Batch {
         self.audited.extend(spec_of(args).filter(|spec| audit::is_audited(spec)));
     }
 
-    /// Appends a RESET if needed, so that the connection can be reused.
-    fn reset(&mut self) {
-        if self.needs_reset {
-            self.add(&[b"RESET"]);
-            self.skipped.1 = 1;
+    /// Applies the caller's selections and permissions, and audits its commands.
+    fn act_for(&mut self, Caller { user, address, db, consistency }: &Caller) {
+        // SELECT goes first: setup commands may select another database.
+        let own_setup = std::mem::take(&mut self.setup);
+        if let Some(level) = consistency {
+            self.add_setup(&[b"CLIENT", b"CONSISTENCY", level.name().as_bytes()]);
+        }
+        if *db != 0 {
+            self.add_setup(&[b"SELECT", db.to_string().as_bytes()]);
+        }
+        self.setup.extend(own_setup);
+        if self.is_permitted {
+            return;
+        }
+        let audited = self.audited.iter().filter(|spec| user.may_call(spec));
+        audited.for_each(|spec| audit::report(spec, &user.name, address));
+        if !user.is_unrestricted() || user.rate.is_some() {
+            self.add_setup(&[b"ACL", b"ACT", user.name.as_bytes()]);
         }
     }
 }
 
 impl Reply {
     pub(crate) fn value(&self) -> Value<'_> {
-        let parsed = ReplyParser::new().next(&self.0);
-        parsed.ok().flatten().map_or(Value::Null, |(_, value)| value)
+        Encoded(&self.0).value().unwrap_or(Value::Null)
     }
 
     /// Returns the value, or converts an error reply to a problem.
@@ -182,15 +193,18 @@ pub(crate) fn integer(value: Option<&Value<'_>>) -> u64 {
 }
 
 /// Returns a string reply, or an empty string for anything else.
+pub(crate) fn bytes_of<'a>(value: &Value<'a>) -> &'a [u8] {
+    value.as_bytes().unwrap_or_default()
+}
+
+/// The same as text.
 pub(crate) fn text(value: Option<&Value<'_>>) -> String {
-    let bytes = value.and_then(Value::as_bytes).unwrap_or_default();
-    String::from_utf8_lossy(bytes).into_owned()
+    String::from_utf8_lossy(value.map(bytes_of).unwrap_or_default()).into_owned()
 }
 
 impl Gateway {
     pub(crate) fn new(backend: Arc<dyn Backend>) -> Self {
         Self {
-            shards: backend.shard_count() as u16,
             backend,
             next: AtomicU16::new(0),
             idle: Mutex::default(),
@@ -202,8 +216,10 @@ impl Gateway {
 
     /// Runs a command. An error reply becomes a problem.
     pub(crate) async fn call(&self, args: &[&[u8]]) -> Result<Reply, Problem> {
-        let mut batch = Batch::default();
-        batch.add(args);
+        self.call_one(Batch::of(args)).await
+    }
+
+    async fn call_one(&self, batch: Batch) -> Result<Reply, Problem> {
         let reply = self.run(batch).await?.pop().ok_or_else(Problem::bad_reply)?;
         reply.checked()?;
         Ok(reply)
@@ -215,23 +231,16 @@ impl Gateway {
         permission: &str,
         args: &[&[u8]],
     ) -> Result<Reply, Problem> {
-        let (user, address) = CALLER.get();
-        if !user.may_run(permission) {
-            let name = permission.replace('|', " ").to_ascii_uppercase();
-            return Err(Problem::new(
-                StatusCode::FORBIDDEN,
-                format!("'{}' has no permission to run {name}", user.name),
-            ));
+        let Caller { user, address, .. } = CALLER.get();
+        let spec = find_full(permission.as_bytes()).ok_or_else(Problem::bad_reply)?;
+        if !user.may_call(spec) {
+            let text = format!("'{}' has no permission to run {}", user.name, display_name(spec));
+            return Err(Problem::forbidden(text));
         }
-        find_full(permission.as_bytes())
-            .into_iter()
-            .filter(|spec| audit::is_audited(spec))
-            .for_each(|spec| audit::report(spec, &user.name, &address));
-        let mut batch = Batch { is_permitted: true, ..Batch::default() };
-        batch.add(args);
-        let reply = self.run(batch).await?.pop().ok_or_else(Problem::bad_reply)?;
-        reply.checked()?;
-        Ok(reply)
+        if audit::is_audited(spec) {
+            audit::report(spec, &user.name, &address);
+        }
+        self.call_one(Batch { is_permitted: true, ..Batch::of(args) }).await
     }
 
     /// Runs a request about clients or the slow log on a node, or on all for `*`. `read` gets the replies, each with
@@ -247,56 +256,36 @@ impl Gateway {
             return Ok(vec![read(own, &self.call(request).await?.value())]);
         }
         let permission = spec_of(request).ok_or_else(Problem::bad_reply)?.full_name;
-        let reply = self
-            .call_permitted_as(
-                permission,
-                &[&[&b"CLUSTER"[..], b"CALL", node.as_bytes()], request].concat(),
-            )
-            .await?;
+        let call = [&[&b"CLUSTER"[..], b"CALL", node.as_bytes()], request].concat();
+        let reply = self.call_permitted_as(permission, &call).await?;
         let value = reply.value();
-        let replies = value
-            .items()
-            .iter()
-            .filter_map(|shard| Some(read(&text(shard.items().first()), shard.items().get(1)?)));
-        Ok(replies.collect())
+        let rows = value.items().iter().map(Value::items);
+        Ok(rows.filter_map(|row| Some(read(&text(row.first()), row.get(1)?))).collect())
     }
 
     /// Runs a command that returns a string.
     pub(crate) async fn call_text(&self, args: &[&[u8]]) -> Result<String, Problem> {
         let reply = self.call(args).await?;
-        let text = reply.value().as_bytes().map(String::from_utf8_lossy).map(|it| it.into_owned());
-        text.ok_or_else(Problem::bad_reply)
+        let bytes = reply.value().as_bytes().ok_or_else(Problem::bad_reply)?;
+        Ok(String::from_utf8_lossy(bytes).into_owned())
     }
 
     /// Runs a pipeline on one connection. Error replies are returned like any other.
     pub(crate) async fn run(&self, mut batch: Batch) -> Result<Vec<Reply>, Problem> {
-        let _ = CALLER.try_with(|(user, address)| {
-            if batch.is_permitted {
-                return;
-            }
-            let audited = batch.audited.iter().filter(|spec| user.may_call(spec));
-            audited.for_each(|spec| audit::report(spec, &user.name, address));
-            if !user.is_unrestricted() || user.rate.is_some() {
-                batch.act_as(&user.name);
-            }
-        });
-        // SELECT goes first: setup commands may select another database, and the user may lack
-        // permission to run it.
-        if let Ok(db @ 1..) = DATABASE.try_with(|db| *db) {
-            batch.setup_end = 0;
-            batch.insert_setup(&[b"SELECT", db.to_string().as_bytes()]);
+        let _ = CALLER.try_with(|caller| batch.act_for(caller));
+        let count = batch.count;
+        // The next batch must find the connection in its initial state.
+        if batch.is_stateful || !batch.setup.is_empty() {
+            batch.add(&[b"RESET"]);
         }
-        if let Ok(level) = CONSISTENCY.try_with(|level| *level) {
-            batch.setup_end = 0;
-            batch.insert_setup(&[b"CLIENT", b"CONSISTENCY", level.name().as_bytes()]);
-        }
-        batch.reset();
         let result = async {
             // The semaphore is never closed.
             let _permit = self.connection_permits.acquire().await;
-            let mut connection = self.connection()?;
+            let idle = self.idle().pop();
+            let mut connection = idle.map_or_else(|| self.open_next(), Ok)?;
             let replies = connection.exchange(&batch).await?;
-            connection.last_used = Instant::now();
+            // Free the buffer, which a large reply may have grown.
+            (connection.received, connection.last_used) = (BytesMut::new(), Instant::now());
             self.idle().push(connection);
             // Backpressure: the connection permit is kept while waiting here, so slow HTTP clients
             // cannot exhaust memory.
@@ -307,11 +296,13 @@ impl Gateway {
         let result: io::Result<_> =
             timeout(BATCH_TIMEOUT, result).await.map_err(|_| Problem::timed_out())?;
         let (replies, permit) = result.map_err(|error| match error.kind() {
-            io::ErrorKind::FileTooLarge => Problem::reply_too_large(),
+            io::ErrorKind::FileTooLarge => {
+                let text = "The reply is too large for HTTP: read it over the Redis protocol";
+                Problem::new(StatusCode::INSUFFICIENT_STORAGE, text)
+            }
             _ => Problem::bad_reply(),
         })?;
-        let range = batch.skipped.0..batch.count - batch.skipped.1;
-        let replies = replies.into_iter().skip(range.start).take(range.len());
+        let replies = replies.into_iter().skip(batch.setup.len()).take(count);
         let counted =
             |bytes| Reply(Bytes::from_owner(CountedReply { bytes, _permit: permit.clone() }));
         Ok(replies.map(counted).collect())
@@ -323,45 +314,31 @@ impl Gateway {
         &self,
         args: &[&[u8]],
     ) -> Result<impl Stream<Item = Reply> + use<>, Problem> {
-        let too_many = |_| {
-            Problem::new(
-                StatusCode::TOO_MANY_REQUESTS,
-                format!(
-                    "More than {SUBSCRIPTIONS_MAX} subscriptions over HTTP: use the Redis protocol"
-                ),
-            )
+        let Ok(permit) = self.subscription_permits.clone().try_acquire_owned() else {
+            let text = format!(
+                "More than {SUBSCRIPTIONS_MAX} subscriptions over HTTP: use the Redis protocol"
+            );
+            return Err(Problem::new(StatusCode::TOO_MANY_REQUESTS, text));
         };
-        let permit = self.subscription_permits.clone().try_acquire_owned().map_err(too_many)?;
-        let mut batch = Batch::default();
-        batch.add(args);
-        batch.act_as(&CALLER.get().0.name);
-        let mut connection = self
-            .open(self.next.fetch_add(1, Ordering::Relaxed) % self.shards)
-            .map_err(|_| Problem::bad_reply())?;
-        let confirmed = async {
-            connection.socket.write_all(&batch.bytes).await?;
-            read_replies(&mut connection.socket, &mut connection.received, batch.count).await
-        };
-        let replies = timeout(BATCH_TIMEOUT, confirmed).await.map_err(|_| Problem::timed_out())?;
-        let confirmation =
-            Reply(replies.ok().and_then(|mut it| it.pop()).ok_or_else(Problem::bad_reply)?);
+        let mut batch = Batch::of(args);
+        batch.add_setup(&[b"ACL", b"ACT", CALLER.get().user.name.as_bytes()]);
+        let mut connection = self.open_next().map_err(|_| Problem::bad_reply())?;
+        let replies = timeout(BATCH_TIMEOUT, connection.exchange(&batch)).await;
+        let last = replies.map_err(|_| Problem::timed_out())?.ok().and_then(|mut it| it.pop());
+        let confirmation = Reply(last.ok_or_else(Problem::bad_reply)?);
         confirmation.checked()?;
         let messages = stream::unfold((connection, permit), |(mut connection, permit)| async {
-            let message = read_replies(&mut connection.socket, &mut connection.received, 1)
-                .await
-                .ok()?
-                .pop()?;
-            Some((Reply(message), (connection, permit)))
+            let read = read_replies(&mut connection.socket, &mut connection.received, 1).await;
+            Some((Reply(read.ok()?.pop()?), (connection, permit)))
         });
         Ok(stream::iter([confirmation]).chain(messages))
     }
 
     /// Whether every shard of this node replies to PING in time.
     pub(crate) async fn all_shards_respond(&self) -> bool {
-        let mut ping = Batch::default();
-        ping.add(&[b"PING"]);
+        let ping = Batch::of(&[b"PING"]);
         let pings = async {
-            for shard in 0..self.shards {
+            for shard in 0..self.backend.shard_count() as u16 {
                 self.open(shard)?.exchange(&ping).await?;
             }
             io::Result::Ok(())
@@ -378,12 +355,9 @@ impl Gateway {
         self.idle.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Takes an idle connection, or opens one to the next shard in round-robin order.
-    fn connection(&self) -> io::Result<Connection> {
-        if let Some(connection) = self.idle().pop() {
-            return Ok(connection);
-        }
-        self.open(self.next.fetch_add(1, Ordering::Relaxed) % self.shards)
+    /// Opens a connection to the next shard in round-robin order.
+    fn open_next(&self) -> io::Result<Connection> {
+        self.open(self.next.fetch_add(1, Ordering::Relaxed) % self.backend.shard_count() as u16)
     }
 
     /// Opens a RESP connection to a shard over a Unix socket pair.
@@ -401,13 +375,12 @@ impl Connection {
     async fn exchange(&mut self, batch: &Batch) -> io::Result<Vec<Bytes>> {
         let Self { socket, received, .. } = self;
         let (mut reader, mut writer) = socket.split();
+        let setup = batch.setup.concat();
+        let mut bytes = Buf::chain(&setup[..], &batch.bytes[..]);
         // Read while writing: the shard may reply before it has read the whole batch, and must not
         // stall.
-        let write = writer.write_all(&batch.bytes);
-        let read = read_replies(&mut reader, received, batch.count);
-        let ((), replies) = tokio::try_join!(write, read)?;
-        // Free the buffer, which a large reply may have grown.
-        *received = BytesMut::new();
+        let read = read_replies(&mut reader, received, batch.setup.len() + batch.count);
+        let ((), replies) = tokio::try_join!(writer.write_all_buf(&mut bytes), read)?;
         Ok(replies)
     }
 }

@@ -3,7 +3,6 @@
 //! Cross-site requests are rejected to prevent CSRF, including GET requests, because `GET /set` writes.
 //! For unauthenticated requests, host names that could be used for DNS rebinding are rejected too.
 
-use std::convert::Infallible;
 use std::net::IpAddr;
 use std::num::NonZeroU32;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,10 +10,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use axum::Extension;
-use axum::extract::{FromRequestParts, MatchedPath, Request, State};
+use axum::extract::{MatchedPath, Request, State};
 use axum::http::header::AsHeaderName;
-use axum::http::request::Parts;
-use axum::http::{Extensions, HeaderMap, HeaderValue, Method, StatusCode, header};
+use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
@@ -23,11 +21,11 @@ use governor::{DefaultKeyedRateLimiter, Quota, RateLimiter};
 use hashbrown::HashMap;
 use velodrome_access as access;
 use velodrome_access::user::User;
-use velodrome_config::ANY_ORIGIN;
+use velodrome_config::{ANY_ORIGIN, Consistency};
 use velodrome_control::status::{JOIN_WAIT_MS_MAX, WAITING};
 
 use crate::AppState;
-use crate::gateway::{CALLER, DATABASE};
+use crate::gateway::{CALLER, Caller};
 use crate::listener::Peer;
 use crate::problem::Problem;
 
@@ -77,112 +75,84 @@ impl RateLimits {
 }
 
 /// A request's ID, which is echoed in the response and the server log.
-#[derive(Clone)]
-pub(crate) struct RequestId(pub(crate) String);
-
-impl RequestId {
-    fn of(headers: &HeaderMap) -> Self {
-        static NEXT: AtomicU64 = AtomicU64::new(1);
-        let is_valid = |id: &&str| {
-            (1..=REQUEST_ID_LEN_MAX).contains(&id.len())
-                && id.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.:".contains(&byte))
-        };
-        match header_text(headers, REQUEST_ID).filter(is_valid) {
-            Some(id) => Self(id.to_owned()),
-            None => Self(format!("r{}", NEXT.fetch_add(1, Ordering::Relaxed))),
-        }
-    }
+fn request_id(headers: &HeaderMap) -> String {
+    static NEXT: AtomicU64 = AtomicU64::new(1);
+    let is_valid = |id: &&str| {
+        (1..=REQUEST_ID_LEN_MAX).contains(&id.len())
+            && id.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.:".contains(&byte))
+    };
+    let given = header_text(headers, REQUEST_ID).filter(is_valid);
+    given.map_or_else(|| format!("r{}", NEXT.fetch_add(1, Ordering::Relaxed)), str::to_owned)
 }
 
 /// The outermost middleware: assigns the request ID, applies the rate limit, renders problems, and
 /// counts and logs the request.
 pub(crate) async fn wrap_request(
     State(app): State<AppState>,
-    mut request: Request,
+    Extension(Peer { address: peer, .. }): Extension<Peer>,
+    request: Request,
     next: Next,
 ) -> Response {
     let started = Instant::now();
-    let id = RequestId::of(request.headers());
+    let id = request_id(request.headers());
     let (method, path) = (request.method().clone(), request.uri().path().to_owned());
     let route = request.extensions().get::<MatchedPath>().cloned();
-    let peer = address(request.extensions());
-    request.extensions_mut().insert(id.clone());
     let mut response = match app.rate_limits.check(peer) {
         Ok(()) => next.run(request).await,
         Err(problem) => problem.into_response(),
     };
     let mut detail = String::new();
     if let Some(mut problem) = response.extensions_mut().remove::<Problem>() {
-        problem.request_id = id.0.as_str().into();
+        problem.request_id = id.as_str().into();
         detail = problem.detail.to_string();
-        let headers = std::mem::take(response.headers_mut());
-        response = problem.respond();
-        // Keep the headers that inner layers added, such as Allow and the CORS headers.
-        for (name, value) in &headers {
-            if ![header::CONTENT_TYPE, header::CONTENT_LENGTH].contains(name) {
-                response.headers_mut().insert(name, value.clone());
-            }
-        }
+        *response.body_mut() = serde_json::to_vec(&problem).unwrap_or_default().into();
+        response.headers_mut().remove(header::CONTENT_LENGTH);
     }
     let headers = response.headers_mut();
     let fixed = HeaderValue::from_static;
     headers.entry(header::CACHE_CONTROL).or_insert(fixed("no-store"));
     headers.entry(header::X_CONTENT_TYPE_OPTIONS).or_insert(fixed("nosniff"));
-    if let Ok(id) = HeaderValue::from_str(&id.0) {
+    if let Ok(id) = HeaderValue::from_str(&id) {
         headers.insert(REQUEST_ID, id);
     }
     let (status, took_us) = (response.status().as_u16(), started.elapsed().as_micros() as u64);
-    app.http_counters.count(
-        method.as_str(),
-        route.as_ref().map_or("other", MatchedPath::as_str),
-        status,
-        took_us,
-    );
+    let route = route.as_ref().map_or("other", MatchedPath::as_str);
+    app.http_counters.count(method.as_str(), route, status, took_us);
     // A 503 from a readiness probe is normal during startup.
     if response.status().is_server_error() && !["/ready", "/serving"].contains(&&*path) {
-        tracing::warn!(id = id.0, %peer, %method, path, status, took_us, detail, "HTTP request failed");
+        tracing::warn!(id, %peer, %method, path, status, took_us, detail, "HTTP request failed");
     } else if [StatusCode::UNAUTHORIZED, StatusCode::FORBIDDEN].contains(&response.status()) {
-        tracing::warn!(id = id.0, %peer, %method, path, status, detail, "HTTP request denied");
+        tracing::warn!(id, %peer, %method, path, status, detail, "HTTP request denied");
     } else {
-        tracing::debug!(id = id.0, %peer, %method, path, status, took_us, detail, "HTTP request");
+        tracing::debug!(id, %peer, %method, path, status, took_us, detail, "HTTP request");
     }
     response
-}
-
-/// Extracts the client's IP address.
-pub(crate) struct ClientIp(pub(crate) IpAddr);
-
-impl<S: Send + Sync> FromRequestParts<S> for ClientIp {
-    type Rejection = Infallible;
-
-    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Infallible> {
-        Ok(Self(address(&parts.extensions)))
-    }
-}
-
-fn address(extensions: &Extensions) -> IpAddr {
-    extensions.get::<Peer>().map_or(IpAddr::from([0, 0, 0, 0]), |peer| peer.address)
 }
 
 /// Authenticates the request and stores the user in its extensions. The shards enforce command
 /// permissions.
 pub(crate) async fn require_user(
     State(app): State<AppState>,
+    Extension(Peer { address, .. }): Extension<Peer>,
     mut request: Request,
     next: Next,
 ) -> Result<Response, Problem> {
-    let peer = address(request.extensions());
     let path = request.uri().path();
     let is_forget = path.starts_with("/cluster/nodes/") && path.ends_with("/forget");
     if !is_forget && !["/metrics", "/metrics/json"].contains(&path) {
         wait_for_cluster(&app).await?;
     }
     // A node that waits for its cluster goes by the users that it knew last, and may miss some.
-    let user = authenticate(&app, request.headers(), peer)
-        .map_err(|problem| if awaits_cluster(&app) { still_waiting() } else { problem })?;
+    let user = authenticate(&app, request.headers(), address).map_err(|problem| {
+        if awaits_cluster(&app) { Problem::unavailable(WAITING) } else { problem }
+    })?;
     let db = database(request.uri().query().unwrap_or_default(), app.config.databases)?;
+    let level = request.headers().get("x-consistency-level");
+    let level = level.map(|level| Consistency::parse(&String::from_utf8_lossy(level.as_bytes())));
+    let invalid = |error| Problem::bad_request(format!("X-Consistency-Level: {error}"));
+    let consistency = level.transpose().map_err(invalid)?;
     request.extensions_mut().insert(user.clone());
-    Ok(DATABASE.scope(db, CALLER.scope((user, peer), next.run(request))).await)
+    Ok(CALLER.scope(Caller { user, address, db, consistency }, next.run(request)).await)
 }
 
 /// Waits briefly for the node to join its cluster, without which it knows neither keys nor users.
@@ -190,7 +160,7 @@ pub(crate) async fn wait_for_cluster(app: &AppState) -> Result<(), Problem> {
     let since = Instant::now();
     while awaits_cluster(app) {
         if since.elapsed() > Duration::from_millis(JOIN_WAIT_MS_MAX) {
-            return Err(still_waiting());
+            return Err(Problem::unavailable(WAITING));
         }
         tokio::time::sleep(JOIN_POLL_INTERVAL).await;
     }
@@ -201,16 +171,12 @@ fn awaits_cluster(app: &AppState) -> bool {
     app.config.is_clustered() && !app.backend.is_member()
 }
 
-fn still_waiting() -> Problem {
-    Problem::new(StatusCode::SERVICE_UNAVAILABLE, WAITING).retry_after(1)
-}
-
 /// Parses the `db` query parameter; 0 if it is absent.
-fn database(query: &str, databases: u8) -> Result<u32, Problem> {
+fn database(query: &str, databases: u8) -> Result<u8, Problem> {
     let Some(text) = query.split('&').find_map(|pair| pair.strip_prefix("db=")) else {
         return Ok(0);
     };
-    let db = text.parse().ok().filter(|db| *db < u32::from(databases));
+    let db = text.parse().ok().filter(|db| *db < databases);
     db.ok_or_else(|| {
         Problem::bad_request(format!("db: expected a number from 0 to {}", databases - 1))
     })
@@ -227,7 +193,7 @@ pub(crate) async fn require_metrics_access(
     }
     let text =
         format!("'{}' may not read metrics: this requires permission to run INFO", user.name);
-    Err(Problem::new(StatusCode::FORBIDDEN, text))
+    Err(Problem::forbidden(text))
 }
 
 pub(crate) fn may_read_metrics(user: &Arc<User>) -> bool {
@@ -236,9 +202,9 @@ pub(crate) fn may_read_metrics(user: &Arc<User>) -> bool {
 
 /// Authenticates a request by session cookie, by API key or password, or as the anonymous user.
 fn authenticate(app: &AppState, headers: &HeaderMap, peer: IpAddr) -> Result<Arc<User>, Problem> {
-    let forbidden = |text: &str| Err(Problem::new(StatusCode::FORBIDDEN, text));
     if is_cross_site(headers, &app.config.cors_origins) {
-        return forbidden("Cross-site request rejected: allow its origin with --cors-origins");
+        let text = "Cross-site request rejected: allow its origin with --cors-origins";
+        return Err(Problem::forbidden(text));
     }
     let users = app.backend.users().get();
     // If CORS allows any origin, cross-site requests must not be able to use the session cookie.
@@ -258,10 +224,10 @@ fn authenticate(app: &AppState, headers: &HeaderMap, peer: IpAddr) -> Result<Arc
     let Some(anonymous) = users.anonymous_user().filter(|_| known.is_err()) else { return known };
     let host = header_text(headers, header::HOST).unwrap_or_default();
     if !is_local_name(host, &app.config.cors_origins) {
-        return forbidden(
+        return Err(Problem::forbidden(
             "This host name is rejected without a password, to prevent DNS rebinding: use \
              localhost or the IP address, or set --requirepass",
-        );
+        ));
     }
     Ok(anonymous.clone())
 }
@@ -307,9 +273,8 @@ fn key(headers: &HeaderMap) -> Option<String> {
 }
 
 /// Builds the `Set-Cookie` value for a session token. An empty token deletes the cookie.
-pub(crate) fn cookie(extensions: &Extensions, token: &str) -> String {
-    let is_encrypted = extensions.get::<Peer>().is_some_and(|peer| peer.is_encrypted);
-    let (name, secure) = if is_encrypted { (COOKIE_TLS, "; Secure") } else { (COOKIE, "") };
+pub(crate) fn cookie(peer: Peer, token: &str) -> String {
+    let (name, secure) = if peer.is_encrypted { (COOKIE_TLS, "; Secure") } else { (COOKIE, "") };
     let end = if token.is_empty() { "; Max-Age=0" } else { "" };
     format!("{name}={token}; Path=/; HttpOnly; SameSite=Strict{secure}{end}")
 }
@@ -356,7 +321,7 @@ pub(crate) fn reject_unverifiable_get(method: &Method, headers: &HeaderMap) -> R
     }
     let text =
         "On an unencrypted connection, a browser must use POST for requests that change data";
-    Err(Problem::new(StatusCode::FORBIDDEN, text))
+    Err(Problem::forbidden(text))
 }
 
 /// Whether this host name is safe from DNS rebinding.
@@ -442,9 +407,9 @@ mod tests {
 
     #[test]
     fn request_ids_cannot_inject_into_the_server_log() {
-        assert_eq!(RequestId::of(&headers(&[(REQUEST_ID, "a-1")])).0, "a-1");
+        assert_eq!(request_id(&headers(&[(REQUEST_ID, "a-1")])), "a-1");
         for bad in ["", "a b", "a\"b", &"a".repeat(65)] {
-            let id = RequestId::of(&headers(&[(REQUEST_ID, bad)])).0;
+            let id = request_id(&headers(&[(REQUEST_ID, bad)]));
             assert!(id.starts_with('r') && id.len() < 22, "{id}");
         }
     }

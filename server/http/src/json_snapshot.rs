@@ -4,14 +4,13 @@
 //! optional expiry, and a list of items that include their keys. Any of them may be wrapped in a field
 //! such as `items`.
 
-use std::collections::BTreeMap;
 use std::io;
 
 use serde_json::value::RawValue;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-use crate::body::AnyJson;
+use crate::body::{AnyJson, Fields, part_as};
 
 /// Maximum file size in bytes.
 pub(crate) const LEN_MAX: u64 = 1 << 30;
@@ -55,8 +54,6 @@ pub(crate) struct JsonItem {
     pub(crate) expires_at_ms: Option<u64>,
 }
 
-type Fields<'a> = BTreeMap<String, &'a RawValue>;
-
 /// Parses all items.
 ///
 /// # Errors
@@ -65,34 +62,30 @@ pub(crate) fn read(bytes: &[u8], now_ms: u64) -> io::Result<Vec<JsonItem>> {
     let bytes = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes);
     let all: &RawValue = serde_json::from_slice(bytes)?;
     let all = unwrap(all).unwrap_or(all);
-    if let Some(list) = parse::<Vec<&RawValue>>(all) {
+    if let Some(list) = part_as::<Vec<&RawValue>>(all) {
         let items = list.into_iter().map(|item| {
-            let fields = parse::<Fields<'_>>(item)?;
-            let key = parse::<String>(field(&fields, &["key"])?)?;
+            let fields = part_as::<Fields<'_>>(item)?;
+            let key = part_as::<String>(field(&fields, &["key"])?)?;
             item_of(key, &fields, now_ms)
         });
         return items.collect::<Option<_>>().ok_or(io::ErrorKind::InvalidData.into());
     }
-    let map = parse::<Fields<'_>>(all).ok_or(io::ErrorKind::InvalidData)?;
+    let map = part_as::<Fields<'_>>(all).ok_or(io::ErrorKind::InvalidData)?;
     // A plain value may also have a `value` field, so treat entries as items only if all have one.
-    let items = map.iter().map(|(key, item)| item_of(key.clone(), &parse(item)?, now_ms));
+    let items = map.iter().map(|(key, item)| item_of(key.clone(), &part_as(item)?, now_ms));
     if let Some(items) = items.collect::<Option<Vec<_>>>() {
         return Ok(items);
     }
     let plain = map.into_iter().map(|(key, value)| {
-        let value = parse(value).ok_or(io::ErrorKind::InvalidData)?;
+        let value = part_as(value).ok_or(io::ErrorKind::InvalidData)?;
         Ok(JsonItem { key, value, expires_at_ms: None })
     });
     plain.collect()
 }
 
-fn parse<'a, T: serde::Deserialize<'a>>(json: &'a RawValue) -> Option<T> {
-    serde_json::from_str(json.get()).ok()
-}
-
 /// Returns the contents of the wrapper field, if there is one.
 fn unwrap(all: &RawValue) -> Option<&RawValue> {
-    let fields = parse::<Fields<'_>>(all)?;
+    let fields = part_as::<Fields<'_>>(all)?;
     let inner = field(&fields, &WRAPPERS)?;
     let is_wrapper = fields
         .keys()
@@ -110,14 +103,13 @@ fn field<'a>(fields: &Fields<'a>, names: &[&str]) -> Option<&'a RawValue> {
 }
 
 fn item_of(key: String, fields: &Fields<'_>, now_ms: u64) -> Option<JsonItem> {
-    let value = parse(field(fields, &["value"])?)?;
-    let absolute = field(fields, &EXPIRIES).map(|expiry| expires_at_ms(expiry, now_ms));
+    let value = part_as(field(fields, &["value"])?)?;
     let from_now = |names: &[&str], unit_ms: f64| {
-        let span = parse::<f64>(field(fields, names)?).filter(|span| *span > 0.0)?;
+        let span = part_as::<f64>(field(fields, names)?).filter(|span| *span > 0.0)?;
         Some(now_ms.saturating_add((span * unit_ms) as u64))
     };
-    let expires_at_ms = match absolute {
-        Some(expires_at_ms) => expires_at_ms?,
+    let expires_at_ms = match field(fields, &EXPIRIES) {
+        Some(expiry) => expires_at_ms(expiry, now_ms)?,
         None => from_now(&["ttlms"], 1.0).or_else(|| from_now(&["ttl"], 1000.0)),
     };
     Some(JsonItem { key, value, expires_at_ms })
@@ -126,26 +118,16 @@ fn item_of(key: String, fields: &Fields<'_>, now_ms: u64) -> Option<JsonItem> {
 /// Parses an expiry: Unix time in seconds, milliseconds, microseconds or nanoseconds, a TTL in seconds,
 /// or an RFC 3339 date. Returns `Some(None)` for no expiry and `None` for an invalid one.
 fn expires_at_ms(expiry: &RawValue, now_ms: u64) -> Option<Option<u64>> {
-    if let Some(text) = parse::<String>(expiry) {
-        if text.trim().is_empty() {
-            return Some(None);
-        }
-        if let Ok(date) = OffsetDateTime::parse(text.trim(), &Rfc3339) {
+    let number = match part_as::<String>(expiry).as_deref().map(str::trim) {
+        Some("") => 0.0,
+        Some(text) if let Ok(date) = OffsetDateTime::parse(text, &Rfc3339) => {
+            let at_ms = (date.unix_timestamp_nanos() / 1_000_000).max(1) as u64;
             // Go's zero time is in year 1, and means no expiry.
-            return Some(
-                (date.year() > 1).then(|| (date.unix_timestamp_nanos() / 1_000_000).max(1) as u64),
-            );
+            return Some((date.year() > 1).then_some(at_ms));
         }
-        return in_ms(text.trim().parse().ok()?, now_ms);
-    }
-    match parse::<Option<f64>>(expiry)? {
-        Some(number) => in_ms(number, now_ms),
-        None => Some(None),
-    }
-}
-
-#[expect(clippy::unnecessary_wraps, reason = "the caller has the same type")]
-fn in_ms(number: f64, now_ms: u64) -> Option<Option<u64>> {
+        Some(text) => text.parse().ok()?,
+        None => part_as::<Option<f64>>(expiry)?.unwrap_or(0.0),
+    };
     Some(match number {
         ..=0.0 => None,
         ..1e9 => Some(now_ms + (number * 1000.0) as u64),

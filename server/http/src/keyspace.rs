@@ -11,12 +11,11 @@ use serde_json::Value as JsonValue;
 use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
-use velodrome_monitoring::names::printable;
 use velodrome_monitoring::prometheus::HotKey;
 use velodrome_protocol::resp::Value;
 
 use crate::body::{AnyJson, JsonBody, PathParams, QueryParams, StoredValue};
-use crate::cache::{Condition, FetchedItem, KeyRequest};
+use crate::cache::{FetchedItem, KeyRequest};
 use crate::gateway::{Batch, Reply, integer, text};
 use crate::problem::Problem;
 use crate::ttl::{Span, requested_ttl_ms, seconds};
@@ -124,12 +123,10 @@ async fn keys(
     let mut keys = Vec::new();
     let continues = query.cursor.as_ref().is_some_and(|cursor| !["", "0"].contains(&&**cursor));
     let cursor = scan(&app, &glob, query.cursor, limit, &mut keys).await?;
-    let cluster = app.backend.cluster(&app.config);
+    let cluster = app.cluster();
     let mut per_node = BTreeMap::new();
     for key in &keys {
-        let primary = cluster.primary(velodrome_ring::slot(key));
-        let node = primary.and_then(|primary| cluster.nodes.get(&primary.node));
-        let name = node.map_or_else(|| "none".to_owned(), |node| node.info.name.clone());
+        let name = cluster::primary_of(&cluster, key).map_or("none", |node| &node.name).to_owned();
         *per_node.entry(name).or_default() += 1;
     }
     let keys: Vec<String> = keys.iter().map(|key| encoding.encode(key)).collect();
@@ -162,8 +159,7 @@ async fn scan(
             [b"SCAN", cursor.as_bytes(), b"MATCH", pattern, b"COUNT", count.as_bytes()];
         let reply = app.gateway.call(&args).await?;
         let value = reply.value();
-        let Value::Array(fields) = &value else { return Err(Problem::bad_reply()) };
-        let [next, Value::Array(keys)] = &fields[..] else { return Err(Problem::bad_reply()) };
+        let [next, Value::Array(keys)] = value.items() else { return Err(Problem::bad_reply()) };
         // A cursor cannot point inside a page, so retry with a smaller COUNT if the page exceeds the
         // limit.
         if keys.len() > limit - found.len() && step > 1 {
@@ -344,15 +340,8 @@ async fn describe(
         reply.checked().map_err(|problem| problem.with_key(&key))?;
     }
     let values: Vec<Value<'_>> = replies.iter().map(Reply::value).collect();
-    let [
-        kind,
-        Value::Integer(bytes),
-        length,
-        Value::Integer(ttl_ms),
-        idle,
-        object_encoding,
-        version,
-    ] = &values[..]
+    let [kind, Value::Integer(bytes), length, Value::Integer(ttl_ms), idle, format, version] =
+        &values[..]
     else {
         return Err(Problem::key_not_found(&key));
     };
@@ -365,7 +354,7 @@ async fn describe(
         ttl_ms: *ttl_ms,
         // LFU policies do not track idle time.
         idle_ms: idle.as_count().map(|idle_s| idle_s * 1000),
-        encoding: text(Some(object_encoding)),
+        encoding: text(Some(format)),
         slot: velodrome_ring::slot(name),
         version: text(Some(version)),
         key,
@@ -443,11 +432,10 @@ async fn mset(
     JsonBody(Entries { entries, ttl, ttl_ms }): JsonBody<Entries>,
 ) -> Result<Json<Message>, Problem> {
     check_key_count(entries.len())?;
-    let ttl_ms = Some(requested_ttl_ms(ttl, ttl_ms)?.unwrap_or(0));
+    let ttl_ms = requested_ttl_ms(ttl, ttl_ms)?;
     let message = format!("{} values set successfully", entries.len());
     for (key, value) in entries {
-        let entry = KeyRequest { app: app.clone(), key };
-        entry.write(&StoredValue::from_json(&value), ttl_ms, Condition::Always, None).await?;
+        KeyRequest { app: app.clone(), key }.set(&StoredValue::from_json(&value), ttl_ms).await?;
     }
     Ok(Json(Message { message }))
 }
@@ -546,18 +534,19 @@ async fn hot_keys(
     QueryParams(Count { count }): QueryParams<Count>,
     QueryParams(encoding): QueryParams<KeyEncoding>,
 ) -> Result<Json<HotKeys>, Problem> {
-    let keys = hot_keys_of(&ranking(&app, b"HOTKEYS", count).await?, |name| encoding.encode(name));
+    let keys = hottest(&app, count, |name| encoding.encode(name)).await?;
     let first = keys.first().filter(|first| first.share > 0.0);
     let accesses = first.map_or(0, |first| (first.accesses as f64 / first.share).round() as u64);
     Ok(Json(HotKeys { window_ms: HOT_KEYS_WINDOW_MS, accesses, keys }))
 }
 
 /// Returns up to `count` (default 10) keys that each receive more than 1 % of all accesses.
-pub(crate) async fn hottest(app: &AppState, count: Option<usize>) -> Result<Vec<HotKey>, Problem> {
-    Ok(hot_keys_of(&ranking(app, b"HOTKEYS", count).await?, printable))
-}
-
-fn hot_keys_of(reply: &Reply, encode: impl Fn(&[u8]) -> String) -> Vec<HotKey> {
+pub(crate) async fn hottest(
+    app: &AppState,
+    count: Option<usize>,
+    encode: impl Fn(&[u8]) -> String,
+) -> Result<Vec<HotKey>, Problem> {
+    let reply = ranking(app, b"HOTKEYS", count).await?;
     let value = reply.value();
     let keys = value.items().iter().map(|row| HotKey {
         key: encode(row.field("key").and_then(Value::as_bytes).unwrap_or_default()),
@@ -565,7 +554,7 @@ fn hot_keys_of(reply: &Reply, encode: impl Fn(&[u8]) -> String) -> Vec<HotKey> {
         accesses: integer(row.field("accesses")),
         share: text(row.field("percent")).parse().unwrap_or(0.0) / 100.0,
     });
-    keys.collect()
+    Ok(keys.collect())
 }
 
 /// Lists the keys that use the most memory.
@@ -596,7 +585,7 @@ async fn ranking(app: &AppState, command: &[u8], count: Option<usize>) -> Result
 #[utoipa::path(post, path = "/flush", tag = "Keys", responses((status = 200, body = Flushed)))]
 async fn flush(State(app): State<AppState>) -> Result<Json<Flushed>, Problem> {
     app.gateway.call(&[b"FLUSHALL"]).await?;
-    let cluster = app.backend.cluster(&app.config);
+    let cluster = app.cluster();
     let results = cluster.nodes.values().map(|node| FlushedNode {
         node_url: cluster::url_of(&app, &node.info),
         success: !node.is_down,

@@ -49,7 +49,6 @@ mod snapshots;
 mod ttl;
 mod upstash;
 
-use std::io;
 use std::ops::Deref;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
@@ -60,8 +59,6 @@ use axum::extract::DefaultBodyLimit;
 use axum::http::header::{AUTHORIZATION, CONTENT_TYPE, ETAG, IF_MATCH, IF_NONE_MATCH};
 use axum::http::{HeaderName, HeaderValue};
 use axum::middleware::{from_fn, from_fn_with_state};
-use tokio::net::TcpListener;
-use tokio::runtime::Runtime;
 use tokio::sync::watch;
 use tower::util::option_layer;
 use tower_http::compression::{CompressionLayer, CompressionLevel};
@@ -72,6 +69,7 @@ use velodrome_access::Sessions;
 use velodrome_config::Config;
 use velodrome_monitoring::prometheus::HttpCounters;
 use velodrome_process::clock::Clock;
+use velodrome_ring::cluster::Cluster;
 
 use crate::gateway::Gateway;
 use crate::guard::{RateLimits, allows_all};
@@ -105,6 +103,24 @@ impl Deref for AppState {
 
     fn deref(&self) -> &Shared {
         &self.0
+    }
+}
+
+impl Shared {
+    fn name(&self) -> &str {
+        self.backend.identity().name
+    }
+
+    fn uptime_ms(&self) -> u64 {
+        self.clock.now_ms().saturating_sub(self.backend.identity().started_ms)
+    }
+
+    fn cluster(&self) -> Arc<Cluster> {
+        self.backend.cluster(&self.config)
+    }
+
+    fn needs_password(&self) -> bool {
+        self.backend.users().get().anonymous_user().is_none()
     }
 }
 
@@ -143,7 +159,15 @@ pub fn start(
     }));
     let body = move || {
         init_thread();
-        run(&runtime, &app, sockets);
+        runtime.block_on(async {
+            // These tasks end with the runtime.
+            tokio::spawn(observer::observe(app.clone()));
+            tokio::spawn(observer::watch_nodes(app.clone()));
+            tokio::spawn(invitation::invite_local_peers(app.clone()));
+            if let Err(error) = listener::serve(&app, sockets, router(&app)).await {
+                tracing::error!(%error, "cannot serve the HTTP port");
+            }
+        });
     };
     let thread = std::thread::Builder::new().name("http".to_owned()).spawn(body).map_err(failed)?;
     Ok(Http { stop, thread })
@@ -158,29 +182,6 @@ impl Http {
             tracing::error!("the HTTP thread panicked");
         }
     }
-}
-
-fn run(runtime: &Runtime, app: &AppState, sockets: Vec<(OwnedFd, bool)>) {
-    runtime.block_on(async {
-        let listener = |(socket, is_encrypted): (OwnedFd, bool)| {
-            let socket = std::net::TcpListener::from(socket);
-            socket.set_nonblocking(true)?;
-            let certificates = is_encrypted.then(|| app.backend.certificates().clone());
-            Ok(listener::Listener { socket: TcpListener::from_std(socket)?, certificates })
-        };
-        let listeners: io::Result<Vec<_>> = sockets.into_iter().map(listener).collect();
-        let listeners = match listeners {
-            Ok(listeners) => listeners,
-            Err(error) => return tracing::error!(%error, "cannot serve the HTTP port"),
-        };
-        let observing = tokio::spawn(observer::observe(app.clone()));
-        let watching = tokio::spawn(observer::watch_nodes(app.clone()));
-        let inviting = tokio::spawn(invitation::invite_local_peers(app.clone()));
-        listener::serve(listeners, router(app), app.stop.clone()).await;
-        observing.abort();
-        watching.abort();
-        inviting.abort();
-    });
 }
 
 /// Waits until the node shuts down.
@@ -246,7 +247,6 @@ fn api(app: &AppState) -> (Router<AppState>, OpenApi) {
         .merge(snapshots::routes())
         .merge(console::routes())
         .merge(upstash::routes())
-        .route_layer(from_fn(body::apply_consistency))
         .route_layer(from_fn_with_state(app.clone(), guard::require_user));
     // Unauthenticated routes get a small body limit.
     let public_routes =

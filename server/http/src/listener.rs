@@ -2,6 +2,7 @@
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,16 +13,15 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use socket2::SockRef;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use tokio_util::either::Either;
 use tower::ServiceExt;
-use velodrome_tls::Certificates;
 
-use crate::stopped;
+use crate::{AppState, stopped};
 
 /// Maximum concurrent connections. Further ones wait in the accept backlog.
 const CONNECTIONS_MAX: usize = 1024;
@@ -43,98 +43,99 @@ pub(crate) struct Peer {
     pub(crate) is_encrypted: bool,
 }
 
-/// A listening socket, which uses TLS if it has certificates.
-pub(crate) struct Listener {
-    pub(crate) socket: TcpListener,
-    pub(crate) certificates: Option<Arc<Certificates>>,
-}
-
-/// Serves these listeners until `stop` becomes true, then drains in-flight requests.
-pub(crate) async fn serve(listeners: Vec<Listener>, router: Router, stop: watch::Receiver<bool>) {
+/// Serves these sockets, each paired with whether it uses TLS, until the node stops. Then drains
+/// in-flight requests.
+pub(crate) async fn serve(
+    app: &AppState,
+    sockets: Vec<(OwnedFd, bool)>,
+    router: Router,
+) -> io::Result<()> {
     let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let mut accepting = JoinSet::new();
-    for listener in listeners {
-        accepting.spawn(accept(listener, router.clone(), permits.clone(), stop.clone()));
+    for (socket, is_encrypted) in sockets {
+        let socket = std::net::TcpListener::from(socket);
+        socket.set_nonblocking(true)?;
+        let socket = TcpListener::from_std(socket)?;
+        let server = Server { app: app.clone(), router: router.clone(), is_encrypted };
+        accepting.spawn(server.accept(socket, permits.clone()));
     }
-    stopped(stop).await;
+    stopped(app.stop.clone()).await;
     accepting.shutdown().await;
     let drained = permits.acquire_many(CONNECTIONS_MAX as u32);
     if timeout(DRAIN_TIMEOUT, drained).await.is_err() {
         tracing::info!("HTTP requests were still in flight at shutdown");
     }
+    Ok(())
 }
 
-async fn accept(
-    listener: Listener,
+/// Serves the connections of one listening socket.
+#[derive(Clone)]
+struct Server {
+    app: AppState,
     router: Router,
-    permits: Arc<Semaphore>,
-    stop: watch::Receiver<bool>,
-) {
-    loop {
-        // The semaphore is never closed.
-        let Ok(permit) = permits.clone().acquire_owned().await else { return };
-        match listener.socket.accept().await {
-            Ok((stream, address)) => {
-                let (router, stop) = (router.clone(), stop.clone());
-                let certificates = listener.certificates.clone();
-                tokio::spawn(async move {
-                    match encrypt(stream, certificates.as_deref()).await {
-                        Ok(stream) => serve_connection(stream, address, router, stop).await,
-                        Err(error) => {
-                            tracing::debug!(%error, %address, "TLS handshake failed on the HTTPS port")
-                        }
-                    }
-                    drop(permit);
-                });
-            }
-            Err(error) => {
-                tracing::warn!(%error, "cannot accept an HTTP connection; retrying");
-                tokio::time::sleep(ACCEPT_BACKOFF).await;
-            }
-        }
-    }
+    is_encrypted: bool,
 }
 
 /// A plain TCP or TLS stream.
 type Stream = Either<TcpStream, TlsStream<TcpStream>>;
 
-async fn encrypt(stream: TcpStream, certificates: Option<&Certificates>) -> io::Result<Stream> {
-    // These socket options are best effort.
-    let _ = stream.set_nodelay(true);
-    let _ = SockRef::from(&stream).set_tcp_user_timeout(Some(SEND_TIMEOUT));
-    let Some(certificates) = certificates else { return Ok(Either::Left(stream)) };
-    let config = certificates.identity().map_err(io::Error::other)?.http;
-    let accepted = timeout(HEADER_TIMEOUT, TlsAcceptor::from(config).accept(stream)).await?;
-    accepted.map(Either::Right)
-}
-
-/// Serves the requests on one connection.
-async fn serve_connection(
-    stream: Stream,
-    address: SocketAddr,
-    router: Router,
-    stop: watch::Receiver<bool>,
-) {
-    let is_encrypted = matches!(stream, Either::Right(_));
-    let peer = Peer { address: address.ip().to_canonical(), is_encrypted };
-    let service = service_fn(move |mut request: hyper::Request<Incoming>| {
-        request.extensions_mut().insert(peer);
-        router.clone().oneshot(request)
-    });
-    let mut http = http1::Builder::new();
-    http.timer(TokioTimer::new())
-        .header_read_timeout(HEADER_TIMEOUT)
-        .max_headers(HEADERS_MAX)
-        .max_buf_size(HEAD_BYTES_MAX);
-    let mut connection = std::pin::pin!(http.serve_connection(TokioIo::new(stream), service));
-    let result = tokio::select! {
-        result = &mut connection => result,
-        () = stopped(stop) => {
-            connection.as_mut().graceful_shutdown();
-            connection.await
+impl Server {
+    async fn accept(self, socket: TcpListener, permits: Arc<Semaphore>) {
+        // The semaphore is never closed.
+        while let Ok(permit) = permits.clone().acquire_owned().await {
+            match socket.accept().await {
+                Ok((stream, address)) => {
+                    _ = tokio::spawn(self.clone().serve(stream, address, permit))
+                }
+                Err(error) => {
+                    tracing::warn!(%error, "cannot accept an HTTP connection; retrying");
+                    tokio::time::sleep(ACCEPT_BACKOFF).await;
+                }
+            }
         }
-    };
-    if let Err(error) = result {
-        tracing::debug!(%error, %address, "an HTTP connection failed");
+    }
+
+    /// Serves the requests on one connection.
+    async fn serve(self, stream: TcpStream, address: SocketAddr, _permit: OwnedSemaphorePermit) {
+        let stream = match self.encrypt(stream).await {
+            Ok(stream) => TokioIo::new(stream),
+            Err(error) => {
+                return tracing::debug!(%error, %address, "TLS handshake failed on the HTTPS port");
+            }
+        };
+        let Self { app, router, is_encrypted } = self;
+        let peer = Peer { address: address.ip().to_canonical(), is_encrypted };
+        let service = service_fn(move |mut request: hyper::Request<Incoming>| {
+            request.extensions_mut().insert(peer);
+            router.clone().oneshot(request)
+        });
+        let mut http = http1::Builder::new();
+        http.timer(TokioTimer::new())
+            .header_read_timeout(HEADER_TIMEOUT)
+            .max_headers(HEADERS_MAX)
+            .max_buf_size(HEAD_BYTES_MAX);
+        let mut connection = std::pin::pin!(http.serve_connection(stream, service));
+        let result = tokio::select! {
+            result = &mut connection => result,
+            () = stopped(app.stop.clone()) => {
+                connection.as_mut().graceful_shutdown();
+                connection.await
+            }
+        };
+        if let Err(error) = result {
+            tracing::debug!(%error, %address, "an HTTP connection failed");
+        }
+    }
+
+    async fn encrypt(&self, stream: TcpStream) -> io::Result<Stream> {
+        // These socket options are best effort.
+        let _ = stream.set_nodelay(true);
+        let _ = SockRef::from(&stream).set_tcp_user_timeout(Some(SEND_TIMEOUT));
+        if !self.is_encrypted {
+            return Ok(Either::Left(stream));
+        }
+        let config = self.app.backend.certificates().identity().map_err(io::Error::other)?.http;
+        let accepted = timeout(HEADER_TIMEOUT, TlsAcceptor::from(config).accept(stream)).await?;
+        accepted.map(Either::Right)
     }
 }

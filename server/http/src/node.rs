@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;
 
-use axum::extract::{Request, State};
-use axum::http::{Extensions, HeaderValue, StatusCode, header};
+use axum::extract::State;
+use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 use hashbrown::HashMap;
@@ -24,11 +24,10 @@ use velodrome_monitoring::sizes::SizingReport;
 use velodrome_process::clock::wall_ms;
 use velodrome_protocol::resp::Value;
 use velodrome_ring::GROUP_COUNT;
-use velodrome_ring::replication::Member;
 
 use crate::body::{JsonBody, QueryParams};
 use crate::gateway::{integer, text};
-use crate::guard::ClientIp;
+use crate::listener::Peer;
 use crate::nodes::Nodes;
 use crate::problem::Problem;
 use crate::{AppState, cluster, guard};
@@ -75,9 +74,8 @@ struct Health {
     responses((status = 200, body = Health), (status = 503, body = Problem)))]
 async fn health(State(app): State<AppState>) -> Result<Json<Health>, Problem> {
     if !app.gateway.all_shards_respond().await {
-        return Err(unavailable(
-            "A shard is unresponsive: check the server log and restart the node",
-        ));
+        let text = "A shard is unresponsive: check the server log and restart the node";
+        return Err(Problem::unavailable(text));
     }
     let health = Health::now(&app, "healthy");
     let is_degraded =
@@ -91,7 +89,7 @@ async fn health(State(app): State<AppState>) -> Result<Json<Health>, Problem> {
     responses((status = 200, body = Health), (status = 503, body = Problem)))]
 async fn ready(State(app): State<AppState>) -> Result<Json<Health>, Problem> {
     if served_groups(&app)? < GROUP_COUNT {
-        return Err(unavailable("Some keys cannot be served: their primary is down"));
+        return Err(Problem::unavailable("Some keys cannot be served: their primary is down"));
     }
     Ok(Json(Health::now(&app, "ready")))
 }
@@ -102,7 +100,7 @@ async fn ready(State(app): State<AppState>) -> Result<Json<Health>, Problem> {
     responses((status = 200, body = Health), (status = 503, body = Problem)))]
 async fn serving(State(app): State<AppState>) -> Result<Json<Health>, Problem> {
     if served_groups(&app)? <= GROUP_COUNT / 2 {
-        return Err(unavailable("This node cannot reach the primaries of most keys"));
+        return Err(Problem::unavailable("This node cannot reach the primaries of most keys"));
     }
     Ok(Json(Health::now(&app, "serving")))
 }
@@ -110,33 +108,26 @@ async fn serving(State(app): State<AppState>) -> Result<Json<Health>, Problem> {
 /// The number of groups with a live primary. Fails until the node has started completely.
 fn served_groups(app: &AppState) -> Result<usize, Problem> {
     if app.backend.is_loading() {
-        return Err(unavailable("The node is loading its data"));
+        return Err(Problem::unavailable("The node is loading its data"));
     }
     if !app.backend.is_ready(&app.config) {
-        return Err(unavailable("The node is joining its cluster or synchronising its replicas"));
+        let text = "The node is joining its cluster or synchronising its replicas";
+        return Err(Problem::unavailable(text));
     }
-    let cluster = app.backend.cluster(&app.config);
-    let is_served = |primary: Option<Member>| {
-        let node = primary.and_then(|primary| cluster.nodes.get(&primary.node));
-        node.is_some_and(|node| !node.is_down)
-    };
-    Ok(cluster.groups.iter().filter(|group| is_served(group.configuration.primary)).count())
-}
-
-fn unavailable(text: &str) -> Problem {
-    Problem::new(StatusCode::SERVICE_UNAVAILABLE, text).retry_after(1)
+    let cluster = app.cluster();
+    let primaries = cluster.groups.iter().filter_map(|group| group.configuration.primary);
+    Ok(primaries.filter_map(|it| cluster.nodes.get(&it.node)).filter(|it| !it.is_down).count())
 }
 
 impl Health {
     fn now(app: &AppState, status: &'static str) -> Self {
-        let now_ms = app.clock.now_ms();
-        let cluster = app.backend.cluster(&app.config);
+        let cluster = app.cluster();
         Self {
             total_nodes: cluster.nodes.len(),
             healthy_nodes: cluster.nodes.values().filter(|node| !node.is_down).count(),
             status,
-            node_id: app.backend.identity().name.to_owned(),
-            uptime: now_ms.saturating_sub(app.backend.identity().started_ms) / 1000,
+            node_id: app.name().to_owned(),
+            uptime: app.uptime_ms() / 1000,
             timestamp: wall_ms(),
         }
     }
@@ -154,29 +145,27 @@ struct Login {
     responses((status = 204), (status = 401, body = Problem)))]
 async fn begin_session(
     State(app): State<AppState>,
-    ClientIp(peer): ClientIp,
-    extensions: Extensions,
+    Extension(peer): Extension<Peer>,
     JsonBody(Login { key }): JsonBody<Login>,
 ) -> Result<Response, Problem> {
     guard::wait_for_cluster(&app).await?;
-    let user = guard::verify_credentials(&app, &key, peer)?;
+    let user = guard::verify_credentials(&app, &key, peer.address)?;
     let token = new_secret(SECRET_DIGITS)
         .map_err(|error| Problem::new(StatusCode::INTERNAL_SERVER_ERROR, error))?;
-    let cookie = guard::cookie(&extensions, &token);
+    let cookie = guard::cookie(peer, &token);
     app.sessions.begin(token, user, Instant::now());
-    cookie_response(&cookie)
+    Ok((StatusCode::NO_CONTENT, [(header::SET_COOKIE, cookie)]).into_response())
 }
 
 /// Ends a browser session.
 #[utoipa::path(delete, path = "/session", tag = "Node", responses((status = 204)))]
-async fn end_session(State(app): State<AppState>, request: Request) -> Result<Response, Problem> {
-    guard::session_token(request.headers()).iter().for_each(|token| app.sessions.end(token));
-    cookie_response(&guard::cookie(request.extensions(), ""))
-}
-
-fn cookie_response(cookie: &str) -> Result<Response, Problem> {
-    let cookie = HeaderValue::from_str(cookie).map_err(|_| Problem::bad_reply())?;
-    Ok((StatusCode::NO_CONTENT, [(header::SET_COOKIE, cookie)]).into_response())
+async fn end_session(
+    State(app): State<AppState>,
+    Extension(peer): Extension<Peer>,
+    headers: HeaderMap,
+) -> Response {
+    guard::session_token(&headers).iter().for_each(|token| app.sessions.end(token));
+    (StatusCode::NO_CONTENT, [(header::SET_COOKIE, guard::cookie(peer, ""))]).into_response()
 }
 
 #[derive(Serialize, ToSchema)]
@@ -211,9 +200,9 @@ async fn node(State(app): State<AppState>, Extension(user): Extension<Arc<User>>
     let sum = Snapshot::sum(app.backend.gauges().iter().map(|gauges| gauges.snapshot()));
     let databases = usize::from(app.config.databases);
     Json(Node {
-        name: app.backend.identity().name.to_owned(),
+        name: app.name().to_owned(),
         version: env!("CARGO_PKG_VERSION"),
-        uptime_ms: app.clock.now_ms().saturating_sub(app.backend.identity().started_ms),
+        uptime_ms: app.uptime_ms(),
         driver: driver.to_owned(),
         driver_note: (!fallback_reason.is_empty()).then(|| fallback_reason.to_owned()),
         cores: app.backend.shard_count(),
@@ -221,7 +210,7 @@ async fn node(State(app): State<AppState>, Extension(user): Extension<Arc<User>>
         resp_port: app.config.resp_port,
         eviction_policy: app.backend.config().eviction.name(),
         role: Role::of(&user),
-        needs_key: app.backend.users().get().anonymous_user().is_none(),
+        needs_key: app.needs_password(),
         database_items: sum.keys.iter().take(databases).copied().collect(),
         nodes_down: cluster::down_nodes(&app),
     })
@@ -252,15 +241,14 @@ struct Info {
 #[utoipa::path(get, path = "/info", tag = "Node", responses((status = 200, body = Info)))]
 async fn info(State(app): State<AppState>) -> Json<Info> {
     let config = app.backend.config();
-    let limit = app.backend.memory_bytes_max();
     Json(Info {
-        node_id: app.backend.identity().name.to_owned(),
+        node_id: app.name().to_owned(),
         version: env!("CARGO_PKG_VERSION"),
         port: config.announced_http_port(),
-        uptime: app.clock.now_ms().saturating_sub(app.backend.identity().started_ms) / 1000,
+        uptime: app.uptime_ms() / 1000,
         cores: app.backend.shard_count(),
         max_size: config.max_items,
-        max_memory_bytes: limit,
+        max_memory_bytes: app.backend.memory_bytes_max(),
         default_ttl: config.default_ttl_ms.div_ceil(1000),
         default_ttl_ms: config.default_ttl_ms,
         eviction_policy: config.eviction.name(),
@@ -293,15 +281,15 @@ struct Stats {
 #[utoipa::path(get, path = "/stats", tag = "Node", responses((status = 200, body = Stats)))]
 async fn stats(State(app): State<AppState>) -> Result<Json<Stats>, Problem> {
     let all = cluster::stats_of_all(&app).await?.nodes;
-    let own = all.into_iter().find(|node| node.name == app.backend.identity().name);
+    let own = all.into_iter().find(|node| node.name == app.name());
     let counters = own.and_then(|node| node.counters).unwrap_or_default();
-    let hit_rate = cluster::hit_rate(counters.hits, counters.misses).unwrap_or(0.0);
+    let hit_rate = cluster::hit_rate(&counters).unwrap_or(0.0);
     Ok(Json(Stats {
-        node_id: app.backend.identity().name.to_owned(),
+        node_id: app.name().to_owned(),
         size: counters.items,
         max_size: app.backend.config().max_items,
         hit_rate: format!("{:.2}%", hit_rate * 100.0),
-        memory_mb: format!("{:.2}", counters.memory_bytes as f64 / f64::from(1 << 20)),
+        memory_mb: cluster::memory_mb(&counters),
         uptime: counters.uptime_ms / 1000,
         timestamp: wall_ms(),
         counters,
@@ -340,12 +328,7 @@ async fn slow_log(
             id: integer(fields.first()),
             at_ms: integer(fields.get(1)) * 1000,
             took_us: integer(fields.get(2)),
-            args: fields
-                .get(3)
-                .map_or(&[][..], Value::items)
-                .iter()
-                .map(|arg| text(Some(arg)))
-                .collect(),
+            args: fields.get(3).into_iter().flat_map(Value::items).map(Some).map(text).collect(),
             client: text(fields.get(4)),
         });
         entries.collect::<Vec<_>>()

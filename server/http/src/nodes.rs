@@ -26,7 +26,7 @@ impl Nodes {
         request: &[&[u8]],
         read: impl Fn(&str, &Value<'_>) -> T,
     ) -> Result<Vec<T>, Problem> {
-        let node = if self.is_cluster(app) { "*" } else { app.backend.identity().name };
+        let node = if self.is_cluster(app) { "*" } else { app.name() };
         app.gateway.call_on(node, request, read).await
     }
 }
@@ -41,8 +41,6 @@ pub(crate) struct OneNode {
 impl OneNode {
     pub(crate) fn name<'a>(&'a self, app: &'a AppState) -> &'a str {
         // Client ids are unique only within a node, so `*` must not stand for all.
-        self.node
-            .as_deref()
-            .map_or(app.backend.identity().name, |name| if name == "*" { "" } else { name })
+        self.node.as_deref().map_or(app.name(), |name| if name == "*" { "" } else { name })
     }
 }

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, UNIX_EPOCH};
 
 use axum::extract::State;
-use axum::http::{StatusCode, header};
+use axum::http::header;
 use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
@@ -23,8 +23,8 @@ use velodrome_access::user::User;
 use velodrome_monitoring::alerts::{Alert, Alerts, ClusterHealth, PastAlert, Transition};
 use velodrome_monitoring::history::History;
 use velodrome_monitoring::minute::Minute;
-use velodrome_monitoring::prometheus;
-use velodrome_monitoring::prometheus::{PersistenceState, Scrape};
+use velodrome_monitoring::names::printable;
+use velodrome_monitoring::prometheus::{self, Scrape};
 use velodrome_monitoring::queues::eviction_problem;
 use velodrome_monitoring::sample::{MetricsReading, Sample};
 use velodrome_monitoring::totals::{Report, Totals};
@@ -36,7 +36,7 @@ use velodrome_storage::saved;
 use crate::body::QueryParams;
 use crate::nodes::Nodes;
 use crate::problem::Problem;
-use crate::{AppState, cluster, guard, keyspace, node, stopped};
+use crate::{AppState, cluster, guard, keyspace, node, queues, snapshots, stopped};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 const NODES_INTERVAL: Duration = Duration::from_millis(200);
@@ -57,32 +57,25 @@ pub(crate) fn metrics_routes() -> OpenApiRouter<AppState> {
 
 /// Metric history, alert state and the event channel.
 pub(crate) struct Observer {
-    history: Mutex<History>,
-    /// Empty on a standalone node.
-    cluster_history: Mutex<History>,
-    totals: Mutex<Totals>,
-    alerts: Mutex<Alerts>,
-    /// The firing alerts in the latest report of each other node.
-    peer_alerts: Mutex<BTreeMap<NodeId, Vec<Alert>>>,
+    observations: Mutex<Observations>,
     events: broadcast::Sender<Event>,
+}
+
+#[derive(Default)]
+struct Observations {
+    history: History,
+    /// Empty on a standalone node.
+    cluster_history: History,
+    totals: Totals,
+    alerts: Alerts,
+    /// The firing alerts in the latest report of each other node.
+    peer_alerts: BTreeMap<NodeId, Vec<Alert>>,
 }
 
 impl Default for Observer {
     fn default() -> Self {
-        let events = broadcast::Sender::new(EVENT_BUFFER_LEN);
-        Self {
-            history: Mutex::default(),
-            cluster_history: Mutex::default(),
-            totals: Mutex::default(),
-            alerts: Mutex::default(),
-            peer_alerts: Mutex::default(),
-            events,
-        }
+        Self { observations: Mutex::default(), events: broadcast::Sender::new(EVENT_BUFFER_LEN) }
     }
-}
-
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Samples the node once a second until it shuts down.
@@ -94,11 +87,7 @@ pub(crate) async fn observe(app: AppState) {
     loop {
         clock.tick().await;
         let now = app.backend.reading(app.clock.now_ms());
-        let sample = Sample::between(&before, &now);
-        evaluate_alerts(&app, &sample, &now);
-        app.observer.broadcast("sample", &sample);
-        locked(&app.observer.history).push(&sample);
-        update_cluster_totals(&app, &now);
+        app.observer.lock().add(&app, &Sample::between(&before, &now), now.summed());
         before = now;
         app.gateway.close_idle();
         if app.clock.now_ms() / 60_000 != minute {
@@ -108,48 +97,76 @@ pub(crate) async fn observe(app: AppState) {
     }
 }
 
-/// Merges the other nodes' reports with this node's reading into the cluster totals.
-fn update_cluster_totals(app: &AppState, own: &MetricsReading) {
-    let others = app.backend.take_reports().into_iter();
-    let others = others.filter_map(|(node, json)| {
-        let Report { reading, alerts } = serde_json::from_slice(&json).ok()?;
-        locked(&app.observer.peer_alerts).insert(node, alerts);
-        Some((node, reading))
-    });
-    let mut totals = locked(&app.observer.totals);
-    totals.update(own.at_ms, others.chain([(app.backend.id(), own.summed())]));
-    if app.config.is_clustered() {
-        let cluster = app.backend.cluster(&app.config);
-        cluster
-            .nodes
-            .iter()
-            .filter(|(_, node)| node.is_down)
-            .for_each(|(id, _)| totals.forget(*id));
-        let sample = totals.cluster_sample(own.at_ms);
-        app.observer.broadcast("cluster", &sample);
-        locked(&app.observer.cluster_history).push(&sample);
-        locked(&app.observer.peer_alerts).retain(|node, _| totals.node_sample(*node).is_some());
-        app.observer.broadcast("cluster-alerts", &cluster_alerts(app));
-    }
-}
-
-/// The firing alerts of all nodes. Those about the whole cluster, which every node has, appear once.
-fn cluster_alerts(app: &AppState) -> Vec<Alert> {
-    let (cluster, mut all) = (app.backend.cluster(&app.config), Vec::<Alert>::new());
-    let own = (app.backend.id(), locked(&app.observer.alerts).active().cloned().collect());
-    for (node, alerts) in [own].into_iter().chain(locked(&app.observer.peer_alerts).clone()) {
-        for alert in alerts {
-            if !alert.is_about_cluster() {
-                all.push(Alert {
-                    node: cluster.nodes.get(&node).map(|it| it.info.name.clone()),
-                    ..alert
-                });
-            } else if all.iter().all(|known| known.name != alert.name) {
-                all.push(alert);
+impl Observations {
+    /// Records this node's sample and summed reading, and merges in the other nodes' reports.
+    fn add(&mut self, app: &AppState, sample: &Sample, own: MetricsReading) {
+        self.evaluate_alerts(app, sample, &own);
+        app.observer.broadcast("sample", sample);
+        self.history.push(sample);
+        let others = app.backend.take_reports().into_iter().filter_map(|(node, json)| {
+            let Report { reading, alerts } = serde_json::from_slice(&json).ok()?;
+            self.peer_alerts.insert(node, alerts);
+            Some((node, reading))
+        });
+        self.totals.update(sample.at_ms, others.chain([(app.backend.id(), own)]));
+        if app.config.is_clustered() {
+            for (id, _) in app.cluster().nodes.iter().filter(|(_, node)| node.is_down) {
+                self.totals.forget(*id);
             }
+            let sample = self.totals.cluster_sample(sample.at_ms);
+            app.observer.broadcast("cluster", &sample);
+            self.cluster_history.push(&sample);
+            self.peer_alerts.retain(|node, _| self.totals.node_sample(*node).is_some());
+            app.observer.broadcast("cluster-alerts", &self.cluster_alerts(app));
         }
     }
-    all
+
+    /// Evaluates the alerts, then logs and broadcasts any transitions.
+    fn evaluate_alerts(&mut self, app: &AppState, sample: &Sample, summed: &MetricsReading) {
+        let config = app.backend.config();
+        let queue_problem = summed.shards.first().and_then(|sum| eviction_problem(sum, &config));
+        let health = ClusterHealth { queue_problem, ..cluster_health(app) };
+        let changes =
+            self.alerts.evaluate(sample.at_ms, sample, &health, &config.alert_thresholds());
+        for change in &changes {
+            match change {
+                Transition::Fired(alert) => tracing::warn!(alert = alert.name, "{}", alert.text),
+                Transition::Resolved(PastAlert { alert, .. }) => {
+                    tracing::info!(alert = alert.name, "resolved: {}", alert.text);
+                }
+            }
+        }
+        app.backend.share_alerts(self.own_alerts());
+        if !changes.is_empty() {
+            app.observer.broadcast("alerts", &self.own_alerts());
+        }
+    }
+
+    fn own_alerts(&self) -> Vec<Alert> {
+        self.alerts.active().cloned().collect()
+    }
+
+    /// The firing alerts of all nodes. Those about the whole cluster, which every node has, appear once.
+    fn cluster_alerts(&self, app: &AppState) -> Vec<Alert> {
+        let (cluster, mut all) = (app.cluster(), Vec::<Alert>::new());
+        let own = (app.backend.id(), self.own_alerts());
+        for (id, alerts) in [own].into_iter().chain(self.peer_alerts.clone()) {
+            for alert in alerts {
+                if !alert.is_about_cluster() {
+                    let node = cluster.nodes.get(&id).map(|it| it.info.name.clone());
+                    all.push(Alert { node, ..alert });
+                } else if all.iter().all(|known| known.name != alert.name) {
+                    all.push(alert);
+                }
+            }
+        }
+        all
+    }
+
+    fn history(&self, app: &AppState, scope: &Scope) -> &History {
+        let of_cluster = scope.cluster == Some(true) && app.config.is_clustered();
+        if of_cluster { &self.cluster_history } else { &self.history }
+    }
 }
 
 /// Tells subscribers at once when a node goes down or comes back.
@@ -164,39 +181,11 @@ pub(crate) async fn watch_nodes(app: AppState) {
     }
 }
 
-/// Evaluates the alerts, then logs and broadcasts any transitions.
-fn evaluate_alerts(app: &AppState, sample: &Sample, reading: &MetricsReading) {
-    let queue_problem = reading
-        .summed()
-        .shards
-        .first()
-        .and_then(|sum| eviction_problem(sum, &app.backend.config()));
-    let mut alerts = locked(&app.observer.alerts);
-    let changes = alerts.evaluate(
-        sample.at_ms,
-        sample,
-        &ClusterHealth { queue_problem, ..cluster_health(app) },
-        &app.backend.config().alert_thresholds(),
-    );
-    for change in &changes {
-        match change {
-            Transition::Fired(alert) => tracing::warn!(alert = alert.name, "{}", alert.text),
-            Transition::Resolved(resolved) => {
-                tracing::info!(alert = resolved.alert.name, "resolved: {}", resolved.alert.text);
-            }
-        }
-    }
-    app.backend.share_alerts(alerts.active().cloned().collect());
-    if !changes.is_empty() {
-        app.observer.broadcast("alerts", &alerts.active().collect::<Vec<_>>());
-    }
-}
-
 fn cluster_health(app: &AppState) -> ClusterHealth {
     if !app.config.is_clustered() {
         return ClusterHealth { nodes: 1, ..ClusterHealth::default() };
     }
-    let cluster = app.backend.cluster(&app.config);
+    let cluster = app.cluster();
     ClusterHealth {
         nodes: cluster.nodes.len(),
         down: cluster::down_nodes(app),
@@ -208,7 +197,11 @@ fn cluster_health(app: &AppState) -> ClusterHealth {
 impl Observer {
     /// A node's latest sample; `None` if it has no recent report.
     pub(crate) fn latest_of(&self, node: NodeId) -> Option<Sample> {
-        locked(&self.totals).node_sample(node)
+        self.lock().totals.node_sample(node)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Observations> {
+        self.observations.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Sends a server-sent event to all subscribers of `/live`.
@@ -236,11 +229,11 @@ async fn live(
     let observer = &app.observer;
     if observer.events.receiver_count() >= SUBSCRIBERS_MAX {
         let text = format!("This node already has {SUBSCRIBERS_MAX} live subscribers: close one");
-        return Err(Problem::new(StatusCode::SERVICE_UNAVAILABLE, text).retry_after(10));
+        return Err(Problem::unavailable(text).retry_after(10));
     }
     // A lagging subscriber skips the events that it missed.
     let events = BroadcastStream::new(observer.events.subscribe()).filter_map(Result::ok);
-    let active: Vec<Alert> = locked(&observer.alerts).active().cloned().collect();
+    let active = observer.lock().own_alerts();
     let first = tokio_stream::iter(Event::default().event("alerts").json_data(active).ok());
     let stop = Box::pin(stopped(app.stop.clone()));
     // End the stream if the user's permission is revoked.
@@ -258,15 +251,6 @@ struct Scope {
     cluster: Option<bool>,
 }
 
-impl Scope {
-    fn history<'a>(&self, app: &'a AppState) -> MutexGuard<'a, History> {
-        match self.cluster == Some(true) && app.config.is_clustered() {
-            true => locked(&app.observer.cluster_history),
-            false => locked(&app.observer.history),
-        }
-    }
-}
-
 #[derive(Serialize, ToSchema)]
 #[schema(as = Past)]
 struct RecentSamples {
@@ -281,7 +265,7 @@ async fn history(
     State(app): State<AppState>,
     QueryParams(scope): QueryParams<Scope>,
 ) -> Json<RecentSamples> {
-    Json(RecentSamples { samples: scope.history(&app).samples() })
+    Json(RecentSamples { samples: app.observer.lock().history(&app, &scope).samples() })
 }
 
 #[derive(Serialize, ToSchema)]
@@ -294,7 +278,7 @@ struct Day {
 #[utoipa::path(get, path = "/history/day", tag = "Metrics", params(Scope),
     responses((status = 200, body = Day), (status = 400, body = Problem)))]
 async fn day(State(app): State<AppState>, QueryParams(scope): QueryParams<Scope>) -> Json<Day> {
-    Json(Day { minutes: scope.history(&app).minutes() })
+    Json(Day { minutes: app.observer.lock().history(&app, &scope).minutes() })
 }
 
 #[derive(Serialize, ToSchema)]
@@ -311,13 +295,9 @@ async fn alerts(
     State(app): State<AppState>,
     QueryParams(nodes): QueryParams<Nodes>,
 ) -> Json<AllAlerts> {
-    let of_cluster = nodes.is_cluster(&app).then(|| cluster_alerts(&app));
-    let alerts = locked(&app.observer.alerts);
-    let (active, recent) = (alerts.active().cloned(), alerts.recent().cloned());
-    Json(AllAlerts {
-        active: of_cluster.unwrap_or_else(|| active.collect()),
-        recent: recent.collect(),
-    })
+    let all = app.observer.lock();
+    let active = if nodes.is_cluster(&app) { all.cluster_alerts(&app) } else { all.own_alerts() };
+    Json(AllAlerts { active, recent: all.alerts.recent().cloned().collect() })
 }
 
 /// Returns all metrics in the Prometheus text format.
@@ -337,24 +317,13 @@ async fn metrics_as_json(State(app): State<AppState>) -> Json<serde_json::Value>
 
 /// Collects the metrics for a Prometheus scrape and formats them with `render`.
 async fn scrape<T>(app: &AppState, render: fn(&Scrape<'_>) -> T) -> T {
-    // These need the shards. If they time out, still export the other metrics.
-    let hot_keys = tokio::time::timeout(INTERVAL, keyspace::hottest(app, None)).await;
-    let hot_keys = hot_keys.ok().and_then(Result::ok).unwrap_or_default();
-    let sizes = tokio::time::timeout(INTERVAL, node::sizes(app)).await;
-    let sizes = sizes.ok().and_then(Result::ok).unwrap_or_default();
-    let queues = tokio::time::timeout(INTERVAL, crate::queues::of_node(app)).await;
-    let queues = queues.ok().and_then(Result::ok).unwrap_or_default();
-    let directory = app.config.data_dir.clone().filter(|_| app.backend.has_snapshots());
-    let state = tokio::task::spawn_blocking(move || directory.map(|it| saved::state(&it)));
-    let (saved_at, aof_bytes) = match state.await {
-        Ok(Some(Ok((saved_at, aof_bytes)))) => (saved_at, Some(aof_bytes)),
-        _ => (None, None),
-    };
-    let has_aof = app.backend.is_aof_enabled();
-    let saved = PersistenceState {
-        snapshot_at_s: saved_at.and_then(|at| Some(at.duration_since(UNIX_EPOCH).ok()?.as_secs())),
-        aof_bytes: aof_bytes.filter(|_| has_aof),
-    };
+    let hot_keys = or_default(keyspace::hottest(app, None, printable)).await;
+    let sizes = or_default(node::sizes(app)).await;
+    let queues = or_default(queues::of_node(app)).await;
+    let directory = snapshots::data_directory(app);
+    let state = tokio::task::spawn_blocking(move || saved::state(&directory?).ok());
+    let (saved_at, aof_bytes) = state.await.ok().flatten().unzip();
+    let since_epoch = saved_at.flatten().and_then(|at| at.duration_since(UNIX_EPOCH).ok());
     render(&Scrape {
         identity: app.backend.identity(),
         gauges: app.backend.gauges(),
@@ -367,6 +336,12 @@ async fn scrape<T>(app: &AppState, render: fn(&Scrape<'_>) -> T) -> T {
         queues: &queues,
         sizes: &sizes,
         http_counters: &app.http_counters,
-        persistence: saved,
+        snapshot_at_s: since_epoch.map(|time| time.as_secs()),
+        aof_bytes: aof_bytes.filter(|_| app.backend.is_aof_enabled()),
     })
+}
+
+/// Asks the shards for metrics. If they fail or time out, the other metrics are still exported.
+async fn or_default<T: Default>(query: impl Future<Output = Result<T, Problem>>) -> T {
+    tokio::time::timeout(INTERVAL, query).await.ok().and_then(Result::ok).unwrap_or_default()
 }

@@ -56,7 +56,7 @@ async fn add_security_headers(request: Request, next: Next) -> Response {
 
 pub(crate) async fn not_found(request: Request) -> Problem {
     let path = request.uri().path();
-    Problem::new(StatusCode::NOT_FOUND, format!("No route matches {path}: /docs lists all routes"))
+    Problem::not_found(format!("No route matches {path}: /docs lists all routes"))
 }
 
 pub(crate) async fn method_not_allowed(request: Request) -> Problem {

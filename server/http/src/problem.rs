@@ -50,13 +50,20 @@ impl Problem {
         Self::new(StatusCode::BAD_REQUEST, detail)
     }
 
-    pub(crate) fn key_not_found(key: &str) -> Self {
-        Self::new(StatusCode::NOT_FOUND, "Key not found").with_key(key)
+    pub(crate) fn forbidden(detail: impl Into<String>) -> Self {
+        Self::new(StatusCode::FORBIDDEN, detail)
     }
 
-    /// A 501 Not Implemented problem.
-    pub(crate) fn not_implemented(detail: impl Into<String>) -> Self {
-        Self::new(StatusCode::NOT_IMPLEMENTED, detail)
+    pub(crate) fn not_found(detail: impl Into<String>) -> Self {
+        Self::new(StatusCode::NOT_FOUND, detail)
+    }
+
+    pub(crate) fn key_not_found(key: &str) -> Self {
+        Self::not_found("Key not found").with_key(key)
+    }
+
+    pub(crate) fn unavailable(detail: impl Into<String>) -> Self {
+        Self::new(StatusCode::SERVICE_UNAVAILABLE, detail).retry_after(1)
     }
 
     pub(crate) fn with_key(self, key: &str) -> Self {
@@ -80,23 +87,16 @@ impl Problem {
     pub(crate) fn from_resp_error(error: &[u8]) -> Self {
         let error = String::from_utf8_lossy(error);
         let (code, text) = error.split_once(' ').unwrap_or(("ERR", &error));
+        let failed = |why| Self::new(StatusCode::SERVICE_UNAVAILABLE, format!("{why}: {text}"));
         match code {
             "ERR" => Self::bad_request(text),
-            "NOPERM" | "NOAUTH" => Self::new(StatusCode::FORBIDDEN, text),
+            "NOPERM" | "NOAUTH" => Self::forbidden(text),
             "LIMITED" => Self::new(StatusCode::TOO_MANY_REQUESTS, text).retry_after(1),
             "WRONGTYPE" => Self::new(StatusCode::CONFLICT, text),
             "OOM" | "MISCONF" => Self::new(StatusCode::INSUFFICIENT_STORAGE, text),
-            "NOQUORUM" | "ISOLATED" | "UNCERTAIN" => Self::new(
-                StatusCode::SERVICE_UNAVAILABLE,
-                format!("Failed to achieve write quorum: {text}"),
-            ),
-            "CLUSTERDOWN" => Self::new(
-                StatusCode::SERVICE_UNAVAILABLE,
-                format!("No healthy nodes available: {text}"),
-            ),
-            "TRYAGAIN" | "BUSY" | "LOADING" => {
-                Self::new(StatusCode::SERVICE_UNAVAILABLE, text).retry_after(1)
-            }
+            "NOQUORUM" | "ISOLATED" | "UNCERTAIN" => failed("Failed to achieve write quorum"),
+            "CLUSTERDOWN" => failed("No healthy nodes available"),
+            "TRYAGAIN" | "BUSY" | "LOADING" => Self::unavailable(text),
             _ => Self::bad_request(&*error),
         }
     }
@@ -109,36 +109,22 @@ impl Problem {
         let text = "The command timed out; it may still be executed";
         Self::new(StatusCode::GATEWAY_TIMEOUT, text)
     }
-
-    pub(crate) fn reply_too_large() -> Self {
-        let text = "The reply is too large for HTTP: read it over the Redis protocol";
-        Self::new(StatusCode::INSUFFICIENT_STORAGE, text)
-    }
-
-    /// Renders the response. Call this after setting the request ID.
-    pub(crate) fn respond(self) -> Response {
-        let status = StatusCode::from_u16(self.status).unwrap_or(StatusCode::BAD_REQUEST);
-        let body = serde_json::to_vec(&self).unwrap_or_default();
-        let mut response = (status, body).into_response();
-        let kind = HeaderValue::from_static("application/problem+json");
-        response.headers_mut().insert(header::CONTENT_TYPE, kind);
-        if self.retry_after_s > 0 {
-            response.headers_mut().insert(header::RETRY_AFTER, self.retry_after_s.into());
-        }
-        if status == StatusCode::UNAUTHORIZED {
-            let scheme = HeaderValue::from_static("Bearer realm=\"velodrome\"");
-            response.headers_mut().insert(header::WWW_AUTHENTICATE, scheme);
-        }
-        response
-    }
 }
 
 impl IntoResponse for Problem {
-    /// Returns an empty response that carries the problem to the outermost middleware in `guard`, which
-    /// adds the request ID and renders it.
+    /// Returns a response without a body. It carries the problem to the outermost middleware in
+    /// `guard`, which adds the request ID and renders it.
     fn into_response(self) -> Response {
         let status = StatusCode::from_u16(self.status).unwrap_or(StatusCode::BAD_REQUEST);
         let mut response = status.into_response();
+        let (headers, fixed) = (response.headers_mut(), HeaderValue::from_static);
+        headers.insert(header::CONTENT_TYPE, fixed("application/problem+json"));
+        if self.retry_after_s > 0 {
+            headers.insert(header::RETRY_AFTER, self.retry_after_s.into());
+        }
+        if status == StatusCode::UNAUTHORIZED {
+            headers.insert(header::WWW_AUTHENTICATE, fixed("Bearer realm=\"velodrome\""));
+        }
         response.extensions_mut().insert(self);
         response
     }

@@ -9,29 +9,28 @@ use std::io::{self, Read, Write};
 use std::num::NonZeroU64;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, OnceLock};
+use std::sync::OnceLock;
 use std::time::UNIX_EPOCH;
 
-use axum::extract::State;
-use axum::http::{HeaderMap, Method, StatusCode};
+use axum::Json;
+use axum::extract::{FromRequestParts, State};
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
-use axum::{Extension, Json};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
-use velodrome_access::user::User;
 use velodrome_collections::{Kind, Row, flat};
 use velodrome_data::{EXPIRING_HASH_FLAGS, is_placeholder, kind_of_flags, restore_payloads};
 use velodrome_engine::aof::{self, FRAME_HEADER_LEN, FileHeader};
 use velodrome_engine::{Change, DatabaseMap, Effect, ValueRef, Version};
 use velodrome_process::clock::wall_ms;
 use velodrome_protocol::resp::{Value, parse_f64};
-use velodrome_storage::saved;
-use velodrome_storage::saved::SnapshotReader;
+use velodrome_storage::saved::{self, SnapshotReader};
 
 use crate::body::{LegacySuccess, QueryParams, StoredValue, prefers};
-use crate::gateway::{Batch, DATABASE, Reply, text};
+use crate::gateway::{Batch, CALLER, Reply, bytes_of, text};
 use crate::guard::reject_unverifiable_get;
 use crate::json_snapshot::JsonItem;
 use crate::problem::Problem;
@@ -61,36 +60,43 @@ struct Snapshot {
     file: Option<String>,
 }
 
-impl Snapshot {
-    /// Validates the file name to prevent path traversal. Names with a leading dot are reserved for
-    /// incomplete files.
-    fn check(&self) -> Result<(), Problem> {
-        let Some(file) = &self.file else { return Ok(()) };
-        let is_valid = (1..=FILE_NAME_LEN_MAX).contains(&file.len())
-            && !file.starts_with('.')
-            && !file.contains(['/', '\\', '\0']);
-        if is_valid {
-            Ok(())
-        } else {
-            Err(Problem::bad_request("file must be a plain name, such as monday"))
+/// Extracts the query of `/save` or `/load`, if the request is permitted.
+impl FromRequestParts<AppState> for Snapshot {
+    type Rejection = Problem;
+
+    async fn from_request_parts(parts: &mut Parts, app: &AppState) -> Result<Self, Problem> {
+        let QueryParams(Self { file }) = QueryParams::from_request_parts(parts, app).await?;
+        reject_unverifiable_get(&parts.method, &parts.headers)?;
+        // This prevents path traversal. Names with a leading dot are reserved for incomplete files.
+        let is_plain = |file: &String| {
+            (1..=FILE_NAME_LEN_MAX).contains(&file.len())
+                && !file.starts_with('.')
+                && !file.contains(['/', '\\', '\0'])
+        };
+        if !file.as_ref().is_none_or(is_plain) {
+            return Err(Problem::bad_request("file must be a plain name, such as monday"));
         }
+        let user = CALLER.get().user;
+        if !user.may_run("save") {
+            let why = "this requires permission to run SAVE";
+            return Err(Problem::forbidden(format!("'{}' may not save or load: {why}", user.name)));
+        }
+        Ok(Self { file })
     }
 }
 
 /// The data directory; `None` if persistence is disabled.
-fn data_directory(app: &AppState) -> Option<PathBuf> {
+pub(crate) fn data_directory(app: &AppState) -> Option<PathBuf> {
     app.config.data_dir.clone().filter(|_| app.backend.has_snapshots())
 }
 
 /// The directory for snapshots: the data directory, or the fallback without persistence.
 async fn directory(app: &AppState) -> Result<PathBuf, Problem> {
-    match data_directory(app) {
-        Some(directory) => Ok(directory),
-        None => {
-            let port = app.config.http_port.to_string();
-            on_disk(move || fallback_directory(&port)).await
-        }
+    if let Some(directory) = data_directory(app) {
+        return Ok(directory);
     }
+    let port = app.config.http_port.to_string();
+    on_disk(move || fallback_directory(&port)).await
 }
 
 /// Creates the fallback directory, in the user's state directory or else in the temporary directory.
@@ -126,7 +132,7 @@ async fn on_disk<T: Send + 'static>(
     let done = tokio::task::spawn_blocking(task).await.map_err(|_| Problem::bad_reply())?;
     done.map_err(|error| match error.kind() {
         io::ErrorKind::NotFound => {
-            Problem::new(StatusCode::NOT_FOUND, "There is no such snapshot: /snapshots lists them")
+            Problem::not_found("There is no such snapshot: /snapshots lists them")
         }
         io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof => Problem::new(
             StatusCode::UNPROCESSABLE_ENTITY,
@@ -138,15 +144,6 @@ async fn on_disk<T: Send + 'static>(
             Problem::new(StatusCode::INTERNAL_SERVER_ERROR, format!("Snapshot I/O error: {error}"))
         }
     })
-}
-
-fn check_permission(user: &User) -> Result<(), Problem> {
-    if user.may_run("save") {
-        return Ok(());
-    }
-    let text =
-        format!("'{}' may not save or load: this requires permission to run SAVE", user.name);
-    Err(Problem::new(StatusCode::FORBIDDEN, text))
 }
 
 #[derive(Serialize, ToSchema)]
@@ -162,14 +159,9 @@ struct SavedTo {
     responses((status = 200, body = SavedTo), (status = 400, body = Problem)))]
 async fn save(
     State(app): State<AppState>,
-    Extension(user): Extension<Arc<User>>,
-    QueryParams(snapshot): QueryParams<Snapshot>,
-    method: Method,
+    snapshot: Snapshot,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
-    reject_unverifiable_get(&method, &headers)?;
-    snapshot.check()?;
-    check_permission(&user)?;
     let path = match (data_directory(&app), snapshot.file) {
         (Some(directory), file) => {
             app.gateway.call(&[b"SAVE"]).await?;
@@ -192,9 +184,7 @@ async fn save(
 
 /// Reads all items as a client would and writes them to a snapshot. Returns its path.
 async fn write_all(app: &AppState, directory: &Path, name: &str) -> Result<PathBuf, Problem> {
-    let mut random = [0; 8];
-    getrandom::fill(&mut random).map_err(|_| Problem::bad_reply())?;
-    let run = u64::from_le_bytes(random);
+    let run = getrandom::u64().map_err(|_| Problem::bad_reply())?;
     let (dir, name) = (saved::saved_dir(directory), name.to_owned());
     let new = dir.join(format!(".{run:x}"));
     let (dir_to_create, path) = (dir.clone(), new.clone());
@@ -290,10 +280,6 @@ async fn keys_from(
     Ok(((next != "0").then_some(next), groups))
 }
 
-fn bytes_of<'a>(value: &'a Value<'_>) -> &'a [u8] {
-    value.as_bytes().unwrap_or_default()
-}
-
 /// Fetches these keys with GETITEM and appends them to `records` in the snapshot format.
 async fn read_items(
     app: &AppState,
@@ -315,17 +301,12 @@ async fn read_items(
             return Err(Problem::bad_reply());
         };
         let kind = matches!(value, Value::Array(_)).then(|| kind_of_flags(*flags as u32));
-        let rows = match (value, kind) {
-            (Value::Array(elements), Some(kind)) => {
-                let mut expiry_times = expiry_times.remove(key).unwrap_or_default().into_iter();
-                let rows = rows_of(elements, kind).map(|row| match expiry_times.next() {
-                    Some(expires_at_ms) => Row::with_expiry(row.name, row.value, expires_at_ms),
-                    None => row,
-                });
-                Some(flat(kind, rows))
-            }
-            _ => None,
+        let mut expiry_times = expiry_times.remove(key).unwrap_or_default().into_iter();
+        let with_expiry = |row| match (row, expiry_times.next()) {
+            (Row { name, value, .. }, Some(at_ms)) => Row::with_expiry(name, value, at_ms),
+            (row, None) => row,
         };
+        let rows = kind.map(|kind| flat(kind, rows_of(value.items(), kind).map(with_expiry)));
         let change = Change::Written {
             key,
             value: ValueRef::Inline(rows.as_deref().unwrap_or_else(|| bytes_of(value))),
@@ -349,8 +330,7 @@ async fn field_expiry_times(
     let (mut batch, mut queried) = (Batch::default(), Vec::new());
     batch.add_setup(&[b"SELECT", db.to_string().as_bytes()]);
     for (key, item) in keys.iter().zip(items) {
-        let Value::Array(fields) = item.checked()? else { continue };
-        if let [_, _, Value::Integer(flags), Value::Array(elements)] = &fields[..]
+        if let [_, _, Value::Integer(flags), Value::Array(elements)] = item.checked()?.items()
             && *flags == i64::from(EXPIRING_HASH_FLAGS)
         {
             let count = (elements.len() / 2).to_string();
@@ -421,26 +401,15 @@ fn open(directory: &Path, name: Option<&str>, now_ms: u64) -> io::Result<Opened>
         (status = 404, body = Problem), (status = 422, body = Problem)))]
 async fn load(
     State(app): State<AppState>,
-    Extension(user): Extension<Arc<User>>,
-    QueryParams(snapshot): QueryParams<Snapshot>,
-    method: Method,
+    snapshot: Snapshot,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
-    reject_unverifiable_get(&method, &headers)?;
-    snapshot.check()?;
-    check_permission(&user)?;
     let (directory, now_ms) = (directory(&app).await?, wall_ms());
     let dir = saved::saved_dir(&directory);
-    let file = match data_directory(&app) {
-        Some(_) => snapshot.file,
-        None => snapshot.file.or_else(|| Some(DEFAULT_NAME.to_owned())),
-    };
+    let file = snapshot.file.or(data_directory(&app).is_none().then(|| DEFAULT_NAME.to_owned()));
     let opened = on_disk(move || open(&directory, file.as_deref(), now_ms)).await;
     let opened = opened.map_err(|problem| match problem.status {
-        404 => {
-            let text = format!("There is no such snapshot in {}", dir.display());
-            Problem::new(StatusCode::NOT_FOUND, text)
-        }
+        404 => Problem::not_found(format!("There is no such snapshot in {}", dir.display())),
         _ => problem,
     })?;
     let count = match opened {
@@ -463,7 +432,7 @@ async fn load_native(app: &AppState, mut items: SnapshotReader) -> Result<usize,
     while let Some((records, rest)) = on_disk(move || items.read()).await? {
         items = rest;
         let mut batch = Batch::default();
-        let mut db = DATABASE.try_with(|db| *db as u8).unwrap_or(0);
+        let mut db = CALLER.get().db;
         for effect in aof::effects(&records, on_metadata) {
             let unknown = "The snapshot was written by an incompatible version of Velodrome";
             let effect = effect.ok_or_else(|| Problem::bad_request(unknown))?;
@@ -541,7 +510,8 @@ fn restore(change: &Change<'_>, now_ms: u64, batch: &mut Batch) -> bool {
         (status = 501, body = Problem, description = "There is no data directory")))]
 async fn snapshot(State(app): State<AppState>, headers: HeaderMap) -> Result<Response, Problem> {
     if data_directory(&app).is_none() {
-        return Err(Problem::not_implemented(
+        return Err(Problem::new(
+            StatusCode::NOT_IMPLEMENTED,
             "Persistence is disabled on this node: use /save, or start it with --data-dir (in \
              a cluster, also with --appendonly)",
         ));

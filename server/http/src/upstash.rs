@@ -23,9 +23,6 @@ use crate::guard::reject_unverifiable_get;
 use crate::problem::Problem;
 use crate::{AppState, console, stopped};
 
-/// Maximum number of commands per request.
-const COMMANDS_MAX: usize = 10_000;
-
 pub(crate) fn routes() -> OpenApiRouter<AppState> {
     OpenApiRouter::new()
         .routes(routes!(command))
@@ -114,9 +111,8 @@ async fn stream(app: &AppState, command: &str, name: &str) -> Result<Response, P
         Ok::<_, Infallible>(Event::default().data(fields.join(",")))
     };
     let events = app.gateway.subscribe(&[command.as_bytes(), name.as_bytes()]).await?.map(event);
-    Ok(Sse::new(events.take_until(stopped(app.stop.clone())))
-        .keep_alive(KeepAlive::default())
-        .into_response())
+    let events = events.take_until(stopped(app.stop.clone()));
+    Ok(Sse::new(events).keep_alive(KeepAlive::default()).into_response())
 }
 
 /// The arguments are the path's segments, the body, and the names and values in the query.
@@ -124,15 +120,11 @@ fn batch_of_uri(uri: &Uri, body: Option<&[u8]>) -> Result<Batch, Problem> {
     let decode = |text| percent_decode_str(text).collect::<Vec<u8>>();
     let mut args: Vec<Vec<u8>> = uri.path().split('/').skip(2).map(decode).collect();
     args.extend(body.map(<[u8]>::to_vec));
-    let options = uri
-        .query()
-        .unwrap_or_default()
-        .split('&')
-        .filter(|it| !it.is_empty() && !it.starts_with("db=") && !it.starts_with("_token="));
+    let is_option =
+        |it: &&str| !it.is_empty() && !it.starts_with("db=") && !it.starts_with("_token=");
+    let options = uri.query().unwrap_or_default().split('&').filter(is_option);
     args.extend(options.flat_map(|option| option.splitn(2, '=')).map(decode));
-    let mut batch = Batch::default();
-    console::add_all(&mut batch, &[args])?;
-    Ok(batch)
+    console::batch_of(&[args])
 }
 
 async fn run_one(
@@ -187,17 +179,8 @@ async fn transaction(
 }
 
 fn batch_of(commands: Vec<Vec<AnyJson>>) -> Result<Batch, Problem> {
-    if commands.len() > COMMANDS_MAX {
-        let count = commands.len();
-        return Err(Problem::bad_request(format!(
-            "{count} commands: expected at most {COMMANDS_MAX}"
-        )));
-    }
-    let mut batch = Batch::default();
-    let commands =
-        commands.into_iter().map(|args| args.into_iter().map(AnyJson::into_argument).collect());
-    console::add_all(&mut batch, &commands.collect::<Vec<Vec<String>>>())?;
-    Ok(batch)
+    let texts = |args: Vec<AnyJson>| args.into_iter().map(AnyJson::into_argument).collect();
+    console::batch_of(&commands.into_iter().map(texts).collect::<Vec<Vec<String>>>())
 }
 
 fn wants_base64(headers: &HeaderMap) -> bool {

@@ -128,11 +128,6 @@ impl SizingReport {
             prefixes: prefix_usage(shards),
         }
     }
-
-    /// The points of the memory curve whose size is a power of two.
-    pub(crate) fn doublings(&self) -> impl Iterator<Item = &SizePoint> {
-        self.by_bytes.iter().filter(|point| point.size.is_power_of_two())
-    }
 }
 
 /// Merges the shards' curves. The callback returns a shard's curve, current size and demand. At every

@@ -29,8 +29,7 @@ pub(super) fn routes(mut description: OpenApi) -> Router<AppState> {
     let describe = move || ready(([(header::CONTENT_TYPE, "application/json")], json));
     let description = Arc::new(serde_json::to_value(description).unwrap_or_default());
     let document = move |State(app): State<AppState>, request: Request| {
-        let needs_password = app.backend.users().get().anonymous_user().is_none();
-        let page = page::html(&description, &Curl::new(&request, needs_password));
+        let page = page::html(&description, &Curl::new(&request, app.needs_password()));
         ready(([(header::CONTENT_SECURITY_POLICY, page::policy())], Html(page)))
     };
     Router::new().route("/openapi.json", get(describe)).route("/docs", get(document))

@@ -1,8 +1,8 @@
-//! A metric family, in the Prometheus text format and as JSON.
+//! Metric families, in the Prometheus text format and as JSON.
 
 use std::fmt::Write;
 
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 use velodrome_metrics::buckets::{Buckets, lower_bound_us};
 
 use self::Kind::{Counter, Gauge, Histogram, Summary};
@@ -17,6 +17,29 @@ pub(super) enum Kind {
 
 pub(super) type Labels = Vec<(&'static str, String)>;
 
+/// The families of one scrape, in the order of the output.
+#[derive(Default)]
+pub(super) struct Families(pub(super) Vec<Family>);
+
+impl Families {
+    pub(super) fn add(
+        &mut self,
+        name: &'static str,
+        kind: Kind,
+        help: &'static str,
+    ) -> &mut Family {
+        self.0.push_mut(Family { name, kind, help, points: Vec::new() })
+    }
+
+    pub(super) fn counter(&mut self, name: &'static str, help: &'static str) -> &mut Family {
+        self.add(name, Counter, help)
+    }
+
+    pub(super) fn gauge(&mut self, name: &'static str, help: &'static str) -> &mut Family {
+        self.add(name, Gauge, help)
+    }
+}
+
 /// A metric family: all series that share a name.
 pub(super) struct Family {
     pub(super) name: &'static str,
@@ -27,58 +50,59 @@ pub(super) struct Family {
 }
 
 impl Family {
-    pub(super) fn new(name: &'static str, kind: Kind, help: &'static str) -> Self {
-        Self { name, kind, help, points: Vec::new() }
+    /// Adds the only series, which has no labels.
+    pub(super) fn set(&mut self, value: u64) {
+        self.set_f64(value as f64);
     }
 
-    /// A metric family with a single, unlabelled series.
-    pub(super) fn one(name: &'static str, kind: Kind, help: &'static str, value: f64) -> Self {
-        Self::new(name, kind, help).with([(Vec::new(), value)])
+    pub(super) fn set_f64(&mut self, value: f64) {
+        self.series([(Vec::new(), value)]);
     }
 
-    pub(super) fn with(mut self, points: impl IntoIterator<Item = (Labels, f64)>) -> Self {
+    pub(super) fn series(&mut self, points: impl IntoIterator<Item = (Labels, f64)>) {
         self.points.extend(points.into_iter().map(|(labels, value)| ("", labels, value)));
-        self
     }
 
-    /// Adds a histogram that exposes every `step`th bucket boundary, in units of `unit_us`.
-    pub(super) fn add_histogram(
-        &mut self,
-        labels: &[(&'static str, String)],
-        times: &Buckets,
-        sum: f64,
-        step: usize,
-        unit_us: f64,
-    ) {
-        let with = |value: String| [labels, &[("le", value)]].concat();
+    /// Adds a series for each shard, command or other subject.
+    pub(super) fn each<T>(&mut self, subjects: &[(Labels, T)], value: fn(&T) -> f64) {
+        self.series(subjects.iter().map(|(labels, it)| (labels.clone(), value(it))));
+    }
+
+    /// Adds a histogram that exposes every `step`th bucket boundary.
+    pub(super) fn histogram(&mut self, labels: &Labels, times: &Buckets, sum: f64, step: usize) {
+        let with = |bound: String| [labels, &[("le", bound)][..]].concat();
         let mut calls = 0;
         for (bucket, in_bucket) in times.0.iter().enumerate() {
-            let low_us = lower_bound_us(bucket) as f64;
             if bucket > 0 && bucket % step == 0 {
-                self.points.push(("_bucket", with((low_us / unit_us).to_string()), calls as f64));
+                let bound = lower_bound_us(bucket) as f64 / self.unit_us();
+                self.points.push(("_bucket", with(bound.to_string()), calls as f64));
             }
             calls += in_bucket;
         }
         self.points.push(("_bucket", with("+Inf".into()), calls as f64));
-        self.points.push(("_sum", labels.to_vec(), sum));
-        self.points.push(("_count", labels.to_vec(), calls as f64));
+        self.points.push(("_sum", labels.clone(), sum));
+        self.points.push(("_count", labels.clone(), calls as f64));
     }
 
-    /// Adds a Prometheus summary of the latency histogram `times`, in units of `unit_us`.
-    pub(super) fn add_summary(
+    /// Adds a summary with these quantiles, each of which comes with its label.
+    pub(super) fn summary(
         &mut self,
-        labels: &[(&'static str, String)],
+        labels: &Labels,
         times: &Buckets,
         sum: f64,
-        quantiles: &[(&str, f64)],
-        unit_us: f64,
+        at: &[(&str, f64)],
     ) {
-        for (name, share) in quantiles {
-            let labels = [labels, &[("quantile", (*name).to_owned())]].concat();
-            self.points.push(("", labels, times.quantile_us(*share) as f64 / unit_us));
+        for (name, share) in at {
+            let labels = [labels, &[("quantile", (*name).to_owned())][..]].concat();
+            self.points.push(("", labels, times.quantile_us(*share) as f64 / self.unit_us()));
         }
-        self.points.push(("_sum", labels.to_vec(), sum));
-        self.points.push(("_count", labels.to_vec(), times.calls() as f64));
+        self.points.push(("_sum", labels.clone(), sum));
+        self.points.push(("_count", labels.clone(), times.calls() as f64));
+    }
+
+    /// The unit of its durations, with which the name ends.
+    fn unit_us(&self) -> f64 {
+        if self.name.ends_with("_usec") { 1.0 } else { 1e6 }
     }
 
     /// Writes the metric family in the Prometheus text format.
@@ -110,13 +134,11 @@ impl Family {
             return json!(number);
         }
         let point = |(_, labels, number): (&str, Labels, f64)| {
-            let labels = labels.into_iter().map(|(name, value)| (name.to_owned(), value.into()));
-            Value::Object(
-                labels.chain([("value".to_owned(), json!(number))]).collect::<Map<_, _>>(),
-            )
+            let labels = labels.into_iter().map(|(name, value)| (name, value.into()));
+            Value::from_iter(labels.chain([("value", json!(number))]))
         };
         // Omit the `_sum` and `_count` series of summaries.
         let points = self.points.into_iter().filter(|(suffix, ..)| suffix.is_empty());
-        Value::Array(points.map(point).collect())
+        points.map(point).collect()
     }
 }

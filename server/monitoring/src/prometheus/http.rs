@@ -5,7 +5,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use velodrome_metrics::buckets::Buckets;
 
-use super::family::{Family, Kind};
+use super::family::{Families, Kind};
 use super::{STEP_EACH, seconds};
 
 /// HTTP request counters.
@@ -34,11 +34,10 @@ pub(super) struct HttpTotals {
 impl HttpCounters {
     /// Records one response.
     pub fn count(&self, method: &str, route: &str, status: u16, took_us: u64) {
-        let known = ["GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"]
-            .into_iter()
-            .find(|it| *it == method);
+        let methods = ["GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"];
+        let method = methods.into_iter().find(|it| *it == method).unwrap_or("other");
         let mut routes = self.routes();
-        let counters = routes.entry((known.unwrap_or("other"), route.to_owned())).or_default();
+        let counters = routes.entry((method, route.to_owned())).or_default();
         *counters.by_status.entry(status).or_default() += 1;
         counters.times.add(took_us, 1);
         counters.took_us += took_us;
@@ -54,36 +53,24 @@ impl HttpCounters {
         totals
     }
 
-    pub(super) fn families(&self) -> [Family; 2] {
-        let mut requests = Family::new(
-            "velodrome_http_requests_total",
-            Kind::Counter,
-            "HTTP responses by route and status",
-        );
-        let mut times = Family::new(
-            "velodrome_http_request_duration_seconds",
-            Kind::Histogram,
-            "Time until the response of a route begins",
-        );
-        for ((method, route), counters) in self.routes().iter() {
-            let labels = [("method", (*method).to_owned()), ("route", route.clone())];
-            let with_status =
-                |status: &u16| [&labels[..], &[("status", status.to_string())]].concat();
-            requests = requests.with(
-                counters
-                    .by_status
-                    .iter()
-                    .map(|(status, count)| (with_status(status), *count as f64)),
-            );
-            times.add_histogram(
-                &labels,
-                &counters.times,
-                seconds(counters.took_us),
-                STEP_EACH,
-                1e6,
-            );
+    pub(super) fn export(&self, all: &mut Families) {
+        let routes = self.routes();
+        let labels = |(method, route): &Route| {
+            vec![("method", (*method).to_owned()), ("route", route.clone())]
+        };
+        let requests =
+            all.counter("velodrome_http_requests_total", "HTTP responses by route and status");
+        for (route, counters) in routes.iter() {
+            for (status, count) in &counters.by_status {
+                let labels = [labels(route), vec![("status", status.to_string())]].concat();
+                requests.series([(labels, *count as f64)]);
+            }
         }
-        [requests, times]
+        let help = "Time until the response of a route begins";
+        let times = all.add("velodrome_http_request_duration_seconds", Kind::Histogram, help);
+        for (route, counters) in routes.iter() {
+            times.histogram(&labels(route), &counters.times, seconds(counters.took_us), STEP_EACH);
+        }
     }
 
     fn routes(&self) -> MutexGuard<'_, BTreeMap<Route, RouteCounters>> {

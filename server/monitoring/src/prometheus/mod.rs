@@ -8,7 +8,6 @@
 
 mod family;
 mod http;
-mod queues;
 
 use crossbeam_utils::CachePadded;
 use serde::Serialize;
@@ -16,15 +15,14 @@ use serde_json::{Map, Value, json};
 use utoipa::ToSchema;
 use velodrome_config::Config;
 use velodrome_metrics::calls::{DELETES, SETS};
-use velodrome_metrics::gauges::Gauges;
-use velodrome_metrics::gauges::Snapshot;
+use velodrome_metrics::gauges::{Gauges, Snapshot};
 use velodrome_process::clock::wall_ms;
 use velodrome_process::usage::Process;
 use velodrome_protocol::REDIS_VERSION;
-use velodrome_protocol::command::flags;
+use velodrome_protocol::command::{Spec, flags};
 
-use self::family::Kind::{Counter, Gauge, Histogram, Summary};
-use self::family::{Family, Kind, Labels};
+use self::family::Kind::{Histogram, Summary};
+use self::family::{Families, Family, Labels};
 pub use self::http::HttpCounters;
 use self::http::HttpTotals;
 use crate::alerts::ClusterHealth;
@@ -77,13 +75,6 @@ pub struct Scrape<'a> {
     pub sizes: &'a SizingReport,
     /// The HTTP request counters.
     pub http_counters: &'a HttpCounters,
-    /// The state of the snapshot and the append-only log.
-    pub persistence: PersistenceState,
-}
-
-/// The state of the files in the data directory.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct PersistenceState {
     /// When the latest snapshot was written, as Unix time in seconds.
     pub snapshot_at_s: Option<u64>,
     /// The size of the append-only log, if it is enabled.
@@ -113,7 +104,7 @@ pub fn text(scrape: &Scrape<'_>) -> String {
 /// Renders the body of `GET /metrics/json`: a number for each metric or, if it has labels, a list. The
 /// legacy fields `cache`, `http`, `system`, `uptime` and `timestamp` are included, and the HTTP totals.
 pub fn json(scrape: &Scrape<'_>) -> Value {
-    let exported = families(scrape).into_iter().filter(|family| family.kind != Kind::Histogram);
+    let exported = families(scrape).into_iter().filter(|family| family.kind != Histogram);
     let mut all: Map<String, Value> =
         exported.map(|family| (family.name.to_owned(), family.json())).collect();
     let cache = all.iter().filter_map(|(name, number)| {
@@ -125,17 +116,14 @@ pub fn json(scrape: &Scrape<'_>) -> Value {
     let HttpTotals { requests: count, failed, took_us } = scrape.http_counters.totals();
     let average_ms = took_us as f64 / 1000.0 / count.max(1) as f64;
     let Process { resident_bytes, user_s, system_s, .. } = scrape.process;
+    let (cpu_s, cores) = (user_s + system_s, scrape.gauges.len());
     let legacy_fields = [
         ("http", json!({ "count": count, "average_time_ms": average_ms, "errors": failed })),
-        (
-            "system",
-            json!({ "memory_bytes": resident_bytes, "cpu_seconds": user_s + system_s,
-                "cores": scrape.gauges.len() }),
-        ),
+        ("system", json!({ "memory_bytes": resident_bytes, "cpu_seconds": cpu_s, "cores": cores })),
         ("request_count", json!(count)),
         ("error_count", json!(failed)),
         ("avg_response_time_ms", json!(average_ms)),
-        ("uptime", json!(uptime_s(scrape))),
+        ("uptime", json!(uptime_s(scrape) as f64)),
         ("timestamp", json!(wall_ms())),
     ];
     all.extend(legacy_fields.map(|(name, values)| (name.to_owned(), values)));
@@ -145,219 +133,148 @@ pub fn json(scrape: &Scrape<'_>) -> Value {
 /// All Prometheus metric families of one scrape.
 fn families(scrape: &Scrape<'_>) -> Vec<Family> {
     let sum = Snapshot::sum(scrape.reading.shards.iter().copied());
-    let mut commands: Vec<CommandStats> = called_or_rejected(scrape.gauges).collect();
-    let failures = failure_families(scrape, &commands);
-    commands.retain(|command| command.calls > 0);
-    let mut all = node_families(scrape, &sum);
-    all.extend(shard_families(&scrape.reading.shards));
-    all.extend(command_families(&sum, &commands));
-    all.extend(failures);
-    all.extend(scrape.http_counters.families());
-    all.extend(queues::families(scrape.queues, scrape.config.metrics_key_names));
-    all.extend(legacy_families(scrape, &sum, &commands));
+    let attempted: Vec<CommandStats> = called_or_rejected(scrape.gauges).collect();
+    let called: Vec<_> = attempted.iter().filter(|command| command.calls > 0).cloned().collect();
+    let mut all = Families::default();
+    add_node(&mut all, scrape, &sum);
+    add_shards(&mut all, &scrape.reading.shards);
+    add_commands(&mut all, &sum, &called);
+    add_failures(&mut all, scrape, &attempted);
+    scrape.http_counters.export(&mut all);
+    add_queues(&mut all, scrape);
+    add_legacy(&mut all, scrape, &sum, &called);
     if scrape.config.metrics_redis_names {
-        all.extend(redis_families(scrape, &sum, &commands));
-        all.extend(memcached_families(scrape, &sum, &commands));
+        add_redis(&mut all, scrape, &sum, &called);
+        add_memcached(&mut all, scrape, &sum, &called);
     }
-    all.retain(|family| !family.points.is_empty());
-    all
+    all.0.into_iter().filter(|family| !family.points.is_empty()).collect()
 }
 
 fn seconds(us: u64) -> f64 {
     us as f64 / 1e6
 }
 
-fn uptime_s(scrape: &Scrape<'_>) -> f64 {
-    (scrape.reading.at_ms.saturating_sub(scrape.identity.started_ms) / 1000) as f64
+fn uptime_s(scrape: &Scrape<'_>) -> u64 {
+    scrape.reading.at_ms.saturating_sub(scrape.identity.started_ms) / 1000
 }
 
-/// One series for database 0 and each non-empty database, labelled with `label(db)`.
-fn by_db<'a>(
-    values: &'a [u64],
-    label: impl Fn(usize) -> String + 'a,
-) -> impl Iterator<Item = (Labels, f64)> + 'a {
+/// An unlabelled series, if its value is known.
+fn if_known(value: Option<u64>) -> Option<(Labels, f64)> {
+    value.map(|value| (Vec::new(), value as f64))
+}
+
+/// One series for database 0 and each non-empty database, labelled with `prefix` and its number.
+fn by_db(values: &[u64], prefix: &str) -> impl Iterator<Item = (Labels, f64)> {
     let used = values.iter().enumerate().filter(|(db, items)| *db == 0 || **items > 0);
-    used.map(move |(db, items)| (vec![("db", label(db))], *items as f64))
+    used.map(move |(db, items)| (vec![("db", format!("{prefix}{db}"))], *items as f64))
 }
 
-fn node_families(scrape: &Scrape<'_>, sum: &Snapshot) -> Vec<Family> {
-    let Scrape { identity, cluster, reading, .. } = scrape;
+/// Pairs each command with a label that carries its name.
+fn by_name<'a>(label: &'static str, all: &'a [CommandStats]) -> Vec<(Labels, &'a CommandStats)> {
+    all.iter().map(|it| (vec![(label, it.spec.full_name.to_owned())], it)).collect()
+}
+
+/// Labels a key with its name or, if names are hidden, with its rank.
+fn key_label(scrape: &Scrape<'_>, key: &str, rank: u32) -> (&'static str, String) {
+    if scrape.config.metrics_key_names {
+        ("key", key.to_owned())
+    } else {
+        ("rank", rank.to_string())
+    }
+}
+
+/// The calls of all commands that `is_counted` accepts.
+fn calls(commands: &[CommandStats], is_counted: impl Fn(&Spec) -> bool) -> u64 {
+    commands.iter().filter(|it| is_counted(it.spec)).map(|it| it.calls).sum()
+}
+
+fn add_node(all: &mut Families, scrape: &Scrape<'_>, sum: &Snapshot) {
+    let Scrape { identity, cluster, reading, process, .. } = scrape;
     let info = vec![
         ("version", env!("CARGO_PKG_VERSION").to_owned()),
         ("node", identity.name.to_owned()),
         ("driver", identity.driver.to_owned()),
         ("eviction", scrape.config.eviction.name().to_owned()),
     ];
-    let hot_keys = scrape.hot_keys.iter().enumerate().map(|(at, hot)| {
-        let label = match scrape.config.metrics_key_names {
-            true => ("key", hot.key.clone()),
-            false => ("rank", (at + 1).to_string()),
-        };
-        (vec![label, ("db", hot.db.to_string())], hot.share)
+    all.gauge("velodrome_info", "Version and configuration of the node, in labels; always 1")
+        .series([(info, 1.0)]);
+    all.gauge("velodrome_uptime_seconds", "Time since the node started").set(uptime_s(scrape));
+    all.gauge("velodrome_memory_limit_bytes", "Memory limit for the node's data")
+        .set(reading.memory_max_bytes);
+    all.gauge("velodrome_resident_memory_bytes", "Resident memory of the process")
+        .set(process.resident_bytes);
+    all.gauge("velodrome_database_items", "Items in a database").series(by_db(&sum.keys, ""));
+    all.gauge("velodrome_database_expiring_items", "Items with a TTL in a database")
+        .series(by_db(&sum.expires, ""));
+    all.gauge("velodrome_compressed_raw_bytes", "Size of compressed values before compression")
+        .set(sum.packed_raw_bytes);
+    all.gauge("velodrome_compressed_stored_bytes", "Size of compressed values as stored")
+        .set(sum.packed_stored_bytes);
+    all.gauge("velodrome_replication_lag_writes", "Writes not yet acknowledged by enough replicas")
+        .set(sum.unconfirmed_effects);
+    let help = "Age of the oldest write that a replica has not acknowledged";
+    all.gauge("velodrome_replication_lag_seconds", help)
+        .set_f64(sum.replication_lag_ms as f64 / 1000.0);
+    all.counter("velodrome_evicted_queues_total", "Lists and streams evicted to free memory")
+        .set(sum.evicted_queues);
+    all.gauge("velodrome_nodes", "Nodes in the cluster, up or down").set(cluster.nodes as u64);
+    all.gauge("velodrome_nodes_down", "Cluster nodes that are down").set(cluster.down.len() as u64);
+    all.gauge("velodrome_groups_misplaced", "Slot groups waiting to be migrated to another node")
+        .set(cluster.misplaced as u64);
+    let help = "When the TLS certificate expires, as Unix time in seconds";
+    all.gauge("velodrome_certificate_expires_timestamp_seconds", help)
+        .series(if_known(scrape.certificate_expires_s));
+    let hot_keys = scrape.hot_keys.iter().zip(1..).map(|(hot, rank)| {
+        (vec![key_label(scrape, &hot.key, rank), ("db", hot.db.to_string())], hot.share)
     });
-    let sizes = (scrape.sizes.doublings())
-        .map(|point| (vec![("memory_bytes", point.size.to_string())], f64::from(point.hit_ratio)));
-    let one = |name, help, value: u64| Family::one(name, Gauge, help, value as f64);
-    vec![
-        Family::new(
-            "velodrome_info",
-            Gauge,
-            "Version and configuration of the node, in labels; always 1",
-        )
-        .with([(info, 1.0)]),
-        Family::one(
-            "velodrome_uptime_seconds",
-            Gauge,
-            "Time since the node started",
-            uptime_s(scrape),
-        ),
-        one(
-            "velodrome_memory_limit_bytes",
-            "Memory limit for the node's data",
-            reading.memory_max_bytes,
-        ),
-        one(
-            "velodrome_resident_memory_bytes",
-            "Resident memory of the process",
-            scrape.process.resident_bytes,
-        ),
-        Family::new("velodrome_database_items", Gauge, "Items in a database")
-            .with(by_db(&sum.keys, |db| db.to_string())),
-        Family::new("velodrome_database_expiring_items", Gauge, "Items with a TTL in a database")
-            .with(by_db(&sum.expires, |db| db.to_string())),
-        one(
-            "velodrome_compressed_raw_bytes",
-            "Size of compressed values before compression",
-            sum.packed_raw_bytes,
-        ),
-        one(
-            "velodrome_compressed_stored_bytes",
-            "Size of compressed values as stored",
-            sum.packed_stored_bytes,
-        ),
-        one(
-            "velodrome_replication_lag_writes",
-            "Writes not yet acknowledged by enough replicas",
-            sum.unconfirmed_effects,
-        ),
-        Family::one(
-            "velodrome_replication_lag_seconds",
-            Gauge,
-            "Age of the oldest write that a replica has not acknowledged",
-            sum.replication_lag_ms as f64 / 1000.0,
-        ),
-        Family::one(
-            "velodrome_evicted_queues_total",
-            Counter,
-            "Lists and streams evicted to free memory",
-            sum.evicted_queues as f64,
-        ),
-        one("velodrome_nodes", "Nodes in the cluster, up or down", cluster.nodes as u64),
-        one("velodrome_nodes_down", "Cluster nodes that are down", cluster.down.len() as u64),
-        one(
-            "velodrome_groups_misplaced",
-            "Slot groups waiting to be migrated to another node",
-            cluster.misplaced as u64,
-        ),
-        Family::new(
-            "velodrome_certificate_expires_timestamp_seconds",
-            Gauge,
-            "When the TLS certificate expires, as Unix time in seconds",
-        )
-        .with(scrape.certificate_expires_s.map(|expires_s| (Vec::new(), expires_s as f64))),
-        Family::new(
-            "velodrome_hot_key_share",
-            Gauge,
-            "Fraction of all accesses that go to a hot key, from 0 to 1",
-        )
-        .with(hot_keys),
-        Family::new(
-            "velodrome_predicted_hit_ratio",
-            Gauge,
-            "Predicted hit ratio of recent reads at this memory limit, from 0 to 1",
-        )
-        .with(sizes),
-    ]
+    let help = "Fraction of all accesses that go to a hot key, from 0 to 1";
+    all.gauge("velodrome_hot_key_share", help).series(hot_keys);
+    let doublings = scrape.sizes.by_bytes.iter().filter(|point| point.size.is_power_of_two());
+    let sizes =
+        doublings.map(|it| (vec![("memory_bytes", it.size.to_string())], it.hit_ratio.into()));
+    let help = "Predicted hit ratio of recent reads at this memory limit, from 0 to 1";
+    all.gauge("velodrome_predicted_hit_ratio", help).series(sizes);
 }
 
-/// A per-shard metric: name, type, help text and accessor.
-type ShardMetric = (&'static str, Kind, &'static str, fn(&Snapshot) -> f64);
-
-const SHARD_METRICS: [ShardMetric; 18] = [
-    ("velodrome_commands_total", Counter, "Commands received from a shard's clients", |it| {
-        it.commands as f64
-    }),
-    (
-        "velodrome_crossed_commands_total",
-        Counter,
-        "Commands from a shard's clients that were forwarded to another shard",
-        |it| it.crossed as f64,
-    ),
-    ("velodrome_hits_total", Counter, "Keyspace hits: reads of existing keys", |it| it.hits as f64),
-    ("velodrome_misses_total", Counter, "Keyspace misses: reads of missing keys", |it| {
-        it.misses as f64
-    }),
-    ("velodrome_evicted_items_total", Counter, "Items evicted to free memory", |it| {
-        it.evicted as f64
-    }),
-    ("velodrome_expired_items_total", Counter, "Items removed because they expired", |it| {
-        it.expired as f64
-    }),
-    ("velodrome_received_bytes_total", Counter, "Bytes received from clients", |it| {
-        it.input_bytes as f64
-    }),
-    ("velodrome_sent_bytes_total", Counter, "Bytes sent to clients", |it| it.output_bytes as f64),
-    ("velodrome_accepted_connections_total", Counter, "Client connections accepted", |it| {
-        it.accepted as f64
-    }),
-    (
-        "velodrome_rejected_connections_total",
-        Counter,
-        "Connections rejected because maxclients was reached",
-        |it| it.rejected as f64,
-    ),
-    ("velodrome_cpu_seconds_total", Counter, "CPU time used by a shard's thread", |it| {
-        seconds(it.cpu_us)
-    }),
-    (
-        "velodrome_queued_seconds_total",
-        Counter,
-        "Time that requests spent queued for a shard",
-        |it| seconds(it.queued_us),
-    ),
-    ("velodrome_connections", Gauge, "Open client connections of a shard", |it| it.sessions as f64),
-    ("velodrome_items", Gauge, "Items stored by a shard, including replicas", |it| it.items as f64),
-    (
-        "velodrome_memory_bytes",
-        Gauge,
-        "Memory of a shard that counts towards the node's memory limit",
-        |it| it.accounted_bytes as f64,
-    ),
-    ("velodrome_memory_quota_bytes", Gauge, "A shard's share of the node's memory limit", |it| {
-        it.quota_bytes as f64
-    }),
-    ("velodrome_index_bytes", Gauge, "Memory used by a shard's key index", |it| {
-        it.index_bytes as f64
-    }),
-    ("velodrome_client_memory_bytes", Gauge, "Memory used by a shard's client buffers", |it| {
-        it.client_bytes as f64
-    }),
-];
-
-fn shard_families(shards: &[Snapshot]) -> impl Iterator<Item = Family> {
-    SHARD_METRICS.into_iter().map(|(name, kind, help, value)| {
-        let points = shards.iter().enumerate();
-        Family::new(name, kind, help)
-            .with(points.map(|(core, it)| (vec![("core", core.to_string())], value(it))))
-    })
-}
-
-/// Pairs each command with a label that carries its name.
-fn by_name<'a>(
-    label: &'static str,
-    commands: &'a [CommandStats],
-) -> impl Iterator<Item = (Labels, &'a CommandStats)> {
-    commands.iter().map(move |it| (vec![(label, it.spec.full_name.to_owned())], it))
+fn add_shards(all: &mut Families, shards: &[Snapshot]) {
+    let labels = (0_u32..).map(|core| vec![("core", core.to_string())]);
+    let shards: &Vec<_> = &labels.zip(shards).collect();
+    all.counter("velodrome_commands_total", "Commands received from a shard's clients")
+        .each(shards, |it| it.commands as f64);
+    let help = "Commands from a shard's clients that were forwarded to another shard";
+    all.counter("velodrome_crossed_commands_total", help).each(shards, |it| it.crossed as f64);
+    all.counter("velodrome_hits_total", "Keyspace hits: reads of existing keys")
+        .each(shards, |it| it.hits as f64);
+    all.counter("velodrome_misses_total", "Keyspace misses: reads of missing keys")
+        .each(shards, |it| it.misses as f64);
+    all.counter("velodrome_evicted_items_total", "Items evicted to free memory")
+        .each(shards, |it| it.evicted as f64);
+    all.counter("velodrome_expired_items_total", "Items removed because they expired")
+        .each(shards, |it| it.expired as f64);
+    all.counter("velodrome_received_bytes_total", "Bytes received from clients")
+        .each(shards, |it| it.input_bytes as f64);
+    all.counter("velodrome_sent_bytes_total", "Bytes sent to clients")
+        .each(shards, |it| it.output_bytes as f64);
+    all.counter("velodrome_accepted_connections_total", "Client connections accepted")
+        .each(shards, |it| it.accepted as f64);
+    let help = "Connections rejected because maxclients was reached";
+    all.counter("velodrome_rejected_connections_total", help).each(shards, |it| it.rejected as f64);
+    all.counter("velodrome_cpu_seconds_total", "CPU time used by a shard's thread")
+        .each(shards, |it| seconds(it.cpu_us));
+    all.counter("velodrome_queued_seconds_total", "Time that requests spent queued for a shard")
+        .each(shards, |it| seconds(it.queued_us));
+    all.gauge("velodrome_connections", "Open client connections of a shard")
+        .each(shards, |it| it.sessions as f64);
+    all.gauge("velodrome_items", "Items stored by a shard, including replicas")
+        .each(shards, |it| it.items as f64);
+    let help = "Memory of a shard that counts towards the node's memory limit";
+    all.gauge("velodrome_memory_bytes", help).each(shards, |it| it.accounted_bytes as f64);
+    all.gauge("velodrome_memory_quota_bytes", "A shard's share of the node's memory limit")
+        .each(shards, |it| it.quota_bytes as f64);
+    all.gauge("velodrome_index_bytes", "Memory used by a shard's key index")
+        .each(shards, |it| it.index_bytes as f64);
+    all.gauge("velodrome_client_memory_bytes", "Memory used by a shard's client buffers")
+        .each(shards, |it| it.client_bytes as f64);
 }
 
 /// Bucket strides: two boundaries per power of two in the overall histograms, one in the per-command
@@ -365,89 +282,105 @@ fn by_name<'a>(
 const STEP_ALL: usize = 2;
 const STEP_EACH: usize = 4;
 
-/// Command latency histograms and quantiles, call counts and execution times.
-fn command_families(sum: &Snapshot, commands: &[CommandStats]) -> Vec<Family> {
-    let executed_s: f64 = commands.iter().map(|it| seconds(it.took_us)).sum();
-    let histogram = |name, help| Family::new(name, Histogram, help);
-    let mut total = histogram(
-        "velodrome_request_duration_seconds",
-        "Server-side latency of all commands, including queueing",
-    );
-    total.add_histogram(&[], &sum.total, executed_s + seconds(sum.queued_us), STEP_ALL, 1e6);
-    let mut executed = histogram(
-        "velodrome_execution_duration_seconds",
-        "Execution time of all commands, excluding queueing",
-    );
-    executed.add_histogram(&[], &sum.executed, executed_s, STEP_ALL, 1e6);
-    let mut each = histogram(
-        "velodrome_command_duration_seconds",
-        "Server-side latency of a command, including queueing",
-    );
-    let mut quantiles = Family::new(
-        "velodrome_command_latency_seconds",
-        Summary,
-        "Latency quantiles of a command, including queueing, since startup or CONFIG RESETSTAT",
-    );
-    for (labels, command) in by_name("command", commands) {
-        let sum_s = seconds(command.total.sum_us());
-        each.add_histogram(&labels, &command.total, sum_s, STEP_EACH, 1e6);
-        quantiles.add_summary(&labels, &command.total, sum_s, &QUANTILES, 1e6);
-    }
-    let counter = |name, help, value: fn(&CommandStats) -> f64| {
-        let points = by_name("command", commands).map(|(labels, it)| (labels, value(it)));
-        Family::new(name, Counter, help).with(points)
-    };
-    vec![
-        total,
-        executed,
-        each,
-        quantiles,
-        counter("velodrome_command_calls_total", "Calls of a command", |it| it.calls as f64),
-        counter(
-            "velodrome_command_seconds_total",
-            "Total execution time of a command, excluding queueing",
-            |it| seconds(it.took_us),
-        ),
-    ]
-}
-
-/// Counters of failed commands, rejected commands and HTTP 5xx responses.
-fn failure_families(scrape: &Scrape<'_>, commands: &[CommandStats]) -> [Family; 3] {
-    let each = |name, help, value: fn(&CommandStats) -> u64| {
-        let points = by_name("command", commands).map(|(labels, it)| (labels, value(it) as f64));
-        Family::new(name, Counter, help).with(points)
-    };
-    [
-        each(
-            "velodrome_command_failures_total",
-            "Calls of a command that were executed and returned an error",
-            |it| it.failed,
-        ),
-        each(
-            "velodrome_command_rejections_total",
-            "Calls of a command that were rejected before execution",
-            |it| it.rejected,
-        ),
-        Family::one(
-            "velodrome_http_failures_total",
-            Counter,
-            "HTTP responses with a 5xx status",
-            scrape.http_counters.totals().failed as f64,
-        ),
-    ]
-}
-
 const QUANTILES: [(&str, f64); 4] =
     [("0.5", 0.5), ("0.95", 0.95), ("0.99", 0.99), ("0.999", 0.999)];
 /// The quantile labels that redis_exporter uses.
 const REDIS_QUANTILES: [(&str, f64); 3] = [("50", 0.5), ("99", 0.99), ("99.9", 0.999)];
 
-/// Metrics under the names of redis_exporter.
-fn redis_families(scrape: &Scrape<'_>, sum: &Snapshot, commands: &[CommandStats]) -> Vec<Family> {
-    let Scrape { identity, config, reading, cluster, process, persistence, .. } = scrape;
+/// Command latency histograms and quantiles, call counts and execution times.
+fn add_commands(all: &mut Families, sum: &Snapshot, commands: &[CommandStats]) {
+    let executed_s: f64 = commands.iter().map(|it| seconds(it.took_us)).sum();
+    let commands = &by_name("command", commands);
+    let help = "Server-side latency of all commands, including queueing";
+    let total = all.add("velodrome_request_duration_seconds", Histogram, help);
+    total.histogram(&Vec::new(), &sum.total, executed_s + seconds(sum.queued_us), STEP_ALL);
+    let help = "Execution time of all commands, excluding queueing";
+    let executed = all.add("velodrome_execution_duration_seconds", Histogram, help);
+    executed.histogram(&Vec::new(), &sum.executed, executed_s, STEP_ALL);
+    let help = "Server-side latency of a command, including queueing";
+    let times = all.add("velodrome_command_duration_seconds", Histogram, help);
+    for (labels, it) in commands {
+        times.histogram(labels, &it.total, seconds(it.total.sum_us()), STEP_EACH);
+    }
+    let help =
+        "Latency quantiles of a command, including queueing, since startup or CONFIG RESETSTAT";
+    let quantiles = all.add("velodrome_command_latency_seconds", Summary, help);
+    for (labels, it) in commands {
+        quantiles.summary(labels, &it.total, seconds(it.total.sum_us()), &QUANTILES);
+    }
+    all.counter("velodrome_command_calls_total", "Calls of a command")
+        .each(commands, |it| it.calls as f64);
+    let help = "Total execution time of a command, excluding queueing";
+    all.counter("velodrome_command_seconds_total", help).each(commands, |it| seconds(it.took_us));
+}
+
+/// Counters of failed commands, rejected commands and HTTP 5xx responses.
+fn add_failures(all: &mut Families, scrape: &Scrape<'_>, commands: &[CommandStats]) {
+    let commands = &by_name("command", commands);
+    let help = "Calls of a command that were executed and returned an error";
+    all.counter("velodrome_command_failures_total", help).each(commands, |it| it.failed as f64);
+    let help = "Calls of a command that were rejected before execution";
+    all.counter("velodrome_command_rejections_total", help).each(commands, |it| it.rejected as f64);
+    all.counter("velodrome_http_failures_total", "HTTP responses with a 5xx status")
+        .set(scrape.http_counters.totals().failed);
+}
+
+fn add_queues(all: &mut Families, scrape: &Scrape<'_>) {
+    let (mut queues, mut groups) = (Vec::new(), Vec::new());
+    for (queue, rank) in scrape.queues.iter().zip(1..) {
+        let key = key_label(scrape, &queue.key, rank);
+        let labels = vec![key, ("db", queue.db.to_string()), ("type", queue.type_name.clone())];
+        for group in &queue.groups {
+            groups.push(([&labels[..], &[("group", group.name.clone())]].concat(), group));
+        }
+        queues.push((labels, queue));
+    }
+    all.gauge("velodrome_queue_length", "Elements of a list, or entries of a stream")
+        .each(&queues, |it| it.length as f64);
+    all.gauge("velodrome_queue_blocked_clients", "Clients blocked on a list or stream")
+        .each(&queues, |it| it.blocked_clients as f64);
+    all.gauge("velodrome_queue_group_lag", "Stream entries not yet delivered to a consumer group")
+        .each(&groups, |it| it.lag as f64);
+    all.gauge(
+        "velodrome_queue_group_pending",
+        "Entries that a consumer group has not acknowledged",
+    )
+    .each(&groups, |it| it.pending as f64);
+    all.gauge("velodrome_queue_group_consumers", "Consumers in a consumer group")
+        .each(&groups, |it| it.consumer_count as f64);
+}
+
+/// The names of the caches that Velodrome replaces, for the dashboards built for them.
+fn add_legacy(all: &mut Families, scrape: &Scrape<'_>, sum: &Snapshot, commands: &[CommandStats]) {
+    let Scrape { cluster, reading, process, http_counters, .. } = scrape;
+    let [sets, deletes] =
+        [&SETS[..], &DELETES].map(|names| calls(commands, |it| names.contains(&it.full_name)));
+    let items = sum.keys.iter().sum();
+    all.counter("cache_hits_total", "Keyspace hits: reads of existing keys").set(sum.hits);
+    all.counter("cache_misses_total", "Keyspace misses: reads of missing keys").set(sum.misses);
+    all.counter("cache_sets_total", "Commands that store values, such as SET").set(sets);
+    all.counter("cache_deletes_total", "Commands that delete keys, such as DEL").set(deletes);
+    all.counter("cache_evictions_total", "Items evicted to free memory").set(sum.evicted);
+    all.counter("cache_expirations_total", "Items removed because they expired").set(sum.expired);
+    all.gauge("cache_entries_current", "Items stored on the node").set(items);
+    all.gauge("cache_items_current", "Items stored on the node").set(items);
+    all.gauge("cache_size_bytes", "Memory used by the node's data").set(sum.accounted_bytes);
+    all.gauge("cache_memory_bytes", "Memory used by the node's data").set(sum.accounted_bytes);
+    all.gauge("cache_memory_limit_bytes", "Memory limit for the node's data")
+        .set(reading.memory_max_bytes);
+    all.gauge("cache_hit_rate", "Keyspace hit ratio of all reads so far, from 0 to 1")
+        .set_f64(sum.hits as f64 / (sum.hits + sum.misses).max(1) as f64);
+    all.gauge("cluster_nodes_healthy", "Cluster nodes that are up")
+        .set(cluster.nodes.saturating_sub(cluster.down.len()) as u64);
+    all.gauge("cluster_nodes_total", "Nodes in the cluster, up or down").set(cluster.nodes as u64);
+    all.counter("http_requests_total", "HTTP requests served").set(http_counters.totals().requests);
+    all.gauge("system_memory_bytes", "Resident memory of the process").set(process.resident_bytes);
+}
+
+/// The names of redis_exporter.
+fn add_redis(all: &mut Families, scrape: &Scrape<'_>, sum: &Snapshot, commands: &[CommandStats]) {
+    let Scrape { identity, config, reading, cluster, process, .. } = scrape;
     let used = sum.accounted_bytes + sum.client_bytes;
-    let fragmentation = process.resident_bytes as f64 / used.max(1) as f64;
-    let db = |db| format!("db{db}");
     let info = vec![
         ("role", "master".to_owned()),
         ("redis_version", REDIS_VERSION.to_owned()),
@@ -457,215 +390,81 @@ fn redis_families(scrape: &Scrape<'_>, sum: &Snapshot, commands: &[CommandStats]
         ("tcp_port", identity.resp_port.to_string()),
         ("run_id", identity.run_id.to_owned()),
     ];
-    let calls = |writes: bool| {
-        let matches = |it: &&CommandStats| {
-            it.spec.flags.contains(if writes { flags::WRITE } else { flags::READONLY })
-        };
-        commands.iter().filter(matches).map(|it| it.calls).sum::<u64>() as f64
-    };
-    let mut quantiles = Family::new(
-        "redis_latency_percentiles_usec",
-        Summary,
-        "Execution time of a command, in microseconds",
-    );
-    let mut times = Family::new(
-        "redis_commands_latencies_usec",
-        Histogram,
-        "Execution time of a command, in microseconds",
-    );
-    for (labels, command) in by_name("cmd", commands) {
-        let (executed, sum_us) = (&command.executed, command.took_us as f64);
-        quantiles.add_summary(&labels, executed, sum_us, &REDIS_QUANTILES, 1.0);
-        times.add_histogram(&labels, executed, sum_us, STEP_EACH, 1.0);
+    all.gauge("redis_up", "Whether the node is up; always 1").set(1);
+    all.gauge("redis_instance_info", "Version and configuration of the node, in labels; always 1")
+        .series([(info, 1.0)]);
+    all.gauge("redis_uptime_in_seconds", "Time since the node started").set(uptime_s(scrape));
+    all.gauge("redis_connected_clients", "Open client connections").set(sum.sessions);
+    all.gauge("redis_blocked_clients", "Client connections that are blocked").set(sum.blocked);
+    all.gauge("redis_config_maxclients", "Maximum number of client connections")
+        .set(config.maxclients as u64);
+    all.gauge("redis_db_keys", "Items in a database").series(by_db(&sum.keys, "db"));
+    all.gauge("redis_db_keys_expiring", "Items with a TTL in a database")
+        .series(by_db(&sum.expires, "db"));
+    all.gauge("redis_memory_max_bytes", "Memory limit for the node's data")
+        .set(reading.memory_max_bytes);
+    all.gauge("redis_memory_used_bytes", "Memory used by data and client buffers").set(used);
+    all.gauge("redis_memory_used_rss_bytes", "Resident memory of the process")
+        .set(process.resident_bytes);
+    for name in ["redis_mem_fragmentation_ratio", "redis_memory_fragmentation_ratio"] {
+        all.gauge(name, "Resident memory divided by used memory")
+            .set_f64(process.resident_bytes as f64 / used.max(1) as f64);
     }
-    let peers = cluster.nodes.saturating_sub(1 + cluster.down.len());
-    let gauge = |name, help, value| Family::one(name, Gauge, help, value);
-    let counter = |name, help, value: u64| Family::one(name, Counter, help, value as f64);
-    let if_known = |name, help, value: Option<u64>| {
-        Family::new(name, Gauge, help).with(value.map(|value| (Vec::new(), value as f64)))
-    };
-    let each = |name, help, value: fn(&CommandStats) -> f64| {
-        let points = by_name("cmd", commands).map(|(labels, it)| (labels, value(it)));
-        Family::new(name, Counter, help).with(points)
-    };
-    vec![
-        gauge("redis_up", "Whether the node is up; always 1", 1.0),
-        Family::new(
-            "redis_instance_info",
-            Gauge,
-            "Version and configuration of the node, in labels; always 1",
-        )
-        .with([(info, 1.0)]),
-        gauge("redis_uptime_in_seconds", "Time since the node started", uptime_s(scrape)),
-        gauge("redis_connected_clients", "Open client connections", sum.sessions as f64),
-        gauge("redis_blocked_clients", "Client connections that are blocked", sum.blocked as f64),
-        gauge(
-            "redis_config_maxclients",
-            "Maximum number of client connections",
-            config.maxclients as f64,
-        ),
-        Family::new("redis_db_keys", Gauge, "Items in a database").with(by_db(&sum.keys, db)),
-        Family::new("redis_db_keys_expiring", Gauge, "Items with a TTL in a database")
-            .with(by_db(&sum.expires, db)),
-        gauge(
-            "redis_memory_max_bytes",
-            "Memory limit for the node's data",
-            reading.memory_max_bytes as f64,
-        ),
-        gauge("redis_memory_used_bytes", "Memory used by data and client buffers", used as f64),
-        gauge(
-            "redis_memory_used_rss_bytes",
-            "Resident memory of the process",
-            process.resident_bytes as f64,
-        ),
-        gauge(
-            "redis_mem_fragmentation_ratio",
-            "Resident memory divided by used memory",
-            fragmentation,
-        ),
-        gauge(
-            "redis_memory_fragmentation_ratio",
-            "Resident memory divided by used memory",
-            fragmentation,
-        ),
-        gauge("redis_connected_slaves", "Other cluster nodes that are up", peers as f64),
-        gauge(
-            "redis_master_repl_offset",
-            "Writes that the node has replicated as a primary",
-            sum.replicated_effects as f64,
-        ),
-        if_known(
-            "redis_rdb_last_save_timestamp_seconds",
-            "When the latest snapshot was written, as Unix time in seconds",
-            persistence.snapshot_at_s,
-        ),
-        if_known(
-            "redis_aof_current_size_bytes",
-            "Size of the append-only log",
-            persistence.aof_bytes,
-        ),
-        counter("redis_commands_processed_total", "Commands processed by the node", sum.commands),
-        counter("redis_keyspace_hits_total", "Keyspace hits: reads of existing keys", sum.hits),
-        counter(
-            "redis_keyspace_misses_total",
-            "Keyspace misses: reads of missing keys",
-            sum.misses,
-        ),
-        counter("redis_evicted_keys_total", "Items evicted to free memory", sum.evicted),
-        counter("redis_expired_keys_total", "Items removed because they expired", sum.expired),
-        counter("redis_net_input_bytes_total", "Bytes received from clients", sum.input_bytes),
-        counter("redis_net_output_bytes_total", "Bytes sent to clients", sum.output_bytes),
-        counter(
-            "redis_rejected_connections_total",
-            "Connections rejected because maxclients was reached",
-            sum.rejected,
-        ),
-        Family::one(
-            "redis_total_reads_processed",
-            Counter,
-            "Read commands processed",
-            calls(false),
-        ),
-        Family::one(
-            "redis_total_writes_processed",
-            Counter,
-            "Write commands processed",
-            calls(true),
-        ),
-        each("redis_commands_total", "Calls of a command", |it| it.calls as f64),
-        each(
-            "redis_commands_duration_seconds_total",
-            "Total execution time of a command, excluding queueing",
-            |it| seconds(it.took_us),
-        ),
-        quantiles,
-        times,
-    ]
+    all.gauge("redis_connected_slaves", "Other cluster nodes that are up")
+        .set(cluster.nodes.saturating_sub(1 + cluster.down.len()) as u64);
+    all.gauge("redis_master_repl_offset", "Writes that the node has replicated as a primary")
+        .set(sum.replicated_effects);
+    let help = "When the latest snapshot was written, as Unix time in seconds";
+    all.gauge("redis_rdb_last_save_timestamp_seconds", help).series(if_known(scrape.snapshot_at_s));
+    all.gauge("redis_aof_current_size_bytes", "Size of the append-only log")
+        .series(if_known(scrape.aof_bytes));
+    all.counter("redis_commands_processed_total", "Commands processed by the node")
+        .set(sum.commands);
+    all.counter("redis_keyspace_hits_total", "Keyspace hits: reads of existing keys").set(sum.hits);
+    all.counter("redis_keyspace_misses_total", "Keyspace misses: reads of missing keys")
+        .set(sum.misses);
+    all.counter("redis_evicted_keys_total", "Items evicted to free memory").set(sum.evicted);
+    all.counter("redis_expired_keys_total", "Items removed because they expired").set(sum.expired);
+    all.counter("redis_net_input_bytes_total", "Bytes received from clients").set(sum.input_bytes);
+    all.counter("redis_net_output_bytes_total", "Bytes sent to clients").set(sum.output_bytes);
+    let help = "Connections rejected because maxclients was reached";
+    all.counter("redis_rejected_connections_total", help).set(sum.rejected);
+    all.counter("redis_total_reads_processed", "Read commands processed")
+        .set(calls(commands, |it| it.flags.contains(flags::READONLY)));
+    all.counter("redis_total_writes_processed", "Write commands processed")
+        .set(calls(commands, |it| it.flags.contains(flags::WRITE)));
+    let commands = &by_name("cmd", commands);
+    all.counter("redis_commands_total", "Calls of a command").each(commands, |it| it.calls as f64);
+    let help = "Total execution time of a command, excluding queueing";
+    all.counter("redis_commands_duration_seconds_total", help)
+        .each(commands, |it| seconds(it.took_us));
+    let help = "Execution time of a command, in microseconds";
+    let quantiles = all.add("redis_latency_percentiles_usec", Summary, help);
+    for (labels, it) in commands {
+        quantiles.summary(labels, &it.executed, it.took_us as f64, &REDIS_QUANTILES);
+    }
+    let times = all.add("redis_commands_latencies_usec", Histogram, help);
+    for (labels, it) in commands {
+        times.histogram(labels, &it.executed, it.took_us as f64, STEP_EACH);
+    }
 }
 
-/// Metrics under legacy names, for dashboards built for the caches that Velodrome replaces.
-fn legacy_families(scrape: &Scrape<'_>, sum: &Snapshot, commands: &[CommandStats]) -> Vec<Family> {
-    let calls = |names: &[&str]| {
-        commands.iter().filter(|it| names.contains(&it.spec.full_name)).map(|it| it.calls).sum()
-    };
-    let counter = |name, help, value: u64| Family::one(name, Counter, help, value as f64);
-    let gauge = |name, help, value: u64| Family::one(name, Gauge, help, value as f64);
-    let (items, used) = (sum.keys.iter().sum(), sum.accounted_bytes);
-    let nodes = scrape.cluster.nodes;
-    let hit_rate = sum.hits as f64 / (sum.hits + sum.misses).max(1) as f64;
-    vec![
-        counter("cache_hits_total", "Keyspace hits: reads of existing keys", sum.hits),
-        counter("cache_misses_total", "Keyspace misses: reads of missing keys", sum.misses),
-        counter("cache_sets_total", "Commands that store values, such as SET", calls(&SETS)),
-        counter("cache_deletes_total", "Commands that delete keys, such as DEL", calls(&DELETES)),
-        counter("cache_evictions_total", "Items evicted to free memory", sum.evicted),
-        counter("cache_expirations_total", "Items removed because they expired", sum.expired),
-        gauge("cache_entries_current", "Items stored on the node", items),
-        gauge("cache_items_current", "Items stored on the node", items),
-        gauge("cache_size_bytes", "Memory used by the node's data", used),
-        gauge("cache_memory_bytes", "Memory used by the node's data", used),
-        gauge(
-            "cache_memory_limit_bytes",
-            "Memory limit for the node's data",
-            scrape.reading.memory_max_bytes,
-        ),
-        Family::one(
-            "cache_hit_rate",
-            Gauge,
-            "Keyspace hit ratio of all reads so far, from 0 to 1",
-            hit_rate,
-        ),
-        gauge(
-            "cluster_nodes_healthy",
-            "Cluster nodes that are up",
-            nodes.saturating_sub(scrape.cluster.down.len()) as u64,
-        ),
-        gauge("cluster_nodes_total", "Nodes in the cluster, up or down", nodes as u64),
-        counter(
-            "http_requests_total",
-            "HTTP requests served",
-            scrape.http_counters.totals().requests,
-        ),
-        gauge(
-            "system_memory_bytes",
-            "Resident memory of the process",
-            scrape.process.resident_bytes,
-        ),
-    ]
-}
-
-/// Metrics under the names of memcached_exporter.
-fn memcached_families(
-    scrape: &Scrape<'_>,
-    sum: &Snapshot,
-    commands: &[CommandStats],
-) -> Vec<Family> {
-    let sets = commands.iter().filter(|it| it.spec.name == "set").map(|it| it.calls).sum();
+/// The names of memcached_exporter.
+fn add_memcached(all: &mut Families, scrape: &Scrape<'_>, sum: &Snapshot, called: &[CommandStats]) {
+    let sets = calls(called, |it| it.name == "set");
     let outcome = |(command, status, calls): (&str, &str, u64)| {
         (vec![("command", command.to_owned()), ("status", status.to_owned())], calls as f64)
     };
-    let outcomes =
-        [("get", "hit", sum.hits), ("get", "miss", sum.misses), ("set", "hit", sets)].map(outcome);
-    let gauge = |name, help, value: u64| Family::one(name, Gauge, help, value as f64);
-    vec![
-        gauge("memcached_up", "Whether the node is up; always 1", 1),
-        Family::new("memcached_commands_total", Counter, "Gets and sets, by hit or miss")
-            .with(outcomes),
-        gauge("memcached_current_items", "Items stored on the node", sum.items),
-        gauge("memcached_current_bytes", "Memory used by the node's data", sum.accounted_bytes),
-        gauge(
-            "memcached_limit_bytes",
-            "Memory limit for the node's data",
-            scrape.reading.memory_max_bytes,
-        ),
-        gauge("memcached_current_connections", "Open client connections", sum.sessions),
-        Family::one(
-            "memcached_items_evicted_total",
-            Counter,
-            "Items evicted to free memory",
-            sum.evicted as f64,
-        ),
-    ]
+    let outcomes = [("get", "hit", sum.hits), ("get", "miss", sum.misses), ("set", "hit", sets)];
+    all.gauge("memcached_up", "Whether the node is up; always 1").set(1);
+    all.counter("memcached_commands_total", "Gets and sets, by hit or miss")
+        .series(outcomes.map(outcome));
+    all.gauge("memcached_current_items", "Items stored on the node").set(sum.items);
+    all.gauge("memcached_current_bytes", "Memory used by the node's data").set(sum.accounted_bytes);
+    all.gauge("memcached_limit_bytes", "Memory limit for the node's data")
+        .set(scrape.reading.memory_max_bytes);
+    all.gauge("memcached_current_connections", "Open client connections").set(sum.sessions);
+    all.counter("memcached_items_evicted_total", "Items evicted to free memory").set(sum.evicted);
 }
 
 #[cfg(test)]
@@ -711,7 +510,8 @@ mod tests {
             hot_keys: &[hot],
             sizes: &SizingReport { by_bytes, ..SizingReport::default() },
             http_counters: &HttpCounters::default(),
-            persistence: PersistenceState { snapshot_at_s: Some(1_700_000_000), aof_bytes: None },
+            snapshot_at_s: Some(1_700_000_000),
+            aof_bytes: None,
         });
     }
 
