@@ -2,8 +2,7 @@
 
 use super::{
     AclCommand, ClientCommand, ClusterCommand, Command, ConfigCommand, FunctionCommand, Keys,
-    LatencyCommand, MemcachedCommand, MemoryCommand, ObjectCommand, PubSubCommand, Scan,
-    ScriptCommand,
+    LatencyCommand, MemcachedCommand, MemoryCommand, ObjectCommand, Scan, ScriptCommand,
 };
 
 /// Where a command must run.
@@ -35,8 +34,7 @@ impl<'a> Command<'a> {
     #[must_use]
     pub fn route(&self) -> Route<'a> {
         match *self {
-            Self::Latency(LatencyCommand::Commands | LatencyCommand::Help)
-            | Self::PubSub(PubSubCommand::Help) => Route::Connection,
+            Self::Latency(LatencyCommand::Commands) => Route::Connection,
             Self::Get { key }
             | Self::GetEx { key, .. }
             | Self::GetDel { key }
@@ -173,8 +171,6 @@ impl<'a> Command<'a> {
             | Self::Gauges
             | Self::Acl(_)
             | Self::Command(_)
-            | Self::Object(_)
-            | Self::Memory(_)
             | Self::Client(_)
             | Self::Config(_)
             | Self::Cluster(_)

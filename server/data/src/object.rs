@@ -85,7 +85,6 @@ pub(crate) fn object(
             out.integer((idle_ms / 1000) as i64);
         }
         ObjectCommand::Version { .. } => write_version(item.version, out),
-        ObjectCommand::Help => unreachable!("OBJECT HELP names no key"),
     }
 }
 

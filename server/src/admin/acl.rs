@@ -7,7 +7,6 @@ use velodrome_access::users::{Edit, Users};
 use velodrome_protocol::command::{AclCommand, CATEGORIES, Spec, find};
 use velodrome_protocol::resp::{Args, Encoder};
 
-use crate::admin::container_help;
 use crate::session::Session;
 use crate::shard::Shard;
 
@@ -44,7 +43,6 @@ pub(super) fn acl(
             Err(error) => out.error(&format!("ERR {error}")),
         },
         AclCommand::DryRun { name, request } => dry_run(users, name, *request, out),
-        AclCommand::Help => container_help(b"acl", out),
         AclCommand::Act { name } => shard.worker.act_as(session, name, out),
         _ => match Edit::of(command) {
             Some(edit) => match shard.env.node_state.users.edit(&edit) {

@@ -10,7 +10,6 @@ use velodrome_protocol::command::{
 };
 use velodrome_protocol::resp::{Encoder, parse_i64};
 
-use crate::admin::container_help;
 use crate::mail::batch::Caller;
 use crate::session::description::{flags, redirect, user_of, write_line};
 use crate::session::{ReplyMode, Session};
@@ -84,7 +83,6 @@ pub(crate) fn run_on_connection(
         }
         ClientCommand::TrackingInfo => tracking::info(session.tracking(), out),
         ClientCommand::GetRedir => out.integer(redirect(session)),
-        ClientCommand::Help => container_help(b"client", out),
         _ => unreachable!("{command:?} concerns every shard"),
     }
 }

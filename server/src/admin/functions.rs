@@ -7,7 +7,6 @@ use velodrome_protocol::glob;
 use velodrome_protocol::resp::{Encoder, SimpleReply};
 use velodrome_ring::programs::{Before, Lesson, Programs};
 
-use crate::admin::container_help;
 use crate::mail::batch::{Caller, Scope};
 use crate::mail::remote::is_local_client;
 use crate::session::Session;
@@ -20,10 +19,6 @@ pub(super) fn function(shard: &mut Shard, command: &FunctionCommand<'_>, out: &m
         FunctionCommand::Dump => {
             let store = shard.env.node_state.script_store.get();
             out.bulk(&dump_functions(store.libraries.values().map(|text| &text[..])));
-            Ok(())
-        }
-        FunctionCommand::Help => {
-            container_help(b"function", out);
             Ok(())
         }
         _ => unreachable!("`change_of` takes {command:?}"),

@@ -10,7 +10,6 @@ use velodrome_protocol::command::{
 };
 use velodrome_protocol::resp::Encoder;
 
-use crate::admin::container_help;
 use crate::shard::Shard;
 
 pub(crate) fn slowlog(
@@ -87,7 +86,6 @@ pub(crate) fn latency(shard: &mut Shard, command: &LatencyCommand<'_>, out: &mut
             out.ok();
         }
         LatencyCommand::Commands => unreachable!("the client's shard handles it"),
-        LatencyCommand::Help => container_help(b"latency", out),
     }
 }
 

@@ -10,7 +10,6 @@ use velodrome_process::usage::Process;
 use velodrome_protocol::command::MemoryCommand;
 use velodrome_protocol::resp::Encoder;
 
-use crate::admin::container_help;
 use crate::limits::{RECLAIM_STEPS_PER_TURN_MAX, SEGMENTS_LISTED_MAX};
 use crate::shard::Shard;
 
@@ -50,7 +49,6 @@ pub(crate) fn memory(shard: &mut Shard, command: MemoryCommand<'_>, out: &mut En
             shard.store.engine_mut().maintain(shard.env.ctx.now_ms, RECLAIM_STEPS_PER_TURN_MAX);
             out.ok();
         }
-        MemoryCommand::Help => container_help(b"memory", out),
         MemoryCommand::Usage { .. } => unreachable!("MEMORY USAGE names a key"),
     }
 }

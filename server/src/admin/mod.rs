@@ -25,8 +25,8 @@ use velodrome_data::{MemcachedStats, NO_DATABASE};
 use velodrome_monitoring::by_command::{CommandLatency, by_command};
 use velodrome_protocol::command::{
     AclCommand, ClientCommand, ClusterCommand, Command, ConfigCommand, FunctionCommand,
-    LatencyCommand, MemcachedCommand, MemoryCommand, ObjectCommand, PubSubCommand, ScriptCommand,
-    SentinelCommand, Shutdown, find, help, metadata,
+    LatencyCommand, MemcachedCommand, ScriptCommand, SentinelCommand, Shutdown, find, help,
+    metadata,
 };
 use velodrome_protocol::resp::{Args, Encoder};
 
@@ -77,8 +77,6 @@ pub(crate) fn run_on_connection(
             out.bulk_str("pong");
             out.bulk(message.unwrap_or_default());
         }
-        Command::Ping { message: None } => out.simple("PONG"),
-        Command::Ping { message: Some(message) } | Command::Echo { message } => out.bulk(message),
         Command::Quit => {
             out.ok();
             return After::Close;
@@ -148,21 +146,13 @@ pub(crate) fn run_on_connection(
 /// Runs a command about the node for a script. Returns false if scripts may not call it.
 pub(crate) fn run_for_script(shard: &Shard, command: &Command<'_>, out: &mut Encoder<'_>) -> bool {
     match command {
-        Command::Ping { message: None } => out.simple("PONG"),
-        Command::Ping { message: Some(message) } | Command::Echo { message } => out.bulk(message),
-        Command::Time | Command::LastSave | Command::Role | Command::Command(_) => {
-            run_on_node(shard, command, out);
-        }
-        Command::Config(ConfigCommand::Help)
-        | Command::Object(ObjectCommand::Help)
-        | Command::Memory(MemoryCommand::Help)
-        | Command::Script(ScriptCommand::Help)
-        | Command::PubSub(PubSubCommand::Help)
-        | Command::Latency(LatencyCommand::Help)
+        Command::Ping { .. }
+        | Command::Echo { .. }
+        | Command::Time
+        | Command::LastSave
+        | Command::Role
+        | Command::Command(_)
         | Command::Help { .. } => run_on_node(shard, command, out),
-        Command::Acl(AclCommand::Help) => container_help(b"acl", out),
-        Command::Client(ClientCommand::Help) => container_help(b"client", out),
-        Command::Function(FunctionCommand::Help) => container_help(b"function", out),
         Command::Sentinel(SentinelCommand::Help) => container_help(b"sentinel", out),
         Command::Cluster(_) if shard.env.config.cluster_mode == ClusterMode::Off => {
             out.error(NO_CLUSTER)
@@ -179,6 +169,8 @@ pub(crate) fn run_for_script(shard: &Shard, command: &Command<'_>, out: &mut Enc
 /// Runs commands whose reply does not depend on the connection.
 fn run_on_node(shard: &Shard, command: &Command<'_>, out: &mut Encoder<'_>) {
     match command {
+        Command::Ping { message: None } => out.simple("PONG"),
+        Command::Ping { message: Some(message) } | Command::Echo { message } => out.bulk(message),
         Command::Time => {
             let (s, ms) = (shard.env.ctx.wall_ms() / 1000, shard.env.ctx.wall_ms() % 1000);
             out.array(2);
@@ -214,9 +206,6 @@ fn run_on_node(shard: &Shard, command: &Command<'_>, out: &mut Encoder<'_>) {
         }
         Command::Config(ConfigCommand::Get { patterns }) => settings::get(shard, *patterns, out),
         Command::Config(ConfigCommand::Rewrite) => settings::rewrite(shard, out),
-        Command::Config(ConfigCommand::Help) => container_help(b"config", out),
-        Command::Object(ObjectCommand::Help) => container_help(b"object", out),
-        Command::Memory(MemoryCommand::Help) => container_help(b"memory", out),
         Command::Script(ScriptCommand::Exists { sha1s }) => {
             out.array(sha1s.len());
             let has = |sha1| {
@@ -229,7 +218,6 @@ fn run_on_node(shard: &Shard, command: &Command<'_>, out: &mut Encoder<'_>) {
             out.array(sources.len());
             sources.values().for_each(|source| out.bulk(source));
         }
-        Command::Script(ScriptCommand::Help) => container_help(b"script", out),
         Command::Help { container } => container_help(container.as_bytes(), out),
         Command::Modules => out.array(0),
         Command::Script(ScriptCommand::Show { sha1 }) => {
@@ -238,9 +226,6 @@ fn run_on_node(shard: &Shard, command: &Command<'_>, out: &mut Encoder<'_>) {
                 None => out.error("NOSCRIPT No matching script. Please use EVAL."),
             }
         }
-        Command::PubSub(PubSubCommand::Help) => container_help(b"pubsub", out),
-
-        Command::Latency(LatencyCommand::Help) => container_help(b"latency", out),
         _ => unreachable!("{command:?} is not the connection's"),
     }
 }

@@ -297,6 +297,7 @@ pub(crate) fn is_irrevocable(command: &Command<'_>) -> bool {
         | Command::Unwatch
         | Command::Publish { .. }
         | Command::PubSub(_)
+        | Command::Help { .. }
         | Command::Info { .. }
         | Command::Client(ClientCommand::Caching { .. }) => false,
         _ if concerns_keys(command) => changes_all_shards(command),

@@ -38,8 +38,6 @@ pub enum AclCommand<'a> {
     Save,
     /// `ACT name` (Velodrome extension), for the HTTP server's internal connections.
     Act { name: &'a [u8] },
-    /// `HELP`
-    Help,
 }
 
 const ADMIN_FLAGS: Flags = ANYTIME.and(ADMIN);
@@ -106,7 +104,7 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
     })
     .doc("7.2.4", "Internal: runs an HTTP server connection with a user's permissions")
     .args(&[Arg::string("username")]),
-    Spec::new("acl|help", 2, LOADING.and(STALE), |_| Ok(Command::Acl(AclCommand::Help)))
+    Spec::new("acl|help", 2, LOADING.and(STALE), |_| Ok(Command::Help { container: "acl" }))
         .doc("6.0.0", "Lists the subcommands with their syntax"),
 ];
 

@@ -59,8 +59,6 @@ pub enum ClientCommand<'a> {
     TrackingInfo,
     /// `GETREDIR`
     GetRedir,
-    /// `HELP`
-    Help,
 }
 
 /// `CLIENT TRACKING`
@@ -248,7 +246,7 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
     .args(&[Arg::one_of("mode", &[Arg::pure_token("YES"), Arg::pure_token("NO")])]),
     Spec::new("client|getredir", 2, ANYTIME, |_| Ok(Command::Client(ClientCommand::GetRedir)))
         .doc("6.0.0", "Returns the ID of the client that receives this connection's invalidations"),
-    Spec::new("client|help", 2, LOADING.and(STALE), |_| Ok(Command::Client(ClientCommand::Help)))
+    Spec::new("client|help", 2, LOADING.and(STALE), |_| Ok(Command::Help { container: "client" }))
         .doc("5.0.0", "Lists the subcommands with their syntax"),
 ];
 

@@ -28,8 +28,6 @@ pub enum FunctionCommand<'a> {
     Restore { payload: &'a [u8], policy: RestorePolicy },
     /// `KILL`
     Kill,
-    /// `HELP`
-    Help,
 }
 
 /// How `FUNCTION RESTORE` treats existing libraries.
@@ -100,7 +98,7 @@ pub(super) const SUBCOMMANDS: &[Spec] = &[
     .doc("7.0.0", "Terminates the running function")
     .tips(&["request_policy:all_shards", "response_policy:one_succeeded"]),
     Spec::new("function|help", 2, LOADING.and(STALE), |_| {
-        Ok(Command::Function(FunctionCommand::Help))
+        Ok(Command::Help { container: "function" })
     })
     .doc("7.0.0", "Lists the subcommands with their syntax"),
 ];

@@ -60,8 +60,6 @@ pub enum ObjectCommand<'a> {
     RefCount { key: &'a [u8] },
     /// `VERSION key` (Velodrome extension).
     Version { key: &'a [u8] },
-    /// `HELP`
-    Help,
 }
 
 /// The arguments of `RESTORE`.
@@ -312,7 +310,7 @@ const OBJECT: &[Spec] = &[
     .doc("7.2.4", "Returns a key's version, which increases with every write")
     .keys(&[KeySpec::one(2, &["RO"])])
     .args(&[KEY]),
-    Spec::new("object|help", 2, LOADING.and(STALE), |_| Ok(Command::Object(ObjectCommand::Help)))
+    Spec::new("object|help", 2, LOADING.and(STALE), |_| Ok(Command::Help { container: "object" }))
         .doc("6.2.0", "Lists the subcommands with their syntax"),
 ];
 

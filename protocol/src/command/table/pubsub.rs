@@ -26,8 +26,6 @@ pub enum PubSubCommand<'a> {
     NumSub { topic: Topic, channels: Args<'a> },
     /// `NUMPAT`
     NumPat,
-    /// `HELP`
-    Help,
 }
 
 const ANYTIME: Flags = PUBSUB.and(LOADING).and(STALE);
@@ -95,7 +93,7 @@ const PUBSUB_COMMANDS: &[Spec] = &[
         .doc("7.0.0", "Returns the subscriber count of shard channels")
         .complexity("O(N) with N the number of channels")
         .args(&[Arg::string("shardchannel").optional().multiple()]),
-    Spec::new("pubsub|help", 2, LOADING.and(STALE), |_| Ok(Command::PubSub(PubSubCommand::Help)))
+    Spec::new("pubsub|help", 2, LOADING.and(STALE), |_| Ok(Command::Help { container: "pubsub" }))
         .doc("6.2.0", "Lists the subcommands with their syntax"),
 ];
 

@@ -28,8 +28,6 @@ pub enum ScriptCommand<'a> {
     Show { sha1: &'a [u8] },
     /// `KILL`
     Kill,
-    /// `HELP`
-    Help,
 }
 
 const EVAL_FLAGS: Flags =
@@ -131,7 +129,7 @@ const SCRIPT: &[Spec] = &[
     })
     .doc("2.6.0", "Terminates the running script")
     .tips(&["request_policy:all_shards", "response_policy:one_succeeded"]),
-    Spec::new("script|help", 2, LOADING.and(STALE), |_| Ok(Command::Script(ScriptCommand::Help)))
+    Spec::new("script|help", 2, LOADING.and(STALE), |_| Ok(Command::Help { container: "script" }))
         .doc("5.0.0", "Lists the subcommands with their syntax"),
 ];
 

@@ -49,8 +49,6 @@ pub enum ConfigCommand<'a> {
     ResetStat,
     /// `REWRITE`
     Rewrite,
-    /// `HELP`
-    Help,
 }
 
 /// `MEMORY …`
@@ -71,8 +69,6 @@ pub enum MemoryCommand<'a> {
     MallocStats,
     /// `PURGE`
     Purge,
-    /// `HELP`
-    Help,
 }
 
 /// `LATENCY …`
@@ -93,8 +89,6 @@ pub enum LatencyCommand<'a> {
     Histogram { commands: Args<'a> },
     /// `COMMANDS` (Velodrome extension).
     Commands,
-    /// `HELP`
-    Help,
 }
 
 const FLUSH_MODE: &[Arg] = &[Arg::one_of(
@@ -229,7 +223,7 @@ const CONFIG: &[Spec] = &[
         Ok(Command::Config(ConfigCommand::Rewrite))
     })
     .doc("2.8.0", "Saves the current settings to the configuration file"),
-    Spec::new("config|help", 2, LOADING.and(STALE), |_| Ok(Command::Config(ConfigCommand::Help)))
+    Spec::new("config|help", 2, LOADING.and(STALE), |_| Ok(Command::Help { container: "config" }))
         .doc("5.0.0", "Lists the subcommands with their syntax"),
 ];
 
@@ -263,7 +257,7 @@ const MEMORY: &[Spec] = &[
     Spec::new("memory|purge", 2, Flags::NONE, |_| Ok(Command::Memory(MemoryCommand::Purge)))
         .doc("4.0.0", "Releases a bounded amount of unused memory")
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"]),
-    Spec::new("memory|help", 2, LOADING.and(STALE), |_| Ok(Command::Memory(MemoryCommand::Help)))
+    Spec::new("memory|help", 2, LOADING.and(STALE), |_| Ok(Command::Help { container: "memory" }))
         .doc("4.0.0", "Lists the subcommands with their syntax"),
 ];
 
@@ -317,7 +311,7 @@ const LATENCY: &[Spec] = &[
     .doc("7.0.0", "Returns each command's queueing and execution time, as JSON")
     .tips(&["nondeterministic_output"]),
     Spec::new("latency|help", 2, LOADING.and(STALE), |_| {
-        Ok(Command::Latency(LatencyCommand::Help))
+        Ok(Command::Help { container: "latency" })
     })
     .doc("2.8.13", "Lists the subcommands with their syntax"),
 ];
