@@ -306,6 +306,18 @@ impl<'a> Encoder<'a> {
         }
     }
 
+    /// Writes the name of a map's next entry. Its value must follow.
+    pub fn field(&mut self, name: &str) -> &mut Self {
+        self.bulk_str(name);
+        self
+    }
+
+    /// Writes an array of bulk strings.
+    pub fn bulks(&mut self, strings: impl ExactSizeIterator<Item: AsRef<[u8]>>) {
+        self.array(strings.len());
+        strings.for_each(|string| self.bulk(string.as_ref()));
+    }
+
     /// Writes the header of an array of `len` elements or, if `are_pairs`, of `len` pairs: nested
     /// in RESP3, flat in RESP2. Start each with [`Encoder::pair`].
     pub fn pairs(&mut self, len: usize, are_pairs: bool) {

@@ -21,22 +21,13 @@ pub(super) fn acl(
     let users = &shard.env.node_state.users.get();
     match command {
         AclCommand::WhoAmI => out.bulk_str(session.user().map_or("", |user| &user.name)),
-        AclCommand::Users => {
-            out.array(users.iter().len());
-            users.iter().for_each(|user| out.bulk_str(&user.name));
-        }
-        AclCommand::List => {
-            out.array(users.iter().len());
-            users.iter().for_each(|user| out.bulk_str(&user.to_string()));
-        }
+        AclCommand::Users => out.bulks(users.iter().map(|user| &user.name)),
+        AclCommand::List => out.bulks(users.iter().map(|user| user.to_string())),
         AclCommand::GetUser { name } => match user(users, name) {
             Some(user) => describe(user, out),
             None => out.null(),
         },
-        AclCommand::Cat { category: None } => {
-            out.array(CATEGORIES.len());
-            CATEGORIES.iter().for_each(|category| out.bulk_str(category));
-        }
+        AclCommand::Cat { category: None } => out.bulks(CATEGORIES.iter()),
         AclCommand::Cat { category: Some(category) } => list_category(category, out),
         AclCommand::GenPass { bits } => match new_secret(usize::from(*bits).div_ceil(4)) {
             Ok(secret) => out.bulk_str(&secret),
@@ -60,19 +51,14 @@ fn user<'a>(users: &'a Users, name: &[u8]) -> Option<&'a User> {
 
 fn describe(user: &User, out: &mut Encoder<'_>) {
     out.map(3 + selector_fields(&user.root) + usize::from(user.rate.is_some()));
-    out.bulk_str("flags");
-    out.set(user.flags().count());
+    out.field("flags").set(user.flags().count());
     user.flags().for_each(|flag| out.bulk_str(flag));
-    out.bulk_str("passwords");
-    out.array(user.passwords().len());
-    user.passwords().for_each(|password| out.bulk_str(&password));
+    out.field("passwords").bulks(user.passwords());
     describe_selector(&user.root, out);
     if let Some(rate) = &user.rate {
-        out.bulk_str("rate");
-        out.integer(rate.per_s.get().into());
+        out.field("rate").integer(rate.per_s.get().into());
     }
-    out.bulk_str("selectors");
-    out.array(user.selectors.len());
+    out.field("selectors").array(user.selectors.len());
     for selector in &user.selectors {
         out.map(selector_fields(selector));
         describe_selector(selector, out);
@@ -84,16 +70,11 @@ fn selector_fields(selector: &Selector) -> usize {
 }
 
 fn describe_selector(selector: &Selector, out: &mut Encoder<'_>) {
-    let fields = [
-        ("commands", selector.commands_text()),
-        ("keys", selector.keys_text()),
-        ("channels", selector.channels_text()),
-    ];
-    for (name, rules) in
-        fields.into_iter().chain(selector.databases_text().map(|rules| ("databases", rules)))
-    {
-        out.bulk_str(name);
-        out.bulk_str(&rules);
+    out.field("commands").bulk_str(&selector.commands_text());
+    out.field("keys").bulk_str(&selector.keys_text());
+    out.field("channels").bulk_str(&selector.channels_text());
+    if let Some(rules) = selector.databases_text() {
+        out.field("databases").bulk_str(&rules);
     }
 }
 
@@ -103,8 +84,7 @@ fn list_category(category: &[u8], out: &mut Encoder<'_>) {
         return out.error(&format!("ERR Unknown category '{category}'"));
     }
     let listed: Vec<_> = every_command().filter(|spec| spec.in_category(&category)).collect();
-    out.array(listed.len());
-    listed.iter().for_each(|spec| out.bulk_str(spec.full_name));
+    out.bulks(listed.iter().map(|spec| spec.full_name));
 }
 
 /// ACL DRYRUN: whether a user may run a request.

@@ -14,7 +14,6 @@ use crate::mail::batch::Caller;
 use crate::session::description::{flags, redirect, user_of, write_line};
 use crate::session::{ReplyMode, Session};
 use crate::shard::Shard;
-use crate::shard::worker::clients::ClientPause;
 use crate::tracking;
 
 /// Runs a CLIENT subcommand about the calling connection.
@@ -36,68 +35,52 @@ pub(crate) fn run_on_connection(
         }
         ClientCommand::GetName if session.profile().name.is_empty() => out.null(),
         ClientCommand::GetName => out.bulk_str(&session.profile().name),
-        ClientCommand::SetName { name } => {
-            session.profile_mut().name = String::from_utf8_lossy(name).into_owned();
-            out.ok();
+        // Of CLIENT REPLY, only ON has a reply.
+        ClientCommand::Reply { mode: Mode::Skip }
+            if session.options().reply_mode == ReplyMode::Off => {}
+        ClientCommand::Reply { mode: Mode::Skip } => {
+            session.options_mut().reply_mode = ReplyMode::SkipNext
         }
-        ClientCommand::SetInfo { attribute, value } => {
-            let value = String::from_utf8_lossy(value).into_owned();
-            match attribute {
-                ClientAttribute::LibName => session.profile_mut().lib_name = value,
-                ClientAttribute::LibVersion => session.profile_mut().lib_version = value,
-            }
-            out.ok();
-        }
-        ClientCommand::Capabilities { redirect } => {
-            session.profile_mut().follows_redirects |= redirect;
-            out.ok();
-        }
-        ClientCommand::Reply { mode } => reply_mode(session, *mode, out),
-        ClientCommand::NoEvict { on } => {
-            session.profile_mut().no_evict = *on;
-            out.ok();
-        }
-        ClientCommand::NoTouch { on } => {
-            session.options_mut().no_touch = *on;
-            out.ok();
-        }
-        ClientCommand::Cost { on } => {
-            session.options_mut().reports_cost = *on;
-            out.ok();
-        }
-        ClientCommand::Consistency { level } if level.eq_ignore_ascii_case(b"default") => {
-            session.options_mut().consistency = None;
-            out.ok();
-        }
-        ClientCommand::Consistency { level } => {
-            match Consistency::parse(&String::from_utf8_lossy(level)) {
-                Ok(level) => {
-                    session.options_mut().consistency = Some(level);
-                    out.ok();
-                }
-                Err(error) => out.error(&format!("ERR {error}, or default")),
-            }
+        ClientCommand::Reply { mode: Mode::Off } => {
+            session.options_mut().reply_mode = ReplyMode::Off
         }
         ClientCommand::Caching { yes } => {
             tracking::choose_caching(session.tracking_mut().as_deref_mut(), *yes, out)
         }
         ClientCommand::TrackingInfo => tracking::info(session.tracking(), out),
         ClientCommand::GetRedir => out.integer(redirect(session)),
-        _ => unreachable!("{command:?} concerns every shard"),
+        _ => match configure(session, command) {
+            Ok(()) => out.ok(),
+            Err(error) => out.error(&error),
+        },
     }
 }
 
-/// CLIENT REPLY. Only ON has a reply.
-fn reply_mode(session: &mut Session, mode: Mode, out: &mut Encoder<'_>) {
-    match mode {
-        Mode::On => {
-            session.options_mut().reply_mode = ReplyMode::On;
-            out.ok();
+/// Runs a CLIENT subcommand that changes a setting of the connection.
+fn configure(session: &mut Session, command: &ClientCommand<'_>) -> Result<(), String> {
+    let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
+    match *command {
+        ClientCommand::SetName { name } => session.profile_mut().name = text(name),
+        ClientCommand::SetInfo { attribute, value } => match attribute {
+            ClientAttribute::LibName => session.profile_mut().lib_name = text(value),
+            ClientAttribute::LibVersion => session.profile_mut().lib_version = text(value),
+        },
+        ClientCommand::Capabilities { redirect } => {
+            session.profile_mut().follows_redirects |= redirect
         }
-        Mode::Off => session.options_mut().reply_mode = ReplyMode::Off,
-        Mode::Skip if session.options().reply_mode == ReplyMode::Off => {}
-        Mode::Skip => session.options_mut().reply_mode = ReplyMode::SkipNext,
+        ClientCommand::Reply { mode: Mode::On } => session.options_mut().reply_mode = ReplyMode::On,
+        ClientCommand::NoEvict { on } => session.profile_mut().no_evict = on,
+        ClientCommand::NoTouch { on } => session.options_mut().no_touch = on,
+        ClientCommand::Cost { on } => session.options_mut().reports_cost = on,
+        ClientCommand::Consistency { level } => {
+            let level =
+                (!level.eq_ignore_ascii_case(b"default")).then(|| Consistency::parse(&text(level)));
+            session.options_mut().consistency =
+                level.transpose().map_err(|error| format!("ERR {error}, or default"))?;
+        }
+        _ => unreachable!("{command:?} concerns every shard"),
     }
+    Ok(())
 }
 
 /// Runs this shard's part of a CLIENT subcommand that concerns every shard.
@@ -144,14 +127,10 @@ pub(crate) fn run_on_every_shard(
             kill(shard, caller, out, |session| session.profile().peer.as_bytes() == *address);
         }
         ClientCommand::Pause { timeout_ms, writes_only } => {
-            let until_ms = now_ms.saturating_add(*timeout_ms);
-            let requested = ClientPause { until_ms, writes_only: *writes_only };
             // A new pause never shortens or weakens the current one.
-            let before = Some(shard.worker.clients().pause).filter(|pause| pause.until_ms > now_ms);
-            shard.worker.clients_mut().pause = before.map_or(requested, |before| ClientPause {
-                until_ms: until_ms.max(before.until_ms),
-                writes_only: writes_only & before.writes_only,
-            });
+            let pause = &mut shard.worker.clients_mut().pause;
+            pause.writes_only = *writes_only && (pause.writes_only || pause.until_ms <= now_ms);
+            pause.until_ms = pause.until_ms.max(now_ms.saturating_add(*timeout_ms));
             shard.restrict();
             out.ok();
         }
@@ -200,20 +179,15 @@ fn kill(
 
 /// The error for a filter that names a user or a database that does not exist.
 fn filter_error(shard: &Shard, filter: &ClientFilter<'_>) -> Option<String> {
+    let (users, databases) = (&shard.worker.access().users, shard.env.config.databases);
     filter.conditions().find_map(|(property, _)| match property {
         ClientProperty::User(name) => {
             let name = String::from_utf8_lossy(name);
-            shard
-                .worker
-                .access()
-                .users
-                .get(&name)
-                .is_none()
-                .then(|| format!("ERR No such user '{name}'"))
+            users.get(&name).is_none().then(|| format!("ERR No such user '{name}'"))
         }
-        ClientProperty::Database(db) if db >= u64::from(shard.env.config.databases) => Some(
-            format!("ERR DB number should be between 0 and {}", shard.env.config.databases - 1),
-        ),
+        ClientProperty::Database(db) if db >= u64::from(databases) => {
+            Some(format!("ERR DB number should be between 0 and {}", databases - 1))
+        }
         _ => None,
     })
 }

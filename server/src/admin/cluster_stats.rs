@@ -4,12 +4,12 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
-use serde::Serialize;
 use velodrome_metrics::calls::{DELETES, SETS};
 use velodrome_monitoring::cluster_stats::{ClusterStats, NodeStats, StatsCounters};
 use velodrome_protocol::command::find;
 use velodrome_ring::cluster::Cluster;
 
+use crate::admin::json;
 use crate::shard::Shard;
 
 /// This shard's metrics for CLUSTER STATS.
@@ -51,19 +51,14 @@ pub(crate) fn of_cluster<'a>(
     let mut nodes: BTreeMap<String, NodeStats> =
         unreachable.map(|node| (node.id.clone(), node)).collect();
     for reply in shard_replies.filter_map(|reply| serde_json::from_slice::<NodeStats>(reply).ok()) {
-        let NodeStats { name, id, counters, .. } = reply;
-        let unknown = || NodeStats { name, id: id.clone(), is_reachable: true, counters: None };
-        let node = nodes.entry(id.clone()).or_insert_with(unknown);
+        let counters = reply.counters.unwrap_or_default();
+        let node = nodes.entry(reply.id.clone()).or_insert(NodeStats { counters: None, ..reply });
         node.is_reachable = true;
-        node.counters.get_or_insert_default().add(&counters.unwrap_or_default());
+        node.counters.get_or_insert_default().add(&counters);
     }
     let mut nodes: Vec<NodeStats> = nodes.into_values().collect();
     nodes.sort_by(|one, other| one.name.cmp(&other.name));
     json(&ClusterStats { nodes })
-}
-
-fn json(value: &impl Serialize) -> String {
-    serde_json::to_string(value).expect("names and numbers are JSON")
 }
 
 #[cfg(test)]

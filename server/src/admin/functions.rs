@@ -150,28 +150,22 @@ fn list(
     out.array(libraries.len());
     for library in libraries {
         out.map(3 + usize::from(with_code));
-        out.bulk_str("library_name");
-        out.bulk_str(&library.name);
-        out.bulk_str("engine");
-        out.bulk_str("LUA");
-        out.bulk_str("functions");
-        out.array(library.functions.len());
+        out.field("library_name").bulk_str(&library.name);
+        out.field("engine").bulk_str("LUA");
+        out.field("functions").array(library.functions.len());
         for function in &library.functions {
             out.map(3);
-            out.bulk_str("name");
-            out.bulk_str(&function.script.name);
+            out.field("name").bulk_str(&function.script.name);
             out.bulk_str("description");
             match &function.description {
                 Some(description) => out.bulk_str(description),
                 None => out.null(),
             }
-            out.bulk_str("flags");
-            out.set(function.flags.len());
+            out.field("flags").set(function.flags.len());
             function.flags.iter().for_each(|flag| out.simple(flag));
         }
         if with_code {
-            out.bulk_str("library_code");
-            out.bulk(&functions.loaded().libraries[&library.name]);
+            out.field("library_code").bulk(&functions.loaded().libraries[&library.name]);
         }
     }
     Ok(())
@@ -191,23 +185,14 @@ pub(super) fn stats(shard: &mut Shard, out: &mut Encoder<'_>) {
     match running {
         Some((name, args, took_ms)) => {
             out.map(3);
-            out.bulk_str("name");
-            out.bulk_str(&name);
-            out.bulk_str("command");
-            let args = args.all();
-            out.array(args.len());
-            args.iter().for_each(|arg| out.bulk(arg));
-            out.bulk_str("duration_ms");
-            out.integer(took_ms as i64);
+            out.field("name").bulk_str(&name);
+            out.field("command").bulks(args.all().iter());
+            out.field("duration_ms").integer(took_ms as i64);
         }
         None => out.null(),
     }
-    out.bulk_str("engines");
-    out.map(1);
-    out.bulk_str("LUA");
-    out.map(2);
-    for (name, count) in [("libraries_count", libraries), ("functions_count", functions)] {
-        out.bulk_str(name);
-        out.integer(count as i64);
-    }
+    out.field("engines").map(1);
+    out.field("LUA").map(2);
+    out.field("libraries_count").integer(libraries as i64);
+    out.field("functions_count").integer(functions as i64);
 }

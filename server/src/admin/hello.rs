@@ -85,21 +85,14 @@ pub(crate) fn hello(
     session.options_mut().proto = hello.version.unwrap_or(session.proto());
     out.set_proto(session.proto());
     out.map(7);
-    out.bulk_str("server");
     // redis-py enables some features only for servers of this name. INFO identifies Velodrome.
-    out.bulk_str("redis");
-    out.bulk_str("version");
-    out.bulk_str(REDIS_VERSION);
-    out.bulk_str("proto");
-    out.integer(session.proto().number());
-    out.bulk_str("id");
-    out.integer(session.id() as i64);
-    out.bulk_str("mode");
-    out.bulk_str("standalone");
-    out.bulk_str("role");
-    out.bulk_str("master");
-    out.bulk_str("modules");
-    out.array(0);
+    out.field("server").bulk_str("redis");
+    out.field("version").bulk_str(REDIS_VERSION);
+    out.field("proto").integer(session.proto().number());
+    out.field("id").integer(session.id() as i64);
+    out.field("mode").bulk_str("standalone");
+    out.field("role").bulk_str("master");
+    out.field("modules").array(0);
 }
 
 #[cfg(test)]

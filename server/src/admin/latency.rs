@@ -101,10 +101,8 @@ pub(crate) fn histograms(shard: &Shard, names: &[Vec<u8>], out: &mut Encoder<'_>
     let commands: Vec<CommandStats> = commands.filter(|it| !is_this_call(it)).collect();
     out.map(commands.len());
     for CommandStats { spec, calls, executed, .. } in commands {
-        out.bulk_str(spec.full_name);
-        out.map(2);
-        out.bulk_str("calls");
-        out.integer(calls as i64);
+        out.field(spec.full_name).map(2);
+        out.field("calls").integer(calls as i64);
         out.bulk_str("histogram_usec");
         write_doubling(&executed, calls, out);
     }

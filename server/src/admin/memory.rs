@@ -10,6 +10,7 @@ use velodrome_process::usage::Process;
 use velodrome_protocol::command::MemoryCommand;
 use velodrome_protocol::resp::Encoder;
 
+use crate::admin::json;
 use crate::limits::{RECLAIM_STEPS_PER_TURN_MAX, SEGMENTS_LISTED_MAX};
 use crate::shard::Shard;
 
@@ -33,7 +34,7 @@ pub(crate) fn memory(shard: &mut Shard, command: MemoryCommand<'_>, out: &mut En
                 limit_bytes: limits(shard).0,
                 curves: shard.store.engine_mut().hit_ratio_curves(),
             };
-            out.bulk_str(&serde_json::to_string(&curves).expect("numbers are JSON"));
+            out.bulk_str(&json(&curves));
         }
         MemoryCommand::Doctor => {
             let (limit, limit_clients) = limits(shard);
@@ -88,13 +89,10 @@ fn stats(shard: &Shard, out: &mut Encoder<'_>) {
     ];
     out.map(numbers.len() + 2);
     for (name, number) in numbers {
-        out.bulk_str(name);
-        out.integer(number as i64);
+        out.field(name).integer(number as i64);
     }
-    out.bulk_str("dataset.percentage");
-    out.double(100.0 * dataset as f64 / total.max(1) as f64);
-    out.bulk_str("fragmentation");
-    out.double(process.resident_bytes as f64 / total.max(1) as f64);
+    out.field("dataset.percentage").double(100.0 * dataset as f64 / total.max(1) as f64);
+    out.field("fragmentation").double(process.resident_bytes as f64 / total.max(1) as f64);
 }
 
 /// MEMORY MAP: describes this shard's segments as JSON.

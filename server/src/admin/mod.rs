@@ -20,6 +20,7 @@ mod settings;
 
 use std::sync::atomic::Ordering;
 
+use serde::Serialize;
 use velodrome_config::ClusterMode;
 use velodrome_data::{MemcachedStats, NO_DATABASE};
 use velodrome_monitoring::by_command::{CommandLatency, by_command};
@@ -34,6 +35,7 @@ use crate::mail::batch::Caller;
 use crate::pubsub;
 use crate::session::Session;
 use crate::shard::Shard;
+use crate::shard::env::Env;
 
 pub(crate) use cluster::{cluster_stats, moved, operation_of};
 pub(crate) use discovery::{is_cluster_enabled, observe_info};
@@ -168,29 +170,27 @@ pub(crate) fn run_for_script(shard: &Shard, command: &Command<'_>, out: &mut Enc
 
 /// Runs commands whose reply does not depend on the connection.
 fn run_on_node(shard: &Shard, command: &Command<'_>, out: &mut Encoder<'_>) {
+    let Env { node_state, ctx, .. } = &shard.env;
+    let script = |sha1| node_state.scripts.get(sha1, &node_state.script_store);
     match command {
         Command::Ping { message: None } => out.simple("PONG"),
         Command::Ping { message: Some(message) } | Command::Echo { message } => out.bulk(message),
         Command::Time => {
-            let (s, ms) = (shard.env.ctx.wall_ms() / 1000, shard.env.ctx.wall_ms() % 1000);
+            let (s, ms) = (ctx.wall_ms() / 1000, ctx.wall_ms() % 1000);
             out.array(2);
             out.bulk_str(&s.to_string());
             out.bulk_str(&(ms * 1000).to_string());
         }
-        Command::Gauges => {
-            let reading = shard.env.node_state.read_metrics(shard.env.ctx.now_ms);
-            out.bulk_str(&serde_json::to_string(&reading).expect("numbers are JSON"));
-        }
+        Command::Gauges => out.bulk_str(&json(&node_state.read_metrics(ctx.now_ms))),
         Command::Latency(LatencyCommand::Commands) => {
-            let commands: Vec<CommandLatency> =
-                by_command(&shard.env.node_state.gauges).map(CommandLatency::from).collect();
-            out.bulk_str(&serde_json::to_string(&commands).expect("names and numbers are JSON"));
+            let commands = by_command(&node_state.gauges).map(CommandLatency::from);
+            out.bulk_str(&json(&commands.collect::<Vec<_>>()));
         }
         Command::Save | Command::BgSave | Command::BgRewriteAof => save(shard, command, out),
         Command::LastSave => {
-            let snapshots = shard.env.node_state.snapshots.as_deref();
+            let snapshots = node_state.snapshots.as_deref();
             let saved_ms = snapshots.map_or(0, |it| it.last.wall_ms.load(Ordering::Relaxed));
-            let started_ms = shard.env.ctx.to_wall_ms(shard.env.node_state.started_ms);
+            let started_ms = ctx.to_wall_ms(node_state.started_ms);
             out.integer(if saved_ms > 0 { saved_ms } else { started_ms } as i64 / 1000);
         }
         Command::Role => {
@@ -208,24 +208,17 @@ fn run_on_node(shard: &Shard, command: &Command<'_>, out: &mut Encoder<'_>) {
         Command::Config(ConfigCommand::Rewrite) => settings::rewrite(shard, out),
         Command::Script(ScriptCommand::Exists { sha1s }) => {
             out.array(sha1s.len());
-            let has = |sha1| {
-                shard.env.node_state.scripts.get(sha1, &shard.env.node_state.script_store).is_some()
-            };
-            sha1s.iter().for_each(|sha1| out.integer(has(sha1).into()));
+            sha1s.iter().for_each(|sha1| out.integer(script(sha1).is_some().into()));
         }
         Command::Script(ScriptCommand::Dump) => {
-            let sources = shard.env.node_state.scripts.loaded(&shard.env.node_state.script_store);
-            out.array(sources.len());
-            sources.values().for_each(|source| out.bulk(source));
+            out.bulks(node_state.scripts.loaded(&node_state.script_store).values())
         }
         Command::Help { container } => container_help(container.as_bytes(), out),
         Command::Modules => out.array(0),
-        Command::Script(ScriptCommand::Show { sha1 }) => {
-            match shard.env.node_state.scripts.get(sha1, &shard.env.node_state.script_store) {
-                Some(source) => out.bulk(&source),
-                None => out.error("NOSCRIPT No matching script. Please use EVAL."),
-            }
-        }
+        Command::Script(ScriptCommand::Show { sha1 }) => match script(sha1) {
+            Some(source) => out.bulk(&source),
+            None => out.error("NOSCRIPT No matching script. Please use EVAL."),
+        },
         _ => unreachable!("{command:?} is not the connection's"),
     }
 }
@@ -307,6 +300,10 @@ fn call(shard: &mut Shard, caller: &Caller, node: &[u8], request: Args<'_>, out:
     run_on_every_shard(shard, caller, &command, out);
 }
 
+fn json(value: &impl Serialize) -> String {
+    serde_json::to_string(value).expect("names and numbers are JSON")
+}
+
 /// Writes the HELP of a command with sub-commands.
 fn container_help(name: &[u8], out: &mut Encoder<'_>) {
     help::encode(out, find(name).expect("every container is in the table"));
@@ -341,13 +338,7 @@ pub(crate) fn run_on_every_shard(
         Command::Cluster(ClusterCommand::Call { node, request }) => {
             call(shard, caller, node, *request, out)
         }
-        Command::Queues { .. } => {
-            let queues = shard.store.queues(&shard.env);
-            out.array(queues.len());
-            queues.iter().for_each(|queue| {
-                out.bulk_str(&serde_json::to_string(queue).expect("names and numbers are JSON"))
-            });
-        }
+        Command::Queues { .. } => out.bulks(shard.store.queues(&shard.env).iter().map(json)),
         Command::Client(command) => client::run_on_every_shard(shard, caller, command, out),
         Command::Config(ConfigCommand::Set { pairs }) => settings::set(shard, *pairs, out),
         Command::Config(ConfigCommand::ResetStat) => settings::reset_stats(shard, out),

@@ -3,6 +3,7 @@
 //! Every shard has its own copy of the configuration and applies a change itself, all at the same
 //! time. They must all accept or all reject a change; a rejected change has no effect.
 
+use std::fmt::Display;
 use std::sync::atomic::Ordering;
 
 use velodrome_config::{Config, MemoryLimit, redis_names};
@@ -37,8 +38,7 @@ pub(crate) fn get(shard: &Shard, patterns: Args<'_>, out: &mut Encoder<'_>) {
     found.sort_unstable();
     out.map(found.len());
     for (name, value) in found {
-        out.bulk_str(name);
-        out.bulk_str(&value);
+        out.field(name).bulk_str(&value);
     }
 }
 
@@ -72,35 +72,34 @@ fn changed_config(shard: &Shard, pairs: Keys<'_>) -> Result<Config, String> {
 
 /// Applies a configuration completely or not at all.
 fn apply(shard: &mut Shard, config: Config) -> Result<(), String> {
-    let before = &shard.env.config;
+    let (before, node_state) = (&shard.env.config, shard.env.node_state.clone());
     let (clients, max_items_changed) = (config.maxclients, config.max_items != before.max_items);
     let max_memory_changed = config.max_memory != before.max_memory;
     if clients != before.maxclients
         && let Err(descriptors) = capacity::raise_descriptors(clients)
     {
-        return Err(format!(
-            "ERR CONFIG SET failed (possibly related to argument 'maxclients') - {clients} \
-             clients need more than the {descriptors} file descriptors available"
-        ));
+        let reason = format!(
+            "{clients} clients need more than the {descriptors} file descriptors available"
+        );
+        return Err(failure("maxclients", reason));
     }
-    if config.appendonly && !before.appendonly && shard.env.node_state.aof.is_none() {
-        let text = "ERR CONFIG SET failed (possibly related to argument 'appendonly') - this node cannot \
-                    enable the append-only log now: start it with --data-dir and --appendonly";
-        return Err(text.into());
+    if config.appendonly && !before.appendonly && node_state.aof.is_none() {
+        let reason = "this node cannot enable the append-only log now: start it with --data-dir \
+                      and --appendonly";
+        return Err(failure("appendonly", reason));
     }
     if config.requirepass != before.requirepass && config.is_clustered() {
-        return Err(
-            "ERR CONFIG SET failed (possibly related to argument 'requirepass') - all nodes \
-                    of a cluster have the same users: ACL SETUSER default resetpass >PASSWORD"
-                .into(),
-        );
+        let reason =
+            "all nodes of a cluster have the same users: ACL SETUSER default resetpass >PASSWORD";
+        return Err(failure("requirepass", reason));
     }
-    shard.env.node_state.certificates.configure(&config).map_err(|reason| {
-        format!("ERR CONFIG SET failed (possibly related to argument 'tls-cert-file') - {reason}")
-    })?;
+    node_state
+        .certificates
+        .configure(&config)
+        .map_err(|reason| failure("tls-cert-file", reason))?;
     let memory_bytes = match max_memory_changed {
         true => memory_bytes_max(shard, &config),
-        false => shard.env.node_state.memory_bytes_max.load(Ordering::Relaxed),
+        false => node_state.memory_bytes_max.load(Ordering::Relaxed),
     };
     let mut limits = *shard.store.engine().limits();
     limits.value_len_max = config.value_len_max;
@@ -113,25 +112,21 @@ fn apply(shard: &mut Shard, config: Config) -> Result<(), String> {
         (limits.memory_bytes_max, setting_name) =
             (shard.store.memory_quota(&shard.env, memory_bytes), "maxmemory");
     }
-    shard.store.engine_mut().set_limits(limits).map_err(|error| {
-        format!("ERR CONFIG SET failed (possibly related to argument '{setting_name}') - {error}")
-    })?;
+    shard.store.engine_mut().set_limits(limits).map_err(|error| failure(setting_name, error))?;
     shard.store.engine_mut().set_policy(config.eviction);
     shard.store.engine_mut().set_compression(config.compression());
-    shard.env.node_state.memory_bytes_max.store(memory_bytes, Ordering::Relaxed);
+    node_state.memory_bytes_max.store(memory_bytes, Ordering::Relaxed);
     shard.env.ctx.default_ttl_ms = config.default_ttl_ms;
     shard.env.ctx.stream_node_entries_max = config.stream_node_entries_max;
-    shard
-        .env
-        .set_client_memory_max(shard.env.node_state.client_memory_bytes_max(&config, memory_bytes));
+    shard.env.set_client_memory_max(node_state.client_memory_bytes_max(&config, memory_bytes));
     if config.log_level != shard.env.config.log_level {
         logging::set_level(config.log_level);
     }
     shard.store.set_aof_enabled(&mut shard.env, config.appendonly);
-    shard.store.aof().inspect(|aof| aof.set_fsync_policy(config.appendfsync));
+    shard.store.aof().inspect(|handle| handle.aof.set_fsync_policy(config.appendfsync));
     shard.store.consumers_mut().events.classes = config.keyspace_events;
     shard.store.consumers_mut().refresh_listeners();
-    shard.env.node_state.set_config(&config);
+    node_state.set_config(&config);
     shard.env.config = config;
     shard.env.choose_timing();
     let memory = max_memory_changed.then_some(memory_bytes);
@@ -140,6 +135,10 @@ fn apply(shard: &mut Shard, config: Config) -> Result<(), String> {
     shard.publish();
     shard.restrict();
     Ok(())
+}
+
+fn failure(setting: &str, reason: impl Display) -> String {
+    format!("ERR CONFIG SET failed (possibly related to argument '{setting}') - {reason}")
 }
 
 /// The node's memory limit in bytes. `auto` gives the same limit as at startup.

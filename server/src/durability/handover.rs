@@ -4,7 +4,6 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use velodrome_config::FsyncPolicy;
 use velodrome_engine::LargeValue;
 use velodrome_ring::replication::Member;
 use velodrome_transactions::Position;
@@ -72,10 +71,5 @@ pub(crate) struct SavedString {
 impl AofHandle {
     pub(crate) fn new(aof: Arc<Aof>, shard: u16) -> Self {
         Self { submitted: aof.submitted(shard), aof, counted_bytes: 0 }
-    }
-
-    /// Sets the fsync policy.
-    pub(crate) fn set_fsync_policy(&self, sync: FsyncPolicy) {
-        self.aof.set_fsync_policy(sync);
     }
 }

@@ -164,8 +164,7 @@ pub(crate) fn write_shard_reply(
     };
     let matches = |name: &&Arc<[u8]>| pattern.is_none_or(|pattern| glob::matches(pattern, name));
     let names: Vec<_> = all.names[topic as usize].keys().filter(matches).collect();
-    out.array(names.len());
-    names.into_iter().for_each(|name| out.bulk(name));
+    out.bulks(names.into_iter());
 }
 
 /// The distinct names on all shards, for PUBSUB CHANNELS and NUMPAT.

@@ -234,15 +234,10 @@ pub(crate) fn info(tracking: Option<&Tracking>, out: &mut Encoder<'_>) {
         flags.into_iter().filter(|(_, is_set)| *is_set).map(|(name, _)| name).collect()
     });
     out.map(3);
-    out.bulk_str("flags");
-    out.set(flags.len());
+    out.field("flags").set(flags.len());
     flags.into_iter().for_each(|flag| out.bulk_str(flag));
-    out.bulk_str("redirect");
-    out.integer(tracking.map_or(-1, |it| it.redirect.unwrap_or(0) as i64));
-    out.bulk_str("prefixes");
-    let prefixes = tracking.map_or(&[][..], |it| &it.prefixes);
-    out.array(prefixes.len());
-    prefixes.iter().for_each(|prefix| out.bulk(prefix));
+    out.field("redirect").integer(tracking.map_or(-1, |it| it.redirect.unwrap_or(0) as i64));
+    out.field("prefixes").bulks(tracking.map_or(&[][..], |it| &it.prefixes).iter());
 }
 
 /// Reference-counted bytes that can be serialised inside a collection.

@@ -274,10 +274,7 @@ fn write_invalidation(
             out.bulk_str("__redis__:invalidate");
         }
         match keys {
-            Some(keys) => {
-                out.array(keys.len());
-                keys.iter().for_each(|key| out.bulk(key));
-            }
+            Some(keys) => out.bulks(keys.iter()),
             None => out.null(),
         }
     });
