@@ -11,57 +11,40 @@ use crate::mail::batch::{Caller, Scope};
 use crate::mail::remote::is_local_client;
 use crate::session::Session;
 use crate::shard::Shard;
+use crate::shard::env::Env;
+use crate::shard::functions::Functions;
 
 /// Runs a FUNCTION subcommand that changes nothing, on the client's own shard.
-pub(super) fn function(shard: &mut Shard, command: &FunctionCommand<'_>, out: &mut Encoder<'_>) {
-    let result = match command {
-        FunctionCommand::List { pattern, with_code } => list(shard, *pattern, *with_code, out),
+pub(super) fn function(shard: &Shard, command: &FunctionCommand<'_>, out: &mut Encoder<'_>) {
+    match command {
+        FunctionCommand::List { pattern, with_code } => match shard.worker.host().functions() {
+            Ok(functions) => list(&functions, *pattern, *with_code, out),
+            Err(text) => out.error(&text),
+        },
         FunctionCommand::Dump => {
             let store = shard.env.node_state.script_store.get();
             out.bulk(&dump_functions(store.libraries.values().map(|text| &text[..])));
-            Ok(())
         }
         _ => unreachable!("`change_of` takes {command:?}"),
-    };
-    if let Err(text) = result {
-        out.error(&text);
     }
 }
 
 /// The cluster-wide operation for a command that changes functions or scripts. An `Err` is the
 /// error reply.
 pub(crate) fn change_of(
-    shard: &mut Shard,
+    shard: &Shard,
     session: &Session,
     command: &Command<'_>,
 ) -> Option<Result<Operation, String>> {
-    let command = match command {
-        Command::Function(command) => command,
+    match command {
+        Command::Function(FunctionCommand::List { .. } | FunctionCommand::Dump) => None,
+        Command::Function(command) => Some(function_change_of(shard, session, command)),
         Command::Script(ScriptCommand::Flush { .. }) => {
             shard.env.node_state.scripts.flush();
-            return Some(Ok(Operation::ChangeScripts(Lesson::Forget, SimpleReply::Ok)));
+            Some(Ok(Operation::ChangeScripts(Lesson::Forget, SimpleReply::Ok)))
         }
-        _ => return None,
-    };
-    let is_mutation = matches!(
-        command,
-        FunctionCommand::Load { .. }
-            | FunctionCommand::Delete { .. }
-            | FunctionCommand::Flush
-            | FunctionCommand::Restore { .. }
-    );
-    is_mutation.then(|| {
-        let (change, reply) = script_change_of(shard, command)?;
-        // Cluster-aware clients send the command to every node, so the cluster accepts a repeated
-        // change. For other clients, conflicts are checked here.
-        let is_plain = session.options().scope == Scope::Cluster
-            && shard.env.config.cluster_client_port != Some(0);
-        if is_plain && shard.env.config.is_clustered() {
-            let mut store = Programs::clone(&shard.env.node_state.script_store.get());
-            store.learn(change.clone()).map_err(|reason| format!("ERR {reason}"))?;
-        }
-        Ok(Operation::ChangeScripts(change, reply))
-    })
+        _ => None,
+    }
 }
 
 /// Persists and replicates a loaded script in the background, so that other nodes and the next
@@ -78,15 +61,17 @@ pub(super) fn persist_script(shard: &mut Shard, caller: &Caller, sha1: &str, tex
     }
 }
 
-fn script_change_of(
-    shard: &mut Shard,
+fn function_change_of(
+    shard: &Shard,
+    session: &Session,
     command: &FunctionCommand<'_>,
-) -> Result<(Lesson, SimpleReply), String> {
-    match *command {
+) -> Result<Operation, String> {
+    let Env { config, node_state, .. } = &shard.env;
+    let (change, reply) = match *command {
         FunctionCommand::Load { text, replace: replaces } => {
             let before = if replaces { Before::Replaced } else { Before::Stay };
             let (change, names) = load(shard, &[text], before)?;
-            Ok((change, SimpleReply::Text(names.join(""))))
+            (change, SimpleReply::Text(names.join("")))
         }
         FunctionCommand::Restore { payload, policy } => {
             let sources = parse_functions(payload).ok_or(CORRUPT_PAYLOAD)?;
@@ -97,33 +82,42 @@ fn script_change_of(
                 RestorePolicy::Flush => Before::Go,
             };
             let (change, names) = load(shard, &sources, before)?;
-            let existing = &shard.env.node_state.script_store.get().libraries;
-            let checks_locally = before == Before::Stay && !shard.env.config.is_clustered();
-            match names.iter().find(|name| checks_locally && existing.contains_key(*name)) {
+            let existing = &node_state.script_store.get().libraries;
+            let checks_locally = before == Before::Stay && !config.is_clustered();
+            if let Some(name) =
+                names.iter().find(|name| checks_locally && existing.contains_key(*name))
+            {
                 // Redis puts the name in quotes only for LOAD.
-                Some(name) => Err(format!("ERR Library {name} already exists")),
-                None => Ok((change, SimpleReply::Ok)),
+                return Err(format!("ERR Library {name} already exists"));
             }
+            (change, SimpleReply::Ok)
         }
         FunctionCommand::Delete { library } => {
             let library = String::from_utf8_lossy(library).into_owned();
-            Ok((Lesson::Delete { library }, SimpleReply::Ok))
+            (Lesson::Delete { library }, SimpleReply::Ok)
         }
-        _ => Ok((Lesson::DeleteAll, SimpleReply::Ok)),
+        FunctionCommand::Flush => (Lesson::DeleteAll, SimpleReply::Ok),
+        _ => unreachable!("{command:?} changes nothing"),
+    };
+    // Cluster-aware clients send the command to every node, so the cluster accepts a repeated
+    // change. For other clients, conflicts are checked here.
+    let is_plain =
+        session.options().scope == Scope::Cluster && config.cluster_client_port != Some(0);
+    if is_plain && config.is_clustered() {
+        let mut store = Programs::clone(&node_state.script_store.get());
+        store.learn(change.clone()).map_err(|reason| format!("ERR {reason}"))?;
     }
+    Ok(Operation::ChangeScripts(change, reply))
 }
 
 /// Validates function libraries, and returns the change that loads them along with their names.
-fn load(
-    shard: &mut Shard,
-    sources: &[&[u8]],
-    before: Before,
-) -> Result<(Lesson, Vec<String>), String> {
-    let mut scripts = shard.worker.host().scripts();
-    let added = scripts.validate_libraries(sources, &shard.env.node_state)?;
+fn load(shard: &Shard, sources: &[&[u8]], before: Before) -> Result<(Lesson, Vec<String>), String> {
+    let host = shard.worker.host();
+    let added: Vec<_> =
+        sources.iter().map(|source| host.validate_library(source)).collect::<Result<_, _>>()?;
     let names: Vec<String> = added.iter().map(|library| library.name.clone()).collect();
     let libraries = names.iter().cloned().zip(sources.iter().map(|text| text.to_vec())).collect();
-    let functions = scripts.functions(&shard.env.node_state)?;
+    let functions = host.functions()?;
     // A duplicate library name is reported by the script store or the cluster instead.
     let is_new = |name| !functions.loaded().libraries.contains_key(name);
     if (before != Before::Stay || names.iter().all(is_new))
@@ -134,14 +128,7 @@ fn load(
     Ok((Lesson::Load { libraries, before }, names))
 }
 
-fn list(
-    shard: &mut Shard,
-    pattern: Option<&[u8]>,
-    with_code: bool,
-    out: &mut Encoder<'_>,
-) -> Result<(), String> {
-    let mut scripts = shard.worker.host().scripts();
-    let functions = scripts.functions(&shard.env.node_state)?;
+fn list(functions: &Functions, pattern: Option<&[u8]>, with_code: bool, out: &mut Encoder<'_>) {
     let is_selected = |name: &str| {
         pattern.is_none_or(|pattern| glob::matches_ignore_case(pattern, name.as_bytes()))
     };
@@ -168,18 +155,16 @@ fn list(
             out.field("library_code").bulk(&functions.loaded().libraries[&library.name]);
         }
     }
-    Ok(())
 }
 
 /// One shard's reply to FUNCTION STATS. Only a shard that is running a script has a longer reply
 /// than the others.
-pub(super) fn stats(shard: &mut Shard, out: &mut Encoder<'_>) {
+pub(super) fn stats(shard: &Shard, out: &mut Encoder<'_>) {
     let running = shard.worker.transactions().running_script(shard.env.ctx.now_ms);
-    let (libraries, functions) =
-        match shard.worker.host().scripts().functions(&shard.env.node_state) {
-            Ok(functions) => (functions.libraries().len(), functions.count()),
-            Err(text) => return out.error(&text),
-        };
+    let (libraries, functions) = match shard.worker.host().functions() {
+        Ok(functions) => (functions.libraries().len(), functions.count()),
+        Err(text) => return out.error(&text),
+    };
     out.map(2);
     out.bulk_str("running_script");
     match running {

@@ -11,40 +11,39 @@ use velodrome_metrics::gauges::Snapshot;
 use velodrome_process::usage::Process;
 use velodrome_protocol::resp::Encoder;
 
-use crate::admin::cluster::cluster_and_self;
 use crate::admin::sections;
 use crate::admin::sections::InfoContext;
 use crate::pubsub::count_names;
 use crate::shard::Shard;
 use crate::shard::node_state::AWAITS_CLUSTER;
 
-/// A section: its name, whether INFO shows it by default, and the function that writes it.
+/// A section: its heading, whether INFO shows it by default, and the function that writes it.
 type Section = (&'static str, bool, fn(&mut String, &InfoContext<'_>));
 
 const SECTIONS: [Section; 17] = [
-    ("server", true, sections::server),
-    ("clients", true, sections::clients),
-    ("memory", true, sections::memory),
-    ("persistence", true, sections::persistence),
-    ("stats", true, sections::stats),
-    ("compression", true, sections::compression),
-    ("turns", true, sections::turns),
-    ("replication", true, sections::replication),
-    ("cpu", true, sections::cpu),
-    ("modules", true, sections::modules),
-    ("errorstats", true, sections::errorstats),
-    ("commandstats", false, sections::commandstats),
-    ("latencystats", false, sections::latencystats),
-    ("cluster", true, sections::cluster),
-    ("nodes", true, sections::nodes),
-    ("keyspace", true, sections::keyspace),
-    ("shards", true, sections::shards),
+    ("Server", true, sections::server),
+    ("Clients", true, sections::clients),
+    ("Memory", true, sections::memory),
+    ("Persistence", true, sections::persistence),
+    ("Stats", true, sections::stats),
+    ("Compression", true, sections::compression),
+    ("Turns", true, sections::turns),
+    ("Replication", true, sections::replication),
+    ("CPU", true, sections::cpu),
+    ("Modules", true, |_, _| {}),
+    ("Errorstats", true, sections::errorstats),
+    ("Commandstats", false, sections::commandstats),
+    ("Latencystats", false, sections::latencystats),
+    ("Cluster", true, sections::cluster),
+    ("Nodes", true, sections::nodes),
+    ("Keyspace", true, sections::keyspace),
+    ("Shards", true, sections::shards),
 ];
 
 /// INFO: writes the requested sections. `reports` has each shard's subscriptions and errors
 /// (`Shard::info_report`); everything else comes from the published metrics.
 pub(crate) fn info<'a>(
-    shard: &mut Shard,
+    shard: &Shard,
     requested: &[Vec<u8>],
     is_cluster_enabled: bool,
     reports: impl Iterator<Item = &'a str>,
@@ -54,13 +53,6 @@ pub(crate) fn info<'a>(
     if !knows_keyspace && requested.iter().any(|name| name.eq_ignore_ascii_case(b"keyspace")) {
         return out.error(AWAITS_CLUSTER);
     }
-    let functions = shard
-        .worker
-        .host()
-        .scripts()
-        .functions(&shard.env.node_state)
-        .map(|it| (it.libraries().len(), it.count()))
-        .unwrap_or_default();
     let shards: Vec<Snapshot> =
         shard.env.node_state.gauges.iter().map(|gauges| gauges.snapshot()).collect();
     let sum = Snapshot::sum(shards.iter().copied());
@@ -70,31 +62,23 @@ pub(crate) fn info<'a>(
         names.push(own_names);
         merge_errors(&mut errors, own_errors);
     }
-    let (cluster, me) = cluster_and_self(shard);
     let context = InfoContext {
-        node_state: &shard.env.node_state,
-        knows_keyspace,
-        cluster: &cluster,
-        me,
+        shard,
         is_cluster_enabled,
-        config: &shard.env.config,
-        ctx: shard.env.ctx,
         process: LazyCell::new(Process::read),
         shards: &shards,
         sum: &sum,
         errors: &errors,
-        functions,
-        pause: shard.worker.clients().pause,
-        tracked_prefixes: shard.store.consumers().readers.prefix_count(),
         commands: OnceCell::new(),
         subscribed: count_names(names.into_iter()),
     };
     let mut text = String::with_capacity(8192);
     for (name, is_default, write) in SECTIONS {
-        if is_requested(requested, name, is_default) && (knows_keyspace || name != "keyspace") {
+        if is_requested(requested, name, is_default) && (knows_keyspace || name != "Keyspace") {
             if !text.is_empty() {
                 text.push_str("\r\n");
             }
+            text.extend(["# ", name, "\r\n"]);
             write(&mut text, &context);
         }
     }

@@ -36,6 +36,7 @@ use crate::pubsub;
 use crate::session::Session;
 use crate::shard::Shard;
 use crate::shard::env::Env;
+use crate::shard::host::NO_SCRIPT;
 
 pub(crate) use cluster::{cluster_stats, moved, operation_of};
 pub(crate) use discovery::{is_cluster_enabled, observe_info};
@@ -217,7 +218,7 @@ fn run_on_node(shard: &Shard, command: &Command<'_>, out: &mut Encoder<'_>) {
         Command::Modules => out.array(0),
         Command::Script(ScriptCommand::Show { sha1 }) => match script(sha1) {
             Some(source) => out.bulk(&source),
-            None => out.error("NOSCRIPT No matching script. Please use EVAL."),
+            None => out.error(NO_SCRIPT),
         },
         _ => unreachable!("{command:?} is not the connection's"),
     }

@@ -8,33 +8,23 @@ use std::collections::BTreeMap;
 use std::fmt::{Display, Write};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use velodrome_config::Config;
-use velodrome_data::ExecContext;
 use velodrome_metrics::buckets::Buckets;
 use velodrome_metrics::gauges::Snapshot;
 use velodrome_monitoring::by_command::{CommandStats, called_or_rejected};
 use velodrome_process::usage::Process;
 use velodrome_protocol::REDIS_VERSION;
-use velodrome_ring::NodeId;
-use velodrome_ring::cluster::Cluster;
 
+use crate::admin::cluster::cluster_and_self;
 use crate::durability::aof::Aof;
 use crate::durability::snapshot::{LastSnapshot, SnapshotHost, Snapshots};
-use crate::shard::node_state::NodeState;
-use crate::shard::worker::clients::ClientPause;
+use crate::shard::Shard;
+use crate::shard::env::Env;
 
 /// The data from which sections are written.
 pub(crate) struct InfoContext<'a> {
-    pub(crate) node_state: &'a NodeState,
-    /// False while the node waits for its cluster, or for its first primaries.
-    pub(crate) knows_keyspace: bool,
-    pub(crate) cluster: &'a Cluster,
-    /// This node.
-    pub(crate) me: NodeId,
+    pub(crate) shard: &'a Shard,
     /// Whether the client is to find a Redis Cluster.
     pub(crate) is_cluster_enabled: bool,
-    pub(crate) config: &'a Config,
-    pub(crate) ctx: ExecContext,
     /// Reading it takes longer than writing most sections.
     pub(crate) process: LazyCell<Process>,
     pub(crate) shards: &'a [Snapshot],
@@ -44,10 +34,6 @@ pub(crate) struct InfoContext<'a> {
     pub(crate) errors: &'a BTreeMap<String, u64>,
     /// Channels, patterns and shard channels with subscribers.
     pub(crate) subscribed: [usize; 3],
-    /// The loaded function libraries, and their functions.
-    pub(crate) functions: (usize, usize),
-    pub(crate) pause: ClientPause,
-    pub(crate) tracked_prefixes: usize,
     /// See [`InfoContext::commands`].
     pub(crate) commands: OnceCell<Vec<CommandStats>>,
 }
@@ -55,20 +41,14 @@ pub(crate) struct InfoContext<'a> {
 impl InfoContext<'_> {
     /// The statistics of the commands that were called or rejected.
     fn commands(&self) -> &[CommandStats] {
-        self.commands.get_or_init(|| called_or_rejected(&self.node_state.gauges).collect())
+        self.commands
+            .get_or_init(|| called_or_rejected(&self.shard.env.node_state.gauges).collect())
     }
 }
 
-fn heading(text: &mut String, name: &str) {
-    let _ = write!(text, "# {name}\r\n");
-}
-
 fn field(text: &mut String, name: &str, value: impl Display) {
-    text.push_str(name);
-    text.push(':');
     // Writing to a string cannot fail.
-    let _ = write!(text, "{value}");
-    text.push_str("\r\n");
+    let _ = write!(text, "{name}:{value}\r\n");
 }
 
 /// Writes a number of bytes twice: exact and human-readable.
@@ -94,10 +74,9 @@ fn percent(part: u64, whole: u64) -> String {
 }
 
 pub(crate) fn server(text: &mut String, context: &InfoContext<'_>) {
-    let node_state = context.node_state;
-    let up_s = context.ctx.now_ms.saturating_sub(node_state.started_ms) / 1000;
+    let Env { ctx, .. } = &context.shard.env;
+    let up_s = ctx.now_ms.saturating_sub(node_state.started_ms) / 1000;
     let (driver, fallback) = node_state.driver();
-    heading(text, "Server");
     field(text, "redis_version", REDIS_VERSION);
     field(text, "redis_git_sha1", "00000000");
     field(text, "redis_git_dirty", 0);
@@ -115,12 +94,12 @@ pub(crate) fn server(text: &mut String, context: &InfoContext<'_>) {
     field(text, "run_id", &node_state.run_id);
     field(text, "node_id", &node_state.node_id);
     field(text, "tcp_port", node_state.resp_port);
-    field(text, "server_time_usec", context.ctx.wall_ms() * 1000);
+    field(text, "server_time_usec", ctx.wall_ms() * 1000);
     field(text, "uptime_in_seconds", up_s);
     field(text, "uptime_in_days", up_s / 86_400);
     field(text, "hz", 10);
     field(text, "configured_hz", 10);
-    field(text, "lru_clock", context.ctx.wall_ms() / 1000 % (1 << 24));
+    field(text, "lru_clock", ctx.wall_ms() / 1000 % (1 << 24));
     field(text, "executable", &node_state.executable);
     field(text, "config_file", &node_state.config_file);
     field(text, "io_threads_active", u8::from(context.shards.len() > 1));
@@ -131,10 +110,10 @@ pub(crate) fn server(text: &mut String, context: &InfoContext<'_>) {
 }
 
 pub(crate) fn clients(text: &mut String, context: &InfoContext<'_>) {
-    heading(text, "Clients");
+    let Env { config, ctx, .. } = &context.shard.env;
     field(text, "connected_clients", context.sum.sessions);
     field(text, "cluster_connections", 0);
-    field(text, "maxclients", context.config.maxclients);
+    field(text, "maxclients", config.maxclients);
     field(text, "blocked_clients", context.sum.blocked);
     field(text, "watching_clients", context.sum.watching);
     field(text, "tracking_clients", context.sum.tracking);
@@ -143,8 +122,9 @@ pub(crate) fn clients(text: &mut String, context: &InfoContext<'_>) {
     field(text, "total_watched_keys", context.sum.watched_keys);
     field(text, "total_blocking_keys", context.sum.blocking_keys);
     field(text, "total_blocking_keys_on_nokey", context.sum.blocking_group_keys);
-    let paused_ms = context.pause.until_ms.saturating_sub(context.ctx.now_ms);
-    let (reason, actions) = match (paused_ms, context.pause.writes_only) {
+    let pause = context.shard.worker.clients().pause;
+    let paused_ms = pause.until_ms.saturating_sub(ctx.now_ms);
+    let (reason, actions) = match (paused_ms, pause.writes_only) {
         (0, _) => ("none", "none"),
         (_, true) => ("client_pause", "write"),
         (_, false) => ("client_pause", "all"),
@@ -156,12 +136,12 @@ pub(crate) fn clients(text: &mut String, context: &InfoContext<'_>) {
 }
 
 pub(crate) fn memory(text: &mut String, context: &InfoContext<'_>) {
+    let Env { node_state, config, .. } = &context.shard.env;
     let (sum, process) = (context.sum, &context.process);
     // As in Redis, the limit applies to this value minus `mem_not_counted_for_evict`.
     let used = sum.accounted_bytes + sum.client_bytes;
-    let limit = context.node_state.memory_bytes_max.load(Ordering::Relaxed);
+    let limit = node_state.memory_bytes_max.load(Ordering::Relaxed);
     let overhead = sum.index_bytes + sum.codec_bytes + sum.client_bytes;
-    heading(text, "Memory");
     bytes(text, "used_memory", used);
     bytes(text, "used_memory_rss", process.resident_bytes);
     bytes(text, "used_memory_peak", process.resident_bytes_peak.max(used));
@@ -170,21 +150,18 @@ pub(crate) fn memory(text: &mut String, context: &InfoContext<'_>) {
     field(text, "used_memory_startup", 0);
     field(text, "used_memory_dataset", used.saturating_sub(overhead));
     field(text, "used_memory_dataset_perc", percent(used.saturating_sub(overhead), used));
-    bytes(text, "total_system_memory", context.node_state.machine_memory_bytes);
+    bytes(text, "total_system_memory", node_state.machine_memory_bytes);
     bytes(text, "maxmemory", limit);
-    field(
-        text,
-        "maxmemory_clients",
-        context.node_state.client_memory_bytes_max(context.config, limit),
-    );
-    field(text, "maxmemory_policy", context.config.eviction.redis_name());
+    field(text, "maxmemory_clients", node_state.client_memory_bytes_max(config, limit));
+    field(text, "maxmemory_policy", config.eviction.redis_name());
     let ratio = if used == 0 { 0.0 } else { process.resident_bytes as f64 / used as f64 };
     field(text, "mem_fragmentation_ratio", format_args!("{ratio:.2}"));
     field(text, "mem_fragmentation_bytes", process.resident_bytes.saturating_sub(used));
     field(text, "mem_not_counted_for_evict", sum.client_bytes);
-    field(text, "number_of_cached_scripts", context.node_state.scripts.count());
-    field(text, "number_of_functions", context.functions.1);
-    field(text, "number_of_libraries", context.functions.0);
+    field(text, "number_of_cached_scripts", node_state.scripts.count());
+    let functions = context.shard.worker.host().functions().ok();
+    field(text, "number_of_functions", functions.as_ref().map_or(0, |it| it.count()));
+    field(text, "number_of_libraries", functions.map_or(0, |it| it.libraries().len()));
     field(text, "mem_replication_backlog", 0);
     field(text, "mem_clients_slaves", 0);
     field(text, "mem_clients_normal", sum.client_bytes);
@@ -202,8 +179,9 @@ pub(crate) fn memory(text: &mut String, context: &InfoContext<'_>) {
 }
 
 pub(crate) fn persistence(text: &mut String, context: &InfoContext<'_>) {
-    let aof = context.node_state.aof.as_deref().filter(|aof| aof.is_on());
-    let snapshots = context.node_state.snapshots.as_deref();
+    let Env { node_state, ctx, .. } = &context.shard.env;
+    let aof = node_state.aof.as_deref().filter(|aof| aof.is_on());
+    let snapshots = node_state.snapshots.as_deref();
     let of_last = |counter: fn(&LastSnapshot) -> &AtomicU64| {
         snapshots.map_or(0, |snapshots| counter(&snapshots.last).load(Ordering::Relaxed))
     };
@@ -212,20 +190,15 @@ pub(crate) fn persistence(text: &mut String, context: &InfoContext<'_>) {
     let took_s = if saved_ms > 0 { (of_last(|last| &last.took_ms) / 1000) as i64 } else { -1 };
     let saves = snapshots.is_some_and(Snapshots::is_running);
     let save_status = status(snapshots.is_some_and(Snapshots::has_failed));
-    heading(text, "Persistence");
-    let (loading, started_ms) =
-        (&context.node_state.loading, context.ctx.to_wall_ms(context.node_state.started_ms));
-    let is_loading = context.node_state.is_loading() || !context.knows_keyspace;
+    let started_ms = ctx.to_wall_ms(node_state.started_ms);
+    let is_loading = node_state.is_loading() || !context.shard.env.routes.knows_keyspace();
     field(text, "loading", u8::from(is_loading));
     if is_loading {
         field(text, "loading_start_time", started_ms / 1000);
-        field(text, "loading_loaded_bytes", loading.bytes.load(Ordering::Relaxed));
+        field(text, "loading_loaded_bytes", node_state.loading.bytes.load(Ordering::Relaxed));
     }
     field(text, "async_loading", 0);
-    let changes = snapshots.map_or_else(
-        || context.node_state.changes(),
-        |snapshots| snapshots.changes(context.node_state),
-    );
+    let changes = snapshots.map_or_else(|| node_state.changes(), |it| it.changes(&**node_state));
     field(text, "rdb_changes_since_last_save", changes);
     field(text, "rdb_bgsave_in_progress", u8::from(saves));
     let saved_ms = if saved_ms > 0 { saved_ms } else { started_ms };
@@ -253,19 +226,14 @@ pub(crate) fn persistence(text: &mut String, context: &InfoContext<'_>) {
 
 pub(crate) fn stats(text: &mut String, context: &InfoContext<'_>) {
     let sum = context.sum;
-    heading(text, "Stats");
     field(text, "total_connections_received", sum.accepted);
     field(text, "total_commands_processed", sum.commands);
     field(text, "instantaneous_ops_per_sec", sum.commands_per_s);
     field(text, "total_net_input_bytes", sum.input_bytes);
     field(text, "total_net_output_bytes", sum.output_bytes);
-    for (name, bytes) in [("input", sum.input_bytes_per_s), ("output", sum.output_bytes_per_s)] {
-        field(
-            text,
-            &format!("instantaneous_{name}_kbps"),
-            format_args!("{:.2}", bytes as f64 / 1024.0),
-        );
-    }
+    let kbps = |bytes_per_s: u64| format!("{:.2}", bytes_per_s as f64 / 1024.0);
+    field(text, "instantaneous_input_kbps", kbps(sum.input_bytes_per_s));
+    field(text, "instantaneous_output_kbps", kbps(sum.output_bytes_per_s));
     field(text, "rejected_connections", sum.rejected);
     field(text, "sync_full", 0);
     field(text, "sync_partial_ok", 0);
@@ -277,12 +245,8 @@ pub(crate) fn stats(text: &mut String, context: &InfoContext<'_>) {
     field(text, "evicted_queues", sum.evicted_queues);
     field(text, "queue_reads", sum.queue_reads);
     field(text, "evicted_clients", sum.evicted_clients);
-    let disconnections = &context.node_state.client_usage.output_limit_disconnections;
-    field(
-        text,
-        "client_output_buffer_limit_disconnections",
-        disconnections.load(Ordering::Relaxed),
-    );
+    let closed = &context.shard.env.node_state.client_usage.output_limit_disconnections;
+    field(text, "client_output_buffer_limit_disconnections", closed.load(Ordering::Relaxed));
     field(text, "keyspace_hits", sum.hits);
     field(text, "keyspace_misses", sum.misses);
     let [channels, patterns, shard_channels] = context.subscribed;
@@ -292,7 +256,7 @@ pub(crate) fn stats(text: &mut String, context: &InfoContext<'_>) {
     field(text, "pubsub_messages_to_nodes", sum.published_to_nodes);
     field(text, "tracking_total_keys", context.sum.tracked_keys);
     field(text, "tracking_total_items", sum.tracked_reads);
-    field(text, "tracking_total_prefixes", context.tracked_prefixes);
+    field(text, "tracking_total_prefixes", context.shard.store.consumers().readers.prefix_count());
     field(text, "latest_fork_usec", 0);
     field(text, "total_forks", 0);
     field(text, "migrate_cached_sockets", 0);
@@ -311,9 +275,8 @@ pub(crate) fn stats(text: &mut String, context: &InfoContext<'_>) {
 }
 
 pub(crate) fn compression(text: &mut String, context: &InfoContext<'_>) {
-    let (sum, config) = (context.sum, context.config);
+    let (sum, config) = (context.sum, &context.shard.env.config);
     let ratio = sum.packed_raw_bytes as f64 / sum.packed_stored_bytes.max(1) as f64;
-    heading(text, "Compression");
     field(text, "compression", config.compression.name());
     field(text, "compression_threshold", config.compression_threshold);
     field(text, "compressed_items", sum.packed_items);
@@ -332,8 +295,7 @@ pub(crate) fn compression(text: &mut String, context: &InfoContext<'_>) {
 
 pub(crate) fn turns(text: &mut String, context: &InfoContext<'_>) {
     let (sum, mut turns) = (context.sum, Buckets::default());
-    context.node_state.gauges.iter().for_each(|gauges| turns.merge(&gauges.turn_times()));
-    heading(text, "Turns");
+    context.shard.env.node_state.gauges.iter().for_each(|gauges| turns.merge(&gauges.turn_times()));
     field(text, "turns", sum.turns);
     for (name, share) in [("p50", 0.5), ("p99", 0.99), ("p999", 0.999), ("p9999", 0.9999)] {
         let us = turns.quantile_us(share).min(sum.longest_turn_us);
@@ -347,16 +309,12 @@ pub(crate) fn turns(text: &mut String, context: &InfoContext<'_>) {
 }
 
 pub(crate) fn replication(text: &mut String, context: &InfoContext<'_>) {
-    heading(text, "Replication");
+    let (cluster, me) = cluster_and_self(context.shard);
     field(text, "role", "master");
     // Every node is the primary of some slots and a replica of others.
-    field(
-        text,
-        "connected_slaves",
-        context.cluster.peers(context.me).filter(|p| !p.is_down).count(),
-    );
+    field(text, "connected_slaves", cluster.peers(me).filter(|p| !p.is_down).count());
     field(text, "master_failover_state", "no-failover");
-    field(text, "master_replid", &context.node_state.run_id);
+    field(text, "master_replid", &context.shard.env.node_state.run_id);
     field(text, "master_replid2", "0".repeat(40));
     field(text, "master_repl_offset", context.sum.replicated_effects);
     field(text, "unconfirmed_effects", context.sum.unconfirmed_effects);
@@ -369,26 +327,19 @@ pub(crate) fn replication(text: &mut String, context: &InfoContext<'_>) {
 }
 
 pub(crate) fn cpu(text: &mut String, context: &InfoContext<'_>) {
-    heading(text, "CPU");
     field(text, "used_cpu_sys", format_args!("{:.6}", context.process.system_s));
     field(text, "used_cpu_user", format_args!("{:.6}", context.process.user_s));
     field(text, "used_cpu_sys_children", "0.000000");
     field(text, "used_cpu_user_children", "0.000000");
 }
 
-pub(crate) fn modules(text: &mut String, _: &InfoContext<'_>) {
-    heading(text, "Modules");
-}
-
 pub(crate) fn errorstats(text: &mut String, context: &InfoContext<'_>) {
-    heading(text, "Errorstats");
     for (code, count) in context.errors {
         field(text, &format!("errorstat_{code}"), format_args!("count={count}"));
     }
 }
 
 pub(crate) fn commandstats(text: &mut String, context: &InfoContext<'_>) {
-    heading(text, "Commandstats");
     for &CommandStats { spec, calls, failed, rejected, took_us, .. } in context.commands() {
         let mean_us = took_us as f64 / calls.max(1) as f64;
         let value = format!(
@@ -400,7 +351,6 @@ pub(crate) fn commandstats(text: &mut String, context: &InfoContext<'_>) {
 }
 
 pub(crate) fn latencystats(text: &mut String, context: &InfoContext<'_>) {
-    heading(text, "Latencystats");
     for CommandStats { spec, calls, executed, total, .. } in context.commands() {
         if *calls == 0 || executed.calls() == 0 {
             continue;
@@ -416,20 +366,18 @@ pub(crate) fn latencystats(text: &mut String, context: &InfoContext<'_>) {
 
 /// It has no field that Redis lacks, because programs that probe for a cluster parse all of it.
 pub(crate) fn cluster(text: &mut String, context: &InfoContext<'_>) {
-    heading(text, "Cluster");
     field(text, "cluster_enabled", u8::from(context.is_cluster_enabled));
 }
 
 pub(crate) fn nodes(text: &mut String, context: &InfoContext<'_>) {
-    heading(text, "Nodes");
-    let nodes = context.cluster.nodes.values();
-    field(text, "cluster_state", if context.cluster.is_served() { "ok" } else { "fail" });
+    let (cluster, _) = cluster_and_self(context.shard);
+    let nodes = cluster.nodes.values();
+    field(text, "cluster_state", if cluster.is_served() { "ok" } else { "fail" });
     field(text, "cluster_known_nodes", nodes.len());
     field(text, "cluster_nodes_down", nodes.filter(|node| node.is_down).count());
 }
 
 pub(crate) fn keyspace(text: &mut String, context: &InfoContext<'_>) {
-    heading(text, "Keyspace");
     let counts = context.sum.keys.iter().zip(context.sum.expires);
     for (db, (keys, expires)) in counts.enumerate().filter(|(_, (keys, _))| **keys > 0) {
         let value = format_args!("keys={keys},expires={expires},avg_ttl=0").to_string();
@@ -438,7 +386,6 @@ pub(crate) fn keyspace(text: &mut String, context: &InfoContext<'_>) {
 }
 
 pub(crate) fn shards(text: &mut String, context: &InfoContext<'_>) {
-    heading(text, "Shards");
     for (id, shard) in context.shards.iter().enumerate() {
         let value = format!(
             "connections={},keys={},bytes={},quota={},commands={},turns={}",

@@ -133,16 +133,3 @@ fn difference<'a>(
         others.next_if_eq(entry).is_none()
     })
 }
-
-/// Checks that libraries load, without keeping them.
-pub(crate) fn validate_libraries(
-    sources: &[&[u8]],
-    machine: &mut LuaVm,
-) -> Result<Vec<Library>, String> {
-    let loaded = sources.iter().map(|source| {
-        let library = machine.load_library(source)?;
-        machine.remove_library(&library);
-        Ok(library)
-    });
-    loaded.collect()
-}

@@ -20,7 +20,7 @@ pub(crate) mod consumers;
 mod contention;
 pub(crate) mod deliver;
 pub(crate) mod env;
-mod functions;
+pub(crate) mod functions;
 mod gauges;
 pub(crate) mod host;
 pub(crate) mod input;

@@ -1,23 +1,16 @@
-//! The script cache and each shard's Lua interpreter.
+//! The node's script cache.
 //!
-//! The node stores the sources, and each shard compiles those that it runs.
+//! The node stores the sources, and each shard compiles those that it runs (`host.rs`).
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 
 use hashbrown::HashMap;
 use velodrome_control::scripts::ScriptStore;
-use velodrome_process::clock;
-use velodrome_protocol::REDIS_VERSION;
-use velodrome_scripts::{Library, LuaVm, Script};
 
 use crate::limits::{EVALUATED_SCRIPTS_MAX, LOADED_SCRIPTS_MAX, SCRIPTS_BYTES_MAX};
-use crate::shard::functions::{self, Functions};
-use crate::shard::node_state::NodeState;
 
-const UNKNOWN: &str = "NOSCRIPT No matching script. Please use EVAL.";
 const TOO_MANY_SCRIPTS: &str = "ERR The node has too many or too large scripts: use SCRIPT FLUSH, and pass values as arguments";
 
 /// Script sources, shared by all shards.
@@ -55,6 +48,11 @@ impl ScriptSources {
         self.finished_flushes.fetch_add(1, Ordering::Release);
     }
 
+    /// How many flushes have begun.
+    pub(super) fn flushes(&self) -> u64 {
+        self.flushes.load(Ordering::Relaxed)
+    }
+
     /// The number of cached scripts.
     pub(crate) fn count(&self) -> usize {
         self.table().sources.len()
@@ -64,8 +62,7 @@ impl ScriptSources {
     pub(crate) fn get(&self, sha1: &[u8], store: &ScriptStore) -> Option<Arc<[u8]>> {
         let sha1 = std::str::from_utf8(sha1).ok()?.to_ascii_lowercase();
         let cached = self.table().sources.get(&sha1).cloned();
-        let is_flushing =
-            self.finished_flushes.load(Ordering::Acquire) < self.flushes.load(Ordering::Relaxed);
+        let is_flushing = self.finished_flushes.load(Ordering::Acquire) < self.flushes();
         if cached.is_some() || is_flushing {
             return cached;
         }
@@ -85,7 +82,7 @@ impl ScriptSources {
     }
 
     /// Caches the source of a script sent with EVAL.
-    fn add_evaluated(&self, sha1: &str, source: &[u8]) {
+    pub(super) fn add_evaluated(&self, sha1: &str, source: &[u8]) {
         let mut table = self.table();
         if table.sources.contains_key(sha1) {
             return;
@@ -100,7 +97,7 @@ impl ScriptSources {
     }
 
     /// Adds the source of a script that is kept until SCRIPT FLUSH.
-    fn add_loaded(&self, sha1: &str, source: &[u8]) -> Result<(), String> {
+    pub(super) fn add_loaded(&self, sha1: &str, source: &[u8]) -> Result<(), String> {
         let mut table = self.table();
         if !table.sources.contains_key(sha1) {
             if table.sources.len() >= LOADED_SCRIPTS_MAX
@@ -119,102 +116,6 @@ impl SourceTable {
     fn add(&mut self, sha1: &str, source: &[u8]) {
         self.len_bytes += source.len();
         self.sources.insert(sha1.to_owned(), source.into());
-    }
-}
-
-/// One shard's Lua interpreter and loaded functions.
-#[derive(Debug, Default)]
-pub(crate) struct Scripts {
-    /// `None` until a client needs it.
-    machine: Option<Box<LuaVm>>,
-    functions: Functions,
-    flushes: u64,
-}
-
-impl Scripts {
-    pub(super) fn machine(&mut self, sources: &ScriptSources) -> Result<&mut LuaVm, String> {
-        let flushes = sources.flushes.load(Ordering::Relaxed);
-        if self.machine.is_none() {
-            let mut machine = LuaVm::new(REDIS_VERSION)?;
-            // The simulation must be deterministic, so there only the step count ends a time slice.
-            if !cfg!(test) {
-                machine.set_clock(|| Duration::from_nanos(clock::boot_ns()));
-            }
-            self.machine = Some(Box::new(machine));
-        }
-        let machine = self.machine.as_mut().expect("created above");
-        if flushes != self.flushes {
-            self.flushes = flushes;
-            machine.flush_scripts();
-        }
-        Ok(machine)
-    }
-
-    /// Looks up the script for EVAL by its source, compiling and caching it if it is new.
-    pub(crate) fn by_source(
-        &mut self,
-        source: &[u8],
-        sources: &ScriptSources,
-    ) -> Result<Script, String> {
-        let machine = self.machine(sources)?;
-        if let Some(script) = machine.find_by_source(source) {
-            return Ok(script);
-        }
-        let script = machine.load(source)?;
-        sources.add_evaluated(&script.name, source);
-        Ok(script)
-    }
-
-    /// Looks up the script for EVALSHA by its SHA-1.
-    pub(crate) fn by_sha1(
-        &mut self,
-        sha1: &[u8],
-        node_state: &NodeState,
-    ) -> Result<Script, String> {
-        let machine = self.machine(&node_state.scripts)?;
-        if let Some(script) = machine.find(sha1) {
-            return Ok(script);
-        }
-        let source = node_state.scripts.get(sha1, &node_state.script_store).ok_or(UNKNOWN)?;
-        machine.load(&source)
-    }
-
-    /// Looks up the function for FCALL by its name.
-    pub(crate) fn by_name(
-        &mut self,
-        name: &[u8],
-        node_state: &NodeState,
-    ) -> Result<Script, String> {
-        let found = self.functions(node_state)?.find(name).cloned();
-        found.ok_or_else(|| "ERR Function not found".to_owned())
-    }
-
-    /// The node's current function libraries.
-    pub(crate) fn functions(&mut self, node_state: &NodeState) -> Result<&Functions, String> {
-        self.machine(&node_state.scripts)?;
-        let machine = self.machine.as_mut().expect("created above");
-        self.functions.sync_from(&node_state.script_store, machine);
-        Ok(&self.functions)
-    }
-
-    /// Checks that libraries load, without keeping them.
-    pub(crate) fn validate_libraries(
-        &mut self,
-        sources: &[&[u8]],
-        node_state: &NodeState,
-    ) -> Result<Vec<Library>, String> {
-        functions::validate_libraries(sources, self.machine(&node_state.scripts)?)
-    }
-
-    /// SCRIPT LOAD. Returns the script's SHA-1.
-    pub(crate) fn load(
-        &mut self,
-        source: &[u8],
-        sources: &ScriptSources,
-    ) -> Result<String, String> {
-        let script = self.machine(sources)?.load(source)?;
-        sources.add_loaded(&script.name, source)?;
-        Ok(script.name.to_string())
     }
 }
 
