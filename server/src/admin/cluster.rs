@@ -8,7 +8,7 @@
 //! A standalone node acts as a cluster of one. `discovery` decides which clients see a cluster.
 
 use std::ops::RangeInclusive;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use velodrome_config::{ClusterMode, Config, parse_peers, rules};
 use velodrome_control::Operation;
@@ -378,7 +378,7 @@ fn join(shard: &Shard, nodes: &[u8]) -> Result<(), String> {
     if let Some(reason) = rules::violations(&config).into_iter().next() {
         return Err(format!("ERR {reason}"));
     }
-    let mut invitation = node_state.invitation.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut invitation = node_state.invitation.lock();
     if invitation.replace(nodes).is_none() {
         signals::request_stop();
     }

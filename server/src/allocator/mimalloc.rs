@@ -11,10 +11,6 @@ use libmimalloc_sys::{
 };
 use velodrome_engine::HeapPage;
 
-use crate::allocator::survey::Allocator;
-
-pub(crate) const MIMALLOC: Allocator = Allocator { purge, purge_at_once, partial_pages };
-
 /// `mi_option_purge_delay`, which the bindings do not name: milliseconds until a free page is purged.
 const PURGE_DELAY: mi_option_t = 15;
 
@@ -47,12 +43,14 @@ impl RemoteFrees {
     }
 }
 
-fn purge() {
+/// Returns the free pages of this thread's heap to the system.
+pub(super) fn purge() {
     // SAFETY: it takes no pointer, touches no block in use, and may be called on any thread at any time.
     unsafe { mi_collect(true) }
 }
 
-fn purge_at_once(is_on: bool) {
+/// Sets whether all threads return each page as soon as it is free.
+pub(super) fn purge_at_once(is_on: bool) {
     // SAFETY: it takes no pointer, and the option exists.
     static USUAL_MS: LazyLock<c_long> = LazyLock::new(|| unsafe { mi_option_get(PURGE_DELAY) });
     let usual_ms = *USUAL_MS;
@@ -61,7 +59,8 @@ fn purge_at_once(is_on: bool) {
     unsafe { mi_option_set(PURGE_DELAY, if is_on { usual_ms.min(0) } else { usual_ms }) }
 }
 
-fn partial_pages() -> Vec<HeapPage> {
+/// Lists the pages of this thread's heap that have both used and free blocks.
+pub(super) fn partial_pages() -> Vec<HeapPage> {
     let mut capacity = PAGES_EXPECTED;
     loop {
         let mut pages: Vec<HeapPage> = Vec::with_capacity(capacity);

@@ -14,10 +14,13 @@
 //!
 //! Listing and purging are single steps, which grow with the heap. Pages shared by `COPY` stay put.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use parking_lot::Mutex;
 use velodrome_engine::{Effects, Engine, HeapMap, HeapPage, HeapUsage};
+
+use crate::allocator::mimalloc;
 
 /// The heaps are checked when they have shrunk by 1/N, and blocks are moved when waste has grown by
 /// as much.
@@ -29,22 +32,11 @@ const SHARE_BYTES_MIN: u64 = 128 << 10;
 /// one size class cannot fill the holes of another.
 const CHURN_SHARE: u64 = 24;
 
-/// The allocator hooks that defragmentation needs.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Allocator {
-    /// Returns the free pages of this thread's heap to the system.
-    pub(crate) purge: fn(),
-    /// Sets whether all threads return each page as soon as it is free.
-    pub(crate) purge_at_once: fn(bool),
-    /// Lists the pages of this thread's heap that have both used and free blocks.
-    pub(crate) partial_pages: fn() -> Vec<HeapPage>,
-}
-
 /// The node's state of defragmentation.
 ///
 /// When strings replace lists under a limit of 128 MiB, defragmentation keeps the growth of the
 /// process to 140 MiB instead of 229.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct HeapSurvey {
     /// How many stages have begun, so that a shard needs no lock to see that it has nothing to do.
     stages: AtomicU64,
@@ -80,13 +72,9 @@ impl HeapSurvey {
         Self { stages: AtomicU64::new(0), state: Mutex::new(State { shards, ..State::default() }) }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Applies a change, and begins the stage that is due then. Returns whether there is one.
     fn update(&self, change: impl FnOnce(&mut State)) -> bool {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         change(&mut state);
         if state.unfinished > 0 {
             return false;
@@ -143,9 +131,8 @@ impl State {
 }
 
 /// One shard's part in defragmentation. It is used on the shard's own thread.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct ShardHeap {
-    allocator: Allocator,
     reported: HeapUsage,
     /// How many stages it has begun.
     stages: u64,
@@ -153,10 +140,6 @@ pub(crate) struct ShardHeap {
 }
 
 impl ShardHeap {
-    pub(crate) fn new(allocator: Allocator) -> Self {
-        Self { allocator, reported: HeapUsage::default(), stages: 0, is_moving: false }
-    }
-
     /// Does what is due in this turn. Returns true if a stage has begun, for which all shards must
     /// be woken.
     #[inline]
@@ -185,20 +168,20 @@ impl ShardHeap {
     #[cold]
     fn begin_stage(&mut self, survey: &HeapSurvey, engine: &mut Engine<impl Effects>) -> bool {
         self.stages += 1;
-        let is_listing = match &survey.state().stage {
+        let is_listing = match &survey.state.lock().stage {
             Stage::Moving(map) => {
                 // The pages that a pass frees are scattered. Purging them together would stall the
                 // shard for about a millisecond per megabyte.
-                (self.allocator.purge_at_once)(true);
+                mimalloc::purge_at_once(true);
                 engine.defragment(map.clone());
                 self.is_moving = true;
                 return false;
             }
             stage => matches!(stage, Stage::Listing(_)),
         };
-        (self.allocator.purge_at_once)(false);
-        (self.allocator.purge)();
-        let mut own = if is_listing { (self.allocator.partial_pages)() } else { Vec::new() };
+        mimalloc::purge_at_once(false);
+        mimalloc::purge();
+        let mut own = if is_listing { mimalloc::partial_pages() } else { Vec::new() };
         survey.update(|state| {
             if let Stage::Listing(pages) = &mut state.stage {
                 pages.append(&mut own);
@@ -242,12 +225,12 @@ mod tests {
         assert!(survey.update(|state| state.report(reports[1], reports[2])));
         assert_eq!([(); 2].map(|()| finish(&survey)), [false, true]);
         assert!(
-            matches!(&survey.state().stage, Stage::Moving(map) if map.wasted_bytes() == 2 << 20)
+            matches!(&survey.state.lock().stage, Stage::Moving(map) if map.wasted_bytes() == 2 << 20)
         );
         assert_eq!([(); 4].map(|()| finish(&survey)), [false, true, false, false]);
 
         assert!(survey.update(|state| state.report(reports[2], usage(30 << 20, 4 << 20))));
         assert_eq!([(); 2].map(|()| finish(&survey)), [false, false]);
-        assert!(matches!(survey.state().stage, Stage::Idle));
+        assert!(matches!(survey.state.lock().stage, Stage::Idle));
     }
 }

@@ -13,13 +13,14 @@
 use std::collections::VecDeque;
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering, fence};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::thread::{JoinHandle, Thread, park, park_timeout};
 use std::time::Duration;
 
 use crossbeam_queue::ArrayQueue;
 use crossbeam_utils::CachePadded;
 use hashbrown::HashMap;
+use parking_lot::Mutex;
 use velodrome_config::FsyncPolicy;
 use velodrome_engine::aof;
 use velodrome_engine::limits::FRAME_BYTES_MAX;
@@ -28,7 +29,7 @@ use velodrome_process::signals;
 use velodrome_storage::disk::Disk;
 use velodrome_storage::frame::Payload;
 use velodrome_storage::limits::AOF_BUFFER_KEPT_BYTES;
-use velodrome_storage::writer::{WriteError, Writer};
+use velodrome_storage::writer::{Writer, is_disk_full};
 
 use crate::durability::records::Records;
 use crate::limits::{
@@ -50,6 +51,7 @@ pub(crate) enum Backpressure {
 }
 
 /// The state of the append-only log that the shards share with its thread.
+#[derive(Default)]
 pub(crate) struct Aof {
     /// Indexed by shard.
     queues: Vec<CachePadded<ShardQueue>>,
@@ -131,25 +133,9 @@ impl Aof {
         Arc::new(Self {
             queues: (0..shards).map(|_| CachePadded::new(queue())).collect(),
             mailboxes,
-            is_on: AtomicBool::new(false),
-            enable_count: AtomicU64::new(0),
             fsync_policy: AtomicU8::new(fsync_policy as u8),
-            queued_bytes: AtomicU64::new(0),
-            is_backlogged: AtomicBool::new(false),
-            unsynced_since_ns: AtomicU64::new(0),
-            is_disk_full: AtomicBool::new(false),
-            eras: AtomicU64::new(0),
-            gaps: AtomicU64::new(0),
-            covered_gaps: AtomicU64::new(0),
-            has_ended: AtomicBool::new(false),
             next_frame: AtomicU64::new(1),
-            synced_frame: AtomicU64::new(0),
-            is_sync_requested: AtomicBool::new(false),
-            written_bytes: AtomicU64::new(0),
-            is_asleep: AtomicBool::new(false),
-            stopping: AtomicBool::new(false),
-            thread: OnceLock::new(),
-            handle: Mutex::new(None),
+            ..Self::default()
         })
     }
 
@@ -164,7 +150,7 @@ impl Aof {
         let handle = thread.spawn(move || worker.run())?;
         let stored = self.thread.set(handle.thread().clone());
         assert!(stored.is_ok(), "the thread starts once");
-        *self.handle.lock().unwrap_or_else(PoisonError::into_inner) = Some(handle);
+        *self.handle.lock() = Some(handle);
         Ok(())
     }
 
@@ -172,7 +158,7 @@ impl Aof {
     pub(crate) fn stop(&self) -> io::Result<()> {
         self.stopping.store(true, Ordering::SeqCst);
         self.thread.get().into_iter().for_each(Thread::unpark);
-        let handle = self.handle.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let handle = self.handle.lock().take();
         let result = handle.map_or(Ok(Ok(())), JoinHandle::join);
         result.unwrap_or_else(|_| Err(io::Error::other("the append-only log thread panicked")))
     }
@@ -394,7 +380,7 @@ impl<D: Disk> AofThread<D> {
     /// At shutdown, fsyncs the AOF and writes the end marker, with which recovery detects a lost
     /// tail.
     pub(crate) fn end(&mut self) -> io::Result<()> {
-        self.sync(false).map_err(into_io_error)?;
+        self.sync(false)?;
         let has_written = self.written_buffers.iter().any(|count| *count > 0);
         if has_written
             && !self.aof.is_incomplete()
@@ -460,7 +446,7 @@ impl<D: Disk> AofThread<D> {
         if wrote {
             match self.append_batch(fsync_policy == FsyncPolicy::Always) {
                 Ok(()) => self.finish_batch(now_ns),
-                Err(WriteError::DiskFull) => {
+                Err(error) if is_disk_full(&error) => {
                     if !self.aof.is_disk_full.swap(true, Ordering::Relaxed) {
                         tracing::error!(
                             "no space left for the append-only log: rejecting writes until space is freed"
@@ -469,7 +455,7 @@ impl<D: Disk> AofThread<D> {
                     }
                     return Ok(NextStep::Pause(DISK_FULL_RETRY));
                 }
-                Err(error) => return Err(into_io_error(error)),
+                Err(error) => return Err(error),
             }
         }
         let every_ns = SYNC_EVERY.as_nanos() as u64;
@@ -480,7 +466,7 @@ impl<D: Disk> AofThread<D> {
             FsyncPolicy::No => false,
         };
         if is_requested || is_due && (wrote || self.writer.is_unsynced()) {
-            self.sync(is_requested).map_err(into_io_error)?;
+            self.sync(is_requested)?;
             self.synced_ns = now_ns;
         }
         Ok(match wrote {
@@ -493,7 +479,7 @@ impl<D: Disk> AofThread<D> {
         })
     }
 
-    fn append_batch(&mut self, write_through: bool) -> Result<(), WriteError> {
+    fn append_batch(&mut self, write_through: bool) -> io::Result<()> {
         let Self { batch, writer, .. } = self;
         if batch.len_bytes() <= FRAME_BYTES_MAX {
             return writer.append(batch, write_through);
@@ -550,20 +536,14 @@ impl<D: Disk> AofThread<D> {
         // When stopping, the shards have exited and nothing more will arrive.
         while !self.aof.stopping.load(Ordering::SeqCst) {
             let mut shards_seen: HashMap<TransactionId, u16> = HashMap::new();
-            let all = self
-                .pending
-                .iter()
-                .zip(&counts)
-                .flat_map(|(pending, count)| pending.range(..*count));
-            for entry in all.flat_map(|buffer| &buffer.transactions) {
+            let all = self.pending.iter().zip(&counts);
+            let buffers = all.flat_map(|(pending, count)| pending.range(..*count));
+            for entry in buffers.flat_map(|buffer| &buffer.transactions) {
                 *shards_seen.entry(entry.transaction).or_default() += 1;
             }
-            let is_incomplete = |buffer: &Buffer| {
-                buffer
-                    .transactions
-                    .iter()
-                    .any(|entry| shards_seen[&entry.transaction] < entry.shards)
-            };
+            let lacks_shards =
+                |it: &MultiShardTransaction| shards_seen[&it.transaction] < it.shards;
+            let is_incomplete = |buffer: &Buffer| buffer.transactions.iter().any(lacks_shards);
             let mut is_stable = true;
             for (pending, count) in self.pending.iter().zip(&mut counts) {
                 if let Some(first) = pending.range(..*count).position(is_incomplete) {
@@ -601,7 +581,7 @@ impl<D: Disk> AofThread<D> {
     }
 
     /// Fsyncs the AOF and publishes to each shard how many of its buffers are durable.
-    fn sync(&mut self, is_requested: bool) -> Result<(), WriteError> {
+    fn sync(&mut self, is_requested: bool) -> io::Result<()> {
         if self.writer.is_unsynced() {
             self.writer.sync()?;
         }
@@ -619,12 +599,5 @@ impl<D: Disk> AofThread<D> {
             }
         }
         Ok(())
-    }
-}
-
-fn into_io_error(error: WriteError) -> io::Error {
-    match error {
-        WriteError::DiskFull => io::ErrorKind::StorageFull.into(),
-        WriteError::Io(error) => error,
     }
 }

@@ -15,22 +15,26 @@
 //! snapshot.
 
 use std::io;
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::thread::{JoinHandle, Thread, park_timeout};
 use std::time::Instant;
 
 use crossbeam_queue::ArrayQueue;
 use crossbeam_utils::CachePadded;
+use crossbeam_utils::atomic::AtomicCell;
+use parking_lot::Mutex;
 use velodrome_config::Config;
 use velodrome_engine::aof::FileHeader;
 use velodrome_process::clock::wall_ms;
 use velodrome_protocol::resp::SimpleReply;
-use velodrome_storage::disk::{AOF, Disk, NEW, SNAPSHOT, file_name, first_frame_of};
+use velodrome_storage::disk::{
+    AOF, Disk, NEW, SNAPSHOT, file_name, first_frame_of, split_aof_files,
+};
 use velodrome_storage::frame::{FrameBuffer, Payload};
 use velodrome_storage::recovery::Recovered;
 
-use crate::durability::aof::{Aof, Backpressure};
+use crate::durability::aof::Aof;
 use crate::durability::records::Records;
 use crate::limits::{
     AOF_GROWTH_BYTES_MAX, AOF_GROWTH_BYTES_MIN, AOF_GROWTH_DISK_SHARE, FRAME_BYTES_TARGET,
@@ -50,6 +54,7 @@ pub(crate) trait SnapshotHost: Send + Sync {
 }
 
 /// The snapshot state that the shards share with the snapshot thread.
+#[derive(Default)]
 pub(crate) struct Snapshots {
     /// The id of the snapshot that the shards write items for, counted from 1.
     current_id: AtomicU64,
@@ -63,8 +68,7 @@ pub(crate) struct Snapshots {
     is_invalidated: AtomicBool,
     /// The last snapshot failed.
     has_failed: AtomicBool,
-    /// A `ShutdownMode`.
-    shutdown_mode: AtomicU8,
+    shutdown_mode: AtomicCell<ShutdownMode>,
     /// The SAVE or NOSAVE argument of SHUTDOWN.
     pub(crate) save_on_shutdown: OnceLock<bool>,
     /// Clients waiting for the snapshot to finish, with their shards.
@@ -75,9 +79,9 @@ pub(crate) struct Snapshots {
 }
 
 /// Whether the node is stopping, and if so whether it saves first.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum ShutdownMode {
-    /// The node is not stopping.
+    #[default]
     Running,
     /// Nothing more is written.
     NoSave,
@@ -121,22 +125,8 @@ impl Snapshots {
         mailboxes: Arc<Mailboxes>,
     ) -> Arc<Self> {
         let queue = || CachePadded::new(ArrayQueue::new(ITEM_BUFFERS_WAITING_MAX));
-        Arc::new(Self {
-            current_id: AtomicU64::new(0),
-            queues: (0..shards).map(|_| queue()).collect(),
-            mailboxes,
-            aof,
-            is_requested: AtomicBool::new(false),
-            is_running: AtomicBool::new(false),
-            is_invalidated: AtomicBool::new(false),
-            has_failed: AtomicBool::new(false),
-            shutdown_mode: AtomicU8::new(ShutdownMode::Running as u8),
-            save_on_shutdown: OnceLock::new(),
-            waiting: Mutex::default(),
-            last: LastSnapshot::default(),
-            thread: OnceLock::new(),
-            handle: Mutex::default(),
-        })
+        let queues = (0..shards).map(|_| queue()).collect();
+        Arc::new(Self { queues, mailboxes, aof, ..Self::default() })
     }
 
     /// Starts the snapshot thread, which calls `open` to get its disk.
@@ -160,7 +150,7 @@ impl Snapshots {
         })?;
         let stored = self.thread.set(handle.thread().clone());
         assert!(stored.is_ok(), "the thread starts once");
-        *self.handle.lock().unwrap_or_else(PoisonError::into_inner) = Some(handle);
+        *self.handle.lock() = Some(handle);
         Ok(())
     }
 
@@ -172,10 +162,9 @@ impl Snapshots {
             None => !host.config().save.0.is_empty(),
         };
         let save = self.save_on_shutdown.get().copied().unwrap_or(by_default);
-        let shutdown_mode = if save { ShutdownMode::Save } else { ShutdownMode::NoSave };
-        self.shutdown_mode.store(shutdown_mode as u8, Ordering::SeqCst);
+        self.shutdown_mode.store(if save { ShutdownMode::Save } else { ShutdownMode::NoSave });
         self.thread.get().into_iter().for_each(Thread::unpark);
-        let handle = self.handle.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let handle = self.handle.lock().take();
         let result = handle.map_or(Ok(Ok(())), JoinHandle::join);
         result.unwrap_or_else(|_| Err("the snapshot thread panicked".into()))
     }
@@ -187,7 +176,7 @@ impl Snapshots {
 
     /// Whether the shutdown snapshot is being written, during which clients can only read.
     pub(crate) fn is_final(&self) -> bool {
-        self.shutdown_mode.load(Ordering::Relaxed) == ShutdownMode::Save as u8
+        self.shutdown_mode.load() == ShutdownMode::Save
     }
 
     /// How many commands have changed data since the last snapshot began.
@@ -210,7 +199,7 @@ impl Snapshots {
         shard: u16,
         ticket: Ticket,
     ) -> Result<(), AlreadyRunning> {
-        let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut waiting = self.waiting.lock();
         if waiting.len() >= SAVES_WAITING_MAX {
             return Err(AlreadyRunning);
         }
@@ -259,11 +248,8 @@ impl Snapshots {
 
     /// Whether a `--save` rule is due. The last snapshot is `age_s` old.
     fn is_due(&self, host: &dyn SnapshotHost, age_s: u64) -> bool {
-        let config = host.config();
-        !config.save.0.is_empty() && {
-            let changes = self.changes(host);
-            config.save.0.iter().any(|rule| age_s >= rule.seconds && changes >= rule.changes)
-        }
+        let rules = &host.config().save.0;
+        rules.iter().any(|rule| age_s >= rule.seconds && self.changes(host) >= rule.changes)
     }
 
     /// Whether an AOF rewrite is due: a snapshot replaces the AOF once that has grown large or is
@@ -279,7 +265,7 @@ impl Snapshots {
         self.has_failed.store(outcome.is_err(), Ordering::Relaxed);
         let waiting = {
             // Requests from now on wait for the next snapshot.
-            let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut waiting = self.waiting.lock();
             self.is_running.store(false, Ordering::SeqCst);
             std::mem::take(&mut *waiting)
         };
@@ -350,8 +336,7 @@ impl<D: Disk> SnapshotThread<D> {
         let mut saved_at = Instant::now();
         loop {
             let shared = Arc::clone(&self.shared);
-            let shutdown_mode = shared.shutdown_mode.load(Ordering::SeqCst);
-            if shutdown_mode == ShutdownMode::NoSave as u8 {
+            if shared.shutdown_mode.load() == ShutdownMode::NoSave {
                 self.abandon();
                 return Ok(());
             }
@@ -374,7 +359,7 @@ impl<D: Disk> SnapshotThread<D> {
                 || !self.is_busy() && (shared.is_requested.load(Ordering::SeqCst) || is_due())
             {
                 began = (Instant::now(), host.changes(), aof_bytes);
-                step = random_run_id().and_then(|run| self.begin(run));
+                step = getrandom::u64().map_err(io::Error::other).and_then(|run| self.begin(run));
             }
             match step.and_then(|()| self.work()) {
                 Ok(Step::Progressed) => {}
@@ -465,24 +450,19 @@ impl<D: Disk> SnapshotThread<D> {
             current.write_frame(disk, &items, 0)?;
             return Ok(Step::Progressed);
         }
-        let ends = current.ends.iter().enumerate();
-        let (mut all_ended, mut durable) = (true, true);
-        for (shard, end) in ends {
-            let aof = shared.aof().zip(*end);
-            all_ended &= end.is_some();
-            durable &= aof.is_none_or(|(aof, end)| aof.durable(shard as u16) >= end);
-        }
-        if !all_ended {
+        if current.ends.contains(&None) {
             return Ok(Step::Waiting);
         }
-        if !durable {
-            let aof = shared.aof().filter(|_| shared.is_final());
-            if aof.is_some_and(|aof| aof.backpressure(0) == Backpressure::Reject) {
+        let lags = |aof: &&Arc<Aof>| {
+            (0..).zip(&current.ends).any(|(shard, end)| Some(aof.durable(shard)) < *end)
+        };
+        if let Some(aof) = shared.aof().filter(lags) {
+            if shared.is_final() && aof.is_unwritable() {
                 return Err(io::ErrorKind::StorageFull.into());
             }
             // A sleeping shard may not have handed over its last changes.
             shared.mailboxes.wake_all();
-            shared.aof().into_iter().for_each(|aof| aof.request_sync());
+            aof.request_sync();
             return Ok(Step::Waiting);
         }
         let synced_frame = shared.aof().map_or(0, |aof| aof.synced_frame());
@@ -511,15 +491,10 @@ impl<D: Disk> SnapshotThread<D> {
         self.current = None;
         self.shared.aof.iter().for_each(|aof| aof.cover_gaps(gaps));
         let names = disk.names()?;
-        let older = |kind| names.iter().filter_map(move |name| first_frame_of(name, kind));
-        let mut aof_files: Vec<u64> = older(AOF).collect();
-        aof_files.sort_unstable();
-        // The append-only log file that contains frame `first` is still needed.
-        let needed = aof_files.iter().rposition(|begin| *begin <= first).unwrap_or(0);
-        for aof in &aof_files[..needed] {
-            disk.remove(&file_name(*aof, AOF))?;
-        }
-        for snapshot in older(SNAPSHOT).filter(|other| *other < first) {
+        let (replaced, _) = split_aof_files(&names, first);
+        replaced.iter().try_for_each(|aof| disk.remove(&file_name(*aof, AOF)))?;
+        let snapshots = names.iter().filter_map(|name| first_frame_of(name, SNAPSHOT));
+        for snapshot in snapshots.filter(|other| *other < first) {
             disk.remove(&file_name(snapshot, SNAPSHOT))?;
         }
         Ok(())
@@ -564,10 +539,4 @@ impl<F> InProgress<F> {
         self.next_frame += 1;
         Ok(())
     }
-}
-
-fn random_run_id() -> io::Result<u64> {
-    let mut bytes = [0; 8];
-    getrandom::fill(&mut bytes).map_err(io::Error::other)?;
-    Ok(u64::from_le_bytes(bytes))
 }

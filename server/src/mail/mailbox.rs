@@ -32,6 +32,7 @@ struct Signals {
     store_batches: AtomicUsize,
 }
 
+#[derive(Default)]
 pub(crate) struct Mailboxes {
     count: usize,
     /// `queues[to * count + from]`, so the queues of one receiver are adjacent.

@@ -9,11 +9,12 @@
 //! frees its codec contexts.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::thread::{JoinHandle, Thread};
 use std::time::Duration;
 
 use crossbeam_queue::ArrayQueue;
+use parking_lot::Mutex;
 use velodrome_engine::limits::COMPRESSION_JOBS_MAX;
 use velodrome_engine::{CompressionJob, CompressionResult, Compressor};
 use velodrome_process::clock::thread_cpu_ns;
@@ -49,7 +50,7 @@ impl CompressionWorker {
         })
     }
 
-    /// A worker for tests, which compresses only when [`CompressionWorker::work`] is called.
+    /// A worker for tests, which compresses only when [`CompressionWorker::compress_one`] is called.
     #[cfg(test)]
     pub(crate) fn without_thread(shards: usize, mailboxes: Arc<Mailboxes>) -> Arc<Self> {
         let worker = Self::new(shards, None, mailboxes);
@@ -80,19 +81,14 @@ impl CompressionWorker {
 
     fn start(self: &Arc<Self>) -> Thread {
         let worker = Arc::clone(self);
-        let handle =
-            std::thread::Builder::new().name("compression".into()).spawn(move || worker.run());
-        // Without the thread values just stay uncompressed.
-        let handle = match handle {
-            Ok(handle) => handle,
+        match std::thread::Builder::new().name("compression".into()).spawn(move || worker.run()) {
+            Ok(handle) => self.handle.lock().insert(handle).thread().clone(),
+            // Without the thread values just stay uncompressed.
             Err(error) => {
                 tracing::warn!(%error, "the compression thread could not be started");
-                return std::thread::current();
+                std::thread::current()
             }
-        };
-        let thread = handle.thread().clone();
-        *self.handle.lock().expect("the lock is not poisoned") = Some(handle);
-        thread
+        }
     }
 
     fn run(&self) {
@@ -137,8 +133,7 @@ impl CompressionWorker {
     /// Stops the thread, if it runs, after its current job.
     pub(crate) fn stop(&self) {
         self.stopping.store(true, Ordering::Release);
-        let handle = self.handle.lock().map(|mut handle| handle.take());
-        if let Ok(Some(handle)) = handle {
+        if let Some(handle) = self.handle.lock().take() {
             handle.thread().unpark();
             // Even if the thread panicked, no shard needs it any more.
             let _ = handle.join();

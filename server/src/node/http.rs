@@ -101,7 +101,7 @@ impl Backend for HttpBackend {
     }
 
     fn share_alerts(&self, alerts: Vec<Alert>) {
-        *self.node_state.alerts.lock().unwrap_or_else(std::sync::PoisonError::into_inner) = alerts;
+        *self.node_state.alerts.lock() = alerts;
     }
 
     fn take_reports(&self) -> BTreeMap<NodeId, Vec<u8>> {

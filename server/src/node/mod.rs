@@ -15,9 +15,9 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, Sender, channel};
-use std::sync::{Arc, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -47,7 +47,6 @@ use velodrome_storage::writer::Writer;
 use velodrome_tls::CertificateWatcher;
 use velodrome_tuning::{self as tuning, Host, Plan};
 
-use crate::allocator::mimalloc::MIMALLOC;
 use crate::allocator::survey::ShardHeap;
 use crate::durability::aof::Aof;
 use crate::durability::positions;
@@ -235,8 +234,7 @@ impl Node {
     pub fn run(mut self) -> Result<Option<String>, Failure> {
         let (signal, invitation) = loop {
             let signal = self.signals.wait();
-            let invitation =
-                self.node_state.invitation.lock().unwrap_or_else(PoisonError::into_inner).take();
+            let invitation = self.node_state.invitation.lock().take();
             if invitation.is_none() || self.close_if_empty() {
                 break (signal, invitation);
             }
@@ -370,7 +368,7 @@ impl control::Shards for ShardNotifier {
 
     fn metrics(&self) -> Vec<u8> {
         let reading = self.node_state.read_metrics(self.clock.now_ms());
-        let alerts = self.node_state.alerts.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let alerts = self.node_state.alerts.lock().clone();
         serde_json::to_vec(&Report { reading: reading.summed(), alerts }).unwrap_or_default()
     }
 
@@ -728,7 +726,7 @@ fn build(
     shard.publish();
     let mut turn = Turn::new(shard, driver, compression.clone(), *clock);
     (turn.control, turn.blocking_tasks) = (control_handle.clone(), blocking_tasks.clone());
-    turn.heap = Some(ShardHeap::new(MIMALLOC));
+    turn.heap = Some(ShardHeap::default());
     mailboxes.set_waker(id, turn.wire.waker());
     for Listener { name, socket, kind } in listeners {
         let listening = turn.wire.listen(socket, kind.number());

@@ -5,14 +5,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use crossbeam_utils::CachePadded;
+use parking_lot::Mutex;
 use velodrome_access::users::LatestUsers;
 use velodrome_config::Config;
 use velodrome_control::scripts::ScriptStore;
 use velodrome_control::status;
 use velodrome_metrics::gauges::{Gauges, Snapshot};
+use velodrome_monitoring::alerts::Alert;
 use velodrome_monitoring::sample::MetricsReading;
 use velodrome_protocol::command::CommandLog;
 use velodrome_ring::cluster::{Cluster, NodeInfo};
@@ -31,13 +33,13 @@ use crate::shard::memory_pool::Pool;
 use crate::shard::scripts::ScriptSources;
 use crate::transaction::busy::BusyScripts;
 use crate::transaction::waiters::AwaitedSlots;
-use velodrome_monitoring::alerts::Alert;
 
 /// The reply of a node that has not joined its cluster yet. It ends with [`status::WAITING`].
 pub(crate) const AWAITS_CLUSTER: &str =
     "LOADING this node is still waiting for its cluster: see the server log";
 
 /// State shared by all threads of a node.
+#[derive(Default)]
 pub(crate) struct NodeState {
     /// 40 hexadecimal digits, random at each start.
     pub(crate) run_id: String,
@@ -131,56 +133,22 @@ impl NodeState {
     /// The state of a node that started at `started_ms`, with all other fields empty.
     pub(crate) fn new(shards: usize, started_ms: u64) -> Self {
         Self {
-            run_id: String::new(),
-            node_id: String::new(),
-            node: NodeId::default(),
-            name: String::new(),
             started_ms,
-            standalone: OnceLock::new(),
-            join_error: OnceLock::new(),
-            invitation: Mutex::default(),
-            cluster: Mutex::default(),
-            peer_metrics: Mutex::default(),
-            is_quorum_lost: AtomicBool::new(false),
-            has_synced: AtomicBool::new(false),
-            resp_port: 0,
-            driver: OnceLock::new(),
-            polling_cpus: Vec::new(),
             connection_shards: shards,
-            executable: String::new(),
-            config_file: String::new(),
-            machine_memory_bytes: 0,
             usable_memory_bytes: u64::MAX,
             mappings_max: MAPPINGS_DEFAULT,
-            aof: None,
-            loading: Loading::default(),
-            snapshots: None,
-            users: Arc::default(),
-            script_store: Arc::default(),
-            scripts: ScriptSources::default(),
-            busy_scripts: Arc::default(),
-            certificates: Arc::default(),
-            memory_bytes_max: AtomicU64::new(0),
-            memory_pool: Arc::default(),
-            config: Mutex::default(),
             gauges: (0..shards).map(|_| CachePadded::default()).collect(),
             connections: PerShard::new(shards),
             cross_shard_bytes: PerShard::new(shards),
             lock_waiters: PerShard::new(shards),
-            client_usage: Arc::default(),
             monitors: PerShard::new(shards),
-            monitors_total: AtomicU32::new(0),
             monitor_bytes: PerShard::new(shards),
             subscribers: PerShard::new(shards),
-            silence: Silence::default(),
-            alerts: Mutex::default(),
-            has_warned_of_queues: AtomicBool::new(false),
             full_below: PerShard::new(shards),
-            awaited_slots: AwaitedSlots::default(),
             heap_survey: HeapSurvey::new(shards),
             client_ids: AtomicU64::new(1),
-            log_ids: Default::default(),
             group_ns: (0..GROUP_COUNT).map(|_| AtomicU64::new(0)).collect(),
+            ..Self::default()
         }
     }
 
@@ -200,29 +168,24 @@ impl NodeState {
         self.driver.get().map_or(("", ""), |(name, reason)| (name, reason))
     }
 
-    /// The single-node cluster that this node reports while it is standalone.
-    pub(crate) fn standalone(&self, config: &Config) -> &Arc<Cluster> {
-        self.standalone.get_or_init(|| {
-            let announced = config.announce.as_ref();
-            let shards = self.shard_count();
-            Arc::new(Cluster::alone(NodeInfo {
-                name: self.name.clone(),
-                member: Member { node: self.node, incarnation: 0 },
-                peer_address: String::new(),
-                client_host: announced.map_or("127.0.0.1".into(), |address| address.host.clone()),
-                resp_port: announced
-                    .and_then(|address| address.port)
-                    .unwrap_or(config.client_port()),
-                cluster_port: self.resp_port,
-                cluster_tls_port: config.tls_port,
-                memcached_port: config.memcached_port,
-                http_port: config.announced_http_port(),
-                core_ports: config.core_ports(shards),
-                cores: shards as u16,
-                is_durable: false,
-                zone: config.zone.clone(),
-            }))
-        })
+    /// What this node advertises while it is standalone. `--announce` overrides `host`.
+    pub(crate) fn info(&self, config: &Config, host: &str) -> NodeInfo {
+        let announced = config.announce.as_ref();
+        NodeInfo {
+            name: self.name.clone(),
+            member: Member { node: self.node, incarnation: 0 },
+            peer_address: String::new(),
+            client_host: announced.map_or(host, |address| &address.host).to_owned(),
+            resp_port: announced.and_then(|address| address.port).unwrap_or(config.client_port()),
+            cluster_port: self.resp_port,
+            cluster_tls_port: config.tls_port,
+            memcached_port: config.memcached_port,
+            http_port: config.announced_http_port(),
+            core_ports: config.core_ports(self.shard_count()),
+            cores: self.shard_count() as u16,
+            is_durable: false,
+            zone: config.zone.clone(),
+        }
     }
 
     /// The limit on all connection buffers, given a limit of `memory_bytes` for data.
@@ -232,11 +195,11 @@ impl NodeState {
 
     /// The current configuration.
     pub(crate) fn config(&self) -> Arc<Config> {
-        self.config.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.config.lock().clone()
     }
 
     pub(crate) fn set_config(&self, config: &Config) {
-        let mut current = self.config.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.config.lock();
         // Every shard calls this with the same change; only the first applies it.
         if current.requirepass != config.requirepass {
             self.users.set_password(config.requirepass.as_deref());
@@ -247,26 +210,27 @@ impl NodeState {
     /// The cluster as reported to clients and operators. Unreachable nodes appear as down, even if
     /// there is no quorum to commit that.
     pub(crate) fn cluster(&self, config: &Config) -> Arc<Cluster> {
-        let reported = self.cluster_view().reported.clone();
-        reported.unwrap_or_else(|| self.standalone(config).clone())
+        let reported = self.cluster.lock().reported.clone();
+        let standalone = || Arc::new(Cluster::alone(self.info(config, "127.0.0.1")));
+        reported.unwrap_or_else(|| self.standalone.get_or_init(standalone).clone())
     }
 
     /// Whether the node has joined a cluster. False while it is still waiting for peers.
     pub(crate) fn is_member(&self) -> bool {
-        self.cluster_view().committed.is_some()
+        self.cluster.lock().committed.is_some()
     }
 
     /// Stores the metrics that another node has sent, for as long as it is a member.
     pub(crate) fn record_peer_metrics(&self, node: NodeId, report: Vec<u8>) {
-        let Some(cluster) = self.cluster_view().reported.clone() else { return };
-        let mut peer_metrics = self.peer_metrics.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some(cluster) = self.cluster.lock().reported.clone() else { return };
+        let mut peer_metrics = self.peer_metrics.lock();
         peer_metrics.insert(node, (report, true));
         peer_metrics.retain(|node, _| cluster.nodes.contains_key(node));
     }
 
     /// Takes the metrics that have arrived since the last call.
     pub(crate) fn take_peer_metrics(&self) -> BTreeMap<NodeId, Vec<u8>> {
-        let mut peer_metrics = self.peer_metrics.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut peer_metrics = self.peer_metrics.lock();
         let all = peer_metrics.iter_mut();
         all.filter_map(|(node, (it, is_new))| std::mem::take(is_new).then(|| (*node, it.clone())))
             .collect()
@@ -274,12 +238,7 @@ impl NodeState {
 
     /// The latest metrics of another node.
     pub(crate) fn peer_metrics_of(&self, node: NodeId) -> Option<Vec<u8>> {
-        let peer_metrics = self.peer_metrics.lock().unwrap_or_else(PoisonError::into_inner);
-        peer_metrics.get(&node).map(|(report, _)| report.clone())
-    }
-
-    fn cluster_view(&self) -> MutexGuard<'_, ClusterView> {
-        self.cluster.lock().unwrap_or_else(PoisonError::into_inner)
+        self.peer_metrics.lock().get(&node).map(|(report, _)| report.clone())
     }
 
     /// Whether the node has loaded its data, joined its cluster and synchronised its replicas. It
@@ -303,7 +262,7 @@ impl NodeState {
         if !self.has_synced.load(Ordering::Relaxed) && is_settled(cluster, me) {
             self.has_synced.store(true, Ordering::Relaxed);
         }
-        let mut view = self.cluster_view();
+        let mut view = self.cluster.lock();
         view.committed = Some(cluster.clone());
         view.refresh();
     }
@@ -311,7 +270,7 @@ impl NodeState {
     /// Records the nodes that are unreachable while there is no quorum to mark them down.
     pub(crate) fn set_unreachable(&self, unreachable: BTreeSet<NodeId>) {
         self.is_quorum_lost.store(!unreachable.is_empty(), Ordering::Relaxed);
-        let mut view = self.cluster_view();
+        let mut view = self.cluster.lock();
         if view.unreachable != unreachable {
             view.unreachable = unreachable;
             view.refresh();
@@ -420,6 +379,7 @@ impl ClusterView {
 }
 
 /// One atomic counter per shard, which any thread may update.
+#[derive(Default)]
 pub(crate) struct PerShard(Vec<CachePadded<AtomicUsize>>);
 
 impl PerShard {

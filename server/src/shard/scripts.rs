@@ -3,10 +3,11 @@
 //! The node stores the sources, and each shard compiles those that it runs (`host.rs`).
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use hashbrown::HashMap;
+use parking_lot::Mutex;
 use velodrome_control::scripts::ScriptStore;
 
 use crate::limits::{EVALUATED_SCRIPTS_MAX, LOADED_SCRIPTS_MAX, SCRIPTS_BYTES_MAX};
@@ -33,13 +34,9 @@ struct SourceTable {
 }
 
 impl ScriptSources {
-    fn table(&self) -> MutexGuard<'_, SourceTable> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// SCRIPT FLUSH: removes all scripts, on every shard.
     pub(crate) fn flush(&self) {
-        *self.table() = SourceTable::default();
+        *self.table.lock() = SourceTable::default();
         self.flushes.fetch_add(1, Ordering::Relaxed);
     }
 
@@ -55,13 +52,13 @@ impl ScriptSources {
 
     /// The number of cached scripts.
     pub(crate) fn count(&self) -> usize {
-        self.table().sources.len()
+        self.table.lock().sources.len()
     }
 
     /// The source of a script from this node's cache or from the persistent store.
     pub(crate) fn get(&self, sha1: &[u8], store: &ScriptStore) -> Option<Arc<[u8]>> {
         let sha1 = std::str::from_utf8(sha1).ok()?.to_ascii_lowercase();
-        let cached = self.table().sources.get(&sha1).cloned();
+        let cached = self.table.lock().sources.get(&sha1).cloned();
         let is_flushing = self.finished_flushes.load(Ordering::Acquire) < self.flushes();
         if cached.is_some() || is_flushing {
             return cached;
@@ -72,7 +69,7 @@ impl ScriptSources {
     /// The scripts that are kept until SCRIPT FLUSH, by SHA-1.
     pub(crate) fn loaded(&self, store: &ScriptStore) -> BTreeMap<String, Arc<[u8]>> {
         let mut names: Vec<String> = store.get().scripts.keys().cloned().collect();
-        let table = self.table();
+        let table = self.table.lock();
         names.extend(table.sources.keys().filter(|sha1| !table.evaluated.contains(sha1)).cloned());
         drop(table);
         names
@@ -83,7 +80,7 @@ impl ScriptSources {
 
     /// Caches the source of a script sent with EVAL.
     pub(super) fn add_evaluated(&self, sha1: &str, source: &[u8]) {
-        let mut table = self.table();
+        let mut table = self.table.lock();
         if table.sources.contains_key(sha1) {
             return;
         }
@@ -98,7 +95,7 @@ impl ScriptSources {
 
     /// Adds the source of a script that is kept until SCRIPT FLUSH.
     pub(super) fn add_loaded(&self, sha1: &str, source: &[u8]) -> Result<(), String> {
-        let mut table = self.table();
+        let mut table = self.table.lock();
         if !table.sources.contains_key(sha1) {
             if table.sources.len() >= LOADED_SCRIPTS_MAX
                 || table.len_bytes + source.len() > SCRIPTS_BYTES_MAX

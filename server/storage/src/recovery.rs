@@ -11,7 +11,7 @@ use std::ops::Range;
 use velodrome_engine::Effect;
 use velodrome_engine::aof::{self, FRAME_HEADER_LEN, FileHeader, FrameRead};
 
-use crate::disk::{AOF, Disk, END, NEW, SNAPSHOT, file_name, first_frame_of};
+use crate::disk::{AOF, Disk, END, NEW, SNAPSHOT, file_name, first_frame_of, split_aof_files};
 use crate::limits::{FRAMES_PER_ERA, READ_BYTES};
 
 /// Consecutive frames from one read.
@@ -94,11 +94,8 @@ pub fn recover<D: Disk>(disk: &D, on_chunk: &mut ChunkSink<'_>) -> io::Result<Re
         Some(first) => read_snapshot(disk, first, &mut recovered, on_chunk)?,
         None => 0,
     };
-    let mut files: Vec<u64> = names.iter().filter_map(|name| first_frame_of(name, AOF)).collect();
-    files.sort_unstable();
-    // The last file that begins before the snapshot may extend past it. Older ones are obsolete.
-    let replaced = files.drain(..files.iter().rposition(|first| *first <= from).unwrap_or(0));
-    recovered.replaced = replaced.map(|first| file_name(first, AOF)).collect();
+    let (replaced, mut files) = split_aof_files(&names, from);
+    recovered.replaced = replaced.into_iter().map(|first| file_name(first, AOF)).collect();
     files.retain(|first| first / FRAMES_PER_ERA == from / FRAMES_PER_ERA);
     let mut next = files.first().map_or(from, |first| from.min(*first));
     let (mut lost, mut run_id) = (false, None);
@@ -234,17 +231,13 @@ pub fn clean<D: Disk>(disk: &D, recovered: &Recovered) -> io::Result<()> {
         disk.remove(later)?;
         disk.sync_dir()?;
     }
-    match truncation.len {
-        Some(len) => {
-            let file = disk.open(&truncation.name)?;
-            disk.truncate(&file, len)?;
-            disk.sync(&file)
-        }
-        None => {
-            disk.remove(&truncation.name)?;
-            disk.sync_dir()
-        }
-    }
+    let Some(len) = truncation.len else {
+        disk.remove(&truncation.name)?;
+        return disk.sync_dir();
+    };
+    let file = disk.open(&truncation.name)?;
+    disk.truncate(&file, len)?;
+    disk.sync(&file)
 }
 
 /// The last frame of a file.

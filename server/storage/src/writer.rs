@@ -12,23 +12,11 @@ use crate::disk::{AOF, Disk, END, file_name};
 use crate::frame::{FrameBuffer, Payload};
 use crate::limits::{FILL_BYTES, FRAMES_PER_ERA};
 
-/// Why a write or sync failed.
-#[derive(Debug)]
-pub enum WriteError {
-    /// The disk is full. Retrying is safe.
-    DiskFull,
-    /// The state of the disk is unknown. Retrying would hide the loss, because the kernel reports a
-    /// failed writeback only once.
-    Io(io::Error),
-}
-
-impl From<io::Error> for WriteError {
-    fn from(error: io::Error) -> Self {
-        match error.raw_os_error().map(Errno::from_raw_os_error) {
-            Some(Errno::NOSPC | Errno::DQUOT) => Self::DiskFull,
-            _ => Self::Io(error),
-        }
-    }
+/// Whether a [`Writer`] has failed because the disk is full, so that retrying is safe. After any
+/// other error the state of the disk is unknown. Retrying would hide the loss, because the kernel
+/// reports a failed writeback only once.
+pub fn is_disk_full(error: &io::Error) -> bool {
+    matches!(Errno::from_io_error(error), Some(Errno::NOSPC | Errno::DQUOT))
 }
 
 /// The writer of the append-only log.
@@ -90,7 +78,7 @@ impl<D: Disk> Writer<D> {
         &mut self,
         records: &(impl Payload + ?Sized),
         write_through: bool,
-    ) -> Result<(), WriteError> {
+    ) -> io::Result<()> {
         let len = records.frame_len() as u64;
         let fits = |open: &OpenFile<_>| open.end + len <= self.file_bytes_max;
         if !self.file.as_ref().is_some_and(fits) {
@@ -135,10 +123,11 @@ impl<D: Disk> Writer<D> {
     }
 
     /// Makes all frames durable.
-    pub fn sync(&mut self) -> Result<(), WriteError> {
+    pub fn sync(&mut self) -> io::Result<()> {
         if let Some(open) = &self.file {
-            // Even ENOSPC is not retryable here: earlier writes may have been lost.
-            self.disk.sync(&open.file).map_err(WriteError::Io)?;
+            // Even ENOSPC is not retryable here: earlier writes may have been lost. Wrapping the
+            // error hides its code from `is_disk_full`.
+            self.disk.sync(&open.file).map_err(io::Error::other)?;
         }
         self.synced = self.next_frame - 1;
         Ok(())
@@ -149,7 +138,7 @@ impl<D: Disk> Writer<D> {
         self.create_with_header(END).map(drop)
     }
 
-    fn begin_file(&mut self) -> Result<(), WriteError> {
+    fn begin_file(&mut self) -> io::Result<()> {
         if self.is_unsynced() {
             self.sync()?;
         }
