@@ -1,25 +1,16 @@
 //! Creates each shard's empty dataset. The shards' limits add up to the node's.
 
-use velodrome_config::Config;
-use velodrome_engine::{Config as EngineConfig, KeyHasher, StartError, Version};
+use velodrome_engine::{Config as EngineConfig, StartError, Version};
 use velodrome_process::clock::boot_ns;
 
+use crate::node::context::NodeContext;
 use crate::shard::consumers::{Consumers, Engine};
-use crate::shard::node_state::NodeState;
 
-/// The parameters from which each shard's dataset is created.
-pub(crate) struct DatasetParams<'a> {
-    pub(crate) config: &'a Config,
-    pub(crate) node_state: &'a NodeState,
-    pub(crate) hasher: &'a KeyHasher,
-    pub(crate) memory_bytes_max: u64,
-}
-
-pub(crate) fn engine(id: u16, params: &DatasetParams<'_>) -> Result<Engine, StartError> {
-    let DatasetParams { config, node_state, hasher, memory_bytes_max } = params;
+pub(super) fn engine(id: u16, context: &NodeContext) -> Result<Engine, StartError> {
+    let NodeContext { config, node_state, hasher, memory_bytes_max, .. } = context;
     let shards = node_state.shard_count() as u64;
     let (quota, slot_of) = (memory_bytes_max / shards, velodrome_ring::slot);
-    let mut engine = EngineConfig::for_memory(quota, (*hasher).clone(), slot_of);
+    let mut engine = EngineConfig::for_memory(quota, hasher.clone(), slot_of);
     // The quota may grow later, by CONFIG SET or by what other shards give away.
     let wanted_bytes = node_state.machine_memory_bytes.max(*memory_bytes_max);
     engine.address_space_bytes = EngineConfig::address_space_for(wanted_bytes);

@@ -18,22 +18,10 @@ use velodrome_ring::cluster::Cluster;
 use velodrome_tls::Certificates;
 
 use crate::mail::event::ShardEvent;
-use crate::mail::mailbox::Mailboxes;
+use crate::node::context::NodeContext;
 use crate::shard::node_state::NodeState;
 
-/// Gives the HTTP thread the node's shared state and a way to reach its shards.
-pub(super) struct HttpBackend {
-    node_state: Arc<NodeState>,
-    mailboxes: Arc<Mailboxes>,
-}
-
-impl HttpBackend {
-    pub(super) fn new(node_state: Arc<NodeState>, mailboxes: Arc<Mailboxes>) -> Self {
-        Self { node_state, mailboxes }
-    }
-}
-
-impl Backend for HttpBackend {
+impl Backend for NodeContext {
     fn connect(&self, shard: u16, socket: OwnedFd) -> io::Result<()> {
         let sent = self.mailboxes.notify(shard, ShardEvent::Client(socket));
         sent.map_err(|_| io::ErrorKind::ResourceBusy.into())

@@ -25,20 +25,7 @@ pub(crate) struct Listeners {
     pub(crate) http: Vec<(OwnedFd, bool)>,
 }
 
-/// A client port setting that has a default.
-struct PortSetting {
-    setting: &'static str,
-    port: fn(&mut Config) -> &mut u16,
-}
-
-const RESP: PortSetting =
-    PortSetting { setting: "resp-port", port: |config| &mut config.resp_port };
-const MEMCACHED: PortSetting =
-    PortSetting { setting: "memcached-port", port: |config| &mut config.memcached_port };
-const HTTP: PortSetting =
-    PortSetting { setting: "http-port", port: |config| &mut config.http_port };
-
-/// Binds all configured addresses, or none. If a port is in use and `may_move` allows it for that
+/// Binds all configured addresses, or none. If a port is in use and `may_change_port` allows it for that
 /// setting, the next free port is used and written to `config`.
 pub(crate) fn bind(
     config: &mut Config,
@@ -57,31 +44,27 @@ pub(crate) fn bind(
     let (redis, cluster) = (Service::Redis(Scope::Cluster), Service::Redis(Scope::Node));
     let memcached = Service::Memcached;
     let mut retry_ms = ADDRESS_WAIT_MS_MAX;
-    let mut bind_with_fallback =
-        |config: &mut Config, port_setting: PortSetting, ports: Ports<'_>| {
-            bind_with_fallback(
-                config,
-                &port_setting,
-                may_change_port(port_setting.setting),
-                &mut retry_ms,
-                ports,
-            )
-        };
+    let mut bind_movable = |config: &mut Config, setting: &str, port: PortOf, ports: Ports<'_>| {
+        bind_with_fallback(config, setting, port, may_change_port(setting), &mut retry_ms, ports)
+    };
     // Cluster-aware clients may share the ordinary RESP port.
     let has_cluster_port =
         |config: &Config| config.is_clustered() && config.cluster_port() != config.resp_port;
-    let mut listeners = bind_with_fallback(config, RESP, &|config| {
+    let mut listeners = bind_movable(config, "resp-port", |it| &mut it.resp_port, &|config| {
         let mut ports = vec![(config.resp_port, "--resp-port", redis, false)];
         if has_cluster_port(config) && config.cluster_client_port.is_none() {
             ports.push((config.cluster_port(), "--resp-port plus 10000", cluster, false));
         }
         ports
     })?;
-    listeners.extend(bind_with_fallback(config, MEMCACHED, &|config| {
-        vec![(config.memcached_port, "--memcached-port", memcached, false)]
-    })?);
+    listeners.extend(bind_movable(
+        config,
+        "memcached-port",
+        |it| &mut it.memcached_port,
+        &|config| vec![(config.memcached_port, "--memcached-port", memcached, false)],
+    )?);
     // HTTP connections are not served by a shard.
-    let mut http = bind_with_fallback(config, HTTP, &|config| {
+    let mut http = bind_movable(config, "http-port", |it| &mut it.http_port, &|config| {
         vec![(config.http_port, "--http-port", redis, false)]
     })?;
     http.extend(listen(config, &[(config.http_tls_port, "--http-tls-port", redis, true)])?);
@@ -114,6 +97,8 @@ pub(crate) fn bind(
 
 /// A port, its flag, what it serves, and whether it is for TLS.
 type Port = (u16, &'static str, Service, bool);
+/// Selects a port setting that has a default.
+type PortOf = fn(&mut Config) -> &mut u16;
 /// Computes the ports to bind from the current configuration.
 type Ports<'a> = &'a dyn Fn(&Config) -> Vec<Port>;
 
@@ -121,31 +106,28 @@ type Ports<'a> = &'a dyn Fn(&Config) -> Vec<Port>;
 /// retried.
 fn bind_with_fallback(
     config: &mut Config,
-    port_setting: &PortSetting,
+    setting: &str,
+    port_of: PortOf,
     may_change_port: bool,
     retry_ms: &mut u64,
     ports: Ports<'_>,
 ) -> Result<Vec<Listener>, String> {
-    let configured_port = *(port_setting.port)(config);
+    let configured_port = *port_of(config);
     for _ in 0..PORTS_TRIED_MAX {
         let bound = listen_within(config, &ports(config), *retry_ms);
-        let port = (port_setting.port)(config);
+        let port = port_of(config);
         if !may_change_port || !matches!(bound, Err(BindError::AddressInUse(_))) {
             if *port != configured_port {
-                tracing::warn!(
-                    "port {configured_port} is in use: --{} is {port} instead",
-                    port_setting.setting
-                );
+                tracing::warn!("port {configured_port} is in use: --{setting} is {port} instead");
             }
             return bound.map_err(|error| error.to_string());
         }
         *retry_ms = 0;
         *port += 1;
         while rules::duplicate_port(config).is_some() {
-            *(port_setting.port)(config) += 1;
+            *port_of(config) += 1;
         }
     }
-    let setting = port_setting.setting;
     Err(format!(
         "the {PORTS_TRIED_MAX} ports starting at {configured_port} are in use: choose one with --{setting}"
     ))

@@ -3,7 +3,8 @@
 //! Either every shard starts and listens, or the process ends with one line that says what to do.
 
 pub(crate) mod compression_worker;
-pub(crate) mod dataset;
+mod context;
+mod dataset;
 mod http;
 mod listeners;
 mod pacing;
@@ -14,7 +15,6 @@ pub(crate) mod turn;
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::os::fd::OwnedFd;
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -22,24 +22,19 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use sd_notify::NotifyState;
-use sha2::{Digest, Sha256};
-use velodrome_access::users::LatestUsers;
 use velodrome_config::settings::CLIENTS_MAX;
-use velodrome_config::{Config, DriverChoice, Loaded, Origin as ConfigOrigin, rules};
-use velodrome_control::scripts::ScriptStore;
+use velodrome_config::{Config, DriverChoice, Loaded, Origin as ConfigOrigin};
 use velodrome_control::{self as control, Control, ControlConfig, ControlHandle, NodeMemory};
-use velodrome_engine::{KeyHasher, Policy, SLOT_COUNT};
+use velodrome_engine::{Policy, SLOT_COUNT};
 use velodrome_http::Http;
 use velodrome_monitoring::sample::MetricsReading;
 use velodrome_monitoring::totals::Report;
 use velodrome_net::{Driver, DriverConfig, DriverKind, Limits};
-use velodrome_process::clock::Clock;
 use velodrome_process::failure::{Failure, UNUSABLE};
 use velodrome_process::signals::StopSignals;
 use velodrome_process::{capacity, signals};
 use velodrome_ring::NodeId;
 use velodrome_ring::cluster::{Layout, NodeInfo, core_in_order, group_of};
-use velodrome_ring::replication::Member;
 use velodrome_storage::direct::DirectDataDir;
 use velodrome_storage::disk::DataDir;
 use velodrome_storage::recovery::Recovered;
@@ -48,33 +43,23 @@ use velodrome_tls::CertificateWatcher;
 use velodrome_tuning::{self as tuning, Host, Plan};
 
 use crate::allocator::survey::ShardHeap;
-use crate::durability::aof::Aof;
 use crate::durability::positions;
 use crate::durability::positions::LoggedPosition;
-use crate::durability::snapshot::Snapshots;
 use crate::limits::{
     AOF_FILE_BYTES_MAX, HAND_OVER_MAX, ITEMS_PER_SHARD_MIN, LINGER, MEMORY_PER_SHARD_MIN,
     REPLACE_AFTER_MS, REPLICA_HEADROOM_SHARE, TICK_MS,
 };
 use crate::mail::event::ShardEvent;
-use crate::mail::mailbox::Mailboxes;
-use crate::mail::routes::Routes;
-use crate::node::compression_worker::CompressionWorker;
-use crate::node::dataset::DatasetParams;
-use crate::node::http::HttpBackend;
+use crate::node::context::{NodeContext, random_u64};
 use crate::node::listeners::Listener;
-use crate::node::pacing::CpuSharing;
 use crate::node::replay::{Replay, ReplayEvent};
 use crate::node::turn::{BlockingTask, Turn};
 use crate::shard::Shard;
-use crate::shard::loans::Lending;
 use crate::shard::node_state::NodeState;
 
 /// A running node.
 pub struct Node {
-    mailboxes: Arc<Mailboxes>,
-    compression: Arc<CompressionWorker>,
-    node_state: Arc<NodeState>,
+    context: Arc<NodeContext>,
     threads: Vec<JoinHandle<()>>,
     /// `None` on a standalone node.
     control: Option<Control>,
@@ -83,31 +68,20 @@ pub struct Node {
     /// `None` without certificates.
     _certificates: Option<CertificateWatcher>,
     signals: StopSignals,
-    /// The file of the Unix socket, which is removed at the end.
-    unix_socket: Option<PathBuf>,
     /// Keeps the data directory locked.
     _data_dir: Option<DataDir>,
 }
 
 /// Within this time every shard begins a turn and publishes its metrics.
 const METRICS_WAIT: Duration = Duration::from_millis(3 * TICK_MS);
-/// Digits in a generated node name.
-const NAME_LEN: usize = 8;
 
-/// What every shard is built from.
-#[derive(Clone)]
-struct ShardParams {
-    config: Config,
-    node_state: Arc<NodeState>,
-    mailboxes: Arc<Mailboxes>,
-    compression: Arc<CompressionWorker>,
-    routes: Arc<Routes>,
-    clock: Clock,
-    hasher: KeyHasher,
-    lending: Arc<Lending>,
-    cpu_sharing: Option<Arc<CpuSharing>>,
-    memory_bytes_max: u64,
-    control_handle: Option<ControlHandle>,
+/// What one shard's thread starts with.
+struct ShardStart {
+    id: u16,
+    cpu: Option<usize>,
+    listeners: Vec<Listener>,
+    replay_rx: Option<Receiver<ReplayEvent>>,
+    control: Option<ControlHandle>,
     blocking_tasks: Option<Sender<BlockingTask>>,
 }
 
@@ -132,110 +106,82 @@ impl Node {
         let plan = plan(&config, &host)?;
         listeners::drop_unavailable(&mut config.bind);
         let listeners = listeners::bind(&mut config, &may_change_port, plan.shard_cpus.len())?;
-        let mut shard_params = shard_params(config, loaded.file, &host, &plan)?;
-        let control = match shard_params.config.is_clustered() {
-            true => Some(start_control(&shard_params)?),
-            false => None,
-        };
-        shard_params.control_handle = control.as_ref().map(Control::handle);
-        let blocking_tasks = match control {
-            Some(_) => None,
-            None => Some(start_blocking_thread(&mut shard_params)?),
-        };
-        let (readers, replay_rx) = match shard_params.node_state.snapshots {
+        let context = Arc::new(NodeContext::new(config, loaded.file, &host, &plan)?);
+        let NodeContext { config, node_state, mailboxes, .. } = &*context;
+        let control = config.is_clustered().then(|| start_control(&context)).transpose()?;
+        let (blocking_tasks, blocking_thread) =
+            control.is_none().then(start_blocking_thread).transpose()?.unzip();
+        let (readers, replay_rx) = match node_state.snapshots {
             Some(_) => replay::channels(plan.shard_cpus.len()),
             None => Default::default(),
         };
-        let loading = &shard_params.node_state.loading;
+        let loading = &node_state.loading;
         loading.in_progress.store(!readers.is_empty(), Ordering::Release);
         let mut replay_rx = replay_rx.into_iter();
         let mut starting = Vec::new();
-        for ((id, cpu), listeners) in plan.shard_cpus.iter().enumerate().zip(listeners.shards) {
-            let cpu = plan.pinned.then_some(*cpu);
-            let shard_params = shard_params.clone();
-            starting.push(start_shard(id as u16, cpu, shard_params, listeners, replay_rx.next())?);
+        for ((id, cpu), listeners) in (0..).zip(&plan.shard_cpus).zip(listeners.shards) {
+            let start = ShardStart {
+                id,
+                cpu: plan.pinned.then_some(*cpu),
+                listeners,
+                replay_rx: replay_rx.next(),
+                control: control.as_ref().map(Control::handle),
+                blocking_tasks: blocking_tasks.clone(),
+            };
+            starting.push(start_shard(context.clone(), start)?);
         }
         let http = match listeners.http.is_empty() {
             true => None,
-            false => Some(start_http(&shard_params, &plan, listeners.http)?),
+            false => Some(start_http(&context, &plan, listeners.http)?),
         };
-        let recovered = match &data_dir {
-            Some(data_dir) if !readers.is_empty() => {
-                // In a cluster, other nodes have replicas of whatever is truncated here.
-                let truncates = shard_params.config.truncates_corrupt_aof() || control.is_some();
-                let read = replay::read(data_dir, truncates, &readers, loading, &mut || {
-                    signals.is_pending()
-                });
-                if read.is_err() {
-                    remove_socket(shard_params.config.unix_socket.as_deref());
-                }
-                Some(read?)
-            }
-            _ => None,
-        };
+        let is_stopped = &mut || signals.is_pending();
+        let recovered = data_dir.as_ref().filter(|_| !readers.is_empty()).map(|data_dir| {
+            // In a cluster, other nodes have replicas of whatever is truncated here.
+            let truncates = config.truncates_corrupt_aof() || control.is_some();
+            replay::read(data_dir, truncates, &readers, loading, is_stopped)
+        });
+        let recovered = recovered.transpose().inspect_err(|_| remove_socket(config))?;
         let has_own_data =
             recovered.as_ref().is_some_and(|it| it.snapshot_bytes + it.aof_bytes > 0);
-        let redis_file = redis_data::find(&shard_params.config, has_own_data);
+        let redis_file = redis_data::find(config, has_own_data);
         loading.is_importing.store(redis_file.is_some(), Ordering::Release);
         let mut threads = Vec::new();
         for (thread, ready) in starting {
             ready.recv().map_err(|_| "a shard failed during startup".to_owned())??;
             threads.push(thread);
         }
-        threads.extend(blocking_tasks);
+        threads.extend(blocking_thread);
         if let Some((data_dir, recovered)) = data_dir.as_ref().zip(recovered) {
-            start_persistence(&shard_params.node_state, data_dir, &recovered)?;
-            let items = shard_params.node_state.totals().items;
+            start_persistence(node_state, data_dir, &recovered)?;
+            let items = node_state.totals().items;
             let Recovered { snapshot_bytes, aof_bytes, .. } = recovered;
-            tracing::info!(items, snapshot_bytes, aof_bytes = aof_bytes, "the data is loaded");
+            tracing::info!(items, snapshot_bytes, aof_bytes, "the data is loaded");
         }
         loading.in_progress.store(false, Ordering::Release);
         threads.iter().for_each(|thread| thread.thread().unpark());
         if let (Some(path), Some(data_dir), Some(snapshots)) =
-            (redis_file, &data_dir, &shard_params.node_state.snapshots)
+            (redis_file, &data_dir, &node_state.snapshots)
         {
-            let loaded = redis_data::load(
-                &path,
-                data_dir.path(),
-                &shard_params.mailboxes,
-                snapshots,
-                &mut || signals.is_pending(),
-            );
-            loaded.inspect_err(|_| remove_socket(shard_params.config.unix_socket.as_deref()))?;
+            redis_data::load(&path, data_dir.path(), mailboxes, snapshots, is_stopped)
+                .inspect_err(|_| remove_socket(config))?;
             loading.is_importing.store(false, Ordering::Release);
         }
         control.iter().for_each(Control::start_joining);
-        announce(&shard_params, &plan);
-        let certificates = &shard_params.node_state.certificates;
-        let certificates = certificates
-            .identity()
-            .ok()
-            .map(|_| CertificateWatcher::start(certificates.clone()))
-            .transpose()?;
+        announce(&context, &plan);
+        let watch = |_| CertificateWatcher::start(node_state.certificates.clone());
+        let _certificates = node_state.certificates.identity().ok().map(watch).transpose()?;
         notify_systemd(NotifyState::Ready);
-        let unix_socket = shard_params.config.unix_socket.clone();
-        let ShardParams { mailboxes, compression, node_state, .. } = shard_params;
-        Ok(Self {
-            mailboxes,
-            compression,
-            node_state,
-            threads,
-            control,
-            http,
-            _certificates: certificates,
-            signals,
-            unix_socket,
-            _data_dir: data_dir,
-        })
+        Ok(Self { context, threads, control, http, _certificates, signals, _data_dir: data_dir })
     }
 
     /// Runs until a signal or SHUTDOWN stops the node, then drains its connections. After CLUSTER
     /// JOIN, returns the peers to restart with.
     pub fn run(mut self) -> Result<Option<String>, Failure> {
+        let NodeContext { config, node_state, mailboxes, compression, .. } = &*self.context;
         let (signal, invitation) = loop {
             let signal = self.signals.wait();
-            let invitation = self.node_state.invitation.lock().take();
-            if invitation.is_none() || self.close_if_empty() {
+            let invitation = node_state.invitation.lock().take();
+            if invitation.is_none() || close_if_empty(node_state) {
                 break (signal, invitation);
             }
             tracing::warn!(
@@ -253,16 +199,15 @@ impl Node {
             // forwarded.
             std::thread::sleep(LINGER);
         }
-        let snapshots = self.node_state.snapshots.as_ref();
-        let snapshot_result =
-            snapshots.map_or(Ok(()), |snapshots| snapshots.stop(&*self.node_state));
+        let snapshots = node_state.snapshots.as_ref();
+        let snapshot_result = snapshots.map_or(Ok(()), |snapshots| snapshots.stop(&**node_state));
         tracing::info!(signal, "stopping: closing open connections after their last replies");
-        self.mailboxes.stop();
+        mailboxes.stop();
         let failed = self.threads.into_iter().filter_map(|thread| thread.join().err()).count();
-        self.compression.stop();
-        let aof_result = self.node_state.aof.as_ref().map_or(Ok(()), |aof| aof.stop());
+        compression.stop();
+        let aof_result = node_state.aof.as_ref().map_or(Ok(()), |aof| aof.stop());
         self.control.into_iter().for_each(Control::stop);
-        remove_socket(self.unix_socket.as_deref());
+        remove_socket(config);
         if failed > 0 {
             return Err(format!("{failed} shards failed; see the log above").into());
         }
@@ -274,28 +219,24 @@ impl Node {
         tracing::info!("stopped");
         // A stop signal since the invitation takes precedence over the restart.
         let invitation = invitation.filter(|_| !self.signals.is_pending());
-        self.node_state.join_error.get().map_or(Ok(invitation), |error| Err(error.clone().into()))
+        node_state.join_error.get().map_or(Ok(invitation), |error| Err(error.clone().into()))
     }
 }
 
-impl Node {
-    /// Prepares for CLUSTER JOIN: if the node has no keys, stops it from accepting commands on keys
-    /// and returns true. Otherwise it keeps serving.
-    fn close_if_empty(&self) -> bool {
-        let is_closed = &self.node_state.loading.in_progress;
-        is_closed.store(true, Ordering::Release);
-        // By then every shard has seen the flag and published its item count.
-        std::thread::sleep(METRICS_WAIT);
-        let items = self.node_state.totals().items;
-        if items > 0 {
-            is_closed.store(false, Ordering::Release);
-        }
-        items == 0
-    }
+/// Prepares for CLUSTER JOIN: if the node has no keys, stops it from accepting commands on keys and
+/// returns true. Otherwise it keeps serving.
+fn close_if_empty(node_state: &NodeState) -> bool {
+    let is_closed = &node_state.loading.in_progress;
+    is_closed.store(true, Ordering::Release);
+    // By then every shard has seen the flag and published its item count.
+    std::thread::sleep(METRICS_WAIT);
+    let is_empty = node_state.totals().items == 0;
+    is_closed.store(is_empty, Ordering::Release);
+    is_empty
 }
 
-fn remove_socket(path: Option<&Path>) {
-    if let Some(path) = path
+fn remove_socket(config: &Config) {
+    if let Some(path) = &config.unix_socket
         && let Err(error) = std::fs::remove_file(path)
     {
         tracing::warn!(%error, path = %path.display(), "the Unix socket could not be removed");
@@ -309,7 +250,7 @@ fn start_persistence(
     recovered: &Recovered,
 ) -> Result<(), String> {
     if let Some(aof) = &node_state.aof {
-        let run_id = Random::generate()?.secrets()[0];
+        let run_id = random_u64()?;
         let writer = Writer::new(data_dir.clone(), run_id, recovered.next, AOF_FILE_BYTES_MAX);
         aof.start(writer)
             .map_err(|error| format!("cannot start the append-only log thread: {error}"))?;
@@ -327,23 +268,7 @@ fn start_persistence(
     Ok(())
 }
 
-/// The control thread's interface to the shards.
-struct ShardNotifier {
-    mailboxes: Arc<Mailboxes>,
-    node_state: Arc<NodeState>,
-    clock: Clock,
-}
-
-impl ShardNotifier {
-    fn reading_of(&self, node: NodeId) -> Option<MetricsReading> {
-        match node == self.node_state.node {
-            true => Some(self.node_state.read_metrics(self.clock.now_ms())),
-            false => serde_json::from_slice(&self.node_state.peer_metrics_of(node)?).ok(),
-        }
-    }
-}
-
-impl control::Shards for ShardNotifier {
+impl control::Shards for NodeContext {
     fn count(&self) -> u16 {
         self.node_state.shard_count() as u16
     }
@@ -411,7 +336,7 @@ fn memory_demand(reading: &MetricsReading, policy: Policy) -> Option<NodeMemory>
 
 /// Starts the HTTP thread, on the control thread's CPU and at low priority.
 fn start_http(
-    shard_params: &ShardParams,
+    context: &Arc<NodeContext>,
     plan: &Plan,
     sockets: Vec<(OwnedFd, bool)>,
 ) -> Result<Http, String> {
@@ -422,49 +347,34 @@ fn start_http(
             tracing::warn!(%error, "the HTTP thread's priority could not be lowered");
         }
     };
-    let ShardParams { config, node_state, mailboxes, clock, .. } = shard_params;
-    let backend = Arc::new(HttpBackend::new(node_state.clone(), mailboxes.clone()));
-    velodrome_http::start(config, backend, *clock, sockets, init_thread)
+    velodrome_http::start(&context.config, context.clone(), context.clock, sockets, init_thread)
 }
 
 /// Starts the thread that runs the shards' blocking disk tasks in order. It exits after the shards.
-fn start_blocking_thread(shard_params: &mut ShardParams) -> Result<JoinHandle<()>, String> {
+fn start_blocking_thread() -> Result<(Sender<BlockingTask>, JoinHandle<()>), String> {
     let (blocking_tasks, incoming) = channel::<BlockingTask>();
-    shard_params.blocking_tasks = Some(blocking_tasks);
     let work = move || incoming.into_iter().for_each(|task| task());
     let thread = std::thread::Builder::new().name("blocking".to_owned()).spawn(work);
-    thread.map_err(|error| format!("cannot start the thread for blocking tasks: {error}"))
+    let failed = |error| format!("cannot start the thread for blocking tasks: {error}");
+    Ok((blocking_tasks, thread.map_err(failed)?))
 }
 
 /// Starts the control thread, which joins this node to its cluster.
-fn start_control(shard_params: &ShardParams) -> Result<Control, String> {
-    let ShardParams { config, node_state, mailboxes, .. } = shard_params;
-    let shards = node_state.shard_count();
-    let node = node_state.node;
+fn start_control(context: &Arc<NodeContext>) -> Result<Control, String> {
+    let NodeContext { config, node_state, .. } = &**context;
     let host = config.bind.first().filter(|ip| !ip.is_unspecified());
     let host = host.map_or_else(hostname, |ip| match ip {
         IpAddr::V4(ip) => ip.to_string(),
         IpAddr::V6(ip) => format!("[{ip}]"),
     });
     let announced = config.announce.as_ref();
-    let client_port = announced.and_then(|address| address.port);
     let info = NodeInfo {
-        name: node_state.name.clone(),
-        member: Member { node, incarnation: 0 },
         peer_address: format!("{host}:{}", config.peer_port()),
-        client_host: announced.map_or_else(
-            || host.trim_matches(['[', ']']).to_owned(),
-            |address| address.host.clone(),
-        ),
         resp_port: config.client_port(),
-        cluster_port: client_port.unwrap_or(config.cluster_port()),
+        cluster_port: announced.and_then(|address| address.port).unwrap_or(config.cluster_port()),
         cluster_tls_port: config.cluster_tls_port(),
-        memcached_port: config.memcached_port,
-        http_port: config.announced_http_port(),
-        core_ports: config.core_ports(shards),
-        cores: shards as u16,
         is_durable: config.is_durable(),
-        zone: config.zone.clone(),
+        ..node_state.info(config, host.trim_matches(['[', ']']))
     };
     // On these ports, an IPv6 wildcard socket also accepts IPv4.
     let all = [Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into()];
@@ -486,12 +396,7 @@ fn start_control(shard_params: &ShardParams) -> Result<Control, String> {
         replace_after_ms: REPLACE_AFTER_MS,
         probe_interval: Duration::from_millis(config.health_check_interval_ms),
     };
-    let notifier = ShardNotifier {
-        mailboxes: mailboxes.clone(),
-        node_state: node_state.clone(),
-        clock: shard_params.clock,
-    };
-    control::start(control_config, Arc::new(notifier))
+    control::start(control_config, context.clone())
 }
 
 /// This machine's host name.
@@ -532,109 +437,27 @@ fn plan(config: &Config, host: &Host) -> Result<Plan, String> {
     Ok(plan)
 }
 
-/// Builds the state that all shards share, and validates the memory limit and the password rules.
-fn shard_params(
-    config: Config,
-    config_file: String,
-    host: &Host,
-    plan: &Plan,
-) -> Result<ShardParams, String> {
-    let shards = plan.shard_cpus.len();
-    let clock = Clock::anchor();
-    let memory_default = capacity::memory_default(host, &config, shards as u64);
-    let machine_bytes = host.memory_bytes.unwrap_or(memory_default);
-    let usable_memory = capacity::usable_memory(host);
-    let memory_bytes_max =
-        config.memory_bytes_max(usable_memory.unwrap_or(machine_bytes), memory_default);
-    let random = Random::generate()?;
-    let node_id = match &config.node_id {
-        Some(name) => name.clone(),
-        None => Random::generate()?.hex()[..NAME_LEN].to_owned(),
-    };
-    let node = NodeId::of_name(&node_id);
-    let mut node_state = NodeState::new(shards, clock.now_ms());
-    // A second thread on a CPU adds no capacity: it only halves the batches, and costs a context
-    // switch for each.
-    let connection_shards = config.connection_shards.unwrap_or(plan.cpu_count()).min(shards);
-    node_state.connection_shards = connection_shards;
-    if plan.pinned && config.busy_poll_us > 0 {
-        node_state.polling_cpus.clone_from(&plan.shard_cpus);
-    }
-    node_state.certificates.configure(&config)?;
-    node_state.run_id = random.hex();
-    node_state.node_id = format!("{node}{node}{:.8}", node.to_string());
-    (node_state.node, node_state.name) = (node, node_id);
-    node_state.resp_port = config.resp_port;
-    node_state.config_file = config_file;
-    node_state.machine_memory_bytes = machine_bytes;
-    node_state.usable_memory_bytes = usable_memory.unwrap_or(u64::MAX);
-    let client_bytes = node_state.client_memory_bytes_max(&config, memory_bytes_max);
-    capacity::check(memory_bytes_max, client_bytes, usable_memory, shards as u64)?;
-    if let Some(count) = host.kernel.max_map_count {
-        node_state.mappings_max = count as usize;
-    }
-    node_state.executable =
-        std::env::current_exe().map_or(String::new(), |p| p.display().to_string());
-    node_state.memory_bytes_max = memory_bytes_max.into();
-    node_state.set_config(&config);
-    node_state.users =
-        LatestUsers::load(config.requirepass.as_deref(), config.acl_file.clone())?.into();
-    node_state.script_store = ScriptStore::load(config.data_dir.as_deref())?.into();
-    let has_password = node_state.users.get().anonymous_user().is_none();
-    if let Some(reason) =
-        rules::exposed_without_password(&config.bind, has_password, config.insecure)
-    {
-        return Err(reason);
-    }
-    let mailboxes = Arc::new(Mailboxes::new(shards));
-    if config.is_durable() {
-        let aof = Aof::new(shards, config.appendfsync, mailboxes.clone());
-        aof.set_on(config.appendonly);
-        node_state.aof = Some(aof);
-        node_state.snapshots =
-            Some(Snapshots::new(shards, node_state.aof.clone(), mailboxes.clone()));
-    }
-    // All nodes of a cluster must use the same hash function, since they exchange hash ranges.
-    let (secrets, routes) = match config.is_clustered() {
-        true => (
-            shared_secrets(config.cluster_secret.as_deref().unwrap_or_default()),
-            Routes::unserved(shards as u16),
-        ),
-        false => (random.secrets(), Routes::standalone(shards as u16)),
-    };
-    Ok(ShardParams {
-        config,
-        node_state: Arc::new(node_state),
-        compression: CompressionWorker::new(
-            shards,
-            plan.pinned.then_some(plan.control_cpu),
-            mailboxes.clone(),
-        ),
-        mailboxes,
-        routes: Arc::new(routes),
-        clock,
-        lending: Arc::new(Lending::new(shards)),
-        cpu_sharing: CpuSharing::of(&plan.shard_cpus[..connection_shards], !plan.shared)
-            .map(Arc::new),
-        hasher: KeyHasher::new(secrets),
-        memory_bytes_max,
-        control_handle: None,
-        blocking_tasks: None,
-    })
-}
-
 type Ready = Receiver<Result<(), Failure>>;
 
-/// Starts one shard's thread, which reports whether the shard could be built.
+/// Starts one shard's thread, which reports whether the shard could be built and then runs its event
+/// loop.
 fn start_shard(
-    id: u16,
-    cpu: Option<usize>,
-    shard_params: ShardParams,
-    listeners: Vec<Listener>,
-    replay_rx: Option<Receiver<ReplayEvent>>,
+    context: Arc<NodeContext>,
+    start: ShardStart,
 ) -> Result<(JoinHandle<()>, Ready), String> {
-    let (ready_tx, ready) = channel();
-    let body = move || run_shard(id, cpu, shard_params, listeners, replay_rx, &ready_tx);
+    let (id, (ready_tx, ready)) = (start.id, channel());
+    let body = move || {
+        pin(start.cpu, "a shard's thread");
+        let built = build(&context, start);
+        // If another shard has failed to start, the receiver is already gone.
+        let _ = ready_tx.send(built.as_ref().map(drop).map_err(Failure::clone));
+        let Ok(turn) = built else { return };
+        if let Err(error) = turn.run(context.cpu_sharing.as_ref()) {
+            tracing::error!(%error, shard = id, "a shard's event loop failed");
+            signals::request_stop();
+            panic!("shard {id}: {error}");
+        }
+    };
     let thread = std::thread::Builder::new().name(format!("shard-{id}")).spawn(body);
     Ok((thread.map_err(|error| format!("a shard's thread could not be started: {error}"))?, ready))
 }
@@ -648,53 +471,11 @@ fn pin(cpu: Option<usize>, thread_name: &str) {
     }
 }
 
-/// The body of a shard's thread: builds the shard, reports the outcome on `ready_tx`, and runs the
-/// event loop.
-fn run_shard(
-    id: u16,
-    cpu: Option<usize>,
-    shard_params: ShardParams,
-    listeners: Vec<Listener>,
-    replay_rx: Option<Receiver<ReplayEvent>>,
-    ready_tx: &Sender<Result<(), Failure>>,
-) {
-    pin(cpu, "a shard's thread");
-    let (turn, outcome) = match build(id, &shard_params, listeners, replay_rx) {
-        Ok(turn) => (Some(turn), Ok(())),
-        Err(error) => (None, Err(error)),
-    };
-    // If another shard has failed to start, the receiver is already gone.
-    let _ = ready_tx.send(outcome);
-    let Some(turn) = turn else { return };
-    if let Err(error) = turn.run(shard_params.cpu_sharing.as_deref()) {
-        tracing::error!(%error, shard = id, "a shard's event loop failed");
-        signals::request_stop();
-        panic!("shard {id}: {error}");
-    }
-}
-
 /// Builds a shard with its engine, I/O driver and listeners, and loads its data from disk.
-fn build(
-    id: u16,
-    shard_params: &ShardParams,
-    listeners: Vec<Listener>,
-    replay_rx: Option<Receiver<ReplayEvent>>,
-) -> Result<Turn<Driver>, Failure> {
-    let ShardParams {
-        config,
-        node_state,
-        mailboxes,
-        compression,
-        routes,
-        clock,
-        hasher,
-        control_handle,
-        blocking_tasks,
-        ..
-    } = shard_params;
-    let memory_bytes_max = &shard_params.memory_bytes_max;
-    let params = DatasetParams { config, node_state, hasher, memory_bytes_max: *memory_bytes_max };
-    let engine = dataset::engine(id, &params).map_err(|error| error.to_string())?;
+fn build(context: &NodeContext, start: ShardStart) -> Result<Turn<Driver>, Failure> {
+    let NodeContext { config, node_state, mailboxes, routes, clock, .. } = context;
+    let id = start.id;
+    let engine = dataset::engine(id, context).map_err(|error| error.to_string())?;
     let mut driver = Driver::new(driver_config(config)).map_err(|error| error.to_string())?;
     if config.busy_poll_us > 0
         && let Err(error) = driver.enable_busy_poll(config.busy_poll_us)
@@ -709,50 +490,41 @@ fn build(
         }
     }
     node_state.set_driver(driver.kind().name(), driver.fallback_reason().unwrap_or_default());
-    let mut shard = Shard::new(
-        id,
-        engine,
-        config.clone(),
-        node_state.clone(),
-        routes.clone(),
-        (mailboxes.clone(), shard_params.lending.clone()),
-    );
+    let siblings = (mailboxes.clone(), context.lending.clone());
+    let mut shard =
+        Shard::new(id, engine, config.clone(), node_state.clone(), routes.clone(), siblings);
     let aof = node_state.aof.clone().filter(|aof| aof.is_on());
     shard.store.attach_aof(aof);
     shard.env.ctx.now_ms = clock.now_ms();
     shard.env.ctx.default_ttl_ms = config.default_ttl_ms;
-    shard.env.set_client_memory_max(node_state.client_memory_bytes_max(config, *memory_bytes_max));
+    let client_bytes = node_state.client_memory_bytes_max(config, context.memory_bytes_max);
+    shard.env.set_client_memory_max(client_bytes);
     // Other shards read these metrics when they need quota, even before this one has clients.
     shard.publish();
-    let mut turn = Turn::new(shard, driver, compression.clone(), *clock);
-    (turn.control, turn.blocking_tasks) = (control_handle.clone(), blocking_tasks.clone());
+    let mut turn = Turn::new(shard, driver, context.compression.clone(), *clock);
+    (turn.control, turn.blocking_tasks) = (start.control, start.blocking_tasks);
     turn.heap = Some(ShardHeap::default());
     mailboxes.set_waker(id, turn.wire.waker());
-    for Listener { name, socket, kind } in listeners {
+    for Listener { name, socket, kind } in start.listeners {
         let listening = turn.wire.listen(socket, kind.number());
         listening.map_err(|error| format!("{name}: {error}"))?;
     }
-    if let Some(replay_rx) = replay_rx {
-        load(id, shard_params, &mut turn, replay_rx)?;
+    if let Some(replay_rx) = start.replay_rx {
+        load(&mut turn, replay_rx)?;
     }
     Ok(turn)
 }
 
 /// Loads a shard's data from disk.
-fn load(
-    id: u16,
-    shard_params: &ShardParams,
-    turn: &mut Turn<Driver>,
-    replay_rx: Receiver<ReplayEvent>,
-) -> Result<(), Failure> {
-    let ShardParams { config, node_state, routes, .. } = shard_params;
-    let (has_aof, shards) = (turn.shard.store.aof().is_some(), node_state.shard_count() as u16);
-    let routes = routes.clone();
-    let owns_slot: Box<dyn Fn(u16) -> bool> = match config.is_clustered() {
+fn load(turn: &mut Turn<Driver>, replay_rx: Receiver<ReplayEvent>) -> Result<(), Failure> {
+    let env = &turn.shard.env;
+    let (id, routes, is_clustered) = (env.id, env.routes.clone(), env.config.is_clustered());
+    let (has_aof, shards) = (turn.shard.store.aof().is_some(), env.node_state.shard_count() as u16);
+    let owns_slot: Box<dyn Fn(u16) -> bool> = match is_clustered {
         true => Box::new(move |slot| core_in_order(group_of(slot), shards) == id),
         false => Box::new(move |slot| routes.shard_of(slot) == id),
     };
-    if config.is_clustered() {
+    if is_clustered {
         // As a replica, the shard evicts nothing until a primary does.
         let now_ms = turn.shard.env.ctx.now_ms;
         turn.shard.store.engine_mut().set_replica(0..SLOT_COUNT as u16, true, now_ms);
@@ -761,7 +533,7 @@ fn load(
     let positions = turn.load(replay)?;
     turn.shard.publish();
     let engine = turn.shard.store.engine_mut();
-    if !config.is_clustered() {
+    if !is_clustered {
         if let Some(records) = &mut engine.effects_mut().aof_records {
             positions::push_standalone(&positions, records.bytes_mut());
         }
@@ -789,16 +561,16 @@ fn driver_config(config: &Config) -> DriverConfig {
 }
 
 /// Writes the startup notices and the "is ready" line to the server log.
-fn announce(shard_params: &ShardParams, plan: &Plan) {
-    let node_state = &shard_params.node_state;
+fn announce(context: &NodeContext, plan: &Plan) {
+    let node_state = &context.node_state;
     plan.notes.iter().for_each(|notice| tracing::info!("{notice}"));
     tracing::info!(
         shards = node_state.shard_count(),
         connection_shards =
             Some(node_state.connection_shards).filter(|count| *count < node_state.shard_count()),
         pinned_to = plan.pinned.then(|| format!("{:?}", plan.shard_cpus)),
-        max_memory_mb = shard_params.memory_bytes_max >> 20,
-        listening = listeners::describe(&shard_params.config),
+        max_memory_mb = context.memory_bytes_max >> 20,
+        listening = listeners::describe(&context.config),
         "Velodrome {} is ready",
         env!("CARGO_PKG_VERSION"),
     );
@@ -808,36 +580,5 @@ fn announce(shard_params: &ShardParams, plan: &Plan) {
 fn notify_systemd(state: NotifyState<'_>) {
     if let Err(error) = sd_notify::notify(&[state]) {
         tracing::warn!(%error, "cannot notify systemd");
-    }
-}
-
-/// Derives the key hashing secrets from the cluster secret.
-///
-/// All nodes hash keys alike, so a hash range means the same keys everywhere and a full
-/// resynchronisation can proceed in bounded steps.
-fn shared_secrets(secret: &str) -> [u64; 2] {
-    let digest = Sha256::new().chain_update("velodrome: hashes of keys").chain_update(secret);
-    let digest = digest.finalize();
-    let word = |at: usize| u64::from_le_bytes(digest[at..at + 8].try_into().expect("8 bytes"));
-    [word(0), word(8)]
-}
-
-/// Cryptographically secure random bytes.
-struct Random([u8; 20]);
-
-impl Random {
-    fn generate() -> Result<Self, String> {
-        let mut bytes = [0; 20];
-        getrandom::fill(&mut bytes).map_err(|error| format!("no random numbers: {error}"))?;
-        Ok(Self(bytes))
-    }
-
-    fn hex(&self) -> String {
-        self.0.iter().map(|byte| format!("{byte:02x}")).collect()
-    }
-
-    fn secrets(&self) -> [u64; 2] {
-        let word = |at: usize| u64::from_le_bytes(self.0[at..at + 8].try_into().expect("8 bytes"));
-        [word(0), word(8)]
     }
 }

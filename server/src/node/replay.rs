@@ -4,7 +4,7 @@
 //! The files do not depend on the number of shards that wrote them. Until all shards are done,
 //! clients get a LOADING error.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -112,9 +112,9 @@ pub(crate) struct Replay {
     /// limit.
     limits: [Limits; 2],
     generation: u16,
-    positions: RefCell<LoggedPositions>,
+    positions: LoggedPositions,
     /// The last database map so far.
-    databases: Cell<DatabaseMap>,
+    databases: DatabaseMap,
 }
 
 impl Replay {
@@ -141,14 +141,8 @@ impl Replay {
         consumers.aof_records = has_aof.then(Records::default);
         let limits = [limits, *engine.limits()];
         let generation = engine.effects().memory.generation;
-        Self {
-            events,
-            owns_slot,
-            limits,
-            generation,
-            positions: RefCell::default(),
-            databases: Cell::default(),
-        }
+        let (positions, databases) = Default::default();
+        Self { events, owns_slot, limits, generation, positions, databases }
     }
 
     /// Applies the next chunk, or waits briefly for one. At the end, returns the replication
@@ -169,24 +163,13 @@ impl Replay {
     }
 
     fn apply_chunk(
-        &self,
+        &mut self,
         engine: &mut Engine,
         chunk: &FrameChunk,
         now_ms: u64,
     ) -> Result<(), Failure> {
-        let records = RefCell::new(Vec::new());
-        let on_metadata = |on_metadata: &[u8]| {
-            let owns_slot = |group: u16| (self.owns_slot)(group * SLOTS_PER_GROUP as u16);
-            let logged = LoggedPosition::read(on_metadata).filter(|(group, _)| owns_slot(*group));
-            self.positions.borrow_mut().extend(logged);
-            records
-                .borrow_mut()
-                .extend(Record::read(on_metadata).filter(|it| owns_slot(it.group())));
-            if let Some(databases) = aof::database_map(on_metadata) {
-                self.databases.set(databases);
-            }
-        };
-        let mut local_effects = Vec::new();
+        let (metadata, mut local_effects) = (RefCell::new(Vec::new()), Vec::new());
+        let on_metadata = |bytes| metadata.borrow_mut().push(bytes);
         for effect in chunk.effects(&on_metadata) {
             let Some(effect) = effect else {
                 return Err(Failure::new(
@@ -198,7 +181,14 @@ impl Replay {
                 local_effects.push(for_replay(effect));
             }
         }
-        records.take().into_iter().for_each(|record| engine.effects_mut().ledger.apply(record));
+        let owns_group = |group: u16| (self.owns_slot)(group * SLOTS_PER_GROUP as u16);
+        for bytes in metadata.take() {
+            self.positions.extend(LoggedPosition::read(bytes).filter(|it| owns_group(it.0)));
+            if let Some(record) = Record::read(bytes).filter(|it| owns_group(it.group())) {
+                engine.effects_mut().ledger.apply(record);
+            }
+            self.databases = aof::database_map(bytes).unwrap_or(self.databases);
+        }
         for batch in local_effects.chunks(COMMANDS_PER_BATCH_MAX) {
             // Prefetch, so that the cache misses overlap.
             let keys = batch.iter().filter_map(|effect| written_key(effect, engine.hasher()));
@@ -217,7 +207,7 @@ impl Replay {
         is_intact: bool,
         now_ms: u64,
     ) -> Result<LoggedPositions, Failure> {
-        let mut positions = self.positions.take();
+        let mut positions = std::mem::take(&mut self.positions);
         if !is_intact {
             // The items no longer match the recorded positions.
             positions.values_mut().for_each(LoggedPosition::invalidate);
@@ -225,8 +215,8 @@ impl Replay {
         log_evictions(engine, now_ms);
         engine.remove_all_expired(now_ms);
         // Everything above takes a store for the database of the same number.
-        engine.load_database_map(self.databases.get());
-        engine.effects_mut().databases = self.databases.get();
+        engine.load_database_map(self.databases);
+        engine.effects_mut().databases = self.databases;
         let items = engine.stats().evicted;
         if items > 0 {
             tracing::warn!(

@@ -11,7 +11,7 @@ use std::sync::mpsc::Sender;
 use std::time::Duration;
 
 use velodrome_control::status::WAITING;
-use velodrome_control::{self as control, ControlHandle, ControlRequest, Operation};
+use velodrome_control::{ControlEvent, ControlHandle, ControlRequest, Operation};
 use velodrome_net::{CloseReason, ConnId, Driver, Event, Wait, mono_ns};
 use velodrome_process::clock::Clock;
 use velodrome_process::failure::Failure;
@@ -322,12 +322,12 @@ impl<W: Wire> Turn<W> {
     fn take_shard_events(&mut self) {
         while let Some(event) = self.mailboxes.next_event(self.shard.env.id) {
             match event {
-                ShardEvent::Control(control::ControlEvent::Cluster { cluster, me }) => {
+                ShardEvent::Control(ControlEvent::Cluster { cluster, me }) => {
                     // Requests that have waited for the cluster must meet its users.
                     self.shard.worker.sync_users(&mut self.shard.env, &mut self.wire);
                     self.shard.adopt_cluster(cluster, me);
                 }
-                ShardEvent::Control(control::ControlEvent::Link {
+                ShardEvent::Control(ControlEvent::Link {
                     peer,
                     link,
                     features,
@@ -337,24 +337,12 @@ impl<W: Wire> Turn<W> {
                     Ok(conn) => self.shard.linked(conn, (peer, features), link),
                     Err(error) => {
                         tracing::warn!(%error, "cannot register a connection to another node");
-                        self.shard
-                            .env
-                            .control_requests
-                            .push(ControlRequest::LinkLost { peer, link });
+                        let lost = ControlRequest::LinkLost { peer, link };
+                        self.shard.env.control_requests.push(lost);
                     }
                 },
-                ShardEvent::Client(socket) => {
-                    self.shard.env.node_state.connections.add(self.shard.env.id, 1);
-                    self.adopt(socket, clients::profile_of_http(), Scope::Cluster);
-                }
-                ShardEvent::Importer(socket) => {
-                    self.shard.env.node_state.connections.add(self.shard.env.id, 1);
-                    self.adopt(
-                        socket,
-                        Profile { is_importer: true, ..clients::profile_of_http() },
-                        Scope::Cluster,
-                    );
-                }
+                ShardEvent::Client(socket) => self.adopt_from_thread(socket, false),
+                ShardEvent::Importer(socket) => self.adopt_from_thread(socket, true),
                 ShardEvent::Export { ticket, client, part } => {
                     self.shard.send_export(ticket, client, part, &mut self.wire)
                 }
@@ -420,17 +408,19 @@ impl<W: Wire> Turn<W> {
         }
     }
 
+    /// Serves a connection from another thread of this node.
+    fn adopt_from_thread(&mut self, socket: OwnedFd, is_importer: bool) {
+        self.shard.env.node_state.connections.add(self.shard.env.id, 1);
+        self.adopt(socket, Profile { is_importer, ..clients::profile_of_http() }, Scope::Cluster);
+    }
+
     fn adopt(&mut self, socket: OwnedFd, profile: Profile, scope: Scope) {
         if self.stop_at_ns.is_some() {
             // The socket was in transit when the node began to stop.
             return self.count_closed();
         }
-        let session = match profile.is_encrypted {
-            false => Ok(None),
-            true => {
-                self.shard.env.node_state.certificates.accept().map(Some).map_err(io::Error::other)
-            }
-        };
+        let accept = || self.shard.env.node_state.certificates.accept().map_err(io::Error::other);
+        let session = profile.is_encrypted.then(accept).transpose();
         match session.and_then(|session| self.wire.adopt(socket, session)) {
             Ok(conn) => self.shard.worker.open(&self.shard.env, conn, profile, scope),
             Err(error) => {
@@ -533,10 +523,7 @@ impl<W: Wire> Turn<W> {
         if let Some(control) = &self.control {
             // Requests that do not fit are retried, because a lost link must be reported.
             let requests = std::mem::take(&mut shard.env.control_requests).into_iter();
-            shard
-                .env
-                .control_requests
-                .extend(requests.filter_map(|request| control.send(request).err()));
+            shard.env.control_requests = requests.filter_map(|it| control.send(it).err()).collect();
         }
     }
 
@@ -642,10 +629,8 @@ impl<W: Wire> Turn<W> {
     /// whether this shard has blocks to move.
     fn survey_heap(&mut self) -> bool {
         let Shard { env, store, .. } = &mut self.shard;
-        if self
-            .heap
-            .as_mut()
-            .is_some_and(|heap| heap.follow(&env.node_state.heap_survey, store.engine_mut()))
+        if let Some(heap) = &mut self.heap
+            && heap.follow(&env.node_state.heap_survey, store.engine_mut())
         {
             let all = env.routes.local_shards().iter().copied().collect();
             self.shard.nudge(all, &mut self.wire);

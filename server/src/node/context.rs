@@ -1,0 +1,146 @@
+//! What all threads of a node are built from.
+
+use std::sync::Arc;
+
+use sha2::{Digest, Sha256};
+use velodrome_access::new_secret;
+use velodrome_access::users::LatestUsers;
+use velodrome_config::{Config, rules};
+use velodrome_control::scripts::ScriptStore;
+use velodrome_engine::KeyHasher;
+use velodrome_monitoring::sample::MetricsReading;
+use velodrome_process::capacity;
+use velodrome_process::clock::Clock;
+use velodrome_ring::NodeId;
+use velodrome_tuning::{Host, Plan};
+
+use crate::durability::aof::Aof;
+use crate::durability::snapshot::Snapshots;
+use crate::mail::mailbox::Mailboxes;
+use crate::mail::routes::Routes;
+use crate::node::compression_worker::CompressionWorker;
+use crate::node::pacing::CpuSharing;
+use crate::shard::loans::Lending;
+use crate::shard::node_state::NodeState;
+
+/// Digits in a generated node name, and in the id of a run.
+const NAME_LEN: usize = 8;
+const RUN_ID_LEN: usize = 40;
+
+/// The node as it has started. The control thread and the HTTP thread reach the shards through it.
+pub(super) struct NodeContext {
+    pub(super) config: Config,
+    pub(super) node_state: Arc<NodeState>,
+    pub(super) mailboxes: Arc<Mailboxes>,
+    pub(super) compression: Arc<CompressionWorker>,
+    pub(super) routes: Arc<Routes>,
+    pub(super) clock: Clock,
+    pub(super) hasher: KeyHasher,
+    pub(super) lending: Arc<Lending>,
+    pub(super) cpu_sharing: Option<CpuSharing>,
+    pub(super) memory_bytes_max: u64,
+}
+
+impl NodeContext {
+    /// Builds the state that all shards share, and validates the memory limit and the password rules.
+    pub(super) fn new(
+        config: Config,
+        config_file: String,
+        host: &Host,
+        plan: &Plan,
+    ) -> Result<Self, String> {
+        let shards = plan.shard_cpus.len();
+        let clock = Clock::anchor();
+        let memory_default = capacity::memory_default(host, &config, shards as u64);
+        let machine_bytes = host.memory_bytes.unwrap_or(memory_default);
+        let usable_memory = capacity::usable_memory(host);
+        let memory_bytes_max =
+            config.memory_bytes_max(usable_memory.unwrap_or(machine_bytes), memory_default);
+        let node_id = config.node_id.clone().map_or_else(|| new_secret(NAME_LEN), Ok)?;
+        let node = NodeId::of_name(&node_id);
+        let mut node_state = NodeState::new(shards, clock.now_ms());
+        // A second thread on a CPU adds no capacity: it only halves the batches, and costs a context
+        // switch for each.
+        let connection_shards = config.connection_shards.unwrap_or(plan.cpu_count()).min(shards);
+        node_state.connection_shards = connection_shards;
+        if plan.pinned && config.busy_poll_us > 0 {
+            node_state.polling_cpus.clone_from(&plan.shard_cpus);
+        }
+        node_state.certificates.configure(&config)?;
+        node_state.run_id = new_secret(RUN_ID_LEN)?;
+        node_state.node_id = format!("{node}{node}{:.8}", node.to_string());
+        (node_state.node, node_state.name) = (node, node_id);
+        node_state.resp_port = config.resp_port;
+        node_state.config_file = config_file;
+        node_state.machine_memory_bytes = machine_bytes;
+        node_state.usable_memory_bytes = usable_memory.unwrap_or(u64::MAX);
+        let client_bytes = node_state.client_memory_bytes_max(&config, memory_bytes_max);
+        capacity::check(memory_bytes_max, client_bytes, usable_memory, shards as u64)?;
+        if let Some(count) = host.kernel.max_map_count {
+            node_state.mappings_max = count as usize;
+        }
+        node_state.executable =
+            std::env::current_exe().map_or(String::new(), |p| p.display().to_string());
+        node_state.memory_bytes_max = memory_bytes_max.into();
+        node_state.set_config(&config);
+        node_state.users =
+            LatestUsers::load(config.requirepass.as_deref(), config.acl_file.clone())?.into();
+        node_state.script_store = ScriptStore::load(config.data_dir.as_deref())?.into();
+        let has_password = node_state.users.get().anonymous_user().is_none();
+        if let Some(reason) =
+            rules::exposed_without_password(&config.bind, has_password, config.insecure)
+        {
+            return Err(reason);
+        }
+        let mailboxes = Arc::new(Mailboxes::new(shards));
+        if config.is_durable() {
+            let aof = Aof::new(shards, config.appendfsync, mailboxes.clone());
+            aof.set_on(config.appendonly);
+            node_state.aof = Some(aof);
+            node_state.snapshots =
+                Some(Snapshots::new(shards, node_state.aof.clone(), mailboxes.clone()));
+        }
+        // All nodes of a cluster must use the same hash function, since they exchange hash ranges.
+        let cluster_secret = config.cluster_secret.as_deref().unwrap_or_default();
+        let (secrets, routes) = match config.is_clustered() {
+            true => (shared_secrets(cluster_secret), Routes::unserved(shards as u16)),
+            false => ([random_u64()?, random_u64()?], Routes::standalone(shards as u16)),
+        };
+        let control_cpu = plan.pinned.then_some(plan.control_cpu);
+        Ok(Self {
+            config,
+            node_state: Arc::new(node_state),
+            compression: CompressionWorker::new(shards, control_cpu, mailboxes.clone()),
+            mailboxes,
+            routes: Arc::new(routes),
+            clock,
+            lending: Arc::new(Lending::new(shards)),
+            cpu_sharing: CpuSharing::of(&plan.shard_cpus[..connection_shards], !plan.shared),
+            hasher: KeyHasher::new(secrets),
+            memory_bytes_max,
+        })
+    }
+
+    /// The latest metrics of this node or of another.
+    pub(super) fn reading_of(&self, node: NodeId) -> Option<MetricsReading> {
+        match node == self.node_state.node {
+            true => Some(self.node_state.read_metrics(self.clock.now_ms())),
+            false => serde_json::from_slice(&self.node_state.peer_metrics_of(node)?).ok(),
+        }
+    }
+}
+
+/// Derives the key hashing secrets from the cluster secret.
+///
+/// All nodes hash keys alike, so a hash range means the same keys everywhere and a full
+/// resynchronisation can proceed in bounded steps.
+fn shared_secrets(secret: &str) -> [u64; 2] {
+    let digest = Sha256::new().chain_update("velodrome: hashes of keys").chain_update(secret);
+    let digest = digest.finalize();
+    let word = |at: usize| u64::from_le_bytes(digest[at..at + 8].try_into().expect("8 bytes"));
+    [word(0), word(8)]
+}
+
+pub(super) fn random_u64() -> Result<u64, String> {
+    getrandom::u64().map_err(|error| format!("no random numbers: {error}"))
+}
