@@ -13,7 +13,10 @@ use velodrome_protocol::command::{Command, End, Expiry, SortedSetCommand, Spec};
 pub(crate) struct Events {
     /// The classes enabled by `notify-keyspace-events`.
     pub(crate) classes: EventClasses,
-    names: Names,
+    /// The event name for the current command's writes; `None` before the first command.
+    written: Option<&'static str>,
+    /// Its writes set a TTL, which is a separate event.
+    sets_ttl: bool,
     /// Event names that override those of the command; see
     /// [`Effects::set_event_names`](velodrome_engine::Effects::set_event_names).
     pub(crate) name_override: &'static [&'static str],
@@ -56,21 +59,6 @@ pub(crate) fn put_sources_first<T>(events: &mut [T], side: impl Fn(&T) -> Side) 
     }
 }
 
-/// The event names for the current command's changes.
-#[derive(Clone, Copy, Debug)]
-struct Names {
-    written: &'static str,
-    removed: &'static str,
-    /// Its writes set a TTL, which is a separate event.
-    sets_ttl: bool,
-}
-
-impl Default for Names {
-    fn default() -> Self {
-        Self { written: "set", removed: "del", sets_ttl: false }
-    }
-}
-
 impl Events {
     /// Whether no keyspace notifications are pending.
     pub(crate) fn is_empty(&self) -> bool {
@@ -80,39 +68,39 @@ impl Events {
     /// Selects the keyspace notification names for a command that is about to run. Most are named
     /// like the command.
     pub(crate) fn begin(&mut self, spec: &'static Spec, command: Option<&Command<'_>>) {
-        let (written, removed) = match spec.name {
-            "incr" | "decr" | "decrby" => ("incrby", "del"),
+        let written = match spec.name {
+            "incr" | "decr" | "decrby" => "incrby",
             "setex" | "psetex" | "setnx" | "getset" | "mset" | "msetnx" | "msetex" | "bitop" => {
-                ("set", "del")
+                "set"
             }
-            "hmset" | "hsetnx" => ("hset", "del"),
-            "lpushx" => ("lpush", "del"),
-            "rpushx" => ("rpush", "del"),
-            "zincrby" => ("zincr", "del"),
-            "geoadd" => ("zadd", "del"),
-            "georadius" | "georadiusbymember" => ("georadiusstore", "del"),
-            "sort" => ("sortstore", "del"),
-            "pfmerge" => ("pfadd", "del"),
-            "restore-asking" => ("restore", "del"),
-            "create" => ("xgroup-create", "del"),
-            "setid" => ("xgroup-setid", "del"),
-            "destroy" => ("xgroup-destroy", "del"),
-            "createconsumer" => ("xgroup-createconsumer", "del"),
-            "delconsumer" => ("xgroup-delconsumer", "del"),
+            "hmset" | "hsetnx" => "hset",
+            "lpushx" => "lpush",
+            "rpushx" => "rpush",
+            "zincrby" => "zincr",
+            "geoadd" => "zadd",
+            "georadius" | "georadiusbymember" => "georadiusstore",
+            "sort" => "sortstore",
+            "pfmerge" => "pfadd",
+            "restore-asking" => "restore",
+            "create" => "xgroup-create",
+            "setid" => "xgroup-setid",
+            "destroy" => "xgroup-destroy",
+            "createconsumer" => "xgroup-createconsumer",
+            "delconsumer" => "xgroup-delconsumer",
             // Consumer operations emit no event.
             "xack" | "xnack" | "xackdel" | "xdelex" | "xcfgset" | "xidmprecord" | "xclaim"
-            | "xautoclaim" | "xreadgroup" => ("", "del"),
+            | "xautoclaim" | "xreadgroup" => "",
             // Scripts and memcached commands.
-            "eval" | "evalsha" | "mcset" | "mctouch" | "mcdelete" => ("set", "del"),
-            "mccount" => ("incrby", "del"),
-            "bitfield" => ("setbit", "del"),
-            "copy" => ("copy_to", "del"),
-            "move" => ("move_to", "move_from"),
-            "rename" | "renamenx" => ("rename_to", "rename_from"),
-            name => (name, "del"),
+            "eval" | "evalsha" | "mcset" | "mctouch" | "mcdelete" => "set",
+            "mccount" => "incrby",
+            "bitfield" => "setbit",
+            "copy" => "copy_to",
+            "move" => "move_to",
+            "rename" | "renamenx" => "rename_to",
+            name => name,
         };
         let without = [Expiry::None, Expiry::Keep, Expiry::Persist];
-        let sets_ttl = match command {
+        self.sets_ttl = match command {
             Some(Command::Set(set)) => !without.contains(&set.expiry),
             Some(Command::MSetEx { expiry, .. }) => !without.contains(expiry),
             _ => false,
@@ -128,7 +116,7 @@ impl Events {
             Some(Command::MultiPop { .. }) => "zpopmax",
             _ => written,
         };
-        self.names = Names { written, removed, sets_ttl };
+        self.written = Some(written);
         self.absent.clear();
     }
 
@@ -152,7 +140,7 @@ impl Events {
     }
 
     fn name(&mut self, effect: &Effect<'_>) {
-        let Names { written, removed, sets_ttl } = self.names;
+        let written = self.written.unwrap_or("set");
         // These commands replace a key as a whole, perhaps in another database.
         if let Change::Written { key, .. } | Change::Edited { key, .. } = effect.change
             && (self.absent.remove(key)
@@ -184,7 +172,11 @@ impl Events {
                 {
                     self.add(effect.db, written, key);
                 }
-                (key, removed)
+                match written {
+                    "move_to" => (key, "move_from"),
+                    "rename_to" => (key, "rename_from"),
+                    _ => (key, "del"),
+                }
             }
             Change::Removed { key, cause: Cause::Expired } => (key, "expired"),
             Change::Removed { key, cause: Cause::Evicted } => (key, "evicted"),
@@ -192,7 +184,7 @@ impl Events {
             Change::Flushed | Change::Swapped { .. } => return,
         };
         self.add(effect.db, name, key);
-        if sets_ttl && matches!(effect.change, Change::Written { .. }) {
+        if self.sets_ttl && matches!(effect.change, Change::Written { .. }) {
             self.add(effect.db, "expire", key);
         }
     }
@@ -200,7 +192,7 @@ impl Events {
     /// Queues a keyspace notification, if `notify-keyspace-events` enables its class.
     pub(crate) fn add(&mut self, db: u8, name: &'static str, key: &[u8]) {
         if !name.is_empty() && self.classes.has(class_of(name)) {
-            let side = match (self.names.written, name) {
+            let side = match (self.written.unwrap_or_default(), name) {
                 (_, "rename_from" | "move_from") | ("smove", "srem" | "del") => Side::Source,
                 (_, "rename_to" | "move_to") | ("smove", "sadd" | "new") => Side::Destination,
                 _ => Side::Neither,

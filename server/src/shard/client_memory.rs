@@ -155,12 +155,7 @@ impl Shard {
     pub(crate) fn resume_large_requests(&mut self, wire: &mut impl Wire) {
         if self.has_client_memory(wire) {
             self.client_memory.admitted = None;
-            let waiting: Vec<ConnId> = self
-                .worker
-                .sessions()
-                .filter(|it| it.inbound().awaits_memory)
-                .map(|it| it.conn())
-                .collect();
+            let waiting = self.worker.conns(|it| it.inbound().awaits_memory);
             return waiting.into_iter().for_each(|conn| self.unthrottle(conn, wire));
         }
         let Some(Admitted { conn, since_ms }) = self.client_memory.admitted else {
@@ -193,9 +188,7 @@ impl Shard {
     /// Admits the large request that has received the most bytes.
     fn admit_next(&mut self, wire: &mut impl Wire) {
         let waiting = self.worker.sessions().filter(|it| it.inbound().awaits_memory);
-        let next = waiting
-            .max_by_key(|session| session.inbound().pending.len())
-            .map(|session| session.conn());
+        let next = waiting.max_by_key(|it| it.inbound().pending.len()).map(Session::conn);
         self.client_memory.admitted =
             next.map(|conn| Admitted { conn, since_ms: self.env.ctx.now_ms });
         next.into_iter().for_each(|conn| self.unthrottle(conn, wire));

@@ -5,6 +5,7 @@ use std::sync::LazyLock;
 use velodrome_metrics::gauges::Snapshot;
 use velodrome_protocol::command::find;
 
+use crate::session::Session;
 use crate::shard::Shard;
 
 /// The commands with which workers fetch jobs, by `Spec::id`.
@@ -27,61 +28,59 @@ impl Shard {
 
     /// Publishes this shard's metrics to the rest of the node.
     pub(crate) fn publish(&mut self) {
+        let (clients, transactions) = (self.worker.clients(), self.worker.transactions());
+        let (consumers, metrics) = (self.store.consumers(), &self.env.metrics);
+        let sessions = |matches: fn(&Session) -> bool| {
+            self.worker.sessions().filter(|it| matches(it)).count() as u64
+        };
         let rates = || self.worker.sessions().map(|session| session.profile().activity.per_s);
         let denied = |reason| self.worker.access().denials.counts.get(reason).copied().unwrap_or(0);
         let snapshot = Snapshot {
             // The HTTP thread's connections do not count as clients.
-            sessions: self.worker.sessions().filter(|session| !session.profile().is_http).count()
-                as u64,
-            accepted: self.worker.clients().accepted,
-            rejected: self.worker.clients().rejected,
-            blocked: (self.worker.sessions().filter(|it| it.is_delayed()).count()
-                + self.worker.transactions().parked()) as u64,
+            sessions: sessions(|it| !it.profile().is_http),
+            accepted: clients.accepted,
+            rejected: clients.rejected,
+            blocked: sessions(Session::is_delayed) + transactions.parked() as u64,
             tracking: self.worker.tracking().len() as u64,
-            tracked_keys: self.store.consumers().readers.len() as u64,
-            tracked_reads: self.store.consumers().readers.read_count() as u64,
-            watching: self
-                .worker
-                .sessions()
-                .filter(|session| !session.watching().is_empty())
-                .count() as u64,
-            watched_keys: self.store.consumers().watch.key_count() as u64,
-            blocking_keys: self.store.consumers().waiters.keys().count() as u64,
-            blocking_group_keys: self.store.consumers().waiters.group_key_count() as u64,
+            tracked_keys: consumers.readers.len() as u64,
+            tracked_reads: consumers.readers.read_count() as u64,
+            watching: sessions(|it| !it.watching().is_empty()),
+            watched_keys: consumers.watch.key_count() as u64,
+            blocking_keys: consumers.waiters.keys().count() as u64,
+            blocking_group_keys: consumers.waiters.group_key_count() as u64,
             subscribers: self.env.node_state.subscribers.of(self.env.id) as u64,
-            evicted_clients: self.worker.clients().evicted,
+            evicted_clients: clients.evicted,
             input_bytes_per_s: rates().map(|rate| rate.input_bytes).sum(),
             output_bytes_per_s: rates().map(|rate| rate.output_bytes).sum(),
             denied_logins: denied("auth"),
             denied_commands: denied("command"),
             denied_keys: denied("key"),
             denied_channels: denied("channel"),
-            commands: self.env.metrics.calls.sum(),
-            changes: self.store.consumers().changes,
+            commands: metrics.calls.sum(),
+            changes: consumers.changes,
             client_bytes: self.client_memory.bytes as u64,
-            input_bytes: self.worker.clients().input_bytes,
-            output_bytes: self.worker.clients().output_bytes,
-            turns: self.env.metrics.turns,
-            longest_turn_us: self.env.metrics.turn_times.longest_us(),
-            waiting: self.store.consumers().transactions.locks.waiting() as u64,
-            gathers: (self.worker.transactions().len() - self.worker.transactions().parked())
-                as u64,
+            input_bytes: clients.input_bytes,
+            output_bytes: clients.output_bytes,
+            turns: metrics.turns,
+            longest_turn_us: metrics.turn_times.longest_us(),
+            waiting: consumers.transactions.locks.waiting() as u64,
+            gathers: (transactions.len() - transactions.parked()) as u64,
             replicated_effects: self.store.replication().effects,
             unconfirmed_effects: self.store.replication().unconfirmed(),
             replication_lag_ms: self.store.replication().lag_ms,
-            evicted_queues: self.store.consumers().queues.evicted(),
-            queue_reads: QUEUE_READS.iter().map(|id| self.env.metrics.calls.called[*id]).sum(),
-            published_to_nodes: self.env.metrics.published_to_nodes,
-            crossed: self.env.metrics.cross_shard_commands,
-            queued_us: self.env.metrics.command_times.queued_ns / 1000,
-            cpu_us: self.env.metrics.poll_times.cpu_ns / 1000,
-            total: self.env.metrics.command_times.latencies.total,
-            executed: self.env.metrics.command_times.latencies.executed,
+            evicted_queues: consumers.queues.evicted(),
+            queue_reads: QUEUE_READS.iter().map(|id| metrics.calls.called[*id]).sum(),
+            published_to_nodes: metrics.published_to_nodes,
+            crossed: metrics.cross_shard_commands,
+            queued_us: metrics.command_times.queued_ns / 1000,
+            cpu_us: metrics.poll_times.cpu_ns / 1000,
+            total: metrics.command_times.latencies.total,
+            executed: metrics.command_times.latencies.executed,
             ..Snapshot::from_engine(self.store.engine())
         };
         let gauges = &self.env.node_state.gauges[usize::from(self.env.id)];
         gauges.publish(&snapshot, self.env.ctx.now_ms);
-        gauges.publish_commands(&self.env.metrics.calls, &self.env.metrics.command_times);
-        gauges.publish_turn_times(self.env.metrics.turn_times.histogram());
+        gauges.publish_commands(&metrics.calls, &metrics.command_times);
+        gauges.publish_turn_times(metrics.turn_times.histogram());
     }
 }

@@ -4,9 +4,8 @@
 //! are clients, a tick finds idle and stuck connections, balances quotas and publishes the shard's
 //! metrics.
 
-use velodrome_net::ConnId;
-
 use crate::limits::BACKGROUND_STEPS_PER_TURN_MAX;
+use crate::session::Session;
 use crate::session::wire::Wire;
 use crate::shard::Shard;
 
@@ -129,13 +128,9 @@ impl Shard {
     /// Resumes clients that were stalled while buffer memory was low.
     fn wake_unstalled(&mut self, wire: &impl Wire) {
         let stall_bytes = self.allowance(wire).unsent_bytes;
-        let unstalled: Vec<ConnId> = self
-            .worker
-            .sessions()
-            .filter(|session| session.inbound().output_stalled)
-            .map(|session| session.conn())
-            .filter(|conn| wire.unsent_bytes(*conn) <= stall_bytes)
-            .collect();
-        unstalled.into_iter().for_each(|conn| self.worker.sent(conn));
+        let has_read = |it: &Session| {
+            it.inbound().output_stalled && wire.unsent_bytes(it.conn()) <= stall_bytes
+        };
+        self.worker.conns(has_read).into_iter().for_each(|conn| self.worker.sent(conn));
     }
 }

@@ -133,25 +133,18 @@ impl Readers {
                 return;
             }
             self.victim = (self.victim + 1) % self.keys.len().max(1);
-            let Some((key, readers)) = self.keys.swap_remove_index(self.victim) else { return };
-            self.invalidate_readers(&key, readers, None);
+            let Some((key, _)) = self.keys.get_index(self.victim) else { return };
+            self.invalidate(&key.clone(), None);
         }
     }
 
     /// Removes a changed key from the tracking table and queues its invalidation messages.
     pub(crate) fn changed(&mut self, effect: &Effect<'_>) {
-        let (key, writer) = match effect.change {
-            Change::Written { key, .. }
-            | Change::Edited { key, .. }
-            | Change::Patched { key, .. }
-            | Change::ExpirySet { key, .. } => (key, self.writer),
-            Change::Removed { key, cause: Cause::Deleted } => (key, self.writer),
-            Change::Removed { key, .. } => (key, None),
-            Change::Flushed | Change::Swapped { .. } => return self.all_changed(),
-        };
-        if let Some((_, key, readers)) = self.keys.swap_remove_full(key) {
-            self.invalidate_readers(&key, readers, writer);
-        }
+        let Some(key) = effect.key() else { return self.all_changed() };
+        let is_background =
+            matches!(effect.change, Change::Removed { cause, .. } if cause != Cause::Deleted);
+        let writer = self.writer.filter(|_| !is_background);
+        self.invalidate(key, writer);
         let matches_key = |prefixes: &[Arc<[u8]>]| prefixes.iter().any(|it| key.starts_with(it));
         for (shard, _) in self.prefixes.iter().filter(|(_, prefixes)| matches_key(prefixes)) {
             let writer =
@@ -164,9 +157,7 @@ impl Readers {
     /// Like [`Readers::changed`], for a change to a replica. BCAST prefixes are left to the primary.
     pub(crate) fn replica_changed(&mut self, effect: &Effect<'_>) {
         let Some(key) = effect.key() else { return self.replica_dropped() };
-        if let Some((_, key, readers)) = self.keys.swap_remove_full(key) {
-            self.invalidate_readers(&key, readers, None);
-        }
+        self.invalidate(key, None);
     }
 
     /// Invalidates what a replica may have served, missing keys included, because its keys are gone.
@@ -176,20 +167,13 @@ impl Readers {
         }
     }
 
-    /// Queues invalidations for a key that has been removed from the table.
-    fn invalidate_readers(
-        &mut self,
-        key: &Arc<[u8]>,
-        readers: Vec<Reader>,
-        writer: Option<Reader>,
-    ) {
+    /// Removes a key from the table, and queues invalidations for its readers other than `writer`.
+    fn invalidate(&mut self, key: &[u8], writer: Option<Reader>) {
+        let Some((key, readers)) = self.keys.swap_remove_entry(key) else { return };
         self.reads -= readers.len();
         self.bytes -= KEY_BYTES + key.len() + (readers.len() - 1) * size_of::<Reader>();
-        for reader in readers.into_iter().filter(|reader| writer != Some(*reader)) {
-            self.invalidations.push((
-                reader.shard,
-                Invalidation::Read { client: reader.client, key: key.clone() },
-            ));
+        for Reader { shard, client } in readers.into_iter().filter(|it| writer != Some(*it)) {
+            self.invalidations.push((shard, Invalidation::Read { client, key: key.clone() }));
         }
     }
 

@@ -83,8 +83,7 @@ impl Worker {
 
     /// Stops running commands, because the node is draining.
     pub(crate) fn stop(&mut self, wire: &mut impl Wire) {
-        let conns: Vec<ConnId> = self.sessions().map(|session| session.conn()).collect();
-        for conn in conns {
+        for conn in self.conns(|_| true) {
             if let Some(mut session) = self.take_session(conn) {
                 session.close();
                 flush_replies(&mut session, wire);
@@ -102,12 +101,13 @@ impl Worker {
         self.sessions.by_conn.iter_mut().flatten().map(Box::as_mut)
     }
 
+    /// The connections of the sessions that match.
+    pub(crate) fn conns(&self, matches: impl Fn(&Session) -> bool) -> Vec<ConnId> {
+        self.sessions().filter(|session| matches(session)).map(Session::conn).collect()
+    }
+
     pub(crate) fn take_session(&mut self, conn: ConnId) -> Option<Box<Session>> {
-        let entry = self.sessions.by_conn.get_mut(conn.index())?;
-        if entry.as_ref()?.conn() != conn {
-            return None;
-        }
-        entry.take()
+        self.sessions.by_conn.get_mut(conn.index())?.take_if(|session| session.conn() == conn)
     }
 
     pub(crate) fn put_session(&mut self, session: Box<Session>) {
@@ -147,18 +147,15 @@ impl Worker {
 
     /// Resumes the commands that CLIENT PAUSE delayed, once it is over.
     pub(crate) fn end_pause(&mut self, env: &Env) {
-        if self.sessions.pause.until_ms == 0 || self.sessions.pause.until_ms > env.ctx.now_ms {
-            return;
+        if self.sessions.pause.until_ms > 0 && !self.is_pausing(env) {
+            self.sessions.pause.until_ms = 0;
+            self.resume_delayed_clients();
         }
-        self.sessions.pause.until_ms = 0;
-        self.resume_delayed_clients();
     }
 
     /// Retries delayed commands.
     pub(crate) fn resume_delayed_clients(&mut self) {
-        let delayed: Vec<_> =
-            self.sessions().filter(|s| s.is_delayed()).map(|s| s.conn()).collect();
-        for conn in delayed {
+        for conn in self.conns(Session::is_delayed) {
             if let Some(session) = self.session(conn) {
                 session.retry();
                 self.wake(conn);

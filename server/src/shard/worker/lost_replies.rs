@@ -7,7 +7,6 @@
 use std::ops::Range;
 
 use velodrome_config::OnUncertain;
-use velodrome_net::ConnId;
 use velodrome_protocol::resp::Proto;
 use velodrome_transactions::Reply;
 
@@ -59,8 +58,7 @@ pub(crate) fn close_for_lost_result(session: &mut Session, wire: &mut impl Wire)
 impl Worker {
     /// Repeats or fails the requests that this shard's clients have sent to these shards.
     pub(crate) fn lose_replies(&mut self, env: &mut Env, lost: &Range<u16>, wire: &mut impl Wire) {
-        let waiting = self.sessions().filter(|it| !it.replies().is_empty());
-        for conn in waiting.map(|it| it.conn()).collect::<Vec<ConnId>>() {
+        for conn in self.conns(|it| !it.replies().is_empty()) {
             let Some(mut session) = self.take_session(conn) else { continue };
             // A lost write may yet run, so nothing could be ordered against it.
             if session.replies().awaited_from(lost).iter().all(|(_, writes)| !writes) {

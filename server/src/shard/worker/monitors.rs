@@ -111,12 +111,9 @@ impl Worker {
         if to.iter().any(|shard| env.node_state.monitor_bytes.of(*shard) > MONITOR_BYTES_MAX) {
             return;
         }
-        let mut lines = std::mem::take(&mut self.sessions.monitor_buffer.lines);
-        append_dropped_notice(
-            &mut lines,
-            &mut self.sessions.monitor_buffer.dropped,
-            env.ctx.wall_ms(),
-        );
+        let buffer = &mut self.sessions.monitor_buffer;
+        let mut lines = std::mem::take(&mut buffer.lines);
+        append_dropped_notice(&mut lines, &mut buffer.dropped, env.ctx.wall_ms());
         for shard in to {
             if shard == env.id {
                 self.write_to_monitors(env, &lines, wire);
@@ -136,13 +133,7 @@ impl Worker {
     /// Writes lines to the monitors that have read most of the earlier ones.
     fn write_to_monitors(&mut self, env: &Env, lines: &str, wire: &mut impl Wire) {
         let wall_ms = env.ctx.wall_ms();
-        for session in self
-            .sessions
-            .by_conn
-            .iter_mut()
-            .flatten()
-            .filter(|session| session.profile().is_monitor)
-        {
+        for session in self.sessions_mut().filter(|session| session.profile().is_monitor) {
             if wire.unsent_bytes(session.conn()) > MONITOR_BYTES_MAX {
                 session.profile_mut().monitor_dropped += lines.matches('\n').count();
                 continue;

@@ -62,14 +62,10 @@ impl Worker {
             env.node_state.subscribers.add(env.id, 1);
         }
         let (conn, topics) = (session.conn(), session.topics_mut().get_or_insert_default());
+        let kind = ["subscribe", "psubscribe", "ssubscribe"][topic as usize];
         for name in names.iter() {
             self.pubsub.subscriptions.add(conn, topics, topic, name);
-            write_confirmation(
-                out,
-                reply_kind(topic, ["subscribe", "psubscribe", "ssubscribe"]),
-                Some(name),
-                topics.count(topic),
-            );
+            write_confirmation(out, kind, Some(name), topics.count(topic));
         }
     }
 
@@ -85,7 +81,7 @@ impl Worker {
     ) {
         let mut topics = session.topics_mut().take().unwrap_or_default();
         let was_subscribed = !topics.is_empty();
-        let kind = reply_kind(topic, ["unsubscribe", "punsubscribe", "sunsubscribe"]);
+        let kind = ["unsubscribe", "punsubscribe", "sunsubscribe"][topic as usize];
         let all = if names.is_empty() { topics.names(topic) } else { Vec::new() };
         for name in names.iter().chain(all.iter().map(|name| &name[..])) {
             self.pubsub.subscriptions.remove(session.conn(), &mut topics, topic, name);
@@ -142,11 +138,10 @@ impl Worker {
         if env.routes.is_local(from) {
             env.node_state.cross_shard_bytes.sub(from, publication.len());
         } else if env.node_state.cross_shard_bytes.of(env.id) <= PUBLISHED_BYTES_MAX {
-            let other_shards = env.subscribed_shards().into_iter().filter(|shard| *shard != env.id);
-            let other_shards: Vec<u16> = other_shards.collect();
-            other_shards
-                .into_iter()
-                .for_each(|shard| env.send_publication(shard, publication.clone(), None));
+            let id = env.id;
+            for shard in env.subscribed_shards().into_iter().filter(|shard| *shard != id) {
+                env.send_publication(shard, publication.clone(), None);
+            }
         }
         let counted =
             count.filter(|_| from == env.id).and_then(|number| self.pubsub.counts.get(&number));
@@ -220,11 +215,6 @@ impl Worker {
         }
         receivers
     }
-}
-
-/// Selects the reply kind for a topic from those for a channel, a pattern and a shard channel.
-fn reply_kind(topic: Topic, kinds: [&'static str; 3]) -> &'static str {
-    kinds[topic as usize]
 }
 
 /// Writes one reply of SUBSCRIBE or UNSUBSCRIBE: the name, and how many subscriptions are left.

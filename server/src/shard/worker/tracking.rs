@@ -36,9 +36,8 @@ impl Worker {
             return out.error(&error);
         }
         let TrackingOptions { redirect, broadcast, opt_in, opt_out, no_loop, .. } = *options;
-        let has_read_replica = session.tracking().is_some_and(|it| it.has_read_replica);
-        let before = session.tracking_mut().take().map(|before| before.prefixes);
-        let mut prefixes = before.unwrap_or_default();
+        let before = session.tracking_mut().take().unwrap_or_default();
+        let Tracking { mut prefixes, has_read_replica, .. } = *before;
         let mut added: Vec<Box<[u8]>> = options.prefixes().map(Box::from).collect();
         if broadcast && prefixes.is_empty() && added.is_empty() {
             added.push(Box::default());
@@ -99,13 +98,11 @@ impl Worker {
 
     /// Sends all shards the BCAST prefixes of this shard's clients.
     fn send_prefixes(&mut self, env: &mut Env) {
-        let mut prefixes: Vec<Arc<[u8]>> = self.tracking.prefixes.keys().cloned().collect();
-        prefixes.sort_unstable();
+        let mut prefixes: Vec<_> =
+            self.tracking.prefixes.keys().cloned().map(SharedBytes).collect();
+        prefixes.sort_unstable_by(|one, other| one.0.cmp(&other.0));
         for shard in env.linked_shards() {
-            env.send(
-                shard,
-                Message::TrackPrefixes(prefixes.iter().cloned().map(SharedBytes).collect()),
-            );
+            env.send(shard, Message::TrackPrefixes(prefixes.clone()));
         }
     }
 
@@ -195,13 +192,8 @@ impl Worker {
         keys: Option<&[Arc<[u8]>]>,
         wire: &mut impl Wire,
     ) {
-        match self
-            .sessions
-            .by_conn
-            .iter_mut()
-            .flatten()
-            .find(|session| session.id() == to && !session.is_closing())
-        {
+        let target = self.sessions_mut().find(|it| it.id() == to && !it.is_closing());
+        match target {
             Some(session) if session.proto() == Proto::Resp2 && session.topics().is_none() => {}
             Some(session) => {
                 let conn = session.conn();

@@ -99,8 +99,7 @@ impl Worker {
         let users = env.node_state.users.get();
         let have_joined = !self.access.users.is_cluster_wide() && users.is_cluster_wide();
         self.access.users = users;
-        let conns: Vec<_> = self.sessions().map(|session| session.conn()).collect();
-        for conn in conns {
+        for conn in self.conns(|_| true) {
             let Some(mut session) = self.take_session(conn) else { continue };
             self.renew(env, &mut session, have_joined, wire);
             self.deny_blocked(env, &session);

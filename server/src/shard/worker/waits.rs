@@ -98,21 +98,17 @@ impl Worker {
     /// Lets blocked clients try again: all after keys have moved, otherwise those who must poll.
     pub(crate) fn retry_waits(&mut self, env: &Env, all: bool) {
         let retries = |it: &Transaction| it.blocking.as_ref().is_some_and(|it| all || it.must_poll);
-        self.transactions
-            .ids(retries)
-            .into_iter()
-            .for_each(|id| self.try_again(env, id, Wake::Retry));
+        for id in self.transactions.ids(retries) {
+            self.try_again(env, id, Wake::Retry);
+        }
     }
 
     /// Closes the blocked clients that have gone unnoticed, because they are not read from.
     pub(crate) fn close_hung_up_waiters(&mut self, wire: &mut impl Wire) {
-        let unread = self.sessions().filter(|it| it.inbound().paused && it.is_blocking());
-        let gone: Vec<_> = unread
-            .filter(|it| wire.has_hung_up(it.conn()))
-            .map(|it| (it.conn(), it.transaction()))
-            .collect();
-        for (conn, id) in gone {
+        let is_unread = |it: &Session| it.inbound().paused && it.is_blocking();
+        for conn in self.conns(|it| is_unread(it) && wire.has_hung_up(it.conn())) {
             wire.close(conn);
+            let id = self.session(conn).and_then(|session| session.transaction());
             id.into_iter().for_each(|id| self.end_wait(id, None));
         }
     }
