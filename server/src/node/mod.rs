@@ -411,30 +411,27 @@ fn plan(config: &Config, host: &Host) -> Result<Plan, String> {
     let cores = cores.map_err(|error| format!("--cores: {error}"))?;
     let plan = tuning::plan_shards(host, cores.clone(), config.shards);
     let mut plan = plan.map_err(|error| error.to_string())?;
-    let requested_shards = plan.shard_cpus.len() as u64;
-    let shards_max =
-        config.max_items.map_or(requested_shards, |items| (items / ITEMS_PER_SHARD_MIN).max(1));
-    if shards_max < requested_shards {
-        plan.notes.push(format!(
-            "{shards_max} instead of {requested_shards} shards: --max-items leaves fewer than \
-             {ITEMS_PER_SHARD_MIN} items to each"
-        ));
-        plan.shard_cpus.truncate(shards_max as usize);
+    if let Some(items) = config.max_items {
+        let reason = format!("--max-items leaves fewer than {ITEMS_PER_SHARD_MIN} items to each");
+        limit_shards(&mut plan, items / ITEMS_PER_SHARD_MIN, &reason);
     }
     // A small container may run on a machine with many cores.
-    let requested_shards = plan.shard_cpus.len() as u64;
-    let default = capacity::memory_default(host, config, requested_shards);
-    let memory_bytes =
-        config.memory_bytes_max(capacity::usable_memory(host).unwrap_or(default), default);
-    let shards_max = (memory_bytes / MEMORY_PER_SHARD_MIN).max(1);
-    if config.shards.is_none() && shards_max < requested_shards {
-        plan.notes.push(format!(
-            "{shards_max} instead of {requested_shards} shards: each needs {} MiB of --max-memory",
-            MEMORY_PER_SHARD_MIN >> 20
-        ));
-        plan.shard_cpus.truncate(shards_max as usize);
+    if config.shards.is_none() {
+        let default = capacity::memory_default(host, config, plan.shard_cpus.len() as u64);
+        let bytes =
+            config.memory_bytes_max(capacity::usable_memory(host).unwrap_or(default), default);
+        let reason = format!("each needs {} MiB of --max-memory", MEMORY_PER_SHARD_MIN >> 20);
+        limit_shards(&mut plan, bytes / MEMORY_PER_SHARD_MIN, &reason);
     }
     Ok(plan)
+}
+
+fn limit_shards(plan: &mut Plan, shards_max: u64, reason: &str) {
+    let (shards_max, requested) = (shards_max.max(1) as usize, plan.shard_cpus.len());
+    if shards_max < requested {
+        plan.notes.push(format!("{shards_max} instead of {requested} shards: {reason}"));
+        plan.shard_cpus.truncate(shards_max);
+    }
 }
 
 type Ready = Receiver<Result<(), Failure>>;

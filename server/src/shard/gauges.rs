@@ -41,7 +41,7 @@ impl Shard {
             accepted: clients.accepted,
             rejected: clients.rejected,
             blocked: sessions(Session::is_delayed) + transactions.parked() as u64,
-            tracking: self.worker.tracking().len() as u64,
+            tracking: self.worker.tracking().conns.len() as u64,
             tracked_keys: consumers.readers.len() as u64,
             tracked_reads: consumers.readers.read_count() as u64,
             watching: sessions(|it| !it.watching().is_empty()),

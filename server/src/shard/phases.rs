@@ -49,7 +49,8 @@ impl Shard {
         self.worker.send_to_monitors(&mut self.env, wire);
         self.store.notify_clients(&mut self.env);
         // Otherwise there are seldom any, and their owners are woken for them.
-        if self.env.config.keyspace_events.is_enabled() || self.worker.tracking().len() > 0 {
+        if self.env.config.keyspace_events.is_enabled() || !self.worker.tracking().conns.is_empty()
+        {
             self.loans.for_each(|store| store.notify_clients(&mut self.env));
         }
         if !self.worker.tracking().queued.is_empty() {

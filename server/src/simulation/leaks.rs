@@ -22,7 +22,7 @@ impl Shard {
             ("unsent message batches", outgoing),
             ("watch tables", watched),
             ("monitors", self.env.node_state.monitors.of(self.env.id)),
-            ("clients that track keys", self.worker.tracking().len()),
+            ("clients that track keys", self.worker.tracking().conns.len()),
             ("subscribers", self.env.node_state.subscribers.of(self.env.id)),
             ("bytes of subscriptions", self.worker.pubsub().subscriptions.memory_bytes()),
             ("publishes awaiting a receiver count", self.worker.pubsub().pending_counts()),

@@ -136,12 +136,6 @@ pub(crate) struct TrackingClients {
     pub(crate) queued: Vec<ConnId>,
 }
 
-impl TrackingClients {
-    pub(crate) fn len(&self) -> usize {
-        self.conns.len()
-    }
-}
-
 const CANNOT_SWITCH_BCAST: &str = "ERR You can't switch BCAST mode on/off before disabling tracking for this client, and \
                       then re-enabling it with a different mode.";
 const CANNOT_SWITCH_OPT: &str = "ERR You can't switch OPTIN/OPTOUT mode before disabling tracking for this client, \
