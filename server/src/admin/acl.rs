@@ -21,7 +21,7 @@ pub(super) fn acl(
     let users = &shard.env.node_state.users.get();
     match command {
         AclCommand::WhoAmI => out.bulk_str(session.user().map_or("", |user| &user.name)),
-        AclCommand::Users => out.bulks(users.iter().map(|user| &user.name)),
+        AclCommand::Users => out.bulks(users.iter().map(|user| user.name.as_bytes())),
         AclCommand::List => out.bulks(users.iter().map(|user| user.to_string())),
         AclCommand::GetUser { name } => match user(users, name) {
             Some(user) => describe(user, out),

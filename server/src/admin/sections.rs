@@ -74,7 +74,7 @@ fn percent(part: u64, whole: u64) -> String {
 }
 
 pub(crate) fn server(text: &mut String, context: &InfoContext<'_>) {
-    let Env { ctx, .. } = &context.shard.env;
+    let Env { node_state, ctx, .. } = &context.shard.env;
     let up_s = ctx.now_ms.saturating_sub(node_state.started_ms) / 1000;
     let (driver, fallback) = node_state.driver();
     field(text, "redis_version", REDIS_VERSION);
