@@ -27,7 +27,7 @@ use crate::mail::groups::GroupSet;
 use crate::mail::listener_kind::ListenerKind;
 use crate::mail::replication::{GroupMessage, Slice};
 use crate::mail::routes::Routes;
-use crate::mail::step::{Ending, Parked, Step, StepResults};
+use crate::mail::step::{Ending, Parked, StepResults, TransactionStep};
 use crate::pubsub::Publication;
 use crate::tracking::{Invalidation, SharedBytes};
 
@@ -295,7 +295,7 @@ pub(crate) enum Message {
     // numbers the others differently when serialising and deserialising.
     /// Locks and operations of a transaction whose coordinator is on this node.
     #[serde(skip)]
-    Step(Step),
+    Step(TransactionStep),
     /// Reply to [`Message::Step`].
     #[serde(skip)]
     StepResults(StepResults),

@@ -25,7 +25,7 @@ pub(crate) type DbKey = (u8, Box<[u8]>);
 
 /// Locks for one shard to take, and operations to run under them.
 #[derive(Debug)]
-pub(crate) struct Step {
+pub(crate) struct TransactionStep {
     pub(crate) transaction: TransactionId,
     pub(crate) order: Order,
     /// Locks that the transaction does not have yet.
@@ -43,7 +43,7 @@ pub(crate) struct Step {
     pub(crate) ops: Vec<Op>,
 }
 
-impl Step {
+impl TransactionStep {
     /// How much work the operation at `index` is, counting about one for each key or pair.
     pub(crate) fn weight_of(&self, index: usize) -> usize {
         (self.args.get(self.ops[index].request.args).len() / 2).max(1)

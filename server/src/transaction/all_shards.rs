@@ -64,7 +64,7 @@ pub(super) async fn run(
     }
     // A client's own command is audited when it arrives.
     if call.source != Source::Client && is_audited(call.spec) {
-        attempt.link.push(Action::Audit(attempt.client.clone(), call.spec, call.source));
+        attempt.exchange.push(Action::Audit(attempt.client.clone(), call.spec, call.source));
     }
     match &call.command {
         Command::Watch { keys } => {
@@ -116,7 +116,7 @@ fn flushes_all_replicas(attempt: &Attempt, call: &Call<'_>) -> bool {
 
 async fn run_locally(attempt: &mut Attempt, command: LocalCommand, reply: &mut Reply) {
     let part = attempt.rounds.add_part();
-    attempt.link.push(Action::Local { part, command: Box::new(command) });
+    attempt.exchange.push(Action::Local { part, command: Box::new(command) });
     attempt.run_round().await;
     reply.extend(&attempt.take_reply(0).0, None);
 }
@@ -124,7 +124,7 @@ async fn run_locally(attempt: &mut Attempt, command: LocalCommand, reply: &mut R
 /// Applies what a command has changed in the connection to the rest of its transaction. After a
 /// restart, the connection also has the changes of later commands that can be repeated.
 fn adopt_client(attempt: &mut Attempt, command: &Command<'_>, reply: &[u8]) {
-    let Some((caller, client)) = attempt.link.get().connection.take() else { return };
+    let Some((caller, client)) = attempt.exchange.get().connection.take() else { return };
     match command {
         _ if reply.starts_with(b"-") => {}
         Command::Select { .. } => attempt.origin.caller.db = caller.db,

@@ -28,7 +28,7 @@ use crate::mail::distributed::{Commit, CommitRequest, Phase, Vote};
 use crate::mail::groups::GroupSet;
 use crate::mail::step::OpResult;
 use crate::planted::Bug;
-use crate::transaction::exchange::{Action, Link};
+use crate::transaction::exchange::{Action, ExchangeHandle};
 use crate::transaction::job::Resolution;
 
 /// Shards, each with the groups that a phase concerns there.
@@ -36,7 +36,7 @@ pub(super) type Voters = Vec<(u16, GroupSet)>;
 
 /// One atomic commit, as a transaction of this shard drives it.
 pub(super) struct AtomicCommit<'a> {
-    pub(super) link: &'a Link,
+    pub(super) exchange: &'a ExchangeHandle,
     /// The transaction that gets the votes.
     pub(super) asker: TransactionId,
     pub(super) commit: Commit,
@@ -53,25 +53,29 @@ impl AtomicCommit<'_> {
         if Bug::SkippedPrepare.is_planted() {
             return Some(true);
         }
-        let until_ms = self.link.get().now_ms + DOUBT_MS_MAX;
+        let until_ms = self.exchange.get().now_ms + DOUBT_MS_MAX;
         let mut commits = outcome(&self.ask(Phase::Prepare, writers).await);
-        self.link.get().has_inquired = commits.is_none();
+        self.exchange.get().has_inquired = commits.is_none();
         while commits.is_none() {
             commits = self.inquire().await;
-            if self.link.get().now_ms >= until_ms {
+            if self.exchange.get().now_ms >= until_ms {
                 // By now, a group may have no record because it has forgotten the commit.
                 return commits.filter(|commits| *commits);
             }
             if commits.is_none() {
-                self.link.delay().await;
+                self.exchange.delay().await;
             }
         }
         commits
     }
 
     /// Tries once to finish the commit. The primaries that keep a record try again.
-    pub(super) async fn resolve(link: &Link, asker: TransactionId, resolution: Resolution) {
-        let this = AtomicCommit { link, asker, commit: resolution.commit, consistency: None };
+    pub(super) async fn resolve(
+        exchange: &ExchangeHandle,
+        asker: TransactionId,
+        resolution: Resolution,
+    ) {
+        let this = AtomicCommit { exchange, asker, commit: resolution.commit, consistency: None };
         let commits = match resolution.commits {
             None => this.inquire().await,
             known => known,
@@ -81,7 +85,7 @@ impl AtomicCommit<'_> {
         // After an inquiry the records stay, because the coordinator may still be asking.
         if resolution.commits == Some(true) && votes.iter().all(Option::is_some) {
             for (shard, groups) in this.primaries() {
-                link.push(Action::Send(shard, this.request(Phase::Forget, groups, 0)));
+                exchange.push(Action::Send(shard, this.request(Phase::Forget, groups, 0)));
             }
         }
     }
@@ -93,7 +97,7 @@ impl AtomicCommit<'_> {
     /// The current primaries of the written groups.
     fn primaries(&self) -> Voters {
         let (routes, mut primaries) =
-            (&self.link.get().view.routes, BTreeMap::<u16, GroupSet>::new());
+            (&self.exchange.get().view.routes, BTreeMap::<u16, GroupSet>::new());
         for group in self.commit.groups.iter() {
             primaries
                 .entry(routes.shard_of(group * SLOTS_PER_GROUP as u16))
@@ -107,22 +111,22 @@ impl AtomicCommit<'_> {
     /// or cannot be reached.
     async fn ask(&self, phase: Phase, voters: Voters) -> Vec<Option<Vote>> {
         let count = voters.len();
-        self.link.get().begin_lone_round();
+        self.exchange.get().begin_lone_round();
         for (shard, groups) in voters {
-            let mut exchange = self.link.get();
+            let mut exchange = self.exchange.get();
             if exchange.view.reaches(shard) {
                 let request = self.request(phase, groups, exchange.add_part());
                 exchange.send(shard, request);
             }
         }
-        if !self.link.get().is_answered() {
-            self.link.flush().await;
+        if !self.exchange.get().is_answered() {
+            self.exchange.flush().await;
         }
         let vote_of = |result| match result {
             Some(OpResult::Reply { bytes, .. }) => Vote::of_reply(&bytes),
             _ => None,
         };
-        let results = self.link.get().take_lone_results();
+        let results = self.exchange.get().take_lone_results();
         results.into_iter().map(vote_of).chain(std::iter::repeat(None)).take(count).collect()
     }
 

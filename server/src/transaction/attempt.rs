@@ -23,7 +23,7 @@ use crate::limits::{CLAIMS_PER_ROUND_MAX, KEYS_PER_OP_MAX, SCRIPT_MS_MAX};
 use crate::mail::batch::{Caller, Message, NO_SLOT, Ticket, TransactionId};
 use crate::mail::client::Client;
 use crate::mail::step::{Abort, DbKey, OpResult, Parked, Task};
-use crate::transaction::exchange::{Action, Link, LongScript};
+use crate::transaction::exchange::{Action, ExchangeHandle, LongScript};
 use crate::transaction::job::{Job, locks_of, locks_of_blocked, mode_of, sorts_by_other_slots};
 use crate::transaction::participant::TOO_LARGE;
 use crate::transaction::reply_size::HeldBytes;
@@ -48,7 +48,7 @@ pub(crate) trait Host {
 
 /// A transaction from its first lock to its commit or rollback.
 pub(super) struct Attempt {
-    pub(super) link: Link,
+    pub(super) exchange: ExchangeHandle,
     pub(super) host: Rc<dyn Host>,
     pub(super) rounds: Rounds,
     pub(super) origin: Origin,
@@ -84,14 +84,14 @@ pub(super) struct Serving {
 
 impl Attempt {
     pub(super) fn new(
-        link: Link,
+        exchange: ExchangeHandle,
         host: Rc<dyn Host>,
         id: TransactionId,
         job: &Job,
         rounds: Rounds,
     ) -> Self {
         Self {
-            link,
+            exchange,
             host,
             rounds,
             origin: Origin {
@@ -123,7 +123,7 @@ impl Attempt {
     /// Runs the round, and collects its side effects in the order of its operations.
     pub(super) async fn run_round(&mut self) -> usize {
         let len = self.rounds.run().await;
-        let mut exchange = self.link.get();
+        let mut exchange = self.exchange.get();
         if !exchange.events.is_empty() {
             exchange.events.sort_by_key(|(part, _)| *part);
             exchange.events.drain(..).for_each(|(_, event)| self.side_effects.notify(event));
@@ -145,17 +145,17 @@ impl Attempt {
 
     /// Appends the reply to a long read, and returns how long that took.
     async fn write_long(&self, call: &Call<'_>, item: ItemTransfer, reply: &mut Reply) -> u64 {
-        let (ctx, began_ns) = (self.context(), self.link.get().now_ns);
+        let (ctx, began_ns) = (self.context(), self.exchange.get().now_ns);
         let fits = ctx.result_limit.budget().check(reply.bytes.len());
         let (start, out) = (reply.bytes.len(), &mut reply.encoder(self.proto()));
         match fits {
             Ok(()) => write_long_reply(&call.command, &item, &ctx, out).await,
             Err(over) => {
-                self.link.get().reply_size.leave_out();
+                self.exchange.get().reply_size.leave_out();
                 over.write(out);
             }
         }
-        let mut exchange = self.link.get();
+        let mut exchange = self.exchange.get();
         exchange.reply_size.add_written(out.written_len() - start);
         exchange.now_ns - began_ns
     }
@@ -200,7 +200,7 @@ impl Attempt {
     fn finish_call(&mut self, call: &Call<'_>, reply: &[u8], measured: Measured) {
         self.side_effects.end_call(call, reply, (measured, 1), &self.rounds.view().thresholds);
         if call.source == Source::Script {
-            self.link.get().reply_size.end_script_call();
+            self.exchange.get().reply_size.end_script_call();
         }
     }
 
@@ -210,7 +210,7 @@ impl Attempt {
         }
         if call.source == Source::Script
             && call.spec.flags.contains(flags::WRITE)
-            && let Some(script) = &mut self.link.get().script
+            && let Some(script) = &mut self.exchange.get().script
         {
             script.has_written = true;
         }
@@ -260,7 +260,7 @@ impl Keyspace for Attempt {
         operations: impl Iterator<Item = Operation<'a>>,
         mut receive: impl FnMut(Output) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
-        let before = self.link.get().reply_size.held();
+        let before = self.exchange.get().reply_size.held();
         let mut outcome = Ok(());
         for operation in operations {
             let place = self.owner(slot(&operation.key), Mode::of(operation.writes()));
@@ -274,7 +274,7 @@ impl Keyspace for Attempt {
             };
             outcome = outcome.and_then(|()| receive(output?));
         }
-        self.link.get().reply_size.release_to(before);
+        self.exchange.get().reply_size.release_to(before);
         outcome
     }
 
@@ -384,7 +384,7 @@ impl Transaction for Attempt {
     fn begin_call(&mut self, call: &Call<'_>) {
         self.origin.spec = Some(call.spec);
         self.show(call);
-        let mut exchange = self.link.get();
+        let mut exchange = self.exchange.get();
         match call.source {
             Source::Multi => self.call_began_ns = exchange.now_ns,
             Source::Script => self.script_call_began_ns = exchange.now_ns,
@@ -397,7 +397,7 @@ impl Transaction for Attempt {
 
     fn end_call(&mut self, call: &Call<'_>, reply: &[u8]) {
         let took_ns = {
-            let mut exchange = self.link.get();
+            let mut exchange = self.exchange.get();
             if call.is_script() {
                 exchange.script = None;
                 exchange.reply_size.end_script();
@@ -426,7 +426,7 @@ impl Transaction for Attempt {
         call: &Call<'_>,
         has_written: bool,
     ) -> Resume {
-        self.link.get().script.get_or_insert_with(|| LongScript {
+        self.exchange.get().script.get_or_insert_with(|| LongScript {
             script: run.script().clone(),
             args: ArgumentBuffer::of(call.args),
             began_ms: self.rounds.view().ctx.now_ms,
@@ -434,9 +434,9 @@ impl Transaction for Attempt {
             is_killed: false,
             busy: None,
         });
-        self.link.push(Action::Yield);
-        self.link.flush().await;
-        let exchange = self.link.get();
+        self.exchange.push(Action::Yield);
+        self.exchange.flush().await;
+        let exchange = self.exchange.get();
         match exchange.script.as_ref().expect("it stays until the script ends") {
             script if script.is_killed => Resume::Killed,
             script if !has_written && exchange.now_ms > script.began_ms + SCRIPT_MS_MAX => {
@@ -498,7 +498,7 @@ impl Unblocking for Attempt {
                 Ticket::TransactionPart { transaction: self.id, part: self.rounds.add_part() };
             let is_servable = !parted.contains(&client.transaction);
             let claim = Message::Claim { blocked: client.transaction, ticket, is_servable };
-            self.link.get().send(client.transaction.shard, claim);
+            self.exchange.get().send(client.transaction.shard, claim);
             self.serving.claimed.push_back(Parked(client.clone()));
         }
         self.run_round().await;
@@ -513,7 +513,7 @@ impl Unblocking for Attempt {
 
     fn act_for(&mut self, Parked(client): &Parked) {
         (self.origin.caller, self.origin.client_shard) = (client.caller, client.transaction.shard);
-        self.link.get().reply_size.release_to(HeldBytes::default());
+        self.exchange.get().reply_size.release_to(HeldBytes::default());
     }
 
     fn answer(&mut self, client: Parked, reply: Option<Reply>) {
@@ -529,7 +529,7 @@ impl Attempt {
     /// Ends the claim on a blocked client, with its reply if it was served.
     pub(super) fn release(&self, Parked(client): &Parked, reply: Option<Reply>) {
         let message = Message::Release { blocked: client.transaction, reply };
-        self.link.push(Action::Send(client.transaction.shard, message));
+        self.exchange.push(Action::Send(client.transaction.shard, message));
     }
 
     /// Runs a command without a key on these shards, and returns their replies.

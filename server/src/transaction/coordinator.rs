@@ -24,7 +24,7 @@ use crate::transaction::arguments::Arguments;
 use crate::transaction::atomic_commit::AtomicCommit;
 pub(crate) use crate::transaction::attempt::Host;
 use crate::transaction::attempt::{Attempt, failure_of};
-use crate::transaction::exchange::{Action, Link, Participant, Wake};
+use crate::transaction::exchange::{Action, ExchangeHandle, ParticipantStatus, Wake};
 use crate::transaction::job::{Declared, Job, Resolution, Work, locks_of_blocked};
 use crate::transaction::participant::Journal;
 use crate::transaction::plan::{Isolation, Locking, plan};
@@ -49,7 +49,7 @@ const PASSING: [&[u8]; 4] = [b"-TRYAGAIN", b"-CLUSTERDOWN", b"-NOQUORUM", b"-LOA
 
 /// Runs one job.
 pub(crate) struct Coordinator {
-    link: Link,
+    exchange: ExchangeHandle,
     host: Rc<dyn Host>,
     id: TransactionId,
 }
@@ -60,7 +60,7 @@ pub(crate) struct Continuation {
     side_effects: SideEffects,
     position: Position,
     now_ms: u64,
-    participants: SmallVec<[Participant; 2]>,
+    participants: SmallVec<[ParticipantStatus; 2]>,
     locks: LockSet,
     has_written: bool,
     ready_keys: Vec<DbKey>,
@@ -88,7 +88,7 @@ impl Continuation {
     /// Adds the script's part on a shard, whose changes may go to the append-only log.
     pub(crate) fn add(&mut self, shard: u16, journal: &mut Journal, is_logged: bool) {
         let has_changes = is_logged && journal.has_entries();
-        self.participants.push(Participant { has_changes, ..Participant::new(shard) });
+        self.participants.push(ParticipantStatus { has_changes, ..ParticipantStatus::new(shard) });
         self.locks.merge(&journal.locks);
         self.has_written |= journal.has_written();
         self.ready_keys.append(&mut journal.ready_keys);
@@ -96,7 +96,7 @@ impl Continuation {
 
     /// Gives an attempt what the script has got so far, and returns its interpreter.
     fn resume(self, attempt: &mut Attempt) -> Interpreter {
-        let mut exchange = attempt.link.get();
+        let mut exchange = attempt.exchange.get();
         (exchange.participants, exchange.position) = (self.participants, Some(self.position));
         exchange.clock_ms = Some(self.now_ms);
         exchange.reply_size.begin_script();
@@ -116,19 +116,19 @@ enum Outcome {
 }
 
 impl Coordinator {
-    pub(crate) fn new(link: Link, host: Rc<dyn Host>, id: TransactionId) -> Self {
-        Self { link, host, id }
+    pub(crate) fn new(exchange: ExchangeHandle, host: Rc<dyn Host>, id: TransactionId) -> Self {
+        Self { exchange, host, id }
     }
 
     /// Runs a job to its end, and returns its reply.
     pub(crate) async fn run(self, job: Rc<Job>, continuation: Option<Box<Continuation>>) -> Reply {
         if let Work::Resolve(resolution) = &job.work {
-            Box::pin(AtomicCommit::resolve(&self.link, self.id, **resolution)).await;
+            Box::pin(AtomicCommit::resolve(&self.exchange, self.id, **resolution)).await;
             return Reply::default();
         }
-        let is_replicated = self.link.get().view.is_replicated;
+        let is_replicated = self.exchange.get().view.is_replicated;
         if is_replicated && let Some(wait) = job.command().and_then(|(_, it)| Wait::of(&it)) {
-            return Box::pin(wait.run(&self.link, self.id, job.caller)).await;
+            return Box::pin(wait.run(&self.exchange, self.id, job.caller)).await;
         }
         match self.transact(&job, continuation).await {
             Outcome::Reply(reply) => reply,
@@ -144,9 +144,9 @@ impl Coordinator {
             let is_registered = match Box::pin(self.transact(&job, None)).await {
                 Outcome::Parked(Parked(blocked)) => {
                     job = Rc::new(job.with_args(Arguments::copied(blocked.args.all())));
-                    if !self.link.get().may_park {
-                        self.link.push(Action::AwaitAnnouncement);
-                        self.link.flush().await;
+                    if !self.exchange.get().may_park {
+                        self.exchange.push(Action::AwaitAnnouncement);
+                        self.exchange.flush().await;
                         continue;
                     }
                     true
@@ -160,9 +160,9 @@ impl Coordinator {
                     false
                 }
             };
-            self.link.push(Action::WaitForKeys { is_registered });
-            self.link.flush().await;
-            let wake = self.link.get().wake.take();
+            self.exchange.push(Action::WaitForKeys { is_registered });
+            self.exchange.flush().await;
+            let wake = self.exchange.get().wake.take();
             match wake.expect("a parked transaction is polled only when it is woken") {
                 Wake::Reply(reply) => return reply,
                 // The source has an element, so only a destination can have the wrong type.
@@ -178,7 +178,7 @@ impl Coordinator {
         let (mut has_lost_key, mut locking) = (false, Locking::AtOnce);
         let error = |text: &str| Outcome::Reply(Reply::of(job.caller.proto, |out| out.error(text)));
         loop {
-            self.link.get().begin_attempt();
+            self.exchange.get().begin_attempt();
             let rollback = match has_lost_key || job.has_independent_keys() || job.keeps_position()
             {
                 true => Rollback::IfStuck,
@@ -195,7 +195,7 @@ impl Coordinator {
                 Abort::TooLate | Abort::Conflict => {
                     debug_assert!(!job.keeps_position(), "it has declared all its locks");
                     (restarts, locking) = (restarts + 1, Locking::InOrder);
-                    let is_clustered = self.link.get().view.routes.is_clustered();
+                    let is_clustered = self.exchange.get().view.routes.is_clustered();
                     if restarts >= if is_clustered { CLUSTER_RESTARTS_MAX } else { RESTARTS_MAX } {
                         learnt = LockSet::whole(Mode::Exclusive);
                     }
@@ -203,7 +203,7 @@ impl Coordinator {
                 }
                 Abort::Evicted => {
                     has_lost_key = true;
-                    let exchange = self.link.get();
+                    let exchange = self.exchange.get();
                     let may_stay =
                         !exchange.view.is_replicated && !Bug::PipelinedRestart.is_planted();
                     let position = exchange.position.filter(|_| may_stay);
@@ -214,7 +214,7 @@ impl Coordinator {
                     return Outcome::Reply(Reply { bytes, values: Vec::new() });
                 }
                 Abort::Unserved | Abort::NodeLost => {
-                    let exchange = self.link.get();
+                    let exchange = self.exchange.get();
                     let until_ms = exchange.now_ms + exchange.view.retry_timeout_ms;
                     if exchange.now_ms >= *deadline_ms.get_or_insert(until_ms) || job.blocks() {
                         return error(unserved_error(job));
@@ -225,17 +225,17 @@ impl Coordinator {
                 }
                 Abort::WatchedKeyChanged => {
                     // Monitors see the EXEC.
-                    self.link.push(Action::Commit(SideEffects::default()));
+                    self.exchange.push(Action::Commit(SideEffects::default()));
                     return Outcome::Reply(Reply::of(job.caller.proto, |out| out.null_array()));
                 }
                 Abort::Refused(REPLICA_DOWN) if deadline_ms.is_some() && job.is_on_all_keys() => {
                     return error(INCOMPLETE_FLUSH);
                 }
                 Abort::Refused(text) => return error(text),
-                Abort::Vetoed => return error(&self.link.get().veto),
+                Abort::Vetoed => return error(&self.exchange.get().veto),
             };
-            self.link.push(next);
-            self.link.flush().await;
+            self.exchange.push(next);
+            self.exchange.flush().await;
         }
     }
 
@@ -248,15 +248,16 @@ impl Coordinator {
         continuation: Option<Box<Continuation>>,
     ) -> Result<Outcome, Abort> {
         let mut declared = job.declared().await;
-        let plan = plan(job, &mut declared, (learnt, locking), &self.link.get().view)?;
-        let mut rounds = Rounds::new(self.link.clone(), self.id, plan, job.watcher(), rollback);
+        let plan = plan(job, &mut declared, (learnt, locking), &self.exchange.get().view)?;
+        let mut rounds = Rounds::new(self.exchange.clone(), self.id, plan, job.watcher(), rollback);
         if learnt.is_empty() && !job.keeps_position() {
             rounds.allow_guessed_clock();
         }
-        let mut attempt = Attempt::new(self.link.clone(), self.host.clone(), self.id, job, rounds);
+        let mut attempt =
+            Attempt::new(self.exchange.clone(), self.host.clone(), self.id, job, rounds);
         let script = continuation.map(|it| it.resume(&mut attempt));
         let outcome = match self
-            .link
+            .exchange
             .unless_aborted(self.execute(&mut attempt, job, &declared, script))
             .await
         {
@@ -268,7 +269,7 @@ impl Coordinator {
         let outcome = outcome.map_err(|abort| attempt.rounds.consequence_of(abort));
         if outcome.as_ref().ok().is_none_or(|outcome| self.is_repeated(outcome)) {
             if Bug::LeakedSideEffects.is_planted() {
-                self.link.push(Action::Commit(std::mem::take(&mut attempt.side_effects)));
+                self.exchange.push(Action::Commit(std::mem::take(&mut attempt.side_effects)));
             }
             attempt.rounds.finish(false);
             let served = attempt.serving.served.iter().map(|(client, _)| client);
@@ -281,7 +282,7 @@ impl Coordinator {
     /// Whether a client may not park yet, so that its command runs again and must count only then.
     /// With replicas it commits all the same, which confirms what it has read.
     fn is_repeated(&self, outcome: &Outcome) -> bool {
-        let exchange = self.link.get();
+        let exchange = self.exchange.get();
         matches!(outcome, Outcome::Parked(_)) && !exchange.may_park && !exchange.view.is_replicated
     }
 
@@ -359,13 +360,13 @@ impl Coordinator {
             Box::pin(self.commit_atomically(attempt, &outcome)).await?
         } else {
             self.announce(attempt, &outcome);
-            let committed = self.link.unless_aborted(attempt.rounds.commit(attempt.origin));
+            let committed = self.exchange.unless_aborted(attempt.rounds.commit(attempt.origin));
             committed.await?.and_then(|reply| failure_of(&reply))
         };
-        let is_only_on_quorum = is_atomic && self.link.get().has_inquired;
+        let is_only_on_quorum = is_atomic && self.exchange.get().has_inquired;
         let error = |caller: &Caller| {
             let lacks_acks =
-                is_only_on_quorum && self.link.get().view.level_of(caller) == Consistency::All;
+                is_only_on_quorum && self.exchange.get().view.level_of(caller) == Consistency::All;
             let text = failure.as_deref().or(lacks_acks.then_some(NOT_ON_ALL))?;
             Some(Reply::of(caller.proto, |out| out.error(text)))
         };
@@ -407,7 +408,7 @@ impl Coordinator {
         }
         attempt.rounds.finish(commits == Some(true));
         if commits.is_some() && !commit.groups.is_empty() {
-            self.link.push(Action::Resolve(Resolution { commit, commits }));
+            self.exchange.push(Action::Resolve(Resolution { commit, commits }));
         }
         match commits {
             Some(true) => Ok(None),
@@ -418,11 +419,11 @@ impl Coordinator {
 
     /// Sends what must reach the participants before they release their locks.
     fn announce(&self, attempt: &mut Attempt, outcome: &Outcome) {
-        self.link.push(Action::Commit(std::mem::take(&mut attempt.side_effects)));
+        self.exchange.push(Action::Commit(std::mem::take(&mut attempt.side_effects)));
         if let Outcome::Parked(parked) = outcome
-            && self.link.get().may_park
+            && self.exchange.get().may_park
         {
-            self.link.push(Action::Park(parked.clone()));
+            self.exchange.push(Action::Park(parked.clone()));
         }
         self.unblock_served(attempt);
     }
@@ -432,7 +433,7 @@ impl Coordinator {
             let locks = locks_of_blocked(client);
             for shard in attempt.rounds.view().routes.shards_of(locks.slots()) {
                 let unblock = Message::Unblock { client: client.caller.client };
-                self.link.push(Action::Send(shard, unblock));
+                self.exchange.push(Action::Send(shard, unblock));
             }
         }
     }

@@ -1,4 +1,4 @@
-//! The link between a transaction's future and the event loop that polls it.
+//! The state that a transaction's future shares with the event loop that polls it.
 //!
 //! The future never touches the shard. It leaves [`Action`]s here and waits until their results
 //! have been filled in.
@@ -27,7 +27,7 @@ use crate::mail::client::Client;
 use crate::mail::distributed::Veto;
 use crate::mail::groups::GroupSet;
 use crate::mail::routes::Routes;
-use crate::mail::step::{Abort, DbKey, Ending, OpResult, Parked, Step, StepResults};
+use crate::mail::step::{Abort, DbKey, Ending, OpResult, Parked, StepResults, TransactionStep};
 use crate::pubsub::events::Event;
 use crate::transaction::busy::BusyGuard;
 use crate::transaction::combine::Combine;
@@ -39,8 +39,8 @@ use crate::transaction::side_effects::SideEffects;
 #[derive(Debug)]
 pub(crate) enum Action {
     /// Sends an attempt's first steps. They get its position.
-    Begin(SmallVec<[(u16, Step); 1]>),
-    Step(u16, Step),
+    Begin(SmallVec<[(u16, TransactionStep); 1]>),
+    Step(u16, TransactionStep),
     End(u16, TransactionId, Ending),
     Send(u16, Message),
     /// Runs a command about the connection or the node. The reply is operation `part`.
@@ -159,15 +159,15 @@ pub(crate) struct LongScript {
     pub(crate) busy: Option<BusyGuard>,
 }
 
-/// A shard on which the attempt has a participant.
+/// What the coordinator knows of a participant of its attempt.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Participant {
+pub(super) struct ParticipantStatus {
     pub(super) shard: u16,
     pub(super) has_changes: bool,
     pub(super) changed_groups: GroupSet,
 }
 
-impl Participant {
+impl ParticipantStatus {
     pub(super) fn new(shard: u16) -> Self {
         Self { shard, has_changes: false, changed_groups: GroupSet::default() }
     }
@@ -199,7 +199,7 @@ pub(crate) struct Exchange {
     pub(super) round_until_ms: Option<u64>,
     /// The atomic commit has lacked a vote, so only a quorum is known to have it.
     pub(super) has_inquired: bool,
-    pub(super) participants: SmallVec<[Participant; 2]>,
+    pub(super) participants: SmallVec<[ParticipantStatus; 2]>,
     /// The attempt's position on this node, once its first steps here have ended.
     pub(super) position: Option<Position>,
     /// The time that the attempt sees, once it has its locks.
@@ -451,9 +451,9 @@ impl Exchange {
 
 /// A handle to an [`Exchange`].
 #[derive(Clone, Debug)]
-pub(crate) struct Link(Rc<RefCell<Exchange>>);
+pub(crate) struct ExchangeHandle(Rc<RefCell<Exchange>>);
 
-impl Link {
+impl ExchangeHandle {
     pub(crate) fn new(exchange: Exchange) -> Self {
         Self(Rc::new(RefCell::new(exchange)))
     }
@@ -488,7 +488,7 @@ impl Link {
         self.flush().await;
     }
 
-    /// Aborts the attempt. It never returns, because [`Link::unless_aborted`] drops its caller.
+    /// Aborts the attempt. It never returns, because [`ExchangeHandle::unless_aborted`] drops its caller.
     pub(super) async fn abort<T>(&self, abort: Abort) -> T {
         self.get().abort = Some(abort);
         std::future::pending().await

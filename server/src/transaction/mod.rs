@@ -28,7 +28,7 @@
 //! | `wait` | coordinator | `WAIT` and `WAITAOF` |
 //! | `side_effects` | coordinator | what clients and statistics see at commit |
 //! | `reply_size` | coordinator | the memory of results, and its limit |
-//! | `exchange`, `table` | coordinator | the futures, and their link to the event loop |
+//! | `exchange`, `table` | coordinator | the futures, and what they share with the event loop |
 //! | `busy` | coordinator | the scripts because of which clients get `BUSY` |
 //! | `participant` | participant | locks, undo and uncommitted changes |
 //! | `waiters`, `watch`, `sweep` | participant | blocked clients, `WATCH`, `KEYS` |

@@ -18,7 +18,7 @@ use crate::cluster::replication::{Groups, Unavailable};
 use crate::mail::batch::{Request, TransactionId};
 use crate::mail::distributed::CommitId;
 use crate::mail::replication::Change;
-use crate::mail::step::{DbKey, OpResult, Step, StepResults};
+use crate::mail::step::{DbKey, OpResult, StepResults, TransactionStep};
 use crate::pubsub::events::Event;
 use crate::tracking::{Reader, ReaderLimits};
 use crate::transaction::sweep::{Swap, Sweep};
@@ -138,7 +138,7 @@ pub(crate) enum State {
 /// A step that has not ended.
 #[derive(Debug)]
 pub(crate) struct PendingStep {
-    pub(crate) step: Step,
+    pub(crate) step: TransactionStep,
     pub(crate) next_op: usize,
     pub(crate) results: StepResults,
     /// The current operation, if it looks at every key.
@@ -176,7 +176,7 @@ impl PendingStep {
             && !results.iter().any(|(_, result)| matches!(result, OpResult::LongValues))
     }
 
-    pub(crate) fn new(step: Step) -> Self {
+    pub(crate) fn new(step: TransactionStep) -> Self {
         Self {
             results: StepResults::new(step.transaction),
             step,

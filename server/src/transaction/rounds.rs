@@ -14,9 +14,9 @@ use crate::mail::batch::{
 };
 use crate::mail::distributed::{Commit, CommitId, LockShards, RemoteStage, RemoteStep};
 use crate::mail::groups::GroupSet;
-use crate::mail::step::{Abort, Ending, Op, OpResult, Order, Rollback, Step, Task};
+use crate::mail::step::{Abort, Ending, Op, OpResult, Order, Rollback, Task, TransactionStep};
 use crate::transaction::atomic_commit::AtomicCommit;
-use crate::transaction::exchange::{Action, Link, Participant, View};
+use crate::transaction::exchange::{Action, ExchangeHandle, ParticipantStatus, View};
 use crate::transaction::job::Watcher;
 use crate::transaction::plan::{Isolation, Locking};
 use crate::transaction::spelling::Spelling;
@@ -26,7 +26,7 @@ const INTERRUPTED: &str = "UNCERTAIN The transaction was interrupted after a com
                            undone: it may have run in part";
 
 /// The steps of a round, by shard.
-type Steps = SmallVec<[(u16, Step); 1]>;
+type Steps = SmallVec<[(u16, TransactionStep); 1]>;
 
 /// On whose behalf an operation runs.
 #[derive(Clone, Copy, Debug)]
@@ -51,7 +51,7 @@ enum Stage {
 /// The operations and locks of one attempt.
 #[derive(Debug)]
 pub(super) struct Rounds {
-    link: Link,
+    exchange: ExchangeHandle,
     id: TransactionId,
     /// The id by which participants know it.
     attempt: TransactionId,
@@ -78,16 +78,16 @@ pub(super) struct Rounds {
 
 impl Rounds {
     pub(super) fn new(
-        link: Link,
+        exchange: ExchangeHandle,
         id: TransactionId,
         (isolation, locks): (Isolation, LockSet),
         watcher: Option<Watcher>,
         rollback: Rollback,
     ) -> Self {
-        let view = link.get().view.clone();
-        let attempt = link.get().attempt;
+        let view = exchange.get().view.clone();
+        let attempt = exchange.get().attempt;
         Self {
-            link,
+            exchange,
             id,
             attempt,
             view,
@@ -145,7 +145,7 @@ impl Rounds {
     }
 
     fn has_remote_participants(&self) -> bool {
-        self.link.get().participants.iter().any(|it| !self.view.routes.is_local(it.shard))
+        self.exchange.get().participants.iter().any(|it| !self.view.routes.is_local(it.shard))
     }
 
     /// Whether an attempt with locks could lock this shard.
@@ -238,7 +238,7 @@ impl Rounds {
 
     /// Adds an operation that the event loop answers, and returns its number.
     pub(super) fn add_part(&mut self) -> u32 {
-        let mut exchange = self.link.get();
+        let mut exchange = self.exchange.get();
         if self.len == 0 {
             exchange.begin_round();
         }
@@ -259,9 +259,9 @@ impl Rounds {
     }
 
     /// This round's step for a shard.
-    fn step(&mut self, shard: u16) -> &mut Step {
+    fn step(&mut self, shard: u16) -> &mut TransactionStep {
         let at = self.steps.iter().rposition(|(other, _)| *other == shard).unwrap_or_else(|| {
-            self.steps.push((shard, Step::new(self.attempt, Order::Offset(0))));
+            self.steps.push((shard, TransactionStep::new(self.attempt, Order::Offset(0))));
             self.steps.len() - 1
         });
         &mut self.steps[at].1
@@ -274,10 +274,10 @@ impl Rounds {
             let may_wait = steps.len() == 1;
             if !steps.is_empty() {
                 self.send_in_cluster(steps);
-                self.link.flush().await;
+                self.exchange.flush().await;
             }
             if may_wait {
-                self.link.get().clock_ms = None;
+                self.exchange.get().clock_ms = None;
                 self.read_clock();
             }
         } else if self.is_unused() {
@@ -303,7 +303,7 @@ impl Rounds {
             if matches!(&steps[..], [(shard, _)] if is_only(*shard)) {
                 first = std::mem::take(&mut steps);
             } else if self.reads_in_one_trip(&steps) {
-                let now_ms = self.link.get().now_ms;
+                let now_ms = self.exchange.get().now_ms;
                 first = std::mem::take(&mut steps);
                 first.iter_mut().for_each(|(_, step)| step.now_ms = Some(now_ms));
             }
@@ -314,8 +314,8 @@ impl Rounds {
         } else {
             steps.into_iter().for_each(|(shard, step)| self.send(shard, step));
         }
-        if !self.link.get().is_answered() {
-            self.link.flush().await;
+        if !self.exchange.get().is_answered() {
+            self.exchange.flush().await;
         }
         if self.stage == Stage::Committed {
             let doubt = self.doubt_in_replies();
@@ -324,7 +324,7 @@ impl Rounds {
             }
         }
         (self.is_last_round, self.is_admitted) = (false, self.has_written);
-        self.spelling.decode_replies(&self.link);
+        self.spelling.decode_replies(&self.exchange);
         std::mem::take(&mut self.len)
     }
 
@@ -336,7 +336,7 @@ impl Rounds {
 
     /// Whether the only round of a transaction on several shards can travel with its locks. Its
     /// position makes it atomic, and it has nothing to undo if a shard refuses its clock.
-    fn reads_in_one_trip(&self, steps: &[(u16, Step)]) -> bool {
+    fn reads_in_one_trip(&self, steps: &[(u16, TransactionStep)]) -> bool {
         self.may_guess_clock
             && !self.has_written
             && self.commits_with_step()
@@ -346,7 +346,7 @@ impl Rounds {
 
     /// Takes a result of the last round.
     pub(super) fn take(&self, index: usize) -> OpResult {
-        self.link.get().take_result(index)
+        self.exchange.get().take_result(index)
     }
 
     /// The declared locks, by shard in ascending order.
@@ -385,31 +385,36 @@ impl Rounds {
         first.sort_unstable_by_key(|(shard, _)| std::cmp::Reverse(*shard));
         self.stage = Stage::Locked;
         let declared = self.declared();
-        let participants = declared.iter().map(|it| Participant::new(it.0));
+        let participants = declared.iter().map(|it| ParticipantStatus::new(it.0));
         // Operations that were added are not sent yet, so only the locks are awaited.
-        let unsent = if first.is_empty() { self.link.get().hold_round() } else { 0 };
-        self.link.get().participants.extend(participants);
+        let unsent = if first.is_empty() { self.exchange.get().hold_round() } else { 0 };
+        self.exchange.get().participants.extend(participants);
         // A hot key would otherwise stay locked for a further round trip.
         let may_commit = self.commits_with_step();
         let steps = declared.into_iter().map(|(shard, locks)| {
-            self.link.get().open();
-            let step = first.pop().map(|(_, step)| Step { may_commit, ..step });
-            let step = step.unwrap_or_else(|| Step::new(self.attempt, Order::Offset(0)));
+            self.exchange.get().open();
+            let step = first.pop().map(|(_, step)| TransactionStep { may_commit, ..step });
+            let step = step.unwrap_or_else(|| TransactionStep::new(self.attempt, Order::Offset(0)));
             (
                 shard,
-                Step { locks, watcher: self.watcher_on(shard), rollback: self.rollback, ..step },
+                TransactionStep {
+                    locks,
+                    watcher: self.watcher_on(shard),
+                    rollback: self.rollback,
+                    ..step
+                },
             )
         });
         let steps = steps.collect();
-        self.link.push(Action::Begin(steps));
-        self.link.flush().await;
-        self.link.get().resume_round(unsent);
+        self.exchange.push(Action::Begin(steps));
+        self.exchange.flush().await;
+        self.exchange.get().resume_round(unsent);
         self.read_clock();
     }
 
     /// Fixes the time that the attempt sees.
     fn read_clock(&mut self) {
-        let exchange = &mut *self.link.get();
+        let exchange = &mut *self.exchange.get();
         exchange.began_ns = Some(exchange.now_ns);
         self.view.ctx.now_ms = *exchange.clock_ms.get_or_insert(exchange.now_ms);
     }
@@ -431,12 +436,12 @@ impl Rounds {
             declared.sort_by_key(|(shard, _)| {
                 routes.peer(*shard).map(|it| it.member).or(self.view.member)
             });
-            let unsent = self.link.get().hold_round();
+            let unsent = self.exchange.get().hold_round();
             for locks in declared.chunk_by(|one, other| routes.on_same_node(one.0, other.0)) {
                 self.lock_node(locks);
-                self.link.flush().await;
+                self.exchange.flush().await;
             }
-            let mut exchange = self.link.get();
+            let mut exchange = self.exchange.get();
             exchange.resume_round(unsent);
             exchange.clock_ms = exchange.clock_ms.max(Some(exchange.now_ms));
         } else {
@@ -453,14 +458,18 @@ impl Rounds {
     /// Requests locks on shards of one node. They wait, all at one position.
     fn lock_node(&self, locks: &[(u16, LockSet)]) {
         let watcher = locks.iter().find_map(|(shard, _)| self.watcher_on(*shard));
-        let (transaction, mut exchange) = (self.attempt, self.link.get());
+        let (transaction, mut exchange) = (self.attempt, self.exchange.get());
         for (shard, _) in locks {
-            exchange.participants.push(Participant::new(*shard));
+            exchange.participants.push(ParticipantStatus::new(*shard));
             exchange.open();
         }
         let first = locks[0].0;
         if self.view.routes.is_local(first) {
-            let step = |locks| Step { locks, watcher, ..Step::new(transaction, Order::Offset(0)) };
+            let step = |locks| TransactionStep {
+                locks,
+                watcher,
+                ..TransactionStep::new(transaction, Order::Offset(0))
+            };
             let steps = locks.iter().map(|(shard, locks)| (*shard, step(locks.clone())));
             return exchange.actions.push_back(Action::Begin(steps.collect()));
         }
@@ -472,19 +481,22 @@ impl Rounds {
     /// Sends a round to any nodes. A step waits for locks only if that cannot deadlock: the attempt
     /// is all on this node, or has nothing but this step.
     fn send_in_cluster(&mut self, steps: Steps) {
-        let is_lone = steps.len() == 1 && self.link.get().participants.is_empty();
+        let is_lone = steps.len() == 1 && self.exchange.get().participants.is_empty();
         let is_here = steps.iter().all(|(shard, _)| self.view.routes.is_local(*shard));
         let may_wait = is_lone || is_here && !self.has_remote_participants();
         // It does not know yet when it will have its locks.
         let now_ms = (!is_lone).then_some(self.view.ctx.now_ms);
         let mut first_here = Steps::new();
         for (shard, step) in steps {
-            let is_first = self.link.get().participants.iter().all(|it| it.shard != shard);
-            self.link.get().participants.extend(is_first.then(|| Participant::new(shard)));
-            self.link.get().open();
+            let is_first = self.exchange.get().participants.iter().all(|it| it.shard != shard);
+            self.exchange
+                .get()
+                .participants
+                .extend(is_first.then(|| ParticipantStatus::new(shard)));
+            self.exchange.get().open();
             let (step, position) = (
-                Step { may_wait, now_ms, rollback: self.rollback, ..step },
-                self.link.get().position,
+                TransactionStep { may_wait, now_ms, rollback: self.rollback, ..step },
+                self.exchange.get().position,
             );
             if !self.view.routes.is_local(shard) {
                 // A blocking pop takes a commit record, or a failover could lose its element.
@@ -496,21 +508,24 @@ impl Rounds {
                 };
                 self.send_remote_step(shard, step, stage);
             } else if let Some(position) = position {
-                self.link.push(Action::Step(shard, Step { order: Order::At(position), ..step }));
+                self.exchange.push(Action::Step(
+                    shard,
+                    TransactionStep { order: Order::At(position), ..step },
+                ));
             } else {
                 first_here.push((shard, step));
             }
         }
         if !first_here.is_empty() {
-            self.link.push(Action::Begin(first_here));
+            self.exchange.push(Action::Begin(first_here));
         }
     }
 
-    fn send_remote_step(&mut self, shard: u16, step: Step, stage: RemoteStage) {
+    fn send_remote_step(&mut self, shard: u16, step: TransactionStep, stage: RemoteStage) {
         if stage == RemoteStage::Only {
             self.stage = Stage::Committed;
         }
-        let Step { transaction, watcher, now_ms, rollback, may_wait, .. } = step;
+        let TransactionStep { transaction, watcher, now_ms, rollback, may_wait, .. } = step;
         let (locks, is_admitted) = ((&step.locks).into(), self.is_admitted);
         let batch = self.batch_of(shard, step);
         let step = RemoteStep {
@@ -524,12 +539,12 @@ impl Rounds {
             is_admitted,
             batch,
         };
-        self.link.get().send(shard, Message::RemoteStep(step));
+        self.exchange.get().send(shard, Message::RemoteStep(step));
     }
 
     /// The abort if replicas have not confirmed a step that has committed at once.
     fn doubt_in_replies(&self) -> Option<Abort> {
-        self.link.get().replies().find_map(|reply| match reply {
+        self.exchange.get().replies().find_map(|reply| match reply {
             _ if reply.starts_with(b"-UNCERTAIN") => Some(Abort::NodeLost),
             _ if reply.starts_with(b"-TRYAGAIN") => Some(Abort::Unserved),
             _ => None,
@@ -550,15 +565,15 @@ impl Rounds {
         }
     }
 
-    fn send(&mut self, shard: u16, mut step: Step) {
+    fn send(&mut self, shard: u16, mut step: TransactionStep) {
         if !(self.is_isolated() && self.view.routes.is_local(shard)) {
             let (transaction, batch) = (self.attempt, self.batch_of(shard, step));
             let message = Message::Run { transaction, batch, keep_locks: false, offset: 0 };
-            return self.link.get().send(shard, message);
+            return self.exchange.get().send(shard, message);
         }
-        let mut exchange = self.link.get();
+        let mut exchange = self.exchange.get();
         if exchange.participants.iter().all(|it| it.shard != shard) {
-            exchange.participants.push(Participant::new(shard));
+            exchange.participants.push(ParticipantStatus::new(shard));
         }
         let position = exchange.position.expect("the declared locks are held");
         (step.order, step.now_ms, step.rollback) =
@@ -567,8 +582,8 @@ impl Rounds {
         exchange.actions.push_back(Action::Step(shard, step));
     }
 
-    fn batch_of(&mut self, shard: u16, step: Step) -> TransactionBatch {
-        self.spelling.spell(&self.link, step, self.view.features_of(shard))
+    fn batch_of(&mut self, shard: u16, step: TransactionStep) -> TransactionBatch {
+        self.spelling.spell(&self.exchange, step, self.view.features_of(shard))
     }
 
     /// Whether its commit involves several groups or another node, and so takes [`Rounds::decide`].
@@ -581,14 +596,15 @@ impl Rounds {
     /// Commits atomically, without releasing the locks. Returns the commit, and whether it has
     /// succeeded; `None` if that is unknown.
     pub(super) async fn decide(&self, caller: Caller) -> Result<(Commit, Option<bool>), Abort> {
-        let participants = self.link.get().participants.clone();
+        let participants = self.exchange.get().participants.clone();
         let groups: GroupSet =
             participants.iter().flat_map(|it| it.changed_groups.iter()).collect();
         let is_read = |(slot, _): &&(u16, Mode)| !groups.contains(group_of(*slot).into());
         let read: Vec<_> = self.locks.slots().iter().filter(is_read).copied().collect();
         let readers = self.view.routes.shards_of(&read);
-        let has_read =
-            |it: &&Participant| self.locks.whole_mode().is_some() || readers.contains(&it.shard);
+        let has_read = |it: &&ParticipantStatus| {
+            self.locks.whole_mode().is_some() || readers.contains(&it.shard)
+        };
         let readers =
             participants.iter().filter(has_read).map(|it| (it.shard, GroupSet::default()));
         let writers = participants.iter().filter(|it| !it.changed_groups.is_empty());
@@ -597,7 +613,7 @@ impl Rounds {
         let coordinator = self.view.member.ok_or(Abort::Unserved)?;
         let commit = Commit { id: CommitId { coordinator, attempt: self.attempt }, groups };
         let atomic = AtomicCommit {
-            link: &self.link,
+            exchange: &self.exchange,
             asker: self.id,
             commit,
             consistency: caller.consistency,
@@ -608,21 +624,21 @@ impl Rounds {
     /// Commits on all participants. Returns the error reply if the changes may not last.
     pub(super) async fn commit(&mut self, origin: Origin) -> Option<Vec<u8>> {
         if self.is_isolated() && self.stage != Stage::Committed {
-            let participants = self.link.get().participants.clone();
+            let participants = self.exchange.get().participants.clone();
             self.commit_locally(&participants, Caller { proto: Proto::Resp2, ..origin.caller });
         }
         // Nothing can fail the attempt now, other than the loss of a participant's node.
         let len = if self.len > 0 { self.run().await } else { 0 };
-        self.link.get().participants.clear();
+        self.exchange.get().participants.clear();
         (0..len).find_map(|index| match self.take(index) {
             OpResult::Reply { bytes, .. } if bytes.starts_with(b"-") => Some(bytes),
             _ => None,
         })
     }
 
-    fn commit_locally(&mut self, participants: &[Participant], caller: Caller) {
+    fn commit_locally(&mut self, participants: &[ParticipantStatus], caller: Caller) {
         let writers = participants.iter().filter(|it| it.has_changes).count() as u16;
-        for Participant { shard, has_changes, .. } in participants {
+        for ParticipantStatus { shard, has_changes, .. } in participants {
             // A replicated shard also confirms that what was read is current.
             let must_wait = self.view.is_replicated || self.view.awaits_log && *has_changes;
             let acknowledgement = must_wait.then(|| {
@@ -631,7 +647,7 @@ impl Rounds {
                 Request { ticket, caller, slot: NO_SLOT, args: ArgumentRange::default() }
             });
             let aof_shards = if *has_changes && writers > 1 { writers } else { 0 };
-            self.link.push(Action::End(
+            self.exchange.push(Action::End(
                 *shard,
                 self.attempt,
                 Ending::Commit { aof_shards, acknowledgement },
@@ -641,9 +657,9 @@ impl Rounds {
 
     /// Ends the attempt on all participants, without a reply.
     pub(super) fn finish(&mut self, commits: bool) {
-        let (transaction, mut exchange) = (self.attempt, self.link.get());
+        let (transaction, mut exchange) = (self.attempt, self.exchange.get());
         let commit = Ending::Commit { aof_shards: 0, acknowledgement: None };
-        for Participant { shard, .. } in std::mem::take(&mut exchange.participants) {
+        for ParticipantStatus { shard, .. } in std::mem::take(&mut exchange.participants) {
             exchange.actions.push_back(match self.view.routes.is_local(shard) {
                 true => {
                     Action::End(shard, transaction, if commits { commit } else { Ending::RollBack })
@@ -653,8 +669,8 @@ impl Rounds {
         }
     }
 
-    /// Aborts the attempt; see [`Link::abort`].
+    /// Aborts the attempt; see [`ExchangeHandle::abort`].
     pub(super) async fn abort<T>(&self, abort: Abort) -> T {
-        self.link.abort(abort).await
+        self.exchange.abort(abort).await
     }
 }

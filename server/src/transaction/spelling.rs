@@ -5,8 +5,8 @@ use velodrome_data::{Output, WireOperation, WireReply};
 use velodrome_transactions::Reply;
 
 use crate::mail::batch::{BatchOp, OpKind, TransactionBatch};
-use crate::mail::step::{Op, OpResult, Step, Task};
-use crate::transaction::exchange::Link;
+use crate::mail::step::{Op, OpResult, Task, TransactionStep};
+use crate::transaction::exchange::ExchangeHandle;
 
 /// The typed operations of a round that have gone to other nodes.
 #[derive(Debug, Default)]
@@ -19,11 +19,11 @@ impl Spelling {
     /// Spells a step's operations as commands.
     pub(super) fn spell(
         &mut self,
-        link: &Link,
-        step: Step,
+        exchange: &ExchangeHandle,
+        step: TransactionStep,
         features: Option<Features>,
     ) -> TransactionBatch {
-        let Step { mut args, ops, .. } = step;
+        let TransactionStep { mut args, ops, .. } = step;
         let mut batch_ops = Vec::with_capacity(ops.len());
         for Op { mut request, spec, counts_lookups, task, .. } in ops {
             let part = request.ticket.part().expect("operations are numbered");
@@ -37,7 +37,7 @@ impl Spelling {
                     let (key, name) = (operation.key.to_vec(), spec.map_or("", |it| it.name));
                     request.caller.no_touch |= !operation.touches();
                     let (wire, decoder) = operation.into_wire();
-                    self.decoders.push((link.get().index_of(part), decoder));
+                    self.decoders.push((exchange.get().index_of(part), decoder));
                     let named = || vec![key.clone(), name.into()];
                     let (kind, words) = match wire {
                         WireOperation::Fetch => (OpKind::Fetch, vec![key.clone()]),
@@ -63,8 +63,8 @@ impl Spelling {
     }
 
     /// Turns the replies to typed operations on other nodes into their outputs.
-    pub(super) fn decode_replies(&mut self, link: &Link) {
-        let mut exchange = link.get();
+    pub(super) fn decode_replies(&mut self, exchange: &ExchangeHandle) {
+        let mut exchange = exchange.get();
         for (index, decoder) in self.decoders.drain(..) {
             let output: Result<Output, _> = match exchange.take_result(index) {
                 OpResult::Reply { bytes, value, .. } => {

@@ -15,7 +15,7 @@ use velodrome_transactions::{Position, Reply};
 use crate::limits::DRAIN_MS_MAX;
 use crate::mail::batch::{Request, TransactionId};
 use crate::mail::step::Parked;
-use crate::transaction::exchange::Link;
+use crate::transaction::exchange::ExchangeHandle;
 use crate::transaction::job::Job;
 
 const UNKILLABLE: &str = "UNKILLABLE Sorry the script already executed write commands against the \
@@ -87,7 +87,7 @@ pub(crate) enum Polled {
 pub(crate) struct Transaction {
     id: TransactionId,
     pub(crate) job: Rc<Job>,
-    pub(crate) link: Link,
+    pub(crate) exchange: ExchangeHandle,
     pub(crate) recipient: Recipient,
     /// When its request started waiting.
     pub(crate) since_ns: u64,
@@ -174,7 +174,7 @@ impl Transaction {
     pub(crate) fn new(
         id: TransactionId,
         job: Rc<Job>,
-        link: Link,
+        exchange: ExchangeHandle,
         recipient: Recipient,
         future: Pin<Box<dyn Future<Output = Reply>>>,
     ) -> Self {
@@ -183,7 +183,7 @@ impl Transaction {
         Self {
             id,
             job,
-            link,
+            exchange,
             recipient,
             since_ns,
             blocking,
@@ -259,7 +259,7 @@ impl Transactions {
     /// The transaction whose current attempt this is.
     pub(crate) fn of_attempt(&self, attempt: TransactionId) -> Option<TransactionId> {
         let transaction = self.entries.get(attempt.table_index as usize)?.as_deref()?;
-        (transaction.link.get().attempt == attempt).then_some(transaction.id)
+        (transaction.exchange.get().attempt == attempt).then_some(transaction.id)
     }
 
     /// An id for a transaction that never waits, and so is not in this table.
@@ -348,7 +348,7 @@ impl Transactions {
     /// Recounts a transaction's memory, and makes it runnable if it has all its answers.
     pub(crate) fn update(&mut self, id: TransactionId) {
         let Some(transaction) = self.get(id) else { return };
-        let exchange = transaction.link.get();
+        let exchange = transaction.exchange.get();
         let (bytes, is_answered) = (exchange.reply_size.copied_bytes(), exchange.is_answered());
         drop(exchange);
         let before = std::mem::replace(&mut transaction.counted_bytes, bytes);
@@ -390,7 +390,7 @@ impl Transactions {
     /// milliseconds.
     pub(crate) fn running_script(&self, now_ms: u64) -> Option<(Rc<str>, ArgumentBuffer, u64)> {
         let running = self.iter().filter_map(|(_, transaction)| {
-            let exchange = transaction.link.get();
+            let exchange = transaction.exchange.get();
             let it = exchange.script.as_ref()?;
             let took_ms = now_ms.saturating_sub(it.began_ms);
             Some((it.script.name.clone(), ArgumentBuffer::of(it.args.all()), took_ms))
@@ -402,7 +402,7 @@ impl Transactions {
     pub(crate) fn kill_scripts(&mut self, functions: bool) -> Result<bool, &'static str> {
         let mut has_any = false;
         for (_, transaction) in self.iter() {
-            match &mut transaction.link.get().script {
+            match &mut transaction.exchange.get().script {
                 Some(it) if it.script.is_function() != functions => {}
                 Some(it) if it.has_written => return Err(UNKILLABLE),
                 Some(it) => (has_any, it.is_killed) = (true, true),
@@ -415,7 +415,7 @@ impl Transactions {
     /// Rolls back the scripts that keep the last snapshot from finishing.
     pub(crate) fn abort_long_scripts(&mut self, now_ms: u64) {
         for (_, transaction) in self.iter() {
-            let mut exchange = transaction.link.get();
+            let mut exchange = transaction.exchange.get();
             if exchange.script.as_ref().is_some_and(|it| now_ms > it.began_ms + DRAIN_MS_MAX) {
                 exchange.refuse(STOPPING);
             }

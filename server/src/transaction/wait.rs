@@ -15,8 +15,8 @@ use crate::limits::{WAIT_GRACE_MS, WAIT_IN_TRANSACTION_MS_MAX};
 use crate::mail::batch::{Caller, Message, NO_SLOT, Request, Ticket, TransactionId};
 use crate::mail::groups::GroupSet;
 use crate::mail::routes::NO_ADDRESS;
-use crate::mail::step::{Abort, Op, OpResult, Order, Step, Task};
-use crate::transaction::exchange::{Link, View};
+use crate::mail::step::{Abort, Op, OpResult, Order, Task, TransactionStep};
+use crate::transaction::exchange::{ExchangeHandle, View};
 use crate::transaction::spelling::Spelling;
 
 /// What `WAIT` or `WAITAOF` waits for.
@@ -69,15 +69,20 @@ impl Wait {
     }
 
     /// Runs it for a client of a cluster, as transaction `id`.
-    pub(super) async fn run(self, link: &Link, id: TransactionId, caller: Caller) -> Reply {
-        let until_ms = self.until_ms(link.get().now_ms);
-        let written = link.get().written_groups;
+    pub(super) async fn run(
+        self,
+        exchange: &ExchangeHandle,
+        id: TransactionId,
+        caller: Caller,
+    ) -> Reply {
+        let until_ms = self.until_ms(exchange.get().now_ms);
+        let written = exchange.get().written_groups;
         let groups = if written.is_empty() { GroupSet::ALL } else { written };
-        let level = link.get().view.level_of(&caller);
-        let first_primaries = primaries(&link.get().view, groups);
+        let level = exchange.get().view.level_of(&caller);
+        let first_primaries = primaries(&exchange.get().view, groups);
         let mut best = Counts::default();
         loop {
-            let view = link.get().view.clone();
+            let view = exchange.get().view.clone();
             let is_up = |it: &u16| *it == NO_ADDRESS || view.routes.all_shards().contains(it);
             // The writes may be lost with their primary, and its successor cannot know.
             if level == Consistency::One && !first_primaries.iter().all(is_up) {
@@ -93,8 +98,8 @@ impl Wait {
             };
             let unanswered = Counts { fsyncs: 0, replicas: replicas as i64 };
             let shards = primaries(&view, groups);
-            let Some(replies) = self.ask(link, id, caller, &shards, until_ms).await else {
-                link.delay().await;
+            let Some(replies) = self.ask(exchange, id, caller, &shards, until_ms).await else {
+                exchange.delay().await;
                 continue;
             };
             let are_all_answered = replies.iter().all(Option::is_some);
@@ -116,10 +121,10 @@ impl Wait {
             let lacks_fsync =
                 self.local_fsync == Some(true) && best.fsyncs == 0 && !are_all_answered;
             let lacks_replicas = best.replicas < self.replicas.min(others as i64);
-            if !(lacks_fsync || lacks_replicas) || link.get().now_ms >= until_ms {
+            if !(lacks_fsync || lacks_replicas) || exchange.get().now_ms >= until_ms {
                 break;
             }
-            link.delay().await;
+            exchange.delay().await;
         }
         Reply::of(caller.proto, |out| {
             if self.local_fsync.is_some() {
@@ -134,21 +139,22 @@ impl Wait {
     /// any order; `None` for one that cannot be reached or is late.
     async fn ask(
         self,
-        link: &Link,
+        exchange: &ExchangeHandle,
         id: TransactionId,
         caller: Caller,
         shards: &[u16],
         until_ms: u64,
     ) -> Option<Vec<Option<Vec<u8>>>> {
-        let left_ms = until_ms.saturating_sub(link.get().now_ms).max(1);
+        let left_ms = until_ms.saturating_sub(exchange.get().now_ms).max(1);
         let words = self.words(if self.timeout_ms == 0 { 0 } else { left_ms });
-        link.get().begin_attempt();
-        let (attempt, caller) = (link.get().attempt, Caller { proto: Proto::Resp2, ..caller });
+        exchange.get().begin_attempt();
+        let (attempt, caller) = (exchange.get().attempt, Caller { proto: Proto::Resp2, ..caller });
         for &shard in shards {
-            let Some(features) = link.get().view.features_of(shard) else { continue };
-            let mut step = Step::new(attempt, Order::Offset(0));
+            let Some(features) = exchange.get().view.features_of(shard) else { continue };
+            let mut step = TransactionStep::new(attempt, Order::Offset(0));
             let args = step.args.push(words.iter().map(String::as_bytes));
-            let ticket = Ticket::TransactionPart { transaction: id, part: link.get().add_part() };
+            let ticket =
+                Ticket::TransactionPart { transaction: id, part: exchange.get().add_part() };
             let request = Request { ticket, caller, slot: NO_SLOT, args };
             let (client_shard, task) = (id.shard, Task::Run);
             step.ops.push(Op {
@@ -159,20 +165,20 @@ impl Wait {
                 counts_lookups: false,
                 task,
             });
-            let batch = Spelling::default().spell(link, step, Some(features));
+            let batch = Spelling::default().spell(exchange, step, Some(features));
             let run = Message::Run { transaction: attempt, batch, keep_locks: false, offset: 0 };
-            link.get().send(shard, run);
+            exchange.get().send(shard, run);
         }
-        link.get().round_until_ms = Some(until_ms.saturating_add(WAIT_GRACE_MS));
-        link.flush().await;
-        if link.get().abort == Some(Abort::NodeLost) && link.get().now_ms < until_ms {
+        exchange.get().round_until_ms = Some(until_ms.saturating_add(WAIT_GRACE_MS));
+        exchange.flush().await;
+        if exchange.get().abort == Some(Abort::NodeLost) && exchange.get().now_ms < until_ms {
             return None;
         }
         let reply_of = |result| match result {
             Some(OpResult::Reply { bytes, .. }) if !bytes.starts_with(b"-TRYAGAIN") => Some(bytes),
             _ => None,
         };
-        let results = link.get().take_lone_results().into_iter().map(reply_of);
+        let results = exchange.get().take_lone_results().into_iter().map(reply_of);
         Some(results.chain(std::iter::repeat(None)).take(shards.len()).collect())
     }
 

@@ -4,7 +4,7 @@ use velodrome_transactions::{LockSet, Mode};
 
 use crate::cluster::ledger;
 use crate::mail::batch::{Request, TransactionId};
-use crate::mail::step::{Abort, Step};
+use crate::mail::step::{Abort, TransactionStep};
 use crate::planted::Bug;
 use crate::shard::env::Env;
 use crate::shard::store::Store;
@@ -50,7 +50,8 @@ impl Store {
     ) -> bool {
         let latest = env.mail.order.current();
         let (position, locks) = (participant.journal().position, &mut self.participants().locks);
-        let Step { locks: wanted, now_ms: clock_ms, may_wait, .. } = &participant.steps[0].step;
+        let TransactionStep { locks: wanted, now_ms: clock_ms, may_wait, .. } =
+            &participant.steps[0].step;
         if wanted.is_empty() {
             self.locks_granted(env, participant);
         } else if !*may_wait && !locks.is_free(wanted, position) {

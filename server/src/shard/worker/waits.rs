@@ -28,7 +28,7 @@ impl Worker {
         if let Some(reply) = reply {
             // The transaction that has served it has removed its registrations.
             blocking.registered.iter_mut().for_each(|(_, shards)| shards.clear());
-            transaction.link.get().wake = Some(Wake::Reply(reply));
+            transaction.exchange.get().wake = Some(Wake::Reply(reply));
         }
         self.wake_if_due(id);
     }
@@ -53,7 +53,7 @@ impl Worker {
         if is_pausing && transaction.job.may_write() {
             return transaction.blocking.iter_mut().for_each(|blocking| blocking.must_poll = true);
         }
-        transaction.link.get().wake.get_or_insert(wake);
+        transaction.exchange.get().wake.get_or_insert(wake);
         self.wake_if_due(id);
     }
 
@@ -77,7 +77,7 @@ impl Worker {
         let transaction = self.transaction(id);
         let is_parked = transaction.state() == State::Parked;
         let Some(blocking) = transaction.blocking.as_mut().filter(|_| is_parked) else { return };
-        let mut exchange = transaction.link.get();
+        let mut exchange = transaction.exchange.get();
         if blocking.claim == Claim::Claimed || blocking.end.is_none() && exchange.wake.is_none() {
             return;
         }

@@ -60,12 +60,13 @@ impl Shard {
 
     /// Decides whether the next attempt of a transaction may park its client.
     pub(super) fn check_announcement(&mut self, id: TransactionId) {
-        let Transaction { blocking: Some(blocking), link, .. } = self.worker.transaction(id) else {
+        let Transaction { blocking: Some(blocking), exchange, .. } = self.worker.transaction(id)
+        else {
             return;
         };
         let mailboxes = &self.env.mailboxes;
         blocking.unaware_turns.retain(|(shard, turn)| !mailboxes.turns_of(*shard).has_ended(*turn));
-        link.get().may_park = blocking.unaware_turns.is_empty();
+        exchange.get().may_park = blocking.unaware_turns.is_empty();
     }
 
     /// Has this shard nudged when a turn ends that may have missed a client's announcement. Returns

@@ -17,7 +17,7 @@ use crate::limits::REPLY_COPIED_BYTES_MAX;
 use crate::mail::batch::{Message, Request, Ticket, TransactionId};
 use crate::mail::distributed::Veto;
 use crate::mail::groups::GroupSet;
-use crate::mail::step::{Ending, OpResult, Order, Step, StepResults};
+use crate::mail::step::{Ending, OpResult, Order, StepResults, TransactionStep};
 use crate::request::record::{Outcome, is_about_node};
 use crate::request::reply::LINK_FLOODED;
 use crate::session::Session;
@@ -30,7 +30,7 @@ use crate::shard::worker::slow_clients::enforce_output_limit;
 use crate::transaction::arguments::Arguments;
 use crate::transaction::combine::Combine;
 use crate::transaction::coordinator::Coordinator;
-use crate::transaction::exchange::{Action, Exchange, Link, LocalCommand, View};
+use crate::transaction::exchange::{Action, Exchange, ExchangeHandle, LocalCommand, View};
 use crate::transaction::job::{Job, Resolution, Work, places_of};
 use crate::transaction::runtime::direct::BegunScript;
 use crate::transaction::table::{Polled, Recipient, Start, State, Transaction};
@@ -50,7 +50,7 @@ impl Shard {
         let start = if self.is_in_order(session) { Start::Now } else { Start::Later };
         let (id, start) =
             self.create(job, Recipient::Client { conn, reply_index: None }, (start, script));
-        self.worker.transaction(id).link.get().written_groups =
+        self.worker.transaction(id).exchange.get().written_groups =
             session.pipeline().write_order.written_groups();
         let Some(reply) = self.drive(id, start, wire) else {
             let reply_index = Some(session.reserve_reply(self.env.id, false));
@@ -118,19 +118,19 @@ impl Shard {
             };
             Box::new(self.hand_over(*script, id, position))
         });
-        let link = Link::new(Exchange::new(id, self.view()));
-        let coordinator = Coordinator::new(link.clone(), self.worker.host().clone(), id);
+        let exchange = ExchangeHandle::new(Exchange::new(id, self.view()));
+        let coordinator = Coordinator::new(exchange.clone(), self.worker.host().clone(), id);
         let blocking = job.blocks().then(|| job.command()).flatten().and_then(|(spec, command)| {
             Some(self.begin_blocking(spec, &command, command.block_ms()?))
         });
         let mut transaction = match blocking {
             Some(_) => {
                 let future = Box::pin(coordinator.block(job.clone()));
-                Transaction::new(id, job, link, recipient, future)
+                Transaction::new(id, job, exchange, recipient, future)
             }
             None => {
                 let future = Box::pin(coordinator.run(job.clone(), continuation));
-                Transaction::new(id, job, link, recipient, future)
+                Transaction::new(id, job, exchange, recipient, future)
             }
         };
         (transaction.since_ns, transaction.blocking) =
@@ -194,9 +194,9 @@ impl Shard {
 
     fn prepare_next_attempt(&mut self, id: TransactionId) {
         let (view, attempt) = (self.view(), self.worker.transactions_mut().next_attempt(id));
-        let link = &self.worker.transaction(id).link;
-        link.get().view = view;
-        link.get().next_attempt = attempt;
+        let exchange = &self.worker.transaction(id).exchange;
+        exchange.get().view = view;
+        exchange.get().next_attempt = attempt;
         self.check_announcement(id);
     }
 
@@ -220,14 +220,14 @@ impl Shard {
         mut start: Start,
         wire: &mut impl Wire,
     ) -> Option<Reply> {
-        let link = self.worker.transaction(id).link.clone();
+        let exchange = self.worker.transaction(id).exchange.clone();
         let is_timed = matches!(self.worker.transaction(id).job.work, Work::Exec { .. });
-        (link.get().now_ms, link.get().now_ns) = (self.env.ctx.now_ms, wire.now_ns());
+        (exchange.get().now_ms, exchange.get().now_ns) = (self.env.ctx.now_ms, wire.now_ns());
         loop {
             self.store.publish_fullness(&self.env);
             let polled = self.worker.transactions_mut().poll(id);
             let mut next = State::Awaiting;
-            while let Some(action) = link.next_action() {
+            while let Some(action) = exchange.next_action() {
                 next = self.carry_out_action(id, action, &mut start, wire).unwrap_or(next);
             }
             match polled {
@@ -235,16 +235,16 @@ impl Shard {
                 Polled::Waiting => {}
                 Polled::Queued => next = State::Queued,
                 Polled::Paused => {
-                    link.get().now_ns = wire.now_ns();
-                    self.env.budget.check_time(link.get().now_ns);
+                    exchange.get().now_ns = wire.now_ns();
+                    self.env.budget.check_time(exchange.get().now_ns);
                     if !self.env.budget.slice_expired() {
                         continue;
                     }
                     next = State::Runnable;
                 }
             }
-            if next != State::Awaiting || !link.get().is_answered() {
-                let attempt = link.get().attempt;
+            if next != State::Awaiting || !exchange.get().is_answered() {
+                let attempt = exchange.get().attempt;
                 self.store.participants().register(attempt);
                 self.loans.for_each(|store| store.participants().register(attempt));
                 self.worker.transactions_mut().set_state(id, next);
@@ -253,7 +253,7 @@ impl Shard {
                 return None;
             }
             if is_timed {
-                link.get().now_ns = wire.now_ns();
+                exchange.get().now_ns = wire.now_ns();
             }
         }
     }
@@ -338,7 +338,7 @@ impl Shard {
     /// Marks a transaction's script as busy once it has run for `busy-reply-threshold`.
     fn check_busy_threshold(&mut self, id: TransactionId) {
         let threshold_ms = self.env.config.busy_reply_threshold_ms;
-        if let Some(running) = &mut self.worker.transaction(id).link.get().script
+        if let Some(running) = &mut self.worker.transaction(id).exchange.get().script
             && running.busy.is_none()
             && threshold_ms > 0
             && self.env.ctx.now_ms.saturating_sub(running.began_ms) >= threshold_ms
@@ -354,7 +354,7 @@ impl Shard {
     }
 
     /// Whether this shard can run a step itself, in the store of `shard`.
-    fn can_run(&mut self, shard: u16, step: &Step) -> bool {
+    fn can_run(&mut self, shard: u16, step: &TransactionStep) -> bool {
         shard == self.env.id || step.needs_only_store() && self.acquire_store(shard).is_ok()
     }
 
@@ -369,7 +369,7 @@ impl Shard {
     /// Gives an attempt its position, and runs or sends its first steps.
     fn send_first_steps(
         &mut self,
-        steps: SmallVec<[(u16, Step); 1]>,
+        steps: SmallVec<[(u16, TransactionStep); 1]>,
         start: Start,
         wire: &mut impl Wire,
     ) {
@@ -388,14 +388,18 @@ impl Shard {
         };
         if let Some(position) = position {
             for (shard, step) in steps {
-                self.run_step_in(shard, Step { order: Order::At(position), ..step }, wire);
+                self.run_step_in(
+                    shard,
+                    TransactionStep { order: Order::At(position), ..step },
+                    wire,
+                );
             }
             return;
         }
         self.env.metrics.cross_shard_commands += u64::from(!is_own);
         let order = Order::Offset(self.env.mail.order.next_offset());
         for (to, step) in steps {
-            self.env.send(to, Message::Step(Step { order, ..step }));
+            self.env.send(to, Message::Step(TransactionStep { order, ..step }));
         }
     }
 
@@ -417,14 +421,14 @@ impl Shard {
         if self.env.routes.is_local(to) || self.env.has_link(to) {
             self.env.send(to, message);
         } else {
-            self.worker.transaction(id).link.get().lose(&(to..to + 1));
+            self.worker.transaction(id).exchange.get().lose(&(to..to + 1));
         }
     }
 
     /// Takes what a shard of this node reports of a step.
     pub(crate) fn take_step_results(&mut self, from: u16, report: StepResults) {
         if let Some(id) = self.worker.transactions().of_attempt(report.transaction) {
-            self.worker.transaction(id).link.get().take_report(from, report);
+            self.worker.transaction(id).exchange.get().take_report(from, report);
             self.worker.transactions_mut().update(id);
         }
     }
@@ -432,7 +436,7 @@ impl Shard {
     /// Takes the result of one operation.
     pub(crate) fn take_result(&mut self, id: TransactionId, part: u32, result: OpResult) {
         if let Some(transaction) = self.worker.transactions_mut().get(id) {
-            transaction.link.get().fill(part, result);
+            transaction.exchange.get().fill(part, result);
             self.worker.transactions_mut().update(id);
         }
     }
@@ -445,7 +449,7 @@ impl Shard {
         outcome: Result<GroupSet, Veto>,
     ) {
         if let Some(id) = self.worker.transactions().of_attempt(attempt) {
-            self.worker.transaction(id).link.get().take_step_end(from, outcome);
+            self.worker.transaction(id).exchange.get().take_step_end(from, outcome);
             self.worker.transactions_mut().update(id);
         }
     }
@@ -453,7 +457,7 @@ impl Shard {
     /// Aborts the transactions that involve these shards.
     pub(crate) fn lose_coordinated(&mut self, shards: &Range<u16>) {
         for id in self.worker.transactions().ids(|it| it.state() != State::Parked) {
-            self.worker.transaction(id).link.get().lose(shards);
+            self.worker.transaction(id).exchange.get().lose(shards);
             self.worker.transactions_mut().update(id);
         }
     }
@@ -461,8 +465,8 @@ impl Shard {
     /// Ends the rounds whose time is up.
     pub(crate) fn end_overdue_rounds(&mut self) {
         let now_ms = self.env.ctx.now_ms;
-        for id in self.worker.transactions().ids(|it| it.link.get().is_round_overdue(now_ms)) {
-            self.worker.transaction(id).link.get().end_round();
+        for id in self.worker.transactions().ids(|it| it.exchange.get().is_round_overdue(now_ms)) {
+            self.worker.transaction(id).exchange.get().end_round();
             self.worker.transactions_mut().update(id);
         }
     }
@@ -476,7 +480,8 @@ impl Shard {
         wire: &mut impl Wire,
     ) {
         let mut reply = Reply::default();
-        if !self.worker.transactions_mut().get(id).is_some_and(|it| it.link.get().awaits(part)) {
+        if !self.worker.transactions_mut().get(id).is_some_and(|it| it.exchange.get().awaits(part))
+        {
             return;
         }
         match command {
@@ -516,15 +521,15 @@ impl Shard {
         reply: &mut Reply,
         wire: &mut impl Wire,
     ) -> bool {
-        let Transaction { recipient, link, .. } = self.worker.transaction(id);
-        let (Recipient::Client { conn, .. }, link) = (*recipient, link.clone()) else {
+        let Transaction { recipient, exchange, .. } = self.worker.transaction(id);
+        let (Recipient::Client { conn, .. }, exchange) = (*recipient, exchange.clone()) else {
             return true;
         };
         let Some(mut session) = self.worker.take_session(conn) else { return true };
         let mut is_answered = true;
         if let Some(args) = args {
             let command = Command::decode(args.all()).expect("the queued command was decoded");
-            let clock_ms = link.get().clock_ms.filter(|_| command == Command::Time);
+            let clock_ms = exchange.get().clock_ms.filter(|_| command == Command::Time);
             let now_ms = self.env.ctx.now_ms;
             self.env.ctx.now_ms = clock_ms.unwrap_or(now_ms);
             let out = &mut reply.encoder(session.proto());
@@ -538,7 +543,7 @@ impl Shard {
             self.env.ctx.now_ms = now_ms;
         }
         self.renew_user(&mut session, wire);
-        link.get().connection = Some((session.caller(), session.client(self.env.id).clone()));
+        exchange.get().connection = Some((session.caller(), session.client(self.env.id).clone()));
         self.worker.put_session(session);
         is_answered
     }
@@ -590,10 +595,10 @@ impl Shard {
     /// Records the time of a transaction that had to wait. It took as long as it had its locks. One
     /// that ends at its first poll is timed like any other command.
     fn time_transaction(&mut self, id: TransactionId, now_ns: u64, reply_bytes: usize) {
-        let Transaction { job, link, recipient, since_ns, blocking, .. } =
+        let Transaction { job, exchange, recipient, since_ns, blocking, .. } =
             self.worker.transaction(id);
         let (job, recipient, since_ns) = (job.clone(), *recipient, *since_ns);
-        let began_ns = link.get().began_ns.unwrap_or(now_ns);
+        let began_ns = exchange.get().began_ns.unwrap_or(now_ns);
         let has_waited = blocking.as_ref().is_some_and(|it| it.registered.is_some());
         let Some(spec) = job.spec() else { return };
         // The time for which a command waits says nothing.
@@ -626,10 +631,10 @@ impl Shard {
 
     /// Whether a transaction is an `EXEC` that may have written, and its reply lacks a result.
     fn has_lost_result(&mut self, id: TransactionId) -> bool {
-        let Transaction { job, link, has_committed, .. } = self.worker.transaction(id);
+        let Transaction { job, exchange, has_committed, .. } = self.worker.transaction(id);
         matches!(&job.work, Work::Exec { queued, .. } if queued.may_write())
             && *has_committed
-            && link.get().reply_size.is_incomplete()
+            && exchange.get().reply_size.is_incomplete()
     }
 
     /// Removes a transaction that has its reply. Returns who gets that.
@@ -657,7 +662,7 @@ impl Shard {
             && let Some((_, Command::Watch { keys })) = transaction.job.command()
         {
             // The keys may have moved, or the client may have ended its watch too early.
-            let watched = places_of(keys, &transaction.link.get().view.routes);
+            let watched = places_of(keys, &transaction.exchange.get().view.routes);
             match self.worker.session(conn) {
                 Some(session) => session.watch(watched),
                 None => self.end_watch(&watched, transaction.job.caller.client),

@@ -7,7 +7,7 @@ use crate::limits::PROBE_AFTER_MS;
 use crate::mail::batch::{Message, TransactionId};
 use crate::mail::distributed::{LockShards, RemoteStage, RemoteStep};
 
-use crate::mail::step::{Abort, Ending, Order, Step};
+use crate::mail::step::{Abort, Ending, Order, TransactionStep};
 use crate::session::wire::Wire;
 use crate::shard::Shard;
 use crate::transaction::runtime::remote::{report_end, spelt_step};
@@ -21,7 +21,7 @@ impl Shard {
         let mut step = spelt_step(id, batch);
         step.commits = stage == RemoteStage::Only;
         step.needs_admission = !remote.is_admitted;
-        step.step = Step {
+        step.step = TransactionStep {
             locks: locks.into(),
             watcher: remote.watcher,
             now_ms: remote.now_ms.map(|now_ms| now_ms.min(self.env.ctx.now_ms)),
@@ -51,8 +51,8 @@ impl Shard {
     pub(crate) fn accept_lock_shards(&mut self, request: LockShards) {
         let order = Order::Offset(self.env.mail.order.next_offset());
         for (shard, locks) in request.locks {
-            let step = Step::new(request.transaction, order);
-            let step = Step { locks: locks.into(), watcher: request.watcher, ..step };
+            let step = TransactionStep::new(request.transaction, order);
+            let step = TransactionStep { locks: locks.into(), watcher: request.watcher, ..step };
             if self.env.routes.is_local(shard) {
                 self.env.send(shard, Message::Step(step));
             }

@@ -9,7 +9,7 @@ use velodrome_transactions::Position;
 
 use crate::limits::OPS_PER_SLICE_MAX;
 use crate::mail::batch::{Message, TransactionId};
-use crate::mail::step::{Abort, Ending, Order, Step, StepEnd, StepResults};
+use crate::mail::step::{Abort, Ending, Order, StepEnd, StepResults, TransactionStep};
 use crate::session::wire::Wire;
 use crate::shard::Shard;
 use crate::shard::store::replies::UNCERTAIN;
@@ -29,7 +29,12 @@ enum Next {
 
 impl Shard {
     /// Takes a step from a coordinator on this node. `base` is the position of its batch.
-    pub(crate) fn accept_step(&mut self, step: Step, base: Position, wire: &mut impl Wire) {
+    pub(crate) fn accept_step(
+        &mut self,
+        step: TransactionStep,
+        base: Position,
+        wire: &mut impl Wire,
+    ) {
         let (id, position) = match step.order {
             Order::At(position) => (step.transaction, position),
             Order::Offset(offset) => {
@@ -62,7 +67,7 @@ impl Shard {
 
     /// Runs a step of the transaction that this shard is polling, in a store that it has acquired.
     /// Until the transaction has to wait, nothing else runs, so its locks need not be in the table.
-    pub(super) fn run_step_in(&mut self, shard: u16, step: Step, wire: &mut impl Wire) {
+    pub(super) fn run_step_in(&mut self, shard: u16, step: TransactionStep, wire: &mut impl Wire) {
         let Order::At(position) = step.order else { unreachable!("it has its position") };
         self.with_store(shard, |it| {
             it.add_step(step.transaction, position, PendingStep::new(step), wire)

@@ -57,7 +57,7 @@ impl Shard {
             Work::Command { .. } if !transaction.job.command().is_some_and(is_on_keys) => false,
             _ => {
                 let is_short =
-                    transaction.link.get().reply_size.copied_bytes() <= REPLY_COPIED_BYTES_MAX;
+                    transaction.exchange.get().reply_size.copied_bytes() <= REPLY_COPIED_BYTES_MAX;
                 may_run_ahead && transaction.has_committed && is_short
             }
         };
