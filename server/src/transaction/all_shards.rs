@@ -18,7 +18,7 @@ use crate::mail::groups::GroupSet;
 use crate::mail::step::{Abort, Task};
 use crate::pubsub::Publication;
 use crate::transaction::attempt::{Attempt, failure_of};
-use crate::transaction::combine::{Combine, combine};
+use crate::transaction::combine::{combine, needs_shard};
 use crate::transaction::exchange::{Action, LocalCommand, View};
 use crate::transaction::job::{
     concerns_keys, is_irrevocable, locks_of, needs_all_primaries, scope_of,
@@ -74,7 +74,7 @@ pub(super) async fn run(
             }
             attempt.rounds.expect_last_round();
             let parts = attempt.collect_replies().await;
-            compose(attempt, Combine::Ok, parts, reply).await;
+            compose(attempt, call, parts, reply).await;
         }
         Command::Publish { topic, channel, text } => {
             // The receivers are counted now, and get the message at commit.
@@ -85,7 +85,7 @@ pub(super) async fn run(
             let mut shards = attempt.rounds.view().routes.local_shards().to_vec();
             shards.retain(|shard| attempt.host.has_subscribers(*shard));
             let parts = attempt.broadcast(&shards, call, attempt.origin.caller).await;
-            compose(attempt, Combine::Sum, parts, reply).await;
+            compose(attempt, call, parts, reply).await;
         }
         Command::Scan(options) => scan(attempt, call, options, reply).await?,
         _ if is_local => {
@@ -145,13 +145,14 @@ fn adopt_client(attempt: &mut Attempt, command: &Command<'_>, reply: &[u8]) {
 }
 
 /// Appends the reply that is composed of these parts.
-async fn compose(attempt: &mut Attempt, how: Combine, parts: Vec<Vec<u8>>, reply: &mut Reply) {
+async fn compose(attempt: &mut Attempt, call: &Call<'_>, parts: Vec<Vec<u8>>, reply: &mut Reply) {
     let proto = attempt.proto();
-    if how.needs_shard() || matches!(proto, Proto::Memcached(_)) {
-        return run_locally(attempt, LocalCommand::Compose { how, parts, proto }, reply).await;
+    if needs_shard(&call.command) || matches!(proto, Proto::Memcached(_)) {
+        let args = ArgumentBuffer::of(call.args);
+        return run_locally(attempt, LocalCommand::Compose { args, parts, proto }, reply).await;
     }
     let parts: Vec<_> = parts.iter().map(|part| Encoded(part)).collect();
-    combine(&parts, &how, proto, &mut reply.bytes);
+    combine(&call.command, &parts, &mut reply.encoder(proto));
 }
 
 /// Runs a command on every shard in its scope, and merges the replies.
@@ -200,7 +201,7 @@ async fn gather(attempt: &mut Attempt, call: &Call<'_>, reply: &mut Reply) -> Re
         }
         false => attempt.broadcast(&shards, call, caller).await,
     };
-    compose(attempt, Combine::of(&call.command), parts, reply).await;
+    compose(attempt, call, parts, reply).await;
     Ok(())
 }
 

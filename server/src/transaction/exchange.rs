@@ -30,7 +30,6 @@ use crate::mail::routes::Routes;
 use crate::mail::step::{Abort, DbKey, Ending, OpResult, Parked, StepResults, TransactionStep};
 use crate::pubsub::events::Event;
 use crate::transaction::busy::BusyGuard;
-use crate::transaction::combine::Combine;
 use crate::transaction::job::Resolution;
 use crate::transaction::reply_size::ReplySize;
 use crate::transaction::side_effects::SideEffects;
@@ -82,7 +81,7 @@ pub(crate) enum LocalCommand {
     /// One that a script calls.
     ForScript { args: ArgumentBuffer, proto: Proto, now_ms: u64 },
     /// One whose reply is composed of all shards' parts.
-    Compose { how: Combine, parts: Vec<Vec<u8>>, proto: Proto },
+    Compose { args: ArgumentBuffer, parts: Vec<Vec<u8>>, proto: Proto },
 }
 
 /// Why a blocked client's transaction goes on.

@@ -39,7 +39,7 @@ mod atomic_commit;
 mod attempt;
 mod bulk;
 pub(crate) mod busy;
-pub(crate) mod combine;
+mod combine;
 pub(crate) mod coordinator;
 pub(crate) mod exchange;
 pub(crate) mod job;

@@ -17,6 +17,7 @@ use velodrome_data::{self as data, ZeroCopyValue};
 use velodrome_net::ConnId;
 use velodrome_protocol::command::{Spec, flags};
 use velodrome_protocol::resp::{Args, ArgumentBuffer, Proto};
+use velodrome_transactions::Reply;
 
 use crate::cluster::links::node_lost_reply;
 use crate::limits::RETRIES_WAITING_MAX;
@@ -26,7 +27,6 @@ use crate::shard::env::Env;
 use crate::shard::worker::Worker;
 use crate::shard::worker::lost_replies::is_lost;
 use crate::tracking::Invalidation;
-use crate::transaction::combine::encoded;
 use crate::transaction::coordinator::UNSERVED;
 
 /// The index in the connection ids of forwarded batches.
@@ -338,7 +338,7 @@ impl Worker {
 
     fn refuse_retry(&mut self, env: &mut Env, from: u16, request: &Request, text: &str) {
         env.metrics.calls.error(text.as_bytes());
-        let reply = encoded(request.caller.proto, |out| out.error(text));
+        let reply = Reply::of(request.caller.proto, |out| out.error(text)).bytes;
         self.end_forwarding(env, from, request.ticket, &reply, None);
     }
 }

@@ -7,8 +7,8 @@ use std::rc::Rc;
 use smallvec::SmallVec;
 use velodrome_data::{CommandEffects as _, Event, PairLimits};
 use velodrome_metrics::slow_log::Measured;
-use velodrome_protocol::command::{Command, Spec, flags};
-use velodrome_protocol::resp::{Args, ArgumentBuffer, Encoded, Proto};
+use velodrome_protocol::command::{Command, LatencyCommand, MemcachedCommand, Spec, flags};
+use velodrome_protocol::resp::{Args, ArgumentBuffer, Encoded, Encoder, Proto};
 use velodrome_transactions::{NOT_FROM_SCRIPTS, Position, Reply};
 
 use crate::admin::{self, After};
@@ -28,7 +28,6 @@ use crate::shard::worker::forwarding::is_forwarded;
 use crate::shard::worker::lost_replies::{close_for_lost_result, close_instead, is_lost};
 use crate::shard::worker::slow_clients::enforce_output_limit;
 use crate::transaction::arguments::Arguments;
-use crate::transaction::combine::Combine;
 use crate::transaction::coordinator::Coordinator;
 use crate::transaction::exchange::{Action, Exchange, ExchangeHandle, LocalCommand, View};
 use crate::transaction::job::{Job, Resolution, Work, places_of};
@@ -503,9 +502,10 @@ impl Shard {
                 }
                 self.env.ctx.now_ms = now_ms;
             }
-            LocalCommand::Compose { how, parts, proto } => {
+            LocalCommand::Compose { args, parts, proto } => {
+                let command = Command::decode(args.all()).expect("the call was decoded");
                 let parts: Vec<_> = parts.iter().map(|part| Encoded(part)).collect();
-                self.compose(id, &how, &parts, proto, &mut reply);
+                self.compose(id, &command, &parts, &mut reply.encoder(proto));
             }
         }
         self.take_result(id, part, OpResult::reply(reply.bytes));
@@ -552,43 +552,39 @@ impl Shard {
     fn compose(
         &mut self,
         id: TransactionId,
-        how: &Combine,
+        command: &Command<'_>,
         parts: &[Encoded<'_>],
-        proto: Proto,
-        reply: &mut Reply,
+        out: &mut Encoder<'_>,
     ) {
         let error = parts.iter().find_map(|part| part.0.strip_prefix(b"-"));
-        match (proto, error, how) {
-            (Proto::Memcached(_), Some(error), _) => {
-                reply.encoder(proto).error(String::from_utf8_lossy(error).trim_end());
+        match (out.memcached(), *command) {
+            (Some(_), _) if let Some(error) = error => {
+                out.error(String::from_utf8_lossy(error).trim_end());
             }
-            (Proto::Memcached(form), None, Combine::MemcachedStats(group)) => {
-                admin::memcached_stats(self, form, group, parts, &mut reply.bytes);
+            (Some(form), Command::Memcached(MemcachedCommand::Stats { group })) => {
+                admin::memcached_stats(self, form, group, parts, out.bytes());
             }
-            (Proto::Memcached(form), None, _) => {
+            (Some(form), _) => {
                 self.store.consumers_mut().counts().add(Event::Flush);
-                form.encode_ok("OK", "", &mut reply.bytes);
+                form.encode_ok("OK", "", out.bytes());
             }
-            (.., Combine::Info(sections)) => {
+            (_, Command::Info { sections }) => {
                 let session = match self.worker.transaction(id).recipient {
                     Recipient::Client { conn, .. } => self.worker.session(conn),
                     _ => None,
                 };
                 let is_cluster =
                     session.is_some_and(|it| admin::is_cluster_enabled(&self.env.config, it));
-                let reports = parts.iter().map(|it| it.text());
-                admin::info(self, sections, is_cluster, reports, &mut reply.encoder(proto));
+                let sections: Vec<_> = sections.iter().map(<[u8]>::to_vec).collect();
+                admin::info(self, &sections, is_cluster, parts.iter().map(|it| it.text()), out);
             }
-            (.., Combine::Histograms(names)) => {
-                admin::histograms(self, names, &mut reply.encoder(proto))
+            (_, Command::Latency(LatencyCommand::Histogram { commands })) => {
+                let names: Vec<_> = commands.iter().map(<[u8]>::to_vec).collect();
+                admin::histograms(self, &names, out);
             }
-            (.., Combine::Memory(command)) => {
-                admin::memory(self, *command, &mut reply.encoder(proto))
-            }
-            (.., Combine::ClusterStats) => {
-                admin::cluster_stats(self, parts, &mut reply.encoder(proto))
-            }
-            _ => unreachable!("{how:?} needs no shard"),
+            (_, Command::Memory(command)) => admin::memory(self, command, out),
+            (_, Command::Cluster(_)) => admin::cluster_stats(self, parts, out),
+            _ => unreachable!("{command:?} needs no shard"),
         }
     }
 

@@ -8,6 +8,7 @@ use velodrome_data::{self as data, ExecContext, ItemTransfer, Removal};
 use velodrome_engine::Key;
 use velodrome_protocol::command::{Command, Route};
 use velodrome_ring::slot;
+use velodrome_transactions::Reply;
 
 use crate::mail::batch::Caller;
 use crate::mail::step::OpResult;
@@ -15,7 +16,6 @@ use crate::session::wire::Wire;
 use crate::shard::Shard;
 use crate::shard::consumers::Engine;
 use crate::shard::store::operations::{Stop, Writes};
-use crate::transaction::combine::encoded;
 use crate::transaction::participant::{LongOperation, Participant};
 
 impl Shard {
@@ -72,7 +72,7 @@ impl Shard {
             return Ok(OpResult::Snapshot(item.expect("it was just found")));
         };
         let count = self.remove_for_slice(participant, removal, &key, ctx, wire)?;
-        let bytes = encoded(caller.proto, |out| out.integer(count as i64));
+        let bytes = Reply::of(caller.proto, |out| out.integer(count as i64)).bytes;
         Ok(OpResult::Reply { bytes, value: None, took_ns: wire.now_ns() - *began_ns })
     }
 

@@ -3,6 +3,7 @@
 use velodrome_data::{self as data, ExecContext, Failure};
 use velodrome_protocol::command::{Command, Spec, flags};
 use velodrome_protocol::resp::Encoder;
+use velodrome_transactions::Reply;
 
 use crate::admin;
 use crate::cluster::replication::Unavailable;
@@ -12,7 +13,6 @@ use crate::request::step::{Step, UNKNOWN, apply};
 use crate::session::wire::Wire;
 use crate::shard::Shard;
 use crate::shard::store::operations::Stop;
-use crate::transaction::combine::encoded;
 use crate::transaction::job::keys_of;
 use crate::transaction::participant::{MOVES, Participant, PendingStep};
 use crate::transaction::runtime::watch::WATCHED_MUCH;
@@ -46,7 +46,7 @@ impl Shard {
         };
         let failed = |failure: Failure| match is_typed {
             true => OpResult::Output(Err(failure)),
-            false => OpResult::reply(encoded(proto, |out| out.error(&failure))),
+            false => OpResult::reply(Reply::of(proto, |out| out.error(&failure)).bytes),
         };
         let result = match outcome {
             Ok(result) => result,
@@ -135,7 +135,7 @@ impl Shard {
                 (&ctx, &mut step.swap),
                 wire,
             )?;
-            return Ok(OpResult::reply(encoded(op.request.caller.proto, |out| out.ok())));
+            return Ok(OpResult::reply(Reply::of(op.request.caller.proto, |out| out.ok()).bytes));
         }
         if let Command::MGet { keys } = command
             && keys.len() > 1
