@@ -13,8 +13,8 @@ use velodrome_collections::steps::SHORT_ROWS_MAX;
 use velodrome_data::{Failure, ItemTransfer, Operation, Output, ZeroCopyValue};
 use velodrome_metrics::command_times::HEAVY_VALUE_BYTES;
 use velodrome_protocol::command::{Command, FindKeys, KeySpec, Spec, flags};
-use velodrome_protocol::resp::{Args, ArgumentBuffer};
-use velodrome_transactions::{BlockedClient, LockSet, Position};
+use velodrome_protocol::resp::ArgumentBuffer;
+use velodrome_transactions::{LockSet, Position};
 
 use crate::mail::batch::{Caller, Request, TransactionId};
 use crate::mail::groups::GroupSet;
@@ -255,9 +255,3 @@ impl BlockedCommand {
 /// A blocked client, as all shards that own its keys share it.
 #[derive(Clone, Debug)]
 pub(crate) struct Parked(pub(crate) Arc<BlockedCommand>);
-
-impl BlockedClient for Parked {
-    fn args(&self) -> Args<'_> {
-        self.0.args.all()
-    }
-}

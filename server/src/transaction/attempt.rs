@@ -15,14 +15,12 @@ use velodrome_protocol::command::{Command, Keys, Route, Spec, flags};
 use velodrome_protocol::resp::{Args, ArgumentBuffer, Encoder, Proto};
 use velodrome_ring::slot;
 use velodrome_scripts::ScriptRun;
-use velodrome_transactions::{
-    Call, CallError, Mode, Reply, Resume, Source, Transaction, Unblocking,
-};
+use velodrome_transactions::{Call, CallError, Mode, Reply, Resume, Source, Transaction};
 
 use crate::limits::{CLAIMS_PER_ROUND_MAX, KEYS_PER_OP_MAX, SCRIPT_MS_MAX};
 use crate::mail::batch::{Caller, Message, NO_SLOT, Ticket, TransactionId};
 use crate::mail::client::Client;
-use crate::mail::step::{Abort, DbKey, OpResult, Parked, Task};
+use crate::mail::step::{Abort, BlockedCommand, DbKey, OpResult, Parked, Task};
 use crate::transaction::exchange::{Action, ExchangeHandle, LongScript};
 use crate::transaction::job::{Job, locks_of, locks_of_blocked, mode_of, sorts_by_other_slots};
 use crate::transaction::participant::TOO_LARGE;
@@ -447,15 +445,37 @@ impl Transaction for Attempt {
     }
 }
 
-impl Unblocking for Attempt {
-    type Blocked = Parked;
+impl Attempt {
+    /// Serves the clients for which it has made keys ready, first come first served. Serving one
+    /// can make further keys ready, as `BLMOVE` does.
+    pub(super) async fn serve_blocked(&mut self) {
+        while let Some(ready) = self.find_ready().await {
+            for client in self.claim(ready).await {
+                let BlockedCommand { transaction, caller, args } = &*client.0;
+                let call = Call::decode(args.all(), Source::Blocked).expect("it has run before");
+                (self.origin.caller, self.origin.client_shard) = (*caller, transaction.shard);
+                self.exchange.get().reply_size.release_to(HeldBytes::default());
+                let mut reply = Reply::default();
+                call.run(self, &mut reply).await;
+                self.serving.claimed.pop_front();
+                if reply.is_null() {
+                    // An earlier client has taken several elements. This one keeps its place.
+                    self.release(&client, None);
+                } else {
+                    self.serving.has_progress = true;
+                    self.serving.finished.push(caller.client);
+                    self.serving.served.push((client, reply));
+                }
+            }
+        }
+    }
 
-    async fn find_ready(&mut self) -> Vec<Parked> {
+    /// The next blocked clients whose key is ready, longest-waiting first.
+    async fn find_ready(&mut self) -> Option<Vec<Parked>> {
         loop {
             let has_progress = std::mem::take(&mut self.serving.has_progress);
             let current = self.serving.current.take().filter(|it| it.1 && has_progress);
-            let next = current.map(|(key, _)| key).or_else(|| self.serving.keys.pop_front());
-            let Some(key) = next else { return Vec::new() };
+            let key = current.map(|(key, _)| key).or_else(|| self.serving.keys.pop_front())?;
             if !self.rounds.view().routes.is_local(self.shard_of(slot(&key.1))) {
                 // It has moved, and its waiters register again.
                 continue;
@@ -469,11 +489,13 @@ impl Unblocking for Attempt {
                 && !clients.is_empty()
             {
                 self.serving.current = Some((key, has_more));
-                return clients;
+                return Some(clients);
             }
         }
     }
 
+    /// Locks the keys of these clients, and returns those that are still waiting. They cannot time
+    /// out until they are released.
     async fn claim(&mut self, mut clients: Vec<Parked>) -> Vec<Parked> {
         if clients.len() > CLAIMS_PER_ROUND_MAX {
             clients.truncate(CLAIMS_PER_ROUND_MAX);
@@ -511,21 +533,6 @@ impl Unblocking for Attempt {
         claimed
     }
 
-    fn act_for(&mut self, Parked(client): &Parked) {
-        (self.origin.caller, self.origin.client_shard) = (client.caller, client.transaction.shard);
-        self.exchange.get().reply_size.release_to(HeldBytes::default());
-    }
-
-    fn answer(&mut self, client: Parked, reply: Option<Reply>) {
-        self.serving.claimed.pop_front();
-        let Some(reply) = reply else { return self.release(&client, None) };
-        self.serving.has_progress = true;
-        self.serving.finished.push(client.0.caller.client);
-        self.serving.served.push((client, reply));
-    }
-}
-
-impl Attempt {
     /// Ends the claim on a blocked client, with its reply if it was served.
     pub(super) fn release(&self, Parked(client): &Parked, reply: Option<Reply>) {
         let message = Message::Release { blocked: client.transaction, reply };

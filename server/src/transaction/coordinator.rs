@@ -11,7 +11,7 @@ use velodrome_protocol::command::{Command, flags};
 use velodrome_protocol::resp::{Args, ArgumentBuffer};
 use velodrome_transactions::{
     Call, Interpreter, LockSet, Mode, Position, Reply, Source, Transaction, exec, run_script,
-    serve_blocked, try_blocking,
+    try_blocking,
 };
 
 use crate::cluster::links::node_lost_reply;
@@ -334,7 +334,7 @@ impl Coordinator {
             Work::Resolve(_) => unreachable!("it makes no attempts"),
         }
         if attempt.has_ready_keys() {
-            Box::pin(serve_blocked(attempt)).await;
+            Box::pin(attempt.serve_blocked()).await;
         }
         parked.map_or(Outcome::Reply(reply), Outcome::Parked)
     }

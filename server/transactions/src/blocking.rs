@@ -7,9 +7,9 @@
 use velodrome_protocol::command::Command;
 use velodrome_protocol::resp::{Args, ArgumentBuffer};
 
-use crate::call::{Call, Source};
+use crate::call::Call;
 use crate::reply::Reply;
-use crate::transaction::{BlockedClient, Transaction, Unblocking};
+use crate::transaction::Transaction;
 
 /// With the option `TELLLAST`, an `XREAD` that finds nothing replies with this prefix and the last
 /// ID of each stream.
@@ -23,7 +23,7 @@ pub async fn try_blocking(
     let mut reply = Reply::default();
     if !matches!(&call.command, Command::ReadStreams(read) if read.group.is_none()) {
         call.run(transaction, &mut reply).await;
-        return if is_null(&reply) { Err(ArgumentBuffer::of(call.args)) } else { Ok(reply) };
+        return if reply.is_null() { Err(ArgumentBuffer::of(call.args)) } else { Ok(reply) };
     }
     // `$` means the last ID as of now, not as of the time when the client is served.
     let mut telling = ArgumentBuffer::default();
@@ -34,29 +34,6 @@ pub async fn try_blocking(
         Some(args) => Err(args),
         None => Ok(reply),
     }
-}
-
-/// Serves the clients for which the transaction has made keys ready, first come first served.
-/// Serving one can make further keys ready, as `BLMOVE` does.
-pub async fn serve_blocked(transaction: &mut impl Unblocking) {
-    loop {
-        let ready = transaction.find_ready().await;
-        if ready.is_empty() {
-            return;
-        }
-        for client in transaction.claim(ready).await {
-            let call = Call::decode(client.args(), Source::Blocked).expect("it has run before");
-            let mut reply = Reply::default();
-            transaction.act_for(&client);
-            call.run(transaction, &mut reply).await;
-            // An earlier client may have taken several elements.
-            transaction.answer(client, (!is_null(&reply)).then_some(reply));
-        }
-    }
-}
-
-fn is_null(reply: &Reply) -> bool {
-    matches!(&reply.bytes[..], b"$-1\r\n" | b"*-1\r\n" | b"_\r\n")
 }
 
 /// An `XREAD` with its IDs replaced. `None` if they do not fit, having come from another node.

@@ -12,7 +12,7 @@ mod script;
 mod transaction;
 mod undo;
 
-pub use blocking::{serve_blocked, try_blocking};
+pub use blocking::try_blocking;
 pub use call::{Call, Source};
 pub use exec::{COMMANDS_PER_ROUND_MAX, exec};
 pub use key_filter::KeyFilter;
@@ -20,5 +20,5 @@ pub use locks::{LockSet, Locks, Mode, TooLate};
 pub use position::Position;
 pub use reply::Reply;
 pub use script::{Interpreter, NOT_FROM_SCRIPTS, run_script};
-pub use transaction::{BlockedClient, CallError, Resume, Transaction, Unblocking};
+pub use transaction::{CallError, Resume, Transaction};
 pub use undo::Undo;

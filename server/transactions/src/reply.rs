@@ -32,6 +32,12 @@ impl Reply {
         self.values.extend(value.map(|value| (self.bytes.len(), value)));
     }
 
+    /// Whether it is a null, with which a blocking command says that it has found nothing.
+    #[must_use]
+    pub fn is_null(&self) -> bool {
+        matches!(&self.bytes[..], b"$-1\r\n" | b"*-1\r\n" | b"_\r\n")
+    }
+
     /// Its length with the large values.
     #[must_use]
     #[inline]

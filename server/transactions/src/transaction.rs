@@ -71,33 +71,6 @@ pub trait Transaction: Keyspace {
     -> Resume;
 }
 
-/// A transaction that serves the clients which it has unblocked.
-#[expect(async_fn_in_trait, reason = "the futures never leave their thread")]
-pub trait Unblocking: Transaction {
-    /// A client that is blocked on keys.
-    type Blocked: BlockedClient;
-
-    /// Returns blocked clients for which this transaction has made a key ready, longest-waiting
-    /// first. Empty if there are no more.
-    async fn find_ready(&mut self) -> Vec<Self::Blocked>;
-
-    /// Locks the keys of these clients, and returns those that are still waiting. They cannot time
-    /// out until [`Unblocking::answer`] is called for them.
-    async fn claim(&mut self, clients: Vec<Self::Blocked>) -> Vec<Self::Blocked>;
-
-    /// Runs the following commands on behalf of a claimed client.
-    fn act_for(&mut self, client: &Self::Blocked);
-
-    /// Gives a claimed client its reply at commit. Without one, it keeps its place in the queue.
-    fn answer(&mut self, client: Self::Blocked, reply: Option<Reply>);
-}
-
-/// A client that is blocked on keys.
-pub trait BlockedClient {
-    /// The command with which it is served.
-    fn args(&self) -> Args<'_>;
-}
-
 /// What the statistics must know of an error reply within a transaction.
 #[derive(Debug)]
 pub enum CallError {
