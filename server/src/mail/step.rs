@@ -76,10 +76,10 @@ impl TransactionStep {
     }
 
     /// A step without locks or operations.
-    pub(crate) fn new(transaction: TransactionId, order: Order) -> Self {
+    pub(crate) fn new(transaction: TransactionId) -> Self {
         Self {
             transaction,
-            order,
+            order: Order::Offset(0),
             locks: LockSet::default(),
             watcher: None,
             now_ms: None,
@@ -234,6 +234,13 @@ pub(crate) enum Ending {
         acknowledgement: Option<Request>,
     },
     RollBack,
+}
+
+impl Ending {
+    /// The end of an attempt whose outcome nobody waits to have acknowledged.
+    pub(crate) fn of(commits: bool) -> Self {
+        if commits { Self::Commit { aof_shards: 0, acknowledgement: None } } else { Self::RollBack }
+    }
 }
 
 /// The command with which a client of this node is blocked.

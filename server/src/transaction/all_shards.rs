@@ -52,7 +52,7 @@ pub(super) async fn run(
     if flushes_all_replicas(attempt, call)
         && GroupSet::ALL.iter().any(|group| lacks_replica(&view.routes, group))
     {
-        return attempt.rounds.abort(Abort::Refused(REPLICA_DOWN)).await;
+        return attempt.exchange.abort(Abort::Refused(REPLICA_DOWN)).await;
     }
     // What scripts may call about the node changes nothing. In a cluster, SWAPDB can be undone.
     if is_irrevocable(&call.command) && !(is_local && call.source == Source::Script) && !is_swap {
@@ -84,7 +84,8 @@ pub(super) async fn run(
             }
             let mut shards = attempt.rounds.view().routes.local_shards().to_vec();
             shards.retain(|shard| attempt.host.has_subscribers(*shard));
-            let parts = attempt.broadcast(&shards, call, attempt.origin.caller).await;
+            attempt.add_to_shards(&shards, attempt.origin.caller, call.args.iter());
+            let parts = attempt.collect_replies().await;
             compose(attempt, call, parts, reply).await;
         }
         Command::Scan(options) => scan(attempt, call, options, reply).await?,
@@ -183,23 +184,19 @@ async fn gather(attempt: &mut Attempt, call: &Call<'_>, reply: &mut Reply) -> Re
     let is_checked = (call.source == Source::Client || matches!(isolation, Isolation::Cluster(_)))
         && needs_all_primaries(&call.command, scope, &routes);
     if is_checked && !routes.primaries().all(|shard| shards.contains(&shard)) {
-        return attempt.rounds.abort(Abort::Unserved).await;
+        return attempt.exchange.abort(Abort::Unserved).await;
     }
-    let parts = match is_checked {
-        true => gather_from_primaries(attempt, &shards, call, caller).await?,
-        false
-            if let Some(wait) =
-                Wait::of(&call.command).filter(|_| call.source != Source::Client) =>
-        {
-            let (words, origin) =
-                (wait.words_in_transaction(), Origin { caller, ..attempt.origin });
-            for shard in shards {
-                let args = words.iter().map(String::as_bytes);
-                attempt.rounds.add_command((shard, NO_SLOT), origin, args);
+    let parts = if is_checked {
+        gather_from_primaries(attempt, &shards, call, caller).await?
+    } else {
+        let wait = Wait::of(&call.command).filter(|_| call.source != Source::Client);
+        match wait.map(Wait::words_in_transaction) {
+            Some(words) => {
+                attempt.add_to_shards(&shards, caller, words.iter().map(String::as_bytes))
             }
-            attempt.collect_replies().await
+            None => attempt.add_to_shards(&shards, caller, call.args.iter()),
         }
-        false => attempt.broadcast(&shards, call, caller).await,
+        attempt.collect_replies().await
     };
     compose(attempt, call, parts, reply).await;
     Ok(())
@@ -226,10 +223,7 @@ async fn gather_from_primaries(
         }
     };
     check(attempt);
-    for shard in shards {
-        let origin = Origin { caller, ..attempt.origin };
-        attempt.rounds.add_command((*shard, NO_SLOT), origin, call.args.iter());
-    }
+    attempt.add_to_shards(shards, caller, call.args.iter());
     check(attempt);
     let mut replies = attempt.collect_replies().await;
     attempt.retry_if_unserved(&replies).await;
@@ -242,9 +236,8 @@ fn expected_primaries(view: &View) -> BTreeMap<u16, Vec<(u16, u32)>> {
     let shards = view.routes.all_shards().iter().copied().filter(|shard| view.reaches(*shard));
     let mut primaries: BTreeMap<_, _> = shards.map(|shard| (shard, Vec::new())).collect();
     for (group, state) in (0..).zip(view.routes.cluster.iter().flat_map(|it| &it.groups)) {
-        if let Some(epochs) =
-            primaries.get_mut(&view.routes.shard_of(group * SLOTS_PER_GROUP as u16))
-        {
+        let shard = view.routes.shard_of(group * SLOTS_PER_GROUP as u16);
+        if let Some(epochs) = primaries.get_mut(&shard) {
             epochs.push((group, state.configuration.epoch));
         }
     }
@@ -325,7 +318,7 @@ async fn ask_runs(
     count: u64,
 ) -> Result<Vec<Vec<u8>>, Failure> {
     if runs.iter().any(|run| !attempt.rounds.view().reaches(run.shard)) {
-        return attempt.rounds.abort(Abort::Unserved).await;
+        return attempt.exchange.abort(Abort::Unserved).await;
     }
     for run in runs {
         let [from, count, slot] =

@@ -17,16 +17,12 @@
 //! At consistency `all`, a vote waits for every replica, but an inquiry only for a quorum. A commit
 //! that needed one stands, and clients at that level get `UNCERTAIN`.
 
-use std::collections::BTreeMap;
-
 use velodrome_config::Consistency;
-use velodrome_ring::cluster::SLOTS_PER_GROUP;
 
 use crate::limits::DOUBT_MS_MAX;
 use crate::mail::batch::{Message, Ticket, TransactionId};
 use crate::mail::distributed::{Commit, CommitRequest, Phase, Vote};
 use crate::mail::groups::GroupSet;
-use crate::mail::step::OpResult;
 use crate::planted::Bug;
 use crate::transaction::exchange::{Action, ExchangeHandle};
 use crate::transaction::job::Resolution;
@@ -63,7 +59,7 @@ impl AtomicCommit<'_> {
                 return commits.filter(|commits| *commits);
             }
             if commits.is_none() {
-                self.exchange.delay().await;
+                self.exchange.perform(Action::Delay).await;
             }
         }
         commits
@@ -96,15 +92,7 @@ impl AtomicCommit<'_> {
 
     /// The current primaries of the written groups.
     fn primaries(&self) -> Voters {
-        let (routes, mut primaries) =
-            (&self.exchange.get().view.routes, BTreeMap::<u16, GroupSet>::new());
-        for group in self.commit.groups.iter() {
-            primaries
-                .entry(routes.shard_of(group * SLOTS_PER_GROUP as u16))
-                .or_default()
-                .add(group);
-        }
-        primaries.into_iter().collect()
+        self.exchange.get().view.primaries(self.commit.groups)
     }
 
     /// Runs a phase. Returns a vote for each voter, in any order; `None` for one that has failed
@@ -122,12 +110,8 @@ impl AtomicCommit<'_> {
         if !self.exchange.get().is_answered() {
             self.exchange.flush().await;
         }
-        let vote_of = |result| match result {
-            Some(OpResult::Reply { bytes, .. }) => Vote::of_reply(&bytes),
-            _ => None,
-        };
-        let results = self.exchange.get().take_lone_results();
-        results.into_iter().map(vote_of).chain(std::iter::repeat(None)).take(count).collect()
+        let replies = self.exchange.get().take_lone_replies(count);
+        replies.into_iter().map(|reply| Vote::of_reply(&reply?)).collect()
     }
 
     fn request(&self, phase: Phase, groups: GroupSet, part: u32) -> Message {

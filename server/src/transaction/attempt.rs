@@ -314,7 +314,7 @@ impl Transaction for Attempt {
 
     async fn abort_for_memory(&mut self) {
         if self.rounds.is_isolated() && !self.has_flushed {
-            self.rounds.abort::<()>(Abort::Refused(TOO_LARGE)).await;
+            self.exchange.abort::<()>(Abort::Refused(TOO_LARGE)).await;
         }
     }
 
@@ -432,8 +432,7 @@ impl Transaction for Attempt {
             is_killed: false,
             busy: None,
         });
-        self.exchange.push(Action::Yield);
-        self.exchange.flush().await;
+        self.exchange.perform(Action::Yield).await;
         let exchange = self.exchange.get();
         match exchange.script.as_ref().expect("it stays until the script ends") {
             script if script.is_killed => Resume::Killed,
@@ -539,18 +538,17 @@ impl Attempt {
         self.exchange.push(Action::Send(client.transaction.shard, message));
     }
 
-    /// Runs a command without a key on these shards, and returns their replies.
-    pub(super) async fn broadcast(
+    /// Adds a command without a key for each of these shards.
+    pub(super) fn add_to_shards<'a>(
         &mut self,
         shards: &[u16],
-        call: &Call<'_>,
         caller: Caller,
-    ) -> Vec<Vec<u8>> {
+        words: impl Iterator<Item = &'a [u8]> + Clone,
+    ) {
         for shard in shards {
             let origin = Origin { caller, ..self.origin };
-            self.rounds.add_command((*shard, NO_SLOT), origin, call.args.iter());
+            self.rounds.add_command((*shard, NO_SLOT), origin, words.clone());
         }
-        self.collect_replies().await
     }
 
     /// Runs the round, and returns the replies to its commands.
@@ -561,7 +559,7 @@ impl Attempt {
     /// Aborts the attempt if a shard was not ready for it, so that it is tried again later.
     pub(super) async fn retry_if_unserved(&self, replies: &[Vec<u8>]) {
         if replies.iter().any(|reply| reply.starts_with(b"-TRYAGAIN")) {
-            self.rounds.abort::<()>(Abort::Unserved).await;
+            self.exchange.abort::<()>(Abort::Unserved).await;
         }
     }
 }

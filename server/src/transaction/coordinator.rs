@@ -8,7 +8,6 @@ use smallvec::SmallVec;
 use velodrome_config::Consistency;
 use velodrome_data::{self as data, OUT_OF_MEMORY};
 use velodrome_protocol::command::{Command, flags};
-use velodrome_protocol::resp::{Args, ArgumentBuffer};
 use velodrome_transactions::{
     Call, Interpreter, LockSet, Mode, Position, Reply, Source, Transaction, exec, run_script,
     try_blocking,
@@ -88,7 +87,7 @@ impl Continuation {
     /// Adds the script's part on a shard, whose changes may go to the append-only log.
     pub(crate) fn add(&mut self, shard: u16, journal: &mut Journal, is_logged: bool) {
         let has_changes = is_logged && journal.has_entries();
-        self.participants.push(ParticipantStatus { has_changes, ..ParticipantStatus::new(shard) });
+        self.participants.push(ParticipantStatus { shard, has_changes, ..Default::default() });
         self.locks.merge(&journal.locks);
         self.has_written |= journal.has_written();
         self.ready_keys.append(&mut journal.ready_keys);
@@ -145,8 +144,7 @@ impl Coordinator {
                 Outcome::Parked(Parked(blocked)) => {
                     job = Rc::new(job.with_args(Arguments::copied(blocked.args.all())));
                     if !self.exchange.get().may_park {
-                        self.exchange.push(Action::AwaitAnnouncement);
-                        self.exchange.flush().await;
+                        self.exchange.perform(Action::AwaitAnnouncement).await;
                         continue;
                     }
                     true
@@ -160,8 +158,7 @@ impl Coordinator {
                     false
                 }
             };
-            self.exchange.push(Action::WaitForKeys { is_registered });
-            self.exchange.flush().await;
+            self.exchange.perform(Action::WaitForKeys { is_registered }).await;
             let wake = self.exchange.get().wake.take();
             match wake.expect("a parked transaction is polled only when it is woken") {
                 Wake::Reply(reply) => return reply,
@@ -234,8 +231,7 @@ impl Coordinator {
                 Abort::Refused(text) => return error(text),
                 Abort::Vetoed => return error(&self.exchange.get().veto),
             };
-            self.exchange.push(next);
-            self.exchange.flush().await;
+            self.exchange.perform(next).await;
         }
     }
 
@@ -298,14 +294,11 @@ impl Coordinator {
             attempt.rounds.lock().await;
         }
         let mut reply = Reply::default();
-        let mut parked = None;
+        let mut waiting = None;
         match &job.work {
             Work::Command { args, .. } => {
                 let call = Call::decode(args.all(), Source::Client).expect("it was decoded before");
-                if script.is_none()
-                    && call.spec.flags.contains(flags::DENYOOM)
-                    && attempt.is_full(call.spec, call.args)
-                {
+                if script.is_none() && lacks_memory(attempt, &call) {
                     reply.encoder(job.caller.proto).error(OUT_OF_MEMORY);
                 } else if call.is_script() {
                     run_script(attempt, &call, &mut script, &mut reply).await;
@@ -317,7 +310,7 @@ impl Coordinator {
                         attempt.rounds.expect_blocking();
                         match Box::pin(try_blocking(attempt, &call)).await {
                             Ok(found) => reply = found,
-                            Err(args) => parked = Some(self.parked(job, args)),
+                            Err(args) => waiting = Some(args),
                         }
                     } else {
                         call.run(attempt, &mut reply).await;
@@ -325,9 +318,13 @@ impl Coordinator {
                 }
             }
             Work::Exec { queued, .. } => {
-                match refusal_of_exec(attempt, queued.calls().map(|it| it.1)) {
-                    Some(text) => reply.encoder(job.caller.proto).error(&text),
-                    None => Box::pin(exec(attempt, queued.calls(), &mut reply)).await,
+                let decode = |(_, args)| Call::decode(args, Source::Multi).ok();
+                if queued.calls().filter_map(decode).any(|call| lacks_memory(attempt, &call)) {
+                    let text =
+                        format!("EXECABORT Transaction discarded because of: {OUT_OF_MEMORY}");
+                    reply.encoder(job.caller.proto).error(&text);
+                } else {
+                    Box::pin(exec(attempt, queued.calls(), &mut reply)).await;
                 }
             }
             Work::Serve(keys) => attempt.add_ready_keys(keys.iter().cloned()),
@@ -336,11 +333,9 @@ impl Coordinator {
         if attempt.has_ready_keys() {
             Box::pin(attempt.serve_blocked()).await;
         }
-        parked.map_or(Outcome::Reply(reply), Outcome::Parked)
-    }
-
-    fn parked(&self, job: &Job, args: ArgumentBuffer) -> Parked {
-        Parked(Arc::new(BlockedCommand { transaction: self.id, caller: job.caller, args }))
+        let Some(args) = waiting else { return Outcome::Reply(reply) };
+        let blocked = BlockedCommand { transaction: self.id, caller: job.caller, args };
+        Outcome::Parked(Parked(Arc::new(blocked)))
     }
 
     /// Commits an attempt. If its changes may not last, the outcome becomes an error.
@@ -439,17 +434,9 @@ impl Coordinator {
     }
 }
 
-/// The error if a queued command is refused for lack of memory.
-fn refusal_of_exec<'a>(
-    attempt: &Attempt,
-    queued: impl Iterator<Item = Args<'a>>,
-) -> Option<String> {
-    queued
-        .filter_map(|args| Call::decode(args, Source::Multi).ok())
-        .any(|call| {
-            call.spec.flags.contains(flags::DENYOOM) && attempt.is_full(call.spec, call.args)
-        })
-        .then(|| format!("EXECABORT Transaction discarded because of: {OUT_OF_MEMORY}"))
+/// Whether a command is refused for lack of memory.
+fn lacks_memory(attempt: &Attempt, call: &Call<'_>) -> bool {
+    call.spec.flags.contains(flags::DENYOOM) && attempt.is_full(call.spec, call.args)
 }
 
 fn unserved_error(job: &Job) -> &'static str {

@@ -4,7 +4,7 @@
 //! have been filled in.
 
 use std::cell::{RefCell, RefMut};
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::future::poll_fn;
 use std::ops::Range;
 use std::rc::Rc;
@@ -18,6 +18,7 @@ use velodrome_data::{ExecContext, PairLimits};
 use velodrome_metrics::slow_log::Thresholds;
 use velodrome_protocol::command::Spec;
 use velodrome_protocol::resp::{ArgumentBuffer, Proto};
+use velodrome_ring::cluster::SLOTS_PER_GROUP;
 use velodrome_ring::replication::Member;
 use velodrome_scripts::Script;
 use velodrome_transactions::{Position, Reply, Source};
@@ -140,6 +141,17 @@ impl View {
         caller.consistency.unwrap_or(self.consistency)
     }
 
+    /// The primaries of these groups in ascending order, each with its groups. `NO_ADDRESS` has those
+    /// without one.
+    pub(super) fn primaries(&self, groups: GroupSet) -> Vec<(u16, GroupSet)> {
+        let mut primaries = BTreeMap::<u16, GroupSet>::new();
+        for group in groups.iter() {
+            let shard = self.routes.shard_of(group * SLOTS_PER_GROUP as u16);
+            primaries.entry(shard).or_default().add(group);
+        }
+        primaries.into_iter().collect()
+    }
+
     /// The shards within a scope that can be reached.
     pub(super) fn shards_within(&self, scope: Scope) -> Vec<u16> {
         let shards = self.routes.within(scope, &self.shard).iter().copied();
@@ -159,17 +171,11 @@ pub(crate) struct LongScript {
 }
 
 /// What the coordinator knows of a participant of its attempt.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(super) struct ParticipantStatus {
     pub(super) shard: u16,
     pub(super) has_changes: bool,
     pub(super) changed_groups: GroupSet,
-}
-
-impl ParticipantStatus {
-    pub(super) fn new(shard: u16) -> Self {
-        Self { shard, has_changes: false, changed_groups: GroupSet::default() }
-    }
 }
 
 /// The state that a transaction's future shares with the event loop.
@@ -304,11 +310,15 @@ impl Exchange {
         self.begin_round();
     }
 
-    /// Takes the results of such a round; `None` for those that were lost.
-    pub(super) fn take_lone_results(&mut self) -> Vec<Option<OpResult>> {
-        let results = self.results.iter_mut().map(Option::take).collect();
+    /// Takes the replies of such a round to `count` requests; `None` for those lost or never sent.
+    pub(super) fn take_lone_replies(&mut self, count: usize) -> Vec<Option<Vec<u8>>> {
+        let reply_at = |index| match self.results.get_mut(index).and_then(Option::take) {
+            Some(OpResult::Reply { bytes, .. }) => Some(bytes),
+            _ => None,
+        };
+        let replies = (0..count).map(reply_at).collect();
         self.begin_lone_round();
-        results
+        replies
     }
 
     /// Whether the current round has a time limit that has passed.
@@ -340,9 +350,15 @@ impl Exchange {
         self.missing += held;
     }
 
-    /// Records that a step or a lock request awaits its answer.
-    pub(super) fn open(&mut self) {
+    /// Records that a step or a lock request awaits its answer from this shard. Returns whether it
+    /// is the attempt's first there.
+    pub(super) fn open(&mut self, shard: u16) -> bool {
+        let is_first = self.participants.iter().all(|it| it.shard != shard);
+        if is_first {
+            self.participants.push(ParticipantStatus { shard, ..ParticipantStatus::default() });
+        }
         self.open += 1;
+        is_first
     }
 
     /// Queues a message, and remembers a receiver whose node may be lost.
@@ -481,13 +497,13 @@ impl ExchangeHandle {
         poll_fn(wait).await;
     }
 
-    /// See [`Action::Delay`].
-    pub(super) async fn delay(&self) {
-        self.push(Action::Delay);
-        self.flush().await;
+    /// Queues an action, and flushes.
+    pub(super) fn perform(&self, action: Action) -> impl Future<Output = ()> {
+        self.push(action);
+        self.flush()
     }
 
-    /// Aborts the attempt. It never returns, because [`ExchangeHandle::unless_aborted`] drops its caller.
+    /// Aborts the attempt. It never returns, because [`Self::unless_aborted`] drops its caller.
     pub(super) async fn abort<T>(&self, abort: Abort) -> T {
         self.get().abort = Some(abort);
         std::future::pending().await

@@ -261,7 +261,7 @@ impl Rounds {
     /// This round's step for a shard.
     fn step(&mut self, shard: u16) -> &mut TransactionStep {
         let at = self.steps.iter().rposition(|(other, _)| *other == shard).unwrap_or_else(|| {
-            self.steps.push((shard, TransactionStep::new(self.attempt, Order::Offset(0))));
+            self.steps.push((shard, TransactionStep::new(self.attempt)));
             self.steps.len() - 1
         });
         &mut self.steps[at].1
@@ -291,7 +291,7 @@ impl Rounds {
         if matches!(self.isolation, Isolation::Cluster(_))
             && !self.steps.iter().all(|(shard, _)| self.view.reaches(*shard))
         {
-            return self.abort(Abort::Unserved).await;
+            return self.exchange.abort(Abort::Unserved).await;
         }
         let mut steps = std::mem::take(&mut self.steps);
         if self.is_unused() && self.begins_on_other_nodes() {
@@ -317,11 +317,10 @@ impl Rounds {
         if !self.exchange.get().is_answered() {
             self.exchange.flush().await;
         }
-        if self.stage == Stage::Committed {
-            let doubt = self.doubt_in_replies();
-            if let Some(abort) = doubt {
-                return self.abort(abort).await;
-            }
+        if self.stage == Stage::Committed
+            && let Some(abort) = self.doubt_in_replies()
+        {
+            return self.exchange.abort(abort).await;
         }
         (self.is_last_round, self.is_admitted) = (false, self.has_written);
         self.spelling.decode_replies(&self.exchange);
@@ -385,29 +384,18 @@ impl Rounds {
         first.sort_unstable_by_key(|(shard, _)| std::cmp::Reverse(*shard));
         self.stage = Stage::Locked;
         let declared = self.declared();
-        let participants = declared.iter().map(|it| ParticipantStatus::new(it.0));
         // Operations that were added are not sent yet, so only the locks are awaited.
         let unsent = if first.is_empty() { self.exchange.get().hold_round() } else { 0 };
-        self.exchange.get().participants.extend(participants);
         // A hot key would otherwise stay locked for a further round trip.
         let may_commit = self.commits_with_step();
         let steps = declared.into_iter().map(|(shard, locks)| {
-            self.exchange.get().open();
+            self.exchange.get().open(shard);
             let step = first.pop().map(|(_, step)| TransactionStep { may_commit, ..step });
-            let step = step.unwrap_or_else(|| TransactionStep::new(self.attempt, Order::Offset(0)));
-            (
-                shard,
-                TransactionStep {
-                    locks,
-                    watcher: self.watcher_on(shard),
-                    rollback: self.rollback,
-                    ..step
-                },
-            )
+            let step = step.unwrap_or_else(|| TransactionStep::new(self.attempt));
+            let (watcher, rollback) = (self.watcher_on(shard), self.rollback);
+            (shard, TransactionStep { locks, watcher, rollback, ..step })
         });
-        let steps = steps.collect();
-        self.exchange.push(Action::Begin(steps));
-        self.exchange.flush().await;
+        self.exchange.perform(Action::Begin(steps.collect())).await;
         self.exchange.get().resume_round(unsent);
         self.read_clock();
     }
@@ -428,7 +416,7 @@ impl Rounds {
     async fn lock_across_nodes(&mut self, round: Steps) -> Steps {
         let mut declared = self.declared();
         if !declared.iter().all(|(shard, _)| self.view.reaches(*shard)) {
-            return self.abort(Abort::Unserved).await;
+            return self.exchange.abort(Abort::Unserved).await;
         }
         self.steps = round;
         if self.isolation == Isolation::Cluster(Locking::InOrder) && declared.len() > 1 {
@@ -460,16 +448,12 @@ impl Rounds {
         let watcher = locks.iter().find_map(|(shard, _)| self.watcher_on(*shard));
         let (transaction, mut exchange) = (self.attempt, self.exchange.get());
         for (shard, _) in locks {
-            exchange.participants.push(ParticipantStatus::new(*shard));
-            exchange.open();
+            exchange.open(*shard);
         }
         let first = locks[0].0;
         if self.view.routes.is_local(first) {
-            let step = |locks| TransactionStep {
-                locks,
-                watcher,
-                ..TransactionStep::new(transaction, Order::Offset(0))
-            };
+            let step =
+                |locks| TransactionStep { locks, watcher, ..TransactionStep::new(transaction) };
             let steps = locks.iter().map(|(shard, locks)| (*shard, step(locks.clone())));
             return exchange.actions.push_back(Action::Begin(steps.collect()));
         }
@@ -487,17 +471,10 @@ impl Rounds {
         // It does not know yet when it will have its locks.
         let now_ms = (!is_lone).then_some(self.view.ctx.now_ms);
         let mut first_here = Steps::new();
-        for (shard, step) in steps {
-            let is_first = self.exchange.get().participants.iter().all(|it| it.shard != shard);
-            self.exchange
-                .get()
-                .participants
-                .extend(is_first.then(|| ParticipantStatus::new(shard)));
-            self.exchange.get().open();
-            let (step, position) = (
-                TransactionStep { may_wait, now_ms, rollback: self.rollback, ..step },
-                self.exchange.get().position,
-            );
+        for (shard, mut step) in steps {
+            let is_first = self.exchange.get().open(shard);
+            let position = self.exchange.get().position;
+            (step.may_wait, step.now_ms, step.rollback) = (may_wait, now_ms, self.rollback);
             if !self.view.routes.is_local(shard) {
                 // A blocking pop takes a commit record, or a failover could lose its element.
                 let may_commit = self.is_last_round && !self.may_block && self.is_in_one_group();
@@ -508,10 +485,8 @@ impl Rounds {
                 };
                 self.send_remote_step(shard, step, stage);
             } else if let Some(position) = position {
-                self.exchange.push(Action::Step(
-                    shard,
-                    TransactionStep { order: Order::At(position), ..step },
-                ));
+                step.order = Order::At(position);
+                self.exchange.push(Action::Step(shard, step));
             } else {
                 first_here.push((shard, step));
             }
@@ -572,13 +547,10 @@ impl Rounds {
             return self.exchange.get().send(shard, message);
         }
         let mut exchange = self.exchange.get();
-        if exchange.participants.iter().all(|it| it.shard != shard) {
-            exchange.participants.push(ParticipantStatus::new(shard));
-        }
         let position = exchange.position.expect("the declared locks are held");
         (step.order, step.now_ms, step.rollback) =
             (Order::At(position), exchange.clock_ms, self.rollback);
-        exchange.open();
+        exchange.open(shard);
         exchange.actions.push_back(Action::Step(shard, step));
     }
 
@@ -602,23 +574,17 @@ impl Rounds {
         let is_read = |(slot, _): &&(u16, Mode)| !groups.contains(group_of(*slot).into());
         let read: Vec<_> = self.locks.slots().iter().filter(is_read).copied().collect();
         let readers = self.view.routes.shards_of(&read);
-        let has_read = |it: &&ParticipantStatus| {
-            self.locks.whole_mode().is_some() || readers.contains(&it.shard)
-        };
-        let readers =
-            participants.iter().filter(has_read).map(|it| (it.shard, GroupSet::default()));
+        let has_read = |shard: &u16| self.locks.whole_mode().is_some() || readers.contains(shard);
+        let readers = participants.iter().map(|it| it.shard).filter(has_read);
+        let readers = readers.map(|shard| (shard, GroupSet::default())).collect();
         let writers = participants.iter().filter(|it| !it.changed_groups.is_empty());
         let writers = writers.map(|it| (it.shard, groups)).collect();
 
         let coordinator = self.view.member.ok_or(Abort::Unserved)?;
         let commit = Commit { id: CommitId { coordinator, attempt: self.attempt }, groups };
-        let atomic = AtomicCommit {
-            exchange: &self.exchange,
-            asker: self.id,
-            commit,
-            consistency: caller.consistency,
-        };
-        Ok((commit, atomic.decide(readers.collect(), writers).await))
+        let (exchange, consistency) = (&self.exchange, caller.consistency);
+        let atomic = AtomicCommit { exchange, asker: self.id, commit, consistency };
+        Ok((commit, atomic.decide(readers, writers).await))
     }
 
     /// Commits on all participants. Returns the error reply if the changes may not last.
@@ -647,30 +613,19 @@ impl Rounds {
                 Request { ticket, caller, slot: NO_SLOT, args: ArgumentRange::default() }
             });
             let aof_shards = if *has_changes && writers > 1 { writers } else { 0 };
-            self.exchange.push(Action::End(
-                *shard,
-                self.attempt,
-                Ending::Commit { aof_shards, acknowledgement },
-            ));
+            let ending = Ending::Commit { aof_shards, acknowledgement };
+            self.exchange.push(Action::End(*shard, self.attempt, ending));
         }
     }
 
     /// Ends the attempt on all participants, without a reply.
     pub(super) fn finish(&mut self, commits: bool) {
         let (transaction, mut exchange) = (self.attempt, self.exchange.get());
-        let commit = Ending::Commit { aof_shards: 0, acknowledgement: None };
         for ParticipantStatus { shard, .. } in std::mem::take(&mut exchange.participants) {
             exchange.actions.push_back(match self.view.routes.is_local(shard) {
-                true => {
-                    Action::End(shard, transaction, if commits { commit } else { Ending::RollBack })
-                }
+                true => Action::End(shard, transaction, Ending::of(commits)),
                 false => Action::Send(shard, Message::Finish { transaction, commits }),
             });
         }
-    }
-
-    /// Aborts the attempt; see [`ExchangeHandle::abort`].
-    pub(super) async fn abort<T>(&self, abort: Abort) -> T {
-        self.exchange.abort(abort).await
     }
 }

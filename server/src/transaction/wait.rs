@@ -8,16 +8,16 @@
 use velodrome_config::Consistency;
 use velodrome_protocol::command::Command;
 use velodrome_protocol::resp::{Encoded, Proto};
-use velodrome_ring::cluster::SLOTS_PER_GROUP;
 use velodrome_transactions::Reply;
 
 use crate::limits::{WAIT_GRACE_MS, WAIT_IN_TRANSACTION_MS_MAX};
-use crate::mail::batch::{Caller, Message, NO_SLOT, Request, Ticket, TransactionId};
+use crate::mail::batch::{
+    BatchOp, Caller, Message, NO_SLOT, OpKind, Request, Ticket, TransactionBatch, TransactionId,
+};
 use crate::mail::groups::GroupSet;
 use crate::mail::routes::NO_ADDRESS;
-use crate::mail::step::{Abort, Op, OpResult, Order, Task, TransactionStep};
-use crate::transaction::exchange::{ExchangeHandle, View};
-use crate::transaction::spelling::Spelling;
+use crate::mail::step::Abort;
+use crate::transaction::exchange::{Action, ExchangeHandle, View};
 
 /// What `WAIT` or `WAITAOF` waits for.
 #[derive(Clone, Copy, Debug)]
@@ -79,13 +79,13 @@ impl Wait {
         let written = exchange.get().written_groups;
         let groups = if written.is_empty() { GroupSet::ALL } else { written };
         let level = exchange.get().view.level_of(&caller);
-        let first_primaries = primaries(&exchange.get().view, groups);
+        let first_primaries = exchange.get().view.primaries(groups);
         let mut best = Counts::default();
         loop {
             let view = exchange.get().view.clone();
             let is_up = |it: &u16| *it == NO_ADDRESS || view.routes.all_shards().contains(it);
             // The writes may be lost with their primary, and its successor cannot know.
-            if level == Consistency::One && !first_primaries.iter().all(is_up) {
+            if level == Consistency::One && !first_primaries.iter().all(|it| is_up(&it.0)) {
                 break;
             }
             let counts_replicas = self.local_fsync.is_none() || view.awaits_log;
@@ -97,9 +97,9 @@ impl Wait {
                 Consistency::All => others,
             };
             let unanswered = Counts { fsyncs: 0, replicas: replicas as i64 };
-            let shards = primaries(&view, groups);
+            let shards = view.primaries(groups);
             let Some(replies) = self.ask(exchange, id, caller, &shards, until_ms).await else {
-                exchange.delay().await;
+                exchange.perform(Action::Delay).await;
                 continue;
             };
             let are_all_answered = replies.iter().all(Option::is_some);
@@ -124,7 +124,7 @@ impl Wait {
             if !(lacks_fsync || lacks_replicas) || exchange.get().now_ms >= until_ms {
                 break;
             }
-            exchange.delay().await;
+            exchange.perform(Action::Delay).await;
         }
         Reply::of(caller.proto, |out| {
             if self.local_fsync.is_some() {
@@ -142,30 +142,23 @@ impl Wait {
         exchange: &ExchangeHandle,
         id: TransactionId,
         caller: Caller,
-        shards: &[u16],
+        shards: &[(u16, GroupSet)],
         until_ms: u64,
     ) -> Option<Vec<Option<Vec<u8>>>> {
         let left_ms = until_ms.saturating_sub(exchange.get().now_ms).max(1);
         let words = self.words(if self.timeout_ms == 0 { 0 } else { left_ms });
         exchange.get().begin_attempt();
         let (attempt, caller) = (exchange.get().attempt, Caller { proto: Proto::Resp2, ..caller });
-        for &shard in shards {
-            let Some(features) = exchange.get().view.features_of(shard) else { continue };
-            let mut step = TransactionStep::new(attempt, Order::Offset(0));
-            let args = step.args.push(words.iter().map(String::as_bytes));
+        for &(shard, _) in shards {
+            if !exchange.get().view.reaches(shard) {
+                continue;
+            }
+            let mut batch = TransactionBatch::default();
+            let args = batch.args.push(words.iter().map(String::as_bytes));
             let ticket =
                 Ticket::TransactionPart { transaction: id, part: exchange.get().add_part() };
             let request = Request { ticket, caller, slot: NO_SLOT, args };
-            let (client_shard, task) = (id.shard, Task::Run);
-            step.ops.push(Op {
-                request,
-                spec: None,
-                client_shard,
-                is_timed: false,
-                counts_lookups: false,
-                task,
-            });
-            let batch = Spelling::default().spell(exchange, step, Some(features));
+            batch.ops.push(BatchOp { request, kind: OpKind::Run });
             let run = Message::Run { transaction: attempt, batch, keep_locks: false, offset: 0 };
             exchange.get().send(shard, run);
         }
@@ -174,12 +167,8 @@ impl Wait {
         if exchange.get().abort == Some(Abort::NodeLost) && exchange.get().now_ms < until_ms {
             return None;
         }
-        let reply_of = |result| match result {
-            Some(OpResult::Reply { bytes, .. }) if !bytes.starts_with(b"-TRYAGAIN") => Some(bytes),
-            _ => None,
-        };
-        let results = exchange.get().take_lone_results().into_iter().map(reply_of);
-        Some(results.chain(std::iter::repeat(None)).take(shards.len()).collect())
+        let replies = exchange.get().take_lone_replies(shards.len()).into_iter();
+        Some(replies.map(|it| it.filter(|bytes| !bytes.starts_with(b"-TRYAGAIN"))).collect())
     }
 
     fn counts_in(self, reply: Encoded<'_>) -> Counts {
@@ -189,15 +178,6 @@ impl Wait {
             None => Counts { fsyncs: 0, replicas: reply.integer() },
         }
     }
-}
-
-/// The shards that are the primaries of these groups, each once; `NO_ADDRESS` stands for none.
-fn primaries(view: &View, groups: GroupSet) -> Vec<u16> {
-    let primary = |group| view.routes.shard_of(group * SLOTS_PER_GROUP as u16);
-    let mut shards: Vec<u16> = groups.iter().map(primary).collect();
-    shards.sort_unstable();
-    shards.dedup();
-    shards
 }
 
 /// How many replicas all these groups have besides their primaries. More would never confirm.

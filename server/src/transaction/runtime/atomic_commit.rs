@@ -39,12 +39,12 @@ impl Shard {
                 (self.store.vote(id, groups), groups)
             }
             Phase::Settle { commits } => {
-                let commit = Ending::Commit { aof_shards: 0, acknowledgement: None };
-                let ending = if commits { commit } else { Ending::RollBack };
-                participant.into_iter().for_each(|it| self.end_participant(it, ending, wire));
-                groups
-                    .iter()
-                    .for_each(|group| self.store.settle_record(&mut self.env, group, id, commits));
+                if let Some(participant) = participant {
+                    self.end_participant(participant, Ending::of(commits), wire);
+                }
+                for group in groups.iter() {
+                    self.store.settle_record(&mut self.env, group, id, commits);
+                }
                 (Vote::Yes, groups)
             }
         };

@@ -6,13 +6,11 @@
 use crate::limits::PROBE_AFTER_MS;
 use crate::mail::batch::{Message, TransactionId};
 use crate::mail::distributed::{LockShards, RemoteStage, RemoteStep};
-
 use crate::mail::step::{Abort, Ending, Order, TransactionStep};
 use crate::session::wire::Wire;
 use crate::shard::Shard;
-use crate::transaction::runtime::remote::{report_end, spelt_step};
-
 use crate::transaction::participant::Participant;
+use crate::transaction::runtime::remote::{report_end, spelt_step};
 
 impl Shard {
     /// Takes a step from a coordinator on another node.
@@ -51,8 +49,8 @@ impl Shard {
     pub(crate) fn accept_lock_shards(&mut self, request: LockShards) {
         let order = Order::Offset(self.env.mail.order.next_offset());
         for (shard, locks) in request.locks {
-            let step = TransactionStep::new(request.transaction, order);
-            let step = TransactionStep { locks: locks.into(), watcher: request.watcher, ..step };
+            let mut step = TransactionStep::new(request.transaction);
+            (step.order, step.locks, step.watcher) = (order, locks.into(), request.watcher);
             if self.env.routes.is_local(shard) {
                 self.env.send(shard, Message::Step(step));
             }
@@ -61,8 +59,7 @@ impl Shard {
 
     /// Ends a participant as its coordinator on another node has decided.
     pub(crate) fn accept_finish(&mut self, id: TransactionId, commits: bool, wire: &mut impl Wire) {
-        let commit = Ending::Commit { aof_shards: 0, acknowledgement: None };
-        self.end_participant(id, if commits { commit } else { Ending::RollBack }, wire);
+        self.end_participant(id, Ending::of(commits), wire);
     }
 
     /// Makes sure that no lock outlives its owner. A step may have arrived after its coordinator

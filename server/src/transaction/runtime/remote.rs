@@ -13,7 +13,7 @@ use crate::mail::batch::{
     BatchOp, LockRequest, Message, OpKind, Request, SlotSet, TransactionBatch, TransactionId,
 };
 use crate::mail::groups::GroupSet;
-use crate::mail::step::{Abort, Op, OpResult, Order, Task, TransactionStep};
+use crate::mail::step::{Abort, Op, OpResult, Task, TransactionStep};
 use crate::session::wire::Wire;
 use crate::shard::Shard;
 use crate::shard::env::Env;
@@ -161,7 +161,7 @@ impl Shard {
 pub(super) fn spelt_step(id: TransactionId, batch: TransactionBatch) -> PendingStep {
     let TransactionBatch { args, ops, .. } = batch;
     let ops = ops.into_iter().map(|op| typed(op, &args, id.shard)).collect();
-    let step = TransactionStep { args, ops, ..TransactionStep::new(id, Order::Offset(0)) };
+    let step = TransactionStep { args, ops, ..TransactionStep::new(id) };
     PendingStep { is_spelt: true, needs_admission: true, ..PendingStep::new(step) }
 }
 
