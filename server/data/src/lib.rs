@@ -69,7 +69,7 @@ pub use multi_key::{
 };
 pub use queue::{Backlog, GroupBacklog, backlog};
 pub use ranking::{combine_big, combine_hot};
-pub use transfer::{ItemTransfer, NO_DATABASE, NO_KEY};
+pub use transfer::{ItemTransfer, NO_DATABASE, NO_KEY, hash_key};
 pub use tree::{TreeLevel, combine as combine_tree};
 
 use access::Access;

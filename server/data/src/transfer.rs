@@ -229,11 +229,7 @@ impl Value {
 }
 
 /// Computes a key's slot and hash for lookups in the engine.
-pub(crate) fn hash_key<'a>(
-    engine: &Engine<impl CommandEffects>,
-    db: u8,
-    bytes: &'a [u8],
-) -> Key<'a> {
+pub fn hash_key<'a>(engine: &Engine<impl CommandEffects>, db: u8, bytes: &'a [u8]) -> Key<'a> {
     engine.hasher().key(db, velodrome_ring::slot(bytes), bytes)
 }
 

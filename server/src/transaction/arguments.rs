@@ -44,12 +44,4 @@ impl Arguments {
             Self::InPlace { request, spans } => spans.args(request.as_bytes()),
         }
     }
-
-    /// The buffer that received them, so that it can be freed in steps.
-    pub(crate) fn into_request(self) -> Option<LargeRequest> {
-        match self {
-            Self::Copied(_) => None,
-            Self::InPlace { request, .. } => Some(request),
-        }
-    }
 }

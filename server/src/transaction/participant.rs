@@ -36,7 +36,7 @@ pub(crate) const MOVES: &str =
     "TRYAGAIN The keys of the transaction are moving to another node; try again";
 
 /// The locks of one shard, and the transactions that hold them or wait for them.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Participants {
     pub(crate) locks: Locks<LockWaiter>,
     by_id: HashMap<TransactionId, Box<Participant>>,
@@ -53,22 +53,6 @@ pub(crate) struct Participants {
     latest_ms: u64,
     /// An ended participant, kept for its memory.
     spare: Option<Box<Participant>>,
-}
-
-impl Default for Participants {
-    fn default() -> Self {
-        Self {
-            locks: Locks::default(),
-            by_id: HashMap::new(),
-            running: VecDeque::new(),
-            paused: Vec::new(),
-            active: None,
-            has_released: false,
-            has_unlocked: false,
-            latest_ms: 0,
-            spare: None,
-        }
-    }
 }
 
 /// What waits for locks.

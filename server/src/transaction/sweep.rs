@@ -42,7 +42,14 @@ pub(crate) enum Found {
 }
 
 impl Sweep {
-    pub(crate) fn new(found: Found, node_bytes: Arc<AtomicUsize>) -> Self {
+    pub(crate) fn new(command: &Command<'_>, node_bytes: Arc<AtomicUsize>) -> Self {
+        let found = match command {
+            Command::Keys { pattern } => {
+                Found::Keys { pattern: pattern.to_vec(), count: 0, elements: Vec::new() }
+            }
+            Command::KeyTree(tree) => Found::Tree(TreeLevel::new(tree).into()),
+            _ => unreachable!("{command:?} needs no sweep"),
+        };
         Self { cursor: Cursor(0), found, node_bytes, counted_bytes: 0 }
     }
 
@@ -61,17 +68,6 @@ impl Drop for Sweep {
 }
 
 impl Found {
-    /// What a command looks for; `None` if it needs no sweep.
-    pub(crate) fn begin(command: &Command<'_>) -> Option<Self> {
-        match command {
-            Command::Keys { pattern } => {
-                Some(Self::Keys { pattern: pattern.to_vec(), count: 0, elements: Vec::new() })
-            }
-            Command::KeyTree(tree) => Some(Self::Tree(TreeLevel::new(tree).into())),
-            _ => None,
-        }
-    }
-
     pub(crate) fn visit(&mut self, key: &[u8], item: &Item<'_>, bytes: u64) {
         match self {
             Self::Keys { pattern, count, elements } => {

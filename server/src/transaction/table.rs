@@ -15,7 +15,7 @@ use velodrome_transactions::{Position, Reply};
 use crate::limits::DRAIN_MS_MAX;
 use crate::mail::batch::{Request, TransactionId};
 use crate::mail::step::Parked;
-use crate::transaction::exchange::ExchangeHandle;
+use crate::transaction::exchange::{Exchange, ExchangeHandle};
 use crate::transaction::job::Job;
 
 const UNKILLABLE: &str = "UNKILLABLE Sorry the script already executed write commands against the \
@@ -57,10 +57,6 @@ struct Woken(AtomicBool);
 
 impl Wake for Woken {
     fn wake(self: Arc<Self>) {
-        self.wake_by_ref();
-    }
-
-    fn wake_by_ref(self: &Arc<Self>) {
         self.0.store(true, Ordering::Relaxed);
     }
 }
@@ -178,20 +174,18 @@ impl Transaction {
         recipient: Recipient,
         future: Pin<Box<dyn Future<Output = Reply>>>,
     ) -> Self {
-        let state = State::Running;
-        let (since_ns, blocking, counted_bytes) = (0, None, 0);
         Self {
             id,
             job,
             exchange,
             recipient,
-            since_ns,
-            blocking,
+            since_ns: 0,
+            blocking: None,
             is_between_attempts: false,
             has_committed: false,
             future,
-            state,
-            counted_bytes,
+            state: State::Running,
+            counted_bytes: 0,
         }
     }
 
@@ -345,10 +339,12 @@ impl Transactions {
         }
     }
 
-    /// Recounts a transaction's memory, and makes it runnable if it has all its answers.
-    pub(crate) fn update(&mut self, id: TransactionId) {
+    /// Changes what a transaction knows, if it is still in progress. Then recounts its memory, and
+    /// makes it runnable if it has all its answers.
+    pub(crate) fn update(&mut self, id: TransactionId, change: impl FnOnce(&mut Exchange)) {
         let Some(transaction) = self.get(id) else { return };
-        let exchange = transaction.exchange.get();
+        let mut exchange = transaction.exchange.get();
+        change(&mut exchange);
         let (bytes, is_answered) = (exchange.reply_size.copied_bytes(), exchange.is_answered());
         drop(exchange);
         let before = std::mem::replace(&mut transaction.counted_bytes, bytes);
@@ -383,9 +379,7 @@ impl Transactions {
         self.next_deadline_ms().filter(|until_ms| *until_ms <= now_ms)?;
         self.deadlines.pop_first().map(|(_, id)| id)
     }
-}
 
-impl Transactions {
     /// The script that has run longest on this shard: its name, its request, and for how many
     /// milliseconds.
     pub(crate) fn running_script(&self, now_ms: u64) -> Option<(Rc<str>, ArgumentBuffer, u64)> {

@@ -92,10 +92,9 @@ impl Shard {
         let mut blocking = transaction.blocking.take().expect("only blocking commands park");
         let Caller { client, db, .. } = parked.0.caller;
         let before = blocking.registered.take().map(|(_, shards)| shards).unwrap_or_default();
-        before
-            .iter()
-            .filter(|it| !shards.contains(it))
-            .for_each(|it| self.store.send_unblock(&mut self.env, *it, client));
+        for shard in before.into_iter().filter(|it| !shards.contains(it)) {
+            self.store.send_unblock(&mut self.env, shard, client);
+        }
         // An entry becomes idle without a write to its stream.
         blocking.must_poll =
             matches!(&command, Command::ReadStreams(read) if read.claim_idle_ms.is_some());
@@ -131,12 +130,8 @@ impl Shard {
         keys.retain(|(_, key)| is_served(self.env.routes.shard_of(slot(key))));
         if !keys.is_empty() {
             let start = if Bug::LateServing.is_planted() { Start::Later } else { start };
-            self.coordinate_for(
-                Recipient::Nobody,
-                Job::internal(Work::Serve(keys), self.env.id),
-                (start, None),
-                wire,
-            );
+            let job = Job::internal(Work::Serve(keys), self.env.id);
+            self.coordinate_for(Recipient::Nobody, job, (start, None), wire);
         }
     }
 

@@ -2,6 +2,7 @@
 //! their actions, and hands them their results.
 
 use std::ops::Range;
+use std::pin::Pin;
 use std::rc::Rc;
 
 use smallvec::SmallVec;
@@ -122,16 +123,11 @@ impl Shard {
         let blocking = job.blocks().then(|| job.command()).flatten().and_then(|(spec, command)| {
             Some(self.begin_blocking(spec, &command, command.block_ms()?))
         });
-        let mut transaction = match blocking {
-            Some(_) => {
-                let future = Box::pin(coordinator.block(job.clone()));
-                Transaction::new(id, job, exchange, recipient, future)
-            }
-            None => {
-                let future = Box::pin(coordinator.run(job.clone(), continuation));
-                Transaction::new(id, job, exchange, recipient, future)
-            }
+        let future: Pin<Box<dyn Future<Output = Reply>>> = match blocking {
+            Some(_) => Box::pin(coordinator.block(job.clone())),
+            None => Box::pin(coordinator.run(job.clone(), continuation)),
         };
+        let mut transaction = Transaction::new(id, job, exchange, recipient, future);
         (transaction.since_ns, transaction.blocking) =
             (self.env.metrics.command_times.since_ns, blocking);
         self.worker.transactions_mut().insert(transaction);
@@ -247,7 +243,7 @@ impl Shard {
                 self.store.participants().register(attempt);
                 self.loans.for_each(|store| store.participants().register(attempt));
                 self.worker.transactions_mut().set_state(id, next);
-                self.worker.transactions_mut().update(id);
+                self.worker.transactions_mut().update(id, |_| {});
                 self.worker.wake_if_due(id);
                 return None;
             }
@@ -284,18 +280,16 @@ impl Shard {
             Action::Resolve(resolution) => self.resolve(resolution, wire),
             Action::Send(to, message) => self.send_for(id, to, message, wire),
             Action::Local { part, command } => {
-                match (*command, self.worker.transaction(id).recipient) {
-                    // During the first poll, the session is in use.
-                    (
-                        LocalCommand::OnConnection(args),
-                        Recipient::Client { reply_index: None, .. },
-                    ) => {
-                        self.env.send(
-                            self.env.id,
-                            Message::OnConnection { transaction: id, part, args },
-                        );
+                let recipient = self.worker.transaction(id).recipient;
+                // During the first poll, the session is in use.
+                let is_first_poll =
+                    matches!(recipient, Recipient::Client { reply_index: None, .. });
+                match *command {
+                    LocalCommand::OnConnection(args) if is_first_poll => {
+                        let message = Message::OnConnection { transaction: id, part, args };
+                        self.env.send(self.env.id, message);
                     }
-                    (command, _) => self.run_local_command(id, part, command, wire),
+                    command => self.run_local_command(id, part, command, wire),
                 }
             }
             Action::Audit(client, spec, source) => {
@@ -386,12 +380,9 @@ impl Shard {
             _ => None,
         };
         if let Some(position) = position {
+            let order = Order::At(position);
             for (shard, step) in steps {
-                self.run_step_in(
-                    shard,
-                    TransactionStep { order: Order::At(position), ..step },
-                    wire,
-                );
+                self.run_step_in(shard, TransactionStep { order, ..step }, wire);
             }
             return;
         }
@@ -427,17 +418,13 @@ impl Shard {
     /// Takes what a shard of this node reports of a step.
     pub(crate) fn take_step_results(&mut self, from: u16, report: StepResults) {
         if let Some(id) = self.worker.transactions().of_attempt(report.transaction) {
-            self.worker.transaction(id).exchange.get().take_report(from, report);
-            self.worker.transactions_mut().update(id);
+            self.worker.transactions_mut().update(id, |it| it.take_report(from, report));
         }
     }
 
     /// Takes the result of one operation.
     pub(crate) fn take_result(&mut self, id: TransactionId, part: u32, result: OpResult) {
-        if let Some(transaction) = self.worker.transactions_mut().get(id) {
-            transaction.exchange.get().fill(part, result);
-            self.worker.transactions_mut().update(id);
-        }
+        self.worker.transactions_mut().update(id, |it| it.fill(part, result));
     }
 
     /// Takes the end of a step on another node.
@@ -448,16 +435,14 @@ impl Shard {
         outcome: Result<GroupSet, Veto>,
     ) {
         if let Some(id) = self.worker.transactions().of_attempt(attempt) {
-            self.worker.transaction(id).exchange.get().take_step_end(from, outcome);
-            self.worker.transactions_mut().update(id);
+            self.worker.transactions_mut().update(id, |it| it.take_step_end(from, outcome));
         }
     }
 
     /// Aborts the transactions that involve these shards.
     pub(crate) fn lose_coordinated(&mut self, shards: &Range<u16>) {
         for id in self.worker.transactions().ids(|it| it.state() != State::Parked) {
-            self.worker.transaction(id).exchange.get().lose(shards);
-            self.worker.transactions_mut().update(id);
+            self.worker.transactions_mut().update(id, |it| _ = it.lose(shards));
         }
     }
 
@@ -465,8 +450,7 @@ impl Shard {
     pub(crate) fn end_overdue_rounds(&mut self) {
         let now_ms = self.env.ctx.now_ms;
         for id in self.worker.transactions().ids(|it| it.exchange.get().is_round_overdue(now_ms)) {
-            self.worker.transaction(id).exchange.get().end_round();
-            self.worker.transactions_mut().update(id);
+            self.worker.transactions_mut().update(id, Exchange::end_round);
         }
     }
 
@@ -485,14 +469,12 @@ impl Shard {
         }
         match command {
             LocalCommand::OnConnection(args) => {
-                let ticket = Ticket::TransactionPart { transaction: id, part };
-                if !self.run_for_exec((id, ticket), Some(&args), &mut reply, wire) {
+                if !self.run_for_exec((id, part), Some(&args), &mut reply, wire) {
                     return;
                 }
             }
             LocalCommand::ReadClient => {
-                let ticket = Ticket::TransactionPart { transaction: id, part };
-                self.run_for_exec((id, ticket), None, &mut reply, wire);
+                self.run_for_exec((id, part), None, &mut reply, wire);
             }
             LocalCommand::ForScript { args, proto, now_ms } => {
                 let command = Command::decode(args.all()).expect("the script's call was decoded");
@@ -513,10 +495,10 @@ impl Shard {
 
     /// Runs a queued command about the connection, if there is one, and tells its transaction the
     /// client's state. Does nothing if the client has disconnected. Returns false if another thread
-    /// answers under `ticket`.
+    /// answers operation `part`.
     fn run_for_exec(
         &mut self,
-        (id, ticket): (TransactionId, Ticket),
+        (id, part): (TransactionId, u32),
         args: Option<&ArgumentBuffer>,
         reply: &mut Reply,
         wire: &mut impl Wire,
@@ -535,7 +517,7 @@ impl Shard {
             let out = &mut reply.encoder(session.proto());
             let after = self.run_on_connection(&mut session, &command, out, |_, _| {
                 is_answered = false;
-                ticket
+                Ticket::TransactionPart { transaction: id, part }
             });
             if after == After::Close {
                 session.close();
@@ -666,10 +648,11 @@ impl Shard {
         }
         let (job, recipient) = (transaction.job.clone(), transaction.recipient);
         drop(transaction);
-        if let Some(Job { work: Work::Command { args, .. }, .. }) = Rc::into_inner(job) {
-            args.into_request()
-                .into_iter()
-                .for_each(|it| self.store.engine_mut().release_large(it));
+        if let Some(Job { work: Work::Command { args, .. }, .. }) = Rc::into_inner(job)
+            && let Arguments::InPlace { request, .. } = args
+        {
+            // So that it is freed in steps.
+            self.store.engine_mut().release_large(request);
         }
         recipient
     }

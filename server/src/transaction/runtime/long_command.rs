@@ -5,9 +5,7 @@
 //! without a lock. A removal proceeds in steps under its lock.
 
 use velodrome_data::{self as data, ExecContext, ItemTransfer, Removal};
-use velodrome_engine::Key;
 use velodrome_protocol::command::{Command, Route};
-use velodrome_ring::slot;
 use velodrome_transactions::Reply;
 
 use crate::mail::batch::Caller;
@@ -59,51 +57,29 @@ impl Shard {
         wire: &impl Wire,
     ) -> Result<OpResult, Stop> {
         let Route::Key(bytes) = command.route() else { unreachable!("it has one key") };
-        let key = self.store.engine().hasher().key(caller.db, slot(bytes), bytes);
+        let key = data::hash_key(self.store.engine(), caller.db, bytes);
+        let Self { store, env, .. } = self;
         let LongOperation::Removal { removal, began_ns } = long else {
             let fetch = |engine: &mut Engine| ItemTransfer::of(engine, &key, ctx);
-            let item = self.store.run_journaled(
-                &mut self.env,
-                participant,
-                Writes::Nothing,
-                fetch,
-                |_| false,
-            );
+            let item = store.run_journaled(env, participant, Writes::Nothing, fetch, |_| false);
             return Ok(OpResult::Snapshot(item.expect("it was just found")));
         };
-        let count = self.remove_for_slice(participant, removal, &key, ctx, wire)?;
-        let bytes = Reply::of(caller.proto, |out| out.integer(count as i64)).bytes;
-        Ok(OpResult::Reply { bytes, value: None, took_ns: wire.now_ns() - *began_ns })
-    }
-
-    /// Continues a removal until the time slice ends. Returns its count once it is complete.
-    fn remove_for_slice(
-        &mut self,
-        participant: &mut Participant,
-        removal: &mut Removal,
-        key: &Key<'_>,
-        ctx: &ExecContext,
-        wire: &impl Wire,
-    ) -> Result<u64, Stop> {
-        loop {
+        let count = loop {
             let events_len = participant.journal().events.len();
-            let remove = |engine: &mut Engine| removal.step(engine, key, ctx);
-            let removed = self.store.run_journaled(
-                &mut self.env,
-                participant,
-                Writes::Repeatably,
-                remove,
-                |_| false,
-            );
+            let remove = |engine: &mut Engine| removal.step(engine, &key, ctx);
+            let removed =
+                store.run_journaled(env, participant, Writes::Repeatably, remove, |_| false);
             if let Some(count) = removed.map_err(Stop::Failed)? {
-                return Ok(count);
+                break count;
             }
             // The last step's notification stands for all.
             participant.journal_mut().events.truncate(events_len);
-            self.env.budget.check_time(wire.now_ns());
-            if self.env.budget.slice_expired() {
+            env.budget.check_time(wire.now_ns());
+            if env.budget.slice_expired() {
                 return Err(Stop::Paused);
             }
-        }
+        };
+        let bytes = Reply::of(caller.proto, |out| out.integer(count as i64)).bytes;
+        Ok(OpResult::Reply { bytes, value: None, took_ns: wire.now_ns() - *began_ns })
     }
 }

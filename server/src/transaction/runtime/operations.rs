@@ -16,7 +16,7 @@ use crate::shard::store::operations::Stop;
 use crate::transaction::job::keys_of;
 use crate::transaction::participant::{MOVES, Participant, PendingStep};
 use crate::transaction::runtime::watch::WATCHED_MUCH;
-use crate::transaction::sweep::{Found, Sweep};
+use crate::transaction::sweep::Sweep;
 use crate::transaction::wait::Wait;
 
 /// What has become of an operation.
@@ -65,10 +65,8 @@ impl Shard {
         };
         step.results.results.push((part, result));
         if self.store.consumers().waiters.is_touched() {
-            participant
-                .journal_mut()
-                .ready_keys
-                .extend(self.store.consumers_mut().waiters.take_flushed());
+            let flushed = self.store.consumers_mut().waiters.take_flushed();
+            participant.journal_mut().ready_keys.extend(flushed);
         }
         if !participant.speaks_commands {
             let journal = participant.journal_mut();
@@ -96,12 +94,13 @@ impl Shard {
         wire: &impl Wire,
     ) -> Result<OpResult, Stop> {
         let op = &step.step.ops[step.next_op];
+        let Op { request, task, .. } = op;
+        let (caller, from) = (request.caller, step.step.transaction.shard);
         let now_ms = participant.now_ms.expect("its step has begun");
-        let ctx = ExecContext { now_ms, ..self.env.context_of(&op.request.caller) };
+        let ctx = ExecContext { now_ms, ..self.env.context_of(&caller) };
         let minds_eviction = step.step.rollback == Rollback::AlsoForEviction;
-        let from = step.step.transaction.shard;
-        let args = match &op.task {
-            Task::Run => step.step.args.get(op.request.args),
+        let args = match task {
+            Task::Run => step.step.args.get(request.args),
             Task::Apply(operation) => {
                 let store = (&mut *self.store, participant);
                 let output = apply(&mut self.env, store, (op, operation), (&ctx, minds_eviction))?;
@@ -112,11 +111,12 @@ impl Shard {
                 return Ok(self.store.find_ready(&mut self.env, key, skipped, now_ms));
             }
             Task::CheckPrimary(epochs) => {
-                return self.store.check_primary(&mut self.env, from, &op.request, epochs);
+                return self.store.check_primary(&mut self.env, from, request, epochs);
             }
         };
         let decoded = Spec::of(args).and_then(|spec| Ok((spec, spec.decode(args)?)));
         let (spec, command) = &decoded.map_err(|_| Stop::Failed(UNKNOWN.into()))?;
+        let call = (*spec, command);
         // The coordinator cannot keep more, so further reads would only cost time and buffers.
         if spec.flags.contains(flags::READONLY) {
             let fits = ctx.result_limit.budget().check(step.reply_bytes);
@@ -128,61 +128,44 @@ impl Shard {
         if let Command::SwapDb { dbs } = command
             && self.store.is_replicated()
         {
-            self.store.swap_keys(
-                &mut self.env,
-                participant,
-                (op, *dbs),
-                (&ctx, &mut step.swap),
-                wire,
-            )?;
-            return Ok(OpResult::reply(Reply::of(op.request.caller.proto, |out| out.ok()).bytes));
+            let progress = (&ctx, &mut step.swap);
+            self.store.swap_keys(&mut self.env, participant, (op, *dbs), progress, wire)?;
+            return Ok(OpResult::reply(Reply::of(caller.proto, |out| out.ok()).bytes));
         }
         if let Command::MGet { keys } = command
             && keys.len() > 1
             && !participant.speaks_commands
-            && self.store.are_long(op.request.caller.db, keys, now_ms)
+            && self.store.are_long(caller.db, keys, now_ms)
         {
             return Ok(OpResult::LongValues);
         }
-        let caller = op.request.caller;
         let begin = || self.long_operation(participant, command, (caller.db, now_ms), wire);
         if let Some(mut long) = step.long.take().or_else(begin) {
-            self.admit_data_command(participant, op, (spec, command), minds_eviction)?;
+            self.admit_data_command(participant, op, call, minds_eviction)?;
             let result = self.run_long(participant, &mut long, (command, caller), &ctx, wire);
             step.long = matches!(result, Err(Stop::Paused)).then_some(long);
             return result;
         }
         // A script's calls are part of its time.
-        let is_timed = step.step.ops.len() > 1 || op.is_timed || op.request.caller.reports_cost;
+        let is_timed = step.step.ops.len() > 1 || op.is_timed || caller.reports_cost;
         let began_ns = if is_timed { wire.now_ns() } else { 0 };
         let mut bytes = Vec::new();
-        let mut out = Encoder::new(&mut bytes, op.request.caller.proto);
-        let value = match self.run_data_command(
-            participant,
-            op,
-            (spec, command),
-            (&ctx, minds_eviction),
-            &mut out,
-        )? {
+        let mut out = Encoder::new(&mut bytes, caller.proto);
+        let ran = self.run_data_command(participant, op, call, (&ctx, minds_eviction), &mut out)?;
+        let value = match ran {
             Some(value) => value,
             // Unlike other commands on a whole shard, it has an effect that belongs to the commit.
             None if matches!(command, Command::SwapDb { .. }) => {
                 self.store.participants().activate(participant);
-                admin::run_on_every_shard(self, &op.request.caller, command, &mut out);
+                admin::run_on_every_shard(self, &caller, command, &mut out);
                 self.store.participants().deactivate(participant);
                 participant.journal_mut().changes +=
                     u64::from(self.env.id == 0 && participant.journal().has_written());
                 None
             }
             None => {
-                self.run_shard_command(
-                    from,
-                    &op.request,
-                    command,
-                    (&ctx, &mut step.sweep),
-                    &mut out,
-                    wire,
-                )?;
+                let progress = (&ctx, &mut step.sweep);
+                self.run_shard_command(from, request, command, progress, &mut out, wire)?;
                 None
             }
         };
@@ -244,11 +227,8 @@ impl Shard {
             let admitted = self.store.may_run(&self.env, &op.request, (spec, command));
             self.store.participants().deactivate(participant);
             admitted.map_err(Stop::Unavailable)?;
-            participant.doubtful.extend(self.store.doubtful_groups(
-                &self.env,
-                &op.request,
-                command,
-            ));
+            let doubtful = self.store.doubtful_groups(&self.env, &op.request, command);
+            participant.doubtful.extend(doubtful);
         }
         if writes {
             participant.undo.save(self.store.engine(), command, caller.db);
@@ -257,14 +237,8 @@ impl Shard {
             return Ok(());
         }
         self.store.participants().activate(participant);
-        self.store.observe(
-            &self.env,
-            op.client_shard,
-            &caller,
-            spec,
-            Some(command),
-            keys_of(command),
-        );
+        let keys = keys_of(command);
+        self.store.observe(&self.env, op.client_shard, &caller, spec, Some(command), keys);
         self.store.participants().deactivate(participant);
         Ok(())
     }
@@ -281,21 +255,10 @@ impl Shard {
     ) -> Result<(), Stop> {
         match command {
             Command::Keys { .. } | Command::KeyTree(_) => {
-                let mut current = sweep.take().unwrap_or_else(|| {
-                    let found = Found::begin(command).expect("it looks at every key");
-                    Box::new(Sweep::new(
-                        found,
-                        self.env.node_state.client_usage.swept_bytes.clone(),
-                    ))
-                });
-                if !self.store.sweep(
-                    &mut self.env,
-                    &mut current,
-                    request.caller.db,
-                    ctx.now_ms,
-                    out,
-                    wire,
-                ) {
+                let Self { store, env, .. } = self;
+                let begin = || Sweep::new(command, env.node_state.client_usage.swept_bytes.clone());
+                let mut current = sweep.take().unwrap_or_else(|| Box::new(begin()));
+                if !store.sweep(env, &mut current, request.caller.db, ctx.now_ms, out, wire) {
                     *sweep = Some(current);
                     return Err(Stop::Paused);
                 }

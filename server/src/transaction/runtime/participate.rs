@@ -268,21 +268,16 @@ impl Shard {
         match ending {
             Ending::RollBack => self.store.roll_back(&mut self.env, &mut participant),
             Ending::Commit { aof_shards, acknowledgement } => {
-                let acks = self.store.commit(
-                    &mut self.env,
-                    id,
-                    &mut participant,
-                    aof_shards,
-                    acknowledgement.as_ref(),
-                );
+                let request = acknowledgement.as_ref();
+                let acks =
+                    self.store.commit(&mut self.env, id, &mut participant, aof_shards, request);
                 if let Some((request, acks)) = acknowledgement.zip(acks) {
                     let bytes = &mut self.env.mail.outbox[id.shard].reply_bytes;
                     let start = bytes.len();
                     let mut out = Encoder::new(bytes, request.caller.proto);
-                    if participant.failure.is_some() {
-                        out.error(UNCERTAIN)
-                    } else {
-                        out.ok()
+                    match participant.failure {
+                        Some(_) => out.error(UNCERTAIN),
+                        None => out.ok(),
                     }
                     self.store.reply_after(&mut self.env, &acks, id.shard, &request, start, None);
                 }
@@ -313,9 +308,7 @@ impl Shard {
         for id in
             self.store.participants().ids(|id, it| shards.contains(&id.shard) && !is_ending(it))
         {
-            let mut participant = self.store.participants().take(id).expect("it was just listed");
-            self.store.roll_back(&mut self.env, &mut participant);
-            self.leave(participant, wire);
+            self.end_participant(id, Ending::RollBack, wire);
         }
     }
 }

@@ -5,7 +5,7 @@
 //! one, as ordinary changes of a transaction.
 
 use velodrome_data::{Action, ExecContext, NO_DATABASE, Operation, Output};
-use velodrome_engine::{Cursor, SLOT_COUNT};
+use velodrome_engine::{Cursor, Item, SLOT_COUNT};
 use velodrome_ring::slot;
 
 use crate::cluster::replication::Unavailable;
@@ -68,15 +68,11 @@ impl Store {
             for db in dbs {
                 let mut cursor = Some(Cursor::at(next.into()));
                 while let Some(from) = cursor.filter(|it| it.slot() == usize::from(next)) {
-                    cursor = self.engine_mut().scan(
-                        db,
-                        from,
-                        SCAN_STEP_ITEMS_MAX,
-                        now_ms,
-                        &mut |key, _, _| {
-                            swap.keys.extend((slot(key) == next).then(|| key.into()));
-                        },
-                    );
+                    let mut visit = |key: &[u8], _: &Item<'_>, _| {
+                        swap.keys.extend((slot(key) == next).then(|| key.into()));
+                    };
+                    cursor =
+                        self.engine_mut().scan(db, from, SCAN_STEP_ITEMS_MAX, now_ms, &mut visit);
                 }
             }
         }
