@@ -350,7 +350,7 @@ impl Participants {
     pub(crate) fn may_expire(&mut self, slot: u16, now_ms: u64) -> bool {
         let may_expire = match self.active.as_deref() {
             Some(journal) if journal.locks.covers(slot, Mode::Shared) => journal.may_expire,
-            _ => !self.locks.is_held_by_other(slot, None),
+            _ => !self.locks.is_held(slot),
         };
         if may_expire {
             self.locks.record_expiry(slot, now_ms);
@@ -360,7 +360,7 @@ impl Participants {
 
     /// Tells the transactions that have a key's slot that the key was evicted.
     pub(crate) fn evicted(&mut self, store: u8, slot: u16, key: &[u8]) {
-        let is_held = self.locks.is_held_by_other(slot, None);
+        let is_held = self.locks.is_held(slot);
         let others = self.by_id.values_mut().take_while(|_| is_held);
         let journals = others.filter_map(|it| it.journal.as_deref_mut());
         for journal in journals.chain(self.active.as_deref_mut()) {

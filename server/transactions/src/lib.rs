@@ -16,7 +16,7 @@ pub use blocking::try_blocking;
 pub use call::{Call, Source};
 pub use exec::{COMMANDS_PER_ROUND_MAX, exec};
 pub use key_filter::KeyFilter;
-pub use locks::{LockSet, Locks, Mode, TooLate};
+pub use locks::{LockSet, Locks, Mode};
 pub use position::Position;
 pub use reply::Reply;
 pub use script::{Interpreter, NOT_FROM_SCRIPTS, run_script};

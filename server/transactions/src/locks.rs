@@ -2,7 +2,7 @@
 //!
 //! A request waits only for conflicting requests at earlier positions, so there is no deadlock.
 //! Every access stamps its slot with its position. A transaction that needs a further lock after a
-//! conflicting access at a later position is [`TooLate`], and must restart.
+//! conflicting access at a later position is too late, and must restart.
 //!
 //! Each waiting request is parked on one request that blocks it, and is examined again only when
 //! that one is released. So neither releasing nor granting scans the waiters.
@@ -157,10 +157,6 @@ impl FromIterator<(u16, Mode)> for LockSet {
     }
 }
 
-/// A transaction cannot take a lock at its position, because the slot has moved past it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct TooLate;
-
 /// One shard's lock table. `W` is the work that waits for a lock.
 #[derive(Debug)]
 pub struct Locks<W> {
@@ -238,26 +234,19 @@ impl<W> Locks<W> {
         self.stamps.any_expired_ms = now_ms.max(self.stamps.any_expired_ms);
     }
 
-    /// Checks that a transaction at `at`, whose clock reads `now_ms`, may still take these further
-    /// locks. `latest` is the newest position that the shard has processed.
-    ///
-    /// # Errors
-    /// If a slot had a conflicting access or grant at a later position, or one of its keys expired
-    /// after `now_ms`. For the whole shard, any later position counts as a conflict.
-    pub fn check_late(
-        &self,
-        wanted: &LockSet,
-        at: Position,
-        now_ms: u64,
-        latest: Position,
-    ) -> Result<(), TooLate> {
+    /// Whether a transaction at `at`, whose clock reads `now_ms`, is too late for these further
+    /// locks: a slot had a conflicting access or grant at a later position, or one of its keys
+    /// expired after `now_ms`. For the whole shard, any later position counts as a conflict;
+    /// `latest` is the newest that the shard has processed.
+    #[must_use]
+    pub fn is_late(&self, wanted: &LockSet, at: Position, now_ms: u64, latest: Position) -> bool {
         let is_late = match wanted.whole {
             Some(_) => latest > at,
             None => wanted.slots.iter().any(|&(slot, mode)| {
                 mode.conflicting().any(|other| self.stamps.is_after(slot, other, at))
             }),
         };
-        if is_late || self.has_expired_since(wanted, now_ms) { Err(TooLate) } else { Ok(()) }
+        is_late || self.has_expired_since(wanted, now_ms)
     }
 
     /// Whether a key of these slots was removed as expired after `now_ms`. That can also happen
@@ -276,8 +265,8 @@ impl<W> Locks<W> {
     /// and stamped, when no conflicting request at an earlier position holds or waits. Returns
     /// `work` if that is now; otherwise [`Locks::next_granted`] returns it later.
     ///
-    /// Unless `at` is the newest position, [`Locks::check_late`] or [`Locks::is_free`] must
-    /// have passed.
+    /// Unless `at` is the newest position, it must not be late ([`Locks::is_late`]), or the locks
+    /// must be free ([`Locks::is_free`]).
     ///
     /// # Panics
     /// If the owner already has a waiting request.
@@ -330,14 +319,11 @@ impl<W> Locks<W> {
         None
     }
 
-    /// Whether an owner other than `than` has been granted a lock on the slot or the whole shard.
+    /// Whether any owner has been granted a lock on the slot or the whole shard.
     #[must_use]
-    pub fn is_held_by_other(&self, slot: u16, than: Option<Position>) -> bool {
+    pub fn is_held(&self, slot: u16) -> bool {
         let on_slot = self.queues.slots.get(&masked(slot)).map_or(0, |queue| queue.holders);
-        let own = than.and_then(|at| self.owners.get(&at)).map_or(0, |Owner { held, .. }| {
-            u32::from(held.search(slot).is_ok()) + u32::from(held.whole.is_some())
-        });
-        on_slot + self.queues.whole.holders > own
+        on_slot + self.queues.whole.holders > 0
     }
 
     /// The number of waiting requests.
@@ -652,8 +638,7 @@ mod tests {
             locks.release(at(1));
             assert_eq!(locks.next_granted(), Some((at(2), ())));
             locks.record(2, Shared, at(2));
-            let late = locks.check_late(&LockSet::one(2, Exclusive), at(3), 0, at(4));
-            assert_eq!(late, Err(TooLate));
+            assert!(locks.is_late(&LockSet::one(2, Exclusive), at(3), 0, at(4)));
         }
     }
 
@@ -663,10 +648,10 @@ mod tests {
         locks.record_expiry(7, 100);
         locks.record_expiry(7, 50);
         for wanted in [LockSet::one(7, Shared), LockSet::whole(Shared)] {
-            assert_eq!(locks.check_late(&wanted, at(1), 99, at(1)), Err(TooLate));
-            assert_eq!(locks.check_late(&wanted, at(1), 100, at(1)), Ok(()));
+            assert!(locks.is_late(&wanted, at(1), 99, at(1)));
+            assert!(!locks.is_late(&wanted, at(1), 100, at(1)));
         }
-        assert_eq!(locks.check_late(&LockSet::one(8, Shared), at(1), 99, at(1)), Ok(()));
+        assert!(!locks.is_late(&LockSet::one(8, Shared), at(1), 99, at(1)));
     }
 
     #[test]
@@ -737,14 +722,13 @@ mod tests {
             Some((at, at))
         }
 
-        fn check(&self, locks: &Locks<Position>, than: Option<Position>) {
+        fn check(&self, locks: &Locks<Position>) {
             assert_eq!(locks.waiting(), self.waiting.len());
             assert_eq!(locks.is_idle(), self.held.is_empty() && self.waiting.is_empty());
             assert!(!locks.is_idle() || locks.queues.slots.is_empty());
             for slot in 0..=MODEL_SLOTS {
-                let mut others = self.held.iter().filter(|(at, _)| Some(*at) != than);
-                let is_held = others.any(|(_, set)| set.covers(slot, Shared));
-                assert_eq!(locks.is_held_by_other(slot, than), is_held);
+                let is_held = self.held.iter().any(|(_, set)| set.covers(slot, Shared));
+                assert_eq!(locks.is_held(slot), is_held);
             }
         }
     }
@@ -784,7 +768,7 @@ mod tests {
                     model.accesses.push((latest, wanted));
                 }
                 (3..5, Some(at)) if !model.waiting.contains_key(&at) => {
-                    let is_late = locks.check_late(&wanted, at, 0, latest).is_err();
+                    let is_late = locks.is_late(&wanted, at, 0, latest);
                     assert_eq!(is_late, model.is_late(&wanted, at, latest));
                     if !is_late {
                         assert_eq!(
@@ -800,7 +784,7 @@ mod tests {
                 }
                 _ => assert_eq!(locks.next_granted(), model.next_granted()),
             }
-            model.check(&locks, owner);
+            model.check(&locks);
         }
     }
 

@@ -10,7 +10,7 @@ use std::ops::Range;
 
 use hashbrown::{DefaultHashBuilder, HashTable};
 use smallvec::{SmallVec, smallvec};
-use velodrome_data::CommandEffects;
+use velodrome_data::{CommandEffects, hash_key};
 use velodrome_engine::{
     DATABASES_MAX, Engine, EngineError, Item, Key, SavedItem, SavedValues, ValueRef, Version,
 };
@@ -73,7 +73,7 @@ impl Undo {
 
     /// Saves a key before any change to it. Only the first time counts.
     pub fn save_key(&mut self, engine: &Engine<impl CommandEffects>, db: u8, key: &[u8]) {
-        let save = |values: &mut _| engine.save_item(&hashed(engine, db, key), values);
+        let save = |values: &mut _| engine.save_item(&hash_key(engine, db, key), values);
         match self.find(db, key) {
             None => {
                 let before = save(&mut self.values).map_or(Before::Absent, Before::Item);
@@ -112,7 +112,7 @@ impl Undo {
                 let written = velodrome_data::written_keys(command).map(|index| keys.key(index));
                 if written.len() > LINEAR_KEYS_MAX {
                     let batch: Vec<_> =
-                        written.clone().map(|key| hashed(engine, db, key)).collect();
+                        written.clone().map(|key| hash_key(engine, db, key)).collect();
                     engine.prefetch(batch.iter());
                 }
                 written.for_each(|key| self.save_key(engine, db, key));
@@ -146,7 +146,7 @@ impl Undo {
     ) -> Result<(), EngineError> {
         let mut result = Ok(());
         for entry in self.entries.iter().rev() {
-            let key = hashed(engine, entry.db, &self.bytes[entry.key.clone()]);
+            let key = hash_key(engine, entry.db, &self.bytes[entry.key.clone()]);
             let restored = match &entry.before {
                 Before::Absent => engine.restore(&key, None, now_ms),
                 Before::Item(saved) => engine.restore_saved(&key, saved, &self.values, now_ms),
@@ -192,7 +192,7 @@ impl Undo {
         ranges: Ranges,
     ) {
         // At time 0, nothing has expired.
-        let item = engine.peek(&hashed(engine, db, key), 0);
+        let item = engine.peek(&hash_key(engine, db, key), 0);
         let Some(item @ Item { value: ValueRef::Large(value), .. }) = item else {
             return self.save_key(engine, db, key);
         };
@@ -341,10 +341,6 @@ fn is_in_future(expiry: Expiry) -> bool {
     matches!(expiry, Expiry::Ex(1..) | Expiry::Px(1..))
 }
 
-fn hashed<'a>(engine: &Engine<impl CommandEffects>, db: u8, key: &'a [u8]) -> Key<'a> {
-    engine.hasher().key(db, velodrome_ring::slot(key), key)
-}
-
 /// Appends `tail` and returns its range.
 fn append(bytes: &mut Vec<u8>, tail: &[u8]) -> Range<usize> {
     bytes.extend_from_slice(tail);
@@ -429,7 +425,7 @@ mod tests {
         }
 
         fn item(&self, key: &str) -> Option<Item<'_>> {
-            self.engine.peek(&hashed(&self.engine, 0, key.as_bytes()), 0)
+            self.engine.peek(&hash_key(&self.engine, 0, key.as_bytes()), 0)
         }
 
         fn contents(&self) -> Contents {

@@ -58,7 +58,7 @@ impl Store {
             participant.steps[0].results.end = Some(Err(Abort::Conflict));
             participant.set_state(State::Running);
         } else if *may_wait
-            && locks.check_late(wanted, position, clock_ms.unwrap_or(u64::MAX), latest).is_err()
+            && locks.is_late(wanted, position, clock_ms.unwrap_or(u64::MAX), latest)
             && !Bug::LateLock.is_planted()
         {
             participant.steps[0].results.end = Some(Err(Abort::TooLate));
