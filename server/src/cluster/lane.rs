@@ -48,7 +48,7 @@ const PUBSUB: Stream = None;
 ///
 /// At 100 Mbit/s, a GET behind an 8 MB value takes 0.1 s instead of up to 1.4 s. Only a little is
 /// passed to the kernel at a time, or everything would queue in the socket buffer.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct BulkLane {
     /// The chunk size, which is also the threshold from which a payload is large.
     chunk_bytes: usize,
@@ -92,17 +92,7 @@ impl Frame {
 
 impl BulkLane {
     pub(crate) fn new(chunk_bytes: usize) -> Self {
-        let (frames, last_frame) = (VecDeque::new(), HashMap::new());
-        Self {
-            chunk_bytes,
-            frames,
-            bytes: 0,
-            strings_len: 0,
-            front_sent_bytes: 0,
-            frames_sent: 0,
-            last_frame,
-            sent_offset: 0,
-        }
+        Self { chunk_bytes, ..Self::default() }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -154,11 +144,8 @@ impl BulkLane {
                             continue;
                         }
                         let args = batch.args.push_received(all.args.get(request.args));
-                        batch.push_request(
-                            run.conn,
-                            run.caller,
-                            ForwardedRequest { args, ..*request },
-                        );
+                        let request = ForwardedRequest { args, ..*request };
+                        batch.push_request(run.conn, run.caller, request);
                     }
                 }
                 BatchEntry::Replies { conn, count } => {
@@ -217,31 +204,24 @@ impl BulkLane {
     /// Whether any entry of `batch` must be sent in chunks through the bulk lane. False positives
     /// are rare and harmless.
     fn needs_split(&self, batch: &MessageBatch) -> bool {
-        let MessageBatch {
-            args,
-            reply_bytes: replies,
-            entries: items,
-            requests,
-            reply_spans: answers,
-            ..
-        } = batch;
-        let (mut start, may_be_large) = (0, replies.len() >= self.chunk_bytes);
+        let MessageBatch { args, reply_bytes, entries, requests, reply_spans, .. } = batch;
+        let (mut start, may_be_large) = (0, reply_bytes.len() >= self.chunk_bytes);
         let mut is_large = |end: u32| {
             let len = end - std::mem::replace(&mut start, end);
             len as usize >= self.chunk_bytes
         };
         args.len_bytes() >= self.chunk_bytes && requests.iter().any(|request| request.is_large)
-            || may_be_large && answers.iter().any(|span| is_large(span.end))
-            || items.iter().any(|entry| match entry {
+            || may_be_large && reply_spans.iter().any(|span| is_large(span.end))
+            || entries.iter().any(|entry| match entry {
                 BatchEntry::Requests(_) | BatchEntry::Replies { .. } => false,
                 BatchEntry::SingleReply { tail, .. } => {
                     let tail_len = tail.as_ref().map_or(0, |tail| tail.value.len());
-                    may_be_large || replies.len() + tail_len >= self.chunk_bytes
+                    may_be_large || reply_bytes.len() + tail_len >= self.chunk_bytes
                 }
                 BatchEntry::Message(message) => match &**message {
-                    Message::Replication(group_messages) => group_messages
-                        .iter()
-                        .any(|group_messages| self.accepts_group_message(group_messages)),
+                    Message::Replication(all) => {
+                        all.iter().any(|it| self.accepts_group_message(it))
+                    }
                     message => self.accepts_message(message),
                 },
             })
@@ -324,12 +304,7 @@ impl BulkLane {
 fn payload_len(batch: &TransactionBatch) -> usize {
     let values = batch.ops.iter().map(|op| match &op.kind {
         OpKind::Put(item) => item.value_len(),
-        OpKind::Run
-        | OpKind::RunUncounted
-        | OpKind::Fetch
-        | OpKind::FetchToMove
-        | OpKind::Remove
-        | OpKind::CheckPrimary(_) => 0,
+        _ => 0,
     });
     batch.args.len_bytes() + values.sum::<usize>()
 }

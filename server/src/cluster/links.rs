@@ -13,8 +13,9 @@
 
 use velodrome_control::features::Features;
 use velodrome_net::ConnId;
-use velodrome_protocol::resp::{Encoder, Proto};
+use velodrome_protocol::resp::Proto;
 use velodrome_ring::replication::Member;
+use velodrome_transactions::Reply;
 
 use crate::cluster::lane::BulkLane;
 use crate::cluster::slices::{SliceReceiver, SliceSender};
@@ -133,9 +134,7 @@ impl Links {
 
 /// The error reply to a request that was pending on a node that became unreachable.
 pub(crate) fn node_lost_reply(writes: bool, proto: Proto) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    Encoder::new(&mut bytes, proto).error(if writes { LOST_WRITE } else { LOST_READ });
-    bytes
+    Reply::of(proto, |out| out.error(if writes { LOST_WRITE } else { LOST_READ })).bytes
 }
 
 /// Appends a link frame from core `from` to core `to`; `write` produces its payload.

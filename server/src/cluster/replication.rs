@@ -175,12 +175,8 @@ impl Replication {
             let still_lacked = before.get(&group).filter(|(version, _)| *version > latest - lag);
             self.lagging.insert(group, still_lacked.copied().unwrap_or((latest, now_ms)));
         }
-        self.lag_ms = self
-            .lagging
-            .values()
-            .map(|(_, since_ms)| now_ms.saturating_sub(*since_ms))
-            .max()
-            .unwrap_or(0);
+        let oldest_ms = self.lagging.values().map(|(_, since_ms)| *since_ms).min();
+        self.lag_ms = oldest_ms.map_or(0, |since_ms| now_ms.saturating_sub(since_ms));
     }
 
     /// The groups that this shard is the primary of, ascending, with their epochs.
@@ -193,8 +189,7 @@ impl Replication {
 
     /// The replication position of a group.
     pub(crate) fn replication_position(&self, group: u16) -> Standing {
-        let replica = self.replicas.get(usize::from(group)).and_then(Option::as_ref);
-        replica.map_or(Standing::default(), |replica| replica.standing())
+        self.replica(group).map_or(Standing::default(), |replica| replica.standing())
     }
 
     /// Schedules the replication positions of all groups to be written to the append-only log.
@@ -210,8 +205,7 @@ impl Replication {
     /// Whether this shard's replica of a group is fully synchronised in `epoch`.
     #[cfg(test)]
     pub(crate) fn is_complete(&self, group: u16, epoch: u32) -> bool {
-        let replica = self.replicas.get(usize::from(group)).and_then(Option::as_ref);
-        replica.is_some_and(|replica| replica.position().epoch() == epoch)
+        self.replica(group).is_some_and(|replica| replica.position().epoch() == epoch)
     }
 
     /// Records that the latest changes of these groups are still being transmitted to `to`, which
