@@ -10,6 +10,7 @@ use velodrome_protocol::command::{BitAction, BitField, BitFields, Overflow};
 use velodrome_protocol::resp::Encoder;
 
 use crate::bits::BAD_OFFSET;
+use crate::collections::integer_or_null;
 use crate::get::read;
 use crate::patch::with_default_ttl;
 use crate::{CommandEffects, ExecContext, Failure, engine_failure, object};
@@ -42,12 +43,7 @@ pub(crate) fn run(
         with_default_ttl(engine, key, ctx, set).map_err(|error| engine_failure(engine, &error))?;
     }
     out.array(results.len());
-    for result in results {
-        match result {
-            Some(number) => out.integer(number),
-            None => out.null(),
-        }
-    }
+    results.into_iter().for_each(|result| integer_or_null(result, out));
     Ok(())
 }
 

@@ -33,14 +33,16 @@ impl WaitCondition {
         key: &Key<'_>,
         ctx: &ExecContext,
     ) -> u64 {
+        let find = |kind| look_up_for_write(engine, key, kind, ctx).ok();
         match self {
-            Self::Element(tag) => {
-                let found =
-                    Kind::of(*tag).and_then(|kind| look_up_for_write(engine, key, kind, ctx).ok());
-                found.map_or(0, |found| found.view().len())
+            Self::Element(tag) => Kind::of(*tag).and_then(find).map_or(0, |it| it.view().len()),
+            Self::EntriesAfter(id) => {
+                find(Kind::Stream).map_or(0, |it| streams::len_after(it.view(), id))
             }
-            Self::EntriesAfter(id) => streams::len_after(engine, key, id, ctx),
-            Self::Undelivered(group) => streams::undelivered_count(engine, key, group, ctx),
+            // Without the group, all blocked clients wake up with an error.
+            Self::Undelivered(group) => find(Kind::Stream)
+                .and_then(|it| streams::undelivered_count(it.view(), group))
+                .unwrap_or(u64::MAX),
         }
     }
 }

@@ -4,7 +4,7 @@
 
 use std::num::NonZeroU64;
 
-use velodrome_engine::{Engine, EngineError, ExpiryUpdate, Key};
+use velodrome_engine::{Engine, Key};
 use velodrome_protocol::command::{ExpireCondition, Expiry, TimeUnit};
 use velodrome_protocol::resp::Encoder;
 
@@ -100,23 +100,6 @@ pub(crate) fn persist(
         && engine
             .set_expiry(key, None, ctx.now_ms)
             .map_err(|error| engine_failure(engine, &error))?)
-}
-
-/// Gives a newly created key the default TTL.
-///
-/// # Errors
-/// If there is no memory for the expiry time. The key is then deleted.
-pub(crate) fn apply_default_ttl(
-    engine: &mut Engine<impl CommandEffects>,
-    key: &Key<'_>,
-    ctx: &ExecContext,
-) -> Result<(), EngineError> {
-    let ExpiryUpdate::At(expires_at_ms) = ctx.default_expiry() else { return Ok(()) };
-    let result = engine.set_expiry(key, Some(expires_at_ms), ctx.now_ms);
-    if result.is_err() {
-        engine.delete(key, ctx.now_ms);
-    }
-    result.map(|_| ())
 }
 
 #[cfg(test)]

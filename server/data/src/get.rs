@@ -109,16 +109,6 @@ pub fn get_in_place<'e>(
     Some(bytes)
 }
 
-/// MGET of one key after its array header. A key of another type counts as missing.
-pub(crate) fn get_if_string(
-    engine: &mut Engine<impl CommandEffects>,
-    key: &Key<'_>,
-    ctx: &ExecContext,
-    out: &mut Encoder<'_>,
-) -> Option<ZeroCopyValue> {
-    value_or_null(read(engine, key, ctx).filter(|item| !Kind::is_collection_tag(item.tag)), out)
-}
-
 /// GETITEM: version, TTL in milliseconds (-1 for none), client flags and value, which for a hash is
 /// a map. The value comes last, because a large one is sent without copying.
 pub(crate) fn get_item(
@@ -186,16 +176,6 @@ pub(crate) fn get_ex(
     };
     updated.map_err(|error| engine_failure(engine, &error))?;
     Ok(get(engine, key, ctx, out))
-}
-
-/// STRLEN.
-pub(crate) fn len(
-    engine: &mut Engine<impl CommandEffects>,
-    key: &Key<'_>,
-    ctx: &ExecContext,
-    out: &mut Encoder<'_>,
-) {
-    out.integer(read(engine, key, ctx).map_or(0, |item| item.value.len() as i64));
 }
 
 /// GETRANGE.

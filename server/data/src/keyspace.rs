@@ -119,19 +119,14 @@ impl Page {
         let (mut out, mut scanned) = (Encoder::new(&mut self.encoded, Proto::Resp2), 0);
         while scanned < count {
             let (step, before) = ((count - scanned).min(ENGINE_STEP_ITEMS_MAX), scanned);
-            cursor = engine.scan_until(
-                db,
-                (cursor, end_slot),
-                step,
-                ctx.now_ms,
-                &mut |key, item, _| {
-                    scanned += 1;
-                    if matches_filters(key, item) {
-                        out.bulk(key);
-                        self.key_count += 1;
-                    }
-                },
-            )?;
+            let mut visit = |key: &[u8], item: &Item<'_>, _| {
+                scanned += 1;
+                if matches_filters(key, item) {
+                    out.bulk(key);
+                    self.key_count += 1;
+                }
+            };
+            cursor = engine.scan_until(db, (cursor, end_slot), step, ctx.now_ms, &mut visit)?;
             // A step that finds only expired keys counts as well, which bounds the loop.
             scanned = scanned.max(before + 1);
         }

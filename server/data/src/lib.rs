@@ -73,7 +73,7 @@ pub use transfer::{ItemTransfer, NO_DATABASE, NO_KEY, hash_key};
 pub use tree::{TreeLevel, combine as combine_tree};
 
 use access::Access;
-use collections::{geo, hashes, lists, sets, sorted, streams};
+use collections::{geo, hashes, integer_or_null, lists, sets, sorted, streams};
 use key_counts::KeyCounts;
 use serde::{Deserialize, Serialize};
 use velodrome_collections::Kind;
@@ -199,16 +199,15 @@ fn dispatch(
         Command::GetEx { expiry, .. } => return get::get_ex(engine, key, *expiry, ctx, out),
         Command::GetDel { .. } => return Ok(get::get_del(engine, key, ctx, out)),
         Command::MGet { .. } => {
+            let item = get::read(engine, key, ctx).filter(|it| !Kind::is_collection_tag(it.tag));
             out.array(1);
-            return Ok(get::get_if_string(engine, key, ctx, out));
+            return Ok(get::value_or_null(item, out));
         }
-        Command::StrLen { .. } => get::len(engine, key, ctx, out),
-        Command::GetRange { start, end, .. } => {
-            get::range(engine, key, *start, *end, ctx, out);
+        Command::StrLen { .. } => {
+            out.integer(get::read(engine, key, ctx).map_or(0, |item| item.value.len() as i64));
         }
-        Command::IncrByFloat { delta, .. } => {
-            counter::add_float(engine, key, delta, ctx, out)?;
-        }
+        Command::GetRange { start, end, .. } => get::range(engine, key, *start, *end, ctx, out),
+        Command::IncrByFloat { delta, .. } => counter::add_float(engine, key, delta, ctx, out)?,
         Command::IncrEx { increment, .. } => {
             bounded_counter::run(engine, key, increment, ctx, out)?
         }
@@ -229,9 +228,13 @@ fn dispatch(
         Command::Dump { .. } => dump::dump(engine, key, ctx, out),
         Command::DumpItem { .. } => dump::dump_item(engine, key, ctx, out),
         Command::Restore { restore, .. } => dump::restore(engine, key, restore, ctx, out)?,
-        Command::Type { .. } => object::type_name(engine, key, ctx, out),
+        Command::Type { .. } => {
+            out.simple(engine.peek(key, ctx.now_ms).map_or("none", |item| object::type_of(&item)));
+        }
         Command::Object(command) => object::object(engine, command, key, ctx, out),
-        Command::Memory(MemoryCommand::Usage { .. }) => object::memory_usage(engine, key, ctx, out),
+        Command::Memory(MemoryCommand::Usage { .. }) => {
+            integer_or_null(engine.item_bytes(key, ctx.now_ms).map(|bytes| bytes as i64), out);
+        }
         Command::Move { db, .. } => out.integer(transfer::move_to(engine, key, *db, ctx)?.into()),
         Command::GetBit { offset, .. } => bits::get(engine, key, *offset, ctx, out),
         Command::SetBit { offset, on, .. } => bits::set(engine, key, *offset, *on, ctx, out)?,

@@ -1,4 +1,4 @@
-//! Key introspection: TYPE, OBJECT, MEMORY USAGE.
+//! Key introspection: TYPE and OBJECT.
 //!
 //! These commands must not update the key's recency.
 
@@ -41,16 +41,6 @@ const NOT_LFU: &str = "ERR An LFU maxmemory policy is not selected, access frequ
 const IS_LFU: &str = "ERR An LFU maxmemory policy is selected, idle time not tracked. Please note \
                       that when switching between policies at runtime LRU and LFU data will take \
                       some time to adjust.";
-
-/// TYPE.
-pub(crate) fn type_name(
-    engine: &mut Engine<impl CommandEffects>,
-    key: &Key<'_>,
-    ctx: &ExecContext,
-    out: &mut Encoder<'_>,
-) {
-    out.simple(engine.peek(key, ctx.now_ms).map_or("none", |item| type_of(&item)));
-}
 
 /// The name of an item's type.
 pub(crate) fn type_of(item: &Item<'_>) -> &'static str {
@@ -102,18 +92,6 @@ fn encoding(item: &Item<'_>) -> &'static str {
         _ if may_be_integer && parse_i64(&value.as_bytes()).is_some() => "int",
         ..=EMBEDDED_LEN_MAX_BYTES => "embstr",
         _ => "raw",
-    }
-}
-
-pub(crate) fn memory_usage(
-    engine: &mut Engine<impl CommandEffects>,
-    key: &Key<'_>,
-    ctx: &ExecContext,
-    out: &mut Encoder<'_>,
-) {
-    match engine.item_bytes(key, ctx.now_ms) {
-        Some(bytes) => out.integer(bytes as i64),
-        None => out.null(),
     }
 }
 

@@ -1,9 +1,8 @@
 //! APPEND and SETRANGE: values changed in place.
 
-use velodrome_engine::{Engine, EngineError, Key};
+use velodrome_engine::{Engine, EngineError, ExpiryUpdate, Key};
 use velodrome_protocol::resp::Encoder;
 
-use crate::expire::apply_default_ttl;
 use crate::{CommandEffects, ExecContext, Failure, TOO_LONG, engine_failure, object};
 
 pub(crate) fn append(
@@ -47,7 +46,8 @@ pub(crate) fn set_range(
     Ok(())
 }
 
-/// Runs a change that may create its key, which then gets the default TTL.
+/// Runs a change that may create its key, which then gets the default TTL. Without memory for
+/// the expiry time, it deletes the key and fails.
 #[inline]
 pub(crate) fn with_default_ttl<T, L: CommandEffects>(
     engine: &mut Engine<L>,
@@ -57,8 +57,12 @@ pub(crate) fn with_default_ttl<T, L: CommandEffects>(
 ) -> Result<T, EngineError> {
     let creates = ctx.default_ttl_ms > 0 && engine.peek(key, ctx.now_ms).is_none();
     let changed = apply(engine)?;
-    if creates {
-        apply_default_ttl(engine, key, ctx)?;
+    if creates
+        && let ExpiryUpdate::At(expires_at_ms) = ctx.default_expiry()
+        && let Err(error) = engine.set_expiry(key, Some(expires_at_ms), ctx.now_ms)
+    {
+        engine.delete(key, ctx.now_ms);
+        return Err(error);
     }
     Ok(changed)
 }

@@ -99,11 +99,8 @@ fn plan_write(
             let old = value_of(field).map_or(Some(0), parse_i64);
             let old = old.ok_or("ERR hash value is not an integer")?;
             let sum = old.checked_add(*delta).ok_or("ERR increment or decrement would overflow")?;
-            edits.put(&Row::with_expiry(
-                field,
-                itoa::Buffer::new().format(sum).as_bytes(),
-                expiry_of(field),
-            ));
+            let mut text = itoa::Buffer::new();
+            edits.put(&Row::with_expiry(field, text.format(sum).as_bytes(), expiry_of(field)));
             out.integer(sum);
         }
         HashWrite::IncrByFloat { field, delta } => {

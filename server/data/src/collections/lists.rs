@@ -9,8 +9,8 @@ use velodrome_protocol::command::{CommandError, End, ListCommand};
 use velodrome_protocol::resp::{Encoder, parse_i64};
 
 use super::{
-    apply_edits, bulk_or_null, look_up_for_read, look_up_for_write, resolve_range, row_at,
-    write_each,
+    apply_edits, bulk_or_null, integer_or_null, look_up_for_read, look_up_for_write, pop_rows,
+    resolve_range, row_at, write_each,
 };
 use crate::transfer::NO_KEY;
 use crate::{CommandEffects, ExecContext, Failure};
@@ -47,7 +47,7 @@ pub(crate) fn run(
                 Some(_) => out.array(popped as usize),
                 None => {}
             }
-            edits = pop(&list, *end, popped, out);
+            edits = pop_rows(&list, *end, popped, |row| out.bulk(row.name));
         }
         ListCommand::Set { .. } if len == 0 => return Err(NO_KEY.into()),
         ListCommand::Set { index, element } => {
@@ -131,13 +131,12 @@ fn write_reply(
             let skipped = rank.unsigned_abs() as usize - 1;
             let matches = skipped..skipped.saturating_add(matches_max as usize);
             let found = find(list, element, *rank < 0, scan_limit, matches);
-            match (count, found.first()) {
-                (Some(_), _) => {
+            match count {
+                Some(_) => {
                     out.array(found.len());
                     found.iter().for_each(|position| out.integer(*position as i64));
                 }
-                (None, Some(position)) => out.integer(*position as i64),
-                (None, None) => out.null(),
+                None => integer_or_null(found.first().map(|position| *position as i64), out),
             }
         }
         _ => {}
@@ -150,20 +149,6 @@ fn resolve_index(index: &[u8], len: u64) -> Result<Option<u64>, CommandError> {
     let index = parse_i64(index).ok_or(CommandError::NotInteger)?;
     let position = if index < 0 { len as i64 + index } else { index };
     Ok(u64::try_from(position).ok().filter(|position| *position < len))
-}
-
-/// Writes `count` elements, starting at one end of a list. Returns the edits that remove them.
-pub(crate) fn pop(list: &View<'_>, end: End, count: u64, out: &mut Encoder<'_>) -> Edits {
-    let (len, mut edits) = (list.len(), Edits::new(Kind::List));
-    if count > 0 {
-        let write = |row: Row<'_>| out.bulk(row.name);
-        match end {
-            End::First => list.rows().take(count as usize).for_each(write),
-            End::Last => list.rows_before(len).take(count as usize).for_each(write),
-        }
-        edits.cut(if end == End::First { 0 } else { len - count }, count);
-    }
-    edits
 }
 
 /// The positions of an element among the first `scan_limit`, or the last. `matches` selects some of

@@ -77,16 +77,9 @@ pub fn is_long_read(
     db: u8,
     now_ms: u64,
 ) -> bool {
-    let is_read = matches!(
-        command,
-        Command::Hash { .. }
-            | Command::SetMembers { .. }
-            | Command::List { .. }
-            | Command::SortedSet { command: SortedSetCommand::Range(_), .. }
-            | Command::Geo { .. }
-            | Command::Stream { .. }
-    );
-    is_read && is_long(engine, command, db, now_ms)
+    let removes =
+        matches!(command, Command::SortedSet { command: SortedSetCommand::RemoveRange(_), .. });
+    !removes && !merges_or_sorts(command) && is_long(engine, command, db, now_ms)
 }
 
 /// Whether a command that may be long is so. `view_of` finds the paged collections.

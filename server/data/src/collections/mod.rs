@@ -26,6 +26,7 @@ use smallvec::SmallVec;
 use velodrome_collections::steps::{self, ROWS_PER_STEP, SHORT_ROWS_MAX};
 use velodrome_collections::{Collection, Edits, Kind, Row, View};
 use velodrome_engine::{Engine, Item, Key, ValueRef};
+use velodrome_protocol::command::End;
 use velodrome_protocol::resp::Encoder;
 
 use crate::get::read;
@@ -239,6 +240,19 @@ pub(crate) fn row_at<'a>(view: &View<'a>, position: u64) -> Row<'a> {
     view.rows_from(position).next().unwrap_or_default()
 }
 
+/// Visits `count` rows of a list or a sorted set, from one end. Returns the edits that remove them.
+fn pop_rows<'a>(view: &View<'a>, end: End, count: u64, visit: impl FnMut(Row<'a>)) -> Edits {
+    let (len, mut edits) = (view.len(), Edits::new(view.kind()));
+    if count > 0 {
+        match end {
+            End::First => view.rows().take(count as usize).for_each(visit),
+            End::Last => view.rows_before(len).take(count as usize).for_each(visit),
+        }
+        edits.cut(if end == End::First { 0 } else { len - count }, count);
+    }
+    edits
+}
+
 /// Writes all rows of a collection, in the usual reply form of its type.
 pub(crate) async fn write_all_rows(view: &View<'_>, out: &mut Encoder<'_>) {
     let len = view.len() as usize;
@@ -285,6 +299,13 @@ pub(crate) async fn write_each<T>(
 pub(crate) fn bulk_or_null(value: Option<&[u8]>, out: &mut Encoder<'_>) {
     match value {
         Some(value) => out.bulk(value),
+        None => out.null(),
+    }
+}
+
+pub(crate) fn integer_or_null(number: Option<i64>, out: &mut Encoder<'_>) {
+    match number {
+        Some(number) => out.integer(number),
         None => out.null(),
     }
 }

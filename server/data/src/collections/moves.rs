@@ -10,7 +10,7 @@ use velodrome_protocol::command::{End, Keys, SortedRange};
 use velodrome_protocol::resp::{Encoder, Proto};
 
 use super::{
-    CollectionRef, apply_edits_with_events, bulk_or_null, lists, look_up_for_write, sorted,
+    CollectionRef, apply_edits_with_events, bulk_or_null, look_up_for_write, pop_rows, sorted,
     store_result,
 };
 use crate::{Action, CommandEffects, ExecContext, Failure, Keyspace, Operation, Output};
@@ -206,7 +206,7 @@ pub(crate) fn multi_pop(
     let edits = if sorted {
         sorted::pop(&view, end, popped, count.is_some(), &mut out)
     } else {
-        lists::pop(&view, end, popped, &mut out)
+        pop_rows(&view, end, popped, |row| out.bulk(row.name))
     };
     drop(found);
     apply_edits_with_events(engine, key, &edits, pop_events(sorted, end), ctx)?;

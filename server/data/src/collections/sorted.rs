@@ -15,7 +15,7 @@ use velodrome_protocol::resp::{Encoder, parse_f64};
 use super::random::Sample;
 use super::{
     CollectionRef, Names, apply_edits, bulk_or_null, count_distinct, look_up_for_read,
-    look_up_for_write, resolve_range, row_at, scan, write_each,
+    look_up_for_write, pop_rows, resolve_range, row_at, scan, write_each,
 };
 use crate::get::read;
 use crate::{CommandEffects, ExecContext, Failure};
@@ -85,10 +85,7 @@ pub(crate) fn run(
         SortedSetCommand::Pop { end, count } => {
             let popped = count.unwrap_or(1).min(view.len());
             let nested = count.is_some() && out.is_resp3();
-            match nested {
-                true => out.array(popped as usize),
-                false => out.array(2 * popped as usize),
-            }
+            out.array(popped as usize * if nested { 1 } else { 2 });
             pop(&view, *end, popped, nested, out)
         }
         _ => return Ok(()),
@@ -116,22 +113,13 @@ pub(crate) fn pop(
     nested: bool,
     out: &mut Encoder<'_>,
 ) -> Edits {
-    let (len, mut edits) = (sorted.len(), Edits::new(Kind::Sorted));
-    let mut write_members = |row: Row<'_>| {
+    pop_rows(sorted, end, count, |row| {
         if nested {
             out.array(2);
         }
         out.bulk(row.name);
         out.double(row.score);
-    };
-    match end {
-        End::First => sorted.rows().take(count as usize).for_each(&mut write_members),
-        End::Last => sorted.rows_before(len).take(count as usize).for_each(&mut write_members),
-    }
-    if count > 0 {
-        edits.cut(if end == End::First { 0 } else { len - count }, count);
-    }
-    edits
+    })
 }
 
 /// ZADD, ZINCRBY and GEOADD: writes the reply and returns the edits that add or update the members.

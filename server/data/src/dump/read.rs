@@ -101,9 +101,7 @@ enum Length {
 
 impl<'a> Reader<'a> {
     pub(crate) fn take(&mut self, len: usize) -> Option<&'a [u8]> {
-        let (head, rest) = self.0.split_at_checked(len)?;
-        self.0 = rest;
-        Some(head)
+        self.0.split_off(..len)
     }
 
     fn length(&mut self) -> Option<Length> {
@@ -256,11 +254,7 @@ impl<'a> Object<'a> {
             // Valkey writes each expiry time after the value, with -1 for none.
             22 => {
                 let field = |from: &mut Reader<'a>| {
-                    Some((
-                        from.string()?,
-                        from.string()?,
-                        u64::try_from(from.int_le()?).unwrap_or(0),
-                    ))
+                    Some((from.string()?, from.string()?, from.int_le()?.max(0) as u64))
                 };
                 from.read_counted(field).map(Self::ExpiringHash)
             }

@@ -16,7 +16,7 @@ use std::cmp::Reverse;
 use std::ops::Range;
 
 use velodrome_collections::Kind;
-use velodrome_engine::{Engine, EngineError, ExpiryUpdate, Key, Write};
+use velodrome_engine::{Engine, ExpiryUpdate, Key, Write};
 use velodrome_protocol::command::Keys;
 use velodrome_protocol::resp::{Args, Encoder};
 
@@ -405,26 +405,6 @@ fn hash(text: &[u8]) -> u64 {
     hash ^ hash >> 47
 }
 
-/// Stores an update. An existing key keeps its TTL; a new one gets the default.
-fn store(
-    engine: &mut Engine<impl CommandEffects>,
-    key: &Key<'_>,
-    update: &Update,
-    ctx: &ExecContext,
-) -> Result<(), EngineError> {
-    match update {
-        Update::Whole(value) => {
-            let write = Write { expiry: ExpiryUpdate::Keep, ..Write::plain(value) };
-            with_default_ttl(engine, key, ctx, |engine| {
-                engine.set(key, write, ctx.now_ms).map(drop)
-            })
-        }
-        Update::Part { offset, bytes } => {
-            engine.set_range(key, *offset, bytes, 0, ctx.now_ms).map(drop)
-        }
-    }
-}
-
 /// PFADD. Returns whether the key has changed.
 pub(crate) fn add(
     engine: &mut Engine<impl CommandEffects>,
@@ -446,8 +426,17 @@ pub(crate) fn add(
             }
         }
     };
-    let Some(update) = update else { return Ok(false) };
-    store(engine, key, &update, ctx).map_err(|error| engine_failure(engine, &error))?;
+    let stored = match update {
+        None => return Ok(false),
+        Some(Update::Whole(value)) => {
+            let write = Write { expiry: ExpiryUpdate::Keep, ..Write::plain(&value) };
+            with_default_ttl(engine, key, ctx, |it| it.set(key, write, ctx.now_ms)).map(drop)
+        }
+        Some(Update::Part { offset, bytes }) => {
+            engine.set_range(key, offset, &bytes, 0, ctx.now_ms).map(drop)
+        }
+    };
+    stored.map_err(|error| engine_failure(engine, &error))?;
     Ok(true)
 }
 

@@ -39,11 +39,12 @@ pub async fn run_on_keys(
     out: &mut Encoder<'_>,
 ) {
     let start = out.written_len();
+    let count = |count| out.integer(count);
     let result = match command {
         Command::MGet { keys } => keyspace.write_values(*keys, out).await,
-        Command::Del { keys } => count(keyspace, EachKey::Delete, keys, out).await,
-        Command::Exists { keys } => count(keyspace, EachKey::Exists, keys, out).await,
-        Command::Touch { keys } => count(keyspace, EachKey::Touch, keys, out).await,
+        Command::Del { keys } => keyspace.for_each(EachKey::Delete, *keys).await.map(count),
+        Command::Exists { keys } => keyspace.for_each(EachKey::Exists, *keys).await.map(count),
+        Command::Touch { keys } => keyspace.for_each(EachKey::Touch, *keys).await.map(count),
         Command::MSet { pairs } => {
             keyspace.for_each(EachKey::Set(Expiry::None), *pairs).await.map(|_| out.ok())
         }
@@ -129,17 +130,6 @@ pub fn written_keys(command: &Command<'_>) -> Range<usize> {
             _ => 0..0,
         },
     }
-}
-
-/// DEL, EXISTS and TOUCH.
-async fn count(
-    keyspace: &mut impl Keyspace,
-    action: EachKey,
-    keys: &Keys<'_>,
-    out: &mut Encoder<'_>,
-) -> Result<(), Failure> {
-    out.integer(keyspace.for_each(action, *keys).await?);
-    Ok(())
 }
 
 /// MSETEX and MSETNX write all keys, or none if the condition does not hold for one of them.

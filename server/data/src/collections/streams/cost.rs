@@ -66,17 +66,13 @@ pub(super) fn charge_read(
     if id == b">" {
         let new = ConsumerGroup::of(stream, group).map_or(0, |group| stream.len_after(group.last));
         let pending = query.claim_idle_ms.map_or(0, |_| stream.count(&name(PENDING, &[group])));
-        budget.charge_each(
-            (pending + if query.no_ack { 0 } else { new }).min(count_max),
-            names_len,
-        )?;
+        let delivered = pending + if query.no_ack { 0 } else { new };
+        budget.charge_each(delivered.min(count_max), names_len)?;
         // CLAIM 0 delivers the same entries again.
-        let repeats = is_repeated && query.claim_idle_ms.is_some();
-        return if repeats {
-            charge_entries(stream.after(StreamId::default()), budget)
-        } else {
-            Ok(())
-        };
+        if is_repeated && query.claim_idle_ms.is_some() {
+            charge_entries(stream.after(StreamId::default()), budget)?;
+        }
+        return Ok(());
     }
     if !is_repeated {
         return Ok(());

@@ -8,7 +8,7 @@ use velodrome_protocol::resp::{Args, Encoder};
 
 use super::groups::{ConsumerGroup, PendingEntry};
 use super::info::group_of;
-use super::{ENTRY, GROUP, PENDING, Stream, entry, id_of, name};
+use super::{ENTRY, GROUP, Stream, entry, id_of};
 use crate::ExecContext;
 
 /// `~` trims whole blocks, which correspond to Redis's stream nodes. Long entries make a block shorter, so that
@@ -115,9 +115,7 @@ pub(super) fn trim(
         let last =
             stream.view.rows_from(surplus.min(stream.len())).next().map(|row| id_of(row.name));
         for group in Groups::of(stream).names {
-            let pending = stream
-                .rows(&name(PENDING, &[&group]))
-                .map(|row| (id_of(row.name), PendingEntry::read(&row)));
+            let pending = PendingEntry::all(stream, &group);
             let trimmed =
                 pending.take_while(|(id, _)| Some(*id) <= last).filter(|(id, _)| stream.has(*id));
             trimmed.for_each(|(id, pending)| pending.remove(&group, id, edits));

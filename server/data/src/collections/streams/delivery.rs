@@ -47,12 +47,9 @@ impl GroupReader<'_> {
                 }
             }
             if let Some(old) = PendingEntry::of(stream, group, id) {
-                PendingEntry { at_ms: ctx.wall_ms(), count: incremented(old.count), ..old }.put(
-                    Some(&old),
-                    group,
-                    id,
-                    &mut edits,
-                );
+                let delivery =
+                    PendingEntry { at_ms: ctx.wall_ms(), count: incremented(old.count), ..old };
+                delivery.put(Some(&old), group, id, &mut edits);
             }
         }
         edits
@@ -83,12 +80,8 @@ impl GroupReader<'_> {
         for (row, old) in claimed {
             let id = id_of(row.name);
             write_with_history(&row, [now_ms.saturating_sub(old.at_ms), old.count], out);
-            PendingEntry { at_ms: now_ms, count: incremented(old.count), consumer }.put(
-                Some(&old),
-                group,
-                id,
-                &mut edits,
-            );
+            let delivery = PendingEntry { at_ms: now_ms, count: incremented(old.count), consumer };
+            delivery.put(Some(&old), group, id, &mut edits);
         }
         // After XGROUP SETID, undelivered entries may already be pending.
         let may_be_pending = !self.no_ack
@@ -117,9 +110,7 @@ impl GroupReader<'_> {
     /// The entries that CLAIM takes over, the longest idle first. It scans the group's pending entries list.
     fn claimable<'a>(self, stream: &Stream<'a>, now_ms: u64) -> Vec<(Row<'a>, PendingEntry<'a>)> {
         let Some(idle_ms) = self.claim_idle_ms else { return Vec::new() };
-        let pending = stream
-            .rows(&name(PENDING, &[self.group]))
-            .map(|row| (id_of(row.name), PendingEntry::read(&row)));
+        let pending = PendingEntry::all(stream, self.group);
         let mut idle: Vec<_> =
             pending.filter(|(_, it)| now_ms.saturating_sub(it.at_ms) >= idle_ms).collect();
         idle.sort_by_key(|(_, pending)| pending.at_ms);

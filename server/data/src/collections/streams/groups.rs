@@ -115,6 +115,14 @@ impl<'a> PendingEntry<'a> {
         stream.pending(group, id).map(|row| Self::read(&row))
     }
 
+    /// A consumer group's pending entries list, in the order of the IDs.
+    pub(super) fn all(
+        stream: &Stream<'a>,
+        group: &[u8],
+    ) -> impl Iterator<Item = (StreamId, Self)> + use<'a> {
+        stream.rows(&name(PENDING, &[group])).map(|row| (id_of(row.name), Self::read(&row)))
+    }
+
     /// Adds edits that write this entry to the PELs of its group and its consumer, in place of `old`.
     pub(super) fn put(&self, old: Option<&Self>, group: &[u8], id: StreamId, edits: &mut Edits) {
         let value = [&self.at_ms.to_be_bytes(), &self.count.to_be_bytes(), self.consumer].concat();

@@ -9,6 +9,7 @@ use super::{
     CONSUMER, CONSUMER_PENDING, ENTRY, GROUP, PENDING, Stream, id_of, last_part, name, number,
     write_entry,
 };
+use crate::collections::integer_or_null;
 use crate::queue::{Backlog, GroupBacklog};
 use crate::{ExecContext, Failure};
 use velodrome_collections::View;
@@ -23,10 +24,7 @@ fn id(out: &mut Encoder<'_>, name: &str, id: StreamId) {
 
 fn count(out: &mut Encoder<'_>, name: &str, count: Option<u64>) {
     out.bulk_str(name);
-    match count {
-        Some(count) => out.integer(count as i64),
-        None => out.null(),
-    }
+    integer_or_null(count.map(|count| count as i64), out);
 }
 
 /// Decodes a group's name from its row name.
@@ -76,10 +74,9 @@ pub(super) fn stream(stream: &Stream<'_>, full: Option<u64>, out: &mut Encoder<'
         count(out, "pel-count", Some(pending));
         out.bulk_str("pending");
         out.array(count_max.min(pending as usize));
-        for row in stream.rows(&name(PENDING, &[&group])).take(count_max) {
-            let delivery = PendingEntry::read(&row);
+        for (id, delivery) in PendingEntry::all(stream, &group).take(count_max) {
             out.array(4);
-            out.bulk_str(&id_of(row.name).to_string());
+            out.bulk_str(&id.to_string());
             out.bulk(delivery.consumer);
             out.integer(delivery.at_ms as i64);
             out.integer(delivery.count as i64);

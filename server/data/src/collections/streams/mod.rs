@@ -596,25 +596,12 @@ fn write_id(id: StreamId, out: &mut Encoder<'_>) {
 }
 
 /// The number of entries after this ID.
-pub(crate) fn len_after(
-    engine: &Engine<impl CommandEffects>,
-    key: &Key<'_>,
-    id: &[u8],
-    ctx: &ExecContext,
-) -> u64 {
-    let Ok(found) = look_up_for_write(engine, key, Kind::Stream, ctx) else { return 0 };
-    Stream::of(found.view()).len_after(StreamId::parse(id, 0).unwrap_or_default())
+pub(crate) fn len_after(view: View<'_>, id: &[u8]) -> u64 {
+    Stream::of(view).len_after(StreamId::parse(id, 0).unwrap_or_default())
 }
 
-/// The number of entries not yet delivered to a group. `u64::MAX` if the group does not exist, so
-/// that all blocked clients wake up with an error.
-pub(crate) fn undelivered_count(
-    engine: &Engine<impl CommandEffects>,
-    key: &Key<'_>,
-    group: &[u8],
-    ctx: &ExecContext,
-) -> u64 {
-    let Ok(found) = look_up_for_write(engine, key, Kind::Stream, ctx) else { return u64::MAX };
-    let stream = Stream::of(found.view());
-    groups::ConsumerGroup::of(&stream, group).map_or(u64::MAX, |group| stream.len_after(group.last))
+/// The number of entries not yet delivered to a group, if that exists.
+pub(crate) fn undelivered_count(view: View<'_>, group: &[u8]) -> Option<u64> {
+    let stream = Stream::of(view);
+    groups::ConsumerGroup::of(&stream, group).map(|group| stream.len_after(group.last))
 }

@@ -164,18 +164,16 @@ impl StreamQuery<'_> {
                 b"$" | b"+" => stream.meta.last,
                 id => StreamId::parse(id, 0).unwrap_or_default(),
             };
-            return Ok(match write_entries_after(&stream, after, count_max, &mut out) {
-                0 => Output::NoEntries(self.returns_last_id.then_some(after)),
-                _ => Output::Reply(reply),
-            });
+            let entries: Vec<Row<'_>> = stream.after(after).take(count_max).collect();
+            if entries.is_empty() {
+                return Ok(Output::NoEntries(self.returns_last_id.then_some(after)));
+            }
+            out.array(entries.len());
+            entries.iter().for_each(|row| write_entry(row, &mut out));
+            return Ok(Output::Reply(reply));
         };
-        let reader = GroupReader {
-            group,
-            consumer,
-            count_max,
-            no_ack: self.no_ack,
-            claim_idle_ms: self.claim_idle_ms,
-        };
+        let Self { no_ack, claim_idle_ms, .. } = *self;
+        let reader = GroupReader { group, consumer, count_max, no_ack, claim_idle_ms };
         let (has_reply, edits) = match StreamId::parse(&self.id, 0) {
             Ok(after) => (true, reader.history(&stream, after, ctx, &mut out)),
             Err(_) => reader.deliver(&stream, ctx, &mut out),
@@ -187,17 +185,4 @@ impl StreamQuery<'_> {
         engine.effects_mut().set_skip_watchers(false);
         changed.map(|()| if has_reply { Output::Reply(reply) } else { Output::NoEntries(None) })
     }
-}
-
-/// Writes the entries after an ID. Returns their number.
-fn write_entries_after(
-    stream: &Stream<'_>,
-    id: StreamId,
-    count_max: usize,
-    out: &mut Encoder<'_>,
-) -> usize {
-    let entries: Vec<Row<'_>> = stream.after(id).take(count_max).collect();
-    out.array(entries.len());
-    entries.iter().for_each(|row| write_entry(row, out));
-    entries.len()
 }

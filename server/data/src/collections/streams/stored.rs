@@ -79,19 +79,13 @@ impl<'a> RdbStream<'a> {
             let first = Some(id_of(&first)).filter(|_| first.len() == 16).ok_or(Corrupt)?;
             let strings = || elements(Encoding::Listpack, &node);
             to.check(strings().count() * size_of::<Element<'_>>())?;
-            first_entry = first_entry.or(put_entries(
-                first,
-                &strings().collect::<Option<Vec<_>>>().ok_or(Corrupt)?,
-                to,
-            )?);
+            let node = strings().collect::<Option<Vec<_>>>().ok_or(Corrupt)?;
+            first_entry = first_entry.or(put_entries(first, &node, to)?);
         }
         for mut group in self.groups {
             if !self.has_counts {
-                let read = self.meta.added_up_to(
-                    group.group.last,
-                    self.meta.added,
-                    first_entry.unwrap_or_default(),
-                );
+                let first = first_entry.unwrap_or_default();
+                let read = self.meta.added_up_to(group.group.last, self.meta.added, first);
                 group.group.entries_read = read.unwrap_or(u64::MAX);
             }
             let group_name = to.string(group.name)?;
@@ -259,11 +253,8 @@ pub(crate) fn push(view: &View<'_>, out: &mut Vec<u8>) {
         push_string(&group, out);
         push_id(found.last, out);
         push_number(found.entries_read, out);
-        let pending = name(PENDING, &[&group]);
-        push_number(stream.count(&pending), out);
-        for row in stream.rows(&pending) {
-            let delivery = PendingEntry::read(&row);
-            let id = id_of(row.name);
+        push_number(stream.count(&name(PENDING, &[&group])), out);
+        for (id, delivery) in PendingEntry::all(&stream, &group) {
             out.extend(numbers(&[id.ms, id.seq]));
             out.extend(delivery.at_ms.to_le_bytes());
             push_number(delivery.count, out);
@@ -286,9 +277,9 @@ fn consumers_of(stream: &Stream<'_>, group: &[u8]) -> BTreeMap<Vec<u8>, (u64, BT
         |row: Row<'_>| (consumer_of(&row, group), (number(row.value, 0), BTreeSet::new()));
     let mut consumers: BTreeMap<_, _> =
         stream.rows(&name(CONSUMER, &[group])).map(consumer).collect();
-    for row in stream.rows(&name(PENDING, &[group])) {
-        let (_, owned) = consumers.entry(PendingEntry::read(&row).consumer.to_vec()).or_default();
-        owned.insert(id_of(row.name));
+    for (id, delivery) in PendingEntry::all(stream, group) {
+        let (_, owned) = consumers.entry(delivery.consumer.to_vec()).or_default();
+        owned.insert(id);
     }
     consumers
 }
