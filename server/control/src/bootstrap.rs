@@ -15,7 +15,7 @@ use velodrome_ring::cluster::Change;
 use velodrome_ring::replication::Member;
 
 use super::handshake::{Hello, Purpose};
-use super::local::{LocalNode, RaftContext, strip_scheme};
+use super::local::{LocalNode, RaftContext};
 use super::message::{HAS_LEFT, LeaderCommand, Request, Response};
 use super::peer::connect;
 use super::raft_log::{Owner, RaftLog};
@@ -50,16 +50,14 @@ pub(crate) async fn join_or_create(
 ) -> Result<RaftContext, String> {
     let may_create = local.config.join.is_empty();
     let addresses = if may_create { &local.config.peers } else { &local.config.join };
-    let addresses: Vec<String> =
-        addresses.iter().map(|address| strip_scheme(address).to_owned()).collect();
     if let Some((owner, raft_log)) = found
-        && let Some(context) = resume(local, owner, raft_log, &addresses).await?
+        && let Some(context) = resume(local, owner, raft_log, addresses).await?
     {
         return Ok(context);
     }
     let mut last_logged = String::new();
     loop {
-        let (found, problem) = probe_peers(local, &addresses).await?;
+        let (found, problem) = probe_peers(local, addresses).await?;
         match found {
             Discovery::Cluster(members) => {
                 let mut error = None;

@@ -8,7 +8,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::local::{LocalNode, RaftContext};
@@ -20,17 +19,9 @@ const WAIT_MAX: Duration = Duration::from_secs(1);
 /// Waits until the other nodes have applied this node's revision of the cluster state.
 pub(crate) async fn wait_for_others(local: &Arc<LocalNode>, context: &RaftContext) {
     let cluster = context.machine.cluster();
-    let mut calls = JoinSet::new();
-    for node in cluster.nodes.values().filter(|node| !node.is_down) {
-        let member = node.info.member;
-        if member.node == local.node() {
-            continue;
-        }
-        let peer = local.peer(member.node, &node.info.peer_address);
-        let request = Request::CatchUp { revision: cluster.revision };
-        calls.spawn(async move { timeout(WAIT_MAX, peer.call(request)).await });
-    }
-    calls.join_all().await;
+    let others = cluster.peers(local.node()).filter(|node| !node.is_down);
+    let request = || Request::CatchUp { revision: cluster.revision };
+    local.broadcast(others, request, WAIT_MAX).join_all().await;
 }
 
 /// Responds once the users and functions of this cluster revision are visible to this node's
@@ -42,8 +33,6 @@ pub(crate) async fn respond(local: &LocalNode, revision: u64) -> Response {
     if !matches!(timeout(WAIT_MAX, applied).await, Ok(Ok(_))) {
         return Response::Failed("this node has not applied that revision yet".to_owned());
     }
-    let cluster = context.machine.cluster();
-    local.config.users.apply_cluster_list(&cluster.users);
-    local.config.scripts.sync_from(&cluster.programs);
+    local.adopt_users_and_scripts(&context.machine.cluster());
     Response::Done
 }

@@ -21,7 +21,7 @@ use std::time::Duration;
 use openraft::raft::VoteRequest;
 use openraft::{Membership, Vote};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep_until};
 
 use super::local::{LocalNode, RaftContext};
 use super::message::{Request, Response, Rpc};
@@ -103,9 +103,9 @@ async fn probe(local: Arc<LocalNode>, context: RaftContext, view: View) -> Optio
     let node = view.membership.get_node(&raft_id).filter(|_| raft_id != context.raft_id)?;
     let peer = local.peer(node.node, &node.address);
     let request = Request::State { requester: context.member };
-    match timeout(RESPONSE_TIMEOUT, peer.call(request)).await {
-        Ok(Ok(Response::State { has_leader, .. })) if has_leader || !view.vote.committed => {
-            Some(Instant::now())
+    match peer.call_within(RESPONSE_TIMEOUT, request).await? {
+        Response::State { has_leader, .. } => {
+            (has_leader || !view.vote.committed).then(Instant::now)
         }
         _ => None,
     }
@@ -149,20 +149,16 @@ async fn canvass(
         let peer = local.peer(node.node, &node.address);
         let rpc = Rpc::Vote(VoteRequest::new(vote, context.raft_log.last()));
         let request = Request::Raft { cluster: context.cluster, to, rpc };
-        calls.spawn(async move { (to, timeout(RESPONSE_TIMEOUT, peer.call(request)).await) });
+        calls.spawn(async move { (to, peer.call_within(RESPONSE_TIMEOUT, request).await) });
     }
     let mut granted = BTreeSet::from([context.raft_id]);
     while !is_quorum(membership, &granted) {
-        match calls.join_next().await {
-            Some(Ok((from, Ok(Ok(Response::Vote(response)))))) => {
-                if response.vote_granted {
-                    granted.insert(from);
-                } else if response.vote > vote && response.last_log_id <= context.raft_log.last() {
-                    return true;
-                }
-            }
-            Some(_) => {}
-            None => return false,
+        let Some(ended) = calls.join_next().await else { return false };
+        let Ok((from, Some(Response::Vote(response)))) = ended else { continue };
+        if response.vote_granted {
+            granted.insert(from);
+        } else if response.vote > vote && response.last_log_id <= context.raft_log.last() {
+            return true;
         }
     }
     true

@@ -18,7 +18,7 @@ use getrandom::rand_core::UnwrapErr;
 use hmac::Mac;
 use serde::{Deserialize, Serialize};
 use tokio::net::UdpSocket;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until};
 use velodrome_config::rules::HEALTH_REPLY_MS_MAX;
 use velodrome_ring::NodeId;
 use velodrome_ring::cluster::Cluster;
@@ -69,7 +69,6 @@ impl Identity for GossipId {
 struct Gossip {
     local: Arc<LocalNode>,
     cluster: u128,
-    socket: Arc<UdpSocket>,
     foca: Foca<GossipId, PostcardCodec, UnwrapErr<SysRng>, foca::NoCustomBroadcast>,
     runtime: AccumulatingRuntime<GossipId>,
     timers: BinaryHeap<Reverse<(Instant, Timer<GossipId>)>>,
@@ -92,7 +91,6 @@ pub(crate) async fn run(local: Arc<LocalNode>, context: RaftContext, socket: Arc
     let mut gossip = Gossip {
         local,
         cluster: context.cluster,
-        socket,
         foca,
         runtime: AccumulatingRuntime::new(),
         timers: BinaryHeap::new(),
@@ -100,24 +98,19 @@ pub(crate) async fn run(local: Arc<LocalNode>, context: RaftContext, socket: Arc
     };
     let mut changes = context.machine.changes();
     changes.mark_changed();
-    let socket = gossip.socket.clone();
     let mut datagram = [0; HEADER_BYTES + MESSAGE_BYTES_MAX];
     loop {
         let wake = gossip.timers.peek().map(|Reverse((at, _))| *at);
-        let timer = async {
-            match wake {
-                Some(wake) => tokio::time::sleep_until(wake).await,
-                None => std::future::pending().await,
-            }
-        };
         tokio::select! {
-            () = timer => gossip.fire_timers(),
+            () = sleep_until(wake.unwrap_or_else(Instant::now)), if wake.is_some() => {
+                gossip.fire_timers();
+            }
             Ok((len, from)) = socket.recv_from(&mut datagram) => {
                 gossip.receive(&datagram[..len], from);
             }
             Ok(()) = changes.changed() => gossip.sync_members(&context.machine.cluster()),
         }
-        gossip.drain_runtime();
+        gossip.drain_runtime(&socket);
     }
 }
 
@@ -174,7 +167,7 @@ impl Gossip {
 
     /// Processes the pending notifications, timers and outgoing datagrams of the SWIM
     /// implementation (`foca`).
-    fn drain_runtime(&mut self) {
+    fn drain_runtime(&mut self, socket: &UdpSocket) {
         while let Some(notification) = self.runtime.to_notify() {
             match notification {
                 OwnedNotification::MemberUp(id) => self.local.set_suspect(id.node, false),
@@ -191,13 +184,10 @@ impl Gossip {
         }
         while let Some((to, message)) = self.runtime.to_send() {
             let Some(address) = self.local.location(to.node) else { continue };
-            let mut signed = self.local.node().0.to_le_bytes().to_vec();
-            signed.extend_from_slice(&message);
-            let mut datagram =
-                self.compute_mac(&signed).finalize().into_bytes()[..MAC_BYTES].to_vec();
-            datagram.extend_from_slice(&signed);
+            let signed = [&self.local.node().0.to_le_bytes(), &message[..]].concat();
+            let mac = self.compute_mac(&signed).finalize().into_bytes();
             // Ignore errors: gossip tolerates lost datagrams.
-            let _ = self.socket.try_send_to(&datagram, address);
+            let _ = socket.try_send_to(&[&mac[..MAC_BYTES], &signed].concat(), address);
         }
     }
 }

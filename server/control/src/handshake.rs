@@ -19,12 +19,13 @@ use std::io;
 use hmac::{Hmac, KeyInit, Mac};
 use serde::{Deserialize, Serialize};
 use sha2::Sha256;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::AsyncReadExt;
 use velodrome_ring::NodeId;
 use velodrome_ring::replication::Member;
 use velodrome_tls::peers::{PeerStream, bound_secret};
 
 use crate::features::Features;
+use crate::message::write;
 
 /// Nodes with different versions reject each other, so this never changes. Releases negotiate
 /// through `features` instead.
@@ -145,15 +146,13 @@ pub(crate) async fn initiate(
 ) -> Result<Hello, HandshakeError> {
     let secret = &bound_secret(secret, stream)?;
     let hello_bytes = encode(own)?;
-    stream.write_all(&hello_bytes).await?;
-    stream.flush().await?;
+    write(stream, &hello_bytes).await?;
     let (other, reply) = receive(stream).await?;
     let mut mac = [0; MAC_BYTES];
     stream.read_exact(&mut mac).await?;
     let ours = compute_mac(secret, b"caller", &hello_bytes, &reply);
     // Send our MAC even if the peer's is wrong, so that both sides detect the mismatch.
-    stream.write_all(&ours.finalize().into_bytes()).await?;
-    stream.flush().await?;
+    write(stream, &ours.finalize().into_bytes()).await?;
     let theirs = compute_mac(secret, b"answerer", &hello_bytes, &reply);
     theirs.verify_slice(&mac).map_err(|_| HandshakeError::Secret)?;
     HandshakeError::of_code(stream.read_u8().await?)?;
@@ -171,13 +170,11 @@ pub(crate) async fn reply(
     let secret = &bound_secret(secret, stream)?;
     let received = receive(stream).await;
     let reply = encode(own)?;
-    stream.write_all(&reply).await?;
-    stream.flush().await?;
+    write(stream, &reply).await?;
     // Fail only after sending our `Hello`, so that the initiator also detects a version mismatch.
     let (other, hello_bytes) = received?;
     let ours = compute_mac(secret, b"answerer", &hello_bytes, &reply);
-    stream.write_all(&ours.finalize().into_bytes()).await?;
-    stream.flush().await?;
+    write(stream, &ours.finalize().into_bytes()).await?;
     let mut mac = [0; MAC_BYTES];
     stream.read_exact(&mut mac).await?;
     let theirs = compute_mac(secret, b"caller", &hello_bytes, &reply);
@@ -185,8 +182,7 @@ pub(crate) async fn reply(
         Ok(()) => check(own, &other).and_then(|()| authorise(&other)),
         Err(_) => Err(HandshakeError::Secret),
     };
-    stream.write_u8(status.as_ref().map_or_else(HandshakeError::code, |()| 0)).await?;
-    stream.flush().await?;
+    write(stream, &[status.as_ref().map_or_else(HandshakeError::code, |()| 0)]).await?;
     status.map(|()| other)
 }
 
@@ -210,12 +206,7 @@ fn check(own: &Hello, other: &Hello) -> Result<(), HandshakeError> {
 fn encode(hello: &Hello) -> Result<Vec<u8>, HandshakeError> {
     let body = postcard::to_stdvec(hello).and_then(|body| hello.features.write(body));
     let body = body.map_err(|error| HandshakeError::Transport(error.to_string()))?;
-    let mut hello_bytes = Vec::with_capacity(8 + body.len());
-    hello_bytes.extend_from_slice(&MAGIC);
-    hello_bytes.extend_from_slice(&VERSION.to_le_bytes());
-    hello_bytes.extend_from_slice(&(body.len() as u16).to_le_bytes());
-    hello_bytes.extend_from_slice(&body);
-    Ok(hello_bytes)
+    Ok([&MAGIC[..], &VERSION.to_le_bytes(), &(body.len() as u16).to_le_bytes(), &body].concat())
 }
 
 /// Receives a `Hello`, and returns it with its raw bytes.

@@ -31,7 +31,7 @@ pub(crate) struct Journal {
 }
 
 /// Called once all preceding bytes are durable.
-type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
+pub(crate) type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
 
 enum WriteOp {
     Append(Vec<u8>, Option<Done>),

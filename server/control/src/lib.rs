@@ -68,7 +68,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use tokio::net::{TcpListener, UdpSocket};
-use tokio::runtime::{Handle, Runtime};
+use tokio::runtime::{Builder, Handle};
 use tokio::sync::{Notify, Semaphore, mpsc};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -206,9 +206,8 @@ impl ControlHandle {
 /// # Errors
 /// Returns a one-line message for the operator.
 pub fn start(setup: ControlConfig, shards: Arc<dyn Shards>) -> Result<Control, String> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime =
-        runtime.map_err(|error| format!("the control thread could not start: {error}"))?;
+    let failed = |error| format!("the control thread could not start: {error}");
+    let runtime = Builder::new_current_thread().enable_all().build().map_err(failed)?;
     let ports = runtime.block_on(Ports::bind(&setup))?;
     let mut info = setup.info.clone();
     info.member.incarnation = 0;
@@ -220,12 +219,9 @@ pub fn start(setup: ControlConfig, shards: Arc<dyn Shards>) -> Result<Control, S
     let recovered = bootstrap::load(&local)?;
     let stop = Arc::new(Notify::new());
     let handle = runtime.handle().clone();
-    let body = {
-        let (local, stop) = (local.clone(), stop.clone());
-        move || run(&runtime, &local, ports, recovered, request_rx, &stop)
-    };
-    let thread = std::thread::Builder::new().name("control".to_owned()).spawn(body);
-    let thread = thread.map_err(|error| format!("the control thread could not start: {error}"))?;
+    let task = run(local.clone(), ports, recovered, request_rx, stop.clone());
+    let thread = std::thread::Builder::new().name("control".to_owned());
+    let thread = thread.spawn(move || runtime.block_on(task)).map_err(failed)?;
     Ok(Control { local, runtime: handle, stop, thread })
 }
 
@@ -239,12 +235,6 @@ impl Control {
     /// Starts joining the cluster. Call once the shards have loaded their data.
     pub fn start_joining(&self) {
         self.local.is_loaded.notify_one();
-    }
-
-    /// This node's advertised peer address.
-    #[cfg(test)]
-    pub(crate) fn peer_address(&self) -> &str {
-        &self.local.info.peer_address
     }
 
     /// Hands this node's primaries over to other nodes, then gives up its vote. Blocks until done
@@ -282,15 +272,13 @@ impl Ports {
     /// Binds the peer port for TCP and UDP. An OS-assigned TCP port may be in use for UDP, so this
     /// retries a few times.
     async fn bind(setup: &ControlConfig) -> Result<Ports, String> {
-        let mut attempts = if setup.peer_port == 0 { 16 } else { 1 };
-        loop {
-            attempts -= 1;
-            match Ports::try_bind(setup).await {
-                Ok(ports) => return Ok(ports),
-                Err(error) if attempts == 0 => return Err(error),
-                Err(_) => {}
+        let retries = if setup.peer_port == 0 { 15 } else { 0 };
+        for _ in 0..retries {
+            if let Ok(ports) = Ports::try_bind(setup).await {
+                return Ok(ports);
             }
         }
+        Ports::try_bind(setup).await
     }
 
     async fn try_bind(setup: &ControlConfig) -> Result<Ports, String> {
@@ -316,32 +304,29 @@ impl Ports {
 }
 
 /// The main function of the control thread.
-fn run(
-    runtime: &Runtime,
-    local: &Arc<LocalNode>,
+async fn run(
+    local: Arc<LocalNode>,
     ports: Ports,
     recovered: Option<(Owner, RaftLog)>,
     requests: mpsc::Receiver<ControlRequest>,
-    stop: &Notify,
+    stop: Arc<Notify>,
 ) {
-    runtime.block_on(async {
-        let mut tasks = JoinSet::new();
-        for listener in ports.listeners {
-            tasks.spawn(port::serve(local.clone(), listener));
+    let mut tasks = JoinSet::new();
+    for listener in ports.listeners {
+        tasks.spawn(port::serve(local.clone(), listener));
+    }
+    tokio::select! {
+        () = stop.notified() => {}
+        outcome = participate(&local, &ports.gossip, recovered, requests) => {
+            local.shards.on_exit(outcome);
+            stop.notified().await;
         }
-        tokio::select! {
-            () = stop.notified() => {}
-            outcome = participate(local, &ports.gossip, recovered, requests) => {
-                local.shards.on_exit(outcome);
-                stop.notified().await;
-            }
-        }
-        if let Some(context) = local.context() {
-            // Shutdown waits for the Raft log, which may be blocked on a full disk. Dropping the
-            // runtime stops Raft anyway.
-            let _ = timeout(SHUTDOWN_TIMEOUT, context.raft.shutdown()).await;
-        }
-    });
+    }
+    if let Some(context) = local.context() {
+        // Shutdown waits for the Raft log, which may be blocked on a full disk. Dropping the
+        // runtime stops Raft anyway.
+        let _ = timeout(SHUTDOWN_TIMEOUT, context.raft.shutdown()).await;
+    }
     local.set_context(None);
 }
 
@@ -443,8 +428,7 @@ async fn serve(
                 if !has_caught_up {
                     continue;
                 }
-                local.config.users.apply_cluster_list(&cluster.users);
-                local.config.scripts.sync_from(&cluster.programs);
+                local.adopt_users_and_scripts(&cluster);
                 for shard in 0..local.shards.count() {
                     local.shards.notify(shard, ControlEvent::Cluster { cluster: cluster.clone(), me: context.member });
                 }

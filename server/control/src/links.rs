@@ -56,17 +56,12 @@ impl Links {
 
     /// Connects to new members and drops the connectors of departed ones.
     pub(crate) fn sync_members(&mut self, cluster: &Cluster) {
-        let is_member = |member: &Member| {
-            cluster.nodes.get(&member.node).is_some_and(|n| n.info.member == *member)
-        };
-        self.connectors.retain(|member, _| is_member(member));
-        if !is_member(&self.context.member) {
+        self.connectors.retain(|member, _| cluster.is_member(*member));
+        if !cluster.is_member(self.context.member) {
             return;
         }
-        let own = self.local.node();
-        for node in cluster.nodes.range(own..).map(|(_, node)| node) {
-            let peer = &node.info;
-            if peer.member.node == own || self.connectors.contains_key(&peer.member) {
+        for peer in cluster.nodes.values().map(|node| &node.info) {
+            if peer.member.node <= self.local.node() || self.connectors.contains_key(&peer.member) {
                 continue;
             }
             let (lost, losses) = mpsc::unbounded_channel();

@@ -9,9 +9,10 @@ use std::time::{Duration, SystemTime};
 use hashbrown::HashMap;
 use openraft::Raft;
 use tokio::sync::{Notify, mpsc};
+use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 use velodrome_ring::NodeId;
-use velodrome_ring::cluster::{Change, NodeInfo};
+use velodrome_ring::cluster::{Change, Cluster, NodeInfo, NodeState};
 use velodrome_ring::replication::Member;
 
 use super::handshake::{Hello, Process, Purpose};
@@ -193,14 +194,10 @@ impl LocalNode {
     pub(crate) fn other_addresses(&self, node: NodeId, address: &str) -> Vec<String> {
         let discovered = lock(&self.discovered);
         let may_belong_to_node = |other: &&String| {
-            *other != address
-                && discovered.nodes.get(*other).is_none_or(|other_node| *other_node == node)
+            *other != address && discovered.nodes.get(*other).is_none_or(|it| *it == node)
         };
         let configured = self.config.peers.iter().chain(&self.config.join);
-        configured
-            .map(|address| strip_scheme(address).to_owned())
-            .filter(|it| may_belong_to_node(&it))
-            .collect()
+        configured.filter(may_belong_to_node).cloned().collect()
     }
 
     /// The peer addresses of live members that could relay a connection to `node`. Empty if gossip
@@ -211,10 +208,9 @@ impl LocalNode {
             return Vec::new();
         }
         let cluster = context.machine.cluster();
-        let others = cluster.nodes.values().filter(|state| {
-            ![node, self.node()].contains(&state.info.member.node) && !state.is_down
-        });
-        others.filter_map(|state| self.address_of(state.info.member.node)).collect()
+        let live = cluster.peers(self.node()).filter(|state| !state.is_down);
+        let relays = live.map(|state| state.info.member.node).filter(|relay| *relay != node);
+        relays.filter_map(|relay| self.address_of(relay)).collect()
     }
 
     /// The address of a member's peer port.
@@ -268,6 +264,23 @@ impl LocalNode {
                 peer
             }
         }
+    }
+
+    /// Sends a request to each of these nodes. Dropping the result cancels the requests.
+    pub(crate) fn broadcast<'a>(
+        self: &Arc<LocalNode>,
+        nodes: impl Iterator<Item = &'a NodeState>,
+        request: impl Fn() -> Request,
+        time_limit: Duration,
+    ) -> JoinSet<Option<Response>> {
+        let peers = nodes.map(|state| self.peer(state.info.member.node, &state.info.peer_address));
+        peers.map(|peer| peer.call_within(time_limit, request())).collect()
+    }
+
+    /// Makes the cluster's ACL users, functions and scripts visible to this node's shards.
+    pub(crate) fn adopt_users_and_scripts(&self, cluster: &Cluster) {
+        self.config.users.apply_cluster_list(&cluster.users);
+        self.config.scripts.sync_from(&cluster.programs);
     }
 
     /// Drops the state and connections of nodes that are no longer members.
@@ -406,9 +419,7 @@ impl LocalNode {
     ) -> Response {
         let failed = |reason: &str| Response::Failed(reason.to_owned());
         let Some(context) = self.context() else { return failed("this node has not joined yet") };
-        let Some((leader, leader_node)) = context.leader() else {
-            return failed(NO_LEADER);
-        };
+        let Some((leader, leader_node)) = context.leader() else { return failed(NO_LEADER) };
         if leader == context.raft_id {
             return super::leader::execute(self, &context, command).await;
         }
@@ -469,10 +480,4 @@ fn is_hostname(address: &str) -> bool {
 pub(crate) fn wall_ms() -> u64 {
     let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
     since.map_or(0, |since| since.as_millis() as u64)
-}
-
-/// Strips the URL scheme and trailing slashes from an address.
-pub(crate) fn strip_scheme(address: &str) -> &str {
-    let stripped = address.strip_prefix("http://").or(address.strip_prefix("https://"));
-    stripped.unwrap_or(address).trim_end_matches('/')
 }

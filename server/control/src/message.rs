@@ -98,8 +98,12 @@ pub(crate) enum Response {
     MetricsAck,
 }
 
-/// Encodes a length-prefixed message. `id` correlates a response with its request.
-pub(crate) fn encode<T: Serialize>(id: u64, message: &T) -> io::Result<Vec<u8>> {
+/// Sends a length-prefixed message. `id` correlates a response with its request.
+pub(crate) async fn send(
+    stream: &mut (impl AsyncWrite + Unpin),
+    id: u64,
+    message: impl Serialize,
+) -> io::Result<()> {
     let frame = postcard::to_extend(&(id, message), vec![0; 4]);
     let mut frame = frame.map_err(io::Error::other)?;
     let len = frame.len() - 4;
@@ -107,12 +111,12 @@ pub(crate) fn encode<T: Serialize>(id: u64, message: &T) -> io::Result<Vec<u8>> 
         return Err(io::Error::other("the message is too long"));
     }
     frame[..4].copy_from_slice(&(len as u32).to_le_bytes());
-    Ok(frame)
+    write(stream, &frame).await
 }
 
-/// Sends an encoded message.
-pub(crate) async fn send(stream: &mut (impl AsyncWrite + Unpin), frame: &[u8]) -> io::Result<()> {
-    stream.write_all(frame).await?;
+/// Writes and flushes bytes.
+pub(crate) async fn write(stream: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io::Result<()> {
+    stream.write_all(bytes).await?;
     stream.flush().await
 }
 

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{MissedTickBehavior, timeout};
+use tokio::time::MissedTickBehavior;
 
 use super::local::{LocalNode, RaftContext};
 use super::message::Request;
@@ -20,14 +20,8 @@ pub(crate) async fn broadcast(local: Arc<LocalNode>, context: RaftContext) {
     ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         ticker.tick().await;
-        let metrics = local.shards.metrics();
-        for node in context.machine.cluster().nodes.values().filter(|node| !node.is_down) {
-            let member = node.info.member;
-            if member.node != local.node() {
-                let peer = local.peer(member.node, &node.info.peer_address);
-                let request = Request::Metrics(metrics.clone());
-                tokio::spawn(async move { timeout(PERIOD, peer.call(request)).await });
-            }
-        }
+        let (metrics, cluster) = (local.shards.metrics(), context.machine.cluster());
+        let others = cluster.peers(local.node()).filter(|node| !node.is_down);
+        local.broadcast(others, || Request::Metrics(metrics.clone()), PERIOD).detach_all();
     }
 }

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use velodrome_access::users::{Edit, Users};
 use velodrome_protocol::resp::SimpleReply;
@@ -146,14 +145,8 @@ async fn as_seen_before_rejoining(local: &Arc<LocalNode>, latest: &Cluster) -> A
 /// Tells all survivors that a node is lost, because any of them may be the one that must recover.
 async fn abandon(local: &Arc<LocalNode>, cluster: &Cluster, lost: NodeId) {
     local.abandon(lost);
-    let mut calls = JoinSet::new();
-    for state in cluster.peers(local.node()).filter(|state| state.info.member.node != lost) {
-        let peer = local.peer(state.info.member.node, &state.info.peer_address);
-        calls.spawn(
-            async move { timeout(ABANDON_TIMEOUT, peer.call(Request::Abandon(lost))).await },
-        );
-    }
-    calls.join_all().await;
+    let survivors = cluster.peers(local.node()).filter(|state| state.info.member.node != lost);
+    local.broadcast(survivors, || Request::Abandon(lost), ABANDON_TIMEOUT).join_all().await;
 }
 
 /// Changes the ACL users cluster-wide. Live nodes have applied the change when this returns.

@@ -1,7 +1,7 @@
 //! The RPC client for another node's control thread.
 
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use hashbrown::HashMap;
@@ -15,7 +15,7 @@ use velodrome_tls::peers;
 use velodrome_tls::peers::PeerStream;
 
 use super::handshake::{self, HandshakeError, Hello, Purpose};
-use super::local::LocalNode;
+use super::local::{LocalNode, lock};
 use super::message::{self, Request, Response};
 use super::reach::{HEAD_START, PeerConnection, reach};
 
@@ -61,9 +61,13 @@ impl Peer {
         let (response_tx, response_rx) = oneshot::channel();
         let full = |_| io::Error::other("too many requests are queued for this node");
         self.calls.try_send(Call { request, response_tx }).map_err(full)?;
-        response_rx
-            .await
-            .map_err(|_| io::Error::other(format!("no connection to {}", self.address)))
+        let lost = |_| io::Error::other(format!("no connection to {}", self.address));
+        response_rx.await.map_err(lost)
+    }
+
+    /// Like `call`, but `None` unless the response arrives in time.
+    pub(crate) async fn call_within(self, limit: Duration, request: Request) -> Option<Response> {
+        timeout(limit, self.call(request)).await.ok()?.ok()
     }
 }
 
@@ -160,7 +164,7 @@ async fn run_connection(
                 if !matches!(response, Response::MetricsAck | Response::Failed(_)) {
                     local.record_contact(node);
                 }
-                let requester = pending.lock().unwrap_or_else(PoisonError::into_inner).remove(&id);
+                let requester = lock(&pending).remove(&id);
                 // The requester is gone if the request timed out.
                 requester.map(|requester| requester.send(response));
             }
@@ -170,16 +174,9 @@ async fn run_connection(
     let mut id = 0;
     while let Some(Call { request, response_tx }) = next {
         id += 1;
-        {
-            let mut pending = pending.lock().unwrap_or_else(PoisonError::into_inner);
-            pending.retain(|_, requester| !requester.is_closed());
-            pending.insert(id, response_tx);
-        }
-        let sent = match message::encode(id, &request) {
-            Ok(frame) => message::send(&mut outgoing, &frame).await,
-            Err(error) => Err(error),
-        };
-        if let Err(error) = sent {
+        lock(&pending).retain(|_, requester| !requester.is_closed());
+        lock(&pending).insert(id, response_tx);
+        if let Err(error) = message::send(&mut outgoing, id, request).await {
             tracing::debug!(%error, "a request could not be sent");
             break;
         }

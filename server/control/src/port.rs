@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::io::BufReader;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{Mutex, OwnedSemaphorePermit as Permit, Semaphore};
 use tokio::time::timeout;
 use velodrome_ring::NodeId;
 use velodrome_tls::peers;
@@ -44,7 +44,7 @@ pub(crate) async fn serve(local: Arc<LocalNode>, listener: TcpListener) {
     }
 }
 
-async fn handle_connection(local: Arc<LocalNode>, stream: TcpStream, permit: OwnedSemaphorePermit) {
+async fn handle_connection(local: Arc<LocalNode>, stream: TcpStream, _permit: Permit) {
     let from = stream.peer_addr().map_or_else(|_| "?".to_owned(), |from| from.to_string());
     let mut first = [0];
     if matches!(timeout(HANDSHAKE_TIMEOUT, stream.peek(&mut first)).await, Ok(Ok(1)))
@@ -53,7 +53,7 @@ async fn handle_connection(local: Arc<LocalNode>, stream: TcpStream, permit: Own
         if let Err(error) = relay::serve(&local, stream).await {
             tracing::debug!(from, %error, "relay failed");
         }
-        return drop(permit);
+        return;
     }
     let own = local.hello(Purpose::Control);
     let handshake = async {
@@ -76,19 +76,14 @@ async fn handle_connection(local: Arc<LocalNode>, stream: TcpStream, permit: Own
         Ok(Err(error)) => tracing::debug!(from, refusal = %error, "handshake failed"),
         Err(_) => tracing::debug!(from, "handshake timed out"),
     }
-    drop(permit);
 }
 
 /// Accepts a link only between the current incarnations of two members.
 fn authorise(local: &LocalNode, other: &Hello) -> Result<(), HandshakeError> {
     let Purpose::Link { from, to, .. } = other.purpose else { return Ok(()) };
-    let context = local
-        .context()
-        .filter(|context| context.member == to && !context.is_rejoining)
-        .ok_or(HandshakeError::UnknownMember)?;
-    let cluster = context.machine.cluster();
-    let known = cluster.nodes.get(&from.node).filter(|node| node.info.member == from);
-    known.filter(|_| from.node == other.node).map(|_| ()).ok_or(HandshakeError::UnknownMember)
+    let context = local.context().filter(|it| it.member == to && !it.is_rejoining);
+    let is_known = context.is_some_and(|it| it.machine.cluster().is_member(from));
+    if is_known && from.node == other.node { Ok(()) } else { Err(HandshakeError::UnknownMember) }
 }
 
 /// Serves requests until the connection closes.
@@ -105,10 +100,8 @@ async fn serve_requests(local: &Arc<LocalNode>, node: NodeId, stream: PeerStream
         let (local, outgoing) = (local.clone(), outgoing.clone());
         tokio::spawn(async move {
             let response = handle_request(&local, node, request).await;
-            if let Ok(frame) = message::encode(id, &response) {
-                // If this fails, the connection has closed, which also ends the loop above.
-                let _ = message::send(&mut *outgoing.lock().await, &frame).await;
-            }
+            // If the connection has closed, that also ends the loop above.
+            let _ = message::send(&mut *outgoing.lock().await, id, response).await;
             drop(permit);
         });
     }

@@ -67,12 +67,11 @@ pub(crate) async fn handle_rpc(
     sender: NodeId,
     rpc: Rpc,
 ) -> Response {
-    let failed = |error: String| Response::Failed(error);
     let leader = context.leader().filter(|_| local.has_leader(context, LEADER_TIMEOUT));
     let RaftMetrics { vote, membership_config, .. } = context.raft.metrics().borrow().clone();
     // A majority that was forgotten can still elect a leader, whose log contradicts this one.
     if leader.is_some() && membership_config.nodes().all(|(_, member)| member.node != sender) {
-        return failed("the sender is not a member".to_owned());
+        return Response::Failed("the sender is not a member".to_owned());
     }
     if !matches!(rpc, Rpc::Vote(_)) {
         local.leader_seen();
@@ -82,22 +81,21 @@ pub(crate) async fn handle_rpc(
         Rpc::Vote(_) if leader.is_some_and(|(raft_id, _)| raft_id == context.raft_id) => {
             Response::Vote(VoteResponse::new(vote, context.raft_log.last(), false))
         }
-        Rpc::Append(request) => match context.raft.append_entries(request).await {
-            Ok(response) => Response::Append(response),
-            Err(error) => failed(error.to_string()),
-        },
-        Rpc::Vote(request) => match context.raft.vote(request).await {
-            Ok(response) => Response::Vote(response),
-            Err(error) => failed(error.to_string()),
-        },
-        Rpc::Snapshot(request) => match context.raft.install_snapshot(request).await {
-            Ok(response) => Response::Snapshot(response),
+        Rpc::Append(it) => {
+            context.raft.append_entries(it).await.map_or_else(failed, Response::Append)
+        }
+        Rpc::Vote(it) => context.raft.vote(it).await.map_or_else(failed, Response::Vote),
+        Rpc::Snapshot(it) => match context.raft.install_snapshot(it).await {
             Err(RaftError::APIError(InstallSnapshotError::SnapshotMismatch(mismatch))) => {
                 Response::SnapshotMismatch(mismatch)
             }
-            Err(error) => failed(error.to_string()),
+            installed => installed.map_or_else(failed, Response::Snapshot),
         },
     }
+}
+
+fn failed(error: impl ToString) -> Response {
+    Response::Failed(error.to_string())
 }
 
 struct Network {

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 use velodrome_ring::NodeId;
 
-use super::journal::{self, Journal};
+use super::journal::{self, Done, Journal};
 use super::state_machine::{RaftNode, Types};
 
 /// The file is compacted when it exceeds both this size and twice its size after the last
@@ -160,14 +160,11 @@ impl LogStore {
             records.iter().for_each(|record| journal::frame(&mut frames, record));
         }
         records.into_iter().for_each(|record| self.apply(record));
+        let Some(journal) = &self.journal else { return done.map_or((), |done| done(Ok(()))) };
         self.file_bytes += frames.len();
-        let needs_compaction = self.file_bytes > FILE_BYTES_MIN.max(2 * self.compacted_bytes);
-        let content = if needs_compaction { self.content() } else { Vec::new() };
-        match &self.journal {
-            Some(journal) => journal.append(frames, done),
-            None => _ = done.map(|done| done(Ok(()))),
-        }
-        if let Some(journal) = self.journal.as_ref().filter(|_| needs_compaction) {
+        journal.append(frames, done);
+        if self.file_bytes > FILE_BYTES_MIN.max(2 * self.compacted_bytes) {
+            let content = self.content();
             (self.file_bytes, self.compacted_bytes) = (content.len(), content.len());
             journal.replace(content);
         }
@@ -197,8 +194,6 @@ impl LogStore {
         frames
     }
 }
-
-type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
 
 impl RaftLogReader<Types> for RaftLog {
     async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + Send>(
@@ -248,15 +243,11 @@ impl RaftLogStorage<Types> for RaftLog {
         Ok(self.store().committed)
     }
 
-    async fn append<I>(
+    async fn append<I: IntoIterator<Item = Entry<Types>>>(
         &mut self,
         entries: I,
         callback: LogFlushed<Types>,
-    ) -> Result<(), StorageError<u64>>
-    where
-        I: IntoIterator<Item = Entry<Types>> + Send,
-        I::IntoIter: Send,
-    {
+    ) -> Result<(), StorageError<u64>> {
         let records = entries.into_iter().map(Record::Entry).collect();
         self.store().write(records, Some(Box::new(|outcome| callback.log_io_completed(outcome))));
         Ok(())

@@ -42,7 +42,9 @@ pub(crate) async fn reach(
     head_start: Duration,
 ) -> Attempt {
     let mut attempts = JoinSet::new();
-    attempts.spawn(connect_direct(local.clone(), node, address.to_owned(), purpose));
+    let attempt =
+        |address, is_relayed| try_route(local.clone(), node, address, is_relayed, purpose);
+    attempts.spawn(attempt(address.to_owned(), false));
     let (mut fallbacks_pending, mut first_error) = (true, None);
     let head_start_timer = sleep(head_start);
     tokio::pin!(head_start_timer);
@@ -66,10 +68,10 @@ pub(crate) async fn reach(
         }
         if is_late && std::mem::take(&mut fallbacks_pending) {
             for address in local.other_addresses(node, address) {
-                attempts.spawn(connect_direct(local.clone(), node, address, purpose));
+                attempts.spawn(attempt(address, false));
             }
             for relay_address in local.relays_to(node).into_iter().take(RELAYS_MAX) {
-                attempts.spawn(connect_relayed(local.clone(), node, relay_address, purpose));
+                attempts.spawn(attempt(relay_address, true));
             }
         }
         if attempts.is_empty() {
@@ -79,34 +81,23 @@ pub(crate) async fn reach(
     }
 }
 
-async fn connect_direct(
+/// Connects to `node` at `address`, or through the relay there. Fails if another node responds.
+async fn try_route(
     local: Arc<LocalNode>,
     node: NodeId,
     address: String,
+    is_relayed: bool,
     purpose: Purpose,
 ) -> Attempt {
-    let (stream, hello) = connect(&local, &address, purpose).await?;
-    check(node, PeerConnection { stream, hello, is_relayed: false })
-}
-
-async fn connect_relayed(
-    local: Arc<LocalNode>,
-    node: NodeId,
-    relay_address: String,
-    purpose: Purpose,
-) -> Attempt {
-    let stream = relay::connect(&local, &relay_address, node).await?;
-    let (stream, hello) = authenticate(&local, stream, purpose).await?;
-    check(node, PeerConnection { stream, hello, is_relayed: true })
-}
-
-/// Rejects a connection if a node other than `node` responded.
-fn check(node: NodeId, connection: PeerConnection) -> Attempt {
-    match connection.hello.node == node {
-        true => Ok(connection),
-        false => {
-            let name = &connection.hello.name;
-            Err(HandshakeError::Transport(format!("another node has its address now: {name}")))
+    let (stream, hello) = match is_relayed {
+        true => {
+            authenticate(&local, relay::connect(&local, &address, node).await?, purpose).await?
         }
+        false => connect(&local, &address, purpose).await?,
+    };
+    if hello.node != node {
+        let reason = format!("another node has its address now: {}", hello.name);
+        return Err(HandshakeError::Transport(reason));
     }
+    Ok(PeerConnection { stream, hello, is_relayed })
 }

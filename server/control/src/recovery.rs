@@ -81,16 +81,12 @@ pub(crate) async fn wait_until_needed(
 /// should keep waiting.
 async fn diagnose(local: &Arc<LocalNode>, context: &RaftContext) -> Option<RecoveryAction> {
     let membership = context.raft.metrics().borrow().membership_config.membership().clone();
-    let others: BTreeMap<u64, RaftNode> = membership
-        .nodes()
-        .filter(|&(&raft_id, _)| raft_id != context.raft_id)
-        .map(|(&raft_id, node)| (raft_id, node.clone()))
-        .collect();
+    let others = || membership.nodes().filter(|(raft_id, _)| **raft_id != context.raft_id);
     // The smaller node id wins ties.
     let own = (context.raft_log.last(), Reverse(local.node()));
     let (mut lost, mut is_most_up_to_date, mut all_reachable) = (BTreeSet::new(), true, true);
-    let states = query_peers(local, context, others.values().cloned().collect()).await;
-    for (raft_id, node) in others {
+    let states = query_peers(local, context, others().map(|(_, it)| it.clone()).collect()).await;
+    for (&raft_id, node) in others() {
         match states[&node.node] {
             PeerState::NoState => _ = lost.insert(raft_id),
             PeerState::Member { has_leader: true, knows_requester, .. } => {
@@ -175,8 +171,8 @@ async fn query_peer(local: &Arc<LocalNode>, requester: Member, node: &RaftNode) 
     }
     let request = Request::State { requester };
     let peer = local.peer(node.node, &node.address);
-    match timeout(RESPONSE_TIMEOUT, peer.call(request)).await {
-        Ok(Ok(Response::State { last_log, has_leader, knows_requester })) => {
+    match peer.call_within(RESPONSE_TIMEOUT, request).await {
+        Some(Response::State { last_log, has_leader, knows_requester }) => {
             PeerState::Member { last_log, has_leader, knows_requester }
         }
         _ => PeerState::Unreachable,
@@ -201,8 +197,7 @@ pub(crate) async fn force_quorum(
     tracing::error!("Raft state lost on a majority of voters; recovering from this node's state");
     stop(local, context).await;
     let membership = context.raft.metrics().borrow().membership_config.clone();
-    let nodes: BTreeMap<u64, RaftNode> =
-        membership.membership().nodes().map(|(&raft_id, node)| (raft_id, node.clone())).collect();
+    let nodes = membership.nodes().map(|(&raft_id, node)| (raft_id, node.clone())).collect();
     context.raft_log.force_single_voter(nodes);
     start(local, context).await
 }

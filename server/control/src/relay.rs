@@ -39,12 +39,9 @@ pub(crate) async fn connect(
     let exchange = async {
         let mut stream = TcpStream::connect(relay_address).await?;
         configure_socket(&stream)?;
-        let mut request = vec![MARK];
-        request.extend_from_slice(&node.0.to_le_bytes());
-        request.extend_from_slice(&local.nonce());
-        let mac = compute_mac(local, &request).finalize();
-        request.extend_from_slice(&mac.into_bytes());
-        stream.write_all(&request).await?;
+        let signed = [&[MARK][..], &node.0.to_le_bytes(), &local.nonce()].concat();
+        let mac = compute_mac(local, &signed).finalize().into_bytes();
+        stream.write_all(&[&signed, &mac[..]].concat()).await?;
         stream.read_u8().await?;
         io::Result::Ok(stream)
     };

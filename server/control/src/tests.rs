@@ -180,7 +180,7 @@ impl Node {
     }
 
     fn address(&self) -> String {
-        self.control.as_ref().expect("it runs").peer_address().to_owned()
+        self.control.as_ref().expect("it runs").local.info.peer_address.clone()
     }
 
     /// Waits until `predicate` returns a value for what the shards have observed.
@@ -265,8 +265,7 @@ fn nodes_that_start_together_form_one_cluster() {
     let mut random = SmallRng::seed_from_u64(seed);
     for _ in 0..8 {
         let ports = free_ports::<3>();
-        let all: Vec<String> =
-            ports.iter().map(|port| format!("http://127.0.0.1:{port}/")).collect();
+        let all: Vec<String> = ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
         let mut order = [0, 1, 2];
         order.shuffle(&mut random);
         let nodes: Vec<Node> = order

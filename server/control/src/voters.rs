@@ -46,12 +46,12 @@ pub(crate) async fn reconcile(local: &LocalNode, context: &RaftContext) -> Resul
     let raft_ids = context.machine.raft_ids();
     for _ in 0..4 {
         let metrics = context.raft.metrics().borrow().clone();
-        let Some((step, retain)) = next_step(&metrics, &cluster, &raft_ids, &local.retired())
-        else {
+        let Some(step) = next_step(&metrics, &cluster, &raft_ids, &local.retired()) else {
             return Ok(());
         };
         tracing::debug!(?step, "changing the Raft membership");
-        let change = context.raft.change_membership(step, retain);
+        // A removed voter stays on as a learner.
+        let change = context.raft.change_membership(step, true);
         let changed = timeout(local.extend(VOTERS_TIMEOUT), change).await;
         let changed = changed.map_err(|_| "too few nodes are reachable".to_owned())?;
         changed.map_err(|error| error.to_string())?;
@@ -59,13 +59,13 @@ pub(crate) async fn reconcile(local: &LocalNode, context: &RaftContext) -> Resul
     Ok(())
 }
 
-/// The next Raft membership change, and whether removed voters stay on as learners.
+/// The next Raft membership change.
 fn next_step(
     metrics: &Metrics,
     cluster: &Cluster,
     raft_ids: &BTreeMap<NodeId, u64>,
     retired: &BTreeSet<u64>,
-) -> Option<(ChangeMembers<u64, RaftNode>, bool)> {
+) -> Option<ChangeMembers<u64, RaftNode>> {
     let membership = metrics.membership_config.membership();
     let desired: BTreeMap<u64, RaftNode> = raft_ids
         .iter()
@@ -75,21 +75,19 @@ fn next_step(
             Some((raft_id, RaftNode { node, address }))
         })
         .collect();
-    let is_new = |(raft_id, node): &(&u64, &RaftNode)| membership.get_node(raft_id) != Some(node);
-    let new: BTreeMap<_, _> =
-        desired.iter().filter(is_new).map(|(&id, node)| (id, node.clone())).collect();
+    let mut new = desired.clone();
+    new.retain(|raft_id, node| membership.get_node(raft_id) != Some(node));
     if !new.is_empty() {
-        return Some((ChangeMembers::SetNodes(new), true));
+        return Some(ChangeMembers::SetNodes(new));
     }
     let voters: BTreeSet<u64> = membership.voter_ids().collect();
     let chosen = choose_voters(metrics, &voters, &desired, cluster);
     if chosen != voters {
-        return Some((ChangeMembers::ReplaceAllVoters(chosen), true));
+        return Some(ChangeMembers::ReplaceAllVoters(chosen));
     }
-    let removed = membership.nodes().map(|(&raft_id, _)| raft_id);
     let removed: BTreeSet<u64> =
-        removed.filter(|id| !desired.contains_key(id) && !voters.contains(id)).collect();
-    (!removed.is_empty()).then_some((ChangeMembers::RemoveNodes(removed), true))
+        membership.learner_ids().filter(|raft_id| !desired.contains_key(raft_id)).collect();
+    (!removed.is_empty()).then_some(ChangeMembers::RemoveNodes(removed))
 }
 
 /// Chooses an odd number of voters, since an even number tolerates no more failures. Live nodes are

@@ -23,12 +23,9 @@ pub(crate) async fn maintain(local: &LocalNode, context: &RaftContext) {
             continue;
         };
         let has_new_node = cluster.nodes.keys().any(|node| !weighed_nodes.contains(node));
-        differs_for = if are_alike(&weights, &cluster.weights) {
-            Duration::ZERO
-        } else {
-            differs_for + metrics::PERIOD
-        };
-        if differs_for >= SETTLE_TIME || has_new_node && !differs_for.is_zero() {
+        let differs = !are_alike(&weights, &cluster.weights);
+        differs_for = if differs { differs_for + metrics::PERIOD } else { Duration::ZERO };
+        if differs && (has_new_node || differs_for >= SETTLE_TIME) {
             tracing::info!("placing groups by the memory and the cores of the nodes");
             if context.write(local, Change::Weigh(weights).into()).await.is_err() {
                 continue;
