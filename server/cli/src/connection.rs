@@ -14,7 +14,7 @@ use velodrome_control::status::WAITING;
 use velodrome_protocol::resp::{ReplyParser, Value, encode_command};
 use velodrome_tls::{client_config, explain, own_client_config};
 
-use crate::{Failure, usage_error};
+use crate::{Failure, unreadable, usage_error};
 
 /// Timeout for connecting, and for each read and write.
 const IO_TIMEOUT: Duration = Duration::from_secs(10);
@@ -90,24 +90,17 @@ impl NodeOptions {
     /// Connects and authenticates.
     pub(crate) fn open(&self) -> Result<Connection, Failure> {
         let node_config = self.connect.is_none().then(Config::from_environment);
+        let is_encrypted = self.tls || node_config.as_ref().is_some_and(has_only_tls);
+        let (own, own_password) = node_config.map(|it| (it.tls, it.requirepass)).unzip();
         let address = self.address()?;
         let password = match &self.password_file {
             Some(path) => {
-                let text = std::fs::read_to_string(path);
-                let text =
-                    text.map_err(|error| usage_error(format!("{}: {error}", path.display())))?;
+                let text = std::fs::read_to_string(path).map_err(unreadable(path.display()))?;
                 Some(text.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']).to_owned())
             }
-            None => node_config
-                .as_ref()
-                .and_then(|node_config| node_config.requirepass.clone())
-                .or_else(password),
+            None => own_password.flatten().or_else(password),
         };
-        let is_encrypted = self.tls || node_config.as_ref().is_some_and(has_only_tls);
-        let trust = TlsOptions {
-            own: node_config.map(|node_config| node_config.tls),
-            ..self.trust.clone()
-        };
+        let trust = TlsOptions { own, ..self.trust.clone() };
         let mut connection = Connection::open(&address, is_encrypted.then_some(&trust))?;
         if let Some(password) = password {
             match connection.call(&["AUTH", &self.user, &password]) {
@@ -256,20 +249,13 @@ impl Connection {
 
     /// A connection of a node to one of its own shards.
     pub(crate) fn in_process(socket: UnixStream) -> Self {
-        Self {
-            address: "this node".into(),
-            is_local: true,
-            socket: None,
-            stream: Box::new(socket),
-            received: Vec::new(),
-        }
+        let (address, stream) = ("this node".into(), Box::new(socket));
+        Self { address, is_local: true, socket: None, stream, received: Vec::new() }
     }
 
     pub(crate) fn set_read_timeout(&self, timeout: Duration) -> Result<(), RequestError> {
-        self.socket
-            .iter()
-            .try_for_each(|socket| socket.set_read_timeout(Some(timeout)))
-            .map_err(|error| self.io_error(error))
+        let Some(socket) = &self.socket else { return Ok(()) };
+        socket.set_read_timeout(Some(timeout)).map_err(|error| self.io_error(error))
     }
 
     /// Returns the stream and the bytes that were received but not yet parsed.
@@ -279,7 +265,11 @@ impl Connection {
 
     /// Sends a request and returns the text of the reply.
     pub(crate) fn call(&mut self, args: &[&str]) -> Result<String, RequestError> {
-        self.call_with(args, |reply| reply.as_bytes().map(lossy_string))
+        self.call_with(args, text_of)
+    }
+
+    pub(crate) fn select(&mut self, database: u64) -> Result<(), RequestError> {
+        self.call(&["SELECT", &database.to_string()]).map(drop)
     }
 
     /// Sends a request and converts the reply with the callback, which returns `None` for an unexpected
@@ -298,10 +288,8 @@ impl Connection {
 
     /// Sends requests. Call [`Connection::receive`] once for each of them.
     pub(crate) fn send(&mut self, requests: &[u8]) -> Result<(), RequestError> {
-        self.stream
-            .write_all(requests)
-            .and_then(|()| self.stream.flush())
-            .map_err(|error| self.io_error(error))
+        let sent = self.stream.write_all(requests).and_then(|()| self.stream.flush());
+        sent.map_err(|error| self.io_error(error))
     }
 
     /// Waits for the next reply.
@@ -309,40 +297,35 @@ impl Connection {
         &mut self,
         parse: impl FnOnce(&Value<'_>) -> Option<T>,
     ) -> Result<T, RequestError> {
-        self.next_reply(parse).unwrap_or_else(|error| Err(self.io_error(error)))
+        let invalid = |text: &str| io::Error::new(io::ErrorKind::InvalidData, text);
+        let mut parser = ReplyParser::new();
+        let mut chunk = [0; 16 << 10];
+        let error = loop {
+            let Ok(reply) = parser.next(&self.received) else {
+                break invalid("the reply is not valid RESP");
+            };
+            if let Some((len, value)) = reply {
+                let reply = match &value {
+                    Value::Error(error) => Err(RequestError::Rejected(lossy_string(error))),
+                    other => parse(other).ok_or_else(|| self.io_error(invalid("unexpected reply"))),
+                };
+                self.received.drain(..len);
+                return reply;
+            }
+            match self.stream.read(&mut chunk) {
+                Ok(0) => break io::ErrorKind::UnexpectedEof.into(),
+                Ok(len) => self.received.extend_from_slice(&chunk[..len]),
+                // A read with a timeout is not restarted after a signal.
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                Err(error) => break error,
+            }
+        };
+        Err(self.io_error(error))
     }
 
     fn io_error(&self, error: io::Error) -> RequestError {
         let error = io::Error::new(error.kind(), explain(&error));
         RequestError::Io { address: self.address.clone(), error }
-    }
-
-    fn next_reply<T>(
-        &mut self,
-        parse: impl FnOnce(&Value<'_>) -> Option<T>,
-    ) -> io::Result<Result<T, RequestError>> {
-        let invalid = |text: &str| io::Error::new(io::ErrorKind::InvalidData, text.to_owned());
-        let mut parser = ReplyParser::new();
-        let mut chunk = [0; 16 << 10];
-        loop {
-            let reply =
-                parser.next(&self.received).map_err(|_| invalid("the reply is not valid RESP"))?;
-            if let Some((len, value)) = reply {
-                let reply = match &value {
-                    Value::Error(error) => Err(RequestError::Rejected(lossy_string(error))),
-                    other => Ok(parse(other).ok_or_else(|| invalid("unexpected reply"))?),
-                };
-                self.received.drain(..len);
-                return Ok(reply);
-            }
-            match self.stream.read(&mut chunk) {
-                Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
-                Ok(len) => self.received.extend_from_slice(&chunk[..len]),
-                // A read with a timeout is not restarted after a signal.
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) => return Err(error),
-            }
-        }
     }
 }
 
@@ -360,6 +343,16 @@ pub(crate) fn connect_tcp(address: &str) -> io::Result<TcpStream> {
         }
     }
     Err(failed)
+}
+
+/// The text of a string reply.
+pub(crate) fn text_of(reply: &Value<'_>) -> Option<String> {
+    reply.as_bytes().map(lossy_string)
+}
+
+/// The elements of a reply that is a list of strings.
+pub(crate) fn strings_of(reply: &Value<'_>) -> Option<Vec<Vec<u8>>> {
+    reply.items().iter().map(|item| item.as_bytes().map(<[u8]>::to_vec)).collect()
 }
 
 /// Decodes bytes as UTF-8, lossily.

@@ -9,8 +9,8 @@ use velodrome_monitoring::prometheus::HotKey;
 use velodrome_protocol::resp::Value;
 
 use crate::Failure;
-use crate::connection::{Connection, NodeOptions, RequestError, lossy_string};
-use crate::table::{bar, bytes, duration, number, sanitise, table};
+use crate::connection::{Connection, NodeOptions, RequestError, text_of};
+use crate::table::{bar, bytes, duration, number, percent, sanitise, table};
 
 /// The COUNT argument of KEYTREE. Only the largest of the returned entries are shown.
 const KEYTREE_COUNT: &str = "10000";
@@ -89,9 +89,9 @@ pub(crate) fn hot_keys(
     count: u32,
 ) -> Result<Vec<HotKey>, RequestError> {
     rows(connection, "HOTKEYS", count, |row| {
-        let percent: f64 = name_of(row.field("percent")?)?.parse().ok()?;
+        let percent: f64 = text_of(row.field("percent")?)?.parse().ok()?;
         let (accesses, share) = (row.field("accesses")?.as_count()?, percent / 100.0);
-        let (key, db) = (name_of(row.field("key")?)?, row.field("db")?.as_count()?);
+        let (key, db) = (text_of(row.field("key")?)?, row.field("db")?.as_count()?);
         Some(HotKey { key, db, accesses, share })
     })
 }
@@ -99,12 +99,8 @@ pub(crate) fn hot_keys(
 fn big_keys(connection: &mut Connection, count: u32) -> Result<Vec<BigKey>, RequestError> {
     rows(connection, "BIGKEYS", count, |row| {
         let (db, bytes) = (row.field("db")?.as_count()?, row.field("bytes")?.as_count()?);
-        Some(BigKey { key: name_of(row.field("key")?)?, db, bytes })
+        Some(BigKey { key: text_of(row.field("key")?)?, db, bytes })
     })
-}
-
-fn name_of(value: &Value<'_>) -> Option<String> {
-    value.as_bytes().map(lossy_string)
 }
 
 /// Runs `command`, HOTKEYS or BIGKEYS, and parses each entry of the reply with `read`.
@@ -126,9 +122,8 @@ fn hot_table(keys: &[HotKey], bars: bool) -> String {
     }
     let mut rows = vec![["ops/min", "share", "db", "key", ""].map(str::to_owned)];
     rows.extend(keys.iter().map(|key| {
-        let share = format!("{:.1} %", key.share * 100.0);
         let bar_text = if bars { bar(key.share) } else { String::new() };
-        [number(key.accesses), share, key.db.to_string(), sanitise(&key.key), bar_text]
+        [number(key.accesses), percent(key.share), key.db.to_string(), sanitise(&key.key), bar_text]
     }));
     table(&rows, 3)
 }
@@ -229,7 +224,7 @@ impl TreeLevel {
             let share = sum.bytes as f64 / total.bytes.max(1) as f64;
             [
                 bytes(sum.bytes),
-                format!("{:.1} %", share * 100.0),
+                percent(share),
                 number(sum.keys),
                 number(sum.expiring),
                 sum.next_expiry_ms.map_or("-".into(), duration),
@@ -252,7 +247,7 @@ impl TreeLevel {
 fn parse_entries(list: &Value<'_>) -> Option<Vec<TreeEntry>> {
     let read = |entry: &Value<'_>| {
         let [name, fields @ ..] = entry.items() else { return None };
-        Some(TreeEntry { name: name_of(name)?, sum: KeyTotals::of(fields)? })
+        Some(TreeEntry { name: text_of(name)?, sum: KeyTotals::of(fields)? })
     };
     list.items().iter().map(read).collect()
 }

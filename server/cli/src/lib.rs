@@ -13,12 +13,13 @@ mod top;
 mod tune;
 
 use std::ffi::OsString;
-use std::io::Write;
+use std::fmt::Display;
+use std::io::{self, Write};
 use std::process::ExitCode;
 
 use clap::Parser;
 use rustix::process::{Pid, Signal, getppid, set_parent_process_death_signal};
-use velodrome_process::failure::Failure;
+use velodrome_process::failure::{Failure, UNUSABLE};
 
 pub use crate::data::in_process::{export_rdb, import_files};
 
@@ -104,7 +105,17 @@ fn usage_error(text: impl Into<String>) -> Failure {
     Failure::new(EXIT_USAGE, text.into())
 }
 
+/// The failure for an input file that cannot be read.
+fn unreadable(name: impl Display) -> impl Fn(io::Error) -> Failure {
+    move |error| usage_error(format!("{name}: {error}"))
+}
+
+/// The failure for a backup, an export or a data directory that cannot be used.
+fn unusable(name: impl Display) -> impl Fn(io::Error) -> Failure {
+    move |error| Failure::new(UNUSABLE, format!("{name}: {error}"))
+}
+
 /// Prints to standard output. A closed pipe is not an error.
 fn print(text: &str) {
-    let _ = std::io::stdout().write_all(text.as_bytes());
+    let _ = io::stdout().write_all(text.as_bytes());
 }

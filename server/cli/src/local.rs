@@ -63,28 +63,35 @@ pub(crate) fn run(local: &Local) -> Result<String, Failure> {
     let mut signals = signals.map_err(|error| format!("signals: {error}"))?;
     let log_dir = std::env::temp_dir().join(format!("velodrome-local-{}", std::process::id()));
     fs::create_dir(&log_dir).map_err(|error| format!("{}: {error}", log_dir.display()))?;
-    let mut nodes = Nodes(Vec::new());
-    start(local, &log_dir, &mut nodes)?;
+    let all_ok = supervise(start(local, &log_dir)?, &log_dir, &mut signals)?;
+    if all_ok {
+        let _ = fs::remove_dir_all(&log_dir);
+    } else {
+        eprintln!("The logs are still in {}", log_dir.display());
+    }
+    Ok(String::new())
+}
+
+/// Waits for the cluster to form, then for a signal, and stops the nodes. Returns whether none
+/// had failed.
+fn supervise(mut nodes: Nodes, log_dir: &Path, signals: &mut Signals) -> Result<bool, String> {
     let deadline = Instant::now() + START_TIMEOUT;
     while !nodes.are_ready() {
         if let Some(failed) = nodes.reap_exited().first() {
-            return Err(failed.clone().into());
+            return Err(failed.clone());
         }
         if signals.pending().any(|signal| signal != SIGCHLD) {
-            drop(nodes);
-            let _ = fs::remove_dir_all(&log_dir);
-            return Ok(String::new());
+            return Ok(true);
         }
         if Instant::now() > deadline {
             let (log_dir, after_s) = (log_dir.display(), START_TIMEOUT.as_secs());
             return Err(format!(
                 "the cluster did not form within {after_s} s: see the server logs in {log_dir}"
-            )
-            .into());
+            ));
         }
         std::thread::sleep(POLL_INTERVAL);
     }
-    print(&nodes.banner(&log_dir));
+    print(&nodes.banner(log_dir));
     let mut all_ok = true;
     while signals.wait().all(|signal| signal == SIGCHLD) {
         for failed in nodes.reap_exited() {
@@ -95,18 +102,12 @@ pub(crate) fn run(local: &Local) -> Result<String, Failure> {
             return Err("all nodes have exited".into());
         }
     }
-    drop(nodes);
-    if all_ok {
-        let _ = fs::remove_dir_all(&log_dir);
-    } else {
-        eprintln!("The logs are still in {}", log_dir.display());
-    }
-    Ok(String::new())
+    Ok(all_ok)
 }
 
 /// Spawns the node processes on free loopback ports, with their server logs in `log_dir`.
-fn start(local: &Local, log_dir: &Path, nodes: &mut Nodes) -> Result<(), String> {
-    let count = usize::from(local.nodes);
+fn start(local: &Local, log_dir: &Path) -> Result<Nodes, String> {
+    let (count, mut nodes) = (usize::from(local.nodes), Nodes(Vec::new()));
     let program = std::env::current_exe()
         .map_err(|error| format!("cannot locate this executable: {error}"))?;
     let clients = free_ports(local.port, count)?;
@@ -145,7 +146,7 @@ fn start(local: &Local, log_dir: &Path, nodes: &mut Nodes) -> Result<(), String>
         let (port, http) = (clients[index], http[index]);
         nodes.0.push(Node { name, port, http, log_path, process: Some(process) });
     }
-    Ok(())
+    Ok(nodes)
 }
 
 /// Returns `count` free ports, starting at `first`. A node also binds its RESP port + 10000.
@@ -258,10 +259,8 @@ Ctrl-C ends all nodes.
 impl Drop for Nodes {
     fn drop(&mut self) {
         for process in self.0.iter().filter_map(|node| node.process.as_ref()) {
-            if let Some(pid) = Pid::from_raw(process.id() as i32) {
-                // Fails only if the node has just exited.
-                let _ = kill_process(pid, Signal::TERM);
-            }
+            // Fails only if the node has just exited.
+            let _ = kill_process(Pid::from_child(process), Signal::TERM);
         }
         let deadline = Instant::now() + STOP_TIMEOUT;
         for process in self.0.iter_mut().filter_map(|node| node.process.as_mut()) {

@@ -37,34 +37,28 @@ pub(crate) fn bar(share: f64) -> String {
     format!("{}{}", "█".repeat(eighths / 8), EIGHTHS[eighths % 8])
 }
 
-/// Formats a size with a binary unit: `1.5 MiB`.
-pub(crate) fn bytes(bytes: u64) -> String {
-    let mut amount = bytes as f64;
-    for unit in ["B", "KiB", "MiB", "GiB"] {
-        if amount < 1000.0 {
-            return in_unit(amount, unit);
-        }
-        amount /= 1024.0;
-    }
-    in_unit(amount, "TiB")
+/// Formats a fraction from 0 to 1: `12.5 %`.
+pub(crate) fn percent(share: impl Into<f64>) -> String {
+    format!("{:.1} %", share.into() * 100.0)
 }
 
-fn in_unit(amount: f64, unit: &str) -> String {
-    let decimals = usize::from(unit != "B" && amount < 100.0);
-    format!("{amount:.decimals$} {unit}")
+/// Formats a size with a binary unit: `1.5 MiB`.
+pub(crate) fn bytes(bytes: u64) -> String {
+    const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
+    let (mut amount, mut unit) = (bytes as f64, 0);
+    while amount >= 1000.0 && unit + 1 < UNITS.len() {
+        (amount, unit) = (amount / 1024.0, unit + 1);
+    }
+    let decimals = usize::from(unit > 0 && amount < 100.0);
+    format!("{amount:.decimals$} {}", UNITS[unit])
 }
 
 /// Formats a number with thousands separators.
 pub(crate) fn number(number: u64) -> String {
-    let digits = number.to_string();
-    let mut text = String::new();
-    for (at, digit) in digits.char_indices() {
-        if at > 0 && (digits.len() - at).is_multiple_of(3) {
-            text.push(',');
-        }
-        text.push(digit);
+    match number {
+        0..1000 => number.to_string(),
+        _ => format!("{},{:03}", self::number(number / 1000), number % 1000),
     }
-    text
 }
 
 /// Formats a duration as a whole number of a suitable unit: `90 s`.

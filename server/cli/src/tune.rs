@@ -96,18 +96,13 @@ pub(crate) fn run(tune: &Tune) -> Result<Output, Failure> {
     match &tune.action {
         Action::Check { view, explain } => Ok(check(view, *explain, &findings(&view.at)?)),
         Action::Apply(change) => {
-            let (root, state) = (&change.view.at.root, change.state());
-            let findings = findings(&change.view.at)?;
-            let outcomes = tuning::apply(root, &state, &findings, change.dry_run)?;
-            Ok(format_outcomes(
-                change,
-                &outcomes,
-                "nothing to set: all safe settings are already applied\n",
-            ))
+            let (root, findings) = (&change.view.at.root, findings(&change.view.at)?);
+            let outcomes = tuning::apply(root, &change.state(), &findings, change.dry_run)?;
+            let if_empty = "nothing to set: all safe settings are already applied\n";
+            Ok(format_outcomes(change, &outcomes, if_empty))
         }
         Action::Undo(change) => {
-            at(&change.view.at)?;
-            let outcomes = tuning::undo(&change.view.at.root, &change.state(), change.dry_run)?;
+            let outcomes = tuning::undo(at(&change.view.at)?, &change.state(), change.dry_run)?;
             Ok(format_outcomes(change, &outcomes, "nothing to undo\n"))
         }
         Action::Systemd { view, output } => {

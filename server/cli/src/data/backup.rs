@@ -9,7 +9,6 @@ use std::path::{Path, PathBuf};
 
 use velodrome_data::file::{Dialect, RdbRecord, RdbWriter};
 use velodrome_process::failure::UNUSABLE;
-use velodrome_protocol::resp::Value;
 
 use super::export::write_file;
 use super::import::Source;
@@ -18,9 +17,9 @@ use super::progress::Progress;
 use super::rdb::Rdb;
 use super::sink::Sink;
 use super::target::Target;
-use crate::Failure;
-use crate::connection::{Connection, NodeOptions, lossy_string};
+use crate::connection::{Connection, NodeOptions, lossy_string, strings_of};
 use crate::table::number;
+use crate::{Failure, unusable};
 
 const FILE_NAME: &str = "backup.rdb";
 /// A line of ACL LIST.
@@ -44,34 +43,28 @@ pub(super) fn file_in(directory: &Path) -> Option<PathBuf> {
 
 pub(crate) fn backup(node: &NodeOptions, directory: &Path) -> Result<String, Failure> {
     if file_in(directory).is_some() {
-        return Err(format!(
-            "{} already has a backup: specify a new directory",
-            directory.display()
-        )
-        .into());
+        let shown = directory.display();
+        return Err(format!("{shown} already has a backup: specify a new directory").into());
     }
     let mut connection = node.open()?;
     let mut rdb = RdbWriter::new(Dialect::Redis8);
-    let (users, scripts) =
-        (strings(&mut connection, ["ACL", "LIST"])?, strings(&mut connection, ["SCRIPT", "DUMP"])?);
-    users.iter().for_each(|user| rdb.field(USER_FIELD, user));
-    scripts.iter().for_each(|script| rdb.field(SCRIPT_FIELD, script));
-    fs::create_dir_all(directory)
-        .map_err(|error| Failure::new(UNUSABLE, format!("{}: {error}", directory.display())))?;
+    for (field, request) in [(USER_FIELD, ["ACL", "LIST"]), (SCRIPT_FIELD, ["SCRIPT", "DUMP"])] {
+        connection.call_with(&request, strings_of)?.iter().for_each(|it| rdb.field(field, it));
+    }
+    fs::create_dir_all(directory).map_err(unusable(directory.display()))?;
     write_file(&mut connection, rdb, &directory.join(FILE_NAME))
 }
 
 /// Reads a whole backup, and fails if any of it is missing or damaged.
 pub(super) fn verify(path: &Path) -> Result<Contents, Failure> {
     let (mut rdb, mut contents) = (Rdb::open(path, None)?, Contents::default());
-    let mut progress = Progress::new(rdb.count()?);
+    let mut progress = Progress::new(rdb.count());
     while rdb.read_page(|record| {
         contents.add(record);
         Ok(())
     })? {
         progress.report_if_due(contents.keys);
     }
-    progress.clear();
     Ok(contents)
 }
 
@@ -101,10 +94,9 @@ pub(crate) fn restore(
     let (mut rdb, mut progress) = (Rdb::open(&path, None)?, Progress::new(contents.keys));
     while rdb.copy_page(&mut target)? {
         if progress.report_if_due(target.handled()) {
-            target.check_evictions().inspect_err(|_| progress.clear())?;
+            target.check_evictions()?;
         }
     }
-    progress.clear();
     let keys = target.finish(progress.started.elapsed())?;
     for script in &contents.scripts {
         target.connection.call_with(&[&b"SCRIPT"[..], b"LOAD", script], |_| Some(()))?;
@@ -119,7 +111,7 @@ fn restore_users(
     users: &[Vec<u8>],
     own: &str,
 ) -> Result<String, Failure> {
-    let current = strings(connection, ["ACL", "LIST"])?;
+    let current = connection.call_with(&["ACL", "LIST"], strings_of)?;
     let (mut restored, mut note) = (0, String::new());
     for line in users.iter().filter(|line| !current.contains(line)) {
         let mut words = line.split(|byte| *byte == b' ').skip(1);
@@ -134,20 +126,12 @@ fn restore_users(
         let request: Vec<&[u8]> =
             [b"ACL", &b"SETUSER"[..], name, b"reset"].into_iter().chain(words).collect();
         connection.call_with(&request, |_| Some(())).map_err(|error| {
-            format!(
-                "the keys were restored, but not the user {}: {}",
-                lossy_string(name),
-                Failure::from(error)
-            )
+            let (name, error) = (lossy_string(name), Failure::from(error));
+            format!("the keys were restored, but not the user {name}: {error}")
         })?;
         restored += 1;
     }
     Ok(format!("Users restored: {restored}.\n{note}"))
-}
-
-fn strings(connection: &mut Connection, request: [&str; 2]) -> Result<Vec<Vec<u8>>, Failure> {
-    let copy = |item: &Value<'_>| item.as_bytes().map(<[u8]>::to_vec);
-    Ok(connection.call_with(&request, |reply| reply.items().iter().map(copy).collect())?)
 }
 
 impl Contents {

@@ -1,7 +1,7 @@
 //! `data verify`, `dump` and `repair`: offline access to a data directory.
 
 use std::cell::Cell;
-use std::fmt::{Display, Write};
+use std::fmt::Write;
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
@@ -11,91 +11,89 @@ use velodrome_process::failure::{DAMAGED, IN_USE, UNUSABLE};
 use velodrome_storage::disk::DataDir;
 use velodrome_storage::recovery::{Damage, Recovered, clean, recover};
 
-use crate::{Failure, print};
+use crate::{Failure, print, unusable};
 
-/// What to do with the directory.
-#[derive(Clone, Copy, PartialEq)]
-pub(super) enum Action {
-    Verify,
-    Dump,
-    Repair,
+/// Checks that nothing is missing, and returns a summary.
+pub(super) fn verify(directory: &Path) -> Result<String, Failure> {
+    let (recovered, changes) = read(&open_to_read(directory)?, directory, None)?;
+    require_intact(&recovered)?;
+    summary(directory, &recovered, changes)
 }
 
-pub(super) fn execute(action: Action, directory: &Path) -> Result<String, Failure> {
-    let failure = |code, reason: &dyn Display| {
-        Failure::new(code, format!("{}: {reason}", directory.display()))
-    };
-    let unusable = |error: io::Error| failure(UNUSABLE, &error);
-    let data_dir = match action {
-        Action::Repair => {
-            // `open` would create the directory if its name is misspelt.
-            std::fs::metadata(directory).map_err(unusable)?;
-            DataDir::open(directory)?
+/// Prints every change as a line of JSON.
+pub(super) fn dump(directory: &Path) -> Result<String, Failure> {
+    let data_dir = open_to_read(directory)?;
+    let databases = last_database_map(&data_dir).map_err(unusable(directory.display()))?;
+    let (recovered, _) = read(&data_dir, directory, Some(databases))?;
+    require_intact(&recovered).map(|()| String::new())
+}
+
+/// Truncates the append-only log at the first lost change.
+pub(super) fn repair(directory: &Path) -> Result<String, Failure> {
+    // `open` would create the directory if its name is misspelt.
+    std::fs::metadata(directory).map_err(unusable(directory.display()))?;
+    let data_dir = DataDir::open(directory)?;
+    let (recovered, _) = read(&data_dir, directory, None)?;
+    clean(&data_dir, &recovered).map_err(unusable(directory.display()))?;
+    Ok(match recovered.damage {
+        Some(Damage { name, frame, .. }) => format!("cut off at frame {frame} of {name}\n"),
+        None => "nothing was lost\n".into(),
+    })
+}
+
+fn open_to_read(directory: &Path) -> Result<DataDir, Failure> {
+    let shown = directory.display();
+    DataDir::open_to_read(directory).map_err(|error| match error.kind() {
+        ErrorKind::WouldBlock => {
+            Failure::new(IN_USE, format!("{shown}: in use by a node; stop that node first"))
         }
-        Action::Verify | Action::Dump => {
-            DataDir::open_to_read(directory).map_err(|error| match error.kind() {
-                ErrorKind::WouldBlock => failure(IN_USE, &"in use by a node; stop that node first"),
-                _ => unusable(error),
-            })?
-        }
-    };
-    let databases = match action {
-        Action::Dump => last_database_map(&data_dir).map_err(unusable)?,
-        Action::Verify | Action::Repair => DatabaseMap::default(),
-    };
-    let (mut changes, mut unknown, mut lines) = (0_u64, 0_u64, String::new());
-    let recovered = recover(&data_dir, &mut |chunk, _| {
+        _ => unusable(shown)(error),
+    })
+}
+
+/// Reads and counts all changes, and prints them if their databases are given. Fails on damage that
+/// `repair` cannot cure.
+fn read(
+    data_dir: &DataDir,
+    directory: &Path,
+    databases: Option<DatabaseMap>,
+) -> Result<(Recovered, u64), Failure> {
+    let (mut changes, mut unknown) = (0_u64, 0_u64);
+    let recovered = recover(data_dir, &mut |chunk, _| {
+        let mut lines = String::new();
         for effect in chunk.effects(&|_| {}) {
             changes += 1;
-            match effect {
-                None => unknown += 1,
-                Some(effect) if action == Action::Dump => {
-                    let effect = Effect { db: databases.database(effect.db), ..effect };
-                    let _ = writeln!(lines, "{}", effect_json(&effect));
-                }
-                Some(_) => {}
+            unknown += u64::from(effect.is_none());
+            if let Some((effect, databases)) = effect.zip(databases) {
+                let effect = Effect { db: databases.database(effect.db), ..effect };
+                let _ = writeln!(lines, "{}", effect_json(&effect));
             }
         }
         print(&lines);
-        lines.clear();
         Ok(())
     });
-    let recovered = recovered.map_err(unusable)?;
-    if unknown > 0 {
-        let text = format!(
+    let recovered = recovered.map_err(unusable(directory.display()))?;
+    let text = match &recovered.damage {
+        _ if unknown > 0 => format!(
             "{unknown} changes have a format unknown to this version: use the version that wrote them"
-        );
-        return Err(Failure { code: DAMAGED, text });
-    }
-    if let Some(Damage { name, frame, .. }) =
-        recovered.damage.as_ref().filter(|it| it.is_of_snapshot)
-    {
-        let text = format!(
+        ),
+        Some(Damage { name, frame, is_of_snapshot: true, .. }) => format!(
             "{name} is missing frame {frame}, and only a node can write a new snapshot: \
              restore a backup, or start the node once with --recover truncate to keep the \
              readable data"
-        );
-        return Err(Failure { code: DAMAGED, text });
-    }
-    match (action, &recovered.damage) {
-        (Action::Repair, damage) => {
-            clean(&data_dir, &recovered).map_err(unusable)?;
-            Ok(match damage {
-                Some(damage) => format!("cut off at frame {} of {}\n", damage.frame, damage.name),
-                None => "nothing was lost\n".into(),
-            })
-        }
-        (_, Some(damage)) => Err(Failure {
-            code: DAMAGED,
-            text: format!(
-                "{} is missing frame {}: restore a backup, or run `velodrome data repair` to \
-                 truncate the append-only log at that frame",
-                damage.name, damage.frame
-            ),
-        }),
-        (Action::Verify, None) => summary(directory, &recovered, changes),
-        (Action::Dump, None) => Ok(String::new()),
-    }
+        ),
+        _ => return Ok((recovered, changes)),
+    };
+    Err(Failure::new(DAMAGED, text))
+}
+
+fn require_intact(recovered: &Recovered) -> Result<(), Failure> {
+    let Some(Damage { name, frame, .. }) = &recovered.damage else { return Ok(()) };
+    let text = format!(
+        "{name} is missing frame {frame}: restore a backup, or run `velodrome data repair` to \
+         truncate the append-only log at that frame"
+    );
+    Err(Failure::new(DAMAGED, text))
 }
 
 /// The databases that a node would assign to the stores in the files.

@@ -11,15 +11,14 @@ use std::time::Instant;
 
 use clap::{Args, ValueEnum};
 use velodrome_data::file::{Dialect, RdbWriter};
-use velodrome_process::failure::UNUSABLE;
 use velodrome_protocol::resp::{Value, encode_command};
 
 use super::failover::retrying;
-use super::keyspace::{Fingerprinter, key_counts, libraries, scan, unsigned};
+use super::keyspace::{Fingerprinter, key_counts, libraries, scan};
 use super::progress::Progress;
 use crate::connection::{Connection, NodeOptions, RequestError};
 use crate::table::number;
-use crate::{Failure, usage_error};
+use crate::{Failure, unusable, usage_error};
 
 /// Requests in one pipeline: at most this many, and fewer if their replies might exceed the size.
 const PIPELINE_KEYS_MAX: usize = 256;
@@ -66,21 +65,18 @@ pub(super) fn write_file(
 ) -> Result<String, Failure> {
     require_whole_keyspace(connection)?;
     let partial = path.with_added_extension("partial");
-    let unusable =
-        |error: io::Error| Failure::new(UNUSABLE, format!("{}: {error}", path.display()));
+    let name = path.display().to_string();
     // Only the owner may read the data.
     let file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&partial);
-    let (mut file, started) = (file.map_err(unusable)?, Instant::now());
-    let written =
-        write(connection, rdb, (&mut file, &path.display().to_string()), Some(Progress::new));
-    let stored = written
-        .and_then(|written| commit(&file, &partial, path).map(|()| written).map_err(unusable));
+    let (mut file, started) = (file.map_err(unusable(&name))?, Instant::now());
+    let stored = write(connection, rdb, (&mut file, &name), true).and_then(|written| {
+        commit(&file, &partial, path).map(|()| written).map_err(unusable(&name))
+    });
     let Written { keys, hashes_made_persistent, unportable_streams } =
         stored.inspect_err(|_| _ = fs::remove_file(&partial))?;
 
     let seconds = started.elapsed().as_secs_f64();
-    let mut text =
-        format!("{} keys written to {} in {seconds:.1} s.\n", number(keys), path.display());
+    let mut text = format!("{} keys written to {name} in {seconds:.1} s.\n", number(keys));
     if unportable_streams > 0 {
         text += &format!(
             "{} streams have a field or value of 16,378, 2,097,146 or 268,435,450 bytes, which crashes a \
@@ -106,34 +102,29 @@ pub(super) struct Written {
     unportable_streams: u64,
 }
 
-/// Appends the functions and keys to `rdb`, and writes it to `out`, which errors call `name`. `progress` gets the
-/// expected number of keys.
+/// Appends the functions and keys to `rdb`, and writes it to `out`, which errors call `name`.
 pub(super) fn write(
     connection: &mut Connection,
-    rdb: RdbWriter,
+    mut rdb: RdbWriter,
     (out, name): (&mut dyn Write, &str),
-    progress: Option<fn(u64) -> Progress>,
+    shows_progress: bool,
 ) -> Result<Written, Failure> {
     let databases = retrying(|| key_counts(connection))?;
-    let progress = progress.map(|begin| begin(databases.iter().map(|(_, keys)| keys).sum()));
-    let mut exporter = Exporter {
-        connection,
-        rdb,
-        out,
-        name,
-        progress,
-        keys: 0,
-        largest_bytes: PIPELINE_BYTES / 16,
-    };
-    let copied = exporter.copy_all(&databases);
-    let Exporter { rdb, out, progress, keys, .. } = exporter;
-    progress.iter().for_each(Progress::clear);
-    copied?;
+    let mut progress = shows_progress.then(|| Progress::new(databases.iter().map(|it| it.1).sum()));
+    libraries(connection)?.iter().for_each(|source| rdb.function(source));
+    let mut exporter = Exporter { connection, rdb, keys: 0, largest_bytes: PIPELINE_BYTES / 16 };
+    for (database, keys) in databases {
+        exporter.connection.select(database)?;
+        exporter.rdb.database(database, keys);
+        exporter.copy_database(|bytes, keys| {
+            progress.iter_mut().for_each(|progress| _ = progress.report_if_due(keys));
+            out.write_all(bytes).map_err(unusable(name))
+        })?;
+    }
+    let Exporter { rdb, keys, .. } = exporter;
     let RdbWriter { hashes_made_persistent, unportable_streams, .. } = rdb;
-    let written = Written { keys, hashes_made_persistent, unportable_streams };
-    out.write_all(&rdb.finish())
-        .map_err(|error| Failure::new(UNUSABLE, format!("{name}: {error}")))?;
-    Ok(written)
+    out.write_all(&rdb.finish()).map_err(unusable(name))?;
+    Ok(Written { keys, hashes_made_persistent, unportable_streams })
 }
 
 /// Gives the file its final name, durably.
@@ -146,7 +137,7 @@ fn commit(file: &File, partial: &Path, path: &Path) -> io::Result<()> {
 /// On the port for cluster-aware clients, SCAN would silently return one node's keys.
 fn require_whole_keyspace(connection: &mut Connection) -> Result<(), Failure> {
     for key in 0..PROBE_KEYS {
-        match retrying(|| connection.call_with(&["EXISTS", &key.to_string()], unsigned)) {
+        match retrying(|| connection.call_with(&["EXISTS", &key.to_string()], |it| it.as_count())) {
             Err(RequestError::Rejected(text)) if text.starts_with("MOVED") => {
                 let text =
                     "this port serves only one node's keys: connect to the node's --resp-port";
@@ -161,26 +152,17 @@ fn require_whole_keyspace(connection: &mut Connection) -> Result<(), Failure> {
 struct Exporter<'a> {
     connection: &'a mut Connection,
     rdb: RdbWriter,
-    out: &'a mut dyn Write,
-    name: &'a str,
-    progress: Option<Progress>,
     keys: u64,
     /// The size of recent large values.
     largest_bytes: usize,
 }
 
 impl Exporter<'_> {
-    fn copy_all(&mut self, databases: &[(u64, u64)]) -> Result<(), Failure> {
-        libraries(self.connection)?.iter().for_each(|source| self.rdb.function(source));
-        for &(database, keys) in databases {
-            self.connection.call(&["SELECT", &database.to_string()])?;
-            self.rdb.database(database, keys);
-            self.copy_database()?;
-        }
-        Ok(())
-    }
-
-    fn copy_database(&mut self) -> Result<(), Failure> {
+    /// Passes each next part of the file to `emit`, with the number of keys so far.
+    fn copy_database(
+        &mut self,
+        mut emit: impl FnMut(&[u8], u64) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
         // SCAN may repeat a key, and Redis refuses a file that does.
         let (fingerprinter, mut seen) = (Fingerprinter::default(), HashSet::new());
         let mut cursor = "0".to_owned();
@@ -191,9 +173,7 @@ impl Exporter<'_> {
                 let count =
                     (PIPELINE_BYTES / self.largest_bytes.max(1)).clamp(1, PIPELINE_KEYS_MAX);
                 self.copy_keys(&names.split_off(names.len().saturating_sub(count)))?;
-            }
-            if let Some(progress) = &mut self.progress {
-                progress.report_if_due(self.keys);
+                emit(&self.rdb.take(), self.keys)?;
             }
             if next == "0" {
                 return Ok(());
@@ -221,8 +201,7 @@ impl Exporter<'_> {
                 Failure::new(code, format!("cannot read the key {}: {text}", name.escape_ascii()))
             })?;
         }
-        let written = self.out.write_all(&self.rdb.take());
-        written.map_err(|error| Failure::new(UNUSABLE, format!("{}: {error}", self.name)))
+        Ok(())
     }
 
     fn request(&mut self, names: &[Vec<u8>]) -> Result<(), RequestError> {
@@ -236,12 +215,8 @@ impl Exporter<'_> {
             [Value::Bulk(payload), expiry, client_flags] => {
                 self.keys += 1;
                 self.largest_bytes = self.largest_bytes.max(payload.len());
-                self.rdb.key(
-                    name,
-                    payload,
-                    unsigned(expiry),
-                    u32::try_from(unsigned(client_flags)?).ok()?,
-                )
+                let client_flags = u32::try_from(client_flags.as_count()?).ok()?;
+                self.rdb.key(name, payload, expiry.as_count(), client_flags)
             }
             // The key was deleted after the scan.
             _ => (*reply == Value::Null).then_some(()),

@@ -22,7 +22,7 @@ use super::sink::Sink;
 use super::target::Target;
 use super::verify::Verifier;
 use crate::connection::NodeOptions;
-use crate::{Failure, usage_error};
+use crate::{Failure, unreadable, usage_error};
 
 const AFTER_HELP: &str = "\
 Examples:
@@ -75,7 +75,7 @@ pub(super) struct Import {
 /// A server or file from which keys are imported.
 pub(super) trait Source {
     /// Estimates the number of keys.
-    fn count(&mut self) -> Result<u64, Failure>;
+    fn count(&self) -> u64;
 
     /// Copies the next page of keys. Returns whether more remain.
     fn copy_page(&mut self, target: &mut dyn Sink) -> Result<bool, Failure>;
@@ -103,7 +103,7 @@ pub(super) struct Url {
 }
 
 /// The contents of the `--resume` file.
-#[derive(Serialize, Deserialize)]
+#[derive(PartialEq, Serialize, Deserialize)]
 struct Checkpoint {
     /// The source address, without credentials.
     from: String,
@@ -163,7 +163,7 @@ pub(super) fn execute(import: &Import) -> Result<String, Failure> {
     while source.is_preparing() {
         source.copy_page(&mut *target)?;
     }
-    let mut progress = Progress::new(source.count()?);
+    let mut progress = Progress::new(source.count());
     let mut has_more = true;
     while has_more {
         has_more = source.copy_page(&mut *target)?;
@@ -180,7 +180,6 @@ pub(super) fn execute(import: &Import) -> Result<String, Failure> {
             thread::sleep(due.saturating_sub(progress.started.elapsed()));
         }
     }
-    progress.clear();
     if let Some(path) = &import.resume {
         // A short import never writes a checkpoint.
         let _ = fs::remove_file(path);
@@ -196,20 +195,13 @@ impl Url {
         let (user, password) = login.split_once(':').unwrap_or((login, ""));
         let decoded = |text| Some(percent_decode_str(text).decode_utf8().ok()?.into_owned());
         let database = if path.is_empty() { None } else { Some(path.parse().ok()?) };
-        let (is_redis, is_encrypted) = match scheme {
-            "redis" => (true, false),
-            "rediss" => (true, true),
-            "memcached" if login.is_empty() && path.is_empty() => (false, false),
+        let is_redis = match scheme {
+            "redis" | "rediss" => true,
+            "memcached" if login.is_empty() && path.is_empty() => false,
             _ => return None,
         };
-        Some(Self {
-            is_redis,
-            is_encrypted,
-            user: decoded(user)?,
-            password: decoded(password)?,
-            address: Address::parse(host)?,
-            database,
-        })
+        let (user, password, address) = (decoded(user)?, decoded(password)?, Address::parse(host)?);
+        Some(Self { is_redis, is_encrypted: scheme == "rediss", user, password, address, database })
     }
 }
 
@@ -224,17 +216,13 @@ impl Checkpoint {
         let text = match fs::read(path) {
             Ok(text) => text,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Err(error) => return Err(usage_error(format!("{}: {error}", path.display()))),
+            Err(error) => return Err(unreadable(path.display())(error)),
         };
-        let checkpoint: Option<Self> = serde_json::from_slice(&text).ok();
-        let matches = |checkpoint: &Self| {
-            checkpoint.from == url.address.to_string()
-                && checkpoint.database == url.database
-                && checkpoint.pattern == import.pattern
-        };
-        match checkpoint.filter(matches) {
-            Some(checkpoint) => Ok(Some(checkpoint.position)),
-            None => Err(usage_error(format!(
+        match serde_json::from_slice::<Self>(&text) {
+            Ok(found) if found == Self::of(import, url, &found.position) => {
+                Ok(Some(found.position))
+            }
+            _ => Err(usage_error(format!(
                 "{} belongs to another import: delete it, or specify another file",
                 path.display()
             ))),

@@ -40,6 +40,5 @@ pub fn import_files(
 /// If a key cannot be read, or `out` fails.
 pub fn export_rdb(socket: UnixStream, out: &mut dyn io::Write) -> Result<u64, Failure> {
     let rdb = RdbWriter::new(Dialect::Redis8);
-    export::write(&mut Connection::in_process(socket), rdb, (out, "the client"), None)
-        .map(|it| it.keys)
+    Ok(export::write(&mut Connection::in_process(socket), rdb, (out, "the client"), false)?.keys)
 }

@@ -5,7 +5,7 @@ use std::hash::{BuildHasher, RandomState};
 use velodrome_data::parse_functions;
 use velodrome_protocol::resp::Value;
 
-use crate::connection::{Connection, RequestError, lossy_string};
+use crate::connection::{Connection, RequestError, strings_of, text_of};
 
 /// The COUNT argument of SCAN.
 const PAGE_KEYS: &str = "500";
@@ -17,9 +17,8 @@ pub(super) fn scan(
     pattern: &str,
 ) -> Result<(String, Vec<Vec<u8>>), RequestError> {
     connection.call_with(&["SCAN", cursor, "MATCH", pattern, "COUNT", PAGE_KEYS], |reply| {
-        let [cursor, Value::Array(names)] = reply.items() else { return None };
-        let names = names.iter().map(|name| name.as_bytes().map(<[u8]>::to_vec));
-        Some((lossy_string(cursor.as_bytes()?), names.collect::<Option<_>>()?))
+        let [cursor, names @ Value::Array(_)] = reply.items() else { return None };
+        text_of(cursor).zip(strings_of(names))
     })
 }
 
@@ -27,25 +26,20 @@ pub(super) fn scan(
 pub(super) fn key_counts(connection: &mut Connection) -> Result<Vec<(u64, u64)>, RequestError> {
     let mut counts = Vec::new();
     for database in 0..=u64::from(u8::MAX) {
-        match connection.call(&["SELECT", &database.to_string()]) {
+        match connection.select(database) {
             Err(RequestError::Rejected(text)) if database > 0 && text.starts_with("ERR") => break,
             selected => selected?,
         };
-        let keys = connection.call_with(&["DBSIZE"], unsigned)?;
+        let keys = connection.call_with(&["DBSIZE"], |reply| reply.as_count())?;
         counts.extend((keys > 0).then_some((database, keys)));
     }
-    connection.call(&["SELECT", "0"])?;
+    connection.select(0)?;
     Ok(counts)
 }
 
 /// The sources of the function libraries.
 pub(super) fn libraries(connection: &mut Connection) -> Result<Vec<Vec<u8>>, RequestError> {
     connection.call_with(&["FUNCTION", "DUMP"], |reply| parse_functions(reply.as_bytes()?))
-}
-
-/// An integer reply that is not negative.
-pub(super) fn unsigned(reply: &Value<'_>) -> Option<u64> {
-    if let Value::Integer(number) = reply { u64::try_from(*number).ok() } else { None }
 }
 
 /// Stands for a key in a set of all keys. With 128 bits, two keys do not collide in practice.

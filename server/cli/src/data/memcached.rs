@@ -3,8 +3,10 @@
 //! All keys are listed before any value is read, because memcached may hold a lock while a listing
 //! waits for its reader.
 
+use std::fmt::Display;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
+use std::str::FromStr;
 use std::time::Instant;
 
 use percent_encoding::percent_decode;
@@ -12,7 +14,7 @@ use velodrome_config::Address;
 
 use super::import::Source;
 use super::sink::Sink;
-use crate::connection::connect_tcp;
+use crate::connection::{connect_tcp, lossy_string};
 use crate::{Failure, usage_error};
 
 const PORT: u16 = 11211;
@@ -20,14 +22,19 @@ const PORT: u16 = 11211;
 const PAGE_KEYS: usize = 100;
 /// Maximum accepted value length, in bytes.
 const VALUE_LEN_MAX: usize = 512 << 20;
+const LINE_LEN_MAX: u64 = 8 << 10;
 
 pub(super) struct Memcached {
-    address: String,
-    server: BufReader<TcpStream>,
+    server: Server,
     /// The keys that have not been copied.
     keys: Vec<KeyEntry>,
-    item_count: u64,
     clock: Clock,
+}
+
+/// A connection that speaks the text protocol.
+struct Server {
+    address: String,
+    stream: BufReader<TcpStream>,
 }
 
 /// The server's clock, to which its expiry times refer. It may be skewed against the local clock.
@@ -47,23 +54,22 @@ impl Memcached {
     /// Connects and lists all keys.
     pub(super) fn open(address: &Address) -> Result<Self, Failure> {
         let address = address.with_port(PORT);
-        let open = || -> io::Result<_> {
-            let mut server = BufReader::new(connect_tcp(&address)?);
-            Ok((read_clock(&mut server)?, list_keys(&mut server)?, server))
-        };
-        let (clock, keys, server) = open().map_err(|error| source_error(&address, &error))?;
-        Ok(Self { address, server, item_count: keys.len() as u64, keys, clock })
+        let stream = connect_tcp(&address).map_err(|error| source_error(&address, error))?;
+        let mut server = Server { address, stream: BufReader::new(stream) };
+        Ok(Self { clock: server.read_clock()?, keys: server.list_keys()?, server })
+    }
+}
+
+impl Source for Memcached {
+    fn count(&self) -> u64 {
+        self.keys.len() as u64
     }
 
-    /// Fetches these keys with one multi-key `get` and writes them to `target`. The outer error is
-    /// the source's, the inner one the target's.
-    fn copy(
-        &mut self,
-        page: &[KeyEntry],
-        target: &mut dyn Sink,
-    ) -> io::Result<Result<(), Failure>> {
+    /// Fetches the keys with one multi-key `get`.
+    fn copy_page(&mut self, target: &mut dyn Sink) -> Result<bool, Failure> {
+        let page = self.keys.split_off(self.keys.len().saturating_sub(PAGE_KEYS));
         let mut request = b"get".to_vec();
-        for entry in page {
+        for entry in &page {
             if entry.key.iter().any(|&byte| byte <= b' ' || byte == 0x7f) {
                 target.skip("the key is not valid in the memcached text protocol".into());
                 continue;
@@ -72,27 +78,22 @@ impl Memcached {
             request.extend_from_slice(&entry.key);
         }
         if request.len() == 3 {
-            return Ok(Ok(()));
+            return Ok(!self.keys.is_empty());
         }
-        request.extend_from_slice(b"\r\n");
-        self.server.get_mut().write_all(&request)?;
-        let (mut line, mut value) = (Vec::new(), Vec::new());
-        loop {
-            read_line(&mut self.server, &mut line)?;
-            if line == b"END" {
-                return Ok(Ok(()));
-            }
-            let Some((key, client_flags, len)) = header(&line) else {
-                return Err(unexpected(&line));
-            };
-            value.resize(len + 2, 0);
-            self.server.read_exact(&mut value)?;
+        self.server.send(&request)?;
+        while let Some(line) = self.server.read_line()? {
+            let (key, client_flags, len) =
+                header(&line).ok_or_else(|| self.server.unexpected(&line))?;
+            let mut value = vec![0; len + 2];
+            self.server
+                .stream
+                .read_exact(&mut value)
+                .map_err(|error| self.server.failure(error))?;
             let expires_s = page.iter().find(|entry| entry.key == key).and_then(|it| it.expires_s);
             let ttl_ms = expires_s.map(|at_s| self.clock.ms_until(at_s).max(1));
-            if let Err(failure) = target.string(key, &value[..len], ttl_ms, client_flags) {
-                return Ok(Err(failure));
-            }
+            target.string(key, &value[..len], ttl_ms, client_flags)?;
         }
+        Ok(!self.keys.is_empty())
     }
 }
 
@@ -107,96 +108,81 @@ impl KeyEntry {
     /// Parses a line such as `key=a%20b exp=1700000000 la=… cas=… fetch=no cls=1 size=63`.
     fn parse(line: &[u8]) -> Option<Self> {
         let mut fields = line.split(|&byte| byte == b' ');
-        let key = fields.next()?.strip_prefix(b"key=")?;
-        let expires = std::str::from_utf8(fields.next()?.strip_prefix(b"exp=")?).ok()?;
-        let expires_s = expires.parse::<i64>().ok()?;
-        Some(Self {
-            key: percent_decode(key).collect(),
-            expires_s: expires_s.try_into().ok().filter(|at_s| *at_s > 0),
-        })
+        let key = percent_decode(fields.next()?.strip_prefix(b"key=")?).collect();
+        let at_s: i64 = parse(fields.next()?.strip_prefix(b"exp=")?)?;
+        Some(Self { key, expires_s: at_s.try_into().ok().filter(|at_s| *at_s > 0) })
     }
 }
 
 /// Parses a value header: `VALUE key flags length`.
 fn header(line: &[u8]) -> Option<(&[u8], u32, usize)> {
     let mut fields = line.strip_prefix(b"VALUE ")?.split(|&byte| byte == b' ');
-    let key = fields.next()?;
-    let flags = std::str::from_utf8(fields.next()?).ok()?.parse().ok()?;
-    let len = std::str::from_utf8(fields.next()?).ok()?.parse().ok()?;
+    let (key, flags, len) = (fields.next()?, parse(fields.next()?)?, parse(fields.next()?)?);
     (len <= VALUE_LEN_MAX).then_some((key, flags, len))
 }
 
-/// Lists the keys by hash bucket. Older servers can only walk their LRU lists, which misses keys
-/// that move between them.
-fn list_keys(server: &mut BufReader<TcpStream>) -> io::Result<Vec<KeyEntry>> {
-    let (mut keys, mut line) = (Vec::new(), Vec::new());
-    server.get_mut().write_all(b"lru_crawler metadump hash\r\n")?;
-    read_line(server, &mut line)?;
-    if line.starts_with(b"BADCLASS") {
-        eprintln!("This memcached is too old to list its keys exactly, so a few may be missed.");
-        server.get_mut().write_all(b"lru_crawler metadump all\r\n")?;
-        read_line(server, &mut line)?;
-    }
-    while line != b"END" {
-        keys.push(KeyEntry::parse(&line).ok_or_else(|| unexpected(&line))?);
-        read_line(server, &mut line)?;
-    }
-    Ok(keys)
-}
-
-fn read_clock(server: &mut BufReader<TcpStream>) -> io::Result<Clock> {
-    server.get_mut().write_all(b"stats\r\n")?;
-    let (mut line, mut clock) = (Vec::new(), None);
-    loop {
-        read_line(server, &mut line)?;
-        if line == b"END" {
-            return clock.ok_or_else(|| io::Error::other("the stats reply has no time field"));
+impl Server {
+    fn read_clock(&mut self) -> Result<Clock, Failure> {
+        self.send(b"stats")?;
+        let mut time_s = None;
+        while let Some(line) = self.read_line()? {
+            time_s = time_s.or(line.strip_prefix(b"STAT time ").and_then(parse));
         }
-        if let Some(server_time_s) = stat(&line, "time") {
-            clock = Some(Clock { server_time_s, at: Instant::now() });
+        let server_time_s =
+            time_s.ok_or_else(|| self.failure("the stats reply has no time field"))?;
+        Ok(Clock { server_time_s, at: Instant::now() })
+    }
+
+    /// Lists the keys by hash bucket. Older servers can only walk their LRU lists, which misses keys
+    /// that move between them.
+    fn list_keys(&mut self) -> Result<Vec<KeyEntry>, Failure> {
+        self.send(b"lru_crawler metadump hash")?;
+        let (mut keys, mut next) = (Vec::new(), self.read_line()?);
+        if next.as_ref().is_some_and(|line| line.starts_with(b"BADCLASS")) {
+            eprintln!(
+                "This memcached is too old to list its keys exactly, so a few may be missed."
+            );
+            self.send(b"lru_crawler metadump all")?;
+            next = self.read_line()?;
         }
-    }
-}
-
-/// Parses a line such as `STAT curr_items 7`.
-fn stat(line: &[u8], name: &str) -> Option<u64> {
-    let line = std::str::from_utf8(line).ok()?.strip_prefix("STAT ")?;
-    line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok()
-}
-
-/// Reads a line and strips its terminator.
-fn read_line(from: &mut BufReader<TcpStream>, line: &mut Vec<u8>) -> io::Result<()> {
-    const LINE_LEN_MAX: u64 = 8 << 10;
-    line.clear();
-    from.take(LINE_LEN_MAX).read_until(b'\n', line)?;
-    match line.pop() {
-        Some(b'\n') => {
-            line.pop_if(|byte| *byte == b'\r');
-            Ok(())
+        while let Some(line) = next {
+            keys.push(KeyEntry::parse(&line).ok_or_else(|| self.unexpected(&line))?);
+            next = self.read_line()?;
         }
-        Some(_) => Err(unexpected(line)),
-        None => Err(io::ErrorKind::UnexpectedEof.into()),
+        Ok(keys)
+    }
+
+    fn send(&mut self, line: &[u8]) -> Result<(), Failure> {
+        let sent = self.stream.get_mut().write_all(&[line, b"\r\n"].concat());
+        sent.map_err(|error| self.failure(error))
+    }
+
+    /// The next line without its terminator; `None` if it is `END`.
+    fn read_line(&mut self) -> Result<Option<Vec<u8>>, Failure> {
+        let mut line = Vec::new();
+        let read = self.stream.by_ref().take(LINE_LEN_MAX).read_until(b'\n', &mut line);
+        read.map_err(|error| self.failure(error))?;
+        match line.pop() {
+            Some(b'\n') => _ = line.pop_if(|byte| *byte == b'\r'),
+            Some(_) => return Err(self.unexpected(&line)),
+            None => return Err(self.failure(io::ErrorKind::UnexpectedEof)),
+        }
+        Ok((line != b"END").then_some(line))
+    }
+
+    fn unexpected(&self, line: &[u8]) -> Failure {
+        self.failure(format!("unexpected reply {:?}", lossy_string(&line[..line.len().min(80)])))
+    }
+
+    fn failure(&self, reason: impl Display) -> Failure {
+        source_error(&self.address, reason)
     }
 }
 
-fn unexpected(line: &[u8]) -> io::Error {
-    let line = String::from_utf8_lossy(&line[..line.len().min(80)]).into_owned();
-    io::Error::other(format!("unexpected reply {line:?}"))
+fn parse<T: FromStr>(text: &[u8]) -> Option<T> {
+    std::str::from_utf8(text).ok()?.parse().ok()
 }
 
-impl Source for Memcached {
-    fn count(&mut self) -> Result<u64, Failure> {
-        Ok(self.item_count)
-    }
-
-    fn copy_page(&mut self, target: &mut dyn Sink) -> Result<bool, Failure> {
-        let page = self.keys.split_off(self.keys.len().saturating_sub(PAGE_KEYS));
-        let copied = self.copy(&page, target);
-        copied.map_err(|error| source_error(&self.address, &error))??;
-        Ok(!self.keys.is_empty())
-    }
-}
-
-fn source_error(address: &str, error: &io::Error) -> Failure {
+fn source_error(address: &str, error: impl Display) -> Failure {
     usage_error(format!("cannot read keys from memcached at {address}: {error}"))
 }

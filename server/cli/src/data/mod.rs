@@ -66,9 +66,9 @@ pub(super) fn run(data: &Data) -> Result<String, Failure> {
         Action::Export(export) => export::execute(export),
         Action::Verify { directory } => match backup::file_in(directory) {
             Some(path) => Ok(format!("the backup is complete: {}\n", backup::verify(&path)?)),
-            None => directory::execute(directory::Action::Verify, directory),
+            None => directory::verify(directory),
         },
-        Action::Dump { directory } => directory::execute(directory::Action::Dump, directory),
-        Action::Repair { directory } => directory::execute(directory::Action::Repair, directory),
+        Action::Dump { directory } => directory::dump(directory),
+        Action::Repair { directory } => directory::repair(directory),
     }
 }

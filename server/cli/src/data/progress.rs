@@ -10,7 +10,7 @@ const TERMINAL_REPORT_INTERVAL: Duration = Duration::from_millis(500);
 /// Interval between progress reports when standard error is not a terminal.
 const NON_TERMINAL_REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Reports progress on standard error.
+/// Reports progress on standard error. Dropping it clears the line.
 pub(super) struct Progress {
     pub(super) started: Instant,
     reported: Instant,
@@ -39,8 +39,10 @@ impl Progress {
         let _ = write!(out, "{before}{line}{after}").and_then(|()| out.flush());
         true
     }
+}
 
-    pub(super) fn clear(&self) {
+impl Drop for Progress {
+    fn drop(&mut self) {
         if self.on_terminal {
             let _ = write!(io::stderr(), "\r\x1b[K");
         }

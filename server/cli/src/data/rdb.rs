@@ -10,7 +10,7 @@ use velodrome_protocol::glob;
 
 use super::import::Source;
 use super::sink::{RecordLoader, Sink};
-use crate::{Failure, usage_error};
+use crate::{Failure, unreadable, usage_error};
 
 /// Minimum read size in bytes. Reads grow for larger values.
 const READ_BYTES: usize = 4 << 20;
@@ -38,9 +38,8 @@ pub(super) struct Rdb<'a> {
 
 impl<'a> Rdb<'a> {
     pub(super) fn open(path: &Path, pattern: Option<String>) -> Result<Self, Failure> {
-        let name = path.display().to_string();
-        let file = File::open(path).map_err(|error| usage_error(format!("{name}: {error}")))?;
-        Self::from_reader(name, Box::new(file), pattern)
+        let file = File::open(path).map_err(unreadable(path.display()))?;
+        Self::from_reader(path.display().to_string(), Box::new(file), pattern)
     }
 
     /// Checks the header and reads the key count.
@@ -49,15 +48,14 @@ impl<'a> Rdb<'a> {
         file: Box<dyn Read + 'a>,
         pattern: Option<String>,
     ) -> Result<Self, Failure> {
-        let (buffer, checksum) = (Vec::new(), Checksum::default());
         let mut rdb = Self {
             name,
             file,
             pattern,
-            buffer,
+            buffer: Vec::new(),
             at: 0,
             buffer_offset: 0,
-            checksum,
+            checksum: Checksum::default(),
             has_checksum: true,
             keys: 0,
             loader: RecordLoader::default(),
@@ -90,8 +88,7 @@ impl<'a> Rdb<'a> {
         // Double the buffer if a value does not fit in it.
         let read_len = self.buffer.len().max(READ_BYTES) as u64;
         let read = self.file.by_ref().take(read_len).read_to_end(&mut self.buffer);
-        let read = read.map_err(|error| usage_error(format!("{}: {error}", self.name)))?;
-        Ok(read > 0)
+        Ok(read.map_err(unreadable(&self.name))? > 0)
     }
 
     /// Passes the next records to `visit`. Returns whether more remain.
@@ -105,9 +102,8 @@ impl<'a> Rdb<'a> {
                 if self.read_more()? {
                     continue;
                 }
-                return Err(
-                    self.damaged("is cut off or corrupt, or was written by a newer version,")
-                );
+                let what = "is cut off or corrupt, or was written by a newer version,";
+                return Err(self.damaged(what));
             };
             self.at += len;
             if matches!(record, RdbRecord::End) {
@@ -122,10 +118,9 @@ impl<'a> Rdb<'a> {
     fn check_end(&mut self) -> Result<(), Failure> {
         self.read_more()?;
         if self.has_checksum {
-            self.buffer
-                .first_chunk()
-                .filter(|stored| self.checksum.matches(**stored))
-                .ok_or_else(|| self.damaged("has a wrong checksum"))?;
+            if !self.buffer.first_chunk().is_some_and(|stored| self.checksum.matches(*stored)) {
+                return Err(self.damaged("has a wrong checksum"));
+            }
             self.at = size_of::<u64>();
         }
         Ok(())
@@ -143,8 +138,8 @@ impl<'a> Rdb<'a> {
 }
 
 impl Source for Rdb<'_> {
-    fn count(&mut self) -> Result<u64, Failure> {
-        Ok(self.keys)
+    fn count(&self) -> u64 {
+        self.keys
     }
 
     fn copy_page(&mut self, target: &mut dyn Sink) -> Result<bool, Failure> {

@@ -8,15 +8,15 @@ use velodrome_process::clock::wall_ms;
 use velodrome_protocol::resp::{Value, encode_command};
 
 use super::import::{Source, Url};
-use super::keyspace::{libraries, scan, unsigned};
+use super::keyspace::{libraries, scan};
 use super::sink::Sink;
-use crate::connection::{Connection, RequestError, TlsOptions, lossy_string};
+use crate::connection::{Connection, RequestError, TlsOptions, text_of};
 use crate::{Failure, usage_error};
 
 const PORT: u16 = 6379;
 
 /// A resumable scan position: the remaining databases, the current one first, and the SCAN cursor.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct Position {
     databases: VecDeque<u64>,
     cursor: String,
@@ -26,6 +26,8 @@ pub(super) struct Redis {
     connection: Connection,
     pattern: String,
     position: Position,
+    /// The keys in the remaining databases, when the import began.
+    keys: u64,
     /// The database selected on both the source and the target.
     selected: Option<u64>,
     /// Whether the function libraries have been copied.
@@ -65,16 +67,14 @@ impl Redis {
     ) -> Result<Self, Failure> {
         let mut connection = connect(url, tls)?;
         let pattern = pattern.unwrap_or_else(|| "*".into());
-        let position = match position {
-            Some(position) => position,
-            None => {
-                let databases = match url.database {
-                    Some(database) => VecDeque::from([database]),
-                    None => databases(&mut connection)?.into_iter().map(|(db, _)| db).collect(),
-                };
-                Position { databases, cursor: "0".into() }
-            }
+        let counts = databases(&mut connection)?;
+        let databases = match url.database {
+            Some(database) => VecDeque::from([database]),
+            None => counts.iter().map(|(database, _)| *database).collect(),
         };
+        let position = position.unwrap_or(Position { databases, cursor: "0".into() });
+        let keys =
+            counts.iter().filter(|it| position.databases.contains(&it.0)).map(|it| it.1).sum();
         let has_entry =
             |reply: &Value<'_>| Some(reply.items().iter().any(|it| matches!(it, Value::Array(_))));
         let known = connection.call_with(&["COMMAND", "INFO", "HPEXPIRETIME"], has_entry);
@@ -84,7 +84,15 @@ impl Redis {
             known => known.unwrap_or(false),
         };
         let (selected, functions_copied) = (None, false);
-        Ok(Self { connection, pattern, position, selected, functions_copied, has_field_expiry })
+        Ok(Self {
+            connection,
+            pattern,
+            position,
+            keys,
+            selected,
+            functions_copied,
+            has_field_expiry,
+        })
     }
 
     fn copy_functions(&mut self, target: &mut dyn Sink) -> Result<(), Failure> {
@@ -108,10 +116,9 @@ impl Redis {
         source.send(&requests).map_err(source_error)?;
         let mut collections = Vec::new();
         for name in names {
-            let kind =
-                source.receive(|reply| reply.as_bytes().map(lossy_string)).map_err(source_error)?;
+            let kind = source.receive(text_of).map_err(source_error)?;
             let ttl_ms =
-                source.receive(|reply| matches!(reply, Value::Integer(_)).then(|| unsigned(reply)));
+                source.receive(|it| matches!(it, Value::Integer(_)).then(|| it.as_count()));
             // PX rejects 0, so round the TTL up to 1 ms.
             let ttl_ms = ttl_ms.map_err(source_error)?.map(|ttl_ms| ttl_ms.max(1));
             let key = Key { name, kind, ttl_ms };
@@ -143,8 +150,7 @@ impl Redis {
     ) -> Result<(), Failure> {
         let mut requests = Vec::new();
         for (key, command) in collections {
-            let elements = command.iter().map(|word| word.as_bytes());
-            let mut elements: Vec<&[u8]> = elements.collect();
+            let mut elements: Vec<&[u8]> = command.iter().map(|word| word.as_bytes()).collect();
             elements.insert(1, &key.name);
             encode_command(&mut requests, &elements);
         }
@@ -173,10 +179,8 @@ impl Redis {
 }
 
 impl Source for Redis {
-    fn count(&mut self) -> Result<u64, Failure> {
-        let remaining = &self.position.databases;
-        let all = databases(&mut self.connection)?;
-        Ok(all.iter().filter(|(db, _)| remaining.contains(db)).map(|(_, keys)| keys).sum())
+    fn count(&self) -> u64 {
+        self.keys
     }
 
     fn copy_page(&mut self, target: &mut dyn Sink) -> Result<bool, Failure> {
@@ -185,7 +189,7 @@ impl Source for Redis {
         }
         let Some(&database) = self.position.databases.front() else { return Ok(false) };
         if self.selected != Some(database) {
-            self.connection.call(&["SELECT", &database.to_string()]).map_err(source_error)?;
+            self.connection.select(database).map_err(source_error)?;
             target.select(database)?;
             self.selected = Some(database);
         }

@@ -10,10 +10,9 @@ use velodrome_process::clock::wall_ms;
 use velodrome_protocol::resp::{Value, encode_command};
 
 use super::failover::is_transient;
-use super::keyspace::unsigned;
 use super::sink::Sink;
 use crate::Failure;
-use crate::connection::{Connection, RequestError, lossy_string};
+use crate::connection::{Connection, RequestError, text_of};
 use crate::table::number;
 
 /// The pipeline is flushed when it reaches this size.
@@ -56,13 +55,12 @@ pub(super) struct Tally {
 
 impl Target {
     pub(super) fn new(mut connection: Connection, keep: bool) -> Result<Self, Failure> {
-        let value_len_max = match connection
-            .call_with(&["CONFIG", "GET", "proto-max-bulk-len"], |reply| {
-                lossy_string(reply.items().get(1)?.as_bytes()?).parse().ok()
-            }) {
-            Err(RequestError::Rejected(_)) => None,
-            len_max => Some(len_max?),
-        };
+        let parse = |reply: &Value<'_>| text_of(reply.items().get(1)?)?.parse().ok();
+        let value_len_max =
+            match connection.call_with(&["CONFIG", "GET", "proto-max-bulk-len"], parse) {
+                Err(RequestError::Rejected(_)) => None,
+                len_max => Some(len_max?),
+            };
         let evictions_before = evictions(&mut connection)?;
         if evictions_before.is_none() {
             eprintln!(
@@ -112,7 +110,7 @@ impl Target {
 
     fn exists(&mut self, key: &[u8]) -> Result<bool, Failure> {
         self.flush()?;
-        Ok(self.connection.call_with(&[b"EXISTS", key], unsigned)? == 1)
+        Ok(self.connection.call_with(&[b"EXISTS", key], |reply| reply.as_count())? == 1)
     }
 
     /// Queues the requests for one key.
@@ -141,13 +139,13 @@ impl Sink for Target {
     }
 
     fn handled(&self) -> u64 {
-        self.tally.handled()
+        let Tally { copied, kept, expired, rejected, skipped, .. } = &self.tally;
+        copied + kept + expired + rejected + skipped.values().sum::<u64>()
     }
 
     fn select(&mut self, database: u64) -> Result<(), Failure> {
         self.flush()?;
-        let selected = self.connection.call(&["SELECT", &database.to_string()]);
-        selected.map(drop).map_err(|error| self.failure(error))
+        self.connection.select(database).map_err(|error| self.failure(error))
     }
 
     fn string(
@@ -182,15 +180,10 @@ impl Sink for Target {
         expires_at_ms: Option<u64>,
     ) -> Result<(), Failure> {
         // SET takes a long string without a copy, and its limit applies to the decompressed length.
-        if let Some(value) =
-            (kind == 0 && object.len() > LONG_STRING_BYTES).then(|| string_value(object)).flatten()
-        {
-            return self.string(
-                key,
-                &value,
-                expires_at_ms.map(|at_ms| at_ms.saturating_sub(wall_ms()).max(1)),
-                0,
-            );
+        let is_long_string = kind == 0 && object.len() > LONG_STRING_BYTES;
+        if is_long_string && let Some(value) = string_value(object) {
+            let ttl_ms = expires_at_ms.map(|at_ms| at_ms.saturating_sub(wall_ms()).max(1));
+            return self.string(key, &value, ttl_ms, 0);
         }
         let Some(payloads) = restore_payloads_from_rdb(kind, object) else {
             self.skip("the value is corrupt, or longer than 2 GiB".into());
@@ -283,9 +276,8 @@ fn evictions(connection: &mut Connection) -> Result<Option<u64>, RequestError> {
         Err(RequestError::Rejected(text)) if !text.starts_with("NOAUTH") => return Ok(None),
         stats => stats?,
     };
-    Ok(Some(
-        stats.nodes.iter().filter_map(|node| node.counters.as_ref()).map(|it| it.evictions).sum(),
-    ))
+    let counters = stats.nodes.iter().filter_map(|node| node.counters.as_ref());
+    Ok(Some(counters.map(|it| it.evictions).sum()))
 }
 
 impl Tally {
@@ -294,11 +286,6 @@ impl Tally {
             self.first_rejection = text;
         }
         self.rejected += 1;
-    }
-
-    /// The number of keys processed so far: copied, kept, expired, rejected or skipped.
-    fn handled(&self) -> u64 {
-        self.copied + self.kept + self.expired + self.rejected + self.skipped.values().sum::<u64>()
     }
 
     /// Returns the summary, as an error if any key was rejected or skipped.
@@ -311,10 +298,8 @@ impl Tally {
             text += &format!("{} function {libraries} copied.\n", self.libraries);
         }
         if self.kept > 0 {
-            text += &format!(
-                "{} not overwritten, because they already exist on the node.\n",
-                number(self.kept)
-            );
+            let kept = number(self.kept);
+            text += &format!("{kept} not overwritten, because they already exist on the node.\n");
         }
         if self.expired > 0 {
             text += &format!("{} had expired.\n", number(self.expired));

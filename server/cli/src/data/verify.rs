@@ -7,7 +7,7 @@ use velodrome_data::file::{digest, split_payload, string_digest};
 use velodrome_process::clock::wall_ms;
 use velodrome_protocol::resp::{Value, encode_command};
 
-use super::keyspace::{Fingerprint, Fingerprinter, key_counts, libraries, scan, unsigned};
+use super::keyspace::{Fingerprint, Fingerprinter, key_counts, libraries, scan};
 use super::sink::Sink;
 use crate::Failure;
 use crate::connection::Connection;
@@ -38,8 +38,8 @@ pub(super) struct Verifier {
 struct Expected {
     digest: Option<u128>,
     expires_at_ms: Option<u64>,
-    /// `None` if the source has none.
-    client_flags: Option<u32>,
+    /// 0 if the source has none.
+    client_flags: u32,
 }
 
 impl Verifier {
@@ -73,21 +73,17 @@ impl Verifier {
         let (count, examples) = self.differences.entry(difference.into()).or_default();
         *count += 1;
         if let Some(key) = key.filter(|_| examples.len() < EXAMPLES_MAX) {
-            let suffix = if self.database == 0 {
-                String::new()
-            } else {
-                format!(" (database {})", self.database)
-            };
-            examples.push(format!("{}{suffix}", key.escape_ascii()));
+            examples.push(match self.database {
+                0 => key.escape_ascii().to_string(),
+                database => format!("{} (database {database})", key.escape_ascii()),
+            });
         }
     }
 
     fn find_extra_keys(&mut self) -> Result<(), Failure> {
         let (pattern, only) = self.scope.clone();
-        for (database, _) in key_counts(&mut self.connection)?
-            .into_iter()
-            .filter(|(it, _)| only.is_none_or(|only| only == *it))
-        {
+        let databases = key_counts(&mut self.connection)?.into_iter().map(|(database, _)| database);
+        for database in databases.filter(|it| only.is_none_or(|only| only == *it)) {
             self.select(database)?;
             let mut cursor = Some("0".to_owned());
             while let Some(from) = cursor {
@@ -107,9 +103,9 @@ impl Verifier {
 
     /// Whether the source may have expired a key that the node still has.
     fn expires_soon(&mut self, key: &[u8]) -> Result<bool, Failure> {
-        let is_soon = |reply: &Value<'_>| {
-            *reply == Value::Integer(-2)
-                || unsigned(reply).is_some_and(|ms| ms <= EXPIRY_TOLERANCE_MS)
+        let is_soon = |reply: &Value<'_>| match reply.as_count() {
+            Some(ttl_ms) => ttl_ms <= EXPIRY_TOLERANCE_MS,
+            None => *reply == Value::Integer(-2),
         };
         Ok(self.connection.call_with(&[b"PTTL", key], |reply| Some(is_soon(reply)))?)
     }
@@ -118,26 +114,23 @@ impl Verifier {
 impl Expected {
     /// How the node's reply to DUMPITEM differs, if it does.
     fn difference(&self, reply: &Value<'_>, horizon_ms: u64) -> Option<&'static str> {
-        let [Value::Bulk(payload), expiry, client_flags] = reply.items() else {
+        let [Value::Bulk(payload), expiry, flags] = reply.items() else {
             let has_expired = self.digest == Some(0)
                 || self.expires_at_ms.is_some_and(|at_ms| at_ms <= wall_ms() + EXPIRY_TOLERANCE_MS);
             return (!has_expired).then_some("missing on the node");
         };
         let found =
             split_payload(payload).and_then(|(kind, object)| digest(kind, object, horizon_ms));
-        let has_same_expiry = match (self.expires_at_ms, unsigned(expiry)) {
+        let has_same_expiry = match (self.expires_at_ms, expiry.as_count()) {
             (Some(one), Some(other)) => one.abs_diff(other) <= EXPIRY_TOLERANCE_MS,
             (one, other) => one == other,
         };
+        let has_same_flags =
+            self.client_flags == 0 || flags.as_count() == Some(self.client_flags.into());
         match () {
             () if found.is_none() || found != self.digest => Some("with a different value"),
             () if !has_same_expiry => Some("with a different TTL"),
-            () if self
-                .client_flags
-                .is_some_and(|flags| unsigned(client_flags) != Some(flags.into())) =>
-            {
-                Some("with different client flags")
-            }
+            () if !has_same_flags => Some("with different client flags"),
             () => None,
         }
     }
@@ -146,7 +139,7 @@ impl Expected {
 impl Sink for Verifier {
     fn select(&mut self, database: u64) -> Result<(), Failure> {
         self.flush()?;
-        self.connection.call(&["SELECT", &database.to_string()])?;
+        self.connection.select(database)?;
         self.database = database;
         Ok(())
     }
@@ -158,12 +151,8 @@ impl Sink for Verifier {
         ttl_ms: Option<u64>,
         client_flags: u32,
     ) -> Result<(), Failure> {
-        let (expires_at_ms, client_flags) =
-            (ttl_ms.map(|ms| wall_ms() + ms), (client_flags != 0).then_some(client_flags));
-        self.expect(
-            key,
-            Expected { digest: Some(string_digest(value)), expires_at_ms, client_flags },
-        )
+        let (digest, expires_at_ms) = (Some(string_digest(value)), ttl_ms.map(|ms| wall_ms() + ms));
+        self.expect(key, Expected { digest, expires_at_ms, client_flags })
     }
 
     fn object(
@@ -172,23 +161,15 @@ impl Sink for Verifier {
         (kind, object): (u8, &[u8]),
         expires_at_ms: Option<u64>,
     ) -> Result<(), Failure> {
-        self.expect(
-            key,
-            Expected {
-                digest: digest(kind, object, self.horizon_ms),
-                expires_at_ms,
-                client_flags: None,
-            },
-        )
+        let digest = digest(kind, object, self.horizon_ms);
+        self.expect(key, Expected { digest, expires_at_ms, client_flags: 0 })
     }
 
     fn library(&mut self, text: &[u8]) -> Result<(), Failure> {
         self.flush()?;
         if !libraries(&mut self.connection)?.iter().any(|library| library == text) {
-            self.record(
-                "missing among the function libraries",
-                text.split(|byte| *byte == b'\n').next(),
-            );
+            let first_line = text.split(|byte| *byte == b'\n').next();
+            self.record("missing among the function libraries", first_line);
         }
         Ok(())
     }
@@ -204,10 +185,8 @@ impl Sink for Verifier {
         unchecked.iter().for_each(|(key, _)| encode_command(&mut requests, &[b"DUMPITEM", key]));
         self.connection.send(&requests)?;
         for (key, expected) in unchecked {
-            match self
-                .connection
-                .receive(|reply| Some(expected.difference(reply, self.horizon_ms)))?
-            {
+            let compare = |reply: &Value<'_>| Some(expected.difference(reply, self.horizon_ms));
+            match self.connection.receive(compare)? {
                 Some(difference) => self.record(difference, Some(&key)),
                 None => self.equal += 1,
             }
@@ -229,13 +208,11 @@ impl Sink for Verifier {
         }
         let mut text = format!("the two sides differ.\n{equal} equal");
         for (difference, (count, examples)) in &self.differences {
-            let more = if examples.len() < *count as usize { ", …" } else { "" };
-            let examples = if examples.is_empty() {
-                String::new()
-            } else {
-                format!(": {}{more}", examples.join(", "))
-            };
-            text += &format!("\n{} {difference}{examples}", number(*count));
+            text += &format!("\n{} {difference}", number(*count));
+            if !examples.is_empty() {
+                let more = if examples.len() < *count as usize { ", …" } else { "" };
+                text += &format!(": {}{more}", examples.join(", "));
+            }
         }
         Err(text.into())
     }

@@ -63,33 +63,22 @@ impl Feed {
         let (mut feed, mut tab) = (Some(self), Tab::default());
         let mut next = Instant::now();
         loop {
-            let is_due = match tabs.recv_timeout(next.saturating_duration_since(Instant::now())) {
-                Ok(selected) => {
-                    tab = selected;
-                    false
-                }
-                Err(RecvTimeoutError::Timeout) => true,
+            let switch = tabs.recv_timeout(next.saturating_duration_since(Instant::now()));
+            match switch {
+                Ok(selected) => tab = selected,
+                Err(RecvTimeoutError::Timeout) => next = Instant::now() + interval,
                 Err(RecvTimeoutError::Disconnected) => return,
-            };
-            if is_due {
-                next = Instant::now() + interval;
             }
-            let result = feed.take().map_or_else(|| Feed::open(node), Ok).and_then(|mut feed| {
-                let sample = if is_due { Some(feed.sample()?) } else { None };
+            // Sending fails only after the UI has exited, which also disconnects `tabs`.
+            let send = |update| _ = updates.send(update);
+            let polled = feed.take().map_or_else(|| Feed::open(node), Ok).and_then(|mut feed| {
+                let sample = switch.is_err().then(|| feed.sample()).transpose()?;
                 let list = feed.lists.fetch(&mut feed.connection, tab)?;
-                Ok((feed, sample, list))
+                sample.into_iter().for_each(|sample| send(Update::Sample(sample.into())));
+                send(Update::List(tab, list));
+                Ok(feed)
             });
-            let sent = match result {
-                Ok((connected, sample, list)) => {
-                    feed = Some(connected);
-                    let sample = sample.map(|sample| updates.send(Update::Sample(sample.into())));
-                    sample.unwrap_or(Ok(())).and_then(|()| updates.send(Update::List(tab, list)))
-                }
-                Err(Failure { text, .. }) => updates.send(Update::PollFailed(text)),
-            };
-            if sent.is_err() {
-                return;
-            }
+            feed = polled.map_err(|failure| send(Update::PollFailed(failure.text))).ok();
         }
     }
 }

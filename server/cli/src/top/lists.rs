@@ -5,12 +5,13 @@ use std::time::Instant;
 
 use velodrome_monitoring::by_command::CommandLatency;
 use velodrome_monitoring::sample::Latency;
+use velodrome_process::clock::wall_ms;
 use velodrome_protocol::resp::Value;
 
-use crate::connection::{Connection, NOPERM_PREFIX, RequestError, lossy_string};
+use crate::connection::{Connection, NOPERM_PREFIX, RequestError, text_of};
 use crate::keys::hot_keys;
-use crate::table::{bytes, duration, number, sanitise};
-use crate::top::micros;
+use crate::table::{bytes, duration, number, percent, sanitise};
+use crate::top::{micros, p99};
 
 /// Maximum number of hot keys and slow log entries to request.
 const ROWS_MAX: u32 = 100;
@@ -81,8 +82,12 @@ impl Cell {
         Self { text, number: Some(number) }
     }
 
-    fn count(count: u64) -> Self {
+    pub(super) fn count(count: u64) -> Self {
         Self::number(count as f64, number(count))
+    }
+
+    pub(super) fn bytes(count: u64) -> Self {
+        Self::number(count as f64, bytes(count))
     }
 
     fn text(text: &str) -> Self {
@@ -111,9 +116,8 @@ impl Lists {
     ) -> Result<List, RequestError> {
         match self.read(connection, tab) {
             Err(RequestError::Rejected(reason)) if reason.starts_with(NOPERM_PREFIX) => {
-                let mut row = vec![Cell::text(""); tab.columns().len()];
-                *row.last_mut().expect("every tab has columns") =
-                    Cell::text(&reason[NOPERM_PREFIX.len()..]);
+                let mut row = vec![Cell::text(""); tab.columns().len() - 1];
+                row.push(Cell::text(&reason[NOPERM_PREFIX.len()..]));
                 Ok(vec![row])
             }
             reply => reply,
@@ -130,28 +134,21 @@ impl Lists {
             }
             Tab::HotKeys => {
                 let keys = hot_keys(connection, ROWS_MAX)?.into_iter().map(|key| {
-                    let share = format!("{:.1} %", key.share * 100.0);
+                    let share = Cell::number(key.share, percent(key.share));
                     vec![
                         Cell::count(key.accesses),
-                        Cell::number(key.share, share),
+                        share,
                         Cell::count(key.db),
                         Cell::text(&key.key),
                     ]
                 });
                 Ok(keys.collect())
             }
-            Tab::Clients => {
-                let text = connection.call(&["CLIENT", "LIST"])?;
-                Ok(text.lines().map(client).collect())
-            }
-            Tab::SlowLog => {
-                let now_s = std::time::SystemTime::UNIX_EPOCH.elapsed().map_or(0, |s| s.as_secs());
-                let count = ROWS_MAX.to_string();
-                connection.call_with(&["SLOWLOG", "GET", &count], |reply| {
-                    let Value::Array(entries) = reply else { return None };
-                    entries.iter().map(|entry| slow(entry, now_s)).collect()
-                })
-            }
+            Tab::Clients => Ok(connection.call(&["CLIENT", "LIST"])?.lines().map(client).collect()),
+            Tab::SlowLog => connection
+                .call_with(&["SLOWLOG", "GET", &ROWS_MAX.to_string()], |log| {
+                    log.items().iter().map(|entry| slow(entry, wall_ms() / 1000)).collect()
+                }),
         }
     }
 
@@ -168,10 +165,8 @@ impl Lists {
                 (Some(before), Some(s)) => (calls - before) as f64 / s.max(0.001),
                 _ => 0.0,
             };
-            let p99 = |latency: Option<Latency>| match latency {
-                Some(latency) => Cell::number(latency.p99_us as f64, micros(latency.p99_us)),
-                None => Cell::number(0.0, "-".into()),
-            };
+            let p99 =
+                |it: Option<Latency>| Cell::number(it.map_or(0, |it| it.p99_us) as f64, p99(it));
             vec![
                 Cell::count(per_s.round() as u64),
                 p99(total),
@@ -196,13 +191,11 @@ fn client(line: &str) -> Vec<Cell> {
     let text = |name: &str| field(line, name);
     let numeric = |name: &str| text(name).parse::<u64>().unwrap_or(0);
     let time = |name: &str| Cell::number(numeric(name) as f64, duration(numeric(name) * 1000));
-    let memory = numeric("tot-mem");
-    let traffic = numeric("net-in-per-s") + numeric("net-out-per-s");
     vec![
         Cell::count(numeric("cmds-per-s")),
-        Cell::number(traffic as f64, bytes(traffic)),
+        Cell::bytes(numeric("net-in-per-s") + numeric("net-out-per-s")),
         Cell::text(text("user")),
-        Cell::number(memory as f64, bytes(memory)),
+        Cell::bytes(numeric("tot-mem")),
         time("idle"),
         Cell::text(&text("cmd").replace('|', " ")),
         time("age"),
@@ -214,17 +207,13 @@ fn client(line: &str) -> Vec<Cell> {
 
 /// Converts an entry of SLOWLOG GET (id, time, duration, arguments, client) to a row.
 fn slow(entry: &Value<'_>, now_s: u64) -> Option<Vec<Cell>> {
-    let [_, Value::Integer(at_s), Value::Integer(us), Value::Array(args), client, ..] =
-        entry.items()
-    else {
-        return None;
-    };
-    let args: Vec<String> = args.iter().filter_map(Value::as_bytes).map(lossy_string).collect();
-    let (ago_s, us) = (now_s.saturating_sub(*at_s as u64), *us as u64);
+    let [_, at_s, us, args, client, ..] = entry.items() else { return None };
+    let args: Vec<String> = args.items().iter().filter_map(text_of).collect();
+    let (ago_s, us) = (now_s.saturating_sub(at_s.as_count()?), us.as_count()?);
     Some(vec![
         Cell::number(us as f64, micros(us)),
         Cell::number(ago_s as f64, duration(ago_s * 1000)),
-        Cell::text(&client.as_bytes().map(lossy_string).unwrap_or_default()),
+        Cell::text(&text_of(client).unwrap_or_default()),
         Cell::text(&args.join(" ")),
     ])
 }

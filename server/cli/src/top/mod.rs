@@ -12,7 +12,7 @@ use std::io::{self, IsTerminal, Write};
 use std::time::Duration;
 
 use clap::Parser;
-use velodrome_monitoring::sample::Sample;
+use velodrome_monitoring::sample::{Latency, Sample};
 use velodrome_monitoring::sizes::SizingReport;
 
 use crate::Failure;
@@ -57,10 +57,9 @@ pub(super) fn run(top: &Top) -> Result<String, Failure> {
     if top.sizes {
         let sizes =
             top.node.open()?.call_with(&["MEMORY", "FORECAST"], SizingReport::from_reply)?;
-        return Ok(if top.json {
-            serde_json::to_string(&sizes)? + "\n"
-        } else {
-            sizes::report(&sizes)
+        return Ok(match top.json {
+            true => serde_json::to_string(&sizes)? + "\n",
+            false => sizes::report(&sizes),
         });
     }
     let interval = Duration::from_secs(top.interval.into());
@@ -97,7 +96,7 @@ fn line(sample: &Sample) -> String {
         "{:>11} {:>6} {:>17} {:>10} {:>10} {:>11} {:>8}",
         number(sample.ops),
         hits(sample),
-        sample.total.map_or("-".into(), |latency| micros(latency.p99_us)),
+        p99(sample.total),
         number(sample.evicted),
         bytes(sample.memory_bytes),
         number(sample.items),
@@ -111,6 +110,10 @@ fn hits(sample: &Sample) -> String {
         0 => "-".into(),
         reads => format!("{:.1} %", sample.hits as f64 * 100.0 / reads as f64),
     }
+}
+
+fn p99(latency: Option<Latency>) -> String {
+    latency.map_or("-".into(), |latency| micros(latency.p99_us))
 }
 
 fn micros(us: u64) -> String {

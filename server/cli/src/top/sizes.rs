@@ -2,7 +2,7 @@
 
 use velodrome_monitoring::sizes::SizingReport;
 
-use crate::table::{bar, bytes, number, sanitise, table};
+use crate::table::{bar, bytes, number, percent, sanitise, table};
 
 pub(super) fn report(sizes: &SizingReport) -> String {
     let mut sections = vec![format!("{}\n", sizes.advice)];
@@ -46,8 +46,4 @@ fn prefixes(sizes: &SizingReport) -> String {
         ]
     }));
     table(&rows, 5)
-}
-
-fn percent(share: f32) -> String {
-    format!("{:.1} %", share * 100.0)
 }

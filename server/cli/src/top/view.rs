@@ -1,6 +1,5 @@
 //! UI state, rendering and key bindings.
 
-use std::cmp::Ordering;
 use std::collections::VecDeque;
 
 use ratatui::Frame;
@@ -11,12 +10,12 @@ use ratatui::text::{Line, Span, Text};
 use ratatui::widgets::{
     Block, Cell as TableCell, Clear, Padding, Paragraph, RenderDirection, Row, Sparkline, Table,
 };
-use velodrome_monitoring::sample::{Latency, Sample};
+use velodrome_monitoring::sample::Sample;
 
 use crate::table::{bytes, number};
 use crate::top::feed::Update;
 use crate::top::lists::{Cell, Column, List, Tab};
-use crate::top::{hits, micros};
+use crate::top::{hits, p99};
 
 /// Samples kept for the throughput sparkline.
 const HISTORY_MAX: usize = 300;
@@ -93,24 +92,21 @@ impl View {
 
     /// Applies an update. Returns whether a redraw is needed.
     pub(super) fn apply(&mut self, update: Update) -> bool {
-        if self.is_paused {
+        match update {
             // Switching tabs while paused still loads the new list.
-            let Update::List(tab, list) = update else { return false };
-            let is_new = self.list.is_empty() && tab == self.tab;
-            if is_new {
+            Update::List(tab, list)
+                if tab == self.tab && (!self.is_paused || self.list.is_empty()) =>
+            {
                 self.list = list;
             }
-            return is_new;
-        }
-        match update {
+            Update::List(..) => return false,
+            _ if self.is_paused => return false,
             Update::Sample(sample) => {
                 self.poll_error = None;
                 self.history.push_front(sample.ops);
                 self.history.truncate(HISTORY_MAX);
                 self.sample = Some(*sample);
             }
-            Update::List(tab, list) if tab == self.tab => self.list = list,
-            Update::List(..) => return false,
             Update::PollFailed(reason) => self.poll_error = Some(reason),
         }
         true
@@ -198,12 +194,9 @@ impl View {
         let sparkline = Sparkline::default().data(&history_shown).style(Color::Cyan);
         frame.render_widget(sparkline.direction(RenderDirection::RightToLeft), history);
         let rows = self.sample.as_ref().map(core_rows).unwrap_or_default();
-        let rows_available = usize::from(middle.height.saturating_sub(2));
         // If not all shards fit, show the busiest.
-        let order = Order {
-            column: usize::from(rows.len() > rows_available),
-            ascending: rows.len() <= rows_available,
-        };
+        let all_fit = rows.len() <= usize::from(middle.height.saturating_sub(2));
+        let order = Order { column: usize::from(!all_fit), ascending: all_fit };
         draw_table(frame, middle, CORES, &sorted(rows.iter(), order), None);
         frame.render_widget(self.tabs(), tabs);
         let order = self.orders[self.tab as usize];
@@ -228,15 +221,9 @@ impl View {
             text.push_line(reason.clone().red());
         }
         let Some(sample) = &self.sample else { return text };
-        let full = sample.memory_bytes as f64 / sample.memory_max_bytes.max(1) as f64;
-        let memory = format!(
-            "{} of {} ({:.0} %)",
-            bytes(sample.memory_bytes),
-            bytes(sample.memory_max_bytes),
-            full * 100.0
-        );
-        let p99 =
-            |latency: Option<Latency>| latency.map_or("-".into(), |latency| micros(latency.p99_us));
+        let (used, limit) = (sample.memory_bytes, sample.memory_max_bytes);
+        let full = used as f64 / limit.max(1) as f64;
+        let memory = format!("{} of {} ({:.0} %)", bytes(used), bytes(limit), full * 100.0);
         let metrics = [
             ("ops/s", number(sample.ops)),
             ("hits", hits(sample)),
@@ -282,23 +269,18 @@ fn core_rows(sample: &Sample) -> List {
     let share = |shares: &[f32], core| f64::from(shares.get(core).copied().unwrap_or(0.0));
     let row = |core: usize| {
         let busy = share(&cores.cpu, core);
-        let filled = (busy * LOAD_WIDTH as f64).round() as usize;
-        let load = format!(
-            "{}{} {:>3.0} %",
-            "■".repeat(filled.min(LOAD_WIDTH)),
-            "·".repeat(LOAD_WIDTH.saturating_sub(filled)),
-            busy * 100.0
-        );
+        let filled = "■".repeat(LOAD_WIDTH.min((busy * LOAD_WIDTH as f64).round() as usize));
+        let load = format!("{filled:·<LOAD_WIDTH$} {:>3.0} %", busy * 100.0);
         let (queued, forwarded) = (share(&cores.queued_us, core), share(&cores.crossing, core));
         vec![
             Cell::number(core as f64, core.to_string()),
             Cell::number(busy, load),
-            Cell::number(0.0, number(count(&cores.ops, core))),
+            Cell::count(count(&cores.ops, core)),
             Cell::number(queued, format!("{queued:.1} µs")),
             Cell::number(forwarded, format!("{:.0} %", forwarded * 100.0)),
-            Cell::number(0.0, number(count(&cores.connections, core))),
-            Cell::number(0.0, number(count(&cores.items, core))),
-            Cell::number(0.0, bytes(count(&cores.memory_bytes, core))),
+            Cell::count(count(&cores.connections, core)),
+            Cell::count(count(&cores.items, core)),
+            Cell::bytes(count(&cores.memory_bytes, core)),
         ]
     };
     (0..cores.cpu.len()).map(row).collect()
@@ -307,16 +289,13 @@ fn core_rows(sample: &Sample) -> List {
 fn sorted<'a>(rows: impl Iterator<Item = &'a Vec<Cell>>, order: Order) -> Vec<&'a Vec<Cell>> {
     let mut rows: Vec<&Vec<Cell>> = rows.collect();
     rows.sort_by(|one, other| {
-        let (Some(one), Some(other)) = (one.get(order.column), other.get(order.column)) else {
-            return Ordering::Equal;
-        };
-        match (one.number, other.number) {
-            (Some(one), Some(other)) if order.ascending => one.total_cmp(&other),
+        let (one, other) = (&one[order.column], &other[order.column]);
+        // By default, numbers descend and text ascends.
+        let by_default = match (one.number, other.number) {
             (Some(one), Some(other)) => other.total_cmp(&one),
-            // Text sorts in ascending order by default, unlike numbers.
-            _ if order.ascending => other.text.cmp(&one.text),
             _ => one.text.cmp(&other.text),
-        }
+        };
+        if order.ascending { by_default.reverse() } else { by_default }
     });
     rows
 }
@@ -325,15 +304,12 @@ fn sorted<'a>(rows: impl Iterator<Item = &'a Vec<Cell>>, order: Order) -> Vec<&'
 /// of the others as possible.
 fn visible_columns(columns: &[Column], width: u16) -> Vec<usize> {
     let last = columns.len() - 1;
-    let mut left = width.saturating_sub(columns[last].1);
+    let mut used = columns[last].1;
     let fits = |at: &usize| {
-        let rest = left.checked_sub(columns[*at].1 + 1);
-        left = rest.unwrap_or(0);
-        rest.is_some()
+        used += columns[*at].1 + 1;
+        used <= width
     };
-    let mut shown: Vec<usize> = (0..last).take_while(fits).collect();
-    shown.push(last);
-    shown
+    (0..last).take_while(fits).chain([last]).collect()
 }
 
 fn draw_table(
@@ -367,11 +343,8 @@ fn draw_help(frame: &mut Frame<'_>, area: Rect) {
     let (width, height) = (help.width() as u16 + 4, help.height() as u16 + 2);
     let popup = area.centered(Constraint::Length(width), Constraint::Length(height));
     frame.render_widget(Clear, popup);
-    frame.render_widget(
-        Paragraph::new(help)
-            .block(Block::bordered().title(" Keys ").padding(Padding::horizontal(1))),
-        popup,
-    );
+    let block = Block::bordered().title(" Keys ").padding(Padding::horizontal(1));
+    frame.render_widget(Paragraph::new(help).block(block), popup);
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use velodrome_protocol::resp::{
     ArgBuf, Args, ArgumentBuffer, ArgumentRange, Parsed, RequestLimits, RequestParser,
 };
 
-use crate::{Failure, usage_error};
+use crate::{Failure, unreadable};
 
 /// Minimum read size in bytes. Reads grow for larger commands.
 const READ_BYTES: usize = 1 << 20;
@@ -38,7 +38,7 @@ impl CommandReader {
     ) -> Result<bool, Failure> {
         let read_len = self.buffer.len().max(READ_BYTES) as u64;
         let read = self.file.by_ref().take(read_len).read_to_end(&mut self.buffer);
-        if read.map_err(|error| usage_error(format!("{}: {error}", self.name)))? == 0 {
+        if read.map_err(unreadable(&self.name))? == 0 {
             match self.buffer.is_empty() && self.transaction.is_none() {
                 true => {}
                 false if is_last => {

@@ -19,7 +19,7 @@ use self::replay::Replay;
 use super::import::Source;
 use super::rdb::Rdb;
 use super::sink::Sink;
-use crate::{Failure, usage_error};
+use crate::{Failure, unreadable};
 
 /// Opens an RDB file, an append-only file, a manifest, or a directory with these.
 pub(super) fn open(path: &Path, pattern: Option<String>) -> Result<Box<dyn Source>, Failure> {
@@ -29,11 +29,8 @@ pub(super) fn open(path: &Path, pattern: Option<String>) -> Result<Box<dyn Sourc
     {
         return Ok(Box::new(Rdb::open(file, pattern)?));
     }
-    Ok(Box::new(AppendOnly {
-        files: files.into(),
-        stage: Stage::NextFile,
-        replay: Replay::new(pattern)?,
-    }))
+    let replay = Replay::new(pattern)?;
+    Ok(Box::new(AppendOnly { files: files.into(), stage: Stage::Start, replay }))
 }
 
 struct AppendOnly {
@@ -44,15 +41,15 @@ struct AppendOnly {
 }
 
 enum Stage {
-    NextFile,
+    Start,
     Preamble(String, Box<Rdb<'static>>),
     Commands(CommandReader),
     Copying,
 }
 
 impl Source for AppendOnly {
-    fn count(&mut self) -> Result<u64, Failure> {
-        Ok(self.replay.key_count())
+    fn count(&self) -> u64 {
+        self.replay.key_count()
     }
 
     fn is_preparing(&self) -> bool {
@@ -60,42 +57,38 @@ impl Source for AppendOnly {
     }
 
     fn copy_page(&mut self, target: &mut dyn Sink) -> Result<bool, Failure> {
-        self.stage = match std::mem::replace(&mut self.stage, Stage::Copying) {
-            Stage::NextFile => match self.files.pop_front() {
-                Some(path) => {
-                    self.replay.begin_file();
-                    first_stage(&path)?
-                }
-                None => Stage::Copying,
-            },
-            Stage::Preamble(name, mut rdb) => {
-                match rdb.read_page(|record| self.replay.load(record, target))? {
-                    true => Stage::Preamble(name, rdb),
-                    false => {
-                        self.replay.begin_file();
-                        Stage::Commands(CommandReader::new(name, Box::new(rdb.into_rest())))
-                    }
-                }
+        let (replay, is_last) = (&mut self.replay, self.files.is_empty());
+        let has_more = match &mut self.stage {
+            Stage::Start => false,
+            Stage::Preamble(_, rdb) => rdb.read_page(|record| replay.load(record, target))?,
+            Stage::Commands(reader) => {
+                reader.read_page(is_last, |args| replay.run(args, target))?
             }
-            Stage::Commands(mut reader) => match reader
-                .read_page(self.files.is_empty(), |args| self.replay.run(args, target))?
-            {
-                true => Stage::Commands(reader),
-                false => Stage::NextFile,
-            },
-            Stage::Copying => return self.replay.copy_page(target),
+            Stage::Copying => return replay.copy_page(target),
         };
+        if !has_more {
+            replay.begin_file();
+            self.stage = match std::mem::replace(&mut self.stage, Stage::Copying) {
+                Stage::Preamble(name, rdb) => Stage::commands(name, rdb.into_rest()),
+                _ => self.files.pop_front().map_or(Ok(Stage::Copying), |it| Stage::first(&it))?,
+            };
+        }
         Ok(true)
     }
 }
 
-fn first_stage(path: &Path) -> Result<Stage, Failure> {
-    let (name, mut file) = (path.display().to_string(), BufReader::new(open_file(path)?));
-    let start = file.fill_buf().map_err(|error| usage_error(format!("{name}: {error}")))?;
-    Ok(match start.first() {
-        None | Some(b'*' | b'#') => Stage::Commands(CommandReader::new(name, Box::new(file))),
-        _ => Stage::Preamble(name.clone(), Box::new(Rdb::from_reader(name, Box::new(file), None)?)),
-    })
+impl Stage {
+    fn first(path: &Path) -> Result<Self, Failure> {
+        let (name, mut file) = (path.display().to_string(), BufReader::new(open_file(path)?));
+        if matches!(file.fill_buf().map_err(unreadable(&name))?, [] | [b'*' | b'#', ..]) {
+            return Ok(Self::commands(name, file));
+        }
+        Ok(Self::Preamble(name.clone(), Box::new(Rdb::from_reader(name, Box::new(file), None)?)))
+    }
+
+    fn commands(name: String, file: impl Read + 'static) -> Self {
+        Self::Commands(CommandReader::new(name, Box::new(file)))
+    }
 }
 
 /// Whether a file is an RDB snapshot without commands behind it. Unless its name and its last bytes say so, it is
@@ -127,5 +120,5 @@ fn is_lone_snapshot(path: &Path) -> Result<bool, Failure> {
 }
 
 fn open_file(path: &Path) -> Result<File, Failure> {
-    File::open(path).map_err(|error| usage_error(format!("{}: {error}", path.display())))
+    File::open(path).map_err(unreadable(path.display()))
 }

@@ -19,7 +19,6 @@ use velodrome_protocol::resp::{Args, ArgumentBuffer, Encoded, Encoder, Proto, Va
 
 use crate::Failure;
 use crate::connection::lossy_string;
-use crate::data::keyspace::unsigned;
 use crate::data::replication::{is_repeated_message, without_trim_limit};
 use crate::data::sink::{RecordLoader, Sink, UNSUPPORTED_TYPE};
 use crate::data::target::restore_requests;
@@ -55,21 +54,14 @@ impl CommandEffects for NoEffects {
 
 impl Replay {
     pub(super) fn new(pattern: Option<String>) -> Result<Self, Failure> {
-        let mut config = Config::for_memory(
-            ADDRESS_SPACE_BYTES_MAX / 2,
-            KeyHasher::new([wall_ms(), std::process::id().into()]),
-            velodrome_ring::slot,
-        );
+        let hasher = KeyHasher::new([wall_ms(), std::process::id().into()]);
+        let mut config =
+            Config::for_memory(ADDRESS_SPACE_BYTES_MAX / 2, hasher, velodrome_ring::slot);
         (config.policy, config.limits.value_len_max) = (Policy::NoEviction, VALUE_LEN_BYTES_MAX);
         let engine = Engine::new(config, NoEffects::default())
             .map_err(|error| format!("cannot replay the append-only file: {error}"))?;
-        Ok(Self {
-            engine,
-            database: 0,
-            libraries: BTreeMap::new(),
-            pattern,
-            cursor: (0, Cursor(0)),
-        })
+        let (libraries, cursor) = (BTreeMap::new(), (0, Cursor(0)));
+        Ok(Self { engine, database: 0, libraries, pattern, cursor })
     }
 
     /// Each file, and the commands behind a preamble, start in database 0.
@@ -84,7 +76,7 @@ impl Replay {
         target: &mut dyn Sink,
     ) -> Result<(), Failure> {
         match record {
-            RdbRecord::Database(number) => self.select(i64::try_from(*number).unwrap_or(-1))?,
+            RdbRecord::Database(number) => self.database = database(*number)?,
             RdbRecord::Function(text) => self.add_library(text),
             RdbRecord::Key { object: None, .. } => target.skip(UNSUPPORTED_TYPE.into()),
             RdbRecord::Key { name, expires_at_ms, kind, object: Some(object) } => {
@@ -109,17 +101,15 @@ impl Replay {
         if is_repeated_message(args) {
             return Ok(());
         }
+        let name = args.get(0).escape_ascii();
         if find(args.get(0)).is_none() {
-            target.skip(format!(
-                "Velodrome does not support the command {}",
-                args.get(0).escape_ascii()
-            ));
+            target.skip(format!("Velodrome does not support the command {name}"));
             return Ok(());
         }
         let exact = without_trim_limit(args);
         let args = exact.as_ref().map_or(args, ArgumentBuffer::all);
         match Command::decode(args).map_err(|error| error.to_string())? {
-            Command::Select { db } => self.select(db)?,
+            Command::Select { db } => self.database = database(db)?,
             Command::SwapDb { dbs: [one, other] } => {
                 self.engine.swap(database(one)?, database(other)?)
             }
@@ -127,7 +117,7 @@ impl Replay {
             Command::Script(_) | Command::Publish { .. } | Command::Ping { .. } => {}
             Command::Eval { .. } => return Err(SCRIPTS_CURE.into()),
             command => match self.execute(&command) {
-                None => return Err(format!("{} cannot be replayed", args.get(0).escape_ascii())),
+                None => return Err(format!("{name} cannot be replayed")),
                 Some(reply) if reply.starts_with(b"-") => {
                     return Err(lossy_string(reply[1..].trim_ascii()));
                 }
@@ -149,20 +139,10 @@ impl Replay {
             ..ExecContext::default()
         };
         let mut reply = Vec::new();
-        velodrome_data::run(
-            &mut self.engine,
-            command,
-            None,
-            self.database,
-            &ctx,
-            &mut Encoder::new(&mut reply, Proto::Resp2),
-        )?;
+        let out = &mut Encoder::new(&mut reply, Proto::Resp2);
+        velodrome_data::run(&mut self.engine, command, None, self.database, &ctx, out)?;
         self.engine.maintain(NOW_MS, 1);
         Some(reply)
-    }
-
-    fn select(&mut self, number: i64) -> Result<(), String> {
-        database(number).map(|database| self.database = database)
     }
 
     fn change_libraries(&mut self, command: FunctionCommand<'_>) -> Result<(), String> {
@@ -174,10 +154,8 @@ impl Replay {
                 if policy == RestorePolicy::Flush {
                     self.libraries.clear();
                 }
-                parse_functions(payload)
-                    .ok_or("invalid FUNCTION RESTORE")?
-                    .iter()
-                    .for_each(|text| self.add_library(text));
+                let texts = parse_functions(payload).ok_or("invalid FUNCTION RESTORE")?;
+                texts.iter().for_each(|text| self.add_library(text));
             }
             _ => {}
         }
@@ -198,11 +176,10 @@ impl Replay {
     pub(super) fn copy_page(&mut self, target: &mut dyn Sink) -> Result<bool, Failure> {
         std::mem::take(&mut self.libraries).values().try_for_each(|text| target.library(text))?;
         let ((database, cursor), mut names) = (self.cursor, Vec::new());
-        let next = self
-            .engine
-            .scan(database, cursor, PAGE_KEYS, NOW_MS, &mut |name, _, _| names.push(name.to_vec()));
-        names.retain(|name| {
-            self.pattern.as_ref().is_none_or(|it| glob::matches(it.as_bytes(), name))
+        let next = self.engine.scan(database, cursor, PAGE_KEYS, NOW_MS, &mut |name, _, _| {
+            if self.pattern.as_ref().is_none_or(|it| glob::matches(it.as_bytes(), name)) {
+                names.push(name.to_vec());
+            }
         });
         if !names.is_empty() {
             self.database = database;
@@ -213,21 +190,17 @@ impl Replay {
             let reply = Encoded(&reply).value().unwrap_or(Value::Null);
             let [Value::Bulk(payload), expiry, _] = reply.items() else { continue };
             let (kind, object) = split_payload(payload).ok_or("a replayed key cannot be read")?;
-            let expires_at_ms =
-                unsigned(expiry).map(|ms| if ms < RELATIVE_BELOW_MS { ms + wall_ms() } else { ms });
-            RecordLoader::default().load(
-                &RdbRecord::Key { name, expires_at_ms, kind, object: Some(object) },
-                target,
-            )?;
+            let expires_at_ms = expiry
+                .as_count()
+                .map(|ms| if ms < RELATIVE_BELOW_MS { ms + wall_ms() } else { ms });
+            let record = RdbRecord::Key { name, expires_at_ms, kind, object: Some(object) };
+            RecordLoader::default().load(&record, target)?;
         }
         self.cursor = next.map_or((database + 1, Cursor(0)), |next| (database, next));
         Ok(usize::from(self.cursor.0) < DATABASES_MAX)
     }
 }
 
-fn database(number: i64) -> Result<u8, String> {
-    u8::try_from(number)
-        .ok()
-        .filter(|it| usize::from(*it) < DATABASES_MAX)
-        .ok_or_else(|| NO_DATABASE.into())
+fn database(number: impl TryInto<u8>) -> Result<u8, &'static str> {
+    number.try_into().ok().filter(|it| usize::from(*it) < DATABASES_MAX).ok_or(NO_DATABASE)
 }

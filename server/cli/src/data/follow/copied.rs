@@ -48,10 +48,7 @@ impl CopiedKeys {
     pub(super) fn begin_snapshot(&mut self, unrepaired: impl Iterator<Item = Key>) {
         let entry = Entry { key_ms: 0, first_field_ms: 0, snapshots: self.snapshots };
         for (database, name) in unrepaired {
-            self.by_database
-                .entry(database)
-                .or_default()
-                .insert(self.fingerprinter.of(&name), entry);
+            self.insert(database, &name, entry);
         }
         for (database, keys) in self.flushed.drain(..) {
             self.by_database.entry(database).or_default().extend(keys);
@@ -73,11 +70,7 @@ impl CopiedKeys {
     pub(super) fn databases_with_stale_keys(&self) -> Vec<u64> {
         let has_stale =
             |keys: &HashMap<_, Entry>| keys.values().any(|entry| entry.snapshots < self.snapshots);
-        self.by_database
-            .iter()
-            .filter(|(_, keys)| has_stale(keys))
-            .map(|(database, _)| *database)
-            .collect()
+        self.by_database.iter().filter(|(_, keys)| has_stale(keys)).map(|it| *it.0).collect()
     }
 
     pub(super) fn forget_stale_keys(&mut self) {
@@ -91,11 +84,11 @@ impl CopiedKeys {
         let RdbRecord::Key { name, expires_at_ms, kind, object } = record else { return };
         let first_field_ms =
             object.and_then(|object| first_field_expiry_ms(*kind, object)).unwrap_or(NEVER);
-        let entry = Entry {
-            key_ms: expires_at_ms.unwrap_or(NEVER),
-            first_field_ms,
-            snapshots: self.snapshots,
-        };
+        let key_ms = expires_at_ms.unwrap_or(NEVER);
+        self.insert(database, name, Entry { key_ms, first_field_ms, snapshots: self.snapshots });
+    }
+
+    fn insert(&mut self, database: u64, name: &[u8], entry: Entry) {
         self.by_database.entry(database).or_default().insert(self.fingerprinter.of(name), entry);
     }
 
@@ -108,19 +101,15 @@ impl CopiedKeys {
         now_ms: u64,
     ) -> bool {
         let number = |at: usize| command.get(at).and_then(|it| u64::try_from(parse_i64(it)?).ok());
-        let time_option = || {
-            (2..command.len())
-                .find(|at| command[*at].eq_ignore_ascii_case(b"PXAT"))
-                .and_then(|at| number(at + 1))
-        };
+        let pxat_at = (2..command.len()).find(|at| command[*at].eq_ignore_ascii_case(b"PXAT"));
+        let pxat_ms = pxat_at.and_then(|at| number(at + 1));
         let keys: Vec<_> = keys.iter().map(|key| self.fingerprinter.of(key)).collect();
         let entries = self.by_database.entry(database).or_default();
         // A command on several keys can move an expiry time from one to another.
         let mut entry = Entry { key_ms: NEVER, first_field_ms: NEVER, snapshots: self.snapshots };
         let name = command[0].as_slice();
         let replaces_value = name == b"MSET"
-            || name == b"SET"
-                && (command.len() == 3 || command.len() == 5 && time_option().is_some());
+            || name == b"SET" && (command.len() == 3 || command.len() == 5 && pxat_ms.is_some());
         for old in keys.iter().filter_map(|key| entries.get(key)).filter(|_| !replaces_value) {
             (entry.key_ms, entry.first_field_ms) =
                 (entry.key_ms.min(old.key_ms), entry.first_field_ms.min(old.first_field_ms));
@@ -139,9 +128,9 @@ impl CopiedKeys {
                 entry.first_field_ms = entry.first_field_ms.min(number(2).unwrap_or(0))
             }
             b"HSETEX" | b"HGETEX" => {
-                entry.first_field_ms = entry.first_field_ms.min(time_option().unwrap_or(NEVER))
+                entry.first_field_ms = entry.first_field_ms.min(pxat_ms.unwrap_or(NEVER))
             }
-            _ => entry.key_ms = entry.key_ms.min(time_option().unwrap_or(NEVER)),
+            _ => entry.key_ms = entry.key_ms.min(pxat_ms.unwrap_or(NEVER)),
         }
         entries.extend(keys.into_iter().map(|key| (key, entry)));
         match (name, number(1), number(2)) {
@@ -149,13 +138,9 @@ impl CopiedKeys {
             (b"FLUSHALL", ..) => self.flushed.extend(std::mem::take(&mut self.by_database)),
             (b"SWAPDB", Some(one), Some(other)) => {
                 self.swapped.extend([one, other]);
-                let taken = [
-                    (other, self.by_database.remove(&one)),
-                    (one, self.by_database.remove(&other)),
-                ];
-                self.by_database.extend(
-                    taken.into_iter().filter_map(|(database, keys)| Some((database, keys?))),
-                );
+                let keys = [one, other].map(|it| self.by_database.remove(&it));
+                let swapped = [other, one].into_iter().zip(keys);
+                self.by_database.extend(swapped.filter_map(|(it, keys)| Some((it, keys?))));
             }
             _ => {}
         }

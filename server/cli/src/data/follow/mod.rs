@@ -116,9 +116,9 @@ pub(super) fn follow(url: &Url, node: &NodeOptions) -> Result<String, Failure> {
         let opened = Instant::now();
         if follower.follow_link(&mut link)? {
             follower.on_target(|it| it.target.check_evictions())?;
+            let changes = number(follower.changes);
             return Ok(format!(
-                "Stopped after {} changes. The node has every write so far.\n",
-                number(follower.changes)
+                "Stopped after {changes} changes. The node has every write so far.\n"
             ));
         }
         unstable_links = if opened.elapsed() < STABLE_AFTER { unstable_links + 1 } else { 0 };
@@ -137,11 +137,7 @@ impl Follower<'_> {
     fn reconnect(&mut self) -> Result<Link, Failure> {
         let started = Instant::now();
         loop {
-            match self
-                .source
-                .connect()
-                .and_then(|connection| Link::open(connection, self.position.as_ref()))
-            {
+            match self.source.connect().and_then(|it| Link::open(it, self.position.as_ref())) {
                 Ok(link) => return Ok(link),
                 Err(_) if started.elapsed() < RECONNECT_MAX => thread::sleep(RECONNECT_DELAY),
                 Err(Failure { text, .. }) => {
@@ -199,11 +195,8 @@ impl Follower<'_> {
             }
             if reported.elapsed() >= REPORT_INTERVALS[usize::from(!is_terminal)] {
                 reported = Instant::now();
-                eprint!(
-                    "{} changes copied{}",
-                    number(self.changes),
-                    if is_terminal { '\r' } else { '\n' }
-                );
+                let end = if is_terminal { '\r' } else { '\n' };
+                eprint!("{} changes copied{end}", number(self.changes));
             }
         }
     }
@@ -235,7 +228,7 @@ impl Follower<'_> {
         self.target.flush()?;
         self.target.tally = Default::default();
         let mut rdb = Rdb::from_reader("the snapshot".into(), Box::new(link), None)?;
-        let (mut progress, mut database) = (Progress::new(rdb.count()?), 0);
+        let (mut progress, mut database) = (Progress::new(rdb.count()), 0);
         let mut loader = RecordLoader::default();
         while rdb.read_page(|record| {
             match record {
@@ -250,7 +243,6 @@ impl Follower<'_> {
         })? {
             progress.report_if_due(self.target.handled());
         }
-        progress.clear();
         let summary = self.target.finish(progress.started.elapsed())?;
         self.delete_stale_keys()?;
         self.target.select(self.database)?;
@@ -288,12 +280,9 @@ impl Follower<'_> {
                 continue;
             }
             commands += 1;
-            match without_trim_limit(request.all()) {
-                Some(exact) => {
-                    encode_command(&mut self.requests, &exact.all().iter().collect::<Vec<_>>())
-                }
-                None => encode_command(&mut self.requests, &args),
-            }
+            let exact = without_trim_limit(request.all());
+            let sent: Vec<&[u8]> = exact.as_ref().unwrap_or(&request).all().iter().collect();
+            encode_command(&mut self.requests, &sent);
             let names = match find(args[0]) {
                 Some(_) => names_of_keys(request.all()),
                 None => self.source.keys_of(command)?,
@@ -370,9 +359,8 @@ impl Follower<'_> {
                 && keys.len() > 1
                 && keys.iter().any(|key| self.doubtful.contains(key));
             for _ in 0..*commands {
-                match self.target.connection.receive(|reply| {
-                    Some(reply.items().iter().any(|it| matches!(it, Value::Error(_))))
-                }) {
+                let is_error = |item: &Value<'_>| matches!(item, Value::Error(_));
+                match self.target.connection.receive(|it| Some(it.items().iter().any(is_error))) {
                     Ok(has_error) => is_doubtful |= has_error,
                     Err(error @ RequestError::Io { .. }) => return Err(self.target.failure(error)),
                     Err(error) if is_transient(&error) || !keys.is_empty() => is_doubtful = true,
@@ -436,10 +424,8 @@ impl Follower<'_> {
             };
             let (kind, object) = split_payload(&payload).ok_or_else(invalid)?;
             self.target.object(&name, (kind, object), expires_at_ms)?;
-            self.copied.record_copy(
-                database,
-                &RdbRecord::Key { name, expires_at_ms, kind, object: Some(object) },
-            );
+            let record = RdbRecord::Key { name, expires_at_ms, kind, object: Some(object) };
+            self.copied.record_copy(database, &record);
         }
         self.target.select(self.database)?;
         self.target.finish(Duration::ZERO).map(drop)

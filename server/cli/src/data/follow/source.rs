@@ -3,9 +3,8 @@
 use velodrome_protocol::resp::{Value, encode_command};
 
 use crate::Failure;
-use crate::connection::{Connection, RequestError, TlsOptions, lossy_string};
+use crate::connection::{Connection, RequestError, TlsOptions, strings_of, text_of};
 use crate::data::import::Url;
-use crate::data::keyspace::unsigned;
 use crate::data::redis::{connect, source_error};
 
 /// A database and the name of a key in it.
@@ -42,12 +41,9 @@ impl<'a> Source<'a> {
     /// The keys of a command that Velodrome does not know.
     pub(super) fn keys_of(&mut self, command: &[Vec<u8>]) -> Result<Vec<Vec<u8>>, Failure> {
         let request = [&[b"COMMAND".to_vec(), b"GETKEYS".to_vec()], command].concat();
-        self.ask(|connection| {
-            let copy = |key: &Value<'_>| key.as_bytes().map(<[u8]>::to_vec);
-            match connection.call_with(&request, |keys| keys.items().iter().map(copy).collect()) {
-                Err(RequestError::Rejected(text)) if text.starts_with("ERR") => Ok(Vec::new()),
-                keys => keys,
-            }
+        self.ask(|connection| match connection.call_with(&request, strings_of) {
+            Err(RequestError::Rejected(text)) if text.starts_with("ERR") => Ok(Vec::new()),
+            keys => keys,
         })
     }
 
@@ -89,9 +85,9 @@ impl<'a> Source<'a> {
 
 fn parse_copies(keys: &[Key], replies: &[Value<'_>]) -> Option<Copies> {
     let [replies @ .., time, info] = replies else { return None };
-    let time_part = |at: usize| lossy_string(time.items().get(at)?.as_bytes()?).parse::<u64>().ok();
+    let time_part = |at: usize| text_of(time.items().get(at)?)?.parse::<u64>().ok();
     let now_ms = time_part(0)? * 1000 + time_part(1)? / 1000;
-    let info = lossy_string(info.as_bytes()?);
+    let info = text_of(info)?;
     let offset =
         info.lines().find_map(|line| line.strip_prefix("master_repl_offset:"))?.parse().ok()?;
     let copy = |(key, replies): (&Key, &[Value<'_>])| {
@@ -99,14 +95,9 @@ fn parse_copies(keys: &[Key], replies: &[Value<'_>]) -> Option<Copies> {
             Value::Null => None,
             payload => Some(payload.as_bytes()?.to_vec()),
         };
-        Some(KeyCopy {
-            key: key.clone(),
-            payload,
-            expires_at_ms: unsigned(&replies[2]).map(|ttl_ms| now_ms + ttl_ms),
-        })
+        let expires_at_ms = replies[2].as_count().map(|ttl_ms| now_ms + ttl_ms);
+        Some(KeyCopy { key: key.clone(), payload, expires_at_ms })
     };
-    Some(Copies {
-        offset,
-        keys: keys.iter().zip(replies.chunks_exact(3)).map(copy).collect::<Option<_>>()?,
-    })
+    let keys = keys.iter().zip(replies.chunks_exact(3)).map(copy).collect::<Option<_>>()?;
+    Some(Copies { offset, keys })
 }
