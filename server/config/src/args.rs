@@ -6,13 +6,12 @@
 
 use std::ffi::OsString;
 
-use clap::error::{ContextKind, ContextValue, ErrorKind};
+use clap::error::{ContextKind, ErrorKind};
 use clap::{Arg, ArgAction, ArgMatches, Command};
 
-use super::error::ConfigError;
-use super::error::nearest;
+use super::error::{ConfigError, nearest};
 use super::redis_conf::{self, Translation};
-use super::setting::{Kind, Setting};
+use super::setting::{Alias, Kind, Setting};
 use super::{Config, memcached_flags, settings};
 
 /// The parsed command line.
@@ -42,10 +41,8 @@ pub(crate) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Argument
     let mut args = args.into_iter().map(|arg| arg.to_string_lossy().into_owned());
     let program = args.next().unwrap_or_default();
     let mut args: Vec<String> = args.collect();
-    if let Some(first) =
-        args.first_mut().filter(|first| ["help", "version"].contains(&first.as_str()))
-    {
-        first.insert_str(0, "--");
+    if args.first().is_some_and(|first| first == "help" || first == "version") {
+        args[0].insert_str(0, "--");
     }
     let mut found = Arguments::default();
     let is_file = |word: &String| !word.starts_with('-') && word.contains(['.', '/']);
@@ -100,10 +97,8 @@ fn extract_redis_options(
             remaining.push(arg);
             continue;
         };
-        let mut words = Vec::new();
-        while let Some(word) = args.next_if(|next| !next.starts_with("--")) {
-            words.push(word);
-        }
+        let next_word = || args.next_if(|next| !next.starts_with("--"));
+        let mut words: Vec<String> = std::iter::from_fn(next_word).collect();
         if !is_redis(name, words.len()) {
             remaining.push(arg);
             remaining.extend(words);
@@ -124,26 +119,20 @@ fn extract_redis_options(
     Ok(remaining)
 }
 
-/// Merges clap's matches into `before`, the Redis and memcached options extracted earlier.
-fn arguments(matches: &ArgMatches, before: Arguments) -> Arguments {
-    let mut values = before.values;
+/// Adds clap's matches to the Redis and memcached options that were `found` earlier.
+fn arguments(matches: &ArgMatches, mut found: Arguments) -> Arguments {
     for (_, setting) in flags() {
-        for (name, unit) in names(setting) {
+        for Alias { name, unit } in setting.names() {
             if let Some(texts) = matches.get_many::<String>(name) {
                 let texts: Vec<_> = texts.map(|text| with_unit(text, unit)).collect();
-                values.push((setting.name, texts.join(",")));
+                found.values.push((setting.name, texts.join(",")));
             }
         }
     }
-    Arguments {
-        print: None,
-        check_config: matches.get_flag("check-config"),
-        file: before.file.or_else(|| matches.get_one::<String>("config").cloned()),
-        values,
-        ignored: before.ignored,
-        has_port_zero: before.has_port_zero
-            || matches.get_one::<String>("port").is_some_and(|port| port == "0"),
-    }
+    found.check_config = matches.get_flag("check-config");
+    found.file = found.file.or_else(|| matches.get_one::<String>("config").cloned());
+    found.has_port_zero |= matches.get_one::<String>("port").is_some_and(|port| port == "0");
+    found
 }
 
 /// The settings that have a flag, with their headings.
@@ -156,12 +145,6 @@ pub(crate) fn with_unit(text: &str, unit: &str) -> String {
     let text = text.trim();
     let bare = !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit());
     if bare { format!("{text}{unit}") } else { text.to_string() }
-}
-
-/// A setting's flag name and aliases, each with the unit that it implies for a bare number.
-fn names(setting: &Setting) -> impl Iterator<Item = (&'static str, &'static str)> {
-    let aliases = setting.aliases.iter().map(|alias| (alias.name, alias.unit));
-    std::iter::once((setting.name, "")).chain(aliases)
 }
 
 /// Turns `-port` into `--port` if that is a flag; leaves everything else unchanged.
@@ -192,28 +175,17 @@ fn command() -> Command {
             command = command.arg(hidden.conflicts_with(setting.name).action(action(setting)));
         }
     }
-    let general = |arg: Arg| arg.help_heading("General");
+    let general = |name: &'static str, action, help: &'static str| {
+        Arg::new(name).long(name).action(action).help(help).help_heading("General")
+    };
+    let config = "Configuration file in TOML or JSON, with flag names as keys, such as max_memory = \
+                  \"4gb\". A redis.conf is also accepted, here or as the first argument";
+    let check = "Validate the configuration, print each value and its source, and exit";
     command
-        .arg(general(Arg::new("config").long("config").value_name("FILE").help(
-            "Configuration file in TOML or JSON, with flag names as keys, such as max_memory = \
-             \"4gb\". A redis.conf is also accepted, here or as the first argument",
-        )))
-        .arg(general(
-            Arg::new("check-config")
-                .long("check-config")
-                .action(ArgAction::SetTrue)
-                .help("Validate the configuration, print each value and its source, and exit"),
-        ))
-        .arg(general(
-            Arg::new("help").short('h').long("help").action(ArgAction::Help).help("Print help"),
-        ))
-        .arg(general(
-            Arg::new("version")
-                .short('V')
-                .long("version")
-                .action(ArgAction::Version)
-                .help("Print the version"),
-        ))
+        .arg(general("config", ArgAction::Set, config).value_name("FILE"))
+        .arg(general("check-config", ArgAction::SetTrue, check))
+        .arg(general("help", ArgAction::Help, "Print help").short('h'))
+        .arg(general("version", ArgAction::Version, "Print the version").short('V'))
 }
 
 const AFTER_HELP: &str = "\
@@ -236,10 +208,7 @@ Examples:
   velodrome tune check                           check kernel and host settings";
 
 fn action(setting: &Setting) -> ArgAction {
-    match setting.kind {
-        Kind::List => ArgAction::Append,
-        Kind::Single | Kind::Switch | Kind::Secret | Kind::SecretWithoutFlag => ArgAction::Set,
-    }
+    if setting.kind == Kind::List { ArgAction::Append } else { ArgAction::Set }
 }
 
 fn flag(setting: &'static Setting, heading: &'static str, defaults: &Config) -> Arg {
@@ -259,11 +228,8 @@ fn flag(setting: &'static Setting, heading: &'static str, defaults: &Config) -> 
 
 /// Turns a clap error into a one-line message, suggesting a similar flag for an unknown one.
 fn usage_error(error: &clap::Error) -> ConfigError {
-    let context = |kind| match error.get(kind) {
-        Some(ContextValue::String(text)) => Some(text.as_str()),
-        _ => None,
-    };
-    let invalid_arg = context(ContextKind::InvalidArg).unwrap_or_default();
+    let invalid_arg =
+        error.get(ContextKind::InvalidArg).map(ToString::to_string).unwrap_or_default();
     let bare = invalid_arg.trim_start_matches('-');
     let text = match error.kind() {
         ErrorKind::UnknownArgument if !invalid_arg.starts_with('-') => format!(

@@ -5,6 +5,8 @@
 
 use std::fmt;
 
+pub use strsim::levenshtein as distance;
+
 use super::settings::SUGGESTION_DISTANCE_MAX;
 
 /// Where a value comes from, lowest precedence first.
@@ -25,8 +27,6 @@ pub enum Origin {
     Environment(String),
     /// A command-line flag, by its canonical name.
     Flag(String),
-    /// CONFIG SET on the running node.
-    Runtime,
 }
 
 impl fmt::Display for Origin {
@@ -36,7 +36,6 @@ impl fmt::Display for Origin {
             Origin::File { path, line, .. } => write!(f, "{path} line {line}"),
             Origin::Environment(name) => write!(f, "environment {name}"),
             Origin::Flag(name) => write!(f, "flag --{name}"),
-            Origin::Runtime => write!(f, "CONFIG SET"),
         }
     }
 }
@@ -48,13 +47,14 @@ impl Origin {
             Origin::File { path, line, key } => format!("{path} line {line}: {key}: {reason}"),
             Origin::Environment(name) => format!("environment {name}: {reason}"),
             Origin::Flag(name) => format!("--{name}: {reason}"),
-            Origin::Default | Origin::Runtime => reason.to_string(),
+            Origin::Default => reason.to_string(),
         }
     }
 }
 
 /// Why a configuration was rejected.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{}", problems.join("\n"))]
 pub struct ConfigError {
     /// One line per problem, in the order file, environment, flags, rules.
     pub problems: Vec<String>,
@@ -65,14 +65,6 @@ impl ConfigError {
         ConfigError { problems: vec![problem.into()] }
     }
 }
-
-impl fmt::Display for ConfigError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.problems.join("\n"))
-    }
-}
-
-impl std::error::Error for ConfigError {}
 
 /// The name in `known` closest to `name`, if it is close enough to be a typo.
 pub fn nearest<'a>(name: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
@@ -85,22 +77,6 @@ pub fn nearest<'a>(name: &str, known: impl IntoIterator<Item = &'a str>) -> Opti
         .filter(|(distance, _)| *distance <= distance_max)
         .min_by_key(|(distance, _)| *distance)
         .map(|(_, candidate)| candidate)
-}
-
-/// The Levenshtein distance between two strings, over bytes.
-pub fn distance(a: &str, b: &str) -> usize {
-    let (a, b) = (a.as_bytes(), b.as_bytes());
-    let mut row: Vec<usize> = (0..=b.len()).collect();
-    for (i, left) in a.iter().enumerate() {
-        let mut diagonal = row[0];
-        row[0] = i + 1;
-        for (j, right) in b.iter().enumerate() {
-            let substituted = diagonal + usize::from(left != right);
-            diagonal = row[j + 1];
-            row[j + 1] = substituted.min(row[j] + 1).min(diagonal + 1);
-        }
-    }
-    row[b.len()]
 }
 
 #[cfg(test)]

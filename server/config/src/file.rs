@@ -5,6 +5,7 @@
 
 use serde::Deserialize;
 use serde::de::{MapAccess, Visitor};
+use serde_json::Value;
 use serde_json::value::RawValue;
 use toml::de::{DeTable, DeValue};
 
@@ -30,76 +31,112 @@ pub(crate) fn entries(path: &str, text: &str) -> Result<Vec<Entry>, Vec<Problem>
         return Err(vec![(1, format!("the file is longer than {FILE_LEN_MAX} bytes"))]);
     }
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
+    let mut file = Flattener { text, entries: Vec::new(), problems: Vec::new() };
     if path.ends_with(".json") || text.trim_start().starts_with('{') {
-        json(text)
+        let members = serde_json::from_str(text)
+            .map_err(|error| vec![(error.line().max(1), format!("invalid JSON: {error}"))])?;
+        file.add_json(members, "");
     } else {
-        toml(text)
+        let table = DeTable::parse(text).map_err(|error| {
+            let line = file.line_at(error.span().map_or(0, |span| span.start));
+            vec![(line, format!("invalid TOML: {}", error.message().replace('\n', ", ")))]
+        })?;
+        file.add_toml(table.get_ref(), "");
+        file.entries.sort_by_key(|entry| entry.line);
+        file.problems.sort();
     }
+    if file.problems.is_empty() { Ok(file.entries) } else { Err(file.problems) }
 }
 
-fn line_at(text: &str, offset: usize) -> usize {
-    1 + memchr::memchr_iter(b'\n', &text.as_bytes()[..offset.min(text.len())]).count()
+/// Maximum nesting depth of sections in JSON.
+const SECTIONS_MAX: usize = 8;
+
+/// Collects the entries of a file. Every `section` ends with a dot, unless it is empty.
+struct Flattener<'a> {
+    text: &'a str,
+    entries: Vec<Entry>,
+    problems: Vec<Problem>,
 }
 
-fn toml(text: &str) -> Result<Vec<Entry>, Vec<Problem>> {
-    let table = DeTable::parse(text).map_err(|error| {
-        let line = line_at(text, error.span().map_or(0, |span| span.start));
-        vec![(line, format!("invalid TOML: {}", error.message().replace('\n', ", ")))]
-    })?;
-    let mut entries = Vec::new();
-    let mut problems = Vec::new();
-    add_toml(text, table.get_ref(), "", &mut entries, &mut problems);
-    entries.sort_by_key(|entry| entry.line);
-    problems.sort();
-    if problems.is_empty() { Ok(entries) } else { Err(problems) }
-}
-
-/// Adds the entries of a table. `section` ends with a dot, unless it is empty.
-fn add_toml(
-    text: &str,
-    table: &DeTable<'_>,
-    section: &str,
-    entries: &mut Vec<Entry>,
-    problems: &mut Vec<Problem>,
-) {
-    for (key, value) in table {
-        let line = line_at(text, key.span().start);
-        let key = format!("{section}{}", key.get_ref());
-        if let DeValue::Table(table) = value.get_ref() {
-            add_toml(text, table, &format!("{key}."), entries, problems);
-            continue;
+impl Flattener<'_> {
+    fn add_toml(&mut self, table: &DeTable<'_>, section: &str) {
+        for (name, value) in table {
+            let key = format!("{section}{}", name.get_ref());
+            match value.get_ref() {
+                DeValue::Table(table) => self.add_toml(table, &format!("{key}.")),
+                value => self.add(key, name.span().start, toml_text(value)),
+            }
         }
-        match toml_text(value.get_ref()) {
-            Ok(text) => entries.push(Entry { key, text, line }),
-            Err(reason) => problems.push((line, format!("{key}: {reason}"))),
+    }
+
+    fn add_json(&mut self, members: Members<'_>, section: &str) {
+        for (name, raw) in members.0 {
+            let (key, raw) = (format!("{section}{name}"), raw.get());
+            let is_section = raw.starts_with('{') && section.matches('.').count() < SECTIONS_MAX;
+            if is_section && let Ok(members) = serde_json::from_str(raw) {
+                self.add_json(members, &format!("{key}."));
+                continue;
+            }
+            let text = match serde_json::from_str(raw).unwrap_or_default() {
+                _ if self.entries.iter().any(|entry| entry.key == key) => {
+                    Err("this key appears twice")
+                }
+                // It keeps the setting's default.
+                Value::Null => continue,
+                value if section.is_empty() => json_text(&value),
+                // No setting takes a list of objects, but a foreign file may contain one. Keep it as an
+                // entry, so that it is reported as ignored instead of failing the whole file.
+                value => Ok(json_text(&value).unwrap_or_else(|_| raw.into())),
+            };
+            self.add(key, raw.as_ptr() as usize - self.text.as_ptr() as usize, text);
         }
+    }
+
+    fn add(&mut self, key: String, offset: usize, text: Result<String, &str>) {
+        let line = self.line_at(offset);
+        match text {
+            Ok(text) => self.entries.push(Entry { key, text, line }),
+            Err(reason) => self.problems.push((line, format!("{key}: {reason}"))),
+        }
+    }
+
+    fn line_at(&self, offset: usize) -> usize {
+        1 + memchr::memchr_iter(b'\n', &self.text.as_bytes()[..offset.min(self.text.len())]).count()
     }
 }
 
 const SCALAR: &str = "expected a string, a number, a boolean, or a list of those";
 
 /// Converts a TOML value to flag syntax: a scalar as text, a list joined by commas.
-fn toml_text(value: &DeValue<'_>) -> Result<String, String> {
+fn toml_text(value: &DeValue<'_>) -> Result<String, &'static str> {
     match value {
         DeValue::String(text) => Ok(text.to_string()),
         DeValue::Integer(number) if number.radix() == 10 => {
             Ok(number.as_str().replace('_', "").trim_start_matches('+').to_string())
         }
         DeValue::Integer(number) => {
-            let digits = number.as_str().replace('_', "");
-            let number = u64::from_str_radix(&digits, number.radix());
-            number.map(|number| number.to_string()).map_err(|_| SCALAR.into())
+            let number = u64::from_str_radix(&number.as_str().replace('_', ""), number.radix());
+            number.map(|number| number.to_string()).map_err(|_| SCALAR)
         }
         DeValue::Float(number) => Ok(number.as_str().to_string()),
         DeValue::Boolean(flag) => Ok(flag.to_string()),
-        DeValue::Datetime(_) | DeValue::Table(_) => Err(SCALAR.into()),
-        DeValue::Array(items) => {
-            let texts = items.iter().map(|item| match item.get_ref() {
-                DeValue::Array(_) | DeValue::Table(_) => Err(SCALAR.to_string()),
-                scalar => toml_text(scalar),
-            });
-            texts.collect::<Result<Vec<_>, _>>().map(|texts| texts.join(","))
+        DeValue::Array(items) if !items.iter().any(|item| item.get_ref().is_array()) => {
+            let texts = items.iter().map(|item| toml_text(item.get_ref()));
+            Ok(texts.collect::<Result<Vec<_>, _>>()?.join(","))
         }
+        DeValue::Array(_) | DeValue::Datetime(_) | DeValue::Table(_) => Err(SCALAR),
+    }
+}
+
+/// Converts a JSON value likewise.
+fn json_text(value: &Value) -> Result<String, &'static str> {
+    match value {
+        Value::Bool(_) | Value::Number(_) => Ok(value.to_string()),
+        Value::String(text) => Ok(text.clone()),
+        Value::Array(items) if !items.iter().any(Value::is_array) => {
+            Ok(items.iter().map(json_text).collect::<Result<Vec<_>, _>>()?.join(","))
+        }
+        Value::Array(_) | Value::Object(_) | Value::Null => Err(SCALAR),
     }
 }
 
@@ -125,71 +162,6 @@ impl<'de> Deserialize<'de> for Members<'de> {
             }
         }
         deserializer.deserialize_map(Reader)
-    }
-}
-
-fn json(text: &str) -> Result<Vec<Entry>, Vec<Problem>> {
-    let members: Members<'_> = serde_json::from_str(text)
-        .map_err(|error| vec![(error.line().max(1), format!("invalid JSON: {error}"))])?;
-    let (mut entries, mut problems) = (Vec::new(), Vec::new());
-    add_json(text, members, "", &mut entries, &mut problems);
-    if problems.is_empty() { Ok(entries) } else { Err(problems) }
-}
-
-/// Maximum nesting depth of sections.
-const SECTIONS_MAX: usize = 8;
-
-/// Adds the entries of an object. `section` ends with a dot, unless it is empty.
-fn add_json(
-    text: &str,
-    members: Members<'_>,
-    section: &str,
-    entries: &mut Vec<Entry>,
-    problems: &mut Vec<Problem>,
-) {
-    for (key, raw) in members.0 {
-        let offset = raw.get().as_ptr() as usize - text.as_ptr() as usize;
-        let line = line_at(text, offset);
-        let key = format!("{section}{key}");
-        let is_section = raw.get().starts_with('{') && section.matches('.').count() < SECTIONS_MAX;
-        if let Some(members) = is_section.then(|| serde_json::from_str(raw.get()).ok()).flatten() {
-            add_json(text, members, &format!("{key}."), entries, problems);
-            continue;
-        }
-        let value = serde_json::from_str(raw.get()).unwrap_or_default();
-        if entries.iter().any(|entry| entry.key == key) {
-            problems.push((line, format!("{key}: this key appears twice")));
-            continue;
-        }
-        match json_text(&value) {
-            Ok(Some(text)) => entries.push(Entry { key, text, line }),
-            Ok(None) => {}
-            // No setting takes a list of objects, but a foreign file may contain one. Keep it as an
-            // entry, so that it is reported as ignored instead of failing the whole file.
-            Err(_) if !section.is_empty() => {
-                entries.push(Entry { key, text: raw.get().into(), line })
-            }
-            Err(reason) => problems.push((line, format!("{key}: {reason}"))),
-        }
-    }
-}
-
-/// The value as text; `null` keeps the setting's default.
-fn json_text(value: &serde_json::Value) -> Result<Option<String>, String> {
-    use serde_json::Value;
-    match value {
-        Value::Null => Ok(None),
-        Value::Bool(flag) => Ok(Some(flag.to_string())),
-        Value::Number(number) => Ok(Some(number.to_string())),
-        Value::String(text) => Ok(Some(text.clone())),
-        Value::Object(_) => Err(SCALAR.into()),
-        Value::Array(items) => {
-            let texts = items.iter().map(|item| match item {
-                Value::Array(_) | Value::Object(_) | Value::Null => Err(SCALAR.to_string()),
-                scalar => json_text(scalar).map(Option::unwrap_or_default),
-            });
-            texts.collect::<Result<Vec<_>, _>>().map(|texts| Some(texts.join(",")))
-        }
     }
 }
 

@@ -35,15 +35,12 @@ use std::path::PathBuf;
 
 use velodrome_engine::{Codec, Compression};
 
-pub use address::ANY_ORIGIN;
-pub use address::Address;
-pub use address::{parse_bind, parse_peers, show_peers};
+pub use address::{ANY_ORIGIN, Address, parse_bind, parse_peers, show_peers};
 pub use choice::{
     ClientCertificates, ClusterMode, CompressionChoice, Consistency, DriverChoice, FsyncPolicy,
     LogFormat, LogLevel, OnUncertain, ReadPreference, RecoveryMode,
 };
-pub use error::{ConfigError, Origin};
-pub use error::{distance, nearest};
+pub use error::{ConfigError, Origin, distance, nearest};
 pub use events::EventClasses;
 pub use load::{Action, FORBID_ROUTES_VAR, INVITATION_VAR, Loaded};
 pub use output_limits::{OutputLimit, OutputLimits};

@@ -10,8 +10,7 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use super::args::{self, Arguments};
-use super::error::nearest;
-use super::error::{ConfigError, Origin};
+use super::error::{ConfigError, Origin, nearest};
 use super::redis_conf::{self, INCLUDES_MAX, Translation};
 use super::setting::{Kind, Setting, env_name};
 use super::settings::FILE_LEN_MAX;
@@ -43,6 +42,9 @@ const DEFAULT_PORTS: [&str; 3] = ["resp-port", "memcached-port", "http-port"];
 /// The environment variables of a process.
 type Environment = BTreeMap<String, String>;
 
+/// Reads a whole file as text.
+pub(crate) type ReadFile<'a> = &'a dyn Fn(&Path) -> io::Result<String>;
+
 /// What the command line asks for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
@@ -67,15 +69,16 @@ pub struct Loaded {
     pub warnings: Vec<String>,
     /// The path of the configuration file; empty if there is none.
     pub file: String,
-    /// In the order of `settings::all`.
-    origins: Vec<Origin>,
+    /// By the name of the setting.
+    origins: BTreeMap<&'static str, Origin>,
+    /// Only while the sources are applied: any problem fails the load.
+    problems: Vec<String>,
 }
 
 impl Loaded {
     /// Where the value of a setting comes from. `name` is its flag without dashes.
     pub fn origin(&self, name: &str) -> Option<&Origin> {
-        let index = settings::all().position(|(_, setting)| setting.name == name)?;
-        self.origins.get(index)
+        self.origins.get(name)
     }
 
     /// The output of `--check-config`: each setting with its value and origin, under its heading.
@@ -83,23 +86,15 @@ impl Loaded {
         let rows = || settings::all().map(|(_, setting)| setting.shown(&self.config));
         let name_width = settings::all().map(|(_, setting)| setting.name.len()).max().unwrap_or(0);
         let value_width = rows().map(|value| value.chars().count().clamp(1, 32)).max().unwrap_or(0);
-        let mut out = String::new();
-        let mut heading = "";
-        for ((group, setting), origin) in settings::all().zip(&self.origins) {
-            if group != heading {
-                out.push_str(if heading.is_empty() { "" } else { "\n" });
-                out.push_str(group);
-                out.push('\n');
-                heading = group;
-            }
-            let value = match setting.shown(&self.config) {
-                value if value.is_empty() => "-".into(),
-                value => value,
-            };
-            let name = setting.name;
-            out.push_str(&format!("  {name:name_width$}  {value:value_width$}  {origin}\n"));
-        }
-        out
+        let row = |setting: &Setting| {
+            let (name, value) = (setting.name, setting.shown(&self.config));
+            let value = if value.is_empty() { "-" } else { &value };
+            format!("  {name:name_width$}  {value:value_width$}  {}\n", self.origins[name])
+        };
+        let sections = settings::HELP_SECTIONS.map(|(heading, settings)| {
+            format!("{heading}\n{}", settings.iter().map(row).collect::<String>())
+        });
+        sections.join("\n")
     }
 }
 
@@ -115,47 +110,44 @@ impl Config {
     /// The configuration that a node started in this environment would have, from the variables and
     /// the file that they name. Invalid values are ignored.
     pub fn from_environment() -> Config {
-        let mut layers = Layers::new();
-        layers.apply_file_and_environment(&environment(), None, &read_to_limit);
-        layers.close_default_ports(false);
-        layers.config
+        let mut loaded = Loaded::new(Action::Start);
+        loaded.apply_file_and_environment(&environment(), None, &read_to_limit);
+        loaded.close_default_ports(false);
+        loaded.config
     }
 
-    /// Loads the configuration. `args` begins with the program's name, and `read_file` reads a whole file as
-    /// text.
+    /// Loads the configuration. `args` begins with the program's name.
     ///
     /// # Errors
     /// Lists every unknown name and every invalid value, each with its source and what was expected.
     pub fn load(
         args: impl IntoIterator<Item = OsString>,
         env: BTreeMap<String, String>,
-        read_file: &dyn Fn(&Path) -> io::Result<String>,
+        read_file: ReadFile<'_>,
     ) -> Result<Loaded, ConfigError> {
         let arguments = args::parse(args)?;
-        let mut layers = Layers::new();
         if let Some(text) = arguments.print {
-            return Ok(layers.loaded(Action::Print(text)));
-        }
-        layers.apply_file_and_environment(&env, arguments.file.clone(), read_file);
-        layers.warn_unknown_variables(&env);
-        layers.apply_flags(&arguments);
-        layers.close_default_ports(arguments.has_port_zero);
-        layers.report_ignored("the command line", arguments.ignored.clone());
-        if let Some(nodes) = env.get(INVITATION_VAR) {
-            layers.apply(
-                settings::named("peers"),
-                nodes,
-                Origin::Environment(INVITATION_VAR.into()),
-            );
-            layers.config.join.clear();
-        }
-        layers.read_secret(read_file);
-        layers.problems.extend(rules::violations(&layers.config));
-        if !layers.problems.is_empty() {
-            return Err(ConfigError { problems: layers.problems });
+            return Ok(Loaded::new(Action::Print(text)));
         }
         let action = if arguments.check_config { Action::CheckConfig } else { Action::Start };
-        Ok(layers.loaded(action))
+        let mut loaded = Loaded::new(action);
+        loaded.apply_file_and_environment(&env, arguments.file.clone(), read_file);
+        loaded.warn_unknown_variables(&env);
+        loaded.apply_flags(&arguments);
+        loaded.close_default_ports(arguments.has_port_zero);
+        loaded.report_ignored("the command line", arguments.ignored.clone());
+        if let Some(nodes) = env.get(INVITATION_VAR) {
+            let origin = Origin::Environment(INVITATION_VAR.into());
+            loaded.apply(settings::named("peers"), nodes, origin);
+            loaded.config.join.clear();
+        }
+        loaded.read_secret(read_file);
+        loaded.problems.extend(rules::violations(&loaded.config));
+        if loaded.problems.is_empty() {
+            Ok(loaded)
+        } else {
+            Err(ConfigError { problems: loaded.problems })
+        }
     }
 }
 
@@ -165,8 +157,7 @@ fn read_to_limit(path: &Path) -> io::Result<String> {
     let mut text = Vec::new();
     File::open(path)?.take(FILE_LEN_MAX as u64 + 1).read_to_end(&mut text)?;
     // Tolerate invalid UTF-8, which is harmless in comments.
-    Ok(String::from_utf8(text)
-        .unwrap_or_else(|text| String::from_utf8_lossy(text.as_bytes()).into()))
+    Ok(String::from_utf8_lossy(&text).into_owned())
 }
 
 /// This process's environment. Invalid UTF-8 becomes replacement characters, which a setting's
@@ -185,31 +176,17 @@ fn is_service_link(name: &str, text: &str) -> bool {
         || name.ends_with("_TCP")
 }
 
-/// A configuration while its sources are applied.
-struct Layers {
-    config: Config,
-    file: String,
-    origins: Vec<Origin>,
-    notices: Vec<String>,
-    warnings: Vec<String>,
-    problems: Vec<String>,
-}
-
-impl Layers {
-    fn new() -> Layers {
-        Layers {
+impl Loaded {
+    fn new(action: Action) -> Loaded {
+        Loaded {
             config: Config::default(),
-            file: String::new(),
-            origins: vec![Origin::Default; settings::all().count()],
+            action,
             notices: Vec::new(),
             warnings: Vec::new(),
+            file: String::new(),
+            origins: settings::all().map(|(_, setting)| (setting.name, Origin::Default)).collect(),
             problems: Vec::new(),
         }
-    }
-
-    fn loaded(self, action: Action) -> Loaded {
-        let Layers { config, file, notices, warnings, origins, .. } = self;
-        Loaded { config, action, notices, warnings, file, origins }
     }
 
     /// Applies the file, then the environment. `file` overrides `VELODROME_CONFIG`.
@@ -217,7 +194,7 @@ impl Layers {
         &mut self,
         env: &Environment,
         file: Option<String>,
-        read_file: &dyn Fn(&Path) -> io::Result<String>,
+        read_file: ReadFile<'_>,
     ) {
         // An empty variable counts as not set, because compose files often pass one.
         let env = |name: &str| env.get(name).filter(|text| !text.trim().is_empty()).cloned();
@@ -230,9 +207,7 @@ impl Layers {
 
     /// Warns about `VELODROME_*` variables that match no setting.
     fn warn_unknown_variables(&mut self, env: &Environment) {
-        let names = settings::all().flat_map(|(_, setting)| {
-            setting.aliases.iter().map(|alias| env_name(alias.name)).chain([setting.env_name()])
-        });
+        let names = settings::all().flat_map(|(_, it)| it.names()).map(|it| env_name(it.name));
         let known: Vec<String> = names.chain(NON_SETTING_VARS.map(str::to_owned)).collect();
         let is_unknown = |(name, text): &(&String, &String)| {
             name.starts_with("VELODROME_") && !known.contains(name) && !is_service_link(name, text)
@@ -257,16 +232,10 @@ impl Layers {
 
     /// Parses `text` into `setting` and records its origin. An invalid value goes to `problems`.
     fn apply(&mut self, setting: &Setting, text: &str, origin: Origin) {
-        if let Err(reason) = (setting.set)(&mut self.config, text) {
-            self.problems.push(origin.error_message(&reason));
-            return;
+        match (setting.set)(&mut self.config, text) {
+            Ok(()) => _ = self.origins.insert(setting.name, origin),
+            Err(reason) => self.problems.push(origin.error_message(&reason)),
         }
-        *self.origin_mut(setting.name) = origin;
-    }
-
-    fn origin_mut(&mut self, name: &str) -> &mut Origin {
-        let index = settings::all().position(|(_, setting)| setting.name == name);
-        &mut self.origins[index.expect("the setting exists")]
     }
 
     /// Disables the ports that are still at their defaults if TCP was disabled with `port 0`, as in
@@ -275,49 +244,41 @@ impl Layers {
     /// unless a Unix socket or a TLS port is configured.
     fn close_default_ports(&mut self, has_port_zero: bool) {
         let Config { resp_port, tls_port, memcached_tls_port, .. } = self.config;
-        let has_socket_or_tls =
-            self.config.unix_socket.is_some() || tls_port != 0 || memcached_tls_port != 0;
-        let origin = match self.origin_mut("resp-port") {
-            Origin::File { key, .. } if key == "port" && resp_port == 0 => {
-                self.origin_mut("resp-port").clone()
+        let has_protected_resp = self.config.unix_socket.is_some() || tls_port != 0;
+        let has_socket_or_tls = has_protected_resp || memcached_tls_port != 0;
+        let flag = || Some(Origin::Flag("port".into()));
+        let closed_by = match &self.origins["resp-port"] {
+            file @ Origin::File { key, .. } if key == "port" && resp_port == 0 => {
+                Some(file.clone())
             }
-            Origin::Default if has_port_zero && has_socket_or_tls => Origin::Flag("port".into()),
-            Origin::Flag(_) if has_port_zero && resp_port == 0 => Origin::Flag("port".into()),
-            _ => return self.warn_open_default_ports(),
+            Origin::Default if has_port_zero && has_socket_or_tls => flag(),
+            Origin::Flag(_) if has_port_zero && resp_port == 0 => flag(),
+            _ => None,
         };
         for name in DEFAULT_PORTS {
-            if *self.origin_mut(name) == Origin::Default {
-                self.apply(settings::named(name), "0", origin.clone());
-                self.notices.push(format!(
-                    "{name} is disabled because port 0 disables TCP: set it explicitly to enable it"
-                ));
-            }
-        }
-    }
-
-    /// Warns if RESP is restricted to a Unix socket or TLS while a default plaintext port bypasses
-    /// that protection.
-    fn warn_open_default_ports(&mut self) {
-        let Config { resp_port, tls_port, .. } = self.config;
-        if resp_port != 0 || self.config.unix_socket.is_none() && tls_port == 0 {
-            return;
-        }
-        for name in DEFAULT_PORTS {
-            if *self.origin_mut(name) == Origin::Default {
-                self.warnings.push(format!(
+            match &closed_by {
+                _ if self.origins[name] != Origin::Default => {}
+                Some(origin) => {
+                    self.apply(settings::named(name), "0", origin.clone());
+                    self.notices.push(format!(
+                        "{name} is disabled because port 0 disables TCP: set it explicitly to enable it"
+                    ));
+                }
+                // A plaintext port bypasses the protection of the Unix socket or of TLS.
+                None if resp_port == 0 && has_protected_resp => self.warnings.push(format!(
                     "resp-port is 0, but {name} is open: disable it with --{name} 0"
-                ));
+                )),
+                None => {}
             }
         }
     }
 
     /// Applies a configuration file: a redis.conf, a memcached.conf, or flat or nested TOML or JSON.
-    fn apply_file(&mut self, path: &str, read_file: &dyn Fn(&Path) -> io::Result<String>) {
+    fn apply_file(&mut self, path: &str, read_file: ReadFile<'_>) {
         let text = match read_file(Path::new(path)) {
             Ok(text) => text,
             Err(error) => {
-                self.problems.push(format!("{path}: the file cannot be read: {error}"));
-                return;
+                return self.problems.push(format!("{path}: the file cannot be read: {error}"));
             }
         };
         let has_known_extension = path.ends_with(".toml") || path.ends_with(".json");
@@ -330,10 +291,8 @@ impl Layers {
         let mut entries = match file::entries(path, &text) {
             Ok(entries) => entries,
             Err(problems) => {
-                let lines = problems.into_iter();
-                self.problems
-                    .extend(lines.map(|(line, text)| format!("{path} line {line}: {text}")));
-                return;
+                let located = |(line, text)| format!("{path} line {line}: {text}");
+                return self.problems.extend(problems.into_iter().map(located));
             }
         };
         if entries.iter().any(|entry| entry.key.contains('.')) {
@@ -341,22 +300,21 @@ impl Layers {
             entries.sort_by_key(|entry| !entry.key.ends_with(".enabled"));
             return self.apply_sections(path, &entries);
         }
-        let mut seen: Vec<(&'static str, usize)> = Vec::new();
-        for entry in entries {
-            let origin =
-                Origin::File { path: path.to_string(), line: entry.line, key: entry.key.clone() };
-            let Some((setting, unit)) = settings::find(&entry.key.replace('_', "-")) else {
-                self.problems.push(origin.error_message(&unknown_key(&entry.key)));
-                continue;
+        let mut lines = BTreeMap::new();
+        for file::Entry { key, text, line } in entries {
+            let origin = Origin::File { path: path.into(), line, key: key.clone() };
+            let reason = match settings::find(&key.replace('_', "-")) {
+                None => unknown_key(&key),
+                Some((setting, _)) if let Some(first) = lines.get(setting.name) => {
+                    format!("{} is already set on line {first}", setting.file_key())
+                }
+                Some((setting, unit)) => {
+                    lines.insert(setting.name, line);
+                    self.apply(setting, &args::with_unit(&text, unit), origin);
+                    continue;
+                }
             };
-            if let Some((_, line)) = seen.iter().find(|(name, _)| *name == setting.name) {
-                let key = setting.file_key();
-                self.problems
-                    .push(origin.error_message(&format!("{key} is already set on line {line}")));
-                continue;
-            }
-            seen.push((setting.name, entry.line));
-            self.apply(setting, &args::with_unit(&entry.text, unit), origin);
+            self.problems.push(origin.error_message(&reason));
         }
     }
 
@@ -388,19 +346,12 @@ impl Layers {
             Ok(extracted) => extracted,
             Err(reason) => return self.problems.push(format!("{path}: {reason}")),
         };
-        self.problems.extend(
-            extracted
-                .remaining
-                .first()
-                .map(|flag| format!("{path}: unknown memcached flag {flag}")),
-        );
+        if let Some(flag) = extracted.remaining.first() {
+            self.problems.push(format!("{path}: unknown memcached flag {flag}"));
+        }
         // Several `-l` add up.
-        let addresses: Vec<&str> = extracted
-            .values
-            .iter()
-            .filter(|(name, _)| *name == "bind")
-            .map(|(_, text)| &**text)
-            .collect();
+        let binds = extracted.values.iter().filter(|(name, _)| *name == "bind");
+        let addresses: Vec<&str> = binds.map(|(_, text)| &**text).collect();
         for (name, text) in &extracted.values {
             let text = if *name == "bind" { addresses.join(",") } else { text.clone() };
             let origin = Origin::File { path: path.into(), line: 1, key: (*name).into() };
@@ -411,12 +362,7 @@ impl Layers {
 
     /// Applies a redis.conf. Redis's defaults apply where they retain more data than ours: no
     /// eviction, and snapshots.
-    fn apply_redis_conf(
-        &mut self,
-        path: &str,
-        text: &str,
-        read_file: &dyn Fn(&Path) -> io::Result<String>,
-    ) {
+    fn apply_redis_conf(&mut self, path: &str, text: &str, read_file: ReadFile<'_>) {
         self.config.eviction = velodrome_engine::Policy::NoEviction;
         let (mut unused, mut save) = (Vec::new(), None);
         let directives = redis_conf::read(path, text, read_file, INCLUDES_MAX, &mut self.problems);
@@ -437,8 +383,7 @@ impl Layers {
                 Translation::Sets("save", rules) => {
                     let all: &mut String = save.get_or_insert_default();
                     *all = if rules.is_empty() { rules } else { format!("{all} {rules}") };
-                    let all = all.clone();
-                    self.apply(settings::named("save"), &all, origin);
+                    self.apply(settings::named("save"), all, origin);
                 }
                 Translation::Sets(name, text) => self.apply(settings::named(name), &text, origin),
                 Translation::Ignored => unused.push(directive.name),
@@ -464,20 +409,13 @@ impl Layers {
     /// Applies environment variables. A setting's own `VELODROME_*` name overrides its aliases.
     fn apply_environment(&mut self, env: &dyn Fn(&str) -> Option<String>) {
         for (_, setting) in settings::all() {
-            for alias in setting.env {
-                if let Some(text) = env(alias.name) {
-                    let origin = Origin::Environment(alias.name.to_string());
-                    self.apply(setting, &args::with_unit(&text, alias.unit), origin);
-                }
-            }
-            for alias in setting.aliases {
-                let name = env_name(alias.name);
-                if let Some(text) = env(&name).filter(|text| !is_service_link(&name, text)) {
-                    self.apply(
-                        setting,
-                        &args::with_unit(&text, alias.unit),
-                        Origin::Environment(name),
-                    );
+            let foreign = setting.env.iter().map(|it| (it.name.to_owned(), it.unit));
+            let derived = setting.aliases.iter().map(|it| (env_name(it.name), it.unit));
+            let derived =
+                derived.filter(|(name, _)| env(name).is_some_and(|it| !is_service_link(name, &it)));
+            for (name, unit) in foreign.chain(derived) {
+                if let Some(text) = env(&name) {
+                    self.apply(setting, &args::with_unit(&text, unit), Origin::Environment(name));
                 }
             }
             let name = setting.env_name();
@@ -492,7 +430,7 @@ impl Layers {
     }
 
     /// Reads the cluster secret from `cluster-secret-file`, if that is set.
-    fn read_secret(&mut self, read_file: &dyn Fn(&Path) -> io::Result<String>) {
+    fn read_secret(&mut self, read_file: ReadFile<'_>) {
         let Some(path) = self.config.cluster_secret_file.clone() else { return };
         let shown_path = path.display();
         if self.config.cluster_secret.is_some() {
@@ -857,9 +795,9 @@ mod tests {
     #[test]
     fn check_config_lists_every_setting_and_hides_secrets() {
         let config = Config { requirepass: Some("hunter2".into()), ..Config::default() };
-        let mut origins = vec![Origin::Default; settings::all().count()];
-        origins[0] = Origin::Environment("VELODROME_BIND".into());
-        let table = Layers { config, origins, ..Layers::new() }.loaded(Action::CheckConfig).table();
+        let mut loaded = Loaded { config, ..Loaded::new(Action::CheckConfig) };
+        loaded.origins.insert("bind", Origin::Environment("VELODROME_BIND".into()));
+        let table = loaded.table();
         assert!(!table.contains("hunter2"), "{table}");
         assert!(table.contains("(set, not shown)"), "{table}");
         assert!(table.contains("environment VELODROME_BIND"), "{table}");

@@ -1,5 +1,7 @@
 //! memcached's command-line flags, such as `-p 11211 -m 1024`.
 
+use super::args::with_unit;
+
 /// How a memcached flag is translated.
 enum Translation {
     /// Sets the named setting to the flag's value; a bare number has this unit.
@@ -14,53 +16,35 @@ enum Translation {
 
 use Translation::{Ignored, Implies, Restricted, Sets};
 
-const FLAGS: &[(u8, Translation)] = &[
-    (b'p', Sets("memcached-port", "")),
-    (b'm', Sets("max-memory", "mb")),
-    (b'c', Sets("maxclients", "")),
-    (b't', Sets("shards", "")),
-    (b'l', Sets("bind", "")),
-    (b'I', Sets("value-len-max", "")),
-    (b'M', Implies("eviction", "noeviction")),
-    (b'v', Ignored(false)),
-    (b'd', Ignored(false)),
-    (b'k', Ignored(false)),
-    (b'r', Ignored(false)),
-    (b'L', Ignored(false)),
-    (b'C', Ignored(false)),
-    (b'A', Ignored(false)),
-    (b'X', Ignored(false)),
-    (b'W', Ignored(false)),
-    (b'u', Ignored(true)),
-    (b'P', Ignored(true)),
-    (b'f', Ignored(true)),
-    (b'n', Ignored(true)),
-    (b'D', Ignored(true)),
-    (b'R', Ignored(true)),
-    (b'b', Ignored(true)),
-    (b'a', Ignored(true)),
-    (b'o', Ignored(true)),
-    (b'N', Ignored(true)),
-    (b'U', Restricted(&["0"], "UDP is not supported: expected 0")),
-    (
-        b'B',
-        Restricted(
+fn translation(letter: char) -> Option<Translation> {
+    Some(match letter {
+        'p' => Sets("memcached-port", ""),
+        'm' => Sets("max-memory", "mb"),
+        'c' => Sets("maxclients", ""),
+        't' => Sets("shards", ""),
+        'l' => Sets("bind", ""),
+        'I' => Sets("value-len-max", ""),
+        'M' => Implies("eviction", "noeviction"),
+        'v' | 'd' | 'k' | 'r' | 'L' | 'C' | 'A' | 'X' | 'W' => Ignored(false),
+        'u' | 'P' | 'f' | 'n' | 'D' | 'R' | 'b' | 'a' | 'o' | 'N' => Ignored(true),
+        'U' => Restricted(&["0"], "UDP is not supported: expected 0"),
+        'B' => Restricted(
             &["auto", "ascii"],
             "only the text protocol is supported: expected ascii or auto",
         ),
-    ),
-    (
-        b's',
-        Restricted(&[], "memcached clients must use TCP: --unix-socket serves only Redis clients"),
-    ),
-    (b'Y', Restricted(&[], "define users in --aclfile")),
-    (b'S', Restricted(&[], "SASL is not supported: define users in --aclfile")),
-    (b'F', Restricted(&[], "restrict flush_all with ACL rules in --aclfile")),
-    (
-        b'Z',
-        Restricted(&[], "for TLS, set --memcached-tls-port, --tls-cert-file and --tls-key-file"),
-    ),
-];
+        's' => Restricted(
+            &[],
+            "memcached clients must use TCP: --unix-socket serves only Redis clients",
+        ),
+        'Y' => Restricted(&[], "define users in --aclfile"),
+        'S' => Restricted(&[], "SASL is not supported: define users in --aclfile"),
+        'F' => Restricted(&[], "restrict flush_all with ACL rules in --aclfile"),
+        'Z' => {
+            Restricted(&[], "for TLS, set --memcached-tls-port, --tls-cert-file and --tls-key-file")
+        }
+        _ => return None,
+    })
+}
 
 /// The result of extracting memcached's flags.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -81,41 +65,31 @@ pub(crate) fn extract(
     let mut extracted = Extracted::default();
     let mut args = args.into_iter();
     while let Some(arg) = args.next() {
-        let letters = arg.strip_prefix('-').filter(|rest| !rest.starts_with('-') && !is_ours(&arg));
-        let mut letters = letters.unwrap_or_default();
-        let is_known = |letter: &u8| FLAGS.iter().any(|(known, _)| known == letter);
-        if !letters.as_bytes().first().is_some_and(is_known) {
+        let mut letters = arg.strip_prefix('-').unwrap_or_default().chars();
+        if is_ours(&arg) || letters.clone().next().and_then(translation).is_none() {
             extracted.remaining.push(arg);
             continue;
         }
-        while let Some((letter, rest)) =
-            letters.split_at_checked(1).filter(|(it, _)| !it.is_empty())
-        {
+        while let Some(letter) = letters.next() {
             let flag = format!("-{letter}");
-            let found = FLAGS.iter().find(|(known, _)| *known == letter.as_bytes()[0]);
-            let Some((_, translation)) = found else {
-                return Err(format!("unknown flag {flag} in {arg}: see velodrome --help"));
-            };
-            letters = rest;
+            let unknown = || format!("unknown flag {flag} in {arg}: see velodrome --help");
+            let translation = translation(letter).ok_or_else(unknown)?;
             let has_value = match translation {
                 Sets(..) | Ignored(true) => true,
                 Restricted(values, _) => !values.is_empty(),
                 Implies(..) | Ignored(false) => false,
             };
-            let mut value = String::new();
-            if has_value {
-                let next = if rest.is_empty() { args.next() } else { Some(rest.into()) };
-                value = next.ok_or_else(|| format!("{flag} needs a value"))?;
-                letters = "";
+            let mut value: String =
+                if has_value { letters.by_ref().collect() } else { String::new() };
+            if has_value && value.is_empty() {
+                value = args.next().ok_or_else(|| format!("{flag} needs a value"))?;
             }
             match translation {
-                Sets("value-len-max", _) => {
-                    extracted.values.push(("value-len-max", with_binary_suffix(&value)))
+                Sets(name, _) if letter == 'I' => {
+                    extracted.values.push((name, with_binary_suffix(&value)))
                 }
-                Sets(name, unit) => {
-                    extracted.values.push((name, super::args::with_unit(&value, unit)));
-                }
-                Implies(name, text) => extracted.values.push((name, (*text).into())),
+                Sets(name, unit) => extracted.values.push((name, with_unit(&value, unit))),
+                Implies(name, text) => extracted.values.push((name, text.into())),
                 Ignored(_) => extracted.ignored.push(flag),
                 Restricted(values, _) if values.contains(&&*value) => {}
                 Restricted(_, reason) => {
@@ -129,10 +103,8 @@ pub(crate) fn extract(
 
 /// The flags in a memcached.conf, which has one on each line. `None` if the text is something else.
 pub(crate) fn in_file(text: &str) -> Option<Vec<String>> {
-    let lines = text
-        .trim_start_matches('\u{feff}')
-        .lines()
-        .map(|line| line.split('#').next().unwrap_or_default().trim());
+    let lines = text.trim_start_matches('\u{feff}').lines();
+    let lines = lines.map(|line| line.split('#').next().unwrap_or_default().trim());
     // Debian's start script has this one directive of its own.
     let lines: Vec<&str> =
         lines.filter(|line| !line.is_empty() && !line.starts_with("logfile")).collect();

@@ -4,12 +4,12 @@
 //! with no effect are listed in the server log. An unsupported directive that clients or operators
 //! would rely on is a start-up error.
 
-use std::io;
 use std::path::Path;
 
 use velodrome_protocol::resp::inline_words;
 
 use super::error::{Origin, nearest};
+use super::load::ReadFile;
 use super::redis_names::{self, Parameter};
 use super::settings;
 
@@ -78,7 +78,7 @@ pub(crate) fn is_redis_conf(text: &str) -> bool {
 pub(crate) fn read(
     path: &str,
     text: &str,
-    read_file: &dyn Fn(&Path) -> io::Result<String>,
+    read_file: ReadFile<'_>,
     includes_left: usize,
     problems: &mut Vec<String>,
 ) -> Vec<Directive> {
@@ -102,13 +102,8 @@ pub(crate) fn read(
         }
         for included in expand(&words.join(" ")) {
             let relative_path = Path::new(path).parent().unwrap_or(Path::new("")).join(&included);
-            let text = read_file(Path::new(&included)).or_else(|error| {
-                if Path::new(&included).is_absolute() {
-                    Err(error)
-                } else {
-                    read_file(&relative_path)
-                }
-            });
+            // If `included` is absolute, both paths are the same.
+            let text = read_file(Path::new(&included)).or_else(|_| read_file(&relative_path));
             match text {
                 Ok(_) if includes_left == 0 => {
                     problems.push(origin.error_message("too many includes; check for a cycle"))

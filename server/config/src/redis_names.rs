@@ -99,8 +99,7 @@ pub fn find(name: &str) -> Option<&'static Parameter> {
 
 /// The Redis names of all parameters that map to a setting.
 pub fn settings() -> impl Iterator<Item = &'static str> {
-    let is_setting = |parameter: &Parameter| !matches!(parameter, Fixed(_));
-    PARAMETERS.iter().filter(move |(_, parameter)| is_setting(parameter)).map(|(name, _)| *name)
+    PARAMETERS.iter().filter(|(_, it)| !matches!(it, Fixed(_))).map(|(name, _)| *name)
 }
 
 /// Looks up a parameter by its Redis name or, failing that, by its flag.
@@ -156,9 +155,8 @@ fn show(config: &Config, name: &str, parameter: &Parameter) -> String {
 
 /// The name under which CONFIG SET changes a setting; `None` if that needs a restart.
 pub fn mutable_name(setting: &str) -> Option<&'static str> {
-    let maps_to_setting =
-        |parameter: &Parameter| matches!(parameter, Mutable(name) if *name == setting);
-    PARAMETERS.iter().find(|(_, parameter)| maps_to_setting(parameter)).map(|(name, _)| *name)
+    let found = PARAMETERS.iter().find(|(_, it)| matches!(it, Mutable(name) if *name == setting));
+    found.map(|(name, _)| *name)
 }
 
 /// Applies all pairs of one CONFIG SET atomically. The error is the text of the error reply.

@@ -144,15 +144,9 @@ pub fn invalid_compression_level(config: &Config) -> Option<String> {
 
 /// The append-only log and snapshots require a data directory.
 pub fn missing_data_dir(config: &Config) -> Option<String> {
-    let name = match config.appendonly {
-        true => "appendonly",
-        false if !config.save.0.is_empty() => "save",
-        false => return None,
-    };
-    config
-        .data_dir
-        .is_none()
-        .then(|| format!("{name}: persistence needs a directory: set data-dir"))
+    let name = if config.appendonly { "appendonly" } else { "save" };
+    let is_missing = config.data_dir.is_none() && (config.appendonly || !config.save.0.is_empty());
+    is_missing.then(|| format!("{name}: persistence needs a directory: set data-dir"))
 }
 
 /// One message for each rule that `config` violates.

@@ -31,12 +31,7 @@ impl SaveRules {
         if !rest.is_empty() || pairs.len() > RULES_MAX || numbers.contains(&0) {
             return Err(invalid());
         }
-        Ok(Self(
-            pairs
-                .iter()
-                .map(|[seconds, changes]| SaveRule { seconds: *seconds, changes: *changes })
-                .collect(),
-        ))
+        Ok(Self(pairs.iter().map(|&[seconds, changes]| SaveRule { seconds, changes }).collect()))
     }
 
     /// Formats the rules in the syntax that `parse` accepts.

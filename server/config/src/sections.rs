@@ -6,56 +6,37 @@
 use super::setting::Setting;
 use super::settings;
 
-/// Foreign key names, with or without a section prefix, and the settings that they map to.
-const FOREIGN_NAMES: &[(&str, &str)] = &[
-    ("host", "bind"),
-    ("address", "bind"),
-    ("addr", "bind"),
-    ("listen", "bind"),
-    ("bind-address", "bind"),
-    ("max-connections", "maxclients"),
-    ("idle-timeout", "timeout"),
-    ("max-body-size", "http-body-max"),
-    ("max-request-size", "http-body-max"),
-    ("rate-limit", "http-rate-max"),
-    ("requests-per-second", "http-rate-max"),
-    ("allowed-origins", "cors-origins"),
-    ("cors-allowed-origins", "cors-origins"),
-    ("password", "requirepass"),
-    ("tls-cert", "tls-cert-file"),
-    ("cert-file", "tls-cert-file"),
-    ("tls-key", "tls-key-file"),
-    ("key-file", "tls-key-file"),
-    ("ca-file", "tls-ca-cert-file"),
-    ("ttl", "default-ttl"),
-    ("max-entries", "max-items"),
-    ("compression-enabled", "compression"),
-    ("enable-compression", "compression"),
-    ("enable-persistence", "appendonly"),
-    ("enable-wal", "appendonly"),
-    ("compression-algorithm", "compression"),
-    ("compression-type", "compression"),
-    ("compression-min-size", "compression-threshold"),
-    ("nodes", "peers"),
-    ("seeds", "peers"),
-    ("seed-nodes", "peers"),
-    ("id", "node-id"),
-    ("cluster-id", "node-id"),
-    ("cluster-port", "peer-port"),
-    ("gossip-port", "peer-port"),
-    ("replication-factor", "replicas"),
-    ("replica-count", "replicas"),
-    ("consistency-level", "consistency"),
-    ("persistence-enabled", "appendonly"),
-    ("wal-enabled", "appendonly"),
-    ("wal", "appendonly"),
-    ("directory", "data-dir"),
-    ("persistence-path", "data-dir"),
-    ("wal-path", "data-dir"),
-    ("wal-dir", "data-dir"),
-    ("logging-level", "log-level"),
-    ("logging-format", "log-format"),
-];
+/// The setting that a foreign key name stands for, with or without its section as a prefix.
+fn setting_name(foreign: &str) -> &str {
+    match foreign {
+        "host" | "address" | "addr" | "listen" | "bind-address" => "bind",
+        "max-connections" => "maxclients",
+        "idle-timeout" => "timeout",
+        "max-body-size" | "max-request-size" => "http-body-max",
+        "rate-limit" | "requests-per-second" => "http-rate-max",
+        "allowed-origins" | "cors-allowed-origins" => "cors-origins",
+        "password" => "requirepass",
+        "tls-cert" | "cert-file" => "tls-cert-file",
+        "tls-key" | "key-file" => "tls-key-file",
+        "ca-file" => "tls-ca-cert-file",
+        "ttl" => "default-ttl",
+        "max-entries" => "max-items",
+        "compression-enabled" | "enable-compression" => "compression",
+        "compression-algorithm" | "compression-type" => "compression",
+        "compression-min-size" => "compression-threshold",
+        "nodes" | "seeds" | "seed-nodes" => "peers",
+        "id" | "cluster-id" => "node-id",
+        "cluster-port" | "gossip-port" => "peer-port",
+        "replication-factor" | "replica-count" => "replicas",
+        "consistency-level" => "consistency",
+        "persistence-enabled" | "enable-persistence" => "appendonly",
+        "wal" | "wal-enabled" | "enable-wal" => "appendonly",
+        "directory" | "persistence-path" | "wal-path" | "wal-dir" => "data-dir",
+        "logging-level" => "log-level",
+        "logging-format" => "log-format",
+        same => same,
+    }
+}
 
 /// Looks up the setting for a key such as `cache.maxItems`, and the unit of its bare numbers.
 pub(crate) fn find(key: &str) -> Option<(&'static Setting, &'static str)> {
@@ -63,10 +44,7 @@ pub(crate) fn find(key: &str) -> Option<(&'static Setting, &'static str)> {
     let section = sections.rsplit('.').next().unwrap_or_default();
     let unprefixed = kebab_case(name);
     let names = [format!("{}-{unprefixed}", kebab_case(section)), unprefixed];
-    names.iter().map(String::as_str).find_map(|name| {
-        let other = FOREIGN_NAMES.iter().find(|(known, _)| *known == name);
-        settings::find(other.map_or(name, |(_, setting)| *setting))
-    })
+    names.iter().find_map(|name| settings::find(setting_name(name)))
 }
 
 /// Translates a foreign value. A boolean `compression` selects lz4 or no compression.

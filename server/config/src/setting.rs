@@ -118,12 +118,9 @@ impl Setting {
         self.name.replace('-', "_")
     }
 
-    /// The unit of bare numbers if `name` (with dashes) is this setting's flag or file key.
-    pub fn unit_of(&self, name: &str) -> Option<&'static str> {
-        if name == self.name {
-            return Some("");
-        }
-        self.aliases.iter().find(|alias| alias.name == name).map(|alias| alias.unit)
+    /// Its flags and file keys, with dashes: its own name, then the aliases.
+    pub(crate) fn names(&self) -> impl Iterator<Item = Alias> {
+        std::iter::once(plain(self.name)).chain(self.aliases.iter().copied())
     }
 
     /// The current value, with secrets redacted.

@@ -18,18 +18,14 @@ use super::choice::{
 use super::events::EventClasses;
 use super::save::SaveRules;
 use super::setting::{Alias, Kind, Setting, field, plain};
-use super::size::{self, MemoryLimit};
-use super::size::{parse_ms, show_seconds};
+use super::size::{self, MemoryLimit, parse_ms, show_seconds};
 use super::thresholds::{parse_fractional_ms, parse_ratio, show_fractional_ms, show_ratio};
 
 /// The kernel's upper limit on the busy-poll timeout.
 const BUSY_POLL_US_MAX: u32 = 10_000;
 
-/// A heading in `--help` and the settings under it.
-pub type HelpSection = (&'static str, &'static [Setting]);
-
-/// All sections, in `--help` order.
-pub const HELP_SECTIONS: [HelpSection; 9] = [
+/// The headings of `--help` in order, each with its settings.
+pub(crate) const HELP_SECTIONS: [(&str, &[Setting]); 9] = [
     ("Network", &NETWORK),
     ("TLS", &TLS),
     ("HTTP", &HTTP),
@@ -49,7 +45,7 @@ pub fn all() -> impl Iterator<Item = (&'static str, &'static Setting)> {
 /// Looks up a setting by flag or file key (with dashes). Also returns the unit that this name
 /// implies for a bare number.
 pub fn find(name: &str) -> Option<(&'static Setting, &'static str)> {
-    all().find_map(|(_, setting)| setting.unit_of(name).map(|unit| (setting, unit)))
+    all().find_map(|(_, setting)| Some((setting, setting.names().find(|it| it.name == name)?.unit)))
 }
 
 /// The setting with this flag, which must exist.
@@ -391,18 +387,14 @@ const CPU: [Setting; 5] = [
         "N",
         "Number of shards. Each is one thread that owns a partition of the keyspace; auto starts \
          one per CPU and, on a multi-core host, leaves one CPU free",
-        field!(shards, |text| auto_or(text, |text| parse_integer(text, 1, SHARDS_MAX)), show_auto),
+        field!(shards, shard_count, show_auto),
     ),
     Setting::new(
         "connection-shards",
         "N",
         "Maximum number of shards that serve client connections; auto uses every shard or, if \
          there are more shards than CPUs, one per CPU",
-        field!(
-            connection_shards,
-            |text| auto_or(text, |text| parse_integer(text, 1, SHARDS_MAX)),
-            show_auto
-        ),
+        field!(connection_shards, shard_count, show_auto),
     ),
     Setting::new(
         "cores",
@@ -711,6 +703,10 @@ pub fn max_memory_without_minimum(text: &str) -> Result<MemoryLimit, String> {
         }
         limit => Ok(limit),
     }
+}
+
+fn shard_count(text: &str) -> Result<Option<usize>, String> {
+    auto_or(text, |text| parse_integer(text, 1, SHARDS_MAX))
 }
 
 fn max_items(text: &str) -> Result<Option<u64>, String> {

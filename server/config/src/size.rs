@@ -5,40 +5,36 @@
 
 use super::settings::DURATION_MS_MAX;
 
-const UNITS: [(&str, u64); 17] = [
-    ("ki", 1 << 10),
-    ("mi", 1 << 20),
-    ("gi", 1 << 30),
-    ("ti", 1 << 40),
-    ("tib", 1 << 40),
-    ("kib", 1 << 10),
-    ("mib", 1 << 20),
-    ("gib", 1 << 30),
-    ("kb", 1 << 10),
-    ("mb", 1 << 20),
-    ("gb", 1 << 30),
-    ("tb", 1 << 40),
-    ("k", 1_000),
-    ("m", 1_000_000),
-    ("g", 1_000_000_000),
-    ("t", 1_000_000_000_000),
-    ("b", 1),
-];
+/// The bytes in a unit, by its name in lower case.
+fn scale_of(unit: &str) -> Option<u64> {
+    let (prefix, kind) = unit.split_at_checked(1)?;
+    let power = "kmgt".find(prefix)? as u32 + 1;
+    match kind {
+        "" => Some(1000_u64.pow(power)),
+        "b" | "i" | "ib" => Some(1024_u64.pow(power)),
+        _ => None,
+    }
+}
+
+/// Splits `4 gb` into the number and the letters of its unit.
+fn split_unit(text: &str) -> (&str, &str) {
+    let number = text.trim_end_matches(|letter: char| letter.is_ascii_alphabetic());
+    (number.trim_end(), &text[number.len()..])
+}
 
 /// Parses a size such as `4gb`, `512m` or `1048576`. The error states what was expected.
 pub fn parse(text: &str) -> Result<u64, String> {
     let lower = text.trim().to_ascii_lowercase();
-    let unit = UNITS.iter().find(|(name, _)| lower.ends_with(name));
     let expected =
         || format!("'{text}' is not a size: expected bytes, or a number with kb, mb, gb");
     let too_large = || format!("'{text}' is too large");
-    let (number, scale) = match (unit, lower.split_once('e')) {
-        (Some((name, scale)), _) => (lower[..lower.len() - name.len()].trim_end(), *scale),
-        (None, Some((number, exponent))) => {
+    let (number, scale) = match (split_unit(&lower), lower.split_once('e')) {
+        ((_, ""), Some((number, exponent))) => {
             let exponent = exponent.parse().map_err(|_| expected())?;
             (number, 10_u64.checked_pow(exponent).ok_or_else(too_large)?)
         }
-        (None, None) => (lower.as_str(), 1),
+        ((number, "" | "b"), _) => (number, 1),
+        ((number, unit), _) => (number, scale_of(unit).ok_or_else(expected)?),
     };
     // Redis rejects a fraction, and Kubernetes has no unit that ends in `b`.
     let with_fraction = number.split_once('.').filter(|_| scale > 1 && !lower.ends_with('b'));
@@ -128,22 +124,18 @@ pub fn parse_ms(text: &str, bare_ms: u64) -> Result<u64, String> {
             )
         });
     }
-    let unit = UNITS_MS.iter().find(|(name, _)| lower.ends_with(name));
-    let (number, scale) = match unit {
-        Some((name, scale)) => (lower[..lower.len() - name.len()].trim_end(), *scale),
-        None => (lower.as_str(), bare_ms),
+    let (number, unit) = split_unit(&lower);
+    let scale = UNITS_MS.iter().find(|(name, _)| *name == unit).map(|(_, scale)| *scale);
+    let is_number = !number.is_empty() && number.bytes().all(|b| b.is_ascii_digit());
+    let Some(scale) = scale.or(unit.is_empty().then_some(bare_ms)).filter(|_| is_number) else {
+        let bare = if bare_ms == 1 { "milliseconds" } else { "seconds" };
+        return Err(format!(
+            "'{text}' is not a duration: expected {bare}, or 500ms, 30s, 5m, 2h, 7d"
+        ));
     };
-    let unit = if bare_ms == 1 { "milliseconds" } else { "seconds" };
-    let expected =
-        || format!("'{text}' is not a duration: expected {unit}, or 500ms, 30s, 5m, 2h, 7d");
-    if number.is_empty() || !number.bytes().all(|b| b.is_ascii_digit()) {
-        return Err(expected());
-    }
     let duration_ms = number.parse::<u64>().ok().and_then(|n| n.checked_mul(scale));
-    match duration_ms {
-        Some(duration_ms) if duration_ms <= DURATION_MS_MAX => Ok(duration_ms),
-        _ => Err(format!("'{text}' is longer than 100 years")),
-    }
+    let too_long = || format!("'{text}' is longer than 100 years");
+    duration_ms.filter(|ms| *ms <= DURATION_MS_MAX).ok_or_else(too_long)
 }
 
 /// Formats a duration: whole seconds without a unit, anything else in `ms`.
