@@ -1,29 +1,22 @@
 //! `bit`: operations on the lowest 32 bits of numbers.
 
-use crate::lua::{Result, Stack};
+use crate::lua::{Native, Result, Stack};
 
-/// Pushes the Lua `bit` library (LuaBitOp) as a table of functions.
-pub(crate) fn push_library(lua: &mut Stack<'_>) -> Result<()> {
-    let library = lua.push_table(0, 0)?;
-    lua.set_functions(
-        library,
-        &[
-            ("tobit", |lua| unary(lua, |bits| bits)),
-            ("bnot", |lua| unary(lua, |bits| !bits)),
-            ("bswap", |lua| unary(lua, u32::swap_bytes)),
-            ("band", |lua| fold(lua, |one, other| one & other)),
-            ("bor", |lua| fold(lua, |one, other| one | other)),
-            ("bxor", |lua| fold(lua, |one, other| one ^ other)),
-            ("lshift", |lua| shift(lua, |bits, by| bits << by)),
-            ("rshift", |lua| shift(lua, |bits, by| bits >> by)),
-            ("arshift", |lua| shift(lua, |bits, by| (bits as i32 >> by) as u32)),
-            ("rol", |lua| shift(lua, u32::rotate_left)),
-            ("ror", |lua| shift(lua, u32::rotate_right)),
-            ("tohex", to_hex),
-        ],
-    );
-    Ok(())
-}
+/// The functions of LuaBitOp.
+pub(crate) const LIBRARY: &[(&str, Native)] = &[
+    ("tobit", |lua| unary(lua, |bits| bits)),
+    ("bnot", |lua| unary(lua, |bits| !bits)),
+    ("bswap", |lua| unary(lua, u32::swap_bytes)),
+    ("band", |lua| fold(lua, |one, other| one & other)),
+    ("bor", |lua| fold(lua, |one, other| one | other)),
+    ("bxor", |lua| fold(lua, |one, other| one ^ other)),
+    ("lshift", |lua| shift(lua, |bits, by| bits << by)),
+    ("rshift", |lua| shift(lua, |bits, by| bits >> by)),
+    ("arshift", |lua| shift(lua, |bits, by| (bits as i32 >> by) as u32)),
+    ("rol", |lua| shift(lua, u32::rotate_left)),
+    ("ror", |lua| shift(lua, u32::rotate_right)),
+    ("tohex", to_hex),
+];
 
 fn unary(lua: &mut Stack<'_>, operation: fn(u32) -> u32) -> Result<i32> {
     let bits = bits_argument(lua, 1)?;

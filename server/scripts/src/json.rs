@@ -1,7 +1,7 @@
 //! `cjson`: a JSON encoder and decoder compatible with lua-cjson.
 
 use crate::budget::Budget;
-use crate::lua::{Buffer, Error, Result, Stack, Value};
+use crate::lua::{Buffer, Error, Native, Result, Stack, Value};
 use crate::tables::list_extent;
 
 /// The highest nesting limit that a script can set. The native stack is sized for it.
@@ -36,27 +36,17 @@ impl Default for Settings {
     }
 }
 
-/// Pushes the Lua `cjson` library as a table of functions.
-pub(crate) fn push_library(lua: &mut Stack<'_>) -> Result<()> {
-    let library = lua.push_table(0, 0)?;
-    lua.set_functions(
-        library,
-        &[
-            ("encode", encode),
-            ("decode", decode),
-            ("encode_max_depth", |lua| set(lua, |it, to| it.encode_depth_max = to.min(DEPTH_MAX))),
-            ("decode_max_depth", |lua| set(lua, |it, to| it.decode_depth_max = to.min(DEPTH_MAX))),
-            ("encode_number_precision", |lua| set(lua, |it, to| it.digits = to.clamp(1, 17))),
-            ("encode_keep_buffer", |_| Ok(0)),
-            ("decode_invalid_numbers", |_| Ok(0)),
-            ("encode_invalid_numbers", set_invalid_numbers),
-            ("encode_sparse_array", set_sparse_array),
-        ],
-    );
-    lua.push_null();
-    lua.set_field(library, "null");
-    Ok(())
-}
+pub(crate) const LIBRARY: &[(&str, Native)] = &[
+    ("encode", encode),
+    ("decode", decode),
+    ("encode_max_depth", |lua| set(lua, |it, to| it.encode_depth_max = to.min(DEPTH_MAX))),
+    ("decode_max_depth", |lua| set(lua, |it, to| it.decode_depth_max = to.min(DEPTH_MAX))),
+    ("encode_number_precision", |lua| set(lua, |it, to| it.digits = to.clamp(1, 17))),
+    ("encode_keep_buffer", |_| Ok(0)),
+    ("decode_invalid_numbers", |_| Ok(0)),
+    ("encode_invalid_numbers", set_invalid_numbers),
+    ("encode_sparse_array", set_sparse_array),
+];
 
 /// `cjson.encode(value)`
 fn encode(lua: &mut Stack<'_>) -> Result<i32> {
@@ -73,8 +63,9 @@ fn encode(lua: &mut Stack<'_>) -> Result<i32> {
 /// `cjson.decode(text)`
 fn decode(lua: &mut Stack<'_>) -> Result<i32> {
     let (text, depth_left) = (lua.bytes_argument(1)?, lua.context().json.get().decode_depth_max);
-    Reader { lua, text, at: 0, depth_left }.document()?;
-    Ok(1)
+    let mut reader = Reader { lua, text, at: 0, depth_left };
+    reader.value()?;
+    if reader.next().is_none() { Ok(1) } else { reader.expected("the end") }
 }
 
 /// Implements a numeric `cjson` setting, such as `cjson.encode_max_depth(depth)`.
@@ -130,15 +121,12 @@ impl Writer<'_, '_> {
             Value::String(text) => write_string(self.lua, text, &mut self.text)?,
             Value::Table if depth_left == 0 => {
                 let depth = self.settings.encode_depth_max + 1;
-                return serialise_error(&format!(", excessive nesting ({depth})"));
+                return Err(Error::Message(format!(
+                    "Cannot serialise, excessive nesting ({depth})"
+                )));
             }
             Value::Table => self.table(self.lua.top(), depth_left - 1)?,
-            Value::Function | Value::Coroutine => {
-                return serialise_error(&format!(
-                    " {}: type not supported",
-                    self.lua.type_name(-1)
-                ));
-            }
+            Value::Function | Value::Coroutine => return self.reject(-1, "type not supported"),
         }
         self.lua.pop(1);
         Ok(())
@@ -166,12 +154,7 @@ impl Writer<'_, '_> {
                     self.number(number)?;
                     self.write(b"\"")?;
                 }
-                _ => {
-                    let found = self.lua.type_name(-2);
-                    return serialise_error(&format!(
-                        " {found}: table key must be a number or string"
-                    ));
-                }
+                _ => return self.reject(-2, "table key must be a number or string"),
             }
             self.write(b":")?;
             self.value(depth_left)?;
@@ -187,7 +170,7 @@ impl Writer<'_, '_> {
         let is_sparse =
             ratio > 0 && last as u64 > ratio.saturating_mul(count as u64) && last as u64 > safe;
         if is_sparse && !converts_sparse {
-            serialise_error(" table: excessively sparse array")?;
+            self.reject(table, "excessively sparse array")?;
         }
         Ok((!is_sparse).then_some(last))
     }
@@ -196,7 +179,7 @@ impl Writer<'_, '_> {
         let text = match number.is_finite() {
             true => format_significant(number, self.settings.digits),
             false if self.settings.encodes_invalid_numbers => number.to_string().to_lowercase(),
-            false => return serialise_error(" number: must not be NaN or Inf"),
+            false => return Err(Error::message("Cannot serialise number: must not be NaN or Inf")),
         };
         self.write(text.as_bytes())
     }
@@ -204,10 +187,11 @@ impl Writer<'_, '_> {
     fn write(&mut self, bytes: &[u8]) -> Result<()> {
         self.text.extend(self.lua, bytes)
     }
-}
 
-fn serialise_error(reason: &str) -> Result<()> {
-    Err(Error::Message(format!("Cannot serialise{reason}")))
+    /// Fails because of the value at this stack index.
+    fn reject(&self, index: i32, reason: &str) -> Result<()> {
+        Err(Error::Message(format!("Cannot serialise {}: {reason}", self.lua.type_name(index))))
+    }
 }
 
 fn write_string(lua: &Stack<'_>, text: &[u8], out: &mut Buffer<'_>) -> Result<()> {
@@ -261,15 +245,6 @@ struct Reader<'s, 'l> {
 }
 
 impl Reader<'_, '_> {
-    /// Parses one JSON value, and rejects any text after it.
-    fn document(&mut self) -> Result<()> {
-        self.value()?;
-        match self.next() {
-            None => Ok(()),
-            Some(_) => self.expected("the end"),
-        }
-    }
-
     /// Skips whitespace and peeks at the next byte.
     fn next(&mut self) -> Option<u8> {
         while matches!(self.text.get(self.at), Some(b' ' | b'\t' | b'\n' | b'\r')) {

@@ -1,6 +1,6 @@
 //! `struct`: packs and unpacks binary data according to a format string such as `>I4s`.
 
-use crate::lua::{Buffer, Error, Result, Stack};
+use crate::lua::{Buffer, Error, Native, Result, Stack};
 
 /// The maximum alignment and the maximum integer size, in bytes.
 const LEN_MAX: usize = 32;
@@ -50,8 +50,8 @@ impl<'a> Format<'a> {
 
     /// Returns the next field, and the padding needed to align it at offset `at`.
     fn next(&mut self, at: usize) -> Result<Option<(Field, usize)>> {
-        let integer = |len: usize, is_signed: bool| Field::Integer { len, is_signed };
         while let Some(option) = self.rest.split_off_first() {
+            let integer = |len| Field::Integer { len, is_signed: option.is_ascii_lowercase() };
             let field = match option {
                 b' ' => continue,
                 b'<' | b'>' | b'=' => {
@@ -60,21 +60,18 @@ impl<'a> Format<'a> {
                     continue;
                 }
                 b'!' => {
-                    self.align_max = self.number(8)?;
-                    if !self.align_max.is_power_of_two() || self.align_max > LEN_MAX {
+                    let align = self.number(8)?;
+                    if !align.is_power_of_two() || align > LEN_MAX {
                         return Err(Error::Message(format!(
-                            "alignment {} is not a power of 2",
-                            self.align_max
+                            "alignment {align} is not a power of 2"
                         )));
                     }
+                    self.align_max = align;
                     continue;
                 }
-                b'b' => integer(1, true),
-                b'B' => integer(1, false),
-                b'h' => integer(2, true),
-                b'H' => integer(2, false),
-                b'l' => integer(8, true),
-                b'L' | b'T' => integer(8, false),
+                b'b' | b'B' => integer(1),
+                b'h' | b'H' => integer(2),
+                b'l' | b'L' | b'T' => integer(8),
                 b'i' | b'I' => {
                     let len = self.number(4)?;
                     if len == 0 || len > INTEGER_LEN_MAX {
@@ -82,7 +79,7 @@ impl<'a> Format<'a> {
                             "integral size {len} is larger than limit of {INTEGER_LEN_MAX}"
                         )));
                     }
-                    integer(len, *option == b'i')
+                    integer(len)
                 }
                 b'f' => Field::Float { len: 4 },
                 b'd' | b'n' => Field::Float { len: 8 },
@@ -90,10 +87,8 @@ impl<'a> Format<'a> {
                 b's' => Field::CString,
                 b'x' => Field::Padding,
                 other => {
-                    return Err(Error::argument(
-                        1,
-                        format!("invalid format option '{}'", char::from(*other)),
-                    ));
+                    let text = format!("invalid format option '{}'", char::from(*other));
+                    return Err(Error::argument(1, text));
                 }
             };
             let align = match field {
@@ -107,12 +102,7 @@ impl<'a> Format<'a> {
     }
 }
 
-/// Pushes the Lua `struct` library (`pack`, `unpack` and `size`) as a table of functions.
-pub(crate) fn push_library(lua: &mut Stack<'_>) -> Result<()> {
-    let library = lua.push_table(0, 0)?;
-    lua.set_functions(library, &[("pack", pack), ("unpack", unpack), ("size", size)]);
-    Ok(())
-}
+pub(crate) const LIBRARY: &[(&str, Native)] = &[("pack", pack), ("unpack", unpack), ("size", size)];
 
 /// `struct.size(format)`: the packed length in bytes.
 fn size(lua: &mut Stack<'_>) -> Result<i32> {
@@ -156,10 +146,8 @@ fn pack(lua: &mut Stack<'_>) -> Result<i32> {
             }
             Field::Chars(len) => {
                 let text = lua.bytes_argument(position)?.get(..len);
-                bytes.extend(
-                    lua,
-                    text.ok_or_else(|| Error::argument(position, "string too short"))?,
-                )?;
+                let too_short = || Error::argument(position, "string too short");
+                bytes.extend(lua, text.ok_or_else(too_short)?)?;
                 continue;
             }
         };
@@ -202,13 +190,10 @@ fn unpack(lua: &mut Stack<'_>) -> Result<i32> {
         };
         let bytes = rest.get(..len).ok_or_else(too_short)?;
         at += len + usize::from(matches!(field, Field::CString));
-        let bits = || {
-            let append = |bits: u64, byte: &u8| bits << 8 | u64::from(*byte);
-            if format.is_little_endian {
-                bytes.iter().rfold(0, append)
-            } else {
-                bytes.iter().fold(0, append)
-            }
+        let append = |bits: u64, byte: &u8| bits << 8 | u64::from(*byte);
+        let bits = || match format.is_little_endian {
+            true => bytes.iter().rfold(0, append),
+            false => bytes.iter().fold(0, append),
         };
         match field {
             Field::Integer { len, is_signed: true } => {

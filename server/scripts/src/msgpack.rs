@@ -1,34 +1,26 @@
 //! `cmsgpack`: a MessagePack encoder and decoder compatible with lua-cmsgpack.
 
 use crate::budget::Budget;
-use crate::lua::{Buffer, Error, Result, Stack, Value};
+use crate::lua::{Buffer, Error, Native, Result, Stack, Value};
 use crate::tables::list_extent;
 
 /// Nesting limits. Deeper tables are encoded as nil, and deeper input fails to decode.
 const WRITE_DEPTH_MAX: usize = 16;
 const READ_DEPTH_MAX: usize = 200;
 
-/// Pushes the Lua `cmsgpack` library as a table of functions.
-pub(crate) fn push_library(lua: &mut Stack<'_>) -> Result<()> {
-    let library = lua.push_table(0, 0)?;
-    lua.set_functions(
-        library,
-        &[
-            ("pack", pack),
-            ("unpack", |lua| unpack(lua, None, 0)),
-            ("unpack_one", |lua| {
-                let offset = lua.optional(2, Stack::integer_argument)?;
-                unpack(lua, Some(1), offset.unwrap_or(0))
-            }),
-            ("unpack_limit", |lua| {
-                let limit = lua.integer_argument(2)?;
-                let offset = lua.optional(3, Stack::integer_argument)?;
-                unpack(lua, Some(limit), offset.unwrap_or(0))
-            }),
-        ],
-    );
-    Ok(())
-}
+pub(crate) const LIBRARY: &[(&str, Native)] = &[
+    ("pack", pack),
+    ("unpack", |lua| unpack(lua, None, 0)),
+    ("unpack_one", |lua| {
+        let offset = lua.optional(2, Stack::integer_argument)?;
+        unpack(lua, Some(1), offset.unwrap_or(0))
+    }),
+    ("unpack_limit", |lua| {
+        let limit = lua.integer_argument(2)?;
+        let offset = lua.optional(3, Stack::integer_argument)?;
+        unpack(lua, Some(limit), offset.unwrap_or(0))
+    }),
+];
 
 /// `cmsgpack.pack(value…)`
 fn pack(lua: &mut Stack<'_>) -> Result<i32> {
@@ -70,7 +62,7 @@ impl Writer<'_, '_> {
                 match text.len() {
                     len @ 0..32 => self.header(0xa0 | len as u8, 0, 0)?,
                     len @ 32..0x100 => self.header(0xd9, len as u64, 1)?,
-                    len => self.long_header(len, [0xda, 0xdb])?,
+                    len => self.len_header(len, [0xa0, 0xda, 0xdb])?,
                 }
                 self.bytes.extend(self.lua, self.lua.to_bytes(-1).unwrap_or_default())?;
             }
@@ -99,10 +91,7 @@ impl Writer<'_, '_> {
         if let Some((count, last)) = list_extent(self.lua, table)?
             && count == last
         {
-            match count {
-                0..16 => self.header(0x90 | count as u8, 0, 0)?,
-                _ => self.long_header(count as usize, [0xdc, 0xdd])?,
-            }
+            self.len_header(count as usize, [0x90, 0xdc, 0xdd])?;
             for key in 1..=count {
                 self.lua.push_item(table, key);
                 self.value(depth_left)?;
@@ -114,10 +103,7 @@ impl Writer<'_, '_> {
             self.lua.pop(1);
             count += 1;
         }
-        match count {
-            0..16 => self.header(0x80 | count as u8, 0, 0)?,
-            _ => self.long_header(count, [0xde, 0xdf])?,
-        }
+        self.len_header(count, [0x80, 0xde, 0xdf])?;
         let mut cursor = self.lua.traverse(table);
         while self.lua.next(&mut cursor)? {
             self.lua.push_copy(-2);
@@ -127,13 +113,12 @@ impl Writer<'_, '_> {
         Ok(())
     }
 
-    /// Writes a MessagePack type byte and length: `short` with 16 bits if they suffice, else `long`
-    /// with 32.
-    fn long_header(&mut self, len: usize, [short, long]: [u8; 2]) -> Result<()> {
-        if len <= 0xffff {
-            self.header(short, len as u64, 2)
-        } else {
-            self.header(long, len as u64, 4)
+    /// Writes a length in 4, 16 or 32 bits, with the type byte of the shortest form that fits.
+    fn len_header(&mut self, len: usize, [fixed, short, long]: [u8; 3]) -> Result<()> {
+        match len {
+            0..16 => self.header(fixed | len as u8, 0, 0),
+            16..=0xffff => self.header(short, len as u64, 2),
+            _ => self.header(long, len as u64, 4),
         }
     }
 
@@ -176,79 +161,51 @@ fn number(rest: &mut &[u8], len: usize) -> Result<u64> {
     Ok(bytes.iter().fold(0, |number, byte| number << 8 | u64::from(*byte)))
 }
 
-fn bad_format() -> Error {
-    Error::message("Bad data format in input.")
-}
-
-/// The decoded header of a value.
-enum Header {
-    Nil,
-    Boolean(bool),
-    Number(f64),
-    String(usize),
-    Array(usize),
-    Map(usize),
-}
-
-/// Consumes a MessagePack type byte and the number or length that follows it.
-fn header(rest: &mut &[u8]) -> Result<Header> {
-    let first = take(rest, 1)?[0];
-    let len = |rest: &mut &[u8], len: usize| number(rest, len).map(|len| len as usize);
-    let signed = |rest: &mut &[u8], len: usize| {
-        let unused = 64 - 8 * len as u32;
-        number(rest, len).map(|bits| (bits << unused) as i64 >> unused)
-    };
-    Ok(match first {
-        0..0x80 => Header::Number(first.into()),
-        0x80..0x90 => Header::Map((first & 15).into()),
-        0x90..0xa0 => Header::Array((first & 15).into()),
-        0xa0..0xc0 => Header::String((first & 31).into()),
-        0xc0 => Header::Nil,
-        0xc2 | 0xc3 => Header::Boolean(first == 0xc3),
-        0xc4 | 0xd9 => Header::String(len(rest, 1)?),
-        0xc5 | 0xda => Header::String(len(rest, 2)?),
-        0xc6 | 0xdb => Header::String(len(rest, 4)?),
-        0xca => Header::Number(f32::from_bits(number(rest, 4)? as u32).into()),
-        0xcb => Header::Number(f64::from_bits(number(rest, 8)?)),
-        0xcc..=0xcf => Header::Number(number(rest, 1 << (first - 0xcc))? as f64),
-        0xd0..=0xd3 => Header::Number(signed(rest, 1 << (first - 0xd0))? as f64),
-        0xdc => Header::Array(len(rest, 2)?),
-        0xdd => Header::Array(len(rest, 4)?),
-        0xde => Header::Map(len(rest, 2)?),
-        0xdf => Header::Map(len(rest, 4)?),
-        0xe0..=0xff => Header::Number((first as i8).into()),
-        _ => return Err(bad_format()),
-    })
-}
-
 /// Decodes the next MessagePack value from `rest`, and pushes it as a Lua value.
 fn read(lua: &mut Stack<'_>, rest: &mut &[u8], depth_left: usize) -> Result<()> {
     lua.context().spend(1)?;
-    match header(rest)? {
-        Header::Nil => lua.push_nil(),
-        Header::Boolean(is_true) => lua.push_boolean(is_true),
-        Header::Number(number) => lua.push_number(number),
-        Header::String(len) => lua.push_bytes(take(rest, len)?)?,
-        Header::Array(_) | Header::Map(_) if depth_left == 0 => return Err(bad_format()),
-        Header::Array(count) => {
+    let first = take(rest, 1)?[0];
+    // A number or a length, which is in the type byte or follows it.
+    let bits = match first {
+        0x80..0xa0 => (first & 15).into(),
+        0xa0..0xc0 => (first & 31).into(),
+        0xc4 | 0xcc | 0xd0 | 0xd9 => number(rest, 1)?,
+        0xc5 | 0xcd | 0xd1 | 0xda | 0xdc | 0xde => number(rest, 2)?,
+        0xc6 | 0xca | 0xce | 0xd2 | 0xdb | 0xdd | 0xdf => number(rest, 4)?,
+        0xcb | 0xcf | 0xd3 => number(rest, 8)?,
+        _ => first.into(),
+    };
+    match first {
+        0xc0 => lua.push_nil(),
+        0xc2 | 0xc3 => lua.push_boolean(first == 0xc3),
+        0..0x80 | 0xcc..=0xcf => lua.push_number(bits as f64),
+        0xe0..=0xff | 0xd0 => lua.push_number((bits as i8).into()),
+        0xd1 => lua.push_number((bits as i16).into()),
+        0xd2 => lua.push_number((bits as i32).into()),
+        0xd3 => lua.push_number(bits as i64 as f64),
+        0xca => lua.push_number(f32::from_bits(bits as u32).into()),
+        0xcb => lua.push_number(f64::from_bits(bits)),
+        0xa0..0xc0 | 0xc4..=0xc6 | 0xd9..=0xdb => lua.push_bytes(take(rest, bits as usize)?)?,
+        0x90..0xa0 | 0xdc | 0xdd if depth_left > 0 => {
             lua.ensure_slots(2)?;
             // The count is untrusted, so do not preallocate. The input runs out before `key` can
             // overflow an `i32`.
             let table = lua.push_table(0, 0)?;
-            for key in 1..=count {
+            for key in 1..=bits {
                 read(lua, rest, depth_left - 1)?;
                 lua.set_item(table, key as i32)?;
             }
         }
-        Header::Map(count) => {
+        0x80..0x90 | 0xde | 0xdf if depth_left > 0 => {
             lua.ensure_slots(3)?;
             let table = lua.push_table(0, 0)?;
-            for _ in 0..count {
+            for _ in 0..bits {
                 read(lua, rest, depth_left - 1)?;
                 read(lua, rest, depth_left - 1)?;
                 lua.set(table)?;
             }
         }
+        _ => return Err(Error::message("Bad data format in input.")),
     }
     Ok(())
 }

@@ -6,7 +6,7 @@ use sha1::{Digest as _, Sha1};
 use velodrome_protocol::resp::{Args, Proto, Span};
 
 use crate::budget::LEN_MAX;
-use crate::lua::{Error, Event, Result, Stack, Value};
+use crate::lua::{Error, Event, Native, Result, Stack, Value};
 use crate::values;
 
 /// The maximum length of a `redis.log` message, as in Redis.
@@ -63,22 +63,15 @@ impl Call {
     }
 }
 
-/// Pushes the native part of the Lua `redis` table: `redis.call`, `redis.pcall` and others.
-pub(crate) fn push_library(lua: &mut Stack<'_>) -> Result<()> {
-    let library = lua.push_table(0, 0)?;
-    lua.set_functions(
-        library,
-        &[
-            ("call", |lua| request_or_raise(lua, Event::Call)),
-            ("pcall", |lua| request(lua, Event::Call).map(|_| 1)),
-            ("acl_check_cmd", |lua| request_or_raise(lua, Event::AclCheck)),
-            ("setresp", set_resp),
-            ("sha1hex", sha1hex),
-            ("log", log),
-        ],
-    );
-    Ok(())
-}
+/// The native part of the table `redis`.
+pub(crate) const LIBRARY: &[(&str, Native)] = &[
+    ("call", |lua| request_or_raise(lua, Event::Call)),
+    ("pcall", |lua| request(lua, Event::Call).map(|_| 1)),
+    ("acl_check_cmd", |lua| request_or_raise(lua, Event::AclCheck)),
+    ("setresp", set_resp),
+    ("sha1hex", sha1hex),
+    ("log", log),
+];
 
 /// `redis.call` and `redis.acl_check_cmd`: returns the reply, or raises it if it is an error.
 fn request_or_raise(lua: &mut Stack<'_>, event: Event) -> Result<i32> {

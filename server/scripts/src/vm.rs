@@ -281,20 +281,20 @@ fn build_sandbox(lua: &mut Stack<'_>, version: &str) -> lua::Result<()> {
     lua.compile(include_bytes!("prelude.lua"), b"=velodrome", RegistryKey::ScriptGlobals)?;
     lua.push_bytes(version.as_bytes())?;
     lua.push_stored(RegistryKey::ReadOnly);
-    redis::push_library(lua)?;
-    bits::push_library(lua)?;
-    json::push_library(lua)?;
-    msgpack::push_library(lua)?;
-    layout::push_library(lua)?;
+    lua.push_library(redis::LIBRARY)?;
+    lua.push_library(bits::LIBRARY)?;
+    let cjson = lua.push_library(json::LIBRARY)?;
+    lua.push_null();
+    lua.set_field(cjson, "null");
+    lua.push_library(msgpack::LIBRARY)?;
+    lua.push_library(layout::LIBRARY)?;
     lua.call(7, 3)?;
     lua.store(RegistryKey::Redis);
     lua.store(RegistryKey::ScriptGlobals);
     lua.call(1, 3)?;
-    for registry_key in
-        [RegistryKey::EndLibrary, RegistryKey::BeginLibrary, RegistryKey::LibraryGlobals]
-    {
-        lua.store(registry_key);
-    }
+    lua.store(RegistryKey::EndLibrary);
+    lua.store(RegistryKey::BeginLibrary);
+    lua.store(RegistryKey::LibraryGlobals);
     Ok(())
 }
 

@@ -82,14 +82,8 @@ impl Fiber {
 
     /// Runs a task that calls no commands, for at most `slices` time slices.
     pub(crate) fn finish_within(&mut self, slices: usize) -> Progress {
-        let mut progress = self.resume();
-        for _ in 1..slices {
-            if progress != Progress::Suspended(Event::Yield) {
-                break;
-            }
-            progress = self.resume();
-        }
-        progress
+        let unfinished = Progress::Suspended(Event::Yield);
+        (0..slices).map(|_| self.resume()).find(|it| *it != unfinished).unwrap_or(unfinished)
     }
 
     fn is_suspended(&self) -> bool {

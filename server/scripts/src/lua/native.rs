@@ -60,7 +60,7 @@ pub(super) fn set_hook(lua: &Stack<'_>) {
 /// Stores in Lua's registry the error handler, and the operations that can raise an error
 /// (`rawset`, `next`, indexing and `<`), so that [`Stack`] can call them through `lua_pcall`.
 pub(super) fn store_primitives(lua: &mut Stack<'_>) {
-    lua.push_function(locate_error);
+    lua.push_closure(locate_error, 0);
     lua.store(RegistryKey::ErrorHandler);
     for (registry_key, name) in [(RegistryKey::RawSet, "rawset"), (RegistryKey::Next, "next")] {
         lua.push_field(ffi::LUA_GLOBALSINDEX, name);

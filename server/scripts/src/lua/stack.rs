@@ -258,10 +258,6 @@ impl<'a> Stack<'a> {
         Ok(self.top())
     }
 
-    pub(crate) fn push_function(&mut self, native: Native) {
-        self.push_closure(native, 0);
-    }
-
     /// Pushes a function that captures the top values; see [`super::upvalue`].
     pub(crate) fn push_closure(&mut self, native: Native, upvalues: i32) {
         native::push_closure(self, native, upvalues);
@@ -366,9 +362,14 @@ impl<'a> Stack<'a> {
 
     pub(crate) fn set_functions(&mut self, table: i32, functions: &[(&'static str, Native)]) {
         for (name, native) in functions {
-            self.push_function(*native);
+            self.push_closure(*native, 0);
             self.set_field(table, name);
         }
+    }
+
+    /// Pushes a new table of these functions, and returns its index.
+    pub(crate) fn push_library(&mut self, functions: &[(&'static str, Native)]) -> Result<i32> {
+        self.push_table(0, 0).inspect(|library| self.set_functions(*library, functions))
     }
 
     /// Pops a value and the key below it, and stores them in a table.
