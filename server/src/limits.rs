@@ -159,6 +159,16 @@ pub(crate) const STORE_RETRIES_MAX: usize = 8;
 /// How long a short transaction waits for its slots to be unlocked before it queues for their
 /// locks.
 pub(crate) const LOCK_PATIENCE_MS: u64 = 20;
+/// The same in a cluster, where locks last for round trips, so that a hot key may never be free.
+pub(crate) const CLUSTER_LOCK_PATIENCE_MS: u64 = 2;
+/// How long replication messages wait for those that they have overtaken: less than a
+/// retransmission takes. Only that many of them do, with that many bytes, in each store.
+pub(crate) const WINDOW_MS_MAX: u64 = 100;
+pub(crate) const WINDOW_MESSAGES_MAX: usize = 1024;
+pub(crate) const WINDOW_BYTES_MAX: usize = 4 << 20;
+/// A store is not borrowed for this long after a message of a full resynchronisation, whose ranges
+/// and changes must arrive in order.
+pub(crate) const RESYNC_QUIET_MS: u64 = 1000;
 /// Maintenance steps that a borrower does for a store that it has changed.
 pub(crate) const MAINTENANCE_STEPS_PER_LOAN_MAX: usize = 4;
 /// Shards that have lost a shared CPU to another program for longer than this do not yield it again

@@ -33,6 +33,12 @@ pub(crate) enum Bug {
     OvertakenRetry,
     /// A script is ordered as if it used only the key that it declares.
     OvertakingScript,
+    /// A command without locks depends on what two groups may lose.
+    TwoDependencies,
+    /// A command without locks returns what no quorum has yet.
+    UnconfirmedRead,
+    /// A store is lent while requests for it wait for a retry.
+    LentWithRetries,
 }
 
 #[cfg(test)]

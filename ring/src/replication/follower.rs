@@ -53,6 +53,10 @@ impl Follower {
         Self { resync: mixed.then_some(resync) }
     }
 
+    pub(super) fn is_resynchronising(&self) -> bool {
+        self.resync.is_some()
+    }
+
     /// Whether a full resynchronisation has replaced only part of the store, which then mixes old
     /// and new data.
     pub(super) fn is_mixed(&self) -> bool {

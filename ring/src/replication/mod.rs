@@ -236,6 +236,12 @@ impl<E> Message<E> {
         }
     }
 
+    /// Whether it is a range of a full resynchronisation, or requests one.
+    #[must_use]
+    pub fn resynchronises(&self) -> bool {
+        matches!(self, Message::Range { .. } | Message::Ack { range: Some(_), .. })
+    }
+
     /// The effects and items in the message.
     pub fn changes(&self) -> impl Iterator<Item = &E> {
         let changes = match self {

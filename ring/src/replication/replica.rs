@@ -196,6 +196,21 @@ impl<E: Clone + Weight> Replica<E> {
         }
     }
 
+    /// Whether a message has overtaken effects that this replica has yet to receive. If they are still
+    /// in transit, delaying it saves a retransmission, or even a full resynchronisation.
+    #[must_use]
+    pub fn is_early(&self, message: &Message<E>) -> bool {
+        let (Role::Follower(follower, backlog), Message::Append { epoch, oldest, effects, .. }) =
+            (&self.role, message)
+        else {
+            return false;
+        };
+        let first = effects.first().map_or(*oldest, |(version, _)| version.seq());
+        first > backlog.last() + 1
+            && [backlog.position().epoch(), self.promised] == [*epoch; 2]
+            && !follower.is_resynchronising()
+    }
+
     /// Rejects a replication message whose changes the store has no memory for. They are not
     /// acknowledged. Later effects might free that memory but cannot overtake them, so the replica
     /// resynchronises.

@@ -31,8 +31,11 @@ impl Features {
     pub const ALL_SLICES: Features = Features(1 << 23);
     /// A forwarded request is logged and audited by its client's node: `Message::Report`.
     pub const CLIENT_REPORTS: Features = Features(1 << 24);
+    /// Any shard may send a group's changes, because replicas put them in order: the server's
+    /// `cluster/window.rs`.
+    pub const ANY_SENDER: Features = Features(1 << 25);
     /// The features of this release: all of the above.
-    pub const SUPPORTED: Features = Features((1 << 25) - 1);
+    pub const SUPPORTED: Features = Features((1 << 26) - 1);
 
     /// Whether all `required` features are in this set.
     pub fn contains(self, required: Features) -> bool {

@@ -11,6 +11,8 @@
 //! core; the receiving shard forwards them. Large payloads are sent in chunks (`cluster/lane.rs`).
 //! When a link closes or times out, every request pending on that node fails immediately.
 
+use std::collections::BTreeSet;
+
 use velodrome_control::features::Features;
 use velodrome_net::ConnId;
 use velodrome_protocol::resp::Proto;
@@ -41,6 +43,8 @@ pub(crate) struct Links {
     pub(crate) lanes_bytes: usize,
     /// The number of values sent to other nodes in slices.
     pub(crate) sliced_count: u64,
+    /// How many nodes are linked; `None` if one lacks [`Features::ANY_SENDER`].
+    peer_count: Option<usize>,
 }
 
 impl Default for Links {
@@ -51,6 +55,7 @@ impl Default for Links {
             chunk_bytes: CHUNK_BYTES,
             lanes_bytes: 0,
             sliced_count: 0,
+            peer_count: Some(0),
         }
     }
 }
@@ -117,6 +122,18 @@ impl Link {
 }
 
 impl Links {
+    /// Must be called after a link was added or removed.
+    pub(crate) fn count_peers(&mut self) {
+        let peers: BTreeSet<Member> = self.all.iter().map(|link| link.peer).collect();
+        let are_current = self.all.iter().all(|it| it.features.contains(Features::ANY_SENDER));
+        self.peer_count = are_current.then_some(peers.len());
+    }
+
+    #[inline]
+    pub(crate) fn peer_count(&self) -> Option<usize> {
+        self.peer_count
+    }
+
     /// Whether a connection is a link.
     #[inline]
     pub(crate) fn contains(&self, conn: ConnId) -> bool {

@@ -10,3 +10,4 @@ pub(crate) mod links;
 pub(crate) mod replication;
 pub(crate) mod shortages;
 pub(crate) mod slices;
+pub(crate) mod window;

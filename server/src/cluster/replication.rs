@@ -6,6 +6,7 @@ use velodrome_ring::cluster::GROUP_COUNT;
 use velodrome_ring::replication::{Action, Leases, Member, Outcome, Replica, Standing};
 
 use crate::cluster::shortages::Shortages;
+use crate::cluster::window::Window;
 use crate::durability::positions::LoggedPositions;
 use crate::limits::{COALESCE_CHANGES_MIN, COALESCE_TURNS_MAX};
 use crate::mail::groups::GroupSet;
@@ -46,6 +47,9 @@ pub(crate) struct Replication {
     pub(crate) lease_grantors: Vec<u16>,
     pub(crate) read_leases: ReadLeases,
     pub(crate) shortages: Shortages,
+    pub(crate) window: Window,
+    /// Until this time, a full resynchronisation may be under way.
+    pub(crate) resyncs_until_ms: u64,
     /// Scratch buffer: empty between uses, kept for its capacity.
     pub(crate) actions: Vec<Action<Change>>,
     /// Groups with messages to send or requests to complete.

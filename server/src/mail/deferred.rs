@@ -8,7 +8,10 @@ use velodrome_data::ZeroCopyValue;
 use velodrome_protocol::resp::Proto;
 use velodrome_ring::replication::{Outcome, Version};
 
-use crate::mail::batch::Ticket;
+use crate::mail::batch::{Request, Ticket};
+
+pub(crate) const UNCERTAIN: &str =
+    "UNCERTAIN Too few replicas acknowledged the command in time: it may or may not persist";
 
 /// The deferred replies of one shard.
 #[derive(Debug, Default)]
@@ -29,7 +32,7 @@ pub(crate) struct DeferredReply {
     pub(crate) proto: Proto,
     pub(crate) bytes: SmallVec<[u8; 16]>,
     pub(crate) tail: Option<ZeroCopyValue>,
-    /// Large values within `bytes`, in a reply to a client of this shard.
+    /// Large values within `bytes`, in a reply to a client of this node.
     pub(crate) values: Vec<(usize, ZeroCopyValue)>,
     /// Outstanding acknowledgements: one per group, plus one for the append-only log.
     pub(crate) pending_acks: u32,
@@ -54,6 +57,26 @@ pub(crate) struct Counted {
     pub(crate) buffers: Option<u64>,
 }
 
+impl DeferredReply {
+    /// An empty reply to shard `to`, which waits for one acknowledgement.
+    #[inline]
+    pub(crate) fn new(to: u16, request: &Request) -> Self {
+        Self {
+            to,
+            ticket: request.ticket,
+            proto: request.caller.proto,
+            bytes: SmallVec::new(),
+            tail: None,
+            values: Vec::new(),
+            pending_acks: 1,
+            uncertain: false,
+            uncertain_error: UNCERTAIN,
+            counted: None,
+            is_local: false,
+        }
+    }
+}
+
 impl DeferredReplies {
     /// The number of replies for this shard's own clients. They do not count as work outstanding on
     /// other shards.
@@ -61,9 +84,11 @@ impl DeferredReplies {
         self.local_count
     }
 
-    /// Defers a reply and returns its id.
+    /// Defers a reply in the store of `shard`, and returns its id.
     #[inline]
-    pub(crate) fn defer(&mut self, reply: DeferredReply) -> u64 {
+    pub(crate) fn defer(&mut self, shard: u16, mut reply: DeferredReply) -> u64 {
+        // Parts of a reply are counted by their transaction.
+        reply.is_local = reply.to == shard && matches!(reply.ticket, Ticket::Reply { .. });
         self.local_count += usize::from(reply.is_local);
         let index = self.free.pop_front().unwrap_or_else(|| {
             self.entries.push(None);

@@ -55,6 +55,8 @@ pub(crate) struct Mail {
     pub(crate) undelivered: VecDeque<Delivery>,
     /// Batches from other nodes, which are processed after the next horizon.
     pub(crate) remote: Vec<Delivery>,
+    /// Those with replication messages for the stores of other shards.
+    pub(crate) for_stores: Vec<(u16, Delivery)>,
     pub(crate) order: OrderCursor,
     /// The shard's clock when it drew the last horizon.
     pub(crate) horizon_ms: u64,
@@ -74,6 +76,7 @@ impl Mail {
             lagging: None,
             undelivered: VecDeque::new(),
             remote: Vec::new(),
+            for_stores: Vec::new(),
             order: OrderCursor::default(),
             horizon_ms: 0,
             outstanding: 0,

@@ -280,6 +280,9 @@ impl<W: Wire> Turn<W> {
 
     /// The second phase: runs the requests of this shard's clients.
     pub(crate) fn execute(&mut self) {
+        if !self.shard.env.mail.for_stores.is_empty() {
+            self.shard.deliver_to_stores();
+        }
         self.served_connections = self.shard.serve(&mut self.inputs, &mut self.wire);
         self.wire.throttle_receives(self.shard.receives_little(&self.wire));
     }
@@ -464,6 +467,7 @@ impl<W: Wire> Turn<W> {
     }
 
     fn replicate(&mut self) {
+        self.shard.replicate_loans();
         if self.shard.store.replicate(&mut self.shard.env) && self.shard.worker.has_retries() {
             self.shard.worker.retry_requests(&mut self.shard.env);
         }
@@ -505,6 +509,7 @@ impl<W: Wire> Turn<W> {
             self.submit_operation(ticket, operation);
         }
         let Self { shard, mailboxes, endpoint, wire, .. } = self;
+        shard.replicate_loans();
         let wake = |to| mailboxes.waker(to).into_iter().for_each(|waker| wire.wake(waker));
         if let Some(to) = shard.post(endpoint, wake) {
             shard.env.mail.lagging = Some((to, wire.now_ns() + LAGGING_WAIT_NS_MAX));

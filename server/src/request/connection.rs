@@ -69,7 +69,7 @@ impl Shard {
                 self.env
                     .answer(self.env.id, ticket, session.proto(), |out| out.encoded(&reply.bytes));
             }
-            _ => self.send_reply(session, reply, false, wire),
+            _ => self.send_reply(session, reply, None, wire),
         }
         self.renew_user(session, wire);
         match after {
@@ -119,7 +119,7 @@ impl Shard {
     }
 
     fn publish_for(&mut self, session: &mut Session, publication: &Publication) {
-        let ticket = self.own_request(session, 0).ticket;
+        let ticket = self.own_request(session).ticket;
         // Its own message waits behind this reply, where those of later commands could overtake it.
         if session.topics().is_some() {
             session.drain();

@@ -15,13 +15,15 @@
 //! | `forward`, `serve` | sends it to the shard of its keys; runs it there |
 //! | `transact`, `multi` | runs it as a transaction (`transaction/`); `MULTI` and `WATCH` |
 //! | `connection`, `sync` | commands about the connection or the node; `SYNC` |
-//! | `reply` | errors, and replies that wait for the append-only log |
+//! | `confirm` | what a reply waits for: the append-only log and replicas |
+//! | `reply` | errors, and deferred replies |
 //! | `record` | statistics, command logs, `MONITOR` and denials, for every route |
 //!
 //! The route depends on where the keys are and on who has their stores. ACLs, notifications, client
 //! tracking and the append-only log do not change it.
 
 mod admit;
+pub(crate) mod confirm;
 mod connection;
 mod forward;
 mod multi;
@@ -39,8 +41,6 @@ use velodrome_data as data;
 use velodrome_engine::Key;
 use velodrome_protocol::command::{Command, Route, Spec, flags};
 use velodrome_protocol::resp::Args;
-use velodrome_ring::group_of;
-use velodrome_ring::replication::Level;
 use velodrome_transactions::Call;
 
 use crate::limits::DIRECT_SEND_MEAN_RECORD_BYTES;
@@ -53,6 +53,7 @@ use crate::session::output::reply_with_tail;
 use crate::session::wire::Wire;
 use crate::shard::Shard;
 use crate::shard::parsed::LocatedKey;
+use crate::transaction::job::mode_of;
 
 impl Shard {
     /// Runs one request. `spec` is its row in the command table, `key` its key if it has exactly
@@ -254,16 +255,11 @@ impl Shard {
         (shard, key): (u16, &Key<'_>),
         wire: &mut impl Wire,
     ) {
-        let (Self { env, store, .. }, group) = (&mut *self, group_of(key.slot));
-        let needs_no_replica = !store.is_replicated()
-            || session.options().consistency.unwrap_or(env.config.consistency) == Consistency::One
-                && !store.awaits_log()
-                && !store.ledger().is_in_doubt(key.slot)
-                && store.may_write_group(env, spec, group, Level::One).is_ok();
-        if needs_no_replica {
-            return self.step(session, (spec, command), Some(key), Stores::of(shard), wire);
+        let (mut stores, place) = (Stores::of(shard), (key.slot, Some(key.bytes)));
+        match self.depend_on(&mut stores.dependency, &session.caller(), place, mode_of(spec)) {
+            Ok(()) => self.step(session, (spec, command), Some(key), stores, wire),
+            // The store's owner retries or refuses it.
+            Err(_) => self.forward(session, shard, key.slot, spec, args),
         }
-        let request = self.own_request(session, key.slot);
-        self.serve_unlocked(self.env.id, &request, (spec, command), args, Some(key));
     }
 }

@@ -13,7 +13,8 @@ use velodrome_sync::ShardSet;
 use velodrome_transactions::{COMMANDS_PER_ROUND_MAX, Call, Mode};
 
 use crate::limits::{INPUT_BYTES_ALWAYS, KEYS_PER_OP_MAX, OVERDRAFT_BYTES_MIN};
-use crate::request::record::Outcome;
+use crate::request::confirm::Dependency;
+use crate::request::record::{Outcome, REQUEST_NS};
 use crate::session::output::reply;
 use crate::session::wire::Wire;
 use crate::session::{MultiQueue, Session};
@@ -126,8 +127,8 @@ impl Shard {
         let mut queued = session.queued_mut().take().expect("it is within MULTI");
         queued.exec_name = call.args.get(0).try_into().unwrap_or(*b"EXEC");
         match self.acquire_for_exec(session, &queued) {
-            Ok(written) => {
-                self.exec_at_once(session, (call.spec, &queued), written, wire);
+            Ok(acquired) => {
+                self.exec_at_once(session, (call.spec, &queued), acquired, wire);
                 queued.clear();
                 self.worker.clients_mut().spare_queue = Some(queued);
                 return Outcome::Ran;
@@ -149,13 +150,16 @@ impl Shard {
         self.coordinate(session, Work::Exec { queued, watched }, None, wire)
     }
 
-    /// Acquires the stores of a transaction that can run at once. Returns those that it may write.
+    /// Acquires the stores of a transaction that can run at once. Returns those that it may write,
+    /// and what it depends on.
     fn acquire_for_exec(
         &mut self,
         session: &Session,
         queued: &MultiQueue,
-    ) -> Result<ShardSet, Obstacle> {
-        if !(self.may_run_direct()
+    ) -> Result<(ShardSet, Dependency), Obstacle> {
+        let (writes, mut shards) = (queued.flags.contains(flags::WRITE), ShardSet::default());
+        if !(self.env.allowed_routes.direct
+            && !(writes && self.spans_groups(queued.slots()))
             && session
                 .watching()
                 .iter()
@@ -165,7 +169,6 @@ impl Shard {
         {
             return Err(Obstacle::Other);
         }
-        let (writes, mut shards) = (queued.flags.contains(flags::WRITE), ShardSet::default());
         for slot in queued.slots() {
             shards.insert(self.acquire_store_of(slot, Mode::of(writes))?);
         }
@@ -181,9 +184,16 @@ impl Shard {
         {
             return Err(Obstacle::Other);
         }
-        session.watching().iter().for_each(|(_, slot)| self.stamp(*slot, Mode::Shared));
-        queued.slots().for_each(|slot| self.stamp(slot, Mode::of(writes)));
-        Ok(if writes { shards } else { ShardSet::default() })
+        // Each loan may have advanced the position and the clock.
+        let (caller, mut dependency) = (session.caller(), Dependency::default());
+        let watched = session.watching().iter().map(|(_, slot)| (*slot, Mode::Shared));
+        queued.slots().map(|slot| (slot, Mode::of(writes))).chain(watched).try_for_each(
+            |(slot, mode)| {
+                self.stamp(slot, mode);
+                self.depend_on(&mut dependency, &caller, (slot, None), mode)
+            },
+        )?;
+        Ok((if writes { shards } else { ShardSet::default() }, dependency))
     }
 
     /// Whether a transaction is short, needs only its own slots, and has nothing to undo.
@@ -230,7 +240,7 @@ impl Shard {
         &mut self,
         session: &mut Session,
         (spec, queued): (&Spec, &MultiQueue),
-        written: ShardSet,
+        (written, dependency): (ShardSet, Dependency),
         wire: &mut impl Wire,
     ) {
         let (id, mut is_clean) = (session.id(), true);
@@ -245,13 +255,16 @@ impl Shard {
             self.commit_side_effects(&mut SideEffects::default(), origin.client, exec);
             return reply(session, wire, |out| out.null_array());
         }
-        let (results, awaits_log, is_incomplete) =
-            self.exec_direct(queued, (&origin, written), wire);
+        let (results, deferral, is_incomplete) =
+            self.exec_direct(queued, &origin, (written, dependency), wire);
+        if self.store.is_replicated() {
+            queued.slots().for_each(|slot| self.add_group_time(slot, REQUEST_NS));
+        }
         if is_incomplete && !written.is_empty() {
             close_for_lost_result(session, wire);
         }
         self.record_reply(spec, &results);
-        self.send_reply(session, results, awaits_log, wire);
+        self.send_reply(session, results, deferral, wire);
     }
 }
 

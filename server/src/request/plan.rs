@@ -8,7 +8,7 @@ use velodrome_data as data;
 use velodrome_metrics::command_times::HEAVY_VALUE_BYTES;
 use velodrome_protocol::command::{Command, Keys, Route, Spec, flags};
 use velodrome_protocol::resp::{Args, Proto};
-use velodrome_ring::{group_of, slot};
+use velodrome_ring::slot;
 use velodrome_sync::ShardSet;
 use velodrome_transactions::{Call, Mode};
 
@@ -123,7 +123,7 @@ impl Shard {
         let Call { spec, ref command, .. } = *call;
         if keys.len() > KEYS_PER_OP_MAX
             || sorts_by_other_slots(command)
-            || self.writes_several_groups(spec, keys)
+            || spec.flags.contains(flags::WRITE) && self.spans_groups(keys_of(command).map(slot))
         {
             return Plan::Transaction;
         }
@@ -153,23 +153,20 @@ impl Shard {
         let Call { spec, ref command, args, .. } = *call;
         let (is_own, writes) = (only == Some(self.env.id), spec.flags.contains(flags::WRITE));
         let written_bytes = if writes { args.lens().sum() } else { 0 };
-        let needs_replicas =
-            |(key, _)| self.store.needs_acknowledgement(&self.env, session, spec, slot(key), key);
         if !(is_own || self.loans.may_borrow() && written_bytes < HEAVY_VALUE_BYTES)
             || only.is_none() && !data::is_bulk(command) && !fails_only_at_first_write(command)
             || !self.is_in_order(session)
-            || self.store.is_replicated() && keys.iter().any(needs_replicas)
         {
             return Err(Obstacle::Other);
         }
         let mode = mode_of(spec);
-        let stores = match only {
+        let mut stores = match only {
             Some(shard)
                 if self.acquire_store(shard).is_ok() && self.stamp_if_idle(shard, keys, mode) =>
             {
                 Stores::of(shard)
             }
-            _ => Stores { only, all: self.acquire_slots(keys, mode)? },
+            _ => Stores::new(only, self.acquire_slots(keys, mode)?),
         };
         let all = stores.all;
         if writes && { all }.any(|shard| self.acquired_store(shard).is_tight(written_bytes as u64))
@@ -177,6 +174,12 @@ impl Shard {
             || only.is_some_and(|shard| self.is_long_in(shard, command, session.db()))
         {
             return Err(Obstacle::Other);
+        }
+        if self.store.is_replicated() {
+            let caller = session.caller();
+            for (key, _) in keys.iter() {
+                self.depend_on(&mut stores.dependency, &caller, (slot(key), Some(key)), mode)?;
+            }
         }
         Ok(stores)
     }
@@ -207,7 +210,9 @@ impl Shard {
     /// runs like its non-blocking form, whereas a transaction would copy pages for its undo log.
     fn acquire_for_pop(&mut self, session: &Session, call: &Call<'_>) -> Result<Stores, Obstacle> {
         let keys = data::blocking_keys(&call.command).filter(|keys| keys.len() <= KEYS_PER_OP_MAX);
-        let keys = keys.filter(|_| !self.store.is_replicated()).ok_or(Obstacle::Other)?;
+        let keys = keys
+            .filter(|it| !self.spans_groups(it.iter().map(|it| slot(it.0))))
+            .ok_or(Obstacle::Other)?;
         // Each loan may advance the clock, so all come before the keys are read.
         let stores = self.acquire_for_step(session, call, keys, self.only_shard_of(keys))?;
         let ctx = self.env.context_of(&session.caller());
@@ -261,14 +266,6 @@ impl Shard {
             && call.spec.flags.contains(flags::WRITE)
             && !matches!(session.proto(), Proto::Memcached(_))
             && keys_of(&call.command).any(|key| self.is_awaited_slot(slot(key)))
-    }
-
-    /// Whether a command needs an atomic commit, even if its keys are on one shard.
-    fn writes_several_groups(&self, spec: &Spec, keys: Keys<'_>) -> bool {
-        let group = |key| group_of(slot(key));
-        spec.flags.contains(flags::WRITE)
-            && self.env.routes.is_clustered()
-            && keys.iter().any(|(key, _)| group(key) != group(keys.key(0)))
     }
 
     /// Whether a command reads values that are better read in pieces, or sent in place.

@@ -31,7 +31,7 @@ use crate::shard::store::maintenance::value_len_of;
 use crate::transaction::side_effects::{Announcement, Counted, Notable, RareEffects, SideEffects};
 
 /// About what a request takes beside its command: its bytes come and go.
-const REQUEST_NS: u64 = 1000;
+pub(super) const REQUEST_NS: u64 = 1000;
 
 /// When a request is counted.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -265,7 +265,7 @@ impl Shard {
         Some(took_ns)
     }
 
-    fn add_group_time(&self, slot: u16, ns: u64) {
+    pub(super) fn add_group_time(&self, slot: u16, ns: u64) {
         self.env.node_state.group_ns[usize::from(group_of(slot))].fetch_add(ns, Ordering::Relaxed);
     }
 

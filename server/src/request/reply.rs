@@ -1,4 +1,4 @@
-//! Replies that no command writes itself: errors, and those that wait for the append-only log.
+//! Replies that no command writes itself: errors, and those that are deferred.
 
 use velodrome_protocol::command::{CommandError, Spec};
 use velodrome_protocol::resp::{ArgumentRange, ProtocolError};
@@ -6,6 +6,8 @@ use velodrome_transactions::Reply;
 
 use crate::limits::REPLY_COPIED_BYTES_MAX;
 use crate::mail::batch::{Request, Ticket};
+use crate::mail::deferred::DeferredReply;
+use crate::request::confirm::Deferral;
 use crate::session::Session;
 use crate::session::output::{flush_replies, reply, reply_with};
 use crate::session::wire::Wire;
@@ -15,25 +17,45 @@ pub(crate) const LINK_FLOODED: &str =
     "TRYAGAIN Too many large replies are in transit to another node; pipeline fewer of them";
 
 impl Shard {
-    /// Sends the reply to the current request, or defers it until its changes are durable. The
-    /// connection's next commands run meanwhile.
+    /// Sends the reply to the current request, or defers it. The connection's next commands run
+    /// meanwhile.
     #[inline]
     pub(crate) fn send_reply(
         &mut self,
         session: &mut Session,
         ready: Reply,
-        awaits_log: bool,
+        deferral: Option<Deferral>,
         wire: &mut impl Wire,
     ) {
-        if awaits_log {
-            let request = self.own_request(session, 0);
-            self.store.reply_when_durable(self.env.id, &request, ready);
+        if let Some(deferral) = deferral {
+            let request = self.own_request(session);
+            self.defer_reply(self.env.id, &request, ready, deferral);
         } else if ready.values.is_empty() && ready.bytes.len() <= REPLY_COPIED_BYTES_MAX {
             reply(session, wire, |out| out.encoded(&ready.bytes));
             self.keep_reply(ready);
         } else {
             reply_with(session, wire, ready);
         }
+    }
+
+    /// Sends a reply to shard `to` once it has its acknowledgements.
+    pub(super) fn defer_reply(
+        &mut self,
+        to: u16,
+        request: &Request,
+        mut reply: Reply,
+        Deferral { shard, acks }: Deferral,
+    ) {
+        let mut deferred = DeferredReply::new(to, request);
+        deferred.values = std::mem::take(&mut reply.values);
+        if reply.bytes.len() <= deferred.bytes.inline_size() {
+            deferred.bytes.extend_from_slice(&reply.bytes);
+            self.keep_reply(reply);
+        } else {
+            deferred.bytes = reply.bytes.into();
+        }
+        let store = self.loans.store(&mut self.store, shard);
+        store.defer(&mut self.env, &acks, &request.caller, deferred);
     }
 
     /// Keeps the memory of a short reply that has been copied.
@@ -53,17 +75,17 @@ impl Shard {
     }
 
     /// The current request as if another shard had sent it, so that its reply can be deferred.
-    pub(super) fn own_request(&mut self, session: &mut Session, slot: u16) -> Request {
+    pub(super) fn own_request(&mut self, session: &mut Session) -> Request {
         let reply_index = session.reserve_reply(self.env.id, false);
         self.env.mail.outstanding += 1;
         let ticket = Ticket::Reply { conn: session.conn(), reply_index };
-        Request { ticket, caller: session.caller(), slot, args: ArgumentRange::default() }
+        Request { ticket, caller: session.caller(), slot: 0, args: ArgumentRange::default() }
     }
 
     /// Reserves the place of a reply that another shard or thread writes.
     pub(crate) fn reserve_reply(&mut self, session: &mut Session) -> Ticket {
         self.env.metrics.runs_elsewhere = true;
-        self.own_request(session, 0).ticket
+        self.own_request(session).ticket
     }
 
     /// Answers a request that does not run. An open transaction will fail because of it; if the

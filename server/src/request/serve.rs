@@ -72,9 +72,12 @@ impl Shard {
             };
         let origin =
             Origin { caller: request.caller, client, client_shard: from, may_borrow: false };
+        if self.worker.forwarding().must_queue(from, request) {
+            return self.worker.queue_retry(&mut self.env, from, request, call.spec, call.args);
+        }
         match self.run_direct(call, &origin, wire) {
-            Ok((reply, true)) => self.store.reply_when_durable(from, request, reply),
-            Ok((reply, false)) => {
+            Ok((reply, Some(deferral))) => self.defer_reply(from, request, reply, deferral),
+            Ok((reply, None)) => {
                 self.env.answer(from, request.ticket, origin.caller.proto, |out| {
                     out.encoded(&reply.bytes)
                 });
@@ -148,7 +151,7 @@ impl Shard {
         let needs_transaction = is_multi_key && self.store.needs_admission(spec, args)
             || self.is_long(command, request.caller.db)
                 // A replica runs no transactions, and a request that must be retried keeps its order.
-                && self.env.serves(request.slot)
+                && self.store.owns(&self.env, request.slot)
                 && self.store.may_run(&self.env, request, (spec, command)).is_ok();
         if needs_transaction {
             let call = Call::of_client(spec, command, args);
@@ -166,7 +169,8 @@ impl Shard {
         (position, script): (Position, Option<Box<BegunScript>>),
         wire: &mut impl Wire,
     ) {
-        let has_moved = keys_of(&call.command).next().is_some() && !self.env.serves(request.slot);
+        let has_moved =
+            keys_of(&call.command).next().is_some() && !self.store.owns(&self.env, request.slot);
         if script.is_none() && (has_moved || self.worker.forwarding().must_queue(from, request)) {
             return self.worker.queue_retry(&mut self.env, from, request, call.spec, call.args);
         }

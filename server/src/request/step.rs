@@ -9,11 +9,11 @@ use velodrome_protocol::command::{Command, Route, SetCondition, Spec, flags};
 use velodrome_protocol::resp::Encoder;
 use velodrome_ring::slot;
 use velodrome_sync::ShardSet;
-use velodrome_transactions::Reply;
 
 use crate::limits::DIRECT_SEND_BYTES_MIN;
 use crate::mail::batch::Caller;
 use crate::mail::step::Op;
+use crate::request::confirm::Dependency;
 use crate::request::record;
 use crate::session::Session;
 use crate::session::output::{replies_directly, reply_now, reply_with_tail};
@@ -36,6 +36,7 @@ pub(crate) struct Stores {
     /// The shard that has all keys, if there is one.
     pub(crate) only: Option<u16>,
     pub(crate) all: ShardSet,
+    pub(crate) dependency: Dependency,
 }
 
 impl Stores {
@@ -43,7 +44,12 @@ impl Stores {
     pub(crate) fn of(shard: u16) -> Self {
         let mut all = ShardSet::default();
         all.insert(shard);
-        Self { only: Some(shard), all }
+        Self::new(Some(shard), all)
+    }
+
+    #[inline(always)]
+    pub(crate) fn new(only: Option<u16>, all: ShardSet) -> Self {
+        Self { only, all, dependency: Dependency::default() }
     }
 }
 
@@ -160,16 +166,16 @@ impl Shard {
             record::reply(&mut shard.env.metrics, &mut shard.env.budget, spec, reply);
             tail
         };
-        if writes && self.store.awaits_log() {
-            let mut reply = Reply::default();
+        if stores.dependency.exists() || writes && self.store.awaits_log() {
+            let mut reply = self.new_reply();
             let tail = run(self, &mut reply.encoder(caller.proto));
             reply.extend(b"", tail);
-            let awaits_log = self.end_writes(stores.all);
-            return self.send_reply(session, reply, awaits_log, wire);
+            let deferral = self.end_direct(stores.all, stores.dependency, &caller);
+            return self.send_reply(session, reply, deferral, wire);
         }
         reply_with_tail(session, wire, |out| run(self, out));
         if writes {
-            self.end_writes(stores.all);
+            self.end_direct(stores.all, stores.dependency, &caller);
         } else if let Some(shard) = stores.only {
             self.adopt_touched_keys(shard);
         }
@@ -232,30 +238,6 @@ impl Shard {
             });
         }
         self.store.publish_all(&mut self.env, events);
-    }
-
-    /// Ends a step or a direct transaction that may have written to these stores. Returns whether its
-    /// reply must wait for the append-only log.
-    #[inline]
-    pub(crate) fn end_writes(&mut self, mut shards: ShardSet) -> bool {
-        let mut has_logged = false;
-        for shard in shards {
-            has_logged |= self.loans.store(&mut self.store, shard).count_changes(&mut self.env);
-            self.adopt_touched_keys(shard);
-        }
-        let awaits_log = has_logged && self.store.awaits_log();
-        if awaits_log {
-            // The reply waits in this shard's store, so that must be in the same frame of the log.
-            shards.insert(self.env.id);
-        }
-        if has_logged && shards.count() > 1 {
-            let id = self.worker.transactions_mut().unused_id(self.env.id);
-            for shard in shards {
-                let store = self.loans.store(&mut self.store, shard);
-                store.end_aof_transaction(&self.env, id, shards.count() as u16);
-            }
-        }
-        awaits_log
     }
 }
 

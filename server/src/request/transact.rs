@@ -30,8 +30,8 @@ impl Shard {
         if is_usually_short(&call.command) && self.is_in_order(session) {
             let origin = Origin::of(session, self.env.id);
             match self.run_direct(call, &origin, wire) {
-                Ok((reply, awaits_log)) => {
-                    self.send_reply(session, reply, awaits_log, wire);
+                Ok((reply, deferral)) => {
+                    self.send_reply(session, reply, deferral, wire);
                     return Outcome::Ran;
                 }
                 // To wait for a store costs less than messages, unless work would be seen to repeat.

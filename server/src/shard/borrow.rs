@@ -3,7 +3,8 @@
 use velodrome_sync::ShardSet;
 use velodrome_transactions::Mode;
 
-use crate::limits::{LOCK_PATIENCE_MS, STORE_RETRIES_MAX};
+use crate::limits::{CLUSTER_LOCK_PATIENCE_MS, LOCK_PATIENCE_MS, STORE_RETRIES_MAX};
+use crate::planted::Bug;
 use crate::session::Session;
 use crate::session::wire::Wire;
 use crate::shard::Shard;
@@ -12,16 +13,26 @@ use crate::shard::store::Store;
 use crate::shard::store::handover::Alarms;
 
 impl Shard {
-    /// Whether this shard takes part in lending. In a cluster, a write needs the links of its
-    /// store's owner. A shard that is paused, monitored or loading must see its commands.
+    /// Whether this shard takes part in lending. One that is paused, monitored or loading must see
+    /// its commands.
     #[inline]
     pub(crate) fn shares_stores(&self) -> bool {
-        self.env.allowed_routes.borrow && !self.restricted && !self.env.routes.is_clustered()
+        self.env.allowed_routes.borrow && !self.restricted && self.env.links.peer_count().is_some()
+    }
+
+    /// Whether a borrower would overtake what waits here: a message to this shard, a request that is
+    /// being retried, or a large value on its way to a replica.
+    #[inline]
+    fn could_be_overtaken(&self) -> bool {
+        self.env.has_undelivered()
+            || self.store.is_replicated()
+                && (self.env.links.lanes_bytes > 0
+                    || self.worker.forwarding().has_queues() && !Bug::LentWithRetries.is_planted())
     }
 
     /// Lends the store between two turns. Without `alarms` it is kept.
     pub(crate) fn lend_store(&mut self, alarms: Option<Alarms>, wire: &mut impl Wire) {
-        let waiters = match alarms.filter(|_| self.shares_stores() && !self.env.has_undelivered()) {
+        let waiters = match alarms.filter(|_| self.shares_stores() && !self.could_be_overtaken()) {
             Some(alarms) => {
                 self.store.begin_lending(&self.env, alarms);
                 self.loans.lend(&mut self.store)
@@ -130,6 +141,8 @@ impl Shard {
     #[cold]
     pub(crate) fn postpone(&mut self, session: &mut Session, obstacle: Obstacle) -> bool {
         let (now_ms, id) = (self.env.ctx.now_ms, self.env.id);
+        let patience_ms =
+            if self.store.is_replicated() { CLUSTER_LOCK_PATIENCE_MS } else { LOCK_PATIENCE_MS };
         let waited = &mut session.inbound_mut().waited;
         let shard = match obstacle {
             _ if !self.loans.may_borrow() => return false,
@@ -142,7 +155,7 @@ impl Shard {
                 shard
             }
             Obstacle::Locked(shard)
-                if now_ms < *waited.since_ms.get_or_insert(now_ms) + LOCK_PATIENCE_MS =>
+                if now_ms < *waited.since_ms.get_or_insert(now_ms) + patience_ms =>
             {
                 waited.retries = 0;
                 self.acquired_store(shard).watch_locks(id);

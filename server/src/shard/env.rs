@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use smallvec::SmallVec;
 use velodrome_config::{Config, FORBID_ROUTES_VAR, ReadPreference};
 use velodrome_control::ControlRequest;
 use velodrome_control::features::Features;
@@ -20,7 +21,7 @@ use crate::limits::{
     BATCH_CAPACITY_KEPT_BYTES, INVALIDATIONS_WAITING_MAX, LOCK_WAITERS_MAX, PUBLISHED_BYTES_MAX,
 };
 use crate::mail::Mail;
-use crate::mail::batch::{BatchEntry, Caller, Message, MessageBatch, Request, Ticket};
+use crate::mail::batch::{BatchEntry, Caller, Message, MessageBatch, Ticket};
 use crate::mail::mailbox::Mailboxes;
 use crate::mail::routes::Routes;
 use crate::pubsub::Publication;
@@ -112,8 +113,8 @@ impl Env {
     }
 
     /// How many replicas must confirm a request.
-    pub(crate) fn level_of(&self, request: &Request) -> Level {
-        request.caller.consistency.unwrap_or(self.config.consistency).into()
+    pub(crate) fn level_of(&self, caller: &Caller) -> Level {
+        caller.consistency.unwrap_or(self.config.consistency).into()
     }
 
     /// The time and the settings for a caller's command.
@@ -216,13 +217,6 @@ impl Env {
         self.routes.peer(address).is_some_and(|peer| linked(peer.member))
     }
 
-    /// Whether this shard serves the slot. Always true on a standalone node, whose shards never
-    /// disagree on routes.
-    #[inline]
-    pub(crate) fn serves(&self, slot: u16) -> bool {
-        self.routes.cluster.is_none() || self.routes.shard_of(slot) == self.id
-    }
-
     /// Whether received batches are still unprocessed. If so, further ones stay in the mailbox.
     pub(crate) fn has_undelivered(&self) -> bool {
         !self.mail.undelivered.is_empty()
@@ -290,8 +284,21 @@ impl Env {
         self.send(shard, Message::Publish { publication, count });
     }
 
+    /// Whether another node may have subscribers.
+    pub(crate) fn may_have_remote_subscribers(&mut self) -> bool {
+        !self.interested_shards().is_empty()
+    }
+
     fn send_to_other_nodes(&mut self, publication: &Publication) {
-        let (routes, now_ms) = (self.routes.clone(), self.ctx.now_ms);
+        for address in self.interested_shards() {
+            self.metrics.published_to_nodes += 1;
+            self.send(address, Message::Publish { publication: publication.clone(), count: None });
+        }
+    }
+
+    /// A shard of each other node that may have subscribers. It asks those nodes when that is due.
+    fn interested_shards(&mut self) -> SmallVec<[u16; 8]> {
+        let (routes, now_ms, mut shards) = (self.routes.clone(), self.ctx.now_ms, SmallVec::new());
         for peer in routes.peers() {
             let Some(link) = self.links.all.iter_mut().rfind(|link| link.peer == peer.member)
             else {
@@ -304,17 +311,12 @@ impl Env {
             if !self.reaches(address) {
                 continue;
             }
-            if is_wanted {
-                self.metrics.published_to_nodes += 1;
-                self.send(
-                    address,
-                    Message::Publish { publication: publication.clone(), count: None },
-                );
-            }
+            shards.extend(is_wanted.then_some(address));
             if may_ask {
                 self.send(address, Message::HasSubscribers { asked_ms: now_ms });
             }
         }
+        shards
     }
 
     /// Promises another node's shard that there will be no subscribers here for a while, if that is so.

@@ -60,6 +60,7 @@ impl Shard {
             interest: Interest::default(),
             is_full,
         });
+        self.env.links.count_peers();
         self.store.replica_reconnected(&self.env, peer);
         self.store.request_leases(&mut self.env);
         self.worker.repeat_prefixes(&mut self.env);
@@ -176,10 +177,44 @@ impl Shard {
         }
         if to == self.env.id {
             self.env.mail.remote.push(Delivery { from, position: None, batch });
+        } else if self.loans.may_borrow() && is_plain_replication(&batch) {
+            self.env.mail.for_stores.push((to, Delivery { from, position: None, batch }));
         } else {
             self.env.send(to, Message::Remote { from, batch: Box::new(batch) });
         }
         Some(())
+    }
+
+    /// Hands replication messages to other shards' stores, without waking their owners if possible.
+    #[inline(never)]
+    pub(crate) fn deliver_to_stores(&mut self) {
+        let mut deliveries = std::mem::take(&mut self.env.mail.for_stores);
+        for (to, Delivery { from, batch, .. }) in deliveries.drain(..) {
+            // Only its owner can report a store's lack of memory.
+            if self.env.has_undelivered()
+                || self.acquire_store(to).is_err()
+                || self.acquired_store(to).is_short_replica()
+            {
+                self.env.send(to, Message::Remote { from, batch: Box::new(batch) });
+                continue;
+            }
+            for entry in batch.entries {
+                let BatchEntry::Message(message) = entry else { continue };
+                let Message::Replication(messages) = *message else { continue };
+                self.loans.contention.count_foreign_keys(messages.len() as u32);
+                let store = self.loans.store(&mut self.store, to);
+                store.receive_replication(&mut self.env, from, messages);
+            }
+        }
+        self.env.mail.for_stores = deliveries;
+    }
+
+    /// Sends the changes in borrowed stores to their replicas, and releases acknowledged replies.
+    #[inline]
+    pub(crate) fn replicate_loans(&mut self) {
+        if self.loans.has_any() && self.store.is_replicated() {
+            self.loans.for_each(|store| store.send_changes(&mut self.env));
+        }
     }
 
     /// Sends the turn's message batches to other nodes.
@@ -271,6 +306,7 @@ impl Shard {
     pub(crate) fn unlinked(&mut self, conn: ConnId, wire: &mut impl Wire) {
         let Some(at) = self.env.links.all.iter().position(|link| link.conn == conn) else { return };
         let Link { peer, number, .. } = self.env.links.all.remove(at);
+        self.env.links.count_peers();
         self.env.control_requests.push(ControlRequest::LinkLost { peer, link: number });
         let Some(route_peer) = self.env.routes.peers().iter().find(|it| it.member == peer) else {
             return;
@@ -331,4 +367,12 @@ impl Shard {
             self.env.send_invalidation(shard, Invalidation::All);
         }
     }
+}
+
+/// Whether a batch has nothing but changes and acknowledgements.
+fn is_plain_replication(batch: &MessageBatch) -> bool {
+    batch.entries.iter().all(|entry| {
+        matches!(entry, BatchEntry::Message(message) if matches!(&**message,
+            Message::Replication(all) if all.iter().all(|(_, it)| !it.resynchronises())))
+    })
 }

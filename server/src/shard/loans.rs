@@ -6,6 +6,9 @@
 //!
 //! A borrower runs commands at its own position in the node's order (`mail/order.rs`). So that is
 //! moved past all that the store has run, and no batch for the store may be in transit.
+//!
+//! In a cluster the borrower also replicates, over its own links. It sends what it has changed, and
+//! hands the store the changes and acknowledgements that it has received (`shard/links.rs`).
 
 use std::ops::{Deref, DerefMut};
 use std::sync::{Arc, OnceLock};
@@ -184,7 +187,7 @@ impl Loans {
                 return Err(Obstacle::Busy(shard));
             }
         };
-        let is_current = store.has_wall_clock_of(env);
+        let is_current = store.admits_borrower(env);
         let is_in_order = is_current && self.move_past(env, &store);
         if !is_in_order {
             let mut woken = Woken::default();

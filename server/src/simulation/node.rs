@@ -430,27 +430,10 @@ impl<A: Actor> Node<A> {
         wire.set_time(self.now_ms * 1_000_000, timers);
         let ended: Vec<usize> =
             (0..self.clients.len()).filter(|it| self.report_closed(*it, at)).collect();
-        self.turn_with_loans(at);
+        turn_with_loans(&mut self.turns, at, &mut self.rng);
         ended.into_iter().for_each(|number| self.reconnect(number));
         if self.rng.random_ratio(1, 3) {
             self.compression_worker.compress_one(&mut self.compressor);
-        }
-    }
-
-    /// Runs a turn during which most other shards lend their stores. Tests look into the stores
-    /// between turns, so each is reclaimed afterwards.
-    fn turn_with_loans(&mut self, at: usize) {
-        for shard in (0..self.turns.len()).filter(|shard| *shard != at) {
-            if self.rng.random_ratio(3, 4) {
-                self.turns[shard].lend_store();
-            }
-        }
-        self.turns[at].turn();
-        for turn in &mut self.turns {
-            assert!(turn.shard.reclaim_store(), "a loan ends with its turn");
-            // A busy shard lends its store sooner or later, which wakes those that wait for it.
-            turn.lend_store();
-            assert!(turn.shard.reclaim_store());
         }
     }
 
@@ -504,5 +487,22 @@ impl<A: Actor> Node<A> {
         let conn = self.open(shard);
         let client = &mut self.clients[number];
         (client.shard, client.conn, client.state) = (shard, conn, ConnState::Open);
+    }
+}
+
+/// Runs a turn during which most other shards lend their stores. Tests look into the stores between
+/// turns, so each is reclaimed afterwards.
+pub(super) fn turn_with_loans(turns: &mut [Turn<SimulatedWire>], at: usize, rng: &mut SmallRng) {
+    for shard in (0..turns.len()).filter(|shard| *shard != at) {
+        if rng.random_ratio(3, 4) {
+            turns[shard].lend_store();
+        }
+    }
+    turns[at].turn();
+    for turn in turns {
+        assert!(turn.shard.reclaim_store(), "a loan ends with its turn");
+        // A busy shard lends its store sooner or later, which wakes those that wait for it.
+        turn.lend_store();
+        assert!(turn.shard.reclaim_store());
     }
 }

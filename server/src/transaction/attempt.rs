@@ -155,7 +155,7 @@ impl Attempt {
         }
         let mut exchange = self.exchange.get();
         exchange.reply_size.add_written(out.written_len() - start);
-        exchange.now_ns - began_ns
+        exchange.now_ns.saturating_sub(began_ns)
     }
 
     fn shard_of(&self, slot: u16) -> u16 {

@@ -87,7 +87,8 @@ impl Continuation {
     /// Adds the script's part on a shard, whose changes may go to the append-only log.
     pub(crate) fn add(&mut self, shard: u16, journal: &mut Journal, is_logged: bool) {
         let has_changes = is_logged && journal.has_entries();
-        self.participants.push(ParticipantStatus { shard, has_changes, ..Default::default() });
+        let changed_groups = journal.changed_groups().collect();
+        self.participants.push(ParticipantStatus { shard, has_changes, changed_groups });
         self.locks.merge(&journal.locks);
         self.has_written |= journal.has_written();
         self.ready_keys.append(&mut journal.ready_keys);

@@ -7,10 +7,11 @@ use velodrome_protocol::command::{Command, Route, Spec, flags};
 use velodrome_protocol::resp::Args;
 use velodrome_ring::cluster::group_of;
 use velodrome_ring::replication::{Level, Refusal, SILENCE_MS_MAX};
+use velodrome_transactions::Mode;
 
 use crate::cluster::replication::{Groups, Replication, Unavailable};
 use crate::limits::TIGHT_BYTES;
-use crate::mail::batch::{Request, Ticket};
+use crate::mail::batch::{Caller, Request, Ticket};
 use crate::session::Session;
 use crate::shard::env::Env;
 use crate::shard::store::Store;
@@ -107,7 +108,7 @@ impl Store {
             };
             return if served { Ok(()) } else { Err(Unavailable::Retry) };
         }
-        let level = env.level_of(request);
+        let level = env.level_of(&request.caller);
         let is_in_doubt = match command.route() {
             Route::Key(_) => self.ledger().is_in_doubt(request.slot),
             _ => keys_of(command).any(|key| self.ledger().is_in_doubt(velodrome_ring::slot(key))),
@@ -131,23 +132,44 @@ impl Store {
         level: Level,
     ) -> Result<(), Unavailable> {
         self.may_change_group(env, group, level)?;
-        match self.replicas_refuse(env, spec, group) {
+        match spec.flags.contains(flags::DENYOOM) && self.has_full_replica(env, group) {
             true => Err(Unavailable::Error(data::OUT_OF_MEMORY)),
             false => Ok(()),
         }
     }
 
-    /// Whether this shard serves a slot, and no prepared change to it is in doubt.
+    /// Whether any command could use a slot of a replicated store now. If not, [`Store::may_run`]
+    /// decides for each.
+    pub(crate) fn may_use(&mut self, env: &Env, caller: &Caller, slot: u16, mode: Mode) -> bool {
+        let group = group_of(slot);
+        self.serves(env, slot)
+            && match mode {
+                Mode::Shared => self.is_leased(env, group),
+                Mode::Exclusive => {
+                    self.may_start_changing(env, group, env.level_of(caller)).is_ok()
+                        && !self.has_full_replica(env, group)
+                }
+            }
+    }
+
+    /// Whether the routes lead to this store for a slot. Always true on a standalone node, whose
+    /// shards never disagree on routes.
     #[inline]
-    pub(crate) fn serves(&self, env: &Env, slot: u16) -> bool {
-        env.serves(slot) && !self.ledger().is_in_doubt(slot)
+    pub(crate) fn owns(&self, env: &Env, slot: u16) -> bool {
+        env.routes.cluster.is_none() || env.routes.shard_of(slot) == self.id
+    }
+
+    /// Whether this store owns a slot, and no prepared change to it is in doubt.
+    #[inline]
+    fn serves(&self, env: &Env, slot: u16) -> bool {
+        self.owns(env, slot) && !self.ledger().is_in_doubt(slot)
     }
 
     /// Whether this shard answers reads of a slot with its replica: the primary is gone, or farther away than wanted.
     #[cold]
     pub(crate) fn serves_from_replica(&self, env: &Env, slot: u16) -> bool {
         let may_stand_in = env.reads_nearest() || !env.reaches(env.routes.shard_of(slot));
-        may_stand_in && self.replica_of(env, slot) == Some(env.id)
+        may_stand_in && self.replica_of(env, slot) == Some(self.id)
     }
 
     /// Whether this shard may write to a group now. The first write of a transaction decides for all of its others.

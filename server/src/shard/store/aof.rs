@@ -51,7 +51,7 @@ impl Store {
         let buffer = self.logged_buffers();
         match &self.aof {
             // If too many are queued, drop it: the primary retransmits.
-            Some(handle) if handle.aof.durable(env.id) < buffer => {
+            Some(handle) if handle.aof.durable(self.id) < buffer => {
                 let acks = &mut self.awaiting_fsync.acks;
                 if acks.len() < ACKS_WAITING_MAX {
                     acks.push_back((buffer, to, ack));

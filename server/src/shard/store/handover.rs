@@ -24,10 +24,23 @@ pub(super) struct Handover {
     position: Position,
     now_ms: u64,
     alarms: Alarms,
+    /// The owner's, when it lent the store.
+    cluster: ClusterView,
     /// It was borrowed since its owner last had it.
     was_borrowed: bool,
     /// The shards with requests that wait until a lock is released.
     lock_watchers: ShardSet,
+}
+
+/// The revision of the cluster state that a shard has, and how many nodes it is linked to.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct ClusterView(Option<(u64, Option<usize>)>);
+
+impl ClusterView {
+    #[inline]
+    fn of(env: &Env) -> Self {
+        Self(env.routes.cluster.as_ref().map(|it| (it.revision, env.links.peer_count())))
+    }
 }
 
 impl Store {
@@ -40,16 +53,22 @@ impl Store {
         self.handover.now_ms
     }
 
-    /// Whether the store converts expiry times as this shard does. A sleeping owner notices a step
-    /// of the system clock late.
-    pub(crate) fn has_wall_clock_of(&self, env: &Env) -> bool {
+    /// Whether this shard would do with the store what its owner does. A sleeping owner notices a
+    /// step of the system clock late, and each shard adopts a cluster state in its own time.
+    pub(crate) fn admits_borrower(&self, env: &mut Env) -> bool {
+        // A key's notifications keep their order only on one link.
+        let may_notify = !self.replication.lease_grantors.is_empty()
+            && self.consumers().events.classes.is_enabled();
         self.consumers().wall_offset_ms.abs_diff(env.ctx.wall_offset_ms) <= 2 * WALL_STEP_MS_MIN
+            && self.handover.cluster == ClusterView::of(env)
+            && env.ctx.now_ms >= self.replication.resyncs_until_ms
+            && !(may_notify && env.may_have_remote_subscribers())
     }
 
     /// Prepares the store for being lent.
     #[inline]
     pub(crate) fn begin_lending(&mut self, env: &Env, alarms: Alarms) {
-        self.handover.alarms = alarms;
+        (self.handover.alarms, self.handover.cluster) = (alarms, ClusterView::of(env));
         self.engine.effects_mut().has_changed = false;
         self.hand_over(env);
     }
@@ -66,6 +85,9 @@ impl Store {
         self.handover.was_borrowed = true;
         self.hand_over(env);
         let needs_upkeep = self.consumers().has_changed && self.follow_up_changes(env);
+        if self.is_replicated() {
+            self.follow(env);
+        }
         let is_logged = self.submit_to_aof(env);
         let mut woken = self.take_lock_watchers();
         if needs_upkeep || !is_logged || !self.handover.alarms.is_ticking || self.has_work() {

@@ -25,7 +25,7 @@ impl Store {
     /// Whether this shard's value of a key is the latest and cannot be lost. Always true on a
     /// standalone node.
     #[inline]
-    pub(super) fn has_latest(&self, env: &Env, slot: u16, key: &[u8]) -> bool {
+    pub(crate) fn has_latest(&self, env: &Env, slot: u16, key: &[u8]) -> bool {
         self.is_settled(env, group_of(slot)) || self.has_latest_of(env, slot, key)
     }
 

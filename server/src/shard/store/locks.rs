@@ -119,7 +119,7 @@ impl Store {
             self.follow(env);
             self.count_changes(env);
         }
-        self.commit_changes(participant);
+        self.commit_changes(env, participant);
         self.commit_records(participant);
         self.end_aof_transaction(
             env,
@@ -127,19 +127,22 @@ impl Store {
             if Bug::SeparateLogging.is_planted() { 0 } else { aof_shards },
         );
         let doubtful = std::mem::take(&mut participant.doubtful);
-        let acks = request.map(|request| self.acknowledgements(env, request, |_, _| doubtful));
+        let acks =
+            request.map(|request| self.acknowledgements(env, &request.caller, |_, _| doubtful));
         if self.records_changes {
             self.follow(env);
             self.count_changes(env);
-            self.resume_groups(env, participant);
         }
         acks
     }
 
-    /// The part of a commit that concerns neither replicas nor other shards.
+    /// The part of a commit that concerns no other shard. The caller replicates the changes.
     #[inline]
-    pub(crate) fn commit_changes(&mut self, participant: &mut Participant) {
+    pub(crate) fn commit_changes(&mut self, env: &mut Env, participant: &mut Participant) {
         self.engine.effects_mut().commit(participant.journal_mut());
+        if self.is_replicated() {
+            self.resume_groups(env, participant);
+        }
         self.engine.add_lookups(std::mem::take(&mut participant.lookups));
     }
 

@@ -162,10 +162,10 @@ impl Store {
         spec: Option<&Spec>,
         writes: bool,
     ) -> Result<(), Unavailable> {
-        let (group, level) = (group_of(request.slot), env.level_of(request));
+        let (group, level) = (group_of(request.slot), env.level_of(&request.caller));
         match spec {
             _ if self.ledger().is_in_doubt(request.slot) => Err(Unavailable::Retry),
-            _ if !writes => env.serves(request.slot).then_some(()).ok_or(Unavailable::Retry),
+            _ if !writes => self.owns(env, request.slot).then_some(()).ok_or(Unavailable::Retry),
             Some(spec) => self.may_write_group(env, spec, group, level),
             None => self.may_change_group(env, group, level),
         }
@@ -272,7 +272,7 @@ impl Store {
         let doubtful = |it: &Self, env: &Env| {
             groups.filter(|group| needs_all || !it.is_settled(env, *group)).collect()
         };
-        let acks = self.acknowledgements(env, request, doubtful);
+        let acks = self.acknowledgements(env, &request.caller, doubtful);
         self.reply_after(env, &acks, from, request, start, None);
         Err(Stop::Deferred)
     }

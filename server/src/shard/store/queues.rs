@@ -24,8 +24,8 @@ impl Store {
     pub(crate) fn queues(&self, env: &Env) -> Vec<Queue> {
         let effects = self.engine.effects();
         let keys: BTreeSet<_> = effects.queues.keys().chain(effects.waiters.keys()).collect();
-        let found =
-            keys.into_iter().filter(|(_, key)| env.serves(slot(key))).filter_map(|(db, key)| {
+        let found = keys.into_iter().filter(|(_, key)| self.owns(env, slot(key))).filter_map(
+            |(db, key)| {
                 let (blocked, awaits_list) = effects.waiters.blocked_on(db, key);
                 let backlog = self
                     .backlog(env, db, key, 1)
@@ -33,7 +33,8 @@ impl Store {
                 let has_consumers =
                     blocked > 0 || backlog.groups.as_ref().is_some_and(|it| !it.is_empty());
                 Some((Reverse((has_consumers, backlog.len)), db, key, blocked))
-            });
+            },
+        );
         let ranked: BTreeSet<_> = found.collect();
         let queues = ranked.into_iter().take(REPORTED_MAX).map(
             |(Reverse((_, length)), db, key, blocked_clients)| {

@@ -9,7 +9,6 @@
 //! ```
 
 use velodrome_engine::{Change as EngineChange, Effect};
-use velodrome_protocol::command::{Spec, flags};
 use velodrome_ring::cluster::SLOTS_PER_GROUP;
 use velodrome_ring::replication::Message as ReplicationMessage;
 
@@ -74,15 +73,19 @@ impl Store {
         admits
     }
 
-    /// Reports to the primary at `address` if this replica is low on memory.
-    pub(super) fn report_shortage(&mut self, env: &mut Env, address: u16) {
-        match self.lacking_bytes() {
-            0 => self.end_shortage(env),
-            bytes => {
-                self.replication.shortages.notify(address);
-                env.send(address, Message::MemoryShortage { bytes });
-            }
+    /// Whether this replica is low on memory, or its primaries think so.
+    pub(crate) fn is_short_replica(&self) -> bool {
+        self.replication.shortages.has_notified() || self.lacking_bytes() > 0
+    }
+
+    /// Reports to the primaries at these addresses if this replica is low on memory.
+    pub(super) fn report_shortage(&mut self, env: &mut Env, primaries: &[u16]) {
+        let bytes = self.lacking_bytes();
+        for &address in primaries.iter().filter(|_| bytes > 0) {
+            self.replication.shortages.notify(address);
+            env.send(address, Message::MemoryShortage { bytes });
         }
+        self.end_shortage(env);
     }
 
     /// Notifies the primaries if a shortage is over.
@@ -118,17 +121,13 @@ impl Store {
         }
     }
 
-    /// Whether a write must be rejected because a replica of its group is low on memory and nothing
-    /// can be evicted.
+    /// Whether writes that need memory must be rejected, because a replica of their group is low on
+    /// memory and nothing can be evicted.
     #[inline]
-    pub(super) fn replicas_refuse(&mut self, env: &Env, spec: &Spec, group: u16) -> bool {
-        self.replication.shortages.replicas(env.ctx.now_ms).next().is_some()
-            && spec.flags.contains(flags::DENYOOM)
-            && self.has_full_replica(env, group)
-    }
-
-    #[cold]
-    fn has_full_replica(&mut self, env: &Env, group: u16) -> bool {
+    pub(super) fn has_full_replica(&mut self, env: &Env, group: u16) -> bool {
+        if self.replication.shortages.replicas(env.ctx.now_ms).next().is_none() {
+            return false;
+        }
         // A transaction that has started writing runs to completion.
         let has_begun = self.participants().active().is_some_and(|journal| journal.has_written());
         let evicts = !self.engine.policy().can_reject_writes() || self.engine.evictable_items() > 0;

@@ -23,7 +23,8 @@ use velodrome_ring::replication::{
 use crate::cluster::replication::Replication;
 use crate::durability::aof::Backpressure;
 use crate::limits::{
-    COMMANDS_PER_BATCH_MAX, COMPOUND_CHANGE_BYTES_MAX, RANGE_BYTES_MAX, UNCOMMITTED_BYTES_MAX,
+    COMMANDS_PER_BATCH_MAX, COMPOUND_CHANGE_BYTES_MAX, RANGE_BYTES_MAX, RESYNC_QUIET_MS,
+    UNCOMMITTED_BYTES_MAX,
 };
 use crate::mail::batch::{BatchEntry, Message};
 use crate::mail::groups::GroupSet;
@@ -299,17 +300,41 @@ impl Store {
         messages: Vec<GroupMessage>,
     ) {
         let Some(from) = env.routes.peer(address).map(|peer| peer.member) else { return };
-        let has_replicated =
-            messages.iter().any(|(_, it)| !matches!(it, ReplicationMessage::Ack { .. }));
+        let mut primaries = SmallVec::<[u16; 8]>::new();
         let mut messages = messages.into_iter();
         while !messages.as_slice().is_empty() {
             let count = self.prefetch_changes(messages.as_slice());
             for (group, message) in messages.by_ref().take(count) {
-                self.receive_message(env, from, group, message);
+                if !matches!(message, ReplicationMessage::Ack { .. })
+                    && let Some(primary) = env.routes.replica_address(group, from)
+                    && !primaries.contains(&primary)
+                {
+                    primaries.push(primary);
+                }
+                if self.replication.replica(group).is_some_and(|it| it.is_early(&message)) {
+                    self.replication.window.push(env.ctx.now_ms, from, (group, message));
+                } else {
+                    self.receive_message(env, from, group, message);
+                }
             }
         }
-        if has_replicated {
-            self.report_shortage(env, address);
+        self.drain_window(env);
+        if env.id == self.id && !primaries.is_empty() {
+            self.report_shortage(env, &primaries);
+        }
+    }
+
+    /// Handles the early messages that are due.
+    fn drain_window(&mut self, env: &mut Env) {
+        loop {
+            let Replication { window, replicas, .. } = &mut self.replication;
+            let is_early = |(group, message): &GroupMessage| {
+                replicas[usize::from(*group)].as_ref().is_some_and(|it| it.is_early(message))
+            };
+            let Some((from, (group, message))) = window.pop(env.ctx.now_ms, is_early) else {
+                return;
+            };
+            self.receive_message(env, from, group, message);
         }
     }
 
@@ -337,6 +362,9 @@ impl Store {
         group: u16,
         mut message: ReplicationMessage<Change>,
     ) {
+        if message.resynchronises() {
+            self.replication.resyncs_until_ms = env.ctx.now_ms + RESYNC_QUIET_MS;
+        }
         let (mut is_complete, mut is_prepared) = (true, false);
         let mut prepared_value = |_, write: &Effect<'_>, _| {
             is_prepared = true;
@@ -470,6 +498,7 @@ impl Store {
             return false;
         }
         self.follow(env);
+        self.drain_window(env);
         self.renew_reads(env);
         self.end_shortage(env);
         let mut has_beaten = false;
@@ -482,6 +511,13 @@ impl Store {
         has_beaten
             | self.have_replicas_joined(env)
             | std::mem::take(&mut self.replication.read_leases.have_resumed)
+    }
+
+    /// The part of [`Store::replicate`] that a borrower does.
+    pub(crate) fn send_changes(&mut self, env: &mut Env) {
+        self.follow(env);
+        self.end_turn_of_groups(env);
+        self.send_decided_replies(env);
     }
 
     /// Marks the groups that may be due to send a heartbeat. Returns whether an interval has passed.

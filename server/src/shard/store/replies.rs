@@ -16,7 +16,7 @@ use velodrome_transactions::Reply;
 use crate::cluster::replication::Groups;
 use crate::durability::handover::AwaitingFsync;
 use crate::durability::records::Records;
-use crate::mail::batch::{Message, Request, Ticket};
+use crate::mail::batch::{Caller, Message, Request, Ticket};
 use crate::mail::deferred::{Counted, DeferredReply};
 use crate::mail::groups::GroupSet;
 use crate::shard::consumers::RecordedChange;
@@ -27,9 +27,6 @@ use crate::transaction::wait::Wait;
 /// The reply to a write whose changes found no room in the log.
 const MAY_NOT_LAST: &str =
     "MISCONF The append-only log's disk is full or has failed: the write may not be durable";
-
-pub(crate) const UNCERTAIN: &str =
-    "UNCERTAIN Too few replicas acknowledged the command in time: it may or may not persist";
 
 pub(crate) const UNREAD: &str =
     "TRYAGAIN Too few replicas confirmed in time that this value is current; try again";
@@ -50,6 +47,15 @@ impl Acknowledgements {
     pub(crate) fn of_groups(groups: GroupSet, level: Level, awaits_log: bool) -> Self {
         let groups = groups.iter().filter(|_| level != Level::One).collect();
         Self { groups, level, only_reads: true, awaits_log }
+    }
+
+    /// That of the append-only log, for all that the store has recorded.
+    pub(crate) fn of_log() -> Self {
+        Self { groups: Groups::new(), level: Level::One, only_reads: false, awaits_log: true }
+    }
+
+    pub(crate) fn count(&self) -> u32 {
+        self.groups.len() as u32 + u32::from(self.awaits_log)
     }
 }
 
@@ -76,7 +82,7 @@ impl Store {
         tail: Option<ZeroCopyValue>,
     ) {
         if self.records_changes {
-            let acks = self.acknowledgements(env, request, |it, env| {
+            let acks = self.acknowledgements(env, &request.caller, |it, env| {
                 it.doubtful_groups(env, request, command)
             });
             return self.reply_after(env, &acks, to, request, start, tail);
@@ -89,7 +95,7 @@ impl Store {
     pub(crate) fn acknowledgements(
         &mut self,
         env: &mut Env,
-        request: &Request,
+        caller: &Caller,
         doubtful: impl FnOnce(&Self, &Env) -> Groups,
     ) -> Acknowledgements {
         let mut groups = asked_groups(&self.engine.effects().recorded);
@@ -98,9 +104,9 @@ impl Store {
         if only_reads && self.replication.is_enabled() {
             groups = doubtful(self, env);
         }
-        let level = match env.level_of(request) {
+        let level = match env.level_of(caller) {
             // The primary alone answers reads, so a majority is enough to keep what they have found.
-            Level::All if only_reads && request.caller.consistency.is_none() => Level::Quorum,
+            Level::All if only_reads && caller.consistency.is_none() => Level::Quorum,
             level => level,
         };
         if level == Level::One {
@@ -120,30 +126,36 @@ impl Store {
         start: usize,
         tail: Option<ZeroCopyValue>,
     ) {
-        let Acknowledgements { ref groups, level, only_reads, awaits_log: logs } = *acks;
-        let left = groups.len() as u32 + u32::from(logs);
-        if left == 0 {
+        if acks.count() == 0 {
             return env.mail.outbox[to].push_reply(request.ticket, tail);
         }
         let replies = &mut env.mail.outbox[to].reply_bytes;
         let bytes = SmallVec::from_slice(&replies[start..]);
         replies.truncate(start);
-        let doubt = if only_reads && !logs { UNREAD } else { UNCERTAIN };
-        let answer = DeferredReply {
-            bytes,
-            tail,
-            pending_acks: left,
-            uncertain_error: doubt,
-            ..self.deferred_reply(to, request)
-        };
-        let number = self.deferred_replies.defer(answer);
-        if logs {
+        let reply = DeferredReply { bytes, tail, ..DeferredReply::new(to, request) };
+        self.defer(env, acks, &request.caller, reply);
+    }
+
+    /// Sends a reply once it has its acknowledgements, of which there is at least one.
+    pub(crate) fn defer(
+        &mut self,
+        env: &mut Env,
+        acks: &Acknowledgements,
+        caller: &Caller,
+        mut reply: DeferredReply,
+    ) {
+        let Acknowledgements { ref groups, level, only_reads, awaits_log } = *acks;
+        reply.pending_acks = acks.count();
+        if only_reads && !awaits_log {
+            reply.uncertain_error = UNREAD;
+        }
+        let number = self.deferred_replies.defer(self.id, reply);
+        if awaits_log {
             self.await_log(number);
         }
         let now_ms = env.ctx.now_ms;
         for &group in groups {
-            let asks =
-                only_reads && (request.caller.consistency.is_some() || !self.is_leased(env, group));
+            let asks = only_reads && (caller.consistency.is_some() || !self.is_leased(env, group));
             if asks {
                 // While the replicas owe a reply, their links do not count as a sign of life.
                 self.update_liveness(group);
@@ -159,41 +171,11 @@ impl Store {
         }
     }
 
-    /// Sends a reply once the append-only log has all that this store has recorded so far.
-    pub(crate) fn reply_when_durable(&mut self, to: u16, request: &Request, reply: Reply) {
-        let (bytes, values) = (SmallVec::from_vec(reply.bytes), reply.values);
-        let deferred = DeferredReply { bytes, values, ..self.deferred_reply(to, request) };
-        let number = self.deferred_replies.defer(deferred);
-        self.await_log(number);
-    }
-
-    /// An empty reply that waits for one confirmation.
-    fn deferred_reply(&self, to: u16, request: &Request) -> DeferredReply {
-        let (ticket, proto) = (request.ticket, request.caller.proto);
-        // Parts of a reply are counted by their transaction.
-        let is_own = to == self.id && matches!(ticket, Ticket::Reply { .. });
-        let (bytes, tail, doubt) = (SmallVec::new(), None, UNCERTAIN);
-        let (left, uncertain) = (1, false);
-        DeferredReply {
-            to,
-            ticket,
-            proto,
-            bytes,
-            tail,
-            values: Vec::new(),
-            pending_acks: left,
-            uncertain,
-            uncertain_error: doubt,
-            counted: None,
-            is_local: is_own,
-        }
-    }
-
     /// WAIT and WAITAOF: answers once all that this shard has written so far is where it must be, or
     /// when time is up. Later writes do not count.
     pub(crate) fn wait(&mut self, env: &mut Env, to: u16, request: &Request, wait: Wait) {
         let (buffers, until_ms) = (self.logged_buffers(), wait.until_ms(env.ctx.now_ms));
-        let number = self.deferred_replies.defer(self.deferred_reply(to, request));
+        let number = self.deferred_replies.defer(self.id, DeferredReply::new(to, request));
         let mut pending_acks = 1;
         if wait.local_fsync == Some(true) && !self.is_fsynced(buffers) {
             pending_acks += 1;
@@ -262,7 +244,18 @@ impl Store {
         }
         let mut decided = std::mem::take(&mut self.replication.outcomes);
         decided.sort_unstable_by_key(|(number, _)| *number);
-        decided.drain(..).for_each(|(number, outcome)| self.confirmed(env, number, outcome));
+        decided.retain(|&(number, outcome)| {
+            // Over a borrower's link, it could overtake what the owner has sent to that node before.
+            let is_for_owner = env.id != self.id
+                && self
+                    .deferred_replies
+                    .get_mut(number)
+                    .is_some_and(|it| !env.routes.is_local(it.to));
+            if !is_for_owner {
+                self.confirmed(env, number, outcome);
+            }
+            is_for_owner
+        });
         self.replication.outcomes = decided;
     }
 

@@ -123,6 +123,10 @@ impl Forwarding {
             && !Bug::OvertakenRetry.is_planted()
     }
 
+    pub(crate) fn has_queues(&self) -> bool {
+        !self.queues.is_empty()
+    }
+
     /// Whether a connection of shard `from` has a queue for any slot.
     #[inline]
     pub(crate) fn has_queue(&self, from: u16, conn: ConnId) -> bool {

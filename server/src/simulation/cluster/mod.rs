@@ -6,6 +6,7 @@
 //! replicas must be identical.
 
 mod acknowledgements;
+mod direct;
 mod forwarding;
 mod full_replicas;
 mod keyspace;
@@ -37,7 +38,7 @@ use velodrome_ring::replication::{Configuration, Member};
 use velodrome_ring::{NodeId, SLOT_COUNT};
 
 use super::actor::{Actor, Argv, Client, ConnState, Reply, argv, wrap_in_script};
-use super::node::{START_MS, Shards, SimConfig};
+use super::node::{START_MS, Shards, SimConfig, turn_with_loans};
 use super::seeds::each_seed;
 use super::serial_order::{Event, Operation, is_serializable};
 use super::wire::SimulatedWire;
@@ -617,15 +618,17 @@ impl<A: Actor> SimCluster<A> {
                 }
             }
         }
-        turn.turn();
-        if let Some(aofs) = &mut self.aofs {
+        turn_with_loans(&mut node.shards.turns, shard, &mut self.rng);
+        for (turn, aof) in
+            node.shards.turns.iter_mut().zip(self.aofs.iter_mut().flat_map(|aofs| &mut aofs[at]))
+        {
             turn.shard.store.follow(&mut turn.shard.env);
             turn.shard.store.log_positions(&turn.shard.env);
             let aof_records =
                 turn.shard.store.consumers_mut().aof_records.replace(Records::default());
-            let aof_records = aof_records.map(Records::into_bytes);
-            aofs[at][shard].extend(aof_records.filter(|records| !records.is_empty()));
+            aof.extend(aof_records.map(Records::into_bytes).filter(|records| !records.is_empty()));
         }
+        let turn = &mut node.shards.turns[shard];
         for request in std::mem::take(&mut turn.shard.env.control_requests) {
             if let ControlRequest::Propose(commands) = request
                 && !self

@@ -181,7 +181,7 @@ fn pipelines_keep_their_order_under_faults() {
 
 #[test]
 fn planted_reorderings_are_found() {
-    for bug in [Bug::OvertakenRetry, Bug::OvertakingScript] {
+    for bug in [Bug::OvertakenRetry, Bug::OvertakingScript, Bug::LentWithRetries] {
         PLANTED.set(Some(bug));
         let found = (0..50).find(|seed| catch_unwind(|| run_pipelines(*seed)).is_err());
         PLANTED.set(None);

@@ -41,6 +41,14 @@ fn cluster<A: Actor>(seed: u64, keys: &[String]) -> SimCluster<A> {
     sim
 }
 
+/// A key of a seed. Depending on that, each key has its own group, or they share two, or one.
+fn key(seed: u64, name: &str, number: usize) -> String {
+    match seed / 2 % 3 {
+        0 => format!("{name}:{seed}:{number}"),
+        groups => format!("{name}:{number}:{{{seed}:{}}}", number as u64 % groups),
+    }
+}
+
 /// Runs the clients under faults and, with append-only logs, through a total power loss.
 fn run_with_faults<A: Actor>(sim: &mut SimCluster<A>) {
     if sim.aofs.is_some() {
@@ -58,7 +66,7 @@ fn run_with_faults<A: Actor>(sim: &mut SimCluster<A>) {
 #[test]
 fn multi_key_histories_are_strictly_serializable() {
     each_seed("distributed histories", 12, |seed| {
-        let keys: Vec<_> = (0..4).map(|key| format!("key:{seed}:{key}")).collect();
+        let keys: Vec<_> = (0..4).map(|number| key(seed, "key", number)).collect();
         let (mut sim, history) = (cluster(seed, &keys), Rc::new(RefCell::new(Vec::new())));
         for _ in 0..CLIENTS {
             sim.connect(HistoryClient::new(keys.clone(), history.clone(), true));
@@ -71,6 +79,7 @@ fn multi_key_histories_are_strictly_serializable() {
 
 /// A client that moves money between accounts, and audits them.
 struct Teller {
+    seed: u64,
     number: usize,
     until_ms: u64,
     /// The transfers that it has made at least and at most.
@@ -87,12 +96,12 @@ impl Teller {
 }
 
 /// The key that counts a teller's transfers.
-fn counter(teller: usize) -> String {
-    format!("transfers:{teller}")
+fn counter(seed: u64, teller: usize) -> String {
+    key(seed, "transfers", teller)
 }
 
-fn accounts() -> String {
-    (0..ACCOUNTS).map(|account| format!("account:{account}")).collect::<Vec<_>>().join(" ")
+fn accounts(seed: u64) -> String {
+    (0..ACCOUNTS).map(|account| key(seed, "account", account)).collect::<Vec<_>>().join(" ")
 }
 
 fn number(reply: &Reply) -> i64 {
@@ -112,12 +121,12 @@ impl Actor for Teller {
         if now_ms >= self.until_ms {
             return None;
         }
-        let [from, to] = [(); 2].map(|()| format!("account:{}", rng.random_range(0..ACCOUNTS)));
+        let [from, to] = [(); 2].map(|()| key(self.seed, "account", rng.random_range(0..ACCOUNTS)));
         let (amount, counter, kind) =
-            (rng.random_range(1..1000), counter(self.number), rng.random_range(0..6));
+            (rng.random_range(1..1000), counter(self.seed, self.number), rng.random_range(0..6));
         let requests = match kind {
-            0 => format!("MGET {}", accounts()),
-            1 => format!("EVAL return(redis.call('MGET',unpack(ARGV))) 0 {}", accounts()),
+            0 => format!("MGET {}", accounts(self.seed)),
+            1 => format!("EVAL return(redis.call('MGET',unpack(ARGV))) 0 {}", accounts(self.seed)),
             2 => format!("EVAL {TRANSFER} 1 {from} {from} {to} {amount} {counter}"),
             _ => {
                 format!("MULTI\nDECRBY {from} {amount}\nINCRBY {to} {amount}\nINCR {counter}\nEXEC")
@@ -159,21 +168,21 @@ impl Actor for Teller {
 }
 
 fn run_bank(seed: u64) -> SimCluster<Teller> {
-    let keys: Vec<_> =
-        accounts().split(' ').map(String::from).chain((0..CLIENTS).map(counter)).collect();
+    let counters = (0..CLIENTS).map(|teller| counter(seed, teller));
+    let keys: Vec<_> = accounts(seed).split(' ').map(String::from).chain(counters).collect();
     let mut sim = cluster(seed, &keys);
     for number in 0..CLIENTS {
         let until_ms = sim.now_ms + FAULTY_MS;
-        sim.connect(Teller { number, until_ms, transfers: (0, 0), pending: (0, false) });
+        sim.connect(Teller { seed, number, until_ms, transfers: (0, 0), pending: (0, false) });
     }
     run_with_faults(&mut sim);
     let auditor = sim.connect_to(0);
     let read = |sim: &mut SimCluster<_>, key: &str| -> i64 {
         sim.request(auditor, &format!("INCRBY {key} 0"))[1..].parse().unwrap()
     };
-    assert_eq!(accounts().split(' ').map(|key| read(&mut sim, key)).sum::<i64>(), 0);
+    assert_eq!(accounts(seed).split(' ').map(|key| read(&mut sim, key)).sum::<i64>(), 0);
     for client in 0..CLIENTS {
-        let count = read(&mut sim, &counter(client));
+        let count = read(&mut sim, &counter(seed, client));
         sim.clients[client].1.actor.check_transfers(count);
     }
     sim
@@ -203,7 +212,7 @@ fn no_lock_and_no_record_outlives_its_transaction() {
 
 #[test]
 fn planted_bugs_are_found() {
-    for bug in [Bug::SkippedPrepare, Bug::LostRedo, Bug::ServingInDoubt] {
+    for bug in [Bug::SkippedPrepare, Bug::LostRedo, Bug::ServingInDoubt, Bug::TwoDependencies] {
         PLANTED.set(Some(bug));
         let found = (0..200).find(|seed| catch_unwind(|| _ = run_bank(*seed)).is_err());
         PLANTED.set(None);

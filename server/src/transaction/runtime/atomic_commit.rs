@@ -49,7 +49,7 @@ impl Shard {
             }
         };
         // Only what the client waits for may be at its own level.
-        let level = match (phase, self.env.level_of(&request)) {
+        let level = match (phase, self.env.level_of(&caller)) {
             (Phase::Prepare, level) | (Phase::Validate, level @ Level::One) => level,
             (Phase::Validate, level) if consistency.is_some() => level,
             _ => Level::Quorum,

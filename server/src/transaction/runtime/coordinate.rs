@@ -393,7 +393,18 @@ impl Shard {
         }
     }
 
-    fn send_for(&mut self, id: TransactionId, to: u16, mut message: Message, wire: &mut impl Wire) {
+    fn send_for(&mut self, id: TransactionId, to: u16, message: Message, wire: &mut impl Wire) {
+        let mut message = match message {
+            Message::Commit(request)
+                if Some(request.id.coordinator) == self.store.replication().me
+                    && request.id.attempt.shard == self.env.id
+                    && self.acquire_store(to).is_ok() =>
+            {
+                let from = self.env.id;
+                return self.with_store(to, |it| it.accept_commit(from, request, wire));
+            }
+            other => other,
+        };
         match &mut message {
             Message::Unblock { client } if self.acquire_store(to).is_ok() => {
                 let store = self.loans.store(&mut self.store, to);

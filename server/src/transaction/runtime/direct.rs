@@ -4,7 +4,8 @@
 //! until it ends. If it has to wait, a script *continues*: it fixes its position, enters its locks,
 //! and goes on with a coordinator at the call where it stopped. Any other command is rolled back
 //! unnoticed, and starts again there. A short `EXEC` is checked beforehand (`request/multi.rs`), so it
-//! never waits and keeps no undo log.
+//! never waits and keeps no undo log. In a cluster, a second group is a reason to wait
+//! (`request/confirm.rs`).
 
 use std::sync::Arc;
 use std::task::{Context, Waker};
@@ -28,11 +29,12 @@ use velodrome_transactions::{
 
 use crate::admin;
 use crate::limits::KEYS_PER_OP_MAX;
-use crate::mail::batch::{Caller, NO_SLOT, Request, Ticket, TransactionId};
+use crate::mail::batch::{Caller, Request, Ticket, TransactionId};
 use crate::mail::client::Client;
 use crate::mail::step::{Op, Task};
 use crate::planted::Bug;
 use crate::pubsub::Publication;
+use crate::request::confirm::{Deferral, Dependency};
 use crate::request::step::{self, Step, Stores};
 use crate::session::wire::Wire;
 use crate::session::{MultiQueue, Session};
@@ -109,6 +111,7 @@ struct Direct<'s, W> {
     now_ms: u64,
     /// `None` if it is certain to run to its end.
     parts: Option<Parts>,
+    dependency: Dependency,
     side_effects: SideEffects,
     reply_size: ReplySize,
     /// Its operations so far. Long values count as several.
@@ -134,27 +137,31 @@ struct RunningCall {
 }
 
 impl Shard {
-    /// Runs a command at the current position. Returns its reply, and whether that must wait for the
-    /// append-only log.
+    /// Runs a command at the current position. Returns its reply, and what that must wait for.
     pub(crate) fn run_direct(
         &mut self,
         call: &Call<'_>,
         origin: &Origin<'_>,
         wire: &impl Wire,
-    ) -> Result<(Reply, bool), Interrupted> {
-        self.acquire_declared(call, origin)
+    ) -> Result<(Reply, Option<Deferral>), Interrupted> {
+        let dependency = self
+            .acquire_declared(call, origin)
             .map_err(|obstacle| Interrupted { obstacle, script: None })?;
         let (mut reply, mut interpreter) = (self.new_reply(), None);
-        let mut direct = Direct::new(self, origin, Some(Parts::new()), wire);
+        let mut direct = Direct::new(self, (origin, dependency), Some(Parts::new()), wire);
         if poll_once(direct.run_command(call, &mut interpreter, &mut reply)) {
-            let awaits_log = direct.commit(ShardSet::default(), None);
+            let deferral = direct.commit(ShardSet::default(), None);
             self.record_reply(call.spec, &reply);
-            return Ok((reply, awaits_log));
+            return Ok((reply, deferral));
         }
         let interpreter = interpreter.filter(|_| !direct.is_within_write);
         if interpreter.is_some() {
             direct.forget_running_call();
             keys_of(&call.command).for_each(|key| direct.lock(slot(key), mode_of(call.spec)));
+            if direct.parts.as_ref().is_some_and(Parts::is_empty) {
+                // A first step on another node would bring its own clock.
+                direct.participant(direct.shard.env.id);
+            }
         }
         let Direct { parts, side_effects, now_ms, obstacle, .. } = direct;
         let parts = parts.expect("it keeps an undo log");
@@ -167,32 +174,33 @@ impl Shard {
     }
 
     /// Runs an `EXEC` that cannot fail or wait. It may write to the stores of `written`. Returns its
-    /// reply, whether that must wait for the append-only log, and whether it lacks a result.
+    /// reply, what that must wait for, and whether it lacks a result.
     pub(crate) fn exec_direct(
         &mut self,
         queued: &MultiQueue,
-        (origin, written): (&Origin<'_>, ShardSet),
+        origin: &Origin<'_>,
+        (written, dependency): (ShardSet, Dependency),
         wire: &impl Wire,
-    ) -> (Reply, bool, bool) {
+    ) -> (Reply, Option<Deferral>, bool) {
         let mut reply = self.new_reply();
-        let mut direct = Direct::new(self, origin, None, wire);
+        let mut direct = Direct::new(self, (origin, dependency), None, wire);
         assert!(poll_once(exec(&mut direct, queued.calls(), &mut reply)), "it was checked");
-        let awaits_log = direct.commit(written, Some(queued.exec_name));
-        (reply, awaits_log, direct.reply_size.is_incomplete())
+        let deferral = direct.commit(written, Some(queued.exec_name));
+        (reply, deferral, direct.reply_size.is_incomplete())
     }
 
-    /// Whether transactions may run without locks. With replicas, a commit needs its locks until they
-    /// have confirmed it.
-    #[inline]
-    pub(crate) fn may_run_direct(&self) -> bool {
-        !self.store.is_replicated() && self.env.allowed_routes.direct
-    }
-
-    fn acquire_declared(&mut self, call: &Call<'_>, origin: &Origin<'_>) -> Result<(), Obstacle> {
+    fn acquire_declared(
+        &mut self,
+        call: &Call<'_>,
+        origin: &Origin<'_>,
+    ) -> Result<Dependency, Obstacle> {
         // Near the memory limit, only a coordinator admits or refuses writes and the flags of scripts.
         let mode = mode_of(call.spec);
         let needs_memory = mode == Mode::Exclusive || call.is_script();
-        if !self.may_run_direct() || needs_memory && self.store.is_tight(0) {
+        if !self.env.allowed_routes.direct
+            || needs_memory && self.store.is_tight(0)
+            || mode == Mode::Exclusive && self.spans_groups(keys_of(&call.command).map(slot))
+        {
             return Err(Obstacle::Other);
         }
         let mut acquire = |key| self.acquire_for(slot(key), (mode, needs_memory), origin).map(drop);
@@ -208,7 +216,14 @@ impl Shard {
                 return Err(Obstacle::Other);
             }
         }
-        Ok(())
+        let mut dependency = Dependency::default();
+        // `EXEC` finds out whether watched keys are current.
+        if self.store.is_replicated() && !matches!(call.command, Command::Watch { .. }) {
+            for key in keys_of(&call.command) {
+                self.depend_on(&mut dependency, &origin.caller, (slot(key), None), mode)?;
+            }
+        }
+        Ok(dependency)
     }
 
     /// Acquires the store of a slot that may be used at once, and returns its shard.
@@ -277,7 +292,7 @@ impl<'s, W: Wire> Direct<'s, W> {
     #[inline]
     fn new(
         shard: &'s mut Shard,
-        origin: &'s Origin<'s>,
+        (origin, dependency): (&'s Origin<'s>, Dependency),
         parts: Option<Parts>,
         wire: &'s W,
     ) -> Self {
@@ -288,6 +303,7 @@ impl<'s, W: Wire> Direct<'s, W> {
             origin,
             caller: origin.caller,
             parts,
+            dependency,
             side_effects: SideEffects::default(),
             reply_size: ReplySize::default(),
             operations: 0,
@@ -312,9 +328,9 @@ impl<'s, W: Wire> Direct<'s, W> {
         }
     }
 
-    /// Returns whether the reply must wait for the append-only log.
+    /// Returns what the reply must wait for.
     #[inline]
-    fn commit(&mut self, mut written: ShardSet, exec_name: Option<[u8; 4]>) -> bool {
+    fn commit(&mut self, mut written: ShardSet, exec_name: Option<[u8; 4]>) -> Option<Deferral> {
         let shard = &mut *self.shard;
         for (owner, mut participant) in self.parts.iter_mut().flat_map(|parts| parts.drain(..)) {
             let store = shard.loans.store(&mut shard.store, owner);
@@ -324,13 +340,13 @@ impl<'s, W: Wire> Direct<'s, W> {
             if journal.has_written() {
                 written.insert(owner);
             }
-            store.commit_changes(&mut participant);
+            store.commit_changes(&mut shard.env, &mut participant);
             store.participants().retire(participant);
         }
-        let awaits_log = shard.end_writes(written);
+        let deferral = shard.end_direct(written, self.dependency, &self.origin.caller);
         let exec = exec_name.map(|name| (name, self.origin.caller.db));
         shard.commit_side_effects(&mut self.side_effects, self.origin.client, exec);
-        awaits_log
+        deferral
     }
 
     /// Takes back what the reads of an interrupted call have counted and announced.
@@ -357,6 +373,9 @@ impl<'s, W: Wire> Direct<'s, W> {
             .acquire_for(slot, (mode, mode == Mode::Exclusive), self.origin)
             .map_err(|it| self.wait_for(it))?;
         self.check_clock(owner)?;
+        self.shard
+            .depend_on(&mut self.dependency, &self.origin.caller, (slot, None), mode)
+            .map_err(|it| self.wait_for(it))?;
         self.participant(owner).journal_mut().locks.add(slot, mode);
         Ok(owner)
     }
@@ -385,16 +404,15 @@ impl<'s, W: Wire> Direct<'s, W> {
         &mut parts[at].1
     }
 
-    /// Runs an operation in a store whose slots it has claimed.
+    /// Runs an operation in a store whose slots it has claimed. `slot` is one of them.
     fn operate<R>(
         &mut self,
-        (owner, writes): (u16, bool),
+        (owner, slot, writes): (u16, u16, bool),
         spec: Option<&'static Spec>,
         run: impl FnOnce(&mut Shard, &mut Participant, &Op, &ExecContext) -> Result<R, Stop>,
     ) -> Result<R, Waits> {
         let ticket = Ticket::TransactionPart { transaction: ID, part: 0 };
-        let request =
-            Request { ticket, caller: self.caller, slot: NO_SLOT, args: ArgumentRange::default() };
+        let request = Request { ticket, caller: self.caller, slot, args: ArgumentRange::default() };
         let (client_shard, task) = (self.origin.client_shard, Task::Run);
         let op = Op { request, spec, client_shard, is_timed: false, counts_lookups: true, task };
         let ctx = self.context();
@@ -417,15 +435,15 @@ impl<'s, W: Wire> Direct<'s, W> {
         {
             return Err(Waits);
         }
-        let mut owner = 0;
-        for key in keys_of(&call.command) {
-            owner = self.enter(slot(key), mode_of(call.spec))?;
+        let (mut owner, mut last_slot) = (0, 0);
+        for slot in keys_of(&call.command).map(slot) {
+            (owner, last_slot) = (self.enter(slot, mode_of(call.spec))?, slot);
         }
         if self.shard.is_long_in(owner, &call.command, self.caller.db) {
             return Err(Waits);
         }
         let (command, out) = ((call.spec, &call.command), &mut reply.encoder(self.caller.proto));
-        let place = (owner, call.spec.flags.contains(flags::WRITE));
+        let place = (owner, last_slot, call.spec.flags.contains(flags::WRITE));
         let value = self.operate(place, Some(call.spec), |shard, participant, op, ctx| {
             shard.run_data_command(participant, op, command, (ctx, true), out)
         })?;
@@ -447,7 +465,7 @@ impl<'s, W: Wire> Direct<'s, W> {
             _ => {
                 let owners = keys_of(&call.command).map(|key| shard.env.routes.shard_of(slot(key)));
                 let all: ShardSet = owners.collect();
-                Stores { only: { all }.next().filter(|_| all.count() == 1), all }
+                Stores::new({ all }.next().filter(|_| all.count() == 1), all)
             }
         };
         let (spec, command, key) = (call.spec, &call.command, hashed.as_ref());
@@ -470,17 +488,17 @@ impl<'s, W: Wire> Direct<'s, W> {
         if let Some(locks) = self.running.as_mut().and_then(|call| call.unclaimed.take()) {
             locks.slots().iter().try_for_each(|(slot, mode)| self.enter(*slot, *mode).map(drop))?;
         }
-        let owner = self.enter(slot(&operation.key), Mode::of(operation.writes()))?;
+        let (slot, writes) = (slot(&operation.key), operation.writes());
+        let owner = self.enter(slot, Mode::of(writes))?;
         let spec = self.running.as_ref().map(|call| call.spec);
-        let output =
-            self.operate((owner, operation.writes()), spec, |shard, participant, op, ctx| {
-                step::apply(
-                    &mut shard.env,
-                    (&mut shard.store, participant),
-                    (op, operation),
-                    (ctx, true),
-                )
-            })?;
+        let output = self.operate((owner, slot, writes), spec, |shard, participant, op, ctx| {
+            step::apply(
+                &mut shard.env,
+                (&mut shard.store, participant),
+                (op, operation),
+                (ctx, true),
+            )
+        })?;
         self.operations += 1 + output.as_ref().map_or(0, Output::len_bytes) / BYTES_PER_OPERATION;
         // Work on a long string would stall the stores' owners, and its result cannot be stored.
         let is_heavy = matches!(&output, Ok(Output::Item(Some(item)))
@@ -493,6 +511,10 @@ impl<'s, W: Wire> Direct<'s, W> {
         let shards = 0..self.shard.env.node_state.shard_count() as u16;
         let is_alone = call.source == Source::Client;
         match call.command {
+            Command::Watch { keys } => self.shard.watch(&self.caller, keys, out),
+            _ if admin::run_for_script(self.shard, &call.command, out) => {}
+            // The others concern all nodes.
+            _ if self.shard.env.routes.is_clustered() => return Err(Waits),
             Command::Publish { topic, channel, text } => {
                 let Shard { env, worker, .. } = &mut *self.shard;
                 let is_elsewhere = |it: u16| it != env.id && worker.host().has_subscribers(it);
@@ -503,12 +525,10 @@ impl<'s, W: Wire> Direct<'s, W> {
                 }
                 out.integer(worker.count_subscribers(topic, channel) as i64);
             }
-            Command::Watch { keys } => self.shard.watch(&self.caller, keys, out),
             Command::DbSize if is_alone => self.shard.count_keys(&self.caller, out).ok_or(Waits)?,
             Command::Scan(scan) if is_alone => {
                 self.shard.scan_page(&self.caller, &scan, out).ok_or(Waits)?;
             }
-            _ if admin::run_for_script(self.shard, &call.command, out) => {}
             _ => {
                 // A coordinator would be too late for these locks, and would restart the script.
                 let changes_all =

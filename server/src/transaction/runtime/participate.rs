@@ -9,10 +9,10 @@ use velodrome_transactions::Position;
 
 use crate::limits::OPS_PER_SLICE_MAX;
 use crate::mail::batch::{Message, TransactionId};
+use crate::mail::deferred::UNCERTAIN;
 use crate::mail::step::{Abort, Ending, Order, StepEnd, StepResults, TransactionStep};
 use crate::session::wire::Wire;
 use crate::shard::Shard;
-use crate::shard::store::replies::UNCERTAIN;
 use crate::transaction::participant::{CROWDED, LockWaiter, Participant, PendingStep, State};
 use crate::transaction::runtime::operations::Progress;
 use crate::transaction::runtime::remote::report_end;

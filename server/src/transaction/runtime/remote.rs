@@ -107,7 +107,7 @@ impl Shard {
             // A distributed transaction's reads are validated when it commits.
             self.store.follow(&mut self.env);
             first.map(|request| {
-                self.store.acknowledgements(&mut self.env, &request, |_, _| Groups::new())
+                self.store.acknowledgements(&mut self.env, &request.caller, |_, _| Groups::new())
             })
         };
         let mut results = std::mem::take(&mut step.results.results).into_iter().peekable();

@@ -63,7 +63,7 @@ impl Store {
     ) -> Option<Box<[u8]>> {
         while swap.keys.is_empty() {
             let next = (swap.next_slot..SLOT_COUNT as u16)
-                .find(|slot| env.serves(*slot) && self.engine().slot_len(*slot) > 0)?;
+                .find(|slot| self.owns(env, *slot) && self.engine().slot_len(*slot) > 0)?;
             swap.next_slot = next + 1;
             for db in dbs {
                 let mut cursor = Some(Cursor::at(next.into()));
