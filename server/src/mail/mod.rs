@@ -55,7 +55,7 @@ pub(crate) struct Mail {
     pub(crate) undelivered: VecDeque<Delivery>,
     /// Batches from other nodes, which are processed after the next horizon.
     pub(crate) remote: Vec<Delivery>,
-    /// Those with replication messages for the stores of other shards.
+    /// Those that have arrived here for other shards of this node.
     pub(crate) for_stores: Vec<(u16, Delivery)>,
     pub(crate) order: OrderCursor,
     /// The shard's clock when it drew the last horizon.

@@ -281,7 +281,7 @@ impl<W: Wire> Turn<W> {
     /// The second phase: runs the requests of this shard's clients.
     pub(crate) fn execute(&mut self) {
         if !self.shard.env.mail.for_stores.is_empty() {
-            self.shard.deliver_to_stores();
+            self.shard.deliver_to_stores(&mut self.wire);
         }
         self.served_connections = self.shard.serve(&mut self.inputs, &mut self.wire);
         self.wire.throttle_receives(self.shard.receives_little(&self.wire));

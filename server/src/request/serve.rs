@@ -47,7 +47,7 @@ impl Shard {
             return;
         }
         self.serve_unlocked(from, request, (spec, command), args, key);
-        if self.store.consumers().waiters.is_touched() {
+        if self.store.consumers().waiters.is_touched() && self.store.id() == self.env.id {
             self.serve_touched(Start::At(position), wire);
         }
     }

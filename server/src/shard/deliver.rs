@@ -8,7 +8,7 @@ use velodrome_engine::Key;
 use velodrome_net::ConnId;
 use velodrome_protocol::command::Spec;
 use velodrome_protocol::resp::Args;
-use velodrome_transactions::{Position, Reply};
+use velodrome_transactions::{Mode, Position, Reply};
 
 use crate::limits::{COMMANDS_PER_BATCH_MAX, REPLY_COPIED_BYTES_MAX};
 use crate::mail::Delivery;
@@ -26,6 +26,7 @@ use crate::shard::worker::lost_replies::{close_instead, is_lost};
 use crate::shard::worker::slow_clients::{close_if_flooded, enforce_output_limit};
 use crate::tracking::Reader;
 use crate::transaction::exchange::LocalCommand;
+use crate::transaction::job::mode_of;
 
 impl Shard {
     /// Whether a turn without requests must draw a horizon: a borrower has moved the store past
@@ -142,8 +143,64 @@ impl Shard {
         true
     }
 
+    /// Processes what other nodes have sent to other shards, as far as their stores can be borrowed
+    /// for it. Their owners get the rest.
+    #[inline(never)]
+    pub(crate) fn deliver_to_stores(&mut self, wire: &mut impl Wire) {
+        let mut deliveries = std::mem::take(&mut self.env.mail.for_stores);
+        for (to, Delivery { from, mut batch, .. }) in deliveries.drain(..) {
+            if batch.entries.front().is_some_and(may_need_only_store)
+                && !self.env.has_undelivered()
+                && self.acquire_store(to).is_ok()
+            {
+                self.with_store(to, |it| while it.deliver_in_loan(from, &mut batch, wire) {});
+            }
+            if !batch.entries.is_empty() {
+                self.env.send(to, Message::Remote { from, batch: Box::new(batch) });
+            }
+        }
+        self.env.mail.for_stores = deliveries;
+    }
+
+    /// Processes a batch's next entries in a borrowed store. Returns whether to go on.
+    fn deliver_in_loan(
+        &mut self,
+        from: u16,
+        batch: &mut MessageBatch,
+        wire: &mut impl Wire,
+    ) -> bool {
+        if matches!(batch.entries.front(), Some(BatchEntry::Requests(_))) {
+            return batch.next_large().is_none() && self.run_requests((from, None), batch, wire);
+        }
+        // Only its owner can report a store's lack of memory.
+        let is_next = |it: &mut _| may_need_only_store(it) && !self.store.is_short_replica();
+        let Some(BatchEntry::Message(message)) = batch.entries.pop_front_if(is_next) else {
+            return false;
+        };
+        if let Message::Replication(messages) = &*message {
+            self.loans.contention.count_foreign_keys(messages.len() as u32);
+        }
+        self.take_message(from, None, *message, wire);
+        true
+    }
+
+    /// Whether a request of another node ends at once, so that a borrower can run it.
+    #[inline(never)]
+    fn runs_in_loan(&mut self, spec: Option<&Spec>, request: &Request, args: Args<'_>) -> bool {
+        self.loans.contention.count_foreign_keys(1);
+        spec.is_some_and(|spec| {
+            let mode = mode_of(spec);
+            spec.routes_by_key
+                && spec.decode(args).is_ok_and(|it| !self.is_long(&it, request.caller.db))
+                && self.store.participants().is_idle()
+                && (mode == Mode::Shared || self.store.consumers().waiters.is_empty())
+                && !self.worker.forwarding().has_queues()
+                && self.store.may_use(&self.env, &request.caller, request.slot, mode)
+        })
+    }
+
     /// Prefetches and runs a batch of requests from another shard. Returns false if they must wait
-    /// for a later turn.
+    /// for a later turn, or for the owner of a borrowed store.
     fn run_requests(
         &mut self,
         (from, base): (u16, Option<Position>),
@@ -160,20 +217,17 @@ impl Shard {
         let mut runs = std::mem::take(&mut self.batch_buffers.runs);
         runs.clear();
         batch.take_requests(COMMANDS_PER_BATCH_MAX, &mut runs);
-        let is_full_batch = self.run_taken((from, base), batch, &runs, wire);
+        let goes_on = self.run_taken((from, base), batch, &runs, wire);
         self.batch_buffers.runs = runs;
         while let Some(large_request) = batch.take_attached() {
             self.env.node_state.cross_shard_bytes.sub(from, large_request.memory_bytes());
             self.store.engine_mut().release_large(large_request);
         }
-        if is_full_batch {
-            self.env.budget.check_time(wire.now_ns());
-        }
-        true
+        goes_on
     }
 
     /// Runs requests taken from a message batch, and puts back those that exceed the turn's reply
-    /// budget. Returns whether a full execution batch was taken.
+    /// budget. Returns false if it has met one that a borrower cannot run.
     fn run_taken(
         &mut self,
         (from, base): (u16, Option<Position>),
@@ -192,6 +246,7 @@ impl Shard {
         }
         self.store.engine().prefetch(keys.iter().flatten());
         let (mut remaining_keys, mut first_unexecuted) = (keys.iter(), None);
+        let (is_borrowed, mut goes_on) = (self.store.id() != self.env.id, true);
         'runs: for (run, range) in runs {
             self.env.metrics.command_times.begin_run(batch.queued_ns, run.caller.cost_client());
             // One value for all requests: building one per request would stall on the stores.
@@ -199,6 +254,10 @@ impl Shard {
             for (at, key) in range.clone().zip(&mut remaining_keys) {
                 let forwarded = &batch.requests[at];
                 request.reuse_for(run.conn, forwarded);
+                if is_borrowed && !self.runs_in_loan(forwarded.spec, &request, batch.args_of(at)) {
+                    (first_unexecuted, goes_on) = (Some(at), false);
+                    break 'runs;
+                }
                 match base {
                     Some(base) => self.env.mail.order.move_to(base.plus(forwarded.offset)),
                     None => _ = self.env.mail.order.advance(),
@@ -225,12 +284,14 @@ impl Shard {
                 }
             }
         }
-        let is_full_batch = keys.len() == COMMANDS_PER_BATCH_MAX;
+        if keys.len() == COMMANDS_PER_BATCH_MAX {
+            self.env.budget.check_time(wire.now_ns());
+        }
         self.batch_buffers.keys = recycle_vec(keys);
         if let Some(first) = first_unexecuted {
             batch.put_back(runs, first);
         }
-        is_full_batch
+        goes_on
     }
 
     /// Runs one request of another shard's client.
@@ -516,6 +577,16 @@ impl Shard {
             // Only a wake-up: every shard checks for memory requests at the end of its turn.
             Message::MemoryRequest => {}
         }
+    }
+}
+
+/// Whether an entry has requests, or changes and acknowledgements.
+fn may_need_only_store(entry: &BatchEntry) -> bool {
+    match entry {
+        BatchEntry::Message(message) if let Message::Replication(all) = &**message => {
+            all.iter().all(|(_, it)| !it.resynchronises())
+        }
+        _ => matches!(entry, BatchEntry::Requests(_)),
     }
 }
 

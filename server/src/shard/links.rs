@@ -177,36 +177,10 @@ impl Shard {
         }
         if to == self.env.id {
             self.env.mail.remote.push(Delivery { from, position: None, batch });
-        } else if self.loans.may_borrow() && is_plain_replication(&batch) {
-            self.env.mail.for_stores.push((to, Delivery { from, position: None, batch }));
         } else {
-            self.env.send(to, Message::Remote { from, batch: Box::new(batch) });
+            self.env.mail.for_stores.push((to, Delivery { from, position: None, batch }));
         }
         Some(())
-    }
-
-    /// Hands replication messages to other shards' stores, without waking their owners if possible.
-    #[inline(never)]
-    pub(crate) fn deliver_to_stores(&mut self) {
-        let mut deliveries = std::mem::take(&mut self.env.mail.for_stores);
-        for (to, Delivery { from, batch, .. }) in deliveries.drain(..) {
-            // Only its owner can report a store's lack of memory.
-            if self.env.has_undelivered()
-                || self.acquire_store(to).is_err()
-                || self.acquired_store(to).is_short_replica()
-            {
-                self.env.send(to, Message::Remote { from, batch: Box::new(batch) });
-                continue;
-            }
-            for entry in batch.entries {
-                let BatchEntry::Message(message) = entry else { continue };
-                let Message::Replication(messages) = *message else { continue };
-                self.loans.contention.count_foreign_keys(messages.len() as u32);
-                let store = self.loans.store(&mut self.store, to);
-                store.receive_replication(&mut self.env, from, messages);
-            }
-        }
-        self.env.mail.for_stores = deliveries;
     }
 
     /// Sends the changes in borrowed stores to their replicas, and releases acknowledged replies.
@@ -312,6 +286,7 @@ impl Shard {
             return;
         };
         let addresses = route_peer.addresses.clone();
+        self.deliver_to_stores(wire);
         for shard in 0..self.env.node_state.shard_count() as u16 {
             if shard != self.env.id {
                 self.env.send(shard, Message::NodeLost(addresses.clone()));
@@ -337,6 +312,7 @@ impl Shard {
         }
         self.env.mail.undelivered.retain(|it| !addresses.contains(&it.from));
         self.env.mail.remote.retain(|it| !addresses.contains(&it.from));
+        self.env.mail.for_stores.retain(|(_, it)| !addresses.contains(&it.from));
         self.worker.fail_forwarded(&mut self.env, addresses);
         self.worker.lose_replies(&mut self.env, addresses, wire);
         self.lose_coordinated(addresses);
@@ -367,12 +343,4 @@ impl Shard {
             self.env.send_invalidation(shard, Invalidation::All);
         }
     }
-}
-
-/// Whether a batch has nothing but changes and acknowledgements.
-fn is_plain_replication(batch: &MessageBatch) -> bool {
-    batch.entries.iter().all(|entry| {
-        matches!(entry, BatchEntry::Message(message) if matches!(&**message,
-            Message::Replication(all) if all.iter().all(|(_, it)| !it.resynchronises())))
-    })
 }

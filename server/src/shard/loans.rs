@@ -8,7 +8,7 @@
 //! moved past all that the store has run, and no batch for the store may be in transit.
 //!
 //! In a cluster the borrower also replicates, over its own links. It sends what it has changed, and
-//! hands the store the changes and acknowledgements that it has received (`shard/links.rs`).
+//! hands the store what other nodes have sent to it (`shard/deliver.rs`).
 
 use std::ops::{Deref, DerefMut};
 use std::sync::{Arc, OnceLock};

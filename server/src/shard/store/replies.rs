@@ -245,12 +245,12 @@ impl Store {
         let mut decided = std::mem::take(&mut self.replication.outcomes);
         decided.sort_unstable_by_key(|(number, _)| *number);
         decided.retain(|&(number, outcome)| {
-            // Over a borrower's link, it could overtake what the owner has sent to that node before.
+            // Over a borrower's link, a transaction's part could overtake the end of its step.
             let is_for_owner = env.id != self.id
                 && self
                     .deferred_replies
                     .get_mut(number)
-                    .is_some_and(|it| !env.routes.is_local(it.to));
+                    .is_some_and(|it| !env.routes.is_local(it.to) && it.ticket.part().is_some());
             if !is_for_owner {
                 self.confirmed(env, number, outcome);
             }
