@@ -214,6 +214,9 @@ fn connections() {
     let leave = |dry_run| Command::Cluster(ClusterCommand::Leave { node: b"n1", dry_run });
     check("cluster leave n1", leave(false));
     check("cluster leave n1 dryrun", leave(true));
+    let primaries = |together| Command::Cluster(ClusterCommand::Primaries { together });
+    check("cluster primaries together", primaries(true));
+    check("cluster primaries SPREAD", primaries(false));
     with_args(&words("CLIENT LIST ID 3 7"), |args| match Command::decode(args) {
         Ok(Command::Client(ClientCommand::List(list))) => {
             let ids = ClientProperty::Ids(args.slice(3));

@@ -4,6 +4,7 @@
 //! `Change`s in a total order and every node applies them to its own `Cluster`, so all nodes see
 //! the same sequence of states.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
@@ -87,6 +88,17 @@ pub struct Layout {
     pub virtual_nodes: u32,
 }
 
+/// Where the groups' primaries are placed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Primaries {
+    /// Every node has a share.
+    #[default]
+    Spread,
+    /// One node has all, while there are no more nodes than replicas. No transaction then spans nodes.
+    Together,
+}
+
 /// The cluster-wide ACL users. Their rules are opaque to this crate.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UserList {
@@ -120,6 +132,10 @@ pub struct Cluster {
     /// The sizes of the nodes. Serialised separately, like `programs`.
     #[serde(skip)]
     pub weights: Weights,
+    /// `None` until the first `Change::Primaries`, which release 9101214 cannot read; they are spread
+    /// until then. Serialised separately, like `programs`.
+    #[serde(skip)]
+    pub primaries: Option<Primaries>,
 }
 
 /// A change to the cluster state, committed through Raft.
@@ -168,6 +184,8 @@ pub enum Change {
     Lead(Vec<(u16, NodeId)>),
     /// Sets the sizes of the nodes, by which groups are placed from now on.
     Weigh(Weights),
+    /// Sets where primaries are placed.
+    Primaries(Primaries),
 }
 
 impl Cluster {
@@ -184,6 +202,7 @@ impl Cluster {
             users: UserList::default(),
             programs: Programs::default(),
             weights: Weights::new(),
+            primaries: None,
         }
     }
 
@@ -201,6 +220,12 @@ impl Cluster {
     /// Applies a committed change. Returns whether the shards must be notified.
     pub fn apply(&mut self, change: Change) -> bool {
         self.revision += 1;
+        let has_changed = self.apply_change(change);
+        let next = self.is_together().then(|| self.choose_sole_primary()).flatten();
+        next.is_some_and(|node| self.placement.lead_all(node)) || has_changed
+    }
+
+    fn apply_change(&mut self, change: Change) -> bool {
         match change {
             Change::Begin { id, layout } => self.begin(id, layout),
             Change::Join(info) => self.join(info),
@@ -268,12 +293,39 @@ impl Cluster {
                 self.weights = weights;
                 self.update_placement()
             }
+            Change::Primaries(primaries) => {
+                let was_together = self.is_together();
+                self.primaries = Some(primaries);
+                if was_together {
+                    self.update_placement();
+                }
+                true
+            }
             Change::Teach(lesson) => self.programs.learn(lesson).is_ok(),
             Change::Lead(assignments) => {
                 let lead = |(group, node)| self.placement.lead(group, node);
                 assignments.into_iter().map(lead).fold(false, |any, changed| any | changed)
             }
         }
+    }
+
+    /// Whether [`Primaries::Together`] is in effect.
+    #[must_use]
+    pub fn is_together(&self) -> bool {
+        self.primaries == Some(Primaries::Together) && self.nodes.len() <= self.layout.copies
+    }
+
+    /// The node that has all primaries or is getting them, while they are together and it is up.
+    #[must_use]
+    pub fn sole_primary(&self) -> Option<&NodeInfo> {
+        let state = self.nodes.get(&self.placement.sole_primary()?)?;
+        (self.is_together() && !state.is_down).then_some(&state.info)
+    }
+
+    /// Whether no group has had replicas yet.
+    #[must_use]
+    pub fn is_new(&self) -> bool {
+        self.groups.iter().all(|group| group.configuration.copies.is_empty())
     }
 
     /// The group of a slot.
@@ -395,15 +447,41 @@ impl Cluster {
             zones.iter().position(|&zone| zone == zone_name).map(|index| index as u16)
         };
         let members = staying.iter().map(|info| (info.member.node, zone(info)));
-        let is_new = self.groups.iter().all(|group| group.configuration.copies.is_empty());
-        let previous = if is_new { &Placement::default() } else { &self.placement };
+        let sole_primary = self.placement.sole_primary().filter(|_| self.primaries.is_some());
+        // After primaries were together, every node has every group, so starting afresh moves no
+        // more data.
+        let is_fresh = self.is_new() || sole_primary.is_some();
+        let previous = if is_fresh { &Placement::default() } else { &self.placement };
         let placement = Circle::of(self.layout.virtual_nodes, members).and_then(|circle| {
             previous.rebalance_weighted(&circle, self.layout.copies, &self.weights)
         });
         if let Ok(placement) = placement {
             self.placement = placement;
         }
+        if let Some(node) = sole_primary.filter(|_| self.is_together()) {
+            self.placement.lead_all(node);
+        }
         true
+    }
+
+    /// The node that should have all primaries. The current one stays for as long as it can serve, so
+    /// there is no failback. If it fails, the choice waits for the groups' elections, and falls on
+    /// the node that has won most of them.
+    fn choose_sole_primary(&self) -> Option<NodeId> {
+        let configurations = || self.groups.iter().map(|group| &group.configuration);
+        let is_up = |member: Member| self.is_member(member) && !self.nodes[&member.node].is_down;
+        let is_electing = configurations().any(|it| !it.primary.is_some_and(is_up));
+        let current = self.placement.sole_primary().filter(|_| !self.is_new());
+        let candidates = self.placement.members().iter().filter_map(|node| self.nodes.get(node));
+        let best = candidates.max_by_key(|&NodeState { info, is_down, is_yielding, .. }| {
+            let is_current = current == Some(info.member.node);
+            let has_all_groups = configurations().all(|it| it.copies.contains(&info.member));
+            let led = configurations().filter(|it| it.primary == Some(info.member)).count();
+            let stays = is_current && is_electing && !is_yielding;
+            let fitness = (!is_down, !is_yielding, has_all_groups);
+            (stays, fitness, is_current, led, info.cores, Reverse(&info.name))
+        });
+        best.map(|state| state.info.member.node)
     }
 
     /// Removes the group-to-core assignments of `node`.

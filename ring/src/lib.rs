@@ -11,7 +11,7 @@
 //! implementations, and add no variant or public field. The constants in [`limits`] keep their names
 //! and types. `tests/api.rs` is a program that uses all of it.
 //!
-//! The modules `cluster`, `planner`, `programs` and `replication`, and the function
+//! The modules `affinity`, `cluster`, `planner`, `programs` and `replication`, and the function
 //! `even_out_cores`, are the server's internals. They are public only because the server is another
 //! crate. They are hidden from this documentation, and any version may change them.
 
@@ -22,6 +22,9 @@
 // Plans the Raft leader's next cluster changes.
 #[doc(hidden)]
 pub mod planner;
+// Moves a sole primary to its clients.
+#[doc(hidden)]
+pub mod affinity;
 // Balances primaries over the cores of each node.
 mod cores;
 // The replicated cluster state.

@@ -86,6 +86,17 @@ impl Placement {
         &self.owners[usize::from(group)]
     }
 
+    /// The node that is the primary of all groups, if there is one.
+    pub(crate) fn sole_primary(&self) -> Option<NodeId> {
+        let node = self.owners.first()?.first()?;
+        self.owners.iter().all(|owners| owners.first() == Some(node)).then_some(*node)
+    }
+
+    /// Makes `node` the primary of all groups that it owns. Returns whether anything changed.
+    pub(crate) fn lead_all(&mut self, node: NodeId) -> bool {
+        (0..GROUP_COUNT as u16).fold(false, |any, group| any | self.lead(group, node))
+    }
+
     /// Makes `node` the primary of `group` if it is one of the owners. Returns whether anything
     /// changed.
     pub(crate) fn lead(&mut self, group: u16, node: NodeId) -> bool {

@@ -20,7 +20,7 @@ use crate::replication::{Configuration, Learner, Member, Proposal, Version};
 
 /// Maximum concurrent group synchronisations to or from one node.
 pub const LEARNERS_MAX: usize = 32;
-/// Maximum concurrent primary moves away from one node, unless it is handing over.
+/// Maximum concurrent primary moves away from one node, unless it hands over all its primaries.
 pub const MOVES_MAX: usize = 16;
 /// How long a sealed group waits for the designated primary's report before another replica is
 /// promoted.
@@ -129,9 +129,9 @@ impl Planner {
         plan
     }
 
-    /// Whether a group's target primary will be away for long.
+    /// Whether primaries are spread, and a group's target primary will be away for long.
     fn spreads(&self, now_ms: u64, view: &GroupView) -> bool {
-        view.targets.first().is_some_and(|target| {
+        view.targets.first().filter(|_| !view.cluster.is_together()).is_some_and(|target| {
             view.is_lost(*target)
                 || self
                     .down_since_ms
@@ -302,7 +302,8 @@ impl<'a> GroupView<'a> {
             && designated != Some(desired_primary)
             && (yields || learner.is_none())
         {
-            let admitted = yields || designated.is_some() || limiter.admit_move(primary.node);
+            let moves_all = yields || self.cluster.is_together();
+            let admitted = moves_all || designated.is_some() || limiter.admit_move(primary.node);
             return admitted.then_some(Proposal::Move { revision, to: desired_primary });
         }
         if designated.is_some() {

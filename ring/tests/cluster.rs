@@ -2,7 +2,9 @@
 
 use std::ops::RangeInclusive;
 
-use velodrome_ring::cluster::{Change, Cluster, GROUP_COUNT, Layout, NodeInfo, UserList};
+use velodrome_ring::cluster::{
+    Change, Cluster, GROUP_COUNT, Layout, NodeInfo, Primaries, UserList,
+};
 use velodrome_ring::limits::USERS_BYTES_MAX;
 use velodrome_ring::replication::{Learner, Member, Proposal};
 use velodrome_ring::{NodeId, SLOT_COUNT};
@@ -176,4 +178,21 @@ fn user_changes_are_compare_and_set() {
     assert!(!cluster.apply(Change::Users(list(2, &"x".repeat(USERS_BYTES_MAX)))));
     assert_eq!(cluster.users, list(1, "on"));
     assert!(cluster.apply(Change::Users(list(2, "off"))));
+}
+
+#[test]
+fn primaries_are_together_only_while_nodes_do_not_outnumber_replicas() {
+    for (nodes, copies) in (1..=6).flat_map(|nodes| (1..=5).map(move |copies| (nodes, copies))) {
+        let spread = cluster(nodes, copies, 2);
+        let mut together = Cluster::new(spread.layout);
+        together.apply(Change::Begin { id: 7, layout: spread.layout });
+        together.apply(Change::Primaries(Primaries::Together));
+        (1..=nodes).rev().for_each(|node| _ = together.apply(Change::Join(info(node, 1, 2))));
+        let primary = together.sole_primary().map(|it| it.member.node);
+        assert_eq!(primary, (nodes <= copies as u64).then_some(NodeId(1)), "the first by name");
+        if primary.is_some() {
+            together.apply(Change::Primaries(Primaries::Spread));
+        }
+        assert_eq!(together.placement, spread.placement, "{nodes} nodes, {copies} replicas");
+    }
 }

@@ -10,7 +10,7 @@ use std::rc::Rc;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use velodrome_ring::NodeId;
-use velodrome_ring::cluster::{Change, Cluster, GROUP_COUNT, Layout, NodeInfo};
+use velodrome_ring::cluster::{Change, Cluster, GROUP_COUNT, Layout, NodeInfo, Primaries};
 use velodrome_ring::planner::{Planner, Progress, is_settled};
 use velodrome_ring::replication::{
     Action, Leases, Level, Member, Message, Outcome, Proposal, Replica, Version, Weight,
@@ -386,6 +386,16 @@ impl World {
             .collect()
     }
 
+    fn assert_primaries_are_placed(&self) {
+        let loads = self.loads();
+        let mean = GROUP_COUNT as f64 / loads.len() as f64;
+        let most = loads.iter().copied().max().unwrap_or_default();
+        match self.cluster.is_together() {
+            true => assert_eq!(most, GROUP_COUNT, "{loads:?}"),
+            false => assert!(most as f64 <= (mean * 1.05).max(mean + 1.0), "{loads:?}"),
+        }
+    }
+
     fn members(&self, is_up: bool) -> Vec<usize> {
         let member = |node: &usize| {
             self.cluster.nodes.contains_key(&NodeId(*node as u64))
@@ -495,26 +505,68 @@ fn number(variable: &str) -> Option<u64> {
     Some(text.parse().unwrap_or_else(|_| panic!("{variable} is a number")))
 }
 
-#[test]
-fn every_group_regains_its_replicas_after_any_fault() {
+fn worlds() -> impl Iterator<Item = World> {
     let first = number("VELODROME_SEED");
     let count = number("VELODROME_SEEDS").unwrap_or(if first.is_some() { 1 } else { 12 });
-    for seed in first.unwrap_or(0)..first.unwrap_or(0) + count {
+    (first.unwrap_or(0)..first.unwrap_or(0) + count).map(move |seed| {
         println!("seed {seed}");
-        let mut world = World::new(seed, count == 1);
+        World::new(seed, count == 1)
+    })
+}
+
+#[test]
+fn every_group_regains_its_replicas_after_any_fault() {
+    for mut world in worlds() {
         world.settle();
         for _ in 0..5 {
             world.inject_fault();
             world.settle();
-            let loads = world.loads();
-            let mean = GROUP_COUNT as f64 / loads.len() as f64;
-            let most = loads.iter().copied().max().unwrap_or_default() as f64;
-            assert!(most <= (mean * 1.05).max(mean + 1.0), "{loads:?}");
+            world.assert_primaries_are_placed();
         }
         println!(
             "  {} ms, {} commits, {} without effect",
             world.now_ms, world.commits, world.no_ops
         );
+    }
+}
+
+#[test]
+fn primaries_are_together_after_any_fault_unless_nodes_outnumber_replicas() {
+    for mut world in worlds() {
+        world.propose(Change::Primaries(Primaries::Together));
+        world.settle();
+        for _ in 0..5 {
+            world.assert_primaries_are_placed();
+            if world.rng.random_ratio(1, 4) {
+                let is_spread = world.cluster.primaries == Some(Primaries::Spread);
+                let other = if is_spread { Primaries::Together } else { Primaries::Spread };
+                world.propose(Change::Primaries(other));
+            }
+            world.inject_fault();
+            world.settle();
+        }
+        world.assert_primaries_are_placed();
+    }
+}
+
+#[test]
+fn sole_primary_changes_only_when_it_fails() {
+    let is_three = |world: &World| world.nodes.len() == 3;
+    for mut world in (0..).map(|seed| World::new(seed, false)).filter(is_three).take(2) {
+        let layout = Layout { copies: 3, virtual_nodes: 150 };
+        Rc::make_mut(&mut world.cluster).apply(Change::Begin { id: 1, layout });
+        world.propose(Change::Primaries(Primaries::Together));
+        world.settle();
+        let primary = |world: &World| world.cluster.primary(0).expect("settled").node.0 as usize;
+        for node in [0, 1, 2, 0] {
+            let before = primary(&world);
+            world.nodes[node].state = Status::Dead(world.now_ms);
+            (0..world.rng.random_range(2..700)).for_each(|_| world.tick());
+            world.start(node);
+            world.settle();
+            world.assert_primaries_are_placed();
+            assert_eq!(primary(&world) != before, node == before, "node {node} has restarted");
+        }
     }
 }
 

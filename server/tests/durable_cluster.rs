@@ -15,6 +15,7 @@ use tempfile::TempDir;
 use velodrome_launcher::{Node, Topology, binary, eventually, free_port, info, send_command};
 
 const NODES: usize = 3;
+const TOGETHER: &str = "--primaries=together";
 const WRITERS: usize = 6;
 const KEYS_PER_WRITER: u64 = 40;
 const KILLS: usize = 3;
@@ -57,7 +58,10 @@ impl DurableCluster {
         let secret_file = write_secret(&self.dirs[at]);
         let secret = ["--cluster-secret-file", &secret_file];
         let http_port = self.http_ports[at].to_string();
-        let args = [&own[..], &more, &secret, &["--http-port", &http_port], self.args].concat();
+        let mut args = [&own[..], &more, &secret, &["--http-port", &http_port], self.args].concat();
+        if !args.contains(&TOGETHER) {
+            args.push("--primaries=spread");
+        }
         self.nodes[at] = Some(Node::start(topology, &args));
     }
 
@@ -194,7 +198,16 @@ fn read_without_quorum_is_retryable() {
 
 #[test]
 fn acknowledged_writes_survive_killing_all_nodes() {
-    let mut cluster = DurableCluster::start(&["--appendonly", "--appendfsync", "always"]);
+    kill_all_nodes_under_writes(&["--appendonly", "--appendfsync", "always"]);
+}
+
+#[test]
+fn acknowledged_writes_survive_killing_all_nodes_with_one_primary() {
+    kill_all_nodes_under_writes(&["--appendonly", "--appendfsync", "always", TOGETHER]);
+}
+
+fn kill_all_nodes_under_writes(args: &'static [&'static str]) {
+    let mut cluster = DurableCluster::start(args);
     let mut counts = [[(0, 0); KEYS_PER_WRITER as usize]; WRITERS];
     for round in 0..KILLS {
         let acknowledged_total = Arc::new(AtomicU64::new(0));

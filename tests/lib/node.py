@@ -260,7 +260,10 @@ class Node:
 
 
 class Cluster:
-    """`count` nodes named node-1, node-2 and so on. `flags` maps a node's index to its additional flags."""
+    """`count` nodes named node-1, node-2 and so on. `flags` maps a node's index to its additional flags.
+
+    Primaries are spread by default, so that requests cross nodes. `primaries=None` leaves them to the binary.
+    """
 
     def __init__(
         self,
@@ -270,6 +273,7 @@ class Cluster:
         shards: int = 2,
         flags: Callable[[int], Sequence[str]] = lambda _: (),
         http: bool = False,
+        primaries: str | None = "spread",
     ) -> None:
         config = NodeConfig(velodrome=velodrome, shards=shards)
         peer_ports = [free_port() for _ in range(count)]
@@ -278,6 +282,7 @@ class Cluster:
         try:
             for index, peer_port in enumerate(peer_ports):
                 membership = [f"--node-id=node-{index + 1}", f"--peers={peers}", f"--peer-port={peer_port}"]
+                membership += [f"--primaries={primaries}"] if primaries else []
                 self.nodes.append(Node(config, [*membership, *flags(index)], http=http))
             self.wait_until_healthy()
         except BaseException:

@@ -74,6 +74,7 @@ pub(super) fn start_three(binary: &Path, cores: [usize; 3], more: &[&str]) -> Re
             format!("--peers={list}"),
             format!("--consistency={consistency}"),
             "--cluster-port=0".to_owned(),
+            "--primaries=spread".to_owned(),
         ];
         flags.extend(more.iter().map(|flag| (*flag).to_owned()));
         Server::start(name, Kind::Velodrome, binary, &[cores[index]], &flags)

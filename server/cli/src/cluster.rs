@@ -62,6 +62,11 @@ enum Action {
         #[arg(long)]
         yes: bool,
     },
+    /// Place all primaries on one node, or spread them over all nodes
+    Primaries {
+        #[arg(value_parser = ["together", "spread"])]
+        mode: String,
+    },
     /// Check whether it is safe to restart a node now; exit with 1 if not
     RestartCheck,
     /// Write all keys, users, functions and scripts to a directory, while the cluster serves
@@ -91,6 +96,7 @@ pub(crate) fn run(cluster: &Cluster) -> Result<Output, Failure> {
         Action::Leave { node, dry_run: true } => vec!["CLUSTER", "LEAVE", node, "DRYRUN"],
         Action::Stay { node } => vec!["CLUSTER", "STAY", node],
         Action::Forget { node, .. } => vec!["CLUSTER", "FORGET", node],
+        Action::Primaries { mode } => vec!["CLUSTER", "PRIMARIES", mode],
     };
     let mut connection = node.open()?;
     if let Action::Forget { node, yes: false } = action
@@ -195,6 +201,9 @@ fn status(status: &Status) -> String {
     }
     let mut text = table(&rows, 0);
     text.push('\n');
+    if let Some(name) = &status.primary {
+        text.push_str(&format!("Primaries are together, on node {name}.\n"));
+    }
     text.push_str(&match status.groups_unserved {
         0 => "All keys are served.\n".to_owned(),
         groups => format!("{} of the keys currently have no primary.\n", percent(groups)),

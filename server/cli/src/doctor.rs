@@ -14,6 +14,7 @@ use velodrome_monitoring::cluster_stats::ClusterStats;
 use velodrome_monitoring::queues::{EVICTION_CURE, eviction_problem};
 use velodrome_monitoring::sizes::SizingReport;
 use velodrome_protocol::resp::Value;
+use velodrome_ring::cluster::Primaries;
 use velodrome_tuning::{self as tuning, Verdict};
 
 use crate::connection::{Connection, NOPERM_PREFIX, NodeOptions, RequestError, lossy_string};
@@ -216,6 +217,7 @@ fn diagnose(node_info: &NodeInfo) -> Vec<Finding> {
         clients,
         exposed_without_password,
         misplaced,
+        outgrown_primary,
         driver_fallback,
         hit_ratio,
         slow,
@@ -384,6 +386,23 @@ fn misplaced(node_info: &NodeInfo) -> Option<Finding> {
         format!("{percent:.1} % of the keys are under-replicated or waiting to be migrated."),
         "This resolves itself while all nodes are up: velodrome cluster status shows the progress.",
     ))
+}
+
+/// Reports transactions in a cluster that has grown too large to keep its primaries together.
+fn outgrown_primary(node_info: &NodeInfo) -> Option<Finding> {
+    let cluster = node_info.cluster.as_ref().filter(|it| it.primaries == Primaries::Together)?;
+    let is_spread = cluster.nodes.iter().filter(|node| node.primaries > 0).count() > 1;
+    let is_transaction = |name: &str| ["exec", "eval", "evalsha", "fcall"].contains(&name);
+    let transactions = node_info.commands.iter().filter(|command| is_transaction(&command.name));
+    let calls: u64 = transactions.map(|command| command.calls).sum();
+    (is_spread && cluster.groups_misplaced == 0 && calls >= CALLS_MIN).then(|| {
+        finding(
+            Severity::Slight,
+            "The cluster has more nodes than replicas, so transactions and scripts without a hash \
+             tag span nodes, and are several times slower than on one primary.",
+            "Give each queue's keys one {hash tag}, then run velodrome cluster primaries spread.",
+        )
+    })
 }
 
 /// Reports that the node fell back from io_uring to epoll.
@@ -562,6 +581,30 @@ mod tests {
         let found = diagnose(&node_info);
         assert!(found.len() == 2 && found[0].problem.ends_with("KEYS."), "{found:?}");
         assert!(found[1].problem.starts_with("GET has a p99 latency of 7 ms"), "{found:?}");
+    }
+
+    #[test]
+    fn transactions_are_reported_once_primaries_cannot_be_together() {
+        use velodrome_control::status::{RaftStatus, status};
+        use velodrome_ring::cluster::{self, Cluster};
+
+        let info = cluster::NodeInfo { cores: 1, ..Default::default() };
+        let json = status(&Cluster::alone(info), Default::default(), &RaftStatus::default());
+        let decode = || serde_json::from_str::<Status>(&json).expect("a status");
+        let calls = r#"[{"name":"evalsha","calls":5000,"failed":0,"totalMs":1}]"#;
+        for (primaries, nodes, is_reported) in [
+            (Primaries::Together, 1, false),
+            (Primaries::Together, 4, true),
+            (Primaries::Spread, 4, false),
+        ] {
+            let nodes = (0..nodes).flat_map(|_| decode().nodes).collect();
+            let node_info = NodeInfo {
+                cluster: Some(Status { primaries, nodes, ..decode() }),
+                commands: serde_json::from_str(calls).expect("commands"),
+                ..NodeInfo::default()
+            };
+            assert_eq!(outgrown_primary(&node_info).is_some(), is_reported);
+        }
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! Settings that accept one of a few names. `parse` must accept the name that `name` returns.
 
 use velodrome_engine::Policy;
+use velodrome_ring::cluster::Primaries;
 use velodrome_ring::replication::Level;
 
 /// Parses the name of an eviction policy, Velodrome's or Redis's, in any case.
@@ -105,6 +106,25 @@ choice! {
         Quorum = "quorum",
         /// Every replica.
         All = "all",
+    }
+}
+
+choice! {
+    /// Where a new cluster places its primaries.
+    PrimariesChoice {
+        /// On one node, while there are no more nodes than replicas.
+        Together = "together",
+        /// On all nodes.
+        Spread = "spread",
+    }
+}
+
+impl From<PrimariesChoice> for Primaries {
+    fn from(choice: PrimariesChoice) -> Primaries {
+        match choice {
+            PrimariesChoice::Together => Primaries::Together,
+            PrimariesChoice::Spread => Primaries::Spread,
+        }
     }
 }
 

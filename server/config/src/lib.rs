@@ -38,7 +38,7 @@ use velodrome_engine::{Codec, Compression};
 pub use address::{ANY_ORIGIN, Address, parse_bind, parse_peers, show_peers};
 pub use choice::{
     ClientCertificates, ClusterMode, CompressionChoice, Consistency, DriverChoice, FsyncPolicy,
-    LogFormat, LogLevel, OnUncertain, ReadPreference, RecoveryMode,
+    LogFormat, LogLevel, OnUncertain, PrimariesChoice, ReadPreference, RecoveryMode,
 };
 pub use error::{ConfigError, Origin, distance, nearest};
 pub use events::EventClasses;
@@ -180,6 +180,8 @@ pub struct Config {
     pub node_id: Option<String>,
     /// The replication factor, including the primary.
     pub replicas: usize,
+    /// Where a new cluster places its primaries.
+    pub primaries: PrimariesChoice,
     /// How many replicas must acknowledge a write before the client gets its reply.
     pub consistency: Consistency,
     /// Where reads at `Consistency::One` are served.
@@ -283,6 +285,7 @@ impl Default for Config {
             cluster_secret_file: None,
             node_id: None,
             replicas: 3,
+            primaries: PrimariesChoice::Together,
             consistency: Consistency::Quorum,
             read_preference: ReadPreference::Primary,
             on_uncertain: OnUncertain::Close,

@@ -552,6 +552,7 @@ mod tests {
                 "recover" => "truncate",
                 "cluster-secret" => "fedcba9876543210",
                 "cluster-secret-file" => "secret",
+                "primaries" => "spread",
                 "consistency" => "all",
                 "read-preference" => "nearest",
                 "on-uncertain" => "error",

@@ -13,7 +13,7 @@ use super::address::{
 };
 use super::choice::{
     self, ClientCertificates, ClusterMode, CompressionChoice, Consistency, DriverChoice,
-    FsyncPolicy, LogFormat, LogLevel, OnUncertain, ReadPreference, RecoveryMode,
+    FsyncPolicy, LogFormat, LogLevel, OnUncertain, PrimariesChoice, ReadPreference, RecoveryMode,
 };
 use super::events::EventClasses;
 use super::save::SaveRules;
@@ -418,7 +418,7 @@ const CPU: [Setting; 5] = [
     ),
 ];
 
-const CLUSTER: [Setting; 18] = [
+const CLUSTER: [Setting; 19] = [
     Setting::new(
         "peers",
         "LIST",
@@ -472,6 +472,14 @@ const CLUSTER: [Setting; 18] = [
         "Replication factor: the number of nodes that store each key, including the primary; 1 to \
          7. Read when the cluster is bootstrapped",
         field!(replicas, |text| parse_integer(text, 1, REPLICAS_MAX)),
+    ),
+    Setting::new(
+        "primaries",
+        "MODE",
+        "together makes one node the primary of all keys while there are no more nodes than \
+         replicas; spread gives every node a share. Read when the cluster is bootstrapped; \
+         velodrome cluster primaries changes it later",
+        field!(primaries, PrimariesChoice::parse),
     ),
     Setting::new(
         "consistency",

@@ -1,10 +1,12 @@
 //! Load balancing: the leader collects each group's CPU time from all nodes and moves primaries off
-//! an overloaded node, or off an overloaded core.
+//! an overloaded node, or off an overloaded core. Primaries that are together follow their clients
+//! instead.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, MissedTickBehavior, timeout};
+use velodrome_ring::affinity::Affinity;
 use velodrome_ring::cluster::{Change, Cluster, GROUP_COUNT};
 use velodrome_ring::limits::CORES_MAX;
 use velodrome_ring::planner::Progress;
@@ -31,6 +33,10 @@ pub(crate) async fn balance_load(local: &Arc<LocalNode>, context: &RaftContext) 
     loop {
         tokio::time::sleep(PERIOD).await;
         let cluster = context.machine.cluster();
+        if cluster.is_together() {
+            (before, evened_for) = (None, None);
+            continue;
+        }
         // Only once for these nodes, or it would undo the swaps by measured load below.
         let nodes = Some((cluster.placement.members().to_vec(), cluster.weights.clone()));
         if is_stable(&cluster) && evened_for != nodes {
@@ -55,6 +61,31 @@ pub(crate) async fn balance_load(local: &Arc<LocalNode>, context: &RaftContext) 
             }
         }
         before = now;
+    }
+}
+
+/// Periodically checks whether a sole primary should move to the node that most clients use.
+pub(crate) async fn follow_clients(local: &LocalNode, context: &RaftContext) {
+    let (since, mut affinity) = (Instant::now(), Affinity::default());
+    let mut ticker = tokio::time::interval(PERIOD);
+    ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        let now_ms = ticker.tick().await.duration_since(since).as_millis() as u64;
+        let cluster = context.machine.cluster();
+        let Some(primary) = cluster.sole_primary() else { continue };
+        let is_placed = Progress::of(&cluster) == Progress::default();
+        let candidates =
+            cluster.nodes.iter().filter(|(_, it)| is_placed && !it.is_down && !it.is_yielding);
+        let requests =
+            candidates.filter_map(|(node, _)| Some((*node, local.shards.requests_of(*node)?)));
+        if let Some(node) = affinity.sample(now_ms, primary.member.node, requests.collect()) {
+            let name = &cluster.nodes[&node].info.name;
+            tracing::info!("node {name} receives most requests: making it the primary");
+            let assignments = (0..GROUP_COUNT as u16).map(|group| (group, node)).collect();
+            if let Err(error) = context.write(local, Change::Lead(assignments).into()).await {
+                tracing::debug!(%error, "could not move the primary");
+            }
+        }
     }
 }
 

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::timeout;
-use velodrome_ring::cluster::Change;
+use velodrome_ring::cluster::{Change, Primaries};
 use velodrome_ring::replication::Member;
 
 use super::handshake::{Hello, Purpose};
@@ -22,6 +22,7 @@ use super::raft_log::{Owner, RaftLog};
 use super::recovery::{self, RecoveryAction};
 use super::state_machine::{Proposal, RaftNode, StateMachine};
 use super::{election, raft};
+use crate::features::Features;
 
 /// The interval between probes of the peers.
 const PROBE_INTERVAL: Duration = Duration::from_millis(250);
@@ -73,7 +74,7 @@ pub(crate) async fn join_or_create(
                 }
             }
             Discovery::NoCluster { others } if may_create => {
-                return create_cluster(local, others + 1).await;
+                return create_cluster(local, &others).await;
             }
             Discovery::NoCluster { .. } | Discovery::Waiting => {
                 let others = addresses.join(", ");
@@ -92,7 +93,7 @@ enum Discovery {
     /// These peers belong to a cluster.
     Cluster(Vec<(String, Hello)>),
     /// All peers responded, none belongs to a cluster, and this node has the smallest id.
-    NoCluster { others: usize },
+    NoCluster { others: Vec<Features> },
     /// Some peers did not respond, or another node will create the cluster.
     Waiting,
 }
@@ -154,7 +155,9 @@ async fn probe_peers(
         let found = unreachable.is_empty() && rejected.is_empty() && is_first;
         return Ok((
             if found {
-                Discovery::NoCluster { others: responses.len() }
+                Discovery::NoCluster {
+                    others: responses.iter().map(|(_, it)| it.features).collect(),
+                }
             } else {
                 Discovery::Waiting
             },
@@ -223,10 +226,10 @@ fn is_new(local: &LocalNode) -> bool {
     local.config.data_dir.as_ref().is_some_and(|directory| !directory.join(LEFT_MARKER).exists())
 }
 
-/// Creates a cluster with this node as its only member.
+/// Creates a cluster with this node as its only member. Nodes with the features `others` will join.
 async fn create_cluster(
     local: &Arc<LocalNode>,
-    nodes_expected: usize,
+    others: &[Features],
 ) -> Result<RaftContext, String> {
     let random = || {
         getrandom::u64()
@@ -235,7 +238,7 @@ async fn create_cluster(
     let cluster = u128::from(random()?) << 64 | u128::from(random()?.max(1));
     let raft_log = create_raft_log(local, cluster, FOUNDER)?;
     let mut context = start_raft(local, cluster, FOUNDER, local.info.member, raft_log).await?;
-    context.nodes_expected = nodes_expected;
+    context.nodes_expected = others.len() + 1;
     let info = local.advertised_info();
     let node = RaftNode { node: local.node(), address: info.peer_address.clone() };
     let initialised = context.raft.initialize(BTreeMap::from([(FOUNDER, node)])).await;
@@ -246,6 +249,14 @@ async fn create_cluster(
     elected.map_err(|error| failed(std::io::Error::other(error.to_string())))?;
     let begin_change = Change::Begin { id: cluster, layout: local.config.layout };
     context.write(local, begin_change.into()).await.map_err(failed)?;
+    if local.config.primaries == Primaries::Together
+        && others.iter().all(|features| features.contains(Features::PRIMARIES))
+    {
+        context
+            .write(local, Change::Primaries(Primaries::Together).into())
+            .await
+            .map_err(failed)?;
+    }
     let join = Proposal { change: Change::Join(info), raft_id: Some(FOUNDER) };
     context.member.incarnation = context.write(local, join).await.map_err(failed)?;
     let users = Change::Users(local.config.users.get().to_cluster());

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use velodrome_access::users::Edit;
 use velodrome_protocol::resp::SimpleReply;
-use velodrome_ring::cluster::Cluster;
+use velodrome_ring::cluster::{Cluster, Primaries};
 use velodrome_ring::programs::Lesson;
 use velodrome_ring::replication::{Member, Proposal};
 
@@ -77,6 +77,8 @@ pub enum Operation {
         /// The node's name or id.
         node: String,
     },
+    /// Sets where primaries are placed.
+    Primaries(Primaries),
     /// Changes the ACL users, or loads or saves the ACL file.
     Users(Edit),
     /// Changes functions or scripts, and returns the given reply on success.

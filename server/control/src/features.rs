@@ -34,8 +34,10 @@ impl Features {
     /// Any shard may send a group's changes, because replicas put them in order: the server's
     /// `cluster/window.rs`.
     pub const ANY_SENDER: Features = Features(1 << 25);
+    /// The Raft log may contain `Change::Primaries`.
+    pub const PRIMARIES: Features = Features(1 << 26);
     /// The features of this release: all of the above.
-    pub const SUPPORTED: Features = Features((1 << 26) - 1);
+    pub const SUPPORTED: Features = Features((1 << 27) - 1);
 
     /// Whether all `required` features are in this set.
     pub fn contains(self, required: Features) -> bool {

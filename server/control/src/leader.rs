@@ -126,6 +126,7 @@ pub(crate) async fn serve(local: Arc<LocalNode>, context: RaftContext) {
             () = voters::maintain(&local, &context) => {}
             () = maintain_groups(&local, &context) => {}
             () = balance::balance_load(&local, &context) => {}
+            () = balance::follow_clients(&local, &context) => {}
             () = weights::maintain(&local, &context) => {}
             _ = metrics.wait_for(|metrics| !metrics.state.is_leader()) => {}
         }
@@ -169,8 +170,7 @@ async fn tick(local: &Arc<LocalNode>, context: &RaftContext, term: &mut Term) {
     let cluster = context.machine.cluster();
     let mut changes = health_changes(local, &cluster, term.since);
     // A new cluster becomes ready with its first replicas, and must survive a failure by then.
-    let is_new = cluster.groups.iter().all(|group| group.configuration.copies.is_empty());
-    let awaits_voters = is_new && !voters::are_complete(context, &cluster);
+    let awaits_voters = cluster.is_new() && !voters::are_complete(context, &cluster);
     if term.settled_revision != Some(cluster.revision) && !awaits_voters {
         let plan = term.planner.plan(term.since.elapsed().as_millis() as u64, &cluster);
         if !plan.lost.is_empty() {

@@ -9,7 +9,7 @@
 //! | `election` | triggers heartbeats and elections |
 //! | `voters` | chooses the Raft voters |
 //! | `leader` | admits nodes, marks nodes down and plans migrations |
-//! | `balance` | moves primaries off overloaded nodes |
+//! | `balance` | moves primaries off overloaded nodes, or to their clients |
 //! | `weights` | places groups by the sizes of the nodes |
 //! | `metrics` | broadcasts this node's metrics |
 //! | `recovery` | recovers from the loss of a Raft quorum |
@@ -75,7 +75,7 @@ use tokio::time::timeout;
 use velodrome_access::users::LatestUsers;
 use velodrome_protocol::resp::SimpleReply;
 use velodrome_ring::NodeId;
-use velodrome_ring::cluster::{Change, Layout, NodeInfo};
+use velodrome_ring::cluster::{Change, Layout, NodeInfo, Primaries};
 use velodrome_ring::replication::Proposal;
 use velodrome_tls::Certificates;
 
@@ -128,6 +128,8 @@ pub struct ControlConfig {
     pub scripts: Arc<ScriptStore>,
     /// Used only by the node that creates the cluster.
     pub layout: Layout,
+    /// Likewise.
+    pub primaries: Primaries,
     /// How long a node may be down before its replicas are rebuilt on other nodes.
     pub replace_after_ms: u64,
     /// How often a node is probed by gossip.
@@ -160,6 +162,10 @@ pub trait Shards: Send + Sync {
 
     /// A node's memory limit in bytes, according to its latest metrics.
     fn memory_limit_of(&self, node: NodeId) -> Option<u64>;
+
+    /// The requests that a node has received from its clients, according to its latest metrics.
+    fn requests_of(&self, node: NodeId) -> Option<u64>;
+
     /// Called when the node has left the cluster on request, or with an error that explains why it
     /// can never join and what to change.
     fn on_exit(&self, outcome: Result<(), String>);

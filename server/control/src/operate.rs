@@ -7,7 +7,7 @@ use tokio::time::{Instant, sleep, timeout};
 use velodrome_access::users::{Edit, Users};
 use velodrome_protocol::resp::SimpleReply;
 use velodrome_ring::NodeId;
-use velodrome_ring::cluster::{Change, Cluster, NodeState};
+use velodrome_ring::cluster::{Change, Cluster, NodeState, Primaries};
 use velodrome_ring::programs::Lesson;
 use velodrome_ring::replication::Member;
 
@@ -15,6 +15,7 @@ use super::local::{LocalNode, RaftContext};
 use super::message::Request;
 use super::{capacity, catch_up, metrics, recovery};
 use crate::event::Operation;
+use crate::features::Features;
 use crate::status::{MAJORITY_LOSS, RaftStatus, WAITING, leave_plan, status, with_unreachable};
 
 /// Maximum compare-and-set attempts when other nodes change the users concurrently.
@@ -57,13 +58,18 @@ pub(crate) async fn run(
         Operation::Failover { node } => {
             let node = find_node(&cluster, &node)?;
             let (member, name) = (node.info.member, &node.info.name);
-            if !can_hand_over(&cluster, member) {
+            let is_replica = cluster.sole_primary().is_some_and(|it| it.member != member);
+            if !is_replica && !can_hand_over(&cluster, member) {
                 return Err(format!(
                     "no other node has live replicas of the groups that {name} serves"
                 ));
             }
             local.commit(vec![Change::Yield { member, is_yielding: true }]).await?;
-            format!("node {name} hands over its primaries, and gets them back after a minute")
+            let then = match cluster.is_together() {
+                true => "stays a replica",
+                false => "gets them back after a minute",
+            };
+            format!("node {name} hands over its primaries, and {then}")
         }
         Operation::Leave { node, dry_run } => {
             let node = find_node(&cluster, &node)?;
@@ -114,6 +120,7 @@ pub(crate) async fn run(
                 )
             }
         }
+        Operation::Primaries(primaries) => set_primaries(local, &cluster, primaries).await?,
         Operation::Users(edit) => return change_users(local, &context, edit).await,
         Operation::ChangeScripts(change, done) => {
             return change_scripts(local, &context, change).await.map(|()| done);
@@ -147,6 +154,34 @@ async fn abandon(local: &Arc<LocalNode>, cluster: &Cluster, lost: NodeId) {
     local.abandon(lost);
     let survivors = cluster.peers(local.node()).filter(|state| state.info.member.node != lost);
     local.broadcast(survivors, || Request::Abandon(lost), ABANDON_TIMEOUT).join_all().await;
+}
+
+/// Sets where primaries are placed, if every member can read that change. Describes the outcome.
+async fn set_primaries(
+    local: &Arc<LocalNode>,
+    cluster: &Cluster,
+    primaries: Primaries,
+) -> Result<String, String> {
+    // After the first such change, no older node is admitted.
+    for NodeState { info, .. } in
+        cluster.peers(local.node()).filter(|_| cluster.primaries.is_none())
+    {
+        let hello = recovery::greet(local, info.member.node, &info.peer_address).await;
+        if !hello.is_some_and(|it| it.features.contains(Features::PRIMARIES)) {
+            let name = &info.name;
+            return Err(format!(
+                "node {name} is down or runs an older release: start or upgrade it"
+            ));
+        }
+    }
+    local.commit(vec![Change::Primaries(primaries)]).await?;
+    let replicas = cluster.layout.copies;
+    Ok(match primaries {
+        Primaries::Spread => "the primaries are spread over all nodes".to_owned(),
+        Primaries::Together => {
+            format!("one node has all primaries while there are at most {replicas} nodes")
+        }
+    })
 }
 
 /// Changes the ACL users cluster-wide. Live nodes have applied the change when this returns.

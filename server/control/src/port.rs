@@ -13,10 +13,11 @@ use velodrome_tls::peers::PeerStream;
 
 use super::handshake::{self, HandshakeError, Hello, Purpose};
 use super::local::LocalNode;
-use super::message::{self, Request, Response};
+use super::message::{self, LeaderCommand, Request, Response};
 use super::peer::configure_socket;
 use super::{links, raft, recovery, relay};
 use crate::event::ControlRequest;
+use crate::features::Features;
 
 /// Maximum connections that are in their handshake or carry requests. Further ones are closed.
 const CONNECTIONS_MAX: usize = 1024;
@@ -64,8 +65,8 @@ async fn handle_connection(local: Arc<LocalNode>, stream: TcpStream, _permit: Pe
         Ok::<_, HandshakeError>((stream, other))
     };
     match timeout(HANDSHAKE_TIMEOUT, handshake).await {
-        Ok(Ok((stream, Hello { purpose: Purpose::Control, node, .. }))) => {
-            serve_requests(&local, node, stream).await;
+        Ok(Ok((stream, Hello { purpose: Purpose::Control, node, features, .. }))) => {
+            serve_requests(&local, (node, features), stream).await;
         }
         Ok(Ok((stream, Hello { purpose: Purpose::Link { number, from, .. }, features, .. }))) => {
             links::pass_to_shard(&local, (from, features), number, stream);
@@ -87,7 +88,11 @@ fn authorise(local: &LocalNode, other: &Hello) -> Result<(), HandshakeError> {
 }
 
 /// Serves requests until the connection closes.
-async fn serve_requests(local: &Arc<LocalNode>, node: NodeId, stream: PeerStream) {
+async fn serve_requests(
+    local: &Arc<LocalNode>,
+    (node, features): (NodeId, Features),
+    stream: PeerStream,
+) {
     let (incoming, outgoing) = tokio::io::split(stream);
     let mut incoming = BufReader::new(incoming);
     let outgoing = Arc::new(Mutex::new(outgoing));
@@ -99,7 +104,7 @@ async fn serve_requests(local: &Arc<LocalNode>, node: NodeId, stream: PeerStream
         let Ok(permit) = requests.clone().acquire_owned().await else { return };
         let (local, outgoing) = (local.clone(), outgoing.clone());
         tokio::spawn(async move {
-            let response = handle_request(&local, node, request).await;
+            let response = handle_request(&local, (node, features), request).await;
             // If the connection has closed, that also ends the loop above.
             let _ = message::send(&mut *outgoing.lock().await, id, response).await;
             drop(permit);
@@ -107,7 +112,11 @@ async fn serve_requests(local: &Arc<LocalNode>, node: NodeId, stream: PeerStream
     }
 }
 
-async fn handle_request(local: &Arc<LocalNode>, sender: NodeId, request: Request) -> Response {
+async fn handle_request(
+    local: &Arc<LocalNode>,
+    (sender, features): (NodeId, Features),
+    request: Request,
+) -> Response {
     match request {
         Request::Raft { cluster, to, rpc } => match local.context() {
             Some(context) if context.cluster == cluster && context.raft_id == to => {
@@ -115,6 +124,13 @@ async fn handle_request(local: &Arc<LocalNode>, sender: NodeId, request: Request
             }
             _ => Response::Failed("the node's Raft id has changed".to_owned()),
         },
+        // The sender could not read this cluster's Raft log.
+        Request::ToLeader { command: LeaderCommand::Join { .. }, .. }
+            if !features.contains(Features::PRIMARIES)
+                && local.context().is_some_and(|it| it.machine.cluster().primaries.is_some()) =>
+        {
+            Response::Failed("its release does not support --primaries: upgrade it".to_owned())
+        }
         Request::ToLeader { command, forwarded } => local.send_to_leader(command, forwarded).await,
         Request::State { requester } => match local.context() {
             Some(context) => recovery::state(local, &context, requester),

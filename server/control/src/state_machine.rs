@@ -143,7 +143,9 @@ impl State {
             postcard::take_from_bytes::<(Cluster, BTreeMap<_, _>)>(snapshot)?;
         let (left, rest) = read_optional(rest)?;
         let (programs, rest) = read_optional(rest)?;
-        (cluster.programs, cluster.weights) = (programs, read_optional(rest)?.0);
+        let (weights, rest) = read_optional(rest)?;
+        (cluster.programs, cluster.weights) = (programs, weights);
+        cluster.primaries = read_optional(rest)?.0;
         (self.cluster, self.raft_ids, self.left) = (Arc::new(cluster), raft_ids, left);
         self.applied = meta.last_log_id;
         self.membership = meta.last_membership.clone();
@@ -257,6 +259,7 @@ impl RaftSnapshotBuilder<Types> for StateMachine {
             &state.left,
             &cluster.programs,
             &cluster.weights,
+            &cluster.primaries,
         ))
         .map_err(|error| StorageIOError::read_state_machine(&error))?;
         let meta = SnapshotMeta {

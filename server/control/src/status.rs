@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use velodrome_ring::NodeId;
-use velodrome_ring::cluster::{Change, Cluster, GROUP_COUNT, NodeState, group_of};
+use velodrome_ring::cluster::{Change, Cluster, GROUP_COUNT, NodeState, Primaries, group_of};
 use velodrome_ring::planner::Progress;
 use velodrome_ring::replication::Configuration;
 
@@ -32,6 +32,11 @@ pub struct Status {
     pub groups_copying: usize,
     /// Groups whose primary is about to move.
     pub groups_moving: usize,
+    /// The cluster's `--primaries`. Earlier releases do not report it.
+    #[serde(default)]
+    pub primaries: Primaries,
+    /// The name of the primary of all groups, while primaries are together.
+    pub primary: Option<String>,
     /// All members, by name.
     pub nodes: Vec<NodeStatus>,
 }
@@ -175,6 +180,8 @@ pub fn status(cluster: &Cluster, me: NodeId, raft: &RaftStatus) -> String {
         groups_unserved: count(&|group| group.primary.is_none()),
         groups_copying: progress.learning,
         groups_moving: progress.moving,
+        primaries: cluster.primaries.unwrap_or_default(),
+        primary: cluster.sole_primary().map(|info| info.name.clone()),
         nodes,
     })
 }

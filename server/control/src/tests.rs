@@ -8,15 +8,17 @@ use std::sync::mpsc::channel;
 use std::sync::{Arc, Condvar, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
-use openraft::Vote;
 use openraft::raft::VoteRequest;
+use openraft::{RaftSnapshotBuilder, Vote};
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
 use rand::{Rng, SeedableRng};
 use velodrome_access::users::{Edit, LatestUsers};
 use velodrome_protocol::resp::SimpleReply;
 use velodrome_ring::NodeId;
-use velodrome_ring::cluster::{Change, Cluster, GROUP_COUNT, Group, Layout, NodeInfo, NodeState};
+use velodrome_ring::cluster::{
+    Change, Cluster, GROUP_COUNT, Group, Layout, NodeInfo, NodeState, Primaries,
+};
 use velodrome_ring::programs::{Before, Lesson};
 use velodrome_ring::replication::{Configuration, Member, Proposal, Version};
 
@@ -24,6 +26,7 @@ use super::handshake::Purpose;
 use super::local::lock;
 use super::message::{Response, Rpc};
 use super::peer::authenticate;
+use super::state_machine::StateMachine;
 use super::{
     Control, ControlConfig, ControlEvent, ControlHandle, ControlRequest, Operation, Shards, raft,
     relay, start,
@@ -53,6 +56,10 @@ struct Observed {
 
 impl Shards for MockShards {
     fn memory_limit_of(&self, _: NodeId) -> Option<u64> {
+        None
+    }
+
+    fn requests_of(&self, _: NodeId) -> Option<u64> {
         None
     }
 
@@ -167,6 +174,7 @@ impl Node {
             users: Arc::default(),
             scripts: Arc::default(),
             layout: Layout { copies: 3, virtual_nodes: 150 },
+            primaries: Primaries::Spread,
             replace_after_ms: 30_000,
             probe_interval: Duration::from_millis(300),
         };
@@ -505,6 +513,21 @@ fn busy_groups_are_spread_over_the_nodes() {
         };
         cluster.nodes.keys().all(|node| led_by(node) == 2)
     });
+}
+
+#[test]
+fn primaries_are_together_from_the_start_and_in_a_snapshot() {
+    let first = Node::start("b", 0, |setup| setup.primaries = Primaries::Together);
+    first.wait_cluster("cluster of one", |cluster| is_served_by(cluster, 1));
+    let second = Node::start("a", 0, |setup| setup.join = vec![first.address()]);
+    let cluster = second.wait_cluster("two replicas", |cluster| is_fully_replicated(cluster, 2));
+    assert_eq!(cluster.sole_primary().map(|it| it.name.as_str()), Some("b"));
+
+    let control = first.control.as_ref().expect("it runs");
+    let mut context = control.local.context().expect("a member");
+    control.runtime.block_on(context.machine.build_snapshot()).expect("a snapshot");
+    let restored = StateMachine::new(cluster.layout, context.raft_log).expect("it can be read");
+    assert!(restored.cluster().is_together());
 }
 
 #[test]

@@ -5,6 +5,9 @@
 //! they see each core as a node. The slot map never has gaps, because Jedis rejects those, and any
 //! node can serve any key.
 //!
+//! While primaries are together, the slot map lists the nodes without slots as replicas. Clients
+//! forget the nodes that it omits, and could not find the next primary.
+//!
 //! A standalone node acts as a cluster of one. `discovery` decides which clients see a cluster.
 
 use std::ops::RangeInclusive;
@@ -16,7 +19,7 @@ use velodrome_control::status::{self, RaftStatus};
 use velodrome_process::signals;
 use velodrome_protocol::command::ClusterCommand;
 use velodrome_protocol::resp::{Encoded, Encoder};
-use velodrome_ring::cluster::{Cluster, Group, NodeInfo, SLOTS_PER_GROUP};
+use velodrome_ring::cluster::{Cluster, Group, NodeInfo, Primaries, SLOTS_PER_GROUP};
 use velodrome_ring::{NodeId, SLOT_COUNT};
 
 use crate::admin::cluster_stats::of_cluster;
@@ -127,6 +130,17 @@ impl<'a> ClientView<'a> {
         endpoints
     }
 
+    /// The endpoints that are listed as replicas of every slot: one of each live node without slots.
+    fn replicas(&self) -> Vec<Endpoint> {
+        let ranges = self.ranges();
+        let nodes = self.cluster.nodes.iter().filter(|(node, state)| {
+            self.cluster.is_together()
+                && !state.is_down
+                && ranges.iter().all(|(_, it)| it.0 != **node)
+        });
+        nodes.map(|(node, it)| (*node, self.core_ports(&it.info).first().map(|_| 0))).collect()
+    }
+
     /// The endpoint that the client is connected to.
     fn own_endpoint(&self) -> Endpoint {
         let ports = self.info(self.me).map_or(&[][..], |info| self.core_ports(info));
@@ -136,29 +150,30 @@ impl<'a> ClientView<'a> {
 
     /// Writes the reply to CLUSTER SLOTS.
     fn slots(&self, out: &mut Encoder<'_>) {
-        let ranges = self.ranges();
+        let (ranges, replicas) = (self.ranges(), self.replicas());
         out.array(ranges.len());
-        for (range, endpoint) in ranges {
-            let (host, port) = self.address(endpoint);
-            out.array(3);
+        for (range, primary) in ranges {
+            out.array(3 + replicas.len());
             out.integer((*range.start()).into());
             out.integer((*range.end()).into());
-            out.array(4);
-            out.bulk_str(host);
-            out.integer(port.into());
-            out.bulk_str(&id(endpoint));
-            // The node has no other host names.
-            out.array(0);
+            for &endpoint in [primary].iter().chain(&replicas) {
+                let (host, port) = self.address(endpoint);
+                out.array(4);
+                out.bulk_str(host);
+                out.integer(port.into());
+                out.bulk_str(&id(endpoint));
+                // The node has no other host names.
+                out.array(0);
+            }
         }
     }
 
     /// Writes the reply to CLUSTER SHARDS.
     fn shards(&self, out: &mut Encoder<'_>) {
         let endpoints = self.endpoints().into_iter().filter(|(_, ranges)| !ranges.is_empty());
-        let endpoints: Vec<_> = endpoints.collect();
+        let (endpoints, replicas): (Vec<_>, _) = (endpoints.collect(), self.replicas());
         out.array(endpoints.len());
-        for (endpoint, ranges) in endpoints {
-            let (host, port) = self.address(endpoint);
+        for (primary, ranges) in endpoints {
             out.map(2);
             out.bulk_str("slots");
             out.array(ranges.len() * 2);
@@ -167,20 +182,24 @@ impl<'a> ClientView<'a> {
                 out.integer((*range.end()).into());
             }
             out.bulk_str("nodes");
-            out.array(1);
-            out.map(7);
-            out.bulk_str("id");
-            out.bulk_str(&id(endpoint));
-            out.bulk_str("port");
-            out.integer(port.into());
-            for (name, value) in [("ip", host), ("endpoint", host), ("role", "master")] {
-                out.bulk_str(name);
-                out.bulk_str(value);
+            out.array(1 + replicas.len());
+            for &endpoint in [primary].iter().chain(&replicas) {
+                let (host, port) = self.address(endpoint);
+                let role = if endpoint == primary { "master" } else { "replica" };
+                out.map(7);
+                out.bulk_str("id");
+                out.bulk_str(&id(endpoint));
+                out.bulk_str("port");
+                out.integer(port.into());
+                for (name, value) in [("ip", host), ("endpoint", host), ("role", role)] {
+                    out.bulk_str(name);
+                    out.bulk_str(value);
+                }
+                out.bulk_str("replication-offset");
+                out.integer(0);
+                out.bulk_str("health");
+                out.bulk_str("online");
             }
-            out.bulk_str("replication-offset");
-            out.integer(0);
-            out.bulk_str("health");
-            out.bulk_str("online");
         }
     }
 
@@ -292,6 +311,11 @@ pub(crate) fn operation_of(command: &ClusterCommand<'_>) -> Option<Operation> {
         }
         ClusterCommand::Stay { node } => Some(Operation::Stay { node: name(node) }),
         ClusterCommand::Forget { node } => Some(Operation::Forget { node: name(node) }),
+        ClusterCommand::Primaries { together } => Some(Operation::Primaries(if *together {
+            Primaries::Together
+        } else {
+            Primaries::Spread
+        })),
         _ => None,
     }
 }
@@ -342,6 +366,7 @@ pub(crate) fn cluster(
         ClusterCommand::Failover { .. }
         | ClusterCommand::Leave { .. }
         | ClusterCommand::Stay { .. }
+        | ClusterCommand::Primaries { .. }
         | ClusterCommand::Forget { .. } => out.error(STANDALONE),
         ClusterCommand::Join { nodes } => match join(shard, nodes) {
             Ok(()) => out.ok(),

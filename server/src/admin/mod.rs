@@ -137,6 +137,14 @@ pub(crate) fn run_on_connection(
             }
         }
         Command::Cluster(command) => cluster::cluster(shard, session, command, out),
+        Command::Role if let Some((host, port)) = sentinel::other_primary(shard, session) => {
+            out.array(5);
+            out.bulk_str("slave");
+            out.bulk_str(&host);
+            out.integer(port.into());
+            out.bulk_str("connected");
+            out.integer(0);
+        }
         Command::Sentinel(command) => sentinel::sentinel(shard, session, *command, out),
         Command::Memcached(command) => {
             return memcached::run_on_connection(shard, session, command, out);

@@ -310,8 +310,13 @@ pub(crate) fn turns(text: &mut String, context: &InfoContext<'_>) {
 
 pub(crate) fn replication(text: &mut String, context: &InfoContext<'_>) {
     let (cluster, me) = cluster_and_self(context.shard);
+    // Every node accepts writes, and some clients refuse to send them to any other role.
     field(text, "role", "master");
-    // Every node is the primary of some slots and a replica of others.
+    if let Some(primary) = cluster.sole_primary() {
+        field(text, "primary_node", &primary.name);
+        field(text, "primary_host", &primary.client_host);
+        field(text, "primary_port", primary.resp_port);
+    }
     field(text, "connected_slaves", cluster.peers(me).filter(|p| !p.is_down).count());
     field(text, "master_failover_state", "no-failover");
     field(text, "master_replid", &context.shard.env.node_state.run_id);

@@ -1,9 +1,10 @@
-//! SENTINEL: emulation for clients that discover their server through Sentinel. Every node reports
-//! itself as the primary.
+//! SENTINEL: emulation for clients that discover their server through Sentinel. While primaries are
+//! together, every node reports that one primary; otherwise it reports itself.
 
 use velodrome_protocol::command::SentinelCommand;
 use velodrome_protocol::resp::Encoder;
 
+use crate::admin::cluster::cluster_and_self;
 use crate::admin::container_help;
 use crate::admin::discovery::expects_sentinel;
 use crate::session::Session;
@@ -15,7 +16,10 @@ pub(crate) fn sentinel(
     command: SentinelCommand,
     out: &mut Encoder<'_>,
 ) {
-    let (host, port) = address(shard, session);
+    let (host, port) = match other_primary(shard, session) {
+        Some((host, port)) => (host, port.to_string()),
+        None => address(shard, session),
+    };
     match command {
         SentinelCommand::Address => {
             out.array(2);
@@ -37,6 +41,18 @@ pub(crate) fn sentinel(
         }
         SentinelCommand::Help => container_help(b"sentinel", out),
     }
+}
+
+/// The host and port of the primary of all keys, if it is another node. Nodes advertise only their
+/// main client port, so a client of any other port stays where it is.
+pub(super) fn other_primary(shard: &Shard, session: &Session) -> Option<(String, u16)> {
+    let (config, (cluster, me)) = (&shard.env.config, cluster_and_self(shard));
+    let primary = cluster.sole_primary().filter(|it| it.member.node != me)?;
+    let (_, reached_port) = session.profile().local.rsplit_once(':')?;
+    // The port of `--announce` is advertised as the cluster port.
+    let announces_port = config.announce.as_ref().is_some_and(|it| it.port.is_some());
+    let port = if announces_port { primary.cluster_port } else { primary.resp_port };
+    (reached_port.parse() == Ok(config.client_port())).then(|| (primary.client_host.clone(), port))
 }
 
 /// This node's address: the announced one, or else the one that this client connected to.

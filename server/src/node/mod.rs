@@ -309,6 +309,10 @@ impl control::Shards for NodeContext {
         self.reading_of(node).map(|reading| reading.memory_max_bytes)
     }
 
+    fn requests_of(&self, node: NodeId) -> Option<u64> {
+        Some(self.reading_of(node)?.shards.iter().map(|shard| shard.commands).sum())
+    }
+
     fn on_exit(&self, outcome: Result<(), String>) {
         match outcome {
             Ok(()) => tracing::info!("this node has left the cluster"),
@@ -390,6 +394,7 @@ fn start_control(context: &Arc<NodeContext>) -> Result<Control, String> {
         secret: config.cluster_secret.clone().map(String::into_bytes),
         certificates: config.tls_cluster.then(|| node_state.certificates.clone()),
         layout: Layout { copies: config.replicas, virtual_nodes: config.virtual_nodes },
+        primaries: config.primaries.into(),
         data_dir: config.data_dir.clone(),
         users: node_state.users.clone(),
         scripts: node_state.script_store.clone(),

@@ -14,7 +14,7 @@ import threading
 import time
 
 from clients.checks import backends, celery_results, frameworks
-from cluster import failover, operating
+from cluster import failover, one_primary, operating
 from cluster.job_queues import FRAMEWORKS
 from cluster.rolling_upgrade import rolling_upgrade_causes_no_errors
 from harness import Skipped, Tally, equal, eventually
@@ -294,8 +294,29 @@ CHECKS = {
     "failover": failover_loses_no_writes,
 }
 
+
+
+def with_one_primary(check):
+    """Returns a check on a default cluster, whose primary is the node that `survives_failover` kills."""
+
+    def run(velodrome):
+        with Cluster(velodrome, primaries=None) as cluster:
+            one_primary.move_to(cluster, "node-2")
+            check(cluster)
+
+    return run
+
+
 # These start their own clusters.
 ISOLATED_CHECKS = {
+    "one primary: life cycle": one_primary.life_cycle,
+    "one primary: follows its clients": one_primary.follows_its_clients,
+    "one primary: no older node": one_primary.older_node_is_refused,
+    **{
+        f"one primary: {name}": with_one_primary(CHECKS[name])
+        for name in ("redis-cli", "redis-py's RedisCluster", "ioredis' Cluster", "node-redis' cluster", "rolling restart")
+    },
+    "one primary: failover": with_one_primary(one_primary.failover_loses_no_writes),
     "port per core": port_per_core,
     "operating: nodes of different sizes": operating.nodes_get_shares_by_size,
     "operating: probes": operating.survivors_keep_serving,

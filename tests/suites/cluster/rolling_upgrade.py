@@ -30,8 +30,9 @@ from cluster.upgrade_workloads import (
     Unions,
     UntaggedKeys,
 )
-from harness import Skipped, equal
+from harness import Skipped, equal, eventually
 from node import Cluster, extract_previous_release
+from raw_client import RawClient
 
 SHARDS = 4
 # Steps of each workload through each node, for each combination of versions.
@@ -60,7 +61,7 @@ def rolling_upgrade_causes_no_errors(velodrome):
         raise Skipped("the previous release is available for x86-64 only")
     with tempfile.TemporaryDirectory(prefix="velodrome-test-") as directory:
         previous = extract_previous_release(pathlib.Path(directory))
-        with Cluster(previous, shards=SHARDS) as cluster:
+        with Cluster(previous, shards=SHARDS, primaries=None) as cluster:
             upgrade(cluster, previous, velodrome)
 
 
@@ -82,6 +83,11 @@ def upgrade(cluster, previous, velodrome):
             cluster[index].replace(binary)
             cluster.wait_until_healthy()
             check_cross_shard_commands(cluster, f"phase{phase}")
+            equal(cluster.status()["primaries"], "spread")
+            with RawClient(cluster[0]) as conn:
+                reply = conn.call("CLUSTER", "PRIMARIES", "TOGETHER")
+            equal(b"older release" in reply, phase < len(replacements) - 1, reply)
+        eventually(lambda: any(it["primaries"] == 512 for it in cluster.status()["nodes"]), 30, "one primary")
         load.wait_for_steps(STEPS_BETWEEN_RESTARTS)
 
 

@@ -48,6 +48,8 @@ pub enum ClusterCommand<'a> {
     Stay { node: &'a [u8] },
     /// `FORGET node`
     Forget { node: &'a [u8] },
+    /// `PRIMARIES TOGETHER|SPREAD`
+    Primaries { together: bool },
     /// `JOIN nodes`
     Join { nodes: &'a [u8] },
     /// `HELP`
@@ -169,6 +171,15 @@ const CLUSTER: &[Spec] = &[
     })
     .doc("3.0.0", "Removes a failed node from the cluster")
     .args(&[Arg::string("node")]),
+    Spec::new("cluster|primaries", 3, ADMIN.and(STALE), |args| {
+        let together = is(args.get(2), "TOGETHER");
+        if !together && !is(args.get(2), "SPREAD") {
+            return Err(CommandError::Syntax);
+        }
+        Ok(Command::Cluster(ClusterCommand::Primaries { together }))
+    })
+    .doc("7.4.0", "Places all primaries on one node, or spreads them over all nodes")
+    .args(&[Arg::one_of("mode", &[Arg::pure_token("TOGETHER"), Arg::pure_token("SPREAD")])]),
     Spec::new("cluster|join", 3, ADMIN.and(STALE), |args| {
         Ok(Command::Cluster(ClusterCommand::Join { nodes: args.get(2) }))
     })

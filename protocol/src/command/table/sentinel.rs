@@ -26,7 +26,7 @@ pub enum SentinelCommand {
 pub(super) const SPECS: &[Spec] = &[Spec::container(
     "sentinel",
     "2.8.4",
-    "Emulates Sentinel discovery: this node is the master for every name",
+    "Emulates Sentinel discovery: every name has the same master",
     SENTINEL,
 )];
 
@@ -36,16 +36,16 @@ const SENTINEL: &[Spec] = &[
     Spec::new("sentinel|get-master-addr-by-name", 3, LOADING.and(STALE), |_| {
         Ok(Command::Sentinel(SentinelCommand::Address))
     })
-    .doc("2.8.4", "Returns the address through which the client reached this node")
+    .doc("2.8.4", "Returns the address of the primary of all keys, or else of this node")
     .args(NAME),
     Spec::new("sentinel|masters", 2, LOADING.and(STALE), |_| {
         Ok(Command::Sentinel(SentinelCommand::Masters))
     })
-    .doc("2.8.4", "Lists this node as the only master"),
+    .doc("2.8.4", "Lists the only master"),
     Spec::new("sentinel|master", 3, LOADING.and(STALE), |_| {
         Ok(Command::Sentinel(SentinelCommand::Master))
     })
-    .doc("2.8.4", "Returns this node as the master of the given name")
+    .doc("2.8.4", "Describes the master, whatever the name")
     .args(NAME),
     Spec::new("sentinel|sentinels", 3, LOADING.and(STALE), |_| {
         Ok(Command::Sentinel(SentinelCommand::Peers))

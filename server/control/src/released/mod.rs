@@ -29,9 +29,9 @@ fn formats_of_the_previous_release_are_unchanged() {
         check::<Response>("response"),
         check::<Record>("record"),
         check::<Change>("change"),
-        // The weights follow these bytes, so an old snapshot has none.
+        // These fields follow the bytes, so an old snapshot has neither.
         check::check(RELEASED, "snapshot", |value: &(Cluster, BTreeMap<NodeId, u64>)| {
-            format!("{value:?}").replace(", weights: {}", "")
+            format!("{value:?}").replace(", weights: {}, primaries: None", "")
         }),
         check::<GossipId>("gossip"),
         check::<Programs>("programs"),

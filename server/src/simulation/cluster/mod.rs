@@ -32,7 +32,9 @@ use velodrome_control::{self as control, ControlRequest};
 use velodrome_engine::aof;
 use velodrome_net::{Chunk, CloseReason, ConnId, Event as WireEvent};
 use velodrome_protocol::resp::encode_command;
-use velodrome_ring::cluster::{Change, Cluster, Layout, NodeInfo, SLOTS_PER_GROUP, group_of};
+use velodrome_ring::cluster::{
+    Change, Cluster, Layout, NodeInfo, Primaries, SLOTS_PER_GROUP, group_of,
+};
 use velodrome_ring::planner::Planner;
 use velodrome_ring::replication::{Configuration, Member};
 use velodrome_ring::{NodeId, SLOT_COUNT};
@@ -1012,6 +1014,15 @@ fn run_history(mut sim: SimCluster<HistoryClient>) -> bool {
 fn history_is_serializable_under_faults() {
     each_seed("cluster", 12, |seed| {
         assert!(run(seed, None), "no serial order explains the replies");
+    });
+}
+
+#[test]
+fn history_is_serializable_with_one_primary() {
+    each_seed("one primary", 8, |seed| {
+        let mut sim = SimCluster::with_size(seed, seed % 4 == 3, CHUNK_BYTES, 3..=3, 1..=2);
+        sim.commit(Change::Primaries(Primaries::Together));
+        assert!(run_history(sim), "no serial order explains the replies");
     });
 }
 

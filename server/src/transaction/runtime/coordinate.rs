@@ -9,7 +9,7 @@ use smallvec::SmallVec;
 use velodrome_data::{CommandEffects as _, Event, PairLimits};
 use velodrome_metrics::slow_log::Measured;
 use velodrome_protocol::command::{Command, LatencyCommand, MemcachedCommand, Spec, flags};
-use velodrome_protocol::resp::{Args, ArgumentBuffer, Encoded, Encoder, Proto};
+use velodrome_protocol::resp::{Args, ArgumentBuffer, Encoded, Encoder};
 use velodrome_transactions::{NOT_FROM_SCRIPTS, Position, Reply};
 
 use crate::admin::{self, After};

@@ -1,0 +1,114 @@
+"""`--primaries together`, the default: one node is the primary of all keys."""
+
+import pathlib
+import platform
+import tempfile
+
+from cluster import failover
+from harness import Skipped, equal, eventually
+from node import Cluster, Node, NodeConfig, extract_previous_release, free_port
+from raw_client import RawClient
+
+WAIT_MAX_S = 30
+FOLLOW_WAIT_MAX_S = 90
+
+
+def call(node: Node, *words: str) -> bytes:
+    with RawClient(node) as conn:
+        return bytes(conn.call(*words))
+
+
+def primaries(cluster: Cluster) -> list[str]:
+    """The names of the nodes that are the primary of any group."""
+    return sorted(node["name"] for node in cluster.status()["nodes"] if node["primaries"])
+
+
+def wait_for_primaries(cluster: Cluster, names: list[str]) -> None:
+    eventually(lambda: primaries(cluster) == names, WAIT_MAX_S, f"the primaries are on {names}")
+
+
+def move_to(cluster: Cluster, name: str) -> None:
+    """Of equal replicas, the first by name becomes the primary."""
+    call(cluster[0], "CLUSTER", "FAILOVER", "node-1")
+    wait_for_primaries(cluster, [name])
+    # A restart ends the handover.
+    cluster[0].replace()
+    cluster.wait_until_healthy()
+    equal(primaries(cluster), [name], "there is no failback")
+
+
+def joining_node(cluster: Cluster, velodrome: str) -> Node:
+    seed = cluster.status()["nodes"][0]["peer_address"]
+    return Node(NodeConfig(velodrome=velodrome), ["--node-id=node-4", f"--join={seed}", f"--peer-port={free_port()}"])
+
+
+def check_discovery(cluster: Cluster, index: int) -> None:
+    from redis.sentinel import Sentinel  # type: ignore[import-not-found, unused-ignore]
+
+    primary = cluster[index]
+    for node in cluster.nodes:
+        sentinel = Sentinel([(node.host, node.port)])
+        equal(sentinel.discover_master("mymaster"), (primary.host, primary.port))
+        equal(sentinel.master_for("mymaster").get("k7"), b"7")
+        replica = [b"slave", primary.host.encode(), primary.port]
+        equal(node.client().role()[:3], [b"master", 0, []] if node is primary else replica)
+        equal(node.client().info("replication")["primary_node"], f"node-{index + 1}")
+        equal(call(node, "CLUSTER", "SHARDS").count(b"\r\nreplica\r\n"), 2)
+
+
+def life_cycle(velodrome: str) -> None:
+    names = ["node-1", "node-2", "node-3"]
+    with Cluster(velodrome, primaries=None) as cluster:
+        equal((cluster.status()["primaries"], cluster.status()["primary"]), ("together", "node-1"))
+        values = {f"k{i}": str(i).encode() for i in range(300)}
+        cluster[2].client().mset(values)
+        check_discovery(cluster, 0)
+        move_to(cluster, "node-2")
+        check_discovery(cluster, 1)
+
+        call(cluster[2], "CLUSTER", "PRIMARIES", "SPREAD")
+        wait_for_primaries(cluster, names)
+        equal(cluster.status()["primary"], None)
+        call(cluster[2], "CLUSTER", "PRIMARIES", "TOGETHER")
+        eventually(lambda: len(primaries(cluster)) == 1, WAIT_MAX_S, "they are together again")
+
+        with joining_node(cluster, velodrome):
+            wait_for_primaries(cluster, [*names, "node-4"])
+            call(cluster[0], "CLUSTER", "LEAVE", "node-4")
+            cluster.wait_until_healthy()
+        equal(len(primaries(cluster)), 1)
+        equal(cluster[0].client().mget(list(values)), list(values.values()))
+
+
+def failover_loses_no_writes(cluster: Cluster) -> None:
+    counters: list[dict[str, list[int]]] = [{} for _ in range(failover.WRITERS)]
+    gaps = []
+    for _ in range(3):
+        (name,) = primaries(cluster)
+        victim = int(name.removeprefix("node-")) - 1
+        gaps.append(failover.one_round(cluster, victim, counters, lambda it: cluster[it].process.kill())[0])
+        assert name not in primaries(cluster), "there is no failback"
+    failover.check_gaps(gaps)
+
+
+def follows_its_clients(velodrome: str) -> None:
+    with Cluster(velodrome, shards=1, primaries=None) as cluster, cluster[2].client() as client:
+
+        def has_moved() -> bool:
+            pipeline = client.pipeline(transaction=False)
+            for key in range(200):
+                pipeline.get(key)
+            pipeline.execute()
+            return primaries(cluster) == ["node-3"]
+
+        eventually(has_moved, FOLLOW_WAIT_MAX_S, "the primary is where the client is")
+
+
+def older_node_is_refused(velodrome: str) -> None:
+    if platform.machine() != "x86_64":
+        raise Skipped("the previous release is available for x86-64 only")
+    with tempfile.TemporaryDirectory(prefix="velodrome-test-") as directory:
+        previous = extract_previous_release(pathlib.Path(directory))
+        with Cluster(velodrome, shards=1, primaries=None) as cluster, joining_node(cluster, previous) as old:
+            eventually(lambda: "does not support --primaries" in old.process.log(), WAIT_MAX_S, "it is refused")
+            equal(len(cluster.status()["nodes"]), 3)
