@@ -55,12 +55,19 @@ impl Store {
 
     /// Whether this shard would do with the store what its owner does. A sleeping owner notices a
     /// step of the system clock late, and each shard adopts a cluster state in its own time.
+    #[inline]
     pub(crate) fn admits_borrower(&self, env: &mut Env) -> bool {
+        let is_standalone = self.handover.cluster.0.is_none() && !env.routes.is_clustered();
+        self.consumers().wall_offset_ms.abs_diff(env.ctx.wall_offset_ms) <= 2 * WALL_STEP_MS_MIN
+            && (is_standalone || self.may_be_replicated_by(env))
+    }
+
+    #[inline(never)]
+    fn may_be_replicated_by(&self, env: &mut Env) -> bool {
         // A key's notifications keep their order only on one link.
         let may_notify = !self.replication.lease_grantors.is_empty()
             && self.consumers().events.classes.is_enabled();
-        self.consumers().wall_offset_ms.abs_diff(env.ctx.wall_offset_ms) <= 2 * WALL_STEP_MS_MIN
-            && self.handover.cluster == ClusterView::of(env)
+        self.handover.cluster == ClusterView::of(env)
             && env.ctx.now_ms >= self.replication.resyncs_until_ms
             && !(may_notify && env.may_have_remote_subscribers())
     }
