@@ -95,6 +95,12 @@ fn failures_print_a_message_and_set_the_exit_code() {
     check("load --mix lpush=1", 2, "commands are get");
     check("suite --only fast", 1, "expected one of get-32-p1");
     check("trace /nowhere/x --items 5", 1, "cannot read the trace /nowhere/x");
+    check("compare --replicas 3", 1, "--replicas must be 2");
+    check("compare --replicas 2 --peers valkey,memcached", 1, "must be redis or valkey");
+    for flag in ["--memcached text", "--two-shards", "--tls"] {
+        check(&format!("compare --replicas 2 {flag}"), 2, "cannot be used with");
+    }
+    check("compare --replicas 2 --velodrome /nowhere/x", 1, "cannot find /nowhere/x");
     check("scale --only fast", 2, "mget-100");
     check("scale --peers mongo", 2, "valkey");
     check("scale --cores 100000", 1, "--cores must be 1 to");

@@ -1,9 +1,11 @@
 //! Tests the load generator against the real servers that are installed.
 
+use velodrome_bench::compare::replicas;
 use velodrome_bench::load::{Plan, Target};
 use velodrome_bench::protocol::Protocol;
+use velodrome_bench::server::process::resident_bytes;
 use velodrome_bench::server::tls::Certificate;
-use velodrome_bench::server::{Kind, Server};
+use velodrome_bench::server::{Kind, Server, query};
 use velodrome_bench::workload::Template;
 
 /// Preloads a server and sends it 10,000 requests from `mix`. None may fail.
@@ -47,6 +49,29 @@ fn redis_passes_over_tls_with_reconnects() {
     let outcomes = plan.measure(&Target::of(&server), &mut |_| {}).unwrap();
     outcomes[0].check().unwrap();
     assert_eq!(outcomes[0].completed, 400);
+}
+
+#[test]
+fn replicas_get_every_key_are_measured_and_end_with_their_primary() {
+    let kind = Kind::Redis;
+    if !kind.is_installed() {
+        return println!("skipped: {} is not installed", kind.program());
+    }
+    let primary = replicas::start("it", kind, kind.program().as_ref(), 0, &[]).unwrap();
+    let target = Target::of(&primary);
+    Plan::of("--keys 1000").preload(&target).unwrap();
+    replicas::await_sync(&primary).unwrap();
+    for replica in &primary.replicas {
+        let info = query(replica.address(), &[b"INFO", b"keyspace"]).unwrap();
+        assert!(info.contains("keys=1000,"), "{info}");
+    }
+    assert_eq!(target.pids.len(), 3);
+    let outcome = Plan::of("--keys 1000 -n 1000").measure(&target, &mut |_| {}).unwrap().remove(0);
+    outcome.check().unwrap();
+    let primary_mib = resident_bytes(primary.pid()).unwrap() as f64 / f64::from(1 << 20);
+    assert!(outcome.metrics.ns_per_op > 0.0 && outcome.metrics.mib > 1.5 * primary_mib);
+    drop(primary);
+    assert!(target.pids.iter().all(|pid| resident_bytes(*pid).is_none()));
 }
 
 /// Starts Redis with these further arguments, unless it is not installed.

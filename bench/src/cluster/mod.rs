@@ -3,7 +3,7 @@
 //! As in `compare`, all servers run at the same time, measurements alternate between them, and only
 //! ratios within one round are meaningful.
 
-mod nodes;
+pub(crate) mod nodes;
 mod ownership;
 mod stalls;
 

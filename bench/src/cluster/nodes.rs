@@ -60,6 +60,30 @@ pub(super) fn endpoints(node: &Server) -> Result<Vec<Endpoint>> {
 /// Starts three nodes and waits until every group is fully replicated. Writes to the first node's
 /// keys are acknowledged at consistency ONE, all others at QUORUM.
 pub(super) fn start_three(binary: &Path, cores: [usize; 3], more: &[&str]) -> Result<[Server; 3]> {
+    let flags = ["--consistency=one", "--consistency=quorum", "--consistency=quorum"].map(|own| {
+        [own, "--primaries=spread"].iter().chain(more).map(|flag| (*flag).to_owned()).collect()
+    });
+    start_nodes(binary, cores, flags)
+}
+
+/// Starts three nodes with the same flags, and returns the primary of all slots with the others as
+/// its replicas. If the slots have several primaries, the first node takes that place.
+pub(crate) fn start_replicated(binary: &Path, core: usize, flags: &[String]) -> Result<Server> {
+    let mut nodes = Vec::from(start_nodes(binary, [core; 3], [flags; 3].map(Vec::from))?);
+    let mut primaries = endpoints(&nodes[0])?;
+    primaries.retain(|it| !it.slots.is_empty());
+    let is_primary = |node: &Server| primaries.iter().all(|it| it.port == node.address().port());
+    let found = nodes.iter().position(is_primary);
+    if found.is_none() {
+        eprintln!("no node of {} is the primary of all slots; using the first", binary.display());
+    }
+    let mut primary = nodes.remove(found.unwrap_or(0));
+    primary.replicas = nodes;
+    Ok(primary)
+}
+
+/// Starts three nodes, each with its own flags, and waits until every group is fully replicated.
+fn start_nodes(binary: &Path, cores: [usize; 3], more: [Vec<String>; 3]) -> Result<[Server; 3]> {
     // All ports must be known before the first node starts. The kernel chooses them.
     let ports: Vec<TcpListener> =
         (0..3).map(|_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0))).collect::<Result<_, _>>()?;
@@ -67,19 +91,17 @@ pub(super) fn start_three(binary: &Path, cores: [usize; 3], more: &[&str]) -> Re
         ports.iter().map(TcpListener::local_addr).collect::<Result<_, _>>()?;
     drop(ports);
     let list = peers.iter().map(SocketAddr::to_string).collect::<Vec<_>>().join(",");
-    let start = |index: usize, name: &str, consistency: &str| {
+    let start = |index: usize, name: &str| {
         let mut flags = vec![
             format!("--node-id={name}"),
             format!("--peer-port={}", peers[index].port()),
             format!("--peers={list}"),
-            format!("--consistency={consistency}"),
             "--cluster-port=0".to_owned(),
-            "--primaries=spread".to_owned(),
         ];
-        flags.extend(more.iter().map(|flag| (*flag).to_owned()));
+        flags.extend_from_slice(&more[index]);
         Server::start(name, Kind::Velodrome, binary, &[cores[index]], &flags)
     };
-    let nodes = [start(0, "one", "one")?, start(1, "two", "quorum")?, start(2, "three", "quorum")?];
+    let nodes = [start(0, "one")?, start(1, "two")?, start(2, "three")?];
     nodes.iter().try_for_each(await_convergence)?;
     Ok(nodes)
 }

@@ -6,6 +6,7 @@
 
 mod max_rate;
 pub(crate) mod redis_benchmark;
+pub mod replicas;
 
 use std::path::PathBuf;
 
@@ -34,6 +35,9 @@ pub struct Compare {
     /// Path of the velodrome binary; further comma-separated builds are compared with the first
     #[arg(long, value_delimiter = ',', default_value = Kind::Velodrome.program())]
     velodrome: Vec<PathBuf>,
+    /// A further velodrome binary, as if it were the last in --velodrome
+    #[arg(long, value_name = "PATH", conflicts_with = "two_shards")]
+    against: Option<PathBuf>,
     /// Extra flag for velodrome, such as --velodrome-arg=--driver=epoll; repeatable
     #[arg(long, value_name = "FLAG")]
     velodrome_arg: Vec<String>,
@@ -43,6 +47,9 @@ pub struct Compare {
     /// Compare a two-shard node, running on both cores, with a single-shard node and any --peers
     #[arg(long)]
     two_shards: bool,
+    /// Compare a three-node cluster with a Redis or Valkey primary that has N replicas; N must be 2
+    #[arg(long, value_name = "N", conflicts_with_all = ["memcached", "two_shards", "tls"])]
+    replicas: Option<usize>,
     /// Use TLS on all connections, and also measure handshakes
     #[arg(long, conflicts_with_all = ["memcached", "redis_benchmark"])]
     tls: bool,
@@ -208,6 +215,15 @@ impl Compare {
             !loads.is_empty() && self.rounds > 0,
             "nothing to compare; see --only and --rounds"
         );
+        if let Some(replicas) = self.replicas {
+            ensure!(replicas == 2, "--replicas must be 2; omit it to compare standalone servers");
+            ensure!(
+                self.peers.iter().all(|it| matches!(it, Kind::Redis | Kind::Valkey)),
+                "with --replicas, --peers must be redis or valkey"
+            );
+            // The goals are those of standalone servers.
+            loads.iter_mut().for_each(|load| load.goal = f64::NAN);
+        }
         for load in &mut loads {
             (load.plan.duration, load.plan.cores) = (self.seconds, vec![self.cores.load_core]);
         }
@@ -225,9 +241,10 @@ impl Compare {
         let peers = match self.memcached.is_none()
             && self.peers.is_empty()
             && self.velodrome.len() == 1
+            && self.against.is_none()
             && !self.two_shards
         {
-            true if self.tls => {
+            true if self.tls || self.replicas.is_some() => {
                 installed.filter(|it| matches!(it, Kind::Redis | Kind::Valkey)).collect()
             }
             true => {
@@ -236,7 +253,7 @@ impl Compare {
             false if self.memcached.is_some() => vec![Kind::Memcached],
             false => self.peers.clone(),
         };
-        let builds = self.velodrome.iter().enumerate();
+        let builds = self.velodrome.iter().chain(&self.against).enumerate();
         let builds = builds.map(|(at, program)| (format!("build {}", at + 1), program.clone()));
         let mut builds: Vec<(String, PathBuf)> = builds.collect();
         if builds.len() == 1 {
@@ -259,6 +276,9 @@ impl Compare {
                     Server::start_with_protocol(it, &name, kind, &program, cores, flags)?
                 }
                 (_, Some(it)) => Server::start_with_tls(it, &name, kind, &program, cores, flags)?,
+                (None, None) if self.replicas.is_some() => {
+                    replicas::start(&name, kind, &program, self.cores.server_core, flags)?
+                }
                 (None, None) => Server::start(&name, kind, &program, cores, flags)?,
             };
             eprintln!("preloading {name} with {} keys", load.plan.workload.keys);
@@ -267,6 +287,9 @@ impl Compare {
             } else {
                 Plan { reconnect_after: None, ..load.plan.clone() }
                     .preload(&Target::of(&server))?;
+            }
+            if self.replicas.is_some() && kind != Kind::Velodrome {
+                replicas::await_sync(&server)?;
             }
             servers.push((kind, server));
         }

@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 
 use super::Load;
 use crate::load::Metrics;
-use crate::server::{Server, process::cpu_ns};
+use crate::server::{Server, process::total_cpu_ns};
 
 /// Requests per measurement, multiplied by the pipeline depth up to a maximum. They keep a core
 /// busy for a few seconds.
@@ -35,9 +35,10 @@ pub(crate) fn measure_costs(
     requests: u64,
     flags: &str,
 ) -> Result<Metrics> {
-    let before_ns = cpu_ns(server.pid()).context("the server exited")?;
+    let cpu_ns = || total_cpu_ns(&server.pids()).context("the server exited");
+    let before_ns = cpu_ns()?;
     let found = run(server, core, flags)?;
-    let spent_ns = cpu_ns(server.pid()).context("the server exited")?.saturating_sub(before_ns);
+    let spent_ns = cpu_ns()?.saturating_sub(before_ns);
     Ok(Metrics { ns_per_op: spent_ns as f64 / requests as f64, ..found })
 }
 

@@ -13,7 +13,7 @@ use super::metrics::{Cost, Metrics, Tally};
 use super::worker::{Worker, WorkerResult};
 use super::{Plan, Target};
 use crate::protocol::Command;
-use crate::server::process::{cpu_ns, resident_bytes};
+use crate::server::process::{resident_bytes, total_cpu_ns};
 use crate::signals;
 
 /// Interval at which signals are checked.
@@ -61,7 +61,7 @@ struct TimeSeries {
 impl TimeSeries {
     /// Merges one thread's counts for one second. Returns `true` once every thread has reported
     /// that second. Threads report in order, so seconds also complete in order.
-    fn add(&mut self, second: usize, tally: &Tally, threads: usize, pid: Option<u32>) -> bool {
+    fn add(&mut self, second: usize, tally: &Tally, threads: usize, pids: &[u32]) -> bool {
         let index = second - self.series.len();
         self.pending.resize(self.pending.len().max(index + 1), Default::default());
         self.pending[index].0 += 1;
@@ -70,17 +70,18 @@ impl TimeSeries {
             return false;
         }
         let (_, tally) = self.pending.pop_front().expect("the entry was just updated");
-        let before_ns = std::mem::replace(&mut self.cpu_ns, pid.and_then(cpu_ns));
-        self.series.push(tally.metrics(1.0, cost(before_ns, pid)));
+        let before_ns = std::mem::replace(&mut self.cpu_ns, total_cpu_ns(pids));
+        self.series.push(tally.metrics(1.0, cost(before_ns, pids)));
         self.total.add(&tally);
         true
     }
 }
 
-/// The process's resource use since `before_ns`; `None` if it has exited.
-fn cost(before_ns: Option<u64>, pid: Option<u32>) -> Option<Cost> {
-    let cpu_ns = cpu_ns(pid?)?.checked_sub(before_ns?)?;
-    Some(Cost { cpu_ns, resident_bytes: resident_bytes(pid?)? })
+/// The processes' resource use since `before_ns`; `None` if one has exited.
+fn cost(before_ns: Option<u64>, pids: &[u32]) -> Option<Cost> {
+    let cpu_ns = total_cpu_ns(pids)?.checked_sub(before_ns?)?;
+    let resident_bytes = pids.iter().map(|pid| resident_bytes(*pid)).sum::<Option<_>>()?;
+    Some(Cost { cpu_ns, resident_bytes })
 }
 
 /// Runs one stage. Failed requests are reported in the outcome, not as an error. `watch` is called
@@ -108,13 +109,13 @@ pub fn run(
         let workers: Vec<_> =
             (0..threads).map(|number| scope.spawn(move || work(number))).collect();
         ready.wait();
-        let (started_ns, before_ns) = (mono_ns(), target.pid.and_then(cpu_ns));
+        let (started_ns, before_ns) = (mono_ns(), total_cpu_ns(&target.pids));
         let (pending, total, series) = (VecDeque::new(), Tally::default(), Vec::new());
         let mut seconds = TimeSeries { pending, total, series, cpu_ns: before_ns };
         while !workers.iter().all(|worker| worker.is_finished()) {
             match receiver.recv_timeout(POLL_INTERVAL) {
                 Ok((second, tally)) => {
-                    if seconds.add(second, &tally, threads, target.pid) {
+                    if seconds.add(second, &tally, threads, &target.pids) {
                         watch(&seconds.series);
                     }
                 }
@@ -123,7 +124,7 @@ pub fn run(
             }
             stop.fetch_or(signals::received(), Ordering::Relaxed);
         }
-        let cost = cost(before_ns, target.pid);
+        let cost = cost(before_ns, &target.pids);
         let results = workers.into_iter().map(|worker| match worker.join() {
             Ok(result) => result,
             Err(_) => bail!("a load generator thread panicked"),
@@ -167,7 +168,7 @@ mod tests {
         (0..1000).for_each(|_| tally.record(Command::Get, 1000));
         let reports = [(0, false), (1, false), (0, true), (1, true)];
         for (second, is_complete) in reports {
-            assert_eq!(seconds.add(second, &tally, 2, None), is_complete);
+            assert_eq!(seconds.add(second, &tally, 2, &[]), is_complete);
         }
         assert_eq!((seconds.series[1].k_per_s, seconds.total.completed), (2.0, 4000));
     }

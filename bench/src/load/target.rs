@@ -58,8 +58,8 @@ struct Url {
 pub struct Target {
     pub address: Address,
     pub protocol: Protocol,
-    /// The server's process, if it runs on this host.
-    pub pid: Option<u32>,
+    /// The server's processes, if it runs on this host. Their CPU time and memory are added up.
+    pub pids: Vec<u32>,
     /// Set if the address uses TLS.
     pub tls: Option<TlsClient>,
     /// The AUTH request with which each connection begins.
@@ -78,12 +78,12 @@ pub(super) struct Endpoint {
 impl Target {
     /// A target without TLS or a password, whose process id is unknown.
     pub fn at(address: Address, protocol: Protocol) -> Target {
-        Target { address, protocol, pid: None, tls: None, login: None, slots: None }
+        Target { address, protocol, pids: Vec::new(), tls: None, login: None, slots: None }
     }
 
     pub fn of(server: &Server) -> Target {
         let target = Target::at(Address::Tcp(server.address()), server.protocol());
-        Target { pid: Some(server.pid()), tls: server.tls(), ..target }
+        Target { pids: server.pids(), tls: server.tls(), ..target }
     }
 
     /// The whole cluster of this server, which is known as `host`.
@@ -109,7 +109,7 @@ impl Target {
 
 impl TargetFlags {
     pub(super) fn target(&self) -> Result<Target> {
-        let mut target = Target { pid: self.pid, ..self.url.target.clone() };
+        let mut target = Target { pids: Vec::from_iter(self.pid), ..self.url.target.clone() };
         if let Some(authorities) = &self.cacert {
             let client_cert = self.cert.as_deref().zip(self.key.as_deref());
             target.tls = Some(TlsClient::new(&self.url.host, authorities, client_cert)?);

@@ -116,6 +116,8 @@ pub struct Server {
     child: Child,
     /// Contains the server's output and its files.
     dir: TempDir,
+    /// The servers that replicate this one. They end with it.
+    pub replicas: Vec<Server>,
 }
 
 impl Server {
@@ -169,7 +171,8 @@ impl Server {
             .stdout(output)
             .spawn()
             .context("cannot run taskset; install util-linux")?;
-        let mut server = Server { name: name.to_owned(), address, protocol, tls: None, child, dir };
+        let (name, replicas) = (name.to_owned(), Vec::new());
+        let mut server = Server { name, address, protocol, tls: None, child, dir, replicas };
         server.wait()?;
         Ok(server)
     }
@@ -241,6 +244,11 @@ impl Server {
 
     pub fn pid(&self) -> u32 {
         self.child.id()
+    }
+
+    /// Its process and those of its replicas.
+    pub fn pids(&self) -> Vec<u32> {
+        [self].into_iter().chain(&self.replicas).map(Server::pid).collect()
     }
 }
 

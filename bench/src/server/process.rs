@@ -13,6 +13,11 @@ pub fn cpu_ns(pid: u32) -> Option<u64> {
     Duration::from(clock.now().ok()?).as_nanos().try_into().ok()
 }
 
+/// The sum of [`cpu_ns`] over these processes; `None` if there are none.
+pub fn total_cpu_ns(pids: &[u32]) -> Option<u64> {
+    pids.iter().map(|pid| cpu_ns(*pid)).reduce(|sum, ns| Some(sum? + ns?))?
+}
+
 /// Like [`cpu_ns`], for the live threads whose names start with `threads`.
 pub fn cpu_ns_of(pid: u32, threads: &str) -> Option<u64> {
     let tasks = fs::read_dir(format!("/proc/{pid}/task")).ok()?;
@@ -55,5 +60,7 @@ mod tests {
         assert!(resident_bytes(own).unwrap() > 100_000);
         let absent = i32::MAX as u32 >> 4;
         assert_eq!((cpu_ns(absent), resident_bytes(absent)), (None, None));
+        assert!(total_cpu_ns(&[own, own]).unwrap() >= 2 * after_ns);
+        assert_eq!((total_cpu_ns(&[own, absent]), total_cpu_ns(&[])), (None, None));
     }
 }
