@@ -161,6 +161,11 @@ pub(crate) const STORE_RETRIES_MAX: usize = 8;
 pub(crate) const LOCK_PATIENCE_MS: u64 = 20;
 /// The same in a cluster, where locks last for round trips, so that a hot key may never be free.
 pub(crate) const CLUSTER_LOCK_PATIENCE_MS: u64 = 2;
+/// The most transactions that commit together. Their batch takes no further one after this time.
+pub(crate) const BATCH_MEMBERS_MAX: usize = 128;
+pub(crate) const BATCH_NS_MAX: u64 = 2_000_000;
+/// How long the next batch waits for the previous one.
+pub(crate) const BATCH_PATIENCE_MS: u64 = 20;
 /// How long replication messages wait for those that they have overtaken: less than a
 /// retransmission takes. Only that many of them do, with that many bytes, in each store.
 pub(crate) const WINDOW_MS_MAX: u64 = 100;

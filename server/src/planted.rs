@@ -39,6 +39,8 @@ pub(crate) enum Bug {
     UnconfirmedRead,
     /// A store is lent while requests for it wait for a retry.
     LentWithRetries,
+    /// A batch serves blocked clients only after its last member.
+    ServingAfterBatch,
 }
 
 #[cfg(test)]

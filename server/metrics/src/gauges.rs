@@ -235,6 +235,10 @@ metrics! {
     gathers,
     /// Commands of this shard's clients that ran wholly or partly on other shards.
     crossed,
+    /// Attempts of transactions that were rolled back and begun again.
+    transaction_restarts,
+    /// Commits across replication groups that this shard has coordinated.
+    atomic_commits,
     /// Microseconds that requests were queued before they ran here.
     queued_us,
     /// CPU time of the shard's thread in microseconds.

@@ -32,6 +32,10 @@ pub struct Metrics {
     pub cross_shard_commands: u64,
     /// Published messages sent to other nodes, once for each node.
     pub published_to_nodes: u64,
+    /// Attempts of transactions that were rolled back and begun again.
+    pub transaction_restarts: u64,
+    /// Commits across replication groups that this shard has coordinated.
+    pub atomic_commits: u64,
     /// The current command runs elsewhere or later, so it cannot be timed now.
     pub runs_elsewhere: bool,
     /// Turns of the shard's loop.

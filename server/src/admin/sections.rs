@@ -253,6 +253,8 @@ pub(crate) fn stats(text: &mut String, context: &InfoContext<'_>) {
     field(text, "pubsub_channels", channels);
     field(text, "pubsub_patterns", patterns);
     field(text, "pubsubshard_channels", shard_channels);
+    field(text, "transaction_restarts", sum.transaction_restarts);
+    field(text, "atomic_commits", sum.atomic_commits);
     field(text, "pubsub_messages_to_nodes", sum.published_to_nodes);
     field(text, "tracking_total_keys", context.sum.tracked_keys);
     field(text, "tracking_total_items", sum.tracked_reads);

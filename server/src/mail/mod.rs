@@ -11,6 +11,7 @@ pub(crate) mod listener_kind;
 pub(crate) mod mailbox;
 pub(crate) mod order;
 pub(crate) mod outbox;
+pub(crate) mod packed_exec;
 pub(crate) mod pool;
 #[cfg(test)]
 mod released;

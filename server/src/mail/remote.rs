@@ -13,6 +13,7 @@ use crate::mail::batch::{
     BatchEntry, Caller, LockRequest, Message, MessageBatch, NO_SLOT, OpKind, TransactionBatch,
 };
 use crate::mail::distributed::{LockShards, RemoteStep};
+use crate::mail::packed_exec;
 use crate::mail::replication::Change;
 use crate::tracking::Invalidation;
 
@@ -70,8 +71,11 @@ impl MessageBatch {
             && counted
             && self.requests.iter_mut().all(|request| {
                 let Some(args) = args.try_get(request.args) else { return false };
-                request.spec = Spec::of(args).ok();
-                request.slot = request.spec.and_then(|spec| slot_of(spec, args)).unwrap_or(NO_SLOT);
+                let plain =
+                    Spec::lookup_valid(args).map(|it| (it, slot_of(it, args).unwrap_or(NO_SLOT)));
+                let found = plain.or_else(|| packed_exec::recognise(args));
+                (request.spec, request.slot) =
+                    found.map_or((None, NO_SLOT), |it| (Some(it.0), it.1));
                 true
             })
     }

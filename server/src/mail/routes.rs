@@ -50,6 +50,8 @@ pub(crate) struct Routes {
     all_shards: Vec<u16>,
     /// Every group has had a primary at some point since this node started.
     was_served: bool,
+    has_one_primary: bool,
+    is_sole_primary: bool,
     /// The groups that a simulated cluster creates. The others have no keys and need no primary.
     #[cfg(test)]
     pub(crate) groups: GroupSet,
@@ -84,6 +86,8 @@ impl Routes {
                 local_shards,
                 all_shards,
                 was_served: true,
+                has_one_primary: false,
+                is_sole_primary: false,
                 #[cfg(test)]
                 groups: GroupSet::ALL,
             }
@@ -159,6 +163,8 @@ impl Routes {
         let was_served =
             self.was_served || primaries.all(|it| it.is_some_and(|it| cluster.is_member(it)));
         Self {
+            has_one_primary: cluster.is_together(),
+            is_sole_primary: cluster.sole_primary().is_some_and(|it| it.member == me),
             cluster: Some(cluster),
             shards,
             addresses,
@@ -187,6 +193,17 @@ impl Routes {
             addresses.enumerate().filter(|it| self.groups.contains(it.0)).map(|it| it.1);
         addresses
             .map(|address| if self.all_shards.contains(address) { *address } else { NO_ADDRESS })
+    }
+
+    /// Whether one node is the primary of all groups, other than during a failover or a handover.
+    #[inline]
+    pub(crate) fn has_one_primary(&self) -> bool {
+        self.has_one_primary
+    }
+
+    /// Whether that is this node.
+    pub(crate) fn is_sole_primary(&self) -> bool {
+        self.is_sole_primary
     }
 
     /// Whether this node belongs to a cluster or is waiting to join one.

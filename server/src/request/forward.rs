@@ -8,6 +8,7 @@ use velodrome_protocol::resp::{Args, ArgumentRange};
 use crate::admin;
 use crate::limits::REQUESTS_IN_FLIGHT_MAX;
 use crate::mail::batch::{ForwardedRequest, Scope};
+use crate::mail::packed_exec;
 use crate::mail::routes::NO_ADDRESS;
 use crate::session::Session;
 use crate::session::sent_reads::SentRead;
@@ -128,7 +129,7 @@ impl Shard {
             return;
         }
         self.env.metrics.runs_elsewhere = true;
-        let writes = spec.flags.contains(flags::WRITE);
+        let writes = packed_exec::may_write(spec);
         let place = session.reserve_reply(to, writes);
         let is_first = session.replies().len() == 1;
         if writes {

@@ -5,14 +5,14 @@
 //! locks all queued and watched slots. Nothing runs unless every watched key is unchanged.
 
 use velodrome_data as data;
-use velodrome_metrics::command_times::HEAVY_VALUE_BYTES;
 use velodrome_protocol::command::{ClientCommand, Command, CommandError, Route, Spec, flags};
 use velodrome_protocol::resp::Args;
 use velodrome_ring::slot;
 use velodrome_sync::ShardSet;
-use velodrome_transactions::{COMMANDS_PER_ROUND_MAX, Call, Mode};
+use velodrome_transactions::{Call, Mode};
 
 use crate::limits::{INPUT_BYTES_ALWAYS, KEYS_PER_OP_MAX, OVERDRAFT_BYTES_MIN};
+use crate::mail::packed_exec;
 use crate::request::confirm::Dependency;
 use crate::request::record::{Outcome, REQUEST_NS};
 use crate::session::output::reply;
@@ -102,7 +102,7 @@ impl Shard {
             return true;
         }
         let range = queued.args.push_received(args);
-        queued.commands.push((spec, range));
+        queued.add(spec, range);
         match command.map(|command| (command, command.route())) {
             Some((Command::Eval { .. }, _)) | None => queued.needs_coordinator = true,
             Some((_, Route::Key(key))) => queued.touch(slot(key)),
@@ -116,7 +116,6 @@ impl Shard {
         }
         queued.may_be_long |= command.is_some_and(data::may_be_long);
         queued.may_amplify |= command.is_some_and(data::may_amplify);
-        queued.flags = queued.flags.and(spec.flags);
         // It is timed when it runs.
         self.env.metrics.runs_elsewhere = true;
         reply(session, wire, |out| out.encoded(b"+QUEUED\r\n"));
@@ -133,7 +132,7 @@ impl Shard {
                 self.worker.clients_mut().spare_queue = Some(queued);
                 return Outcome::Ran;
             }
-            Err(obstacle) if self.postpone(session, obstacle) => {
+            Err(obstacle) if self.postpone_transaction(session, obstacle) => {
                 *session.queued_mut() = Some(queued);
                 return Outcome::Ran;
             }
@@ -144,10 +143,32 @@ impl Shard {
             self.fail(session, call.spec, ABORTED, wire);
             return Outcome::Ran;
         }
+        if let Some(slot) = self.home_of(session, &queued) {
+            let packed = packed_exec::pack(queued.exec_name, slot, queued.calls());
+            self.forward_transaction(session, slot, (call.spec, packed.all()), false);
+            queued.clear();
+            self.worker.clients_mut().spare_queue = Some(queued);
+            return Outcome::Ran;
+        }
         queued.keeps_position =
             self.pipelines_exec(session, &queued) && self.is_self_contained(&queued);
         let watched = std::mem::take(session.watching_mut());
         self.coordinate(session, Work::Exec { queued, watched }, None, wire)
+    }
+
+    /// The slot of a transaction's first key, if its shard is another one and could put it in a batch.
+    fn home_of(&self, session: &Session, queued: &MultiQueue) -> Option<u16> {
+        let slot = queued.slots().next().filter(|_| self.commits_in_batches())?;
+        let home = self.env.routes.shard_of(slot);
+        (home != self.env.id
+            && (self.env.routes.is_local(home) || self.env.reaches(home))
+            && queued.flags.contains(flags::WRITE)
+            && queued.is_short()
+            && session.watching().is_empty()
+            && session.options().consistency.is_none()
+            && self.may_forward_transaction(session)
+            && self.redirection(session, slot).is_none())
+        .then_some(slot)
     }
 
     /// Acquires the stores of a transaction that can run at once. Returns those that it may write,
@@ -204,9 +225,7 @@ impl Shard {
             matches!(command.route(), Route::Keys(keys) if self.only_shard_of(keys).is_none())
                 && !data::is_bulk(&command)
         };
-        !(queued.has_error || queued.needs_coordinator)
-            && queued.commands.len() <= COMMANDS_PER_ROUND_MAX
-            && queued.args.len_bytes() < HEAVY_VALUE_BYTES
+        queued.is_short()
             && !(queued.has_multi_key && decoded(queued).any(moves_data))
             && !(self.has_awaited_slots && queued.slots().any(|it| self.is_awaited_slot(it)))
     }

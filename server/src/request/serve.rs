@@ -12,12 +12,15 @@ use crate::cluster::replication::Unavailable;
 use crate::limits::CHUNK_BYTES;
 use crate::mail::batch::{Request, Ticket};
 use crate::mail::client::Client;
+use crate::mail::packed_exec;
 use crate::request::record;
 use crate::request::reply::LINK_FLOODED;
 use crate::request::step::{Step, UNKNOWN};
+use crate::session::MultiQueue;
 use crate::session::wire::Wire;
 use crate::shard::Shard;
-use crate::transaction::job::{Job, keys_of, locks_of, mode_of};
+use crate::shard::loans::Obstacle;
+use crate::transaction::job::{Job, Work, keys_of, locks_of, mode_of};
 use crate::transaction::participant::LockWaiter;
 use crate::transaction::runtime::direct::{BegunScript, Interrupted, Origin};
 use crate::transaction::table::{Recipient, Start};
@@ -40,9 +43,9 @@ impl Shard {
         let locks = &mut self.store.participants().locks;
         if key.is_some() && !data::may_be_long(command) && locks.is_idle() {
             locks.record(request.slot, mode_of(spec), position);
-        } else if let Command::Eval { .. } = command {
+        } else if let Command::Eval { .. } | Command::Exec = command {
             let call = Call::of_client(spec, command, args);
-            return self.serve_script((from, clients), request, &call, wire);
+            return self.serve_transaction((from, clients), request, &call, wire);
         } else if !self.lock_request(from, request, (spec, command), args, wire) {
             return;
         }
@@ -52,8 +55,9 @@ impl Shard {
         }
     }
 
+    /// Runs a script or a packed `EXEC`.
     #[inline(never)]
-    fn serve_script(
+    fn serve_transaction(
         &mut self,
         (from, clients): (u16, &[Arc<Client>]),
         request: &Request,
@@ -75,7 +79,11 @@ impl Shard {
         if self.worker.forwarding().must_queue(from, request) {
             return self.worker.queue_retry(&mut self.env, from, request, call.spec, call.args);
         }
-        match self.run_direct(call, &origin, wire) {
+        let ran = match call.is_script() {
+            true => self.run_direct(call, &origin, wire),
+            false => Err(Interrupted { obstacle: Obstacle::Other, script: None }),
+        };
+        match ran {
             Ok((reply, Some(deferral))) => self.defer_reply(from, request, reply, deferral),
             Ok((reply, None)) => {
                 self.env.answer(from, request.ticket, origin.caller.proto, |out| {
@@ -169,15 +177,18 @@ impl Shard {
         (position, script): (Position, Option<Box<BegunScript>>),
         wire: &mut impl Wire,
     ) {
-        let has_moved =
-            keys_of(&call.command).next().is_some() && !self.store.owns(&self.env, request.slot);
+        let is_exec = call.command == Command::Exec;
+        let has_moved = (is_exec || keys_of(&call.command).next().is_some())
+            && !self.store.owns(&self.env, request.slot);
         if script.is_none() && (has_moved || self.worker.forwarding().must_queue(from, request)) {
             return self.worker.queue_retry(&mut self.env, from, request, call.spec, call.args);
         }
+        let work =
+            if is_exec { unpack(call.args) } else { Some(self.work_of(call.spec, call.args)) };
+        let Some(work) = work else { return self.answer_unknown(from, request) };
         if self.store.is_replicated() {
             self.worker.forwarding_mut().begin_transaction_of(from, request);
         }
-        let work = self.work_of(call.spec, call.args);
         let job = Job { work, caller: request.caller, client_shard: from, client };
         let recipient = Recipient::Shard { from, request: *request };
         self.coordinate_for(recipient, job, (Start::At(position), script), wire);
@@ -277,4 +288,15 @@ impl Shard {
         }
         self.store.finish(&mut self.env, from, request, command, start, tail);
     }
+}
+
+/// The work of a packed `EXEC`.
+fn unpack(args: Args<'_>) -> Option<Work> {
+    let mut queued = Box::<MultiQueue>::default();
+    queued.exec_name = args.get(0).try_into().ok()?;
+    packed_exec::unpack(args, |spec, args| {
+        let range = queued.args.push(args.iter());
+        queued.add(spec, range);
+    })?;
+    Some(Work::Exec { queued, watched: Vec::new() })
 }

@@ -3,7 +3,8 @@
 //! It begins as a direct transaction if it is probably short. What that cannot finish goes to a
 //! coordinator: on this shard, or for a script that has not begun, on the shard of its keys.
 
-use velodrome_protocol::command::{ClusterCommand, Command, Keys, Route};
+use velodrome_protocol::command::{ClusterCommand, Command, Keys, Route, Spec, flags};
+use velodrome_protocol::resp::Args;
 use velodrome_ring::slot;
 use velodrome_transactions::Call;
 
@@ -14,6 +15,7 @@ use crate::request::record::Outcome;
 use crate::session::Session;
 use crate::session::wire::Wire;
 use crate::shard::Shard;
+use crate::shard::loans::Obstacle;
 use crate::transaction::job::keys_of;
 use crate::transaction::runtime::direct::{Interrupted, Origin};
 
@@ -37,7 +39,7 @@ impl Shard {
                 // To wait for a store costs less than messages, unless work would be seen to repeat.
                 Err(Interrupted { obstacle, script }) => {
                     let may_repeat = script.as_ref().is_none_or(|it| it.may_repeat());
-                    if may_repeat && self.postpone(session, obstacle) {
+                    if may_repeat && self.postpone_transaction(session, obstacle) {
                         script.into_iter().for_each(|it| self.roll_back_direct(it.parts));
                         return Outcome::Ran;
                     }
@@ -94,15 +96,15 @@ impl Shard {
         let routes = &self.env.routes;
         let (home, is_clustered) = (routes.shard_of(first), routes.is_clustered());
         let is_with_home = |shard| match routes.is_local(home) {
-            true => shard == home,
+            true => {
+                shard == home || self.commits_in_batches() && call.spec.flags.contains(flags::WRITE)
+            }
             false => [home, shard].contains(&NO_ADDRESS) || routes.on_same_node(home, shard),
         };
         if !keys.iter().all(|(key, _)| is_with_home(routes.shard_of(slot(key)))) {
             return false;
         }
-        // Other nodes know neither what the client may do nor what it reads.
-        let needs_client = !session.is_unrestricted() || session.tracking().is_some();
-        let may_forward = !(is_clustered && needs_client || self.worker.is_monitored());
+        let may_forward = self.may_forward_transaction(session);
         let is_own = home == self.env.id;
         let is_pipelined = may_forward
             && !(is_own && self.is_in_order(session))
@@ -114,15 +116,45 @@ impl Shard {
             let moved = self.redirection(session, first);
             return moved.map(|text| self.reply_with_error(session, &text)).is_some();
         }
+        self.forward_transaction(session, first, (call.spec, call.args), is_pipelined);
+        true
+    }
+
+    /// Whether another shard may run a client's script or `EXEC`.
+    pub(super) fn may_forward_transaction(&self, session: &Session) -> bool {
+        // Other nodes know neither what the client may do nor what it reads.
+        let needs_client = !session.is_unrestricted() || session.tracking().is_some();
+        !(self.env.routes.is_clustered() && needs_client || self.worker.is_monitored())
+    }
+
+    /// Sends a script or a packed `EXEC` to the shard of a slot.
+    pub(super) fn forward_transaction(
+        &mut self,
+        session: &mut Session,
+        slot: u16,
+        (spec, args): (&'static Spec, Args<'_>),
+        is_pipelined: bool,
+    ) {
+        let home = self.env.routes.shard_of(slot);
         if self.env.routes.is_local(home) {
             self.env.mail.outbox[home].add_client(session.client(self.env.id).clone());
         }
-        self.forward(session, home, first, call.spec, call.args);
-        // The script may restart at a later position, and must still precede the next request.
+        self.forward(session, home, slot, spec, args);
+        // It may restart at a later position, and must still precede the next request.
         if !is_pipelined && session.drain() {
             session.pipeline_mut().ran_transaction = true;
         }
-        true
+    }
+
+    /// Whether a transaction tries again instead of getting a coordinator. One that can join a batch
+    /// does not wait for locks, which the next batch would take first.
+    pub(super) fn postpone_transaction(
+        &mut self,
+        session: &mut Session,
+        obstacle: Obstacle,
+    ) -> bool {
+        !(matches!(obstacle, Obstacle::Locked(_)) && self.commits_in_batches())
+            && self.postpone(session, obstacle)
     }
 }
 

@@ -25,10 +25,12 @@ use velodrome_access::RateLimit;
 use velodrome_access::user::User;
 use velodrome_config::Consistency;
 use velodrome_metrics::activity::Activity;
+use velodrome_metrics::command_times::HEAVY_VALUE_BYTES;
 use velodrome_net::ConnId;
 use velodrome_protocol::command::{Flags, Spec, flags};
 use velodrome_protocol::memcached::Framing;
 use velodrome_protocol::resp::{Args, ArgumentBuffer, ArgumentRange, Proto};
+use velodrome_transactions::COMMANDS_PER_ROUND_MAX;
 
 use crate::mail::batch::{Caller, Scope};
 use crate::mail::client::Client;
@@ -81,6 +83,13 @@ pub(crate) struct MultiQueue {
 }
 
 impl MultiQueue {
+    /// Adds a command whose arguments have been copied.
+    #[inline]
+    pub(crate) fn add(&mut self, spec: &'static Spec, range: ArgumentRange) {
+        self.commands.push((spec, range));
+        self.flags = self.flags.and(spec.flags);
+    }
+
     /// Records that a command queued by MULTI touches a slot.
     pub(crate) fn touch(&mut self, slot: u16) {
         if self.slots.last() != Some(&slot) {
@@ -91,6 +100,14 @@ impl MultiQueue {
     /// The slots that the commands queued by MULTI touch.
     pub(crate) fn slots(&self) -> impl Iterator<Item = u16> {
         self.slots.iter().copied()
+    }
+
+    /// Whether it has only commands on keys, and fits into one round.
+    #[inline]
+    pub(crate) fn is_short(&self) -> bool {
+        !(self.has_error || self.needs_coordinator)
+            && self.commands.len() <= COMMANDS_PER_ROUND_MAX
+            && self.args.len_bytes() < HEAVY_VALUE_BYTES
     }
 
     /// Whether some command writes, or may be a script that does.

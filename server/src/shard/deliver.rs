@@ -15,6 +15,7 @@ use crate::mail::Delivery;
 use crate::mail::batch::{BatchEntry, Message, MessageBatch, Request, TakenRun, Ticket};
 use crate::mail::client::Client;
 use crate::mail::mailbox::Endpoint;
+use crate::mail::packed_exec;
 use crate::mail::step::OpResult;
 use crate::session::Session;
 use crate::session::output::{flush_replies, send_ready};
@@ -307,7 +308,7 @@ impl Shard {
     ) {
         let Some(spec) = spec else { return self.answer_unknown(from, request) };
         // Matched by reference, as in `Shard::run_admitted`.
-        let command = &spec.decode(args);
+        let command = &spec.decode(packed_exec::command_of(spec, args));
         self.run_timed(from, request, spec, args, wire, |shard, wire| match command {
             Ok(command) => {
                 shard.serve_request((from, clients), request, (spec, command), args, key, wire);

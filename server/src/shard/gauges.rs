@@ -71,6 +71,8 @@ impl Shard {
             evicted_queues: consumers.queues.evicted(),
             queue_reads: QUEUE_READS.iter().map(|id| metrics.calls.called[*id]).sum(),
             published_to_nodes: metrics.published_to_nodes,
+            transaction_restarts: metrics.transaction_restarts,
+            atomic_commits: metrics.atomic_commits,
             crossed: metrics.cross_shard_commands,
             queued_us: metrics.command_times.queued_ns / 1000,
             cpu_us: metrics.poll_times.cpu_ns / 1000,

@@ -72,6 +72,7 @@ impl Shard {
         self.worker.close_hung_up_waiters(wire);
         self.worker.retry_waits(&self.env, false);
         self.end_overdue_rounds();
+        self.worker.transactions_mut().pass_slow_batch(self.env.ctx.now_ms);
         self.probe_coordinators(wire);
         self.resolve_due_records(wire);
         if self.env.node_state.snapshots.as_ref().is_some_and(|snapshots| snapshots.is_final()) {

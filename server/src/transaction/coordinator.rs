@@ -8,13 +8,14 @@ use smallvec::SmallVec;
 use velodrome_config::Consistency;
 use velodrome_data::{self as data, OUT_OF_MEMORY};
 use velodrome_protocol::command::{Command, flags};
+use velodrome_protocol::resp::ArgumentBuffer;
 use velodrome_transactions::{
     Call, Interpreter, LockSet, Mode, Position, Reply, Source, Transaction, exec, run_script,
     try_blocking,
 };
 
 use crate::cluster::links::node_lost_reply;
-use crate::limits::{CLUSTER_RESTARTS_MAX, RESTARTS_MAX};
+use crate::limits::{BATCH_NS_MAX, CLUSTER_RESTARTS_MAX, REPLY_COPIED_BYTES_MAX, RESTARTS_MAX};
 use crate::mail::batch::{Caller, Message, TransactionId};
 use crate::mail::step::{Abort, BlockedCommand, DbKey, Parked, Rollback};
 use crate::planted::Bug;
@@ -23,8 +24,8 @@ use crate::transaction::arguments::Arguments;
 use crate::transaction::atomic_commit::AtomicCommit;
 pub(crate) use crate::transaction::attempt::Host;
 use crate::transaction::attempt::{Attempt, failure_of};
-use crate::transaction::exchange::{Action, ExchangeHandle, ParticipantStatus, Wake};
-use crate::transaction::job::{Declared, Job, Resolution, Work, locks_of_blocked};
+use crate::transaction::exchange::{Action, ExchangeHandle, MemberResult, ParticipantStatus, Wake};
+use crate::transaction::job::{Declared, Job, Member, Resolution, Work, locks_of_blocked};
 use crate::transaction::participant::Journal;
 use crate::transaction::plan::{Isolation, Locking, plan};
 use crate::transaction::rounds::Rounds;
@@ -189,7 +190,12 @@ impl Coordinator {
                 Ok(outcome) => return outcome,
                 Err(abort) => abort,
             };
+            let is_conflict = matches!(abort, Abort::TooLate | Abort::Conflict);
             let next = match abort {
+                _ if matches!(job.work, Work::Batch(_)) && !(is_conflict && restarts == 0) => {
+                    self.exchange.get().members.clear();
+                    return Outcome::Reply(Reply::default());
+                }
                 Abort::TooLate | Abort::Conflict => {
                     debug_assert!(!job.keeps_position(), "it has declared all its locks");
                     (restarts, locking) = (restarts + 1, Locking::InOrder);
@@ -289,48 +295,15 @@ impl Coordinator {
         attempt: &mut Attempt,
         job: &Job,
         declared: &Declared,
-        mut script: Option<Interpreter>,
+        script: Option<Interpreter>,
     ) -> Outcome {
         if declared.locks_first {
             attempt.rounds.lock().await;
         }
-        let mut reply = Reply::default();
-        let mut waiting = None;
-        match &job.work {
-            Work::Command { args, .. } => {
-                let call = Call::decode(args.all(), Source::Client).expect("it was decoded before");
-                if script.is_none() && lacks_memory(attempt, &call) {
-                    reply.encoder(job.caller.proto).error(OUT_OF_MEMORY);
-                } else if call.is_script() {
-                    run_script(attempt, &call, &mut script, &mut reply).await;
-                } else {
-                    if attempt.has_one_owner(&call.command) || job.has_one_round() {
-                        attempt.expect_last_round();
-                    }
-                    if job.blocks() {
-                        attempt.rounds.expect_blocking();
-                        match Box::pin(try_blocking(attempt, &call)).await {
-                            Ok(found) => reply = found,
-                            Err(args) => waiting = Some(args),
-                        }
-                    } else {
-                        call.run(attempt, &mut reply).await;
-                    }
-                }
-            }
-            Work::Exec { queued, .. } => {
-                let decode = |(_, args)| Call::decode(args, Source::Multi).ok();
-                if queued.calls().filter_map(decode).any(|call| lacks_memory(attempt, &call)) {
-                    let text =
-                        format!("EXECABORT Transaction discarded because of: {OUT_OF_MEMORY}");
-                    reply.encoder(job.caller.proto).error(&text);
-                } else {
-                    Box::pin(exec(attempt, queued.calls(), &mut reply)).await;
-                }
-            }
-            Work::Serve(keys) => attempt.add_ready_keys(keys.iter().cloned()),
-            Work::Resolve(_) => unreachable!("it makes no attempts"),
-        }
+        let (reply, waiting) = match &job.work {
+            Work::Batch(members) => (Box::pin(run_batch(attempt, members)).await, None),
+            _ => run_commands(attempt, job, script).await,
+        };
         if attempt.has_ready_keys() {
             Box::pin(attempt.serve_blocked()).await;
         }
@@ -433,6 +406,77 @@ impl Coordinator {
             }
         }
     }
+}
+
+/// Runs the commands of a job. Returns its reply, or the command with which its client must wait.
+async fn run_commands(
+    attempt: &mut Attempt,
+    job: &Job,
+    mut script: Option<Interpreter>,
+) -> (Reply, Option<ArgumentBuffer>) {
+    let mut reply = Reply::default();
+    match &job.work {
+        Work::Command { args, .. } => {
+            let call = Call::decode(args.all(), Source::Client).expect("it was decoded before");
+            if script.is_none() && lacks_memory(attempt, &call) {
+                reply.encoder(job.caller.proto).error(OUT_OF_MEMORY);
+            } else if call.is_script() {
+                run_script(attempt, &call, &mut script, &mut reply).await;
+            } else {
+                if attempt.has_one_owner(&call.command) || job.has_one_round() {
+                    attempt.expect_last_round();
+                }
+                if job.blocks() {
+                    attempt.rounds.expect_blocking();
+                    match Box::pin(try_blocking(attempt, &call)).await {
+                        Ok(found) => reply = found,
+                        Err(args) => return (reply, Some(args)),
+                    }
+                } else {
+                    call.run(attempt, &mut reply).await;
+                }
+            }
+        }
+        Work::Exec { queued, .. } => {
+            let decode = |(_, args)| Call::decode(args, Source::Multi).ok();
+            if queued.calls().filter_map(decode).any(|call| lacks_memory(attempt, &call)) {
+                let text = format!("EXECABORT Transaction discarded because of: {OUT_OF_MEMORY}");
+                reply.encoder(job.caller.proto).error(&text);
+            } else {
+                Box::pin(exec(attempt, queued.calls(), &mut reply)).await;
+            }
+        }
+        Work::Serve(keys) => attempt.add_ready_keys(keys.iter().cloned()),
+        Work::Resolve(_) | Work::Batch(_) => unreachable!("it has no commands of its own"),
+    }
+    (reply, None)
+}
+
+/// Runs the members of a batch until they have taken long or one has a long reply. Their results are
+/// left in the exchange, and the batch's own reply is empty.
+async fn run_batch(attempt: &mut Attempt, members: &[Member]) -> Reply {
+    let until_ns = attempt.exchange.get().now_ns + BATCH_NS_MAX;
+    for Member { id, job } in members {
+        let began_ns = attempt.exchange.get().now_ns;
+        attempt.act_for_member(job);
+        let (reply, _) = run_commands(attempt, job, None).await;
+        if attempt.has_ready_keys() && !Bug::ServingAfterBatch.is_planted() {
+            Box::pin(attempt.serve_blocked()).await;
+        }
+        let exchange = &mut *attempt.exchange.get();
+        let is_last = exchange.now_ns >= until_ns || reply.len_bytes() > REPLY_COPIED_BYTES_MAX;
+        exchange.members.push(MemberResult {
+            id: *id,
+            reply,
+            side_effects: std::mem::take(&mut attempt.side_effects),
+            reply_size: std::mem::take(&mut exchange.reply_size),
+            took_ns: exchange.now_ns.saturating_sub(began_ns),
+        });
+        if is_last {
+            break;
+        }
+    }
+    Reply::default()
 }
 
 /// Whether a command is refused for lack of memory.

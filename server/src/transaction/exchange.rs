@@ -178,6 +178,16 @@ pub(super) struct ParticipantStatus {
     pub(super) changed_groups: GroupSet,
 }
 
+/// What a member of a batch has come to, provided that the batch commits.
+#[derive(Debug)]
+pub(crate) struct MemberResult {
+    pub(crate) id: TransactionId,
+    pub(crate) reply: Reply,
+    pub(crate) side_effects: SideEffects,
+    pub(crate) reply_size: ReplySize,
+    pub(crate) took_ns: u64,
+}
+
 /// The state that a transaction's future shares with the event loop.
 #[derive(Debug)]
 pub(crate) struct Exchange {
@@ -194,6 +204,8 @@ pub(crate) struct Exchange {
     pub(crate) actions: VecDeque<Action>,
     pub(crate) script: Option<LongScript>,
     pub(crate) wake: Option<Wake>,
+    /// The members of a batch that have run in the current attempt.
+    pub(crate) members: Vec<MemberResult>,
     /// The current attempt may park its client; see [`Action::AwaitAnnouncement`].
     pub(crate) may_park: bool,
     /// The client's state after a command about its connection.
@@ -238,6 +250,7 @@ impl Exchange {
             actions: VecDeque::new(),
             script: None,
             wake: None,
+            members: Vec::new(),
             may_park: false,
             connection: None,
             written_groups: GroupSet::default(),
@@ -269,6 +282,7 @@ impl Exchange {
         assert!(self.participants.is_empty(), "the previous attempt has ended everywhere");
         (self.position, self.clock_ms, self.began_ns) = (None, None, None);
         (self.attempt, self.abort, self.script, self.open) = (self.next_attempt, None, None, 0);
+        self.members.clear();
         self.events.clear();
         self.ready_keys.clear();
         self.remote_shards.clear();

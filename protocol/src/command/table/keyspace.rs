@@ -320,7 +320,8 @@ pub(super) const TRANSACTIONS: &[Spec] = &[
         .doc("1.2.0", "Starts a transaction"),
     Spec::new("exec", 1, ANYTIME.and(SKIP_SLOWLOG), |_| Ok(Command::Exec))
         .doc("1.2.0", "Executes the commands queued in a transaction")
-        .complexity("Depends on the queued commands"),
+        .complexity("Depends on the queued commands")
+        .not_routed_by_key(),
     Spec::new("discard", 1, ANYTIME.and(FAST).and(ALLOW_BUSY), |_| Ok(Command::Discard))
         .doc("2.0.0", "Aborts a transaction and discards its queued commands")
         .complexity("O(N) with N the number of queued commands"),

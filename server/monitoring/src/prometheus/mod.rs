@@ -243,6 +243,11 @@ fn add_shards(all: &mut Families, shards: &[Snapshot]) {
         .each(shards, |it| it.commands as f64);
     let help = "Commands from a shard's clients that were forwarded to another shard";
     all.counter("velodrome_crossed_commands_total", help).each(shards, |it| it.crossed as f64);
+    let help = "Attempts of transactions that were rolled back and begun again";
+    all.counter("velodrome_transaction_restarts_total", help)
+        .each(shards, |it| it.transaction_restarts as f64);
+    let help = "Commits across replication groups; one may be shared by many transactions";
+    all.counter("velodrome_atomic_commits_total", help).each(shards, |it| it.atomic_commits as f64);
     all.counter("velodrome_hits_total", "Keyspace hits: reads of existing keys")
         .each(shards, |it| it.hits as f64);
     all.counter("velodrome_misses_total", "Keyspace misses: reads of missing keys")

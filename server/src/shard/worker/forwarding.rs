@@ -15,13 +15,14 @@ use std::ops::Range;
 use hashbrown::HashMap;
 use velodrome_data::{self as data, ZeroCopyValue};
 use velodrome_net::ConnId;
-use velodrome_protocol::command::{Spec, flags};
+use velodrome_protocol::command::Spec;
 use velodrome_protocol::resp::{Args, ArgumentBuffer, Proto};
 use velodrome_transactions::Reply;
 
 use crate::cluster::links::node_lost_reply;
 use crate::limits::RETRIES_WAITING_MAX;
 use crate::mail::batch::{ForwardedRequest, Request, Ticket};
+use crate::mail::packed_exec;
 use crate::planted::Bug;
 use crate::shard::env::Env;
 use crate::shard::worker::Worker;
@@ -233,7 +234,7 @@ impl Worker {
         waiting: &WaitingRequest,
     ) {
         let WaitingRequest { request, spec, until_ms, .. } = waiting;
-        let writes = spec.flags.contains(flags::WRITE);
+        let writes = packed_exec::may_write(spec);
         let (ticket, proto, tracks) = (request.ticket, request.caller.proto, request.caller.tracks);
         let reply_index = self.forwarding.next_id;
         self.forwarding.next_id = reply_index.wrapping_add(1);

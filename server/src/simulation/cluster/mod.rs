@@ -6,6 +6,7 @@
 //! replicas must be identical.
 
 mod acknowledgements;
+mod batches;
 mod direct;
 mod forwarding;
 mod full_replicas;

@@ -7,6 +7,7 @@ use std::rc::Rc;
 use rand::Rng;
 use rand::rngs::SmallRng;
 use velodrome_config::Consistency;
+use velodrome_ring::cluster::{Change, Primaries};
 
 use super::{CLIENTS, SimCluster, Wakeups, chunk_bytes_for};
 use crate::limits::FORGET_MS;
@@ -24,12 +25,19 @@ const ALL_GROUPS_EVERY: u64 = 11;
 const TRANSFER: &str = "redis.call('DECRBY',ARGV[1],ARGV[3]);redis.call('INCRBY',ARGV[2],ARGV[3]);\
                         return{redis.call('INCR',ARGV[4])}";
 
-/// A cluster of the current release. Every other one has append-only logs.
+/// A cluster of the current release. Every other one has append-only logs, and three in seven have
+/// one primary, which commits in batches.
 ///
 /// Replicating the groups without keys costs several times as much as everything else. So they exist
 /// for only a few seeds, in which the planner's limits spread migrations over many rounds.
 fn cluster<A: Actor>(seed: u64, keys: &[String]) -> SimCluster<A> {
-    let mut sim = SimCluster::with_options(seed, seed % 2 == 1, chunk_bytes_for(seed).max(200));
+    let has_one_primary = seed % 7 < 3;
+    let (nodes, shards) = if has_one_primary { (3..=3, 1..=3) } else { (3..=5, 1..=2) };
+    let chunk_bytes = chunk_bytes_for(seed).max(200);
+    let mut sim = SimCluster::with_size(seed, seed % 2 == 1, chunk_bytes, nodes, shards);
+    if has_one_primary {
+        sim.commit(Change::Primaries(Primaries::Together));
+    }
     sim.old_node = None;
     sim.wakeups = Wakeups::OnDemand;
     if !seed.is_multiple_of(ALL_GROUPS_EVERY) {

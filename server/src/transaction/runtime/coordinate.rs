@@ -33,7 +33,12 @@ use crate::transaction::coordinator::Coordinator;
 use crate::transaction::exchange::{Action, Exchange, ExchangeHandle, LocalCommand, View};
 use crate::transaction::job::{Job, Resolution, Work, places_of};
 use crate::transaction::runtime::direct::BegunScript;
+use crate::transaction::side_effects::SideEffects;
 use crate::transaction::table::{Polled, Recipient, Start, State, Transaction};
+
+/// It closes the connection of a forwarded `EXEC`, like any reply that is lost.
+const LOST_RESULT: &str = "UNCERTAIN The transaction has committed, but its reply exceeds the result \
+                           limit: read less in one transaction";
 
 impl Shard {
     /// Coordinates a client's request, or continues its script.
@@ -48,11 +53,12 @@ impl Shard {
             (session.caller(), Some(session.client(self.env.id).clone()), session.conn());
         let job = Job { work, caller, client_shard: self.env.id, client };
         let start = if self.is_in_order(session) { Start::Now } else { Start::Later };
+        let is_new = script.is_none();
         let (id, start) =
             self.create(job, Recipient::Client { conn, reply_index: None }, (start, script));
         self.worker.transaction(id).exchange.get().written_groups =
             session.pipeline().write_order.written_groups();
-        let Some(reply) = self.drive(id, start, wire) else {
+        let Some(reply) = self.begin(id, (start, is_new), wire) else {
             let reply_index = Some(session.reserve_reply(self.env.id, false));
             self.worker.transaction(id).recipient = Recipient::Client { conn, reply_index };
             session.wait_for_transaction(id, self.worker.transaction(id).blocking.is_some());
@@ -83,11 +89,22 @@ impl Shard {
         start: (Start, Option<Box<BegunScript>>),
         wire: &mut impl Wire,
     ) {
+        let is_new = start.1.is_none();
         let (id, start) = self.create(job, recipient, start);
-        match self.drive(id, start, wire) {
+        match self.begin(id, (start, is_new), wire) {
             Some(reply) => self.hand_over_reply(id, reply, wire),
             None => self.env.metrics.runs_elsewhere |= !matches!(recipient, Recipient::Nobody),
         }
+    }
+
+    /// Polls a transaction for the first time, unless it joins a batch. A continued script does not.
+    fn begin(
+        &mut self,
+        id: TransactionId,
+        (start, is_new): (Start, bool),
+        wire: &mut impl Wire,
+    ) -> Option<Reply> {
+        if is_new && self.join_batch(id) { None } else { self.drive(id, start, wire) }
     }
 
     /// Resolves the commit records that their coordinators have left.
@@ -104,7 +121,7 @@ impl Shard {
     }
 
     /// Returns the transaction's id, and where its first new attempt starts.
-    fn create(
+    pub(super) fn create(
         &mut self,
         job: Job,
         recipient: Recipient,
@@ -166,12 +183,12 @@ impl Shard {
     /// Continues the transactions that have their answers, as far as the time slice allows.
     pub(crate) fn run_transactions(&mut self, wire: &mut impl Wire) {
         while !self.env.budget.slice_expired()
-            && let Some(id) = self.worker.transactions_mut().next_runnable()
+            && let Some((id, start)) = self.next_to_poll()
         {
             if std::mem::take(&mut self.worker.transaction(id).is_between_attempts) {
                 self.prepare_next_attempt(id);
             }
-            let now_ns = match self.drive(id, Start::Later, wire) {
+            let now_ns = match self.drive(id, start, wire) {
                 Some(reply) => {
                     let now_ns = wire.now_ns();
                     self.time_transaction(id, now_ns, reply.len_bytes());
@@ -185,6 +202,11 @@ impl Shard {
             };
             self.env.budget.check_time(now_ns);
         }
+    }
+
+    fn next_to_poll(&mut self) -> Option<(TransactionId, Start)> {
+        let runnable = self.worker.transactions_mut().next_runnable();
+        runnable.map(|id| (id, Start::Later)).or_else(|| self.next_batch())
     }
 
     fn prepare_next_attempt(&mut self, id: TransactionId) {
@@ -216,7 +238,8 @@ impl Shard {
         wire: &mut impl Wire,
     ) -> Option<Reply> {
         let exchange = self.worker.transaction(id).exchange.clone();
-        let is_timed = matches!(self.worker.transaction(id).job.work, Work::Exec { .. });
+        let is_timed =
+            matches!(self.worker.transaction(id).job.work, Work::Exec { .. } | Work::Batch(_));
         (exchange.get().now_ms, exchange.get().now_ns) = (self.env.ctx.now_ms, wire.now_ns());
         loop {
             self.store.publish_fullness(&self.env);
@@ -270,6 +293,8 @@ impl Shard {
         ) {
             self.worker.transaction(id).is_between_attempts = true;
         }
+        let restarts = matches!(action, Action::Restart | Action::RestartAt(_));
+        self.env.metrics.transaction_restarts += u64::from(restarts);
         match action {
             Action::Begin(steps) => {
                 self.send_first_steps(steps, std::mem::replace(start, Start::Later), wire)
@@ -277,7 +302,10 @@ impl Shard {
             Action::Step(to, step) if self.can_run(to, &step) => self.run_step_in(to, step, wire),
             Action::Step(to, step) => self.env.send(to, Message::Step(step)),
             Action::End(to, attempt, ending) => self.send_ending(attempt, to, ending, wire),
-            Action::Resolve(resolution) => self.resolve(resolution, wire),
+            Action::Resolve(resolution) => {
+                self.env.metrics.atomic_commits += 1;
+                self.resolve(resolution, wire);
+            }
             Action::Send(to, message) => self.send_for(id, to, message, wire),
             Action::Local { part, command } => {
                 let recipient = self.worker.transaction(id).recipient;
@@ -297,13 +325,11 @@ impl Shard {
             }
             Action::Park(parked) => self.park(id, parked),
             Action::Commit(mut side_effects) => {
-                self.worker.transaction(id).has_committed = true;
-                let job = self.worker.transaction(id).job.clone();
-                let exec = match &job.work {
-                    Work::Exec { queued, .. } => Some((queued.exec_name, job.caller.db)),
-                    _ => None,
-                };
-                self.commit_side_effects(&mut side_effects, job.client.as_ref(), exec);
+                self.record_commit(id, &mut side_effects);
+                let exchange = self.worker.transaction(id).exchange.clone();
+                for member in &mut exchange.get().members {
+                    self.record_commit(member.id, &mut member.side_effects);
+                }
             }
             Action::RestartAt(position) => {
                 self.prepare_next_attempt(id);
@@ -326,6 +352,16 @@ impl Shard {
             }
         }
         None
+    }
+
+    fn record_commit(&mut self, id: TransactionId, side_effects: &mut SideEffects) {
+        self.worker.transaction(id).has_committed = true;
+        let job = self.worker.transaction(id).job.clone();
+        let exec = match &job.work {
+            Work::Exec { queued, .. } => Some((queued.exec_name, job.caller.db)),
+            _ => None,
+        };
+        self.commit_side_effects(side_effects, job.client.as_ref(), exec);
     }
 
     /// Marks a transaction's script as busy once it has run for `busy-reply-threshold`.
@@ -583,7 +619,7 @@ impl Shard {
 
     /// Records the time of a transaction that had to wait. It took as long as it had its locks. One
     /// that ends at its first poll is timed like any other command.
-    fn time_transaction(&mut self, id: TransactionId, now_ns: u64, reply_bytes: usize) {
+    pub(super) fn time_transaction(&mut self, id: TransactionId, now_ns: u64, reply_bytes: usize) {
         let Transaction { job, exchange, recipient, since_ns, blocking, .. } =
             self.worker.transaction(id);
         let (job, recipient, since_ns) = (job.clone(), *recipient, *since_ns);
@@ -669,11 +705,18 @@ impl Shard {
     }
 
     /// Ends a transaction, and sends its reply on its way.
-    fn hand_over_reply(&mut self, id: TransactionId, reply: Reply, wire: &mut impl Wire) {
-        let only_reads = matches!(
-            self.worker.transaction(id).job.work,
-            Work::Command { spec, .. } if spec.flags.contains(flags::READONLY)
-        );
+    pub(super) fn hand_over_reply(
+        &mut self,
+        id: TransactionId,
+        reply: Reply,
+        wire: &mut impl Wire,
+    ) {
+        let job = self.worker.transaction(id).job.clone();
+        if let Work::Batch(members) = &job.work {
+            self.end_batch((id, members), &reply, wire);
+        }
+        let only_reads =
+            matches!(job.work, Work::Command { spec, .. } if spec.flags.contains(flags::READONLY));
         let has_lost_result = self.has_lost_result(id);
         match self.conclude(id, &reply) {
             Recipient::Client { conn, reply_index } => {
@@ -694,6 +737,8 @@ impl Shard {
                 self.worker.wake(conn);
             }
             Recipient::Shard { from, request } => {
+                let lost = || Reply::of(request.caller.proto, |out| out.error(LOST_RESULT));
+                let reply = if has_lost_result { lost() } else { reply };
                 self.worker.end_transaction_of(&mut self.env, from, &request, &reply.bytes);
                 self.return_reply(from, &request, reply, only_reads);
             }

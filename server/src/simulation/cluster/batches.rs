@@ -1,0 +1,109 @@
+//! Transactions that commit together on the primary of all groups.
+
+use std::panic::catch_unwind;
+
+use velodrome_ring::cluster::{Change, Primaries};
+
+use super::{HistoryClient, SimCluster, TestConn, Wakeups};
+use crate::limits::{CHUNK_BYTES, RESYNC_QUIET_MS};
+use crate::planted::{Bug, PLANTED};
+
+type Sim = SimCluster<HistoryClient>;
+
+const COUNT_TWICE: &str = "MULTI\nINCR a\nINCR b\nEXEC";
+
+/// Three nodes with the groups of the keys `a`, `b` and `c`, and the index of their primary.
+fn cluster(seed: u64, shards: usize) -> (Sim, usize) {
+    let mut sim = Sim::with_size(seed, false, CHUNK_BYTES, 3..=3, shards..=shards);
+    (sim.old_node, sim.wakeups, sim.delay_ms_max) = (None, Wakeups::OnDemand, 3);
+    sim.commit(Change::Primaries(Primaries::Together));
+    sim.serve_only(&["a", "b", "c"].map(String::from));
+    sim.run_until("cluster formation", Sim::is_fully_replicated);
+    sim.advance_time(2 * RESYNC_QUIET_MS);
+    let primary = sim.primary_of("a");
+    (sim, primary)
+}
+
+fn atomic_commits(sim: &mut Sim, at: usize) -> u64 {
+    sim.shards_of(at).map(|shard| shard.env.metrics.atomic_commits).sum()
+}
+
+/// Sends each client its requests in one turn, and returns their last replies.
+fn together<const N: usize>(sim: &mut Sim, requests: [(TestConn, &str); N]) -> [String; N] {
+    requests.iter().for_each(|(client, requests)| sim.send(*client, requests));
+    requests.map(|(client, _)| sim.replies(client).rsplit("+QUEUED ").next().unwrap().to_owned())
+}
+
+#[test]
+fn transactions_on_a_hot_key_share_their_commits_through_any_node() {
+    let script = r#"EVAL "return {redis.call('INCR',KEYS[1]), redis.call('INCR',KEYS[2])}" 2 a b"#;
+    for (seed, shards) in (0..).zip([1, 2, 4]) {
+        let (mut sim, primary) = cluster(seed, shards);
+        let requests: [_; 60] =
+            std::array::from_fn(|at| (sim.connect_to(at % 3), [COUNT_TWICE, script][at % 2]));
+        let mut replies = together(&mut sim, requests);
+        let mut expected: [_; 60] = std::array::from_fn(|at| format!("*2 :{0} :{0}", at + 1));
+        replies.sort();
+        expected.sort();
+        assert_eq!(replies, expected);
+        let commits = [0, 1, 2].map(|at| atomic_commits(&mut sim, (primary + at) % 3));
+        assert!(matches!(commits, [1..=15, 0, 0]), "{commits:?} with {shards} shards");
+        sim.recover_and_check_replicas();
+    }
+}
+
+#[test]
+fn a_member_keeps_its_database_and_its_protocol() {
+    let (mut sim, primary) = cluster(0, 1);
+    let [plain, selected, resp3] = [(); 3].map(|()| sim.connect_to(primary));
+    sim.request(selected, "SELECT 1");
+    sim.request(resp3, "HELLO 3");
+    let script = r#"EVAL "redis.call('INCR','a') return redis.call('GET','c')" 2 a b"#;
+    let requests = [(selected, COUNT_TWICE), (resp3, script), (plain, script)];
+    assert_eq!(together(&mut sim, requests), ["*2 :1 :1", "_", "$-1"]);
+    assert_eq!(atomic_commits(&mut sim, primary), 1);
+    assert_eq!(sim.request(plain, "MGET a b"), "*2 $1 2 $-1");
+}
+
+#[test]
+fn a_member_that_needs_all_keys_makes_each_run_alone_and_once() {
+    let (mut sim, primary) = cluster(0, 1);
+    let [first, second, third] = [(); 3].map(|()| sim.connect_to(primary));
+    sim.request(second, "SELECT 1");
+    let flush = r#"EVAL "return redis.call('FLUSHDB')" 2 a b"#;
+    let mut replies =
+        together(&mut sim, [(first, COUNT_TWICE), (second, flush), (third, COUNT_TWICE)]);
+    replies.sort();
+    assert_eq!(replies, ["*2 :1 :1", "*2 :2 :2", "+OK"]);
+    assert_eq!(sim.request(first, "MGET a b"), "*2 $1 2 $1 2");
+}
+
+#[test]
+fn a_watcher_notices_the_writes_of_a_batch() {
+    let (mut sim, primary) = cluster(0, 1);
+    let [first, second, watcher] = [(); 3].map(|()| sim.connect_to(primary));
+    sim.request(watcher, "WATCH a");
+    let replies = together(&mut sim, [first, second, watcher].map(|it| (it, COUNT_TWICE)));
+    // It runs before the batch or fails.
+    assert!(["*2 :1 :1", "*-1"].contains(&&*replies[2]), "{replies:?}");
+}
+
+fn push_and_pop_beside_a_blocked_client() {
+    let (mut sim, primary) = cluster(0, 1);
+    let [blocked, pusher, popper] = [(); 3].map(|()| sim.connect_to(primary));
+    sim.send(blocked, "BLPOP c 1");
+    sim.advance_time(100);
+    let (push, pop) = ("MULTI\nINCR a\nRPUSH c x\nEXEC", "MULTI\nINCR a\nLPOP c\nEXEC");
+    assert_eq!(together(&mut sim, [(pusher, push), (popper, pop)]), ["*2 :1 :1", "*2 :2 $-1"]);
+    assert_eq!(sim.replies(blocked), "*2 $1 c $1 x");
+    assert_eq!(atomic_commits(&mut sim, primary), 1);
+}
+
+#[test]
+fn a_blocked_client_is_served_before_the_next_member() {
+    push_and_pop_beside_a_blocked_client();
+    PLANTED.set(Some(Bug::ServingAfterBatch));
+    let is_found = catch_unwind(push_and_pop_beside_a_blocked_client).is_err();
+    PLANTED.set(None);
+    assert!(is_found);
+}
