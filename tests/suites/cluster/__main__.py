@@ -316,6 +316,7 @@ ISOLATED_CHECKS = {
         f"one primary: {name}": with_one_primary(CHECKS[name])
         for name in ("redis-cli", "redis-py's RedisCluster", "ioredis' Cluster", "node-redis' cluster", "rolling restart")
     },
+    "one primary: frameworks": with_one_primary(frameworks_work_as_on_one_node),
     "one primary: failover": with_one_primary(one_primary.failover_loses_no_writes),
     "port per core": port_per_core,
     "operating: nodes of different sizes": operating.nodes_get_shares_by_size,

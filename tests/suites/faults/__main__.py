@@ -24,8 +24,9 @@ import tempfile
 from faults import record
 from faults.scenarios import SCENARIOS
 
-# Pauses and partitions are the likeliest causes of stale reads. The kill exercises resynchronisation.
-SHORT = ("pause-short", "partition", "link-down", "one-way-partition", "kill-in-snapshot")
+# Pauses and partitions are the likeliest causes of stale reads. The kills exercise resynchronisation, and
+# transactions that commit in batches.
+SHORT = ("pause-short", "partition", "link-down", "one-way-partition", "kill-in-snapshot", "kill-sole-primary")
 ROUND_S_MAX = 400
 
 

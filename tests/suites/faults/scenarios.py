@@ -96,6 +96,13 @@ def kill_leader(cluster, load, rng):
     kill_and_restart(cluster, load, [cluster.leader()])
 
 
+@scenario(flags=("--primaries=together",), gap_s_max=FAILOVER_S_MAX)
+def kill_sole_primary(cluster, load, rng):
+    """The primary of all keys is killed and restarts empty."""
+    names = [node["name"] for node in cluster.status()["nodes"] if node["primaries"]]
+    kill_and_restart(cluster, load, [int(names[0].removeprefix("n"))])
+
+
 @scenario(keeps_writes=False)
 def kill_two(cluster, load, rng):
     """Two of three nodes are killed at once. Writes are rejected until the cluster recovers."""

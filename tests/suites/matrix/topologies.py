@@ -21,6 +21,7 @@ class Topology:
     name: str
     shards: int
     nodes: int = 1
+    primaries: str = "spread"
     # The append-only log is enabled, and the node restarts after each batch of cases.
     has_aof: bool = False
     # It is over its memory limit under noeviction while the cases run.
@@ -34,6 +35,7 @@ class Topology:
 # Longest first, because they run in parallel.
 TOPOLOGIES = (
     Topology("cluster", shards=2, nodes=3, compares_accesses=True),
+    Topology("cluster-together", shards=2, nodes=3, primaries="together", compares_accesses=True),
     Topology("cluster-full", shards=2, nodes=3, full=True),
     Topology("shards-16", shards=16),
     Topology("shards-4-log", shards=4, has_aof=True),
@@ -75,12 +77,13 @@ class Deployment:
             primaries = [json.loads(as_bytes(it))["primary"] for it in connection.pipeline(requests)]
         shards = [(it["node"], it["core"]) for it in primaries]
         self.sentinels = list({shard: keys[group] for group, shard in enumerate(shards)}.values())
-        owners = [shard[0 if len(self.nodes) > 1 else 1] for shard in shards]
+        is_spread = len({node for node, _ in shards}) > 1
+        owners = [shard[0 if is_spread else 1] for shard in shards]
         distinct = sorted(set(owners))
         self._owners = [distinct.index(owner) for owner in owners]
 
     def owner(self, slot: int) -> int:
-        """The index of a slot's initial owner: its node in a cluster, otherwise its shard."""
+        """The index of a slot's initial owner: its node if primaries are spread, otherwise its shard."""
         return self._owners[slot // SLOTS_PER_GROUP]
 
     @property
@@ -136,7 +139,9 @@ def deploy(topology: Topology, programs: Programs) -> Iterator[Deployment]:
         flags = [*VELODROME_FLAGS, "--read-preference=nearest"]
         # A cluster node rejects SAVE unless it has a snapshot schedule.
         flags += ["--save=86400 1"]
-        with Cluster(programs.velodrome, topology.nodes, shards=topology.shards, flags=lambda _: flags) as cluster:
+        with Cluster(
+            programs.velodrome, topology.nodes, shards=topology.shards, flags=lambda _: flags, primaries=topology.primaries
+        ) as cluster:
             yield Deployment(cluster.nodes, cluster.wait_until_healthy)
     else:
         flags = VELODROME_FLAGS + (["--appendonly=yes"] if topology.has_aof else [])
