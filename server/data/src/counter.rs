@@ -53,7 +53,7 @@ pub(crate) fn add_float(
     out: &mut Encoder<'_>,
 ) -> Result<(), Failure> {
     let now_ms = ctx.now_ms;
-    let (sum, item_expiry) = match engine.peek(key, now_ms) {
+    let (sum, expiry) = match engine.peek(key, now_ms) {
         // Such a long value cannot be a number, so it is not decompressed.
         Some(item) if item.value.len() > FLOAT_LEN_BYTES_MAX => {
             (Err(SumError::NotANumber), ExpiryUpdate::Keep)
@@ -65,11 +65,7 @@ pub(crate) fn add_float(
         SumError::NotANumber => "ERR value is not a valid float",
         SumError::Infinite => "ERR increment would produce NaN or Infinity",
     })?;
-    let write = Write {
-        expiry: item_expiry,
-        tag: object::tag_of_sum(&sum),
-        ..Write::plain(sum.as_bytes())
-    };
+    let write = Write { expiry, tag: object::tag_of_sum(&sum), ..Write::plain(sum.as_bytes()) };
     engine.set(key, write, now_ms).map_err(|error| engine_failure(engine, &error))?;
     out.bulk_str(&sum);
     Ok(())

@@ -73,11 +73,7 @@ pub(crate) fn parse_clamped(text: &[u8]) -> Result<BigDecimal, SumError> {
 
 /// Reads a number as `strtold` does; `None` if it is infinite.
 pub(crate) fn parse(text: &[u8]) -> Result<Option<BigDecimal>, SumError> {
-    let (negative, digits) = match text {
-        [b'-', digits @ ..] => (true, digits),
-        [b'+', digits @ ..] => (false, digits),
-        digits => (false, digits),
-    };
+    let (sign, digits) = split_sign(text);
     if digits.eq_ignore_ascii_case(b"inf") || digits.eq_ignore_ascii_case(b"infinity") {
         return Ok(None);
     }
@@ -93,7 +89,7 @@ pub(crate) fn parse(text: &[u8]) -> Result<Option<BigDecimal>, SumError> {
         digits if digits < -DECIMAL_PLACES => BigDecimal::zero(),
         _ => number.with_scale_round(DECIMAL_PLACES, RoundingMode::HalfUp),
     };
-    Ok(Some(if negative { -number } else { number }))
+    Ok(Some(if sign < 0 { -number } else { number }))
 }
 
 /// Digits before the decimal point; negative if there are leading zeros after the point.
@@ -136,12 +132,15 @@ fn split_number(text: &[u8], marks: &[u8], radix: u32) -> Option<(BigInt, i64, i
     Some((number, fraction.len() as i64, exponent))
 }
 
-fn exponent(text: &[u8]) -> Option<i64> {
-    let (sign, digits) = match text {
+fn split_sign(text: &[u8]) -> (i64, &[u8]) {
+    match text {
         [b'-', digits @ ..] => (-1, digits),
-        [b'+', digits @ ..] => (1, digits),
-        digits => (1, digits),
-    };
+        [b'+', digits @ ..] | digits => (1, digits),
+    }
+}
+
+fn exponent(text: &[u8]) -> Option<i64> {
+    let (sign, digits) = split_sign(text);
     if digits.is_empty() || !digits.iter().all(u8::is_ascii_digit) {
         return None;
     }

@@ -96,10 +96,8 @@ pub(crate) fn persist(
     ctx: &ExecContext,
 ) -> Result<bool, Failure> {
     let has_ttl = engine.peek(key, ctx.now_ms).is_some_and(|item| item.expires_at_ms.is_some());
-    Ok(has_ttl
-        && engine
-            .set_expiry(key, None, ctx.now_ms)
-            .map_err(|error| engine_failure(engine, &error))?)
+    let changed = if has_ttl { engine.set_expiry(key, None, ctx.now_ms) } else { Ok(false) };
+    changed.map_err(|error| engine_failure(engine, &error))
 }
 
 #[cfg(test)]

@@ -87,8 +87,7 @@ fn slot_keys(
         return out.array(0);
     }
     engine.slot_keys(0, slot, count_max, ctx.now_ms, &mut |key| keys.push(key.into()));
-    out.array(keys.len());
-    keys.iter().for_each(|key| out.bulk(key));
+    out.bulks(keys.iter());
 }
 
 /// The keys of a reply to `SCAN`.

@@ -63,8 +63,7 @@ fn write_reply(a: &[u8], b: &[u8], lcs: &Lcs, out: &mut Encoder<'_>) {
             let mut matches = rows.matches(a, b);
             matches.retain(|it| it.len as u64 >= lcs.match_len_min);
             out.map(2);
-            out.bulk_str("matches");
-            out.array(matches.len());
+            out.field("matches").array(matches.len());
             for Match { a, b, len } in matches {
                 out.array(2 + usize::from(lcs.with_match_len));
                 for start in [a, b] {
@@ -76,8 +75,7 @@ fn write_reply(a: &[u8], b: &[u8], lcs: &Lcs, out: &mut Encoder<'_>) {
                     out.integer(len as i64);
                 }
             }
-            out.bulk_str("len");
-            out.integer(rows.common_len() as i64);
+            out.field("len").integer(rows.common_len() as i64);
         }
     }
 }

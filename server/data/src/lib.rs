@@ -51,8 +51,7 @@ pub use collections::long::{
 pub use collections::sort::sort_reads_other_slots;
 pub use collections::streams::entry_of;
 pub use collections::streams::read::StreamQuery;
-pub use collections::{EXPIRING_HASH_FLAGS, WRONG_TYPE};
-pub use collections::{flags_of, kind_of_flags};
+pub use collections::{EXPIRING_HASH_FLAGS, WRONG_TYPE, flags_of, kind_of_flags};
 pub use counts::{Event, MemcachedStats};
 pub use dump::{
     CORRUPT_PAYLOAD, dump_functions, file, parse_functions, restore_payloads,

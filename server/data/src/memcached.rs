@@ -83,6 +83,12 @@ pub(crate) fn run(
 /// The result of a request. If the engine rejected it, no reply has been written yet.
 type RequestResult = Result<Option<ZeroCopyValue>, EngineError>;
 
+/// Replies that a request has failed.
+fn fail(request: &KeyRequest<'_>, failure: Failure, out: &mut Encoder<'_>) -> RequestResult {
+    request.encode_failure(failure, out.bytes());
+    Ok(None)
+}
+
 /// Whether an item is only a placeholder: marked stale, or empty and awaiting a recache.
 pub fn is_placeholder(tag: u8, value: &[u8]) -> bool {
     tag & STALE != 0 || tag & WIN_SENT != 0 && value.is_empty()
@@ -199,8 +205,7 @@ fn get_with_side_effects(
     let Some((tag, expires_at_ms)) = found else {
         let fill = options.vivify.filter(|_| engine.peek(key, now_ms).is_none());
         let Some(expiry) = fill.map(|expiry| options.expiry.unwrap_or(expiry)) else {
-            request.encode_failure(Failure::Missing, out.bytes());
-            return Ok(None);
+            return fail(request, Failure::Missing, out);
         };
         let item_expiry = item_expiry(expiry, ctx);
         let placeholder = Write { expiry: item_expiry, tag: WIN_SENT, ..Write::plain(b"") };
@@ -383,15 +388,13 @@ fn append_or_prepend(
     let now_ms = ctx.now_ms;
     let Some(item) = engine.peek(key, now_ms).filter(|item| is_visible(item.tag)) else {
         if !store.creates {
-            request.encode_failure(Failure::NotStored, out.bytes());
-            return Ok(None);
+            return fail(request, Failure::NotStored, out);
         }
         let new = Store { mode: Mode::Add, ..*store };
         return write(engine, request, &new, key, ctx, out);
     };
     if store.cas.is_some_and(|token| token != cas_token(item.version)) {
-        request.encode_failure(Failure::CasMismatch, out.bytes());
-        return Ok(None);
+        return fail(request, Failure::CasMismatch, out);
     }
     let len = item.value.len() + store.value.len();
     if store.mode == Mode::Append {
@@ -422,13 +425,11 @@ fn remove(
     let found = engine.peek(key, now_ms).filter(|item| !changes || is_visible(item.tag));
     let Some(item) = found else {
         engine.effects_mut().counts().add(Event::DeleteMiss);
-        request.encode_failure(Failure::Missing, out.bytes());
-        return Ok(None);
+        return fail(request, Failure::Missing, out);
     };
     if delete.cas.is_some_and(|token| token != cas_token(item.version)) {
         engine.effects_mut().counts().add(Event::DeleteMiss);
-        request.encode_failure(Failure::CasMismatch, out.bytes());
-        return Ok(None);
+        return fail(request, Failure::CasMismatch, out);
     }
     if changes {
         let keeps_value = !delete.remove_value;
@@ -469,8 +470,7 @@ fn increment(
     let Some(item) = engine.peek(key, now_ms) else {
         engine.effects_mut().counts().add(miss);
         let Some((number, expiry)) = options.initial else {
-            request.encode_failure(Failure::Missing, out.bytes());
-            return Ok(None);
+            return fail(request, Failure::Missing, out);
         };
         let item_expiry = item_expiry(options.expiry.unwrap_or(expiry), ctx);
         let text = number.to_string();
@@ -481,14 +481,12 @@ fn increment(
     };
     let len = item.value.len();
     if len > 0 && options.cas.is_some_and(|token| token != cas_token(item.version)) {
-        request.encode_failure(Failure::CasMismatch, out.bytes());
-        return Ok(None);
+        return fail(request, Failure::CasMismatch, out);
     }
     let is_short = len <= NUMBER_LEN_MAX && is_visible(item.tag);
     let Some(number) = is_short.then(|| item.value.as_bytes()).and_then(|text| number(&text))
     else {
-        request.encode_failure(Failure::NotANumber, out.bytes());
-        return Ok(None);
+        return fail(request, Failure::NotANumber, out);
     };
     let sum = match options.decrement {
         true => number.saturating_sub(options.delta),
@@ -541,14 +539,13 @@ fn touch(
     let before = engine.peek(key, ctx.now_ms).map(|item| item.client_flags);
     let found = engine.set_expiry(key, new_expiry_ms, ctx.now_ms)?;
     engine.effects_mut().counts().add(if found { Event::TouchHit } else { Event::TouchMiss });
-    if let Some(client_flags) = before.filter(|_| found) {
-        let version = engine.peek(key, ctx.now_ms).map_or(0, |item| cas_token(item.version));
-        let info =
-            ItemInfo { version, client_flags: visible_flags(client_flags), ..ItemInfo::default() };
-        request.encode_success(&info, out.bytes(), |_| {});
-    } else {
-        request.encode_failure(Failure::Missing, out.bytes());
-    }
+    let Some(client_flags) = before.filter(|_| found) else {
+        return fail(request, Failure::Missing, out);
+    };
+    let version = engine.peek(key, ctx.now_ms).map_or(0, |item| cas_token(item.version));
+    let info =
+        ItemInfo { version, client_flags: visible_flags(client_flags), ..ItemInfo::default() };
+    request.encode_success(&info, out.bytes(), |_| {});
     Ok(None)
 }
 

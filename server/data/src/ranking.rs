@@ -4,7 +4,7 @@
 //! the keys of all replies. A key is on one shard only, so it never appears in two replies.
 
 use velodrome_engine::{BigKey, Engine, HotKey, HotKeys};
-use velodrome_protocol::resp::{Elements, Encoded, Encoder, Reply};
+use velodrome_protocol::resp::{Elements, Encoded, Encoder};
 
 use crate::CommandEffects;
 use crate::limits::HOT_SHARE_MIN;
@@ -53,10 +53,9 @@ pub fn combine_hot(replies: &[Encoded<'_>], count: u64, out: &mut Encoder<'_>) {
     }
     ranked.retain(|key| key.amount * HOT_SHARE_MIN > accesses);
     write(ranked, count, out, 4, |out, key| {
-        out.bulk_str("accesses");
-        out.integer(key.amount);
-        out.bulk_str("percent");
-        out.double((key.amount as f64 * 10_000.0 / accesses as f64).round() / 100.0);
+        out.field("accesses").integer(key.amount);
+        out.field("percent")
+            .double((key.amount as f64 * 10_000.0 / accesses as f64).round() / 100.0);
     });
 }
 
@@ -64,8 +63,7 @@ pub fn combine_hot(replies: &[Encoded<'_>], count: u64, out: &mut Encoder<'_>) {
 pub fn combine_big(replies: &[Encoded<'_>], count: u64, out: &mut Encoder<'_>) {
     let ranked = replies.iter().flat_map(|reply| keys_of(reply.elements())).collect();
     write(ranked, count, out, 3, |out, key| {
-        out.bulk_str("bytes");
-        out.integer(key.amount);
+        out.field("bytes").integer(key.amount);
     });
 }
 
@@ -95,13 +93,11 @@ fn write(
 ) {
     ranked.sort_by_key(|key| std::cmp::Reverse(key.amount));
     ranked.truncate(usize::try_from(count).unwrap_or(usize::MAX));
-    out.write(Reply::Array(ranked.len()));
+    out.array(ranked.len());
     for key in ranked {
         out.map(fields);
-        out.bulk_str("key");
-        out.bulk(key.key);
-        out.bulk_str("db");
-        out.integer(key.db);
+        out.field("key").bulk(key.key);
+        out.field("db").integer(key.db);
         write_extra_fields(out, &key);
     }
 }

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize, Serializer};
 use velodrome_collections::{Collection, Kind};
 use velodrome_engine::{
-    Condition, Engine, EngineError, ExpiryUpdate, Item, Key, LargeValue, LongValue, ValueRef,
-    Version, Write, shifted,
+    Engine, EngineError, ExpiryUpdate, Item, Key, LargeValue, LongValue, ValueRef, Version, Write,
+    shifted,
 };
 use velodrome_protocol::command::Keys;
 use velodrome_protocol::resp::Encoder;
@@ -68,12 +68,7 @@ impl ItemTransfer {
         key: &Key<'_>,
         ctx: &ExecContext,
     ) -> Option<Self> {
-        read(engine, key, ctx).map(Self::from_item)
-    }
-
-    /// Captures an item that has already been looked up.
-    #[must_use]
-    pub fn from_item(item: Item<'_>) -> Self {
+        let item = read(engine, key, ctx)?;
         let value = match item.value {
             ValueRef::Large(large) => Value::Shared(Arc::clone(large)),
             ValueRef::Collection(collection) => Value::Collection {
@@ -83,7 +78,7 @@ impl ItemTransfer {
             short => Value::Bytes(short.as_bytes().into_owned()),
         };
         let Item { expires_at_ms, client_flags, tag, .. } = item;
-        Self { value, expires_at_ms, client_flags, tag }
+        Some(Self { value, expires_at_ms, client_flags, tag })
     }
 
     /// Translates the expiry time for a node whose clock is `by_ms` ahead.
@@ -142,10 +137,8 @@ impl ItemTransfer {
     /// Creates an item with the default TTL from a long collection.
     pub(crate) fn paged(collection: Collection, ctx: &ExecContext) -> Self {
         let empty = Self::collection(collection.kind(), Vec::new(), ctx);
-        Self {
-            value: Value::Collection { collection: Arc::new(collection), is_received: false },
-            ..empty
-        }
+        let value = Value::Collection { collection: Arc::new(collection), is_received: false };
+        Self { value, ..empty }
     }
 
     /// Whether it is a collection rather than a string.
@@ -166,16 +159,17 @@ impl ItemTransfer {
     /// Its bytes. Empty for a long collection, which is not contiguous.
     #[must_use]
     pub fn value(&self) -> &[u8] {
-        self.value.bytes()
+        match &self.value {
+            Value::Bytes(bytes) => bytes,
+            Value::Shared(large) => large,
+            Value::Sliced { .. } | Value::Collection { .. } => b"",
+        }
     }
 
     /// Length of its value.
     #[must_use]
     pub fn value_len(&self) -> usize {
-        match &self.value {
-            Value::Collection { collection, .. } => collection.flat_len(),
-            value => value.bytes().len(),
-        }
+        self.long_collection().map_or_else(|| self.value().len(), Collection::flat_len)
     }
 
     /// The memory that it uses in addition to the source item.
@@ -211,20 +205,8 @@ impl ItemTransfer {
         if let Some(kind) = Kind::of(tag) {
             return engine.set_collection(key, kind, self.value(), item_expiry, now_ms);
         }
-        let condition = Condition::Always;
-        let write =
-            Write { value: self.value(), expiry: item_expiry, condition, client_flags, tag };
+        let write = Write { expiry: item_expiry, client_flags, tag, ..Write::plain(self.value()) };
         engine.set(key, write, now_ms).map(|_| ())
-    }
-}
-
-impl Value {
-    fn bytes(&self) -> &[u8] {
-        match self {
-            Self::Bytes(bytes) => bytes,
-            Self::Shared(large) => large,
-            Self::Sliced { .. } | Self::Collection { .. } => b"",
-        }
     }
 }
 

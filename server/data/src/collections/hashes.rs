@@ -6,10 +6,9 @@ use velodrome_engine::{Engine, Key};
 use velodrome_protocol::command::{HashCommand, HashRead, HashWrite, Keys};
 use velodrome_protocol::resp::{Encoder, parse_i64};
 
-use super::random::Sample;
 use super::{
     Names, apply_edits, bulk_or_null, count_distinct, fields, look_up_for_read, look_up_for_write,
-    scan, write_all_rows, write_each,
+    random, scan, write_all_rows, write_each,
 };
 use crate::decimal::{self, SumError};
 use crate::{CommandEffects, ExecContext, Failure, engine_failure};
@@ -24,7 +23,7 @@ pub(crate) fn run(
 ) -> Result<(), Failure> {
     match command {
         HashCommand::Read(HashRead::Random { count, with_values }) => {
-            random(engine, (*count, *with_values), key, ctx, out)
+            random::run(engine, key, (Kind::Hash, *count, *with_values), ctx, out)
         }
         HashCommand::Read(command) => {
             write_reply(&look_up_for_read(engine, key, Kind::Hash, ctx)?.view(), command, ctx, out)
@@ -175,53 +174,6 @@ pub(super) fn write_values(
     out.array(found.len());
     found.into_iter().for_each(|value| bulk_or_null(value, out));
     Ok(())
-}
-
-/// HRANDFIELD.
-fn random(
-    engine: &mut Engine<impl CommandEffects>,
-    (count, with_values): (Option<i64>, bool),
-    key: &Key<'_>,
-    ctx: &ExecContext,
-    out: &mut Encoder<'_>,
-) -> Result<(), Failure> {
-    let found = look_up_for_read(engine, key, Kind::Hash, ctx)?;
-    let (len, has_expired) = (found.view().len(), found.view().hidden() > 0);
-    let ranks = if has_expired { unexpired_ranks(engine, key, ctx) } else { None };
-    let len = ranks.as_ref().map_or(len, |ranks| ranks.len() as u64);
-    let mut sample = Sample::draw(engine, len, count.unwrap_or(1), ctx)?;
-    if let Some(ranks) = ranks {
-        sample = sample.map_positions(&ranks);
-    }
-    let found = look_up_for_write(engine, key, Kind::Hash, ctx)?;
-    let mut rows = sample.rows(found.view(), with_values, ctx)?;
-    if count.is_none() {
-        bulk_or_null(rows.next().map(|row| row.name), out);
-        return Ok(());
-    }
-    out.pairs(rows.len(), with_values);
-    for row in rows {
-        out.pair(with_values);
-        out.bulk(row.name);
-        if with_values {
-            out.bulk(row.value);
-        }
-    }
-    Ok(())
-}
-
-/// The ranks of a hash's live fields, if expired ones remain that cannot be removed right now;
-/// otherwise `None`.
-#[cold]
-fn unexpired_ranks(
-    engine: &mut Engine<impl CommandEffects>,
-    key: &Key<'_>,
-    ctx: &ExecContext,
-) -> Option<Vec<u64>> {
-    engine.expire_fields(key, ctx.now_ms);
-    let found = look_up_for_write(engine, key, Kind::Hash, ctx).ok()?;
-    let hash = found.view();
-    (hash.hidden() > 0).then(|| hash.visible_ranks())
 }
 
 #[cfg(test)]

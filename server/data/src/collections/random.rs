@@ -2,16 +2,67 @@
 
 use hashbrown::HashMap;
 use velodrome_collections::{Kind, Row, View};
-use velodrome_engine::Engine;
+use velodrome_engine::{Engine, Key};
+use velodrome_protocol::resp::Encoder;
 
-use super::row_at;
+use super::{bulk_or_null, look_up_for_read, look_up_for_write, row_at};
 use crate::limits::ELEMENT_OVERHEAD_BYTES;
-use crate::{CommandEffects, ExecContext, OverBudget};
+use crate::{CommandEffects, ExecContext, Failure, OverBudget};
 
 /// Longest score in a reply.
 const SCORE_LEN_MAX: usize = 24;
 /// With this many draws for each row, an index of all rows is smaller than the reply, and faster than the tree.
 const DRAWS_PER_INDEXED_ROW: u64 = 8;
+
+/// HRANDFIELD and ZRANDMEMBER.
+pub(super) fn run(
+    engine: &mut Engine<impl CommandEffects>,
+    key: &Key<'_>,
+    (kind, count, with_values): (Kind, Option<i64>, bool),
+    ctx: &ExecContext,
+    out: &mut Encoder<'_>,
+) -> Result<(), Failure> {
+    let found = look_up_for_read(engine, key, kind, ctx)?;
+    let view = found.view();
+    let (len, has_expired) = (view.len(), view.hidden() > 0);
+    let ranks = if has_expired { unexpired_ranks(engine, key, ctx) } else { None };
+    let len = ranks.as_ref().map_or(len, |ranks| ranks.len() as u64);
+    let mut sample = Sample::draw(engine, len, count.unwrap_or(1), ctx)?;
+    if let Some(ranks) = ranks {
+        sample.positions.iter_mut().for_each(|position| *position = ranks[*position as usize]);
+    }
+    let found = look_up_for_write(engine, key, kind, ctx)?;
+    let mut rows = sample.rows(found.view(), with_values, ctx)?;
+    if count.is_none() {
+        bulk_or_null(rows.next().map(|row| row.name), out);
+        return Ok(());
+    }
+    out.pairs(rows.len(), with_values);
+    for row in rows {
+        out.pair(with_values);
+        out.bulk(row.name);
+        match kind {
+            _ if !with_values => {}
+            Kind::Sorted => out.double(row.score),
+            _ => out.bulk(row.value),
+        }
+    }
+    Ok(())
+}
+
+/// The ranks of a hash's live fields, if expired ones remain that cannot be removed right now;
+/// otherwise `None`.
+#[cold]
+fn unexpired_ranks(
+    engine: &mut Engine<impl CommandEffects>,
+    key: &Key<'_>,
+    ctx: &ExecContext,
+) -> Option<Vec<u64>> {
+    engine.expire_fields(key, ctx.now_ms);
+    let found = look_up_for_write(engine, key, Kind::Hash, ctx).ok()?;
+    let hash = found.view();
+    (hash.hidden() > 0).then(|| hash.visible_ranks())
+}
 
 /// The positions of random rows.
 pub(super) struct Sample {
@@ -50,12 +101,6 @@ impl Sample {
             }
         };
         Ok(Self { positions, may_repeat: count < -1 })
-    }
-
-    /// Maps a sample drawn from a subset of the rows to their actual positions.
-    pub(super) fn map_positions(mut self, positions: &[u64]) -> Self {
-        self.positions.iter_mut().for_each(|position| *position = positions[*position as usize]);
-        self
     }
 
     /// The sampled rows, if their names and, `with_values`, their values or scores fit into the

@@ -12,10 +12,9 @@ use velodrome_protocol::command::{
 };
 use velodrome_protocol::resp::{Encoder, parse_f64};
 
-use super::random::Sample;
 use super::{
-    CollectionRef, Names, apply_edits, bulk_or_null, count_distinct, look_up_for_read,
-    look_up_for_write, pop_rows, resolve_range, row_at, scan, write_each,
+    CollectionRef, Names, apply_edits, count_distinct, look_up_for_read, look_up_for_write,
+    pop_rows, random, resolve_range, row_at, scan, write_each,
 };
 use crate::get::read;
 use crate::{CommandEffects, ExecContext, Failure};
@@ -38,7 +37,7 @@ pub(crate) fn run(
         range.check()?;
     }
     if let SortedSetCommand::Random { count, with_scores } = command {
-        return random(engine, *count, *with_scores, key, ctx, out);
+        return random::run(engine, key, (Kind::Sorted, *count, *with_scores), ctx, out);
     }
     if let SortedSetCommand::Scan(options) = command {
         let (seed, item) = (engine.collection_seed(), read(engine, key, ctx));
@@ -320,26 +319,6 @@ fn lex_lower_bound(sorted: &View<'_>, member: &[u8]) -> u64 {
         }
     }
     start
-}
-
-/// ZRANDMEMBER.
-fn random(
-    engine: &mut Engine<impl CommandEffects>,
-    count: Option<i64>,
-    with_scores: bool,
-    key: &Key<'_>,
-    ctx: &ExecContext,
-    out: &mut Encoder<'_>,
-) -> Result<(), Failure> {
-    let len = look_up_for_read(engine, key, Kind::Sorted, ctx)?.view().len();
-    let sample = Sample::draw(engine, len, count.unwrap_or(1), ctx)?;
-    let found = look_up_for_write(engine, key, Kind::Sorted, ctx)?;
-    let mut rows = sample.rows(found.view(), with_scores, ctx)?;
-    match (count, rows.len()) {
-        (None, _) => bulk_or_null(rows.next().map(|row| row.name), out),
-        (Some(_), len) => complete(write_members(rows, len, with_scores, out)),
-    }
-    Ok(())
 }
 
 #[cfg(test)]

@@ -102,62 +102,45 @@ pub enum RdbRecord<'a> {
 #[must_use]
 pub fn parse_record(bytes: &[u8]) -> Option<(RdbRecord<'_>, usize)> {
     let (mut from, mut expires_at_ms) = (Reader(bytes), None);
-    let record = loop {
-        let kind = from.take(1)?[0];
-        break match kind {
-            EXPIRE_TIME_MS => {
-                expires_at_ms = Some(from.int_le()?.max(0) as u64);
-                continue;
-            }
-            EXPIRE_TIME => {
-                expires_at_ms = Some(int_le(from.take(4)?).max(0) as u64 * 1000);
-                continue;
-            }
-            IDLE => {
+    // A key may be preceded by its expiry time, and by its idle time or access frequency.
+    let kind = loop {
+        match from.take(1)?[0] {
+            EXPIRE_TIME_MS => expires_at_ms = Some(from.int_le()?.max(0) as u64),
+            EXPIRE_TIME => expires_at_ms = Some(int_le(from.take(4)?).max(0) as u64 * 1000),
+            IDLE => _ = from.number()?,
+            FREQUENCY => _ = from.take(1)?,
+            kind => break kind,
+        }
+    };
+    let record = match kind {
+        SELECT_DB => RdbRecord::Database(from.number()?),
+        RESIZE_DB => {
+            let keys = from.number()?;
+            from.number()?;
+            RdbRecord::Keys(keys)
+        }
+        AUX => RdbRecord::Field { name: read_string(&mut from)?, value: read_string(&mut from)? },
+        FUNCTION => RdbRecord::Function(read_string(&mut from)?),
+        SLOT_INFO => {
+            for _ in 0..3 {
                 from.number()?;
-                continue;
             }
-            FREQUENCY => {
-                from.take(1)?;
-                continue;
+            RdbRecord::Other
+        }
+        MODULE_AUX => skip_module(&mut from).map(|()| RdbRecord::Other)?,
+        EOF => RdbRecord::End,
+        kind => {
+            let name = read_string(&mut from)?;
+            let start = from.0;
+            match kind {
+                MODULE => skip_module(&mut from)?,
+                ARRAY => skip_array(&mut from)?,
+                _ => _ = Object::parse(kind, &mut from)?,
             }
-            SELECT_DB => RdbRecord::Database(from.number()?),
-            RESIZE_DB => {
-                let keys = from.number()?;
-                from.number()?;
-                RdbRecord::Keys(keys)
-            }
-            AUX => {
-                RdbRecord::Field { name: read_string(&mut from)?, value: read_string(&mut from)? }
-            }
-            FUNCTION => RdbRecord::Function(read_string(&mut from)?),
-            SLOT_INFO => {
-                for _ in 0..3 {
-                    from.number()?;
-                }
-                RdbRecord::Other
-            }
-            MODULE_AUX => {
-                skip_module(&mut from)?;
-                RdbRecord::Other
-            }
-            EOF => RdbRecord::End,
-            kind => {
-                let name = read_string(&mut from)?;
-                let start = from.0;
-                let object = if kind == MODULE {
-                    skip_module(&mut from)?;
-                    None
-                } else if kind == ARRAY {
-                    skip_array(&mut from)?;
-                    None
-                } else {
-                    Object::parse(kind, &mut from)?;
-                    Some(&start[..start.len() - from.0.len()])
-                };
-                RdbRecord::Key { name, expires_at_ms, kind, object }
-            }
-        };
+            let is_supported = !matches!(kind, MODULE | ARRAY);
+            let object = is_supported.then(|| &start[..start.len() - from.0.len()]);
+            RdbRecord::Key { name, expires_at_ms, kind, object }
+        }
     };
     Some((record, bytes.len() - from.0.len()))
 }

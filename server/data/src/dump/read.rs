@@ -13,6 +13,8 @@ use crate::{Budget, Failure, OverBudget};
 
 /// Three bytes of LZF expand to at most 264.
 pub(super) const LZF_RATIO_MAX: usize = 88;
+/// From this value on, the first byte of a string names an encoding instead of beginning a length.
+const SPECIAL_STRING: u8 = 0xc0;
 
 /// Why a value cannot be restored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,10 +52,6 @@ pub(crate) struct Restorer {
 }
 
 impl Restorer {
-    fn new(kind: Kind, budget: Budget) -> Self {
-        Self { edits: Edits::new(kind), edits_budget: budget, strings_budget: budget }
-    }
-
     pub(crate) fn string<'a>(&mut self, raw: RawString<'a>) -> Result<Element<'a>, RestoreError> {
         raw.read(&mut self.strings_budget)
     }
@@ -93,31 +91,19 @@ pub(crate) enum RawString<'a> {
     Compressed(&'a [u8], usize),
 }
 
-/// A length, or a special string encoding.
-enum Length {
-    Plain(u64),
-    Special(u8),
-}
-
 impl<'a> Reader<'a> {
     pub(crate) fn take(&mut self, len: usize) -> Option<&'a [u8]> {
         self.0.split_off(..len)
     }
 
-    fn length(&mut self) -> Option<Length> {
-        let first = self.take(1)?[0];
-        Some(match first >> 6 {
-            0 => Length::Plain(first.into()),
-            1 => Length::Plain(u64::from(first & 0x3f) << 8 | u64::from(self.take(1)?[0])),
-            2 if first == 0x80 => Length::Plain(uint_be(self.take(4)?) as u64),
-            2 if first == 0x81 => Length::Plain(uint_be(self.take(8)?) as u64),
-            3 => Length::Special(first & 0x3f),
+    pub(crate) fn number(&mut self) -> Option<u64> {
+        Some(match self.take(1)?[0] {
+            first @ 0..0x40 => first.into(),
+            first @ 0x40..0x80 => u64::from(first & 0x3f) << 8 | u64::from(self.take(1)?[0]),
+            0x80 => uint_be(self.take(4)?) as u64,
+            0x81 => uint_be(self.take(8)?) as u64,
             _ => return None,
         })
-    }
-
-    pub(crate) fn number(&mut self) -> Option<u64> {
-        if let Length::Plain(number) = self.length()? { Some(number) } else { None }
     }
 
     /// A count of following items, each of which takes at least one byte.
@@ -132,29 +118,24 @@ impl<'a> Reader<'a> {
         read: impl Fn(&mut Self) -> Option<T> + 'a,
     ) -> Option<Items<'a, T>> {
         let count = self.count()?;
-        self.read_exactly(count, read)
-    }
-
-    fn read_exactly<T>(
-        &mut self,
-        count: usize,
-        read: impl Fn(&mut Self) -> Option<T> + 'a,
-    ) -> Option<Items<'a, T>> {
         let mut replay = *self;
         (0..count).try_for_each(|_| read(self).map(drop))?;
         Some(Box::new((0..count).map_while(move |_| read(&mut replay))))
     }
 
     pub(crate) fn string(&mut self) -> Option<RawString<'a>> {
-        Some(match self.length()? {
-            Length::Plain(len) => RawString::Plain(self.take(usize::try_from(len).ok()?)?),
-            Length::Special(width @ 0..=2) => RawString::Number(int_le(self.take(1 << width)?)),
-            Length::Special(3) => {
+        if *self.0.first()? < SPECIAL_STRING {
+            let len = self.count()?;
+            return self.take(len).map(RawString::Plain);
+        }
+        Some(match self.take(1)?[0] - SPECIAL_STRING {
+            width @ 0..=2 => RawString::Number(int_le(self.take(1 << width)?)),
+            3 => {
                 let (compressed, len) = (self.number()?, self.number()?);
                 let compressed = self.take(usize::try_from(compressed).ok()?)?;
                 RawString::Compressed(compressed, usize::try_from(len).ok()?)
             }
-            Length::Special(_) => return None,
+            _ => return None,
         })
     }
 
@@ -206,20 +187,18 @@ pub(super) enum Object<'a> {
 impl<'a> Object<'a> {
     /// Reads a value of this type.
     pub(super) fn parse(kind: u8, from: &mut Reader<'a>) -> Option<Self> {
-        let single = |from: &mut Reader<'a>, kind, width: usize| {
-            let count = from.count()?.checked_mul(width)?;
-            let elements =
-                from.read_exactly(count, |from| Some((Encoding::Single, from.string()?)));
-            Some(Self::Elements(kind, elements?))
-        };
+        let single = |from: &mut Reader<'a>| Some((Encoding::Single, from.string()?));
         let compact = |from: &mut Reader<'a>, kind, encoding| {
             Some(Self::Elements(kind, Box::new([(encoding, from.string()?)].into_iter())))
         };
         match kind {
             0 => from.string().map(Self::String),
-            1 => single(from, Kind::List, 1),
-            2 => single(from, Kind::Set, 1),
-            4 => single(from, Kind::Hash, 2),
+            1 => Some(Self::Elements(Kind::List, from.read_counted(single)?)),
+            2 => Some(Self::Elements(Kind::Set, from.read_counted(single)?)),
+            4 => {
+                let pairs = from.read_counted(move |from| Some([single(from)?, single(from)?]))?;
+                Some(Self::Elements(Kind::Hash, Box::new(pairs.flatten())))
+            }
             3 | 5 => {
                 let score = move |from: &mut Reader<'a>| match kind {
                     3 => from.score(),
@@ -292,7 +271,8 @@ impl<'a> Object<'a> {
 
     /// The edits that append the rows to a collection of `position` rows.
     pub(super) fn edits(self, mut position: u64, budget: Budget) -> Result<Edits, RestoreError> {
-        let mut to = Restorer::new(self.kind().ok_or(Corrupt)?, budget);
+        let edits = Edits::new(self.kind().ok_or(Corrupt)?);
+        let mut to = Restorer { edits, edits_budget: budget, strings_budget: budget };
         match self {
             Self::String(_) => return Err(Corrupt),
             Self::ExpiringHash(fields) => {

@@ -218,20 +218,14 @@ struct Histogram([u32; 64]);
 
 impl Histogram {
     fn of(encoded: Encoded<'_>) -> Result<Self, &'static str> {
+        let Encoded::Sparse(runs) = encoded else {
+            let mut registers = Registers::new();
+            registers.merge(encoded)?;
+            return Ok(Self::of_values(&registers.values));
+        };
         let mut counts = [0; 64];
-        match encoded {
-            Encoded::Dense(bytes) => {
-                let mut values = vec![0; REGISTERS];
-                dense::merge(&mut values, bytes);
-                Ok(Self::of_values(&values))
-            }
-            Encoded::Sparse(runs) => {
-                for_each_run(runs, |value, range| {
-                    counts[usize::from(value)] += range.len() as u32
-                })?;
-                Ok(Self(counts))
-            }
-        }
+        for_each_run(runs, |value, range| counts[usize::from(value)] += range.len() as u32)?;
+        Ok(Self(counts))
     }
 
     /// Few values occur, so a vectorised pass for each takes a third of the time of a scalar one.

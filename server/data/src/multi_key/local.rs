@@ -6,7 +6,7 @@
 use velodrome_collections::Kind;
 use velodrome_collections::steps::complete;
 use velodrome_engine::limits::SEGMENT_LEN_BYTES_MAX;
-use velodrome_engine::{Condition, Engine, EngineError, ExpiryUpdate, Key, ValueRef, Write};
+use velodrome_engine::{Engine, EngineError, ExpiryUpdate, Key, ValueRef, Write};
 use velodrome_protocol::command::{Command, Keys};
 use velodrome_protocol::resp::{Encoder, Proto};
 use velodrome_ring::slot;
@@ -189,8 +189,7 @@ fn write_all(
     let mut outcome = Ok(());
     for_each_key(engines, pairs, db, |engine, key, value| {
         let value = value.expect("pairs have values");
-        let write =
-            Write { expiry: item_expiry, condition: Condition::Always, ..Write::plain(value) };
+        let write = Write { expiry: item_expiry, ..Write::plain(value) };
         let access = if ctx.no_touch { Access::Unrecorded } else { Access::Own };
         let stored = access.run(engine, key, ctx, |engine| engine.set(key, write, ctx.now_ms));
         if let (Ok(()), Err(error)) = (&outcome, stored) {

@@ -7,7 +7,6 @@ use velodrome_protocol::command::{References, StreamId, Trim, TrimTo};
 use velodrome_protocol::resp::{Args, Encoder};
 
 use super::groups::{ConsumerGroup, PendingEntry};
-use super::info::group_of;
 use super::{ENTRY, GROUP, Stream, entry, id_of};
 use crate::ExecContext;
 
@@ -33,8 +32,8 @@ struct Groups<'a, 's> {
 
 impl<'a, 's> Groups<'a, 's> {
     fn of(stream: &'a Stream<'s>) -> Self {
-        let last_ids = stream.rows(&[GROUP]).map(|row| ConsumerGroup::read(&row).last);
-        let names = stream.rows(&[GROUP]).map(|row| group_of(row.name)).collect();
+        let (names, groups): (_, Vec<_>) = ConsumerGroup::all(stream).unzip();
+        let last_ids = groups.iter().map(|group| group.last);
         Self { stream, names, read_by_all: last_ids.min().unwrap_or(StreamId::MAX) }
     }
 

@@ -36,6 +36,11 @@ impl ConsumerGroup {
         stream.view.get(&name(GROUP, &[group])).map(|row| Self::read(&row))
     }
 
+    /// All groups of a stream, with their names.
+    pub(super) fn all(stream: &Stream<'_>) -> impl Iterator<Item = (Vec<u8>, Self)> {
+        stream.rows(&[GROUP]).map(|row| (last_part(row.name, 1), Self::read(&row)))
+    }
+
     /// A group positioned after `id`, or at the end. It cannot have read more entries than were
     /// added.
     fn at(stream: &Stream<'_>, id: Option<StreamId>, entries_read: Option<u64>) -> Self {
@@ -45,7 +50,7 @@ impl ConsumerGroup {
     }
 
     /// Decodes a consumer group from its row.
-    pub(super) fn read(row: &Row<'_>) -> Self {
+    fn read(row: &Row<'_>) -> Self {
         Self { last: id_at(row.value, 0), entries_read: number(row.value, 2) }
     }
 
@@ -83,6 +88,29 @@ impl ConsumerGroup {
             _ => stream.added_up_to(id).unwrap_or(UNKNOWN),
         };
         self.last = id;
+    }
+}
+
+/// A consumer of a group.
+pub(super) struct Consumer {
+    pub(super) name: Vec<u8>,
+    pub(super) seen_ms: u64,
+    /// `None` until it has received an entry.
+    pub(super) active_ms: Option<u64>,
+}
+
+impl Consumer {
+    pub(super) fn all(stream: &Stream<'_>, group: &[u8]) -> impl Iterator<Item = Self> {
+        let prefix = name(CONSUMER, &[group]);
+        stream.rows(&prefix).map(move |row| Self {
+            name: last_part(row.name, prefix.len()),
+            seen_ms: number(row.value, 0),
+            active_ms: Some(number(row.value, 1)).filter(|ms| *ms > 0),
+        })
+    }
+
+    pub(super) fn pending_count(&self, stream: &Stream<'_>, group: &[u8]) -> u64 {
+        stream.count(&name(CONSUMER_PENDING, &[group, &self.name]))
     }
 }
 
@@ -416,15 +444,11 @@ pub(super) fn pending(
             let id = stream.view.rows_from(rank).next().map(|row| id_of(row.name));
             write_id(id.unwrap_or_default(), out);
         }
-        let consumers = stream.rows(&name(CONSUMER, &[group]));
-        let counts = consumers.map(|row| {
-            let consumer = consumer_of(&row, group);
-            let count = stream.count(&name(CONSUMER_PENDING, &[group, &consumer]));
-            (consumer, count)
-        });
-        let counts: Vec<_> = counts.filter(|(_, count)| *count > 0).collect();
+        let counts =
+            Consumer::all(stream, group).map(|it| (it.pending_count(stream, group), it.name));
+        let counts: Vec<_> = counts.filter(|(count, _)| *count > 0).collect();
         out.array(counts.len());
-        for (consumer, count) in counts {
+        for (count, consumer) in counts {
             out.array(2);
             out.bulk(&consumer);
             out.bulk_str(&count.to_string());
@@ -455,9 +479,4 @@ pub(super) fn pending(
         out.integer(delivery.count as i64);
     }
     Ok(())
-}
-
-/// Decodes the consumer's name from its row name.
-pub(super) fn consumer_of(row: &Row<'_>, group: &[u8]) -> Vec<u8> {
-    last_part(row.name, name(CONSUMER, &[group]).len())
 }

@@ -1,13 +1,11 @@
 //! XINFO: introspection of streams, consumer groups and consumers.
 
 use velodrome_engine::Key;
-use velodrome_protocol::command::StreamId;
 use velodrome_protocol::resp::Encoder;
 
-use super::groups::{ConsumerGroup, PendingEntry, consumer_of, no_group};
+use super::groups::{Consumer, ConsumerGroup, PendingEntry, no_group};
 use super::{
-    CONSUMER, CONSUMER_PENDING, ENTRY, GROUP, PENDING, Stream, id_of, last_part, name, number,
-    write_entry,
+    CONSUMER, CONSUMER_PENDING, ENTRY, GROUP, PENDING, Stream, id_of, name, write_entry, write_id,
 };
 use crate::collections::integer_or_null;
 use crate::queue::{Backlog, GroupBacklog};
@@ -17,35 +15,20 @@ use velodrome_collections::View;
 /// Entries per radix tree node in Redis.
 const ENTRIES_PER_NODE: u64 = 100;
 
-fn id(out: &mut Encoder<'_>, name: &str, id: StreamId) {
-    out.bulk_str(name);
-    out.bulk_str(&id.to_string());
-}
-
-fn count(out: &mut Encoder<'_>, name: &str, count: Option<u64>) {
-    out.bulk_str(name);
-    integer_or_null(count.map(|count| count as i64), out);
-}
-
-/// Decodes a group's name from its row name.
-pub(super) fn group_of(row: &[u8]) -> Vec<u8> {
-    last_part(row, 1)
-}
-
 /// XINFO STREAM.
 pub(super) fn stream(stream: &Stream<'_>, full: Option<u64>, out: &mut Encoder<'_>) {
     let (len, meta) = (stream.len(), stream.meta);
     let nodes = len.div_ceil(ENTRIES_PER_NODE);
     out.map(if full.is_some() { 9 } else { 10 });
-    count(out, "length", Some(len));
-    count(out, "radix-tree-keys", Some(nodes));
-    count(out, "radix-tree-nodes", Some(nodes + 1));
-    id(out, "last-generated-id", meta.last);
-    id(out, "max-deleted-entry-id", meta.max_deleted);
-    count(out, "entries-added", Some(meta.added));
-    id(out, "recorded-first-entry-id", stream.end_id(false));
+    out.field("length").integer(len as i64);
+    out.field("radix-tree-keys").integer(nodes as i64);
+    out.field("radix-tree-nodes").integer(nodes as i64 + 1);
+    write_id(meta.last, out.field("last-generated-id"));
+    write_id(meta.max_deleted, out.field("max-deleted-entry-id"));
+    out.field("entries-added").integer(meta.added as i64);
+    write_id(stream.end_id(false), out.field("recorded-first-entry-id"));
     let Some(count_max) = full else {
-        count(out, "groups", Some(stream.count(&[GROUP])));
+        out.field("groups").integer(stream.count(&[GROUP]) as i64);
         let ranks = stream.ranks(&[ENTRY]);
         for (name, rank) in [("first-entry", ranks.start), ("last-entry", ranks.end.max(1) - 1)] {
             out.bulk_str(name);
@@ -57,52 +40,37 @@ pub(super) fn stream(stream: &Stream<'_>, full: Option<u64>, out: &mut Encoder<'
         return;
     };
     let count_max = if count_max == 0 { usize::MAX } else { count_max as usize };
-    out.bulk_str("entries");
-    out.array(count_max.min(len as usize));
+    out.field("entries").array(count_max.min(len as usize));
     stream.rows(&[ENTRY]).take(count_max).for_each(|row| write_entry(&row, out));
-    out.bulk_str("groups");
-    out.array(stream.count(&[GROUP]) as usize);
-    for row in stream.rows(&[GROUP]) {
-        let (group, found) = (group_of(row.name), ConsumerGroup::read(&row));
+    out.field("groups").array(stream.count(&[GROUP]) as usize);
+    for (group, found) in ConsumerGroup::all(stream) {
         out.map(7);
-        out.bulk_str("name");
-        out.bulk(&group);
-        id(out, "last-delivered-id", found.last);
-        count(out, "entries-read", found.entries_read());
-        count(out, "lag", found.lag(stream).map(|lag| lag as u64));
+        out.field("name").bulk(&group);
+        write_position(stream, found, out);
         let pending = stream.count(&name(PENDING, &[&group]));
-        count(out, "pel-count", Some(pending));
-        out.bulk_str("pending");
-        out.array(count_max.min(pending as usize));
+        out.field("pel-count").integer(pending as i64);
+        out.field("pending").array(count_max.min(pending as usize));
         for (id, delivery) in PendingEntry::all(stream, &group).take(count_max) {
             out.array(4);
-            out.bulk_str(&id.to_string());
+            write_id(id, out);
             out.bulk(delivery.consumer);
             out.integer(delivery.at_ms as i64);
             out.integer(delivery.count as i64);
         }
-        out.bulk_str("consumers");
-        out.array(stream.count(&name(CONSUMER, &[&group])) as usize);
-        for row in stream.rows(&name(CONSUMER, &[&group])) {
-            let consumer = consumer_of(&row, &group);
-            let pel_prefix = name(CONSUMER_PENDING, &[&group, &consumer]);
+        out.field("consumers").array(stream.count(&name(CONSUMER, &[&group])) as usize);
+        for consumer in Consumer::all(stream, &group) {
+            let pel_prefix = name(CONSUMER_PENDING, &[&group, &consumer.name]);
             out.map(5);
-            out.bulk_str("name");
-            out.bulk(&consumer);
-            count(out, "seen-time", Some(number(row.value, 0)));
-            out.bulk_str("active-time");
-            out.integer(match number(row.value, 1) {
-                0 => -1,
-                active_ms => active_ms as i64,
-            });
-            count(out, "pel-count", Some(stream.count(&pel_prefix)));
-            out.bulk_str("pending");
-            out.array(count_max.min(stream.count(&pel_prefix) as usize));
+            out.field("name").bulk(&consumer.name);
+            out.field("seen-time").integer(consumer.seen_ms as i64);
+            out.field("active-time").integer(consumer.active_ms.map_or(-1, |ms| ms as i64));
+            out.field("pel-count").integer(stream.count(&pel_prefix) as i64);
+            out.field("pending").array(count_max.min(stream.count(&pel_prefix) as usize));
             for row in stream.rows(&pel_prefix).take(count_max) {
                 let id = id_of(row.name);
                 let delivery = PendingEntry::of(stream, &group, id);
                 out.array(3);
-                out.bulk_str(&id.to_string());
+                write_id(id, out);
                 out.integer(delivery.map_or(0, |it| it.at_ms) as i64);
                 out.integer(delivery.map_or(0, |it| it.count) as i64);
             }
@@ -113,31 +81,32 @@ pub(super) fn stream(stream: &Stream<'_>, full: Option<u64>, out: &mut Encoder<'
 /// XINFO GROUPS.
 pub(super) fn groups(stream: &Stream<'_>, out: &mut Encoder<'_>) {
     out.array(stream.count(&[GROUP]) as usize);
-    for row in stream.rows(&[GROUP]) {
-        let (group, found) = (group_of(row.name), ConsumerGroup::read(&row));
+    for (group, found) in ConsumerGroup::all(stream) {
         out.map(6);
-        out.bulk_str("name");
-        out.bulk(&group);
-        count(out, "consumers", Some(stream.count(&name(CONSUMER, &[&group]))));
-        count(out, "pending", Some(stream.count(&name(PENDING, &[&group]))));
-        id(out, "last-delivered-id", found.last);
-        count(out, "entries-read", found.entries_read());
-        count(out, "lag", found.lag(stream).map(|lag| lag as u64));
+        out.field("name").bulk(&group);
+        out.field("consumers").integer(stream.count(&name(CONSUMER, &[&group])) as i64);
+        out.field("pending").integer(stream.count(&name(PENDING, &[&group])) as i64);
+        write_position(stream, found, out);
     }
+}
+
+/// Writes the three fields that say how far a group has read.
+fn write_position(stream: &Stream<'_>, group: ConsumerGroup, out: &mut Encoder<'_>) {
+    write_id(group.last, out.field("last-delivered-id"));
+    integer_or_null(group.entries_read().map(|count| count as i64), out.field("entries-read"));
+    integer_or_null(group.lag(stream), out.field("lag"));
 }
 
 /// The backlog of a stream and of its first groups.
 pub(crate) fn backlog(view: View<'_>, listed_max: usize, ctx: &ExecContext) -> Backlog {
     let stream = Stream::of(view);
-    let groups = stream.rows(&[GROUP]).take(listed_max).map(|row| {
-        let group = group_of(row.name);
-        let consumers = stream.rows(&name(CONSUMER, &[&group])).take(listed_max).map(|row| {
-            let consumer = consumer_of(&row, &group);
-            let pending = stream.count(&name(CONSUMER_PENDING, &[&group, &consumer]));
-            (consumer, pending, ctx.wall_ms().saturating_sub(number(row.value, 0)))
+    let groups = ConsumerGroup::all(&stream).take(listed_max).map(|(group, found)| {
+        let consumers = Consumer::all(&stream, &group).take(listed_max).map(|consumer| {
+            let pending = consumer.pending_count(&stream, &group);
+            (consumer.name, pending, ctx.wall_ms().saturating_sub(consumer.seen_ms))
         });
         GroupBacklog {
-            lag: stream.len_after(ConsumerGroup::read(&row).last),
+            lag: stream.len_after(found.last),
             pending: stream.count(&name(PENDING, &[&group])),
             consumer_count: stream.count(&name(CONSUMER, &[&group])),
             consumers: consumers.collect(),
@@ -157,20 +126,13 @@ pub(super) fn consumers(
 ) -> Result<(), Failure> {
     ConsumerGroup::of(stream, group).ok_or_else(|| no_group(group, key))?;
     out.array(stream.count(&name(CONSUMER, &[group])) as usize);
-    for row in stream.rows(&name(CONSUMER, &[group])) {
-        let consumer = consumer_of(&row, group);
+    for consumer in Consumer::all(stream, group) {
         out.map(4);
-        out.bulk_str("name");
-        out.bulk(&consumer);
-        count(out, "pending", Some(stream.count(&name(CONSUMER_PENDING, &[group, &consumer]))));
+        out.field("name").bulk(&consumer.name);
+        out.field("pending").integer(consumer.pending_count(stream, group) as i64);
         let since = |then_ms| ctx.wall_ms().saturating_sub(then_ms) as i64;
-        out.bulk_str("idle");
-        out.integer(since(number(row.value, 0)));
-        out.bulk_str("inactive");
-        // -1 until the consumer has received an entry.
-        out.integer(
-            Some(number(row.value, 1)).filter(|active_ms| *active_ms > 0).map_or(-1, since),
-        );
+        out.field("idle").integer(since(consumer.seen_ms));
+        out.field("inactive").integer(consumer.active_ms.map_or(-1, since));
     }
     Ok(())
 }

@@ -5,11 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use velodrome_collections::{Row, Rows, View, encode_strings};
 use velodrome_protocol::command::StreamId;
 
-use super::groups::{ConsumerGroup, PendingEntry, consumer_of};
-use super::info::group_of;
-use super::{
-    CONSUMER, ENTRY, GROUP, META, Meta, PENDING, Stream, entry, id_of, name, number, numbers,
-};
+use super::groups::{Consumer, ConsumerGroup, PendingEntry};
+use super::{CONSUMER, ENTRY, GROUP, META, Meta, PENDING, Stream, entry, id_of, name, numbers};
 use crate::dump::compact::{Element, Encoding, elements};
 use crate::dump::read::RestoreError::{self, Corrupt};
 use crate::dump::read::{Items, RawString, Reader, Restorer};
@@ -248,8 +245,7 @@ pub(crate) fn push(view: &View<'_>, out: &mut Vec<u8>) {
     push_id(stream.meta.max_deleted, out);
     push_number(stream.meta.added, out);
     push_number(stream.count(&[GROUP]), out);
-    for row in stream.rows(&[GROUP]) {
-        let (group, found) = (group_of(row.name), ConsumerGroup::read(&row));
+    for (group, found) in ConsumerGroup::all(&stream) {
         push_string(&group, out);
         push_id(found.last, out);
         push_number(found.entries_read, out);
@@ -273,10 +269,8 @@ pub(crate) fn push(view: &View<'_>, out: &mut Vec<u8>) {
 /// A group's consumers by name, with their seen times and pending entries. The format requires a
 /// consumer for every pending entry, so released ones get an empty name.
 fn consumers_of(stream: &Stream<'_>, group: &[u8]) -> BTreeMap<Vec<u8>, (u64, BTreeSet<StreamId>)> {
-    let consumer =
-        |row: Row<'_>| (consumer_of(&row, group), (number(row.value, 0), BTreeSet::new()));
-    let mut consumers: BTreeMap<_, _> =
-        stream.rows(&name(CONSUMER, &[group])).map(consumer).collect();
+    let consumer = |it: Consumer| (it.name, (it.seen_ms, BTreeSet::new()));
+    let mut consumers: BTreeMap<_, _> = Consumer::all(stream, group).map(consumer).collect();
     for (id, delivery) in PendingEntry::all(stream, group) {
         let (_, owned) = consumers.entry(delivery.consumer.to_vec()).or_default();
         owned.insert(id);
