@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{Instant, MissedTickBehavior, timeout};
+use tokio::time::{Instant, MissedTickBehavior};
 use velodrome_ring::affinity::Affinity;
 use velodrome_ring::cluster::{Change, Cluster, GROUP_COUNT};
 use velodrome_ring::limits::CORES_MAX;
@@ -47,10 +47,7 @@ pub(crate) async fn balance_load(local: &Arc<LocalNode>, context: &RaftContext) 
                 evened_for = nodes;
             }
         }
-        let now = match is_stable(&cluster) {
-            true => sample_load(local, &cluster).await,
-            false => None,
-        };
+        let now = if is_stable(&cluster) { sample_load(local, &cluster).await } else { None };
         if let (Some(before), Some(now)) = (&before, &now)
             && let Some(assignments) = assignments(&cluster, before, now)
         {
@@ -106,8 +103,8 @@ async fn sample_load(local: &Arc<LocalNode>, cluster: &Cluster) -> Option<LoadSa
             true => local.shards.costs_us(),
             false => {
                 let peer = local.peer(member.node, &node.info.peer_address);
-                match timeout(RESPONSE_TIMEOUT, peer.call(Request::Costs)).await {
-                    Ok(Ok(Response::Costs(costs_us))) => costs_us,
+                match peer.call_within(RESPONSE_TIMEOUT, Request::Costs).await? {
+                    Response::Costs(costs_us) => costs_us,
                     _ => return None,
                 }
             }

@@ -15,13 +15,12 @@ use velodrome_ring::cluster::{Change, Primaries};
 use velodrome_ring::replication::Member;
 
 use super::handshake::{Hello, Purpose};
-use super::local::{LocalNode, RaftContext};
+use super::local::{LocalNode, RaftContext, random};
 use super::message::{HAS_LEFT, LeaderCommand, Request, Response};
 use super::peer::connect;
 use super::raft_log::{Owner, RaftLog};
-use super::recovery::{self, RecoveryAction};
 use super::state_machine::{Proposal, RaftNode, StateMachine};
-use super::{election, raft};
+use super::{election, raft, recovery};
 use crate::features::Features;
 
 /// The interval between probes of the peers.
@@ -58,8 +57,7 @@ pub(crate) async fn join_or_create(
     }
     let mut last_logged = String::new();
     loop {
-        let (found, problem) = probe_peers(local, addresses).await?;
-        match found {
+        let state = match probe_peers(local, addresses).await? {
             Discovery::Cluster(members) => {
                 let mut error = None;
                 for (address, member) in members {
@@ -68,22 +66,17 @@ pub(crate) async fn join_or_create(
                         Err(reason) => error = Some(reason),
                     }
                 }
-                if let Some(reason) = error.filter(|reason| *reason != last_logged) {
-                    tracing::warn!("the cluster has not admitted this node yet: {reason}");
-                    last_logged = reason;
-                }
+                error.map(|reason| format!("the cluster has not admitted this node yet: {reason}"))
             }
             Discovery::NoCluster { others } if may_create => {
                 return create_cluster(local, &others).await;
             }
-            Discovery::NoCluster { .. } | Discovery::Waiting => {
-                let others = addresses.join(", ");
-                let state = problem.unwrap_or_else(|| format!("waiting for other nodes: {others}"));
-                if last_logged != state {
-                    tracing::warn!("{state}");
-                    last_logged = state;
-                }
-            }
+            Discovery::Waiting(Some(problem)) => Some(problem),
+            _ => Some(format!("waiting for other nodes: {}", addresses.join(", "))),
+        };
+        if let Some(state) = state.filter(|state| *state != last_logged) {
+            tracing::warn!("{state}");
+            last_logged = state;
         }
         tokio::time::sleep(PROBE_INTERVAL).await;
     }
@@ -94,26 +87,20 @@ enum Discovery {
     Cluster(Vec<(String, Hello)>),
     /// All peers responded, none belongs to a cluster, and this node has the smallest id.
     NoCluster { others: Vec<Features> },
-    /// Some peers did not respond, or another node will create the cluster.
-    Waiting,
+    /// Another node will create the cluster, or a peer is unusable for this reason.
+    Waiting(Option<String>),
 }
 
-/// Queries all peers for their cluster. Also returns the error of one unusable peer, if any.
-async fn probe_peers(
-    local: &Arc<LocalNode>,
-    addresses: &[String],
-) -> Result<(Discovery, Option<String>), String> {
-    let attempts: Vec<_> = addresses
-        .iter()
-        .cloned()
-        .map(|address| {
-            let local = local.clone();
-            tokio::spawn(async move {
-                let response = connect(&local, &address, Purpose::Control).await;
-                (address, response.map(|(_, hello)| hello))
-            })
+/// Queries all peers for their cluster.
+async fn probe_peers(local: &Arc<LocalNode>, addresses: &[String]) -> Result<Discovery, String> {
+    let probe = |address: &String| {
+        let (local, address) = (local.clone(), address.clone());
+        tokio::spawn(async move {
+            let response = connect(&local, &address, Purpose::Control).await;
+            (address, response.map(|(_, hello)| hello))
         })
-        .collect();
+    };
+    let attempts: Vec<_> = addresses.iter().map(probe).collect();
     let (mut responses, mut rejected, mut unreachable) = (Vec::new(), Vec::new(), Vec::new());
     let mut lists_self = false;
     for attempt in attempts {
@@ -147,27 +134,20 @@ async fn probe_peers(
     let Some((_, first)) = members.first() else {
         // If most peers reject this node, it is the misconfigured one and exits. Otherwise the
         // rejecting peer does.
-        let problem = rejected.first().or(unreachable.first()).cloned();
         if rejected.len() > responses.len() {
             return Err(rejected.swap_remove(0));
         }
-        let is_first = responses.iter().all(|(_, other)| own_id < other.node);
-        let found = unreachable.is_empty() && rejected.is_empty() && is_first;
-        return Ok((
-            if found {
-                Discovery::NoCluster {
-                    others: responses.iter().map(|(_, it)| it.features).collect(),
-                }
-            } else {
-                Discovery::Waiting
-            },
-            problem,
-        ));
+        let problem = rejected.first().or(unreachable.first()).cloned();
+        if problem.is_some() || responses.iter().any(|(_, other)| other.node <= own_id) {
+            return Ok(Discovery::Waiting(problem));
+        }
+        let others = responses.iter().map(|(_, it)| it.features).collect();
+        return Ok(Discovery::NoCluster { others });
     };
     if members.iter().any(|(_, other)| other.cluster != first.cluster) {
         return Err("the peers belong to different clusters: check --peers and --join".to_owned());
     }
-    Ok((Discovery::Cluster(members), None))
+    Ok(Discovery::Cluster(members))
 }
 
 /// Joins the cluster of another node. The inner error is transient; the outer one is fatal.
@@ -176,39 +156,33 @@ async fn join(
     address: &str,
     member: &Hello,
 ) -> Result<Result<RaftContext, String>, String> {
-    let command = LeaderCommand::Join {
-        info: local.advertised_info(),
-        process: local.process,
-        raft_id: None,
-    };
-    let request = Request::ToLeader { command, forwarded: false };
     let peer = local.peer(member.node, address);
-    let (cluster, member, raft_id) = match timeout(JOIN_TIMEOUT, peer.call(request)).await {
-        Ok(Ok(Response::Joined { cluster, member, raft_id })) => (cluster, member, raft_id),
-        Ok(Ok(Response::NameTaken)) => return Err(NAME_TAKEN.to_owned()),
-        Ok(Ok(Response::Failed(reason))) => {
+    let call = |command| {
+        peer.clone().call_within(JOIN_TIMEOUT, Request::ToLeader { command, forwarded: false })
+    };
+    let (cluster, member, raft_id) = match call(join_command(local, None)).await {
+        Some(Response::Joined { cluster, member, raft_id }) => (cluster, member, raft_id),
+        Some(Response::NameTaken) => return Err(NAME_TAKEN.to_owned()),
+        Some(Response::Failed(reason)) => {
             if reason.starts_with(HAS_LEFT) && is_new(local) {
                 // An earlier node with this name has left; this is a fresh one, so readmit the
                 // name.
-                let command = LeaderCommand::Commit(vec![Change::Stay(local.node())]);
-                let _ = timeout(
-                    JOIN_TIMEOUT,
-                    peer.call(Request::ToLeader { command, forwarded: false }),
-                )
-                .await;
+                call(LeaderCommand::Commit(vec![Change::Stay(local.node())])).await;
             }
             return Ok(Err(reason));
         }
         _ => return Ok(Err(format!("{address} is not responding"))),
     };
     let raft_log = create_raft_log(local, cluster, raft_id)?;
-    local
-        .config
-        .data_dir
-        .iter()
-        .for_each(|directory| _ = fs::remove_file(directory.join(LEFT_MARKER)));
+    if let Some(directory) = &local.config.data_dir {
+        _ = fs::remove_file(directory.join(LEFT_MARKER));
+    }
     tracing::info!("joined the cluster of {address}");
     start_raft(local, cluster, raft_id, member, raft_log).await.map(Ok)
+}
+
+fn join_command(local: &LocalNode, raft_id: Option<u64>) -> LeaderCommand {
+    LeaderCommand::Join { info: local.advertised_info(), process: local.process, raft_id }
 }
 
 /// Records that this node has left its cluster, so that it stays out if a supervisor restarts it.
@@ -231,10 +205,6 @@ async fn create_cluster(
     local: &Arc<LocalNode>,
     others: &[Features],
 ) -> Result<RaftContext, String> {
-    let random = || {
-        getrandom::u64()
-            .map_err(|error| format!("the system random number generator failed: {error}"))
-    };
     let cluster = u128::from(random()?) << 64 | u128::from(random()?.max(1));
     let raft_log = create_raft_log(local, cluster, FOUNDER)?;
     let mut context = start_raft(local, cluster, FOUNDER, local.info.member, raft_log).await?;
@@ -242,20 +212,18 @@ async fn create_cluster(
     let info = local.advertised_info();
     let node = RaftNode { node: local.node(), address: info.peer_address.clone() };
     let initialised = context.raft.initialize(BTreeMap::from([(FOUNDER, node)])).await;
-    initialised.map_err(|error| format!("could not create the cluster: {error}"))?;
-    let failed = |error: std::io::Error| format!("could not create the cluster: {error}");
+    let failed = |error: String| format!("could not create the cluster: {error}");
+    initialised.map_err(|error| failed(error.to_string()))?;
     let elected =
         context.raft.wait(Some(JOIN_TIMEOUT)).current_leader(FOUNDER, "cluster creation").await;
-    elected.map_err(|error| failed(std::io::Error::other(error.to_string())))?;
+    elected.map_err(|error| failed(error.to_string()))?;
     let begin_change = Change::Begin { id: cluster, layout: local.config.layout };
     context.write(local, begin_change.into()).await.map_err(failed)?;
     if local.config.primaries == Primaries::Together
         && others.iter().all(|features| features.contains(Features::PRIMARIES))
     {
-        context
-            .write(local, Change::Primaries(Primaries::Together).into())
-            .await
-            .map_err(failed)?;
+        let together = Change::Primaries(Primaries::Together);
+        context.write(local, together.into()).await.map_err(failed)?;
     }
     let join = Proposal { change: Change::Join(info), raft_id: Some(FOUNDER) };
     context.member.incarnation = context.write(local, join).await.map_err(failed)?;
@@ -363,16 +331,10 @@ async fn resume(
             action = recovery::wait_until_needed(local, &context) => action,
             reason = &mut discover => return Err(reason),
         };
-        match action {
-            RecoveryAction::ForceQuorum => {
-                context = recovery::force_quorum(local, &context).await?
-            }
-            RecoveryAction::Restart => context = recovery::restart(local, &context).await?,
-            RecoveryAction::Rejoin => {
-                forget_cluster(local, &context).await;
-                return Ok(None);
-            }
-        }
+        let Some(recovered) = recovery::recover(local, &context, action).await? else {
+            return Ok(None);
+        };
+        context = recovered;
     }
 }
 
@@ -398,9 +360,7 @@ pub(crate) async fn forget_cluster(local: &LocalNode, context: &RaftContext) {
 /// Rejoins under this node's existing Raft id.
 async fn rejoin(local: &Arc<LocalNode>, raft_id: u64) -> Result<Member, String> {
     loop {
-        let (info, process) = (local.advertised_info(), local.process);
-        let command = LeaderCommand::Join { info, process, raft_id: Some(raft_id) };
-        match local.send_to_leader(command, false).await {
+        match local.send_to_leader(join_command(local, Some(raft_id)), false).await {
             Response::Joined { member, .. } => return Ok(member),
             Response::NameTaken => return Err(NAME_TAKEN.to_owned()),
             other => tracing::debug!(?other, "rejoin failed; retrying"),

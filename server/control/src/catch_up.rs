@@ -28,9 +28,8 @@ pub(crate) async fn wait_for_others(local: &Arc<LocalNode>, context: &RaftContex
 /// shards.
 pub(crate) async fn respond(local: &LocalNode, revision: u64) -> Response {
     let Some(context) = local.context() else { return Response::Failed(WAITING.to_owned()) };
-    let mut changes = context.machine.changes();
-    let applied = changes.wait_for(|_| context.machine.cluster().revision >= revision);
-    if !matches!(timeout(WAIT_MAX, applied).await, Ok(Ok(_))) {
+    let applied = context.machine.wait_until(|cluster| cluster.revision >= revision);
+    if timeout(WAIT_MAX, applied).await.is_err() {
         return Response::Failed("this node has not applied that revision yet".to_owned());
     }
     local.adopt_users_and_scripts(&context.machine.cluster());

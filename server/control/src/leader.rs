@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
+use velodrome_ring::NodeId;
 use velodrome_ring::cluster::{Change, Cluster, NodeInfo};
 use velodrome_ring::planner::{Planner, Progress};
 
@@ -41,23 +42,23 @@ pub(crate) async fn execute(
         LeaderCommand::Commit(changes) => {
             for change in changes {
                 if let Err(error) = context.write(local, change.into()).await {
-                    return Response::Failed(error.to_string());
+                    return Response::Failed(error);
                 }
             }
             Response::Done
         }
         LeaderCommand::Retire { raft_id } => {
             local.retire(raft_id);
-            let mut outcome = voters::reconcile(local, context).await;
             // Another membership change may be in progress.
             for _ in 0..RETIRE_ATTEMPTS {
-                if outcome.is_ok() {
+                if voters::reconcile(local, context).await.is_ok() {
                     return Response::Done;
                 }
                 tokio::time::sleep(Duration::from_millis(50)).await;
-                outcome = voters::reconcile(local, context).await;
             }
-            outcome.map_or_else(Response::Failed, |()| Response::Done)
+            voters::reconcile(local, context)
+                .await
+                .map_or_else(Response::Failed, |()| Response::Done)
         }
     }
 }
@@ -81,26 +82,8 @@ async fn join(
             info.name
         ));
     }
-    let known =
-        context.machine.cluster().nodes.get(&info.member.node).map(|node| node.info.clone());
-    if let Some(known) = known {
-        let other = match known.member.node == local.node() {
-            true => Some(local.process),
-            false => {
-                match timeout(
-                    NAME_CHECK_TIMEOUT,
-                    connect(local, &known.peer_address, Purpose::Control),
-                )
-                .await
-                {
-                    Ok(Ok((_, hello))) if hello.node == info.member.node => Some(hello.process),
-                    _ => None,
-                }
-            }
-        };
-        if other.is_some_and(|other| other != process) {
-            return Response::NameTaken;
-        }
+    if process_of(local, context, info.member.node).await.is_some_and(|other| other != process) {
+        return Response::NameTaken;
     }
     let (mut member, name) = (info.member, info.name.clone());
     match context.write(local, Proposal { change: Change::Join(info), raft_id }).await {
@@ -111,8 +94,19 @@ async fn join(
             tracing::info!("node {name} joins the cluster");
             Response::Joined { cluster: context.cluster, member, raft_id: raft_id.unwrap_or(index) }
         }
-        Err(error) => Response::Failed(error.to_string()),
+        Err(error) => Response::Failed(error),
     }
+}
+
+/// The process that is running as this member, if there is one.
+async fn process_of(local: &LocalNode, context: &RaftContext, node: NodeId) -> Option<Process> {
+    let address = context.machine.cluster().nodes.get(&node)?.info.peer_address.clone();
+    if node == local.node() {
+        return Some(local.process);
+    }
+    let connected = timeout(NAME_CHECK_TIMEOUT, connect(local, &address, Purpose::Control)).await;
+    let (_, hello) = connected.ok()?.ok()?;
+    (hello.node == node).then_some(hello.process)
 }
 
 /// Performs the leader's duties whenever this node is the leader.

@@ -348,56 +348,38 @@ async fn participate(
     loop {
         let bootstrap = bootstrap::join_or_create(local, recovered.take());
         tokio::pin!(bootstrap);
-        let context = loop {
+        let mut context = loop {
             tokio::select! {
-                context = &mut bootstrap => break context,
+                context = &mut bootstrap => break context?,
                 // Discard shard requests until there is a cluster.
                 Some(_) = requests.recv() => {}
             }
         };
-        let mut context = context?;
         local.set_context(Some(context.clone()));
         loop {
-            match serve(local, &context, gossip, &mut requests).await {
-                Exit::Recover(RecoveryAction::Rejoin) => {
-                    tracing::warn!(
-                        "this node was removed from the cluster: rejoining as a new member"
-                    );
-                    bootstrap::forget_cluster(local, &context).await;
-                    break;
-                }
-                Exit::Recover(RecoveryAction::ForceQuorum) => {
-                    context = recovery::force_quorum(local, &context).await?;
-                }
-                Exit::Recover(RecoveryAction::Restart) => {
-                    context = recovery::restart(local, &context).await?
-                }
-                Exit::Left => {
-                    bootstrap::write_left_marker(local);
-                    bootstrap::forget_cluster(local, &context).await;
-                    return Ok(());
-                }
+            let Some(action) = serve(local, &context, gossip, &mut requests).await else {
+                bootstrap::write_left_marker(local);
+                bootstrap::forget_cluster(local, &context).await;
+                return Ok(());
+            };
+            if action == RecoveryAction::Rejoin {
+                tracing::warn!("this node was removed from the cluster: rejoining as a new member");
             }
+            let Some(next) = recovery::recover(local, &context, action).await? else { break };
+            context = next;
         }
     }
 }
 
-/// Why `serve` returned.
-enum Exit {
-    /// The node needs recovery before it can continue.
-    Recover(RecoveryAction),
-    /// The node was decommissioned and all its groups have migrated.
-    Left,
-}
-
 /// The control thread's main loop while this node is a member: runs the leader, gossip and metrics
-/// tasks, sends the shards each new cluster state, and handles their requests.
+/// tasks, sends the shards each new cluster state, and handles their requests. Returns the recovery
+/// that the node needs, or `None` once it was decommissioned and all its groups have migrated.
 async fn serve(
     local: &Arc<LocalNode>,
     context: &RaftContext,
     gossip: &Arc<UdpSocket>,
     requests: &mut mpsc::Receiver<ControlRequest>,
-) -> Exit {
+) -> Option<RecoveryAction> {
     let mut tasks = JoinSet::new();
     tasks.spawn(leader::serve(local.clone(), context.clone()));
     tasks.spawn(gossip::run(local.clone(), context.clone(), gossip.clone()));
@@ -413,8 +395,8 @@ async fn serve(
     loop {
         tokio::select! {
             action = &mut recovery => match action {
-                RecoveryAction::Rejoin if is_leaving => return Exit::Left,
-                action => return Exit::Recover(action),
+                RecoveryAction::Rejoin if is_leaving => return None,
+                action => return Some(action),
             },
             Ok(()) = changes.changed() => {
                 // Coalesce a burst of changes into one event.
@@ -423,10 +405,10 @@ async fn serve(
                 let cluster = context.machine.cluster();
                 match cluster.nodes.get(&local.node()) {
                     Some(own) if own.info.member > context.member => {
-                        return Exit::Recover(RecoveryAction::Rejoin);
+                        return Some(RecoveryAction::Rejoin);
                     }
                     Some(own) => is_leaving = own.is_leaving,
-                    None if is_leaving => return Exit::Left,
+                    None if is_leaving => return None,
                     None => {}
                 }
                 // A state from before this node joined may have users that were revoked since.
@@ -478,12 +460,7 @@ async fn hand_over(local: &Arc<LocalNode>) {
     if let Err(error) = local.commit(vec![yields]).await {
         tracing::warn!(error, "could not hand over this node's primaries");
     }
-    let mut changes = context.machine.changes();
-    while operate::can_hand_over(&context.machine.cluster(), context.member) {
-        if changes.changed().await.is_err() {
-            return;
-        }
-    }
+    context.machine.wait_until(|cluster| !operate::can_hand_over(cluster, context.member)).await;
     // Until the others know the new primaries, they send requests here.
     catch_up::wait_for_others(local, &context).await;
     // With a data directory, the node votes again after a restart.

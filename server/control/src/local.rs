@@ -1,7 +1,6 @@
 //! The state of this node that the control thread's tasks share.
 
 use std::collections::BTreeSet;
-use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
@@ -120,12 +119,10 @@ impl LocalNode {
         shards: Arc<dyn Shards>,
         requests: mpsc::Sender<ControlRequest>,
     ) -> Result<LocalNode, String> {
-        let random = getrandom::u64()
-            .map_err(|error| format!("the system random number generator failed: {error}"))?;
         Ok(LocalNode {
             secret: config.secret.clone().unwrap_or_default(),
             config,
-            process: Process { started_wall_ms: wall_ms(), random },
+            process: Process { started_wall_ms: wall_ms(), random: random()? },
             shards,
             info,
             discovered: Mutex::default(),
@@ -256,14 +253,10 @@ impl LocalNode {
     /// The connection to another node.
     pub(crate) fn peer(self: &Arc<LocalNode>, node: NodeId, address: &str) -> Peer {
         let mut peers = lock(&self.peers);
-        match peers.get(&node) {
-            Some(peer) if peer.address == address => peer.clone(),
-            _ => {
-                let peer = Peer::new(self.clone(), node, address.to_owned());
-                peers.insert(node, peer.clone());
-                peer
-            }
+        if peers.get(&node).is_none_or(|peer| peer.address != address) {
+            peers.insert(node, Peer::new(self.clone(), node, address.to_owned()));
         }
+        peers[&node].clone()
     }
 
     /// Sends a request to each of these nodes. Dropping the result cancels the requests.
@@ -453,14 +446,10 @@ impl RaftContext {
     }
 
     /// Commits an entry, if this node is the leader. Returns its index.
-    pub(crate) async fn write(&self, local: &LocalNode, proposal: Proposal) -> io::Result<u64> {
-        match timeout(local.extend(COMMIT_TIMEOUT), self.raft.client_write(proposal)).await {
-            Ok(Ok(written)) => Ok(written.log_id.index),
-            Ok(Err(error)) => Err(io::Error::other(error.to_string())),
-            Err(_) => Err(io::Error::other(
-                "too few nodes are reachable: the change may or may not be committed",
-            )),
-        }
+    pub(crate) async fn write(&self, local: &LocalNode, proposal: Proposal) -> Result<u64, String> {
+        let written = timeout(local.extend(COMMIT_TIMEOUT), self.raft.client_write(proposal)).await;
+        let timed_out = "too few nodes are reachable: the change may or may not be committed";
+        Ok(written.or(Err(timed_out))?.map_err(|error| error.to_string())?.log_id.index)
     }
 }
 
@@ -474,6 +463,10 @@ fn is_hostname(address: &str) -> bool {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     let is_ip = host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
     !is_ip && !host.eq_ignore_ascii_case("localhost")
+}
+
+pub(crate) fn random() -> Result<u64, String> {
+    getrandom::u64().map_err(|error| format!("the system random number generator failed: {error}"))
 }
 
 /// The wall-clock time as Unix milliseconds.

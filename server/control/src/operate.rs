@@ -198,19 +198,14 @@ async fn change_users(
     let (reader, owned_edit) = (store.clone(), edit.clone());
     let file = tokio::task::spawn_blocking(move || reader.read_file_for(&owned_edit)).await;
     let file = file.map_err(|error| error.to_string())??;
-    let mut changes = context.machine.changes();
     for _ in 0..USERS_TRIES_MAX {
         store.apply_cluster_list(&context.machine.cluster().users);
         let mut users = Users::clone(&store.get());
         let reply = users.edit(&edit, &file)?;
         let list = users.to_cluster();
         local.commit(vec![Change::Users(list.clone())]).await?;
-        let applied =
-            changes.wait_for(|_| context.machine.cluster().users.revision >= list.revision);
-        match timeout(APPLY_TIMEOUT, applied).await {
-            Ok(Ok(_)) => {}
-            _ => return Err(NOT_APPLIED.to_owned()),
-        }
+        let applied = context.machine.wait_until(|cluster| cluster.users.revision >= list.revision);
+        timeout(APPLY_TIMEOUT, applied).await.map_err(|_| NOT_APPLIED)?;
         if context.machine.cluster().users == list {
             store.apply_cluster_list(&list);
             catch_up::wait_for_others(local, context).await;
@@ -235,15 +230,12 @@ async fn change_scripts(
         }
         _ => None,
     };
-    let mut changes = context.machine.changes();
     let cluster = context.machine.cluster();
     if !cluster.programs.know(&change) {
         cluster.programs.clone().learn(change.clone())?;
         local.commit(vec![Change::Teach(change.clone())]).await?;
-        let applied = changes.wait_for(|_| context.machine.cluster().programs.know(&change));
-        if !matches!(timeout(APPLY_TIMEOUT, applied).await, Ok(Ok(_))) {
-            return Err(NOT_APPLIED.to_owned());
-        }
+        let applied = context.machine.wait_until(|cluster| cluster.programs.know(&change));
+        timeout(APPLY_TIMEOUT, applied).await.map_err(|_| NOT_APPLIED)?;
     }
     local.config.scripts.sync_from(&context.machine.cluster().programs);
     catch_up::wait_for_others(local, context).await;

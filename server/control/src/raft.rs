@@ -123,16 +123,13 @@ impl RaftClient {
     async fn send<E: std::error::Error>(&self, rpc: Rpc) -> Result<Response, Error<E>> {
         let request = Request::Raft { cluster: self.cluster, to: self.target, rpc };
         let peer = self.local.peer(self.node.node, &self.node.address);
-        match peer.call(request).await {
-            Ok(Response::Failed(reason)) => Err(unreachable(std::io::Error::other(reason))),
-            Ok(response) => Ok(response),
-            Err(error) => Err(unreachable(error)),
-        }
+        let error = match peer.call(request).await {
+            Ok(Response::Failed(reason)) => std::io::Error::other(reason),
+            Ok(response) => return Ok(response),
+            Err(error) => error,
+        };
+        Err(RPCError::Unreachable(Unreachable::new(&error)))
     }
-}
-
-fn unreachable<E: std::error::Error>(error: std::io::Error) -> Error<E> {
-    RPCError::Unreachable(Unreachable::new(&error))
 }
 
 fn unexpected_response<E: std::error::Error>() -> Error<E> {

@@ -6,7 +6,7 @@ use std::fmt::Debug;
 use std::io::{self, Cursor};
 use std::ops::RangeBounds;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use openraft::storage::{LogFlushed, LogState, RaftLogStorage};
 use openraft::{
@@ -18,6 +18,7 @@ use tokio::sync::oneshot;
 use velodrome_ring::NodeId;
 
 use super::journal::{self, Done, Journal};
+use super::local::lock;
 use super::state_machine::{RaftNode, Types};
 
 /// The file is compacted when it exceeds both this size and twice its size after the last
@@ -86,25 +87,25 @@ impl RaftLog {
 
     /// Deletes the file. This Raft id is never used again.
     pub(crate) fn erase(&self) {
-        if let Some(journal) = self.store().journal.take() {
+        if let Some(journal) = lock(&self.0).journal.take() {
             journal.erase();
         }
     }
 
     /// The id of the last entry.
     pub(crate) fn last(&self) -> Option<LogId<u64>> {
-        self.store().last()
+        lock(&self.0).last()
     }
 
     /// The entries from this index on, whether or not they are committed.
     pub(crate) fn entries_from(&self, index: u64) -> Vec<Entry<Types>> {
-        self.store().entries.range(index..).map(|(_, entry)| entry.clone()).collect()
+        lock(&self.0).entries.range(index..).map(|(_, entry)| entry.clone()).collect()
     }
 
     /// Makes this node the only voter without the agreement of a majority. Use only when the quorum
     /// is permanently lost, and only while Raft is stopped.
     pub(crate) fn force_single_voter(&self, nodes: BTreeMap<u64, RaftNode>) {
-        let mut store = self.store();
+        let mut store = lock(&self.0);
         let Some(last) = store.last() else { return };
         let raft_id = store.owner.raft_id;
         let voted = store.vote.map_or(0, |vote| vote.leader_id.term);
@@ -118,16 +119,12 @@ impl RaftLog {
     }
 
     pub(crate) fn snapshot(&self) -> Option<Snapshot<Types>> {
-        self.store().snapshot.clone()
+        lock(&self.0).snapshot.clone()
     }
 
     pub(crate) fn save_snapshot(&self, snapshot: &Snapshot<Types>) {
         let bytes = snapshot.snapshot.get_ref().clone();
-        self.store().write(vec![Record::Snapshot(snapshot.meta.clone(), bytes)], None);
-    }
-
-    fn store(&self) -> MutexGuard<'_, LogStore> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0).write(vec![Record::Snapshot(snapshot.meta.clone(), bytes)], None);
     }
 }
 
@@ -200,7 +197,7 @@ impl RaftLogReader<Types> for RaftLog {
         &mut self,
         range: RB,
     ) -> Result<Vec<Entry<Types>>, StorageError<u64>> {
-        Ok(self.store().entries.range(range).map(|(_, entry)| entry.clone()).collect())
+        Ok(lock(&self.0).entries.range(range).map(|(_, entry)| entry.clone()).collect())
     }
 }
 
@@ -208,7 +205,7 @@ impl RaftLogStorage<Types> for RaftLog {
     type LogReader = RaftLog;
 
     async fn get_log_state(&mut self) -> Result<LogState<Types>, StorageError<u64>> {
-        let store = self.store();
+        let store = lock(&self.0);
         Ok(LogState { last_purged_log_id: store.purged, last_log_id: store.last() })
     }
 
@@ -220,13 +217,13 @@ impl RaftLogStorage<Types> for RaftLog {
         let (done, saved) = oneshot::channel();
         // The vote must be durable before this returns.
         let done: Done = Box::new(|outcome| _ = done.send(outcome));
-        self.store().write(vec![Record::Vote(*vote)], Some(done));
+        lock(&self.0).write(vec![Record::Vote(*vote)], Some(done));
         let outcome = saved.await.unwrap_or_else(|_| Err(io::ErrorKind::BrokenPipe.into()));
         outcome.map_err(|error| StorageIOError::write_vote(&error).into())
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote<u64>>, StorageError<u64>> {
-        Ok(self.store().vote)
+        Ok(lock(&self.0).vote)
     }
 
     async fn save_committed(
@@ -235,12 +232,12 @@ impl RaftLogStorage<Types> for RaftLog {
     ) -> Result<(), StorageError<u64>> {
         // Not persisted: the leader sends the commit index again after a restart. Until then, the
         // node goes by `StateMachine::latest`.
-        self.store().committed = committed;
+        lock(&self.0).committed = committed;
         Ok(())
     }
 
     async fn read_committed(&mut self) -> Result<Option<LogId<u64>>, StorageError<u64>> {
-        Ok(self.store().committed)
+        Ok(lock(&self.0).committed)
     }
 
     async fn append<I: IntoIterator<Item = Entry<Types>>>(
@@ -249,17 +246,17 @@ impl RaftLogStorage<Types> for RaftLog {
         callback: LogFlushed<Types>,
     ) -> Result<(), StorageError<u64>> {
         let records = entries.into_iter().map(Record::Entry).collect();
-        self.store().write(records, Some(Box::new(|outcome| callback.log_io_completed(outcome))));
+        lock(&self.0).write(records, Some(Box::new(|outcome| callback.log_io_completed(outcome))));
         Ok(())
     }
 
     async fn truncate(&mut self, log_id: LogId<u64>) -> Result<(), StorageError<u64>> {
-        self.store().write(vec![Record::Truncated(log_id.index)], None);
+        lock(&self.0).write(vec![Record::Truncated(log_id.index)], None);
         Ok(())
     }
 
     async fn purge(&mut self, log_id: LogId<u64>) -> Result<(), StorageError<u64>> {
-        self.store().write(vec![Record::Purged(log_id)], None);
+        lock(&self.0).write(vec![Record::Purged(log_id)], None);
         Ok(())
     }
 }

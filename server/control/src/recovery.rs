@@ -189,29 +189,41 @@ pub(crate) fn state(local: &LocalNode, context: &RaftContext, requester: Member)
     }
 }
 
-/// Continues the Raft log with this node as the only voter.
-pub(crate) async fn force_quorum(
+/// Carries out a recovery action. Returns the new Raft instance; `None` if the node must rejoin.
+pub(crate) async fn recover(
     local: &Arc<LocalNode>,
     context: &RaftContext,
-) -> Result<RaftContext, String> {
-    tracing::error!("Raft state lost on a majority of voters; recovering from this node's state");
-    stop(local, context).await;
-    let membership = context.raft.metrics().borrow().membership_config.clone();
-    let nodes = membership.nodes().map(|(&raft_id, node)| (raft_id, node.clone())).collect();
-    context.raft_log.force_single_voter(nodes);
-    start(local, context).await
-}
-
-/// Restarts Raft from its existing state.
-pub(crate) async fn restart(
-    local: &Arc<LocalNode>,
-    context: &RaftContext,
-) -> Result<RaftContext, String> {
-    let reason = context.raft.metrics().borrow().running_state.clone().err();
-    tracing::error!(?reason, "Raft stopped unexpectedly; restarting it");
-    stop(local, context).await;
-    tokio::time::sleep(RESTART_DELAY).await;
-    start(local, context).await
+    action: RecoveryAction,
+) -> Result<Option<RaftContext>, String> {
+    match action {
+        RecoveryAction::Rejoin => {
+            super::bootstrap::forget_cluster(local, context).await;
+            return Ok(None);
+        }
+        RecoveryAction::ForceQuorum => {
+            tracing::error!(
+                "Raft state lost on a majority of voters; recovering from this node's state"
+            );
+            stop(local, context).await;
+            let membership = context.raft.metrics().borrow().membership_config.clone();
+            let nodes =
+                membership.nodes().map(|(&raft_id, node)| (raft_id, node.clone())).collect();
+            context.raft_log.force_single_voter(nodes);
+        }
+        RecoveryAction::Restart => {
+            let reason = context.raft.metrics().borrow().running_state.clone().err();
+            tracing::error!(?reason, "Raft stopped unexpectedly; restarting it");
+            stop(local, context).await;
+            tokio::time::sleep(RESTART_DELAY).await;
+        }
+    }
+    let (raft_log, machine) = (context.raft_log.clone(), context.machine.clone());
+    let raft =
+        super::raft::start(local, context.cluster, context.raft_id, raft_log, machine).await?;
+    let context = RaftContext { raft, ..context.clone() };
+    tokio::spawn(super::election::run(local.clone(), context.clone()));
+    local.set_context(Some(context.clone()));
+    Ok(Some(context))
 }
 
 /// Stops Raft, which must precede any change to the Raft log. Requests from peers fail meanwhile
@@ -219,17 +231,6 @@ pub(crate) async fn restart(
 async fn stop(local: &LocalNode, context: &RaftContext) {
     local.set_context(None);
     let _ = context.raft.shutdown().await;
-}
-
-/// Starts a new Raft instance on the existing Raft log and state machine.
-async fn start(local: &Arc<LocalNode>, context: &RaftContext) -> Result<RaftContext, String> {
-    let (raft_log, machine) = (context.raft_log.clone(), context.machine.clone());
-    let raft =
-        super::raft::start(local, context.cluster, context.raft_id, raft_log, machine).await?;
-    let context = RaftContext { raft, ..context.clone() };
-    tokio::spawn(super::election::run(local.clone(), context.clone()));
-    local.set_context(Some(context.clone()));
-    Ok(context)
 }
 
 #[cfg(test)]

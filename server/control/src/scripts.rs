@@ -8,11 +8,12 @@ use std::fs::File;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use velodrome_ring::programs::{Lesson, Programs};
 
 use super::journal;
+use super::local::lock;
 
 const FILE: &str = "functions.snapshot";
 
@@ -37,11 +38,10 @@ impl ScriptStore {
             return Ok(Self::default());
         };
         let shown = file.display();
+        let damaged = || format!("{shown} is damaged: remove it, and load the functions again");
         let scripts = match std::fs::read(&file) {
             Ok(content) => {
-                journal::records(&content).and_then(|mut records| records.pop()).ok_or_else(
-                    || format!("{shown} is damaged: remove it, and load the functions again"),
-                )?
+                journal::records(&content).and_then(|mut it| it.pop()).ok_or_else(damaged)?
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => Programs::default(),
             Err(error) => return Err(format!("{shown}: {error}")),
@@ -58,7 +58,7 @@ impl ScriptStore {
 
     /// A snapshot of the current contents.
     pub fn get(&self) -> Arc<Programs> {
-        self.scripts.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        lock(&self.scripts).clone()
     }
 
     /// Applies a change on a standalone node, and persists it if there is a data directory.
@@ -66,7 +66,7 @@ impl ScriptStore {
     /// # Errors
     /// Returns the message for the client. Nothing has changed in that case.
     pub fn apply(&self, change: Lesson) -> Result<(), String> {
-        let _writer = self.writer.lock().unwrap_or_else(PoisonError::into_inner);
+        let _writer = lock(&self.writer);
         let mut scripts = Programs::clone(&self.get());
         scripts.learn(change)?;
         if let Some(path) = &self.file {
@@ -84,7 +84,7 @@ impl ScriptStore {
     }
 
     fn put(&self, scripts: Programs) {
-        *self.scripts.lock().unwrap_or_else(PoisonError::into_inner) = scripts.into();
+        *lock(&self.scripts) = scripts.into();
         self.version.fetch_add(1, Ordering::Release);
     }
 }

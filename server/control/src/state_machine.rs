@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Cursor;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use openraft::storage::RaftStateMachine;
 use openraft::{
@@ -15,6 +15,7 @@ use tokio::sync::watch;
 use velodrome_ring::NodeId;
 use velodrome_ring::cluster::{Change, Cluster, Layout};
 
+use super::local::lock;
 use super::raft_log::RaftLog;
 
 openraft::declare_raft_types!(
@@ -89,14 +90,14 @@ impl StateMachine {
 
     /// The current cluster state.
     pub(crate) fn cluster(&self) -> Arc<Cluster> {
-        self.state().cluster.clone()
+        lock(&self.state).cluster.clone()
     }
 
     /// The cluster state with all entries of the Raft log, committed or not. It is all that a node
     /// knows after a restart until there is a leader, and what a forced quorum would commit. Shards
     /// must never act on it.
     pub(crate) fn latest(&self) -> Arc<Cluster> {
-        let mut state = self.state().clone();
+        let mut state = lock(&self.state).clone();
         for entry in state.raft_log.entries_from(state.applied.next_index()) {
             state.apply(entry);
         }
@@ -105,17 +106,17 @@ impl StateMachine {
 
     /// The Raft ids of the members.
     pub(crate) fn raft_ids(&self) -> BTreeMap<NodeId, u64> {
-        self.state().raft_ids.clone()
+        lock(&self.state).raft_ids.clone()
     }
 
     /// Whether a node has been decommissioned.
     pub(crate) fn has_left(&self, node: NodeId) -> bool {
-        self.state().left.contains(&node)
+        lock(&self.state).left.contains(&node)
     }
 
     /// The nodes that are voters in every configuration of the joint consensus.
     pub(crate) fn voters(&self) -> Vec<NodeId> {
-        let state = self.state();
+        let state = lock(&self.state);
         let membership = state.membership.membership();
         let votes = |id: &u64| membership.get_joint_config().iter().all(|ids| ids.contains(id));
         let nodes = membership.nodes().filter(|(id, _)| votes(id));
@@ -127,8 +128,10 @@ impl StateMachine {
         self.changes.subscribe()
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    /// Waits until the cluster state meets a condition.
+    pub(crate) async fn wait_until(&self, condition: impl Fn(&Cluster) -> bool) {
+        // Cannot fail: this machine owns the sender.
+        let _ = self.changes().wait_for(|_| condition(&self.cluster())).await;
     }
 }
 
@@ -199,7 +202,7 @@ impl RaftStateMachine<Types> for StateMachine {
     async fn applied_state(
         &mut self,
     ) -> Result<(Option<LogId<u64>>, StoredMembership<u64, RaftNode>), StorageError<u64>> {
-        let state = self.state();
+        let state = lock(&self.state);
         Ok((state.applied, state.membership.clone()))
     }
 
@@ -209,7 +212,7 @@ impl RaftStateMachine<Types> for StateMachine {
         I::IntoIter: Send,
     {
         let changed: Vec<bool> = {
-            let mut state = self.state();
+            let mut state = lock(&self.state);
             entries.into_iter().map(|entry| state.apply(entry)).collect()
         };
         if changed.contains(&true) {
@@ -234,7 +237,7 @@ impl RaftStateMachine<Types> for StateMachine {
         snapshot: Box<Cursor<Vec<u8>>>,
     ) -> Result<(), StorageError<u64>> {
         {
-            let mut state = self.state();
+            let mut state = lock(&self.state);
             state
                 .restore(meta, snapshot.get_ref())
                 .map_err(|error| StorageIOError::read_snapshot(Some(meta.signature()), &error))?;
@@ -245,13 +248,13 @@ impl RaftStateMachine<Types> for StateMachine {
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot<Types>>, StorageError<u64>> {
-        Ok(self.state().raft_log.snapshot())
+        Ok(lock(&self.state).raft_log.snapshot())
     }
 }
 
 impl RaftSnapshotBuilder<Types> for StateMachine {
     async fn build_snapshot(&mut self) -> Result<Snapshot<Types>, StorageError<u64>> {
-        let state = self.state();
+        let state = lock(&self.state);
         let cluster = &*state.cluster;
         let bytes = postcard::to_stdvec(&(
             cluster,

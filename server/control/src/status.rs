@@ -199,17 +199,13 @@ pub fn locate(cluster: &Cluster, key: &[u8]) -> String {
             state: state_of(state).into(),
         })
     };
+    let Configuration { primary, copies, .. } = &group.configuration;
     json(&Location {
         key: String::from_utf8_lossy(key).into_owned(),
         slot,
         group: group_of(slot),
-        primary: group.configuration.primary.and_then(|member| location_of(member.node)),
-        replicas: group
-            .configuration
-            .copies
-            .iter()
-            .filter_map(|replica| location_of(replica.node))
-            .collect(),
+        primary: primary.and_then(|member| location_of(member.node)),
+        replicas: copies.iter().filter_map(|replica| location_of(replica.node)).collect(),
     })
 }
 
