@@ -9,7 +9,7 @@ use velodrome_control::status::{Location, MAJORITY_LOSS, ReplicaLocation, Status
 
 use crate::connection::{Connection, NodeOptions};
 use crate::data::backup::{backup, restore};
-use crate::table::table;
+use crate::table::{percent, table};
 use crate::{Failure, Output};
 
 /// A cluster notices a failure within this many polls of its status.
@@ -145,42 +145,31 @@ fn confirm_forget(name: &str) -> Result<(), Failure> {
 
 /// Returns why restarting a node now would risk a replica quorum or the Raft majority, if it would.
 fn restart_blocker(status: &Status) -> Option<String> {
-    let percent = |groups: usize| format!("{:.1} % of the keys", percent(groups, status.groups));
+    let keys = |groups| format!("{} of the keys", share(status, groups));
     if let Some(node) = status.nodes.iter().find(|node| node.state != "up") {
         return Some(format!("node {} is {}", node.name, node.state));
     }
-    if status.leader.is_none() && status.nodes.len() > 1 {
-        return Some("the cluster has no Raft leader".to_owned());
-    }
-    match status {
-        Status { groups_unserved: 1.., .. } => {
-            Some(format!("{} have no primary", percent(status.groups_unserved)))
-        }
-        Status { groups_misplaced: 1.., .. } => Some(format!(
-            "{} are still being replicated or migrated",
-            percent(status.groups_misplaced)
-        )),
-        _ => redundancy_blocker(status),
-    }
-}
-
-/// Returns why this cluster cannot do without one node even when it is healthy, if it cannot.
-fn redundancy_blocker(status: &Status) -> Option<String> {
+    let is_cluster = status.nodes.len() > 1;
     let replicas =
         status.nodes.iter().map(|node| node.replicas).sum::<usize>() / status.groups.max(1);
     let voters = status.nodes.iter().filter(|node| node.is_voter).count();
-    match status.nodes.len() {
-        ..=1 => None,
-        _ if replicas < 3 => Some(format!(
-            "a quorum survives that only with three replicas, and each key has {replicas}"
-        )),
-        _ if voters < 3 => Some("fewer than three nodes are Raft voters".to_owned()),
-        _ => None,
-    }
+    Some(match *status {
+        Status { leader: None, .. } if is_cluster => "the cluster has no Raft leader".to_owned(),
+        Status { groups_unserved: groups @ 1.., .. } => format!("{} have no primary", keys(groups)),
+        Status { groups_misplaced: groups @ 1.., .. } => {
+            format!("{} are still being replicated or migrated", keys(groups))
+        }
+        // These clusters cannot do without a node even when they are healthy.
+        _ if is_cluster && replicas < 3 => {
+            format!("a quorum survives that only with three replicas, and each key has {replicas}")
+        }
+        _ if is_cluster && voters < 3 => "fewer than three nodes are Raft voters".to_owned(),
+        _ => return None,
+    })
 }
 
 fn status(status: &Status) -> String {
-    let percent = |groups: usize| format!("{:.1} %", percent(groups, status.groups));
+    let percent = |groups| share(status, groups);
     let mut rows = vec![
         ["node", "state", "cores", "primary of", "replica of", "clients", "nodes", "zone"]
             .map(str::to_owned),
@@ -215,16 +204,15 @@ fn status(status: &Status) -> String {
         );
     }
     if status.groups_misplaced > 0 {
-        text.push_str(&format!(
-            "{} of the keys are waiting to be migrated.\n",
-            percent(status.groups_misplaced)
-        ));
+        let misplaced = percent(status.groups_misplaced);
+        text.push_str(&format!("{misplaced} of the keys are waiting to be migrated.\n"));
     }
     text
 }
 
-fn percent(part: usize, whole: usize) -> f64 {
-    part as f64 * 100.0 / whole.max(1) as f64
+/// Formats a number of groups as a share of all.
+fn share(status: &Status, groups: usize) -> String {
+    percent(groups as f64 / status.groups.max(1) as f64)
 }
 
 fn location(location: &Location) -> String {

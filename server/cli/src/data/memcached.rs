@@ -85,10 +85,8 @@ impl Source for Memcached {
             let (key, client_flags, len) =
                 header(&line).ok_or_else(|| self.server.unexpected(&line))?;
             let mut value = vec![0; len + 2];
-            self.server
-                .stream
-                .read_exact(&mut value)
-                .map_err(|error| self.server.failure(error))?;
+            let read = self.server.stream.read_exact(&mut value);
+            read.map_err(|error| self.server.failure(error))?;
             let expires_s = page.iter().find(|entry| entry.key == key).and_then(|it| it.expires_s);
             let ttl_ms = expires_s.map(|at_s| self.clock.ms_until(at_s).max(1));
             target.string(key, &value[..len], ttl_ms, client_flags)?;

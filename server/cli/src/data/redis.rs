@@ -28,10 +28,8 @@ pub(super) struct Redis {
     position: Position,
     /// The keys in the remaining databases, when the import began.
     keys: u64,
-    /// The database selected on both the source and the target.
+    /// The database selected on both the source and the target; `None` before the first page.
     selected: Option<u64>,
-    /// Whether the function libraries have been copied.
-    functions_copied: bool,
     /// Whether the source supports hash field expiry.
     has_field_expiry: bool,
 }
@@ -83,16 +81,7 @@ impl Redis {
             // Old and third-party servers may lack COMMAND INFO.
             known => known.unwrap_or(false),
         };
-        let (selected, functions_copied) = (None, false);
-        Ok(Self {
-            connection,
-            pattern,
-            position,
-            keys,
-            selected,
-            functions_copied,
-            has_field_expiry,
-        })
+        Ok(Self { connection, pattern, position, keys, selected: None, has_field_expiry })
     }
 
     fn copy_functions(&mut self, target: &mut dyn Sink) -> Result<(), Failure> {
@@ -184,7 +173,7 @@ impl Source for Redis {
     }
 
     fn copy_page(&mut self, target: &mut dyn Sink) -> Result<bool, Failure> {
-        if !std::mem::replace(&mut self.functions_copied, true) {
+        if self.selected.is_none() {
             self.copy_functions(target)?;
         }
         let Some(&database) = self.position.databases.front() else { return Ok(false) };
@@ -193,8 +182,8 @@ impl Source for Redis {
             target.select(database)?;
             self.selected = Some(database);
         }
-        let (cursor, names) = scan(&mut self.connection, &self.position.cursor, &self.pattern)
-            .map_err(source_error)?;
+        let page = scan(&mut self.connection, &self.position.cursor, &self.pattern);
+        let (cursor, names) = page.map_err(source_error)?;
         self.copy(names, target)?;
         if cursor == "0" {
             self.position.databases.pop_front();

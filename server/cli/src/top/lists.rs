@@ -134,13 +134,9 @@ impl Lists {
             }
             Tab::HotKeys => {
                 let keys = hot_keys(connection, ROWS_MAX)?.into_iter().map(|key| {
+                    let [accesses, db] = [key.accesses, key.db].map(Cell::count);
                     let share = Cell::number(key.share, percent(key.share));
-                    vec![
-                        Cell::count(key.accesses),
-                        share,
-                        Cell::count(key.db),
-                        Cell::text(&key.key),
-                    ]
+                    vec![accesses, share, db, Cell::text(&key.key)]
                 });
                 Ok(keys.collect())
             }

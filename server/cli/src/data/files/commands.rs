@@ -39,12 +39,11 @@ impl CommandReader {
         let read_len = self.buffer.len().max(READ_BYTES) as u64;
         let read = self.file.by_ref().take(read_len).read_to_end(&mut self.buffer);
         if read.map_err(unreadable(&self.name))? == 0 {
-            match self.buffer.is_empty() && self.transaction.is_none() {
-                true => {}
-                false if is_last => {
-                    eprintln!("{} ends with an incomplete write, which is ignored.", self.name)
+            if !self.buffer.is_empty() || self.transaction.is_some() {
+                if !is_last {
+                    return Err(self.damaged("is cut off"));
                 }
-                false => return Err(self.damaged("is cut off")),
+                eprintln!("{} ends with an incomplete write, which is ignored.", self.name);
             }
             return Ok(false);
         }
