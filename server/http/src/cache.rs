@@ -1,7 +1,7 @@
 //! Single-key routes: `/cache/{key}` with its sub-routes, and the legacy `/get` and `/set`.
 
 use axum::Json;
-use axum::extract::{FromRequestParts, Request, State};
+use axum::extract::{FromRequestParts, Request};
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
@@ -594,7 +594,7 @@ struct Pair {
 #[utoipa::path(get, path = "/set", tag = "Older routes", params(Pair),
     responses((status = 200, body = LegacySuccess), (status = 400, body = Problem)))]
 async fn set_by_query(
-    State(app): State<AppState>,
+    app: AppState,
     QueryParams(Pair { key, value, ttl, ttl_ms }): QueryParams<Pair>,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
@@ -620,7 +620,7 @@ struct JsonPair {
 #[utoipa::path(post, path = "/set", tag = "Older routes", request_body = JsonPair,
     responses((status = 200, body = LegacySuccess), (status = 400, body = Problem)))]
 async fn set_by_body(
-    State(app): State<AppState>,
+    app: AppState,
     headers: HeaderMap,
     JsonBody(JsonPair { key, value, ttl, ttl_ms }): JsonBody<JsonPair>,
 ) -> Result<Response, Problem> {
@@ -648,7 +648,7 @@ struct LegacyGetResponse {
 #[utoipa::path(get, path = "/get", tag = "Older routes", params(KeyParameter),
     responses((status = 200, body = LegacyGetResponse), (status = 404, body = Problem)))]
 async fn get_by_query(
-    State(app): State<AppState>,
+    app: AppState,
     QueryParams(KeyParameter { key }): QueryParams<KeyParameter>,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {

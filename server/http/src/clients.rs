@@ -1,7 +1,6 @@
 //! Routes that list, throttle and disconnect clients.
 
 use axum::Json;
-use axum::extract::State;
 use axum::http::StatusCode;
 use hashbrown::HashMap;
 use percent_encoding::percent_decode_str;
@@ -68,7 +67,7 @@ struct UsageShare {
 #[utoipa::path(get, path = "/clients", tag = "Node", params(Nodes),
     responses((status = 200, body = Clients), (status = 400, body = Problem)))]
 async fn clients(
-    State(app): State<AppState>,
+    app: AppState,
     QueryParams(nodes): QueryParams<Nodes>,
 ) -> Result<Json<Clients>, Problem> {
     let lists = nodes.call(&app, &[b"CLIENT", b"LIST"], parse_clients).await?;
@@ -129,7 +128,7 @@ struct Throttle {
 #[utoipa::path(patch, path = "/clients/{id}", tag = "Node", params(("id" = u64, Path), OneNode),
     request_body = Throttle, responses((status = 204), (status = 404, body = Problem)))]
 async fn throttle(
-    State(app): State<AppState>,
+    app: AppState,
     PathParams(id): PathParams<u64>,
     QueryParams(node): QueryParams<OneNode>,
     JsonBody(throttle): JsonBody<Throttle>,
@@ -142,7 +141,7 @@ async fn throttle(
 #[utoipa::path(delete, path = "/clients/{id}", tag = "Node", params(("id" = u64, Path), OneNode),
     responses((status = 204), (status = 404, body = Problem)))]
 async fn disconnect(
-    State(app): State<AppState>,
+    app: AppState,
     PathParams(id): PathParams<u64>,
     QueryParams(node): QueryParams<OneNode>,
 ) -> Result<StatusCode, Problem> {

@@ -4,7 +4,6 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::extract::State;
 use axum::http::StatusCode;
 use axum::{Extension, Json};
 use hashbrown::HashMap;
@@ -92,10 +91,7 @@ struct Addresses {
 
 /// Returns the addresses at which clients connect to this node.
 #[utoipa::path(get, path = "/addresses", tag = "Node", responses((status = 200, body = Addresses)))]
-async fn addresses(
-    State(app): State<AppState>,
-    Extension(user): Extension<Arc<User>>,
-) -> Json<Addresses> {
+async fn addresses(app: AppState, Extension(user): Extension<Arc<User>>) -> Json<Addresses> {
     let config = &app.config;
     let announced = config.announce.as_ref();
     Json(Addresses {
@@ -159,7 +155,7 @@ struct NodeOverview {
 /// Returns replica counts and each node's latest sample, without contacting other nodes.
 #[utoipa::path(get, path = "/cluster/overview", tag = "Cluster",
     responses((status = 200, body = Overview)))]
-async fn overview(State(app): State<AppState>) -> Json<Overview> {
+async fn overview(app: AppState) -> Json<Overview> {
     let cluster = app.cluster();
     let nodes = cluster.nodes.iter().map(|(id, node)| NodeOverview {
         name: node.info.name.clone(),
@@ -208,10 +204,7 @@ impl From<ReplicaLocation> for Replica {
 #[utoipa::path(get, path = "/cluster/locate/{key}", tag = "Cluster",
     params(("key" = String, Path, description = "Percent-encoded")),
     responses((status = 200, body = KeyLocation)))]
-async fn locate(
-    State(app): State<AppState>,
-    PathParams(key): PathParams,
-) -> Result<Json<KeyLocation>, Problem> {
+async fn locate(app: AppState, PathParams(key): PathParams) -> Result<Json<KeyLocation>, Problem> {
     let text = app.gateway.call_text(&[b"CLUSTER", b"LOCATE", key.as_bytes()]).await?;
     let location: Location = parse_reply(&text)?;
     let cluster = app.cluster();
@@ -278,7 +271,7 @@ struct Member {
 /// Lists the nodes and their health.
 #[utoipa::path(get, path = "/cluster/info", tag = "Cluster",
     responses((status = 200, body = ClusterInfo)))]
-async fn info(State(app): State<AppState>) -> Result<Json<ClusterInfo>, Problem> {
+async fn info(app: AppState) -> Result<Json<ClusterInfo>, Problem> {
     let stats = stats_of_all(&app).await?.nodes;
     let cluster = app.cluster();
     let nodes = cluster.nodes.values().map(|node| {
@@ -363,7 +356,7 @@ pub(crate) fn memory_mb(counters: &StatsCounters) -> String {
 /// Returns statistics aggregated over all nodes.
 #[utoipa::path(get, path = "/cluster/stats", tag = "Cluster",
     responses((status = 200, body = ClusterTotals)))]
-async fn stats(State(app): State<AppState>) -> Result<Json<ClusterTotals>, Problem> {
+async fn stats(app: AppState) -> Result<Json<ClusterTotals>, Problem> {
     let cluster = app.cluster();
     let nodes = stats_of_all(&app).await?.nodes.into_iter().map(|node| {
         let counters = node.counters.unwrap_or_default();
@@ -450,7 +443,7 @@ struct ClusterStatus {
 /// Returns the Raft leader and the state of each node.
 #[utoipa::path(get, path = "/cluster/status", tag = "Cluster",
     responses((status = 200, body = ClusterStatus)))]
-async fn status(State(app): State<AppState>) -> Result<Json<ClusterStatus>, Problem> {
+async fn status(app: AppState) -> Result<Json<ClusterStatus>, Problem> {
     let Status { leader, term, nodes, this_node, .. } = status_of(&app).await?;
     // A single node is its own leader without an election.
     let leader = if nodes.len() == 1 { Some(this_node) } else { leader };
@@ -493,7 +486,7 @@ struct Topology {
 /// Returns the consistent-hashing ring and the placement of all groups.
 #[utoipa::path(get, path = "/cluster/topology", tag = "Cluster",
     responses((status = 200, body = Topology)))]
-async fn topology(State(app): State<AppState>) -> Result<Json<Topology>, Problem> {
+async fn topology(app: AppState) -> Result<Json<Topology>, Problem> {
     let status = status_of(&app).await?;
     let cluster = app.cluster();
     let index: HashMap<NodeId, usize> = (cluster.nodes.values())
@@ -600,7 +593,7 @@ struct NodeAdded {
     responses((status = 200, body = NodeAdded), (status = 400, body = Problem),
         (status = 501, body = Problem, description = "Explains how to start the node so that it joins")))]
 async fn add_node(
-    State(app): State<AppState>,
+    app: AppState,
     Extension(user): Extension<Arc<User>>,
     JsonBody(target): JsonBody<NodeUrl>,
 ) -> Result<Json<NodeAdded>, Problem> {
@@ -649,7 +642,7 @@ struct NodeRemoved {
     responses((status = 200, body = NodeRemoved), (status = 400, body = Problem),
         (status = 404, body = Problem)))]
 async fn remove_node(
-    State(app): State<AppState>,
+    app: AppState,
     JsonBody(target): JsonBody<NodeUrl>,
 ) -> Result<Json<NodeRemoved>, Problem> {
     let cluster = app.cluster();
@@ -678,7 +671,7 @@ struct HealthResult {
 /// Checks that every node is reachable.
 #[utoipa::path(post, path = "/admin/health-check", tag = "Cluster",
     responses((status = 200, body = HealthCheckResponse)))]
-async fn check_health(State(app): State<AppState>) -> Result<Json<HealthCheckResponse>, Problem> {
+async fn check_health(app: AppState) -> Result<Json<HealthCheckResponse>, Problem> {
     let stats = tokio::time::timeout(Duration::from_secs(5), stats_of_all(&app)).await;
     let reachable = stats.map_err(|_| Problem::timed_out())??.nodes;
     let cluster = app.cluster();
@@ -702,7 +695,7 @@ struct OperationResponse {
     responses((status = 200, body = OperationResponse), (status = 400, body = Problem),
         (status = 404, body = Problem)))]
 async fn operate(
-    State(app): State<AppState>,
+    app: AppState,
     PathParams((name, operation)): PathParams<(String, String)>,
 ) -> Result<Json<OperationResponse>, Problem> {
     if !["failover", "leave", "stay", "forget"].contains(&&*operation) {

@@ -1,7 +1,6 @@
 //! Runs arbitrary commands over HTTP, for the dashboard's console and key browser.
 
 use axum::Json;
-use axum::extract::State;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value as JsonValue, json};
@@ -138,7 +137,7 @@ struct Execution {
     responses((status = 200, body = CommandResponse), (status = 400, body = Problem),
         (status = 403, body = Problem)))]
 async fn command(
-    State(app): State<AppState>,
+    app: AppState,
     JsonBody(Request { args, queued, db }): JsonBody<Request>,
 ) -> Result<Json<CommandResponse>, Problem> {
     let (db, databases) = (db.unwrap_or(0), app.config.databases);
@@ -243,7 +242,7 @@ struct BinaryReplies {
 #[utoipa::path(post, path = "/commands/base64", tag = "Commands", request_body = BinaryCommands,
     responses((status = 200, body = BinaryReplies), (status = 400, body = Problem)))]
 async fn binary(
-    State(app): State<AppState>,
+    app: AppState,
     JsonBody(BinaryCommands { commands }): JsonBody<BinaryCommands>,
 ) -> Result<Json<BinaryReplies>, Problem> {
     let not_base64 =

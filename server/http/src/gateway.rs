@@ -128,6 +128,13 @@ impl Batch {
         batch
     }
 
+    /// An empty batch whose commands run in this database.
+    pub(crate) fn in_database(db: u8) -> Self {
+        let mut batch = Self::default();
+        batch.add_setup(&[b"SELECT", db.to_string().as_bytes()]);
+        batch
+    }
+
     /// Adds a setup command, which runs before the caller's commands and needs no permission.
     pub(crate) fn add_setup(&mut self, args: &[&[u8]]) {
         encode_command(self.setup.push_mut(Vec::new()), args);

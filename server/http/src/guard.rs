@@ -10,13 +10,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use axum::Extension;
-use axum::extract::{MatchedPath, Request, State};
+use axum::extract::{MatchedPath, Request};
 use axum::http::header::AsHeaderName;
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use governor::clock::{Clock as _, DefaultClock};
+use governor::clock::Clock as _;
 use governor::{DefaultKeyedRateLimiter, Quota, RateLimiter};
 use hashbrown::HashMap;
 use velodrome_access as access;
@@ -41,7 +41,6 @@ const JOIN_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Per-address rate limits.
 pub(crate) struct RateLimits {
     requests: Option<DefaultKeyedRateLimiter<IpAddr>>,
-    clock: DefaultClock,
     /// Failed password attempts in the current minute.
     failed_attempts: Mutex<HashMap<IpAddr, u32>>,
 }
@@ -50,11 +49,7 @@ impl RateLimits {
     /// `requests_per_s` is 0 if there is no limit.
     pub(crate) fn new(requests_per_s: u32) -> Self {
         let quota = NonZeroU32::new(requests_per_s).map(Quota::per_second);
-        Self {
-            requests: quota.map(RateLimiter::keyed),
-            clock: DefaultClock::default(),
-            failed_attempts: Mutex::default(),
-        }
+        Self { requests: quota.map(RateLimiter::keyed), failed_attempts: Mutex::default() }
     }
 
     /// Resets the failed-attempt counts and drops idle addresses. Called once a minute.
@@ -67,7 +62,7 @@ impl RateLimits {
     fn check(&self, peer: IpAddr) -> Result<(), Problem> {
         let Some(limiter) = &self.requests else { return Ok(()) };
         limiter.check_key(&peer).map_err(|until| {
-            let wait = until.wait_time_from(self.clock.now());
+            let wait = until.wait_time_from(limiter.clock().now());
             let text = "Too many requests: slow down, or raise --http-rate-max";
             Problem::new(StatusCode::TOO_MANY_REQUESTS, text).retry_after(wait.as_secs() as u16 + 1)
         })
@@ -88,7 +83,7 @@ fn request_id(headers: &HeaderMap) -> String {
 /// The outermost middleware: assigns the request ID, applies the rate limit, renders problems, and
 /// counts and logs the request.
 pub(crate) async fn wrap_request(
-    State(app): State<AppState>,
+    app: AppState,
     Extension(Peer { address: peer, .. }): Extension<Peer>,
     request: Request,
     next: Next,
@@ -132,7 +127,7 @@ pub(crate) async fn wrap_request(
 /// Authenticates the request and stores the user in its extensions. The shards enforce command
 /// permissions.
 pub(crate) async fn require_user(
-    State(app): State<AppState>,
+    app: AppState,
     Extension(Peer { address, .. }): Extension<Peer>,
     mut request: Request,
     next: Next,

@@ -4,7 +4,6 @@
 use std::collections::BTreeMap;
 
 use axum::Json;
-use axum::extract::State;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde::{Deserialize, Serialize};
 use serde_json::Value as JsonValue;
@@ -113,7 +112,7 @@ struct Listing {
 #[utoipa::path(get, path = "/keys", tag = "Keys", params(ListQuery, KeyEncoding),
     responses((status = 200, body = Listing)))]
 async fn keys(
-    State(app): State<AppState>,
+    app: AppState,
     QueryParams(query): QueryParams<ListQuery>,
     QueryParams(encoding): QueryParams<KeyEncoding>,
 ) -> Result<Json<Listing>, Problem> {
@@ -228,7 +227,7 @@ struct Leaf {
 #[utoipa::path(get, path = "/keys/tree", tag = "Keys", params(TreeQuery, KeyEncoding),
     responses((status = 200, body = Tree)))]
 async fn tree(
-    State(app): State<AppState>,
+    app: AppState,
     QueryParams(query): QueryParams<TreeQuery>,
     QueryParams(encoding): QueryParams<KeyEncoding>,
 ) -> Result<Json<Tree>, Problem> {
@@ -292,10 +291,7 @@ struct KeyMetadata {
 #[utoipa::path(get, path = "/cache/{key}/about", tag = "Keys",
     params(("key" = String, Path, description = "Percent-encoded")),
     responses((status = 200, body = KeyMetadata), (status = 404, body = Problem)))]
-async fn about(
-    State(app): State<AppState>,
-    PathParams(key): PathParams,
-) -> Result<Json<KeyMetadata>, Problem> {
+async fn about(app: AppState, PathParams(key): PathParams) -> Result<Json<KeyMetadata>, Problem> {
     describe(&app, key, KeyEncoding::default()).await
 }
 
@@ -310,7 +306,7 @@ struct AnyKey {
 #[utoipa::path(get, path = "/keys/about", tag = "Keys", params(AnyKey, KeyEncoding),
     responses((status = 200, body = KeyMetadata), (status = 404, body = Problem)))]
 async fn about_any(
-    State(app): State<AppState>,
+    app: AppState,
     QueryParams(AnyKey { key }): QueryParams<AnyKey>,
     QueryParams(encoding): QueryParams<KeyEncoding>,
 ) -> Result<Json<KeyMetadata>, Problem> {
@@ -376,7 +372,7 @@ struct Values {
 #[utoipa::path(post, path = "/mget", tag = "Keys", request_body = Names,
     responses((status = 200, body = Values), (status = 400, body = Problem)))]
 async fn mget(
-    State(app): State<AppState>,
+    app: AppState,
     JsonBody(Names { keys }): JsonBody<Names>,
 ) -> Result<Json<Values>, Problem> {
     check_key_count(keys.len())?;
@@ -428,7 +424,7 @@ struct Message {
 #[utoipa::path(post, path = "/mset", tag = "Keys", request_body = Entries,
     responses((status = 200, body = Message), (status = 400, body = Problem)))]
 async fn mset(
-    State(app): State<AppState>,
+    app: AppState,
     JsonBody(Entries { entries, ttl, ttl_ms }): JsonBody<Entries>,
 ) -> Result<Json<Message>, Problem> {
     check_key_count(entries.len())?;
@@ -467,7 +463,7 @@ struct Deleted {
 #[utoipa::path(post, path = "/keys/delete", tag = "Keys", params(KeyEncoding), request_body = Deletion,
     responses((status = 200, body = Deleted), (status = 400, body = Problem)))]
 async fn delete(
-    State(app): State<AppState>,
+    app: AppState,
     QueryParams(encoding): QueryParams<KeyEncoding>,
     JsonBody(request): JsonBody<Deletion>,
 ) -> Result<Json<Deleted>, Problem> {
@@ -530,7 +526,7 @@ struct Count {
 #[utoipa::path(get, path = "/hot-keys", tag = "Keys", params(Count, KeyEncoding),
     responses((status = 200, body = HotKeys)))]
 async fn hot_keys(
-    State(app): State<AppState>,
+    app: AppState,
     QueryParams(Count { count }): QueryParams<Count>,
     QueryParams(encoding): QueryParams<KeyEncoding>,
 ) -> Result<Json<HotKeys>, Problem> {
@@ -561,7 +557,7 @@ pub(crate) async fn hottest(
 #[utoipa::path(get, path = "/big-keys", tag = "Keys", params(Count, KeyEncoding),
     responses((status = 200, body = BigKeys)))]
 async fn big_keys(
-    State(app): State<AppState>,
+    app: AppState,
     QueryParams(Count { count }): QueryParams<Count>,
     QueryParams(encoding): QueryParams<KeyEncoding>,
 ) -> Result<Json<BigKeys>, Problem> {
@@ -583,7 +579,7 @@ async fn ranking(app: &AppState, command: &[u8], count: Option<usize>) -> Result
 
 /// Deletes all keys in all databases on all nodes.
 #[utoipa::path(post, path = "/flush", tag = "Keys", responses((status = 200, body = Flushed)))]
-async fn flush(State(app): State<AppState>) -> Result<Json<Flushed>, Problem> {
+async fn flush(app: AppState) -> Result<Json<Flushed>, Problem> {
     app.gateway.call(&[b"FLUSHALL"]).await?;
     let cluster = app.cluster();
     let results = cluster.nodes.values().map(|node| FlushedNode {

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;
 
-use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
@@ -72,7 +71,7 @@ struct Health {
 /// is not ready, the status is `degraded` instead of `healthy`. Requires no authentication.
 #[utoipa::path(get, path = "/health", tag = "Node",
     responses((status = 200, body = Health), (status = 503, body = Problem)))]
-async fn health(State(app): State<AppState>) -> Result<Json<Health>, Problem> {
+async fn health(app: AppState) -> Result<Json<Health>, Problem> {
     if !app.gateway.all_shards_respond().await {
         let text = "A shard is unresponsive: check the server log and restart the node";
         return Err(Problem::unavailable(text));
@@ -87,7 +86,7 @@ async fn health(State(app): State<AppState>) -> Result<Json<Health>, Problem> {
 /// all keys can be served. Requires no authentication.
 #[utoipa::path(get, path = "/ready", tag = "Node",
     responses((status = 200, body = Health), (status = 503, body = Problem)))]
-async fn ready(State(app): State<AppState>) -> Result<Json<Health>, Problem> {
+async fn ready(app: AppState) -> Result<Json<Health>, Problem> {
     if served_groups(&app)? < GROUP_COUNT {
         return Err(Problem::unavailable("Some keys cannot be served: their primary is down"));
     }
@@ -98,7 +97,7 @@ async fn ready(State(app): State<AppState>) -> Result<Json<Health>, Problem> {
 /// some keys therefore does not take all nodes out of rotation. Requires no authentication.
 #[utoipa::path(get, path = "/serving", tag = "Node",
     responses((status = 200, body = Health), (status = 503, body = Problem)))]
-async fn serving(State(app): State<AppState>) -> Result<Json<Health>, Problem> {
+async fn serving(app: AppState) -> Result<Json<Health>, Problem> {
     if served_groups(&app)? <= GROUP_COUNT / 2 {
         return Err(Problem::unavailable("This node cannot reach the primaries of most keys"));
     }
@@ -144,7 +143,7 @@ struct Login {
 #[utoipa::path(post, path = "/session", tag = "Node", request_body = Login,
     responses((status = 204), (status = 401, body = Problem)))]
 async fn begin_session(
-    State(app): State<AppState>,
+    app: AppState,
     Extension(peer): Extension<Peer>,
     JsonBody(Login { key }): JsonBody<Login>,
 ) -> Result<Response, Problem> {
@@ -160,7 +159,7 @@ async fn begin_session(
 /// Ends a browser session.
 #[utoipa::path(delete, path = "/session", tag = "Node", responses((status = 204)))]
 async fn end_session(
-    State(app): State<AppState>,
+    app: AppState,
     Extension(peer): Extension<Peer>,
     headers: HeaderMap,
 ) -> Response {
@@ -195,7 +194,7 @@ struct Node {
 /// Describes the node and the caller's role.
 #[utoipa::path(get, path = "/node", tag = "Node",
     responses((status = 200, body = Node), (status = 401, body = Problem)))]
-async fn node(State(app): State<AppState>, Extension(user): Extension<Arc<User>>) -> Json<Node> {
+async fn node(app: AppState, Extension(user): Extension<Arc<User>>) -> Json<Node> {
     let Identity { driver, driver_fallback_reason: fallback_reason, .. } = app.backend.identity();
     let sum = Snapshot::sum(app.backend.gauges().iter().map(|gauges| gauges.snapshot()));
     let databases = usize::from(app.config.databases);
@@ -239,7 +238,7 @@ struct Info {
 
 /// Describes the node's configuration.
 #[utoipa::path(get, path = "/info", tag = "Node", responses((status = 200, body = Info)))]
-async fn info(State(app): State<AppState>) -> Json<Info> {
+async fn info(app: AppState) -> Json<Info> {
     let config = app.backend.config();
     Json(Info {
         node_id: app.name().to_owned(),
@@ -279,7 +278,7 @@ struct Stats {
 
 /// Returns the node's statistics since startup.
 #[utoipa::path(get, path = "/stats", tag = "Node", responses((status = 200, body = Stats)))]
-async fn stats(State(app): State<AppState>) -> Result<Json<Stats>, Problem> {
+async fn stats(app: AppState) -> Result<Json<Stats>, Problem> {
     let all = cluster::stats_of_all(&app).await?.nodes;
     let own = all.into_iter().find(|node| node.name == app.name());
     let counters = own.and_then(|node| node.counters).unwrap_or_default();
@@ -319,7 +318,7 @@ struct SlowCommand {
 #[utoipa::path(get, path = "/slow-log", tag = "Node", params(Nodes),
     responses((status = 200, body = SlowLog), (status = 400, body = Problem)))]
 async fn slow_log(
-    State(app): State<AppState>,
+    app: AppState,
     QueryParams(nodes): QueryParams<Nodes>,
 ) -> Result<Json<SlowLog>, Problem> {
     let read = |node: &str, log: &Value<'_>| {
@@ -343,7 +342,7 @@ async fn slow_log(
 #[utoipa::path(delete, path = "/slow-log", tag = "Node", params(Nodes),
     responses((status = 204), (status = 400, body = Problem)))]
 async fn reset_slow_log(
-    State(app): State<AppState>,
+    app: AppState,
     QueryParams(nodes): QueryParams<Nodes>,
 ) -> Result<StatusCode, Problem> {
     nodes.call(&app, &[b"SLOWLOG", b"RESET"], |_, _| ()).await.map(|_| StatusCode::NO_CONTENT)
@@ -356,7 +355,7 @@ struct Latencies {
 
 /// Returns latency percentiles for each command, with and without queueing time.
 #[utoipa::path(get, path = "/latency", tag = "Node", responses((status = 200, body = Latencies)))]
-async fn latency(State(app): State<AppState>) -> Json<Latencies> {
+async fn latency(app: AppState) -> Json<Latencies> {
     Json(Latencies {
         commands: by_command(app.backend.gauges()).map(CommandLatency::from).collect(),
     })
@@ -391,7 +390,7 @@ struct Segment {
 
 /// Returns the memory layout: every segment of every shard.
 #[utoipa::path(get, path = "/memory/map", tag = "Node", responses((status = 200, body = MemoryMap)))]
-async fn memory_map(State(app): State<AppState>) -> Result<Json<MemoryMap>, Problem> {
+async fn memory_map(app: AppState) -> Result<Json<MemoryMap>, Problem> {
     let reply = app.gateway.call(&[b"MEMORY", b"MAP"]).await?;
     let value = reply.value();
     let cores = value.items().iter().map(|core| cluster::parse_reply(&text(Some(core))));
@@ -400,7 +399,7 @@ async fn memory_map(State(app): State<AppState>) -> Result<Json<MemoryMap>, Prob
 
 /// Returns the predicted hit ratio at other memory limits, and memory and hits by key prefix.
 #[utoipa::path(get, path = "/memory/sizes", tag = "Node", responses((status = 200, body = SizingReport)))]
-async fn memory_sizes(State(app): State<AppState>) -> Result<Json<SizingReport>, Problem> {
+async fn memory_sizes(app: AppState) -> Result<Json<SizingReport>, Problem> {
     sizes(&app).await.map(Json)
 }
 
@@ -429,7 +428,7 @@ struct Setting {
 
 /// Lists all settings.
 #[utoipa::path(get, path = "/settings", tag = "Node", responses((status = 200, body = Settings)))]
-async fn show_settings(State(app): State<AppState>) -> Result<Json<Settings>, Problem> {
+async fn show_settings(app: AppState) -> Result<Json<Settings>, Problem> {
     let reply = app.gateway.call(&[b"CONFIG", b"GET", b"*"]).await?;
     let value = reply.value();
     let live: HashMap<String, String> = (value.items().chunks_exact(2))
@@ -465,7 +464,7 @@ async fn show_settings(State(app): State<AppState>) -> Result<Json<Settings>, Pr
         example = json!({"alert-p99-ms": "10"})),
     responses((status = 200, body = Settings), (status = 400, body = Problem)))]
 async fn change_settings(
-    app: State<AppState>,
+    app: AppState,
     JsonBody(changes): JsonBody<BTreeMap<String, serde_json::Value>>,
 ) -> Result<Json<Settings>, Problem> {
     let mut args: Vec<Vec<u8>> = vec![b"CONFIG".to_vec(), b"SET".to_vec()];

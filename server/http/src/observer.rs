@@ -6,7 +6,6 @@ use std::convert::Infallible;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, UNIX_EPOCH};
 
-use axum::extract::State;
 use axum::http::header;
 use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
@@ -223,7 +222,7 @@ impl Observer {
     responses((status = 200, description = "Server-sent events", content_type = "text/event-stream"),
         (status = 503, body = Problem)))]
 async fn live(
-    State(app): State<AppState>,
+    app: AppState,
     Extension(user): Extension<Arc<User>>,
 ) -> Result<Sse<impl Stream<Item = Result<Event, Infallible>>>, Problem> {
     let observer = &app.observer;
@@ -261,10 +260,7 @@ struct RecentSamples {
 /// Returns per-second metrics of the node or the cluster for the last 15 minutes.
 #[utoipa::path(get, path = "/history", tag = "Metrics", params(Scope),
     responses((status = 200, body = RecentSamples), (status = 400, body = Problem)))]
-async fn history(
-    State(app): State<AppState>,
-    QueryParams(scope): QueryParams<Scope>,
-) -> Json<RecentSamples> {
+async fn history(app: AppState, QueryParams(scope): QueryParams<Scope>) -> Json<RecentSamples> {
     Json(RecentSamples { samples: app.observer.lock().history(&app, &scope).samples() })
 }
 
@@ -277,7 +273,7 @@ struct Day {
 /// Returns per-minute metrics of the node or the cluster for the last 24 hours.
 #[utoipa::path(get, path = "/history/day", tag = "Metrics", params(Scope),
     responses((status = 200, body = Day), (status = 400, body = Problem)))]
-async fn day(State(app): State<AppState>, QueryParams(scope): QueryParams<Scope>) -> Json<Day> {
+async fn day(app: AppState, QueryParams(scope): QueryParams<Scope>) -> Json<Day> {
     Json(Day { minutes: app.observer.lock().history(&app, &scope).minutes() })
 }
 
@@ -291,10 +287,7 @@ struct AllAlerts {
 /// Lists the firing alerts of the node or the cluster, and the node's recently resolved ones.
 #[utoipa::path(get, path = "/alerts", tag = "Metrics", params(Nodes),
     responses((status = 200, body = AllAlerts), (status = 400, body = Problem)))]
-async fn alerts(
-    State(app): State<AppState>,
-    QueryParams(nodes): QueryParams<Nodes>,
-) -> Json<AllAlerts> {
+async fn alerts(app: AppState, QueryParams(nodes): QueryParams<Nodes>) -> Json<AllAlerts> {
     let all = app.observer.lock();
     let active = if nodes.is_cluster(&app) { all.cluster_alerts(&app) } else { all.own_alerts() };
     Json(AllAlerts { active, recent: all.alerts.recent().cloned().collect() })
@@ -303,7 +296,7 @@ async fn alerts(
 /// Returns all metrics in the Prometheus text format.
 #[utoipa::path(get, path = "/metrics", tag = "Metrics",
     responses((status = 200, body = String, content_type = "text/plain")))]
-async fn metrics(State(app): State<AppState>) -> Response {
+async fn metrics(app: AppState) -> Response {
     let text = scrape(&app, prometheus::text).await;
     ([(header::CONTENT_TYPE, prometheus::CONTENT_TYPE)], text).into_response()
 }
@@ -311,7 +304,7 @@ async fn metrics(State(app): State<AppState>) -> Response {
 /// Returns the Prometheus metrics as JSON.
 #[utoipa::path(get, path = "/metrics/json", tag = "Metrics",
     responses((status = 200, body = serde_json::Value)))]
-async fn metrics_as_json(State(app): State<AppState>) -> Json<serde_json::Value> {
+async fn metrics_as_json(app: AppState) -> Json<serde_json::Value> {
     Json(scrape(&app, prometheus::json).await)
 }
 

@@ -6,7 +6,7 @@
 use std::fmt::Display;
 
 use serde_json::error::Category;
-use serde_path_to_error::Error;
+use serde_path_to_error::{Error, Path};
 
 use crate::problem::Problem;
 
@@ -16,11 +16,7 @@ pub(crate) fn in_body(error: Error<serde_json::Error>) -> Problem {
     }
     let message = error.inner().to_string();
     let message = message.rsplit_once(" at line ").map_or(&*message, |(message, _)| message);
-    let subject = match error.path().iter().next() {
-        Some(_) => format!("'{}' in the body", error.path()),
-        None => "The body".to_owned(),
-    };
-    Problem::bad_request(format!("{subject} {}", describe(message)))
+    at_path(error.path(), "body", message)
 }
 
 pub(crate) fn in_syntax(error: serde_json::Error) -> Problem {
@@ -32,11 +28,14 @@ pub(crate) fn in_syntax(error: serde_json::Error) -> Problem {
 }
 
 pub(crate) fn in_query(error: Error<impl Display>) -> Problem {
-    let subject = match error.path().iter().next() {
-        Some(_) => format!("'{}' in the query", error.path()),
-        None => "The query".to_owned(),
-    };
-    Problem::bad_request(format!("{subject} {}", describe(&error.inner().to_string())))
+    at_path(error.path(), "query", &error.inner().to_string())
+}
+
+fn at_path(path: &Path, part: &str, message: &str) -> Problem {
+    Problem::bad_request(match path.iter().next() {
+        Some(_) => format!("'{path}' in the {part} {}", describe(message)),
+        None => format!("The {part} {}", describe(message)),
+    })
 }
 
 /// Converts serde's message to the predicate of a sentence about the field.

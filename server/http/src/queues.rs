@@ -3,7 +3,6 @@
 use std::cmp::Reverse;
 
 use axum::Json;
-use axum::extract::State;
 use serde::Serialize;
 use utoipa::ToSchema;
 use utoipa_axum::router::OpenApiRouter;
@@ -31,7 +30,7 @@ struct Queues {
 /// Lists the cluster's lists and streams, with their backlog and consumers.
 #[utoipa::path(get, path = "/queues", tag = "Keys",
     responses((status = 200, body = Queues), (status = 403, body = Problem)))]
-async fn queues(State(app): State<AppState>) -> Result<Json<Queues>, Problem> {
+async fn queues(app: AppState) -> Result<Json<Queues>, Problem> {
     Ok(Json(Queues { queues: query(&app, &[b"QUEUES"]).await? }))
 }
 

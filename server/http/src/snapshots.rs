@@ -13,7 +13,7 @@ use std::sync::OnceLock;
 use std::time::UNIX_EPOCH;
 
 use axum::Json;
-use axum::extract::{FromRequestParts, State};
+use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
@@ -157,11 +157,7 @@ struct SavedTo {
 /// Writes a snapshot and responds once it is on disk. A named snapshot is kept until you delete it.
 #[utoipa::path(method(get, post), path = "/save", tag = "Older routes", params(Snapshot),
     responses((status = 200, body = SavedTo), (status = 400, body = Problem)))]
-async fn save(
-    State(app): State<AppState>,
-    snapshot: Snapshot,
-    headers: HeaderMap,
-) -> Result<Response, Problem> {
+async fn save(app: AppState, snapshot: Snapshot, headers: HeaderMap) -> Result<Response, Problem> {
     let path = match (data_directory(&app), snapshot.file) {
         (Some(directory), file) => {
             app.gateway.call(&[b"SAVE"]).await?;
@@ -268,8 +264,7 @@ async fn keys_from(
     db: u8,
     cursor: &str,
 ) -> Result<(Option<String>, Vec<Keys>), Problem> {
-    let mut batch = Batch::default();
-    batch.add_setup(&[b"SELECT", db.to_string().as_bytes()]);
+    let mut batch = Batch::in_database(db);
     batch.add(&[b"SCAN", cursor.as_bytes(), b"COUNT", b"1000"]);
     let replies = app.gateway.run(batch).await?;
     let page = replies.first().ok_or_else(Problem::bad_reply)?.checked()?;
@@ -287,8 +282,7 @@ async fn read_items(
     keys: &[Vec<u8>],
     records: &mut Vec<u8>,
 ) -> Result<(), Problem> {
-    let mut batch = Batch::default();
-    batch.add_setup(&[b"SELECT", db.to_string().as_bytes()]);
+    let mut batch = Batch::in_database(db);
     // Saving a key must not count as an access for eviction.
     batch.add_setup(&[b"CLIENT", b"NO-TOUCH", b"ON"]);
     keys.iter().for_each(|key| batch.add(&[b"GETITEM", key]));
@@ -327,8 +321,7 @@ async fn field_expiry_times(
     keys: &[Vec<u8>],
     items: &[Reply],
 ) -> Result<HashMap<Vec<u8>, Vec<u64>>, Problem> {
-    let (mut batch, mut queried) = (Batch::default(), Vec::new());
-    batch.add_setup(&[b"SELECT", db.to_string().as_bytes()]);
+    let (mut batch, mut queried) = (Batch::in_database(db), Vec::new());
     for (key, item) in keys.iter().zip(items) {
         if let [_, _, Value::Integer(flags), Value::Array(elements)] = item.checked()?.items()
             && *flags == i64::from(EXPIRING_HASH_FLAGS)
@@ -399,11 +392,7 @@ fn open(directory: &Path, name: Option<&str>, now_ms: u64) -> io::Result<Opened>
 #[utoipa::path(method(get, post), path = "/load", tag = "Older routes", params(Snapshot),
     responses((status = 200, body = LegacySuccess), (status = 400, body = Problem),
         (status = 404, body = Problem), (status = 422, body = Problem)))]
-async fn load(
-    State(app): State<AppState>,
-    snapshot: Snapshot,
-    headers: HeaderMap,
-) -> Result<Response, Problem> {
+async fn load(app: AppState, snapshot: Snapshot, headers: HeaderMap) -> Result<Response, Problem> {
     let (directory, now_ms) = (directory(&app).await?, wall_ms());
     let dir = saved::saved_dir(&directory);
     let file = snapshot.file.or(data_directory(&app).is_none().then(|| DEFAULT_NAME.to_owned()));
@@ -508,7 +497,7 @@ fn restore(change: &Change<'_>, now_ms: u64, batch: &mut Batch) -> bool {
 #[utoipa::path(post, path = "/snapshot", tag = "Older routes",
     responses((status = 200, body = LegacySuccess), (status = 400, body = Problem),
         (status = 501, body = Problem, description = "There is no data directory")))]
-async fn snapshot(State(app): State<AppState>, headers: HeaderMap) -> Result<Response, Problem> {
+async fn snapshot(app: AppState, headers: HeaderMap) -> Result<Response, Problem> {
     if data_directory(&app).is_none() {
         return Err(Problem::new(
             StatusCode::NOT_IMPLEMENTED,
@@ -533,7 +522,7 @@ struct Saved {
 /// Lists the latest snapshot and all named snapshots.
 #[utoipa::path(get, path = "/snapshots", tag = "Older routes",
     responses((status = 200, body = [Saved])))]
-async fn snapshots(State(app): State<AppState>) -> Result<Json<Vec<Saved>>, Problem> {
+async fn snapshots(app: AppState) -> Result<Json<Vec<Saved>>, Problem> {
     let directory = directory(&app).await?;
     let saved = on_disk(move || saved::list(&directory)).await?.into_iter().map(|found| Saved {
         file: found.name,

@@ -4,7 +4,7 @@
 use std::convert::Infallible;
 
 use axum::Json;
-use axum::extract::{Request, State};
+use axum::extract::Request;
 use axum::http::{HeaderMap, Method, Uri};
 use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
@@ -44,7 +44,7 @@ pub(crate) fn routes() -> OpenApiRouter<AppState> {
         example = json!(["SET", "visits", 41])),
     responses((status = 200, body = JsonValue), (status = 400, body = Problem)))]
 async fn command(
-    State(app): State<AppState>,
+    app: AppState,
     headers: HeaderMap,
     JsonArray(args): JsonArray<AnyJson>,
 ) -> Result<Json<JsonValue>, Problem> {
@@ -56,7 +56,7 @@ async fn command(
     params(("command" = String, Path, description = "Its percent-encoded arguments may follow, separated by slashes", example = "dbsize")),
     responses((status = 200, body = JsonValue), (status = 400, body = Problem)))]
 async fn command_in_path(
-    State(app): State<AppState>,
+    app: AppState,
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Json<JsonValue>, Problem> {
@@ -70,7 +70,7 @@ async fn command_in_path(
     request_body(content = Option<String>, content_type = "text/plain", example = "hello"),
     responses((status = 200, body = JsonValue), (status = 400, body = Problem)))]
 async fn command_in_path_with_body(
-    State(app): State<AppState>,
+    app: AppState,
     uri: Uri,
     headers: HeaderMap,
     request: Request,
@@ -83,10 +83,7 @@ async fn command_in_path_with_body(
 #[utoipa::path(post, path = "/redis/subscribe/{channel}", tag = "Commands",
     params(("channel" = String, Path, description = "Percent-encoded", example = "news")),
     responses((status = 200, content_type = "text/event-stream", body = String), (status = 400, body = Problem)))]
-async fn subscribe(
-    State(app): State<AppState>,
-    PathParams(channel): PathParams,
-) -> Result<Response, Problem> {
+async fn subscribe(app: AppState, PathParams(channel): PathParams) -> Result<Response, Problem> {
     stream(&app, "SUBSCRIBE", &channel).await
 }
 
@@ -95,7 +92,7 @@ async fn subscribe(
     params(("pattern" = String, Path, description = "Percent-encoded", example = "news.*")),
     responses((status = 200, content_type = "text/event-stream", body = String), (status = 400, body = Problem)))]
 async fn subscribe_to_patterns(
-    State(app): State<AppState>,
+    app: AppState,
     PathParams(pattern): PathParams,
 ) -> Result<Response, Problem> {
     stream(&app, "PSUBSCRIBE", &pattern).await
@@ -145,12 +142,11 @@ async fn run_one(
         example = json!([["INCR", "visits"], ["EXPIRE", "visits", 3600]])),
     responses((status = 200, body = Vec<JsonValue>), (status = 400, body = Problem)))]
 async fn pipeline(
-    State(app): State<AppState>,
+    app: AppState,
     headers: HeaderMap,
     JsonArray(commands): JsonArray<Vec<AnyJson>>,
 ) -> Result<Json<Vec<JsonValue>>, Problem> {
-    let batch = batch_of(commands)?;
-    let (replies, base64) = (app.gateway.run(batch).await?, wants_base64(&headers));
+    let (replies, base64) = (app.gateway.run(batch_of(commands)?).await?, wants_base64(&headers));
     Ok(Json(replies.iter().map(|reply| outcome(&reply.value(), base64)).collect()))
 }
 
@@ -160,14 +156,13 @@ async fn pipeline(
         example = json!([["INCR", "visits"], ["EXPIRE", "visits", 3600]])),
     responses((status = 200, body = Vec<JsonValue>), (status = 400, body = Problem)))]
 async fn transaction(
-    State(app): State<AppState>,
+    app: AppState,
     headers: HeaderMap,
     JsonArray(mut commands): JsonArray<Vec<AnyJson>>,
 ) -> Result<Json<Vec<JsonValue>>, Problem> {
     commands.insert(0, vec![json!("MULTI").into()]);
     commands.push(vec![json!("EXEC").into()]);
-    let batch = batch_of(commands)?;
-    let (replies, base64) = (app.gateway.run(batch).await?, wants_base64(&headers));
+    let (replies, base64) = (app.gateway.run(batch_of(commands)?).await?, wants_base64(&headers));
     let executed = replies.last().map_or(Value::Null, Reply::value);
     if let Value::Error(_) = executed {
         // The first error is more informative than EXECABORT.

@@ -14,7 +14,7 @@ use std::future::ready;
 use std::sync::Arc;
 
 use axum::Router;
-use axum::extract::{Request, State};
+use axum::extract::Request;
 use axum::http::header;
 use axum::response::Html;
 use axum::routing::get;
@@ -28,7 +28,7 @@ pub(super) fn routes(mut description: OpenApi) -> Router<AppState> {
     let json = description.to_json().unwrap_or_default();
     let describe = move || ready(([(header::CONTENT_TYPE, "application/json")], json));
     let description = Arc::new(serde_json::to_value(description).unwrap_or_default());
-    let document = move |State(app): State<AppState>, request: Request| {
+    let document = move |app: AppState, request: Request| {
         let page = page::html(&description, &Curl::new(&request, app.needs_password()));
         ready(([(header::CONTENT_SECURITY_POLICY, page::policy())], Html(page)))
     };
