@@ -4,7 +4,7 @@ use std::ffi::c_int;
 
 const HEADER_LEN: usize = 12;
 /// An operand from this value on names a constant instead of a register.
-const FIRST_CONSTANT: usize = 256;
+pub(crate) const FIRST_CONSTANT: usize = 256;
 /// Jump distances are stored with this bias.
 const JUMP_BIAS: isize = (1 << 17) - 1;
 
@@ -82,13 +82,6 @@ pub(crate) enum Opcode {
     Other,
 }
 
-/// An operand that is a register or a constant, by its index.
-#[derive(Clone, Copy)]
-pub(crate) enum Operand {
-    Register(usize),
-    Constant(usize),
-}
-
 impl Instruction {
     pub(crate) fn opcode(self) -> Opcode {
         match self.0 & 0x3f {
@@ -132,12 +125,6 @@ impl Instruction {
     /// The target of this jump, if the instruction after it is at `next`.
     pub(crate) fn target(self, next: usize) -> usize {
         next.wrapping_add_signed(self.constant() as isize - JUMP_BIAS)
-    }
-}
-
-impl Operand {
-    pub(crate) fn of(bits: usize) -> Self {
-        bits.checked_sub(FIRST_CONSTANT).map_or(Self::Register(bits), Self::Constant)
     }
 }
 

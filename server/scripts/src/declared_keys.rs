@@ -9,7 +9,7 @@
 
 use velodrome_protocol::command::{FindKeys, KeySpec, find};
 
-use crate::bytecode::{Opcode, Operand, Prototype};
+use crate::bytecode::{FIRST_CONSTANT, Opcode, Prototype};
 use crate::lua::Stack;
 
 /// Longer functions are not analysed.
@@ -89,10 +89,8 @@ impl<'a> Frame<'a> {
         let (instruction, next) = (function.instruction(at), at + 1);
         let [a, b, c] = instruction.operands();
         let constant = |index| function.string(index).map_or(Value::Data, Value::String);
-        let operand = |bits| match Operand::of(bits) {
-            Operand::Register(index) => self.0[index],
-            Operand::Constant(index) => constant(index),
-        };
+        let operand =
+            |bits: usize| bits.checked_sub(FIRST_CONSTANT).map_or_else(|| self.0[bits], constant);
         let data = |values: &[Value<'_>]| values.iter().all(|it| it.is_data()).then_some(());
         // A list without a length ends with all results of the call before.
         let open_end = || function.instruction(at - 1).operands()[0];

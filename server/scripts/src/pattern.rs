@@ -150,11 +150,8 @@ impl<'a> Matcher<'a> {
             match point {
                 BacktrackPoint::Greedy { min_end, at, rest } => {
                     if at - 1 > min_end {
-                        self.backtrack_stack.push(BacktrackPoint::Greedy {
-                            min_end,
-                            at: at - 1,
-                            rest,
-                        });
+                        let shorter = BacktrackPoint::Greedy { min_end, at: at - 1, rest };
+                        self.backtrack_stack.push(shorter);
                     }
                     return Ok(Some((at - 1, rest)));
                 }

@@ -24,7 +24,6 @@ const SOURCES_LEN_MAX: usize = 32 << 20;
 const COMPILE_SLICES_MAX: usize = 400;
 
 /// A Lua state and its cache of compiled scripts.
-#[derive(Debug)]
 pub struct LuaVm {
     runtime: Rc<Runtime>,
     by_source: HashMap<Box<[u8]>, Script>,
@@ -60,7 +59,6 @@ impl Script {
 }
 
 /// A running script. Dropping it cancels the script.
-#[derive(Debug)]
 pub struct ScriptRun {
     /// `None` once the script has finished.
     fiber: Option<Fiber>,

@@ -91,12 +91,6 @@ impl Fiber {
     }
 }
 
-impl std::fmt::Debug for Fiber {
-    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter.debug_struct("Fiber").field("is_suspended", &self.is_suspended()).finish()
-    }
-}
-
 impl Drop for Fiber {
     fn drop(&mut self) {
         // Lua's C frames cannot be unwound, and neither can a release build, so make the script

@@ -189,12 +189,6 @@ impl Runtime {
     }
 }
 
-impl std::fmt::Debug for Runtime {
-    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        formatter.debug_struct("Runtime").field("heap", &self.heap).finish_non_exhaustive()
-    }
-}
-
 impl Drop for Runtime {
     fn drop(&mut self) {
         // SAFETY: every fiber owns a reference to the runtime, so none is left. The allocator's
