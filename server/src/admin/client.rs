@@ -36,13 +36,10 @@ pub(crate) fn run_on_connection(
         ClientCommand::GetName if session.profile().name.is_empty() => out.null(),
         ClientCommand::GetName => out.bulk_str(&session.profile().name),
         // Of CLIENT REPLY, only ON has a reply.
-        ClientCommand::Reply { mode: Mode::Skip }
-            if session.options().reply_mode == ReplyMode::Off => {}
-        ClientCommand::Reply { mode: Mode::Skip } => {
-            session.options_mut().reply_mode = ReplyMode::SkipNext
-        }
-        ClientCommand::Reply { mode: Mode::Off } => {
-            session.options_mut().reply_mode = ReplyMode::Off
+        ClientCommand::Reply { mode: mode @ (Mode::Skip | Mode::Off) } => {
+            let current = &mut session.options_mut().reply_mode;
+            let is_off = matches!(mode, Mode::Off) || *current == ReplyMode::Off;
+            *current = if is_off { ReplyMode::Off } else { ReplyMode::SkipNext };
         }
         ClientCommand::Caching { yes } => {
             tracking::choose_caching(session.tracking_mut().as_deref_mut(), *yes, out)
@@ -103,9 +100,7 @@ pub(crate) fn run_on_every_shard(
         ClientCommand::List(filter) => {
             let selection = Selection::of(filter, caller);
             let mut text = String::new();
-            for session in
-                shard.worker.sessions().filter(|session| selection.contains(session, now_ms))
-            {
+            for session in shard.worker.sessions().filter(|it| selection.contains(it, now_ms)) {
                 write_line(&mut text, session, shard.env.id, now_ms);
             }
             out.bulk_str(&text);
@@ -198,6 +193,7 @@ fn kind_of(session: &Session) -> ClientKind {
 }
 
 /// The clients that CLIENT LIST or CLIENT KILL selects.
+#[derive(Default)]
 struct Selection<'a> {
     /// The IDs of all `ID` filters; `None` without one.
     ids: Option<HashSet<i64>>,
@@ -211,8 +207,7 @@ struct Selection<'a> {
 impl<'a> Selection<'a> {
     fn of(filter: &ClientFilter<'a>, caller: &Caller) -> Self {
         let skipped = filter.skip_me.then_some(caller.client);
-        let mut selection =
-            Self { ids: None, excluded_ids: HashSet::new(), skipped, conditions: Vec::new() };
+        let mut selection = Self { skipped, ..Self::default() };
         for (property, is_wanted) in filter.conditions() {
             if let ClientProperty::Ids(ids) = property {
                 let set = if is_wanted {
@@ -236,15 +231,13 @@ impl<'a> Selection<'a> {
         self.ids.as_ref().is_none_or(|ids| ids.contains(&id))
             && !self.excluded_ids.contains(&id)
             && self.skipped != Some(session.id())
-            && self
-                .conditions
-                .iter()
-                .all(|(property, is_wanted)| has(session, *property, now_ms) == *is_wanted)
+            && self.conditions.iter().all(|&(it, is_wanted)| has(session, it, now_ms) == is_wanted)
     }
 }
 
 fn has(session: &Session, property: ClientProperty<'_>, now_ms: u64) -> bool {
     let profile = session.profile();
+    let seconds_since = |then_ms| now_ms.saturating_sub(then_ms) / 1000;
     match property {
         ClientProperty::Ids(ids) => ids.iter().any(|id| parse_i64(id) == Some(session.id() as i64)),
         ClientProperty::Kind(kind) => kind == kind_of(session),
@@ -264,12 +257,8 @@ fn has(session: &Session, property: ClientProperty<'_>, now_ms: u64) -> bool {
         }
         ClientProperty::Capabilities(letters) => letters.is_empty() || profile.follows_redirects,
         ClientProperty::Database(db) => db == u64::from(session.db()),
-        ClientProperty::AgeMin(min_s) => {
-            now_ms.saturating_sub(profile.connected_ms) / 1000 >= min_s
-        }
-        ClientProperty::IdleMin(min_s) => {
-            now_ms.saturating_sub(session.inbound().active_ms) / 1000 >= min_s
-        }
+        ClientProperty::AgeMin(min_s) => seconds_since(profile.connected_ms) >= min_s,
+        ClientProperty::IdleMin(min_s) => seconds_since(session.inbound().active_ms) >= min_s,
     }
 }
 

@@ -175,30 +175,23 @@ impl<'a> ClientView<'a> {
         out.array(endpoints.len());
         for (primary, ranges) in endpoints {
             out.map(2);
-            out.bulk_str("slots");
-            out.array(ranges.len() * 2);
+            out.field("slots").array(ranges.len() * 2);
             for range in ranges {
                 out.integer((*range.start()).into());
                 out.integer((*range.end()).into());
             }
-            out.bulk_str("nodes");
-            out.array(1 + replicas.len());
+            out.field("nodes").array(1 + replicas.len());
             for &endpoint in [primary].iter().chain(&replicas) {
                 let (host, port) = self.address(endpoint);
                 let role = if endpoint == primary { "master" } else { "replica" };
                 out.map(7);
-                out.bulk_str("id");
-                out.bulk_str(&id(endpoint));
-                out.bulk_str("port");
-                out.integer(port.into());
-                for (name, value) in [("ip", host), ("endpoint", host), ("role", role)] {
-                    out.bulk_str(name);
-                    out.bulk_str(value);
-                }
-                out.bulk_str("replication-offset");
-                out.integer(0);
-                out.bulk_str("health");
-                out.bulk_str("online");
+                out.field("id").bulk_str(&id(endpoint));
+                out.field("port").integer(port.into());
+                out.field("ip").bulk_str(host);
+                out.field("endpoint").bulk_str(host);
+                out.field("role").bulk_str(role);
+                out.field("replication-offset").integer(0);
+                out.field("health").bulk_str("online");
             }
         }
     }
@@ -215,11 +208,8 @@ impl<'a> ClientView<'a> {
                 false if is_down => ("master,fail", "disconnected"),
                 false => ("master", "connected"),
             };
-            let epoch = self.cluster.revision;
-            text.push_str(&format!(
-                "{} {host}:{port}@{bus_port} {flags} - 0 0 {epoch} {link}",
-                id(endpoint)
-            ));
+            let (id, epoch) = (id(endpoint), self.cluster.revision);
+            text.push_str(&format!("{id} {host}:{port}@{bus_port} {flags} - 0 0 {epoch} {link}"));
             for range in ranges {
                 text.push_str(&format!(" {}-{}", range.start(), range.end()));
             }
@@ -258,14 +248,11 @@ impl<'a> ClientView<'a> {
         out.array(peers.len());
         for peer in peers {
             out.map(6);
-            let texts = [("direction", "to"), ("node", &id((peer.info.member.node, None)))];
-            for (name, value) in texts.into_iter().chain([("events", "rw")]) {
-                out.bulk_str(name);
-                out.bulk_str(value);
-            }
+            out.field("direction").bulk_str("to");
+            out.field("node").bulk_str(&id((peer.info.member.node, None)));
+            out.field("events").bulk_str("rw");
             for name in ["create-time", "send-buffer-allocated", "send-buffer-used"] {
-                out.bulk_str(name);
-                out.integer(0);
+                out.field(name).integer(0);
             }
         }
     }
@@ -303,21 +290,16 @@ pub(crate) fn operation_of(command: &ClusterCommand<'_>) -> Option<Operation> {
         let is_id = text.len() == ID_LEN && text.bytes().all(|byte| byte.is_ascii_hexdigit());
         if is_id { text[..16].to_ascii_lowercase() } else { text }
     };
-    match command {
-        ClusterCommand::Status => Some(Operation::Status),
-        ClusterCommand::Failover { node } => Some(Operation::Failover { node: name(node) }),
-        ClusterCommand::Leave { node, dry_run } => {
-            Some(Operation::Leave { node: name(node), dry_run: *dry_run })
-        }
-        ClusterCommand::Stay { node } => Some(Operation::Stay { node: name(node) }),
-        ClusterCommand::Forget { node } => Some(Operation::Forget { node: name(node) }),
-        ClusterCommand::Primaries { together } => Some(Operation::Primaries(if *together {
-            Primaries::Together
-        } else {
-            Primaries::Spread
-        })),
-        _ => None,
-    }
+    Some(match *command {
+        ClusterCommand::Status => Operation::Status,
+        ClusterCommand::Failover { node } => Operation::Failover { node: name(node) },
+        ClusterCommand::Leave { node, dry_run } => Operation::Leave { node: name(node), dry_run },
+        ClusterCommand::Stay { node } => Operation::Stay { node: name(node) },
+        ClusterCommand::Forget { node } => Operation::Forget { node: name(node) },
+        ClusterCommand::Primaries { together: true } => Operation::Primaries(Primaries::Together),
+        ClusterCommand::Primaries { together: false } => Operation::Primaries(Primaries::Spread),
+        _ => return None,
+    })
 }
 
 /// Runs a CLUSTER subcommand that needs neither data nor the control thread.
@@ -376,9 +358,7 @@ pub(crate) fn cluster(
         ClusterCommand::CountKeysInSlot { .. }
         | ClusterCommand::GetKeysInSlot { .. }
         | ClusterCommand::Call { .. }
-        | ClusterCommand::Stats => {
-            unreachable!("it involves other shards")
-        }
+        | ClusterCommand::Stats => unreachable!("it involves other shards"),
     }
 }
 

@@ -30,11 +30,8 @@ pub(crate) fn memory(shard: &mut Shard, command: MemoryCommand<'_>, out: &mut En
         MemoryCommand::Stats => stats(shard, out),
         MemoryCommand::Map => out.bulk_str(&map(shard)),
         MemoryCommand::Forecast => {
-            let curves = ShardCurves {
-                limit_bytes: limits(shard).0,
-                curves: shard.store.engine_mut().hit_ratio_curves(),
-            };
-            out.bulk_str(&json(&curves));
+            let curves = shard.store.engine_mut().hit_ratio_curves();
+            out.bulk_str(&json(&ShardCurves { limit_bytes: limits(shard).0, curves }));
         }
         MemoryCommand::Doctor => {
             let (limit, limit_clients) = limits(shard);
@@ -152,26 +149,19 @@ fn diagnosis(sum: &Snapshot, process: &Process, limit: u64, limit_clients: u64) 
             "Resident memory is higher than data and buffers account for.",
         ),
     ];
-    let lines: Vec<&str> =
-        findings.into_iter().filter_map(|(found, text)| found.then_some(text)).collect();
-    if lines.is_empty() {
-        return "No memory problems detected on this node.\n".into();
-    }
-    lines.iter().map(|line| format!("* {line}\n")).collect()
+    let found = findings.into_iter().filter(|(is_found, _)| *is_found);
+    let text: String = found.map(|(_, line)| format!("* {line}\n")).collect();
+    if text.is_empty() { "No memory problems detected on this node.\n".into() } else { text }
 }
 
 /// MEMORY MALLOC-STATS: describes what uses the memory.
 fn sources(sum: &Snapshot) -> String {
+    let Snapshot { segments, live_bytes, dead_bytes, index_bytes, large_bytes, .. } = sum;
     format!(
         "Items are stored in segments of one reserved range per shard, large values in their own \
          mappings;\neverything else comes from mimalloc.\n\
-         segments: {} with {} bytes live and {} dead\nindex: {} bytes\n\
-         large values: {} bytes\nclient buffers: {} bytes\n",
-        sum.segments,
-        sum.live_bytes,
-        sum.dead_bytes,
-        sum.index_bytes,
-        sum.large_bytes,
+         segments: {segments} with {live_bytes} bytes live and {dead_bytes} dead\n\
+         index: {index_bytes} bytes\nlarge values: {large_bytes} bytes\nclient buffers: {} bytes\n",
         sum.client_bytes
     )
 }

@@ -21,11 +21,7 @@ pub(crate) fn sentinel(
         None => address(shard, session),
     };
     match command {
-        SentinelCommand::Address => {
-            out.array(2);
-            out.bulk_str(&host);
-            out.bulk_str(&port);
-        }
+        SentinelCommand::Address => out.bulks([&host, &port].into_iter()),
         SentinelCommand::Masters if !expects_sentinel(session) => {
             out.error("ERR unknown command 'SENTINEL'");
         }
@@ -95,8 +91,7 @@ fn describe(shard: &Shard, host: &str, port: &str, out: &mut Encoder<'_>) {
     ];
     out.map(fields.len());
     for (name, value) in fields {
-        out.bulk_str(name);
-        out.bulk_str(value);
+        out.field(name).bulk_str(value);
     }
 }
 

@@ -22,11 +22,8 @@ pub(crate) fn get(shard: &Shard, patterns: Args<'_>, out: &mut Encoder<'_>) {
         MemoryLimit::Bytes(0) => MemoryLimit::Bytes(0),
         _ => MemoryLimit::Bytes(bytes),
     };
-    let config = Config {
-        max_memory,
-        shards: Some(shard.env.node_state.shard_count()),
-        ..shard.env.config.clone()
-    };
+    let shards = Some(shard.env.node_state.shard_count());
+    let config = Config { max_memory, shards, ..shard.env.config.clone() };
     let is_glob = |pattern: &&[u8]| pattern.iter().any(|byte| b"*?[\\".contains(byte));
     let (globs, names): (Vec<&[u8]>, Vec<&[u8]>) = patterns.iter().partition(is_glob);
     let mut found = redis_names::get(&config, &mut |name| {
@@ -93,10 +90,7 @@ fn apply(shard: &mut Shard, config: Config) -> Result<(), String> {
             "all nodes of a cluster have the same users: ACL SETUSER default resetpass >PASSWORD";
         return Err(failure("requirepass", reason));
     }
-    node_state
-        .certificates
-        .configure(&config)
-        .map_err(|reason| failure("tls-cert-file", reason))?;
+    node_state.certificates.configure(&config).map_err(|it| failure("tls-cert-file", it))?;
     let memory_bytes = match max_memory_changed {
         true => memory_bytes_max(shard, &config),
         false => node_state.memory_bytes_max.load(Ordering::Relaxed),

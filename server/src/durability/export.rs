@@ -38,13 +38,10 @@ impl Export {
             return Err(format!("ERR {EXPORTS_MAX} exports are already running: try again later"));
         }
         let spawned = std::thread::Builder::new().name("export".into()).spawn(move || {
-            let end = self.run().map_or_else(
-                |error| {
-                    tracing::warn!(%error, "an RDB export was not completed");
-                    ExportPart::Failed
-                },
-                ExportPart::End,
-            );
+            let end = self.run().map(ExportPart::End).unwrap_or_else(|error| {
+                tracing::warn!(%error, "an RDB export was not completed");
+                ExportPart::Failed
+            });
             RUNNING.fetch_sub(1, Ordering::Relaxed);
             self.send(end);
         });

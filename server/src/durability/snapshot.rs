@@ -269,9 +269,8 @@ impl Snapshots {
             self.is_running.store(false, Ordering::SeqCst);
             std::mem::take(&mut *waiting)
         };
-        let outcome = outcome.map(|()| SimpleReply::Ok);
-        let outcome =
-            outcome.map_err(|reason| format!("The snapshot could not be written: {reason}"));
+        let explain = |reason| format!("The snapshot could not be written: {reason}");
+        let outcome = outcome.map(|()| SimpleReply::Ok).map_err(explain);
         for (shard, ticket) in waiting {
             let reply = ShardEvent::Reply { ticket, outcome: outcome.clone() };
             if self.mailboxes.notify(shard, reply).is_err() {
@@ -374,11 +373,8 @@ impl<D: Disk> SnapshotThread<D> {
                     shared.last.aof_bytes.store(aof_bytes, Ordering::Relaxed);
                     shared.last.wall_ms.store(wall_ms(), Ordering::Relaxed);
                     (saved_at, failed_at) = (Instant::now(), None);
-                    tracing::info!(
-                        took_ms,
-                        bytes = shared.last.bytes.load(Ordering::Relaxed),
-                        "snapshot written"
-                    );
+                    let bytes = shared.last.bytes.load(Ordering::Relaxed);
+                    tracing::info!(took_ms, bytes, "snapshot written");
                     shared.report_outcome(Ok(()));
                     if is_final {
                         return Ok(());
@@ -408,18 +404,16 @@ impl<D: Disk> SnapshotThread<D> {
         let file = self.disk.create(&file_name(first, NEW))?;
         let header = FileHeader { run_id, first_frame: first }.encode();
         self.disk.write(&file, 0, &header)?;
-        let (offset, frame, ends) =
-            (header.len() as u64, FrameBuffer::default(), vec![None; self.shared.queues.len()]);
         self.current = Some(InProgress {
             file,
             run_id,
             first_frame: first,
             next_frame: 1,
-            offset,
+            offset: header.len() as u64,
             synced_offset: 0,
-            frame,
+            frame: FrameBuffer::default(),
             gaps,
-            ends,
+            ends: vec![None; self.shared.queues.len()],
         });
         self.shared.current_id.fetch_add(1, Ordering::Release);
         self.shared.mailboxes.wake_all();

@@ -90,24 +90,17 @@ const LOCK: &str = "lock";
 impl DataDir {
     /// Opens and locks the directory, creating it if necessary.
     pub fn open(path: &Path) -> Result<Self, Failure> {
-        let shown = path.display();
+        let failure =
+            |code, text: &str| Failure::new(code, format!("--data-dir {}: {text}", path.display()));
         let unusable = |error: io::Error| {
-            Failure::new(
-                UNUSABLE,
-                format!(
-                    "--data-dir {shown}: {error}; choose a directory that the node may write to"
-                ),
-            )
+            failure(UNUSABLE, &format!("{error}; choose a directory that the node may write to"))
         };
         fs::DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(unusable)?;
         let lock = File::create(path.join(LOCK)).map_err(unusable)?;
         Self::locked(path, false, Some(lock)).map_err(|error| match error.kind() {
-            io::ErrorKind::WouldBlock => Failure::new(
-                IN_USE,
-                format!(
-                    "--data-dir {shown}: another node uses it; stop that node or choose another directory"
-                ),
-            ),
+            io::ErrorKind::WouldBlock => {
+                failure(IN_USE, "another node uses it; stop that node or choose another directory")
+            }
             _ => unusable(error),
         })
     }
@@ -151,12 +144,8 @@ impl Disk for DataDir {
     }
 
     fn create(&self, name: &str) -> io::Result<File> {
-        File::options()
-            .read(true)
-            .write(true)
-            .create(true)
-            .truncate(true)
-            .open(self.path.join(name))
+        let path = self.path.join(name);
+        File::options().read(true).write(true).create(true).truncate(true).open(path)
     }
 
     fn open(&self, name: &str) -> io::Result<File> {
