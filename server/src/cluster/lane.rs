@@ -132,7 +132,7 @@ impl BulkLane {
         }
         let (mut all, mut large) = (std::mem::take(batch), MessageBatch::default());
         let (mut at, next) = (0, self.frames_sent + self.frames.len() as u64);
-        let is_large = |bytes: usize| bytes >= self.chunk_bytes;
+        let chunk_bytes = self.chunk_bytes;
         while let Some(entry) = all.entries.pop_front() {
             match entry {
                 BatchEntry::Requests(run) => {
@@ -151,7 +151,7 @@ impl BulkLane {
                 BatchEntry::Replies { conn, count } => {
                     for at in all.take_replies(count) {
                         let (reply_index, bytes) = all.reply(at);
-                        let to = if is_large(bytes.len()) { &mut large } else { &mut *batch };
+                        let to = if bytes.len() >= chunk_bytes { &mut large } else { &mut *batch };
                         to.reply_bytes.extend_from_slice(bytes);
                         to.push_reply(Ticket::Reply { conn, reply_index }, None);
                     }
@@ -159,38 +159,33 @@ impl BulkLane {
                 BatchEntry::SingleReply { ticket, end, tail } => {
                     let bytes = all.next_reply(end);
                     let tail_len = tail.as_ref().map_or(0, |tail| tail.value.len());
-                    let to =
-                        if is_large(bytes.len() + tail_len) { &mut large } else { &mut *batch };
+                    let is_large = bytes.len() + tail_len >= chunk_bytes;
+                    let to = if is_large { &mut large } else { &mut *batch };
                     to.reply_bytes.extend_from_slice(bytes);
                     to.push_reply(ticket, tail);
                 }
                 BatchEntry::Message(message) => match *message {
-                    Message::Replication(group_messages) => {
-                        let (mut to_lane, mut inline) = (Vec::new(), Vec::new());
-                        for group_messages in group_messages {
-                            if self.accepts_group_message(&group_messages) {
-                                self.last_frame.insert(Some(group_messages.0), next);
-                                to_lane.push(group_messages);
-                            } else {
-                                inline.push(group_messages);
+                    Message::Replication(messages) => {
+                        let (to_lane, inline): (Vec<_>, _) = messages.into_iter().partition(|it| {
+                            let to_lane = self.accepts_group_message(it);
+                            if to_lane {
+                                self.last_frame.insert(Some(it.0), next);
                             }
-                        }
-                        for (to, group_messages) in [(&mut large, to_lane), (&mut *batch, inline)] {
-                            if !group_messages.is_empty() {
-                                to.entries.push_back(BatchEntry::Message(Box::new(
-                                    Message::Replication(group_messages),
-                                )));
+                            to_lane
+                        });
+                        for (to, messages) in [(&mut large, to_lane), (&mut *batch, inline)] {
+                            if !messages.is_empty() {
+                                to.push_message(Message::Replication(messages));
                             }
                         }
                     }
-                    message => {
-                        let to_lane = self.accepts_message(&message);
-                        if to_lane && matches!(message, Message::Publish { .. }) {
+                    message if self.accepts_message(&message) => {
+                        if matches!(message, Message::Publish { .. }) {
                             self.last_frame.insert(PUBSUB, next);
                         }
-                        let to = if to_lane { &mut large } else { &mut *batch };
-                        to.entries.push_back(BatchEntry::Message(Box::new(message)));
+                        large.push_message(message);
                     }
+                    message => batch.push_message(message),
                 },
             }
         }

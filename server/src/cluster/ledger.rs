@@ -82,11 +82,6 @@ impl Ledger {
         prepared?.long_value(0)
     }
 
-    #[cfg(test)]
-    pub(crate) fn is_empty(&self) -> bool {
-        self.entries.is_empty()
-    }
-
     /// Stores or removes a record.
     pub(crate) fn apply(&mut self, record: Record) {
         let Header { group, state, commit } = record.header;
@@ -224,6 +219,12 @@ mod tests {
     use super::*;
     use crate::durability::positions::LoggedPosition;
     use crate::mail::batch::TransactionId;
+
+    impl Ledger {
+        pub(crate) fn is_empty(&self) -> bool {
+            self.entries.is_empty()
+        }
+    }
 
     fn commit() -> Commit {
         let attempt = TransactionId { shard: 0, table_index: 0, serial: 1 };

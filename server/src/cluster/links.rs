@@ -140,12 +140,14 @@ impl Links {
         self.all.iter().any(|link| link.conn == conn)
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
-        self.all.is_empty()
+    pub(crate) fn get_mut(&mut self, conn: ConnId) -> Option<&mut Link> {
+        self.all.iter_mut().find(|link| link.conn == conn)
     }
 
-    pub(crate) fn count(&self) -> usize {
-        self.all.len()
+    /// The links to a node, oldest first.
+    #[inline]
+    pub(crate) fn to(&self, peer: Member) -> impl Iterator<Item = &Link> {
+        self.all.iter().filter(move |link| link.peer == peer)
     }
 }
 

@@ -196,22 +196,6 @@ impl Replication {
         self.replica(group).map_or(Standing::default(), |replica| replica.standing())
     }
 
-    /// Schedules the replication positions of all groups to be written to the append-only log.
-    pub(crate) fn mark_positions_unlogged(&mut self) {
-        self.hosted.iter().for_each(|group| self.unlogged_positions.add(group));
-    }
-
-    /// The groups that have a replica on this shard.
-    pub(crate) fn groups(&self) -> impl Iterator<Item = u16> + '_ {
-        self.hosted.iter()
-    }
-
-    /// Whether this shard's replica of a group is fully synchronised in `epoch`.
-    #[cfg(test)]
-    pub(crate) fn is_complete(&self, group: u16, epoch: u32) -> bool {
-        self.replica(group).is_some_and(|replica| replica.position().epoch() == epoch)
-    }
-
     /// Records that the latest changes of these groups are still being transmitted to `to`, which
     /// postpones retransmission.
     pub(crate) fn mark_sending(

@@ -16,14 +16,13 @@ use std::sync::Arc;
 
 use velodrome_collections::Kind;
 use velodrome_control::features::Features;
-use velodrome_data::{ItemTransfer, ZeroCopyValue};
 use velodrome_engine::{Effect, LargeValue, LongValue, ValueBuilder, ValueSlices, Version};
-use velodrome_ring::replication::{BACKLOG_BYTES_MAX, Message as ReplicationMessage};
+use velodrome_ring::replication::BACKLOG_BYTES_MAX;
 
 use crate::limits::{PREPARED_VALUES_MAX, SLICED_VALUE_BYTES};
-use crate::mail::batch::{BatchEntry, LockRequest, Message, MessageBatch, OpKind};
-use crate::mail::distributed::RemoteStep;
-use crate::mail::replication::{Change, Slice};
+use crate::mail::batch::{BatchEntry, Message, MessageBatch};
+use crate::mail::remote::Carrier;
+use crate::mail::replication::Slice;
 
 /// In place of a transfer number: the value is that of a prepared record.
 const PREPARED: u64 = u64::MAX;
@@ -46,7 +45,7 @@ impl SliceSender {
     ) -> Transfers {
         let mut transfers = Transfers { first_number: *count, ..Transfers::default() };
         let slices_all = features.contains(Features::ALL_SLICES);
-        for_each_carrier(batch, |carrier| match carrier {
+        batch.for_each_carrier(|carrier| match carrier {
             Carrier::Change { change, is_appended } if slices_all => {
                 change.detach(&mut |write, value, is_recorded| {
                     // A record that is retransmitted together with its commit would never be there.
@@ -70,7 +69,7 @@ impl SliceSender {
                     transfers.push_reply(std::mem::replace(&mut reply.value, Arc::new(empty)));
                 }
             }
-            Carrier::Item(_) | Carrier::Reply(_) => {}
+            Carrier::Item(_) | Carrier::Reply(_) | Carrier::Clock(_) => {}
         });
         *count += transfers.values.len() as u64;
         transfers
@@ -127,12 +126,11 @@ impl Transfers {
     /// The next slice, of about `len` bytes.
     pub(crate) fn next_slice(&mut self, len: usize) -> Option<Slice> {
         while let Some(value) = self.values.get(self.next) {
-            let (slices, mut rows) =
-                (self.slices.get_or_insert_with(|| value.slices()), Vec::new());
+            let slices = self.slices.get_or_insert_with(|| value.slices());
+            let (number, mut rows) = (self.first_number + self.next as u64, Vec::new());
             if let Some(in_index) = slices.read(len, &mut rows) {
-                let (number, tag) =
-                    (self.first_number + self.next as u64, value.kind().map(Kind::tag));
-                return Some(Slice { number, tag: tag.unwrap_or(0), in_index, rows: rows.into() });
+                let tag = value.kind().map_or(0, Kind::tag);
+                return Some(Slice { number, tag, in_index, rows: rows.into() });
             }
             (self.next, self.slices) = (self.next + 1, None);
         }
@@ -166,7 +164,7 @@ impl SliceReceiver {
         }
         let (mut values, mut is_valid) = (std::mem::take(&mut self.values), true);
         let mut next = |form| values.pop_front()?.1.finish(form);
-        for_each_carrier(batch, |carrier| match carrier {
+        batch.for_each_carrier(|carrier| match carrier {
             // The replica drops a change that is still incomplete when it gets there.
             Carrier::Change { change, .. } => {
                 change.attach(&mut |number, _, form| (number != PREPARED).then(|| next(form))?);
@@ -176,54 +174,8 @@ impl SliceReceiver {
                 Some(LongValue::String(string)) => reply.value = string,
                 _ => is_valid = false,
             },
-            Carrier::Reply(_) => {}
+            Carrier::Reply(_) | Carrier::Clock(_) => {}
         });
         (is_valid && values.is_empty()).then_some(())
-    }
-}
-
-/// A part of a batch that may have large values.
-enum Carrier<'a> {
-    /// `is_appended` unless it is part of a resynchronisation.
-    Change {
-        change: &'a mut Change,
-        is_appended: bool,
-    },
-    Item(&'a mut ItemTransfer),
-    /// An empty value stands for one that was sent in slices.
-    Reply(&'a mut ZeroCopyValue),
-}
-
-fn for_each_carrier(batch: &mut MessageBatch, mut visit: impl FnMut(Carrier<'_>)) {
-    for entry in &mut batch.entries {
-        let message = match entry {
-            BatchEntry::Message(message) => &mut **message,
-            BatchEntry::SingleReply { tail: Some(reply), .. } => {
-                visit(Carrier::Reply(reply));
-                continue;
-            }
-            _ => continue,
-        };
-        match message {
-            Message::Replication(messages) => {
-                for (_, message) in messages {
-                    let is_appended = matches!(message, ReplicationMessage::Append { .. });
-                    message
-                        .changes_mut()
-                        .for_each(|change| visit(Carrier::Change { change, is_appended }));
-                }
-            }
-            Message::Fetched { item: Some(item), .. } => visit(Carrier::Item(item)),
-            Message::Lock(LockRequest { batch: Some(batch), .. })
-            | Message::Run { batch, .. }
-            | Message::RemoteStep(RemoteStep { batch, .. }) => {
-                for op in &mut batch.ops {
-                    if let OpKind::Put(item) = &mut op.kind {
-                        visit(Carrier::Item(item));
-                    }
-                }
-            }
-            _ => {}
-        }
     }
 }

@@ -81,7 +81,7 @@ impl Ticket {
 }
 
 /// The client state that another shard needs to execute the client's command.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Caller {
     /// The client's id, unique within the node.
     pub(crate) client: u64,
@@ -105,17 +105,7 @@ pub(crate) struct Caller {
 impl Caller {
     /// The caller of work that no client has requested.
     pub(crate) fn internal() -> Self {
-        Self {
-            client: 0,
-            proto: Proto::Resp2,
-            db: 0,
-            no_touch: false,
-            consistency: None,
-            scope: Scope::Node,
-            reports_cost: false,
-            tracks: false,
-            no_loop: false,
-        }
+        Self { scope: Scope::Node, ..Self::default() }
     }
 
     /// The client's id, if it has enabled CLIENT COST.
@@ -521,6 +511,12 @@ impl MessageBatch {
         self.entries.push_back(BatchEntry::Message(Box::new(message)));
     }
 
+    /// The last entry, if it is a message.
+    #[inline]
+    pub(crate) fn last_message_mut(&mut self) -> Option<&mut Message> {
+        if let BatchEntry::Message(it) = self.entries.back_mut()? { Some(it) } else { None }
+    }
+
     /// Adds a forwarded request. Consecutive requests of one connection share a batch entry.
     #[inline]
     pub(crate) fn push_request(&mut self, conn: ConnId, caller: Caller, request: ForwardedRequest) {
@@ -571,12 +567,9 @@ impl MessageBatch {
     #[inline]
     pub(crate) fn push_reply(&mut self, ticket: Ticket, tail: Option<ZeroCopyValue>) {
         let end = self.reply_bytes.len() as u32;
-        let Ticket::Reply { conn: to, reply_index } = ticket else {
+        let (Ticket::Reply { conn: to, reply_index }, None) = (ticket, &tail) else {
             return self.entries.push_back(BatchEntry::SingleReply { ticket, end, tail });
         };
-        if tail.is_some() {
-            return self.entries.push_back(BatchEntry::SingleReply { ticket, end, tail });
-        }
         self.reply_spans.push(ReplySpan { reply_index, end });
         match self.entries.back_mut() {
             Some(BatchEntry::Replies { conn, count }) if *conn == to => *count += 1,
@@ -598,10 +591,9 @@ impl MessageBatch {
         {
             let start = self.requests_taken;
             let count = (run.count as usize).min(first + count_max - start);
-            let offered = self.requests[start..start + count].iter().enumerate();
-            let is_large = |(at, it): (usize, &ForwardedRequest)| it.is_large && start + at > first;
-            let end =
-                offered.clone().find(|it| is_large(*it)).map_or(start + count, |it| start + it.0);
+            let is_large = |(it, at): (&ForwardedRequest, usize)| it.is_large && at > first;
+            let large = self.requests[start..start + count].iter().zip(start..).position(is_large);
+            let end = start + large.unwrap_or(count);
             if end == start {
                 break;
             }

@@ -115,7 +115,7 @@ impl CommitId {
         if self.coordinator == me {
             return Some(self.attempt);
         }
-        let peer = routes.peers().iter().find(|peer| peer.member == self.coordinator)?;
+        let peer = routes.peer_of(self.coordinator)?;
         let shard = peer.addresses.clone().nth(self.attempt.shard.into())?;
         Some(TransactionId { shard, ..self.attempt })
     }

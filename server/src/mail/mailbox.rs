@@ -60,13 +60,11 @@ impl Mailboxes {
         Self {
             count,
             queues: (0..count * count).map(|_| queue()).collect(),
-            counter: Counter::default(),
             signals: (0..count).map(|_| CachePadded::default()).collect(),
             turns: (0..count).map(|_| CachePadded::default()).collect(),
             wakers: (0..count).map(|_| OnceLock::new()).collect(),
             events: (0..count).map(|_| ArrayQueue::new(SHARD_EVENTS_MAX)).collect(),
-            stopping: AtomicBool::new(false),
-            drained: AtomicUsize::new(0),
+            ..Self::default()
         }
     }
 
@@ -174,6 +172,7 @@ impl Mailboxes {
 }
 
 /// One shard's end of the mailboxes. It keeps the order that `mail/order.rs` describes.
+#[derive(Default)]
 pub(crate) struct Endpoint {
     id: u16,
     mailboxes: Arc<Mailboxes>,
@@ -187,42 +186,12 @@ pub(crate) struct Endpoint {
     /// The shards whose mailboxes this one has filled.
     filled: Vec<u16>,
     #[cfg(test)]
-    pub(crate) received: Traffic,
-}
-
-/// What an endpoint has received.
-#[cfg(test)]
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Traffic {
-    pub(crate) batches: u64,
-    pub(crate) requests: u64,
-    pub(crate) messages: u64,
-}
-
-#[cfg(test)]
-impl Traffic {
-    fn add(&mut self, batch: &MessageBatch) {
-        let is_message = |it: &&_| matches!(it, crate::mail::batch::BatchEntry::Message(_));
-        self.batches += 1;
-        self.requests += batch.requests.len() as u64;
-        self.messages += batch.entries.iter().filter(is_message).count() as u64;
-    }
+    pub(crate) received: tests::Traffic,
 }
 
 impl Endpoint {
     pub(crate) fn new(id: u16, mailboxes: Arc<Mailboxes>) -> Self {
-        let (receivers, unsent, early) = (Vec::new(), Vec::new(), Vec::new());
-        Self {
-            id,
-            mailboxes,
-            sending: None,
-            receivers,
-            unsent,
-            early,
-            filled: Vec::new(),
-            #[cfg(test)]
-            received: Traffic::default(),
-        }
+        Self { id, mailboxes, ..Self::default() }
     }
 
     /// Whether all batches that were sent have their number.
@@ -253,9 +222,8 @@ impl Endpoint {
         for (to, batch) in &self.unsent {
             self.receivers.push(*to);
             if batch.concerns_store() {
-                self.mailboxes.signals[usize::from(*to)]
-                    .store_batches
-                    .fetch_add(1, Ordering::Release);
+                let signals = &self.mailboxes.signals[usize::from(*to)];
+                signals.store_batches.fetch_add(1, Ordering::Release);
             }
         }
         self.sending = (!self.unsent.is_empty()).then(Arc::default);
@@ -318,6 +286,23 @@ impl Endpoint {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// What an endpoint has received.
+    #[derive(Clone, Copy, Debug, Default)]
+    pub(crate) struct Traffic {
+        pub(crate) batches: u64,
+        pub(crate) requests: u64,
+        pub(crate) messages: u64,
+    }
+
+    impl Traffic {
+        pub(super) fn add(&mut self, batch: &MessageBatch) {
+            let is_message = |it: &&_| matches!(it, crate::mail::batch::BatchEntry::Message(_));
+            self.batches += 1;
+            self.requests += batch.requests.len() as u64;
+            self.messages += batch.entries.iter().filter(is_message).count() as u64;
+        }
+    }
 
     fn endpoints(batches_max: usize) -> [Endpoint; 3] {
         let mailboxes = Arc::new(Mailboxes::with_capacity(3, batches_max));

@@ -40,7 +40,7 @@ pub(crate) struct Delivery {
 }
 
 /// One shard's messaging state.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Mail {
     /// The batches that this turn will send, by receiver address. The batch addressed to this shard
     /// is processed in the same turn.
@@ -70,29 +70,16 @@ pub(crate) struct Mail {
 
 impl Mail {
     pub(crate) fn new(id: u16, shards: usize) -> Self {
-        Self {
-            outbox: Outbox::new(shards),
-            pool: BatchPool::new(id, shards),
-            remote_frees: RemoteFrees::default(),
-            lagging: None,
-            undelivered: VecDeque::new(),
-            remote: Vec::new(),
-            for_stores: Vec::new(),
-            order: OrderCursor::default(),
-            horizon_ms: 0,
-            outstanding: 0,
-            remote_outstanding: 0,
-        }
+        Self { outbox: Outbox::new(shards), pool: BatchPool::new(id, shards), ..Self::default() }
     }
 
     /// Subtracts received replies from the outstanding forwarded requests. Requests to other nodes
     /// are not counted, so that a slow node cannot apply backpressure to this one.
     pub(crate) fn count_replies(&mut self, from_local_shard: bool, count: u32) {
-        match from_local_shard {
-            true => self.outstanding -= count as usize,
-            false => {
-                self.remote_outstanding = self.remote_outstanding.saturating_sub(count as usize)
-            }
+        if from_local_shard {
+            self.outstanding -= count as usize;
+        } else {
+            self.remote_outstanding = self.remote_outstanding.saturating_sub(count as usize);
         }
     }
 }

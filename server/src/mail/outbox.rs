@@ -8,7 +8,7 @@ use crate::mail::batch::MessageBatch;
 
 /// One batch for each receiver address. It remembers which were written, so that sending costs
 /// nothing for idle shards.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Outbox {
     batches: Vec<MessageBatch>,
     local_count: usize,

@@ -6,7 +6,7 @@
 use crate::limits::{FREE_BATCHES_PER_SHARD_MAX, RETURN_BATCHES_MAX};
 use crate::mail::batch::MessageBatch;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct BatchPool {
     id: u16,
     free: Vec<MessageBatch>,

@@ -5,9 +5,11 @@
 //! lacks does not invalidate the batch: it gets an error reply when it is executed.
 
 use postcard::ser_flavors::Flavor;
+use velodrome_data::{ItemTransfer, ZeroCopyValue};
 use velodrome_engine::DATABASES_MAX;
 use velodrome_protocol::command::{Route, Spec};
 use velodrome_protocol::resp::Args;
+use velodrome_ring::replication::Message as ReplicationMessage;
 
 use crate::mail::batch::{
     BatchEntry, Caller, LockRequest, Message, MessageBatch, NO_SLOT, OpKind, TransactionBatch,
@@ -20,6 +22,20 @@ use crate::tracking::Invalidation;
 /// The low bits of a client id. The bits above them are 0 for local clients and contain the
 /// sender's address for remote ones.
 const CLIENT_BITS: u32 = 48;
+
+/// A part of a batch that may have large values, or times of the sender's clock.
+pub(crate) enum Carrier<'a> {
+    /// `is_appended` unless it is part of a resynchronisation.
+    Change {
+        change: &'a mut Change,
+        is_appended: bool,
+    },
+    Item(&'a mut ItemTransfer),
+    /// An empty value stands for one that was sent in slices.
+    Reply(&'a mut ZeroCopyValue),
+    /// A transaction's clock.
+    Clock(&'a mut u64),
+}
 
 impl MessageBatch {
     /// Appends the encoded batch to `out`.
@@ -79,9 +95,7 @@ impl MessageBatch {
                 true
             })
     }
-}
 
-impl MessageBatch {
     /// Removes and returns the sender's clock reading, if the batch starts with one.
     pub(crate) fn take_clock(&mut self) -> Option<u64> {
         let Some(BatchEntry::Message(message)) = self.entries.front() else { return None };
@@ -90,44 +104,53 @@ impl MessageBatch {
         Some(now_ms)
     }
 
-    /// All replicated changes in the batch.
-    pub(crate) fn changes_mut(&mut self) -> impl Iterator<Item = &mut Change> {
-        let groups = self.entries.iter_mut().filter_map(|entry| match entry {
-            BatchEntry::Message(message) => match &mut **message {
-                Message::Replication(messages) => Some(messages),
-                _ => None,
-            },
-            _ => None,
-        });
-        groups.flatten().flat_map(|(_, message)| message.changes_mut())
-    }
-
     /// Translates all expiry times to the clock of a node that is `offset_ms` ahead.
     pub(crate) fn shift_expiry_times(&mut self, offset_ms: i64) {
-        self.changes_mut().for_each(|change| change.shift_expiry(offset_ms));
+        self.for_each_carrier(|carrier| match carrier {
+            Carrier::Change { change, .. } => change.shift_expiry(offset_ms),
+            Carrier::Item(item) => item.shift_expiry(offset_ms),
+            Carrier::Clock(now_ms) => *now_ms = now_ms.saturating_add_signed(offset_ms),
+            Carrier::Reply(_) => {}
+        });
+    }
+
+    pub(crate) fn for_each_carrier(&mut self, mut visit: impl FnMut(Carrier<'_>)) {
         for entry in &mut self.entries {
-            let BatchEntry::Message(message) = entry else { continue };
-            match &mut **message {
-                Message::Fetched { item: Some(item_transfer), .. } => {
-                    item_transfer.shift_expiry(offset_ms)
-                }
-                Message::Lock(LockRequest { batch: Some(batch), .. })
-                | Message::Run { batch, .. } => shift_items(batch, offset_ms),
-                Message::RemoteStep(RemoteStep { batch, now_ms, .. }) => {
-                    *now_ms = now_ms.map(|now_ms| now_ms.saturating_add_signed(offset_ms));
-                    shift_items(batch, offset_ms);
-                }
+            match entry {
+                BatchEntry::Message(message) => visit_message(message, &mut visit),
+                BatchEntry::SingleReply { tail: Some(reply), .. } => visit(Carrier::Reply(reply)),
                 _ => {}
             }
         }
     }
 }
 
-fn shift_items(batch: &mut TransactionBatch, offset_ms: i64) {
-    for op in &mut batch.ops {
-        if let OpKind::Put(item_transfer) = &mut op.kind {
-            item_transfer.shift_expiry(offset_ms);
+fn visit_message(message: &mut Message, visit: &mut impl FnMut(Carrier<'_>)) {
+    match message {
+        Message::Replication(messages) => {
+            for (_, message) in messages {
+                let is_appended = matches!(message, ReplicationMessage::Append { .. });
+                for change in message.changes_mut() {
+                    visit(Carrier::Change { change, is_appended });
+                }
+            }
         }
+        Message::Fetched { item: Some(item), .. } => visit(Carrier::Item(item)),
+        Message::RemoteStep(RemoteStep { now_ms: Some(ms), .. }) => visit(Carrier::Clock(ms)),
+        _ => {}
+    }
+    for op in operations_of(message).into_iter().flat_map(|batch| &mut batch.ops) {
+        if let OpKind::Put(item) = &mut op.kind {
+            visit(Carrier::Item(item));
+        }
+    }
+}
+
+fn operations_of(message: &mut Message) -> Option<&mut TransactionBatch> {
+    match message {
+        Message::Lock(request) => request.batch.as_mut(),
+        Message::Run { batch, .. } | Message::RemoteStep(RemoteStep { batch, .. }) => Some(batch),
+        _ => None,
     }
 }
 
@@ -135,37 +158,17 @@ fn shift_items(batch: &mut TransactionBatch, offset_ms: i64) {
 /// and client ids are rewritten to the receiver's addresses. Returns whether it is valid.
 fn validate_message(message: &mut Message, from: u16, to: u16) -> bool {
     match message {
-        Message::Lock(lock_request) => {
-            lock_request.transaction.shard = from;
-            lock_request.watcher =
-                lock_request.watcher.map(|watcher| remote_client_id(watcher, from));
-            lock_request.batch.as_mut().is_none_or(|batch| validate_transaction_batch(batch, from))
-        }
-        Message::Run { transaction, batch, .. } => {
-            transaction.shard = from;
-            validate_transaction_batch(batch, from)
-        }
-        Message::RemoteStep(RemoteStep { transaction, watcher, batch, .. }) => {
+        Message::Lock(LockRequest { transaction, watcher, .. })
+        | Message::RemoteStep(RemoteStep { transaction, watcher, .. })
+        | Message::LockShards(LockShards { transaction, watcher, .. }) => {
             transaction.shard = from;
             *watcher = watcher.map(|watcher| remote_client_id(watcher, from));
-            validate_transaction_batch(batch, from)
         }
-        Message::LockShards(LockShards { transaction, watcher, .. }) => {
+        Message::Run { transaction, .. } | Message::Finish { transaction, .. } => {
             transaction.shard = from;
-            *watcher = watcher.map(|watcher| remote_client_id(watcher, from));
-            true
         }
-        Message::Finish { transaction, .. } => {
-            transaction.shard = from;
-            true
-        }
-        Message::Unwatch { watcher } => {
-            *watcher = remote_client_id(*watcher, from);
-            true
-        }
-        Message::StopTracking { client } => {
+        Message::Unwatch { watcher: client } | Message::StopTracking { client } => {
             *client = remote_client_id(*client, from);
-            true
         }
         Message::Invalidate(all) => {
             for invalidation in all {
@@ -175,17 +178,14 @@ fn validate_message(message: &mut Message, from: u16, to: u16) -> bool {
                     *id &= (1 << CLIENT_BITS) - 1;
                 }
             }
-            true
         }
         Message::StepEnded { transaction, .. }
         | Message::Probe { transaction }
-        | Message::Fetched { transaction, .. } => {
-            transaction.shard = to;
-            true
-        }
-        Message::Replication(messages) => messages.iter().all(|(_, message)| message.is_sound()),
-        _ => true,
+        | Message::Fetched { transaction, .. } => transaction.shard = to,
+        Message::Replication(all) => return all.iter().all(|(_, message)| message.is_sound()),
+        _ => {}
     }
+    operations_of(message).is_none_or(|batch| validate_transaction_batch(batch, from))
 }
 
 /// Validates a transaction's operations from another node, and recomputes their slots.

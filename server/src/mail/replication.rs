@@ -97,12 +97,10 @@ impl Change {
 
     /// The header of a commit record; `None` for other changes.
     pub(crate) fn record_header(&self) -> Option<&[u8]> {
-        match self {
-            Self::Bytes(bytes) => Some(split_record(bytes)?.0),
-            Self::Large(large) => match &**large {
-                Large::Parts { header, .. } => header.as_deref(),
-                Large::Write { .. } => None,
-            },
+        match (self, self.large()) {
+            (Self::Bytes(bytes), _) => Some(split_record(bytes)?.0),
+            (_, Some(Large::Parts { header, .. })) => header.as_deref(),
+            _ => None,
         }
     }
 
@@ -209,10 +207,8 @@ impl Change {
         let skipped_len = header_len(bytes).map_or(0, |len| RECORD.len() + 4 + len as usize);
         let bytes = bytes.get_mut(skipped_len..).unwrap_or_default();
         if bytes.starts_with(&SLICED) {
-            return Effect::shift_encoded(
-                bytes.get_mut(SLICED_HEADER_LEN..).unwrap_or_default(),
-                offset_ms,
-            );
+            let effect = bytes.get_mut(SLICED_HEADER_LEN..).unwrap_or_default();
+            return Effect::shift_encoded(effect, offset_ms);
         }
         if !bytes.starts_with(&COMPOUND) {
             return Effect::shift_encoded(bytes, offset_ms);

@@ -73,24 +73,20 @@ impl Routes {
         for (slot, address) in addresses.iter_mut().enumerate() {
             *address = (slot * usize::from(shards) / SLOT_COUNT) as u16;
         }
-        {
-            let local_shards: Vec<u16> = (0..shards).collect();
-            let all_shards = local_shards.clone();
-            Self {
-                cluster: None,
-                shards,
-                run_starts: run_starts(&addresses, 1),
-                addresses,
-                peers: Vec::new(),
-                end: shards,
-                local_shards,
-                all_shards,
-                was_served: true,
-                has_one_primary: false,
-                is_sole_primary: false,
-                #[cfg(test)]
-                groups: GroupSet::ALL,
-            }
+        Self {
+            cluster: None,
+            shards,
+            run_starts: run_starts(&addresses, 1),
+            addresses,
+            peers: Vec::new(),
+            end: shards,
+            local_shards: (0..shards).collect(),
+            all_shards: (0..shards).collect(),
+            was_served: true,
+            has_one_primary: false,
+            is_sole_primary: false,
+            #[cfg(test)]
+            groups: GroupSet::ALL,
         }
     }
 
@@ -138,25 +134,19 @@ impl Routes {
                     group.core(member.node).map_or(NO_ADDRESS, |core| addresses.start + core);
             }
         }
+        let addresses_of = |member| match peers.iter().find(|peer| peer.member == member) {
+            Some(peer) => Some(peer.addresses.clone()),
+            None => (member == me).then_some(0..self.shards),
+        };
         let mut addresses = Box::new([NO_ADDRESS; SLOT_COUNT]);
         for (group, slots) in cluster.groups.iter().zip(addresses.chunks_mut(SLOTS_PER_GROUP)) {
             let Some(primary) = group.configuration.primary else { continue };
-            let Some(core) = group.core(primary.node) else { continue };
-            let first = match peers.iter().find(|peer| peer.member == primary) {
-                Some(peer) => peer.addresses.start,
-                None if primary == me => 0,
-                None => continue,
-            };
-            slots.fill(first + core);
-        }
-        let mut all_shards = Vec::new();
-        for node in cluster.nodes.values().filter(|node| !node.is_down) {
-            match peers.iter().find(|peer| peer.member == node.info.member) {
-                Some(peer) => all_shards.extend(peer.addresses.clone()),
-                None if node.info.member == me => all_shards.extend(0..self.shards),
-                None => {}
+            if let (Some(all), Some(core)) = (addresses_of(primary), group.core(primary.node)) {
+                slots.fill(all.start + core);
             }
         }
+        let live = cluster.nodes.values().filter(|node| !node.is_down);
+        let all_shards = live.filter_map(|node| addresses_of(node.info.member)).flatten().collect();
         let (local_shards, shards) = (self.local_shards.clone(), self.shards);
         let run_starts = run_starts(&addresses, SLOTS_PER_GROUP);
         let mut primaries = cluster.groups.iter().map(|group| group.configuration.primary);
@@ -296,24 +286,20 @@ impl Routes {
         self.peers.iter().find(|peer| peer.addresses.contains(&address))
     }
 
+    #[inline]
+    pub(crate) fn peer_of(&self, member: Member) -> Option<&Peer> {
+        self.peers.iter().find(|peer| peer.member == member)
+    }
+
     /// The address of the shard on `member` that is a replica or learner of `group`.
     pub(crate) fn replica_address(&self, group: u16, member: Member) -> Option<u16> {
-        let peer = self.peers.iter().find(|peer| peer.member == member)?;
+        let peer = self.peer_of(member)?;
         Some(peer.replica_addresses[usize::from(group)]).filter(|address| *address != NO_ADDRESS)
     }
 
     /// One more than the highest shard address that has been in use.
     pub(crate) fn end(&self) -> u16 {
         self.end
-    }
-
-    /// A clone in which these slots have other addresses.
-    #[cfg(test)]
-    pub(crate) fn with_slots(&self, slots: impl Iterator<Item = (u16, u16)>) -> Self {
-        let mut next = self.clone();
-        slots.for_each(|(slot, address)| next.addresses[usize::from(slot)] = address);
-        next.run_starts = run_starts(&next.addresses, 1);
-        next
     }
 }
 
@@ -339,6 +325,16 @@ fn free_addresses(peers: &[Peer], mut first: u16, count: u16) -> Option<Range<u1
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    impl Routes {
+        /// A clone in which these slots have other addresses.
+        pub(crate) fn with_slots(&self, slots: impl Iterator<Item = (u16, u16)>) -> Self {
+            let mut next = self.clone();
+            slots.for_each(|(slot, address)| next.addresses[usize::from(slot)] = address);
+            next.run_starts = run_starts(&next.addresses, 1);
+            next
+        }
+    }
 
     #[test]
     fn a_moved_slot_is_noticed_anywhere_in_a_run() {

@@ -216,7 +216,7 @@ impl<W: Wire> Turn<W> {
         }
         // Links stay open until the thread exits. A transaction continues even if its client has
         // disconnected.
-        let clients = self.wire.connections() - self.shard.env.links.count();
+        let clients = self.wire.connections() - self.shard.env.links.all.len();
         let is_drained = self.shard.worker.clients().count == 0
             && clients == 0
             && self.shard.worker.transactions().len() == 0

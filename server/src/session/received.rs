@@ -182,11 +182,8 @@ impl Received {
                     let mut request = LargeRequest::new(value)?;
                     let taken = request.extend(bytes);
                     let trailing = bytes.split_off(taken);
-                    *self = Self::Large(Box::new(LargeRequestBuffer {
-                        request,
-                        trailing,
-                        has_grown: false,
-                    }));
+                    let large = LargeRequestBuffer { request, trailing, has_grown: false };
+                    *self = Self::Large(Box::new(large));
                 }
                 Ok(false)
             }

@@ -116,11 +116,7 @@ impl Session {
     }
 
     fn begin_wait(&mut self, wait: Wait) {
-        debug_assert_eq!(
-            self.wait,
-            Wait::None,
-            "a command has run during a wait, and began {wait:?}"
-        );
+        debug_assert_eq!(self.wait, Wait::None, "a command began {wait:?} during a wait");
         self.wait = wait;
     }
 }

@@ -61,10 +61,9 @@ impl Shard {
     #[inline]
     pub(crate) fn acquire_store(&mut self, shard: u16) -> Result<(), Obstacle> {
         if shard == self.env.id {
-            Ok(())
-        } else {
-            self.loans.borrow(&mut self.env, &mut self.store, shard)
+            return Ok(());
         }
+        self.loans.borrow(&mut self.env, &mut self.store, shard)
     }
 
     /// Acquires a slot's store, if the slot may be used without a lock. Returns its shard.
@@ -81,10 +80,8 @@ impl Shard {
     #[inline]
     pub(crate) fn stamp(&mut self, slot: u16, mode: Mode) {
         let position = self.env.mail.order.current();
-        self.acquired_store(self.env.routes.shard_of(slot))
-            .participants()
-            .locks
-            .record(slot, mode, position);
+        let store = self.acquired_store(self.env.routes.shard_of(slot));
+        store.participants().locks.record(slot, mode, position);
     }
 
     /// A store that this shard has acquired.
@@ -143,13 +140,11 @@ impl Shard {
         let (now_ms, id) = (self.env.ctx.now_ms, self.env.id);
         let patience_ms =
             if self.store.is_replicated() { CLUSTER_LOCK_PATIENCE_MS } else { LOCK_PATIENCE_MS };
+        let retries_max = STORE_RETRIES_MAX + self.env.node_state.shard_count();
         let waited = &mut session.inbound_mut().waited;
         let shard = match obstacle {
             _ if !self.loans.may_borrow() => return false,
-            Obstacle::Busy(shard)
-                if usize::from(waited.retries)
-                    < STORE_RETRIES_MAX + self.env.node_state.shard_count() =>
-            {
+            Obstacle::Busy(shard) if usize::from(waited.retries) < retries_max => {
                 waited.retries += 1;
                 self.loans.await_store(&self.env, shard);
                 shard

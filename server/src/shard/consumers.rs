@@ -264,17 +264,16 @@ impl Consumers {
             Change::Removed { cause, .. } => Some(cause),
             _ => None,
         };
-        if let Some(aof_records) = &mut self.aof_records {
-            // An expired item is found expired again on replay, except on replicas, which wait for
-            // their primary to delete it. An evicted item must not reappear, since a client may
-            // have seen that it is gone.
-            let must_log = self.replicates || cause != Some(Cause::Expired);
-            if cause == Some(Cause::Evicted) || !self.is_replaying && must_log {
-                match effect.change {
-                    Change::Swapped { .. } => aof_records.push_database_map(&self.databases),
-                    _ => aof_records
-                        .push(&Effect { db: store, ..effect.shifted(self.wall_offset_ms) }),
-                }
+        // An expired item is found expired again on replay, except on replicas, which wait for
+        // their primary to delete it. An evicted item must not reappear, since a client may have
+        // seen that it is gone.
+        let must_log = self.replicates || cause != Some(Cause::Expired);
+        if let Some(records) = &mut self.aof_records
+            && (cause == Some(Cause::Evicted) || !self.is_replaying && must_log)
+        {
+            match effect.change {
+                Change::Swapped { .. } => records.push_database_map(&self.databases),
+                _ => records.push(&Effect { db: store, ..effect.shifted(self.wall_offset_ms) }),
             }
         }
         let group = group_of(effect.slot);
@@ -307,9 +306,7 @@ fn ready_key(waiters: &mut Waiters, effect: &Effect<'_>) -> Option<DbKey> {
         Change::Written { key, .. }
         | Change::Edited { key, .. }
         | Change::Patched { key, .. }
-        | Change::Removed { key, .. } => {
-            return waiters.awaited(effect.db, key);
-        }
+        | Change::Removed { key, .. } => return waiters.awaited(effect.db, key),
         Change::Flushed => waiters.flush(effect.db),
         Change::Swapped { with } => [effect.db, with].into_iter().for_each(|db| waiters.flush(db)),
         Change::ExpirySet { .. } => {}
@@ -320,16 +317,13 @@ fn ready_key(waiters: &mut Waiters, effect: &Effect<'_>) -> Option<DbKey> {
 #[cold]
 fn notify_watchers(watch: &mut WatchTable, effect: &Effect<'_>) {
     match effect.change {
-        Change::Written { .. }
-        | Change::Edited { .. }
-        | Change::Patched { .. }
-        | Change::ExpirySet { .. }
-            if watch.sleeps => {}
         Change::Written { key, .. }
         | Change::Edited { key, .. }
         | Change::Patched { key, .. }
         | Change::ExpirySet { key, .. } => {
-            watch.changed(effect.db, effect.slot, key);
+            if !watch.sleeps {
+                watch.changed(effect.db, effect.slot, key);
+            }
         }
         Change::Removed { key, .. } => watch.removed(effect.db, effect.slot, key),
         Change::Flushed => watch.flushed(effect.db, effect.slot),

@@ -552,11 +552,8 @@ impl Shard {
             Message::Routes(routes) => self.reroute(routes),
             Message::Remote { from, batch } => {
                 self.env.mail.outbox.cover(from);
-                self.env.mail.undelivered.push_back(Delivery {
-                    from,
-                    position: None,
-                    batch: *batch,
-                });
+                let delivery = Delivery { from, position: None, batch: *batch };
+                self.env.mail.undelivered.push_back(delivery);
             }
             Message::MemoryShortage { bytes } => {
                 self.store.replica_is_short(&self.env, from, bytes)
@@ -601,8 +598,7 @@ fn store_reply(session: &mut Session, reply_index: u32, bytes: &[u8], wire: &mut
             out.extend_from_slice(bytes);
         }
     } else {
-        session
-            .replies_mut()
-            .fill(reply_index, Reply { bytes: bytes.to_vec(), values: Vec::new() });
+        let reply = Reply { bytes: bytes.to_vec(), values: Vec::new() };
+        session.replies_mut().fill(reply_index, reply);
     }
 }

@@ -16,12 +16,12 @@ use velodrome_process::usage::Process;
 use velodrome_protocol::resp::{Encoder, Proto};
 use velodrome_ring::replication::Level;
 
-use crate::cluster::links::Links;
+use crate::cluster::links::{Link, Links};
 use crate::limits::{
     BATCH_CAPACITY_KEPT_BYTES, INVALIDATIONS_WAITING_MAX, LOCK_WAITERS_MAX, PUBLISHED_BYTES_MAX,
 };
 use crate::mail::Mail;
-use crate::mail::batch::{BatchEntry, Caller, Message, MessageBatch, Ticket};
+use crate::mail::batch::{Caller, Message, MessageBatch, Ticket};
 use crate::mail::mailbox::Mailboxes;
 use crate::mail::routes::Routes;
 use crate::pubsub::Publication;
@@ -72,7 +72,8 @@ impl Env {
     ) -> Self {
         let forbidden = std::env::var(FORBID_ROUTES_VAR).unwrap_or_default();
         let allows = |route| forbidden.split(',').all(|name| name != route);
-        let borrow = allows("borrow") && node_state.shard_count() > 1;
+        let shards = node_state.shard_count();
+        let borrow = allows("borrow") && shards > 1;
         Self {
             id,
             ctx: ExecContext {
@@ -81,12 +82,9 @@ impl Env {
                 ..ExecContext::default()
             },
             budget: TurnBudget::default(),
-            client_budget: ClientBudget::new(
-                node_state.client_usage.clone(),
-                node_state.shard_count(),
-            ),
+            client_budget: ClientBudget::new(node_state.client_usage.clone(), shards),
             lock_waiters_max: LOCK_WAITERS_MAX,
-            mail: Mail::new(id, node_state.shard_count()),
+            mail: Mail::new(id, shards),
             mailboxes,
             links: Links::default(),
             control_requests: Vec::new(),
@@ -193,28 +191,29 @@ impl Env {
         self.mail.outbox[to].push_message(message);
     }
 
+    /// The other shards of this node.
+    pub(crate) fn other_shards(&self) -> impl Iterator<Item = u16> + use<> {
+        (0..self.id).chain(self.id + 1..self.node_state.shard_count() as u16)
+    }
+
     /// Whether there is a link to the node at this address, even one whose send buffer is full.
     pub(crate) fn has_link(&self, address: u16) -> bool {
-        let linked = |member| self.links.all.iter().any(|link| link.peer == member);
-        self.routes.peer(address).is_some_and(|peer| linked(peer.member))
+        self.any_link(address, |_| true)
     }
 
     /// Whether the node at this address is this one, or is linked and has a feature.
     pub(crate) fn supports(&self, address: u16, feature: Features) -> bool {
-        let member = self.routes.peer(address).map(|peer| peer.member);
-        self.routes.is_local(address)
-            || self
-                .links
-                .all
-                .iter()
-                .any(|it| Some(it.peer) == member && it.features.contains(feature))
+        self.routes.is_local(address) || self.any_link(address, |it| it.features.contains(feature))
     }
 
     /// Whether requests for this address can be sent at the moment.
     pub(crate) fn reaches(&self, address: u16) -> bool {
-        let linked =
-            |member| self.links.all.iter().any(|link| link.peer == member && !link.is_full);
-        self.routes.peer(address).is_some_and(|peer| linked(peer.member))
+        self.any_link(address, |link| !link.is_full)
+    }
+
+    #[inline]
+    fn any_link(&self, address: u16, matches: impl Fn(&Link) -> bool) -> bool {
+        self.routes.peer(address).is_some_and(|peer| self.links.to(peer.member).any(matches))
     }
 
     /// Whether received batches are still unprocessed. If so, further ones stay in the mailbox.
@@ -249,29 +248,24 @@ impl Env {
         is_event: bool,
         count: Option<u32>,
     ) -> usize {
-        self.send_to_other_nodes(&Publication {
-            is_foreign_event: is_event,
-            ..publication.clone()
-        });
+        for address in self.interested_shards() {
+            let publication = Publication { is_foreign_event: is_event, ..publication.clone() };
+            self.metrics.published_to_nodes += 1;
+            self.send(address, Message::Publish { publication, count: None });
+        }
         // Publishers are delayed when too much is in transit. Writes are not, so their
         // notifications are dropped.
         let is_dropped =
             is_event && self.node_state.cross_shard_bytes.of(self.id) > PUBLISHED_BYTES_MAX;
-        let shards = if is_dropped { Vec::new() } else { self.subscribed_shards() };
+        let shards =
+            if is_dropped { Vec::new() } else { self.node_state.subscribers.nonzero().collect() };
         shards.iter().for_each(|shard| self.send_publication(*shard, publication.clone(), count));
         shards.len()
     }
 
     /// Whether a message could reach any subscriber.
     pub(crate) fn may_have_subscribers(&self) -> bool {
-        let has_subscribers = |shard: &u16| self.node_state.subscribers.of(*shard) > 0;
-        self.routes.is_clustered() || self.routes.local_shards().iter().any(has_subscribers)
-    }
-
-    /// The local shards with subscribers.
-    pub(crate) fn subscribed_shards(&self) -> Vec<u16> {
-        let shards = self.routes.local_shards().iter().copied();
-        shards.filter(|shard| self.node_state.subscribers.of(*shard) > 0).collect()
+        self.routes.is_clustered() || self.node_state.subscribers.nonzero().next().is_some()
     }
 
     pub(crate) fn send_publication(
@@ -287,13 +281,6 @@ impl Env {
     /// Whether another node may have subscribers.
     pub(crate) fn may_have_remote_subscribers(&mut self) -> bool {
         !self.interested_shards().is_empty()
-    }
-
-    fn send_to_other_nodes(&mut self, publication: &Publication) {
-        for address in self.interested_shards() {
-            self.metrics.published_to_nodes += 1;
-            self.send(address, Message::Publish { publication: publication.clone(), count: None });
-        }
     }
 
     /// A shard of each other node that may have subscribers. It asks those nodes when that is due.
@@ -321,12 +308,7 @@ impl Env {
 
     /// Promises another node's shard that there will be no subscribers here for a while, if that is so.
     pub(crate) fn answer_interest(&mut self, from: u16, asked_ms: u64) {
-        let has_subscribers = || {
-            self.routes
-                .local_shards()
-                .iter()
-                .any(|shard| self.node_state.subscribers.of(*shard) > 0)
-        };
+        let has_subscribers = || self.node_state.subscribers.nonzero().next().is_some();
         if self.node_state.silence.promise(self.ctx.now_ms, has_subscribers) {
             self.send(from, Message::NoSubscribers { asked_ms });
         }
@@ -341,31 +323,19 @@ impl Env {
 
     /// The shards of this node and of all nodes to which there is a link.
     pub(crate) fn linked_shards(&self) -> Vec<u16> {
-        let linked = self
-            .routes
-            .peers()
-            .iter()
-            .filter(|peer| self.links.all.iter().any(|link| link.peer == peer.member));
-        self.routes
-            .local_shards()
-            .iter()
-            .copied()
-            .chain(linked.flat_map(|peer| peer.addresses.clone()))
-            .collect()
+        let linked = self.routes.peers().iter().filter(|it| self.has_link(it.addresses.start));
+        let remote = linked.flat_map(|peer| peer.addresses.clone());
+        self.routes.local_shards().iter().copied().chain(remote).collect()
     }
 
     pub(crate) fn send_invalidation(&mut self, shard: u16, invalidation: Invalidation) {
-        let entries = &mut self.mail.outbox[shard].entries;
-        if let Some(BatchEntry::Message(message)) = entries.back_mut()
-            && let Message::Invalidate(pending) = &mut **message
-        {
-            if pending.len() < INVALIDATIONS_WAITING_MAX {
-                pending.push(invalidation);
-            } else {
+        let batch = &mut self.mail.outbox[shard];
+        match batch.last_message_mut() {
+            Some(Message::Invalidate(pending)) if pending.len() >= INVALIDATIONS_WAITING_MAX => {
                 *pending = vec![Invalidation::All];
             }
-            return;
+            Some(Message::Invalidate(pending)) => pending.push(invalidation),
+            _ => batch.push_message(Message::Invalidate(vec![invalidation])),
         }
-        entries.push_back(BatchEntry::Message(Box::new(Message::Invalidate(vec![invalidation]))));
     }
 }

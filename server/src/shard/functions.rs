@@ -74,11 +74,8 @@ impl Functions {
     /// Looks up a function by name, ignoring case.
     pub(crate) fn find(&self, name: &[u8]) -> Option<&Script> {
         let name = std::str::from_utf8(name).ok()?;
-        let found = self.by_name.get(name);
-        found
-            .or_else(|| self.by_name.get(&name.to_ascii_lowercase()))?
-            .last()
-            .map(|(_, script)| script)
+        let found = self.by_name.get(name).or_else(|| self.by_name.get(&name.to_ascii_lowercase()));
+        found?.last().map(|(_, script)| script)
     }
 
     pub(crate) fn count(&self) -> usize {
@@ -103,21 +100,13 @@ impl Functions {
         replaces_all: bool,
     ) -> Option<&'a str> {
         let is_added = |name: &String| added.iter().any(|library| library.name == *name);
-        let is_kept = |name: &str| {
-            !replaces_all
-                && self
-                    .by_name
-                    .get(name)
-                    .is_some_and(|all| all.iter().any(|(library, _)| !is_added(library)))
-        };
+        let is_kept = |(library, _): &(String, Script)| !replaces_all && !is_added(library);
         let mut taken = HashSet::new();
-        let mut names = added
-            .iter()
-            .flat_map(|library| &library.functions)
-            .map(|function| &*function.script.name);
-        names.find(|name| {
+        let functions = added.iter().flat_map(|library| &library.functions);
+        functions.map(|function| &*function.script.name).find(|name| {
             let name = name.to_ascii_lowercase();
-            is_kept(&name) || !taken.insert(name)
+            self.by_name.get(&name).is_some_and(|all| all.iter().any(is_kept))
+                || !taken.insert(name)
         })
     }
 }

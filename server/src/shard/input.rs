@@ -203,8 +203,8 @@ impl Shard {
         let allowance = self.allowance(wire);
         let bytes_per_reply =
             if allowance.is_tight { self.env.budget.mean_reply_bytes() } else { 0 };
-        let (authenticated, unauthenticated) =
-            (self.request_limits(), RequestLimits::unauthenticated());
+        let authenticated = RequestLimits::authenticated(self.env.config.value_len_max);
+        let unauthenticated = RequestLimits::unauthenticated();
         for (index, input) in inputs.iter_mut().enumerate().filter(|(_, input)| !input.ended) {
             let Some(session) = self.worker.session(input.conn) else {
                 input.ended = true;
@@ -380,7 +380,7 @@ impl Shard {
         }
         let request_len = request.end - request.start;
         if request_len > HEAVY_VALUE_BYTES && !self.may_write(session, prepared) {
-            if self.store.memory_requests().has_waiting_write() {
+            if self.store.has_waiting_write() {
                 // Other shards are freeing memory, so this turn has time for other clients.
                 self.env.budget.begin_slice(wire.now_ns());
             }
@@ -500,10 +500,6 @@ impl Shard {
     pub(crate) fn receives_little(&self, wire: &impl Wire) -> bool {
         self.env.ctx.now_ms < self.worker.clients().large_request_until_ms
             || self.allowance(wire).is_tight
-    }
-
-    fn request_limits(&self) -> RequestLimits {
-        RequestLimits::authenticated(self.env.config.value_len_max)
     }
 
     /// Cleans up after a closed connection.

@@ -18,7 +18,6 @@ use crate::limits::{
 use crate::mail::Delivery;
 use crate::mail::batch::{BatchEntry, Message, MessageBatch};
 use crate::pubsub::interest::Interest;
-
 use crate::session::wire::Wire;
 use crate::shard::Shard;
 use crate::tracking::Invalidation;
@@ -34,31 +33,28 @@ impl Shard {
         (peer, features): (Member, Features),
         number: u16,
     ) {
-        if self.env.links.all.iter().any(|link| link.peer == peer) {
+        if self.env.links.to(peer).next().is_some() {
             // Requests move to the new link, and must not overtake those on the old one.
             self.worker.drain_pipelines();
         }
-        let (received_ms, sent_ms) = (self.env.ctx.now_ms, 0);
-        let (received, chunks, is_full) = (Vec::new(), Vec::new(), false);
-        let lane = BulkLane::new(self.env.links.chunk_bytes);
         self.env.links.all.push(Link {
             conn,
             peer,
             features,
             number,
-            received,
-            chunks,
-            lane,
+            received: Vec::new(),
+            chunks: Vec::new(),
+            lane: BulkLane::new(self.env.links.chunk_bytes),
             slice_sender: SliceSender::default(),
             slice_receiver: SliceReceiver::default(),
-            received_ms,
+            received_ms: self.env.ctx.now_ms,
             first_received_ms: None,
-            sent_ms,
+            sent_ms: 0,
             clock_sent_ms: 0,
             clock_offset_ms: None,
             busy_until_ms: 0,
             interest: Interest::default(),
-            is_full,
+            is_full: false,
         });
         self.env.links.count_peers();
         self.store.replica_reconnected(&self.env, peer);
@@ -71,13 +67,11 @@ impl Shard {
     /// Handles bytes received over a link.
     pub(crate) fn receive_from_link(&mut self, conn: ConnId, chunk: &Chunk, wire: &mut impl Wire) {
         let now_ms = self.env.ctx.now_ms;
-        let Some(link) = self.env.links.all.iter_mut().find(|link| link.conn == conn) else {
-            return;
-        };
+        let Some(link) = self.env.links.get_mut(conn) else { return };
         link.received_ms = now_ms;
         link.first_received_ms.get_or_insert(now_ms);
         let peer = link.peer;
-        if self.env.routes.peers().iter().all(|route_peer| route_peer.member != peer) {
+        if self.env.routes.peer_of(peer).is_none() {
             // The routes will include the node shortly.
             return link.received.extend_from_slice(chunk);
         }
@@ -98,7 +92,7 @@ impl Shard {
             return wire.abort(conn);
         };
         received.drain(..consumed);
-        if let Some(link) = self.env.links.all.iter_mut().find(|link| link.conn == conn) {
+        if let Some(link) = self.env.links.get_mut(conn) {
             link.received = received;
         }
     }
@@ -131,7 +125,7 @@ impl Shard {
     }
 
     fn take_chunk(&mut self, (conn, peer): (ConnId, Member), chunk: &[u8]) -> Option<()> {
-        let link = self.env.links.all.iter_mut().find(|link| link.conn == conn)?;
+        let link = self.env.links.get_mut(conn)?;
         let mut frames = std::mem::take(&mut link.chunks);
         frames.extend_from_slice(chunk);
         let consumed = self.take_frames((conn, peer), &frames, true)?;
@@ -139,8 +133,7 @@ impl Shard {
             // Reallocate, to free the memory of a large frame.
             frames = frames[consumed..].to_vec();
         }
-        let mut links = self.env.links.all.iter_mut();
-        links.find(|link| link.conn == conn)?.chunks = frames;
+        self.env.links.get_mut(conn)?.chunks = frames;
         Some(())
     }
 
@@ -152,24 +145,22 @@ impl Shard {
         is_chunked: bool,
     ) -> Option<()> {
         // The node is not a cluster member yet, or not any more.
-        let Some(route_peer) = self.env.routes.peers().iter().find(|it| it.member == peer) else {
+        let Some(route_peer) = self.env.routes.peer_of(peer) else {
             return Some(());
         };
         let from = route_peer.addresses.clone().nth(usize::from(from))?;
         let mut batch =
             MessageBatch::read(bytes, from, to).filter(|_| self.env.routes.is_local(to))?;
         batch.queued_ns = self.env.metrics.poll_times.latest.since_ns;
-        if let Some(link) = self.env.links.all.iter_mut().find(|link| link.conn == conn) {
+        if let Some(link) = self.env.links.get_mut(conn) {
             if is_chunked {
                 link.slice_receiver.receive(&mut batch, self.store.engine().collection_seed())?;
             }
             if let Some(peer_ms) = batch.take_clock() {
                 link.update_clock_offset(self.env.ctx.now_ms, peer_ms);
             }
-            if let Some(clock_offset_ms) =
-                link.clock_offset_ms.filter(|clock_offset_ms| *clock_offset_ms != 0)
-            {
-                batch.shift_expiry_times(clock_offset_ms);
+            if let Some(offset_ms) = link.clock_offset_ms.filter(|it| *it != 0) {
+                batch.shift_expiry_times(offset_ms);
             }
         }
         if batch.is_empty() {
@@ -198,8 +189,7 @@ impl Shard {
         let unsent_bytes_max = LINK_UNSENT_BYTES_MAX + self.env.config.value_len_max;
         // The newest link of a node first: an older one may be dead.
         for link in self.env.links.all.iter_mut().rev() {
-            let Some(peer) = self.env.routes.peers().iter().find(|peer| peer.member == link.peer)
-            else {
+            let Some(peer) = self.env.routes.peer_of(link.peer) else {
                 continue;
             };
             let Some(out) = wire.output(link.conn) else { continue };
@@ -213,12 +203,8 @@ impl Shard {
             for (core, address) in peer.addresses.clone().enumerate() {
                 let Some(batch) = self.env.mail.outbox.get_mut(address) else { break };
                 if !batch.is_empty() {
-                    link.post(
-                        batch,
-                        (core as u16, self.env.id),
-                        &mut self.env.links.sliced_count,
-                        out,
-                    );
+                    let cores = (core as u16, self.env.id);
+                    link.post(batch, cores, &mut self.env.links.sliced_count, out);
                     batch.clear();
                 }
             }
@@ -282,15 +268,11 @@ impl Shard {
         let Link { peer, number, .. } = self.env.links.all.remove(at);
         self.env.links.count_peers();
         self.env.control_requests.push(ControlRequest::LinkLost { peer, link: number });
-        let Some(route_peer) = self.env.routes.peers().iter().find(|it| it.member == peer) else {
-            return;
-        };
+        let Some(route_peer) = self.env.routes.peer_of(peer) else { return };
         let addresses = route_peer.addresses.clone();
         self.deliver_to_stores(wire);
-        for shard in 0..self.env.node_state.shard_count() as u16 {
-            if shard != self.env.id {
-                self.env.send(shard, Message::NodeLost(addresses.clone()));
-            }
+        for shard in self.env.other_shards() {
+            self.env.send(shard, Message::NodeLost(addresses.clone()));
         }
         self.lost(&addresses, wire);
     }
@@ -307,9 +289,7 @@ impl Shard {
         // Close all links to the node together. Otherwise it could reply to a later request over a
         // link that only this end knows to be dead, and chunked messages would arrive late too.
         let peer = self.env.routes.peer(addresses.start).map(|peer| peer.member);
-        for link in self.env.links.all.iter().filter(|link| Some(link.peer) == peer) {
-            wire.abort(link.conn);
-        }
+        peer.iter().flat_map(|it| self.env.links.to(*it)).for_each(|link| wire.abort(link.conn));
         self.env.mail.undelivered.retain(|it| !addresses.contains(&it.from));
         self.env.mail.remote.retain(|it| !addresses.contains(&it.from));
         self.env.mail.for_stores.retain(|(_, it)| !addresses.contains(&it.from));

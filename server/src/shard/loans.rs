@@ -215,12 +215,8 @@ impl Loans {
             return !has_pending_batches(env, store.id());
         }
         let horizon = env.mailboxes.draw_number();
-        if self
-            .borrowed
-            .iter()
-            .chain(&[env.id, store.id()])
-            .any(|shard| has_pending_batches(env, *shard))
-        {
+        let acquired = [env.id, store.id()];
+        if self.borrowed.iter().chain(&acquired).any(|shard| has_pending_batches(env, *shard)) {
             return false;
         }
         env.mail.order.set_horizon(horizon, false);

@@ -53,7 +53,7 @@ impl Shard {
             || self.served_other_shard
             || self.store.wants_ticks(&self.env)
             || self.env.node_state.cross_shard_bytes.of(self.env.id) > 0
-            || !self.env.links.is_empty()
+            || !self.env.links.all.is_empty()
             || self.worker.has_retries()
             || self.worker.transactions().are_under_way()
             || !self.store.is_published(&self.env)
@@ -109,10 +109,8 @@ impl Shard {
         for session in self.worker.sessions_mut() {
             if session.take_unread_warning(now_ms) {
                 clients += 1;
-                first.get_or_insert((
-                    session.profile().peer.clone(),
-                    wire.unsent_bytes(session.conn()),
-                ));
+                let unread_bytes = wire.unsent_bytes(session.conn());
+                first.get_or_insert((session.profile().peer.clone(), unread_bytes));
             }
         }
         if let Some((peer, unread_bytes)) = first {

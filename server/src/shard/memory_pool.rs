@@ -24,7 +24,8 @@
 //! therefore never exceeds the node's limit, and no memory is lost.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
+use std::sync::atomic::{AtomicU32, AtomicU64};
 
 use velodrome_engine::EvictionEstimate;
 use velodrome_engine::limits::MEMORY_BYTES_MIN;
@@ -58,56 +59,13 @@ pub(crate) struct Pool {
 impl Pool {
     /// The spare memory, whichever limit it belongs to.
     pub(super) fn spare_bytes(&self) -> u64 {
-        self.spare.0.load(Ordering::Relaxed) & BYTES_MASK
-    }
-}
-
-/// `generation 16 │ bytes 48`: only shards that know the node's latest limit may change it.
-#[derive(Debug, Default)]
-pub(super) struct UnassignedBytes(AtomicU64);
-
-impl UnassignedBytes {
-    pub(super) fn bytes_of(word: u64, generation: u16) -> Option<u64> {
-        (word >> BYTES_BITS == u64::from(generation)).then_some(word & BYTES_MASK)
+        self.spare.0.load(Relaxed) & BYTES_MASK
     }
 
-    #[inline]
-    pub(super) fn bytes(&self, generation: u16) -> u64 {
-        Self::bytes_of(self.0.load(Ordering::Relaxed), generation).unwrap_or(0)
-    }
-
-    /// Takes up to `bytes_max` of unassigned memory, and returns how much it took: nothing if the
-    /// node's limit has changed since `generation`.
-    pub(super) fn take(&self, generation: u16, bytes_max: u64) -> u64 {
-        let generation_bits = u64::from(generation) << BYTES_BITS;
-        let rest = |word| {
-            let bytes = Self::bytes_of(word, generation).filter(|bytes| *bytes > 0)?;
-            Some(generation_bits | (bytes - bytes.min(bytes_max)))
-        };
-        let taken = self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, rest);
-        taken.map_or(0, |word| (word & BYTES_MASK).min(bytes_max))
-    }
-
-    /// Adds unassigned memory. Returns false if the node's limit has changed since `generation`.
-    pub(super) fn add(&self, generation: u16, bytes: u64) -> bool {
-        let more = |word| Self::bytes_of(word, generation).map(|_| word + bytes);
-        self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).is_ok()
-    }
-
-    /// Rescales the unassigned memory for a new `maxmemory`. Only the first shard to see the limit
-    /// does so, because that advances the generation.
-    pub(super) fn scale(&self, generation: u16, scale: &Scale) {
-        let next = u64::from(generation.wrapping_add(1)) << BYTES_BITS;
-        let scaled = |word| Some(next | scale.apply(Self::bytes_of(word, generation)?));
-        let _ = self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, scaled);
-    }
-}
-
-impl Pool {
     /// The shard that is requesting memory.
     #[inline]
     pub(super) fn requester(&self) -> Option<u16> {
-        Self::requester_of(self.request.load(Ordering::Acquire))
+        Self::requester_of(self.request.load(Acquire))
     }
 
     pub(super) fn requester_of(word: u64) -> Option<u16> {
@@ -124,34 +82,32 @@ impl Pool {
         estimate: EvictionEstimate,
         now_ms: u64,
     ) -> bool {
-        let word = self.request.load(Ordering::Relaxed);
+        let word = self.request.load(Relaxed);
         let is_taken = Self::requester_of(word).is_some_and(|requester| requester != shard);
-        let since_ms = self.since_ms.load(Ordering::Relaxed);
+        let since_ms = self.since_ms.load(Relaxed);
         let requester_bits = (u64::from(shard) + 1) << BYTES_BITS;
         let has_priority = estimate.score == u16::MAX && self.estimate().score < u16::MAX;
-        if is_taken && !has_priority && now_ms < since_ms + MEMORY_REQUEST_MS_MAX
-            || self
-                .request
-                .compare_exchange(word, requester_bits, Ordering::Relaxed, Ordering::Relaxed)
-                .is_err()
+        let must_yield = is_taken && !has_priority && now_ms < since_ms + MEMORY_REQUEST_MS_MAX;
+        if must_yield
+            || self.request.compare_exchange(word, requester_bits, Relaxed, Relaxed).is_err()
         {
             return false;
         }
         let estimate = u64::from(estimate.score) << BYTES_BITS | estimate.idle_ms.min(BYTES_MASK);
-        self.estimate.store(estimate, Ordering::Relaxed);
-        self.since_ms.store(now_ms, Ordering::Relaxed);
-        self.request.store(requester_bits | bytes.min(BYTES_MASK), Ordering::Release);
+        self.estimate.store(estimate, Relaxed);
+        self.since_ms.store(now_ms, Relaxed);
+        self.request.store(requester_bits | bytes.min(BYTES_MASK), Release);
         true
     }
 
     pub(super) fn end_request(&self, shard: u16) {
         let ended = |word| (Self::requester_of(word) == Some(shard)).then_some(0);
-        let _ = self.request.fetch_update(Ordering::Relaxed, Ordering::Relaxed, ended);
+        let _ = self.request.fetch_update(Relaxed, Relaxed, ended);
     }
 
     /// The eviction score and idle time of what the shard requesting memory would evict next.
     pub(super) fn estimate(&self) -> EvictionEstimate {
-        let word = self.estimate.load(Ordering::Relaxed);
+        let word = self.estimate.load(Relaxed);
         EvictionEstimate { score: (word >> BYTES_BITS) as u16, idle_ms: word & BYTES_MASK }
     }
 
@@ -161,8 +117,49 @@ impl Pool {
         let requested_bytes =
             |word| (Self::requester_of(word) == Some(requester)).then_some(word & BYTES_MASK);
         let rest = |word| Some(word - requested_bytes(word).filter(|it| *it > 0)?.min(bytes_max));
-        let promised = self.request.fetch_update(Ordering::Relaxed, Ordering::Relaxed, rest);
+        let promised = self.request.fetch_update(Relaxed, Relaxed, rest);
         promised.map_or(0, |word| (word & BYTES_MASK).min(bytes_max))
+    }
+}
+
+/// `generation 16 │ bytes 48`: only shards that know the node's latest limit may change it.
+#[derive(Debug, Default)]
+pub(super) struct UnassignedBytes(AtomicU64);
+
+impl UnassignedBytes {
+    pub(super) fn bytes_of(word: u64, generation: u16) -> Option<u64> {
+        (word >> BYTES_BITS == u64::from(generation)).then_some(word & BYTES_MASK)
+    }
+
+    #[inline]
+    pub(super) fn bytes(&self, generation: u16) -> u64 {
+        Self::bytes_of(self.0.load(Relaxed), generation).unwrap_or(0)
+    }
+
+    /// Takes up to `bytes_max` of unassigned memory, and returns how much it took: nothing if the
+    /// node's limit has changed since `generation`.
+    pub(super) fn take(&self, generation: u16, bytes_max: u64) -> u64 {
+        let generation_bits = u64::from(generation) << BYTES_BITS;
+        let rest = |word| {
+            let bytes = Self::bytes_of(word, generation).filter(|bytes| *bytes > 0)?;
+            Some(generation_bits | (bytes - bytes.min(bytes_max)))
+        };
+        let taken = self.0.fetch_update(Relaxed, Relaxed, rest);
+        taken.map_or(0, |word| (word & BYTES_MASK).min(bytes_max))
+    }
+
+    /// Adds unassigned memory. Returns false if the node's limit has changed since `generation`.
+    pub(super) fn add(&self, generation: u16, bytes: u64) -> bool {
+        let more = |word| Self::bytes_of(word, generation).map(|_| word + bytes);
+        self.0.fetch_update(Relaxed, Relaxed, more).is_ok()
+    }
+
+    /// Rescales the unassigned memory for a new `maxmemory`. Only the first shard to see the limit
+    /// does so, because that advances the generation.
+    pub(super) fn scale(&self, generation: u16, scale: &Scale) {
+        let next = u64::from(generation.wrapping_add(1)) << BYTES_BITS;
+        let scaled = |word| Some(next | scale.apply(Self::bytes_of(word, generation)?));
+        let _ = self.0.fetch_update(Relaxed, Relaxed, scaled);
     }
 }
 
@@ -226,7 +223,7 @@ impl PoolHandle {
         self.pool.spare.bytes(self.generation)
     }
 
-    /// Takes `working_set_bytes` or one step, whichever is more, up to `bytes_max`. Returns how much was
+    /// Takes `requested_bytes` or one step, whichever is more, up to `bytes_max`. Returns how much was
     /// available.
     pub(crate) fn take(&self, requested_bytes: u64, bytes_max: u64) -> u64 {
         let requested_bytes = requested_bytes.max(self.step_bytes()).min(bytes_max);
@@ -245,17 +242,18 @@ impl PoolHandle {
         (self.generation, self.fair_share_bytes) =
             (self.generation.wrapping_add(1), fair_share_bytes);
     }
-
-    /// All memory that is assigned to no shard.
-    #[cfg(test)]
-    pub(crate) fn unassigned_bytes(&self) -> u64 {
-        self.spare_bytes() + self.pool.granted.bytes(self.generation)
-    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    impl PoolHandle {
+        /// All memory that is assigned to no shard.
+        pub(crate) fn unassigned_bytes(&self) -> u64 {
+            self.spare_bytes() + self.pool.granted.bytes(self.generation)
+        }
+    }
 
     const MIB: u64 = 1 << 20;
 

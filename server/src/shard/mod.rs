@@ -142,9 +142,8 @@ impl Shard {
     pub(crate) fn reroute(&mut self, routes: Arc<Routes>) {
         self.env.mail.outbox.cover(routes.end() - 1);
         // Unsent replies to a forgotten incarnation must not reach the next one with its addresses.
-        for peer in
-            self.env.routes.peers().iter().filter(|it| routes.peer(it.addresses.start).is_none())
-        {
+        let before = self.env.routes.peers().iter();
+        for peer in before.filter(|it| routes.peer(it.addresses.start).is_none()) {
             peer.addresses.clone().for_each(|address| self.env.mail.outbox[address].clear());
         }
         self.forget_departed(&routes);

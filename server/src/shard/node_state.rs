@@ -279,11 +279,8 @@ impl NodeState {
 
     /// How long a request may wait for a key that has no reachable primary.
     pub(crate) fn retry_timeout_ms(&self) -> u64 {
-        if self.is_quorum_lost.load(Ordering::Relaxed) {
-            NO_QUORUM_WAIT_MS_MAX
-        } else {
-            RETRY_WAIT_MS_MAX
-        }
+        let is_quorum_lost = self.is_quorum_lost.load(Ordering::Relaxed);
+        if is_quorum_lost { NO_QUORUM_WAIT_MS_MAX } else { RETRY_WAIT_MS_MAX }
     }
 
     /// The metrics that the shards have published.
@@ -371,10 +368,8 @@ struct ClusterView {
 
 impl ClusterView {
     fn refresh(&mut self) {
-        self.reported = self
-            .committed
-            .as_ref()
-            .map(|committed| status::with_unreachable(committed, &self.unreachable));
+        let committed = self.committed.as_ref();
+        self.reported = committed.map(|it| status::with_unreachable(it, &self.unreachable));
     }
 }
 
@@ -401,5 +396,10 @@ impl PerShard {
 
     pub(crate) fn of(&self, shard: u16) -> usize {
         self.0[usize::from(shard)].load(Ordering::Relaxed)
+    }
+
+    /// The shards whose counters are above 0.
+    pub(crate) fn nonzero(&self) -> impl Iterator<Item = u16> {
+        (0..self.0.len() as u16).filter(|shard| self.of(*shard) > 0)
     }
 }

@@ -72,10 +72,8 @@ impl ScriptSources {
         let table = self.table.lock();
         names.extend(table.sources.keys().filter(|sha1| !table.evaluated.contains(sha1)).cloned());
         drop(table);
-        names
-            .into_iter()
-            .filter_map(|sha1| self.get(sha1.as_bytes(), store).map(|source| (sha1, source)))
-            .collect()
+        let with_source = |sha1: String| self.get(sha1.as_bytes(), store).map(|it| (sha1, it));
+        names.into_iter().filter_map(with_source).collect()
     }
 
     /// Caches the source of a script sent with EVAL.

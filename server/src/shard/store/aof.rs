@@ -25,7 +25,8 @@ impl Store {
             let consumers = self.engine.effects_mut();
             (consumers.is_recording, consumers.aof_records) = (true, Some(Records::default()));
             (self.aof, self.records_changes) = (Some(AofHandle::new(aof, env.id)), true);
-            return self.replication.mark_positions_unlogged();
+            let replication = &mut self.replication;
+            return replication.hosted.iter().for_each(|it| replication.unlogged_positions.add(it));
         }
         self.submit_to_aof(env);
         let consumers = self.engine.effects_mut();
@@ -63,14 +64,11 @@ impl Store {
 
     /// Marks the end of a transaction that changed several shards, so that the append-only log
     /// writes all its changes atomically.
-    pub(crate) fn end_aof_transaction(
-        &mut self,
-        env: &Env,
-        transaction: TransactionId,
-        shards: u16,
-    ) {
+    pub(crate) fn end_aof_transaction(&mut self, env: &Env, id: TransactionId, shards: u16) {
         if shards > 0 && env.node_state.aof.is_some() {
-            self.awaiting_fsync.transactions.push(MultiShardTransaction { transaction, shards });
+            self.awaiting_fsync
+                .transactions
+                .push(MultiShardTransaction { transaction: id, shards });
         }
     }
 
@@ -82,10 +80,12 @@ impl Store {
     }
 
     /// Hands the turn's changes to the append-only log. Returns whether it has accepted them.
+    #[inline]
     pub(crate) fn submit_to_aof(&mut self, env: &mut Env) -> bool {
-        if self.engine.effects().is_replaying {
-            return true;
-        }
+        env.node_state.aof.is_none() || self.engine.effects().is_replaying || self.submit(env)
+    }
+
+    fn submit(&mut self, env: &mut Env) -> bool {
         if self.replication.is_enabled() && self.aof.is_some() {
             // The replication positions must cover all changes that go into the same buffer.
             self.follow(env);
@@ -128,7 +128,7 @@ impl Store {
     pub(super) fn save_positions(&self, env: &Env, records: &mut Records) {
         // Without an append-only log to replay after it, a snapshot is not point-in-time.
         let is_mixed = self.aof.is_none();
-        for group in self.replication.groups() {
+        for group in self.replication.hosted.iter() {
             self.push_position(env, group, is_mixed, records.bytes_mut());
             self.ledger().of_group(group).for_each(|it| it.write(env.ctx.wall_offset_ms, records));
         }

@@ -43,10 +43,8 @@ impl Store {
             journal.changed_groups().map(|it| (it, Vec::new())).collect();
         let mut scratch = Vec::new();
         for (_, effect) in journal.effects() {
-            changes
-                .entry(group_of(effect.slot))
-                .or_default()
-                .push(Change::of(&effect, &mut scratch));
+            let change = Change::of(&effect, &mut scratch);
+            changes.entry(group_of(effect.slot)).or_default().push(change);
         }
         self.follow(env);
         for (group, changes) in changes {
@@ -75,11 +73,8 @@ impl Store {
         if commits && !Bug::LostRedo.is_planted() {
             self.redo(env, group, &record);
         }
-        self.engine.effects_mut().advance_record(
-            group,
-            id,
-            if commits { State::Committed } else { State::Forgotten },
-        );
+        let state = if commits { State::Committed } else { State::Forgotten };
+        self.engine.effects_mut().advance_record(group, id, state);
         self.follow(env);
         self.update_doubt(env, group);
     }

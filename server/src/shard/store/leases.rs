@@ -39,7 +39,7 @@ impl Store {
     #[cold]
     fn has_latest_of(&self, env: &Env, slot: u16, key: &[u8]) -> bool {
         let group = group_of(slot);
-        let replica = self.replication.replicas.get(usize::from(group)).and_then(Option::as_ref);
+        let replica = self.replication.replica(group);
         !self.ledger().is_in_doubt(slot)
             && self.is_leased(env, group)
             && replica.is_some_and(|it| it.is_confirmed() || !it.may_lose(|it| touches(it, key)))
@@ -57,12 +57,10 @@ impl Store {
         let mut grantors = Vec::new();
         for (group, _) in self.replication.primary_epochs() {
             let replicas = cluster.groups[usize::from(group)].configuration.copies.iter();
-            for grantor in replicas.filter_map(|it| env.routes.replica_address(group, *it)) {
-                if let Err(at) = grantors.binary_search(&grantor) {
-                    grantors.insert(at, grantor);
-                }
-            }
+            grantors.extend(replicas.filter_map(|it| env.routes.replica_address(group, *it)));
         }
+        grantors.sort_unstable();
+        grantors.dedup();
         self.replication.lease_grantors = grantors;
         self.request_leases(env);
         self.replication.read_leases.are_stale = true;
@@ -71,8 +69,7 @@ impl Store {
     /// Requests read leases. Must be called several times per lease duration.
     pub(crate) fn request_leases(&mut self, env: &mut Env) {
         let requested_ms = env.ctx.now_ms;
-        for at in 0..self.replication.lease_grantors.len() {
-            let grantor = self.replication.lease_grantors[at];
+        for &grantor in &self.replication.lease_grantors {
             if env.has_link(grantor) {
                 env.send(grantor, Message::LeaseRequest { requested_ms });
             }
@@ -94,10 +91,9 @@ impl Store {
 
     /// Recomputes until when each group may serve reads, if the leases have changed.
     pub(super) fn renew_reads(&mut self, env: &Env) {
-        if !std::mem::take(&mut self.replication.read_leases.are_stale) {
-            return;
+        if std::mem::take(&mut self.replication.read_leases.are_stale) {
+            self.replication.hosted.iter().for_each(|group| self.renew_reads_of(env, group));
         }
-        self.replication.hosted.iter().for_each(|group| self.renew_reads_of(env, group));
     }
 
     /// Updates a group's read state, since the end of a turn may have confirmed its changes, or
@@ -108,6 +104,12 @@ impl Store {
         if is_changing || !self.is_leased(env, group) {
             return self.renew_reads_of(env, group);
         }
+        self.confirm_reads_of(env, group);
+    }
+
+    /// Lets a group's lease cover all its keys, unless some change could still be lost.
+    #[inline]
+    fn confirm_reads_of(&mut self, env: &Env, group: u16) {
         let Some(replica) = &self.replication.replicas[usize::from(group)] else { return };
         let ReadLeases { leased_until_ms, confirmed_until_ms, .. } =
             &mut self.replication.read_leases;
@@ -127,13 +129,10 @@ impl Store {
                 grantor.map_or(0, |grantor| self.replication.leases.lasts_until_ms(grantor))
             }),
         };
-        let is_confirmed = (replica.is_confirmed() || env.config.consistency == Consistency::One)
-            && !self.engine.effects().ledger.has_doubt(group);
         let leases = &mut self.replication.read_leases;
         leases.leased_until_ms[usize::from(group)] = leased_until_ms;
-        leases.confirmed_until_ms[usize::from(group)] =
-            if is_confirmed { leased_until_ms } else { 0 };
         leases.have_resumed |= !was_leased && env.ctx.now_ms < leased_until_ms;
+        self.confirm_reads_of(env, group);
     }
 
     /// Stops or resumes slots after their group's records or its role have changed.

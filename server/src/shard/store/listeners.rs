@@ -118,21 +118,15 @@ impl Store {
             return;
         }
         let classes = self.engine.effects().events.classes;
+        let mut publish = |channel: &[u8], message: &[u8]| {
+            let publication = Publication::new(Topic::Channel, channel, message);
+            env.broadcast_publication(&publication, true, None);
+        };
         if classes.has('K') {
-            let channel = [format!("__keyspace@{db}__:").as_bytes(), key].concat();
-            env.broadcast_publication(
-                &Publication::new(Topic::Channel, &channel, name.as_bytes()),
-                true,
-                None,
-            );
+            publish(&[format!("__keyspace@{db}__:").as_bytes(), key].concat(), name.as_bytes());
         }
         if classes.has('E') {
-            let channel = format!("__keyevent@{db}__:{name}");
-            env.broadcast_publication(
-                &Publication::new(Topic::Channel, channel.as_bytes(), key),
-                true,
-                None,
-            );
+            publish(format!("__keyevent@{db}__:{name}").as_bytes(), key);
         }
     }
 

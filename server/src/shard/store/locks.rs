@@ -81,11 +81,8 @@ impl Store {
     pub(crate) fn locks_granted(&mut self, env: &Env, participant: &mut Participant) {
         participant.set_state(State::Running);
         let PendingStep { step, results, .. } = &mut participant.steps[0];
-        let now_ms = step
-            .now_ms
-            .or(participant.now_ms)
-            .filter(|_| !Bug::RunningClock.is_planted())
-            .unwrap_or(env.ctx.now_ms);
+        let fixed_ms = step.now_ms.or(participant.now_ms);
+        let now_ms = fixed_ms.filter(|_| !Bug::RunningClock.is_planted()).unwrap_or(env.ctx.now_ms);
         let watch = &self.engine.effects().watch;
         // A prepared change may be to a watched key.
         let is_in_doubt = |(slot, _): &(u16, Mode)| self.ledger().is_in_doubt(*slot);
@@ -121,11 +118,8 @@ impl Store {
         }
         self.commit_changes(env, participant);
         self.commit_records(participant);
-        self.end_aof_transaction(
-            env,
-            id,
-            if Bug::SeparateLogging.is_planted() { 0 } else { aof_shards },
-        );
+        let aof_shards = if Bug::SeparateLogging.is_planted() { 0 } else { aof_shards };
+        self.end_aof_transaction(env, id, aof_shards);
         let doubtful = std::mem::take(&mut participant.doubtful);
         let acks =
             request.map(|request| self.acknowledgements(env, &request.caller, |_, _| doubtful));

@@ -58,9 +58,8 @@ pub(crate) struct MemoryRequests {
 }
 
 impl MemoryRequests {
-    /// Whether a write is waiting for memory from other shards.
-    pub(crate) fn has_waiting_write(&self) -> bool {
-        self.waiting.is_some()
+    fn is_urgent(&self) -> bool {
+        self.request.as_ref().is_some_and(|request| request.is_urgent)
     }
 }
 
@@ -89,6 +88,11 @@ fn margin_of(bytes: u64) -> u64 {
 }
 
 impl Store {
+    /// Whether a write is waiting for memory from other shards.
+    pub(crate) fn has_waiting_write(&self) -> bool {
+        self.memory_requests.waiting.is_some()
+    }
+
     /// Connects the shard to the memory pool and releases the memory that it does not need.
     pub(crate) fn join_memory(&mut self, env: &Env) {
         let memory_bytes = env.node_state.memory_bytes_max.load(Ordering::Relaxed);
@@ -224,10 +228,8 @@ impl Store {
         if shortfall_bytes > 0 && has_donors {
             let since_ms = *self.memory_requests.lacks_margin_since_ms.get_or_insert(now_ms);
             let within_timeout = now_ms < since_ms + MEMORY_WAIT_MS_MAX;
-            let is_requesting =
-                self.memory_requests.request.as_ref().is_some_and(|request| request.is_urgent);
-            if !is_requesting && (within_timeout || now_ms >= self.memory_requests.backoff_until_ms)
-            {
+            let may_request = within_timeout || now_ms >= self.memory_requests.backoff_until_ms;
+            if may_request && !self.memory_requests.is_urgent() {
                 self.call(env, shortfall_bytes + margin_bytes / 2, BUSY, true);
             }
             must_wait = within_timeout && shortfall_bytes > margin_bytes / 4;
@@ -260,9 +262,7 @@ impl Store {
             self.memory_requests.request =
                 Some(MemoryRequest { bytes_left: bytes, since_ms, is_urgent });
             // Wake the other shards, which sleep if they have no clients.
-            let other_shards =
-                (0..env.node_state.shard_count() as u16).filter(|shard| *shard != id);
-            other_shards.for_each(|shard| env.send(shard, Message::MemoryRequest));
+            env.other_shards().for_each(|shard| env.send(shard, Message::MemoryRequest));
         }
     }
 
@@ -376,9 +376,7 @@ impl Store {
         }
         self.memory_requests.waiting =
             Some(WaitingWrite { len: value_len, since_ms, tried_ms: now_ms });
-        let is_requesting =
-            self.memory_requests.request.as_ref().is_some_and(|request| request.is_urgent);
-        if !is_requesting {
+        if !self.memory_requests.is_urgent() {
             self.call(env, shortfall_bytes, EvictionEstimate::BEST, true);
         }
         true
@@ -403,9 +401,7 @@ impl Store {
             let free = it.quota_bytes.saturating_sub(it.accounted_bytes) + evictable_bytes as u64;
             free.min(it.quota_bytes.saturating_sub(min_bytes))
         };
-        let other_shards =
-            (0..env.node_state.shard_count()).filter(|at| *at != usize::from(env.id));
-        other_shards.map(|at| reclaimable_bytes(env.node_state.gauges[at].snapshot())).sum::<u64>()
-            >= bytes
+        let others = env.other_shards().map(|it| env.node_state.gauges[usize::from(it)].snapshot());
+        others.map(reclaimable_bytes).sum::<u64>() >= bytes
     }
 }

@@ -176,8 +176,4 @@ impl Store {
     pub(crate) fn deferred_replies(&self) -> &DeferredReplies {
         &self.deferred_replies
     }
-
-    pub(crate) fn memory_requests(&self) -> &MemoryRequests {
-        &self.memory_requests
-    }
 }

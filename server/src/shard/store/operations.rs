@@ -193,15 +193,10 @@ impl Store {
             let mut visit =
                 |key: &[u8], item: &Item<'_>, bytes| sweep.found.visit(key, item, bytes);
             let next = self.engine.scan(db, sweep.cursor, SCAN_STEP_ITEMS_MAX, now_ms, &mut visit);
-            let found_bytes = sweep.recount();
+            let is_too_much = !env.client_budget.allows_sweep(sweep.recount());
             match (&sweep.found, next) {
-                (found, _) if !env.client_budget.allows_sweep(found_bytes) => {
-                    out.error(if let Found::Tree(_) = found {
-                        TREE_TOO_LARGE
-                    } else {
-                        TOO_MANY_KEYS
-                    });
-                }
+                (Found::Tree(_), _) if is_too_much => out.error(TREE_TOO_LARGE),
+                _ if is_too_much => out.error(TOO_MANY_KEYS),
                 (found, None) => found.answer(now_ms, out),
                 (_, Some(next)) => {
                     sweep.cursor = next;
@@ -290,7 +285,8 @@ impl Store {
     ) {
         let reader = Reader { shard: client_shard, client: caller.client };
         if caller.tracks && spec.flags.contains(flags::READONLY) {
-            self.remember_reader(env, reader, keys.clone());
+            let max = env.reader_limits(self.id);
+            keys.clone().for_each(|key| self.engine.effects_mut().track_read(key, reader, max));
         }
         let effects = self.engine.effects_mut();
         if effects.events.classes.concerns_commands() {
@@ -322,16 +318,5 @@ impl Store {
                 }
             }
         }
-    }
-
-    /// Records that a client of this or another shard has read these keys.
-    fn remember_reader<'a>(
-        &mut self,
-        env: &Env,
-        reader: Reader,
-        keys: impl Iterator<Item = &'a [u8]>,
-    ) {
-        let max = env.reader_limits(self.id);
-        keys.for_each(|key| self.engine.effects_mut().track_read(key, reader, max));
     }
 }

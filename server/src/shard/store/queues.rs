@@ -24,43 +24,34 @@ impl Store {
     pub(crate) fn queues(&self, env: &Env) -> Vec<Queue> {
         let effects = self.engine.effects();
         let keys: BTreeSet<_> = effects.queues.keys().chain(effects.waiters.keys()).collect();
-        let found = keys.into_iter().filter(|(_, key)| self.owns(env, slot(key))).filter_map(
-            |(db, key)| {
-                let (blocked, awaits_list) = effects.waiters.blocked_on(db, key);
-                let backlog = self
-                    .backlog(env, db, key, 1)
-                    .or(awaits_list.then_some(Backlog { len: 0, groups: None }))?;
-                let has_consumers =
-                    blocked > 0 || backlog.groups.as_ref().is_some_and(|it| !it.is_empty());
-                Some((Reverse((has_consumers, backlog.len)), db, key, blocked))
-            },
-        );
-        let ranked: BTreeSet<_> = found.collect();
-        let queues = ranked.into_iter().take(REPORTED_MAX).map(
-            |(Reverse((_, length)), db, key, blocked_clients)| {
-                let groups = self.backlog(env, db, key, GROUPS_MAX).and_then(|it| it.groups);
-                Queue {
-                    key: printable(key),
-                    db,
-                    type_name: if groups.is_some() { "stream" } else { "list" }.to_owned(),
-                    node: env.node_state.name.clone(),
-                    length,
-                    blocked_clients,
-                    groups: groups.into_iter().flatten().map(group_of).collect(),
-                }
-            },
-        );
-        queues.collect()
+        let mut ranked = BTreeSet::new();
+        for (db, key) in keys.into_iter().filter(|(_, key)| self.owns(env, slot(key))) {
+            let (blocked, awaits_list) = effects.waiters.blocked_on(db, key);
+            let empty_list = awaits_list.then_some(Backlog { len: 0, groups: None });
+            let Some(backlog) = self.backlog(env, db, key, 1).or(empty_list) else { continue };
+            let has_consumers = blocked > 0 || has_groups(&backlog);
+            ranked.insert((Reverse((has_consumers, backlog.len)), db, key, blocked));
+        }
+        let describe = |(Reverse((_, length)), db, key, blocked_clients)| {
+            let groups = self.backlog(env, db, key, GROUPS_MAX).and_then(|it| it.groups);
+            Queue {
+                key: printable(key),
+                db,
+                type_name: if groups.is_some() { "stream" } else { "list" }.to_owned(),
+                node: env.node_state.name.clone(),
+                length,
+                blocked_clients,
+                groups: groups.into_iter().flatten().map(group_of).collect(),
+            }
+        };
+        ranked.into_iter().take(REPORTED_MAX).map(describe).collect()
     }
 
     /// Makes room for further queues, and warns once if eviction endangers them.
     pub(crate) fn check_queues(&mut self, env: &Env) {
         let queues = &self.engine.effects().queues;
         if queues.is_full() {
-            let len = |db, key| {
-                self.backlog(env, db, key, 1)
-                    .map(|it| (it.groups.is_some_and(|it| !it.is_empty()), it.len))
-            };
+            let len = |db, key| self.backlog(env, db, key, 1).map(|it| (has_groups(&it), it.len));
             let mut ranked: Vec<_> =
                 queues.keys().map(|(db, key)| (len(db, key), db, key.to_vec())).collect();
             ranked.sort_unstable();
@@ -89,27 +80,20 @@ impl Store {
     }
 
     fn backlog(&self, env: &Env, db: u8, key: &[u8], listed_max: usize) -> Option<Backlog> {
-        data::backlog(
-            &self.engine,
-            &self.engine.hasher().key(db, slot(key), key),
-            listed_max,
-            &env.ctx,
-        )
+        let key = self.engine.hasher().key(db, slot(key), key);
+        data::backlog(&self.engine, &key, listed_max, &env.ctx)
     }
+}
+
+fn has_groups(backlog: &Backlog) -> bool {
+    backlog.groups.as_ref().is_some_and(|groups| !groups.is_empty())
 }
 
 fn group_of(group: GroupBacklog) -> ConsumerGroup {
     let GroupBacklog { name, lag, pending, consumer_count, consumers } = group;
-    let consumers = consumers.into_iter().map(|(name, pending, idle_ms)| Consumer {
-        name: printable(&name),
-        pending,
-        idle_ms,
-    });
-    ConsumerGroup {
-        name: printable(&name),
-        lag,
-        pending,
-        consumer_count,
-        consumers: consumers.collect(),
-    }
+    let consumers = consumers
+        .into_iter()
+        .map(|(name, pending, idle_ms)| Consumer { name: printable(&name), pending, idle_ms })
+        .collect();
+    ConsumerGroup { name: printable(&name), lag, pending, consumer_count, consumers }
 }

@@ -13,7 +13,6 @@ use std::sync::atomic::Ordering;
 
 use velodrome_config::Config;
 use velodrome_engine::limits::MEMORY_BYTES_MIN;
-use velodrome_metrics::gauges::Snapshot;
 
 use crate::limits::LIMIT_CHANGES_MAX;
 use crate::mail::batch::{Message, Quota};
@@ -149,31 +148,21 @@ impl Store {
     /// half of the difference, so that all shards fill up at the same time.
     pub(crate) fn balance_quota(&mut self, env: &mut Env) {
         let Some(items_max) = self.engine.limits().items_max else { return };
-        let is_proactive = self.engine.policy().can_reject_writes();
-        let free_items = |it: &Snapshot| it.quota_items.saturating_sub(it.items);
         let local_free = items_max.saturating_sub(self.engine.stats().items);
-        let request = self.richest(env, free_items).and_then(|(donor, donor_free)| {
-            let items = if is_proactive {
-                half_difference(donor_free, local_free)
-            } else {
-                items_max.div_ceil(8)
-            };
-            let is_short = is_proactive || local_free == 0 && donor_free > 1;
-            (is_short && items > 0).then_some((donor, items))
+        let free_items = env.other_shards().map(|shard| {
+            let published = env.node_state.gauges[usize::from(shard)].snapshot();
+            (published.quota_items.saturating_sub(published.items), shard)
         });
-        if let Some((donor, items)) = request {
+        let Some((donor_free, donor)) = free_items.max() else { return };
+        let items = match self.engine.policy().can_reject_writes() {
+            true if donor_free / 2 >= local_free => (donor_free - local_free) / 2,
+            false if local_free == 0 && donor_free > 1 => items_max.div_ceil(8),
+            _ => 0,
+        };
+        if items > 0 {
             let generation = self.node_limits.item_generation;
             env.send(donor, Message::QuotaRequest(Quota { items, generation }));
         }
-    }
-
-    /// The other shard with the most `free_items`, and how many it has.
-    fn richest(&self, env: &Env, free_items: impl Fn(&Snapshot) -> u64) -> Option<(u16, u64)> {
-        let other_shards =
-            (0..env.node_state.shard_count()).filter(|at| *at != usize::from(env.id));
-        let free_by_shard =
-            other_shards.map(|at| (at as u16, free_items(&env.node_state.gauges[at].snapshot())));
-        free_by_shard.max_by_key(|(_, free_items)| *free_items)
     }
 
     /// Gives another shard what this one can spare.
@@ -203,11 +192,6 @@ impl Store {
             env.send(from, Message::QuotaGrant(Quota { items, generation }));
         }
     }
-}
-
-/// Half of the difference between `most` and `own`, if `most` is at least twice as much.
-fn half_difference(donor_free: u64, local_free: u64) -> u64 {
-    if donor_free / 2 >= local_free { donor_free.saturating_sub(local_free) / 2 } else { 0 }
 }
 
 #[cfg(test)]

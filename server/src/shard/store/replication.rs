@@ -13,7 +13,7 @@ use std::ops::Range;
 
 use smallvec::SmallVec;
 use velodrome_control::ControlRequest;
-use velodrome_engine::{Effect, EngineError, Key};
+use velodrome_engine::{Effect, EngineError, Item, Key};
 use velodrome_ring::cluster::{Cluster, GROUP_COUNT, SLOTS_PER_GROUP, core_in_order, group_of};
 use velodrome_ring::replication::{
     Action, BEAT_MS, Level, Member, Message as ReplicationMessage, Outcome, QUIET_BEAT_MS, Refusal,
@@ -26,7 +26,7 @@ use crate::limits::{
     COMMANDS_PER_BATCH_MAX, COMPOUND_CHANGE_BYTES_MAX, RANGE_BYTES_MAX, RESYNC_QUIET_MS,
     UNCOMMITTED_BYTES_MAX,
 };
-use crate::mail::batch::{BatchEntry, Message};
+use crate::mail::batch::Message;
 use crate::mail::groups::GroupSet;
 use crate::mail::replication::{Change, GroupMessage};
 use crate::shard::consumers::{Engine, RecordedChange};
@@ -93,13 +93,9 @@ impl Store {
         self.replication.replicas = (0..GROUP_COUNT).map(|_| None).collect();
         self.replication.hosted = GroupSet::default();
         for (group, state) in (0..).zip(&cluster.groups) {
-            let replication_position =
-                recovered.get(&group).and_then(|logged| logged.within(cluster));
-            match replication_position.filter(|_| state.core(me.node) == Some(env.id)) {
-                Some(replication_position) => {
-                    let replica = Replica::returned(me, replication_position);
-                    self.replication.set_replica(group, Some(replica));
-                }
+            let logged = recovered.get(&group).and_then(|logged| logged.within(cluster));
+            match logged.filter(|_| state.core(me.node) == Some(env.id)) {
+                Some(at) => self.replication.set_replica(group, Some(Replica::returned(me, at))),
                 None => self.clear_group(env, group),
             }
             if core_in_order(group, env.node_state.shard_count() as u16) == env.id {
@@ -142,10 +138,9 @@ impl Store {
             // A range that fails halfway has removed data that the replica had acknowledged.
             let is_range = matches!(action, Action::Replace { .. });
             if let Err(error) = self.carry_out(env, group, action) {
-                self.rewind(
-                    group,
-                    if is_range { Version::default() } else { replication_position.position },
-                );
+                let kept =
+                    if is_range { Version::default() } else { replication_position.position };
+                self.rewind(group, kept);
                 tracing::error!(group, refused = %error, "a replicated write failed: the group resynchronises");
                 break;
             }
@@ -187,29 +182,19 @@ impl Store {
             }
             Action::Send(to, message) => self.send_replication(env, to, group, message),
             Action::SendRange { to, epoch, seq, after } => {
-                let mut items = Vec::new();
-                let mut scratch = Vec::new();
+                let (mut items, mut scratch) = (Vec::new(), Vec::new());
+                let mut add = |key: &Key<'_>, item: &Item<'_>| {
+                    items.push((Default::default(), Change::of(&item.written(key), &mut scratch)));
+                };
                 // With expired items, whose TTL a running transaction may still extend.
-                let until = self.engine.export_range(
-                    slots_of(group),
-                    after,
-                    RANGE_BYTES_MAX,
-                    0,
-                    &mut |key, item| {
-                        let change = Change::of(&item.written(key), &mut scratch);
-                        items.push((Default::default(), change));
-                    },
-                );
+                let until =
+                    self.engine.export_range(slots_of(group), after, RANGE_BYTES_MAX, 0, &mut add);
                 if until.is_none() {
                     let records = self.ledger().of_group(group);
                     items.extend(records.map(|record| (Default::default(), record.encoded())));
                 }
-                self.send_replication(
-                    env,
-                    to,
-                    group,
-                    ReplicationMessage::Range { epoch, seq, after, until, items },
-                );
+                let range = ReplicationMessage::Range { epoch, seq, after, until, items };
+                self.send_replication(env, to, group, range);
             }
             Action::Apply(_, change) => {
                 for effect in change.effects() {
@@ -281,15 +266,13 @@ impl Store {
         if !env.reaches(address) {
             return;
         }
-        let entries = &mut env.mail.outbox[address].entries;
-        if let Some(BatchEntry::Message(boxed)) = entries.back_mut()
-            && let Message::Replication(messages) = &mut **boxed
-        {
+        let batch = &mut env.mail.outbox[address];
+        if let Some(Message::Replication(messages)) = batch.last_message_mut() {
             return messages.push((group, message));
         }
         let mut messages = Vec::with_capacity(1 + self.replication.changed.len());
         messages.push((group, message));
-        entries.push_back(BatchEntry::Message(Box::new(Message::Replication(messages))));
+        batch.push_message(Message::Replication(messages));
     }
 
     /// Handles replication messages from another node.
@@ -430,9 +413,7 @@ impl Store {
             if Some(replica) == self.replication.me {
                 return Some(core);
             }
-            env.routes
-                .replica_address(group_of(slot), replica)
-                .filter(|address| env.reaches(*address))
+            env.routes.replica_address(group_of(slot), replica).filter(|it| env.reaches(*it))
         });
         addresses.min()
     }

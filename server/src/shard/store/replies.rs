@@ -246,11 +246,10 @@ impl Store {
         decided.sort_unstable_by_key(|(number, _)| *number);
         decided.retain(|&(number, outcome)| {
             // Over a borrower's link, a transaction's part could overtake the end of its step.
+            let is_remote_part =
+                |it: &mut DeferredReply| !env.routes.is_local(it.to) && it.ticket.part().is_some();
             let is_for_owner = env.id != self.id
-                && self
-                    .deferred_replies
-                    .get_mut(number)
-                    .is_some_and(|it| !env.routes.is_local(it.to) && it.ticket.part().is_some());
+                && self.deferred_replies.get_mut(number).is_some_and(is_remote_part);
             if !is_for_owner {
                 self.confirmed(env, number, outcome);
             }
@@ -259,37 +258,17 @@ impl Store {
         self.replication.outcomes = decided;
     }
 
-    /// Someone for whom a reply waits may never confirm it. The client hears `doubt` instead.
-    fn mark_uncertain(&mut self, env: &mut Env, number: u64, doubt: &'static str) {
-        if let Some(held) = self.deferred_replies.get_mut(number) {
-            held.uncertain_error = doubt;
-        }
-        self.confirmed(env, number, Outcome::Uncertain);
-    }
-
     /// Someone for whom a reply waits has confirmed it, or never will.
     pub(super) fn confirmed(&mut self, env: &mut Env, number: u64, outcome: Outcome) {
         let Some(answer) = self.deferred_replies.acknowledge(number, outcome) else { return };
-        let DeferredReply {
-            to,
-            ticket,
-            proto,
-            bytes,
-            tail,
-            values,
-            uncertain,
-            uncertain_error: doubt,
-            counted,
-            ..
-        } = answer;
-        if let Some(counted) = counted {
+        let DeferredReply { to, ticket, proto, bytes, tail, values, .. } = answer;
+        if let Some(counted) = answer.counted {
             return env.answer(to, ticket, proto, |out| self.write_counts(&counted, out));
         }
-        let batch = &mut env.mail.outbox[to];
-        if uncertain {
-            Encoder::new(&mut batch.reply_bytes, proto).error(doubt);
-            return batch.push_reply(ticket, None);
+        if answer.uncertain {
+            return env.answer(to, ticket, proto, |out| out.error(answer.uncertain_error));
         }
+        let batch = &mut env.mail.outbox[to];
         if let Ticket::Reply { conn, reply_index } = ticket
             && !values.is_empty()
         {
@@ -332,9 +311,8 @@ impl Store {
     }
 
     fn is_fsynced(&self, buffers: u64) -> bool {
-        self.aof
-            .as_ref()
-            .is_some_and(|end| end.aof.durable(self.id) >= buffers && !end.aof.is_incomplete())
+        let aof = self.aof.as_ref().map(|end| &end.aof);
+        aof.is_some_and(|aof| aof.durable(self.id) >= buffers && !aof.is_incomplete())
     }
 
     /// Asks for an fsync if WAITAOF waits for one.
@@ -368,15 +346,11 @@ impl Store {
 
     /// Whether replies can be sent that have waited.
     pub(crate) fn has_durable_replies(&self) -> bool {
-        if self.has_log_failed()
-            || self.awaiting_fsync.waits.iter().any(|(buffers, ..)| self.is_wait_over(*buffers))
-        {
-            return true;
-        }
-        let AwaitingFsync { replies: answers, acks: confirmations, .. } = &self.awaiting_fsync;
-        let first = answers.front().map(|(buffer, _)| *buffer);
-        let first = first.into_iter().chain(confirmations.front().map(|(buffer, ..)| *buffer));
-        first.min().is_some_and(|buffer| buffer <= self.durable_buffers())
+        let AwaitingFsync { replies, acks, waits, .. } = &self.awaiting_fsync;
+        let first = replies.front().map(|it| it.0).into_iter().chain(acks.front().map(|it| it.0));
+        self.has_log_failed()
+            || waits.iter().any(|(buffers, ..)| self.is_wait_over(*buffers))
+            || first.min().is_some_and(|buffer| buffer <= self.durable_buffers())
     }
 
     /// Sends the replies whose changes have become durable.
@@ -386,21 +360,21 @@ impl Store {
         }
         let durable = self.durable_buffers();
         loop {
-            let AwaitingFsync { replies: answers, acks: confirmations, .. } =
-                &mut self.awaiting_fsync;
-            if let Some((_, number)) = answers.pop_front_if(|(buffer, _)| *buffer <= durable) {
+            let AwaitingFsync { replies, acks, .. } = &mut self.awaiting_fsync;
+            if let Some((_, number)) = replies.pop_front_if(|(buffer, _)| *buffer <= durable) {
                 self.confirmed(env, number, Outcome::Confirmed);
-            } else if let Some((_, to, mail)) =
-                confirmations.pop_front_if(|(buffer, ..)| *buffer <= durable)
-            {
-                self.send_replication(env, to, mail.0, mail.1);
+            } else if let Some((_, to, ack)) = acks.pop_front_if(|(it, ..)| *it <= durable) {
+                self.send_replication(env, to, ack.0, ack.1);
             } else {
                 break;
             }
         }
         if self.has_log_failed() {
             for (_, number) in std::mem::take(&mut self.awaiting_fsync.replies) {
-                self.mark_uncertain(env, number, MAY_NOT_LAST);
+                if let Some(reply) = self.deferred_replies.get_mut(number) {
+                    reply.uncertain_error = MAY_NOT_LAST;
+                }
+                self.confirmed(env, number, Outcome::Uncertain);
             }
         }
     }

@@ -81,9 +81,9 @@ impl Store {
             return Some(self.protect_string(env).into());
         }
         let snapshots = env.node_state.snapshots.as_ref()?;
-        let snapshot_id = snapshots.current_id();
+        let snapshot = snapshots.current_id();
         let is_done =
-            self.snapshot_cursor.snapshot == snapshot_id && self.snapshot_cursor.next.is_none();
+            self.snapshot_cursor.snapshot == snapshot && self.snapshot_cursor.next.is_none();
         if is_done || !snapshots.is_running() {
             return None;
         }
@@ -98,12 +98,8 @@ impl Store {
             return Some(1);
         }
         let snapshots = Arc::clone(snapshots);
-        if self.snapshot_cursor.snapshot != snapshot_id {
-            self.snapshot_cursor = SnapshotCursor {
-                snapshot: snapshot_id,
-                next: Some(0),
-                ..SnapshotCursor::default()
-            };
+        if self.snapshot_cursor.snapshot != snapshot {
+            self.snapshot_cursor = SnapshotCursor { snapshot, next: Some(0), ..Default::default() };
         }
         let from = self.snapshot_cursor.next.filter(|_| snapshots.has_capacity(env.id))?;
         let uncommitted = self.participants().first_uncommitted_slot(export_slot(from));
@@ -139,7 +135,7 @@ impl Store {
         }
         self.snapshot_cursor.owed_bytes -= items.len() as i64;
         let end = self.snapshot_cursor.next.is_none().then(|| self.logged_buffers());
-        snapshots.submit(env.id, ItemChunk { snapshot: snapshot_id, items, end });
+        snapshots.submit(env.id, ItemChunk { snapshot, items, end });
         let now_ns = wire.now_ns();
         self.snapshot_cursor.paused_until_ns = now_ns + (now_ns - began_ns) * SNAPSHOT_PAUSE_FACTOR;
         if self.protect_string(env) { Some(1) } else { self.snapshot_cursor.next.map(|_| 0) }

@@ -223,10 +223,7 @@ pub(crate) fn profile(socket: &OwnedFd, listener: ListenerKind) -> Profile {
     let local = socket.local_addr().ok();
     let unix = local.as_ref().is_some_and(SockAddr::is_unix);
     let path = local.as_ref().and_then(SockAddr::as_pathname).map(|path| path.display());
-    let local_text = match path {
-        Some(path) => format!("{path}:0"),
-        None => format_address(local.as_ref()),
-    };
+    let local_text = path.map_or_else(|| format_address(local.as_ref()), |it| format!("{it}:0"));
     let peer =
         if unix { local_text.clone() } else { format_address(socket.peer_addr().ok().as_ref()) };
     let is_memcached = listener.service == Service::Memcached;

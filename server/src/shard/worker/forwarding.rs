@@ -80,12 +80,9 @@ struct WaitingRequest {
 #[derive(Debug)]
 struct SentRequest {
     queue: QueueKey,
-    ticket: Ticket,
-    proto: Proto,
+    request: Request,
     to: u16,
     writes: bool,
-    /// The client has CLIENT TRACKING on.
-    tracks: bool,
     until_ms: u64,
 }
 
@@ -193,10 +190,8 @@ impl Worker {
     /// Makes connections wait for their outstanding replies, because later requests will take
     /// another path.
     pub(crate) fn drain_pipelines(&mut self) {
-        for session in self.sessions_mut() {
-            if !session.replies().is_empty() {
-                session.drain();
-            }
+        for session in self.sessions_mut().filter(|session| !session.replies().is_empty()) {
+            session.drain();
         }
     }
 
@@ -233,27 +228,19 @@ impl Worker {
         queue: QueueKey,
         waiting: &WaitingRequest,
     ) {
-        let WaitingRequest { request, spec, until_ms, .. } = waiting;
-        let writes = packed_exec::may_write(spec);
-        let (ticket, proto, tracks) = (request.ticket, request.caller.proto, request.caller.tracks);
+        let WaitingRequest { request, spec, until_ms, .. } = *waiting;
+        let (writes, slot) = (packed_exec::may_write(spec), request.slot);
         let reply_index = self.forwarding.next_id;
         self.forwarding.next_id = reply_index.wrapping_add(1);
-        let until_ms = *until_ms;
-        let sent = SentRequest { queue, ticket, proto, to, writes, tracks, until_ms };
+        let sent = SentRequest { queue, request, to, writes, until_ms };
         self.forwarding.sent.insert(reply_index, sent);
         let offset = env.mail.order.next_offset();
         let batch = &mut env.mail.outbox[to];
         let args = batch.args.push_received(waiting.args.all());
         // Never chunked: its client may not wait for the reply, so its next request would overtake
         // it.
-        let forwarded = ForwardedRequest {
-            spec: Some(spec),
-            reply_index,
-            args,
-            slot: request.slot,
-            offset,
-            is_large: false,
-        };
+        let forwarded =
+            ForwardedRequest { spec: Some(spec), reply_index, args, slot, offset, is_large: false };
         batch.push_request(conn, request.caller, forwarded);
         env.mail.outstanding += usize::from(env.routes.is_local(to));
     }
@@ -267,9 +254,9 @@ impl Worker {
         tail: Option<ZeroCopyValue>,
     ) {
         if let Some(sent) = self.forwarding.sent.remove(&reply_index) {
-            self.end_forwarding(env, sent.queue.from, sent.ticket, reply, tail);
+            self.end_forwarding(env, sent.queue.from, sent.request.ticket, reply, tail);
             self.end_running(env, sent.queue, reply);
-            if sent.tracks {
+            if sent.request.caller.tracks {
                 // The shard that owns the key does not know the client, so it cannot send
                 // invalidations.
                 env.send_invalidation(sent.queue.from, Invalidation::All);
@@ -329,8 +316,9 @@ impl Worker {
         });
         let all = self.forwarding.sent.extract_if(|_, sent| addresses.contains(&sent.to));
         let lost: Vec<SentRequest> = all.map(|(_, sent)| sent).collect();
-        for SentRequest { queue, ticket, proto, writes, .. } in lost {
-            self.end_forwarding(env, queue.from, ticket, &node_lost_reply(writes, proto), None);
+        for SentRequest { queue, request, writes, .. } in lost {
+            let reply = node_lost_reply(writes, request.caller.proto);
+            self.end_forwarding(env, queue.from, request.ticket, &reply, None);
             self.end_running(env, queue, &node_lost_reply(writes, Proto::Resp2));
         }
     }

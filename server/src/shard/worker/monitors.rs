@@ -106,8 +106,7 @@ impl Worker {
         if self.sessions.monitor_buffer.is_empty() {
             return;
         }
-        let shards = 0..env.node_state.shard_count() as u16;
-        let to: Vec<u16> = shards.filter(|shard| env.node_state.monitors.of(*shard) > 0).collect();
+        let to: Vec<u16> = env.node_state.monitors.nonzero().collect();
         if to.iter().any(|shard| env.node_state.monitor_bytes.of(*shard) > MONITOR_BYTES_MAX) {
             return;
         }

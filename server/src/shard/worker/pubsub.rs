@@ -118,11 +118,10 @@ impl Worker {
         let number = self.pubsub.next_count;
         self.pubsub.next_count = number.wrapping_add(1);
         let pending_shards = env.broadcast_publication(publication, false, Some(number));
-        let count = ReceiverCount { ticket, receivers: 0, pending_shards };
         if pending_shards == 0 {
-            return self.answer_count(env, &count);
+            return env.answer(env.id, ticket, Proto::Resp2, |out| out.integer(0));
         }
-        self.pubsub.counts.insert(number, count);
+        self.pubsub.counts.insert(number, ReceiverCount { ticket, receivers: 0, pending_shards });
     }
 
     /// Handles a published message. `count` is the id under which its receivers are counted, if
@@ -138,8 +137,8 @@ impl Worker {
         if env.routes.is_local(from) {
             env.node_state.cross_shard_bytes.sub(from, publication.len());
         } else if env.node_state.cross_shard_bytes.of(env.id) <= PUBLISHED_BYTES_MAX {
-            let id = env.id;
-            for shard in env.subscribed_shards().into_iter().filter(|shard| *shard != id) {
+            let others = env.node_state.subscribers.nonzero().filter(|shard| *shard != env.id);
+            for shard in others.collect::<Vec<_>>() {
                 env.send_publication(shard, publication.clone(), None);
             }
         }
@@ -160,17 +159,12 @@ impl Worker {
         let Some(count) = self.pubsub.counts.get_mut(&number) else { return };
         count.receivers += receivers;
         count.pending_shards -= 1;
-        if count.pending_shards == 0
-            && let Some(count) = self.pubsub.counts.remove(&number)
-        {
-            self.answer_count(env, &count);
+        if count.pending_shards == 0 {
+            env.answer(env.id, count.ticket, Proto::Resp2, |out| {
+                out.integer(count.receivers.into())
+            });
+            self.pubsub.counts.remove(&number);
         }
-    }
-
-    fn answer_count(&mut self, env: &mut Env, count: &ReceiverCount) {
-        env.answer(env.id, count.ticket, Proto::Resp2, |out| {
-            out.integer(count.receivers.into());
-        });
     }
 
     /// How many clients of this shard would receive a message.

@@ -171,11 +171,8 @@ impl Worker {
         let Some(session) = self.session(conn) else { return };
         let (from, redirect) = (session.id(), session.tracking().and_then(|it| it.redirect));
         if let Some(to) = redirect {
-            let shard = env.node_state.shard_of_client(to);
-            return env.send(
-                shard,
-                Message::RedirectInvalidation { from, to, keys: keys.map(<[_]>::to_vec) },
-            );
+            let message = Message::RedirectInvalidation { from, to, keys: keys.map(<[_]>::to_vec) };
+            return env.send(env.node_state.shard_of_client(to), message);
         }
         // As in Redis, a RESP2 client receives invalidations only through REDIRECT.
         if session.proto() == Proto::Resp3 {

@@ -817,7 +817,10 @@ impl<A: Actor> SimCluster<A> {
                 let node = self.node_of(**replica).and_then(|at| self.nodes[at].as_ref());
                 node.is_some_and(|node| {
                     let mut shards = node.shards.turns.iter().map(|turn| &turn.shard);
-                    shards.any(|shard| shard.store.replication().is_complete(number, epoch))
+                    shards.any(|shard| {
+                        let replica = shard.store.replication().replica(number);
+                        replica.is_some_and(|replica| replica.position().epoch() == epoch)
+                    })
                 })
             };
             let intact = replicas.iter().filter(is_intact).count();
