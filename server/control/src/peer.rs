@@ -9,6 +9,7 @@ use socket2::SockRef;
 use tokio::io::BufReader;
 use tokio::net::TcpStream;
 use tokio::sync::{mpsc, oneshot};
+use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 use velodrome_ring::NodeId;
 use velodrome_tls::peers;
@@ -156,7 +157,9 @@ async fn run_connection(
     let (incoming, mut outgoing) = tokio::io::split(stream);
     let mut incoming = BufReader::new(incoming);
     let pending = PendingCalls::default();
-    let mut receiver = tokio::spawn({
+    // Dropping it ends the task and closes the socket, also when this future is cancelled.
+    let mut receiver = JoinSet::new();
+    receiver.spawn({
         let (local, pending) = (local.clone(), pending.clone());
         async move {
             while let Ok((id, response)) = message::receive::<Response>(&mut incoming).await {
@@ -182,8 +185,7 @@ async fn run_connection(
         }
         next = tokio::select! {
             next = calls.recv() => next,
-            _ = &mut receiver => break,
+            _ = receiver.join_next() => break,
         };
     }
-    receiver.abort();
 }
