@@ -183,9 +183,9 @@ pub(crate) const YIELD_PAUSE_FACTOR: u64 = 8;
 /// A shard that shares its CPU with other programs yields it after serving this many connections in
 /// one turn. Under lighter load that would only delay the replies.
 pub(crate) const YIELD_CONNECTIONS_MIN: usize = 2;
-/// How long earlier replies wait for that of a transaction on other shards. Pipelined transactions
-/// take a round trip each, and sending their replies one by one costs a fifth of the throughput.
-pub(crate) const TRANSACTION_CORK_US_MAX: u64 = 1_000;
+/// How long earlier replies, such as `QUEUED`, wait for that of a transaction, which may take a round
+/// trip to other shards or to replicas. Sending them apart costs a fifth of the throughput.
+pub(crate) const TRANSACTION_CORK_US_MAX: u64 = 5_000;
 /// How long a shard spins for its own store before its thread parks.
 pub(crate) const RECLAIM_SPIN_NS_MAX: u64 = 3_000;
 

@@ -50,7 +50,7 @@ pub(crate) struct Routes {
     all_shards: Vec<u16>,
     /// Every group has had a primary at some point since this node started.
     was_served: bool,
-    has_one_primary: bool,
+    batch_slot: Option<u16>,
     is_sole_primary: bool,
     /// The groups that a simulated cluster creates. The others have no keys and need no primary.
     #[cfg(test)]
@@ -83,7 +83,7 @@ impl Routes {
             local_shards: (0..shards).collect(),
             all_shards: (0..shards).collect(),
             was_served: true,
-            has_one_primary: false,
+            batch_slot: None,
             is_sole_primary: false,
             #[cfg(test)]
             groups: GroupSet::ALL,
@@ -150,10 +150,11 @@ impl Routes {
         let (local_shards, shards) = (self.local_shards.clone(), self.shards);
         let run_starts = run_starts(&addresses, SLOTS_PER_GROUP);
         let mut primaries = cluster.groups.iter().map(|group| group.configuration.primary);
+        let first_served = addresses.iter().position(|address| *address != NO_ADDRESS);
         let was_served =
             self.was_served || primaries.all(|it| it.is_some_and(|it| cluster.is_member(it)));
         Self {
-            has_one_primary: cluster.is_together(),
+            batch_slot: first_served.filter(|_| cluster.is_together()).map(|slot| slot as u16),
             is_sole_primary: cluster.sole_primary().is_some_and(|it| it.member == me),
             cluster: Some(cluster),
             shards,
@@ -185,13 +186,13 @@ impl Routes {
             .map(|address| if self.all_shards.contains(address) { *address } else { NO_ADDRESS })
     }
 
-    /// Whether one node is the primary of all groups, other than during a failover or a handover.
+    /// With one primary for all groups: a slot whose shard coordinates the transactions across groups.
     #[inline]
-    pub(crate) fn has_one_primary(&self) -> bool {
-        self.has_one_primary
+    pub(crate) fn batch_slot(&self) -> Option<u16> {
+        self.batch_slot
     }
 
-    /// Whether that is this node.
+    /// Whether this node is the primary of all groups, or is becoming it.
     pub(crate) fn is_sole_primary(&self) -> bool {
         self.is_sole_primary
     }

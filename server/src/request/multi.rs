@@ -11,7 +11,9 @@ use velodrome_ring::slot;
 use velodrome_sync::ShardSet;
 use velodrome_transactions::{Call, Mode};
 
-use crate::limits::{INPUT_BYTES_ALWAYS, KEYS_PER_OP_MAX, OVERDRAFT_BYTES_MIN};
+use crate::limits::{
+    INPUT_BYTES_ALWAYS, KEYS_PER_OP_MAX, OVERDRAFT_BYTES_MIN, TRANSACTION_CORK_US_MAX,
+};
 use crate::mail::packed_exec;
 use crate::request::confirm::Dependency;
 use crate::request::record::{Outcome, REQUEST_NS};
@@ -156,9 +158,10 @@ impl Shard {
         self.coordinate(session, Work::Exec { queued, watched }, None, wire)
     }
 
-    /// The slot of a transaction's first key, if its shard is another one and could put it in a batch.
+    /// A slot of the shard that could put a transaction into a batch, if that is another one.
     fn home_of(&self, session: &Session, queued: &MultiQueue) -> Option<u16> {
-        let slot = queued.slots().next().filter(|_| self.commits_in_batches())?;
+        let first = queued.slots().next().filter(|_| self.commits_in_batches())?;
+        let slot = self.batch_slot_for(queued.slots()).unwrap_or(first);
         let home = self.env.routes.shard_of(slot);
         (home != self.env.id
             && (self.env.routes.is_local(home) || self.env.reaches(home))
@@ -281,6 +284,9 @@ impl Shard {
         }
         if is_incomplete && !written.is_empty() {
             close_for_lost_result(session, wire);
+        }
+        if deferral.is_some() {
+            wire.cork(session.conn(), Some(TRANSACTION_CORK_US_MAX));
         }
         self.record_reply(spec, &results);
         self.send_reply(session, results, deferral, wire);

@@ -179,7 +179,9 @@ impl Shard {
     ) {
         let is_exec = call.command == Command::Exec;
         let has_moved = (is_exec || keys_of(&call.command).next().is_some())
-            && !self.store.owns(&self.env, request.slot);
+            && !self.store.owns(&self.env, request.slot)
+            // Other nodes send a script to the shard of its batch.
+            && !(call.is_script() && self.env.routes.is_sole_primary());
         if script.is_none() && (has_moved || self.worker.forwarding().must_queue(from, request)) {
             return self.worker.queue_retry(&mut self.env, from, request, call.spec, call.args);
         }

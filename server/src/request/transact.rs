@@ -93,15 +93,17 @@ impl Shard {
     /// this shard must coordinate it.
     fn forward_script(&mut self, session: &mut Session, call: &Call<'_>, keys: Keys<'_>) -> bool {
         let Some(first) = keys.iter().next().map(|(key, _)| slot(key)) else { return false };
-        let routes = &self.env.routes;
+        let (routes, slots) = (&self.env.routes, keys.iter().map(|(key, _)| slot(key)));
+        let batch_slot = self.batch_slot_for(slots.clone()).filter(|_| {
+            call.spec.flags.contains(flags::WRITE) && self.redirection(session, first).is_none()
+        });
+        let first = batch_slot.unwrap_or(first);
         let (home, is_clustered) = (routes.shard_of(first), routes.is_clustered());
         let is_with_home = |shard| match routes.is_local(home) {
-            true => {
-                shard == home || self.commits_in_batches() && call.spec.flags.contains(flags::WRITE)
-            }
+            true => shard == home,
             false => [home, shard].contains(&NO_ADDRESS) || routes.on_same_node(home, shard),
         };
-        if !keys.iter().all(|(key, _)| is_with_home(routes.shard_of(slot(key)))) {
+        if batch_slot.is_none() && !slots.map(|slot| routes.shard_of(slot)).all(is_with_home) {
             return false;
         }
         let may_forward = self.may_forward_transaction(session);

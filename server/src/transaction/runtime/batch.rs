@@ -1,7 +1,7 @@
 //! Group commit: short transactions that share one attempt, and so one atomic commit.
 //!
 //! An atomic commit keeps its locks for a round trip, so a hot key would serve one transaction per
-//! round trip. On the primary of all groups, the transactions that reach a shard meanwhile therefore
+//! round trip. On the primary of all groups, the transactions that arrive meanwhile therefore
 //! form a *batch*. That is itself a transaction: it takes the locks of all its members, runs one after
 //! the other, and commits once. Replicas and recovery see nothing new.
 //!
@@ -20,10 +20,19 @@ use crate::transaction::job::{Job, Member, Work};
 use crate::transaction::table::{Recipient, Start, State};
 
 impl Shard {
-    /// Whether transactions go to the shard of their first key, so that those on a hot key meet in a
-    /// batch. With several primaries, each member's calls could be round trips.
+    /// Whether transactions that need a coordinator commit in batches. With several primaries, each
+    /// member's calls could be round trips.
     pub(crate) fn commits_in_batches(&self) -> bool {
-        self.env.routes.has_one_primary() && self.env.config.consistency != Consistency::One
+        self.env.routes.batch_slot().is_some() && self.env.config.consistency != Consistency::One
+    }
+
+    /// The slot whose shard gathers the writes to these slots, if they need an atomic commit. One
+    /// shard does, because a commit costs as much as twenty members.
+    pub(crate) fn batch_slot_for(&self, slots: impl Iterator<Item = u16>) -> Option<u16> {
+        self.env
+            .routes
+            .batch_slot()
+            .filter(|_| self.commits_in_batches() && self.spans_groups(slots))
     }
 
     /// Lets a new transaction wait for the next batch, if it can be a member.

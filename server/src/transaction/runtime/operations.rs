@@ -1,8 +1,9 @@
 //! One operation of a transaction, on the shard that owns its keys.
 
 use velodrome_data::{self as data, ExecContext, Failure};
-use velodrome_protocol::command::{Command, Spec, flags};
+use velodrome_protocol::command::{Command, Route, Spec, flags};
 use velodrome_protocol::resp::Encoder;
+use velodrome_ring::group_of;
 use velodrome_transactions::Reply;
 
 use crate::admin;
@@ -227,8 +228,16 @@ impl Shard {
             let admitted = self.store.may_run(&self.env, &op.request, (spec, command));
             self.store.participants().deactivate(participant);
             admitted.map_err(Stop::Unavailable)?;
-            let doubtful = self.store.doubtful_groups(&self.env, &op.request, command);
-            participant.doubtful.extend(doubtful);
+            // Finding that out may search a group's unacknowledged changes.
+            if !matches!(command.route(), Route::Key(_))
+                || !participant.doubtful.contains(&group_of(op.request.slot))
+            {
+                participant.doubtful.extend(self.store.doubtful_groups(
+                    &self.env,
+                    &op.request,
+                    command,
+                ));
+            }
         }
         if writes {
             participant.undo.save(self.store.engine(), command, caller.db);
