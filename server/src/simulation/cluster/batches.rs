@@ -2,6 +2,7 @@
 
 use std::panic::catch_unwind;
 
+use velodrome_ring::NodeId;
 use velodrome_ring::cluster::{Change, Primaries};
 
 use super::{HistoryClient, SimCluster, TestConn, Wakeups};
@@ -49,6 +50,20 @@ fn transactions_on_a_hot_key_share_their_commits_through_any_node() {
         let commits = [0, 1, 2].map(|at| atomic_commits(&mut sim, (primary + at) % 3));
         assert!(matches!(commits, [1..=15, 0, 0]), "{commits:?} with {shards} shards");
         sim.recover_and_check_replicas();
+    }
+}
+
+#[test]
+fn no_member_is_answered_before_a_quorum_has_its_batch() {
+    let (mut sim, primary) = cluster(0, 2);
+    let clients = [(); 4].map(|()| sim.connect_to(primary));
+    let node = |offset| NodeId(((primary + offset) % 3 + 1) as u64);
+    sim.partitions = vec![(node(0), node(1)), (node(0), node(2))];
+    clients.iter().for_each(|client| sim.send(*client, COUNT_TWICE));
+    sim.advance_time(30);
+    for client in clients {
+        let early = sim.wire_of(client).take(client.conn, usize::MAX);
+        assert_eq!(String::from_utf8_lossy(&early), "+OK\r\n+QUEUED\r\n+QUEUED\r\n");
     }
 }
 

@@ -327,9 +327,9 @@ impl Shard {
             Action::Commit(mut side_effects) => {
                 self.record_commit(id, &mut side_effects);
                 let exchange = self.worker.transaction(id).exchange.clone();
-                for member in &mut exchange.get().members {
-                    self.record_commit(member.id, &mut member.side_effects);
-                }
+                let mut members = std::mem::take(&mut exchange.get().members);
+                members.iter_mut().for_each(|it| self.record_commit(it.id, &mut it.side_effects));
+                exchange.get().members = members;
             }
             Action::RestartAt(position) => {
                 self.prepare_next_attempt(id);
