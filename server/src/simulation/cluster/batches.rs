@@ -63,8 +63,11 @@ fn no_member_is_answered_before_a_quorum_has_its_batch() {
     sim.advance_time(30);
     for client in clients {
         let early = sim.wire_of(client).take(client.conn, usize::MAX);
-        assert_eq!(String::from_utf8_lossy(&early), "+OK\r\n+QUEUED\r\n+QUEUED\r\n");
+        assert!(!early.contains(&b'*'), "{}", String::from_utf8_lossy(&early));
     }
+    sim.partitions.clear();
+    clients.into_iter().for_each(|client| assert!(sim.replies(client).contains("*2 :")));
+    assert_eq!(sim.request(clients[0], "MGET a b"), "*2 $1 4 $1 4");
 }
 
 #[test]
