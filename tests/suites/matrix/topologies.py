@@ -37,6 +37,7 @@ TOPOLOGIES = (
     Topology("cluster", shards=2, nodes=3, compares_accesses=True),
     Topology("cluster-together", shards=2, nodes=3, primaries="together", compares_accesses=True),
     Topology("cluster-full", shards=2, nodes=3, full=True),
+    Topology("cluster-together-full", shards=2, nodes=3, primaries="together", full=True),
     Topology("shards-16", shards=16),
     Topology("shards-4-log", shards=4, has_aof=True),
     Topology("shards-4", shards=4, filters_events=True, compares_accesses=True),
