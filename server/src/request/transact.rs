@@ -1,7 +1,8 @@
 //! A client's command that is a transaction.
 //!
 //! It begins as a direct transaction if it is probably short. What that cannot finish goes to a
-//! coordinator: on this shard, or for a script that has not begun, on the shard of its keys.
+//! coordinator: on this shard, or for a script that has not begun, on the shard of its keys. With one
+//! primary, a script that may write several groups goes to the shard that commits them in batches.
 
 use velodrome_protocol::command::{ClusterCommand, Command, Keys, Route, Spec, flags};
 use velodrome_protocol::resp::Args;
