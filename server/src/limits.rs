@@ -298,6 +298,9 @@ pub(crate) const REPLICA_OVERDRAFT_BYTES_MIN: u64 = 4 << 20;
 /// Steps of eviction that a primary takes for one report of a replica.
 pub(crate) const REPLICA_EVICTION_STEPS_MAX: usize = 64;
 
+/// What the replication backlogs of a node share, beyond the little that each group has.
+pub(crate) const BACKLOG_POOL_BYTES: usize = 32 << 20;
+
 /// Bytes of items sent in one message during a full resynchronisation.
 pub(crate) const RANGE_BYTES_MAX: usize = 256 << 10;
 

@@ -1,6 +1,9 @@
 //! The replication backlog: a replica's position, and its latest effects for replicas that lag.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 
 use super::fault::{Fault, planted};
 use super::{
@@ -36,15 +39,43 @@ impl<E: Clone + Weight> Backlog<E> {
         self.last() + 1 - self.effects.len() as u64
     }
 
+    /// Appends an effect. The caller then trims the backlog.
     pub(super) fn push(&mut self, version: Version, effect: E) {
         assert_eq!(version.seq(), self.last() + 1, "effects have no gaps");
         self.bytes += effect.bytes();
         self.effects.push_back((version, effect));
-        self.truncate_front(BACKLOG_EFFECTS_MAX);
-        while self.bytes > BACKLOG_BYTES_MAX && self.effects.len() > 1 {
+        self.position = Version::new(self.position.epoch(), version.seq());
+    }
+
+    /// Whether it exceeds the size that every backlog may have.
+    pub(super) fn is_overfull(&self) -> bool {
+        self.effects.len() > BACKLOG_EFFECTS_MAX
+            || self.bytes > BACKLOG_BYTES_MAX && self.effects.len() > 1
+    }
+
+    /// Drops the oldest effects until it is no longer overfull.
+    pub(super) fn trim(&mut self) {
+        while self.is_overfull() {
             self.truncate_front(self.effects.len() - 1);
         }
-        self.position = Version::new(self.position.epoch(), version.seq());
+    }
+
+    /// Like [`Backlog::trim`], but keeps the effects after `seq` as far as the pool has memory.
+    #[cold]
+    pub(super) fn trim_with(&mut self, reservation: &mut Reservation, seq: u64) {
+        while self.is_overfull()
+            && (self.oldest() <= seq || !reservation.resize(self.memory_bytes()))
+        {
+            self.truncate_front(self.effects.len() - 1);
+        }
+        if !self.is_overfull() && !reservation.is_empty() {
+            reservation.resize(0);
+            self.effects.shrink_to(BACKLOG_EFFECTS_MAX);
+        }
+    }
+
+    fn memory_bytes(&self) -> usize {
+        self.bytes + self.effects.len() * size_of::<Version>()
     }
 
     /// Drops the oldest effects until at most `count_max` remain.
@@ -86,5 +117,55 @@ impl<E: Clone + Weight> Backlog<E> {
             self.effects.range(skipped.min(self.effects.len())..).take(APPEND_EFFECTS_MAX);
         let count = effects.clone().take_while(fits).count();
         effects.take(count).cloned().collect()
+    }
+}
+
+/// Memory that the backlogs of a node share. A group takes from it while a replica needs more than
+/// its own backlog keeps. The default is empty.
+#[derive(Clone, Debug, Default)]
+pub struct BacklogPool {
+    free_bytes: Arc<AtomicUsize>,
+}
+
+impl BacklogPool {
+    /// A pool of this size. Its clones share it.
+    #[must_use]
+    pub fn new(bytes: usize) -> Self {
+        Self { free_bytes: Arc::new(AtomicUsize::new(bytes)) }
+    }
+}
+
+/// What one backlog has taken from the pool.
+#[derive(Debug)]
+pub(super) struct Reservation {
+    pool: BacklogPool,
+    bytes: usize,
+}
+
+impl Reservation {
+    pub(super) fn new(pool: &BacklogPool) -> Self {
+        Self { pool: pool.clone(), bytes: 0 }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.bytes == 0
+    }
+
+    /// Returns false if the pool has too little. It changes in steps, because threads share it.
+    fn resize(&mut self, bytes: usize) -> bool {
+        let bytes = bytes.next_multiple_of(APPEND_BYTES_MAX);
+        let exchange = |free_bytes: usize| (free_bytes + self.bytes).checked_sub(bytes);
+        let fits = bytes == self.bytes
+            || self.pool.free_bytes.fetch_update(Relaxed, Relaxed, exchange).is_ok();
+        if fits {
+            self.bytes = bytes;
+        }
+        fits
+    }
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        self.resize(0);
     }
 }

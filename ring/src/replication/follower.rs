@@ -156,7 +156,10 @@ impl Follower {
         actions: &mut Vec<Action<E>>,
     ) {
         match &mut self.resync {
-            None if version.seq() == backlog.last() + 1 => backlog.push(version, effect.clone()),
+            None if version.seq() == backlog.last() + 1 => {
+                backlog.push(version, effect.clone());
+                backlog.trim();
+            }
             Some(resync) if resync.after > 0 && version.seq() == resync.seq + 1 => resync.seq += 1,
             _ => return,
         }

@@ -42,6 +42,7 @@ mod primary;
 mod replica;
 mod version;
 
+pub use backlog::BacklogPool;
 pub use configuration::{Configuration, Learner, Proposal};
 #[cfg(test)]
 pub use fault::{Fault, plant};
@@ -51,9 +52,10 @@ pub use replica::Replica;
 use version::SEQ_MAX;
 pub use version::Version;
 
-/// Maximum effects in a backlog. A replica that lags further needs a full resynchronisation.
+/// Maximum effects in a backlog, unless it has memory from the [`BacklogPool`]. A replica that lags
+/// further needs a full resynchronisation.
 pub const BACKLOG_EFFECTS_MAX: usize = if cfg!(test) { 12 } else { 2 * 1024 };
-/// Maximum bytes in a backlog. The latest effect is retained even if it is larger.
+/// The same in bytes. The latest effect is retained even if it is larger.
 pub const BACKLOG_BYTES_MAX: usize = if cfg!(test) { 60 } else { 64 * 1024 };
 /// Maximum effects that a follower retains for other replicas: enough to cover those in flight if
 /// it is promoted.

@@ -3,7 +3,7 @@
 
 use std::collections::VecDeque;
 
-use super::backlog::Backlog;
+use super::backlog::{Backlog, BacklogPool, Reservation};
 use super::fault::{Fault, planted};
 use super::{
     APPEND_BYTES_MAX, APPEND_EFFECTS_MAX, Action, BYTES_PER_MS_MIN, Configuration, DRAIN_AGAIN_MS,
@@ -59,6 +59,7 @@ pub(super) struct Primary<E> {
     /// Count and total size of the effects appended since the last message.
     unsent: (usize, usize),
     pub(super) backlog: Backlog<E>,
+    reservation: Reservation,
 }
 
 /// The stage of a planned handover.
@@ -142,6 +143,7 @@ impl<E: Clone + Weight> Primary<E> {
         configuration: &Configuration,
         mut backlog: Backlog<E>,
         mixed: bool,
+        pool: &BacklogPool,
     ) -> Self {
         let epoch = configuration.epoch;
         let origin = (!mixed).then_some(backlog.position());
@@ -163,6 +165,7 @@ impl<E: Clone + Weight> Primary<E> {
             has_uncommitted: false,
             unsent: (0, 0),
             backlog,
+            reservation: Reservation::new(pool),
         };
         primary.configure(configuration);
         primary
@@ -232,9 +235,20 @@ impl<E: Clone + Weight> Primary<E> {
         }
         self.unsent = (self.unsent.0 + 1, self.unsent.1 + bytes);
         self.backlog.push(version, effect);
+        if self.backlog.is_overfull() {
+            self.trim_backlog();
+        }
         if self.unsent.0 >= APPEND_EFFECTS_MAX || self.unsent.1 >= APPEND_BYTES_MAX {
             self.send(now_ms, false, actions);
         }
+    }
+
+    /// Drops old effects, but for those from which a peer can still continue.
+    #[cold]
+    fn trim_backlog(&mut self) {
+        let positions = self.peers.iter().map(|peer| peer.received);
+        let lowest = positions.filter(|seq| seq + 1 >= self.backlog.oldest()).min();
+        self.backlog.trim_with(&mut self.reservation, lowest.unwrap_or(u64::MAX));
     }
 
     /// Queues request `ticket` until all effects so far are replicated at `level`. As in Raft's
@@ -291,7 +305,9 @@ impl<E: Clone + Weight> Primary<E> {
             peer.large.retain(|(large, _)| *large > seq);
             (peer.received, peer.resend_ms) = (seq, now_ms + RESEND_MS + peer.slack_ms());
         }
-        peer.sent = peer.sent.or(Some(seq));
+        if peer.sent.is_none() {
+            (peer.sent, peer.resend_ms) = (Some(seq), peer.resend_ms.max(now_ms + RESEND_MS));
+        }
         peer.barrier = peer.barrier.max(barrier);
         peer.range = range.or(peer.range);
         if complete {
@@ -406,8 +422,10 @@ impl<E: Clone + Weight> Primary<E> {
         let last = self.backlog.last();
         for peer in &mut self.peers {
             if heartbeat && now_ms >= peer.resend_ms {
-                // An unresponsive peer gets only heartbeats, so that no data queues up for it.
-                peer.sent = peer.sent.filter(|_| peer.is_responsive(now_ms)).map(|_| peer.received);
+                // An unresponsive peer gets only heartbeats, so that no data queues up for it. A long
+                // backlog, too, is sent again only when the peer answers.
+                let resends = peer.is_responsive(now_ms) && self.reservation.is_empty();
+                peer.sent = peer.sent.filter(|_| resends).map(|_| peer.received);
                 peer.large.clear();
             }
             if peer.range == Some(0) {
@@ -479,7 +497,8 @@ impl<E: Clone + Weight> Primary<E> {
     }
 
     /// Ends the epoch. The outcome of every waiting request is uncertain.
-    pub(super) fn step_down(self, actions: &mut Vec<Action<E>>) -> Backlog<E> {
+    pub(super) fn step_down(mut self, actions: &mut Vec<Action<E>>) -> Backlog<E> {
+        self.backlog.trim_with(&mut self.reservation, u64::MAX);
         let uncertain = |waiting: Waiter| Action::Answer(waiting.ticket, Outcome::Uncertain);
         actions.extend(self.waiting.into_iter().map(uncertain));
         self.backlog
@@ -494,6 +513,9 @@ impl<E: Clone + Weight> Primary<E> {
         if let Some(acked) = self.peers.iter().map(|peer| peer.acked).min().flatten() {
             let unacked = self.backlog.last().saturating_sub(acked) as usize;
             self.backlog.truncate_front(unacked);
+        }
+        if !self.reservation.is_empty() {
+            self.trim_backlog();
         }
         if self.waiting.is_empty() {
             return;

@@ -1,6 +1,6 @@
 //! One member's replica of a group: a follower or the primary, as the configuration dictates.
 
-use super::backlog::Backlog;
+use super::backlog::{Backlog, BacklogPool};
 use super::fault::{Fault, planted};
 use super::follower::Follower;
 use super::primary::{Primary, Refusal};
@@ -30,6 +30,7 @@ pub struct Replica<E> {
     /// The report matters only if too few replicas survive, so it is repeated at the idle rate.
     is_backup_report: bool,
     role: Role<E>,
+    pool: BacklogPool,
 }
 
 #[derive(Debug)]
@@ -61,7 +62,14 @@ impl<E: Clone + Weight> Replica<E> {
             report_from_ms: 0,
             is_backup_report: false,
             role,
+            pool: BacklogPool::default(),
         }
+    }
+
+    /// Lets its backlog grow into a pool whenever it becomes the primary.
+    #[must_use]
+    pub fn with_pool(self, pool: &BacklogPool) -> Self {
+        Self { pool: pool.clone(), ..self }
     }
 
     /// The replication position to persist, so that the replica can resume from it after a restart.
@@ -164,7 +172,7 @@ impl<E: Clone + Weight> Replica<E> {
                 Role::Follower(follower, backlog) => {
                     let backlog = std::mem::replace(backlog, Backlog::at(Version::default()));
                     let mixed = follower.is_mixed();
-                    let primary = Primary::new(self.me, configuration, backlog, mixed);
+                    let primary = Primary::new(self.me, configuration, backlog, mixed, &self.pool);
                     self.role = Role::Primary(Box::new(primary));
                 }
             }

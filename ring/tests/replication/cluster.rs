@@ -9,8 +9,8 @@ use velodrome_ring::NodeId;
 
 use crate::history::{Operation, Request};
 use crate::replication::{
-    Action, Configuration, Learner, Leases, Level, Member, Message, Outcome, Promise, Proposal,
-    Refusal, Replica, Standing, Version, Weight,
+    Action, BacklogPool, Configuration, Learner, Leases, Level, Member, Message, Outcome, Promise,
+    Proposal, Refusal, Replica, Standing, Version, Weight,
 };
 
 /// A key and its new value.
@@ -674,7 +674,8 @@ impl Cluster {
         let last = logged.len().saturating_sub(missing + 1);
         let Some((position, store)) = logged.into_iter().nth(last) else { return };
         let node = &mut self.nodes[index];
-        (node.replica, node.store) = (Replica::returned(node.member, position), store);
+        (node.replica, node.store) =
+            (with_pool(Replica::returned(node.member, position), node.member), store);
     }
 
     pub(crate) fn lose_state(&mut self, index: usize) {
@@ -689,8 +690,14 @@ impl Cluster {
 impl Node {
     fn new(node: NodeId, incarnation: u64, clock: Clock) -> Node {
         let member = Member { node, incarnation };
-        let (replica, store, logged) = (Replica::new(member), Store::new(), VecDeque::new());
+        let (replica, store, logged) =
+            (with_pool(Replica::new(member), member), Store::new(), VecDeque::new());
         let leases = Leases::default();
         Node { member, replica, store, leases, clock, paused_until_ms: 0, logged }
     }
+}
+
+/// Lets the backlogs of some nodes grow, but not so far that they never overflow.
+fn with_pool(replica: Replica<Effect>, member: Member) -> Replica<Effect> {
+    replica.with_pool(&BacklogPool::new(if member.node.0 == 1 { 400 } else { 0 }))
 }

@@ -4,9 +4,9 @@
 use velodrome_ring::NodeId;
 
 use crate::replication::{
-    Action, BACKLOG_EFFECTS_MAX, BEAT_MS, Configuration, Fault, LEASE_MARGIN_MS, LEASE_MS, Learner,
-    Leases, Level, Member, Message, Outcome, Proposal, Refusal, Replica, SEAL_MS_MAX, Weight,
-    plant,
+    Action, BACKLOG_EFFECTS_MAX, BEAT_MS, BacklogPool, Configuration, Fault, LEASE_MARGIN_MS,
+    LEASE_MS, Learner, Leases, Level, Member, Message, Outcome, Proposal, Refusal, Replica,
+    SEAL_MS_MAX, Weight, plant,
 };
 
 /// An effect of this many bytes.
@@ -42,10 +42,14 @@ fn member(node: usize) -> Member {
 
 impl Harness {
     fn new() -> Harness {
+        Harness::with_pool(&BacklogPool::default())
+    }
+
+    fn with_pool(pool: &BacklogPool) -> Harness {
         let mut harness = Harness {
             now_ms: 0,
             configuration: Configuration::default(),
-            replicas: ALL.map(|node| Replica::new(member(node))).into(),
+            replicas: ALL.map(|node| Replica::new(member(node)).with_pool(pool)).into(),
             messages: Vec::new(),
             proposed: Vec::new(),
             confirmed: Vec::new(),
@@ -537,4 +541,27 @@ fn small_effect_before_a_large_one_needs_no_resynchronisation() {
     }
     harness.exchange(&ALL);
     assert_eq!(harness.confirmed, [1, 2, 3, 4]);
+}
+
+/// Whether node 2 of a group needs a full resynchronisation after it has missed this many writes.
+fn resynchronises_after(harness: &mut Harness, writes: u64) -> bool {
+    (harness.effect_bytes, harness.loses_last_range) = (12, true);
+    for ticket in 0..writes {
+        harness.write(0, ticket);
+        harness.exchange(&[0, 1]);
+    }
+    harness.exchange(&ALL);
+    assert!(
+        harness.is_mixed(2) || harness.replicas[2].position() == harness.replicas[0].position()
+    );
+    harness.is_mixed(2)
+}
+
+#[test]
+fn groups_take_turns_with_the_pool_and_return_what_no_replica_can_use() {
+    let pool = BacklogPool::new(50 * 20);
+    let mut groups = [(); 3].map(|()| Harness::with_pool(&pool));
+    assert!(!resynchronises_after(&mut groups[0], 50));
+    assert!(resynchronises_after(&mut groups[1], 51));
+    assert!(!resynchronises_after(&mut groups[2], 50));
 }

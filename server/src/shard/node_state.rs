@@ -19,14 +19,16 @@ use velodrome_monitoring::sample::MetricsReading;
 use velodrome_protocol::command::CommandLog;
 use velodrome_ring::cluster::{Cluster, NodeInfo};
 use velodrome_ring::planner::is_settled;
-use velodrome_ring::replication::Member;
+use velodrome_ring::replication::{BacklogPool, Member};
 use velodrome_ring::{GROUP_COUNT, NodeId};
 use velodrome_tls::Certificates;
 
 use crate::allocator::survey::HeapSurvey;
 use crate::durability::aof::Aof;
 use crate::durability::snapshot::{SnapshotHost, Snapshots};
-use crate::limits::{MAPPINGS_DEFAULT, NO_QUORUM_WAIT_MS_MAX, RETRY_WAIT_MS_MAX};
+use crate::limits::{
+    BACKLOG_POOL_BYTES, MAPPINGS_DEFAULT, NO_QUORUM_WAIT_MS_MAX, RETRY_WAIT_MS_MAX,
+};
 use crate::pubsub::interest::Silence;
 use crate::shard::client_budget::ClientUsage;
 use crate::shard::memory_pool::Pool;
@@ -95,6 +97,7 @@ pub(crate) struct NodeState {
     /// The node's memory limit for data, in bytes; CONFIG SET changes it.
     pub(crate) memory_bytes_max: AtomicU64,
     pub(crate) memory_pool: Arc<Pool>,
+    pub(crate) backlog_pool: BacklogPool,
     /// The startup configuration with all CONFIG SET changes. Each shard has its own copy.
     config: Mutex<Arc<Config>>,
     /// Indexed by shard.
@@ -137,6 +140,7 @@ impl NodeState {
             connection_shards: shards,
             usable_memory_bytes: u64::MAX,
             mappings_max: MAPPINGS_DEFAULT,
+            backlog_pool: BacklogPool::new(BACKLOG_POOL_BYTES),
             gauges: (0..shards).map(|_| CachePadded::default()).collect(),
             connections: PerShard::new(shards),
             cross_shard_bytes: PerShard::new(shards),

@@ -59,7 +59,8 @@ impl Store {
                 if !is_assigned {
                     continue;
                 }
-                self.replication.set_replica(group, Some(Replica::new(me)));
+                let replica = Replica::new(me).with_pool(&env.node_state.backlog_pool);
+                self.replication.set_replica(group, Some(replica));
                 self.engine.set_replica(slots_of(group), true, env.ctx.now_ms);
             }
             self.step(env, group, |replica, _, actions| {
@@ -95,7 +96,10 @@ impl Store {
         for (group, state) in (0..).zip(&cluster.groups) {
             let logged = recovered.get(&group).and_then(|logged| logged.within(cluster));
             match logged.filter(|_| state.core(me.node) == Some(env.id)) {
-                Some(at) => self.replication.set_replica(group, Some(Replica::returned(me, at))),
+                Some(at) => {
+                    let replica = Replica::returned(me, at).with_pool(&env.node_state.backlog_pool);
+                    self.replication.set_replica(group, Some(replica));
+                }
                 None => self.clear_group(env, group),
             }
             if core_in_order(group, env.node_state.shard_count() as u16) == env.id {

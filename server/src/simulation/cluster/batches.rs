@@ -9,12 +9,12 @@ use super::{HistoryClient, SimCluster, TestConn, Wakeups};
 use crate::limits::{CHUNK_BYTES, RESYNC_QUIET_MS};
 use crate::planted::{Bug, PLANTED};
 
-type Sim = SimCluster<HistoryClient>;
+pub(super) type Sim = SimCluster<HistoryClient>;
 
 const COUNT_TWICE: &str = "MULTI\nINCR a\nINCR b\nEXEC";
 
 /// Three nodes with the groups of the keys `a`, `b` and `c`, and the index of their primary.
-fn cluster(seed: u64, shards: usize) -> (Sim, usize) {
+pub(super) fn cluster(seed: u64, shards: usize) -> (Sim, usize) {
     let mut sim = Sim::with_size(seed, false, CHUNK_BYTES, 3..=3, shards..=shards);
     (sim.old_node, sim.wakeups, sim.delay_ms_max) = (None, Wakeups::OnDemand, 3);
     sim.commit(Change::Primaries(Primaries::Together));

@@ -6,6 +6,7 @@
 //! replicas must be identical.
 
 mod acknowledgements;
+mod backlog;
 mod batches;
 mod direct;
 mod forwarding;
