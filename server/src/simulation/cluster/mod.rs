@@ -63,6 +63,7 @@ const KEYS: usize = 3;
 const CLIENTS: usize = 4;
 const OPERATIONS: usize = 7;
 const CONTROL_MS: u64 = 100;
+const REPLACE_AFTER_MS: u64 = 2_000;
 /// Within this time a healthy cluster must reply to every request and resynchronise its replicas.
 const RECOVERY_MS: u64 = 60_000;
 
@@ -321,7 +322,7 @@ impl<A: Actor> SimCluster<A> {
             cluster: Cluster::new(Layout { copies: replicas, virtual_nodes: 20 }),
             groups: GroupSet::ALL,
             wakeups: Wakeups::Constant,
-            planner: Planner::new(count, 2_000),
+            planner: Planner::new(count, REPLACE_AFTER_MS),
             commits: VecDeque::new(),
             clients: Vec::new(),
             delay_ms_max: [1, 5, 30][rng.random_range(0..3)],
@@ -458,6 +459,12 @@ impl<A: Actor> SimCluster<A> {
             if is_down != state.is_down {
                 self.commit(Change::Down { member, is_down });
             }
+        }
+        let down = self.cluster.nodes.values().filter(|state| state.is_down).count();
+        if 2 * down >= self.nodes.len() {
+            // Raft has no leader without a majority, and the next one starts its timers anew.
+            self.planner = Planner::new(self.nodes.len(), REPLACE_AFTER_MS);
+            return self.connect_links();
         }
         let plan = self.planner.plan_groups(self.now_ms, &self.cluster, self.groups.iter());
         for change in plan.changes {
