@@ -235,8 +235,8 @@ impl Coordinator {
                 Abort::Refused(REPLICA_DOWN) if deadline_ms.is_some() && job.is_on_all_keys() => {
                     return error(INCOMPLETE_FLUSH);
                 }
-                Abort::Refused(text) => return error(text),
-                Abort::Vetoed => return error(&self.exchange.get().veto),
+                Abort::Refused(text) => return error(&refusal(job, text)),
+                Abort::Vetoed => return error(&refusal(job, &self.exchange.get().veto)),
             };
             self.exchange.perform(next).await;
         }
@@ -440,8 +440,7 @@ async fn run_commands(
         Work::Exec { queued, .. } => {
             let decode = |(_, args)| Call::decode(args, Source::Multi).ok();
             if queued.calls().filter_map(decode).any(|call| lacks_memory(attempt, &call)) {
-                let text = format!("EXECABORT Transaction discarded because of: {OUT_OF_MEMORY}");
-                reply.encoder(job.caller.proto).error(&text);
+                reply.encoder(job.caller.proto).error(&refusal(job, OUT_OF_MEMORY));
             } else {
                 Box::pin(exec(attempt, queued.calls(), &mut reply)).await;
             }
@@ -482,6 +481,16 @@ async fn run_batch(attempt: &mut Attempt, members: &[Member]) -> Reply {
 /// Whether a command is refused for lack of memory.
 fn lacks_memory(attempt: &Attempt, call: &Call<'_>) -> bool {
     call.spec.flags.contains(flags::DENYOOM) && attempt.is_full(call.spec, call.args)
+}
+
+/// The error of a job that is refused whole. For lack of memory, `EXEC` has the same as in Redis.
+fn refusal(job: &Job, text: &str) -> String {
+    match job.work {
+        Work::Exec { .. } if text == OUT_OF_MEMORY => {
+            format!("EXECABORT Transaction discarded because of: {text}")
+        }
+        _ => text.to_owned(),
+    }
 }
 
 fn unserved_error(job: &Job) -> &'static str {

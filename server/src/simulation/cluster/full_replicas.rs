@@ -66,6 +66,9 @@ fn primaries_reject_writes_before_a_replica_is_full_and_resume_after_a_flush() {
         assert!(stored.len() < 60 * 50, "no write was rejected");
         sim.recover_and_check_replicas();
         assert_eq!(min_replica_count(&mut sim, &stored), 3);
+        let sets: String = (0..50).map(|number| format!("SET new:{number} 1\n")).collect();
+        let refused = sim.request(client, &format!("MULTI\n{sets}EXEC"));
+        assert!(refused.contains("-EXECABORT Transaction discarded because of: OOM"), "{refused}");
         assert_eq!(sim.request(client, "FLUSHALL"), "+OK");
         sim.advance_time(200);
         assert_eq!(write(&mut sim, client, "again", 50, 4_000).len(), 50);
