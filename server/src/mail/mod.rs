@@ -21,6 +21,7 @@ pub(crate) mod routes;
 pub(crate) mod step;
 
 use std::collections::VecDeque;
+use std::ops::Range;
 
 use velodrome_transactions::Position;
 
@@ -58,6 +59,8 @@ pub(crate) struct Mail {
     pub(crate) remote: Vec<Delivery>,
     /// Those that have arrived here for other shards of this node.
     pub(crate) for_stores: Vec<(u16, Delivery)>,
+    /// Requests of other nodes that wait for a busy store, each with the shard that owns it.
+    pub(crate) postponed: Vec<(u16, Delivery)>,
     pub(crate) order: OrderCursor,
     /// The shard's clock when it drew the last horizon.
     pub(crate) horizon_ms: u64,
@@ -71,6 +74,21 @@ pub(crate) struct Mail {
 impl Mail {
     pub(crate) fn new(id: u16, shards: usize) -> Self {
         Self { outbox: Outbox::new(shards), pool: BatchPool::new(id, shards), ..Self::default() }
+    }
+
+    /// Delivers the postponed requests again that wait for these shards.
+    pub(crate) fn resume_postponed(&mut self, is_due: impl Fn(u16) -> bool) {
+        let due = self.postponed.extract_if(.., |(shard, _)| is_due(*shard));
+        self.remote.extend(due.map(|(_, delivery)| delivery));
+    }
+
+    /// Drops what these shards of another node have sent and this one has not processed.
+    pub(crate) fn discard_from(&mut self, addresses: &Range<u16>) {
+        let stays = |delivery: &Delivery| !addresses.contains(&delivery.from);
+        self.undelivered.retain(stays);
+        self.remote.retain(stays);
+        self.for_stores.retain(|(_, delivery)| stays(delivery));
+        self.postponed.retain(|(_, delivery)| stays(delivery));
     }
 
     /// Subtracts received replies from the outstanding forwarded requests. Requests to other nodes

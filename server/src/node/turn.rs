@@ -326,6 +326,10 @@ impl<W: Wire> Turn<W> {
         while let Some(event) = self.mailboxes.next_event(self.shard.env.id) {
             match event {
                 ShardEvent::Control(ControlEvent::Cluster { cluster, me }) => {
+                    if self.shard.loans.has_any() {
+                        // They were borrowed under the previous state.
+                        self.post_batches();
+                    }
                     // Requests that have waited for the cluster must meet its users.
                     self.shard.worker.sync_users(&mut self.shard.env, &mut self.wire);
                     self.shard.adopt_cluster(cluster, me);

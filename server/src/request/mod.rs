@@ -13,6 +13,7 @@
 //! | `plan` | where it runs; acquires its stores |
 //! | `step` | runs one command in its stores; the only caller of command code |
 //! | `forward`, `serve` | sends it to the shard of its keys; runs it there |
+//! | `barrier` | on a sole primary: runs other nodes' transactions in borrowed stores |
 //! | `transact`, `multi` | runs it as a transaction (`transaction/`); `MULTI` and `WATCH` |
 //! | `connection`, `sync` | commands about the connection or the node; `SYNC` |
 //! | `confirm` | what a reply waits for: the append-only log and replicas |
@@ -23,6 +24,7 @@
 //! tracking and the append-only log do not change it.
 
 mod admit;
+mod barrier;
 pub(crate) mod confirm;
 mod connection;
 mod forward;

@@ -9,20 +9,21 @@ use velodrome_protocol::command::{ClientCommand, Command, CommandError, Route, S
 use velodrome_protocol::resp::Args;
 use velodrome_ring::slot;
 use velodrome_sync::ShardSet;
-use velodrome_transactions::{Call, Mode};
+use velodrome_transactions::{Call, Mode, Reply};
 
 use crate::limits::{
     INPUT_BYTES_ALWAYS, KEYS_PER_OP_MAX, OVERDRAFT_BYTES_MIN, TRANSACTION_CORK_US_MAX,
 };
+use crate::mail::batch::Caller;
 use crate::mail::packed_exec;
-use crate::request::confirm::Dependency;
+use crate::request::confirm::{Deferral, Dependency};
 use crate::request::record::{Outcome, REQUEST_NS};
 use crate::session::output::reply;
 use crate::session::wire::Wire;
 use crate::session::{MultiQueue, Session};
 use crate::shard::Shard;
 use crate::shard::loans::Obstacle;
-use crate::shard::worker::lost_replies::close_for_lost_result;
+use crate::shard::worker::lost_replies::{LOST_RESULT, close_for_lost_result};
 use crate::transaction::job::{Work, keys_of, places_of, sorts_by_other_slots};
 use crate::transaction::runtime::direct::Origin;
 use crate::transaction::side_effects::SideEffects;
@@ -105,19 +106,7 @@ impl Shard {
         }
         let range = queued.args.push_received(args);
         queued.add(spec, range);
-        match command.map(|command| (command, command.route())) {
-            Some((Command::Eval { .. }, _)) | None => queued.needs_coordinator = true,
-            Some((_, Route::Key(key))) => queued.touch(slot(key)),
-            Some((command, Route::Keys(keys))) => {
-                keys.iter().for_each(|(key, _)| queued.touch(slot(key)));
-                queued.has_multi_key |= keys.len() > 1 && !data::is_bulk(command);
-                queued.needs_coordinator |=
-                    keys.len() > KEYS_PER_OP_MAX || sorts_by_other_slots(command);
-            }
-            Some(_) => queued.needs_coordinator = true,
-        }
-        queued.may_be_long |= command.is_some_and(data::may_be_long);
-        queued.may_amplify |= command.is_some_and(data::may_amplify);
+        classify(queued, command);
         // It is timed when it runs.
         self.env.metrics.runs_elsewhere = true;
         reply(session, wire, |out| out.encoded(b"+QUEUED\r\n"));
@@ -127,7 +116,11 @@ impl Shard {
     fn exec(&mut self, session: &mut Session, call: &Call<'_>, wire: &mut impl Wire) -> Outcome {
         let mut queued = session.queued_mut().take().expect("it is within MULTI");
         queued.exec_name = call.args.get(0).try_into().unwrap_or(*b"EXEC");
-        match self.acquire_for_exec(session, &queued) {
+        let acquired = match self.is_in_order(session) {
+            true => self.acquire_for_exec((&queued, session.watching()), &session.caller()),
+            false => Err(Obstacle::Other),
+        };
+        match acquired {
             Ok(acquired) => {
                 self.exec_at_once(session, (call.spec, &queued), acquired, wire);
                 queued.clear();
@@ -178,17 +171,13 @@ impl Shard {
     /// and what it depends on.
     fn acquire_for_exec(
         &mut self,
-        session: &Session,
-        queued: &MultiQueue,
+        (queued, watched): (&MultiQueue, &[(u16, u16)]),
+        caller: &Caller,
     ) -> Result<(ShardSet, Dependency), Obstacle> {
         let (writes, mut shards) = (queued.flags.contains(flags::WRITE), ShardSet::default());
         if !(self.env.allowed_routes.direct
             && !(writes && self.spans_groups(queued.slots()))
-            && session
-                .watching()
-                .iter()
-                .all(|(shard, slot)| self.env.routes.shard_of(*slot) == *shard)
-            && self.is_in_order(session)
+            && watched.iter().all(|(shard, slot)| self.env.routes.shard_of(*slot) == *shard)
             && self.is_self_contained(queued))
         {
             return Err(Obstacle::Other);
@@ -196,25 +185,25 @@ impl Shard {
         for slot in queued.slots() {
             shards.insert(self.acquire_store_of(slot, Mode::of(writes))?);
         }
-        for (_, slot) in session.watching() {
+        for (_, slot) in watched {
             self.acquire_store_of(*slot, Mode::Shared)?;
         }
         let growth_bytes = match queued.may_amplify {
-            true => self.growth_bytes_max(queued, session.db()).ok_or(Obstacle::Other)?,
+            true => self.growth_bytes_max(queued, caller.db).ok_or(Obstacle::Other)?,
             false => 0,
         };
         if writes && { shards }.any(|shard| self.acquired_store(shard).is_tight(growth_bytes))
-            || queued.may_be_long && self.has_long_command(queued, session.db())
+            || queued.may_be_long && self.has_long_command(queued, caller.db)
         {
             return Err(Obstacle::Other);
         }
         // Each loan may have advanced the position and the clock.
-        let (caller, mut dependency) = (session.caller(), Dependency::default());
-        let watched = session.watching().iter().map(|(_, slot)| (*slot, Mode::Shared));
+        let mut dependency = Dependency::default();
+        let watched = watched.iter().map(|(_, slot)| (*slot, Mode::Shared));
         queued.slots().map(|slot| (slot, Mode::of(writes))).chain(watched).try_for_each(
             |(slot, mode)| {
                 self.stamp(slot, mode);
-                self.depend_on(&mut dependency, &caller, (slot, None), mode)
+                self.depend_on(&mut dependency, caller, (slot, None), mode)
             },
         )?;
         Ok((if writes { shards } else { ShardSet::default() }, dependency))
@@ -279,9 +268,7 @@ impl Shard {
         }
         let (results, deferral, is_incomplete) =
             self.exec_direct(queued, &origin, (written, dependency), wire);
-        if self.store.is_replicated() {
-            queued.slots().for_each(|slot| self.add_group_time(slot, REQUEST_NS));
-        }
+        self.add_group_times(queued);
         if is_incomplete && !written.is_empty() {
             close_for_lost_result(session, wire);
         }
@@ -291,6 +278,68 @@ impl Shard {
         self.record_reply(spec, &results);
         self.send_reply(session, results, deferral, wire);
     }
+
+    /// Runs another node's packed `EXEC` at once. Returns its reply, and what that must wait for.
+    pub(super) fn exec_packed(
+        &mut self,
+        call: &Call<'_>,
+        origin: &Origin<'_>,
+        wire: &impl Wire,
+    ) -> Result<(Reply, Option<Deferral>), Obstacle> {
+        let queued = unpack(call.args, |queued, spec, args| {
+            classify(queued, spec.decode(args).as_ref().ok());
+        });
+        let queued = queued.ok_or(Obstacle::Other)?;
+        let acquired = self.acquire_for_exec((&queued, &[]), &origin.caller)?;
+        let (mut results, deferral, is_incomplete) =
+            self.exec_direct(&queued, origin, acquired, wire);
+        self.add_group_times(&queued);
+        self.record_reply(call.spec, &results);
+        if is_incomplete {
+            results = Reply::of(origin.caller.proto, |out| out.error(LOST_RESULT));
+        }
+        Ok((results, deferral))
+    }
+
+    #[inline]
+    fn add_group_times(&self, queued: &MultiQueue) {
+        if self.store.is_replicated() {
+            queued.slots().for_each(|slot| self.add_group_time(slot, REQUEST_NS));
+        }
+    }
+}
+
+/// Notes what a queued command needs. `None` stands for one with an error in its arguments.
+#[inline(always)]
+fn classify(queued: &mut MultiQueue, command: Option<&Command<'_>>) {
+    match command.map(|command| (command, command.route())) {
+        Some((Command::Eval { .. }, _)) | None => queued.needs_coordinator = true,
+        Some((_, Route::Key(key))) => queued.touch(slot(key)),
+        Some((command, Route::Keys(keys))) => {
+            keys.iter().for_each(|(key, _)| queued.touch(slot(key)));
+            queued.has_multi_key |= keys.len() > 1 && !data::is_bulk(command);
+            queued.needs_coordinator |=
+                keys.len() > KEYS_PER_OP_MAX || sorts_by_other_slots(command);
+        }
+        Some(_) => queued.needs_coordinator = true,
+    }
+    queued.may_be_long |= command.is_some_and(data::may_be_long);
+    queued.may_amplify |= command.is_some_and(data::may_amplify);
+}
+
+/// The commands of a packed `EXEC`. `visit` sees each as it is added.
+pub(super) fn unpack(
+    packed: Args<'_>,
+    mut visit: impl FnMut(&mut MultiQueue, &'static Spec, Args<'_>),
+) -> Option<Box<MultiQueue>> {
+    let mut queued = Box::<MultiQueue>::default();
+    queued.exec_name = packed.get(0).try_into().ok()?;
+    packed_exec::unpack(packed, |spec, args| {
+        let range = queued.args.push(args.iter());
+        queued.add(spec, range);
+        visit(&mut queued, spec, args);
+    })?;
+    Some(queued)
 }
 
 /// The commands of a transaction that needs no coordinator.

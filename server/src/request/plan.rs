@@ -137,8 +137,18 @@ impl Shard {
             (_, Some(shard)) if !(shard == self.env.id && self.is_long(command, session.db())) => {
                 Plan::Forward { shard, slot: slot(keys.key(0)) }
             }
-            _ => Plan::Transaction,
+            _ => self.plan_split_read(session, call).unwrap_or(Plan::Transaction),
         }
+    }
+
+    /// Sends a read of several shards whole to the sole primary, if that is another node.
+    fn plan_split_read(&self, session: &Session, call: &Call<'_>) -> Option<Plan> {
+        let keys = self.split_read(&session.caller(), (call.spec, &call.command))?;
+        let (routes, first) = (&self.env.routes, slot(keys.key(0)));
+        let home = routes.shard_of(first);
+        let shard = self.link_end_at(home)?;
+        let is_with_home = |(key, _)| routes.on_same_node(home, routes.shard_of(slot(key)));
+        keys.iter().all(is_with_home).then_some(Plan::Forward { shard, slot: first })
     }
 
     /// Acquires the stores of a command that is short and has nothing to undo. `only` is the shard
@@ -185,7 +195,11 @@ impl Shard {
     }
 
     /// Acquires the stores of keys whose slots are unlocked, and stamps those.
-    fn acquire_slots(&mut self, keys: Keys<'_>, mode: Mode) -> Result<ShardSet, Obstacle> {
+    pub(super) fn acquire_slots(
+        &mut self,
+        keys: Keys<'_>,
+        mode: Mode,
+    ) -> Result<ShardSet, Obstacle> {
         let (mut slots, mut shards) = ([0; KEYS_PER_OP_MAX], ShardSet::default());
         for (entry, (key, _)) in slots.iter_mut().zip(keys.iter()) {
             *entry = slot(key);
@@ -269,7 +283,7 @@ impl Shard {
     }
 
     /// Whether a command reads values that are better read in pieces, or sent in place.
-    fn reads_much(&mut self, command: &Command<'_>, db: u8) -> bool {
+    pub(super) fn reads_much(&mut self, command: &Command<'_>, db: u8) -> bool {
         let (Command::MGet { keys } | Command::BitOp { keys, .. }) = command else { return false };
         let (now_ms, stores) = (self.env.ctx.now_ms, &mut self.acquired_stores());
         data::has_long_values(stores)

@@ -60,7 +60,7 @@ impl Shard {
 
     /// Keeps the memory of a short reply that has been copied.
     #[inline]
-    pub(super) fn keep_reply(&mut self, reply: Reply) {
+    pub(crate) fn keep_reply(&mut self, reply: Reply) {
         if reply.bytes.capacity() <= REPLY_COPIED_BYTES_MAX {
             self.batch_buffers.reply = reply.bytes;
         }

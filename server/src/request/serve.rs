@@ -6,17 +6,17 @@ use velodrome_data::{self as data, ZeroCopyValue};
 use velodrome_engine::Key;
 use velodrome_protocol::command::{Command, Route, Scan, Spec, flags};
 use velodrome_protocol::resp::{Args, ArgumentBuffer, Encoder};
-use velodrome_transactions::{Call, Position};
+use velodrome_transactions::{Call, Position, Reply};
 
 use crate::cluster::replication::Unavailable;
 use crate::limits::CHUNK_BYTES;
 use crate::mail::batch::{Request, Ticket};
 use crate::mail::client::Client;
-use crate::mail::packed_exec;
+use crate::request::confirm::Deferral;
+use crate::request::multi::unpack;
 use crate::request::record;
 use crate::request::reply::LINK_FLOODED;
 use crate::request::step::{Step, UNKNOWN};
-use crate::session::MultiQueue;
 use crate::session::wire::Wire;
 use crate::shard::Shard;
 use crate::shard::loans::Obstacle;
@@ -43,7 +43,9 @@ impl Shard {
         let locks = &mut self.store.participants().locks;
         if key.is_some() && !data::may_be_long(command) && locks.is_idle() {
             locks.record(request.slot, mode_of(spec), position);
-        } else if let Command::Eval { .. } | Command::Exec = command {
+        } else if matches!(command, Command::Eval { .. } | Command::Exec)
+            || self.split_read(&request.caller, (spec, command)).is_some()
+        {
             let call = Call::of_client(spec, command, args);
             return self.serve_transaction((from, clients), request, &call, wire);
         } else if !self.lock_request(from, request, (spec, command), args, wire) {
@@ -55,7 +57,7 @@ impl Shard {
         }
     }
 
-    /// Runs a script or a packed `EXEC`.
+    /// Runs a script, a packed `EXEC`, or a read of several shards.
     #[inline(never)]
     fn serve_transaction(
         &mut self,
@@ -64,7 +66,9 @@ impl Shard {
         call: &Call<'_>,
         wire: &mut impl Wire,
     ) {
-        let position = self.env.mail.order.current();
+        let is_barrier = self.takes_barriers_of(from);
+        // Loans move the position of a barrier.
+        let start = if is_barrier { Start::Now } else { Start::At(self.env.mail.order.current()) };
         let anonymous;
         let client =
             match (clients.iter().rfind(|it| it.id == request.caller.client), request.ticket) {
@@ -75,36 +79,55 @@ impl Shard {
                 (client, _) => client,
             };
         let origin =
-            Origin { caller: request.caller, client, client_shard: from, may_borrow: false };
+            Origin { caller: request.caller, client, client_shard: from, may_borrow: is_barrier };
         if self.worker.forwarding().must_queue(from, request) {
             return self.worker.queue_retry(&mut self.env, from, request, call.spec, call.args);
         }
-        let ran = match call.is_script() {
-            true => self.run_direct(call, &origin, wire),
-            false => Err(Interrupted { obstacle: Obstacle::Other, script: None }),
-        };
-        match ran {
-            Ok((reply, Some(deferral))) => self.defer_reply(from, request, reply, deferral),
-            Ok((reply, None)) => {
-                self.env.answer(from, request.ticket, origin.caller.proto, |out| {
-                    out.encoded(&reply.bytes)
-                });
-                self.keep_reply(reply);
+        match self.try_at_once(request, call, &origin, wire) {
+            Ok((mut reply, Some(deferral))) => {
+                // Only a client of this node can share the values of a deferred reply.
+                reply.flatten();
+                self.defer_reply(from, request, reply, deferral);
             }
-            Err(Interrupted { script, .. }) => {
-                let start = (position, script);
-                return self.coordinate_request(
-                    (from, client.cloned()),
-                    request,
-                    call,
-                    start,
-                    wire,
-                );
+            Ok((reply, None)) => {
+                self.return_reply(from, request, reply, call.spec.flags.contains(flags::READONLY));
+            }
+            Err(Interrupted { obstacle, script }) => {
+                let may_repeat = is_barrier && script.as_ref().is_none_or(|it| it.may_repeat());
+                if may_repeat && self.postpone_barrier((from, request), call, obstacle, wire) {
+                    script.into_iter().for_each(|it| self.roll_back_direct(it.parts));
+                } else if !(is_barrier
+                    && script.is_none()
+                    && self.pass_barrier((from, request), call))
+                {
+                    let sender = (from, client.cloned());
+                    self.coordinate_request(sender, request, call, (start, script), wire);
+                }
+                return;
             }
         }
         if self.store.consumers().waiters.is_touched() {
-            self.serve_touched(Start::At(position), wire);
+            self.serve_touched(start, wire);
         }
+    }
+
+    /// Runs a forwarded transaction without a coordinator. Returns its reply, and what that must wait for.
+    fn try_at_once(
+        &mut self,
+        request: &Request,
+        call: &Call<'_>,
+        origin: &Origin<'_>,
+        wire: &impl Wire,
+    ) -> Result<(Reply, Option<Deferral>), Interrupted> {
+        let ran = match call.command.route() {
+            _ if call.is_script() => return self.run_direct(call, origin, wire),
+            // Its sender has found that it needs a coordinator.
+            _ if !origin.may_borrow => Err(Obstacle::Other),
+            Route::Keys(keys) => self.read_in_loans((call, keys), &origin.caller),
+            _ if Some(request.slot) == self.env.routes.batch_slot() => Err(Obstacle::Other),
+            _ => self.exec_packed(call, origin, wire),
+        };
+        ran.map_err(|obstacle| Interrupted { obstacle, script: None })
     }
 
     /// Returns true if a request may run now. Otherwise it waits for its locks, has become a
@@ -163,18 +186,24 @@ impl Shard {
                 && self.store.may_run(&self.env, request, (spec, command)).is_ok();
         if needs_transaction {
             let call = Call::of_client(spec, command, args);
-            self.coordinate_request((from, None), request, &call, (position, None), wire);
+            self.coordinate_request(
+                (from, None),
+                request,
+                &call,
+                (Start::At(position), None),
+                wire,
+            );
         }
         needs_transaction
     }
 
-    /// Coordinates a request from `position` on, or continues its script.
+    /// Coordinates a request from `start` on, or continues its script.
     fn coordinate_request(
         &mut self,
         (from, client): (u16, Option<Arc<Client>>),
         request: &Request,
         call: &Call<'_>,
-        (position, script): (Position, Option<Box<BegunScript>>),
+        (start, script): (Start, Option<Box<BegunScript>>),
         wire: &mut impl Wire,
     ) {
         let is_exec = call.command == Command::Exec;
@@ -185,15 +214,18 @@ impl Shard {
         if script.is_none() && (has_moved || self.worker.forwarding().must_queue(from, request)) {
             return self.worker.queue_retry(&mut self.env, from, request, call.spec, call.args);
         }
-        let work =
-            if is_exec { unpack(call.args) } else { Some(self.work_of(call.spec, call.args)) };
+        let exec = |queued| Work::Exec { queued, watched: Vec::new() };
+        let work = match is_exec {
+            true => unpack(call.args, |_, _, _| {}).map(exec),
+            false => Some(self.work_of(call.spec, call.args)),
+        };
         let Some(work) = work else { return self.answer_unknown(from, request) };
         if self.store.is_replicated() {
             self.worker.forwarding_mut().begin_transaction_of(from, request);
         }
         let job = Job { work, caller: request.caller, client_shard: from, client };
         let recipient = Recipient::Shard { from, request: *request };
-        self.coordinate_for(recipient, job, (Start::At(position), script), wire);
+        self.coordinate_for(recipient, job, (start, script), wire);
     }
 
     /// Answers another shard's request with an error.
@@ -290,15 +322,4 @@ impl Shard {
         }
         self.store.finish(&mut self.env, from, request, command, start, tail);
     }
-}
-
-/// The work of a packed `EXEC`.
-fn unpack(args: Args<'_>) -> Option<Work> {
-    let mut queued = Box::<MultiQueue>::default();
-    queued.exec_name = args.get(0).try_into().ok()?;
-    packed_exec::unpack(args, |spec, args| {
-        let range = queued.args.push(args.iter());
-        queued.add(spec, range);
-    })?;
-    Some(Work::Exec { queued, watched: Vec::new() })
 }

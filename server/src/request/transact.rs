@@ -95,9 +95,9 @@ impl Shard {
     fn forward_script(&mut self, session: &mut Session, call: &Call<'_>, keys: Keys<'_>) -> bool {
         let Some(first) = keys.iter().next().map(|(key, _)| slot(key)) else { return false };
         let (routes, slots) = (&self.env.routes, keys.iter().map(|(key, _)| slot(key)));
-        let batch_slot = self.batch_slot_for(slots.clone()).filter(|_| {
-            call.spec.flags.contains(flags::WRITE) && self.redirection(session, first).is_none()
-        });
+        let batch_slot = self
+            .batch_slot_of_script(call.spec, keys)
+            .filter(|_| self.redirection(session, first).is_none());
         let first = batch_slot.unwrap_or(first);
         let (home, is_clustered) = (routes.shard_of(first), routes.is_clustered());
         let is_with_home = |shard| match routes.is_local(home) {
@@ -123,6 +123,12 @@ impl Shard {
         true
     }
 
+    /// The slot whose shard commits a script in a batch, if it may write several groups.
+    pub(super) fn batch_slot_of_script(&self, spec: &Spec, keys: Keys<'_>) -> Option<u16> {
+        let slots = keys.iter().map(|(key, _)| slot(key));
+        self.batch_slot_for(slots).filter(|_| spec.flags.contains(flags::WRITE))
+    }
+
     /// Whether another shard may run a client's script or `EXEC`.
     pub(super) fn may_forward_transaction(&self, session: &Session) -> bool {
         // Other nodes know neither what the client may do nor what it reads.
@@ -138,9 +144,11 @@ impl Shard {
         (spec, args): (&'static Spec, Args<'_>),
         is_pipelined: bool,
     ) {
-        let home = self.env.routes.shard_of(slot);
+        let mut home = self.env.routes.shard_of(slot);
         if self.env.routes.is_local(home) {
             self.env.mail.outbox[home].add_client(session.client(self.env.id).clone());
+        } else if Some(slot) != self.env.routes.batch_slot() {
+            home = self.link_end_at(home).unwrap_or(home);
         }
         self.forward(session, home, slot, spec, args);
         // It may restart at a later position, and must still precede the next request.

@@ -462,6 +462,7 @@ impl Shard {
         self.awaited() > 0
             || self.worker.transactions().are_under_way()
             || !self.worker.clients().awaiting_stores.is_empty()
+            || !self.env.mail.postponed.is_empty()
             || !self.store.consumers().transactions.is_idle()
     }
 

@@ -290,9 +290,7 @@ impl Shard {
         // link that only this end knows to be dead, and chunked messages would arrive late too.
         let peer = self.env.routes.peer(addresses.start).map(|peer| peer.member);
         peer.iter().flat_map(|it| self.env.links.to(*it)).for_each(|link| wire.abort(link.conn));
-        self.env.mail.undelivered.retain(|it| !addresses.contains(&it.from));
-        self.env.mail.remote.retain(|it| !addresses.contains(&it.from));
-        self.env.mail.for_stores.retain(|(_, it)| !addresses.contains(&it.from));
+        self.env.mail.discard_from(addresses);
         self.worker.fail_forwarded(&mut self.env, addresses);
         self.worker.lose_replies(&mut self.env, addresses, wire);
         self.lose_coordinated(addresses);

@@ -23,6 +23,7 @@ impl Shard {
         if !nudges.is_empty() {
             self.worker.transactions_mut().resume_delayed();
             self.worker.resume_awaiting_stores(|shard| nudges.contains(shard));
+            self.env.mail.resume_postponed(|shard| nudges.contains(shard));
         }
         self.store.begin_turn(now_ms);
         self.restrict();

@@ -19,6 +19,10 @@ use crate::shard::env::Env;
 use crate::shard::store::replies::UNREAD;
 use crate::shard::worker::Worker;
 
+/// It closes the connection of a forwarded `EXEC`, like any reply that is lost.
+pub(crate) const LOST_RESULT: &str = "UNCERTAIN The transaction has committed, but its reply exceeds the result \
+                           limit: read less in one transaction";
+
 /// Whether a reply says that no answer could be had.
 #[inline]
 pub(crate) fn is_lost(reply: &[u8]) -> bool {

@@ -7,6 +7,7 @@
 
 mod acknowledgements;
 mod backlog;
+mod barriers;
 mod batches;
 mod direct;
 mod forwarding;

@@ -26,7 +26,9 @@ use crate::session::output::{flush_replies, reply_with};
 use crate::session::wire::Wire;
 use crate::shard::Shard;
 use crate::shard::worker::forwarding::is_forwarded;
-use crate::shard::worker::lost_replies::{close_for_lost_result, close_instead, is_lost};
+use crate::shard::worker::lost_replies::{
+    LOST_RESULT, close_for_lost_result, close_instead, is_lost,
+};
 use crate::shard::worker::slow_clients::enforce_output_limit;
 use crate::transaction::arguments::Arguments;
 use crate::transaction::coordinator::Coordinator;
@@ -35,10 +37,6 @@ use crate::transaction::job::{Job, Resolution, Work, places_of};
 use crate::transaction::runtime::direct::BegunScript;
 use crate::transaction::side_effects::SideEffects;
 use crate::transaction::table::{Polled, Recipient, Start, State, Transaction};
-
-/// It closes the connection of a forwarded `EXEC`, like any reply that is lost.
-const LOST_RESULT: &str = "UNCERTAIN The transaction has committed, but its reply exceeds the result \
-                           limit: read less in one transaction";
 
 impl Shard {
     /// Coordinates a client's request, or continues its script.
@@ -747,7 +745,13 @@ impl Shard {
     }
 
     /// Sends a transaction's reply to the shard that has forwarded its request.
-    fn return_reply(&mut self, to: u16, request: &Request, mut reply: Reply, only_reads: bool) {
+    pub(crate) fn return_reply(
+        &mut self,
+        to: u16,
+        request: &Request,
+        mut reply: Reply,
+        only_reads: bool,
+    ) {
         let (is_long, is_local) =
             (reply.bytes.len() > REPLY_COPIED_BYTES_MAX, self.env.routes.is_local(to));
         if is_long
@@ -763,5 +767,6 @@ impl Shard {
             true => out.error(LINK_FLOODED),
             false => out.encoded(reply.flatten()),
         });
+        self.keep_reply(reply);
     }
 }
