@@ -362,7 +362,7 @@ def settings_page(settings: list[dict[str, Any]], main_help: str, source: Source
                 f"{flag}<br>`VELODROME_{key.upper()}`<br>`{key}`",
                 f"`{setting['default']}`" if setting["default"] else "",
                 code_list(redis_names, "<br>"),
-                "yes" if setting["changeable"] else "no",
+                "cluster-wide" if setting["clusterWide"] else "yes" if setting["changeable"] else "no",
                 " ".join(description),
             ]
         )

@@ -217,6 +217,9 @@ fn connections() {
     let primaries = |together| Command::Cluster(ClusterCommand::Primaries { together });
     check("cluster primaries together", primaries(true));
     check("cluster primaries SPREAD", primaries(false));
+    check("cluster replication 5", Command::Cluster(ClusterCommand::Replication { factor: 5 }));
+    check("cluster settings", Command::Cluster(ClusterCommand::Settings));
+    check("cluster unset a", Command::Cluster(ClusterCommand::Unset { parameter: b"a" }));
     with_args(&words("CLIENT LIST ID 3 7"), |args| match Command::decode(args) {
         Ok(Command::Client(ClientCommand::List(list))) => {
             let ids = ClientProperty::Ids(args.slice(3));

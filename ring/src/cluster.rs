@@ -18,6 +18,7 @@ use crate::node::NodeId;
 use crate::placement::Placement;
 use crate::programs::{Lesson, Programs};
 use crate::replication::{Configuration, Member, Proposal};
+use crate::settings::{Settings, SettingsEdit};
 pub use crate::slot::{GROUP_COUNT, SLOTS_PER_GROUP, group_of};
 use crate::weights::Weights;
 
@@ -78,8 +79,7 @@ pub struct Group {
     pub cores: Vec<(NodeId, u16)>,
 }
 
-/// The placement parameters: replication factor and virtual nodes per node. Fixed when the cluster
-/// is created.
+/// The placement parameters: replication factor and virtual nodes per node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Layout {
     /// `--replicas`: the replication factor, including the primary.
@@ -115,7 +115,7 @@ pub struct Cluster {
     pub id: u128,
     /// Number of changes applied so far.
     pub revision: u64,
-    /// Fixed when the cluster is created.
+    /// Set when the cluster is created. Only `Change::Replicas` changes it.
     pub layout: Layout,
     /// The members, by id.
     pub nodes: BTreeMap<NodeId, NodeState>,
@@ -136,6 +136,10 @@ pub struct Cluster {
     /// until then. Serialised separately, like `programs`.
     #[serde(skip)]
     pub primaries: Option<Primaries>,
+    /// `None` until the first `Change::Settings` or `Change::Replicas`, which release 9101214 cannot
+    /// read. Serialised separately, like `programs`.
+    #[serde(skip)]
+    pub settings: Option<Settings>,
 }
 
 /// A change to the cluster state, committed through Raft.
@@ -186,6 +190,10 @@ pub enum Change {
     Weigh(Weights),
     /// Sets where primaries are placed.
     Primaries(Primaries),
+    /// Changes the cluster-wide settings.
+    Settings(SettingsEdit),
+    /// Sets the replication factor. The groups then gain or lose replicas one at a time.
+    Replicas(usize),
 }
 
 impl Cluster {
@@ -203,6 +211,7 @@ impl Cluster {
             programs: Programs::default(),
             weights: Weights::new(),
             primaries: None,
+            settings: None,
         }
     }
 
@@ -301,6 +310,18 @@ impl Cluster {
                 }
                 true
             }
+            Change::Settings(edit) => {
+                self.settings.get_or_insert_default().edit(edit, self.revision);
+                true
+            }
+            Change::Replicas(replicas) if (1..=COPIES_MAX).contains(&replicas) => {
+                self.layout.copies = replicas;
+                // As a setting too, so that it replaces each node's `--replicas`.
+                let value = [("replicas".to_owned(), replicas.to_string())];
+                self.apply_change(Change::Settings(SettingsEdit::Set(value.into())));
+                self.update_placement()
+            }
+            Change::Replicas(_) => false,
             Change::Teach(lesson) => self.programs.learn(lesson).is_ok(),
             Change::Lead(assignments) => {
                 let lead = |(group, node)| self.placement.lead(group, node);

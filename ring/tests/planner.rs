@@ -550,6 +550,24 @@ fn primaries_are_together_after_any_fault_unless_nodes_outnumber_replicas() {
 }
 
 #[test]
+fn replication_factor_changes_without_losing_a_write() {
+    for (index, mut world) in worlds().take(4).enumerate() {
+        if index % 2 == 0 {
+            world.propose(Change::Primaries(Primaries::Together));
+        }
+        world.settle();
+        for replicas in [1, 5, 2, 3] {
+            world.propose(Change::Replicas(replicas));
+            (0..100).for_each(|_| world.tick());
+            assert_eq!(world.cluster.layout.copies, replicas);
+            world.settle();
+            world.assert_nothing_is_lost();
+            world.assert_primaries_are_placed();
+        }
+    }
+}
+
+#[test]
 fn sole_primary_changes_only_when_it_fails() {
     let is_three = |world: &World| world.nodes.len() == 3;
     for mut world in (0..).map(|seed| World::new(seed, false)).filter(is_three).take(2) {

@@ -288,6 +288,7 @@ fn api_keys_grant_what_their_role_allows() {
         ("POST", "/cache/n/incr", 2),
         ("DELETE", "/cache/n", 2),
         ("GET", "/settings", 3),
+        ("GET", "/cluster/settings", 3),
         ("DELETE", "/clients/1", 3),
         ("POST", "/flush", 3),
     ] {

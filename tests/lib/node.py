@@ -279,6 +279,8 @@ class Cluster:
         peer_ports = [free_port() for _ in range(count)]
         peers = ",".join(f"{HOST}:{port}" for port in peer_ports)
         self.nodes: list[Node] = []
+        # The replication factor that `wait_until_healthy` expects.
+        self.replicas = 3
         try:
             for index, peer_port in enumerate(peer_ports):
                 membership = [f"--node-id=node-{index + 1}", f"--peers={peers}", f"--peer-port={peer_port}"]
@@ -326,7 +328,7 @@ class Cluster:
             and len(status["nodes"]) == count
             and all(node["state"] == "up" for node in status["nodes"])
             and not (status["groups_misplaced"] or status["groups_unserved"])
-            and sum(node["copies"] for node in status["nodes"]) == status["groups"] * min(3, count)
+            and sum(node["copies"] for node in status["nodes"]) == status["groups"] * min(self.replicas, count)
             for status in map(self.status, range(count))
         )
 

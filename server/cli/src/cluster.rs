@@ -10,7 +10,7 @@ use velodrome_control::status::{Location, MAJORITY_LOSS, ReplicaLocation, Status
 use crate::connection::{Connection, NodeOptions};
 use crate::data::backup::{backup, restore};
 use crate::table::{percent, table};
-use crate::{Failure, Output};
+use crate::{Failure, Output, settings};
 
 /// A cluster notices a failure within this many polls of its status.
 const FAILURE_POLLS_MAX: usize = 20;
@@ -67,6 +67,17 @@ enum Action {
         #[arg(value_parser = ["together", "spread"])]
         mode: String,
     },
+    /// Change the replication factor: the number of nodes that store each key
+    Replicas { count: String },
+    /// Show the cluster-wide settings, and those in which nodes differ
+    Settings,
+    /// Remove a cluster-wide setting, so that each node's own value applies again
+    Unset { setting: String },
+    /// Print a new cluster secret that can replace the current one without a stop
+    NextSecret {
+        /// The file with the current secret; by default, VELODROME_CLUSTER_SECRET has it
+        file: Option<PathBuf>,
+    },
     /// Check whether it is safe to restart a node now; exit with 1 if not
     RestartCheck,
     /// Write all keys, users, functions and scripts to a directory, while the cluster serves
@@ -97,6 +108,10 @@ pub(crate) fn run(cluster: &Cluster) -> Result<Output, Failure> {
         Action::Stay { node } => vec!["CLUSTER", "STAY", node],
         Action::Forget { node, .. } => vec!["CLUSTER", "FORGET", node],
         Action::Primaries { mode } => vec!["CLUSTER", "PRIMARIES", mode],
+        Action::Replicas { count } => vec!["CLUSTER", "REPLICATION", count],
+        Action::Settings => vec!["CLUSTER", "SETTINGS"],
+        Action::Unset { setting } => vec!["CLUSTER", "UNSET", setting],
+        Action::NextSecret { file } => return settings::next_secret(file.as_deref()).map(done),
     };
     let mut connection = node.open()?;
     if let Action::Forget { node, yes: false } = action
@@ -113,7 +128,8 @@ pub(crate) fn run(cluster: &Cluster) -> Result<Output, Failure> {
         },
         Action::Status if !json => status(&serde_json::from_str(&reply)?).into(),
         Action::Locate { .. } if !json => location(&serde_json::from_str(&reply)?).into(),
-        Action::Status | Action::Locate { .. } => format!("{reply}\n").into(),
+        Action::Settings if !json => settings::show(&serde_json::from_str(&reply)?).into(),
+        Action::Status | Action::Locate { .. } | Action::Settings => format!("{reply}\n").into(),
         _ => done(reply),
     })
 }

@@ -86,6 +86,13 @@ fn run_checks(node: &NodeOptions) -> Result<(Vec<Finding>, Vec<&'static str>), F
     let mut connection = node.open()?;
     let node_info = NodeInfo::query(&mut connection)?;
     let mut findings = diagnose(&node_info);
+    findings.extend(crate::settings::mismatches(&mut connection).into_iter().map(|it| {
+        finding(
+            if it.is_harmful { Severity::Serious } else { Severity::Slight },
+            it.problem,
+            it.fix,
+        )
+    }));
     if connection.is_local {
         findings.extend(host_findings()?);
     }

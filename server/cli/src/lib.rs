@@ -8,6 +8,7 @@ mod doctor;
 mod keys;
 mod local;
 mod ready;
+mod settings;
 mod table;
 mod top;
 mod tune;

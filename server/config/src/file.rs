@@ -3,6 +3,8 @@
 //!
 //! Every entry has its line number, for error messages. A duplicate key is an error.
 
+use std::ops::Range;
+
 use serde::Deserialize;
 use serde::de::{MapAccess, Visitor};
 use serde_json::Value;
@@ -20,19 +22,26 @@ pub(crate) struct Entry {
     pub text: String,
     /// Line of the key (TOML) or of its value (JSON), from 1.
     pub line: usize,
+    /// The bytes of its value, not counting a byte-order mark.
+    pub span: Range<usize>,
 }
 
 /// A line number and an error message.
 pub(crate) type Problem = (usize, String);
 
-/// Parses the entries of a file. It is JSON if its name ends in `.json` or its text begins with `{`.
+/// Whether a file is JSON and not TOML. `text` has no byte-order mark.
+pub(crate) fn is_json(path: &str, text: &str) -> bool {
+    path.ends_with(".json") || text.trim_start().starts_with('{')
+}
+
+/// Parses the entries of a file.
 pub(crate) fn entries(path: &str, text: &str) -> Result<Vec<Entry>, Vec<Problem>> {
     if text.len() > FILE_LEN_MAX {
         return Err(vec![(1, format!("the file is longer than {FILE_LEN_MAX} bytes"))]);
     }
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     let mut file = Flattener { text, entries: Vec::new(), problems: Vec::new() };
-    if path.ends_with(".json") || text.trim_start().starts_with('{') {
+    if is_json(path, text) {
         let members = serde_json::from_str(text)
             .map_err(|error| vec![(error.line().max(1), format!("invalid JSON: {error}"))])?;
         file.add_json(members, "");
@@ -64,7 +73,7 @@ impl Flattener<'_> {
             let key = format!("{section}{}", name.get_ref());
             match value.get_ref() {
                 DeValue::Table(table) => self.add_toml(table, &format!("{key}.")),
-                value => self.add(key, name.span().start, toml_text(value)),
+                scalar => self.add(key, name.span().start, value.span(), toml_text(scalar)),
             }
         }
     }
@@ -88,14 +97,15 @@ impl Flattener<'_> {
                 // entry, so that it is reported as ignored instead of failing the whole file.
                 value => Ok(json_text(&value).unwrap_or_else(|_| raw.into())),
             };
-            self.add(key, raw.as_ptr() as usize - self.text.as_ptr() as usize, text);
+            let start = raw.as_ptr() as usize - self.text.as_ptr() as usize;
+            self.add(key, start, start..start + raw.len(), text);
         }
     }
 
-    fn add(&mut self, key: String, offset: usize, text: Result<String, &str>) {
+    fn add(&mut self, key: String, offset: usize, span: Range<usize>, text: Result<String, &str>) {
         let line = self.line_at(offset);
         match text {
-            Ok(text) => self.entries.push(Entry { key, text, line }),
+            Ok(text) => self.entries.push(Entry { key, text, line, span }),
             Err(reason) => self.problems.push((line, format!("{key}: {reason}"))),
         }
     }

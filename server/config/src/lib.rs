@@ -2,16 +2,18 @@
 //!
 //! Flags override the environment, which overrides the file, which overrides the defaults. A loaded
 //! configuration has passed every check that does not depend on the host. Only
-//! `Config::load_from_process` and `Config::from_environment` read the process's state and files;
-//! everything else takes them as arguments.
+//! `Config::load_from_process`, `Config::from_environment`, `ClusterSecrets::read` and `rewrite_file`
+//! use the process's state and files; everything else takes them as arguments.
 //!
 //! A new setting is a field of `Config` and a row in `settings.rs`, from which its flag, variable,
 //! file key and help derive. For `CONFIG SET`, add a row to `redis_names.rs` and apply the change
-//! in the server's `admin/settings.rs`. Then regenerate the reference.
+//! in the server's `admin/settings.rs`. If it governs the keyspace, list it in `cluster_wide.rs`.
+//! Then regenerate the reference.
 
 mod address;
 mod args;
 mod choice;
+pub mod cluster_wide;
 mod error;
 mod events;
 mod file;
@@ -21,8 +23,10 @@ mod output_limits;
 mod redis_conf;
 mod redis_files;
 pub mod redis_names;
+mod rewrite;
 pub mod rules;
 mod save;
+mod secrets;
 mod sections;
 mod setting;
 pub mod settings;
@@ -45,7 +49,9 @@ pub use events::EventClasses;
 pub use load::{Action, FORBID_ROUTES_VAR, INVITATION_VAR, Loaded};
 pub use output_limits::{OutputLimit, OutputLimits};
 pub use redis_files::RedisFiles;
+pub use rewrite::rewrite_file;
 pub use save::{SaveRule, SaveRules};
+pub use secrets::ClusterSecrets;
 pub use settings::DATABASES_MAX;
 pub use size::MemoryLimit;
 pub use thresholds::Thresholds;
@@ -172,7 +178,7 @@ pub struct Config {
     pub join: Vec<Address>,
     /// Port for node-to-node traffic; 0 forces standalone mode. See `peer_port`.
     pub peer_port: Option<u16>,
-    /// Shared secret with which cluster nodes authenticate each other.
+    /// Shared secret with which cluster nodes authenticate each other; see `cluster_secrets`.
     pub cluster_secret: Option<String>,
     /// The file that `cluster_secret` was read from, if any.
     pub cluster_secret_file: Option<PathBuf>,
@@ -360,6 +366,11 @@ impl Config {
     /// Whether the node belongs to a cluster. A standalone node opens no peer port.
     pub fn is_clustered(&self) -> bool {
         self.peer_port != Some(0) && !(self.peers.is_empty() && self.join.is_empty())
+    }
+
+    /// The secrets in `cluster_secret`: several during a rotation.
+    pub fn cluster_secrets(&self) -> ClusterSecrets {
+        ClusterSecrets::of(self.cluster_secret.as_deref().unwrap_or_default())
     }
 
     /// The port for node-to-node traffic. Nodes on one host that are listed by URL need distinct

@@ -40,10 +40,29 @@ const NON_SETTING_VARS: [&str; 9] = [
 const DEFAULT_PORTS: [&str; 3] = ["resp-port", "memcached-port", "http-port"];
 
 /// The environment variables of a process.
-type Environment = BTreeMap<String, String>;
+pub(crate) type Environment = BTreeMap<String, String>;
 
 /// Reads a whole file as text.
 pub(crate) type ReadFile<'a> = &'a dyn Fn(&Path) -> io::Result<String>;
+
+/// The format of a configuration file.
+pub(crate) enum Format {
+    /// A memcached.conf with these flags.
+    Memcached(Vec<String>),
+    Redis,
+    TomlOrJson,
+}
+
+impl Format {
+    pub(crate) fn of(path: &str, text: &str) -> Format {
+        match memcached_flags::in_file(text) {
+            _ if path.ends_with(".toml") || path.ends_with(".json") => Format::TomlOrJson,
+            Some(flags) => Format::Memcached(flags),
+            None if text.len() <= FILE_LEN_MAX && redis_conf::is_redis_conf(text) => Format::Redis,
+            None => Format::TomlOrJson,
+        }
+    }
+}
 
 /// What the command line asks for.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -153,7 +172,7 @@ impl Config {
 
 /// Reads a text file up to one byte beyond the limit, so that an endless device is rejected like
 /// any other file that is too long.
-fn read_to_limit(path: &Path) -> io::Result<String> {
+pub(crate) fn read_to_limit(path: &Path) -> io::Result<String> {
     let mut text = Vec::new();
     File::open(path)?.take(FILE_LEN_MAX as u64 + 1).read_to_end(&mut text)?;
     // Tolerate invalid UTF-8, which is harmless in comments.
@@ -162,7 +181,7 @@ fn read_to_limit(path: &Path) -> io::Result<String> {
 
 /// This process's environment. Invalid UTF-8 becomes replacement characters, which a setting's
 /// parser rejects where it matters.
-fn environment() -> Environment {
+pub(crate) fn environment() -> Environment {
     let text = |text: OsString| text.to_string_lossy().into_owned();
     std::env::vars_os().map(|(name, value)| (text(name), text(value))).collect()
 }
@@ -281,12 +300,10 @@ impl Loaded {
                 return self.problems.push(format!("{path}: the file cannot be read: {error}"));
             }
         };
-        let has_known_extension = path.ends_with(".toml") || path.ends_with(".json");
-        if let Some(flags) = memcached_flags::in_file(&text).filter(|_| !has_known_extension) {
-            return self.apply_memcached_conf(path, flags);
-        }
-        if !has_known_extension && text.len() <= FILE_LEN_MAX && redis_conf::is_redis_conf(&text) {
-            return self.apply_redis_conf(path, &text, read_file);
+        match Format::of(path, &text) {
+            Format::Memcached(flags) => return self.apply_memcached_conf(path, flags),
+            Format::Redis => return self.apply_redis_conf(path, &text, read_file),
+            Format::TomlOrJson => {}
         }
         let mut entries = match file::entries(path, &text) {
             Ok(entries) => entries,
@@ -301,7 +318,7 @@ impl Loaded {
             return self.apply_sections(path, &entries);
         }
         let mut lines = BTreeMap::new();
-        for file::Entry { key, text, line } in entries {
+        for file::Entry { key, text, line, .. } in entries {
             let origin = Origin::File { path: path.into(), line, key: key.clone() };
             let reason = match settings::find(&key.replace('_', "-")) {
                 None => unknown_key(&key),

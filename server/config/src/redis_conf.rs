@@ -84,16 +84,12 @@ pub(crate) fn read(
 ) -> Vec<Directive> {
     let mut found = Vec::new();
     for (index, line) in text.trim_start_matches('\u{feff}').lines().enumerate() {
-        let line = line.trim();
-        if line.is_empty() || line.starts_with('#') {
-            continue;
-        }
-        let Some(words) = inline_words(line.as_bytes()) else {
+        let Some(words) = words_of(line) else {
             problems.push(format!("{path} line {}: unbalanced quotes", index + 1));
             continue;
         };
-        let mut words = words.iter().map(|word| String::from_utf8_lossy(word).into_owned());
-        let name = words.next().unwrap_or_default().to_ascii_lowercase();
+        let mut words = words.into_iter();
+        let Some(name) = words.next() else { continue };
         let words: Vec<String> = words.collect();
         let origin = Origin::File { path: path.into(), line: index + 1, key: name.clone() };
         if name != "include" {
@@ -119,6 +115,19 @@ pub(crate) fn read(
         }
     }
     found
+}
+
+/// The words of a line, the first in lower case; none for a comment. `None` if a quote is not closed.
+pub(crate) fn words_of(line: &str) -> Option<Vec<String>> {
+    let line = line.trim();
+    if line.is_empty() || line.starts_with('#') {
+        return Some(Vec::new());
+    }
+    let words = inline_words(line.as_bytes())?;
+    let mut words: Vec<_> =
+        words.iter().map(|it| String::from_utf8_lossy(it).into_owned()).collect();
+    words.iter_mut().take(1).for_each(|name| name.make_ascii_lowercase());
+    Some(words)
 }
 
 /// The files that an `include` names, in alphabetical order. As in Redis, wildcards may match nothing.

@@ -159,6 +159,24 @@ pub fn mutable_name(setting: &str) -> Option<&'static str> {
     found.map(|(name, _)| *name)
 }
 
+/// The setting that CONFIG SET changes under this name.
+pub(crate) fn mutable_setting(parameter: &str) -> Option<&'static str> {
+    match row(parameter)? {
+        (_, Mutable(setting)) => Some(setting),
+        _ => None,
+    }
+}
+
+/// A setting's name and value in a redis.conf. Unlike CONFIG GET, it rounds nothing.
+pub(crate) fn directive(config: &Config, setting: &'static str) -> (&'static str, String) {
+    let value = match setting {
+        "eviction" => config.eviction.redis_name().into(),
+        "log-level" if config.log_level != LogLevel::Error => redis_level(config.log_level).into(),
+        _ => (settings::named(setting).show)(config),
+    };
+    (mutable_name(setting).unwrap_or(setting), value)
+}
+
 /// Applies all pairs of one CONFIG SET atomically. The error is the text of the error reply.
 pub fn set(config: &mut Config, pairs: &[(&str, &str)]) -> Result<(), String> {
     let failed = |name: &str, reason: &str| {

@@ -17,6 +17,7 @@ use super::choice::{
 };
 use super::events::EventClasses;
 use super::save::SaveRules;
+use super::secrets::ClusterSecrets;
 use super::setting::{Alias, Kind, Setting, field, plain};
 use super::size::{self, MemoryLimit, parse_ms, show_seconds};
 use super::thresholds::{parse_fractional_ms, parse_ratio, show_fractional_ms, show_ratio};
@@ -456,7 +457,7 @@ const CLUSTER: [Setting; 19] = [
         "PATH",
         "File containing the shared secret with which cluster nodes authenticate each other (or \
          set VELODROME_CLUSTER_SECRET). Required when a cluster node listens on a non-loopback \
-         address",
+         address. It is reloaded when it changes",
         field!(cluster_secret_file, path, show_path),
     ),
     Setting::new(
@@ -470,7 +471,7 @@ const CLUSTER: [Setting; 19] = [
         "replicas",
         "N",
         "Replication factor: the number of nodes that store each key, including the primary; 1 to \
-         7. Read when the cluster is bootstrapped",
+         7. Read when the cluster is bootstrapped; velodrome cluster replicas changes it later",
         field!(replicas, |text| parse_integer(text, 1, REPLICAS_MAX)),
     ),
     Setting::new(
@@ -764,17 +765,11 @@ pub(super) fn password(text: &str) -> Result<Option<String>, String> {
     Ok(Some(text.to_string()).filter(|text| !text.is_empty()))
 }
 
-/// Parses the cluster secret. A short one could be brute-forced from captured traffic.
+/// Parses the cluster secret, or those of a rotation.
 pub(super) fn cluster_secret(text: &str) -> Result<Option<String>, String> {
     match text.trim() {
         "" => Ok(None),
-        secret if (SECRET_LEN_MIN..=PASSWORD_LEN_MAX).contains(&secret.len()) => {
-            Ok(Some(secret.into()))
-        }
-        _ => Err(format!(
-            "the secret must be {SECRET_LEN_MIN} to {PASSWORD_LEN_MAX} bytes long: generate one \
-             with `openssl rand -hex 32`"
-        )),
+        text => ClusterSecrets::of(text).check().map(|()| Some(text.into())),
     }
 }
 

@@ -13,6 +13,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 use velodrome_ring::cluster::{Change, Primaries};
 use velodrome_ring::replication::Member;
+use velodrome_ring::settings::SettingsEdit;
 
 use super::handshake::{Hello, Purpose};
 use super::local::{LocalNode, RaftContext, random};
@@ -224,6 +225,11 @@ async fn create_cluster(
     {
         let together = Change::Primaries(Primaries::Together);
         context.write(local, together.into()).await.map_err(failed)?;
+        // Older releases are shut out anyway, so no CONFIG SET has to find out who runs one.
+        if others.iter().all(|features| features.contains(Features::SETTINGS)) {
+            let offered = SettingsEdit::Set(local.config.offered_settings.clone());
+            context.write(local, Change::Settings(offered).into()).await.map_err(failed)?;
+        }
     }
     let join = Proposal { change: Change::Join(info), raft_id: Some(FOUNDER) };
     context.member.incarnation = context.write(local, join).await.map_err(failed)?;

@@ -1,7 +1,10 @@
-//! Checks that the remaining nodes have enough memory for the groups of a leaving node.
+//! Checks that the nodes have enough memory for the replicas that a change would give them.
 
 use velodrome_ring::NodeId;
 use velodrome_ring::cluster::{Change, Cluster, GROUP_COUNT};
+
+use super::local::LocalNode;
+use super::metrics;
 
 /// The memory of a node whose keys are not all evictable.
 #[derive(Clone, Copy, Debug)]
@@ -12,11 +15,24 @@ pub struct NodeMemory {
     pub usable_bytes: u64,
 }
 
-/// Rejects a leave that would overfill another node. Groups are assumed to be of equal size; if
-/// they are not, the migration stalls without losing data.
-pub(crate) fn check_leave(
+/// Rejects a change that would overfill a node, such as another's leave.
+pub(crate) async fn check(
+    local: &LocalNode,
     cluster: &Cluster,
-    leaving_node: NodeId,
+    change: Change,
+) -> Result<(), String> {
+    if local.shards.memory_of(local.node()).is_none() {
+        return Ok(());
+    }
+    // The other nodes' latest metrics may miss up to a second of writes.
+    tokio::time::sleep(metrics::PERIOD + metrics::PERIOD / 4).await;
+    check_fit(cluster, change, |node| local.shards.memory_of(node))
+}
+
+/// Groups are assumed to be of equal size; if they are not, the migration stalls without losing data.
+fn check_fit(
+    cluster: &Cluster,
+    change: Change,
     memory_of: impl Fn(NodeId) -> Option<NodeMemory>,
 ) -> Result<(), String> {
     let groups = || 0..GROUP_COUNT as u16;
@@ -28,7 +44,7 @@ pub(crate) fn check_leave(
     let unevictable_bytes: u64 = known.iter().map(|(_, memory)| memory.unevictable_bytes).sum();
     let group_bytes = unevictable_bytes / replicas.max(1) as u64;
     let mut after = cluster.clone();
-    after.apply(Change::Leave(leaving_node));
+    after.apply(change);
     for (node, NodeMemory { unevictable_bytes, usable_bytes }) in known {
         let gains =
             |it: &u16| after.placement.group_owners(*it).contains(&node) && !has_replica(node, *it);
@@ -77,16 +93,23 @@ mod tests {
         let check = |nodes, unevictable_mib: u64| {
             let memory =
                 NodeMemory { unevictable_bytes: unevictable_mib << 20, usable_bytes: 100 << 20 };
-            check_leave(&cluster_of(nodes), NodeId(1), |_| Some(memory))
+            check_fit(&cluster_of(nodes), Change::Leave(NodeId(1)), |_| Some(memory))
         };
         assert_eq!(check(4, 70), Ok(()));
         let error = check(4, 81).expect_err("three nodes need a third more each");
         assert!(error.contains("and can use 100 MiB"), "{error}");
         assert_eq!(check(3, 101), Ok(()), "the other two already replicate every group");
         assert_eq!(
-            check_leave(&cluster_of(4), NodeId(1), |_| None),
+            check_fit(&cluster_of(4), Change::Leave(NodeId(1)), |_| None),
             Ok(()),
             "all keys are evictable"
         );
+    }
+
+    #[test]
+    fn more_replicas_are_rejected_if_they_would_not_fit() {
+        let memory = NodeMemory { unevictable_bytes: 70 << 20, usable_bytes: 100 << 20 };
+        let check = |count| check_fit(&cluster_of(5), Change::Replicas(count), |_| Some(memory));
+        assert_eq!([2, 4, 5].map(|count| check(count).is_ok()), [true, true, false]);
     }
 }

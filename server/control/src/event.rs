@@ -3,11 +3,13 @@
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
+use tokio::sync::mpsc;
 use velodrome_access::users::Edit;
 use velodrome_protocol::resp::SimpleReply;
 use velodrome_ring::cluster::{Cluster, Primaries};
 use velodrome_ring::programs::Lesson;
 use velodrome_ring::replication::{Member, Proposal};
+use velodrome_ring::settings::Values;
 
 use crate::features::Features;
 
@@ -34,6 +36,19 @@ pub enum ControlEvent {
         /// Its TLS session, if any.
         session: Option<Box<rustls::Connection>>,
     },
+    /// A client waits until the settings of this state are in effect. Sent to every shard.
+    Settings {
+        /// The current state.
+        cluster: Arc<Cluster>,
+        /// To be dropped once the shard has applied them.
+        receipt: Receipt,
+    },
+}
+
+/// The control thread waits until all shards have dropped theirs.
+#[derive(Clone, Debug)]
+pub struct Receipt {
+    pub(crate) _open: mpsc::Sender<()>,
 }
 
 /// A request that a shard sends to the control thread.
@@ -79,6 +94,23 @@ pub enum Operation {
     },
     /// Sets where primaries are placed.
     Primaries(Primaries),
+    /// Sets the replication factor.
+    Replicas(i64),
+    /// The cluster-wide settings and those of each node, as JSON.
+    Settings,
+    /// Sets settings on all nodes. The reply is 1, or 0 if nothing was set because a member runs an
+    /// older release.
+    Configure(Values),
+    /// Leaves a cluster-wide setting to each node again.
+    Unset {
+        /// The setting's name in CONFIG SET.
+        parameter: String,
+    },
+    /// CONFIG REWRITE.
+    Rewrite {
+        /// The other nodes save the cluster-wide settings too.
+        is_cluster_wide: bool,
+    },
     /// Changes the ACL users, or loads or saves the ACL file.
     Users(Edit),
     /// Changes functions or scripts, and returns the given reply on success.

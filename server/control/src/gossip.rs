@@ -15,7 +15,6 @@ use std::time::Duration;
 use foca::{AccumulatingRuntime, Foca, Identity, OwnedNotification, PostcardCodec, Timer};
 use getrandom::SysRng;
 use getrandom::rand_core::UnwrapErr;
-use hmac::Mac;
 use serde::{Deserialize, Serialize};
 use tokio::net::UdpSocket;
 use tokio::time::{Instant, sleep_until};
@@ -24,7 +23,6 @@ use velodrome_ring::NodeId;
 use velodrome_ring::cluster::Cluster;
 use velodrome_ring::replication::Member;
 
-use super::handshake::new_hmac;
 use super::local::{LocalNode, RaftContext};
 
 const MAC_BYTES: usize = 16;
@@ -147,7 +145,7 @@ impl Gossip {
     fn receive(&mut self, datagram: &[u8], from: SocketAddr) {
         let Some((mac, signed)) = datagram.split_at_checked(MAC_BYTES) else { return };
         let Some((sender, message)) = signed.split_first_chunk::<8>() else { return };
-        if self.compute_mac(signed).verify_truncated_left(mac).is_err() {
+        if !self.local.keys().verify(&[&self.cluster.to_le_bytes(), signed], mac) {
             tracing::debug!(%from, "dropped a datagram: wrong cluster or secret");
             return;
         }
@@ -156,13 +154,6 @@ impl Gossip {
             self.local.set_location(sender, from);
         }
         log_error(self.foca.handle_data(message, &mut self.runtime));
-    }
-
-    fn compute_mac(&self, signed: &[u8]) -> hmac::Hmac<sha2::Sha256> {
-        let mut mac = new_hmac(&self.local.secret);
-        mac.update(&self.cluster.to_le_bytes());
-        mac.update(signed);
-        mac
     }
 
     /// Processes the pending notifications, timers and outgoing datagrams of the SWIM
@@ -185,7 +176,7 @@ impl Gossip {
         while let Some((to, message)) = self.runtime.to_send() {
             let Some(address) = self.local.location(to.node) else { continue };
             let signed = [&self.local.node().0.to_le_bytes(), &message[..]].concat();
-            let mac = self.compute_mac(&signed).finalize().into_bytes();
+            let mac = self.local.keys().sign(&[&self.cluster.to_le_bytes(), &signed]);
             // Ignore errors: gossip tolerates lost datagrams.
             let _ = socket.try_send_to(&[&mac[..MAC_BYTES], &signed].concat(), address);
         }

@@ -16,16 +16,16 @@
 
 use std::io;
 
-use hmac::{Hmac, KeyInit, Mac};
 use serde::{Deserialize, Serialize};
-use sha2::Sha256;
 use tokio::io::AsyncReadExt;
+use velodrome_config::ClusterSecrets;
 use velodrome_ring::NodeId;
 use velodrome_ring::replication::Member;
-use velodrome_tls::peers::{PeerStream, bound_secret};
+use velodrome_tls::peers::{PeerStream, session_binding};
 
 use crate::features::Features;
 use crate::message::write;
+use crate::secrets::Keys;
 
 /// Nodes with different versions reject each other, so this never changes. Releases negotiate
 /// through `features` instead.
@@ -141,20 +141,20 @@ impl From<io::Error> for HandshakeError {
 /// Performs the initiator's side of the handshake. Returns the peer's `Hello`.
 pub(crate) async fn initiate(
     stream: &mut PeerStream,
-    secret: &[u8],
+    secrets: &ClusterSecrets,
     own: &Hello,
 ) -> Result<Hello, HandshakeError> {
-    let secret = &bound_secret(secret, stream)?;
+    let keys = Keys::new(secrets, &session_binding(stream)?);
     let hello_bytes = encode(own)?;
     write(stream, &hello_bytes).await?;
     let (other, reply) = receive(stream).await?;
     let mut mac = [0; MAC_BYTES];
     stream.read_exact(&mut mac).await?;
-    let ours = compute_mac(secret, b"caller", &hello_bytes, &reply);
     // Send our MAC even if the peer's is wrong, so that both sides detect the mismatch.
-    write(stream, &ours.finalize().into_bytes()).await?;
-    let theirs = compute_mac(secret, b"answerer", &hello_bytes, &reply);
-    theirs.verify_slice(&mac).map_err(|_| HandshakeError::Secret)?;
+    write(stream, &keys.sign(&[&transcript(b"caller", &hello_bytes, &reply)])).await?;
+    if !keys.verify(&[&transcript(b"answerer", &hello_bytes, &reply)], &mac) {
+        return Err(HandshakeError::Secret);
+    }
     HandshakeError::of_code(stream.read_u8().await?)?;
     check(own, &other)?;
     Ok(other)
@@ -163,24 +163,22 @@ pub(crate) async fn initiate(
 /// Performs the responder's side of the handshake. `authorise` may reject the peer.
 pub(crate) async fn reply(
     stream: &mut PeerStream,
-    secret: &[u8],
+    secrets: &ClusterSecrets,
     own: &Hello,
     authorise: impl FnOnce(&Hello) -> Result<(), HandshakeError>,
 ) -> Result<Hello, HandshakeError> {
-    let secret = &bound_secret(secret, stream)?;
+    let keys = Keys::new(secrets, &session_binding(stream)?);
     let received = receive(stream).await;
     let reply = encode(own)?;
     write(stream, &reply).await?;
     // Fail only after sending our `Hello`, so that the initiator also detects a version mismatch.
     let (other, hello_bytes) = received?;
-    let ours = compute_mac(secret, b"answerer", &hello_bytes, &reply);
-    write(stream, &ours.finalize().into_bytes()).await?;
+    write(stream, &keys.sign(&[&transcript(b"answerer", &hello_bytes, &reply)])).await?;
     let mut mac = [0; MAC_BYTES];
     stream.read_exact(&mut mac).await?;
-    let theirs = compute_mac(secret, b"caller", &hello_bytes, &reply);
-    let status = match theirs.verify_slice(&mac) {
-        Ok(()) => check(own, &other).and_then(|()| authorise(&other)),
-        Err(_) => Err(HandshakeError::Secret),
+    let status = match keys.verify(&[&transcript(b"caller", &hello_bytes, &reply)], &mac) {
+        true => check(own, &other).and_then(|()| authorise(&other)),
+        false => Err(HandshakeError::Secret),
     };
     write(stream, &[status.as_ref().map_or_else(HandshakeError::code, |()| 0)]).await?;
     status.map(|()| other)
@@ -242,20 +240,11 @@ fn decode(body: &[u8]) -> postcard::Result<Hello> {
     Ok(Hello { features: Features::read(rest)?, ..hello })
 }
 
-/// The HMAC over both `Hello`s that proves knowledge of the cluster secret. `role` differs between
-/// the two sides, which prevents reflection.
-fn compute_mac(secret: &[u8], role: &[u8], hello_bytes: &[u8], reply: &[u8]) -> Hmac<Sha256> {
-    let mut mac = new_hmac(secret);
-    for part in [role, hello_bytes, reply] {
-        mac.update(&(part.len() as u64).to_le_bytes());
-        mac.update(part);
-    }
-    mac
-}
-
-/// An HMAC keyed with the cluster secret.
-pub(crate) fn new_hmac(secret: &[u8]) -> Hmac<Sha256> {
-    Hmac::new_from_slice(secret).expect("an HMAC takes keys of any length")
+/// What each side signs to prove that it knows the cluster secret. `role` differs between the two,
+/// which prevents reflection.
+fn transcript(role: &[u8], hello_bytes: &[u8], reply: &[u8]) -> Vec<u8> {
+    let framed = |part: &[u8]| [&(part.len() as u64).to_le_bytes(), part].concat();
+    [role, hello_bytes, reply].map(framed).concat()
 }
 
 #[cfg(test)]

@@ -47,6 +47,10 @@ pub(crate) async fn execute(
             }
             Response::Done
         }
+        LeaderCommand::Apply(change) => match context.write(local, change.into()).await {
+            Ok(_) => Response::Applied { revision: context.machine.cluster().revision },
+            Err(error) => Response::Failed(error),
+        },
         LeaderCommand::Retire { raft_id } => {
             local.retire(raft_id);
             // Another membership change may be in progress.

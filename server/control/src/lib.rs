@@ -18,6 +18,8 @@
 //! | `port`, `peer`, `message`, `handshake` | RPC between control threads |
 //! | `reach`, `relay` | connect to a node that is unreachable at its last address |
 //! | `operate`, `capacity`, `catch_up` | execute administrative operations |
+//! | `settings` | changes cluster-wide settings, and compares those of the nodes |
+//! | `secrets` | signs with the cluster secret, and reloads it |
 //! | `local` | state shared by this thread's tasks |
 //! | `scripts` | stores function libraries and scripts |
 //! | `event`, `status`, `features` | interfaces to shards, operators and other releases |
@@ -53,6 +55,8 @@ mod relay;
 #[cfg(test)]
 mod released;
 pub mod scripts;
+mod secrets;
+pub mod settings;
 mod state_machine;
 pub mod status;
 #[cfg(test)]
@@ -73,14 +77,16 @@ use tokio::sync::{Notify, Semaphore, mpsc};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use velodrome_access::users::LatestUsers;
+use velodrome_config::ClusterSecrets;
 use velodrome_protocol::resp::SimpleReply;
 use velodrome_ring::NodeId;
 use velodrome_ring::cluster::{Change, Layout, NodeInfo, Primaries};
 use velodrome_ring::replication::Proposal;
+use velodrome_ring::settings::Values;
 use velodrome_tls::Certificates;
 
 pub use self::capacity::NodeMemory;
-pub use self::event::{ControlEvent, ControlRequest, Operation};
+pub use self::event::{ControlEvent, ControlRequest, Operation, Receipt};
 use self::links::Links;
 use self::local::{LocalNode, RaftContext};
 use self::message::LeaderCommand;
@@ -116,7 +122,11 @@ pub struct ControlConfig {
     /// `--join`: nodes of an existing cluster.
     pub join: Vec<String>,
     /// The shared cluster secret.
-    pub secret: Option<Vec<u8>>,
+    pub secrets: ClusterSecrets,
+    /// The file from which it is reloaded.
+    pub secret_file: Option<PathBuf>,
+    /// The values that the cluster adopts from this node, unless it has its own.
+    pub offered_settings: Values,
     /// Encrypts connections between nodes.
     pub certificates: Option<Arc<Certificates>>,
     /// The directory in which the Raft log is persisted.
@@ -165,6 +175,15 @@ pub trait Shards: Send + Sync {
 
     /// The requests that a node has received from its clients, according to its latest metrics.
     fn requests_of(&self, node: NodeId) -> Option<u64>;
+
+    /// The settings to compare with those of other nodes.
+    fn settings(&self) -> Values;
+
+    /// Saves the wanted settings to the configuration file, if there is one. It blocks.
+    ///
+    /// # Errors
+    /// Says why the file is unchanged.
+    fn rewrite_config(&self, is_wanted: &dyn Fn(&str) -> bool) -> Result<(), String>;
 
     /// Called when the node has left the cluster on request, or with an error that explains why it
     /// can never join and what to change.
@@ -318,6 +337,7 @@ async fn run(
     stop: Arc<Notify>,
 ) {
     let mut tasks = JoinSet::new();
+    tasks.spawn(secrets::reload(local.clone()));
     for listener in ports.listeners {
         tasks.spawn(port::serve(local.clone(), listener));
     }
@@ -384,6 +404,7 @@ async fn serve(
     tasks.spawn(leader::serve(local.clone(), context.clone()));
     tasks.spawn(gossip::run(local.clone(), context.clone(), gossip.clone()));
     tasks.spawn(metrics::broadcast(local.clone(), context.clone()));
+    tasks.spawn(settings::offer(local.clone(), context.clone()));
     let (proposals, proposed) = mpsc::channel(PROPOSALS_MAX);
     tasks.spawn(propose(local.clone(), proposed));
     let mut links = Links::new(local.clone(), context.clone());

@@ -10,6 +10,7 @@ use openraft::Raft;
 use tokio::sync::{Notify, mpsc};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
+use velodrome_config::ClusterSecrets;
 use velodrome_ring::NodeId;
 use velodrome_ring::cluster::{Change, Cluster, NodeInfo, NodeState};
 use velodrome_ring::replication::Member;
@@ -18,6 +19,7 @@ use super::handshake::{Hello, Process, Purpose};
 use super::message::{LeaderCommand, Request, Response};
 use super::peer::Peer;
 use super::raft_log::RaftLog;
+use super::secrets::Keys;
 use super::state_machine::{Proposal, RaftNode, StateMachine, Types};
 use super::{ControlConfig, Shards, election, recovery};
 use crate::event::ControlRequest;
@@ -39,7 +41,7 @@ const LAGS_PER_TIMEOUT: u32 = 6;
 
 pub(crate) struct LocalNode {
     pub(crate) config: ControlConfig,
-    pub(crate) secret: Vec<u8>,
+    secrets: Mutex<ClusterSecrets>,
     pub(crate) process: Process,
     pub(crate) shards: Arc<dyn Shards>,
     /// This node's configured details; see `advertised_info`. Its incarnation is in the
@@ -83,6 +85,8 @@ struct Contact {
     last_seen: Option<Instant>,
     /// Gossip considers it down.
     is_suspect: bool,
+    /// What it supported at the last handshake.
+    features: Option<Features>,
 }
 
 /// What this node has learned by connecting to peers.
@@ -120,7 +124,7 @@ impl LocalNode {
         requests: mpsc::Sender<ControlRequest>,
     ) -> Result<LocalNode, String> {
         Ok(LocalNode {
-            secret: config.secret.clone().unwrap_or_default(),
+            secrets: Mutex::new(config.secrets.clone()),
             config,
             process: Process { started_wall_ms: wall_ms(), random: random()? },
             shards,
@@ -144,6 +148,19 @@ impl LocalNode {
 
     pub(crate) fn node(&self) -> NodeId {
         self.info.member.node
+    }
+
+    pub(crate) fn secrets(&self) -> ClusterSecrets {
+        lock(&self.secrets).clone()
+    }
+
+    pub(crate) fn set_secrets(&self, secrets: ClusterSecrets) {
+        *lock(&self.secrets) = secrets;
+    }
+
+    /// The keys for messages that belong to no connection.
+    pub(crate) fn keys(&self) -> Keys {
+        Keys::new(&lock(&self.secrets), &[])
     }
 
     pub(crate) fn nonce(&self) -> [u8; 16] {
@@ -291,6 +308,16 @@ impl LocalNode {
     /// The resolved address of a node's peer port, if known.
     pub(crate) fn location(&self, node: NodeId) -> Option<SocketAddr> {
         lock(&self.contacts).get(&node)?.location
+    }
+
+    /// Records what an authenticated node supports.
+    pub(crate) fn record_features(&self, hello: &Hello) {
+        lock(&self.contacts).entry(hello.node).or_default().features = Some(hello.features);
+    }
+
+    /// What a node supports; `None` if this process has never met it.
+    pub(crate) fn features_of(&self, node: NodeId) -> Option<Features> {
+        lock(&self.contacts).get(&node)?.features
     }
 
     /// Records that a node has just sent something.

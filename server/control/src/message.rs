@@ -14,6 +14,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use velodrome_ring::NodeId;
 use velodrome_ring::cluster::{Change, NodeInfo};
 use velodrome_ring::replication::Member;
+use velodrome_ring::settings::Values;
 
 use super::handshake::Process;
 use super::state_machine::Types;
@@ -41,10 +42,14 @@ pub(crate) enum Request {
     Costs,
     /// The sender's metrics, from `Shards::metrics`.
     Metrics(Vec<u8>),
-    /// The response is sent once the users and functions of this cluster revision are in effect.
+    /// The response is sent once the users, functions and settings of this cluster revision are in effect.
     CatchUp { revision: u64 },
     /// The operator has declared this node permanently lost, and no leader can commit that.
     Abandon(NodeId),
+    /// Queries the receiver's current settings.
+    Settings,
+    /// Saves the cluster-wide settings to the receiver's configuration file, if it has one.
+    SaveSettings,
 }
 
 /// A message of the Raft protocol.
@@ -64,6 +69,8 @@ pub(crate) enum LeaderCommand {
     Commit(Vec<Change>),
     /// This Raft node is stopping permanently: remove it from the voters.
     Retire { raft_id: u64 },
+    /// Commit this change, and report a cluster revision that includes it.
+    Apply(Change),
 }
 
 /// The response to a `Request`.
@@ -96,6 +103,12 @@ pub(crate) enum Response {
     Costs(Vec<u64>),
     /// Response to `Request::Metrics`.
     MetricsAck,
+    /// Response to `LeaderCommand::Apply`.
+    Applied {
+        revision: u64,
+    },
+    /// Response to `Request::Settings`.
+    Settings(Values),
 }
 
 /// Sends a length-prefixed message. `id` correlates a response with its request.

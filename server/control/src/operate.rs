@@ -13,7 +13,7 @@ use velodrome_ring::replication::Member;
 
 use super::local::{LocalNode, RaftContext};
 use super::message::Request;
-use super::{capacity, catch_up, metrics, recovery};
+use super::{capacity, catch_up, recovery, settings};
 use crate::event::Operation;
 use crate::features::Features;
 use crate::status::{MAJORITY_LOSS, RaftStatus, WAITING, leave_plan, status, with_unreachable};
@@ -30,7 +30,7 @@ const START_POLL_INTERVAL: Duration = Duration::from_millis(10);
 const NOT_APPLIED: &str = "the change is committed, but this node has not applied it yet";
 
 /// Executes an administrative operation: cluster status, failover, decommissioning, or a change to
-/// ACL users or scripts. An error states the fix.
+/// settings, ACL users or scripts. An error states the fix.
 pub(crate) async fn run(
     local: &Arc<LocalNode>,
     operation: Operation,
@@ -76,13 +76,8 @@ pub(crate) async fn run(
             if cluster.nodes.values().filter(|state| !state.is_leaving).count() < 2 {
                 return Err("this is the last node of the cluster: just stop it".to_owned());
             }
-            let (leaving_node, memory_of) =
-                (node.info.member.node, |it| local.shards.memory_of(it));
-            if memory_of(local.node()).is_some() {
-                // The other nodes' latest metrics may miss up to a second of writes.
-                tokio::time::sleep(metrics::PERIOD + metrics::PERIOD / 4).await;
-                capacity::check_leave(&cluster, leaving_node, memory_of)?;
-            }
+            let leaving_node = node.info.member.node;
+            capacity::check(local, &cluster, Change::Leave(leaving_node)).await?;
             if dry_run {
                 return Ok(SimpleReply::Text(leave_plan(&cluster, node)));
             }
@@ -121,6 +116,14 @@ pub(crate) async fn run(
             }
         }
         Operation::Primaries(primaries) => set_primaries(local, &cluster, primaries).await?,
+        Operation::Replicas(replicas) => settings::set_replicas(local, &context, replicas).await?,
+        Operation::Settings => settings::report(local, &cluster).await,
+        Operation::Configure(values) => return settings::configure(local, &context, values).await,
+        Operation::Unset { parameter } => settings::unset(local, &context, &parameter).await?,
+        Operation::Rewrite { is_cluster_wide } => {
+            let rewritten = settings::rewrite(local, &cluster, is_cluster_wide).await;
+            return rewritten.map(|()| SimpleReply::Ok);
+        }
         Operation::Users(edit) => return change_users(local, &context, edit).await,
         Operation::ChangeScripts(change, done) => {
             return change_scripts(local, &context, change).await.map(|()| done);

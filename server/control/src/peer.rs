@@ -98,7 +98,8 @@ pub(crate) async fn authenticate(
 ) -> Result<(PeerStream, Hello), HandshakeError> {
     configure_socket(&stream)?;
     let mut stream = peers::connect(stream, local.config.certificates.as_deref()).await?;
-    let other = handshake::initiate(&mut stream, &local.secret, &local.hello(purpose)).await?;
+    let other = handshake::initiate(&mut stream, &local.secrets(), &local.hello(purpose)).await?;
+    local.record_features(&other);
     Ok((stream, other))
 }
 

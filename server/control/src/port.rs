@@ -15,7 +15,7 @@ use super::handshake::{self, HandshakeError, Hello, Purpose};
 use super::local::LocalNode;
 use super::message::{self, LeaderCommand, Request, Response};
 use super::peer::configure_socket;
-use super::{links, raft, recovery, relay};
+use super::{links, raft, recovery, relay, settings};
 use crate::event::ControlRequest;
 use crate::features::Features;
 
@@ -61,7 +61,8 @@ async fn handle_connection(local: Arc<LocalNode>, stream: TcpStream, _permit: Pe
         configure_socket(&stream)?;
         let mut stream = peers::accept(stream, local.config.certificates.as_deref()).await?;
         let authorise = |other: &Hello| authorise(&local, other);
-        let other = handshake::reply(&mut stream, &local.secret, &own, authorise).await?;
+        let other = handshake::reply(&mut stream, &local.secrets(), &own, authorise).await?;
+        local.record_features(&other);
         Ok::<_, HandshakeError>((stream, other))
     };
     match timeout(HANDSHAKE_TIMEOUT, handshake).await {
@@ -131,6 +132,13 @@ async fn handle_request(
         {
             Response::Failed("its release does not support --primaries: upgrade it".to_owned())
         }
+        Request::ToLeader { command: LeaderCommand::Join { .. }, .. }
+            if !features.contains(Features::SETTINGS)
+                && local.context().is_some_and(|it| it.machine.cluster().settings.is_some()) =>
+        {
+            let reason = "its release does not support cluster-wide settings: upgrade it";
+            Response::Failed(reason.to_owned())
+        }
         Request::ToLeader { command, forwarded } => local.send_to_leader(command, forwarded).await,
         Request::State { requester } => match local.context() {
             Some(context) => recovery::state(local, &context, requester),
@@ -141,6 +149,8 @@ async fn handle_request(
             local.abandon(node);
             Response::Done
         }
+        Request::Settings => Response::Settings(settings::own_values(local)),
+        Request::SaveSettings => settings::save_cluster_wide(local).await,
         Request::Costs => Response::Costs(local.shards.costs_us()),
         Request::Metrics(metrics) => {
             local.shards.record_metrics(sender, metrics);

@@ -12,18 +12,19 @@
 use std::io;
 use std::time::Duration;
 
-use hmac::Mac;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional_with_sizes};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use velodrome_ring::NodeId;
 
-use super::handshake::{HandshakeError, new_hmac};
+use super::handshake::HandshakeError;
 use super::local::LocalNode;
 use super::peer::configure_socket;
 
 /// The first byte of a relay request. The cluster handshake and TLS start with other bytes.
 pub(crate) const MARK: u8 = b'R';
+/// Precedes the request in its MAC.
+const PURPOSE: &[u8] = b"velodrome: relay";
 const SIGNED_BYTES: usize = 1 + 8 + 16;
 const REQUEST_BYTES: usize = SIGNED_BYTES + 32;
 /// The timeout for each step.
@@ -40,7 +41,7 @@ pub(crate) async fn connect(
         let mut stream = TcpStream::connect(relay_address).await?;
         configure_socket(&stream)?;
         let signed = [&[MARK][..], &node.0.to_le_bytes(), &local.nonce()].concat();
-        let mac = compute_mac(local, &signed).finalize().into_bytes();
+        let mac = local.keys().sign(&[PURPOSE, &signed]);
         stream.write_all(&[&signed, &mac[..]].concat()).await?;
         stream.read_u8().await?;
         io::Result::Ok(stream)
@@ -56,7 +57,9 @@ pub(crate) async fn serve(local: &LocalNode, mut inbound: TcpStream) -> io::Resu
     let mut request = [0; REQUEST_BYTES];
     timeout(STEP_TIMEOUT, inbound.read_exact(&mut request)).await??;
     let (signed, mac) = request.split_at(SIGNED_BYTES);
-    compute_mac(local, signed).verify_slice(mac).map_err(io::Error::other)?;
+    if !local.keys().verify(&[PURPOSE, signed], mac) {
+        return Err(io::Error::other(HandshakeError::Secret));
+    }
     let node =
         signed[1..9].try_into().map_or(NodeId::default(), |id| NodeId(u64::from_le_bytes(id)));
     let address = local.address_of(node).ok_or(io::ErrorKind::NotFound)?;
@@ -65,11 +68,4 @@ pub(crate) async fn serve(local: &LocalNode, mut inbound: TcpStream) -> io::Resu
     inbound.write_u8(0).await?;
     copy_bidirectional_with_sizes(&mut inbound, &mut outbound, BUFFER_BYTES, BUFFER_BYTES).await?;
     Ok(())
-}
-
-fn compute_mac(local: &LocalNode, signed: &[u8]) -> hmac::Hmac<sha2::Sha256> {
-    let mut mac = new_hmac(&local.secret);
-    mac.update(b"velodrome: relay");
-    mac.update(signed);
-    mac
 }

@@ -148,7 +148,8 @@ impl State {
         let (programs, rest) = read_optional(rest)?;
         let (weights, rest) = read_optional(rest)?;
         (cluster.programs, cluster.weights) = (programs, weights);
-        cluster.primaries = read_optional(rest)?.0;
+        let (primaries, rest) = read_optional(rest)?;
+        (cluster.primaries, cluster.settings) = (primaries, read_optional(rest)?.0);
         (self.cluster, self.raft_ids, self.left) = (Arc::new(cluster), raft_ids, left);
         self.applied = meta.last_log_id;
         self.membership = meta.last_membership.clone();
@@ -263,6 +264,7 @@ impl RaftSnapshotBuilder<Types> for StateMachine {
             &cluster.programs,
             &cluster.weights,
             &cluster.primaries,
+            &cluster.settings,
         ))
         .map_err(|error| StorageIOError::read_state_machine(&error))?;
         let meta = SnapshotMeta {

@@ -14,6 +14,7 @@ use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
 use rand::{Rng, SeedableRng};
 use velodrome_access::users::{Edit, LatestUsers};
+use velodrome_config::ClusterSecrets;
 use velodrome_protocol::resp::SimpleReply;
 use velodrome_ring::NodeId;
 use velodrome_ring::cluster::{
@@ -21,6 +22,7 @@ use velodrome_ring::cluster::{
 };
 use velodrome_ring::programs::{Before, Lesson};
 use velodrome_ring::replication::{Configuration, Member, Proposal, Version};
+use velodrome_ring::settings::{Settings, Values};
 
 use super::handshake::Purpose;
 use super::local::lock;
@@ -71,7 +73,7 @@ impl Shards for MockShards {
         let mut observed = lock(&self.observed);
         match event {
             ControlEvent::Cluster { cluster, .. } if shard == 0 => observed.cluster = Some(cluster),
-            ControlEvent::Cluster { .. } => {}
+            ControlEvent::Cluster { .. } | ControlEvent::Settings { .. } => {}
             ControlEvent::Link { peer, link, socket, .. } => {
                 assert_eq!(link % 2, shard);
                 observed.links.insert((peer, link), socket);
@@ -101,6 +103,14 @@ impl Shards for MockShards {
             groups.iter().for_each(|group| costs_us[usize::from(*group)] = cost_us);
         }
         costs_us
+    }
+
+    fn settings(&self) -> Values {
+        Values::new()
+    }
+
+    fn rewrite_config(&self, _: &dyn Fn(&str) -> bool) -> Result<(), String> {
+        Ok(())
     }
 
     fn on_exit(&self, outcome: Result<(), String>) {
@@ -168,7 +178,9 @@ impl Node {
             peer_port: port,
             peers: Vec::new(),
             join: Vec::new(),
-            secret: Some(b"secret".to_vec()),
+            secrets: ClusterSecrets::of("secret"),
+            secret_file: None,
+            offered_settings: Values::new(),
             certificates: None,
             data_dir: None,
             users: Arc::default(),
@@ -531,6 +543,31 @@ fn primaries_are_together_from_the_start_and_in_a_snapshot() {
 }
 
 #[test]
+fn cluster_adopts_the_first_offer_of_each_setting_and_keeps_it_in_snapshots() {
+    let values = |pairs: &[(&str, &str)]| -> Values {
+        pairs.iter().map(|(name, value)| ((*name).into(), (*value).into())).collect()
+    };
+    let has = |cluster: &Cluster, pairs: &[(&str, &str)]| {
+        cluster.settings.as_ref().map(Settings::values) == Some(values(pairs))
+    };
+    let first = Node::start("a", 0, |setup| setup.offered_settings = values(&[("x", "a")]));
+    first.wait_cluster("first offer", |cluster| has(cluster, &[("x", "a")]));
+    let second = Node::start("b", 0, |setup| {
+        setup.join = vec![first.address()];
+        setup.offered_settings = values(&[("x", "b"), ("y", "b")]);
+    });
+    let both = [("x", "a"), ("y", "b")];
+    second.wait_cluster("second offer", |cluster| has(cluster, &both));
+    let cluster = first.wait_cluster("second offer", |cluster| has(cluster, &both));
+
+    let control = first.control.as_ref().expect("it runs");
+    let mut context = control.local.context().expect("a member");
+    control.runtime.block_on(context.machine.build_snapshot()).expect("a snapshot");
+    let restored = StateMachine::new(cluster.layout, context.raft_log).expect("it can be read");
+    assert!(has(&restored.cluster(), &both));
+}
+
+#[test]
 fn raft_is_restarted_after_stopping_unexpectedly() {
     let mut nodes = three_nodes();
     let dead = nodes.remove(0);
@@ -585,15 +622,15 @@ fn links_cover_all_cores_and_are_reopened() {
 fn wrong_secrets_and_duplicate_names_are_rejected() {
     let nodes = three_nodes();
     let all: Vec<String> = nodes.iter().map(Node::address).collect();
-    let rejection = |name: &str, secret: &[u8]| {
+    let rejection = |name: &str, secret: &str| {
         let outsider = Node::start(name, 0, |setup| {
             setup.peers = all.clone();
-            setup.secret = Some(secret.to_vec());
+            setup.secrets = ClusterSecrets::of(secret);
         });
         outsider.wait("rejection", |observed| observed.exit.clone()?.err())
     };
-    assert!(rejection("d", b"guess").contains("cluster secret"));
-    assert!(rejection("a", b"secret").contains("--node-id"));
+    assert!(rejection("d", "guess").contains("cluster secret"));
+    assert!(rejection("a", "secret").contains("--node-id"));
     let status = nodes[0].status();
     assert_eq!(status["nodes"].as_array().map(Vec::len), Some(3));
     nodes[0].operate(Operation::Failover { node: "a".to_owned() }).expect("it can hand over");

@@ -10,6 +10,7 @@
 //! | `problem`, `parse_error`, `body`, `ttl` | errors, extractors and value encoding |
 //! | `cache`, `keyspace` | single-key and multi-key routes |
 //! | `cluster`, `node` | status and administration |
+//! | `differences` | compares the settings of all nodes |
 //! | `clients` | lists, throttles and disconnects clients |
 //! | `queues` | lists and streams with their backlog |
 //! | `nodes` | lets a route cover other nodes |
@@ -31,6 +32,7 @@ mod cache;
 mod clients;
 mod cluster;
 mod console;
+mod differences;
 mod docs;
 mod gateway;
 mod guard;
@@ -252,6 +254,7 @@ fn api(app: &AppState) -> (Router<AppState>, OpenApi) {
         .merge(keyspace::routes())
         .merge(cluster::routes())
         .merge(node::routes())
+        .merge(differences::routes())
         .merge(clients::routes())
         .merge(queues::routes())
         .merge(snapshots::routes())

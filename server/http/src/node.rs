@@ -14,7 +14,7 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 use velodrome_access::user::User;
 use velodrome_access::{Role, SECRET_DIGITS, new_secret};
-use velodrome_config::{redis_names, settings};
+use velodrome_config::{cluster_wide, redis_names, settings};
 use velodrome_metrics::gauges::Snapshot;
 use velodrome_monitoring::by_command::{CommandLatency, by_command};
 use velodrome_monitoring::cluster_stats::StatsCounters;
@@ -253,7 +253,7 @@ async fn info(app: AppState) -> Json<Info> {
         eviction_policy: config.eviction.name(),
         compression: config.compression.name(),
         consistency_level: config.consistency.name(),
-        replication_factor: if config.is_clustered() { config.replicas } else { 1 },
+        replication_factor: if app.backend.is_member() { app.cluster().layout.copies } else { 1 },
     })
 }
 
@@ -415,6 +415,7 @@ struct Settings {
 }
 
 #[derive(Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
 struct Setting {
     /// The flag's name without the leading dashes.
     name: &'static str,
@@ -424,6 +425,8 @@ struct Setting {
     group: &'static str,
     /// Whether the setting can be changed at runtime.
     changeable: bool,
+    /// Whether a change applies to all nodes of a cluster.
+    cluster_wide: bool,
 }
 
 /// Lists all settings.
@@ -436,7 +439,7 @@ async fn show_settings(app: AppState) -> Result<Json<Settings>, Problem> {
         .collect();
     let at_start: HashMap<_, _> =
         redis_names::get(&app.config, &mut |_| true).into_iter().collect();
-    let unset = velodrome_config::Config::default();
+    let (unset, current) = (velodrome_config::Config::default(), app.backend.config());
     let settings = settings::all().map(|(group, setting)| {
         let redis_name = redis_names::mutable_name(setting.name);
         let hidden = setting.kind.is_secret();
@@ -445,7 +448,7 @@ async fn show_settings(app: AppState) -> Result<Json<Settings>, Problem> {
         let changed = redis_name.and_then(|name| {
             live.get(name).filter(|value| Some(*value) != at_start.get(name)).cloned()
         });
-        let value = changed.unwrap_or_else(|| (setting.show)(&app.config));
+        let value = changed.unwrap_or_else(|| (setting.show)(&current));
         Setting {
             name: setting.name,
             value: if hidden && !value.is_empty() { "(hidden)".to_owned() } else { value },
@@ -453,12 +456,14 @@ async fn show_settings(app: AppState) -> Result<Json<Settings>, Problem> {
             help: setting.help,
             group,
             changeable: redis_name.is_some(),
+            cluster_wide: cluster_wide::sharing(setting.name).is_some(),
         }
     });
     Ok(Json(Settings { settings: settings.collect() }))
 }
 
-/// Changes settings atomically. The changes last until the node restarts.
+/// Changes settings atomically. Cluster-wide ones change on all nodes; the others last until this
+/// node restarts.
 #[utoipa::path(patch, path = "/settings", tag = "Node",
     request_body(content = BTreeMap<String, String>, description = "New values, keyed by setting name",
         example = json!({"alert-p99-ms": "10"})),

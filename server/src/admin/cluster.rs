@@ -13,8 +13,9 @@
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use velodrome_config::{ClusterMode, Config, parse_peers, rules};
+use velodrome_config::{ClusterMode, Config, cluster_wide, parse_peers, rules};
 use velodrome_control::Operation;
+use velodrome_control::settings::SettingsReport;
 use velodrome_control::status::{self, RaftStatus};
 use velodrome_process::signals;
 use velodrome_protocol::command::ClusterCommand;
@@ -24,7 +25,7 @@ use velodrome_ring::{NodeId, SLOT_COUNT};
 
 use crate::admin::cluster_stats::of_cluster;
 use crate::admin::discovery::{ClusterInfo, cluster_info, gets_topology};
-use crate::admin::{NO_CLUSTER, container_help};
+use crate::admin::{NO_CLUSTER, container_help, json};
 use crate::session::Session;
 use crate::shard::Shard;
 
@@ -298,6 +299,11 @@ pub(crate) fn operation_of(command: &ClusterCommand<'_>) -> Option<Operation> {
         ClusterCommand::Forget { node } => Operation::Forget { node: name(node) },
         ClusterCommand::Primaries { together: true } => Operation::Primaries(Primaries::Together),
         ClusterCommand::Primaries { together: false } => Operation::Primaries(Primaries::Spread),
+        ClusterCommand::Replication { factor } => Operation::Replicas(factor),
+        ClusterCommand::Settings => Operation::Settings,
+        ClusterCommand::Unset { parameter } => {
+            Operation::Unset { parameter: String::from_utf8_lossy(parameter).into_owned() }
+        }
         _ => return None,
     })
 }
@@ -345,7 +351,14 @@ pub(crate) fn cluster(
             out.bulk_str(&status::status(&view.cluster, view.me, &RaftStatus::default()));
         }
         ClusterCommand::Locate { key } => out.bulk_str(&status::locate(&view.cluster, key)),
+        ClusterCommand::Settings => {
+            let nodes =
+                [(shard.env.node_state.name.clone(), cluster_wide::compared(config))].into();
+            out.bulk_str(&json(&SettingsReport { nodes, ..SettingsReport::new(&view.cluster) }));
+        }
         ClusterCommand::Failover { .. }
+        | ClusterCommand::Replication { .. }
+        | ClusterCommand::Unset { .. }
         | ClusterCommand::Leave { .. }
         | ClusterCommand::Stay { .. }
         | ClusterCommand::Primaries { .. }

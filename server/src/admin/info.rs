@@ -10,11 +10,15 @@ use velodrome_metrics::calls::merge_errors;
 use velodrome_metrics::gauges::Snapshot;
 use velodrome_process::usage::Process;
 use velodrome_protocol::resp::Encoder;
+use velodrome_ring::NodeId;
 
+use crate::admin::cluster::cluster_and_self;
 use crate::admin::sections;
 use crate::admin::sections::InfoContext;
+use crate::mail::batch::Scope;
 use crate::pubsub::count_names;
 use crate::shard::Shard;
+use crate::shard::key_counts::KeyCounts;
 use crate::shard::node_state::AWAITS_CLUSTER;
 
 /// A section: its heading, whether INFO shows it by default, and the function that writes it.
@@ -40,29 +44,46 @@ const SECTIONS: [Section; 17] = [
     ("Shards", true, sections::shards),
 ];
 
-/// INFO: writes the requested sections. `reports` has each shard's subscriptions and errors
-/// (`Shard::info_report`); everything else comes from the published metrics.
+/// INFO: writes the requested sections. `reports` has each shard's keys, subscriptions and errors
+/// (`Shard::info_report`), for `INFO keyspace` also from other nodes; everything else comes from the
+/// published metrics.
 pub(crate) fn info<'a>(
     shard: &Shard,
     requested: &[Vec<u8>],
-    is_cluster_enabled: bool,
+    (is_cluster_enabled, scope): (bool, Scope),
     reports: impl Iterator<Item = &'a str>,
     out: &mut Encoder<'_>,
 ) {
     let knows_keyspace = shard.env.routes.knows_keyspace();
-    if !knows_keyspace && requested.iter().any(|name| name.eq_ignore_ascii_case(b"keyspace")) {
+    let asks_for = |word: &[u8]| requested.iter().any(|name| name.eq_ignore_ascii_case(word));
+    if !knows_keyspace && asks_for(b"keyspace") {
         return out.error(AWAITS_CLUSTER);
     }
     let shards: Vec<Snapshot> =
         shard.env.node_state.gauges.iter().map(|gauges| gauges.snapshot()).collect();
     let sum = Snapshot::sum(shards.iter().copied());
-    let (mut errors, mut names) = (BTreeMap::new(), Vec::new());
-    for text in reports.filter(|text| !text.is_empty()) {
+    let (mut errors, mut names, mut of_peers) = (BTreeMap::new(), Vec::new(), Vec::new());
+    for (counts, text) in reports.filter_map(|text| text.split_once('\n')) {
+        let Ok((node, counts)) = serde_json::from_str::<(NodeId, KeyCounts)>(counts) else {
+            continue;
+        };
+        if node != shard.env.node_state.node {
+            of_peers.push((node, counts));
+            continue;
+        }
         let (own_names, own_errors) = text.split_once('\n').unwrap_or((text, ""));
         names.push(own_names);
         merge_errors(&mut errors, own_errors);
     }
+    // Exporters send `INFO all` to every node, and add up what they get.
+    let is_for_exporter = (asks_for(b"all") || asks_for(b"everything")) && !asks_for(b"keyspace");
+    let mut key_counts = KeyCounts::of(&sum);
+    if scope == Scope::Cluster && is_requested(requested, "Keyspace", true) && !is_for_exporter {
+        let (cluster, _) = cluster_and_self(shard);
+        key_counts = key_counts.with_peers(&shard.env.node_state, &cluster, &of_peers);
+    }
     let context = InfoContext {
+        key_counts,
         shard,
         is_cluster_enabled,
         process: LazyCell::new(Process::read),

@@ -6,6 +6,7 @@
 mod acl;
 mod client;
 mod cluster;
+mod cluster_settings;
 mod cluster_stats;
 mod discovery;
 mod functions;
@@ -39,12 +40,14 @@ use crate::shard::env::Env;
 use crate::shard::host::NO_SCRIPT;
 
 pub(crate) use cluster::{cluster_stats, moved, operation_of};
+pub(crate) use cluster_settings::{adopt_settings, configure_cluster};
 pub(crate) use discovery::{is_cluster_enabled, observe_info};
 pub(crate) use functions::change_of;
 pub(crate) use info::info;
 pub(crate) use latency::histograms;
 pub(crate) use memcached::stats as memcached_stats;
 pub(crate) use memory::memory;
+pub(crate) use settings::rewrite_config;
 
 /// What happens to the connection after the reply is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -214,7 +217,6 @@ fn run_on_node(shard: &Shard, command: &Command<'_>, out: &mut Encoder<'_>) {
             }
         }
         Command::Config(ConfigCommand::Get { patterns }) => settings::get(shard, *patterns, out),
-        Command::Config(ConfigCommand::Rewrite) => settings::rewrite(shard, out),
         Command::Script(ScriptCommand::Exists { sha1s }) => {
             out.array(sha1s.len());
             sha1s.iter().for_each(|sha1| out.integer(script(sha1).is_some().into()));

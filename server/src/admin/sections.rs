@@ -19,6 +19,7 @@ use crate::durability::aof::Aof;
 use crate::durability::snapshot::{LastSnapshot, SnapshotHost, Snapshots};
 use crate::shard::Shard;
 use crate::shard::env::Env;
+use crate::shard::key_counts::KeyCounts;
 
 /// The data from which sections are written.
 pub(crate) struct InfoContext<'a> {
@@ -30,6 +31,8 @@ pub(crate) struct InfoContext<'a> {
     pub(crate) shards: &'a [Snapshot],
     /// The sum of all shards' metrics.
     pub(crate) sum: &'a Snapshot,
+    /// The keys that the client sees, which may be those of all nodes.
+    pub(crate) key_counts: KeyCounts,
     /// Error replies by error code.
     pub(crate) errors: &'a BTreeMap<String, u64>,
     /// Channels, patterns and shard channels with subscribers.
@@ -385,7 +388,7 @@ pub(crate) fn nodes(text: &mut String, context: &InfoContext<'_>) {
 }
 
 pub(crate) fn keyspace(text: &mut String, context: &InfoContext<'_>) {
-    let counts = context.sum.keys.iter().zip(context.sum.expires);
+    let counts = context.key_counts.keys.iter().zip(context.key_counts.expires);
     for (db, (keys, expires)) in counts.enumerate().filter(|(_, (keys, _))| **keys > 0) {
         let value = format_args!("keys={keys},expires={expires},avg_ttl=0").to_string();
         field(text, &format!("db{db}"), value);

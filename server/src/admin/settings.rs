@@ -1,18 +1,21 @@
 //! CONFIG: settings read and changed while the node runs.
 //!
 //! Every shard has its own copy of the configuration and applies a change itself, all at the same
-//! time. They must all accept or all reject a change; a rejected change has no effect.
+//! time. They must all accept or all reject a change; a rejected change has no effect. Those that
+//! belong to the cluster state arrive from there (`cluster_settings.rs`).
 
 use std::fmt::Display;
 use std::sync::atomic::Ordering;
 
 use velodrome_config::{Config, MemoryLimit, redis_names};
+use velodrome_control::Operation;
 use velodrome_metrics::calls::Calls;
 use velodrome_process::{capacity, logging};
 use velodrome_protocol::command::Keys;
 use velodrome_protocol::glob;
 use velodrome_protocol::resp::{Args, Encoder};
 
+use crate::mail::batch::Scope;
 use crate::shard::Shard;
 
 pub(crate) fn get(shard: &Shard, patterns: Args<'_>, out: &mut Encoder<'_>) {
@@ -39,24 +42,29 @@ pub(crate) fn get(shard: &Shard, patterns: Args<'_>, out: &mut Encoder<'_>) {
     }
 }
 
-pub(crate) fn rewrite(shard: &Shard, out: &mut Encoder<'_>) {
+/// The operation for CONFIG REWRITE from a client that sees this part of the cluster, or its error reply.
+pub(crate) fn rewrite_config(shard: &Shard, scope: Scope) -> Result<Operation, String> {
     if shard.env.node_state.config_file.is_empty() {
-        out.error("ERR The server is running without a config file");
-    } else {
-        out.error("ERR Rewriting config file: not supported; edit the file instead");
+        return Err("ERR The server is running without a config file".into());
     }
+    Ok(Operation::Rewrite { is_cluster_wide: scope == Scope::Cluster })
 }
 
 /// Runs this shard's part of CONFIG SET.
 pub(crate) fn set(shard: &mut Shard, pairs: Keys<'_>, out: &mut Encoder<'_>) {
-    match changed_config(shard, pairs).and_then(|config| apply(shard, config)) {
+    let applied = changed_config(shard, pairs).and_then(|config| {
+        let certificates = &shard.env.node_state.certificates;
+        certificates.configure(&config).map_err(|it| failure("tls-cert-file", it))?;
+        apply(shard, config)
+    });
+    match applied {
         Ok(()) => out.ok(),
         Err(reason) => out.error(&reason),
     }
 }
 
 /// The configuration that CONFIG SET asks for, or its error reply.
-fn changed_config(shard: &Shard, pairs: Keys<'_>) -> Result<Config, String> {
+pub(super) fn changed_config(shard: &Shard, pairs: Keys<'_>) -> Result<Config, String> {
     let text = |bytes| {
         str::from_utf8(bytes).map_err(|_| "ERR CONFIG SET failed - names and values must be UTF-8")
     };
@@ -64,14 +72,13 @@ fn changed_config(shard: &Shard, pairs: Keys<'_>) -> Result<Config, String> {
         pairs.iter().map(|(name, value)| Ok((text(name)?, text(value.unwrap_or_default())?)));
     let (texts, mut config) = (texts.collect::<Result<Vec<_>, &str>>()?, shard.env.config.clone());
     redis_names::set(&mut config, &texts)?;
-    Ok(config)
+    check(shard, &config).map(|()| config)
 }
 
-/// Applies a configuration completely or not at all.
-fn apply(shard: &mut Shard, config: Config) -> Result<(), String> {
-    let (before, node_state) = (&shard.env.config, shard.env.node_state.clone());
-    let (clients, max_items_changed) = (config.maxclients, config.max_items != before.max_items);
-    let max_memory_changed = config.max_memory != before.max_memory;
+/// Checks that this node can run with a configuration.
+fn check(shard: &Shard, config: &Config) -> Result<(), String> {
+    let (before, node_state, clients) =
+        (&shard.env.config, &shard.env.node_state, config.maxclients);
     if clients != before.maxclients
         && let Err(descriptors) = capacity::raise_descriptors(clients)
     {
@@ -90,7 +97,14 @@ fn apply(shard: &mut Shard, config: Config) -> Result<(), String> {
             "all nodes of a cluster have the same users: ACL SETUSER default resetpass >PASSWORD";
         return Err(failure("requirepass", reason));
     }
-    node_state.certificates.configure(&config).map_err(|it| failure("tls-cert-file", it))?;
+    Ok(())
+}
+
+/// Applies a configuration completely or not at all.
+pub(super) fn apply(shard: &mut Shard, config: Config) -> Result<(), String> {
+    let (before, node_state) = (&shard.env.config, shard.env.node_state.clone());
+    let max_items_changed = config.max_items != before.max_items;
+    let max_memory_changed = config.max_memory != before.max_memory;
     let memory_bytes = match max_memory_changed {
         true => memory_bytes_max(shard, &config),
         false => node_state.memory_bytes_max.load(Ordering::Relaxed),
@@ -131,7 +145,7 @@ fn apply(shard: &mut Shard, config: Config) -> Result<(), String> {
     Ok(())
 }
 
-fn failure(setting: &str, reason: impl Display) -> String {
+pub(super) fn failure(setting: &str, reason: impl Display) -> String {
     format!("ERR CONFIG SET failed (possibly related to argument '{setting}') - {reason}")
 }
 

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use sha2::{Digest, Sha256};
 use velodrome_access::new_secret;
 use velodrome_access::users::LatestUsers;
 use velodrome_config::{Config, rules};
@@ -83,6 +82,7 @@ impl NodeContext {
             std::env::current_exe().map_or(String::new(), |p| p.display().to_string());
         node_state.memory_bytes_max = memory_bytes_max.into();
         node_state.set_config(&config);
+        node_state.startup_config.clone_from(&config);
         node_state.users =
             LatestUsers::load(config.requirepass.as_deref(), config.acl_file.clone())?.into();
         node_state.script_store = ScriptStore::load(config.data_dir.as_deref())?.into();
@@ -101,9 +101,8 @@ impl NodeContext {
                 Some(Snapshots::new(shards, node_state.aof.clone(), mailboxes.clone()));
         }
         // All nodes of a cluster must use the same hash function, since they exchange hash ranges.
-        let cluster_secret = config.cluster_secret.as_deref().unwrap_or_default();
         let (secrets, routes) = match config.is_clustered() {
-            true => (shared_secrets(cluster_secret), Routes::unserved(shards as u16)),
+            true => (config.cluster_secrets().hash_seed(), Routes::unserved(shards as u16)),
             false => ([random_u64()?, random_u64()?], Routes::standalone(shards as u16)),
         };
         let control_cpu = plan.pinned.then_some(plan.control_cpu);
@@ -125,20 +124,9 @@ impl NodeContext {
     pub(super) fn reading_of(&self, node: NodeId) -> Option<MetricsReading> {
         match node == self.node_state.node {
             true => Some(self.node_state.read_metrics(self.clock.now_ms())),
-            false => serde_json::from_slice(&self.node_state.peer_metrics_of(node)?).ok(),
+            false => self.node_state.peer_metrics_of(node),
         }
     }
-}
-
-/// Derives the key hashing secrets from the cluster secret.
-///
-/// All nodes hash keys alike, so a hash range means the same keys everywhere and a full
-/// resynchronisation can proceed in bounded steps.
-fn shared_secrets(secret: &str) -> [u64; 2] {
-    let digest = Sha256::new().chain_update("velodrome: hashes of keys").chain_update(secret);
-    let digest = digest.finalize();
-    let word = |at: usize| u64::from_le_bytes(digest[at..at + 8].try_into().expect("8 bytes"));
-    [word(0), word(8)]
 }
 
 pub(super) fn random_u64() -> Result<u64, String> {

@@ -23,9 +23,9 @@ use std::time::Duration;
 
 use sd_notify::NotifyState;
 use velodrome_config::settings::CLIENTS_MAX;
-use velodrome_config::{Config, DriverChoice, Loaded, Origin as ConfigOrigin};
+use velodrome_config::{Config, DriverChoice, Loaded, Origin as ConfigOrigin, cluster_wide};
 use velodrome_control::{self as control, Control, ControlConfig, ControlHandle, NodeMemory};
-use velodrome_engine::{Policy, SLOT_COUNT};
+use velodrome_engine::{Limits as EngineLimits, Policy, SLOT_COUNT};
 use velodrome_http::Http;
 use velodrome_monitoring::sample::MetricsReading;
 use velodrome_monitoring::totals::Report;
@@ -35,6 +35,7 @@ use velodrome_process::signals::StopSignals;
 use velodrome_process::{capacity, signals};
 use velodrome_ring::NodeId;
 use velodrome_ring::cluster::{Layout, NodeInfo, core_in_order, group_of};
+use velodrome_ring::settings::Values;
 use velodrome_storage::direct::DirectDataDir;
 use velodrome_storage::disk::DataDir;
 use velodrome_storage::recovery::Recovered;
@@ -313,6 +314,14 @@ impl control::Shards for NodeContext {
         Some(self.reading_of(node)?.shards.iter().map(|shard| shard.commands).sum())
     }
 
+    fn settings(&self) -> Values {
+        cluster_wide::compared(&self.node_state.config())
+    }
+
+    fn rewrite_config(&self, is_wanted: &dyn Fn(&str) -> bool) -> Result<(), String> {
+        self.node_state.rewrite_config(is_wanted)
+    }
+
     fn on_exit(&self, outcome: Result<(), String>) {
         match outcome {
             Ok(()) => tracing::info!("this node has left the cluster"),
@@ -391,7 +400,9 @@ fn start_control(context: &Arc<NodeContext>) -> Result<Control, String> {
         peer_port: config.peer_port(),
         peers: config.peer_addresses(),
         join: config.join_addresses(),
-        secret: config.cluster_secret.clone().map(String::into_bytes),
+        secrets: config.cluster_secrets(),
+        secret_file: config.cluster_secret_file.clone(),
+        offered_settings: cluster_wide::offered(config),
         certificates: config.tls_cluster.then(|| node_state.certificates.clone()),
         layout: Layout { copies: config.replicas, virtual_nodes: config.virtual_nodes },
         primaries: config.primaries.into(),
@@ -530,9 +541,13 @@ fn load(turn: &mut Turn<Driver>, replay_rx: Receiver<ReplayEvent>) -> Result<(),
         // As a replica, the shard evicts nothing until a primary does.
         let now_ms = turn.shard.env.ctx.now_ms;
         turn.shard.store.engine_mut().set_replica(0..SLOT_COUNT as u16, true, now_ms);
+        // The values were written under the cluster's limit, which this node does not know yet.
+        set_value_len_max(&mut turn.shard, usize::MAX)?;
     }
     let replay = Replay::begin(turn.shard.store.engine_mut(), replay_rx, owns_slot, has_aof);
     let positions = turn.load(replay)?;
+    let value_len_max = turn.shard.env.config.value_len_max;
+    set_value_len_max(&mut turn.shard, value_len_max)?;
     turn.shard.publish();
     let engine = turn.shard.store.engine_mut();
     if !is_clustered {
@@ -548,6 +563,12 @@ fn load(turn: &mut Turn<Driver>, replay_rx: Receiver<ReplayEvent>) -> Result<(),
         turn.shard.store.replication_mut().recovered = positions;
     }
     Ok(())
+}
+
+fn set_value_len_max(shard: &mut Shard, value_len_max: usize) -> Result<(), String> {
+    let engine = shard.store.engine_mut();
+    let limits = EngineLimits { value_len_max, ..*engine.limits() };
+    engine.set_limits(limits).map_err(|error| error.to_string())
 }
 
 fn driver_config(config: &Config) -> DriverConfig {

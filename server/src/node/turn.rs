@@ -16,8 +16,10 @@ use velodrome_net::{CloseReason, ConnId, Driver, Event, Wait, mono_ns};
 use velodrome_process::clock::Clock;
 use velodrome_process::failure::Failure;
 use velodrome_process::signals;
+use velodrome_protocol::resp::SimpleReply;
 use velodrome_ring::programs::Lesson;
 
+use crate::admin;
 use crate::allocator::lazy_free;
 use crate::allocator::survey::ShardHeap;
 use crate::durability::aof::Backpressure;
@@ -328,7 +330,12 @@ impl<W: Wire> Turn<W> {
                 ShardEvent::Control(ControlEvent::Cluster { cluster, me }) => {
                     // Requests that have waited for the cluster must meet its users.
                     self.shard.worker.sync_users(&mut self.shard.env, &mut self.wire);
+                    admin::adopt_settings(&mut self.shard, &cluster);
                     self.shard.adopt_cluster(cluster, me);
+                }
+                ShardEvent::Control(ControlEvent::Settings { cluster, receipt }) => {
+                    admin::adopt_settings(&mut self.shard, &cluster);
+                    drop(receipt);
                 }
                 ShardEvent::Control(ControlEvent::Link {
                     peer,
@@ -566,6 +573,9 @@ impl<W: Wire> Turn<W> {
             Operation::Users(edit) => on_done(node_state.users.edit(&edit)),
             Operation::ChangeScripts(change, done) => {
                 on_done(node_state.script_store.apply(change).map(|()| done))
+            }
+            Operation::Rewrite { .. } => {
+                on_done(node_state.rewrite_config(&|_| true).map(|()| SimpleReply::Ok))
             }
             _ => on_done(Err(WAITING.to_owned())),
         };

@@ -3,7 +3,7 @@
 
 use velodrome_access::users::Edit;
 use velodrome_control::Operation;
-use velodrome_protocol::command::{ClientCommand, Command};
+use velodrome_protocol::command::{ClientCommand, Command, ConfigCommand};
 use velodrome_protocol::resp::Encoder;
 use velodrome_transactions::Call;
 
@@ -98,6 +98,9 @@ impl Shard {
             Command::Acl(command) => Edit::of(command)
                 .filter(|edit| is_clustered || edit.needs_disk())
                 .map(|edit| Ok(Operation::Users(edit))),
+            Command::Config(ConfigCommand::Rewrite) => {
+                Some(admin::rewrite_config(self, session.options().scope))
+            }
             _ => admin::change_of(self, session, command),
         };
         match operation {
@@ -139,6 +142,7 @@ impl Shard {
             | Command::Acl(_)
             | Command::Script(_)
             | Command::Function(_)
+            | Command::Config(ConfigCommand::Rewrite)
             | Command::Save
             | Command::BgSave
             | Command::BgRewriteAof

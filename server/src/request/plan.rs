@@ -21,7 +21,9 @@ use crate::shard::Shard;
 use crate::shard::loans::Obstacle;
 use crate::shard::parsed::LocatedKey;
 use crate::shard::store::maintenance::value_len_of;
-use crate::transaction::job::{keys_of, locks_of, mode_of, sorts_by_other_slots};
+use crate::transaction::job::{
+    cluster_wide_count, keys_of, locks_of, mode_of, sorts_by_other_slots,
+};
 
 /// How a request runs.
 pub(super) enum Plan {
@@ -61,9 +63,13 @@ impl Shard {
             Route::Key(_) => self.plan_key(session, spec, args, key.expect("it was located")),
             Route::Keys(keys) => self.plan_keys(session, call, keys),
             Route::Slot(slot) => Plan::Forward { shard: self.env.routes.shard_of(slot), slot },
-            // Without locks, it could overtake an earlier request that waits for its own.
+            // Without locks, it could overtake an earlier request that waits for its own. The same
+            // goes for settings on other nodes.
             Route::AllShards
-                if !session.replies().is_empty() && locks_of(spec, command).is_empty() =>
+                if !session.replies().is_empty()
+                    && (locks_of(spec, command).is_empty()
+                        || cluster_wide_count(command, &session.caller(), &self.env.routes)
+                            > 0) =>
             {
                 session.wait_for_replies();
                 Plan::Wait

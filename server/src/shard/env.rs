@@ -15,6 +15,7 @@ use velodrome_metrics::slow_log::Thresholds;
 use velodrome_process::usage::Process;
 use velodrome_protocol::resp::{Encoder, Proto};
 use velodrome_ring::replication::Level;
+use velodrome_ring::settings::Settings;
 
 use crate::cluster::links::{Link, Links};
 use crate::limits::{
@@ -37,6 +38,8 @@ const UNSENT_RESULTS_MAX: usize = 4;
 pub(crate) struct Env {
     pub(crate) id: u16,
     pub(crate) config: Config,
+    /// The cluster-wide settings as they were last applied to `config`.
+    pub(crate) cluster_settings: Settings,
     pub(crate) node_state: Arc<NodeState>,
     pub(crate) routes: Arc<Routes>,
     pub(crate) ctx: ExecContext,
@@ -88,6 +91,7 @@ impl Env {
             mailboxes,
             links: Links::default(),
             control_requests: Vec::new(),
+            cluster_settings: Settings::default(),
             metrics: Metrics::default(),
             thresholds: Thresholds::default(),
             allowed_routes: AllowedRoutes { borrow, direct: allows("direct") },

@@ -7,6 +7,7 @@ use velodrome_protocol::command::find;
 
 use crate::session::Session;
 use crate::shard::Shard;
+use crate::shard::key_counts::KeyCounts;
 
 /// The commands with which workers fetch jobs, by `Spec::id`.
 static QUEUE_READS: LazyLock<Vec<usize>> = LazyLock::new(|| {
@@ -16,10 +17,13 @@ static QUEUE_READS: LazyLock<Vec<usize>> = LazyLock::new(|| {
 
 impl Shard {
     /// Publishes this shard's metrics, and returns the rest of what INFO needs of it: a line of
-    /// subscriptions and a line of errors.
+    /// [`KeyCounts`], a line of subscriptions and a line of errors.
     pub(crate) fn info_report(&mut self) -> String {
         self.publish();
-        let mut text = String::new();
+        let node_state = &self.env.node_state;
+        let published = node_state.gauges[usize::from(self.env.id)].snapshot();
+        let counts = (node_state.node, KeyCounts::of(&published));
+        let mut text = serde_json::to_string(&counts).expect("numbers are JSON") + "\n";
         self.worker.pubsub().subscriptions.write_fingerprints(&mut text);
         text.push('\n');
         self.env.metrics.calls.write_errors(&mut text);

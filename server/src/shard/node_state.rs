@@ -97,6 +97,8 @@ pub(crate) struct NodeState {
     pub(crate) memory_pool: Arc<Pool>,
     /// The startup configuration with all CONFIG SET changes. Each shard has its own copy.
     config: Mutex<Arc<Config>>,
+    /// What the flags, the environment and the file gave.
+    pub(crate) startup_config: Config,
     /// Indexed by shard.
     pub(crate) gauges: Vec<CachePadded<Gauges>>,
     /// Open connections, incremented by the accepting shard at handover.
@@ -207,6 +209,16 @@ impl NodeState {
         *current = Arc::new(config.clone());
     }
 
+    /// Saves the wanted settings to the configuration file, if there is one. It blocks.
+    pub(crate) fn rewrite_config(&self, is_wanted: &dyn Fn(&str) -> bool) -> Result<(), String> {
+        if !self.config_file.is_empty() {
+            let warnings = velodrome_config::rewrite_file(&self.config(), is_wanted);
+            let warnings = warnings.map_err(|reason| format!("Rewriting config file: {reason}"))?;
+            warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+        }
+        Ok(())
+    }
+
     /// The cluster as reported to clients and operators. Unreachable nodes appear as down, even if
     /// there is no quorum to commit that.
     pub(crate) fn cluster(&self, config: &Config) -> Arc<Cluster> {
@@ -237,8 +249,9 @@ impl NodeState {
     }
 
     /// The latest metrics of another node.
-    pub(crate) fn peer_metrics_of(&self, node: NodeId) -> Option<Vec<u8>> {
-        self.peer_metrics.lock().get(&node).map(|(report, _)| report.clone())
+    pub(crate) fn peer_metrics_of(&self, node: NodeId) -> Option<MetricsReading> {
+        let (report, _) = self.peer_metrics.lock().get(&node)?.clone();
+        serde_json::from_slice(&report).ok()
     }
 
     /// Whether the node has loaded its data, joined its cluster and synchronised its replicas. It

@@ -4,9 +4,12 @@ use std::collections::BTreeMap;
 
 use velodrome_access::audit::is_audited;
 use velodrome_config::Consistency;
+use velodrome_control::features::Features;
 use velodrome_data::{self as data, Failure};
 use velodrome_engine::{Cursor, SLOT_COUNT};
-use velodrome_protocol::command::{ClientCommand, Command, Route, Scan, flags};
+use velodrome_protocol::command::{
+    ClientCommand, Command, ConfigCommand, Keys, Route, Scan, flags,
+};
 use velodrome_protocol::resp::{ArgumentBuffer, Encoded, Proto};
 use velodrome_ring::cluster::SLOTS_PER_GROUP;
 use velodrome_ring::slot;
@@ -21,7 +24,8 @@ use crate::transaction::attempt::{Attempt, failure_of};
 use crate::transaction::combine::{combine, needs_shard};
 use crate::transaction::exchange::{Action, LocalCommand, View};
 use crate::transaction::job::{
-    concerns_keys, is_irrevocable, locks_of, needs_all_primaries, scope_of,
+    cluster_wide_count, concerns_keys, is_cluster_wide, is_irrevocable, locks_of,
+    needs_all_primaries, scope_of,
 };
 use crate::transaction::plan::Isolation;
 use crate::transaction::rounds::Origin;
@@ -89,6 +93,15 @@ pub(super) async fn run(
             compose(attempt, call, parts, reply).await;
         }
         Command::Scan(options) => scan(attempt, call, options, reply).await?,
+        Command::Config(ConfigCommand::Set { pairs })
+            if cluster_wide_count(
+                &call.command,
+                &attempt.origin.caller,
+                &attempt.rounds.view().routes,
+            ) > 0 =>
+        {
+            Box::pin(configure_cluster(attempt, call, *pairs, reply)).await?;
+        }
         _ if is_local => {
             let (args, proto) = (ArgumentBuffer::of(call.args), attempt.proto());
             let now_ms = attempt.rounds.view().ctx.now_ms;
@@ -106,6 +119,34 @@ pub(super) async fn run(
         _ => gather(attempt, call, reply).await?,
     }
     Ok(())
+}
+
+/// A CONFIG SET with cluster-wide settings: the control thread changes those, and then this node's
+/// shards the others. They must not repeat the former, which another client may have changed since.
+async fn configure_cluster(
+    attempt: &mut Attempt,
+    call: &Call<'_>,
+    pairs: Keys<'_>,
+    reply: &mut Reply,
+) -> Result<(), Failure> {
+    let (caller, mut outcome) = (attempt.origin.caller, Reply::default());
+    let (args, scope) = (ArgumentBuffer::of(call.args), caller.scope);
+    run_locally(attempt, LocalCommand::ConfigureCluster { args, scope }, &mut outcome).await;
+    if Encoded(&outcome.bytes).is_error() {
+        reply.extend(&outcome.bytes, None);
+        return Ok(());
+    }
+    let is_committed = Encoded(&outcome.bytes).integer() > 0;
+    let own = pairs.iter().filter(|(name, _)| !(is_committed && is_cluster_wide(name, &caller)));
+    let words = own.flat_map(|(name, value)| [name, value.unwrap_or_default()]);
+    let mut args = ArgumentBuffer::default();
+    args.push(call.args.iter().take(2).chain(words));
+    if args.all().len() == 2 {
+        reply.encoder(attempt.proto()).ok();
+        return Ok(());
+    }
+    let command = call.spec.decode(args.all()).expect("it has some of the pairs");
+    gather(attempt, &Call { command, args: args.all(), ..*call }, reply).await
 }
 
 /// Whether a command is a flush at consistency `all`.
@@ -175,6 +216,11 @@ async fn gather(attempt: &mut Attempt, call: &Call<'_>, reply: &mut Reply) -> Re
     };
     if matches!(call.command, Command::Client(ClientCommand::List(_) | ClientCommand::Kill(_))) {
         shards.retain(|it| *it == attempt.rounds.view().shard || attempt.host.has_clients(*it));
+    }
+    if matches!(call.command, Command::Info { .. }) {
+        let features_of = |shard| attempt.rounds.view().features_of(shard);
+        shards
+            .retain(|shard| features_of(*shard).is_some_and(|it| it.contains(Features::SETTINGS)));
     }
     attempt.rounds.require(&locks);
     if call.spec.flags.contains(flags::WRITE) {

@@ -81,6 +81,8 @@ pub(crate) enum LocalCommand {
     ReadClient,
     /// One that a script calls.
     ForScript { args: ArgumentBuffer, proto: Proto, now_ms: u64 },
+    /// The cluster-wide part of a CONFIG SET. The control thread answers; see `Operation::Configure`.
+    ConfigureCluster { args: ArgumentBuffer, scope: Scope },
     /// One whose reply is composed of all shards' parts.
     Compose { args: ArgumentBuffer, parts: Vec<Vec<u8>>, proto: Proto },
 }

@@ -4,6 +4,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use velodrome_collections::steps;
+use velodrome_config::cluster_wide;
 use velodrome_data as data;
 use velodrome_engine::SLOT_COUNT;
 use velodrome_protocol::command::{
@@ -320,6 +321,21 @@ fn changes_all_shards(command: &Command<'_>) -> bool {
     )
 }
 
+/// How many settings a command changes on all nodes.
+pub(crate) fn cluster_wide_count(command: &Command<'_>, caller: &Caller, routes: &Routes) -> usize {
+    match command {
+        Command::Config(ConfigCommand::Set { pairs }) if routes.is_clustered() => {
+            pairs.iter().filter(|(name, _)| is_cluster_wide(name, caller)).count()
+        }
+        _ => 0,
+    }
+}
+
+/// Whether a CONFIG SET of this client changes a parameter on all nodes.
+pub(super) fn is_cluster_wide(parameter: &[u8], caller: &Caller) -> bool {
+    cluster_wide::setting_of(parameter, caller.scope == Scope::Cluster).is_some()
+}
+
 /// Whether a command does something that a rollback cannot take back and a restart must not repeat.
 /// A transaction locks its whole node before it runs one, so it can no longer be too late.
 pub(crate) fn is_irrevocable(command: &Command<'_>) -> bool {
@@ -343,6 +359,10 @@ pub(crate) fn is_irrevocable(command: &Command<'_>) -> bool {
 /// Whether a command on every shard is about the keys of the whole cluster, not about the node.
 /// What a client's commands cost is spread like the keys.
 pub(crate) fn concerns_keys(command: &Command<'_>) -> bool {
+    // Any other INFO must not wait for other nodes: clients send it to connect.
+    if let Command::Info { sections } = command {
+        return sections.iter().any(|name| name.eq_ignore_ascii_case(b"keyspace"));
+    }
     matches!(
         command,
         Command::DbSize
@@ -369,6 +389,7 @@ pub(super) fn scope_of(command: &Command<'_>, source: Source, caller: &Caller) -
         Command::Cluster(_)
         | Command::Script(ScriptCommand::Load { .. })
         | Command::SwapDb { .. } => Scope::Cluster,
+        Command::Info { .. } if seen == Scope::Core => Scope::Node,
         // Cluster clients ask each node, and add up themselves.
         Command::PubSub(_) | Command::TrackHotKeys(_) => seen,
         // Clients that see the cluster as one server could otherwise write through the other nodes.

@@ -1,7 +1,7 @@
 //! How an attempt is isolated from others, and which locks it takes first.
 
 use velodrome_config::Consistency;
-use velodrome_protocol::command::{Command, Route};
+use velodrome_protocol::command::{Command, ConfigCommand, Route};
 use velodrome_protocol::resp::Proto;
 use velodrome_transactions::{LockSet, Mode, Source};
 
@@ -10,7 +10,9 @@ use crate::mail::batch::Scope;
 use crate::mail::routes::NO_ADDRESS;
 use crate::mail::step::Abort;
 use crate::transaction::exchange::View;
-use crate::transaction::job::{Declared, Job, Work, needs_all_primaries, scope_of};
+use crate::transaction::job::{
+    Declared, Job, Work, cluster_wide_count, needs_all_primaries, scope_of,
+};
 
 /// How an attempt is isolated from others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,7 +59,10 @@ pub(super) fn plan(
         }
         let shards = view.shards_within(scope);
         let is_whole_node = shards == routes.local_shards() && !matches!(command, Command::Scan(_));
-        let is_atomic = is_whole_node && !locks.is_empty();
+        // The node serves on while Raft commits them.
+        let has_only_cluster_settings = matches!(command, Command::Config(ConfigCommand::Set { pairs })
+            if pairs.len() == cluster_wide_count(command, &job.caller, routes));
+        let is_atomic = is_whole_node && !locks.is_empty() && !has_only_cluster_settings;
         return Ok((if is_atomic { Isolation::Node } else { Isolation::PerShard }, locks));
     }
     let shards = routes.shards_of(locks.slots());

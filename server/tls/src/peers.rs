@@ -90,9 +90,9 @@ pub async fn connect(
     Ok(Either::Right(stream.into()))
 }
 
-/// The cluster secret, bound to this connection's TLS session.
-pub fn bound_secret(secret: &[u8], stream: &PeerStream) -> io::Result<Vec<u8>> {
-    let Either::Right(stream) = stream else { return Ok(secret.to_vec()) };
+/// The bytes that bind the cluster secret to this connection's TLS session; none without TLS.
+pub fn session_binding(stream: &PeerStream) -> io::Result<Vec<u8>> {
+    let Either::Right(stream) = stream else { return Ok(Vec::new()) };
     let (label, binding) = (b"EXPORTER-velodrome-peers", [0_u8; 32]);
     let binding = match stream {
         TlsStream::Client(stream) => {
@@ -102,7 +102,7 @@ pub fn bound_secret(secret: &[u8], stream: &PeerStream) -> io::Result<Vec<u8>> {
             stream.get_ref().1.export_keying_material(binding, label, None)
         }
     };
-    Ok([secret, &binding.map_err(io::Error::other)?].concat())
+    Ok(binding.map_err(io::Error::other)?.to_vec())
 }
 
 /// The underlying TCP stream.

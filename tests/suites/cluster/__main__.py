@@ -14,7 +14,7 @@ import threading
 import time
 
 from clients.checks import backends, celery_results, frameworks
-from cluster import failover, one_primary, operating
+from cluster import failover, one_primary, operating, settings
 from cluster.job_queues import FRAMEWORKS
 from cluster.rolling_upgrade import rolling_upgrade_causes_no_errors
 from harness import Skipped, Tally, equal, eventually
@@ -97,9 +97,7 @@ def pubsub_across_nodes(cluster):
     """A subscriber receives each message and keyspace notification exactly once, from any node."""
     names = [f"event{i}" for i in range(100)]
     with RawClient(cluster[0]) as subscriber, RawClient(cluster[1]) as publisher:
-        for node in cluster.nodes:
-            with RawClient(node) as conn:
-                equal(conn.call("CONFIG", "SET", "notify-keyspace-events", "E$"), b"+OK\r\n")
+        equal(publisher.call("CONFIG", "SET", "notify-keyspace-events", "E$"), b"+OK\r\n")
         subscriber.call("SUBSCRIBE", "news")
         for node in cluster.nodes:
             with RawClient(node) as conn:
@@ -115,9 +113,7 @@ def pubsub_across_nodes(cluster):
         equal(sorted(parsed(subscriber.reply())[2].decode() for _ in names), sorted(names))
         publisher.call("PUBLISH", "news", "end")
         equal(parsed(subscriber.reply())[2], b"end")
-        for node in cluster.nodes:
-            with RawClient(node) as conn:
-                conn.call("CONFIG", "SET", "notify-keyspace-events", "")
+        publisher.call("CONFIG", "SET", "notify-keyspace-events", "")
 
 
 def invalidations_across_nodes(cluster):
@@ -322,6 +318,7 @@ ISOLATED_CHECKS = {
     "operating: nodes of different sizes": operating.nodes_get_shares_by_size,
     "operating: probes": operating.survivors_keep_serving,
     "operating: queue metrics": operating.queues_are_in_the_metrics,
+    **{f"settings: {name}": check for name, check in settings.CHECKS.items()},
     "rolling upgrade": rolling_upgrade_causes_no_errors,
 }
 

@@ -18,6 +18,7 @@ import tempfile
 import redis
 
 from cluster.failover import Writer, check_counters
+from cluster.settings import check_during_upgrade
 from cluster.upgrade_load import Client, Load
 from cluster.upgrade_workloads import (
     Batches,
@@ -84,6 +85,7 @@ def upgrade(cluster, previous, velodrome):
             cluster.wait_until_healthy()
             check_cross_shard_commands(cluster, f"phase{phase}")
             equal(cluster.status()["primaries"], "spread")
+            check_during_upgrade(cluster, is_complete=phase == len(replacements) - 1)
             with RawClient(cluster[0]) as conn:
                 reply = conn.call("CLUSTER", "PRIMARIES", "TOGETHER")
             equal(b"older release" in reply, phase < len(replacements) - 1, reply)

@@ -50,6 +50,12 @@ pub enum ClusterCommand<'a> {
     Forget { node: &'a [u8] },
     /// `PRIMARIES TOGETHER|SPREAD`
     Primaries { together: bool },
+    /// `REPLICATION factor`
+    Replication { factor: i64 },
+    /// `SETTINGS`
+    Settings,
+    /// `UNSET parameter`
+    Unset { parameter: &'a [u8] },
     /// `JOIN nodes`
     Join { nodes: &'a [u8] },
     /// `HELP`
@@ -180,6 +186,22 @@ const CLUSTER: &[Spec] = &[
     })
     .doc("7.4.0", "Places all primaries on one node, or spreads them over all nodes")
     .args(&[Arg::one_of("mode", &[Arg::pure_token("TOGETHER"), Arg::pure_token("SPREAD")])]),
+    Spec::new("cluster|replication", 3, ADMIN.and(STALE), |args| {
+        Ok(Command::Cluster(ClusterCommand::Replication { factor: integer(args.get(2))? }))
+    })
+    .doc("7.4.0", "Sets the number of nodes that store each key")
+    .args(&[Arg::integer("factor")]),
+    Spec::new("cluster|settings", 2, ADMIN.and(STALE), |_| {
+        Ok(Command::Cluster(ClusterCommand::Settings))
+    })
+    .doc("7.4.0", "Returns the cluster-wide settings and those of each node, as JSON")
+    .complexity("O(N) with N the number of nodes")
+    .tips(&["nondeterministic_output"]),
+    Spec::new("cluster|unset", 3, ADMIN.and(STALE), |args| {
+        Ok(Command::Cluster(ClusterCommand::Unset { parameter: args.get(2) }))
+    })
+    .doc("7.4.0", "Removes a cluster-wide setting, so that each node's own value applies again")
+    .args(&[Arg::string("parameter")]),
     Spec::new("cluster|join", 3, ADMIN.and(STALE), |args| {
         Ok(Command::Cluster(ClusterCommand::Join { nodes: args.get(2) }))
     })

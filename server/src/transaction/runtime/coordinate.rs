@@ -8,8 +8,10 @@ use std::rc::Rc;
 use smallvec::SmallVec;
 use velodrome_data::{CommandEffects as _, Event, PairLimits};
 use velodrome_metrics::slow_log::Measured;
-use velodrome_protocol::command::{Command, LatencyCommand, MemcachedCommand, Spec, flags};
-use velodrome_protocol::resp::{Args, ArgumentBuffer, Encoded, Encoder};
+use velodrome_protocol::command::{
+    Command, ConfigCommand, LatencyCommand, MemcachedCommand, Spec, flags,
+};
+use velodrome_protocol::resp::{Args, ArgumentBuffer, Encoded, Encoder, Proto};
 use velodrome_transactions::{NOT_FROM_SCRIPTS, Position, Reply};
 
 use crate::admin::{self, After};
@@ -531,6 +533,19 @@ impl Shard {
                 }
                 self.env.ctx.now_ms = now_ms;
             }
+            LocalCommand::ConfigureCluster { args, scope } => {
+                let Ok(Command::Config(ConfigCommand::Set { pairs })) = Command::decode(args.all())
+                else {
+                    unreachable!("the call was decoded")
+                };
+                match admin::configure_cluster(self, pairs, scope) {
+                    Ok(operation) => {
+                        let ticket = Ticket::TransactionPart { transaction: id, part };
+                        return self.worker.operations_mut().push((Some(ticket), operation));
+                    }
+                    Err(text) => reply.encoder(Proto::Resp2).error(&text),
+                }
+            }
             LocalCommand::Compose { args, parts, proto } => {
                 let command = Command::decode(args.all()).expect("the call was decoded");
                 let parts: Vec<_> = parts.iter().map(|part| Encoded(part)).collect();
@@ -605,7 +620,9 @@ impl Shard {
                 let is_cluster =
                     session.is_some_and(|it| admin::is_cluster_enabled(&self.env.config, it));
                 let sections: Vec<_> = sections.iter().map(<[u8]>::to_vec).collect();
-                admin::info(self, &sections, is_cluster, parts.iter().map(|it| it.text()), out);
+                let scope = self.worker.transaction(id).job.caller.scope;
+                let reports = parts.iter().map(|it| it.text());
+                admin::info(self, &sections, (is_cluster, scope), reports, out);
             }
             (_, Command::Latency(LatencyCommand::Histogram { commands })) => {
                 let names: Vec<_> = commands.iter().map(<[u8]>::to_vec).collect();

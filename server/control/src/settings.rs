@@ -1,0 +1,296 @@
+//! Cluster-wide settings and the replication factor: changes them, and compares the nodes.
+//!
+//! Release 9101214 cannot read these changes. So none is committed while it is a member, and it is
+//! not admitted after the first. A cluster that never changes a setting can still be rolled back.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+use velodrome_config::cluster_wide::{self, Sharing};
+use velodrome_protocol::resp::SimpleReply;
+use velodrome_ring::cluster::{Change, Cluster, NodeState};
+use velodrome_ring::limits::COPIES_MAX;
+use velodrome_ring::settings::{Settings, SettingsEdit, Values};
+
+use super::local::{LocalNode, NO_LEADER, RaftContext};
+use super::message::{LeaderCommand, Request, Response};
+use super::{capacity, catch_up, recovery};
+use crate::features::Features;
+
+/// The name under which a node reports the fingerprints of its cluster secrets.
+pub const SECRET: &str = "cluster-secret";
+
+/// How long a change waits for a Raft leader, and then for all nodes. Both outlast a failover.
+const WAIT_MAX: Duration = Duration::from_secs(4);
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+/// How often a node checks whether the cluster can adopt its values by now.
+const OFFER_INTERVAL: Duration = Duration::from_millis(500);
+/// How long another node may take to report or to save its settings.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The reply to CLUSTER SETTINGS.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct SettingsReport {
+    /// The values in the cluster state.
+    pub cluster: Values,
+    /// The values in effect on each node, by its name.
+    pub nodes: BTreeMap<String, Values>,
+    /// The nodes that are down, did not respond, or run an older release.
+    pub missing: Vec<String>,
+}
+
+/// A setting that has several values.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Difference<'a> {
+    /// The setting.
+    pub name: &'a str,
+    /// Each value, with the nodes that have it.
+    pub values: BTreeMap<&'a str, Vec<&'a str>>,
+}
+
+impl SettingsReport {
+    /// A report without nodes.
+    pub fn new(cluster: &Cluster) -> Self {
+        let mut values = cluster.settings.as_ref().map(Settings::values).unwrap_or_default();
+        values.insert("replicas".to_owned(), cluster.layout.copies.to_string());
+        Self { cluster: values, ..Self::default() }
+    }
+
+    /// The settings in which the nodes differ.
+    pub fn differences(&self) -> Vec<Difference<'_>> {
+        let names: BTreeSet<&String> = self.nodes.values().flat_map(Values::keys).collect();
+        let all = names.into_iter().map(|name| {
+            let mut values = BTreeMap::<&str, Vec<&str>>::new();
+            for (node, value) in self.nodes.iter().filter_map(|it| Some((it.0, it.1.get(name)?))) {
+                values.entry(value).or_default().push(node);
+            }
+            Difference { name, values }
+        });
+        all.filter(|difference| difference.values.len() > 1).collect()
+    }
+}
+
+/// Asks all nodes for their settings. Returns a [`SettingsReport`].
+pub(crate) async fn report(local: &Arc<LocalNode>, cluster: &Cluster) -> String {
+    let mut report = SettingsReport::new(cluster);
+    report.nodes.insert(local.info.name.clone(), own_values(local));
+    for (name, response) in ask_others(local, cluster, || Request::Settings).await {
+        match response {
+            Some(Response::Settings(values)) => _ = report.nodes.insert(name, values),
+            _ => report.missing.push(name),
+        }
+    }
+    serde_json::to_string(&report).expect("names and values are JSON")
+}
+
+/// This node's part of a [`SettingsReport`].
+pub(crate) fn own_values(local: &LocalNode) -> Values {
+    let mut values = local.shards.settings();
+    values.insert(SECRET.to_owned(), local.secrets().fingerprints());
+    values
+}
+
+/// The cluster's part of CONFIG SET; see `Operation::Configure`.
+pub(crate) async fn configure(
+    local: &Arc<LocalNode>,
+    context: &RaftContext,
+    values: Values,
+) -> Result<SimpleReply, String> {
+    let failed = |reason| {
+        format!("CONFIG SET failed - {reason}. On the cluster port it changes only this node")
+    };
+    match find_obstacle(local, &context.machine.cluster()).await {
+        Some(obstacle @ Obstacle::Older(_)) => {
+            tracing::warn!("CONFIG SET changes only this node, because {obstacle}");
+            Ok(SimpleReply::Count(0))
+        }
+        Some(obstacle) => Err(failed(obstacle.to_string())),
+        None => {
+            let change = Change::Settings(SettingsEdit::Set(values));
+            commit(local, context, change).await.map_err(failed).map(|()| SimpleReply::Count(1))
+        }
+    }
+}
+
+/// CLUSTER UNSET. Describes the outcome.
+pub(crate) async fn unset(
+    local: &Arc<LocalNode>,
+    context: &RaftContext,
+    parameter: &str,
+) -> Result<String, String> {
+    let setting = cluster_wide::setting_of(parameter.as_bytes(), true);
+    let name = setting.ok_or_else(|| format!("'{parameter}' is not a cluster-wide setting"))?.name;
+    if cluster_wide::sharing(name) == Some(Sharing::Always) {
+        return Err(format!("all nodes must have the same {name}: change it with CONFIG SET"));
+    }
+    if context.machine.cluster().settings.is_some() {
+        commit(local, context, Change::Settings(SettingsEdit::Unset(name.to_owned()))).await?;
+    }
+    Ok(format!("each node has the {name} that it was started with"))
+}
+
+/// CLUSTER REPLICATION. Describes the outcome.
+pub(crate) async fn set_replicas(
+    local: &Arc<LocalNode>,
+    context: &RaftContext,
+    replicas: i64,
+) -> Result<String, String> {
+    let replicas = usize::try_from(replicas).ok().filter(|it| (1..=COPIES_MAX).contains(it));
+    let replicas = replicas.ok_or(format!("the replication factor must be 1 to {COPIES_MAX}"))?;
+    let cluster = context.machine.cluster();
+    // Its replicas could be the ones that stay.
+    if let Some(NodeState { info, .. }) = cluster.nodes.values().find(|node| node.is_down) {
+        return Err(format!("node {} is down: start it or forget it first", info.name));
+    }
+    if let Some(obstacle) = find_obstacle(local, &cluster).await {
+        return Err(obstacle.to_string());
+    }
+    capacity::check(local, &cluster, Change::Replicas(replicas)).await?;
+    commit(local, context, Change::Replicas(replicas)).await?;
+    let caveat = match replicas {
+        ..3 => ". With fewer than 3, a node that is down makes its keys unavailable",
+        _ => "",
+    };
+    Ok(format!("the replication factor is {replicas}, and the keys are being migrated{caveat}"))
+}
+
+/// CONFIG REWRITE: this node saves all its settings. With `is_cluster_wide`, the others save those that
+/// CONFIG SET has changed there too.
+pub(crate) async fn rewrite(
+    local: &Arc<LocalNode>,
+    cluster: &Cluster,
+    is_cluster_wide: bool,
+) -> Result<(), String> {
+    let mut responses = BTreeMap::new();
+    // They go first, because nodes may share a file.
+    if is_cluster_wide && cluster.settings.as_ref().is_some_and(|it| !it.values().is_empty()) {
+        responses = ask_others(local, cluster, || Request::SaveSettings).await;
+    }
+    save(local, None).await?;
+    responses.into_iter().try_for_each(|(name, response)| match response {
+        Some(Response::Done) => Ok(()),
+        Some(Response::Failed(reason)) => Err(format!("{reason} (on node {name})")),
+        _ => {
+            Err(format!("node {name} does not respond: only the others have rewritten their files"))
+        }
+    })
+}
+
+/// Responds to `Request::SaveSettings`.
+pub(crate) async fn save_cluster_wide(local: &LocalNode) -> Response {
+    let settings = local.context().and_then(|context| context.machine.cluster().settings.clone());
+    let saved = save(local, Some(settings.unwrap_or_default().values())).await;
+    saved.map_or_else(Response::Failed, |()| Response::Done)
+}
+
+async fn save(local: &LocalNode, only: Option<Values>) -> Result<(), String> {
+    let shards = local.shards.clone();
+    let is_wanted = move |name: &str| only.as_ref().is_none_or(|it| it.contains_key(name));
+    let saved = tokio::task::spawn_blocking(move || shards.rewrite_config(&is_wanted));
+    saved.await.map_err(|error| error.to_string())?
+}
+
+/// Makes the cluster adopt this node's values of the settings in which nodes must never differ,
+/// unless it has its own. During an upgrade, that waits for the last node.
+pub(crate) async fn offer(local: Arc<LocalNode>, context: RaftContext) {
+    let offered = &local.config.offered_settings;
+    loop {
+        let cluster = context.machine.cluster();
+        let known = SettingsReport::new(&cluster).cluster;
+        if offered.keys().all(|name| known.contains_key(name)) {
+            return;
+        }
+        if cluster.is_member(context.member) && find_obstacle(&local, &cluster).await.is_none() {
+            let change = Change::Settings(SettingsEdit::SetIfAbsent(offered.clone()));
+            if let Err(error) = local.commit(vec![change]).await {
+                tracing::debug!(error, "could not commit this node's settings");
+            }
+        }
+        sleep(OFFER_INTERVAL).await;
+    }
+}
+
+/// A member because of which no change can be committed.
+#[derive(Debug, thiserror::Error)]
+enum Obstacle {
+    #[error("node {0} runs an older release: upgrade it")]
+    Older(String),
+    #[error("node {0} is down, and may run an older release: start it or forget it")]
+    Unknown(String),
+}
+
+async fn find_obstacle(local: &Arc<LocalNode>, cluster: &Cluster) -> Option<Obstacle> {
+    let mut obstacle = None;
+    for NodeState { info, .. } in cluster.peers(local.node()).filter(|_| cluster.settings.is_none())
+    {
+        let node = info.member.node;
+        if local.features_of(node).is_none() {
+            recovery::greet(local, node, &info.peer_address).await;
+        }
+        match local.features_of(node) {
+            Some(features) if features.contains(Features::SETTINGS) => {}
+            Some(_) => return Some(Obstacle::Older(info.name.clone())),
+            None => obstacle = Some(Obstacle::Unknown(info.name.clone())),
+        }
+    }
+    obstacle
+}
+
+/// Commits a change that may be repeated, and waits until it is in effect on all nodes that are up.
+async fn commit(
+    local: &Arc<LocalNode>,
+    context: &RaftContext,
+    change: Change,
+) -> Result<(), String> {
+    let mut since = Instant::now();
+    let revision = loop {
+        // A leader without a quorum would keep the entry, and might commit it much later.
+        let response = match local.has_leader(context, recovery::LEADER_TIMEOUT) {
+            true => local.send_to_leader(LeaderCommand::Apply(change.clone()), false).await,
+            false => Response::Failed(NO_LEADER.to_owned()),
+        };
+        match response {
+            Response::Applied { revision } => break revision,
+            Response::Failed(reason) if since.elapsed() > local.extend(WAIT_MAX) => {
+                return Err(reason);
+            }
+            Response::Failed(_) => sleep(RETRY_INTERVAL).await,
+            _ => return Err("unexpected response from the Raft leader".to_owned()),
+        }
+    };
+    since = Instant::now();
+    while since.elapsed() < local.extend(WAIT_MAX) {
+        if matches!(catch_up::respond(local, revision).await, Response::Done)
+            && catch_up::wait_for_others(local, context).await
+        {
+            return Ok(());
+        }
+        sleep(RETRY_INTERVAL).await;
+    }
+    Err("the change is committed, but not every node has applied it yet".to_owned())
+}
+
+/// Sends a request to the other nodes that are up and understand it. Returns the responses of all
+/// other nodes, by name.
+async fn ask_others(
+    local: &Arc<LocalNode>,
+    cluster: &Cluster,
+    request: fn() -> Request,
+) -> BTreeMap<String, Option<Response>> {
+    let mut calls = JoinSet::new();
+    for NodeState { info, is_down, .. } in cluster.peers(local.node()) {
+        let (name, node) = (info.name.clone(), info.member.node);
+        let understands = cluster.settings.is_some()
+            || local.features_of(node).is_some_and(|it| it.contains(Features::SETTINGS));
+        let peer = (understands && !is_down).then(|| local.peer(node, &info.peer_address));
+        calls.spawn(async move {
+            let Some(peer) = peer else { return (name, None) };
+            (name, peer.call_within(RESPONSE_TIMEOUT, request()).await)
+        });
+    }
+    calls.join_all().await.into_iter().collect()
+}

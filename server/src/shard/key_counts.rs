@@ -1,0 +1,50 @@
+//! The keys of each database, for INFO: those of a shard, a node or the cluster.
+
+use serde::{Deserialize, Serialize};
+use velodrome_engine::DATABASES_MAX;
+use velodrome_metrics::gauges::Snapshot;
+use velodrome_ring::NodeId;
+use velodrome_ring::cluster::Cluster;
+
+use crate::shard::node_state::NodeState;
+
+/// By database. A key counts only on its primary.
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
+pub(crate) struct KeyCounts {
+    pub(crate) keys: [u64; DATABASES_MAX],
+    /// The keys with a TTL.
+    pub(crate) expires: [u64; DATABASES_MAX],
+}
+
+impl KeyCounts {
+    pub(crate) fn of(metrics: &Snapshot) -> Self {
+        Self { keys: metrics.keys, expires: metrics.expires }
+    }
+
+    /// Adds the keys of all other nodes that are up. `fresh` has the counts of the shards that have just
+    /// been asked; any other node counts with its latest metrics.
+    pub(crate) fn with_peers(
+        self,
+        node_state: &NodeState,
+        cluster: &Cluster,
+        fresh: &[(NodeId, KeyCounts)],
+    ) -> Self {
+        let peers = cluster.peers(node_state.node).filter(|peer| !peer.is_down);
+        peers.fold(self, |sum, peer| {
+            let node = peer.info.member.node;
+            let shards = fresh.iter().filter(|(of, _)| *of == node).map(|(_, counts)| *counts);
+            if shards.clone().count() == usize::from(peer.info.cores) {
+                return shards.fold(sum, Self::plus);
+            }
+            let reading = node_state.peer_metrics_of(node);
+            reading.iter().flat_map(|it| &it.shards).map(Self::of).fold(sum, Self::plus)
+        })
+    }
+
+    fn plus(self, other: Self) -> Self {
+        Self {
+            keys: std::array::from_fn(|db| self.keys[db].saturating_add(other.keys[db])),
+            expires: std::array::from_fn(|db| self.expires[db].saturating_add(other.expires[db])),
+        }
+    }
+}
