@@ -318,6 +318,23 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/cluster/settings": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Returns the cluster-wide settings, and the settings in which nodes differ. */
+        get: operations["get_cluster_settings"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/cluster/stats": {
         parameters: {
             query?: never;
@@ -1019,7 +1036,10 @@ export interface paths {
         delete?: never;
         options?: never;
         head?: never;
-        /** Changes settings atomically. The changes last until the node restarts. */
+        /**
+         * Changes settings atomically. Cluster-wide ones change on all nodes; the others last until this
+         *     node restarts.
+         */
         patch: operations["patch_settings"];
         trace?: never;
     };
@@ -1258,6 +1278,15 @@ export interface components {
             coordinator: components["schemas"]["Coordinator"];
             nodes: components["schemas"]["Member"][];
             ring: components["schemas"]["Ring"];
+        };
+        ClusterSettings: {
+            /** @description The values in the cluster state, which override each node's own. */
+            cluster: {
+                [key: string]: string;
+            };
+            differences: components["schemas"]["SettingDifference"][];
+            /** @description The nodes that were not compared: they are down, or run an older release. */
+            missing: string[];
         };
         ClusterStatus: {
             /** @description The name of the Raft leader; `null` during an election. */
@@ -2210,12 +2239,23 @@ export interface components {
         Setting: {
             /** @description Whether the setting can be changed at runtime. */
             changeable: boolean;
+            /** @description Whether a change applies to all nodes of a cluster. */
+            clusterWide: boolean;
             default: string;
             group: string;
             help: string;
             /** @description The flag's name without the leading dashes. */
             name: string;
             value: string;
+        };
+        SettingDifference: {
+            /** @description Whether the setting governs the keyspace, so that keys are treated differently by node. */
+            clusterWide: boolean;
+            name: string;
+            /** @description The nodes that have each value. */
+            values: {
+                [key: string]: string[];
+            };
         };
         Settings: {
             settings: components["schemas"]["Setting"][];
@@ -3426,6 +3466,35 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["Overview"];
+                };
+            };
+            /** @description An error, with its cause and fix */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    get_cluster_settings: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description OK */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ClusterSettings"];
                 };
             };
             /** @description An error, with its cause and fix */
@@ -4893,10 +4962,10 @@ export interface operations {
             };
             cookie?: never;
         };
-        requestBody: {
+        requestBody?: {
             content: {
                 /** @example hello */
-                "text/plain": string;
+                "text/plain": string | null;
             };
         };
         responses: {

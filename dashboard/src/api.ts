@@ -46,6 +46,8 @@ export type SlowEntry = Schemas["SlowCommand"];
 export type Queue = Schemas["Queue"];
 export type ConsumerGroup = Schemas["ConsumerGroup"];
 export type Setting = Schemas["Setting"];
+export type ClusterSettings = Schemas["ClusterSettings"];
+export type SettingDifference = Schemas["SettingDifference"];
 
 export type ClusterNode = Schemas["NodeState"];
 export type Topology = Schemas["Topology"];

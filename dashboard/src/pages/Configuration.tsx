@@ -4,9 +4,11 @@ import { Action } from "../components/Action";
 import { Filter, matches } from "../components/Filter";
 import { Notice } from "../components/Notice";
 import { send } from "../http";
-import { refresh, useResource } from "../resource";
+import { refresh, refreshAll, useResource } from "../resource";
+import { useNode } from "../shell/node";
 import { useView } from "../view";
 import css from "./configuration/Configuration.module.css";
+import { DIFFERENCES_PATH, Differences, useDifferences } from "./configuration/Differences";
 
 const PATH = "/settings";
 /** The placeholder that the node returns for secret values. */
@@ -14,7 +16,11 @@ const HIDDEN = "(hidden)";
 
 export default function Configuration() {
   const [view] = useView();
-  const { data, error } = useResource<{ settings: Setting[] }>(PATH, 10_000);
+  const { data: loaded, error } = useResource<{ settings: Setting[] }>(PATH, 10_000);
+  const clustered = useNode().data?.clustered ?? false;
+  const differences = useDifferences(clustered);
+  // The differences go on top, and would shift the settings if they came later.
+  const data = differences?.fetchedMs === 0 ? undefined : loaded;
   const all = data?.settings ?? [];
   const shown = all.filter((s) => matches(view.filter, [s.name, s.help, s.value, s.group]));
   const groups = Map.groupBy(shown, ({ group }) => group);
@@ -22,11 +28,16 @@ export default function Configuration() {
     <>
       <Filter shown={shown.length} all={data?.settings.length} what="settings" />
       <Notice error={error} stale={!!data} />
+      {differences && data && (
+        <section className={css.group}>
+          <Differences {...differences} />
+        </section>
+      )}
       {[...groups].map(([group, settings]) => (
         <section key={group} className={css.group}>
           <h2>{group}</h2>
           {settings.map((setting) => (
-            <SettingRow key={setting.name} setting={setting} />
+            <SettingRow key={setting.name} setting={setting} clustered={clustered} />
           ))}
         </section>
       ))}
@@ -35,12 +46,12 @@ export default function Configuration() {
   );
 }
 
-function SettingRow({ setting }: { setting: Setting }) {
-  const { name, value, help, changeable } = setting;
+function SettingRow({ setting, clustered }: { setting: Setting; clustered: boolean }) {
+  const { name, value, help, changeable, clusterWide } = setting;
   const [draft, setDraft] = useState<string>();
   const save = async () => {
     await send("PATCH", PATH, { [name]: draft });
-    await refresh(PATH);
+    await Promise.all([refresh(PATH), refreshAll(DIFFERENCES_PATH)]);
     setDraft(undefined);
   };
   return (
@@ -75,6 +86,9 @@ function SettingRow({ setting }: { setting: Setting }) {
               Cancel
             </button>
           </form>
+        )}
+        {clustered && draft !== undefined && (
+          <p className="dim">{clusterWide ? "Applies to all nodes." : "Applies to this node only."}</p>
         )}
         {value !== setting.default && <p className={css.changed}>default: {setting.default || "(empty)"}</p>}
       </div>
