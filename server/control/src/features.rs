@@ -39,8 +39,11 @@ impl Features {
     /// Any shard of a sole primary takes a transaction or a read of several shards: the server's
     /// `request/barrier.rs`.
     pub const ANY_RECEIVER: Features = Features(1 << 27);
+    /// The Raft log may contain `Change::Settings` and `Change::Replicas`, the requests of
+    /// `settings.rs` are understood, and a shard's part of INFO has its key counts.
+    pub const SETTINGS: Features = Features(1 << 28);
     /// The features of this release: all of the above.
-    pub const SUPPORTED: Features = Features((1 << 28) - 1);
+    pub const SUPPORTED: Features = Features((1 << 29) - 1);
 
     /// Whether all `required` features are in this set.
     pub fn contains(self, required: Features) -> bool {
