@@ -20,7 +20,7 @@ pub struct Cgroup {
     /// CPU time per wall time, in thousandths of a CPU: 1500 is one and a half CPUs.
     pub cpu_quota_milli: Option<u64>,
     /// In a Kubernetes pod, the container's CPU request in thousandths of a CPU. It is derived from the
-    /// group's weight, which newer runtimes compute differently: for them it is only the right magnitude.
+    /// group's shares or weight.
     pub cpu_request_milli: Option<u64>,
     /// Memory in bytes.
     pub memory_bytes_max: Option<u64>,
@@ -60,11 +60,9 @@ impl Cgroup {
         for group in ancestor_dirs(mount, path) {
             self.bound_quota(tree.read(&format!("{group}/cpu.max")).and_then(|max| quota_v2(&max)));
             self.bound_memory(tree.number(&format!("{group}/memory.max")));
-            // The kubelet's mapping of 2..=262144 shares to weights of 1..=10000.
-            self.set_shares(
-                tree.number(&format!("{group}/cpu.weight"))
-                    .map(|weight| 2 + weight.saturating_sub(1).saturating_mul(262_142) / 9_999),
-            );
+            if let Some(weight) = tree.number(&format!("{group}/cpu.weight")) {
+                self.cpu_request_milli = request_of_weight(weight);
+            }
             self.set_cpus(tree.read(&format!("{group}/cpuset.cpus.effective")));
             // A `member` cgroup inherits its parent's partition.
             match tree.read(&format!("{group}/cpuset.cpus.partition")).as_deref() {
@@ -126,6 +124,28 @@ impl Cgroup {
             self.cpus = Some(cpus);
         }
     }
+}
+
+/// The CPU request, in thousandths of a CPU, for which a container runtime sets this weight. Nothing
+/// in a container shows which conversion its runtime uses, but requests are round numbers: this is
+/// the roundest one that either conversion maps to the weight, and of two such the smaller.
+fn request_of_weight(weight: u64) -> Option<u64> {
+    const REQUEST_MILLI_MAX: u64 = 256_000;
+    // The weight of a container without a request.
+    if weight <= 1 {
+        return None;
+    }
+    let steps = [1000, 500, 100, 10].into_iter();
+    let mut requests = steps.flat_map(|step| (step..=REQUEST_MILLI_MAX).step_by(step as usize));
+    requests.find(|milli| weights_of_shares(milli * 1024 / 1000).contains(&weight))
+}
+
+/// The two conversions of 2..=262144 shares to a weight of 1..=10000: linear, and since runc 1.3.2
+/// and crun 1.23 a curve that gives one CPU the default weight of 100.
+fn weights_of_shares(shares: u64) -> [u64; 2] {
+    let log = (shares as f64).log2();
+    let curved = 10_f64.powf((log * log + 125.0 * log) / 612.0 - 7.0 / 34.0).ceil();
+    [1 + (shares - 2) * 9_999 / 262_142, curved as u64]
 }
 
 fn min_limit(current: Option<u64>, found: Option<u64>) -> Option<u64> {

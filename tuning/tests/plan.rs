@@ -184,7 +184,22 @@ fn a_pod_without_a_limit_gets_shards_for_its_request() {
         let plan = plan(&host.read(""), "", None);
         (plan.shard_cpus.len(), plan.pinned)
     };
-    assert_eq!(pod("KUBERNETES_SERVICE_HOST=10.0.0.1", "79"), (1, false), "two CPUs");
-    assert_eq!(pod("KUBERNETES_SERVICE_HOST=10.0.0.1", "313"), (7, false), "eight CPUs");
+    // The request, its weights before and since runc 1.3.2, and the shards.
+    for (request, weights, shards) in [
+        ("100m", ["4", "17"], 1),
+        ("500m", ["20", "59"], 1),
+        ("1", ["39", "100"], 1),
+        ("2", ["79", "174"], 1),
+        ("3", ["118", "240"], 2),
+        ("4", ["157", "303"], 3),
+        ("8", ["313", "532"], 7),
+        ("16", ["625", "942"], 15),
+        ("32", ["1250", "1681"], 31),
+    ] {
+        for weight in weights {
+            let found = pod("KUBERNETES_SERVICE_HOST=10.0.0.1", weight);
+            assert_eq!(found, (shards, false), "request {request}, weight {weight}");
+        }
+    }
     assert_eq!(pod("HOME=/", "100"), (63, true), "the weight of a service is no request");
 }
