@@ -3,10 +3,10 @@
 use std::os::unix::process::CommandExt;
 use std::process::{Command, ExitCode};
 
-use velodrome_config::{Action, Config, INVITATION_VAR};
+use velodrome_config::{Action, Config, INVITATION_VAR, version};
 use velodrome_process::capacity;
 use velodrome_process::failure::{Failure, STOPPED};
-use velodrome_process::logging;
+use velodrome_process::{logging, resolver};
 use velodrome_server::NodeAllocator;
 use velodrome_server::node::Node;
 
@@ -16,6 +16,10 @@ use velodrome_server::node::Node;
 static ALLOCATOR: NodeAllocator = NodeAllocator;
 
 fn main() -> ExitCode {
+    if let Some(commit) = velodrome_commit::commit!() {
+        version::set_commit(commit);
+    }
+    resolver::use_built_in_sources();
     if let Some(code) = velodrome_cli::run_subcommand(std::env::args_os()) {
         return code;
     }

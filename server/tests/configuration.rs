@@ -45,7 +45,10 @@ fn help_and_version() {
         assert!(help.contains(part), "{part} is not in\n{help}");
     }
     let version = stdout_of(&["--version"], &[]);
-    assert_eq!(version, format!("velodrome {}\n", env!("CARGO_PKG_VERSION")));
+    let commit = version.strip_prefix(concat!("velodrome ", env!("CARGO_PKG_VERSION"), " ("));
+    let commit = commit.and_then(|rest| rest.strip_suffix(")\n")).expect(&version);
+    // The suite `upgrade` requires a commit; these tests also run in a plain copy of the source.
+    assert!(commit == "unknown" || u32::from_str_radix(commit, 16).is_ok(), "{version}");
 }
 
 #[test]

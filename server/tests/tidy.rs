@@ -24,6 +24,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
         "server/cli",
         "access config control data engine metrics monitoring net process protocol ring storage tls tuning",
     ),
+    ("server/commit", ""),
     ("server/data", "collections engine protocol ring"),
     ("server/config", "engine protocol ring tuning"),
     ("server/control", "access config protocol ring tls"),

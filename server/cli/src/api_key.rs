@@ -10,8 +10,8 @@ use velodrome_access::users::{Edit, Users};
 use velodrome_access::{Role, new_key};
 use velodrome_protocol::resp::Value;
 
-use crate::Failure;
-use crate::connection::NodeOptions;
+use crate::connection::{NodeOptions, read_password};
+use crate::{Failure, usage_error};
 
 const AFTER_HELP: &str = "\
 Nodes store only a hash of the key, so save it now: it cannot be shown again. HTTP clients send just
@@ -33,6 +33,12 @@ pub(crate) struct ApiKey {
     /// Permissions of the key: read metrics, keys and values; also write data; or run every command
     #[arg(long, value_enum, default_value = "read")]
     role: Role,
+    /// ACL rules to use instead of a role, such as '~shop:* +@read'
+    #[arg(long, value_name = "RULES", conflicts_with = "role", allow_hyphen_values = true)]
+    rules: Option<String>,
+    /// Take the key from this file instead of printing a new one, and replace the user if it exists
+    #[arg(long, value_name = "FILE", conflicts_with = "file")]
+    key_from: Option<PathBuf>,
     /// Append the user to this ACL file (see --aclfile) instead, for nodes that are not running yet
     #[arg(long, value_name = "FILE")]
     file: Option<PathBuf>,
@@ -40,22 +46,33 @@ pub(crate) struct ApiKey {
     node: NodeOptions,
 }
 
-pub(crate) fn run(ApiKey { name, role, file, node }: &ApiKey) -> Result<String, Failure> {
-    let key = new_key()?;
-    let rules = format!("on >{key} {}", role.rules());
+pub(crate) fn run(api_key: &ApiKey) -> Result<String, Failure> {
+    let ApiKey { name, role, rules, key_from, file, node } = api_key;
+    let key = match key_from {
+        Some(path) => read_password(path)?,
+        None => new_key()?,
+    };
+    if key.is_empty() {
+        return Err(usage_error("--key-from: the file is empty"));
+    }
+    let (password, permissions) =
+        (format!(">{key}"), rules.clone().unwrap_or_else(|| role.rules()));
+    let rules = ["reset", "on", &password].into_iter().chain(permissions.split_whitespace());
+    let rules: Vec<&str> = rules.collect();
     match file {
         Some(path) => append(path, name, &rules)?,
         None => {
             let mut node = node.open()?;
-            if !node.call_with(&["ACL", "GETUSER", name], |user| Some(*user == Value::Null))? {
+            if key_from.is_none()
+                && !node.call_with(&["ACL", "GETUSER", name], |user| Some(*user == Value::Null))?
+            {
                 return Err(user_exists_error(name).into());
             }
-            let command: Vec<&str> =
-                ["ACL", "SETUSER", name].into_iter().chain(rules.split(' ')).collect();
+            let command: Vec<&str> = ["ACL", "SETUSER", name].into_iter().chain(rules).collect();
             node.call(&command)?;
         }
     }
-    Ok(format!("{key}\n"))
+    Ok(if key_from.is_some() { String::new() } else { format!("{key}\n") })
 }
 
 fn user_exists_error(name: &str) -> String {
@@ -63,7 +80,7 @@ fn user_exists_error(name: &str) -> String {
 }
 
 /// Appends a user to an ACL file, in the format of ACL LIST.
-fn append(path: &Path, name: &str, rules: &str) -> Result<(), String> {
+fn append(path: &Path, name: &str, rules: &[&str]) -> Result<(), String> {
     let failed = |error: io::Error| format!("{}: {error}", path.display());
     let file = OpenOptions::new().create(true).read(true).append(true).mode(0o600).open(path);
     let (mut file, mut text) = (file.map_err(failed)?, String::new());
@@ -73,7 +90,7 @@ fn append(path: &Path, name: &str, rules: &str) -> Result<(), String> {
     if users.get(name).is_some() {
         return Err(user_exists_error(name));
     }
-    let rules = rules.split(' ').map(str::to_owned).collect();
+    let rules = rules.iter().copied().map(str::to_owned).collect();
     users.edit(&Edit::Set { name: name.to_owned(), rules }, "")?;
     let user = users.get(name).map(|user| user.to_string()).unwrap_or_default();
     let end = if text.is_empty() || text.ends_with('\n') { "" } else { "\n" };

@@ -9,6 +9,7 @@ use velodrome_control::status::{Location, MAJORITY_LOSS, ReplicaLocation, Status
 
 use crate::connection::{Connection, NodeOptions};
 use crate::data::backup::{backup, restore};
+use crate::rollout::{PreStop, Scale};
 use crate::table::{percent, table};
 use crate::{Failure, Output};
 
@@ -53,6 +54,10 @@ enum Action {
         #[arg(long)]
         dry_run: bool,
     },
+    /// Let the nodes from NAME-COUNT upwards leave, wait until they have, and readmit those below
+    Scale(Scale),
+    /// Wait while the cluster cannot spare this node, for a preStop hook
+    PreStop(PreStop),
     /// Cancel a pending leave, or readmit a node that has left
     Stay { node: String },
     /// Remove a failed node that will not come back
@@ -94,6 +99,8 @@ pub(crate) fn run(cluster: &Cluster) -> Result<Output, Failure> {
         Action::Failover { node } => vec!["CLUSTER", "FAILOVER", node],
         Action::Leave { node, dry_run: false } => vec!["CLUSTER", "LEAVE", node],
         Action::Leave { node, dry_run: true } => vec!["CLUSTER", "LEAVE", node, "DRYRUN"],
+        Action::Scale(scale) => return scale.run(node).map(done),
+        Action::PreStop(pre_stop) => return pre_stop.run(node).map(done),
         Action::Stay { node } => vec!["CLUSTER", "STAY", node],
         Action::Forget { node, .. } => vec!["CLUSTER", "FORGET", node],
         Action::Primaries { mode } => vec!["CLUSTER", "PRIMARIES", mode],
@@ -171,8 +178,18 @@ fn restart_blocker(status: &Status) -> Option<String> {
 fn status(status: &Status) -> String {
     let percent = |groups| share(status, groups);
     let mut rows = vec![
-        ["node", "state", "cores", "primary of", "replica of", "clients", "nodes", "zone"]
-            .map(str::to_owned),
+        [
+            "node",
+            "state",
+            "cores",
+            "primary of",
+            "replica of",
+            "clients",
+            "nodes",
+            "zone",
+            "version",
+        ]
+        .map(str::to_owned),
     ];
     for node in &status.nodes {
         let marker = if node.name == status.this_node { " (this)" } else { "" };
@@ -186,6 +203,10 @@ fn status(status: &Status) -> String {
             node.client_address.clone(),
             or_dash(&node.peer_address),
             or_dash(node.zone.as_deref().unwrap_or_default()),
+            match (&node.version, &node.commit) {
+                (Some(version), Some(commit)) => format!("{version} ({commit})"),
+                _ => "-".to_owned(),
+            },
         ]);
     }
     let mut text = table(&rows, 0);
@@ -257,9 +278,9 @@ mod tests {
         });
         let json_reply = replies::status(&cluster, member.node, &replies::RaftStatus::default());
         let text = status(&serde_json::from_str(&json_reply).unwrap());
-        let line =
-            "n1 (this)  up     4      100.0 %     100.0 %     10.0.0.1:6379  10.0.0.1:7946  -\n";
-        assert!(text.contains(line), "{text}");
+        let line = "n1 (this)  up     4      100.0 %     100.0 %     10.0.0.1:6379  10.0.0.1:7946";
+        let line = format!("{line}  -     {}\n", velodrome_config::version::text());
+        assert!(text.contains(&line), "{text}");
         assert!(text.ends_with("All keys are served.\n"), "{text}");
         let mut decoded: Status = serde_json::from_str(&json_reply).unwrap();
         assert_eq!(restart_blocker(&decoded), None);

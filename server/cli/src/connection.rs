@@ -3,7 +3,7 @@
 use std::io::{self, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream, ToSocketAddrs};
 use std::os::unix::net::UnixStream;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
@@ -94,12 +94,11 @@ impl NodeOptions {
         let (own, own_password) = node_config.map(|it| (it.tls, it.requirepass)).unzip();
         let address = self.address()?;
         let password = match &self.password_file {
-            Some(path) => {
-                let text = std::fs::read_to_string(path).map_err(unreadable(path.display()))?;
-                Some(text.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']).to_owned())
-            }
+            Some(path) => Some(read_password(path)?),
             None => own_password.flatten().or_else(password),
         };
+        // Nodes that share one certificate, as in a StatefulSet, can all be verified by it.
+        let own = own.or_else(|| self.tls.then(|| Config::from_environment().tls));
         let trust = TlsOptions { own, ..self.trust.clone() };
         let mut connection = Connection::open(&address, is_encrypted.then_some(&trust))?;
         if let Some(password) = password {
@@ -163,6 +162,12 @@ pub(crate) fn parse_address(text: &str, port_default: u16) -> Result<String, Fai
     };
     let address = Address::parse(&bracketed).ok_or_else(|| invalid("is not HOST:PORT".into()))?;
     Ok(address.with_port(port_default))
+}
+
+/// The password in a file, without the byte-order mark and line break that editors add.
+pub(crate) fn read_password(path: &Path) -> Result<String, Failure> {
+    let text = std::fs::read_to_string(path).map_err(unreadable(path.display()))?;
+    Ok(text.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']).to_owned())
 }
 
 /// The password from the environment variable that nodes and sub-commands share.

@@ -8,6 +8,7 @@ mod doctor;
 mod keys;
 mod local;
 mod ready;
+mod rollout;
 mod table;
 mod top;
 mod tune;

@@ -158,7 +158,7 @@ fn normalise_dashes(arg: String) -> String {
 fn command() -> Command {
     let defaults = Config::default();
     let mut command = Command::new("velodrome")
-        .version(env!("CARGO_PKG_VERSION"))
+        .version(crate::version::text())
         .about("Velodrome: a distributed, thread-per-core in-memory cache for Redis, memcached \
                 and HTTP clients")
         .max_term_width(100)

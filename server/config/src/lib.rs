@@ -29,6 +29,7 @@ pub mod settings;
 pub mod size;
 mod thresholds;
 mod tls;
+pub mod version;
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;

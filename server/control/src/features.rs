@@ -49,13 +49,12 @@ impl Features {
         postcard::to_extend(&self.0, hello)
     }
 
-    /// Decodes the set from the bytes after a `Hello`. Trailing bytes from later releases are
-    /// ignored.
-    pub fn read(rest: &[u8]) -> postcard::Result<Features> {
+    /// Decodes the set from the bytes after a `Hello`. Returns the bytes that follow it too.
+    pub fn read(rest: &[u8]) -> postcard::Result<(Features, &[u8])> {
         if rest.is_empty() {
-            return Ok(Features::default());
+            return Ok((Features::default(), rest));
         }
-        postcard::take_from_bytes(rest).map(|(features, _)| Features(features))
+        postcard::take_from_bytes(rest).map(|(features, rest)| (Features(features), rest))
     }
 }
 

@@ -26,6 +26,7 @@ use velodrome_tls::peers::{PeerStream, bound_secret};
 
 use crate::features::Features;
 use crate::message::write;
+use crate::status::Build;
 
 /// Nodes with different versions reject each other, so this never changes. Releases negotiate
 /// through `features` instead.
@@ -57,6 +58,9 @@ pub(crate) struct Hello {
     /// Encoded separately, after the struct.
     #[serde(skip)]
     pub(crate) features: Features,
+    /// Encoded after the features. Releases before 0.2.0 send none.
+    #[serde(skip)]
+    pub(crate) build: Option<Build>,
 }
 
 /// Identifies a process. One that started later compares greater.
@@ -205,6 +209,10 @@ fn check(own: &Hello, other: &Hello) -> Result<(), HandshakeError> {
 
 fn encode(hello: &Hello) -> Result<Vec<u8>, HandshakeError> {
     let body = postcard::to_stdvec(hello).and_then(|body| hello.features.write(body));
+    let body = body.and_then(|body| match &hello.build {
+        Some(build) => postcard::to_extend(build, body),
+        None => Ok(body),
+    });
     let body = body.map_err(|error| HandshakeError::Transport(error.to_string()))?;
     Ok([&MAGIC[..], &VERSION.to_le_bytes(), &(body.len() as u16).to_le_bytes(), &body].concat())
 }
@@ -239,7 +247,9 @@ async fn receive(stream: &mut PeerStream) -> Result<(Hello, Vec<u8>), HandshakeE
 
 fn decode(body: &[u8]) -> postcard::Result<Hello> {
     let (hello, rest) = postcard::take_from_bytes::<Hello>(body)?;
-    Ok(Hello { features: Features::read(rest)?, ..hello })
+    let (features, rest) = Features::read(rest)?;
+    let build = if rest.is_empty() { None } else { Some(postcard::from_bytes(rest)?) };
+    Ok(Hello { features, build, ..hello })
 }
 
 /// The HMAC over both `Hello`s that proves knowledge of the cluster secret. `role` differs between
@@ -274,6 +284,7 @@ mod tests {
             wall_ms: 300,
             nonce: [11; 16],
             features: Features::UNKNOWN,
+            build: None,
         };
         let previous_release =
             [b"\x01a\x02\x03\x04\x05\x01\x06\x07\x08\x09\x0a\xac\x02", &[11; 16][..]].concat();
@@ -286,6 +297,11 @@ mod tests {
             Some(10),
             "the rest is new"
         );
+        let with_build = Hello { build: Some(Build::own()), ..hello.clone() };
+        let mut later = encode(&with_build).expect("it is plain data").split_off(8);
+        assert!(later.starts_with(body), "the build comes last");
+        later.extend(b"a field of a later release");
+        assert_eq!(decode(&later), Ok(with_build));
         let features = Features::default();
         assert_eq!(decode(&previous_release), Ok(Hello { features, ..hello }));
     }

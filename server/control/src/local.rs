@@ -1,6 +1,6 @@
 //! The state of this node that the control thread's tasks share.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
@@ -22,6 +22,7 @@ use super::state_machine::{Proposal, RaftNode, StateMachine, Types};
 use super::{ControlConfig, Shards, election, recovery};
 use crate::event::ControlRequest;
 use crate::features::Features;
+use crate::status::Build;
 
 /// Why a request for the leader fails during an election, or without a quorum.
 pub(crate) const NO_LEADER: &str = "no leader at the moment";
@@ -53,6 +54,8 @@ pub(crate) struct LocalNode {
     cluster: Mutex<u128>,
     peers: Mutex<HashMap<NodeId, Peer>>,
     contacts: Mutex<HashMap<NodeId, Contact>>,
+    /// What each peer ran when this node last connected to it.
+    builds: Mutex<BTreeMap<NodeId, Build>>,
     /// Raft ids that have announced a permanent shutdown. Known only to the leader.
     retired: Mutex<BTreeSet<u64>>,
     /// Nodes that the operator declared permanently lost while no leader could commit that.
@@ -130,6 +133,7 @@ impl LocalNode {
             cluster: Mutex::default(),
             peers: Mutex::default(),
             contacts: Mutex::default(),
+            builds: Mutex::default(),
             retired: Mutex::default(),
             abandoned: Mutex::default(),
             requests,
@@ -229,7 +233,21 @@ impl LocalNode {
             wall_ms: wall_ms(),
             nonce: self.nonce(),
             features: Features::SUPPORTED,
+            build: Some(Build::own()),
         }
+    }
+
+    /// Records what a peer runs. After a rollback, it may no longer say.
+    pub(crate) fn record_build(&self, other: &Hello) {
+        match other.build.clone() {
+            Some(build) => lock(&self.builds).insert(other.node, build),
+            None => lock(&self.builds).remove(&other.node),
+        };
+    }
+
+    /// What the peers run, as far as they have said.
+    pub(crate) fn builds(&self) -> BTreeMap<NodeId, Build> {
+        lock(&self.builds).clone()
     }
 
     pub(crate) fn context(&self) -> Option<RaftContext> {
@@ -280,6 +298,7 @@ impl LocalNode {
     pub(crate) fn retain_members(&self, is_member: impl Fn(NodeId) -> bool) {
         lock(&self.peers).retain(|&node, _| is_member(node));
         lock(&self.contacts).retain(|&node, _| is_member(node));
+        lock(&self.builds).retain(|&node, _| is_member(node));
         lock(&self.abandoned).retain(|&node| is_member(node));
     }
 

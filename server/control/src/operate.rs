@@ -48,6 +48,7 @@ pub(crate) async fn run(
                 term: context.raft.metrics().borrow().current_term,
                 leader: leader.map(|(_, at)| at.node),
                 voters: context.machine.voters(),
+                builds: local.builds(),
             };
             let shown = match context.is_rejoining {
                 true => as_seen_before_rejoining(local, &cluster).await,

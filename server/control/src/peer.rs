@@ -99,6 +99,7 @@ pub(crate) async fn authenticate(
     configure_socket(&stream)?;
     let mut stream = peers::connect(stream, local.config.certificates.as_deref()).await?;
     let other = handshake::initiate(&mut stream, &local.secret, &local.hello(purpose)).await?;
+    local.record_build(&other);
     Ok((stream, other))
 }
 

@@ -1,9 +1,10 @@
 //! JSON reports for operators: the cluster's status and a key's location.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
+use velodrome_config::version;
 use velodrome_ring::NodeId;
 use velodrome_ring::cluster::{Change, Cluster, GROUP_COUNT, NodeState, Primaries, group_of};
 use velodrome_ring::planner::Progress;
@@ -71,6 +72,24 @@ pub struct NodeStatus {
     pub replicas: usize,
     /// Groups that it is synchronising as a learner.
     pub learning: usize,
+    /// Its release, such as `0.2.0`. `None` for an earlier one, and until the reporting node has
+    /// reached it.
+    pub version: Option<String>,
+    /// The git commit of its binary, if `version` is known.
+    pub commit: Option<String>,
+}
+
+/// What a node runs. The handshake carries this, so its fields never change.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Build {
+    version: String,
+    commit: String,
+}
+
+impl Build {
+    pub(crate) fn own() -> Build {
+        Build { version: version::NUMBER.to_owned(), commit: version::commit().to_owned() }
+    }
 }
 
 /// The location of a key.
@@ -113,7 +132,7 @@ pub const MAJORITY_LOSS: &str = "Going on without a majority can lose acknowledg
     changes to users and functions, and loses all keys that have no replica on a remaining node. \
     Erase the data directory of a forgotten node before it starts again.";
 
-/// The Raft status; empty on a standalone node.
+/// What only the control thread knows of the cluster; empty on a standalone node.
 #[derive(Debug, Default)]
 pub struct RaftStatus {
     /// The current term.
@@ -122,6 +141,8 @@ pub struct RaftStatus {
     pub leader: Option<NodeId>,
     /// The voters.
     pub voters: Vec<NodeId>,
+    /// What the other nodes run.
+    pub builds: BTreeMap<NodeId, Build>,
 }
 
 /// The cluster state with the `unreachable` nodes shown as down and serving nothing. This is a
@@ -150,6 +171,11 @@ pub fn status(cluster: &Cluster, me: NodeId, raft: &RaftStatus) -> String {
     let nodes = cluster.nodes.values().map(|state| {
         let info = &state.info;
         let member = info.member;
+        let build = match member.node == me {
+            true => Some(Build::own()),
+            false => raft.builds.get(&member.node).cloned(),
+        };
+        let (version, commit) = build.map(|build| (build.version, build.commit)).unzip();
         NodeStatus {
             name: info.name.clone(),
             id: member.node.to_string(),
@@ -164,6 +190,8 @@ pub fn status(cluster: &Cluster, me: NodeId, raft: &RaftStatus) -> String {
             primaries: count(&|group| group.primary == Some(member)),
             replicas: count(&|group| group.copies.contains(&member)),
             learning: count(&|group| group.new_member() == Some(member)),
+            version,
+            commit,
         }
     });
     let mut nodes: Vec<NodeStatus> = nodes.collect();

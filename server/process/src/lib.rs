@@ -6,5 +6,6 @@ pub mod clock;
 pub mod failure;
 pub mod logging;
 mod output;
+pub mod resolver;
 pub mod signals;
 pub mod usage;

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::fmt::{Display, Write};
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use velodrome_config::version;
 use velodrome_metrics::buckets::Buckets;
 use velodrome_metrics::gauges::Snapshot;
 use velodrome_monitoring::by_command::{CommandStats, called_or_rejected};
@@ -78,10 +79,11 @@ pub(crate) fn server(text: &mut String, context: &InfoContext<'_>) {
     let up_s = ctx.now_ms.saturating_sub(node_state.started_ms) / 1000;
     let (driver, fallback) = node_state.driver();
     field(text, "redis_version", REDIS_VERSION);
-    field(text, "redis_git_sha1", "00000000");
+    field(text, "redis_git_sha1", version::commit());
     field(text, "redis_git_dirty", 0);
     field(text, "redis_build_id", concat!("velodrome-", env!("CARGO_PKG_VERSION")));
-    field(text, "velodrome_version", env!("CARGO_PKG_VERSION"));
+    field(text, "velodrome_version", version::NUMBER);
+    field(text, "velodrome_commit", version::commit());
     field(text, "redis_mode", "standalone");
     field(text, "os", &context.process.system);
     field(text, "arch_bits", usize::BITS);

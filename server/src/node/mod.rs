@@ -574,7 +574,7 @@ fn announce(context: &NodeContext, plan: &Plan) {
         max_memory_mb = context.memory_bytes_max >> 20,
         listening = listeners::describe(&context.config),
         "Velodrome {} is ready",
-        env!("CARGO_PKG_VERSION"),
+        velodrome_config::version::text(),
     );
 }
 
