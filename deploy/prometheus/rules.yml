@@ -1,13 +1,15 @@
-# Prometheus alerting rules, with the same thresholds as the node's built-in alerts (--alert-*).
+# Prometheus alerting rules. Those for faults follow the node's built-in alerts, and so its settings (--alert-*).
 #
 # Prometheus needs a job that scrapes the nodes' HTTP port:
 #   scrape_configs:
 #     - job_name: velodrome
+#       scrape_interval: 5s
 #       static_configs: [{targets: ['localhost:8080']}]
 #
 # Check: promtool check rules rules.yml && promtool test rules rules_test.yml
 groups:
   - name: velodrome
+    interval: 5s
     rules:
       - alert: LowHitRatio
         expr: |
@@ -52,43 +54,169 @@ groups:
 
       - alert: NodeDown
         expr: up{job="velodrome"} == 0
-        for: 30s
+        for: 5s
         labels:
           severity: critical
         annotations:
-          summary: 'Node down for 30 s: {{ $labels.instance }}'
+          summary: 'Node down: {{ $labels.instance }}'
           description: 'Prometheus cannot scrape the node. Check its process and the network.'
 
-      - alert: NodeDownInCluster
-        expr: max by (job) (velodrome_nodes_down) > 0
-        for: 30s
+      - alert: SlotsUnserved
+        expr: max by (job) (velodrome_slots_unserved and on (job, instance) velodrome_alert_firing{alert="slots-unserved"} == 1)
         labels:
           severity: critical
         annotations:
-          summary: 'Nodes down for 30 s: {{ $value }}'
-          description: 'Some nodes are unreachable from the rest of the cluster. `velodrome cluster status` lists them.'
+          summary: 'Requests fail: {{ $value }} slots are not served'
+          description: 'Start the nodes that are down, or repair the network to them. For each one that is lost for good, run velodrome cluster forget NODE.'
+
+      - alert: NodeDownInCluster
+        expr: max by (job) (velodrome_nodes_down and on (job, instance) velodrome_alert_firing{alert="node-down"} == 1)
+        labels:
+          severity: critical
+        annotations:
+          summary: 'Nodes down: {{ $value }}'
+          description: 'Restart the node, or repair the network to it. If it will not come back, run velodrome cluster forget NODE and add a new one.'
+
+      - alert: NoRaftLeader
+        expr: max by (job, instance) (velodrome_alert_firing{alert="no-leader"} == 1)
+        labels:
+          severity: critical
+        annotations:
+          summary: '{{ $labels.instance }} has no Raft leader'
+          description: 'Start a majority of the nodes, and check that they reach each other on the peer port.'
+
+      - alert: NodeNotJoined
+        expr: max by (job, instance) (velodrome_alert_firing{alert="not-joined"} == 1)
+        labels:
+          severity: critical
+        annotations:
+          summary: '{{ $labels.instance }} has not joined its cluster'
+          description: 'The server log shows which peers the node is waiting for, and why. Start them, check --peers or --join, and run velodrome cluster forget for each node that will not come back.'
+
+      - alert: DiskFull
+        expr: max by (job, instance) (velodrome_alert_firing{alert="disk-full"} == 1)
+        labels:
+          severity: critical
+        annotations:
+          summary: 'The disk of {{ $labels.instance }} is full'
+          description: 'Free space on the disk of --data-dir, or enlarge it. The node recovers without a restart.'
+
+      - alert: SnapshotFailed
+        expr: max by (job, instance) (velodrome_alert_firing{alert="snapshot-failed"} == 1)
+        labels:
+          severity: critical
+        annotations:
+          summary: '{{ $labels.instance }} cannot write a snapshot'
+          description: 'The server log has the cause. Check the space and the permissions of --data-dir, then run BGSAVE.'
+
+      - alert: RequestsFailing
+        expr: max by (job, instance) (velodrome_alert_firing{alert="requests-failing"} == 1)
+        labels:
+          severity: critical
+        annotations:
+          summary: 'Requests fail on {{ $labels.instance }}; velodrome_errors_total has the codes'
+          description: 'Cure the other alerts first. For OOM, raise --max-memory or delete keys; for BUSY, run SCRIPT KILL.'
 
       - alert: QueuesEvicted
-        expr: increase(velodrome_evicted_queues_total[10m]) > 0
+        expr: max by (job, instance) (velodrome_alert_firing{alert="queue-eviction"} == 1)
         labels:
           severity: critical
         annotations:
-          summary: '{{ $labels.instance }} evicts lists or streams'
-          description: 'If they were queues, their jobs are lost. Set --eviction volatile-lru or noeviction.'
+          summary: '{{ $labels.instance }} evicts keys while it has queues'
+          description: 'Set --eviction volatile-lru, so that only keys with a TTL are evicted, or noeviction; or move the cache to another node. If no list or stream has jobs, set --alert-queue-eviction no.'
+
+      - alert: CertificateExpired
+        expr: max by (job, instance) (velodrome_alert_firing{alert="certificate-expired"} == 1)
+        labels:
+          severity: critical
+        annotations:
+          summary: 'The TLS certificate of {{ $labels.instance }} has expired'
+          description: 'Replace the certificate files: the node reloads them automatically.'
+
+      - alert: UnderReplicated
+        expr: max by (job) (velodrome_alert_firing{alert="under-replicated"} == 1)
+        labels:
+          severity: warning
+        annotations:
+          summary: 'Some keys have fewer replicas than --replicas'
+          description: 'With fewer nodes than --replicas, add a node with --join. Otherwise wait for the resynchronisation: velodrome cluster status shows its progress.'
+
+      - alert: NodeFlapping
+        expr: max by (job) (velodrome_alert_firing{alert="node-flapping"} == 1)
+        labels:
+          severity: warning
+        annotations:
+          summary: 'A node fails repeatedly; velodrome doctor names it'
+          description: 'Look for crashes in its server log, for out-of-memory kills and failed liveness probes, and for an overloaded host.'
+
+      - alert: LinkDown
+        expr: max by (job, instance) (velodrome_alert_firing{alert="link-down"} == 1)
+        labels:
+          severity: warning
+        annotations:
+          summary: '{{ $labels.instance }} cannot reach another node directly'
+          description: 'Check the routes and firewalls between the nodes: the peer port needs TCP and UDP in both directions.'
+
+      - alert: PacketLoss
+        expr: max by (job, instance) (velodrome_alert_firing{alert="packet-loss"} == 1)
+        labels:
+          severity: warning
+        annotations:
+          summary: 'Packet loss between {{ $labels.instance }} and other nodes'
+          description: 'Check the network between the nodes for errors and congestion, for example with mtr and ip -s link.'
+
+      - alert: SlowNetwork
+        expr: max by (job, instance) (velodrome_alert_firing{alert="slow-network"} == 1)
+        labels:
+          severity: warning
+        annotations:
+          summary: 'Slow network between {{ $labels.instance }} and other nodes'
+          description: 'Check the network between the nodes, or move them closer together. If they are meant to be far apart, raise --alert-round-trip-ms.'
+
+      - alert: ClockSkew
+        expr: max by (job, instance) (velodrome_alert_firing{alert="clock-skew"} == 1)
+        labels:
+          severity: warning
+        annotations:
+          summary: 'The clock of {{ $labels.instance }} differs from another node''s'
+          description: 'Synchronise the clocks of all nodes, for example with chrony.'
+
+      - alert: LowDiskSpace
+        expr: max by (job, instance) (velodrome_alert_firing{alert="disk-space"} == 1)
+        labels:
+          severity: warning
+        annotations:
+          summary: 'The disk of {{ $labels.instance }} is almost full'
+          description: 'Free space on the disk of --data-dir, or enlarge it.'
+
+      - alert: SlowDisk
+        expr: max by (job, instance) (velodrome_alert_firing{alert="slow-disk"} == 1)
+        labels:
+          severity: warning
+        annotations:
+          summary: 'The disk of {{ $labels.instance }} is slow'
+          description: 'Find what else uses the disk with iostat, or move --data-dir to a faster one.'
+
+      - alert: MixedVersions
+        expr: max by (job) (velodrome_alert_firing{alert="mixed-versions"} == 1)
+        labels:
+          severity: warning
+        annotations:
+          summary: 'The nodes run different versions'
+          description: 'Finish the rolling upgrade, or roll it back.'
 
       - alert: CertificateEnds
-        expr: min by (job, instance) (velodrome_certificate_expires_timestamp_seconds) - time() < 14 * 86400
+        expr: max by (job, instance) (velodrome_alert_firing{alert="certificate-expires"} == 1)
         labels:
           severity: warning
         annotations:
-          summary: 'The TLS certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}'
-          description: 'Clients will reject the expired certificate. Replace the files; the node reloads them automatically.'
+          summary: 'The TLS certificate of {{ $labels.instance }} expires within 14 days'
+          description: 'Replace the certificate files: the node reloads them automatically.'
 
       - alert: SlowRebalance
-        expr: max by (job) (velodrome_groups_misplaced) > 0
-        for: 5m
+        expr: max by (job) (velodrome_alert_firing{alert="rebalance"} == 1)
         labels:
           severity: warning
         annotations:
-          summary: 'Rebalance has taken 300 s: {{ $value }} slot groups remain to be migrated'
-          description: 'Slot migration has been running for 5 minutes. `velodrome cluster status` shows its progress.'
+          summary: 'Slot migration takes too long'
+          description: 'velodrome cluster status shows the progress. If there is none, check whether a receiving node is out of memory.'

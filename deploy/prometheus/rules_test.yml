@@ -2,7 +2,7 @@
 rule_files:
   - rules.yml
 
-evaluation_interval: 15s
+evaluation_interval: 5s
 
 tests:
   - name: an unhealthy node
@@ -28,25 +28,7 @@ tests:
         values: '1x60'
       - series: 'velodrome_memory_limit_bytes{job="velodrome", instance="a"}'
         values: '1000x60'
-      - series: 'velodrome_nodes_down{job="velodrome", instance="a"}'
-        values: '1x60'
-      - series: 'velodrome_groups_misplaced{job="velodrome", instance="a"}'
-        values: '3x60'
-      - series: 'up{job="velodrome", instance="b"}'
-        values: '0x60'
-      # The test's clock starts at the Unix epoch.
-      - series: 'velodrome_certificate_expires_timestamp_seconds{job="velodrome", instance="a"}'
-        values: '172920x60'
-      - series: 'velodrome_certificate_expires_timestamp_seconds{job="velodrome", instance="b"}'
-        values: '1720000x60'
     alert_rule_test:
-      - eval_time: 2m
-        alertname: CertificateEnds
-        exp_alerts:
-          - exp_labels: {severity: warning, job: velodrome, instance: a}
-            exp_annotations:
-              summary: 'The TLS certificate of a expires in 2d 0h 0m 0s'
-              description: 'Clients will reject the expired certificate. Replace the files; the node reloads them automatically.'
       - eval_time: 12m
         alertname: LowHitRatio
         exp_alerts:
@@ -68,33 +50,54 @@ tests:
             exp_annotations:
               summary: 'High memory usage: 95%'
               description: 'a is near its memory limit. At the limit, writes may be rejected with OOM. Raise max-memory or change the eviction policy.'
-      - eval_time: 15s
-        alertname: NodeDown
+
+  - name: two nodes of three are down, and the disk of the third is full
+    interval: 5s
+    input_series:
+      - series: 'up{job="velodrome", instance="b"}'
+        values: '1 0x9'
+      - series: 'velodrome_nodes_down{job="velodrome", instance="a"}'
+        values: '0 2x9'
+      - series: 'velodrome_slots_unserved{job="velodrome", instance="a"}'
+        values: '0 16384x9'
+      - series: 'velodrome_alert_firing{job="velodrome", instance="a", alert="node-down", severity="critical"}'
+        values: '0 0 1x8'
+      - series: 'velodrome_alert_firing{job="velodrome", instance="a", alert="slots-unserved", severity="critical"}'
+        values: '0 0 1x8'
+      - series: 'velodrome_alert_firing{job="velodrome", instance="a", alert="disk-full", severity="critical"}'
+        values: '0 1x9'
+    alert_rule_test:
+      - eval_time: 5s
+        alertname: NodeDownInCluster
         exp_alerts: []
-      - eval_time: 30s
+      - eval_time: 10s
         alertname: NodeDown
         exp_alerts:
           - exp_labels: {severity: critical, job: velodrome, instance: b}
             exp_annotations:
-              summary: 'Node down for 30 s: b'
+              summary: 'Node down: b'
               description: 'Prometheus cannot scrape the node. Check its process and the network.'
-      - eval_time: 30s
+      - eval_time: 10s
         alertname: NodeDownInCluster
         exp_alerts:
           - exp_labels: {severity: critical, job: velodrome}
             exp_annotations:
-              summary: 'Nodes down for 30 s: 1'
-              description: 'Some nodes are unreachable from the rest of the cluster. `velodrome cluster status` lists them.'
-      - eval_time: 4m
-        alertname: SlowRebalance
-        exp_alerts: []
-      - eval_time: 5m
-        alertname: SlowRebalance
+              summary: 'Nodes down: 2'
+              description: 'Restart the node, or repair the network to it. If it will not come back, run velodrome cluster forget NODE and add a new one.'
+      - eval_time: 10s
+        alertname: SlotsUnserved
         exp_alerts:
-          - exp_labels: {severity: warning, job: velodrome}
+          - exp_labels: {severity: critical, job: velodrome}
             exp_annotations:
-              summary: 'Rebalance has taken 300 s: 3 slot groups remain to be migrated'
-              description: 'Slot migration has been running for 5 minutes. `velodrome cluster status` shows its progress.'
+              summary: 'Requests fail: 16384 slots are not served'
+              description: 'Start the nodes that are down, or repair the network to them. For each one that is lost for good, run velodrome cluster forget NODE.'
+      - eval_time: 5s
+        alertname: DiskFull
+        exp_alerts:
+          - exp_labels: {severity: critical, job: velodrome, instance: a}
+            exp_annotations:
+              summary: 'The disk of a is full'
+              description: 'Free space on the disk of --data-dir, or enlarge it. The node recovers without a restart.'
 
   - name: a healthy node, and one with almost no reads
     interval: 15s

@@ -372,6 +372,29 @@ impl Cluster {
         self.groups.iter().all(|group| group.configuration.primary.is_some())
     }
 
+    /// Whether this is the current incarnation of a node that is up.
+    #[must_use]
+    pub fn is_live(&self, member: Member) -> bool {
+        self.nodes.get(&member.node).is_some_and(|it| it.info.member == member && !it.is_down)
+    }
+
+    /// The number of a group's replicas that are live, including the primary.
+    #[must_use]
+    pub fn live_replicas(&self, group: &Group) -> usize {
+        group.configuration.copies.iter().filter(|replica| self.is_live(**replica)).count()
+    }
+
+    /// The number of groups that lack a live primary or a live majority of their replicas, so that
+    /// requests for their keys fail.
+    #[must_use]
+    pub fn unserved_groups(&self) -> usize {
+        let is_served = |group: &&Group| {
+            group.configuration.primary.is_some_and(|primary| self.is_live(primary))
+                && self.live_replicas(group) > group.configuration.copies.len() / 2
+        };
+        self.groups.len() - self.groups.iter().filter(is_served).count()
+    }
+
     /// Partitions the slots into maximal ranges for which `key_of` returns the same value, in
     /// order. Slots for which it returns `None` are omitted.
     pub fn ranges_by<P: PartialEq>(

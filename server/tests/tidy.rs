@@ -27,7 +27,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("server/commit", ""),
     ("server/data", "collections engine protocol ring"),
     ("server/config", "engine protocol ring tuning"),
-    ("server/control", "access config protocol ring tls"),
+    ("server/control", "access config process protocol ring tls"),
     (
         "server/http",
         "access collections config control data engine metrics monitoring process protocol ring storage tls",

@@ -249,6 +249,8 @@ pub enum Command<'a> {
     Monitor,
     /// `HOTKEYS [COUNT count]` (Velodrome extension).
     HotKeys { count: u64 },
+    /// `HOTKEYS TRANSACTIONS` (Velodrome extension).
+    HotTransactions,
     /// `HOTKEYS START …`, `STOP`, `GET` and `RESET`
     TrackHotKeys(HotKeysCommand<'a>),
     /// `MODULE LIST`

@@ -140,6 +140,7 @@ impl<'a> Command<'a> {
             | Self::WaitAof { .. }
             | Self::TrackHotKeys(_)
             | Self::HotKeys { .. }
+            | Self::HotTransactions
             | Self::BigKeys { .. }
             | Self::Queues { .. }
             | Self::KeyTree(_)

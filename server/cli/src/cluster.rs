@@ -11,7 +11,7 @@ use crate::connection::{Connection, NodeOptions};
 use crate::data::backup::{backup, restore};
 use crate::rollout::{PreStop, Scale};
 use crate::table::{percent, table};
-use crate::{Failure, Output};
+use crate::{Failure, Output, json_done};
 
 /// A cluster notices a failure within this many polls of its status.
 const FAILURE_POLLS_MAX: usize = 20;
@@ -88,7 +88,7 @@ enum Action {
 pub(crate) fn run(cluster: &Cluster) -> Result<Output, Failure> {
     let Cluster { action, node, json } = cluster;
     let done = |text: String| match json {
-        true => Output::from(format!("{}\n", serde_json::json!({ "done": text.trim_end() }))),
+        true => Output::from(json_done(&text)),
         false => Output::from(format!("{}\n", text.trim_end())),
     };
     let args = match action {
@@ -115,6 +115,10 @@ pub(crate) fn run(cluster: &Cluster) -> Result<Output, Failure> {
     let reply = connection.call(&args)?;
     Ok(match action {
         Action::RestartCheck => match restart_blocker(&serde_json::from_str(&reply)?) {
+            reason if *json => {
+                let verdict = serde_json::json!({ "safe": reason.is_none(), "reason": reason });
+                Output(format!("{verdict}\n"), reason.is_none())
+            }
             Some(reason) => Output(format!("Do not restart a node yet: {reason}.\n"), false),
             None => Output("Any node may be restarted now.\n".into(), true),
         },
@@ -162,7 +166,7 @@ fn restart_blocker(status: &Status) -> Option<String> {
     let voters = status.nodes.iter().filter(|node| node.is_voter).count();
     Some(match *status {
         Status { leader: None, .. } if is_cluster => "the cluster has no Raft leader".to_owned(),
-        Status { groups_unserved: groups @ 1.., .. } => format!("{} have no primary", keys(groups)),
+        Status { groups_unserved: groups @ 1.., .. } => format!("{} are not served", keys(groups)),
         Status { groups_misplaced: groups @ 1.., .. } => {
             format!("{} are still being replicated or migrated", keys(groups))
         }
@@ -216,7 +220,10 @@ fn status(status: &Status) -> String {
     }
     text.push_str(&match status.groups_unserved {
         0 => "All keys are served.\n".to_owned(),
-        groups => format!("{} of the keys currently have no primary.\n", percent(groups)),
+        groups => format!(
+            "Requests fail for {} of the keys, which have no primary or no majority of replicas.\n",
+            percent(groups)
+        ),
     });
     if status.leader.is_none() && status.nodes.len() > 1 {
         text.push_str(

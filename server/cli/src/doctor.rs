@@ -1,23 +1,26 @@
 //! `velodrome doctor`: diagnoses a node and its host, and lists problems by severity, each with a fix.
+//!
+//! Faults are the node's alerts. The checks here add advice on settings and workload.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::time::Duration;
 
 use clap::Parser;
 use serde::Serialize;
 use velodrome_config::{Config, redis_names};
 use velodrome_control::status::{Status, WAITING};
-use velodrome_engine::Policy;
-use velodrome_metrics::gauges::Snapshot;
+use velodrome_monitoring::alerts::kinds::KINDS;
+use velodrome_monitoring::alerts::{self, Alert, NOT_JOINED};
 use velodrome_monitoring::by_command::CommandLatency;
 use velodrome_monitoring::cluster_stats::ClusterStats;
-use velodrome_monitoring::queues::{EVICTION_CURE, eviction_problem};
+use velodrome_monitoring::health::{Diagnosis, GaugesReply};
 use velodrome_monitoring::sizes::SizingReport;
 use velodrome_protocol::resp::Value;
-use velodrome_ring::cluster::Primaries;
 use velodrome_tuning::{self as tuning, Verdict};
 
 use crate::connection::{Connection, NOPERM_PREFIX, NodeOptions, RequestError, lossy_string};
+use crate::hot_transactions::HotTransaction;
 use crate::table::{bytes, has_colour, number};
 use crate::{Failure, Output, tune, usage_error};
 
@@ -27,8 +30,9 @@ const CALLS_MIN: u64 = 1000;
 const NEAR_PERCENT: u64 = 90;
 /// A cluster that can use less than this percentage of its memory is reported.
 const USABLE_PERCENT_MIN: u64 = 80;
-/// A certificate that expires sooner than this is reported.
-const CERTIFICATE_DAYS_MIN: u64 = 14;
+/// A node evaluates its alerts once a second. The doctor waits for the next time, within these limits.
+const DIAGNOSIS_POLLS_MAX: usize = 20;
+const DIAGNOSIS_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Line width and indentation of the report, in columns.
 const WIDTH: usize = 100;
 const INDENT: usize = 10;
@@ -72,6 +76,16 @@ struct Finding {
     problem: String,
     #[serde(rename = "cure")]
     fix: String,
+    /// The name of the alert for this problem.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    alert: Option<String>,
+}
+
+impl Finding {
+    /// Replaces the node's alert of this name.
+    fn explaining(self, alert: &str) -> Self {
+        Self { alert: Some(alert.to_owned()), ..self }
+    }
 }
 
 pub(crate) fn run(doctor: &Doctor) -> Result<Output, Failure> {
@@ -100,7 +114,7 @@ fn host_findings() -> Result<Vec<Finding>, Failure> {
     let output = important.map(|finding| {
         let tuning::Finding { check, found, wanted, why: reason, fix, .. } = finding;
         let problem = format!("This host: {check} is {found}, recommended is {wanted}: {reason}.");
-        Finding { severity: Severity::Serious, problem, fix }
+        self::finding(Severity::Serious, problem, fix)
     });
     Ok(output.collect())
 }
@@ -114,6 +128,12 @@ struct NodeInfo {
     cluster: Option<Status>,
     /// The node has not joined its cluster yet.
     is_waiting: bool,
+    /// `None` if the node cannot report its alerts to this user.
+    diagnosis: Option<Diagnosis>,
+    /// The node's release reports no alerts on this port.
+    lacks_alerts: bool,
+    /// The transactions that often span nodes.
+    hot_transactions: Vec<HotTransaction>,
     /// The metrics of all nodes, if the user may read them.
     stats: Option<ClusterStats>,
     commands: Vec<CommandLatency>,
@@ -154,7 +174,16 @@ impl NodeInfo {
         let commands = connection.call(&["LATENCY", "COMMANDS"]);
         let commands = permitted(commands, "LATENCY COMMANDS", &mut denied)?;
         let memory = connection.call(&["MEMORY", "DOCTOR"]);
+        let diagnosis = permitted(fresh_diagnosis(connection), "GAUGES", &mut denied)?;
+        let is_spread = |it: &Status| it.nodes.iter().filter(|node| node.primaries > 0).count() > 1;
+        let hot_transactions = match cluster.as_ref().is_some_and(is_spread) {
+            true => permitted(HotTransaction::query(connection), "HOTKEYS", &mut denied)?,
+            false => None,
+        };
         Ok(Self {
+            lacks_alerts: matches!(diagnosis, Some(None)),
+            diagnosis: diagnosis.flatten(),
+            hot_transactions: hot_transactions.unwrap_or_default(),
             settings: settings.unwrap_or_else(|| assumed_settings(&info)),
             info,
             cluster,
@@ -178,6 +207,20 @@ impl NodeInfo {
     fn setting(&self, name: &str) -> &str {
         self.settings.get(name).map_or("", String::as_str)
     }
+}
+
+/// The node's next diagnosis, which includes all that has happened so far. `None` from an earlier release.
+fn fresh_diagnosis(connection: &mut Connection) -> Result<Option<Diagnosis>, RequestError> {
+    let parse = |reply: &Value<'_>| serde_json::from_slice::<GaugesReply>(reply.as_bytes()?).ok();
+    let GaugesReply { reading, mut diagnosis } = connection.call_with(&["GAUGES"], parse)?;
+    for _ in 0..DIAGNOSIS_POLLS_MAX {
+        if diagnosis.as_ref().is_none_or(|it| it.at_ms > reading.at_ms) {
+            break;
+        }
+        std::thread::sleep(DIAGNOSIS_POLL_INTERVAL);
+        diagnosis = connection.call_with(&["GAUGES"], parse)?.diagnosis;
+    }
+    Ok(diagnosis)
 }
 
 /// Turns a permission error into `None` and records the denied command.
@@ -208,95 +251,64 @@ fn assumed_settings(info: &BTreeMap<String, String>) -> BTreeMap<String, String>
 fn diagnose(node_info: &NodeInfo) -> Vec<Finding> {
     let checks = [
         not_joined,
-        unserved,
-        nodes_down,
-        certificate,
-        queue_eviction,
+        earlier_release,
         memory_full,
         smallest_node,
         clients,
         exposed_without_password,
-        misplaced,
-        outgrown_primary,
         driver_fallback,
         hit_ratio,
         slow,
         queueing,
     ];
-    let mut findings: Vec<Finding> = checks.iter().filter_map(|check| check(node_info)).collect();
+    let advice: Vec<Finding> = checks.iter().filter_map(|check| check(node_info)).collect();
+    let mut findings = alerts(node_info, &advice);
+    findings.extend(advice);
+    let hot = node_info.hot_transactions.iter();
+    findings.extend(hot.map(|it| finding(Severity::Slight, it.problem(), it.fix())));
     let lines = node_info.memory.lines().filter_map(|line| line.strip_prefix("* "));
     findings.extend(lines.map(|line| finding(Severity::Slight, line, "")));
     findings
 }
 
 fn finding(severity: Severity, problem: impl Into<String>, fix_hint: impl Into<String>) -> Finding {
-    Finding { severity, problem: problem.into(), fix: fix_hint.into() }
+    Finding { severity, problem: problem.into(), fix: fix_hint.into(), alert: None }
+}
+
+/// Reports the node's alerts, which include those of its cluster.
+fn alerts(node_info: &NodeInfo, explained: &[Finding]) -> Vec<Finding> {
+    let Some(Diagnosis { node: this_node, alerts, .. }) = &node_info.diagnosis else {
+        return Vec::new();
+    };
+    let is_explained = |alert: &&Alert| {
+        alert.node.as_ref().is_none_or(|node| node == this_node)
+            && explained.iter().any(|finding| finding.alert.as_ref() == Some(&alert.name))
+    };
+    let finding_of = |Alert { name, severity, text, cure, node, .. }: &Alert| Finding {
+        severity: match severity {
+            alerts::Severity::Critical => Severity::Severe,
+            alerts::Severity::Warning => Severity::Serious,
+        },
+        problem: node.as_ref().map_or_else(|| text.clone(), |node| format!("{node}: {text}")),
+        fix: cure.clone(),
+        alert: Some(name.clone()),
+    };
+    alerts.iter().filter(|alert| !is_explained(alert)).map(finding_of).collect()
 }
 
 fn not_joined(node_info: &NodeInfo) -> Option<Finding> {
-    node_info.is_waiting.then(|| {
+    let kind = KINDS.iter().find(|kind| node_info.is_waiting && kind.name == "not-joined")?;
+    Some(finding(Severity::Severe, NOT_JOINED, kind.cure).explaining(kind.name))
+}
+
+fn earlier_release(node_info: &NodeInfo) -> Option<Finding> {
+    node_info.lacks_alerts.then(|| {
         finding(
-            Severity::Severe,
-            "The node has not joined its cluster and serves no keys.",
-            "The server log shows which peers it is waiting for, and why. Check --peers or --join, \
-             and run velodrome cluster forget for each node that will not come back.",
+            Severity::Serious,
+            "The node runs a release before 0.2.0, so its cluster, disk and network were not checked.",
+            "Connect to an upgraded node, or run the doctor of the node's own release.",
         )
     })
-}
-
-/// Reports replication groups that have no primary.
-fn unserved(node_info: &NodeInfo) -> Option<Finding> {
-    let cluster = node_info.cluster.as_ref().filter(|cluster| cluster.groups_unserved > 0)?;
-    let percent = cluster.groups_unserved as f64 * 100.0 / cluster.groups as f64;
-    Some(finding(
-        Severity::Severe,
-        format!("{percent:.1} % of the keys have no primary: requests for them wait, then fail."),
-        "Start the nodes that are down: serving a key requires a majority of its replicas.",
-    ))
-}
-
-fn nodes_down(node_info: &NodeInfo) -> Option<Finding> {
-    let nodes = node_info.cluster.iter().flat_map(|cluster| &cluster.nodes);
-    let down: Vec<&str> =
-        nodes.filter(|node| node.state == "down").map(|node| node.name.as_str()).collect();
-    let first = down.first()?;
-    Some(finding(
-        Severity::Severe,
-        format!("Down: {}. The next failure may make keys unavailable.", down.join(", ")),
-        format!("Restart it, or run velodrome cluster forget {first} if it will not come back."),
-    ))
-}
-
-/// Reports a TLS certificate that has expired or will soon.
-fn certificate(node_info: &NodeInfo) -> Option<Finding> {
-    let expires_s: u64 = node_info.info.get("tls_certificate_expires")?.parse().ok()?;
-    let now_s = node_info.info_number("server_time_usec") / 1_000_000;
-    let days = expires_s.saturating_sub(now_s) / 86_400;
-    let (severity, problem) = match expires_s > now_s {
-        true if days >= CERTIFICATE_DAYS_MIN => return None,
-        true => (Severity::Serious, format!("The TLS certificate expires in {days} days.")),
-        false => (Severity::Severe, "The TLS certificate has expired: clients reject it.".into()),
-    };
-    Some(finding(
-        severity,
-        problem,
-        "Replace the certificate files: the node reloads them automatically.",
-    ))
-}
-
-fn queue_eviction(node_info: &NodeInfo) -> Option<Finding> {
-    let sum = Snapshot {
-        evicted: node_info.info_number("evicted_keys"),
-        evicted_queues: node_info.info_number("evicted_queues"),
-        queue_reads: node_info.info_number("queue_reads"),
-        ..Snapshot::default()
-    };
-    let mut config = Config {
-        eviction: Policy::from_name(node_info.setting("maxmemory-policy"))?,
-        ..Config::default()
-    };
-    config.alerts.queue_eviction = node_info.setting("alert-queue-eviction") != "no";
-    Some(finding(Severity::Severe, eviction_problem(&sum, &config)?, EVICTION_CURE))
 }
 
 /// Reports a node that fills up long before the others, because placement cannot give it fewer groups.
@@ -339,6 +351,7 @@ fn memory_full(node_info: &NodeInfo) -> Option<Finding> {
             ),
             "CONFIG SET maxmemory-policy allkeys-lru, or raise maxmemory.",
         )
+        .explaining("memory")
     })
 }
 
@@ -377,34 +390,6 @@ fn exposed_without_password(node_info: &NodeInfo) -> Option<Finding> {
     })
 }
 
-/// Reports replication groups that are under-replicated or waiting for migration.
-fn misplaced(node_info: &NodeInfo) -> Option<Finding> {
-    let cluster = node_info.cluster.as_ref().filter(|cluster| cluster.groups_misplaced > 0)?;
-    let percent = cluster.groups_misplaced as f64 * 100.0 / cluster.groups as f64;
-    Some(finding(
-        Severity::Serious,
-        format!("{percent:.1} % of the keys are under-replicated or waiting to be migrated."),
-        "This resolves itself while all nodes are up: velodrome cluster status shows the progress.",
-    ))
-}
-
-/// Reports transactions in a cluster that has grown too large to keep its primaries together.
-fn outgrown_primary(node_info: &NodeInfo) -> Option<Finding> {
-    let cluster = node_info.cluster.as_ref().filter(|it| it.primaries == Primaries::Together)?;
-    let is_spread = cluster.nodes.iter().filter(|node| node.primaries > 0).count() > 1;
-    let is_transaction = |name: &str| ["exec", "eval", "evalsha", "fcall"].contains(&name);
-    let transactions = node_info.commands.iter().filter(|command| is_transaction(&command.name));
-    let calls: u64 = transactions.map(|command| command.calls).sum();
-    (is_spread && cluster.groups_misplaced == 0 && calls >= CALLS_MIN).then(|| {
-        finding(
-            Severity::Slight,
-            "The cluster has more nodes than replicas, so transactions and scripts without a hash \
-             tag span nodes, and are several times slower than on one primary.",
-            "Give each queue's keys one {hash tag}, then run velodrome cluster primaries spread.",
-        )
-    })
-}
-
 /// Reports that the node fell back from io_uring to epoll.
 fn driver_fallback(node_info: &NodeInfo) -> Option<Finding> {
     let reason = node_info.info.get("multiplexing_fallback")?;
@@ -430,6 +415,7 @@ fn hit_ratio(node_info: &NodeInfo) -> Option<Finding> {
             (_, None) => "Keys were evicted: raise maxmemory with CONFIG SET to keep more.",
         };
         finding(Severity::Slight, format!("The hit ratio is only {:.1} %.", ratio * 100.0), fix_hint)
+            .explaining("hit-ratio")
     })
 }
 
@@ -490,7 +476,7 @@ fn json(findings: &[Finding], denied: &[&str]) -> String {
 fn report(findings: &[Finding], denied: &[&str]) -> String {
     let has_colour = has_colour();
     let mut text = String::new();
-    for Finding { severity, problem, fix: fix_hint } in findings {
+    for Finding { severity, problem, fix: fix_hint, .. } in findings {
         let (word, colour) = match severity {
             Severity::Severe => ("SEVERE", 31),
             Severity::Serious => ("serious", 33),
@@ -535,10 +521,8 @@ mod tests {
         let busy = [("connected_clients", "95"), ("maxclients", "100")];
         let missed = [("keyspace_hits", "500"), ("keyspace_misses", "700")];
         let epoll = [("multiplexing_fallback", "refused")];
-        let date =
-            |expires| [("server_time_usec", "86400000000"), ("tls_certificate_expires", expires)];
         type Pairs<'a> = &'a [(&'a str, &'a str)];
-        let cases: [(Pairs<'_>, Pairs<'_>, &str); 12] = [
+        let cases: [(Pairs<'_>, Pairs<'_>, &str); 9] = [
             (&memory_full, &[("maxmemory-policy", "noeviction")], "970 B of 1.0 KiB"),
             (&memory_full, &[("maxmemory-policy", "allkeys-lru")], ""),
             (&busy, &[], "95 of 100 connections"),
@@ -548,9 +532,6 @@ mod tests {
             (&epoll, &[], "epoll"),
             (&missed, &[("alert-hit-ratio", "0.9")], "only 41.7 %"),
             (&missed, &[("alert-hit-ratio", "0")], ""),
-            (&date("86399"), &[], "has expired"),
-            (&date("300000"), &[], "in 2 days"),
-            (&date("9999999"), &[], ""),
         ];
         for (info, settings, expected) in cases {
             let found = diagnose(&node_info(info, settings));
@@ -584,27 +565,26 @@ mod tests {
     }
 
     #[test]
-    fn transactions_are_reported_once_primaries_cannot_be_together() {
-        use velodrome_control::status::{RaftStatus, status};
-        use velodrome_ring::cluster::{self, Cluster};
-
-        let info = cluster::NodeInfo { cores: 1, ..Default::default() };
-        let json = status(&Cluster::alone(info), Default::default(), &RaftStatus::default());
-        let decode = || serde_json::from_str::<Status>(&json).expect("a status");
-        let calls = r#"[{"name":"evalsha","calls":5000,"failed":0,"totalMs":1}]"#;
-        for (primaries, nodes, is_reported) in [
-            (Primaries::Together, 1, false),
-            (Primaries::Together, 4, true),
-            (Primaries::Spread, 4, false),
-        ] {
-            let nodes = (0..nodes).flat_map(|_| decode().nodes).collect();
-            let node_info = NodeInfo {
-                cluster: Some(Status { primaries, nodes, ..decode() }),
-                commands: serde_json::from_str(calls).expect("commands"),
-                ..NodeInfo::default()
-            };
-            assert_eq!(outgrown_primary(&node_info).is_some(), is_reported);
-        }
+    fn alerts_are_findings_unless_a_check_says_more() {
+        let alert = |name, severity, node| {
+            format!(
+                r#"{{"name":"{name}","severity":"{severity}","text":"Text.","cure":"Cure.",
+            "sinceMs":0,"value":0,"threshold":0,"node":"{node}"}}"#
+            )
+        };
+        let alerts = [
+            alert("disk-full", "critical", "a"),
+            alert("hit-ratio", "warning", "a"),
+            alert("hit-ratio", "warning", "b"),
+        ];
+        let alerts = alerts.iter().map(|it| serde_json::from_str(it).expect("an alert")).collect();
+        let mut node_info =
+            node_info(&[("keyspace_misses", "1000")], &[("alert-hit-ratio", "0.9")]);
+        node_info.diagnosis = Some(Diagnosis { at_ms: 0, node: "a".into(), alerts });
+        let found = diagnose(&node_info);
+        let problems: Vec<&str> = found.iter().map(|finding| finding.problem.as_str()).collect();
+        assert_eq!(problems, ["a: Text.", "b: Text.", "The hit ratio is only 0.0 %."]);
+        assert_eq!((found[0].severity, found[0].fix.as_str()), (Severity::Severe, "Cure."));
     }
 
     #[test]

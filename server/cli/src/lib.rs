@@ -5,6 +5,7 @@ mod cluster;
 mod connection;
 mod data;
 mod doctor;
+mod hot_transactions;
 mod keys;
 mod local;
 mod ready;
@@ -18,7 +19,7 @@ use std::fmt::Display;
 use std::io::{self, Write};
 use std::process::ExitCode;
 
-use clap::Parser;
+use clap::{Arg, ArgAction, Parser};
 use rustix::process::{Pid, Signal, getppid, set_parent_process_death_signal};
 use velodrome_process::failure::{Failure, UNUSABLE};
 
@@ -56,6 +57,7 @@ pub fn run_subcommand(args: impl IntoIterator<Item = OsString>) -> Option<ExitCo
     };
     Some(outcome.unwrap_or_else(|Failure { code, text }| {
         eprintln!("velodrome {name}: {text}");
+        print_json_error(&args, &text, code);
         code.into()
     }))
 }
@@ -73,21 +75,51 @@ fn parse_and_run<A: Parser, O: Into<Output>>(
     args: &[OsString],
     run: fn(&A) -> Result<O, Failure>,
 ) -> Result<ExitCode, Failure> {
-    let command = A::command().max_term_width(100).disable_help_subcommand(true);
+    let mut command = A::command().max_term_width(100).disable_help_subcommand(true);
+    // A sub-command without a JSON format of its own gets its text wrapped.
+    let is_text = command.get_arguments().all(|argument| argument.get_id() != "json");
+    if is_text {
+        let flag = Arg::new("json").long("json").action(ArgAction::SetTrue).global(true);
+        command = command.arg(flag.help("Print JSON"));
+    }
+    let wraps = is_text && wants_json(args);
     let matches = command.try_get_matches_from(args);
     let code = match matches.and_then(|matches| A::from_arg_matches(&matches)) {
         Ok(args) => {
             let Output(text, is_ok) = run(&args)?.into();
-            print(&text);
+            print(&if wraps { json_done(&text) } else { text });
             u8::from(!is_ok)
         }
         Err(error) => {
             let _ = error.print();
             // `--help` goes to standard output and is not an error.
-            if error.use_stderr() { EXIT_USAGE } else { 0 }
+            if !error.use_stderr() {
+                return Ok(ExitCode::SUCCESS);
+            }
+            let text = error.to_string();
+            let cause = text.split("\n\n").next().unwrap_or_default();
+            print_json_error(args, cause.trim_start_matches("error: "), EXIT_USAGE);
+            EXIT_USAGE
         }
     };
     Ok(code.into())
+}
+
+/// Whether the arguments have `--json`, even if they are invalid.
+fn wants_json(args: &[OsString]) -> bool {
+    args.iter().take_while(|arg| *arg != "--").any(|arg| arg == "--json")
+}
+
+/// The JSON for a result that is only a message.
+fn json_done(text: &str) -> String {
+    format!("{}\n", serde_json::json!({ "done": text.trim_end() }))
+}
+
+/// Prints a failure to standard output too, if that is expected to be JSON.
+fn print_json_error(args: &[OsString], text: &str, code: u8) {
+    if wants_json(args) {
+        print(&format!("{}\n", serde_json::json!({ "error": text, "code": code })));
+    }
 }
 
 /// If `velodrome local` started this process, arranges for it to terminate when that parent exits.

@@ -41,6 +41,9 @@ pub(crate) struct Local {
     /// RESP port of the first node. Ports that are in use are skipped
     #[arg(long = "resp-port", alias = "port", value_name = "PORT", default_value_t = 6379, value_parser = clap::value_parser!(u16).range(1..))]
     port: u16,
+    /// Print the nodes as JSON once they are ready
+    #[arg(long)]
+    json: bool,
     /// Flags passed to every node
     #[arg(last = true, value_name = "FLAGS")]
     flags: Vec<String>,
@@ -63,7 +66,7 @@ pub(crate) fn run(local: &Local) -> Result<String, Failure> {
     let mut signals = signals.map_err(|error| format!("signals: {error}"))?;
     let log_dir = std::env::temp_dir().join(format!("velodrome-local-{}", std::process::id()));
     fs::create_dir(&log_dir).map_err(|error| format!("{}: {error}", log_dir.display()))?;
-    let all_ok = supervise(start(local, &log_dir)?, &log_dir, &mut signals)?;
+    let all_ok = supervise(start(local, &log_dir)?, &log_dir, &mut signals, local.json)?;
     if all_ok {
         let _ = fs::remove_dir_all(&log_dir);
     } else {
@@ -74,7 +77,12 @@ pub(crate) fn run(local: &Local) -> Result<String, Failure> {
 
 /// Waits for the cluster to form, then for a signal, and stops the nodes. Returns whether none
 /// had failed.
-fn supervise(mut nodes: Nodes, log_dir: &Path, signals: &mut Signals) -> Result<bool, String> {
+fn supervise(
+    mut nodes: Nodes,
+    log_dir: &Path,
+    signals: &mut Signals,
+    json: bool,
+) -> Result<bool, String> {
     let deadline = Instant::now() + START_TIMEOUT;
     while !nodes.are_ready() {
         if let Some(failed) = nodes.reap_exited().first() {
@@ -91,7 +99,7 @@ fn supervise(mut nodes: Nodes, log_dir: &Path, signals: &mut Signals) -> Result<
         }
         std::thread::sleep(POLL_INTERVAL);
     }
-    print(&nodes.banner(log_dir));
+    print(&if json { nodes.json(log_dir) } else { nodes.banner(log_dir) });
     let mut all_ok = true;
     while signals.wait().all(|signal| signal == SIGCHLD) {
         for failed in nodes.reap_exited() {
@@ -223,6 +231,15 @@ impl Nodes {
             }
         }
         messages
+    }
+
+    fn json(&self, log_dir: &Path) -> String {
+        let describe = |node: &Node| serde_json::json!({ "name": node.name, "address": format!("127.0.0.1:{}", node.port) });
+        let nodes: Vec<_> = self.0.iter().map(describe).collect();
+        format!(
+            "{}\n",
+            serde_json::json!({ "nodes": nodes, "logs": log_dir.display().to_string() })
+        )
     }
 
     fn banner(&self, log_dir: &Path) -> String {

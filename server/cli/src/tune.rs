@@ -9,7 +9,7 @@ use velodrome_net::{Driver, DriverConfig, DriverKind};
 use velodrome_tuning::{self as tuning, Finding, IoUring, Outcome, Verdict};
 
 use crate::table::has_colour;
-use crate::{Failure, Output};
+use crate::{Failure, Output, json_done};
 
 const AFTER_HELP: &str = "\
 Examples:
@@ -29,6 +29,9 @@ Exit codes: 0 on success, 1 if an important check or a change fails, 2 if the ar
 pub(crate) struct Tune {
     #[command(subcommand)]
     action: Action,
+    /// Print JSON
+    #[arg(long, global = true)]
+    json: bool,
 }
 
 #[derive(Subcommand)]
@@ -36,7 +39,7 @@ enum Action {
     /// Print current and recommended settings, with the reason and the command for each change
     Check {
         #[command(flatten)]
-        view: View,
+        view: Root,
         /// Also explain the settings that are already fine
         #[arg(long)]
         explain: bool,
@@ -65,18 +68,9 @@ struct Root {
 }
 
 #[derive(Args)]
-struct View {
-    #[command(flatten)]
-    at: Root,
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
-}
-
-#[derive(Args)]
 struct Change {
     #[command(flatten)]
-    view: View,
+    view: Root,
     /// Only print what would be done
     #[arg(long)]
     dry_run: bool,
@@ -87,28 +81,27 @@ struct Change {
 
 impl Change {
     fn state(&self) -> PathBuf {
-        let standard = || self.view.at.root.join(tuning::STATE_PATH);
+        let standard = || self.view.root.join(tuning::STATE_PATH);
         self.state.clone().unwrap_or_else(standard)
     }
 }
 
 pub(crate) fn run(tune: &Tune) -> Result<Output, Failure> {
+    let done = |text: String| Output::from(if tune.json { json_done(&text) } else { text });
     match &tune.action {
-        Action::Check { view, explain } => Ok(check(view, *explain, &findings(&view.at)?)),
+        Action::Check { view, explain } => Ok(check(tune.json, *explain, &findings(view)?)),
         Action::Apply(change) => {
-            let (root, findings) = (&change.view.at.root, findings(&change.view.at)?);
+            let (root, findings) = (&change.view.root, findings(&change.view)?);
             let outcomes = tuning::apply(root, &change.state(), &findings, change.dry_run)?;
             let if_empty = "nothing to set: all safe settings are already applied\n";
-            Ok(format_outcomes(change, &outcomes, if_empty))
+            Ok(format_outcomes(tune.json, &outcomes, if_empty))
         }
         Action::Undo(change) => {
-            let outcomes = tuning::undo(at(&change.view.at)?, &change.state(), change.dry_run)?;
-            Ok(format_outcomes(change, &outcomes, "nothing to undo\n"))
+            let outcomes = tuning::undo(at(&change.view)?, &change.state(), change.dry_run)?;
+            Ok(format_outcomes(tune.json, &outcomes, "nothing to undo\n"))
         }
-        Action::Systemd { view, output } => {
-            Ok(systemd(&findings(view)?, output.as_deref())?.into())
-        }
-        Action::Sysctl(root) => Ok(tuning::sysctl_file(&findings(root)?).into()),
+        Action::Systemd { view, output } => Ok(done(systemd(&findings(view)?, output.as_deref())?)),
+        Action::Sysctl(root) => Ok(done(tuning::sysctl_file(&findings(root)?))),
     }
 }
 
@@ -139,17 +132,17 @@ fn probe() -> IoUring {
     }
 }
 
-fn check(view: &View, explain: bool, findings: &[Finding]) -> Output {
+fn check(json: bool, explain: bool, findings: &[Finding]) -> Output {
     let is_ok = findings.iter().all(|finding| finding.verdict != Verdict::Important);
-    if view.json {
+    if json {
         return Output(tuning::json(findings), is_ok);
     }
     Output(tuning::table(findings, has_colour(), explain), is_ok)
 }
 
-fn format_outcomes(change: &Change, outcomes: &[Outcome], empty_message: &str) -> Output {
+fn format_outcomes(json: bool, outcomes: &[Outcome], empty_message: &str) -> Output {
     let is_ok = !outcomes.iter().any(Outcome::is_failed);
-    let text = match (change.view.json, outcomes.is_empty()) {
+    let text = match (json, outcomes.is_empty()) {
         (true, _) => tuning::outcomes_json(outcomes),
         (false, true) => empty_message.to_owned(),
         (false, false) => tuning::outcomes_table(outcomes),

@@ -53,6 +53,8 @@ static PARAMETERS: &[(&str, Parameter)] = &[
     ("alert-node-down", Mutable("alert-node-down")),
     ("alert-rebalance", Mutable("alert-rebalance")),
     ("alert-queue-eviction", Mutable("alert-queue-eviction")),
+    ("alert-round-trip-ms", Mutable("alert-round-trip-ms")),
+    ("alert-disk-write-ms", Mutable("alert-disk-write-ms")),
     ("bind", Immutable("bind")),
     ("port", Immutable("resp-port")),
     ("memcached-port", Immutable("memcached-port")),

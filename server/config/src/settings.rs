@@ -606,7 +606,7 @@ const PERSISTENCE: [Setting; 5] = [
     ),
 ];
 
-const OBSERVABILITY: [Setting; 10] = [
+const OBSERVABILITY: [Setting; 12] = [
     Setting::new(
         "log-format",
         "FORMAT",
@@ -656,6 +656,19 @@ const OBSERVABILITY: [Setting; 10] = [
         "yes|no",
         "Alert if keys are evicted while the node is used as a job queue",
         field!(alerts.queue_eviction, parse_bool, show_bool),
+    ),
+    Setting::new(
+        "alert-round-trip-ms",
+        "MS",
+        "Alert if a round trip to another node takes longer than this; 0 disables the alert",
+        field!(alerts.round_trip_us, parse_fractional_ms, show_fractional_ms),
+    ),
+    Setting::new(
+        "alert-disk-write-ms",
+        "MS",
+        "Alert if writes to the data directory, with their fsync, take longer than this; 0 \
+         disables the alert",
+        field!(alerts.disk_write_us, parse_fractional_ms, show_fractional_ms),
     ),
     Setting::new(
         "metrics-redis-names",

@@ -15,6 +15,10 @@ pub struct Thresholds {
     pub rebalance_ms: u64,
     /// Whether evictions on a node with queues raise an alert.
     pub queue_eviction: bool,
+    /// Maximum round-trip time to another node, in microseconds.
+    pub round_trip_us: u64,
+    /// Maximum time of a write to the disk, including its fsync, in microseconds.
+    pub disk_write_us: u64,
 }
 
 impl Default for Thresholds {
@@ -23,9 +27,11 @@ impl Default for Thresholds {
             hit_ratio_permille: 900,
             p99_us: 5_000,
             memory_permille: 900,
-            node_down_ms: 30_000,
+            node_down_ms: 3_000,
             rebalance_ms: 300_000,
             queue_eviction: true,
+            round_trip_us: 100_000,
+            disk_write_us: 500_000,
         }
     }
 }

@@ -2,7 +2,7 @@
 //! a node is down, and Raft commits it.
 //!
 //! ```text
-//!  datagram:  MAC (16 bytes) │ sender (8 bytes) │ foca's message
+//!  datagram:  MAC (16 bytes) │ sender (8 bytes) │ foca's message, or one of `probes.rs`
 //! ```
 
 use std::cmp::Reverse;
@@ -18,14 +18,16 @@ use getrandom::rand_core::UnwrapErr;
 use hmac::Mac;
 use serde::{Deserialize, Serialize};
 use tokio::net::UdpSocket;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, MissedTickBehavior, sleep_until};
 use velodrome_config::rules::HEALTH_REPLY_MS_MAX;
 use velodrome_ring::NodeId;
 use velodrome_ring::cluster::Cluster;
 use velodrome_ring::replication::Member;
 
 use super::handshake::new_hmac;
-use super::local::{LocalNode, RaftContext};
+use super::local::{LocalNode, RaftContext, lock};
+use super::probes::{self, Datagram, Now};
+use crate::features::Features;
 
 const MAC_BYTES: usize = 16;
 const HEADER_BYTES: usize = MAC_BYTES + 8;
@@ -98,6 +100,8 @@ pub(crate) async fn run(local: Arc<LocalNode>, context: RaftContext, socket: Arc
     };
     let mut changes = context.machine.changes();
     changes.mark_changed();
+    let mut probe_rounds = tokio::time::interval(probes::INTERVAL);
+    probe_rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut datagram = [0; HEADER_BYTES + MESSAGE_BYTES_MAX];
     loop {
         let wake = gossip.timers.peek().map(|Reverse((at, _))| *at);
@@ -106,8 +110,9 @@ pub(crate) async fn run(local: Arc<LocalNode>, context: RaftContext, socket: Arc
                 gossip.fire_timers();
             }
             Ok((len, from)) = socket.recv_from(&mut datagram) => {
-                gossip.receive(&datagram[..len], from);
+                gossip.receive(&datagram[..len], from, &socket);
             }
+            _ = probe_rounds.tick() => gossip.probe(&socket),
             Ok(()) = changes.changed() => gossip.sync_members(&context.machine.cluster()),
         }
         gossip.drain_runtime(&socket);
@@ -144,7 +149,7 @@ impl Gossip {
 
     /// Authenticates a gossip datagram, records its sender's address, and passes it to the SWIM
     /// implementation (`foca`).
-    fn receive(&mut self, datagram: &[u8], from: SocketAddr) {
+    fn receive(&mut self, datagram: &[u8], from: SocketAddr, socket: &UdpSocket) {
         let Some((mac, signed)) = datagram.split_at_checked(MAC_BYTES) else { return };
         let Some((sender, message)) = signed.split_first_chunk::<8>() else { return };
         if self.compute_mac(signed).verify_truncated_left(mac).is_err() {
@@ -155,7 +160,28 @@ impl Gossip {
         if self.members.iter().any(|member| member.node == sender) {
             self.local.set_location(sender, from);
         }
-        log_error(self.foca.handle_data(message, &mut self.runtime));
+        match message.strip_prefix(&probes::MARK).map(postcard::from_bytes::<Datagram>) {
+            None => log_error(self.foca.handle_data(message, &mut self.runtime)),
+            Some(Ok(datagram)) => {
+                let answer = lock(&self.local.probes).receive(sender, datagram, Now::read());
+                answer.into_iter().for_each(|answer| self.send_probe(socket, sender, answer));
+            }
+            Some(Err(error)) => tracing::debug!(%from, %error, "dropped a malformed probe"),
+        }
+    }
+
+    /// Sends the next round of probes, to the nodes whose release answers them.
+    fn probe(&self, socket: &UdpSocket) {
+        let answers = |member: &Member| self.local.supports(member.node, Features::PROBES);
+        let others = self.members.iter().filter(|member| member.node != self.local.node());
+        let peers: Vec<Member> = others.copied().filter(answers).collect();
+        let round = lock(&self.local.probes).next_round(&peers, Now::read());
+        round.into_iter().for_each(|(node, probe)| self.send_probe(socket, node, probe));
+    }
+
+    fn send_probe(&self, socket: &UdpSocket, to: NodeId, datagram: Datagram) {
+        let message = postcard::to_extend(&datagram, probes::MARK.to_vec());
+        self.send(socket, to, &message.expect("it is plain data"));
     }
 
     fn compute_mac(&self, signed: &[u8]) -> hmac::Hmac<sha2::Sha256> {
@@ -183,12 +209,16 @@ impl Gossip {
             self.timers.push(Reverse((now + after, timer)));
         }
         while let Some((to, message)) = self.runtime.to_send() {
-            let Some(address) = self.local.location(to.node) else { continue };
-            let signed = [&self.local.node().0.to_le_bytes(), &message[..]].concat();
-            let mac = self.compute_mac(&signed).finalize().into_bytes();
-            // Ignore errors: gossip tolerates lost datagrams.
-            let _ = socket.try_send_to(&[&mac[..MAC_BYTES], &signed].concat(), address);
+            self.send(socket, to.node, &message);
         }
+    }
+
+    fn send(&self, socket: &UdpSocket, to: NodeId, message: &[u8]) {
+        let Some(address) = self.local.location(to) else { return };
+        let signed = [&self.local.node().0.to_le_bytes(), message].concat();
+        let mac = self.compute_mac(&signed).finalize().into_bytes();
+        // Ignore errors: gossip tolerates lost datagrams.
+        let _ = socket.try_send_to(&[&mac[..MAC_BYTES], &signed].concat(), address);
     }
 }
 

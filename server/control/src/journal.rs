@@ -11,12 +11,14 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::Duration;
 
 use rustix::fs::{FallocateFlags, fallocate};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
+use velodrome_process::write_timer::WriteTimer;
 
 const FILE: &str = "cluster.log";
 const HEADER_BYTES: usize = 12;
@@ -28,6 +30,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// A handle to the writer thread, which exits when the handle is dropped.
 pub(crate) struct Journal {
     ops: Sender<WriteOp>,
+    timer: Arc<WriteTimer>,
 }
 
 /// Called once all preceding bytes are durable.
@@ -49,8 +52,15 @@ impl Journal {
         let (ops, incoming) = channel();
         let thread = std::thread::Builder::new().name("cluster-log".to_owned());
         let len = content.len() as u64;
-        thread.spawn(move || write(file, len, &path, &incoming))?;
-        Ok(Journal { ops })
+        let journal = Journal { ops, timer: Arc::default() };
+        let timer = journal.timer.clone();
+        thread.spawn(move || write(file, len, &path, &incoming, &timer))?;
+        Ok(journal)
+    }
+
+    /// Times the writes. One that fails lasts until a retry succeeds.
+    pub(crate) fn timer(&self) -> &WriteTimer {
+        &self.timer
     }
 
     /// Queues encoded records for the Raft log file. `done` is called once they are synced to disk.
@@ -131,7 +141,7 @@ fn digest(record: &[u8]) -> [u8; 8] {
 
 /// The writer thread. Raft stops permanently on a storage error, so failed writes are retried until
 /// they succeed. Meanwhile Raft waits and does not vote.
-fn write(mut file: File, mut len: u64, path: &Path, ops: &Receiver<WriteOp>) {
+fn write(mut file: File, mut len: u64, path: &Path, ops: &Receiver<WriteOp>, timer: &WriteTimer) {
     let (mut frames, mut waiting) = (Vec::new(), Vec::new());
     let (mut is_failing, mut is_renamed) = (false, false);
     loop {
@@ -142,6 +152,7 @@ fn write(mut file: File, mut len: u64, path: &Path, ops: &Receiver<WriteOp>) {
         if matches!(op, Err(RecvTimeoutError::Disconnected)) {
             return;
         }
+        timer.begin();
         // Group commit: everything queued so far shares one sync.
         for op in op.into_iter().chain(ops.try_iter()) {
             match op {
@@ -171,6 +182,7 @@ fn write(mut file: File, mut len: u64, path: &Path, ops: &Receiver<WriteOp>) {
         let written = file.write_all_at(&frames, len).and_then(|()| file.sync_data());
         match written.and_then(|()| if is_renamed { sync_parent_dir(path) } else { Ok(()) }) {
             Ok(()) => {
+                timer.end();
                 is_renamed = false;
                 if std::mem::replace(&mut is_failing, false) {
                     tracing::info!("{} can be written again", path.display());

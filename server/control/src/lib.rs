@@ -14,6 +14,7 @@
 //! | `metrics` | broadcasts this node's metrics |
 //! | `recovery` | recovers from the loss of a Raft quorum |
 //! | `gossip` | detects unresponsive nodes |
+//! | `probes` | measures the network paths to the other nodes |
 //! | `links` | opens connections for the shards |
 //! | `port`, `peer`, `message`, `handshake` | RPC between control threads |
 //! | `reach`, `relay` | connect to a node that is unreachable at its last address |
@@ -45,6 +46,7 @@ mod metrics;
 mod operate;
 mod peer;
 mod port;
+mod probes;
 mod raft;
 mod raft_log;
 mod reach;
@@ -60,7 +62,7 @@ mod tests;
 mod voters;
 mod weights;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::{Arc, mpsc as blocking};
@@ -82,8 +84,10 @@ use velodrome_tls::Certificates;
 pub use self::capacity::NodeMemory;
 pub use self::event::{ControlEvent, ControlRequest, Operation};
 use self::links::Links;
-use self::local::{LocalNode, RaftContext};
+use self::local::{LocalNode, RaftContext, lock};
 use self::message::LeaderCommand;
+use self::probes::Now;
+pub use self::probes::PathQuality;
 use self::raft_log::{Owner, RaftLog};
 use self::recovery::RecoveryAction;
 use self::scripts::ScriptStore;
@@ -186,7 +190,33 @@ pub struct ControlHandle {
     runtime: Handle,
 }
 
+/// What the control thread knows about the health of this node.
+#[derive(Debug, Default)]
+pub struct ControlHealth {
+    /// The node is a member, and has no contact with a Raft leader.
+    pub lacks_leader: bool,
+    /// The slowest write to the Raft log since the last report, in microseconds.
+    pub slowest_write_us: u64,
+    /// The network paths to the other nodes.
+    pub paths: Vec<(NodeId, PathQuality)>,
+    /// The version and commit of the other nodes that have named them.
+    pub versions: BTreeMap<NodeId, String>,
+}
+
 impl ControlHandle {
+    /// Reports the node's health, without waiting for the control thread.
+    #[must_use]
+    pub fn take_health(&self) -> ControlHealth {
+        let Some(context) = self.local.context() else { return ControlHealth::default() };
+        let paths = lock(&self.local.probes).qualities(Now::read());
+        ControlHealth {
+            lacks_leader: !self.local.has_leader(&context, recovery::LEADER_TIMEOUT),
+            slowest_write_us: context.raft_log.take_slowest_write_us(),
+            paths,
+            versions: self.local.builds().iter().map(|(node, it)| (*node, it.text())).collect(),
+        }
+    }
+
     /// Sends a request to the control thread.
     ///
     /// # Errors

@@ -17,6 +17,7 @@ use velodrome_ring::replication::Member;
 use super::handshake::{Hello, Process, Purpose};
 use super::message::{LeaderCommand, Request, Response};
 use super::peer::Peer;
+use super::probes::Probes;
 use super::raft_log::RaftLog;
 use super::state_machine::{Proposal, RaftNode, StateMachine, Types};
 use super::{ControlConfig, Shards, election, recovery};
@@ -75,6 +76,7 @@ pub(crate) struct LocalNode {
     pub(crate) is_loaded: Notify,
     /// Wakes the leader when gossip reports a change.
     pub(crate) suspicion: Notify,
+    pub(crate) probes: Mutex<Probes>,
 }
 
 /// What this thread has observed about a peer.
@@ -86,6 +88,8 @@ struct Contact {
     last_seen: Option<Instant>,
     /// Gossip considers it down.
     is_suspect: bool,
+    /// Those of the process that has last sent its metrics.
+    features: Features,
 }
 
 /// What this node has learned by connecting to peers.
@@ -143,6 +147,7 @@ impl LocalNode {
             script_load_lock: tokio::sync::RwLock::default(),
             is_loaded: Notify::new(),
             suspicion: Notify::new(),
+            probes: Mutex::default(),
         })
     }
 
@@ -310,6 +315,16 @@ impl LocalNode {
     /// The resolved address of a node's peer port, if known.
     pub(crate) fn location(&self, node: NodeId) -> Option<SocketAddr> {
         lock(&self.contacts).get(&node)?.location
+    }
+
+    /// Records the features of a node.
+    pub(crate) fn set_features(&self, node: NodeId, features: Features) {
+        lock(&self.contacts).entry(node).or_default().features = features;
+    }
+
+    /// Whether a node is known to support these features.
+    pub(crate) fn supports(&self, node: NodeId, features: Features) -> bool {
+        lock(&self.contacts).get(&node).is_some_and(|contact| contact.features.contains(features))
     }
 
     /// Records that a node has just sent something.

@@ -143,6 +143,7 @@ async fn handle_request(
         }
         Request::Costs => Response::Costs(local.shards.costs_us()),
         Request::Metrics(metrics) => {
+            local.set_features(sender, features);
             local.shards.record_metrics(sender, metrics);
             Response::MetricsAck
         }

@@ -92,6 +92,11 @@ impl RaftLog {
         }
     }
 
+    /// The slowest write to the file since the last call, in microseconds.
+    pub(crate) fn take_slowest_write_us(&self) -> u64 {
+        lock(&self.0).journal.as_ref().map_or(0, |journal| journal.timer().take_slowest_us())
+    }
+
     /// The id of the last entry.
     pub(crate) fn last(&self) -> Option<LogId<u64>> {
         lock(&self.0).last()

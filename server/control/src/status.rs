@@ -27,7 +27,7 @@ pub struct Status {
     pub groups: usize,
     /// Groups that do not match the target placement yet, including those counted below.
     pub groups_misplaced: usize,
-    /// Groups that have no primary at the moment.
+    /// Groups that lack a live primary or a live majority of their replicas.
     pub groups_unserved: usize,
     /// Groups that are being synchronised to a new replica.
     pub groups_copying: usize,
@@ -89,6 +89,11 @@ pub struct Build {
 impl Build {
     pub(crate) fn own() -> Build {
         Build { version: version::NUMBER.to_owned(), commit: version::commit().to_owned() }
+    }
+
+    /// The release with its commit, as in [`version::text`].
+    pub(crate) fn text(&self) -> String {
+        format!("{} ({})", self.version, self.commit)
     }
 }
 
@@ -205,7 +210,7 @@ pub fn status(cluster: &Cluster, me: NodeId, raft: &RaftStatus) -> String {
         this_node: name(me).unwrap_or_default(),
         groups: cluster.groups.len(),
         groups_misplaced: progress.misplaced,
-        groups_unserved: count(&|group| group.primary.is_none()),
+        groups_unserved: cluster.unserved_groups(),
         groups_copying: progress.learning,
         groups_moving: progress.moving,
         primaries: cluster.primaries.unwrap_or_default(),

@@ -9,7 +9,7 @@ use crossbeam_utils::CachePadded;
 use velodrome_access::users::LatestUsers;
 use velodrome_config::Config;
 use velodrome_metrics::gauges::Gauges;
-use velodrome_monitoring::alerts::Alert;
+use velodrome_monitoring::health::Health;
 use velodrome_monitoring::prometheus::Identity;
 use velodrome_monitoring::sample::MetricsReading;
 use velodrome_ring::NodeId;
@@ -69,8 +69,8 @@ pub trait Backend: Send + Sync {
     /// Takes the encoded readings that other nodes have sent since the last call.
     fn take_reports(&self) -> BTreeMap<NodeId, Vec<u8>>;
 
-    /// Sets the alerts that this node reports to the others.
-    fn share_alerts(&self, alerts: Vec<Alert>);
+    /// The node's alerts and what they were derived from.
+    fn health(&self) -> Arc<Health>;
 
     /// The number of shards.
     fn shard_count(&self) -> usize {

@@ -16,6 +16,8 @@ use velodrome_access::user::User;
 use velodrome_config::{ClientCertificates, parse_peers};
 use velodrome_control::status::{Location, NodeStatus, ReplicaLocation, Status};
 use velodrome_monitoring::cluster_stats::{ClusterStats, StatsCounters};
+use velodrome_monitoring::failovers::Failover;
+use velodrome_monitoring::observation::{ClusterHealth, Persistence};
 use velodrome_monitoring::sample::Sample;
 use velodrome_process::clock::wall_ms;
 use velodrome_ring::cluster::{self, Cluster, NodeInfo, SLOTS_PER_GROUP};
@@ -106,10 +108,15 @@ async fn addresses(app: AppState, Extension(user): Extension<Arc<User>>) -> Json
 }
 
 #[derive(Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
 struct Overview {
     #[serde(rename = "copies")]
     replica_counts: ReplicaCounts,
+    /// The slots that lack a live primary or a live majority of their replicas.
+    unserved_slots: usize,
     nodes: Vec<NodeOverview>,
+    /// The latest failovers that this node has seen, newest first.
+    failovers: Vec<Failover>,
 }
 
 /// The number of replicas on live nodes, counting the primary.
@@ -128,15 +135,13 @@ struct ReplicaCounts {
 
 impl ReplicaCounts {
     fn of(cluster: &Cluster) -> Self {
-        let counts = cluster.groups.iter().map(|group| {
-            // A node that restarted without its data is a new incarnation, and does not match.
-            let up = cluster.nodes.values().filter(|node| !node.is_down);
-            up.filter(|node| group.configuration.copies.contains(&node.info.member)).count()
-        });
-        let fewest = counts.clone().min().unwrap_or(0);
-        let groups = counts.filter(|count| *count == fewest).count();
-        let share_with_fewest = groups as f64 / cluster.groups.len().max(1) as f64;
-        Self { replication_factor: cluster.layout.copies, fewest, share_with_fewest }
+        let ClusterHealth { replicas_wanted, replicas_min, share_with_min, .. } =
+            ClusterHealth::of(cluster);
+        Self {
+            replication_factor: replicas_wanted,
+            fewest: replicas_min,
+            share_with_fewest: share_with_min,
+        }
     }
 }
 
@@ -150,20 +155,34 @@ struct NodeOverview {
     is_down: bool,
     /// The node's latest sample; `null` if it is not reporting or runs an older release.
     latest: Option<Sample>,
+    /// Its release and commit; `null` if it is down or runs a release before 0.2.0.
+    version: Option<String>,
+    /// The state of its data directory; `null` if it has none, or as for `version`.
+    persistence: Option<Persistence>,
 }
 
-/// Returns replica counts and each node's latest sample, without contacting other nodes.
+/// Returns replica counts, failovers and each node's latest report, without contacting other nodes.
 #[utoipa::path(get, path = "/cluster/overview", tag = "Cluster",
     responses((status = 200, body = Overview)))]
 async fn overview(app: AppState) -> Json<Overview> {
-    let cluster = app.cluster();
+    let (cluster, health) = (app.cluster(), app.backend.health());
     let nodes = cluster.nodes.iter().map(|(id, node)| NodeOverview {
         name: node.info.name.clone(),
         url: (node.info.http_port != 0).then(|| url_of(&app, &node.info)),
         is_down: node.is_down,
         latest: app.observer.latest_of(*id),
+        version: health.observation.versions.get(&node.info.name).cloned().flatten(),
+        persistence: match *id == app.backend.id() {
+            true => health.observation.persistence.clone(),
+            false => health.peers.get(id).and_then(|report| report.persistence.clone()),
+        },
     });
-    Json(Overview { replica_counts: ReplicaCounts::of(&cluster), nodes: nodes.collect() })
+    Json(Overview {
+        replica_counts: ReplicaCounts::of(&cluster),
+        unserved_slots: cluster.unserved_groups() * SLOTS_PER_GROUP,
+        nodes: nodes.collect(),
+        failovers: health.failovers.recent().cloned().collect(),
+    })
 }
 
 #[derive(Serialize, ToSchema)]

@@ -6,7 +6,7 @@
 //! | `listener` | accepts connections |
 //! | `guard` | authentication, CSRF protection and rate limits |
 //! | `gateway` | runs commands on the shards |
-//! | `observer` | samples metrics once a second; history, alerts and `/metrics` |
+//! | `observer` | samples metrics once a second; history, `/alerts` and `/metrics` |
 //! | `problem`, `parse_error`, `body`, `ttl` | errors, extractors and value encoding |
 //! | `cache`, `keyspace` | single-key and multi-key routes |
 //! | `cluster`, `node` | status and administration |

@@ -16,8 +16,10 @@ use velodrome_access::user::User;
 use velodrome_access::{Role, SECRET_DIGITS, new_secret};
 use velodrome_config::{redis_names, settings};
 use velodrome_metrics::gauges::Snapshot;
+use velodrome_monitoring::alerts::Severity;
 use velodrome_monitoring::by_command::{CommandLatency, by_command};
 use velodrome_monitoring::cluster_stats::StatsCounters;
+use velodrome_monitoring::names::printable;
 use velodrome_monitoring::prometheus::Identity;
 use velodrome_monitoring::sizes::SizingReport;
 use velodrome_process::clock::wall_ms;
@@ -67,8 +69,8 @@ struct Health {
     healthy_nodes: usize,
 }
 
-/// Liveness probe: checks that every shard of this node responds. If other nodes are down or this one
-/// is not ready, the status is `degraded` instead of `healthy`. Requires no authentication.
+/// Liveness probe: checks that every shard of this node responds. If other nodes are down, or this one
+/// is not ready or has a critical alert, the status is `degraded` instead of `healthy`. Requires no authentication.
 #[utoipa::path(get, path = "/health", tag = "Node",
     responses((status = 200, body = Health), (status = 503, body = Problem)))]
 async fn health(app: AppState) -> Result<Json<Health>, Problem> {
@@ -77,8 +79,9 @@ async fn health(app: AppState) -> Result<Json<Health>, Problem> {
         return Err(Problem::unavailable(text));
     }
     let health = Health::now(&app, "healthy");
-    let is_degraded =
-        health.healthy_nodes < health.total_nodes || !app.backend.is_ready(&app.config);
+    let is_degraded = health.healthy_nodes < health.total_nodes
+        || !app.backend.is_ready(&app.config)
+        || app.backend.health().alerts.active().any(|alert| alert.severity == Severity::Critical);
     Ok(Json(Health { status: if is_degraded { "degraded" } else { "healthy" }, ..health }))
 }
 
@@ -88,7 +91,8 @@ async fn health(app: AppState) -> Result<Json<Health>, Problem> {
     responses((status = 200, body = Health), (status = 503, body = Problem)))]
 async fn ready(app: AppState) -> Result<Json<Health>, Problem> {
     if served_groups(&app)? < GROUP_COUNT {
-        return Err(Problem::unavailable("Some keys cannot be served: their primary is down"));
+        let text = "Some keys cannot be served: their primary or most of their replicas are down";
+        return Err(Problem::unavailable(text));
     }
     Ok(Json(Health::now(&app, "ready")))
 }
@@ -99,12 +103,14 @@ async fn ready(app: AppState) -> Result<Json<Health>, Problem> {
     responses((status = 200, body = Health), (status = 503, body = Problem)))]
 async fn serving(app: AppState) -> Result<Json<Health>, Problem> {
     if served_groups(&app)? <= GROUP_COUNT / 2 {
-        return Err(Problem::unavailable("This node cannot reach the primaries of most keys"));
+        return Err(Problem::unavailable(
+            "This node cannot serve most keys: too many nodes are down",
+        ));
     }
     Ok(Json(Health::now(&app, "serving")))
 }
 
-/// The number of groups with a live primary. Fails until the node has started completely.
+/// The number of groups that are served. Fails until the node has started completely.
 fn served_groups(app: &AppState) -> Result<usize, Problem> {
     if app.backend.is_loading() {
         return Err(Problem::unavailable("The node is loading its data"));
@@ -113,9 +119,7 @@ fn served_groups(app: &AppState) -> Result<usize, Problem> {
         let text = "The node is joining its cluster or synchronising its replicas";
         return Err(Problem::unavailable(text));
     }
-    let cluster = app.cluster();
-    let primaries = cluster.groups.iter().filter_map(|group| group.configuration.primary);
-    Ok(primaries.filter_map(|it| cluster.nodes.get(&it.node)).filter(|it| !it.is_down).count())
+    Ok(GROUP_COUNT - app.cluster().unserved_groups())
 }
 
 impl Health {
@@ -309,7 +313,7 @@ struct SlowCommand {
     id: u64,
     at_ms: u64,
     took_us: u64,
-    /// Long arguments are truncated.
+    /// Long arguments are truncated. Control characters and bytes that are not UTF-8 appear as `\xNN`.
     args: Vec<String>,
     client: String,
 }
@@ -321,13 +325,14 @@ async fn slow_log(
     app: AppState,
     QueryParams(nodes): QueryParams<Nodes>,
 ) -> Result<Json<SlowLog>, Problem> {
+    let argument = |argument: &Value<'_>| printable(argument.as_bytes().unwrap_or_default());
     let read = |node: &str, log: &Value<'_>| {
         let entries = log.items().iter().map(Value::items).map(|fields| SlowCommand {
             node: node.to_owned(),
             id: integer(fields.first()),
             at_ms: integer(fields.get(1)) * 1000,
             took_us: integer(fields.get(2)),
-            args: fields.get(3).into_iter().flat_map(Value::items).map(Some).map(text).collect(),
+            args: fields.get(3).into_iter().flat_map(Value::items).map(argument).collect(),
             client: text(fields.get(4)),
         });
         entries.collect::<Vec<_>>()

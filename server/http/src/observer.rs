@@ -1,7 +1,6 @@
 //! Samples node and cluster metrics once a second, keeps 24 hours of history, and streams events to
 //! subscribers.
 
-use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, UNIX_EPOCH};
@@ -19,17 +18,17 @@ use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 use velodrome_access::user::User;
-use velodrome_monitoring::alerts::{Alert, Alerts, ClusterHealth, PastAlert, Transition};
+use velodrome_monitoring::alerts::{Alert, PastAlert};
+use velodrome_monitoring::health::Health;
 use velodrome_monitoring::history::History;
 use velodrome_monitoring::minute::Minute;
 use velodrome_monitoring::names::printable;
+use velodrome_monitoring::observation::ClusterHealth;
 use velodrome_monitoring::prometheus::{self, Scrape};
-use velodrome_monitoring::queues::eviction_problem;
 use velodrome_monitoring::sample::{MetricsReading, Sample};
-use velodrome_monitoring::totals::{Report, Totals};
+use velodrome_monitoring::totals::Totals;
 use velodrome_process::usage::Process;
 use velodrome_ring::NodeId;
-use velodrome_ring::planner::Progress;
 use velodrome_storage::saved;
 
 use crate::body::QueryParams;
@@ -54,7 +53,7 @@ pub(crate) fn metrics_routes() -> OpenApiRouter<AppState> {
         .routes(routes!(metrics_as_json))
 }
 
-/// Metric history, alert state and the event channel.
+/// Metric history and the event channel.
 pub(crate) struct Observer {
     observations: Mutex<Observations>,
     events: broadcast::Sender<Event>,
@@ -66,9 +65,8 @@ struct Observations {
     /// Empty on a standalone node.
     cluster_history: History,
     totals: Totals,
-    alerts: Alerts,
-    /// The firing alerts in the latest report of each other node.
-    peer_alerts: BTreeMap<NodeId, Vec<Alert>>,
+    /// This node's alerts as last sent to the subscribers.
+    sent_alerts: Vec<Alert>,
 }
 
 impl Default for Observer {
@@ -99,14 +97,16 @@ pub(crate) async fn observe(app: AppState) {
 impl Observations {
     /// Records this node's sample and summed reading, and merges in the other nodes' reports.
     fn add(&mut self, app: &AppState, sample: &Sample, own: MetricsReading) {
-        self.evaluate_alerts(app, sample, &own);
+        let health = app.backend.health();
+        if !health.alerts.active().eq(&self.sent_alerts) {
+            self.sent_alerts = own_alerts(&health);
+            app.observer.broadcast("alerts", &self.sent_alerts);
+        }
         app.observer.broadcast("sample", sample);
         self.history.push(sample);
-        let others = app.backend.take_reports().into_iter().filter_map(|(node, json)| {
-            let Report { reading, alerts } = serde_json::from_slice(&json).ok()?;
-            self.peer_alerts.insert(node, alerts);
-            Some((node, reading))
-        });
+        let reports = app.backend.take_reports().into_iter();
+        let others =
+            reports.filter_map(|(node, json)| Some((node, serde_json::from_slice(&json).ok()?)));
         self.totals.update(sample.at_ms, others.chain([(app.backend.id(), own)]));
         if app.config.is_clustered() {
             for (id, _) in app.cluster().nodes.iter().filter(|(_, node)| node.is_down) {
@@ -115,51 +115,8 @@ impl Observations {
             let sample = self.totals.cluster_sample(sample.at_ms);
             app.observer.broadcast("cluster", &sample);
             self.cluster_history.push(&sample);
-            self.peer_alerts.retain(|node, _| self.totals.node_sample(*node).is_some());
-            app.observer.broadcast("cluster-alerts", &self.cluster_alerts(app));
+            app.observer.broadcast("cluster-alerts", &health.cluster_alerts);
         }
-    }
-
-    /// Evaluates the alerts, then logs and broadcasts any transitions.
-    fn evaluate_alerts(&mut self, app: &AppState, sample: &Sample, summed: &MetricsReading) {
-        let config = app.backend.config();
-        let queue_problem = summed.shards.first().and_then(|sum| eviction_problem(sum, &config));
-        let health = ClusterHealth { queue_problem, ..cluster_health(app) };
-        let changes =
-            self.alerts.evaluate(sample.at_ms, sample, &health, &config.alert_thresholds());
-        for change in &changes {
-            match change {
-                Transition::Fired(alert) => tracing::warn!(alert = alert.name, "{}", alert.text),
-                Transition::Resolved(PastAlert { alert, .. }) => {
-                    tracing::info!(alert = alert.name, "resolved: {}", alert.text);
-                }
-            }
-        }
-        app.backend.share_alerts(self.own_alerts());
-        if !changes.is_empty() {
-            app.observer.broadcast("alerts", &self.own_alerts());
-        }
-    }
-
-    fn own_alerts(&self) -> Vec<Alert> {
-        self.alerts.active().cloned().collect()
-    }
-
-    /// The firing alerts of all nodes. Those about the whole cluster, which every node has, appear once.
-    fn cluster_alerts(&self, app: &AppState) -> Vec<Alert> {
-        let (cluster, mut all) = (app.cluster(), Vec::<Alert>::new());
-        let own = (app.backend.id(), self.own_alerts());
-        for (id, alerts) in [own].into_iter().chain(self.peer_alerts.clone()) {
-            for alert in alerts {
-                if !alert.is_about_cluster() {
-                    let node = cluster.nodes.get(&id).map(|it| it.info.name.clone());
-                    all.push(Alert { node, ..alert });
-                } else if all.iter().all(|known| known.name != alert.name) {
-                    all.push(alert);
-                }
-            }
-        }
-        all
     }
 
     fn history(&self, app: &AppState, scope: &Scope) -> &History {
@@ -180,17 +137,8 @@ pub(crate) async fn watch_nodes(app: AppState) {
     }
 }
 
-fn cluster_health(app: &AppState) -> ClusterHealth {
-    if !app.config.is_clustered() {
-        return ClusterHealth { nodes: 1, ..ClusterHealth::default() };
-    }
-    let cluster = app.cluster();
-    ClusterHealth {
-        nodes: cluster.nodes.len(),
-        down: cluster::down_nodes(app),
-        misplaced: Progress::of(&cluster).misplaced,
-        queue_problem: None,
-    }
+fn own_alerts(health: &Health) -> Vec<Alert> {
+    health.alerts.active().cloned().collect()
 }
 
 impl Observer {
@@ -232,8 +180,13 @@ async fn live(
     }
     // A lagging subscriber skips the events that it missed.
     let events = BroadcastStream::new(observer.events.subscribe()).filter_map(Result::ok);
-    let active = observer.lock().own_alerts();
-    let first = tokio_stream::iter(Event::default().event("alerts").json_data(active).ok());
+    let health = app.backend.health();
+    let of_cluster =
+        app.config.is_clustered().then(|| ("cluster-alerts", health.cluster_alerts.clone()));
+    let first = [("alerts", own_alerts(&health))].into_iter().chain(of_cluster);
+    let first = tokio_stream::iter(
+        first.filter_map(|(name, it)| Event::default().event(name).json_data(it).ok()),
+    );
     let stop = Box::pin(stopped(app.stop.clone()));
     // End the stream if the user's permission is revoked.
     let is_authorised = move |_: &_| {
@@ -288,9 +241,10 @@ struct AllAlerts {
 #[utoipa::path(get, path = "/alerts", tag = "Metrics", params(Nodes),
     responses((status = 200, body = AllAlerts), (status = 400, body = Problem)))]
 async fn alerts(app: AppState, QueryParams(nodes): QueryParams<Nodes>) -> Json<AllAlerts> {
-    let all = app.observer.lock();
-    let active = if nodes.is_cluster(&app) { all.cluster_alerts(&app) } else { all.own_alerts() };
-    Json(AllAlerts { active, recent: all.alerts.recent().cloned().collect() })
+    let health = app.backend.health();
+    let active =
+        if nodes.is_cluster(&app) { health.cluster_alerts.clone() } else { own_alerts(&health) };
+    Json(AllAlerts { active, recent: health.alerts.recent().cloned().collect() })
 }
 
 /// Returns all metrics in the Prometheus text format.
@@ -323,7 +277,8 @@ async fn scrape<T>(app: &AppState, render: fn(&Scrape<'_>) -> T) -> T {
         certificate_expires_s: app.backend.certificates().expires_s(),
         config: &app.backend.config(),
         reading: &app.backend.reading(app.clock.now_ms()),
-        cluster: &cluster_health(app),
+        cluster: &ClusterHealth::of(&app.cluster()),
+        health: &app.backend.health(),
         process: &Process::read(),
         hot_keys: &hot_keys,
         queues: &queues,

@@ -9,6 +9,8 @@ use std::fmt::Write;
 
 use velodrome_protocol::command::{SPEC_COUNT, Spec};
 
+use crate::errors::ErrorCounts;
+
 /// Maximum number of distinct error codes that are counted.
 pub const ERROR_CODES_MAX: usize = 64;
 
@@ -33,6 +35,8 @@ pub struct Calls {
     pub failed: Counts,
     /// Those that did not run at all.
     pub rejected: Counts,
+    /// Errors by the codes that Velodrome itself uses.
+    pub known_errors: ErrorCounts,
     /// Errors by their code, such as `ERR` or `OOM`.
     errors: BTreeMap<String, u64>,
 }
@@ -40,7 +44,8 @@ pub struct Calls {
 impl Default for Calls {
     fn default() -> Self {
         let none = || Box::new([0; SPEC_COUNT]);
-        Self { called: none(), failed: none(), rejected: none(), errors: BTreeMap::new() }
+        let (known_errors, errors) = Default::default();
+        Self { called: none(), failed: none(), rejected: none(), known_errors, errors }
     }
 }
 
@@ -82,6 +87,7 @@ impl Calls {
     /// Counts an error by its code (the first word), for INFO errorstats.
     pub fn error(&mut self, error: &[u8]) {
         let code = code_of(error);
+        *self.known_errors.of_code(&code) += 1;
         if self.errors.len() < ERROR_CODES_MAX || self.errors.contains_key(&*code) {
             *self.errors.entry(code.into_owned()).or_default() += 1;
         }
@@ -89,7 +95,10 @@ impl Calls {
 
     /// Reverts the count of an error that will be counted again.
     pub fn uncount_error(&mut self, error: &[u8]) {
-        if let Some(count) = self.errors.get_mut(&*code_of(error)) {
+        let code = code_of(error);
+        for count in
+            self.errors.get_mut(&*code).into_iter().chain([self.known_errors.of_code(&code)])
+        {
             *count = count.saturating_sub(1);
         }
     }

@@ -13,6 +13,7 @@ use velodrome_protocol::command::SPEC_COUNT;
 use crate::buckets::{BUCKET_COUNT, Buckets};
 use crate::calls::Calls;
 use crate::command_times::{CommandTimes, Latencies};
+use crate::errors::{CODES_MAX, ErrorCounts};
 
 /// Shortest time over which a rate is measured.
 const RATE_MS_MIN: u64 = 1000;
@@ -42,6 +43,8 @@ macro_rules! metrics {
             total: BucketGauges,
             /// Execution time only.
             executed: BucketGauges,
+            /// Error replies by code.
+            errors: Counters<CODES_MAX>,
             /// CPU time of the turns.
             turn_times: BucketGauges,
             /// Start of the current rate measurement: its time and the number of commands by then.
@@ -62,6 +65,8 @@ macro_rules! metrics {
             pub total: Buckets,
             /// Execution time only.
             pub executed: Buckets,
+            /// Error replies by code.
+            pub errors: ErrorCounts,
         }
 
         impl Gauges {
@@ -75,6 +80,7 @@ macro_rules! metrics {
                 self.expires.publish(metrics.expires);
                 self.total.publish(metrics.total.0);
                 self.executed.publish(metrics.executed.0);
+                self.errors.publish(metrics.errors.0);
             }
 
             /// The metrics as last published.
@@ -86,6 +92,7 @@ macro_rules! metrics {
                     expires: self.expires.read(),
                     total: Buckets(self.total.read()),
                     executed: Buckets(self.executed.read()),
+                    errors: ErrorCounts(self.errors.read()),
                 }
             }
         }
@@ -102,6 +109,7 @@ macro_rules! metrics {
                 }
                 self.total.merge(&other.total);
                 self.executed.merge(&other.executed);
+                self.errors.merge(&other.errors);
             }
         }
     };

@@ -5,8 +5,10 @@ pub mod buckets;
 pub mod calls;
 pub mod command_times;
 pub mod costs;
+pub mod errors;
 pub mod gauges;
 pub mod hot_keys;
+pub mod hot_transactions;
 pub mod latency_events;
 pub mod latency_report;
 pub mod merge;
@@ -18,6 +20,7 @@ use crate::calls::Calls;
 use crate::command_times::CommandTimes;
 use crate::costs::Costs;
 use crate::hot_keys::HotKeyTracker;
+use crate::hot_transactions::HotTransactions;
 use crate::latency_events::LatencyEvents;
 use crate::slow_log::SlowLog;
 use crate::turn_times::TurnTimes;
@@ -54,6 +57,8 @@ pub struct Metrics {
     pub command_logs: [SlowLog; 3],
     /// The latest session of HOTKEYS START.
     pub hot_keys: Option<Box<HotKeyTracker>>,
+    /// The transactions that this shard has committed across nodes most often.
+    pub hot_transactions: HotTransactions,
     /// Spikes, for LATENCY.
     pub latency_events: LatencyEvents,
 }

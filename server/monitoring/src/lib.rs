@@ -3,9 +3,12 @@
 pub mod alerts;
 pub mod by_command;
 pub mod cluster_stats;
+pub mod failovers;
+pub mod health;
 pub mod history;
 pub mod minute;
 pub mod names;
+pub mod observation;
 pub mod prometheus;
 pub mod queues;
 pub mod sample;

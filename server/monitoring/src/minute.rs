@@ -42,6 +42,8 @@ impl Minute {
             ops: peak.ops.max(second.ops),
             hits,
             misses,
+            errors: peak.errors.max(second.errors),
+            server_errors: peak.server_errors.max(second.server_errors),
             evicted: peak.evicted.max(second.evicted),
             expired: peak.expired.max(second.expired),
             input_bytes: peak.input_bytes.max(second.input_bytes),

@@ -103,6 +103,12 @@ pub struct Sample {
     pub hits: u64,
     /// Keyspace misses per second.
     pub misses: u64,
+    /// Error replies per second.
+    #[serde(default)]
+    pub errors: u64,
+    /// Of those, the errors of valid requests that the node could not serve, such as `CLUSTERDOWN`.
+    #[serde(default)]
+    pub server_errors: u64,
     /// Items evicted per second.
     pub evicted: u64,
     /// Items expired per second.
@@ -165,6 +171,8 @@ impl Sample {
             ops: rate(|it| it.commands),
             hits: rate(|it| it.hits),
             misses: rate(|it| it.misses),
+            errors: rate(|it| it.errors.by_code().map(|(_, count)| count).sum()),
+            server_errors: rate(|it| it.errors.server_errors().map(|(_, count)| count).sum()),
             evicted: rate(|it| it.evicted),
             expired: rate(|it| it.expired),
             input_bytes: rate(|it| it.input_bytes),

@@ -6,24 +6,24 @@
 
 use std::collections::BTreeMap;
 
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use velodrome_ring::NodeId;
 
-use crate::alerts::Alert;
+use crate::health::HealthReport;
 use crate::sample::{Cores, MetricsReading, Sample};
 
 /// How long a report stays valid if the next one is late.
-const REPORT_AGE_MS_MAX: u64 = 3_500;
+pub const REPORT_AGE_MS_MAX: u64 = 3_500;
 
 /// What a node sends to the others.
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize)]
 pub struct Report {
     /// Its metrics.
     #[serde(flatten)]
     pub reading: MetricsReading,
-    /// Its firing alerts.
-    #[serde(default)]
-    pub alerts: Vec<Alert>,
+    /// Its alerts and its data directory.
+    #[serde(flatten)]
+    pub health: HealthReport,
 }
 
 /// The latest reports of each node that has reported recently.

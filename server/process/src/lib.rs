@@ -9,3 +9,4 @@ mod output;
 pub mod resolver;
 pub mod signals;
 pub mod usage;
+pub mod write_timer;

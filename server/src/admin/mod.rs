@@ -24,6 +24,7 @@ use serde::Serialize;
 use velodrome_config::ClusterMode;
 use velodrome_data::{MemcachedStats, NO_DATABASE};
 use velodrome_monitoring::by_command::{CommandLatency, by_command};
+use velodrome_monitoring::health::GaugesReply;
 use velodrome_protocol::command::{
     AclCommand, ClientCommand, ClusterCommand, Command, ConfigCommand, FunctionCommand,
     LatencyCommand, MemcachedCommand, ScriptCommand, SentinelCommand, Shutdown, find, help,
@@ -190,7 +191,13 @@ fn run_on_node(shard: &Shard, command: &Command<'_>, out: &mut Encoder<'_>) {
             out.bulk_str(&s.to_string());
             out.bulk_str(&(ms * 1000).to_string());
         }
-        Command::Gauges => out.bulk_str(&json(&node_state.read_metrics(ctx.now_ms))),
+        Command::Gauges => {
+            let diagnosis = Some(node_state.health().diagnosis(&node_state.name));
+            out.bulk_str(&json(&GaugesReply {
+                reading: node_state.read_metrics(ctx.now_ms),
+                diagnosis,
+            }));
+        }
         Command::Latency(LatencyCommand::Commands) => {
             let commands = by_command(&node_state.gauges).map(CommandLatency::from);
             out.bulk_str(&json(&commands.collect::<Vec<_>>()));
@@ -384,6 +391,9 @@ pub(crate) fn run_on_every_shard(
         }
         Command::Slowlog(log, command) => latency::slowlog(shard, *log, *command, out),
         Command::TrackHotKeys(command) => latency::track_hot_keys(shard, *command, out),
+        Command::HotTransactions => {
+            shard.env.metrics.hot_transactions.write(shard.env.ctx.now_ms, out)
+        }
         Command::Latency(command) => latency::latency(shard, command, out),
         Command::PubSub(command) => {
             pubsub::write_shard_reply(&shard.worker.pubsub().subscriptions, command, out)

@@ -381,7 +381,7 @@ pub(crate) fn cluster(text: &mut String, context: &InfoContext<'_>) {
 pub(crate) fn nodes(text: &mut String, context: &InfoContext<'_>) {
     let (cluster, _) = cluster_and_self(context.shard);
     let nodes = cluster.nodes.values();
-    field(text, "cluster_state", if cluster.is_served() { "ok" } else { "fail" });
+    field(text, "cluster_state", if cluster.unserved_groups() == 0 { "ok" } else { "fail" });
     field(text, "cluster_known_nodes", nodes.len());
     field(text, "cluster_nodes_down", nodes.filter(|node| node.is_down).count());
 }

@@ -159,6 +159,7 @@ pub(crate) fn reset_stats(shard: &mut Shard, out: &mut Encoder<'_>) {
     shard.env.metrics.turns = 0;
     shard.env.metrics.cross_shard_commands = 0;
     (shard.env.metrics.transaction_restarts, shard.env.metrics.atomic_commits) = (0, 0);
+    shard.env.metrics.hot_transactions = Default::default();
     shard.worker.reset_stats();
     shard.env.node_state.client_usage.output_limit_disconnections.store(0, Ordering::Relaxed);
     shard.publish();

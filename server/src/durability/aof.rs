@@ -26,6 +26,7 @@ use velodrome_engine::aof;
 use velodrome_engine::limits::FRAME_BYTES_MAX;
 use velodrome_process::clock::boot_ns;
 use velodrome_process::signals;
+use velodrome_process::write_timer::WriteTimer;
 use velodrome_storage::disk::Disk;
 use velodrome_storage::frame::Payload;
 use velodrome_storage::limits::AOF_BUFFER_KEPT_BYTES;
@@ -85,6 +86,7 @@ pub(crate) struct Aof {
     is_sync_requested: AtomicBool,
     /// Bytes written since the start.
     written_bytes: AtomicU64,
+    pub(crate) write_timer: WriteTimer,
     is_asleep: AtomicBool,
     stopping: AtomicBool,
     thread: OnceLock<Thread>,
@@ -354,7 +356,10 @@ impl<D: Disk> AofThread<D> {
     fn run(&mut self) -> io::Result<()> {
         loop {
             let stopping = self.aof.stopping.load(Ordering::SeqCst);
-            match self.work(boot_ns()) {
+            self.aof.write_timer.begin();
+            let outcome = self.work(boot_ns());
+            self.aof.write_timer.end();
+            match outcome {
                 Err(error) => {
                     self.aof.has_ended.store(true, Ordering::SeqCst);
                     self.aof.mailboxes.wake_all();

@@ -11,7 +11,7 @@ use velodrome_access::users::LatestUsers;
 use velodrome_config::Config;
 use velodrome_http::Backend;
 use velodrome_metrics::gauges::Gauges;
-use velodrome_monitoring::alerts::Alert;
+use velodrome_monitoring::health::Health;
 use velodrome_monitoring::prometheus::Identity;
 use velodrome_ring::NodeId;
 use velodrome_ring::cluster::Cluster;
@@ -88,8 +88,8 @@ impl Backend for NodeContext {
         &self.node_state.gauges
     }
 
-    fn share_alerts(&self, alerts: Vec<Alert>) {
-        *self.node_state.alerts.lock() = alerts;
+    fn health(&self) -> Arc<Health> {
+        self.node_state.health()
     }
 
     fn take_reports(&self) -> BTreeMap<NodeId, Vec<u8>> {

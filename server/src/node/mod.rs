@@ -7,6 +7,7 @@ mod context;
 mod dataset;
 mod http;
 mod listeners;
+mod monitor;
 mod pacing;
 mod redis_data;
 pub(crate) mod replay;
@@ -52,6 +53,7 @@ use crate::limits::{
 use crate::mail::event::ShardEvent;
 use crate::node::context::{NodeContext, random_u64};
 use crate::node::listeners::Listener;
+use crate::node::monitor::Monitor;
 use crate::node::replay::{Replay, ReplayEvent};
 use crate::node::turn::{BlockingTask, Turn};
 use crate::shard::Shard;
@@ -65,6 +67,7 @@ pub struct Node {
     control: Option<Control>,
     /// `None` if it has no port.
     http: Option<Http>,
+    monitor: Monitor,
     /// `None` without certificates.
     _certificates: Option<CertificateWatcher>,
     signals: StopSignals,
@@ -130,6 +133,11 @@ impl Node {
             };
             starting.push(start_shard(context.clone(), start)?);
         }
+        let monitor = Monitor::start(
+            node_state.clone(),
+            control.as_ref().map(Control::handle),
+            context.clock,
+        )?;
         let http = match listeners.http.is_empty() {
             true => None,
             false => Some(start_http(&context, &plan, listeners.http)?),
@@ -171,7 +179,16 @@ impl Node {
         let watch = |_| CertificateWatcher::start(node_state.certificates.clone());
         let _certificates = node_state.certificates.identity().ok().map(watch).transpose()?;
         notify_systemd(NotifyState::Ready);
-        Ok(Self { context, threads, control, http, _certificates, signals, _data_dir: data_dir })
+        Ok(Self {
+            context,
+            threads,
+            control,
+            http,
+            monitor,
+            _certificates,
+            signals,
+            _data_dir: data_dir,
+        })
     }
 
     /// Runs until a signal or SHUTDOWN stops the node, then drains its connections. After CLUSTER
@@ -192,6 +209,7 @@ impl Node {
             notify_systemd(NotifyState::Stopping);
         }
         self.http.take().into_iter().for_each(Http::stop);
+        drop(self.monitor);
         if let Some(control) = &self.control {
             tracing::info!(signal, "stopping: failing over to other nodes");
             control.hand_over(HAND_OVER_MAX);
@@ -293,12 +311,12 @@ impl control::Shards for NodeContext {
 
     fn metrics(&self) -> Vec<u8> {
         let reading = self.node_state.read_metrics(self.clock.now_ms());
-        let alerts = self.node_state.alerts.lock().clone();
-        serde_json::to_vec(&Report { reading: reading.summed(), alerts }).unwrap_or_default()
+        let health = self.node_state.health().report();
+        serde_json::to_vec(&Report { reading: reading.summed(), health }).unwrap_or_default()
     }
 
     fn record_metrics(&self, node: NodeId, metrics: Vec<u8>) {
-        self.node_state.record_peer_metrics(node, metrics);
+        self.node_state.record_peer_metrics(node, metrics, self.clock.now_ms());
     }
 
     fn memory_of(&self, node: NodeId) -> Option<control::NodeMemory> {

@@ -78,6 +78,7 @@ impl Shard {
             cpu_us: metrics.poll_times.cpu_ns / 1000,
             total: metrics.command_times.latencies.total,
             executed: metrics.command_times.latencies.executed,
+            errors: metrics.calls.known_errors,
             ..Snapshot::from_engine(self.store.engine())
         };
         let gauges = &self.env.node_state.gauges[usize::from(self.env.id)];

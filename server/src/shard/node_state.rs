@@ -14,8 +14,9 @@ use velodrome_config::Config;
 use velodrome_control::scripts::ScriptStore;
 use velodrome_control::status;
 use velodrome_metrics::gauges::{Gauges, Snapshot};
-use velodrome_monitoring::alerts::Alert;
+use velodrome_monitoring::health::Health;
 use velodrome_monitoring::sample::MetricsReading;
+use velodrome_monitoring::totals::REPORT_AGE_MS_MAX;
 use velodrome_protocol::command::CommandLog;
 use velodrome_ring::cluster::{Cluster, NodeInfo};
 use velodrome_ring::planner::is_settled;
@@ -53,8 +54,7 @@ pub(crate) struct NodeState {
     /// The single-node cluster that a standalone node reports; built on first use.
     standalone: OnceLock<Arc<Cluster>>,
     cluster: Mutex<ClusterView>,
-    /// The latest metrics of each other node, and whether the HTTP thread has yet to take them.
-    peer_metrics: Mutex<BTreeMap<NodeId, (Vec<u8>, bool)>>,
+    peer_metrics: Mutex<BTreeMap<NodeId, PeerMetrics>>,
     /// Some nodes are unreachable, and too few remain to commit a failover.
     is_quorum_lost: AtomicBool,
     /// Why the cluster rejected this node, which then shuts down.
@@ -115,8 +115,7 @@ pub(crate) struct NodeState {
     /// Clients with subscriptions.
     pub(crate) subscribers: PerShard,
     pub(crate) silence: Silence,
-    /// The alerts that are firing, for the other nodes.
-    pub(crate) alerts: Mutex<Vec<Alert>>,
+    health: Mutex<Arc<Health>>,
     /// The server log has warned that queues may be evicted.
     pub(crate) has_warned_of_queues: AtomicBool,
     /// A shard rejects writes while the spare memory is less than this.
@@ -221,10 +220,10 @@ impl NodeState {
     }
 
     /// Stores the metrics that another node has sent, for as long as it is a member.
-    pub(crate) fn record_peer_metrics(&self, node: NodeId, report: Vec<u8>) {
+    pub(crate) fn record_peer_metrics(&self, node: NodeId, report: Vec<u8>, now_ms: u64) {
         let Some(cluster) = self.cluster.lock().reported.clone() else { return };
         let mut peer_metrics = self.peer_metrics.lock();
-        peer_metrics.insert(node, (report, true));
+        peer_metrics.insert(node, PeerMetrics { report, arrived_ms: now_ms, is_new: true });
         peer_metrics.retain(|node, _| cluster.nodes.contains_key(node));
     }
 
@@ -232,13 +231,33 @@ impl NodeState {
     pub(crate) fn take_peer_metrics(&self) -> BTreeMap<NodeId, Vec<u8>> {
         let mut peer_metrics = self.peer_metrics.lock();
         let all = peer_metrics.iter_mut();
-        all.filter_map(|(node, (it, is_new))| std::mem::take(is_new).then(|| (*node, it.clone())))
-            .collect()
+        all.filter_map(|(node, it)| {
+            std::mem::take(&mut it.is_new).then(|| (*node, it.report.clone()))
+        })
+        .collect()
+    }
+
+    /// The latest metrics of the nodes that are still sending them.
+    pub(crate) fn recent_peer_metrics(&self, now_ms: u64) -> Vec<(NodeId, Vec<u8>)> {
+        let peer_metrics = self.peer_metrics.lock();
+        let recent =
+            peer_metrics.iter().filter(|(_, it)| now_ms <= it.arrived_ms + REPORT_AGE_MS_MAX);
+        recent.map(|(node, it)| (*node, it.report.clone())).collect()
     }
 
     /// The latest metrics of another node.
     pub(crate) fn peer_metrics_of(&self, node: NodeId) -> Option<Vec<u8>> {
-        self.peer_metrics.lock().get(&node).map(|(report, _)| report.clone())
+        self.peer_metrics.lock().get(&node).map(|it| it.report.clone())
+    }
+
+    /// The node's alerts and what they were derived from, at most a second old.
+    pub(crate) fn health(&self) -> Arc<Health> {
+        self.health.lock().clone()
+    }
+
+    pub(crate) fn set_health(&self, health: Health) {
+        let health = Arc::new(health);
+        *self.health.lock() = health;
     }
 
     /// Whether the node has loaded its data, joined its cluster and synchronised its replicas. It
@@ -334,6 +353,14 @@ impl NodeState {
     pub(crate) fn may_have_client(&self, id: u64) -> bool {
         id / (self.shard_count() as u64) < self.client_ids.load(Ordering::Relaxed)
     }
+}
+
+/// The latest metrics of another node.
+struct PeerMetrics {
+    report: Vec<u8>,
+    arrived_ms: u64,
+    /// The HTTP thread has yet to take them.
+    is_new: bool,
 }
 
 /// Progress of loading the data at startup.

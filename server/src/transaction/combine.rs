@@ -1,7 +1,7 @@
 //! How the answers of several shards become one reply.
 
 use velodrome_data::{combine_big, combine_hot, combine_tree};
-use velodrome_metrics::{hot_keys, latency_report, merge};
+use velodrome_metrics::{hot_keys, hot_transactions, latency_report, merge};
 use velodrome_protocol::command::{
     AclCommand, ClientCommand, ClusterCommand, Command, ConfigCommand, FunctionCommand,
     HotKeysCommand, LatencyCommand, MemoryCommand, PubSubCommand, ScriptCommand, SlowlogCommand,
@@ -121,6 +121,7 @@ pub(super) fn combine(command: &Command<'_>, parts: &[Encoded<'_>], out: &mut En
         }
         Command::TrackHotKeys(HotKeysCommand::Get) => hot_keys::merge(parts, out),
         Command::HotKeys { count } => combine_hot(parts, *count, out),
+        Command::HotTransactions => hot_transactions::merge(parts, out),
         Command::BigKeys { count } => combine_big(parts, *count, out),
         Command::KeyTree(tree) => combine_tree(parts, tree.count, out),
         // All parts are the same, as for SCRIPT LOAD.

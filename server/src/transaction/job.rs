@@ -353,6 +353,7 @@ pub(crate) fn concerns_keys(command: &Command<'_>) -> bool {
             | Command::FlushAll { .. }
             | Command::FlushDb { .. }
             | Command::HotKeys { .. }
+            | Command::HotTransactions
             | Command::BigKeys { .. }
             | Command::Queues { is_local: false }
             | Command::KeyTree(_)

@@ -25,6 +25,7 @@
 //! | `all_shards`, `combine` | coordinator | commands on all shards, and merging their replies |
 //! | `rounds`, `spelling` | coordinator | the messages of an attempt, to this node or another |
 //! | `atomic_commit` | coordinator | commit across replication groups, and its recovery |
+//! | `spanning` | coordinator | names the transactions that span nodes, for `doctor` |
 //! | `wait` | coordinator | `WAIT` and `WAITAOF` |
 //! | `side_effects` | coordinator | what clients and statistics see at commit |
 //! | `reply_size` | coordinator | the memory of results, and its limit |
@@ -49,6 +50,7 @@ pub(crate) mod reply_size;
 mod rounds;
 pub(crate) mod runtime;
 pub(crate) mod side_effects;
+mod spanning;
 mod spelling;
 pub(crate) mod sweep;
 pub(crate) mod table;

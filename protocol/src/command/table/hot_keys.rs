@@ -55,6 +55,7 @@ pub(super) const SPECS: &[Spec] = &[Spec::new("hotkeys", -1, ADMIN.and(READONLY)
         "action",
         &[
             Arg::integer("count").after("COUNT"),
+            Arg::pure_token("TRANSACTIONS"),
             Arg::block("start", START).after("START").since("8.6.0"),
             Arg::pure_token("STOP").since("8.6.0"),
             Arg::pure_token("GET").since("8.6.0"),
@@ -69,6 +70,9 @@ fn decode(args: Args<'_>) -> Decoded<'_> {
         Some(token) if is(token, "STOP") && args.len() == 2 => HotKeysCommand::Stop,
         Some(token) if is(token, "GET") && args.len() == 2 => HotKeysCommand::Get,
         Some(token) if is(token, "RESET") && args.len() == 2 => HotKeysCommand::Reset,
+        Some(token) if is(token, "TRANSACTIONS") && args.len() == 2 => {
+            return Ok(Command::HotTransactions);
+        }
         _ => return Ok(Command::HotKeys { count: count(args)? }),
     }))
 }

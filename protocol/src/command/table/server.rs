@@ -136,7 +136,7 @@ pub(super) const SPECS: &[Spec] = &[
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"])
         .args(&[Arg::string("section").optional().multiple()]),
     Spec::new("gauges", 1, ANYTIME.and(ADMIN), |_| Ok(Command::Gauges))
-        .doc("7.2.4", "Returns the latest metrics of each shard, as JSON")
+        .doc("7.2.4", "Returns the latest metrics of each shard, and the alerts, as JSON")
         .complexity("O(N) with N the number of shards")
         .tips(&["nondeterministic_output"]),
     Spec::new("time", 1, LOADING.and(STALE).and(FAST), |_| Ok(Command::Time))

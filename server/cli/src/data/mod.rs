@@ -22,7 +22,7 @@ use std::path::PathBuf;
 
 use clap::{Parser, Subcommand};
 
-use crate::Failure;
+use crate::{Failure, json_done};
 
 const AFTER_HELP: &str = "\
 Stop the node before running verify, dump or repair on its directory. `dump` prints one JSON object
@@ -40,6 +40,9 @@ unreadable or has no data.";
 pub(super) struct Data {
     #[command(subcommand)]
     action: Action,
+    /// Print JSON
+    #[arg(long, global = true)]
+    json: bool,
 }
 
 #[derive(Subcommand)]
@@ -61,14 +64,15 @@ enum Action {
 }
 
 pub(super) fn run(data: &Data) -> Result<String, Failure> {
-    match &data.action {
+    let text = match &data.action {
         Action::Import(import) => import::execute(import),
         Action::Export(export) => export::execute(export),
         Action::Verify { directory } => match backup::file_in(directory) {
             Some(path) => Ok(format!("the backup is complete: {}\n", backup::verify(&path)?)),
             None => directory::verify(directory),
         },
-        Action::Dump { directory } => directory::dump(directory),
+        Action::Dump { directory } => return directory::dump(directory),
         Action::Repair { directory } => directory::repair(directory),
-    }
+    }?;
+    Ok(if data.json { json_done(&text) } else { text })
 }

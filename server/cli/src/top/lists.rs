@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 use velodrome_monitoring::by_command::CommandLatency;
+use velodrome_monitoring::names::printable;
 use velodrome_monitoring::sample::Latency;
 use velodrome_process::clock::wall_ms;
 use velodrome_protocol::resp::Value;
@@ -204,7 +205,8 @@ fn client(line: &str) -> Vec<Cell> {
 /// Converts an entry of SLOWLOG GET (id, time, duration, arguments, client) to a row.
 fn slow(entry: &Value<'_>, now_s: u64) -> Option<Vec<Cell>> {
     let [_, at_s, us, args, client, ..] = entry.items() else { return None };
-    let args: Vec<String> = args.items().iter().filter_map(text_of).collect();
+    let args: Vec<String> =
+        args.items().iter().filter_map(Value::as_bytes).map(printable).collect();
     let (ago_s, us) = (now_s.saturating_sub(at_s.as_count()?), us.as_count()?);
     Some(vec![
         Cell::number(us as f64, micros(us)),

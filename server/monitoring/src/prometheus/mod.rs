@@ -7,6 +7,7 @@
 //! written by hand.
 
 mod family;
+mod health;
 mod http;
 
 use crossbeam_utils::CachePadded;
@@ -25,8 +26,9 @@ use self::family::Kind::{Histogram, Summary};
 use self::family::{Families, Family, Labels};
 pub use self::http::HttpCounters;
 use self::http::HttpTotals;
-use crate::alerts::ClusterHealth;
 use crate::by_command::{CommandStats, called_or_rejected};
+use crate::health::Health;
+use crate::observation::ClusterHealth;
 use crate::queues::Queue;
 use crate::sample::MetricsReading;
 use crate::sizes::SizingReport;
@@ -65,6 +67,8 @@ pub struct Scrape<'a> {
     pub reading: &'a MetricsReading,
     /// The cluster as this node sees it.
     pub cluster: &'a ClusterHealth,
+    /// The alerts, and the state of the disk and the network.
+    pub health: &'a Health,
     /// The process's resource usage.
     pub process: &'a Process,
     /// The most frequently accessed keys.
@@ -140,6 +144,7 @@ fn families(scrape: &Scrape<'_>) -> Vec<Family> {
     add_shards(&mut all, &scrape.reading.shards);
     add_commands(&mut all, &sum, &called);
     add_failures(&mut all, scrape, &attempted);
+    health::add(&mut all, scrape, &sum);
     scrape.http_counters.export(&mut all);
     add_queues(&mut all, scrape);
     add_legacy(&mut all, scrape, &sum, &called);
@@ -494,6 +499,7 @@ mod tests {
         let mut busy = Snapshot { commands: 30, hits: 20, misses: 10, ..Snapshot::default() };
         (busy.total, busy.executed) = (times.latencies.total, times.latencies.executed);
         busy.keys[3] = 7;
+        busy.errors = calls.known_errors;
         gauges[0].publish(&busy, 5_000);
         gauges[0].publish_commands(&calls, &times);
         let by_bytes = vec![SizePoint { size: 1024, hit_ratio: 0.5 }];
@@ -508,8 +514,9 @@ mod tests {
                 nodes: 3,
                 down: vec!["b".into()],
                 misplaced: 2,
-                queue_problem: None,
+                ..ClusterHealth::default()
             },
+            health: &Health::default(),
             process: &Process::read(),
             queues: &[],
             hot_keys: &[hot],
@@ -542,6 +549,9 @@ mod tests {
                 "velodrome_command_calls_total{command=\"get\"} 30",
                 "velodrome_command_rejections_total{command=\"set\"} 1",
                 "velodrome_http_failures_total 0",
+                "velodrome_errors_total{code=\"NOPERM\"} 1",
+                "velodrome_errors_total{code=\"MISCONF\"} 0",
+                "velodrome_alert_firing{alert=\"disk-full\",severity=\"critical\"} 0",
                 "redis_commands_total{cmd=\"get\"} 30",
                 "redis_latency_percentiles_usec{cmd=\"get\",quantile=\"99.9\"} 2",
                 "redis_db_keys{db=\"db3\"} 7",

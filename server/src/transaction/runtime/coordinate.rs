@@ -25,6 +25,7 @@ use crate::session::Session;
 use crate::session::output::{flush_replies, reply_with};
 use crate::session::wire::Wire;
 use crate::shard::Shard;
+use crate::shard::env::Env;
 use crate::shard::worker::forwarding::is_forwarded;
 use crate::shard::worker::lost_replies::{close_for_lost_result, close_instead, is_lost};
 use crate::shard::worker::slow_clients::enforce_output_limit;
@@ -34,6 +35,7 @@ use crate::transaction::exchange::{Action, Exchange, ExchangeHandle, LocalComman
 use crate::transaction::job::{Job, Resolution, Work, places_of};
 use crate::transaction::runtime::direct::BegunScript;
 use crate::transaction::side_effects::SideEffects;
+use crate::transaction::spanning;
 use crate::transaction::table::{Polled, Recipient, Start, State, Transaction};
 
 /// It closes the connection of a forwarded `EXEC`, like any reply that is lost.
@@ -304,6 +306,9 @@ impl Shard {
             Action::End(to, attempt, ending) => self.send_ending(attempt, to, ending, wire),
             Action::Resolve(resolution) => {
                 self.env.metrics.atomic_commits += 1;
+                let Env { metrics, routes, ctx, .. } = &mut self.env;
+                let job = &self.worker.transaction(id).job;
+                spanning::count(&mut metrics.hot_transactions, job, resolution, routes, ctx.now_ms);
                 self.resolve(resolution, wire);
             }
             Action::Send(to, message) => self.send_for(id, to, message, wire),

@@ -1,0 +1,127 @@
+//! What a node knows about itself and its cluster at one moment, apart from its shards' metrics.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+use velodrome_ring::cluster::{Cluster, SLOTS_PER_GROUP};
+use velodrome_ring::planner::Progress;
+
+/// The input of the alerts. The default is a healthy standalone node.
+#[derive(Clone, Debug, Default)]
+pub struct Observation {
+    /// The wall clock, as Unix time in milliseconds.
+    pub wall_ms: u64,
+    /// The state of the nodes and replicas.
+    pub cluster: ClusterHealth,
+    /// The node has loaded its data, and has not joined its cluster.
+    pub awaits_cluster: bool,
+    /// The node is a member, and has no contact with a Raft leader.
+    pub lacks_leader: bool,
+    /// The network paths to the other nodes that are up.
+    pub paths: Vec<NetworkPath>,
+    /// The version of each node that is up, by name; `None` for a release before 0.2.0.
+    pub versions: BTreeMap<String, Option<String>>,
+    /// `None` without a data directory.
+    pub persistence: Option<Persistence>,
+    /// When the TLS certificate expires, as Unix time in seconds.
+    pub certificate_expires_s: Option<u64>,
+}
+
+/// The state of a cluster's nodes and replicas. A standalone node is a cluster of one.
+#[derive(Clone, Debug, Default)]
+pub struct ClusterHealth {
+    /// The number of nodes, this one included.
+    pub nodes: usize,
+    /// The names of the nodes that are down, sorted.
+    pub down: Vec<String>,
+    /// The number of groups that have not reached their target placement.
+    pub misplaced: usize,
+    /// The number of slots that lack a live primary or a live majority of their replicas.
+    pub unserved_slots: usize,
+    /// The replication factor.
+    pub replicas_wanted: usize,
+    /// The lowest number of live replicas of any key, including the primary.
+    pub replicas_min: usize,
+    /// The fraction of the slots that have that number, from 0 to 1.
+    pub share_with_min: f64,
+}
+
+impl ClusterHealth {
+    /// Summarises the cluster as a node sees it.
+    pub fn of(cluster: &Cluster) -> Self {
+        let down = cluster.nodes.values().filter(|node| node.is_down);
+        let mut down: Vec<String> = down.map(|node| node.info.name.clone()).collect();
+        down.sort();
+        let replicas = cluster.groups.iter().map(|group| cluster.live_replicas(group));
+        let replicas_min = replicas.clone().min().unwrap_or(0);
+        let groups_with_min = replicas.filter(|count| *count == replicas_min).count();
+        Self {
+            nodes: cluster.nodes.len(),
+            down,
+            misplaced: Progress::of(cluster).misplaced,
+            unserved_slots: cluster.unserved_groups() * SLOTS_PER_GROUP,
+            replicas_wanted: cluster.layout.copies,
+            replicas_min,
+            share_with_min: groups_with_min as f64 / cluster.groups.len().max(1) as f64,
+        }
+    }
+}
+
+/// The direct network path to another node, over the last few seconds.
+#[derive(Clone, Debug, Default)]
+pub struct NetworkPath {
+    /// The other node's name.
+    pub peer: String,
+    /// It answers no probes.
+    pub is_silent: bool,
+    /// The number of answered probes.
+    pub answered: u64,
+    /// The number of lost probes.
+    pub lost: u64,
+    /// The round-trip time in microseconds; `None` without a recent answer.
+    pub round_trip_us: Option<u64>,
+    /// How far its clock is ahead, in milliseconds; `None` without a recent answer.
+    pub clock_offset_ms: Option<i64>,
+}
+
+/// The state of a node's data directory.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Persistence {
+    /// The append-only log is enabled.
+    pub has_aof: bool,
+    /// Its disk is full or has failed, so that the node rejects writes.
+    pub is_aof_unwritable: bool,
+    /// The node can write snapshots. Otherwise the directory has only the cluster state.
+    pub has_snapshots: bool,
+    /// The last attempt to write a snapshot has failed.
+    pub has_snapshot_failed: bool,
+    /// When the latest snapshot was written, as Unix time in milliseconds.
+    pub snapshot_at_ms: Option<u64>,
+    /// The size of the latest snapshot.
+    pub snapshot_bytes: u64,
+    /// `null` if the file system does not report its size.
+    pub disk: Option<DiskSpace>,
+    /// The slowest write to the append-only log or the Raft log in the last second, with its fsync.
+    pub slowest_write_us: u64,
+}
+
+/// The size of a file system.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct DiskSpace {
+    /// Its capacity.
+    pub size_bytes: u64,
+    /// What an unprivileged user may still write.
+    pub free_bytes: u64,
+}
+
+impl Observation {
+    /// The probes that were recently lost, and their fraction of all probes.
+    pub fn packet_loss(&self) -> (u64, f64) {
+        let lost: u64 = self.paths.iter().map(|path| path.lost).sum();
+        let answered: u64 = self.paths.iter().map(|path| path.answered).sum();
+        (lost, lost as f64 / (lost + answered).max(1) as f64)
+    }
+}

@@ -1,0 +1,57 @@
+//! Times the disk writes of one thread, so that another can tell a slow or hung disk.
+
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+
+use crate::clock::boot_ns;
+
+/// The duration of the slowest recent write.
+#[derive(Debug, Default)]
+pub struct WriteTimer {
+    /// 0 while no write is in progress.
+    began_ns: AtomicU64,
+    slowest_ns: AtomicU64,
+}
+
+impl WriteTimer {
+    /// Begins a write. A retry before [`WriteTimer::end`] counts from the first attempt.
+    pub fn begin(&self) {
+        if self.began_ns.load(Relaxed) == 0 {
+            self.began_ns.store(boot_ns(), Relaxed);
+        }
+    }
+
+    /// Ends the write.
+    pub fn end(&self) {
+        self.slowest_ns.fetch_max(self.elapsed_ns(), Relaxed);
+        self.began_ns.store(0, Relaxed);
+    }
+
+    /// The slowest write since the last call, including the one in progress, in microseconds.
+    pub fn take_slowest_us(&self) -> u64 {
+        self.elapsed_ns().max(self.slowest_ns.swap(0, Relaxed)) / 1000
+    }
+
+    fn elapsed_ns(&self) -> u64 {
+        match self.began_ns.load(Relaxed) {
+            0 => 0,
+            began_ns => boot_ns().saturating_sub(began_ns),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_write_counts_while_it_lasts_and_once_after_it() {
+        let timer = WriteTimer::default();
+        timer.began_ns.store(boot_ns() - 5_000_000, Relaxed);
+        timer.begin();
+        assert!(timer.take_slowest_us() >= 5_000 && timer.take_slowest_us() >= 5_000);
+        timer.end();
+        assert!(timer.take_slowest_us() >= 5_000);
+        assert_eq!(timer.take_slowest_us(), 0);
+    }
+}

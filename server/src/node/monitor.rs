@@ -1,0 +1,164 @@
+//! The thread that keeps the node's [`Health`] current, whether or not the node serves HTTP.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
+use std::time::{Duration, UNIX_EPOCH};
+
+use velodrome_config::{Config, version};
+use velodrome_control::{ControlHandle, ControlHealth, PathQuality};
+use velodrome_monitoring::alerts::{PastAlert, Transition};
+use velodrome_monitoring::health::Health;
+use velodrome_monitoring::observation::{
+    ClusterHealth, DiskSpace, NetworkPath, Observation, Persistence,
+};
+use velodrome_monitoring::sample::MetricsReading;
+use velodrome_process::clock::{Clock, wall_ms};
+use velodrome_ring::NodeId;
+use velodrome_ring::cluster::Cluster;
+use velodrome_storage::saved;
+
+use crate::shard::node_state::NodeState;
+
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// A handle to the thread, which exits when the handle is dropped.
+pub(super) struct Monitor {
+    _stop: Sender<()>,
+}
+
+/// The state of the thread.
+struct MonitorThread {
+    node_state: Arc<NodeState>,
+    /// `None` on a standalone node.
+    control: Option<ControlHandle>,
+    clock: Clock,
+    /// When the snapshot that the node has started with was written.
+    loaded_snapshot_at_ms: Option<u64>,
+    reading: MetricsReading,
+    health: Health,
+}
+
+impl Monitor {
+    /// Evaluates the node's health, and starts the thread that does so once a second.
+    pub(super) fn start(
+        node_state: Arc<NodeState>,
+        control: Option<ControlHandle>,
+        clock: Clock,
+    ) -> Result<Self, String> {
+        let mut thread = MonitorThread {
+            loaded_snapshot_at_ms: node_state.config().data_dir.as_deref().and_then(snapshot_at_ms),
+            reading: node_state.read_metrics(clock.now_ms()),
+            health: Health::default(),
+            node_state,
+            control,
+            clock,
+        };
+        thread.evaluate();
+        let (stop, stopped) = channel();
+        let body = move || {
+            while stopped.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                thread.evaluate();
+            }
+        };
+        let spawned = std::thread::Builder::new().name("monitor".to_owned()).spawn(body);
+        spawned.map_err(|error| format!("cannot start the monitor thread: {error}"))?;
+        Ok(Self { _stop: stop })
+    }
+}
+
+impl MonitorThread {
+    fn evaluate(&mut self) {
+        let config = self.node_state.config();
+        let cluster = self.node_state.cluster(&config);
+        let observation = self.observe(&config, &cluster);
+        let now = self.node_state.read_metrics(self.clock.now_ms());
+        for transition in self.health.update((&self.reading, &now), observation, &cluster, &config)
+        {
+            match transition {
+                Transition::Fired(alert) => {
+                    tracing::warn!(alert = alert.name, cure = alert.cure, "{}", alert.text);
+                }
+                Transition::Resolved(PastAlert { alert, .. }) => {
+                    tracing::info!(alert = alert.name, "resolved: {}", alert.text);
+                }
+            }
+        }
+        if config.is_clustered() {
+            let reports = self.node_state.recent_peer_metrics(now.at_ms).into_iter();
+            let reports = reports.filter(|(node, _)| name_if_up(&cluster, *node).is_some());
+            let parse =
+                |(node, json): (NodeId, Vec<u8>)| Some((node, serde_json::from_slice(&json).ok()?));
+            self.health.merge(&cluster, self.node_state.node, reports.filter_map(parse).collect());
+        }
+        self.reading = now;
+        self.node_state.set_health(self.health.clone());
+    }
+
+    fn observe(&self, config: &Config, cluster: &Cluster) -> Observation {
+        let node_state = &*self.node_state;
+        let ControlHealth { lacks_leader, slowest_write_us, paths, mut versions } =
+            self.control.as_ref().map(ControlHandle::take_health).unwrap_or_default();
+        let is_member = node_state.is_member();
+        let paths = paths.into_iter().filter_map(|(node, quality)| {
+            let PathQuality { is_silent, answered, lost, round_trip_us, clock_offset_ms } = quality;
+            let peer = name_if_up(cluster, node)?;
+            Some(NetworkPath { peer, is_silent, answered, lost, round_trip_us, clock_offset_ms })
+        });
+        versions.insert(node_state.node, version::text().to_owned());
+        // A node that has not reported yet may not have been connected to either.
+        let is_known =
+            |node: &&NodeId| versions.contains_key(*node) || self.health.peers.contains_key(*node);
+        let version =
+            |node: &NodeId| Some((name_if_up(cluster, *node)?, versions.get(node).cloned()));
+        let versions: BTreeMap<_, _> =
+            cluster.nodes.keys().filter(is_known).filter_map(version).collect();
+        Observation {
+            wall_ms: wall_ms(),
+            cluster: ClusterHealth::of(cluster),
+            awaits_cluster: config.is_clustered() && !is_member && !node_state.is_loading(),
+            lacks_leader: is_member && lacks_leader,
+            paths: paths.collect(),
+            versions,
+            persistence: config
+                .data_dir
+                .as_deref()
+                .map(|it| self.persistence(it, slowest_write_us)),
+            certificate_expires_s: node_state.certificates.expires_s(),
+        }
+    }
+
+    fn persistence(&self, directory: &Path, raft_write_us: u64) -> Persistence {
+        let aof = self.node_state.aof.as_deref().filter(|aof| aof.is_on());
+        let snapshots = self.node_state.snapshots.as_deref();
+        let written_at_ms = snapshots.map(|it| it.last.wall_ms.load(Ordering::Relaxed));
+        let disk = rustix::fs::statvfs(directory).ok().filter(|disk| disk.f_blocks > 0);
+        Persistence {
+            has_aof: aof.is_some(),
+            is_aof_unwritable: aof.is_some_and(|aof| aof.is_unwritable()),
+            has_snapshots: snapshots.is_some(),
+            has_snapshot_failed: snapshots.is_some_and(|it| it.has_failed()),
+            snapshot_at_ms: written_at_ms.filter(|ms| *ms > 0).or(self.loaded_snapshot_at_ms),
+            snapshot_bytes: snapshots.map_or(0, |it| it.last.bytes.load(Ordering::Relaxed)),
+            disk: disk.map(|disk| DiskSpace {
+                size_bytes: disk.f_blocks.saturating_mul(disk.f_frsize),
+                free_bytes: disk.f_bavail.saturating_mul(disk.f_frsize),
+            }),
+            slowest_write_us: aof
+                .map_or(0, |aof| aof.write_timer.take_slowest_us())
+                .max(raft_write_us),
+        }
+    }
+}
+
+fn name_if_up(cluster: &Cluster, node: NodeId) -> Option<String> {
+    cluster.nodes.get(&node).filter(|state| !state.is_down).map(|state| state.info.name.clone())
+}
+
+/// When the latest snapshot in a data directory was written.
+fn snapshot_at_ms(directory: &Path) -> Option<u64> {
+    let (written_at, _) = saved::state(directory).ok()?;
+    Some(written_at?.duration_since(UNIX_EPOCH).ok()?.as_millis() as u64)
+}
