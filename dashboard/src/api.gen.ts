@@ -308,7 +308,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** Returns replica counts and each node's latest sample, without contacting other nodes. */
+        /** Returns replica counts, failovers and each node's latest report, without contacting other nodes. */
         get: operations["get_cluster_overview"];
         put?: never;
         post?: never;
@@ -462,8 +462,8 @@ export interface paths {
             cookie?: never;
         };
         /**
-         * Liveness probe: checks that every shard of this node responds. If other nodes are down or this one
-         *     is not ready, the status is `degraded` instead of `healthy`. Requires no authentication.
+         * Liveness probe: checks that every shard of this node responds. If other nodes are down, or this one
+         *     is not ready or has a critical alert, the status is `degraded` instead of `healthy`. Requires no authentication.
          */
         get: operations["get_health"];
         put?: never;
@@ -1141,6 +1141,10 @@ export interface components {
         };
         /** @description A firing alert. */
         Alert: {
+            /** @description What to do. Empty in the alerts of releases before 0.2.0. */
+            cure?: string;
+            /** @description Something is broken. Otherwise a metric is beyond its threshold. */
+            isFault?: boolean;
             /** @description The kind of alert. At most one alert of each kind is active. */
             name: string;
             /** @description The node that has the alert; only in lists that cover the cluster. */
@@ -1156,12 +1160,12 @@ export interface components {
             text: string;
             /**
              * Format: double
-             * @description The configured threshold.
+             * @description The configured threshold, in the same unit.
              */
             threshold: number;
             /**
              * Format: double
-             * @description The latest value that breached the threshold, in the same unit.
+             * @description The latest value that breached the threshold. For a fault, the seconds that it has lasted.
              */
             value: number;
         };
@@ -1466,6 +1470,19 @@ export interface components {
             syntax: string;
             writes: boolean;
         };
+        /** @description The size of a file system. */
+        DiskSpace: {
+            /**
+             * Format: int64
+             * @description What an unprivileged user may still write.
+             */
+            freeBytes: number;
+            /**
+             * Format: int64
+             * @description Its capacity.
+             */
+            sizeBytes: number;
+        };
         Done: {
             message: components["schemas"]["Value"];
             status: string;
@@ -1489,6 +1506,16 @@ export interface components {
         Existence: {
             exists: boolean;
             key: string;
+        };
+        /** @description Replicas were promoted because their primary failed or handed over. */
+        Failover: {
+            /**
+             * Format: int64
+             * @description When this node noticed it, as Unix time in milliseconds.
+             */
+            atMs: number;
+            /** @description The name of the former primary. */
+            from: string;
         };
         Favourite: {
             name: string;
@@ -1913,8 +1940,11 @@ export interface components {
             isDown: boolean;
             latest?: components["schemas"]["Sample"] | null;
             name: string;
+            persistence?: components["schemas"]["Persistence"] | null;
             /** @description `null` if the node's HTTP port is disabled. */
             url?: string | null;
+            /** @description Its release and commit; `null` if it is down or runs a release before 0.2.0. */
+            version?: string | null;
         };
         NodeRemoved: {
             message: string;
@@ -1954,7 +1984,11 @@ export interface components {
         };
         Overview: {
             copies: components["schemas"]["Copies"];
+            /** @description The latest failovers that this node has seen, newest first. */
+            failovers: components["schemas"]["Failover"][];
             nodes: components["schemas"]["NodeNow"][];
+            /** @description The slots that lack a live primary or a live majority of their replicas. */
+            unservedSlots: number;
         };
         Past: {
             /** @description One per second, oldest first. */
@@ -1967,6 +2001,33 @@ export interface components {
              * @description When the alert resolved, as Unix time in milliseconds.
              */
             endedMs: number;
+        };
+        /** @description The state of a node's data directory. */
+        Persistence: {
+            disk?: components["schemas"]["DiskSpace"] | null;
+            /** @description The append-only log is enabled. */
+            hasAof: boolean;
+            /** @description The last attempt to write a snapshot has failed. */
+            hasSnapshotFailed: boolean;
+            /** @description The node can write snapshots. Otherwise the directory has only the cluster state. */
+            hasSnapshots: boolean;
+            /** @description Its disk is full or has failed, so that the node rejects writes. */
+            isAofUnwritable: boolean;
+            /**
+             * Format: int64
+             * @description The slowest write to the append-only log or the Raft log in the last second, with its fsync.
+             */
+            slowestWriteUs: number;
+            /**
+             * Format: int64
+             * @description When the latest snapshot was written, as Unix time in milliseconds.
+             */
+            snapshotAtMs?: number | null;
+            /**
+             * Format: int64
+             * @description The size of the latest snapshot.
+             */
+            snapshotBytes: number;
         };
         /** @description The memory usage and hits of the keys that share a prefix. */
         PrefixWorth: {
@@ -2114,6 +2175,11 @@ export interface components {
             cores: components["schemas"]["Cores"];
             /**
              * Format: int64
+             * @description Error replies per second.
+             */
+            errors?: number;
+            /**
+             * Format: int64
              * @description Items evicted per second.
              */
             evicted: number;
@@ -2173,6 +2239,11 @@ export interface components {
              * @description The age of the oldest of those writes, in milliseconds.
              */
             replicationLagMs?: number;
+            /**
+             * Format: int64
+             * @description Of those, the errors of valid requests that the node could not serve, such as `CLUSTERDOWN`.
+             */
+            serverErrors?: number;
             total?: components["schemas"]["Latency"] | null;
         };
         Saved: {
@@ -2290,7 +2361,7 @@ export interface components {
             reads: number;
         };
         SlowCommand: {
-            /** @description Long arguments are truncated. */
+            /** @description Long arguments are truncated. Control characters and bytes that are not UTF-8 appear as `\xNN`. */
             args: string[];
             /** Format: int64 */
             atMs: number;
@@ -4893,10 +4964,10 @@ export interface operations {
             };
             cookie?: never;
         };
-        requestBody: {
+        requestBody?: {
             content: {
                 /** @example hello */
-                "text/plain": string;
+                "text/plain": string | null;
             };
         };
         responses: {

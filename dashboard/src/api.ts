@@ -51,6 +51,7 @@ export type ClusterNode = Schemas["NodeState"];
 export type Topology = Schemas["Topology"];
 export type ClusterOverview = Schemas["Overview"];
 export type NodeSummary = Schemas["NodeNow"];
+export type Failover = Schemas["Failover"];
 
 export type KeyLocation = Schemas["Located"];
 export type NodeStats = Schemas["NodeFigures"];

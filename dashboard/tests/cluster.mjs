@@ -1,13 +1,15 @@
 // Tests the dashboard of one node in a three-node cluster:
 //
 //     node tests/cluster.mjs http://127.0.0.1:8080           all nodes are up
-//     node tests/cluster.mjs http://127.0.0.1:8080 NAME PID  kills node NAME, whose process ID is PID
+//     node tests/cluster.mjs http://127.0.0.1:8080 NAME PID [LAST_PID]
+//
+// The second form kills node NAME, whose process ID is PID, and then the third node.
 import assert from "node:assert/strict";
 import { connect } from "node:net";
 import { api, base, check, click, command, finish, open, see } from "./browser.mjs";
 import { DISPLAYS, watchLayout } from "./layout.mjs";
 
-const [dead, pid] = process.argv.slice(3);
+const [dead, pid, lastPid] = process.argv.slice(3);
 
 const NOTICE_MS_MAX = 3000;
 
@@ -58,7 +60,40 @@ if (dead) {
     await see(page, "Every key has 2 of 3 replicas.");
     await click(page, `Forget ${dead}`);
     await click(page, "Cancel");
+    await open(page, "clients");
+    await see(page, `${dead} is down. This list lacks its clients.`);
   });
+
+  const loseMajority = async (page) => {
+    await open(page, "?last=5");
+    const faults = page.getByRole("list", { name: "Faults" });
+    await faults.getByText(`velodrome cluster forget ${dead}`).waitFor();
+    await see(page, `failover from ${dead}`);
+    await page
+      .getByRole("table", { name: "Nodes" })
+      .getByText(/^\d+\.\d+\.\d+ /)
+      .first()
+      .waitFor();
+    await page
+      .getByRole("table", { name: "Persistence" })
+      .getByText(/iB of /)
+      .first()
+      .waitFor();
+    await capture(page, "one-node-down");
+    process.kill(Number(lastPid), "SIGKILL");
+    await see(page, "Requests are failing. 1 of 3 nodes up.");
+    await faults.getByText("Requests fail for all keys").waitFor();
+    const writes = setInterval(() => command(page, "SET", "k", "v").catch(() => {}), 500);
+    await faults
+      .getByText(/Errors in the last 10 s/)
+      .waitFor()
+      .finally(() => clearInterval(writes));
+    await capture(page, "outage");
+    await open(page, "queues");
+    await see(page, /of the keys are not served/);
+  };
+  if (lastPid)
+    await check("an outage is named on the first page, with its cure", loseMajority, { expected: /50\d/ });
 } else {
   await check("clients and slow commands of another node are listed and managed", async (page) => {
     const { name, respPort, run } = await otherNode(page);
@@ -71,10 +106,11 @@ if (dead) {
     await click(page, "Disconnect");
     await ended;
     await run("CONFIG", "SET", "slowlog-log-slower-than", "0");
-    await run("ECHO", "slow-elsewhere");
+    await run("ECHO", "slow-elsewhere\0");
     await run("CONFIG", "SET", "slowlog-log-slower-than", "10000000");
     await open(page, "slow-log?filter=slow-elsewhere");
     await page.getByRole("cell", { name, exact: true }).waitFor();
+    await see(page, 'ECHO "slow-elsewhere\\x00"');
     await click(page, "Reset slow log");
     await page.getByRole("cell", { name, exact: true }).waitFor({ state: "detached" });
   });
@@ -127,7 +163,6 @@ if (dead) {
     await run("CONFIG", "SET", "maxmemory", "20mb");
     for (let i = 0; i < 300; i++) await command(page, "SETRANGE", `filler:${i}`, "100000", "x");
     await open(page, "?last=5");
-    await page.locator("main summary").first().click();
     await page
       .getByRole("listitem")
       .filter({ hasText: new RegExp(`^${name}: .*jobs`) })

@@ -7,6 +7,9 @@ import css from "./Chart.module.css";
 
 export type Line = { colour: string; fill?: string; dashed?: boolean };
 
+/** An event, drawn as a vertical line. */
+export type Mark = { atS: number; label?: string };
+
 /** `ratio` ranges from 0 to 1, but starts higher when all values are close to 1. */
 export type Scale = "linear" | "binary" | "logarithmic" | "ratio";
 
@@ -24,6 +27,7 @@ type Props = {
   scale?: Scale;
   /** Whether to label the time axis. Stacked charts share one. */
   times?: boolean;
+  marks?: Mark[];
 };
 
 /** CSS selector of the plot area, which spans `fromS` to `toS`. */
@@ -37,9 +41,21 @@ const RATIO_AXIS_STARTS = [0.99, 0.9, 0.5, 0];
 const BINARY_STEPS = Array.from({ length: 45 }, (_, i) => 2 ** i);
 const PLOT_HEIGHT = 72;
 const TIME_AXIS_HEIGHT = 22;
+const VALUE_AXIS_WIDTH = 72;
 
 /** A time-series line chart. The only component that depends on uPlot. */
-export function Chart({ data, lines, fromS, toS, atS, format, top, scale = "linear", times }: Props) {
+export function Chart({
+  data,
+  lines,
+  fromS,
+  toS,
+  atS,
+  format,
+  top,
+  scale = "linear",
+  times,
+  marks = [],
+}: Props) {
   const element = useRef<HTMLDivElement>(null);
   const plot = useRef<uPlot>(null);
   const dark = useTheme((theme) => theme.dark);
@@ -84,7 +100,7 @@ export function Chart({ data, lines, fromS, toS, atS, format, top, scale = "line
             ...axis,
             grid,
             side: 1,
-            size: 72,
+            size: VALUE_AXIS_WIDTH,
             gap: 8,
             space: 24,
             incrs: scale === "binary" ? BINARY_STEPS : undefined,
@@ -126,7 +142,27 @@ export function Chart({ data, lines, fromS, toS, atS, format, top, scale = "line
     if (plot.current) showCursor(plot.current, atS);
   }, [atS]);
 
-  return <div ref={element} className={css.chart} style={{ height }} aria-hidden="true" />;
+  return (
+    <div className={css.frame}>
+      <div ref={element} className={css.chart} style={{ height }} aria-hidden="true" />
+      <div className={css.marks} style={{ right: VALUE_AXIS_WIDTH, height: PLOT_HEIGHT }}>
+        {marks
+          .filter((mark) => mark.atS >= fromS && mark.atS <= toS)
+          .map((mark) => {
+            const position = (mark.atS - fromS) / (toS - fromS);
+            return (
+              <span
+                key={`${mark.atS} ${mark.label}`}
+                style={{ left: `${position * 100}%` }}
+                data-late={position > 0.5}
+              >
+                {mark.label && <span>{mark.label}</span>}
+              </span>
+            );
+          })}
+      </div>
+    </div>
+  );
 }
 
 function bounds(scale: Scale, top: number, min: number | null, max: number | null): [number, number] {

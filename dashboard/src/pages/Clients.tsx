@@ -2,6 +2,7 @@ import { useState } from "react";
 import type { Client } from "../api";
 import { Filter, matches } from "../components/Filter";
 import { Notice } from "../components/Notice";
+import { MissingNodes } from "../components/PartialNote";
 import { Table } from "../components/Table";
 import { byteRate, bytes, duration, rate } from "../format";
 import { useResource } from "../resource";
@@ -24,6 +25,7 @@ export default function Clients() {
     <>
       <Filter shown={rows?.length ?? 0} all={all?.length} what="clients" />
       <Notice error={error} stale={!!data} />
+      {!error && <MissingNodes what="clients" />}
       <Table<Client>
         label="Clients"
         rows={rows}

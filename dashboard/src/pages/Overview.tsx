@@ -8,12 +8,13 @@ import { useLive } from "../live";
 import { useRange } from "../range";
 import { useNode, useOverview } from "../shell/node";
 import { useView } from "../view";
-import { Alerts } from "./overview/Alerts";
+import { Alerts, Faults } from "./overview/Alerts";
 import { Charts } from "./overview/Charts";
 import { Commands } from "./overview/Commands";
 import { Connect } from "./overview/Connect";
 import { Nodes } from "./overview/Nodes";
 import css from "./overview/Overview.module.css";
+import { Persistence } from "./overview/Persistence";
 
 /** Monitoring tools poll even an unused node. Keyless traffic, such as pub/sub, counts as use only if sustained. */
 const UNUSED_BUSY_SECONDS_MAX = 30;
@@ -30,27 +31,29 @@ export function Overview() {
   const samples = useLive((live) => (node?.clustered ? live.cluster : live.node));
   const lost = useLive((live) => live.state === "lost");
   // Wait for everything that affects the layout, to avoid layout shifts.
-  if (!node || overview?.fetchedMs === 0 || (samples.length === 0 && !lost)) return <Notice error={error} />;
+  if (!node || overview.fetchedMs === 0 || (samples.length === 0 && !lost)) return <Notice error={error} />;
 
   const unused = isUnused(samples) && !node.databaseItems.some(Boolean);
   const connect = view.tab ? view.tab === "connect" : unused && !view.at && !view.last;
   return (
     <>
       <div className={css.health}>
-        {overview?.data && <Health {...overview.data} />}
+        {node.clustered && overview.data && <Health {...overview.data} />}
         <Alerts />
         {!connect && <ViewLink change={{ tab: "connect" }}>Connect a client</ViewLink>}
       </div>
-      {connect ? <Connect unused={unused && !view.tab} /> : <Metrics node={node} overview={overview?.data} />}
+      <Faults />
+      {connect ? <Connect unused={unused && !view.tab} /> : <Metrics node={node} overview={overview.data} />}
     </>
   );
 }
 
-function Health({ nodes, copies }: ClusterOverview) {
+function Health({ nodes, copies, unservedSlots }: ClusterOverview) {
   const unreachable = useLive((live) => live.unreachable);
   if (unreachable) return <p className="bad">Cluster state is unknown.</p>;
   return (
     <p>
+      {unservedSlots > 0 && <strong className="bad">Requests are failing. </strong>}
       <strong>
         {nodes.filter(({ isDown }) => !isDown).length} of {nodes.length} nodes up.
       </strong>{" "}
@@ -81,8 +84,9 @@ function Metrics({ node, overview }: { node: NodeInfo; overview: ClusterOverview
         )}
         <TimeRange range={range} />
       </div>
-      <Charts range={range} clustered={node.clustered} />
-      {overview && <Nodes nodes={overview.nodes} thisNode={node.name} />}
+      <Charts range={range} clustered={node.clustered} failovers={overview?.failovers ?? []} />
+      {node.clustered && overview && <Nodes nodes={overview.nodes} thisNode={node.name} />}
+      {overview && <Persistence nodes={overview.nodes} />}
       <Commands node={node} />
     </>
   );

@@ -2,11 +2,15 @@ import { Link } from "@tanstack/react-router";
 import type { ConsumerGroup, Queue } from "../api";
 import { Filter, matches } from "../components/Filter";
 import { Notice } from "../components/Notice";
+import { MissingSlots } from "../components/PartialNote";
 import { type Column, Table } from "../components/Table";
 import { duration, exact } from "../format";
 import { useResource } from "../resource";
 import { useNodeColumn } from "../shell/node";
 import { useView } from "../view";
+
+/** The node lists no more than this. */
+const QUEUES_MAX = 200;
 
 /** A list, a stream without groups, or one consumer group of a stream. */
 type Row = Queue & { group?: ConsumerGroup };
@@ -31,8 +35,13 @@ export default function Queues() {
   const rows = all?.filter((row) => matches(view.filter, [row.key, row.node, row.group?.name ?? ""]));
   return (
     <>
-      <Filter shown={rows?.length ?? 0} all={all?.length} what="queues" />
+      <Filter shown={rows?.length ?? 0} all={all?.length} what="queues">
+        {data?.queues.length === QUEUES_MAX && (
+          <span className="warn">Only the first {QUEUES_MAX} are listed.</span>
+        )}
+      </Filter>
       <Notice error={error} stale={!!data} />
+      {!error && <MissingSlots />}
       <Table<Row>
         label="Queues"
         rows={rows}

@@ -2,15 +2,19 @@ import type { SlowEntry } from "../api";
 import { Action } from "../components/Action";
 import { Filter, matches } from "../components/Filter";
 import { Notice } from "../components/Notice";
+import { MissingNodes } from "../components/PartialNote";
 import { Table } from "../components/Table";
 import { micros } from "../format";
 import { send } from "../http";
 import { refresh, useResource } from "../resource";
 import { useNodeColumn } from "../shell/node";
 import { useView } from "../view";
-import { joinArgs } from "./console/args";
 
 const PATH = "/slow-log?cluster=true";
+
+/** The node has already escaped binary bytes as `\xNN`, so their backslashes stay single. */
+const joinArgs = (args: string[]) =>
+  args.map((arg) => (/^[^\s"'\\]+$/.test(arg) ? arg : `"${arg.replaceAll('"', '\\"')}"`)).join(" ");
 
 export default function SlowLog() {
   const [view] = useView();
@@ -30,6 +34,7 @@ export default function SlowLog() {
         </Action>
       </Filter>
       <Notice error={error} stale={!!data} />
+      {!error && <MissingNodes what="slow commands" />}
       <Table<SlowEntry>
         label="Slow commands"
         rows={rows}

@@ -5,16 +5,17 @@ import { errorMessage, send } from "../http";
 import { refresh, refreshAll } from "../resource";
 import { useNode } from "./node";
 
-/** Prompts for an API key when the node returns 401. The page stays mounted behind the dialog. */
+/** Prompts for credentials when the node returns 401. The page stays mounted behind the dialog. */
 export function Login() {
   const { error } = useNode();
+  const [user, setUser] = useState("");
   const [key, setKey] = useState("");
   const [loginError, setLoginError] = useState("");
   if (error?.status !== 401) return null;
 
   const submit = async () => {
     try {
-      await send("POST", "/session", { key: key.trim() });
+      await send("POST", "/session", { key: user.trim() ? `${user.trim()}:${key}` : key.trim() });
       setKey("");
       setLoginError("");
       await refreshAll("/");
@@ -23,7 +24,7 @@ export function Login() {
     }
   };
   return (
-    <Dialog title="This node requires an API key">
+    <Dialog title="Log in to this node">
       <form
         className={css.body}
         onSubmit={(event) => {
@@ -31,18 +32,30 @@ export function Login() {
           submit();
         }}
       >
-        <input
-          type="password"
-          autoComplete="current-password"
-          aria-label="API key"
-          aria-describedby="login-error"
-          value={key}
-          onChange={(event) => setKey(event.target.value)}
-        />
+        <label className={css.field}>
+          User name
+          <input
+            autoComplete="username"
+            autoCapitalize="none"
+            placeholder="Empty for an API key or the default user"
+            value={user}
+            onChange={(event) => setUser(event.target.value)}
+          />
+        </label>
+        <label className={css.field}>
+          Password or API key
+          <input
+            type="password"
+            autoComplete="current-password"
+            aria-describedby="login-error"
+            value={key}
+            onChange={(event) => setKey(event.target.value)}
+          />
+        </label>
         <p id="login-error" role="alert" className="bad">
           {loginError}
         </p>
-        <p className="dim">The browser does not store the key. The node sets an HttpOnly session cookie.</p>
+        <p className="dim">The page stores neither. The node sets an HttpOnly session cookie.</p>
         <div className={css.actions}>
           <button type="submit" className="main" disabled={!key.trim()}>
             Log in

@@ -12,7 +12,7 @@ export function UnreachableBanner() {
   const unreachable = useLive((live) => live.unreachable);
   const last = useLatest();
   const name = useNode().data?.name;
-  const nodes = useOverview()?.data?.nodes ?? [];
+  const nodes = useOverview().data?.nodes ?? [];
   const { pathname, search } = useRouterState({ select: (state) => state.location });
   if (!unreachable) return null;
   const others = nodes.filter((node) => node.url && !node.isDown && node.name !== name);

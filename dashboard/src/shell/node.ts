@@ -1,6 +1,6 @@
 import type { Addresses, ClusterOverview, NodeInfo, Role } from "../api";
 import type { Column } from "../components/Table";
-import { useResource, useResources } from "../resource";
+import { useResource } from "../resource";
 
 const RANK: Record<Role, number> = { read: 0, write: 1, admin: 2 };
 
@@ -8,10 +8,8 @@ export const useNode = () => useResource<NodeInfo>("/node", 3000);
 
 export const useAddresses = () => useResource<Addresses>("/addresses", 10_000);
 
-/** The cluster's nodes and replication state; undefined on a standalone node. */
-export function useOverview() {
-  return useResources<ClusterOverview>(useNode().data?.clustered ? ["/cluster/overview"] : [], 1000).at(0);
-}
+/** The nodes with their replication and persistence. A standalone node is a cluster of one. */
+export const useOverview = () => useResource<ClusterOverview>("/cluster/overview", 1000);
 
 /** A sentence that lists the nodes that are down; empty if there are none. */
 export function downText(names: string[]): string {

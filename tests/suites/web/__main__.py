@@ -105,7 +105,7 @@ def the_dashboard_shows_a_cluster(velodrome):
     require_browser()
     with Cluster(velodrome, http=True) as cluster:
         run_browser_test("cluster", cluster[0].http_url)
-        run_browser_test("cluster", cluster[0].http_url, "node-3", str(cluster[2].process.pid))
+        run_browser_test("cluster", cluster[0].http_url, "node-3", *(str(cluster[it].process.pid) for it in (2, 1)))
 
 
 def the_dashboard_onboards_a_new_user(velodrome):
@@ -132,6 +132,7 @@ def every_page_renders_with_many_keys_and_a_failed_node(velodrome):
         eventually(lambda: counts_all_keys_on(3), 60, "the totals count each key once")
         cluster[2].process.kill()
         eventually(has_failed_over, 60, "two nodes serve all keys")
+        eventually(lambda: "node-down" in str(get_json(f"{url}/alerts")["active"]), 60, "the alert has fired")
         # Add one long slow log entry, then disable the slow log so that the page stays stable.
         with RawClient(cluster[0]) as conn:
             conn.call("CONFIG", "SET", "slowlog-log-slower-than", 0)

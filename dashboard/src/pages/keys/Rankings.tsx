@@ -1,5 +1,6 @@
 import type { BigKeys as BigKeyList, HotKeys as HotKeyList, KeyTree } from "../../api";
 import { Notice } from "../../components/Notice";
+import { MissingSlots } from "../../components/PartialNote";
 import { type Column, Table } from "../../components/Table";
 import { bytes, duration, exact, percent } from "../../format";
 import { useResource } from "../../resource";
@@ -44,6 +45,7 @@ export function HotKeys() {
           : "Counting"}
       </p>
       <Notice error={error} stale={!!data} />
+      {!error && <MissingSlots />}
       <Table
         label="Hot keys"
         rows={data?.keys}
@@ -67,6 +69,7 @@ export function BigKeys() {
     <>
       <p className={css.caption}>The 100 largest keys by memory usage</p>
       <Notice error={error} stale={!!data} />
+      {!error && <MissingSlots />}
       <BigKeyTable keys={data?.keys} />
     </>
   );

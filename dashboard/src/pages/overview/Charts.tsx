@@ -1,6 +1,6 @@
 import { useMemo } from "react";
-import type { Latency } from "../../api";
-import { Chart, type Line, PLOT, type Scale } from "../../components/Chart";
+import type { Failover, Latency } from "../../api";
+import { Chart, type Line, type Mark, PLOT, type Scale } from "../../components/Chart";
 import { byteRate, bytes, count, micros, percent, rate } from "../../format";
 import { columns, hitRatio, type Point } from "../../history";
 import { type Range, useChartCursor } from "../../range";
@@ -41,6 +41,16 @@ const PANELS: Panel[] = [
         fill: "accent-faint",
         select: ({ ops, minute }) => (minute ? minute.ops / minute.seconds : ops),
       },
+    ],
+  },
+  {
+    title: "Errors",
+    hint: "Server errors, such as CLUSTERDOWN or OOM, fail valid requests. Client errors are those such as WRONGTYPE.",
+    format: rate,
+    top: 10,
+    series: [
+      { name: "server", colour: "bad", select: (s) => s.serverErrors ?? null },
+      { name: "client", colour: "edge", select: (s) => (s.errors ?? 0) - (s.serverErrors ?? 0) },
     ],
   },
   {
@@ -144,19 +154,44 @@ const PANELS: Panel[] = [
 ];
 
 /** All charts, stacked on a shared time axis. */
-export function Charts({ range, clustered }: { range: Range; clustered: boolean }) {
+export function Charts({
+  range,
+  clustered,
+  failovers,
+}: {
+  range: Range;
+  clustered: boolean;
+  failovers: Failover[];
+}) {
+  const marks = failovers.map(({ atMs, from }) => ({ atS: atMs / 1000, label: `failover from ${from}` }));
   const panels = PANELS.filter(({ clusterOnly }) => clustered || !clusterOnly);
   return (
     <section aria-label="History" tabIndex={0} {...useChartCursor(range, PLOT)}>
       {panels.map((panel, i) => (
-        <PanelRow key={panel.title} panel={panel} range={range} times={i === 0 || i === panels.length - 1} />
+        <PanelRow
+          key={panel.title}
+          panel={panel}
+          range={range}
+          times={i === 0 || i === panels.length - 1}
+          marks={i === 0 ? marks : [...new Set(marks.map(({ atS }) => atS))].map((atS) => ({ atS }))}
+        />
       ))}
     </section>
   );
 }
 
 /** One panel: its values at the cursor, and its chart. */
-function PanelRow({ panel, range, times }: { panel: Panel; range: Range; times: boolean }) {
+function PanelRow({
+  panel,
+  range,
+  times,
+  marks,
+}: {
+  panel: Panel;
+  range: Range;
+  times: boolean;
+  marks: Mark[];
+}) {
   const { format } = panel;
   const series = (range.byMinute && panel.byMinute) || panel.series;
   const data = useMemo(
@@ -196,6 +231,7 @@ function PanelRow({ panel, range, times }: { panel: Panel; range: Range; times: 
         toS={range.toS}
         atS={range.atS}
         times={times}
+        marks={marks}
       />
     </div>
   );

@@ -58,7 +58,9 @@ export function Nodes({ nodes, thisNode }: { nodes: NodeSummary[]; thisNode: str
               </>
             ),
           },
+          { name: "version", value: ({ version }) => version ?? "–", minor: true },
           metricColumn("commands", (s) => s.ops, rate),
+          { ...metricColumn("errors", (s) => s.serverErrors, rate), hint: "Server errors", minor: true },
           { ...metricColumn("hits", hitRatio, percent), heading: "hit ratio" },
           metricColumn("p99", (s) => s.total?.p99Us, micros),
           { ...metricColumn("connections", (s) => s.connections, count), minor: true },

@@ -1,3 +1,0 @@
-var e={n:`
-`,r:`\r`,t:`	`,b:`\b`,a:`\x07`};function t(e){let t=[],r=e.trimStart();for(;r;){let e=/^"((?:[^"\\]|\\.)*)"(?=\s|$)/s.exec(r)??/^'((?:[^'\\]|\\.)*)'(?=\s|$)/s.exec(r),i=e??/^([^\s"']\S*)/.exec(r);if(!i)return null;e?r[0]===`'`?t.push(i[1].replaceAll(`\\'`,`'`)):t.push(n(i[1])):t.push(i[1]),r=r.slice(i[0].length).trimStart()}return t}function n(t){return t.replace(/\\(?:x([0-9a-fA-F]{2})|(.))/gs,(t,n,r)=>n?String.fromCharCode(Number.parseInt(n,16)):e[r]??r)}function r(e){return e.map(e=>/^[^\s"'\\]+$/.test(e)?e:`"${e.replace(/["\\]/g,`\\$&`).replaceAll(`
-`,`\\n`)}"`).join(` `)}export{t as n,r as t};
