@@ -322,6 +322,8 @@ ISOLATED_CHECKS = {
     "operating: nodes of different sizes": operating.nodes_get_shares_by_size,
     "operating: probes": operating.survivors_keep_serving,
     "operating: queue metrics": operating.queues_are_in_the_metrics,
+    "operating: hot transactions": operating.doctor_names_transactions_that_span_nodes,
+    "operating: JSON output": operating.every_subcommand_prints_json,
     "rolling upgrade": rolling_upgrade_causes_no_errors,
 }
 

@@ -1,11 +1,13 @@
 """What an operator of a cluster relies on: nodes of different sizes, probes and metrics on a bad day."""
 
+import json
 import subprocess
 import urllib.error
 import urllib.request
+from typing import Any
 
 from harness import equal, eventually
-from node import Cluster, Node
+from node import Cluster, Node, free_port
 
 WAIT_MAX_S = 90
 
@@ -18,8 +20,8 @@ def http_get(node: Node, path: str) -> tuple[int, str]:
         return error.code, ""
 
 
-def doctor(velodrome: str, node: Node) -> str:
-    command = [velodrome, "doctor", "--connect", f"{node.host}:{node.port}"]
+def doctor(velodrome: str, node: Node, *flags: str) -> str:
+    command = [velodrome, "doctor", "--connect", f"{node.host}:{node.port}", *flags]
     return subprocess.run(command, check=False, capture_output=True, text=True, timeout=60).stdout
 
 
@@ -67,3 +69,67 @@ def queues_are_in_the_metrics(velodrome: str) -> None:
         equal(values("velodrome_queue_group_lag"), ["1"])
         equal(len(values("velodrome_replication_lag_seconds")), 3)
         assert values('velodrome_http_requests_total{method="GET",route="/metrics"')
+
+
+def doctor_names_transactions_that_span_nodes(velodrome: str) -> None:
+    with Cluster(velodrome, shards=2) as cluster:
+        client = cluster[0].client()
+        push = "redis.call('LPUSH', keys[1], 1) redis.call('INCR', keys[2])"
+        client.function_load(f"#!lua name=jobs\nredis.register_function('push', function(keys) {push} end)")
+        sha, tagged_sha = (client.script_load(f"local keys = KEYS {push} return {it}") for it in (1, 2))
+
+        def primary(key: str) -> str:
+            return str(json.loads(client.execute_command("CLUSTER", "LOCATE", key))["primary"]["node"])
+
+        queue = "jobs:mail:wait"
+        counter = next(key for it in range(100) if primary(key := f"jobs:mail:{it}") != primary(queue))
+        # Each node coordinates too few of them to report.
+        for node in cluster.nodes:
+            other = node.client()
+            for _ in range(40):
+                other.evalsha(sha, 2, queue, counter)
+                other.evalsha(tagged_sha, 2, "{jobs}:wait", "{jobs}:id")
+                other.fcall("push", 2, queue, counter)
+                other.pipeline().lpush(queue, 1).incr(counter).incr(counter).execute()
+
+        def findings(*flags: str) -> dict[str, str]:
+            found = json.loads(doctor(velodrome, cluster[1], "--json", *flags))["findings"]
+            return {it["what"].split(" needed")[0]: it["cure"] for it in found if "atomic commit" in it["what"]}
+
+        cure = f"Give all its keys the same hash tag, as in {{jobs:mail}}:wait and {{jobs:mail}}{counter[9:]}."
+        names = (f"script {sha}", "function push", "MULTI LPUSH INCRBY EXEC")
+        equal(findings(), {f"The transaction {name}": cure for name in names})
+
+        client.execute_command("ACL", "SETUSER", "ann", "on", ">secret", "+@all", "-hotkeys")
+        (cluster[1].directory / "password").write_text("secret")
+        report = doctor(velodrome, cluster[1], "--user=ann", f"--password-file={cluster[1].directory}/password")
+        assert "jobs:mail" not in report and "no permission to run HOTKEYS" in report, report
+
+
+def every_subcommand_prints_json(velodrome: str) -> None:
+    def run(words: str) -> tuple[int, Any]:
+        done = subprocess.run([velodrome, *words.split(), "--json"], check=False, capture_output=True, timeout=60)
+        return done.returncode, json.loads(done.stdout)
+
+    def fails(words: str) -> None:
+        code, output = run(words)
+        assert code != 0 and isinstance(output, dict) and output["code"] == code and output["error"], (words, output)
+
+    with Cluster(velodrome, shards=1, http=True) as cluster:
+        node, directory = f"--connect={cluster[0].host}:{cluster[0].port}", cluster[0].directory
+        safe = (0, {"safe": True, "reason": None})
+        eventually(lambda: run(f"cluster restart-check {node}") == safe, WAIT_MAX_S, "a restart is safe")
+        online = ["doctor", "top --once", "keys --big", "api-key ann", "cluster status", "cluster locate k"]
+        online += [f"cluster backup {directory}/backup", f"data export {directory}/dump.rdb", "cluster failover node-2"]
+        for words in online:
+            code, output = run(f"{words} {node}")
+            assert code == 0 or words == "doctor", (words, output)
+            fails(f"{words} --connect=127.0.0.1:{free_port()}")
+        ready = f"ready --connect={cluster[0].host}:{cluster[0].http_port}"
+        eventually(lambda: run(ready) == (0, {"done": "ready"}), WAIT_MAX_S, "the node is ready")
+        for words in ("tune check", "tune sysctl", "tune systemd", f"data verify {directory}/backup"):
+            assert "error" not in run(words)[1], words
+        fails(f"cluster forget nobody {node}")
+        fails(f"data verify {directory}/missing")
+    for name in ("api-key", "cluster", "data", "doctor", "keys", "local", "ready", "top", "tune"):
+        fails(f"{name} --no-such-flag")

@@ -2,6 +2,7 @@
 and every key is linearizable. Queues, streams, counters and scripts must lose nothing, duplicate nothing and stay
 atomic, and replicas must converge.
 `--only partition --flag=--consistency=one` must fail, which shows that the checkers detect violations.
+Last comes `alarms`, which checks that monitoring names each kind of fault.
 
 The seed determines which nodes fail and when. It does not reproduce a run exactly, because timing varies.
 After a violation, the server logs and the client history are kept.
@@ -28,6 +29,11 @@ from faults.scenarios import SCENARIOS
 # transactions that commit in batches.
 SHORT = ("pause-short", "partition", "link-down", "one-way-partition", "kill-in-snapshot", "kill-sole-primary")
 ROUND_S_MAX = 400
+ALARMS = "alarms"
+# How long an alert may take. --short allows for a busy host.
+ALERT_S_MAX, SHORT_ALERT_S_MAX = 10, 40
+# The namespaces take all their processes, mounts and links with them when their program or this one exits.
+UNSHARE = ["unshare", "--net", "--mount", "--pid", "--mount-proc", "--fork", "--kill-child"]
 
 
 def parse_args():
@@ -39,8 +45,8 @@ def parse_args():
     )
     add = parser.add_argument
     add("--velodrome", dest="binary", type=pathlib.Path, help="the velodrome binary; omit it to only update --page")
-    add("--short", action="store_true", help=f"one round of {', '.join(SHORT)}")
-    add("--only", action="append", choices=SCENARIOS, metavar="SCENARIO", help="run this scenario; repeatable")
+    add("--short", action="store_true", help=f"one round of {', '.join(SHORT)}, and {ALARMS}")
+    add("--only", action="append", choices=[*SCENARIOS, ALARMS], metavar="SCENARIO", help="run this one; repeatable")
     add("--rounds", type=int, default=3, help="rounds of each scenario")
     add("--chaos", type=int, help="rounds of the chaos scenario; defaults to --rounds")
     add("--seed", type=int, help="seed for all scenarios; random by default")
@@ -61,6 +67,8 @@ def selected_scenarios(options):
     if not options.binary:
         return
     for name in options.only or (SHORT if options.short else SCENARIOS):
+        if name == ALARMS:
+            continue
         if SCENARIOS[name].starts_on_previous_release and platform.machine() != "x86_64":
             print(f"skipped: {name}: the previous release is available for x86-64 only", flush=True)
         elif options.short:
@@ -75,12 +83,10 @@ def selected_scenarios(options):
 def run_scenario(options, name, seed, rounds, directory):
     """Returns the scenario's result, or None if it crashed or timed out."""
     directory.mkdir()
-    # The namespaces take all its processes, mounts and links with them when it or this program exits.
-    unshare = ["unshare", "--net", "--mount", "--pid", "--mount-proc", "--fork", "--kill-child"]
     program = [sys.executable, "-m", "faults.runner"]
     arguments = [options.binary, name, str(seed), str(rounds), directory, *options.flag]
     try:
-        subprocess.run([*unshare, *program, *arguments], check=True, timeout=ROUND_S_MAX * rounds)
+        subprocess.run([*UNSHARE, *program, *arguments], check=True, timeout=ROUND_S_MAX * rounds)
         result = json.loads((directory / "result.json").read_text())
     except (subprocess.SubprocessError, OSError) as error:
         print(f"  {error}", flush=True)
@@ -91,6 +97,17 @@ def run_scenario(options, name, seed, rounds, directory):
         for data in directory.glob("data-*"):
             shutil.rmtree(data)
     return result
+
+
+def run_alarms(options, directory):
+    """Returns whether monitoring has named every fault."""
+    directory.mkdir()
+    alert_s_max = SHORT_ALERT_S_MAX if options.short else ALERT_S_MAX
+    program = [sys.executable, "-m", "faults.alarms", options.binary, str(alert_s_max), directory]
+    has_passed = subprocess.run([*UNSHARE, *program], timeout=ROUND_S_MAX).returncode == 0
+    if has_passed:
+        shutil.rmtree(directory)
+    return has_passed
 
 
 def simulate(count):
@@ -143,6 +160,9 @@ def main():
             failed.append(f"{name} --seed {seed}")
         if result:
             save_result(name, result)
+    if options.binary and (not options.only or ALARMS in options.only):
+        print(f"== {ALARMS}", flush=True)
+        failed += [] if run_alarms(options, directory / ALARMS) else [ALARMS]
     if options.seeds:
         print("== simulation", flush=True)
         result = simulate(options.seeds)

@@ -342,14 +342,20 @@ def clock_skew(cluster, load, rng):
     kill_and_restart(cluster, load, [rng.choice(cluster.running())])
 
 
+def fill_disk(cluster, node):
+    """Returns the file that fills the node's disk."""
+    filler = cluster.data_directory(node) / "filler"
+    with open(filler, "wb", buffering=0) as file, contextlib.suppress(OSError):
+        while file.write(bytes(65536)):
+            pass
+    return filler
+
+
 @scenario(flags=AOF, has_small_disk=True)
 def disk_full(cluster, load, rng):
     """The disk of a node is full for 6 s."""
     load.mark_faulty(1)
-    filler = cluster.data_directory(1) / "filler"
-    with open(filler, "wb", buffering=0) as file, contextlib.suppress(OSError):
-        while file.write(bytes(65536)):
-            pass
+    filler = fill_disk(cluster, 1)
     time.sleep(6)
     os.truncate(filler, 0)
     filler.unlink()
