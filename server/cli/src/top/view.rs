@@ -362,6 +362,8 @@ mod tests {
             ops: 1234,
             hits: 3,
             misses: 1,
+            errors: 0,
+            server_errors: 0,
             evicted: 0,
             expired: 0,
             input_bytes: 0,
