@@ -76,6 +76,22 @@ groups:
           summary: '{{ $labels.instance }} evicts lists or streams'
           description: 'If they were queues, their jobs are lost. Set --eviction volatile-lru or noeviction.'
 
+      - alert: BackupFailed
+        expr: max by (job) (velodrome_backup_failed) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: 'The last backup failed'
+          description: '`backup_last_error` in `INFO persistence` has the cause. The next complete backup resolves this.'
+
+      - alert: BackupOverdue
+        expr: min by (job) (velodrome_backup_age_seconds) > max by (job) (velodrome_backup_max_age_seconds > 0)
+        labels:
+          severity: warning
+        annotations:
+          summary: 'The last backup is {{ $value | humanizeDuration }} old'
+          description: 'It is older than its --max-age. Check the job that runs `velodrome cluster backup`.'
+
       - alert: CertificateEnds
         expr: min by (job, instance) (velodrome_certificate_expires_timestamp_seconds) - time() < 14 * 86400
         labels:

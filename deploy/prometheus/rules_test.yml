@@ -96,6 +96,41 @@ tests:
               summary: 'Rebalance has taken 300 s: 3 slot groups remain to be migrated'
               description: 'Slot migration has been running for 5 minutes. `velodrome cluster status` shows its progress.'
 
+  - name: a backup that fails and becomes overdue, and one without a schedule
+    interval: 1m
+    input_series:
+      - series: 'velodrome_backup_age_seconds{job="velodrome", instance="a"}'
+        values: '0+60x10'
+      - series: 'velodrome_backup_max_age_seconds{job="velodrome", instance="a"}'
+        values: '300x10'
+      - series: 'velodrome_backup_failed{job="velodrome", instance="a"}'
+        values: '0x2 1x7'
+      - series: 'velodrome_backup_age_seconds{job="manual", instance="b"}'
+        values: '0+60x10'
+      - series: 'velodrome_backup_max_age_seconds{job="manual", instance="b"}'
+        values: '0x10'
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: BackupFailed
+        exp_alerts: []
+      - eval_time: 4m
+        alertname: BackupFailed
+        exp_alerts:
+          - exp_labels: {severity: warning, job: velodrome}
+            exp_annotations:
+              summary: 'The last backup failed'
+              description: '`backup_last_error` in `INFO persistence` has the cause. The next complete backup resolves this.'
+      - eval_time: 5m
+        alertname: BackupOverdue
+        exp_alerts: []
+      - eval_time: 6m
+        alertname: BackupOverdue
+        exp_alerts:
+          - exp_labels: {severity: warning, job: velodrome}
+            exp_annotations:
+              summary: 'The last backup is 6m 0s old'
+              description: 'It is older than its --max-age. Check the job that runs `velodrome cluster backup`.'
+
   - name: a healthy node, and one with almost no reads
     interval: 15s
     input_series:

@@ -422,6 +422,7 @@ def scrape_all_metrics(node: Any, source: Source) -> dict[str, Metric]:
     deadline = time.monotonic() + WAIT_MAX_S
     with RawClient(node) as client:
         client.call("SAVE")
+        client.call("EXPORT", "REPORT", "COMPLETE")
         client.call("XGROUP", "CREATE", "jobs", "workers", "0", "MKSTREAM")
         client.call("XADD", "jobs", "*", "job", "1")
         while True:

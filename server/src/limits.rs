@@ -500,3 +500,13 @@ pub(crate) const AOF_GROWTH_BYTES_MAX: u64 = 512 << 20;
 pub(crate) const EXPORTS_MAX: usize = 2;
 /// An export waits while its client has not read this much of it.
 pub(crate) const EXPORT_UNSENT_BYTES_MAX: usize = 1 << 20;
+/// Point-in-time exports that a shard saves before-images for. A further one aborts the idlest.
+pub(crate) const POINT_IN_TIME_EXPORTS_MAX: usize = 4;
+/// An export that fetches no before-images for this long is aborted.
+pub(crate) const EXPORT_IDLE_MS_MAX: u64 = 120_000;
+/// Bytes of before-images in one reply of a shard.
+pub(crate) const EXPORT_CHUNK_BYTES_MAX: usize = 1 << 20;
+/// Keys that a shard remembers having saved for an export, with small and with large images each: 2 MB of table.
+pub(crate) const EXPORT_SAVED_KEYS_MAX: usize = 100_000;
+/// A before-image of this size is remembered apart, so that a flood of small keys does not make a shard repeat it.
+pub(crate) const EXPORT_LARGE_IMAGE_BYTES: usize = 4 << 10;

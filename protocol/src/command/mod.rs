@@ -31,6 +31,7 @@ pub use table::client_filter::{ClientFilter, ClientKind, ClientProperty};
 pub use table::cluster::ClusterCommand;
 pub use table::command_log::{CommandLog, SlowlogCommand};
 pub use table::connection::Hello;
+pub use table::export::{BackupReport, ExportCommand};
 pub use table::functions::{FunctionCommand, RestorePolicy};
 pub use table::geo::{
     GeoCommand, GeoDetails, GeoFrom, GeoSearch, GeoShape, GeoUnit, LATITUDE_MAX, parse_coordinates,
@@ -261,6 +262,10 @@ pub enum Command<'a> {
     Queues { is_local: bool },
     /// `GAUGES` (Velodrome extension).
     Gauges,
+    /// `EXPORT BEGIN|CHANGES|END …` (Velodrome extension).
+    Export(ExportCommand),
+    /// `EXPORT REPORT …` (Velodrome extension).
+    ReportBackup(BackupReport<'a>),
     /// `INFO [section…]`
     Info { sections: Args<'a> },
     /// `TIME`

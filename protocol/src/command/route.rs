@@ -142,6 +142,7 @@ impl<'a> Command<'a> {
             | Self::HotKeys { .. }
             | Self::BigKeys { .. }
             | Self::Queues { .. }
+            | Self::Export(_)
             | Self::KeyTree(_)
             | Self::Info { .. }
             | Self::Slowlog(..)
@@ -169,6 +170,7 @@ impl<'a> Command<'a> {
             | Self::ReplicaConfig { .. }
             | Self::Monitor
             | Self::Gauges
+            | Self::ReportBackup(_)
             | Self::Acl(_)
             | Self::Command(_)
             | Self::Client(_)

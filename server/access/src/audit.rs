@@ -26,7 +26,7 @@ static AUDITED: LazyLock<User> = LazyLock::new(|| {
     let rules = "+@dangerous -keys -info -role -lastsave -gauges -hotkeys -bigkeys -keytree -memory \
                  -slowlog +slowlog|reset -latency +latency|reset -config|get -client|list \
                  -cluster|replicas -cluster|slaves -acl|getuser -acl|list -acl|users -acl|dryrun -acl|log \
-                 -sort -sort_ro";
+                 -sort -sort_ro -export|changes -export|end";
     User::parse("audit", rules).expect("these commands exist")
 });
 

@@ -54,7 +54,7 @@ pub use collections::streams::read::StreamQuery;
 pub use collections::{EXPIRING_HASH_FLAGS, WRONG_TYPE, flags_of, kind_of_flags};
 pub use counts::{Event, MemcachedStats};
 pub use dump::{
-    CORRUPT_PAYLOAD, dump_functions, file, parse_functions, restore_payloads,
+    CORRUPT_PAYLOAD, dump_functions, dump_item, file, parse_functions, restore_payloads,
     restore_payloads_from_rdb,
 };
 pub use get::get_in_place;

@@ -10,6 +10,7 @@ use velodrome_access::users::LatestUsers;
 use velodrome_config::Config;
 use velodrome_metrics::gauges::Gauges;
 use velodrome_monitoring::alerts::Alert;
+use velodrome_monitoring::backup::BackupStatus;
 use velodrome_monitoring::prometheus::Identity;
 use velodrome_monitoring::sample::MetricsReading;
 use velodrome_ring::NodeId;
@@ -59,6 +60,9 @@ pub trait Backend: Send + Sync {
 
     /// Whether the node can write snapshots.
     fn has_snapshots(&self) -> bool;
+
+    /// The outcome of the latest backups.
+    fn backup_status(&self) -> BackupStatus;
 
     /// The memory limit for data, in bytes.
     fn memory_bytes_max(&self) -> u64;

@@ -103,7 +103,7 @@ impl Observations {
         app.observer.broadcast("sample", sample);
         self.history.push(sample);
         let others = app.backend.take_reports().into_iter().filter_map(|(node, json)| {
-            let Report { reading, alerts } = serde_json::from_slice(&json).ok()?;
+            let Report { reading, alerts, .. } = serde_json::from_slice(&json).ok()?;
             self.peer_alerts.insert(node, alerts);
             Some((node, reading))
         });
@@ -181,8 +181,9 @@ pub(crate) async fn watch_nodes(app: AppState) {
 }
 
 fn cluster_health(app: &AppState) -> ClusterHealth {
+    let backup = app.backend.backup_status();
     if !app.config.is_clustered() {
-        return ClusterHealth { nodes: 1, ..ClusterHealth::default() };
+        return ClusterHealth { nodes: 1, backup, ..ClusterHealth::default() };
     }
     let cluster = app.cluster();
     ClusterHealth {
@@ -190,6 +191,7 @@ fn cluster_health(app: &AppState) -> ClusterHealth {
         down: cluster::down_nodes(app),
         misplaced: Progress::of(&cluster).misplaced,
         queue_problem: None,
+        backup,
     }
 }
 

@@ -9,7 +9,9 @@ use std::collections::{BTreeMap, VecDeque};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use velodrome_config::Thresholds;
+use velodrome_process::clock::wall_ms;
 
+use crate::backup::BackupStatus;
 use crate::queues::EVICTION_CURE;
 use crate::sample::Sample;
 
@@ -60,7 +62,7 @@ pub struct Alert {
 impl Alert {
     /// Whether it describes the whole cluster, and so fires on every node.
     pub fn is_about_cluster(&self) -> bool {
-        ["node-down", "rebalance"].contains(&self.name.as_str())
+        ["node-down", "rebalance", "backup"].contains(&self.name.as_str())
     }
 }
 
@@ -95,6 +97,8 @@ pub struct ClusterHealth {
     pub misplaced: usize,
     /// How eviction endangers this node's queues, if it does.
     pub queue_problem: Option<String>,
+    /// The outcome of the latest backups.
+    pub backup: BackupStatus,
 }
 
 /// The alert state of a node.
@@ -127,6 +131,7 @@ impl Alerts {
             self.nodes_down(at_ms, &cluster.down, thresholds.node_down_ms),
             self.rebalance(at_ms, cluster.misplaced, thresholds.rebalance_ms),
             queue_eviction(sample, cluster.queue_problem.as_deref(), thresholds),
+            backup(cluster.backup.problem(wall_ms())),
         ];
         let mut changes = Vec::new();
         for measurement in measurements {
@@ -221,6 +226,13 @@ fn queue_eviction(sample: &Sample, problem: Option<&str>, thresholds: &Threshold
         fire_after_ms: 0,
         lasted_ms: 0,
     }
+}
+
+/// Fires as soon as a backup has failed or is overdue.
+fn backup(problem: Option<String>) -> Measurement {
+    let (is_breached, text) = (problem.is_some(), problem.unwrap_or_default());
+    let level = Measurement::level("backup", text, u8::from(is_breached).into(), 1.0);
+    Measurement { is_breached, is_recovered: !is_breached, fire_after_ms: 0, ..level }
 }
 
 /// A metric's current value, compared with its threshold.
@@ -387,6 +399,7 @@ mod tests {
         let mut alerts = Alerts::default();
         let cluster = |down: &[&str], misplaced| ClusterHealth {
             queue_problem: None,
+            backup: BackupStatus::default(),
             nodes: 3,
             down: down.iter().map(|name| (*name).to_owned()).collect(),
             misplaced,

@@ -1,6 +1,7 @@
 //! Monitoring: metric samples and their history, alerts, sizing advice and the Prometheus exposition.
 
 pub mod alerts;
+pub mod backup;
 pub mod by_command;
 pub mod cluster_stats;
 pub mod history;

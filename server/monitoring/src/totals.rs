@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use velodrome_ring::NodeId;
 
 use crate::alerts::Alert;
+use crate::backup::BackupStatus;
 use crate::sample::{Cores, MetricsReading, Sample};
 
 /// How long a report stays valid if the next one is late.
@@ -24,6 +25,9 @@ pub struct Report {
     /// Its firing alerts.
     #[serde(default)]
     pub alerts: Vec<Alert>,
+    /// What it knows of the last backup.
+    #[serde(default)]
+    pub backup: BackupStatus,
 }
 
 /// The latest reports of each node that has reported recently.

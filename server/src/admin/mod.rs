@@ -8,6 +8,7 @@ mod client;
 mod cluster;
 mod cluster_stats;
 mod discovery;
+mod export;
 mod functions;
 mod hello;
 mod info;
@@ -202,6 +203,10 @@ fn run_on_node(shard: &Shard, command: &Command<'_>, out: &mut Encoder<'_>) {
             let started_ms = ctx.to_wall_ms(node_state.started_ms);
             out.integer(if saved_ms > 0 { saved_ms } else { started_ms } as i64 / 1000);
         }
+        Command::ReportBackup(report) => {
+            node_state.last_backup.report(report, ctx.wall_ms());
+            out.ok();
+        }
         Command::Role => {
             out.array(3);
             out.bulk_str("master");
@@ -347,6 +352,7 @@ pub(crate) fn run_on_every_shard(
         Command::Cluster(ClusterCommand::Call { node, request }) => {
             call(shard, caller, node, *request, out)
         }
+        Command::Export(command) => export::export(shard, *command, out),
         Command::Queues { .. } => out.bulks(shard.store.queues(&shard.env).iter().map(json)),
         Command::Client(command) => client::run_on_every_shard(shard, caller, command, out),
         Command::Config(ConfigCommand::Set { pairs }) => settings::set(shard, *pairs, out),

@@ -222,6 +222,16 @@ pub(crate) fn persistence(text: &mut String, context: &InfoContext<'_>) {
         field(text, "aof_buffer_length", aof.queued_bytes());
     }
     field(text, "snapshot_bytes", of_last(|last| &last.bytes));
+    let backup = node_state.last_backup.status();
+    let has_backed_up = backup.completed_ms.is_some() || backup.error.is_some();
+    let backup_status = if has_backed_up { status(backup.error.is_some()) } else { "none" };
+    field(text, "backup_last_time", backup.completed_ms.map_or(0, |at_ms| at_ms / 1000));
+    field(text, "backup_age_sec", backup.age_s(ctx.wall_ms()).map_or(-1, u64::cast_signed));
+    field(text, "backup_max_age_sec", backup.max_age_s);
+    field(text, "backup_last_status", backup_status);
+    if let Some(error) = &backup.error {
+        field(text, "backup_last_error", error);
+    }
 }
 
 pub(crate) fn stats(text: &mut String, context: &InfoContext<'_>) {

@@ -15,6 +15,7 @@ use velodrome_ring::NodeId;
 use velodrome_tuning::{Host, Plan};
 
 use crate::durability::aof::Aof;
+use crate::durability::last_backup::LastBackup;
 use crate::durability::snapshot::Snapshots;
 use crate::mail::mailbox::Mailboxes;
 use crate::mail::routes::Routes;
@@ -86,6 +87,7 @@ impl NodeContext {
         node_state.users =
             LatestUsers::load(config.requirepass.as_deref(), config.acl_file.clone())?.into();
         node_state.script_store = ScriptStore::load(config.data_dir.as_deref())?.into();
+        node_state.last_backup = LastBackup::load(config.data_dir.as_deref()).into();
         let has_password = node_state.users.get().anonymous_user().is_none();
         if let Some(reason) =
             rules::exposed_without_password(&config.bind, has_password, config.insecure)

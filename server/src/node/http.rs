@@ -12,6 +12,7 @@ use velodrome_config::Config;
 use velodrome_http::Backend;
 use velodrome_metrics::gauges::Gauges;
 use velodrome_monitoring::alerts::Alert;
+use velodrome_monitoring::backup::BackupStatus;
 use velodrome_monitoring::prometheus::Identity;
 use velodrome_ring::NodeId;
 use velodrome_ring::cluster::Cluster;
@@ -78,6 +79,10 @@ impl Backend for NodeContext {
 
     fn has_snapshots(&self) -> bool {
         self.node_state.snapshots.is_some()
+    }
+
+    fn backup_status(&self) -> BackupStatus {
+        self.node_state.last_backup.status()
     }
 
     fn memory_bytes_max(&self) -> u64 {

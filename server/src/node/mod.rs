@@ -294,10 +294,13 @@ impl control::Shards for NodeContext {
     fn metrics(&self) -> Vec<u8> {
         let reading = self.node_state.read_metrics(self.clock.now_ms());
         let alerts = self.node_state.alerts.lock().clone();
-        serde_json::to_vec(&Report { reading: reading.summed(), alerts }).unwrap_or_default()
+        let backup = self.node_state.last_backup.status();
+        serde_json::to_vec(&Report { reading: reading.summed(), alerts, backup })
+            .unwrap_or_default()
     }
 
     fn record_metrics(&self, node: NodeId, metrics: Vec<u8>) {
+        self.node_state.last_backup.merge(&metrics);
         self.node_state.record_peer_metrics(node, metrics);
     }
 

@@ -22,6 +22,7 @@ use crate::shard::Shard;
 use crate::shard::budget::TurnBudget;
 use crate::shard::consumers::Engine;
 use crate::shard::env::Env;
+use crate::shard::exports::{save_keys_if, save_written_keys};
 use crate::shard::store::Store;
 use crate::shard::store::operations::{Stop, Writes};
 use crate::transaction::job::keys_of;
@@ -75,6 +76,7 @@ impl Step<'_> {
         engine: &mut Engine,
         out: &mut Encoder<'_>,
     ) -> Option<ZeroCopyValue> {
+        save_written_keys(engine, (self.spec, self.command), self.db, self.ctx);
         let (start, codec_ns) = (out.written_len(), engine.codec_ns());
         let mut tail = match self.key {
             Some(key) => data::on_key(engine, self.command, key, self.ctx, out),
@@ -200,6 +202,7 @@ impl Shard {
                 step.run(&mut self.env.budget, store.engine_mut(), out)
             }
             None => {
+                self.save_for_exports(step, stores.all);
                 data::on_keys(&mut self.acquired_stores(), step.command, step.db, step.ctx, out);
                 None
             }
@@ -208,6 +211,19 @@ impl Shard {
             self.end_observed(step, stores.all);
         }
         tail
+    }
+
+    /// Saves the before-images for a step on several stores.
+    #[inline]
+    fn save_for_exports(&mut self, step: &Step<'_>, shards: ShardSet) {
+        let Self { env, store, loans, .. } = self;
+        for shard in shards {
+            let engine = loans.store(store, shard).engine_mut();
+            if !engine.effects().exports.is_empty() {
+                let is_here = |key: &[u8]| env.routes.shard_of(slot(key)) == shard;
+                save_keys_if(engine, (step.spec, step.command), step.db, step.ctx, &is_here);
+            }
+        }
     }
 
     #[inline(never)]

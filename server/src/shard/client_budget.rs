@@ -134,6 +134,11 @@ impl ClientBudget {
         self.bytes_max / 4 / self.shards
     }
 
+    /// The maximum size of a shard's before-images for one export.
+    pub(crate) fn export_bytes_max(&self) -> usize {
+        self.bytes_max / 2 / self.shards
+    }
+
     /// The maximum size of a MULTI queue.
     pub(crate) fn queue_bytes_max(&self) -> usize {
         self.bytes_max.min(MULTI_QUEUE_BYTES_MAX)

@@ -9,6 +9,7 @@ use velodrome_ring::cluster::group_of;
 use velodrome_transactions::Mode;
 
 use crate::cluster::ledger::Ledger;
+use crate::durability::before_images::Exports;
 use crate::durability::records::Records;
 use crate::mail::replication;
 use crate::mail::step::DbKey;
@@ -34,6 +35,7 @@ pub(crate) struct Consumers {
     pub(crate) readers: Readers,
     pub(crate) waiters: Waiters,
     pub(crate) queues: Queues,
+    pub(crate) exports: Exports,
     /// Transactions keep their effects from all the others until they commit.
     pub(crate) transactions: Participants,
     /// Whether `events`, `readers` or `waiters` has listeners; see
@@ -79,6 +81,9 @@ impl Effects for Consumers {
         self.queues.record(effect);
         if let Change::Swapped { with } = effect.change {
             self.databases.swap(effect.db, with);
+        }
+        if let Change::Flushed | Change::Swapped { .. } = effect.change {
+            self.exports.abort_after_flush();
         }
         if let Change::Removed { cause: Cause::Expired, .. } = effect.change {
             self.transactions.expired(effect.slot);

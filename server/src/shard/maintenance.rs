@@ -90,6 +90,7 @@ impl Shard {
             self.store.balance_quota(&mut self.env);
         }
         self.store.consumers_mut().readers.cleanup_step();
+        self.store.consumers_mut().exports.abort_idle(self.env.ctx.now_ms);
         self.store.consumers_mut().readers.shrink(self.env.reader_limits(self.env.id));
         self.store.notify_clients(&mut self.env);
         self.env.metrics.command_times.tick();

@@ -20,6 +20,7 @@ pub(crate) mod consumers;
 mod contention;
 pub(crate) mod deliver;
 pub(crate) mod env;
+pub(crate) mod exports;
 pub(crate) mod functions;
 mod gauges;
 pub(crate) mod host;

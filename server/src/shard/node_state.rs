@@ -25,6 +25,7 @@ use velodrome_tls::Certificates;
 
 use crate::allocator::survey::HeapSurvey;
 use crate::durability::aof::Aof;
+use crate::durability::last_backup::LastBackup;
 use crate::durability::snapshot::{SnapshotHost, Snapshots};
 use crate::limits::{MAPPINGS_DEFAULT, NO_QUORUM_WAIT_MS_MAX, RETRY_WAIT_MS_MAX};
 use crate::pubsub::interest::Silence;
@@ -84,6 +85,7 @@ pub(crate) struct NodeState {
     pub(crate) loading: Loading,
     /// `None` without persistence.
     pub(crate) snapshots: Option<Arc<Snapshots>>,
+    pub(crate) last_backup: Arc<LastBackup>,
     pub(crate) users: Arc<LatestUsers>,
     /// Functions and loaded scripts.
     pub(crate) script_store: Arc<ScriptStore>,

@@ -3,8 +3,9 @@
 use velodrome_data::{combine_big, combine_hot, combine_tree};
 use velodrome_metrics::{hot_keys, latency_report, merge};
 use velodrome_protocol::command::{
-    AclCommand, ClientCommand, ClusterCommand, Command, ConfigCommand, FunctionCommand,
-    HotKeysCommand, LatencyCommand, MemoryCommand, PubSubCommand, ScriptCommand, SlowlogCommand,
+    AclCommand, ClientCommand, ClusterCommand, Command, ConfigCommand, ExportCommand,
+    FunctionCommand, HotKeysCommand, LatencyCommand, MemoryCommand, PubSubCommand, ScriptCommand,
+    SlowlogCommand,
 };
 use velodrome_protocol::resp::{Encoded, Encoder, Proto};
 use velodrome_transactions::Reply;
@@ -58,7 +59,8 @@ pub(super) fn combine(command: &Command<'_>, parts: &[Encoded<'_>], out: &mut En
             out.array(parts.iter().map(|part| part.elements().count).sum());
             parts.iter().for_each(|part| out.encoded(part.elements().rest));
         }
-        Command::Memory(MemoryCommand::Map | MemoryCommand::Forecast) => {
+        Command::Memory(MemoryCommand::Map | MemoryCommand::Forecast)
+        | Command::Export(ExportCommand::Changes { .. }) => {
             out.array(parts.len());
             parts.iter().for_each(|part| out.encoded(part.0));
         }

@@ -7,8 +7,8 @@ use velodrome_collections::steps;
 use velodrome_data as data;
 use velodrome_engine::SLOT_COUNT;
 use velodrome_protocol::command::{
-    ClientCommand, Command, ConfigCommand, Keys, MemcachedCommand, Route, ScriptCommand, Spec,
-    flags,
+    ClientCommand, Command, ConfigCommand, ExportCommand, Keys, MemcachedCommand, Route,
+    ScriptCommand, Spec, flags,
 };
 use velodrome_ring::slot;
 use velodrome_transactions::{KeyFilter, LockSet, Mode, Source};
@@ -273,6 +273,7 @@ pub(crate) fn locks_of(spec: &Spec, command: &Command<'_>) -> LockSet {
         (Command::DbSize | Command::Keys { .. } | Command::RandomKey, _) => {
             LockSet::whole(Mode::Shared)
         }
+        (Command::Export(ExportCommand::Begin { .. }), _) => LockSet::whole(Mode::Shared),
         _ if changes_all_shards(command) => LockSet::whole(Mode::Exclusive),
         _ => LockSet::default(),
     }
@@ -355,6 +356,7 @@ pub(crate) fn concerns_keys(command: &Command<'_>) -> bool {
             | Command::HotKeys { .. }
             | Command::BigKeys { .. }
             | Command::Queues { is_local: false }
+            | Command::Export(_)
             | Command::KeyTree(_)
             | Command::Wait { .. }
             | Command::WaitAof { .. }
@@ -367,6 +369,7 @@ pub(super) fn scope_of(command: &Command<'_>, source: Source, caller: &Caller) -
     let seen = caller.scope;
     match command {
         Command::Cluster(_)
+        | Command::Export(_)
         | Command::Script(ScriptCommand::Load { .. })
         | Command::SwapDb { .. } => Scope::Cluster,
         // Cluster clients ask each node, and add up themselves.
@@ -385,6 +388,7 @@ pub(super) fn needs_all_primaries(command: &Command<'_>, scope: Scope, routes: &
         Command::DbSize
             | Command::Keys { .. }
             | Command::KeyTree(_)
+            | Command::Export(ExportCommand::Begin { .. } | ExportCommand::Changes { .. })
             | Command::RandomKey
             | Command::SwapDb { .. }
             | Command::FlushAll { .. }

@@ -1,7 +1,7 @@
 //! How an attempt is isolated from others, and which locks it takes first.
 
 use velodrome_config::Consistency;
-use velodrome_protocol::command::{Command, Route};
+use velodrome_protocol::command::{Command, ExportCommand, Route};
 use velodrome_protocol::resp::Proto;
 use velodrome_transactions::{LockSet, Mode, Source};
 
@@ -51,7 +51,11 @@ pub(super) fn plan(
         let is_snapshot = matches!(command, Command::DbSize | Command::Keys { .. })
             && scope == Scope::Cluster
             && !is_relaxed;
-        if routes.is_clustered() && (is_snapshot || matches!(command, Command::SwapDb { .. })) {
+        let is_always_atomic = matches!(
+            command,
+            Command::SwapDb { .. } | Command::Export(ExportCommand::Begin { .. })
+        );
+        if routes.is_clustered() && (is_snapshot || is_always_atomic) {
             // Under load, a lock on all keys is never free at once.
             return Ok((Isolation::Cluster(Locking::InOrder), locks));
         }

@@ -34,6 +34,7 @@ PLACEHOLDER = re.compile(rb"\$([a-z]\w*)")
 SLOTS = 16384
 CONTAINERS = {"acl", "client", "cluster", "command", "config", "function", "latency", "memory", "object", "pubsub"}
 CONTAINERS |= {"commandlog", "module", "script", "sentinel", "slowlog", "xgroup", "xinfo"}
+CONTAINERS |= {"export"}
 
 
 class Mode(enum.StrEnum):

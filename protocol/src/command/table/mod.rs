@@ -12,6 +12,7 @@ pub(super) mod client_filter;
 pub(super) mod cluster;
 pub(super) mod command_log;
 pub(super) mod connection;
+pub(super) mod export;
 pub(super) mod functions;
 pub(super) mod geo;
 pub(super) mod hash_expiry;
@@ -64,6 +65,7 @@ const GROUPS: &[(&str, &[&str], &[Spec])] = &[
     ("server", &[], server::SPECS),
     ("server", &[], command_log::SPECS),
     ("server", &[], hot_keys::SPECS),
+    ("server", &[], export::SPECS),
     ("cluster", &[], cluster::SPECS),
     ("scripting", &["scripting"], scripts::SPECS),
     ("memcached", &["memcached"], memcached::SPECS),

@@ -60,7 +60,7 @@ pub(crate) fn dump(
 }
 
 /// DUMPITEM: the payload, the expiry time or -1, and the client flags. It counts as no access.
-pub(crate) fn dump_item(
+pub fn dump_item(
     engine: &Engine<impl CommandEffects>,
     key: &Key<'_>,
     ctx: &ExecContext,

@@ -142,6 +142,7 @@ fn families(scrape: &Scrape<'_>) -> Vec<Family> {
     add_failures(&mut all, scrape, &attempted);
     scrape.http_counters.export(&mut all);
     add_queues(&mut all, scrape);
+    add_backup(&mut all, scrape);
     add_legacy(&mut all, scrape, &sum, &called);
     if scrape.config.metrics_redis_names {
         add_redis(&mut all, scrape, &sum, &called);
@@ -234,6 +235,16 @@ fn add_node(all: &mut Families, scrape: &Scrape<'_>, sum: &Snapshot) {
         doublings.map(|it| (vec![("memory_bytes", it.size.to_string())], it.hit_ratio.into()));
     let help = "Predicted hit ratio of recent reads at this memory limit, from 0 to 1";
     all.gauge("velodrome_predicted_hit_ratio", help).series(sizes);
+}
+
+fn add_backup(all: &mut Families, scrape: &Scrape<'_>) {
+    let backup = &scrape.cluster.backup;
+    all.gauge("velodrome_backup_age_seconds", "Time since the last complete backup")
+        .series(if_known(backup.age_s(wall_ms())));
+    let help = "Age at which the last backup is overdue; 0 for never";
+    all.gauge("velodrome_backup_max_age_seconds", help).set(backup.max_age_s);
+    all.gauge("velodrome_backup_failed", "1 if the last attempt to back up has failed")
+        .set(backup.error.is_some().into());
 }
 
 fn add_shards(all: &mut Families, shards: &[Snapshot]) {
@@ -509,6 +520,7 @@ mod tests {
                 down: vec!["b".into()],
                 misplaced: 2,
                 queue_problem: None,
+                ..ClusterHealth::default()
             },
             process: &Process::read(),
             queues: &[],

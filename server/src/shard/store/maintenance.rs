@@ -116,6 +116,7 @@ impl Store {
         self.flush_at_ms.is_some()
             || self.engine.pinned_bytes() > 0
             || readers.needs_cleanup()
+            || !self.consumers().exports.is_empty()
             || readers.exceeds(env.reader_limits(env.id))
     }
 }

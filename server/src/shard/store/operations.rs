@@ -19,6 +19,7 @@ use crate::planted::Bug;
 use crate::session::wire::Wire;
 use crate::shard::consumers::Engine;
 use crate::shard::env::Env;
+use crate::shard::exports;
 use crate::shard::store::Store;
 use crate::tracking::Reader;
 use crate::transaction::participant::{Participant, TOO_LARGE};
@@ -104,6 +105,8 @@ impl Store {
         }
         if operation.writes() {
             participant.undo.save_key(&self.engine, *db, key);
+            let now_ms = participant.now_ms.unwrap_or(env.ctx.now_ms);
+            exports::save_key(&mut self.engine, *db, key, &ExecContext { now_ms, ..env.ctx });
         }
         if let Some(spec) = op.spec.filter(|_| self.is_observed(&caller)) {
             self.participants().activate(participant);

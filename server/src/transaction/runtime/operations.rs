@@ -13,6 +13,7 @@ use crate::mail::step::{Abort, Op, OpResult, Order, Rollback, Task};
 use crate::request::step::{Step, UNKNOWN, apply};
 use crate::session::wire::Wire;
 use crate::shard::Shard;
+use crate::shard::exports::save_written_keys;
 use crate::shard::store::operations::Stop;
 use crate::transaction::job::keys_of;
 use crate::transaction::participant::{MOVES, Participant, PendingStep};
@@ -241,6 +242,9 @@ impl Shard {
         }
         if writes {
             participant.undo.save(self.store.engine(), command, caller.db);
+            let now_ms = participant.now_ms.unwrap_or(self.env.ctx.now_ms);
+            let ctx = &ExecContext { now_ms, ..self.env.ctx };
+            save_written_keys(self.store.engine_mut(), (spec, command), caller.db, ctx);
         }
         if !self.store.is_observed(&caller) {
             return Ok(());
