@@ -1,16 +1,16 @@
 //! `velodrome cluster`: inspects or changes a cluster through one of its nodes.
 
 use std::io::{self, IsTerminal};
-use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Parser, Subcommand};
 use velodrome_control::status::{Location, MAJORITY_LOSS, ReplicaLocation, Status};
 
 use crate::connection::{Connection, NodeOptions};
-use crate::data::backup::{backup, restore};
+use crate::data::backup::create::Backup;
+use crate::data::backup::restore::Restore;
 use crate::table::{percent, table};
-use crate::{Failure, Output};
+use crate::{Failure, Output, print};
 
 /// A cluster notices a failure within this many polls of its status.
 const FAILURE_POLLS_MAX: usize = 20;
@@ -21,7 +21,7 @@ Connect to any node of the cluster. If it requires a password, set VELODROME_REQ
 --password-file.
 
 Exit codes: 0 on success, 1 if the node rejects the request, 2 if the arguments are invalid or the
-node is unreachable, 4 if a backup is damaged, 5 if its directory is unusable.";
+node is unreachable, 4 if a backup is damaged, 5 if its location is unusable.";
 
 #[derive(Parser)]
 #[command(
@@ -69,15 +69,10 @@ enum Action {
     },
     /// Check whether it is safe to restart a node now; exit with 1 if not
     RestartCheck,
-    /// Write all keys, users, functions and scripts to a directory, while the cluster serves
-    Backup { directory: PathBuf },
+    /// Write all keys, users, functions and scripts to a directory or to S3, while the cluster serves
+    Backup(Backup),
     /// Load a backup into a cluster of any size, or into a single node
-    Restore {
-        directory: PathBuf,
-        /// Accept a target that has keys, and overwrite those that are in the backup
-        #[arg(long)]
-        merge: bool,
-    },
+    Restore(Restore),
 }
 
 pub(crate) fn run(cluster: &Cluster) -> Result<Output, Failure> {
@@ -87,8 +82,10 @@ pub(crate) fn run(cluster: &Cluster) -> Result<Output, Failure> {
         false => Output::from(format!("{}\n", text.trim_end())),
     };
     let args = match action {
-        Action::Backup { directory } => return backup(node, directory).map(done),
-        Action::Restore { directory, merge } => return restore(node, directory, *merge).map(done),
+        Action::Backup(backup) => {
+            return backup.run(node, &|text| print(&done(text).0)).map(|()| String::new().into());
+        }
+        Action::Restore(restore) => return restore.run(node).map(done),
         Action::Status | Action::RestartCheck => vec!["CLUSTER", "STATUS"],
         Action::Locate { key } => vec!["CLUSTER", "LOCATE", key],
         Action::Failover { node } => vec!["CLUSTER", "FAILOVER", node],

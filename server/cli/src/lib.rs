@@ -21,6 +21,8 @@ use clap::Parser;
 use rustix::process::{Pid, Signal, getppid, set_parent_process_death_signal};
 use velodrome_process::failure::{Failure, UNUSABLE};
 
+pub use crate::data::backup::BACKUP_FILE;
+pub use crate::data::backup::recognise::check_data_dir;
 pub use crate::data::in_process::{export_rdb, import_files};
 
 /// The exit code for invalid arguments and for an unreachable node.

@@ -91,7 +91,7 @@ fn filter(level: LogLevel) -> Targets {
     // These libraries log every step, or log routine events as errors. Their callers log what
     // matters.
     let library = if level >= LevelFilter::DEBUG { level } else { LevelFilter::OFF };
-    let libraries = ["openraft", "foca", "glommio"].map(|name| (name, library));
+    let libraries = ["openraft", "foca", "glommio", "rustls"].map(|name| (name, library));
     Targets::new().with_default(level).with_targets(libraries)
 }
 

@@ -102,6 +102,9 @@ impl Node {
         if let Err(error) = tuning::allow_huge_pages(are_allowed) {
             tracing::info!(%error, are_allowed, "transparent huge pages could not be configured");
         }
+        if let Some(directory) = &config.data_dir {
+            velodrome_cli::check_data_dir(directory, config.is_clustered())?;
+        }
         let data_dir = config.data_dir.as_deref().map(DataDir::open).transpose()?;
         let plan = plan(&config, &host)?;
         listeners::drop_unavailable(&mut config.bind);

@@ -1,4 +1,4 @@
-//! Loads the data files of Redis from a data directory that has no data of its own yet.
+//! Loads the data files of Redis, or a backup, from a data directory that has no data of its own yet.
 //!
 //! The files are only read. Clients get LOADING errors until the keys are in a snapshot of this node, and a marker
 //! file makes the next start begin again if this one does not get that far.
@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 use std::thread::sleep;
 
+use velodrome_cli::BACKUP_FILE;
 use velodrome_config::Config;
 use velodrome_process::failure::{Failure, STOPPED, UNUSABLE};
 
@@ -27,6 +28,7 @@ pub(super) fn find(config: &Config, has_own_data: bool) -> Option<PathBuf> {
         .redis_files
         .candidates(directory, config.appendonly)
         .into_iter()
+        .chain([directory.join(BACKUP_FILE)])
         .find(|path| path.is_file())?;
     let shown = path.display();
     if config.is_clustered() {
@@ -54,7 +56,13 @@ pub(super) fn load(
         |error: io::Error| Failure::new(UNUSABLE, format!("cannot load {shown}: {error}"));
     let sync_directory = || File::open(directory)?.sync_all();
     File::create(&marker).and_then(|_| sync_directory()).map_err(unusable)?;
-    tracing::info!("loading Redis's data from {shown}");
+    match path.ends_with(BACKUP_FILE) {
+        true => tracing::warn!(
+            "loading the keys and functions of the backup {shown}. Its users and scripts need \
+             velodrome cluster restore"
+        ),
+        false => tracing::info!("loading Redis's data from {shown}"),
+    }
 
     let (ours, theirs) = UnixStream::pair().map_err(unusable)?;
     mailboxes

@@ -85,7 +85,8 @@ pub struct DataDir {
     _lock: Option<Arc<File>>,
 }
 
-const LOCK: &str = "lock";
+/// The name of the file that a node locks. It stays when the node stops.
+pub const LOCK: &str = "lock";
 
 impl DataDir {
     /// Opens and locks the directory, creating it if necessary.

@@ -14,7 +14,7 @@ import threading
 import time
 
 from clients.checks import backends, celery_results, frameworks
-from cluster import failover, one_primary, operating
+from cluster import backups, failover, one_primary, operating
 from cluster.job_queues import FRAMEWORKS
 from cluster.rolling_upgrade import rolling_upgrade_causes_no_errors
 from harness import Skipped, Tally, equal, eventually
@@ -322,6 +322,13 @@ ISOLATED_CHECKS = {
     "operating: nodes of different sizes": operating.nodes_get_shares_by_size,
     "operating: probes": operating.survivors_keep_serving,
     "operating: queue metrics": operating.queues_are_in_the_metrics,
+    "backup: point in time": backups.is_a_point_in_time,
+    "backup: interrupted": backups.starts_again_or_says_that_it_is_fuzzy,
+    "backup: older nodes": backups.older_nodes_refuse_a_point_in_time,
+    "backup: schedule and alert": backups.runs_unattended_and_alerts,
+    "backup: users": backups.restore_names_what_changes,
+    "backup: other tools": backups.is_loaded_or_recognised,
+    "backup: S3": backups.goes_to_s3,
     "rolling upgrade": rolling_upgrade_causes_no_errors,
 }
 

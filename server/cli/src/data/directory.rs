@@ -8,10 +8,17 @@ use std::path::Path;
 use serde_json::json;
 use velodrome_engine::{Change, DatabaseMap, Effect, aof};
 use velodrome_process::failure::{DAMAGED, IN_USE, UNUSABLE};
-use velodrome_storage::disk::DataDir;
+use velodrome_storage::disk::{AOF, DataDir, SNAPSHOT, first_frame_of};
 use velodrome_storage::recovery::{Damage, Recovered, clean, recover};
 
 use crate::{Failure, print, unusable};
+
+/// Whether a directory has a snapshot or an append-only log.
+pub(super) fn has_data(directory: &Path) -> bool {
+    let is_data = |name: &str| [SNAPSHOT, AOF].iter().any(|it| first_frame_of(name, it).is_some());
+    let mut entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
+    entries.any(|entry| is_data(&entry.file_name().to_string_lossy()))
+}
 
 /// Checks that nothing is missing, and returns a summary.
 pub(super) fn verify(directory: &Path) -> Result<String, Failure> {

@@ -150,7 +150,8 @@ pub(super) fn execute(import: &Import) -> Result<String, Failure> {
         None => {
             return Err(usage_error(
                 "the source is neither a supported URL nor a file: expected \
-                 redis://HOST:PORT, memcached://HOST:PORT or the path of a dump.rdb",
+                 redis://HOST:PORT, memcached://HOST:PORT or the path of a dump.rdb. \
+                 velodrome cluster restore loads a backup from S3 or standard input",
             ));
         }
     };

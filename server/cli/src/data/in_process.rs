@@ -8,6 +8,7 @@ use std::time::Instant;
 use velodrome_data::file::{Dialect, RdbWriter};
 use velodrome_process::failure::STOPPED;
 
+use super::export::Mode;
 use super::sink::Sink;
 use super::target::Target;
 use super::{export, files};
@@ -40,5 +41,6 @@ pub fn import_files(
 /// If a key cannot be read, or `out` fails.
 pub fn export_rdb(socket: UnixStream, out: &mut dyn io::Write) -> Result<u64, Failure> {
     let rdb = RdbWriter::new(Dialect::Redis8);
-    Ok(export::write(&mut Connection::in_process(socket), rdb, (out, "the client"), false)?.keys)
+    let mut connection = Connection::in_process(socket);
+    Ok(export::write(&mut connection, rdb, (out, "the client"), Mode::Preferred, false)?.keys)
 }

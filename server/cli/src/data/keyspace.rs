@@ -42,6 +42,12 @@ pub(super) fn libraries(connection: &mut Connection) -> Result<Vec<Vec<u8>>, Req
     connection.call_with(&["FUNCTION", "DUMP"], |reply| parse_functions(reply.as_bytes()?))
 }
 
+/// The name of a function library, whose first line is `#!lua name=NAME`.
+pub(super) fn library_name(source: &[u8]) -> &[u8] {
+    let mut words = source.split(u8::is_ascii_whitespace);
+    words.find_map(|word| word.strip_prefix(b"name=")).unwrap_or_default()
+}
+
 /// Stands for a key in a set of all keys. With 128 bits, two keys do not collide in practice.
 pub(super) type Fingerprint = [u64; 2];
 

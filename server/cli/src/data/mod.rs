@@ -1,6 +1,7 @@
 //! `velodrome data`: imports, exports and backs up data, and inspects or repairs a data directory offline.
 
 pub(crate) mod backup;
+mod destination;
 mod directory;
 mod export;
 mod failover;
@@ -10,6 +11,7 @@ mod import;
 pub(crate) mod in_process;
 mod keyspace;
 mod memcached;
+mod point_in_time;
 mod progress;
 mod rdb;
 mod redis;
@@ -18,10 +20,15 @@ mod sink;
 mod target;
 mod verify;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::{Parser, Subcommand};
+use velodrome_process::failure::IN_USE;
 
+use self::backup::aws::S3Options;
+use self::backup::contents::Contents;
+use self::backup::location::Location;
+use self::backup::recognise::{backup_at, require_no_backup};
 use crate::Failure;
 
 const AFTER_HELP: &str = "\
@@ -48,7 +55,10 @@ enum Action {
     Export(Box<export::Export>),
     /// Check a data directory or a backup for lost data
     Verify {
-        directory: PathBuf,
+        /// A directory; for a backup also s3://BUCKET/PREFIX, or - for standard input
+        location: PathBuf,
+        #[command(flatten)]
+        s3: S3Options,
     },
     /// Print the contents of a data directory as JSON lines
     Dump {
@@ -64,11 +74,29 @@ pub(super) fn run(data: &Data) -> Result<String, Failure> {
     match &data.action {
         Action::Import(import) => import::execute(import),
         Action::Export(export) => export::execute(export),
-        Action::Verify { directory } => match backup::file_in(directory) {
-            Some(path) => Ok(format!("the backup is complete: {}\n", backup::verify(&path)?)),
-            None => directory::verify(directory),
-        },
-        Action::Dump { directory } => directory::dump(directory),
-        Action::Repair { directory } => directory::repair(directory),
+        Action::Verify { location, s3 } => verify_location(location, s3),
+        Action::Dump { directory } => {
+            require_no_backup(directory).and_then(|()| directory::dump(directory))
+        }
+        Action::Repair { directory } => {
+            require_no_backup(directory).and_then(|()| directory::repair(directory))
+        }
+    }
+}
+
+/// Verifies a backup or a data directory, or both if a node has been started on a backup.
+fn verify_location(path: &Path, s3: &S3Options) -> Result<String, Failure> {
+    let location = Location::parse(path)?;
+    if matches!(location, Location::Path(_)) && backup_at(path).is_none() {
+        return require_no_backup(path).and_then(|()| directory::verify(path));
+    }
+    let backup = location.find(s3)?;
+    let text = format!("the backup is complete: {}, in {backup}\n", Contents::verify(&backup)?);
+    match directory::has_data(path).then(|| directory::verify(path)) {
+        None => Ok(text),
+        Some(Err(Failure { code: IN_USE, .. })) => {
+            Ok(text + "the files of the node that uses this directory were not checked\n")
+        }
+        Some(own) => Ok(format!("{text}a node has its own data here too, and {}", own?)),
     }
 }

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use velodrome_protocol::resp::inline_words;
 
 use crate::connection::lossy_string;
+use crate::data::backup::recognise::backup_at;
 use crate::{Failure, usage_error};
 
 /// What Redis's directory can contain. As in Redis, an append-only file takes precedence.
@@ -29,6 +30,11 @@ pub(super) fn files(path: &Path) -> Result<Vec<PathBuf>, Failure> {
     match (&manifests[..], by_name) {
         ([manifest], _) => files(manifest),
         ([], Some(found)) => files(&found),
+        ([], None) if let Some(backup) = backup_at(path) => {
+            let shown = backup.display();
+            eprintln!("{shown} is a backup. Its users and scripts need velodrome cluster restore.");
+            Ok(vec![backup])
+        }
         ([], None) => Err(invalid(
             "has no manifest, appendonlydir, appendonly.aof or dump.rdb: specify the file".into(),
         )),

@@ -19,6 +19,7 @@ use velodrome_protocol::resp::{Args, ArgumentBuffer, Encoded, Encoder, Proto, Va
 
 use crate::Failure;
 use crate::connection::lossy_string;
+use crate::data::keyspace::library_name;
 use crate::data::replication::{is_repeated_message, without_trim_limit};
 use crate::data::sink::{RecordLoader, Sink, UNSUPPORTED_TYPE};
 use crate::data::target::restore_requests;
@@ -162,10 +163,8 @@ impl Replay {
         Ok(())
     }
 
-    /// The first line of a library is `#!lua name=NAME`.
     fn add_library(&mut self, text: &[u8]) {
-        let name = text.split(u8::is_ascii_whitespace).find_map(|word| word.strip_prefix(b"name="));
-        self.libraries.insert(name.unwrap_or_default().to_vec(), text.to_vec());
+        self.libraries.insert(library_name(text).to_vec(), text.to_vec());
     }
 
     pub(super) fn key_count(&self) -> u64 {

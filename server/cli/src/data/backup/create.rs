@@ -1,0 +1,293 @@
+//! `cluster backup`: takes backups, deletes old ones, and reports the outcome to the node.
+
+use std::io::{self, Write};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use jiff::Timestamp;
+use signal_hook::consts::{SIGINT, SIGTERM};
+use velodrome_config::size::parse_ms;
+use velodrome_data::file::{Dialect, RdbWriter};
+
+use super::BACKUP_FILE;
+use super::aws::S3Options;
+use super::contents::{SCRIPT_FIELD, USER_FIELD};
+use super::location::{Folder, Location};
+use crate::connection::{Connection, NodeOptions, strings_of};
+use crate::data::destination::{Destination, standard_output};
+use crate::data::export::{self, ABORTED, Mode, Timing, Written, require_whole_keyspace};
+use crate::data::failover::retrying;
+use crate::table::duration;
+use crate::{Failure, unusable, usage_error};
+
+/// The last one is completed as a fuzzy backup if need be.
+const ATTEMPTS_MAX: u32 = 3;
+/// Lets a migration or a series of flushes end before the next attempt.
+const ATTEMPT_DELAY: Duration = Duration::from_secs(1);
+/// How soon a schedule repeats a backup that has failed.
+const RETRY_DELAY: Duration = Duration::from_secs(60);
+const SIGNAL_POLL_INTERVAL: Duration = Duration::from_millis(100);
+const STANDARD_OUTPUT: &str = "standard output";
+
+#[derive(Args)]
+pub(crate) struct Backup {
+    /// A directory, s3://BUCKET/PREFIX, or - for standard output
+    location: PathBuf,
+    /// Write to a subdirectory named after the time, then delete all but the newest N backups
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    keep: Option<u32>,
+    /// Run until stopped, and write to a subdirectory named after the time at this interval, such as 6h
+    #[arg(long, value_name = "DURATION", value_parser = parse_interval)]
+    every: Option<Duration>,
+    /// Make the nodes alert once the last backup is older than this; 0 for never [default: twice
+    /// --every, else unchanged]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    max_age: Option<Duration>,
+    /// Read each key at another moment instead of all at one point in time, which costs writes nothing
+    #[arg(long)]
+    fuzzy: bool,
+    #[command(flatten)]
+    s3: S3Options,
+}
+
+/// One run of the command.
+struct Job<'a> {
+    options: &'a Backup,
+    node: &'a NodeOptions,
+    location: Location,
+    is_stopped: Arc<AtomicBool>,
+}
+
+/// A backup that has been stored.
+struct Completed {
+    summary: String,
+    /// Why the command fails nevertheless.
+    flaw: Option<Failure>,
+}
+
+impl Backup {
+    /// Passes the summary of each backup to `announce`, unless standard output has the backup itself.
+    pub(crate) fn run(&self, node: &NodeOptions, announce: &dyn Fn(String)) -> Result<(), Failure> {
+        let location = Location::parse(&self.location)?;
+        let job = Job { options: self, node, location, is_stopped: Arc::default() };
+        if matches!(job.location, Location::Stream) {
+            if self.is_series() {
+                return Err(usage_error(
+                    "--keep and --every need a directory or s3://BUCKET/PREFIX",
+                ));
+            }
+            return job.back_up(&|summary| eprint!("{summary}"));
+        }
+        job.catch_signals().map_err(|error| format!("cannot handle signals: {error}"))?;
+        match self.every {
+            Some(interval) => job.run_schedule(interval, announce),
+            None => job.back_up(announce),
+        }
+    }
+
+    fn is_series(&self) -> bool {
+        self.keep.is_some() || self.every.is_some()
+    }
+}
+
+impl Job<'_> {
+    /// The first signal discards the unfinished backup, and the second ends the process at once.
+    fn catch_signals(&self) -> io::Result<()> {
+        for signal in [SIGINT, SIGTERM] {
+            signal_hook::flag::register_conditional_shutdown(signal, 1, self.is_stopped.clone())?;
+            signal_hook::flag::register(signal, self.is_stopped.clone())?;
+        }
+        Ok(())
+    }
+
+    /// The series itself says when the next backup is due, so a restart neither skips nor repeats one.
+    fn run_schedule(&self, interval: Duration, announce: &dyn Fn(String)) -> Result<(), Failure> {
+        let folder = self.location.folder(&self.options.s3);
+        let folder = folder.inspect_err(|failure| self.report(false, Some(failure)))?;
+        // If the series cannot be listed, the backup reports that.
+        let age_ms = folder.and_then(|it| it.series().ok()?.age_ms(Timestamp::now()));
+        let mut delay =
+            age_ms.map_or(Duration::ZERO, |ms| interval.saturating_sub(Duration::from_millis(ms)));
+        loop {
+            if !delay.is_zero() {
+                eprintln!("The next backup starts in {}.", duration(delay.as_millis() as u64));
+            }
+            if !self.sleep(delay) {
+                return Ok(());
+            }
+            let (started, outcome) = (Instant::now(), self.store());
+            delay = match outcome {
+                Ok(_) => interval.saturating_sub(started.elapsed()),
+                Err(_) if self.is_stopped.load(Ordering::Relaxed) => return Ok(()),
+                Err(_) => interval.min(RETRY_DELAY),
+            };
+            if let Err(failure) = self.conclude(outcome, announce) {
+                eprintln!("velodrome cluster: {failure}");
+            }
+        }
+    }
+
+    /// Returns false if a signal has come.
+    fn sleep(&self, delay: Duration) -> bool {
+        let started = Instant::now();
+        while !self.is_stopped.load(Ordering::Relaxed) {
+            let Some(left) = delay.checked_sub(started.elapsed()) else { return true };
+            thread::sleep(left.min(SIGNAL_POLL_INTERVAL));
+        }
+        false
+    }
+
+    fn back_up(&self, announce: &dyn Fn(String)) -> Result<(), Failure> {
+        self.conclude(self.store(), announce)
+    }
+
+    fn conclude(
+        &self,
+        outcome: Result<Completed, Failure>,
+        announce: &dyn Fn(String),
+    ) -> Result<(), Failure> {
+        let Completed { summary, flaw } =
+            outcome.inspect_err(|failure| self.report(false, Some(failure)))?;
+        self.report(true, flaw.as_ref());
+        announce(summary);
+        flaw.map_or(Ok(()), Err)
+    }
+
+    /// Stores one backup, and applies the retention.
+    fn store(&self) -> Result<Completed, Failure> {
+        // The settings are read anew, because credentials rotate.
+        let Some(folder) = self.location.folder(&self.options.s3)? else {
+            return self.write(None);
+        };
+        let has_backup = folder.backup().map_err(unusable(&folder))?.is_some();
+        let series = folder.series().map_err(unusable(&folder))?;
+        if has_backup {
+            return Err(format!("{folder} already has a backup: specify a new location").into());
+        } else if !self.options.is_series() && series.newest().is_some() {
+            return Err(format!("{folder} has a series of backups: add to it with --keep N").into());
+        } else if !self.options.is_series() {
+            return self.write(Some(&folder));
+        }
+        let member = folder.join(&series.next_name(Timestamp::now()));
+        let mut completed = self.write(Some(&member)).inspect_err(|_| member.delete_if_empty())?;
+        if let Some(keep) = self.options.keep
+            && let Err(error) = delete_expired(&folder, keep as usize, &mut completed.summary)
+        {
+            completed.flaw =
+                Some(unusable(format!("cannot delete old backups in {folder}"))(error));
+        }
+        Ok(completed)
+    }
+
+    /// Writes a backup to a folder, or else to standard output, which cannot be begun again.
+    fn write(&self, folder: Option<&Folder>) -> Result<Completed, Failure> {
+        let name = folder.map_or(STANDARD_OUTPUT.into(), |it| format!("{it}/{BACKUP_FILE}"));
+        let (mut connection, started) = (self.node.open()?, Instant::now());
+        require_whole_keyspace(&mut connection)?;
+        let mut attempts_left = if folder.is_some() { ATTEMPTS_MAX } else { 1 };
+        let written = loop {
+            attempts_left -= 1;
+            let mode = match attempts_left {
+                _ if self.options.fuzzy => Mode::Fuzzy,
+                0 => Mode::Preferred,
+                _ => Mode::PointInTime,
+            };
+            match self.attempt(&mut connection, (folder, &name), mode) {
+                Err(Failure { code: ABORTED, text }) => {
+                    eprintln!("Starting again, because {text}.")
+                }
+                written => break written?,
+            }
+            self.sleep(ATTEMPT_DELAY);
+        };
+        let flaw = match &written.timing {
+            Timing::Aborted(reason) => Some(Failure::from(format!(
+                "the backup is complete but fuzzy, because {reason}. Repeat it, or accept that with --fuzzy"
+            ))),
+            _ => None,
+        };
+        Ok(Completed { summary: written.summary(&name, started), flaw })
+    }
+
+    fn attempt(
+        &self,
+        connection: &mut Connection,
+        (folder, name): (Option<&Folder>, &str),
+        mode: Mode,
+    ) -> Result<Written, Failure> {
+        let mut rdb = RdbWriter::new(Dialect::Redis8);
+        for (field, request) in [(USER_FIELD, ["ACL", "LIST"]), (SCRIPT_FIELD, ["SCRIPT", "DUMP"])]
+        {
+            let values = retrying(|| connection.call_with(&request, strings_of))?;
+            values.iter().for_each(|value| rdb.field(field, value));
+        }
+        let destination: Box<dyn Destination> = match folder {
+            Some(folder) => folder.create().map_err(unusable(name))?,
+            None => Box::new(standard_output().map_err(unusable(name))?),
+        };
+        let mut out = Stoppable { destination, is_stopped: &self.is_stopped };
+        let written = export::write(connection, rdb, (&mut out, name), mode, true)?;
+        out.destination.commit().map_err(unusable(name))?;
+        Ok(written)
+    }
+
+    /// Uses a new connection, because that of the backup may have broken.
+    fn report(&self, is_complete: bool, failure: Option<&Failure>) {
+        let max_age = self.options.max_age.or(self.options.every.map(|interval| 2 * interval));
+        let max_age_s = max_age.map(|it| it.as_millis().div_ceil(1000).to_string());
+        let mut request = vec!["EXPORT", "REPORT"];
+        request.extend(is_complete.then_some("COMPLETE"));
+        request.extend(failure.iter().flat_map(|it| ["ERROR", it.text.as_str()]));
+        request.extend(max_age_s.iter().flat_map(|seconds| ["MAXAGE", seconds.as_str()]));
+        let reported = self.node.open().and_then(|mut it| Ok(retrying(|| it.call(&request))?));
+        // A failed backup has probably named the same cause.
+        if is_complete && let Err(failure) = reported {
+            eprintln!("The node's metrics will not show this backup: {failure}");
+        }
+    }
+}
+
+/// Deletes all but the newest `keep` backups of a series, and adds their names to the summary.
+fn delete_expired(folder: &Folder, keep: usize, summary: &mut String) -> io::Result<()> {
+    for name in folder.series()?.expired(keep) {
+        let member = folder.join(&name);
+        member.delete()?;
+        *summary += &format!("Deleted {member}.\n");
+    }
+    Ok(())
+}
+
+/// A destination that fails after a signal.
+struct Stoppable<'a> {
+    destination: Box<dyn Destination>,
+    is_stopped: &'a AtomicBool,
+}
+
+impl Write for Stoppable<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if self.is_stopped.load(Ordering::Relaxed) {
+            return Err(io::Error::other("stopped by a signal"));
+        }
+        self.destination.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.destination.flush()
+    }
+}
+
+/// A bare number is in seconds.
+fn parse_duration(text: &str) -> Result<Duration, String> {
+    parse_ms(text, 1000).map(Duration::from_millis)
+}
+
+fn parse_interval(text: &str) -> Result<Duration, String> {
+    let interval = parse_duration(text).ok().filter(|it| it.as_secs() > 0);
+    interval.ok_or_else(|| {
+        "expected at least 1s, such as 30m, 6h or 1d. For fixed times, run the command from cron with --keep".into()
+    })
+}

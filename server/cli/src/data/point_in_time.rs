@@ -1,0 +1,100 @@
+//! The client's side of `EXPORT`: fetches the values that changed keys had when the export began.
+
+use std::collections::HashMap;
+use std::hash::{BuildHasher, RandomState};
+
+use velodrome_protocol::resp::{ReplyParser, Value};
+
+use super::failover::retrying;
+use crate::connection::{Connection, NOPERM_PREFIX, RequestError, text_of};
+
+/// An export that has begun on all primaries.
+pub(super) struct PointInTime {
+    id: String,
+    round: u64,
+    /// For each shard, the beginning of an image whose rest has yet to come.
+    unparsed: HashMap<Vec<u8>, Vec<u8>>,
+    has_raised_consistency: bool,
+}
+
+impl PointInTime {
+    pub(super) fn begin(connection: &mut Connection) -> Result<Self, RequestError> {
+        let id = (RandomState::new().hash_one(std::process::id()) >> 1).to_string();
+        let mut export =
+            Self { id, round: 0, unparsed: HashMap::new(), has_raised_consistency: false };
+        if let Err(error) = retrying(|| connection.call(&["EXPORT", "BEGIN", &export.id])) {
+            // Some shards may have begun.
+            if matches!(error, RequestError::Rejected(_)) {
+                export.end(connection);
+            }
+            return Err(error);
+        }
+        // At `one`, a replica might answer with a value from before the beginning.
+        let value = |reply: &Value<'_>| Some(reply.items().get(1).and_then(text_of));
+        let level = connection.call_with(&["CONFIG", "GET", "consistency"], value);
+        if level.ok().flatten().is_none_or(|level| level == "one") {
+            export.has_raised_consistency =
+                connection.call(&["CLIENT", "CONSISTENCY", "QUORUM"]).is_ok();
+        }
+        Ok(export)
+    }
+
+    /// Passes the image of every key that has changed until now to `visit`: its database, its name, and what
+    /// `DUMPITEM` returned before the change. Only the first image of a key is from the beginning.
+    pub(super) fn fetch_changes(
+        &mut self,
+        connection: &mut Connection,
+        mut visit: impl FnMut(u64, &[u8], &Value<'_>) -> Option<()>,
+    ) -> Result<(), RequestError> {
+        let mut has_more = true;
+        while has_more {
+            self.round += 1;
+            let (round, unparsed) = (self.round.to_string(), &mut self.unparsed);
+            let request = ["EXPORT", "CHANGES", self.id.as_str(), round.as_str()];
+            has_more = retrying(|| {
+                connection.call_with(&request, |reply| take_chunks(reply, unparsed, &mut visit))
+            })?;
+        }
+        Ok(())
+    }
+
+    /// If this fails, the shards end the export when it has been idle.
+    pub(super) fn end(self, connection: &mut Connection) {
+        let _ = connection.call(&["EXPORT", "END", &self.id]);
+        if self.has_raised_consistency {
+            let _ = connection.call(&["CLIENT", "CONSISTENCY", "DEFAULT"]);
+        }
+    }
+}
+
+/// Why no export can be a point in time, if that is what this reply to `EXPORT BEGIN` means.
+pub(super) fn unavailability(error: &str) -> Option<&'static str> {
+    if error.starts_with(NOPERM_PREFIX) {
+        return Some("this user may not run EXPORT");
+    }
+    let is_unknown = error.starts_with("ERR unknown command") || error.contains("older release");
+    is_unknown.then_some("a node runs an earlier release")
+}
+
+/// Visits the images that a reply completes. Returns whether a shard has more.
+fn take_chunks(
+    reply: &Value<'_>,
+    unparsed: &mut HashMap<Vec<u8>, Vec<u8>>,
+    visit: &mut impl FnMut(u64, &[u8], &Value<'_>) -> Option<()>,
+) -> Option<bool> {
+    let mut has_more = false;
+    for chunk in reply.items() {
+        let [shard, more, bytes] = chunk.items() else { return None };
+        has_more |= more.as_count()? > 0;
+        let stream = unparsed.entry(shard.as_bytes()?.to_vec()).or_default();
+        stream.extend_from_slice(bytes.as_bytes()?);
+        let mut at = 0;
+        while let Some((len, image)) = ReplyParser::new().next(&stream[at..]).ok()? {
+            let [database, name, item] = image.items() else { return None };
+            visit(database.as_count()?, name.as_bytes()?, item)?;
+            at += len;
+        }
+        stream.drain(..at);
+    }
+    Some(has_more)
+}
