@@ -213,6 +213,14 @@ groups:
           summary: 'The TLS certificate of {{ $labels.instance }} expires within 14 days'
           description: 'Replace the certificate files: the node reloads them automatically.'
 
+      - alert: BackupFailedOrOverdue
+        expr: max by (job) (velodrome_alert_firing{alert="backup"} == 1)
+        labels:
+          severity: warning
+        annotations:
+          summary: 'The last backup has failed, or is too old'
+          description: 'Check the job that runs velodrome cluster backup. The next complete backup resolves this.'
+
       - alert: SlowRebalance
         expr: max by (job) (velodrome_alert_firing{alert="rebalance"} == 1)
         labels:

@@ -143,6 +143,7 @@ impl<'a> Command<'a> {
             | Self::HotTransactions
             | Self::BigKeys { .. }
             | Self::Queues { .. }
+            | Self::Export(_)
             | Self::KeyTree(_)
             | Self::Info { .. }
             | Self::Slowlog(..)
@@ -170,6 +171,7 @@ impl<'a> Command<'a> {
             | Self::ReplicaConfig { .. }
             | Self::Monitor
             | Self::Gauges
+            | Self::ReportBackup(_)
             | Self::Acl(_)
             | Self::Command(_)
             | Self::Client(_)

@@ -12,6 +12,7 @@ use velodrome_ring::NodeId;
 use velodrome_ring::cluster::Cluster;
 
 use crate::alerts::{Alert, Alerts, Second, Transition};
+use crate::backup::BackupStatus;
 use crate::failovers::Failovers;
 use crate::observation::{Observation, Persistence};
 use crate::queues::eviction_problem;
@@ -43,6 +44,8 @@ pub struct HealthReport {
     pub alerts: Vec<Alert>,
     /// `None` without a data directory, and from releases before 0.2.0.
     pub persistence: Option<Persistence>,
+    /// What it knows of the last backup.
+    pub backup: BackupStatus,
 }
 
 /// The reply to GAUGES.
@@ -113,7 +116,8 @@ impl Health {
     /// What this node sends to the others.
     pub fn report(&self) -> HealthReport {
         let alerts = self.alerts.active().cloned().collect();
-        HealthReport { alerts, persistence: self.observation.persistence.clone() }
+        let Observation { persistence, backup, .. } = &self.observation;
+        HealthReport { alerts, persistence: persistence.clone(), backup: backup.clone() }
     }
 
     /// Everything that is wrong, for the `doctor` of this node, whose name is `node`.

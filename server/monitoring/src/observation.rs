@@ -7,6 +7,8 @@ use utoipa::ToSchema;
 use velodrome_ring::cluster::{Cluster, SLOTS_PER_GROUP};
 use velodrome_ring::planner::Progress;
 
+use crate::backup::BackupStatus;
+
 /// The input of the alerts. The default is a healthy standalone node.
 #[derive(Clone, Debug, Default)]
 pub struct Observation {
@@ -24,6 +26,8 @@ pub struct Observation {
     pub versions: BTreeMap<String, Option<String>>,
     /// `None` without a data directory.
     pub persistence: Option<Persistence>,
+    /// The outcome of the latest backups.
+    pub backup: BackupStatus,
     /// When the TLS certificate expires, as Unix time in seconds.
     pub certificate_expires_s: Option<u64>,
 }

@@ -105,6 +105,9 @@ impl Node {
         if let Err(error) = tuning::allow_huge_pages(are_allowed) {
             tracing::info!(%error, are_allowed, "transparent huge pages could not be configured");
         }
+        if let Some(directory) = &config.data_dir {
+            velodrome_cli::check_data_dir(directory, config.is_clustered())?;
+        }
         let data_dir = config.data_dir.as_deref().map(DataDir::open).transpose()?;
         let plan = plan(&config, &host)?;
         listeners::drop_unavailable(&mut config.bind);
@@ -316,6 +319,7 @@ impl control::Shards for NodeContext {
     }
 
     fn record_metrics(&self, node: NodeId, metrics: Vec<u8>) {
+        self.node_state.last_backup.merge(&metrics);
         self.node_state.record_peer_metrics(node, metrics, self.clock.now_ms());
     }
 

@@ -126,6 +126,7 @@ impl MonitorThread {
                 .data_dir
                 .as_deref()
                 .map(|it| self.persistence(it, slowest_write_us)),
+            backup: node_state.last_backup.status(),
             certificate_expires_s: node_state.certificates.expires_s(),
         }
     }

@@ -220,6 +220,10 @@ pub(super) fn snapshot_failed(second: &Second<'_>, _: &Trends) -> Option<String>
     persistence(second)?.has_snapshot_failed.then(|| text.to_owned())
 }
 
+pub(super) fn backup(second: &Second<'_>, _: &Trends) -> Option<String> {
+    second.observation.backup.problem(second.observation.wall_ms)
+}
+
 fn persistence<'a>(second: &Second<'a>) -> Option<&'a Persistence> {
     second.observation.persistence.as_ref()
 }

@@ -206,6 +206,14 @@ pub static KINDS: &[Kind] = &[
         cure: "Replace the certificate files: the node reloads them automatically.",
     },
     Kind {
+        name: "backup",
+        severity: Warning,
+        scope: Scope::Cluster,
+        check: Check::Fault(checks::backup, Delay::Seconds(0)),
+        cure: "Check the job that runs velodrome cluster backup. The next complete backup resolves \
+               this.",
+    },
+    Kind {
         name: "rebalance",
         severity: Warning,
         scope: Scope::Cluster,
