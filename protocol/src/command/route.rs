@@ -140,8 +140,10 @@ impl<'a> Command<'a> {
             | Self::WaitAof { .. }
             | Self::TrackHotKeys(_)
             | Self::HotKeys { .. }
+            | Self::HotTransactions
             | Self::BigKeys { .. }
             | Self::Queues { .. }
+            | Self::Export(_)
             | Self::KeyTree(_)
             | Self::Info { .. }
             | Self::Slowlog(..)
@@ -169,6 +171,7 @@ impl<'a> Command<'a> {
             | Self::ReplicaConfig { .. }
             | Self::Monitor
             | Self::Gauges
+            | Self::ReportBackup(_)
             | Self::Acl(_)
             | Self::Command(_)
             | Self::Client(_)

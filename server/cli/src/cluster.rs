@@ -1,16 +1,17 @@
 //! `velodrome cluster`: inspects or changes a cluster through one of its nodes.
 
 use std::io::{self, IsTerminal};
-use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Parser, Subcommand};
 use velodrome_control::status::{Location, MAJORITY_LOSS, ReplicaLocation, Status};
 
 use crate::connection::{Connection, NodeOptions};
-use crate::data::backup::{backup, restore};
+use crate::data::backup::create::Backup;
+use crate::data::backup::restore::Restore;
+use crate::rollout::{PreStop, Scale};
 use crate::table::{percent, table};
-use crate::{Failure, Output, settings};
+use crate::{Failure, Output, json_done, print, settings};
 
 /// A cluster notices a failure within this many polls of its status.
 const FAILURE_POLLS_MAX: usize = 20;
@@ -21,7 +22,7 @@ Connect to any node of the cluster. If it requires a password, set VELODROME_REQ
 --password-file.
 
 Exit codes: 0 on success, 1 if the node rejects the request, 2 if the arguments are invalid or the
-node is unreachable, 4 if a backup is damaged, 5 if its directory is unusable.";
+node is unreachable, 4 if a backup is damaged, 5 if its location is unusable.";
 
 #[derive(Parser)]
 #[command(
@@ -53,6 +54,10 @@ enum Action {
         #[arg(long)]
         dry_run: bool,
     },
+    /// Let the nodes from NAME-COUNT upwards leave, wait until they have, and readmit those below
+    Scale(Scale),
+    /// Wait while the cluster cannot spare this node, for a preStop hook
+    PreStop(PreStop),
     /// Cancel a pending leave, or readmit a node that has left
     Stay { node: String },
     /// Remove a failed node that will not come back
@@ -80,31 +85,30 @@ enum Action {
     },
     /// Check whether it is safe to restart a node now; exit with 1 if not
     RestartCheck,
-    /// Write all keys, users, functions and scripts to a directory, while the cluster serves
-    Backup { directory: PathBuf },
+    /// Write all keys, users, functions and scripts to a directory or to S3, while the cluster serves
+    Backup(Backup),
     /// Load a backup into a cluster of any size, or into a single node
-    Restore {
-        directory: PathBuf,
-        /// Accept a target that has keys, and overwrite those that are in the backup
-        #[arg(long)]
-        merge: bool,
-    },
+    Restore(Restore),
 }
 
 pub(crate) fn run(cluster: &Cluster) -> Result<Output, Failure> {
     let Cluster { action, node, json } = cluster;
     let done = |text: String| match json {
-        true => Output::from(format!("{}\n", serde_json::json!({ "done": text.trim_end() }))),
+        true => Output::from(json_done(&text)),
         false => Output::from(format!("{}\n", text.trim_end())),
     };
     let args = match action {
-        Action::Backup { directory } => return backup(node, directory).map(done),
-        Action::Restore { directory, merge } => return restore(node, directory, *merge).map(done),
+        Action::Backup(backup) => {
+            return backup.run(node, &|text| print(&done(text).0)).map(|()| String::new().into());
+        }
+        Action::Restore(restore) => return restore.run(node).map(done),
         Action::Status | Action::RestartCheck => vec!["CLUSTER", "STATUS"],
         Action::Locate { key } => vec!["CLUSTER", "LOCATE", key],
         Action::Failover { node } => vec!["CLUSTER", "FAILOVER", node],
         Action::Leave { node, dry_run: false } => vec!["CLUSTER", "LEAVE", node],
         Action::Leave { node, dry_run: true } => vec!["CLUSTER", "LEAVE", node, "DRYRUN"],
+        Action::Scale(scale) => return scale.run(node).map(done),
+        Action::PreStop(pre_stop) => return pre_stop.run(node).map(done),
         Action::Stay { node } => vec!["CLUSTER", "STAY", node],
         Action::Forget { node, .. } => vec!["CLUSTER", "FORGET", node],
         Action::Primaries { mode } => vec!["CLUSTER", "PRIMARIES", mode],
@@ -123,6 +127,10 @@ pub(crate) fn run(cluster: &Cluster) -> Result<Output, Failure> {
     let reply = connection.call(&args)?;
     Ok(match action {
         Action::RestartCheck => match restart_blocker(&serde_json::from_str(&reply)?) {
+            reason if *json => {
+                let verdict = serde_json::json!({ "safe": reason.is_none(), "reason": reason });
+                Output(format!("{verdict}\n"), reason.is_none())
+            }
             Some(reason) => Output(format!("Do not restart a node yet: {reason}.\n"), false),
             None => Output("Any node may be restarted now.\n".into(), true),
         },
@@ -171,7 +179,7 @@ fn restart_blocker(status: &Status) -> Option<String> {
     let voters = status.nodes.iter().filter(|node| node.is_voter).count();
     Some(match *status {
         Status { leader: None, .. } if is_cluster => "the cluster has no Raft leader".to_owned(),
-        Status { groups_unserved: groups @ 1.., .. } => format!("{} have no primary", keys(groups)),
+        Status { groups_unserved: groups @ 1.., .. } => format!("{} are not served", keys(groups)),
         Status { groups_misplaced: groups @ 1.., .. } => {
             format!("{} are still being replicated or migrated", keys(groups))
         }
@@ -187,8 +195,18 @@ fn restart_blocker(status: &Status) -> Option<String> {
 fn status(status: &Status) -> String {
     let percent = |groups| share(status, groups);
     let mut rows = vec![
-        ["node", "state", "cores", "primary of", "replica of", "clients", "nodes", "zone"]
-            .map(str::to_owned),
+        [
+            "node",
+            "state",
+            "cores",
+            "primary of",
+            "replica of",
+            "clients",
+            "nodes",
+            "zone",
+            "version",
+        ]
+        .map(str::to_owned),
     ];
     for node in &status.nodes {
         let marker = if node.name == status.this_node { " (this)" } else { "" };
@@ -202,6 +220,10 @@ fn status(status: &Status) -> String {
             node.client_address.clone(),
             or_dash(&node.peer_address),
             or_dash(node.zone.as_deref().unwrap_or_default()),
+            match (&node.version, &node.commit) {
+                (Some(version), Some(commit)) => format!("{version} ({commit})"),
+                _ => "-".to_owned(),
+            },
         ]);
     }
     let mut text = table(&rows, 0);
@@ -211,7 +233,10 @@ fn status(status: &Status) -> String {
     }
     text.push_str(&match status.groups_unserved {
         0 => "All keys are served.\n".to_owned(),
-        groups => format!("{} of the keys currently have no primary.\n", percent(groups)),
+        groups => format!(
+            "Requests fail for {} of the keys, which have no primary or no majority of replicas.\n",
+            percent(groups)
+        ),
     });
     if status.leader.is_none() && status.nodes.len() > 1 {
         text.push_str(
@@ -273,9 +298,9 @@ mod tests {
         });
         let json_reply = replies::status(&cluster, member.node, &replies::RaftStatus::default());
         let text = status(&serde_json::from_str(&json_reply).unwrap());
-        let line =
-            "n1 (this)  up     4      100.0 %     100.0 %     10.0.0.1:6379  10.0.0.1:7946  -\n";
-        assert!(text.contains(line), "{text}");
+        let line = "n1 (this)  up     4      100.0 %     100.0 %     10.0.0.1:6379  10.0.0.1:7946";
+        let line = format!("{line}  -     {}\n", velodrome_config::version::text());
+        assert!(text.contains(&line), "{text}");
         assert!(text.ends_with("All keys are served.\n"), "{text}");
         let mut decoded: Status = serde_json::from_str(&json_reply).unwrap();
         assert_eq!(restart_blocker(&decoded), None);

@@ -42,8 +42,10 @@ impl Features {
     /// The Raft log may contain `Change::Settings` and `Change::Replicas`, the requests of
     /// `settings.rs` are understood, and a shard's part of INFO has its key counts.
     pub const SETTINGS: Features = Features(1 << 28);
+    /// The gossip port answers the probes of `probes.rs`.
+    pub const PROBES: Features = Features(1 << 29);
     /// The features of this release: all of the above.
-    pub const SUPPORTED: Features = Features((1 << 29) - 1);
+    pub const SUPPORTED: Features = Features((1 << 30) - 1);
 
     /// Whether all `required` features are in this set.
     pub fn contains(self, required: Features) -> bool {
@@ -55,13 +57,12 @@ impl Features {
         postcard::to_extend(&self.0, hello)
     }
 
-    /// Decodes the set from the bytes after a `Hello`. Trailing bytes from later releases are
-    /// ignored.
-    pub fn read(rest: &[u8]) -> postcard::Result<Features> {
+    /// Decodes the set from the bytes after a `Hello`. Returns the bytes that follow it too.
+    pub fn read(rest: &[u8]) -> postcard::Result<(Features, &[u8])> {
         if rest.is_empty() {
-            return Ok(Features::default());
+            return Ok((Features::default(), rest));
         }
-        postcard::take_from_bytes(rest).map(|(features, _)| Features(features))
+        postcard::take_from_bytes(rest).map(|(features, rest)| (Features(features), rest))
     }
 }
 

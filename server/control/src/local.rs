@@ -1,6 +1,6 @@
 //! The state of this node that the control thread's tasks share.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
@@ -18,12 +18,14 @@ use velodrome_ring::replication::Member;
 use super::handshake::{Hello, Process, Purpose};
 use super::message::{LeaderCommand, Request, Response};
 use super::peer::Peer;
+use super::probes::Probes;
 use super::raft_log::RaftLog;
 use super::secrets::Keys;
 use super::state_machine::{Proposal, RaftNode, StateMachine, Types};
 use super::{ControlConfig, Shards, election, recovery};
 use crate::event::ControlRequest;
 use crate::features::Features;
+use crate::status::Build;
 
 /// Why a request for the leader fails during an election, or without a quorum.
 pub(crate) const NO_LEADER: &str = "no leader at the moment";
@@ -55,6 +57,8 @@ pub(crate) struct LocalNode {
     cluster: Mutex<u128>,
     peers: Mutex<HashMap<NodeId, Peer>>,
     contacts: Mutex<HashMap<NodeId, Contact>>,
+    /// What each peer ran when this node last connected to it.
+    builds: Mutex<BTreeMap<NodeId, Build>>,
     /// Raft ids that have announced a permanent shutdown. Known only to the leader.
     retired: Mutex<BTreeSet<u64>>,
     /// Nodes that the operator declared permanently lost while no leader could commit that.
@@ -74,6 +78,7 @@ pub(crate) struct LocalNode {
     pub(crate) is_loaded: Notify,
     /// Wakes the leader when gossip reports a change.
     pub(crate) suspicion: Notify,
+    pub(crate) probes: Mutex<Probes>,
 }
 
 /// What this thread has observed about a peer.
@@ -134,6 +139,7 @@ impl LocalNode {
             cluster: Mutex::default(),
             peers: Mutex::default(),
             contacts: Mutex::default(),
+            builds: Mutex::default(),
             retired: Mutex::default(),
             abandoned: Mutex::default(),
             requests,
@@ -143,6 +149,7 @@ impl LocalNode {
             script_load_lock: tokio::sync::RwLock::default(),
             is_loaded: Notify::new(),
             suspicion: Notify::new(),
+            probes: Mutex::default(),
         })
     }
 
@@ -246,7 +253,21 @@ impl LocalNode {
             wall_ms: wall_ms(),
             nonce: self.nonce(),
             features: Features::SUPPORTED,
+            build: Some(Build::own()),
         }
+    }
+
+    /// Records what a peer runs. After a rollback, it may no longer say.
+    pub(crate) fn record_build(&self, other: &Hello) {
+        match other.build.clone() {
+            Some(build) => lock(&self.builds).insert(other.node, build),
+            None => lock(&self.builds).remove(&other.node),
+        };
+    }
+
+    /// What the peers run, as far as they have said.
+    pub(crate) fn builds(&self) -> BTreeMap<NodeId, Build> {
+        lock(&self.builds).clone()
     }
 
     pub(crate) fn context(&self) -> Option<RaftContext> {
@@ -297,6 +318,7 @@ impl LocalNode {
     pub(crate) fn retain_members(&self, is_member: impl Fn(NodeId) -> bool) {
         lock(&self.peers).retain(|&node, _| is_member(node));
         lock(&self.contacts).retain(|&node, _| is_member(node));
+        lock(&self.builds).retain(|&node, _| is_member(node));
         lock(&self.abandoned).retain(|&node| is_member(node));
     }
 

@@ -100,6 +100,7 @@ pub(crate) async fn authenticate(
     let mut stream = peers::connect(stream, local.config.certificates.as_deref()).await?;
     let other = handshake::initiate(&mut stream, &local.secrets(), &local.hello(purpose)).await?;
     local.record_features(&other);
+    local.record_build(&other);
     Ok((stream, other))
 }
 

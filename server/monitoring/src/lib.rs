@@ -1,11 +1,15 @@
 //! Monitoring: metric samples and their history, alerts, sizing advice and the Prometheus exposition.
 
 pub mod alerts;
+pub mod backup;
 pub mod by_command;
 pub mod cluster_stats;
+pub mod failovers;
+pub mod health;
 pub mod history;
 pub mod minute;
 pub mod names;
+pub mod observation;
 pub mod prometheus;
 pub mod queues;
 pub mod sample;

@@ -9,6 +9,7 @@ mod cluster;
 mod cluster_settings;
 mod cluster_stats;
 mod discovery;
+mod export;
 mod functions;
 mod hello;
 mod info;
@@ -25,6 +26,7 @@ use serde::Serialize;
 use velodrome_config::ClusterMode;
 use velodrome_data::{MemcachedStats, NO_DATABASE};
 use velodrome_monitoring::by_command::{CommandLatency, by_command};
+use velodrome_monitoring::health::GaugesReply;
 use velodrome_protocol::command::{
     AclCommand, ClientCommand, ClusterCommand, Command, ConfigCommand, FunctionCommand,
     LatencyCommand, MemcachedCommand, ScriptCommand, SentinelCommand, Shutdown, find, help,
@@ -193,7 +195,13 @@ fn run_on_node(shard: &Shard, command: &Command<'_>, out: &mut Encoder<'_>) {
             out.bulk_str(&s.to_string());
             out.bulk_str(&(ms * 1000).to_string());
         }
-        Command::Gauges => out.bulk_str(&json(&node_state.read_metrics(ctx.now_ms))),
+        Command::Gauges => {
+            let diagnosis = Some(node_state.health().diagnosis(&node_state.name));
+            out.bulk_str(&json(&GaugesReply {
+                reading: node_state.read_metrics(ctx.now_ms),
+                diagnosis,
+            }));
+        }
         Command::Latency(LatencyCommand::Commands) => {
             let commands = by_command(&node_state.gauges).map(CommandLatency::from);
             out.bulk_str(&json(&commands.collect::<Vec<_>>()));
@@ -204,6 +212,10 @@ fn run_on_node(shard: &Shard, command: &Command<'_>, out: &mut Encoder<'_>) {
             let saved_ms = snapshots.map_or(0, |it| it.last.wall_ms.load(Ordering::Relaxed));
             let started_ms = ctx.to_wall_ms(node_state.started_ms);
             out.integer(if saved_ms > 0 { saved_ms } else { started_ms } as i64 / 1000);
+        }
+        Command::ReportBackup(report) => {
+            node_state.last_backup.report(report, ctx.wall_ms());
+            out.ok();
         }
         Command::Role => {
             out.array(3);
@@ -349,6 +361,7 @@ pub(crate) fn run_on_every_shard(
         Command::Cluster(ClusterCommand::Call { node, request }) => {
             call(shard, caller, node, *request, out)
         }
+        Command::Export(command) => export::export(shard, *command, out),
         Command::Queues { .. } => out.bulks(shard.store.queues(&shard.env).iter().map(json)),
         Command::Client(command) => client::run_on_every_shard(shard, caller, command, out),
         Command::Config(ConfigCommand::Set { pairs }) => settings::set(shard, *pairs, out),
@@ -386,6 +399,9 @@ pub(crate) fn run_on_every_shard(
         }
         Command::Slowlog(log, command) => latency::slowlog(shard, *log, *command, out),
         Command::TrackHotKeys(command) => latency::track_hot_keys(shard, *command, out),
+        Command::HotTransactions => {
+            shard.env.metrics.hot_transactions.write(shard.env.ctx.now_ms, out)
+        }
         Command::Latency(command) => latency::latency(shard, command, out),
         Command::PubSub(command) => {
             pubsub::write_shard_reply(&shard.worker.pubsub().subscriptions, command, out)

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::fmt::{Display, Write};
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use velodrome_config::version;
 use velodrome_metrics::buckets::Buckets;
 use velodrome_metrics::gauges::Snapshot;
 use velodrome_monitoring::by_command::{CommandStats, called_or_rejected};
@@ -81,10 +82,11 @@ pub(crate) fn server(text: &mut String, context: &InfoContext<'_>) {
     let up_s = ctx.now_ms.saturating_sub(node_state.started_ms) / 1000;
     let (driver, fallback) = node_state.driver();
     field(text, "redis_version", REDIS_VERSION);
-    field(text, "redis_git_sha1", "00000000");
+    field(text, "redis_git_sha1", version::commit());
     field(text, "redis_git_dirty", 0);
     field(text, "redis_build_id", concat!("velodrome-", env!("CARGO_PKG_VERSION")));
-    field(text, "velodrome_version", env!("CARGO_PKG_VERSION"));
+    field(text, "velodrome_version", version::NUMBER);
+    field(text, "velodrome_commit", version::commit());
     field(text, "redis_mode", "standalone");
     field(text, "os", &context.process.system);
     field(text, "arch_bits", usize::BITS);
@@ -225,6 +227,16 @@ pub(crate) fn persistence(text: &mut String, context: &InfoContext<'_>) {
         field(text, "aof_buffer_length", aof.queued_bytes());
     }
     field(text, "snapshot_bytes", of_last(|last| &last.bytes));
+    let backup = node_state.last_backup.status();
+    let has_backed_up = backup.completed_ms.is_some() || backup.error.is_some();
+    let backup_status = if has_backed_up { status(backup.error.is_some()) } else { "none" };
+    field(text, "backup_last_time", backup.completed_ms.map_or(0, |at_ms| at_ms / 1000));
+    field(text, "backup_age_sec", backup.age_s(ctx.wall_ms()).map_or(-1, u64::cast_signed));
+    field(text, "backup_max_age_sec", backup.max_age_s);
+    field(text, "backup_last_status", backup_status);
+    if let Some(error) = &backup.error {
+        field(text, "backup_last_error", error);
+    }
 }
 
 pub(crate) fn stats(text: &mut String, context: &InfoContext<'_>) {
@@ -382,7 +394,7 @@ pub(crate) fn cluster(text: &mut String, context: &InfoContext<'_>) {
 pub(crate) fn nodes(text: &mut String, context: &InfoContext<'_>) {
     let (cluster, _) = cluster_and_self(context.shard);
     let nodes = cluster.nodes.values();
-    field(text, "cluster_state", if cluster.is_served() { "ok" } else { "fail" });
+    field(text, "cluster_state", if cluster.unserved_groups() == 0 { "ok" } else { "fail" });
     field(text, "cluster_known_nodes", nodes.len());
     field(text, "cluster_nodes_down", nodes.filter(|node| node.is_down).count());
 }

@@ -7,6 +7,7 @@
 //! written by hand.
 
 mod family;
+mod health;
 mod http;
 
 use crossbeam_utils::CachePadded;
@@ -25,8 +26,9 @@ use self::family::Kind::{Histogram, Summary};
 use self::family::{Families, Family, Labels};
 pub use self::http::HttpCounters;
 use self::http::HttpTotals;
-use crate::alerts::ClusterHealth;
 use crate::by_command::{CommandStats, called_or_rejected};
+use crate::health::Health;
+use crate::observation::ClusterHealth;
 use crate::queues::Queue;
 use crate::sample::MetricsReading;
 use crate::sizes::SizingReport;
@@ -65,6 +67,8 @@ pub struct Scrape<'a> {
     pub reading: &'a MetricsReading,
     /// The cluster as this node sees it.
     pub cluster: &'a ClusterHealth,
+    /// The alerts, and the state of the disk and the network.
+    pub health: &'a Health,
     /// The process's resource usage.
     pub process: &'a Process,
     /// The most frequently accessed keys.
@@ -140,8 +144,10 @@ fn families(scrape: &Scrape<'_>) -> Vec<Family> {
     add_shards(&mut all, &scrape.reading.shards);
     add_commands(&mut all, &sum, &called);
     add_failures(&mut all, scrape, &attempted);
+    health::add(&mut all, scrape, &sum);
     scrape.http_counters.export(&mut all);
     add_queues(&mut all, scrape);
+    add_backup(&mut all, scrape);
     add_legacy(&mut all, scrape, &sum, &called);
     if scrape.config.metrics_redis_names {
         add_redis(&mut all, scrape, &sum, &called);
@@ -234,6 +240,16 @@ fn add_node(all: &mut Families, scrape: &Scrape<'_>, sum: &Snapshot) {
         doublings.map(|it| (vec![("memory_bytes", it.size.to_string())], it.hit_ratio.into()));
     let help = "Predicted hit ratio of recent reads at this memory limit, from 0 to 1";
     all.gauge("velodrome_predicted_hit_ratio", help).series(sizes);
+}
+
+fn add_backup(all: &mut Families, scrape: &Scrape<'_>) {
+    let backup = &scrape.health.observation.backup;
+    all.gauge("velodrome_backup_age_seconds", "Time since the last complete backup")
+        .series(if_known(backup.age_s(wall_ms())));
+    let help = "Age at which the last backup is overdue; 0 for never";
+    all.gauge("velodrome_backup_max_age_seconds", help).set(backup.max_age_s);
+    all.gauge("velodrome_backup_failed", "1 if the last attempt to back up has failed")
+        .set(backup.error.is_some().into());
 }
 
 fn add_shards(all: &mut Families, shards: &[Snapshot]) {
@@ -494,6 +510,7 @@ mod tests {
         let mut busy = Snapshot { commands: 30, hits: 20, misses: 10, ..Snapshot::default() };
         (busy.total, busy.executed) = (times.latencies.total, times.latencies.executed);
         busy.keys[3] = 7;
+        busy.errors = calls.known_errors;
         gauges[0].publish(&busy, 5_000);
         gauges[0].publish_commands(&calls, &times);
         let by_bytes = vec![SizePoint { size: 1024, hit_ratio: 0.5 }];
@@ -508,8 +525,9 @@ mod tests {
                 nodes: 3,
                 down: vec!["b".into()],
                 misplaced: 2,
-                queue_problem: None,
+                ..ClusterHealth::default()
             },
+            health: &Health::default(),
             process: &Process::read(),
             queues: &[],
             hot_keys: &[hot],
@@ -542,6 +560,9 @@ mod tests {
                 "velodrome_command_calls_total{command=\"get\"} 30",
                 "velodrome_command_rejections_total{command=\"set\"} 1",
                 "velodrome_http_failures_total 0",
+                "velodrome_errors_total{code=\"NOPERM\"} 1",
+                "velodrome_errors_total{code=\"MISCONF\"} 0",
+                "velodrome_alert_firing{alert=\"disk-full\",severity=\"critical\"} 0",
                 "redis_commands_total{cmd=\"get\"} 30",
                 "redis_latency_percentiles_usec{cmd=\"get\",quantile=\"99.9\"} 2",
                 "redis_db_keys{db=\"db3\"} 7",
