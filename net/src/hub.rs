@@ -352,6 +352,9 @@ impl Hub {
         if drained || connection.broken {
             return true;
         }
+        if let Some(socket) = &connection.socket {
+            sockets::cork_until_close(socket);
+        }
         let linger_ns = self.limits.linger_ms * 1_000_000;
         self.timers.set(mono_ns() + linger_ns, Due::Linger(conn));
         self.mark_dirty(conn);

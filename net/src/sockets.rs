@@ -54,6 +54,13 @@ pub(crate) fn take_error(socket: impl AsFd) -> io::Result<()> {
     }
 }
 
+/// Keeps the last segment back until the socket is closed, so that it carries the FIN. A pool then
+/// finds the connection closed before it can send another request on it.
+pub(crate) fn cork_until_close(socket: impl AsFd) {
+    // On failure, as for a Unix socket, the end follows separately.
+    let _ = SockRef::from(&socket).set_tcp_cork(true);
+}
+
 /// Makes the next close send a reset, so that the kernel discards unsent data.
 pub(crate) fn reset_on_close(socket: impl AsFd) {
     // On failure the socket is closed normally.
