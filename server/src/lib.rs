@@ -11,6 +11,7 @@ pub mod node;
 mod planted;
 mod pubsub;
 mod request;
+mod sentinel;
 mod session;
 mod shard;
 #[cfg(test)]

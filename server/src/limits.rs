@@ -327,6 +327,16 @@ pub(crate) const NO_QUORUM_WAIT_MS_MAX: u64 = 300;
 /// Requests that may wait on one shard for their keys to be served again.
 pub(crate) const RETRIES_WAITING_MAX: usize = 16_384;
 
+/// How soon after asking a Sentinel a client must connect to the master, to count as having come
+/// through Sentinel; and how many such connections a master expects at a time.
+pub(crate) const REFERRAL_TTL_MS: u64 = 1000;
+pub(crate) const REFERRALS_MAX: usize = 1024;
+/// A demoted node closes such a connection with its next reply, or after this long without a request.
+/// The longer it is, the less likely a request is on its way.
+pub(crate) const LEAVING_IDLE_MS: u64 = 1000;
+/// A shard's memory for subscriptions on the Sentinel port, which need no password.
+pub(crate) const SENTINEL_SUBSCRIPTION_BYTES_MAX: usize = 16 << 20;
+
 /// How often a shard with connections checks for idle and slow ones.
 pub(crate) const TICK_MS: u64 = 100;
 

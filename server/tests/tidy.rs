@@ -61,7 +61,7 @@ const IO_AND_CLOCK_PATHS: [&str; 5] =
 /// The server's modules, from the lowest layer to the highest. Each may use those before it.
 /// `shard` and the modules after it all add methods to `Shard`, and these may call each other.
 /// `transaction/runtime` belongs to the layer of `request`.
-const LAYERS: [&str; 15] = [
+const LAYERS: [&str; 16] = [
     "planted",
     "limits",
     "allocator",
@@ -71,6 +71,7 @@ const LAYERS: [&str; 15] = [
     "durability",
     "session",
     "cluster",
+    "sentinel",
     "transaction",
     "shard",
     "admin",

@@ -300,7 +300,7 @@ pub enum Command<'a> {
     /// `CLUSTER …`
     Cluster(ClusterCommand<'a>),
     /// `SENTINEL …`
-    Sentinel(SentinelCommand),
+    Sentinel(SentinelCommand<'a>),
     /// `READONLY`
     ReadOnly,
     /// `READWRITE`

@@ -20,10 +20,7 @@ const SUBCOMMANDS: &[(&str, &str)] = &[
     ("script", "debug"),
     (
         "sentinel",
-        "ckquorum config debug failover flushconfig get-master-addr-by-name \
-         get-primary-addr-by-name help info-cache is-master-down-by-addr is-primary-down-by-addr \
-         master masters monitor myid pending-scripts primaries primary remove replicas reset \
-         sentinels set simulate-failure slaves",
+        "debug info-cache is-master-down-by-addr is-primary-down-by-addr simulate-failure",
     ),
 ];
 

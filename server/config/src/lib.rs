@@ -123,6 +123,10 @@ pub struct Config {
     pub output_limits: OutputLimits,
     /// The master name reported to Sentinel clients.
     pub sentinel_master: String,
+    /// The port on which the node is only a Sentinel; 0 disables it.
+    pub sentinel_port: u16,
+    /// The same with TLS.
+    pub sentinel_tls_port: u16,
     /// Number of databases for SELECT, 1 to 16.
     pub databases: u8,
     /// Threshold of the slow log in microseconds; 0 logs all commands, -1 none.
@@ -258,6 +262,8 @@ impl Default for Config {
             client_memory: MemoryLimit::Auto,
             output_limits: OutputLimits::default(),
             sentinel_master: "mymaster".into(),
+            sentinel_port: 0,
+            sentinel_tls_port: 0,
             databases: settings::DATABASES_MAX,
             slowlog_slower_than_us: 10_000,
             slowlog_entries_max: 128,
@@ -433,6 +439,11 @@ impl Config {
     /// The port advertised to standalone clients: the TLS port if the plaintext port is disabled.
     pub fn client_port(&self) -> u16 {
         if self.resp_port == 0 { self.tls_port } else { self.resp_port }
+    }
+
+    /// Whether the node has a Sentinel port, with or without TLS.
+    pub fn has_sentinel_port(&self) -> bool {
+        self.sentinel_port != 0 || self.sentinel_tls_port != 0
     }
 
     /// The port advertised to HTTP clients: the HTTPS port if the plaintext port is disabled.

@@ -56,7 +56,10 @@ const UNSUPPORTED: &[(&str, &str)] = &[
     ),
     ("tls-key-file-pass", "encrypted keys are not supported: decrypt with `openssl pkey`"),
     ("tls-client-key-file-pass", "encrypted keys are not supported: decrypt with `openssl pkey`"),
-    ("sentinel", "Sentinel mode is not supported: a cluster fails over automatically"),
+    (
+        "sentinel",
+        "a cluster fails over without Sentinels: for their clients, set sentinel-port and sentinel-master",
+    ),
 ];
 const REPLICAOF_HINT: &str = "a node cannot replicate from a Redis server: import its keys with \
                        `velodrome data import`, and set VELODROME_PEERS for replication between \

@@ -80,6 +80,8 @@ pub fn duplicate_port(config: &Config) -> Option<String> {
         ("tls-port", config.tls_port),
         ("memcached-tls-port", config.memcached_tls_port),
         ("http-tls-port", config.http_tls_port),
+        ("sentinel-port", config.sentinel_port),
+        ("sentinel-tls-port", config.sentinel_tls_port),
         ("peer-port", if config.is_clustered() { config.peer_port() } else { 0 }),
     ];
     for (index, (name, port)) in ports.iter().enumerate() {
@@ -107,6 +109,19 @@ pub fn no_listener(config: &Config) -> Option<String> {
         plain.iter().chain(&tls).all(|port| *port == 0) && config.unix_socket.is_none();
     all_disabled
         .then(|| "every port is 0 and unix-socket is not set: enable at least one".to_string())
+}
+
+/// A Sentinel sends its clients to a Redis port of the kind that they have used. This rule also makes
+/// `sentinel-tls-port` require a certificate.
+pub fn sentinel_without_redis_port(config: &Config) -> Option<String> {
+    let (sentinel, redis) = if config.sentinel_port != 0 && config.client_port() == 0 {
+        ("sentinel-port", "resp-port")
+    } else if config.sentinel_tls_port != 0 && config.tls_port == 0 {
+        ("sentinel-tls-port", "tls-port")
+    } else {
+        return None;
+    };
+    Some(format!("{sentinel}: its clients need a port for data too: set {redis}"))
 }
 
 /// TLS requires a certificate and its key; verifying peers or clients also requires CA
@@ -161,6 +176,7 @@ pub fn violations(config: &Config) -> Vec<String> {
         health_interval_too_short(config),
         duplicate_port(config),
         no_listener(config),
+        sentinel_without_redis_port(config),
         missing_certificate(config),
         invalid_compression_level(config),
         missing_data_dir(config),

@@ -178,7 +178,7 @@ const HTTP: [Setting; 3] = [
     ),
 ];
 
-const CLIENTS: [Setting; 19] = [
+const CLIENTS: [Setting; 21] = [
     Setting::new(
         "requirepass",
         "PASSWORD",
@@ -229,9 +229,22 @@ const CLIENTS: [Setting; 19] = [
     Setting::new(
         "sentinel-master",
         "NAME",
-        "Master name reported to clients that discover their server through Redis Sentinel. Most \
-         clients accept any name",
+        "Master name reported to clients that discover their server through Redis Sentinel; the \
+         same on every node",
         field!(sentinel_master, parse_name),
+    ),
+    Setting::new(
+        "sentinel-port",
+        "PORT",
+        "Port on which the node is only a Sentinel, usually 26379. It reports addresses without \
+         a password; 0 disables it",
+        field!(sentinel_port, parse_port),
+    ),
+    Setting::new(
+        "sentinel-tls-port",
+        "PORT",
+        "TLS counterpart of --sentinel-port; 0 disables it",
+        field!(sentinel_tls_port, parse_port),
     ),
     Setting::new(
         "databases",
@@ -512,8 +525,8 @@ const CLUSTER: [Setting; 19] = [
     Setting::new(
         "announce",
         "HOST[:PORT]",
-        "Address to advertise to Redis Cluster clients if they cannot reach the node's own, for \
-         example behind Docker or NAT",
+        "Address to advertise to Redis Cluster and Sentinel clients if they cannot reach the node's \
+         own, for example behind Docker or NAT",
         field!(announce, parse_announce, show_optional),
     ),
     Setting::new(

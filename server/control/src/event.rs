@@ -60,6 +60,11 @@ pub enum Operation {
         /// The node's name or id.
         node: String,
     },
+    /// The same for `SENTINEL FAILOVER`, whose reply is OK.
+    SwitchMaster {
+        /// The master's name.
+        node: String,
+    },
     /// Decommissions the node: its groups migrate away, then it leaves.
     Leave {
         /// The node's name or id.

@@ -55,21 +55,9 @@ pub(crate) async fn run(
             };
             status(&shown, context.member.node, &raft_status)
         }
-        Operation::Failover { node } => {
-            let node = find_node(&cluster, &node)?;
-            let (member, name) = (node.info.member, &node.info.name);
-            let is_replica = cluster.sole_primary().is_some_and(|it| it.member != member);
-            if !is_replica && !can_hand_over(&cluster, member) {
-                return Err(format!(
-                    "no other node has live replicas of the groups that {name} serves"
-                ));
-            }
-            local.commit(vec![Change::Yield { member, is_yielding: true }]).await?;
-            let then = match cluster.is_together() {
-                true => "stays a replica",
-                false => "gets them back after a minute",
-            };
-            format!("node {name} hands over its primaries, and {then}")
+        Operation::Failover { node } => fail_over(local, &cluster, &node).await?,
+        Operation::SwitchMaster { node } => {
+            return fail_over(local, &cluster, &node).await.map(|_| SimpleReply::Ok);
         }
         Operation::Leave { node, dry_run } => {
             let node = find_node(&cluster, &node)?;
@@ -147,6 +135,26 @@ async fn as_seen_before_rejoining(local: &Arc<LocalNode>, latest: &Cluster) -> A
     }
     shown.groups.iter_mut().for_each(|group| group.configuration.primary = None);
     Arc::new(shown)
+}
+
+/// Makes a node hand over its primaries. Describes the outcome.
+async fn fail_over(
+    local: &Arc<LocalNode>,
+    cluster: &Cluster,
+    node: &str,
+) -> Result<String, String> {
+    let node = find_node(cluster, node)?;
+    let (member, name) = (node.info.member, &node.info.name);
+    let is_replica = cluster.sole_primary().is_some_and(|it| it.member != member);
+    if !is_replica && !can_hand_over(cluster, member) {
+        return Err(format!("no other node has live replicas of the groups that {name} serves"));
+    }
+    local.commit(vec![Change::Yield { member, is_yielding: true }]).await?;
+    let then = match cluster.is_together() {
+        true => "stays a replica",
+        false => "gets them back after a minute",
+    };
+    Ok(format!("node {name} hands over its primaries, and {then}"))
 }
 
 /// Tells all survivors that a node is lost, because any of them may be the one that must recover.

@@ -25,6 +25,7 @@ use velodrome_ring::{NodeId, SLOT_COUNT};
 use crate::admin::cluster_stats::of_cluster;
 use crate::admin::discovery::{ClusterInfo, cluster_info, gets_topology};
 use crate::admin::{NO_CLUSTER, container_help};
+use crate::cluster::long_id;
 use crate::session::Session;
 use crate::shard::Shard;
 
@@ -277,7 +278,7 @@ pub(crate) fn cluster_and_self(shard: &Shard) -> (Arc<Cluster>, NodeId) {
 /// The node id reported to clients: 40 digits, of which the first 16 are the node's own id.
 fn id((node, core): Endpoint) -> String {
     match core {
-        None => format!("{node}{node}{:.8}", node.to_string()),
+        None => long_id(node),
         Some(core) => format!("{node}{:024x}", u32::from(core) + 1),
     }
 }

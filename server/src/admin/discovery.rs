@@ -14,10 +14,11 @@
 //! | INFO, then CLUSTER INFO | ioredis, as a cluster client or to probe | neither an error nor a state |
 
 use velodrome_config::{ClusterMode, Config};
+use velodrome_protocol::command::Spec;
 use velodrome_protocol::resp::{Args, Proto};
 
 use crate::mail::batch::Scope;
-use crate::session::Session;
+use crate::session::{SentinelUse, Session};
 
 /// How a client gets the reply to CLUSTER INFO.
 pub(super) enum ClusterInfo {
@@ -25,6 +26,13 @@ pub(super) enum ClusterInfo {
     /// A cluster client fails on an error, and a probe looks for `cluster_state`.
     WithoutState,
     Rejected,
+}
+
+/// Notes what a command about the connection or the node reveals about the client, even if it is denied.
+pub(crate) fn observe_command(session: &mut Session, spec: &Spec) {
+    if matches!(spec.full_name, "config|get" | "client|id") {
+        session.profile_mut().activity.has_inspected = true;
+    }
 }
 
 /// Notes what the sections of INFO reveal about the client.
@@ -72,12 +80,19 @@ pub(super) fn cluster_info(config: &Config, session: &Session) -> ClusterInfo {
     }
 }
 
-/// Whether a client sends SENTINEL MASTERS because it is configured for Sentinel. Others probe
-/// every server with it, and would take one that replies for a Sentinel without data. They name
-/// their connection, and inspect the server first unless they are too old for CLIENT SETINFO.
+/// Whether a client routes its requests by the slot map.
+pub(super) fn is_cluster_client(session: &Session) -> bool {
+    session.options().scope != Scope::Cluster || session.profile().expects_cluster == Some(true)
+}
+
+/// Whether a client sends SENTINEL MASTERS because it is configured for Sentinel. StackExchange.Redis
+/// and RedisInsight probe every server with it, and would take one that replies for a Sentinel without
+/// data. They inspect the server first, which no Sentinel client does. Operators and monitoring
+/// agents do, but on a connection without a name.
 pub(super) fn expects_sentinel(session: &Session) -> bool {
     let profile = session.profile();
-    profile.name.is_empty() || !profile.lib_name.is_empty() && !profile.activity.has_inspected
+    let is_probe = profile.activity.has_inspected && !profile.name.is_empty();
+    !is_probe || profile.is_on_sentinel_port || profile.sentinel_use == SentinelUse::Queries
 }
 
 /// With `--cluster-port 0`, the ordinary port is the cluster port. No program probes over HTTP.
@@ -145,7 +160,13 @@ mod tests {
             ("INFO", true),
             ("CLIENT SETINFO LIB-NAME any", true),
             ("CLIENT SETNAME mine;CLIENT SETINFO LIB-NAME any", true),
-            ("CLIENT SETNAME mine", false),
+            ("CLIENT SETNAME mine", true),
+            ("CLIENT SETNAME mine;SENTINEL MASTERS;INFO", true),
+            ("CLIENT SETNAME mine;CONFIG GET databases", false),
+            (
+                "ACL SETUSER app on nopass +@all -config;AUTH app any;CLIENT SETNAME mine;CONFIG GET databases",
+                false,
+            ),
             ("CLIENT SETNAME mine;CLIENT SETINFO LIB-NAME any;CLIENT ID", false),
             ("CLIENT SETNAME mine;CLIENT SETINFO LIB-NAME any;CONFIG GET timeout", false),
             ("CLIENT SETNAME mine;CLIENT SETINFO LIB-NAME any;INFO", false),

@@ -8,6 +8,7 @@ use velodrome_protocol::REDIS_VERSION;
 use velodrome_protocol::command::Hello;
 use velodrome_protocol::resp::Encoder;
 
+use crate::admin::sentinel::SentinelView;
 use crate::session::Session;
 use crate::shard::Shard;
 use crate::shard::node_state::AWAITS_CLUSTER;
@@ -76,7 +77,9 @@ pub(crate) fn hello(
                 return out.error(text);
             }
         }
-        None if session.user().is_none() => return out.error(HELLO_NOAUTH),
+        None if session.user().is_none() && !session.profile().is_on_sentinel_port => {
+            return out.error(HELLO_NOAUTH);
+        }
         None => {}
     }
     if let Some(name) = hello.name {
@@ -84,14 +87,18 @@ pub(crate) fn hello(
     }
     session.options_mut().proto = hello.version.unwrap_or(session.proto());
     out.set_proto(session.proto());
-    out.map(7);
+    let is_sentinel = session.profile().is_on_sentinel_port;
+    out.map(if is_sentinel { 6 } else { 7 });
     // redis-py enables some features only for servers of this name. INFO identifies Velodrome.
     out.field("server").bulk_str("redis");
     out.field("version").bulk_str(REDIS_VERSION);
     out.field("proto").integer(session.proto().number());
     out.field("id").integer(session.id() as i64);
-    out.field("mode").bulk_str("standalone");
-    out.field("role").bulk_str("master");
+    out.field("mode").bulk_str(if is_sentinel { "sentinel" } else { "standalone" });
+    if !is_sentinel {
+        let is_replica = SentinelView::of(&shard.env, session).reports_replica();
+        out.field("role").bulk_str(if is_replica { "replica" } else { "master" });
+    }
     out.field("modules").array(0);
 }
 

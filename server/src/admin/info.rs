@@ -13,6 +13,7 @@ use velodrome_protocol::resp::Encoder;
 
 use crate::admin::sections;
 use crate::admin::sections::InfoContext;
+use crate::admin::sentinel::SentinelView;
 use crate::pubsub::count_names;
 use crate::shard::Shard;
 use crate::shard::node_state::AWAITS_CLUSTER;
@@ -40,12 +41,16 @@ const SECTIONS: [Section; 17] = [
     ("Shards", true, sections::shards),
 ];
 
+/// With "Server", the only section on the Sentinel port.
+const SENTINEL: Section = ("Sentinel", true, sections::sentinel);
+
 /// INFO: writes the requested sections. `reports` has each shard's subscriptions and errors
 /// (`Shard::info_report`); everything else comes from the published metrics.
 pub(crate) fn info<'a>(
     shard: &Shard,
     requested: &[Vec<u8>],
     is_cluster_enabled: bool,
+    sentinel: Option<&SentinelView<'_>>,
     reports: impl Iterator<Item = &'a str>,
     out: &mut Encoder<'_>,
 ) {
@@ -65,6 +70,7 @@ pub(crate) fn info<'a>(
     let context = InfoContext {
         shard,
         is_cluster_enabled,
+        sentinel,
         process: LazyCell::new(Process::read),
         shards: &shards,
         sum: &sum,
@@ -73,7 +79,14 @@ pub(crate) fn info<'a>(
         subscribed: count_names(names.into_iter()),
     };
     let mut text = String::with_capacity(8192);
-    for (name, is_default, write) in SECTIONS {
+    let sections = if sentinel.is_some_and(SentinelView::is_on_sentinel_port) {
+        [&SECTIONS[..1], &[SENTINEL]].concat()
+    } else {
+        // Exporters take a server for a Sentinel if `INFO all` has that section.
+        let is_named = requested.iter().any(|name| name.eq_ignore_ascii_case(b"sentinel"));
+        SECTIONS.into_iter().chain(is_named.then_some(SENTINEL)).collect()
+    };
+    for (name, is_default, write) in sections {
         if is_requested(requested, name, is_default) && (knows_keyspace || name != "Keyspace") {
             if !text.is_empty() {
                 text.push_str("\r\n");

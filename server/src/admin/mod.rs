@@ -39,12 +39,13 @@ use crate::shard::env::Env;
 use crate::shard::host::NO_SCRIPT;
 
 pub(crate) use cluster::{cluster_stats, moved, operation_of};
-pub(crate) use discovery::{is_cluster_enabled, observe_info};
+pub(crate) use discovery::{is_cluster_enabled, observe_command, observe_info};
 pub(crate) use functions::change_of;
 pub(crate) use info::info;
 pub(crate) use latency::histograms;
 pub(crate) use memcached::stats as memcached_stats;
 pub(crate) use memory::memory;
+pub(crate) use sentinel::{SentinelView, failover_operation};
 
 /// What happens to the connection after the reply is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,10 +71,6 @@ pub(crate) fn run_on_connection(
     command: &Command<'_>,
     out: &mut Encoder<'_>,
 ) -> After {
-    if let Command::Config(ConfigCommand::Get { .. }) | Command::Client(ClientCommand::Id) = command
-    {
-        session.profile_mut().activity.has_inspected = true;
-    }
     match command {
         Command::Ping { message } if session.in_subscriber_mode() => {
             out.array(2);
@@ -137,15 +134,9 @@ pub(crate) fn run_on_connection(
             }
         }
         Command::Cluster(command) => cluster::cluster(shard, session, command, out),
-        Command::Role if let Some((host, port)) = sentinel::other_primary(shard, session) => {
-            out.array(5);
-            out.bulk_str("slave");
-            out.bulk_str(&host);
-            out.integer(port.into());
-            out.bulk_str("connected");
-            out.integer(0);
-        }
-        Command::Sentinel(command) => sentinel::sentinel(shard, session, *command, out),
+        Command::Role => SentinelView::of(&shard.env, session).role(out),
+        Command::Sentinel(SentinelCommand::Help) => container_help(b"sentinel", out),
+        Command::Sentinel(command) => sentinel::sentinel(&mut shard.env, session, *command, out),
         Command::Memcached(command) => {
             return memcached::run_on_connection(shard, session, command, out);
         }
@@ -161,7 +152,6 @@ pub(crate) fn run_for_script(shard: &Shard, command: &Command<'_>, out: &mut Enc
         | Command::Echo { .. }
         | Command::Time
         | Command::LastSave
-        | Command::Role
         | Command::Command(_)
         | Command::Help { .. } => run_on_node(shard, command, out),
         Command::Sentinel(SentinelCommand::Help) => container_help(b"sentinel", out),
@@ -201,12 +191,6 @@ fn run_on_node(shard: &Shard, command: &Command<'_>, out: &mut Encoder<'_>) {
             let saved_ms = snapshots.map_or(0, |it| it.last.wall_ms.load(Ordering::Relaxed));
             let started_ms = ctx.to_wall_ms(node_state.started_ms);
             out.integer(if saved_ms > 0 { saved_ms } else { started_ms } as i64 / 1000);
-        }
-        Command::Role => {
-            out.array(3);
-            out.bulk_str("master");
-            out.integer(0);
-            out.array(0);
         }
         Command::Command(command) => {
             if let Err(error) = metadata::encode(out, *command) {

@@ -15,6 +15,7 @@ use velodrome_process::usage::Process;
 use velodrome_protocol::REDIS_VERSION;
 
 use crate::admin::cluster::cluster_and_self;
+use crate::admin::sentinel::SentinelView;
 use crate::durability::aof::Aof;
 use crate::durability::snapshot::{LastSnapshot, SnapshotHost, Snapshots};
 use crate::shard::Shard;
@@ -25,6 +26,8 @@ pub(crate) struct InfoContext<'a> {
     pub(crate) shard: &'a Shard,
     /// Whether the client is to find a Redis Cluster.
     pub(crate) is_cluster_enabled: bool,
+    /// `None` if the client is not at hand.
+    pub(crate) sentinel: Option<&'a SentinelView<'a>>,
     /// Reading it takes longer than writing most sections.
     pub(crate) process: LazyCell<Process>,
     pub(crate) shards: &'a [Snapshot],
@@ -82,7 +85,8 @@ pub(crate) fn server(text: &mut String, context: &InfoContext<'_>) {
     field(text, "redis_git_dirty", 0);
     field(text, "redis_build_id", concat!("velodrome-", env!("CARGO_PKG_VERSION")));
     field(text, "velodrome_version", env!("CARGO_PKG_VERSION"));
-    field(text, "redis_mode", "standalone");
+    let is_sentinel = context.sentinel.is_some_and(SentinelView::is_on_sentinel_port);
+    field(text, "redis_mode", if is_sentinel { "sentinel" } else { "standalone" });
     field(text, "os", &context.process.system);
     field(text, "arch_bits", usize::BITS);
     field(text, "multiplexing_api", driver);
@@ -312,14 +316,21 @@ pub(crate) fn turns(text: &mut String, context: &InfoContext<'_>) {
 
 pub(crate) fn replication(text: &mut String, context: &InfoContext<'_>) {
     let (cluster, me) = cluster_and_self(context.shard);
-    // Every node accepts writes, and some clients refuse to send them to any other role.
-    field(text, "role", "master");
+    let is_replica = context.sentinel.is_some_and(SentinelView::reports_replica);
+    field(text, "role", if is_replica { "slave" } else { "master" });
     if let Some(primary) = cluster.sole_primary() {
         field(text, "primary_node", &primary.name);
         field(text, "primary_host", &primary.client_host);
         field(text, "primary_port", primary.resp_port);
     }
-    field(text, "connected_slaves", cluster.peers(me).filter(|p| !p.is_down).count());
+    field(
+        text,
+        "connected_slaves",
+        cluster.peers(me).filter(|p| !is_replica && !p.is_down).count(),
+    );
+    for (name, value) in context.sentinel.into_iter().flat_map(SentinelView::replication_fields) {
+        field(text, &name, value);
+    }
     field(text, "master_failover_state", "no-failover");
     field(text, "master_replid", &context.shard.env.node_state.run_id);
     field(text, "master_replid2", "0".repeat(40));
@@ -331,6 +342,18 @@ pub(crate) fn replication(text: &mut String, context: &InfoContext<'_>) {
     field(text, "repl_backlog_size", 0);
     field(text, "repl_backlog_first_byte_offset", 0);
     field(text, "repl_backlog_histlen", 0);
+}
+
+pub(crate) fn sentinel(text: &mut String, context: &InfoContext<'_>) {
+    field(text, "sentinel_masters", 1);
+    field(text, "sentinel_tilt", 0);
+    field(text, "sentinel_tilt_since_seconds", -1);
+    field(text, "sentinel_running_scripts", 0);
+    field(text, "sentinel_scripts_queue_length", 0);
+    field(text, "sentinel_simulate_failure_flags", 0);
+    if let Some(view) = context.sentinel {
+        field(text, "master0", view.master_summary());
+    }
 }
 
 pub(crate) fn cpu(text: &mut String, context: &InfoContext<'_>) {

@@ -11,3 +11,10 @@ pub(crate) mod replication;
 pub(crate) mod shortages;
 pub(crate) mod slices;
 pub(crate) mod window;
+
+use velodrome_ring::NodeId;
+
+/// A node's id for clients, who expect 40 digits. The first 16 are the id itself.
+pub(crate) fn long_id(node: NodeId) -> String {
+    format!("{node}{node}{:.8}", node.to_string())
+}

@@ -5,6 +5,7 @@
 //! order.
 
 use std::collections::VecDeque;
+use std::net::IpAddr;
 use std::ops::Range;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
@@ -280,6 +281,8 @@ pub(crate) enum Message {
     NoSubscribers { asked_ms: u64 },
     /// Something to log about a client of the receiver.
     Report { conn: ConnId, client: u64, report: Report },
+    /// A Sentinel client on this host has been given the address of the receiver's node.
+    Referral { host: IpAddr },
     // Add new inter-node messages here (see `server/control/src/features.rs`).
     // The variants below never leave the node. Skipped variants must come last, because serde
     // numbers the others differently when serialising and deserialising.

@@ -14,14 +14,16 @@ pub(crate) struct ListenerKind {
 pub(crate) enum Service {
     Redis(Scope),
     Memcached,
+    Sentinel,
 }
 
 impl ListenerKind {
-    const SERVICES: [Service; 4] = [
+    const SERVICES: [Service; 5] = [
         Service::Redis(Scope::Cluster),
         Service::Redis(Scope::Node),
         Service::Redis(Scope::Core),
         Service::Memcached,
+        Service::Sentinel,
     ];
 
     /// The listener id under which the driver reports connections of this kind.
@@ -38,7 +40,7 @@ impl ListenerKind {
     pub(crate) fn scope(self) -> Scope {
         match self.service {
             Service::Redis(scope) => scope,
-            Service::Memcached => Scope::Cluster,
+            Service::Memcached | Service::Sentinel => Scope::Cluster,
         }
     }
 }

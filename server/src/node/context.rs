@@ -68,7 +68,7 @@ impl NodeContext {
         }
         node_state.certificates.configure(&config)?;
         node_state.run_id = new_secret(RUN_ID_LEN)?;
-        node_state.node_id = format!("{node}{node}{:.8}", node.to_string());
+        node_state.node_id = crate::cluster::long_id(node);
         (node_state.node, node_state.name) = (node, node_id);
         node_state.resp_port = config.resp_port;
         node_state.config_file = config_file;

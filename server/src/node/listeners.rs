@@ -72,6 +72,8 @@ pub(crate) fn bind(
     let mut others = vec![
         (config.tls_port, "--tls-port", redis, true),
         (config.memcached_tls_port, "--memcached-tls-port", memcached, true),
+        (config.sentinel_port, "--sentinel-port", Service::Sentinel, false),
+        (config.sentinel_tls_port, "--sentinel-tls-port", Service::Sentinel, true),
     ];
     if has_cluster_port(config) && config.cluster_client_port.is_some() {
         others.push((config.cluster_port(), "--cluster-port", cluster, false));
@@ -191,6 +193,8 @@ pub(crate) fn describe(config: &Config) -> String {
         ("rediss://", config.tls_port, ""),
         ("memcached://", config.memcached_port, ""),
         ("memcached+tls://", config.memcached_tls_port, ""),
+        ("redis+sentinel://", config.sentinel_port, ""),
+        ("rediss+sentinel://", config.sentinel_tls_port, ""),
         ("http://", config.http_port, "/"),
         ("https://", config.http_tls_port, "/"),
     ];

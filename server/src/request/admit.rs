@@ -34,6 +34,18 @@ const MONITORS: &str = "ERR Replica can't interact with the keyspace";
 const LISTENS: &str = "only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this \
                        context";
 
+const ONLY_SENTINEL: &str =
+    "ERR unknown command on the Sentinel port: ask it for the master, or use the Redis port";
+
+/// The commands of the Sentinel port. All but the administrative ones need no password there.
+fn serves_sentinel_clients(spec: &Spec) -> bool {
+    match spec.full_name.split_once('|').unwrap_or((spec.full_name, "")) {
+        ("client", name) => matches!(name, "getname" | "id" | "info" | "setinfo" | "setname"),
+        ("auth" | "command" | "hello" | "info" | "ping" | "quit" | "role" | "sentinel", _) => true,
+        (name, _) => matches!(name, "subscribe" | "psubscribe" | "unsubscribe" | "punsubscribe"),
+    }
+}
+
 /// Commands that run at once even within MULTI.
 fn runs_within_multi(spec: &Spec) -> bool {
     spec.flags.contains(flags::NOSCRIPT)
@@ -118,6 +130,9 @@ impl Shard {
             Ok(spec) => spec,
             Err(error) => return Verdict::Refused(Spec::lookup(args), error),
         };
+        if session.profile().is_on_sentinel_port && !serves_sentinel_clients(spec) {
+            return Verdict::Refused(Some(spec), CommandError::Static(ONLY_SENTINEL));
+        }
         let queues = session.queued().is_some() && !runs_within_multi(spec);
         let has_obstacles = self.restricted || session.topics().is_some() || session.is_limited();
         let verdict = if has_obstacles {

@@ -3,7 +3,7 @@
 
 use velodrome_access::users::Edit;
 use velodrome_control::Operation;
-use velodrome_protocol::command::{ClientCommand, Command};
+use velodrome_protocol::command::{ClientCommand, Command, SentinelCommand};
 use velodrome_protocol::resp::Encoder;
 use velodrome_transactions::Call;
 
@@ -48,6 +48,7 @@ impl Shard {
     }
 
     fn run_and_reply(&mut self, session: &mut Session, call: &Call<'_>, wire: &mut impl Wire) {
+        admin::observe_command(session, call.spec);
         let mut reply = self.new_reply();
         let out = &mut reply.encoder(session.proto());
         let reserve = |shard: &mut Self, session: &mut Session| {
@@ -95,6 +96,9 @@ impl Shard {
         let is_clustered = self.env.config.is_clustered();
         let operation = match command {
             Command::Cluster(command) if is_clustered => admin::operation_of(command).map(Ok),
+            Command::Sentinel(SentinelCommand::Failover { name }) => {
+                Some(admin::failover_operation(&self.env, session, name))
+            }
             Command::Acl(command) => Edit::of(command)
                 .filter(|edit| is_clustered || edit.needs_disk())
                 .map(|edit| Ok(Operation::Users(edit))),

@@ -4,6 +4,7 @@ use velodrome_protocol::command::{CommandError, Spec};
 use velodrome_protocol::resp::{ArgumentRange, ProtocolError};
 use velodrome_transactions::Reply;
 
+use crate::admin;
 use crate::limits::REPLY_COPIED_BYTES_MAX;
 use crate::mail::batch::{Request, Ticket};
 use crate::mail::deferred::DeferredReply;
@@ -110,6 +111,7 @@ impl Shard {
         } else if let Some(queued) = session.queued_mut() {
             queued.has_error = true;
         }
+        spec.into_iter().for_each(|spec| admin::observe_command(session, spec));
         self.record_rejection(spec, &text);
         // It has no time to log.
         self.env.metrics.runs_elsewhere = true;

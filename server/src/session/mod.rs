@@ -57,6 +57,17 @@ pub(crate) enum ReplyMode {
     Skipping,
 }
 
+/// What a connection has to do with Sentinel.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum SentinelUse {
+    #[default]
+    None,
+    /// A Sentinel has sent the client to this node; see `sentinel/referrals.rs`.
+    Referred,
+    /// The client uses this node as a Sentinel.
+    Queries,
+}
+
 /// The commands queued between MULTI and EXEC.
 #[derive(Debug, Default)]
 pub(crate) struct MultiQueue {
@@ -167,6 +178,10 @@ pub(crate) struct Profile {
     pub(crate) export_permit: Option<Sender<()>>,
     /// It connected to the memcached port.
     pub(crate) is_memcached: bool,
+    pub(crate) is_on_sentinel_port: bool,
+    pub(crate) sentinel_use: SentinelUse,
+    /// The name by which it has asked for the master, unless that is `--sentinel-master`.
+    pub(crate) master_name: Option<String>,
     pub(crate) is_encrypted: bool,
     pub(crate) no_evict: bool,
     /// CLIENT CAPA REDIRECT. It is only reported: a node forwards requests instead.
@@ -242,6 +257,8 @@ pub(crate) struct Session {
     warned_unread: bool,
     /// The connection closes after its last reply.
     closing: bool,
+    /// The client belongs on another node. Its connection closes as soon as that loses nothing.
+    is_leaving: bool,
     /// Since when the peer has not read any of its replies.
     slow_since_ms: Option<u64>,
     /// Bytes that the peer had read at the last check.
@@ -278,6 +295,7 @@ impl Session {
             is_unrestricted: false,
             warned_unread: false,
             closing: false,
+            is_leaving: false,
             slow_since_ms: None,
             sent_total: 0,
             last_command: None,
@@ -292,8 +310,9 @@ impl Session {
     /// Gives the connection a user's permissions; `None` revokes them all.
     pub(crate) fn log_in(&mut self, user: Option<Arc<User>>) {
         (self.user, self.profile.client, self.is_unrestricted) = (user, None, false);
-        self.is_unrestricted =
-            self.user.as_ref().is_some_and(|it| it.is_unrestricted()) && !self.is_limited();
+        self.is_unrestricted = self.user.as_ref().is_some_and(|it| it.is_unrestricted())
+            && !self.is_limited()
+            && !self.profile.is_on_sentinel_port;
     }
 
     /// Sets or removes the connection's rate limit.
@@ -433,6 +452,24 @@ impl Session {
     /// Closes the connection after its last reply.
     pub(crate) fn close(&mut self) {
         self.closing = true;
+    }
+
+    pub(crate) fn set_leaving(&mut self, is_leaving: bool) {
+        self.is_leaving = is_leaving;
+    }
+
+    /// Whether every request that has arrived has its reply, and no later one depends on this connection.
+    #[cold]
+    fn is_at_rest(&self) -> bool {
+        self.replies.is_empty()
+            && self.wait == Wait::None
+            && self.inbound.input.is_none()
+            && self.inbound.pending.is_empty()
+            && self.options.reply_mode == ReplyMode::On
+            && self.queued.is_none()
+            && self.watching.is_empty()
+            && self.topics.is_none()
+            && !self.profile.is_monitor
     }
 
     #[inline]

@@ -148,6 +148,8 @@ pub(crate) fn flush_replies(session: &mut Session, wire: &mut impl Wire) {
     send_ready(session, wire);
     if session.replies.is_empty() {
         session.end_wait_for_replies();
+        // A client that waits for each reply has no request on its way now.
+        session.closing |= session.is_leaving && session.is_at_rest();
     }
     cork_while_waiting(session, wire);
     if session.closing

@@ -1,7 +1,8 @@
 //! Whether a client is idle, slow or stuck, from what it has sent and read at each tick.
 
 use crate::limits::{
-    HANDSHAKE_MS_MAX, OUTPUT_SLOW_BYTES, OUTPUT_SLOW_MS_MAX, STUCK_MS_MIN, UNREAD_WARN_MS,
+    HANDSHAKE_MS_MAX, LEAVING_IDLE_MS, OUTPUT_SLOW_BYTES, OUTPUT_SLOW_MS_MAX, STUCK_MS_MIN,
+    UNREAD_WARN_MS,
 };
 use crate::session::Session;
 use crate::session::wire::Wire;
@@ -29,16 +30,26 @@ impl Session {
         let since = |then_ms: u64| now_ms.saturating_sub(then_ms);
         let is_slow = self.slow_since_ms.is_some_and(|it| since(it) > OUTPUT_SLOW_MS_MAX);
         let is_listening = self.profile.is_monitor || self.topics.is_some();
-        let idle_ms = since(self.inbound.active_ms.max(self.profile.busy_ms));
+        let idle_ms = self.idle_ms(now_ms);
+        let may_stay = self.user.is_some() || self.profile.is_on_sentinel_port;
         if is_slow && self.profile.unread_bytes > OUTPUT_SLOW_BYTES && self.topics.is_none() {
             Some("unread output for too long")
-        } else if self.user.is_none() && since(self.inbound.active_ms) > HANDSHAKE_MS_MAX {
+        } else if !may_stay && since(self.inbound.active_ms) > HANDSHAKE_MS_MAX {
             Some("no authentication in time")
         } else if timeout_ms > 0 && idle_ms > timeout_ms && !is_listening && !self.profile.is_http {
             Some("idle")
         } else {
             None
         }
+    }
+
+    /// Whether a connection that is leaving can be closed without waiting for another request.
+    pub(crate) fn is_idle_and_leaving(&self, now_ms: u64) -> bool {
+        self.is_leaving && self.idle_ms(now_ms) >= LEAVING_IDLE_MS && self.is_at_rest()
+    }
+
+    fn idle_ms(&self, now_ms: u64) -> u64 {
+        now_ms.saturating_sub(self.inbound.active_ms.max(self.profile.busy_ms))
     }
 
     /// Whether the client has kept memory for too long without progress. Reading is not enough for

@@ -60,6 +60,7 @@ impl Shard {
             + self.store.consumers().watch.memory_bytes()
             + self.store.consumers().readers.memory_bytes()
             + self.worker.pubsub().subscriptions.memory_bytes()
+            + self.worker.pubsub().on_sentinel_port.memory_bytes()
             + self.env.links.lanes_bytes;
         self.client_memory.sessions_bytes
             + table_bytes

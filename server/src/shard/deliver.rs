@@ -532,6 +532,9 @@ impl Shard {
                 self.take_long_reply(conn, reply_index, reply, wire);
             }
             Message::Report { conn, client, report } => self.take_report(conn, client, &report),
+            Message::Referral { host } => {
+                self.env.node_state.referrals.lock().add(host, self.env.ctx.now_ms)
+            }
             Message::Denied { client, denial } => {
                 self.worker.deny_in_transaction(&self.env, &client, &denial)
             }

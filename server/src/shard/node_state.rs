@@ -28,6 +28,8 @@ use crate::durability::aof::Aof;
 use crate::durability::snapshot::{SnapshotHost, Snapshots};
 use crate::limits::{MAPPINGS_DEFAULT, NO_QUORUM_WAIT_MS_MAX, RETRY_WAIT_MS_MAX};
 use crate::pubsub::interest::Silence;
+use crate::sentinel::referrals::Referrals;
+use crate::sentinel::topology::Topology;
 use crate::shard::client_budget::ClientUsage;
 use crate::shard::memory_pool::Pool;
 use crate::shard::scripts::ScriptSources;
@@ -115,6 +117,7 @@ pub(crate) struct NodeState {
     /// Clients with subscriptions.
     pub(crate) subscribers: PerShard,
     pub(crate) silence: Silence,
+    pub(crate) referrals: Mutex<Referrals>,
     /// The alerts that are firing, for the other nodes.
     pub(crate) alerts: Mutex<Vec<Alert>>,
     /// The server log has warned that queues may be evicted.
@@ -213,6 +216,17 @@ impl NodeState {
         let reported = self.cluster.lock().reported.clone();
         let standalone = || Arc::new(Cluster::alone(self.info(config, "127.0.0.1")));
         reported.unwrap_or_else(|| self.standalone.get_or_init(standalone).clone())
+    }
+
+    /// The cluster in Sentinel's terms; `None` unless the node has joined one.
+    pub(crate) fn cluster_topology(&self) -> Option<Arc<Topology>> {
+        self.cluster.lock().topology.clone()
+    }
+
+    /// The same, with a standalone node as its own master.
+    pub(crate) fn topology(&self, config: &Config) -> Arc<Topology> {
+        self.cluster_topology()
+            .unwrap_or_else(|| Arc::new(Topology::standalone(self.info(config, "127.0.0.1"))))
     }
 
     /// Whether the node has joined a cluster. False while it is still waiting for peers.
@@ -364,12 +378,14 @@ struct ClusterView {
     unreachable: BTreeSet<NodeId>,
     /// `committed` with the `unreachable` nodes marked as down.
     reported: Option<Arc<Cluster>>,
+    topology: Option<Arc<Topology>>,
 }
 
 impl ClusterView {
     fn refresh(&mut self) {
         let committed = self.committed.as_ref();
         self.reported = committed.map(|it| status::with_unreachable(it, &self.unreachable));
+        self.topology = committed.and_then(|it| Topology::of(it, &self.unreachable)).map(Arc::new);
     }
 }
 

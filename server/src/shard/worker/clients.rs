@@ -14,7 +14,7 @@ use crate::mail::listener_kind::{ListenerKind, Service};
 use crate::session::input::Inbound;
 use crate::session::output::flush_replies;
 use crate::session::wire::Wire;
-use crate::session::{MultiQueue, Profile, Session};
+use crate::session::{MultiQueue, Profile, SentinelUse, Session};
 use crate::shard::env::Env;
 use crate::shard::node_state::NodeState;
 use crate::shard::worker::Worker;
@@ -68,6 +68,12 @@ impl Worker {
     pub(crate) fn open(&mut self, env: &Env, conn: ConnId, mut profile: Profile, scope: Scope) {
         profile.connected_ms = env.ctx.now_ms;
         profile.activity = Activity::new(env.ctx.now_ms);
+        let is_on_redis_port =
+            scope == Scope::Cluster && !(profile.is_memcached || profile.is_on_sentinel_port);
+        if is_on_redis_port && env.node_state.referrals.lock().claim(&profile.peer, env.ctx.now_ms)
+        {
+            profile.sentinel_use = SentinelUse::Referred;
+        }
         let user = self.first_user(&profile);
         let mut session = Session::new(conn, env.node_state.next_client_id(env.id), profile);
         session.log_in(user);
@@ -210,7 +216,7 @@ pub(crate) fn send_max_clients_error(socket: &OwnedFd, listener: ListenerKind) {
     let text: &[u8] = match listener.service {
         // A TLS client cannot read a plaintext error.
         _ if listener.is_encrypted => return,
-        Service::Redis(_) => b"-ERR max number of clients reached\r\n",
+        Service::Redis(_) | Service::Sentinel => b"-ERR max number of clients reached\r\n",
         Service::Memcached => b"ERROR Too many open connections\r\n",
     };
     // The client may already be gone.
@@ -227,8 +233,9 @@ pub(crate) fn profile(socket: &OwnedFd, listener: ListenerKind) -> Profile {
     let peer =
         if unix { local_text.clone() } else { format_address(socket.peer_addr().ok().as_ref()) };
     let is_memcached = listener.service == Service::Memcached;
-    let is_encrypted = listener.is_encrypted;
-    Profile { peer, local: local_text, is_memcached, is_encrypted, ..Profile::default() }
+    let is_on_sentinel_port = listener.service == Service::Sentinel;
+    let (local, is_encrypted) = (local_text, listener.is_encrypted);
+    Profile { peer, local, is_memcached, is_on_sentinel_port, is_encrypted, ..Profile::default() }
 }
 
 /// Describes a connection from the HTTP thread, which authenticates its own clients.

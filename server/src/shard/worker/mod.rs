@@ -8,6 +8,7 @@
 //! | `slow_clients` | clients that are idle, or do not read |
 //! | `lost_replies` | clients whose replies a failover has taken |
 //! | `pubsub`, `tracking`, `monitors` | messages that clients have not asked for one by one |
+//! | `sentinel` | clients that must move to a new master |
 
 pub(crate) mod backlog;
 pub(crate) mod clients;
@@ -15,17 +16,20 @@ pub(crate) mod forwarding;
 pub(crate) mod lost_replies;
 mod monitors;
 mod pubsub;
+mod sentinel;
 pub(crate) mod slow_clients;
 mod tracking;
 mod users;
 mod waits;
 
 use std::rc::Rc;
+use std::sync::Arc;
 
 use velodrome_access::Access;
 use velodrome_control::Operation;
 
 use crate::mail::batch::Ticket;
+use crate::sentinel::topology::Topology;
 use crate::shard::env::Env;
 use crate::shard::host::ShardHost;
 use crate::shard::worker::clients::Sessions;
@@ -47,6 +51,8 @@ pub(crate) struct Worker {
     host: Rc<ShardHost>,
     pubsub: PubSub,
     tracking: TrackingClients,
+    /// What the subscribers of Sentinel's events know.
+    announced_topology: Option<Arc<Topology>>,
 }
 
 impl Worker {
@@ -60,6 +66,7 @@ impl Worker {
             host: Rc::new(ShardHost::new(env.node_state.clone())),
             pubsub: PubSub::default(),
             tracking: TrackingClients::default(),
+            announced_topology: None,
         }
     }
 

@@ -5,7 +5,7 @@ use velodrome_net::ConnId;
 use velodrome_protocol::command::Topic;
 use velodrome_protocol::resp::{Args, Encoder, Proto};
 
-use crate::limits::PUBLISHED_BYTES_MAX;
+use crate::limits::{PUBLISHED_BYTES_MAX, SENTINEL_SUBSCRIPTION_BYTES_MAX};
 use crate::mail::batch::{Message, Scope, Ticket};
 use crate::pubsub::{Publication, Subscriptions};
 use crate::session::Session;
@@ -22,6 +22,8 @@ const TOO_MANY_SUBSCRIPTIONS: &str =
 #[derive(Debug, Default)]
 pub(crate) struct PubSub {
     pub(crate) subscriptions: Subscriptions,
+    /// These receive Sentinel's events, and nothing that clients publish.
+    pub(crate) on_sentinel_port: Subscriptions,
     counts: HashMap<u32, ReceiverCount>,
     next_count: u32,
 }
@@ -36,6 +38,13 @@ struct ReceiverCount {
 }
 
 impl PubSub {
+    fn table_of(&mut self, session: &Session) -> &mut Subscriptions {
+        match session.profile().is_on_sentinel_port {
+            true => &mut self.on_sentinel_port,
+            false => &mut self.subscriptions,
+        }
+    }
+
     /// Messages whose receivers are being counted.
     #[cfg(test)]
     pub(crate) fn pending_counts(&self) -> usize {
@@ -53,8 +62,11 @@ impl Worker {
         names: Args<'_>,
         out: &mut Encoder<'_>,
     ) {
-        let subscriptions = &self.pubsub.subscriptions;
-        let bytes_max = env.client_budget.table_bytes_max(subscriptions.memory_bytes());
+        let subscriptions = self.pubsub.table_of(session);
+        let mut bytes_max = env.client_budget.table_bytes_max(subscriptions.memory_bytes());
+        if session.profile().is_on_sentinel_port {
+            bytes_max = bytes_max.min(SENTINEL_SUBSCRIPTION_BYTES_MAX);
+        }
         if !subscriptions.has_capacity(session.topics(), names, bytes_max) {
             return out.error(TOO_MANY_SUBSCRIPTIONS);
         }
@@ -64,7 +76,7 @@ impl Worker {
         let (conn, topics) = (session.conn(), session.topics_mut().get_or_insert_default());
         let kind = ["subscribe", "psubscribe", "ssubscribe"][topic as usize];
         for name in names.iter() {
-            self.pubsub.subscriptions.add(conn, topics, topic, name);
+            subscriptions.add(conn, topics, topic, name);
             write_confirmation(out, kind, Some(name), topics.count(topic));
         }
     }
@@ -84,7 +96,7 @@ impl Worker {
         let kind = ["unsubscribe", "punsubscribe", "sunsubscribe"][topic as usize];
         let all = if names.is_empty() { topics.names(topic) } else { Vec::new() };
         for name in names.iter().chain(all.iter().map(|name| &name[..])) {
-            self.pubsub.subscriptions.remove(session.conn(), &mut topics, topic, name);
+            self.pubsub.table_of(session).remove(session.conn(), &mut topics, topic, name);
             write_confirmation(out, kind, Some(name), topics.count(topic));
         }
         if names.is_empty() && all.is_empty() {
@@ -102,7 +114,7 @@ impl Worker {
         let Some(mut topics) = session.topics_mut().take() else { return };
         for topic in [Topic::Channel, Topic::Pattern, Topic::ShardChannel] {
             for name in topics.names(topic) {
-                self.pubsub.subscriptions.remove(session.conn(), &mut topics, topic, &name);
+                self.pubsub.table_of(session).remove(session.conn(), &mut topics, topic, &name);
             }
         }
         env.node_state.subscribers.sub(env.id, 1);

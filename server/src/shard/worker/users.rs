@@ -37,7 +37,10 @@ impl Worker {
         args: Args<'_>,
     ) -> Option<CommandError> {
         let Some(user) = session.user() else {
-            return (!spec.flags.contains(flags::NO_AUTH)).then_some(CommandError::Static(NOAUTH));
+            // Few Sentinel clients are given a password for their Sentinels.
+            let is_open = spec.flags.contains(flags::NO_AUTH)
+                || session.profile().is_on_sentinel_port && !spec.flags.contains(flags::ADMIN);
+            return (!is_open).then_some(CommandError::Static(NOAUTH));
         };
         if session.is_unrestricted() {
             return None;

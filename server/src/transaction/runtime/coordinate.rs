@@ -602,10 +602,13 @@ impl Shard {
                     Recipient::Client { conn, .. } => self.worker.session(conn),
                     _ => None,
                 };
+                let session = session.as_deref();
                 let is_cluster =
                     session.is_some_and(|it| admin::is_cluster_enabled(&self.env.config, it));
+                let sentinel = session.map(|it| admin::SentinelView::of(&self.env, it));
                 let sections: Vec<_> = sections.iter().map(<[u8]>::to_vec).collect();
-                admin::info(self, &sections, is_cluster, parts.iter().map(|it| it.text()), out);
+                let reports = parts.iter().map(|it| it.text());
+                admin::info(self, &sections, is_cluster, sentinel.as_ref(), reports, out);
             }
             (_, Command::Latency(LatencyCommand::Histogram { commands })) => {
                 let names: Vec<_> = commands.iter().map(<[u8]>::to_vec).collect();
