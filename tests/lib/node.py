@@ -137,6 +137,7 @@ class NodeConfig:
     password: str | None = None
     redis: str = "redis-server"
     cluster: bool = False  # cluster mode of Redis; Velodrome always serves cluster clients
+    has_sentinel_port: bool = False
 
     def __str__(self) -> str:
         if self.velodrome:
@@ -156,6 +157,10 @@ class Node:
         self.port = free_port()
         self.memcached_port = free_port() if self.is_velodrome else 0
         self.http_port = free_port() if http else 0
+        # It must be equally far from the Redis port on all nodes, so it takes the cluster port's number.
+        self.sentinel_port = self.port + CLUSTER_PORT_OFFSET if config.has_sentinel_port else 0
+        if self.sentinel_port:
+            flags = [*flags, f"--sentinel-port={self.sentinel_port}", f"--cluster-port={free_port()}"]
         self.directory = pathlib.Path(tempfile.mkdtemp(prefix="velodrome-test-"))
         self.unix_socket = self.directory / "socket"
         self._flags = list(flags)
@@ -274,8 +279,9 @@ class Cluster:
         flags: Callable[[int], Sequence[str]] = lambda _: (),
         http: bool = False,
         primaries: str | None = "spread",
+        has_sentinel_port: bool = False,
     ) -> None:
-        config = NodeConfig(velodrome=velodrome, shards=shards)
+        config = NodeConfig(velodrome=velodrome, shards=shards, has_sentinel_port=has_sentinel_port)
         peer_ports = [free_port() for _ in range(count)]
         peers = ",".join(f"{HOST}:{port}" for port in peer_ports)
         self.nodes: list[Node] = []

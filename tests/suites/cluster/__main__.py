@@ -14,7 +14,7 @@ import threading
 import time
 
 from clients.checks import backends, celery_results, frameworks
-from cluster import failover, one_primary, operating
+from cluster import failover, one_primary, operating, sentinel, sentinel_comparison
 from cluster.job_queues import FRAMEWORKS
 from cluster.rolling_upgrade import rolling_upgrade_causes_no_errors
 from harness import Skipped, Tally, equal, eventually
@@ -318,6 +318,11 @@ ISOLATED_CHECKS = {
     },
     "one primary: frameworks": with_one_primary(frameworks_work_as_on_one_node),
     "one primary: failover": with_one_primary(one_primary.failover_loses_no_writes),
+    "Sentinel: compared with Redis": sentinel_comparison.behaves_like_redis,
+    "Sentinel: node-redis 5 and ioredis": with_one_primary(survives_failover(["node", str(CLIENTS / "sentinel.mjs")])),
+    "Sentinel: a demoted node": sentinel.demoted_node_sends_its_clients_on,
+    "Sentinel: TLS, passwords and quorum": sentinel.tls_passwords_and_quorum,
+    "Sentinel: a standalone node": sentinel.standalone_node,
     "port per core": port_per_core,
     "operating: nodes of different sizes": operating.nodes_get_shares_by_size,
     "operating: probes": operating.survivors_keep_serving,

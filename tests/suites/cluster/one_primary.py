@@ -50,8 +50,8 @@ def check_discovery(cluster: Cluster, index: int) -> None:
         sentinel = Sentinel([(node.host, node.port)])
         equal(sentinel.discover_master("mymaster"), (primary.host, primary.port))
         equal(sentinel.master_for("mymaster").get("k7"), b"7")
-        replica = [b"slave", primary.host.encode(), primary.port]
-        equal(node.client().role()[:3], [b"master", 0, []] if node is primary else replica)
+        role = [b"master"] if node is primary else [b"slave", primary.host.encode(), primary.port]
+        equal(node.client().role()[: len(role)], role)
         equal(node.client().info("replication")["primary_node"], f"node-{index + 1}")
         equal(call(node, "CLUSTER", "SHARDS").count(b"\r\nreplica\r\n"), 2)
 

@@ -67,6 +67,8 @@ LIBRARIES = {
         ("SENTINEL MASTERS", "-", "*"),
         ("SENTINEL SLAVES mymaster", "-", "*"),
     ],
+    "redis-py 4 through Sentinel, with a client name": [("CLIENT SETNAME mine", "+"), ("SENTINEL MASTERS", "-", "*")],
+    "RedisInsight": [("CLIENT SETNAME redisinsight", "+"), ("INFO", "$"), ("SENTINEL MASTERS", "-")],
     "rueidis": [
         ("HELLO 3", "%"),
         ("CLIENT TRACKING ON OPTIN", "+"),
