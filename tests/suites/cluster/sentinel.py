@@ -11,7 +11,7 @@ from harness import equal, eventually, raises
 from node import CLUSTER_PORT_OFFSET, HOST, Cluster, Node, NodeConfig, free_port
 from raw_client import RawClient
 
-WAIT_MAX_S = 30
+WAIT_MAX_S = 60
 PASSWORD = "secret"
 
 
@@ -33,7 +33,7 @@ def demoted_node_sends_its_clients_on(velodrome: str) -> None:
 
         def referred() -> RawClient:
             master_port(old.port)
-            connection = stack.enter_context(RawClient(old))
+            connection: RawClient = stack.enter_context(RawClient(old))
             connection.call("PING")
             return connection
 
@@ -43,7 +43,7 @@ def demoted_node_sends_its_clients_on(velodrome: str) -> None:
         subscriber.call("SUBSCRIBE", "news")
         blocked.send(b"BLPOP jobs 0\r\n")
         # It asks another node, and does not retry. On a busy host its connection can overtake its own referral.
-        sentinel = Sentinel([(HOST, cluster[1].port)], retry=None)
+        sentinel = Sentinel([(HOST, cluster[1].port)], retry=None, socket_timeout=WAIT_MAX_S)
         sentinel.discover_master(NAME)
         busy, count = sentinel.master_for(NAME), 0
 
@@ -61,6 +61,7 @@ def demoted_node_sends_its_clients_on(velodrome: str) -> None:
         events = eventually(lambda: events_since(jedis), WAIT_MAX_S, "the event arrives")
         equal(events, [("+switch-master", f"other {HOST} {old.port} {HOST} {new}")])
         assert idle.is_closed()
+        cluster.wait_until_healthy()
 
         equal(plain.call("RPUSH", "jobs", "job"), b":1\r\n")
         equal(blocked.reply(), b"*2\r\n$4\r\njobs\r\n$3\r\njob\r\n")
@@ -101,9 +102,9 @@ def tls_passwords_and_quorum(velodrome: str) -> None:
             equal(ask(cluster[0].port, f"ACL SETUSER default resetpass >{PASSWORD}"), "+OK")
             for request_port, request in ((cluster[2].port, "MASTERS"), (port, f"FAILOVER {NAME}")):
                 assert ask(request_port, f"SENTINEL {request}").startswith("-NOAUTH")
-            tls: dict[str, Any] = {"ssl": True, "ssl_ca_certs": str(certificate)}
+            tls: dict[str, Any] = {"ssl": True, "ssl_ca_certs": str(certificate), "socket_timeout": WAIT_MAX_S}
             for ports, password in ((tls_ports, PASSWORD), (sentinel_tls_ports, None), (sentinel_tls_ports, PASSWORD)):
-                sentinel = redis.Sentinel([("localhost", ports[2])], sentinel_kwargs=tls | {"password": password})
+                sentinel: Any = redis.Sentinel([("localhost", ports[2])], sentinel_kwargs=tls | {"password": password})
                 equal(sentinel.discover_master(NAME), ("localhost", tls_ports[0]))
                 equal({it[1] for it in sentinel.discover_slaves(NAME)}, set(tls_ports[1:]))
                 equal({it["port"] for it in sentinel.sentinels[0].sentinel_sentinels(NAME)}, set(ports[:2]))

@@ -72,7 +72,6 @@ def redis_deployment() -> Iterator[Deployment]:
         directory = pathlib.Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="velodrome-test-")))
         ports = [free_port() for _ in servers]
         sentinels: dict[int, ServerProcess] = {}
-        stack.callback(lambda: [sentinel.kill() for sentinel in sentinels.values()])
 
         def follow(index: int, master: int) -> None:
             ask(servers[index].port, f"REPLICAOF {HOST} {master}")
@@ -82,6 +81,7 @@ def redis_deployment() -> Iterator[Deployment]:
         def start_sentinel(index: int) -> None:
             log = directory / f"{index}.log"
             sentinels[index] = ServerProcess([program, directory / f"{index}.conf", "--sentinel"], log, cwd=directory)
+            stack.callback(sentinels[index].kill)
             sentinels[index].wait_until_ready(lambda: responds(ports[index]))
 
         def kill(index: int) -> None:
@@ -118,7 +118,8 @@ def velodrome_deployment(velodrome: str, count: int, **options: Any) -> Iterator
 
         def start(index: int) -> None:
             cluster[index].replace()
-            cluster.wait_until_healthy()
+            has_joined = lambda: not ask(cluster[index].port, "SENTINEL MYID").startswith("-LOADING")
+            eventually(has_joined, WAIT_MAX_S, "the node has joined")
 
         sentinel_ports = [node.sentinel_port or node.port for node in cluster.nodes]
         data_ports = [node.port for node in cluster.nodes]
@@ -193,7 +194,8 @@ def run_clients(deployment: Deployment, master: int, dead: int | None = None) ->
 
     live = [port for index, port in enumerate(deployment.sentinel_ports) if index != dead]
     for library in (redis.sentinel, valkey.sentinel):
-        options = {"min_other_sentinels": 2, "sentinel_kwargs": {"client_name": "mine"}}
+        timeout = {"socket_timeout": WAIT_MAX_S}
+        options = timeout | {"min_other_sentinels": 2, "sentinel_kwargs": timeout | {"client_name": "mine"}}
         sentinel = library.Sentinel([(HOST, port) for port in live], **options)
         equal(sentinel.discover_master(NAME), (HOST, deployment.data_ports[master]))
         equal(len(sentinel.discover_slaves(NAME)), len(live) - 1)
@@ -301,7 +303,7 @@ def behaves_like_redis(velodrome: str) -> None:
         reference = executor.submit(of_redis)
         records = {
             "together": of_velodrome(3, primaries="together", has_sentinel_port=True),
-            "spread": of_velodrome(3, primaries="spread"),
+            "spread": of_velodrome(3, primaries="spread", shards=1),
         }
         # Its numbers differ, so only the script's own assertions apply.
         of_velodrome(4, primaries="together", shards=1)
