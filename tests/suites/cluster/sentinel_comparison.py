@@ -230,7 +230,7 @@ def record_replies(deployment: Deployment, master: int) -> dict[str, Any]:
                 reply = conn.call("SENTINEL", *request.split())
             record[f"{request} in RESP{protocol}"] = reply.split(b"\r\n")[:2], list(fields(parsed(reply)[0]))
     described = fields(ask(port, f"SENTINEL MASTER {NAME}"))
-    record["master"] = [described[name] for name in ("name", "num-slaves", "num-other-sentinels", "quorum")]
+    record["counts"] = [described[name] for name in ("name", "num-slaves", "num-other-sentinels", "quorum")]
     for other in map(fields, ask(port, f"SENTINEL SENTINELS {NAME}")):
         equal(ask(int(other["port"]), "SENTINEL MYID"), other["runid"])
     record["summary"] = info(port, "sentinel")["master0"].replace(str(data[master]), "MASTER")
@@ -246,7 +246,7 @@ def record_roles(deployment: Deployment, master: int) -> dict[str, Any]:
     """What only Sentinels on ports of their own have in common."""
     port, data = deployment.sentinel_ports[0], deployment.data_ports
     requests = ("GET-MASTER-ADDR-BY-NAME", "MASTER", "REPLICAS", "SENTINELS", "CKQUORUM", "FAILOVER")
-    record = {request: ask(port, f"SENTINEL {request} other") for request in requests}
+    record = {f"{request} other": ask(port, f"SENTINEL {request} other") for request in requests}
     record |= {"ROLE": ask(port, "ROLE"), "GET": ask(port, "GET key")[:20], "mode": info(port, "")["redis_mode"]}
     for name, it in (("Sentinel", port), ("master", data[master]), ("replica", data[master - 1])):
         hello, replication = fields(ask(it, "HELLO 3")), info(it, "replication")
