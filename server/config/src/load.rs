@@ -573,6 +573,9 @@ mod tests {
                 "alert-hit-ratio" | "alert-memory" => "0.5",
                 _ => "7",
             };
+            let needs =
+                (setting.name == "sentinel-tls-port").then_some(("VELODROME_TLS_PORT", "8"));
+            let paths: Vec<_> = paths.into_iter().chain(needs).collect();
             let flag = format!("--{}", setting.name);
             let by_env = load(&[], &[&[(&*setting.env_name(), text)], &paths[..]].concat(), None)
                 .unwrap()
