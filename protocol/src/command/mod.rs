@@ -307,7 +307,7 @@ pub enum Command<'a> {
     /// `CLUSTER …`
     Cluster(ClusterCommand<'a>),
     /// `SENTINEL …`
-    Sentinel(SentinelCommand),
+    Sentinel(SentinelCommand<'a>),
     /// `READONLY`
     ReadOnly,
     /// `READWRITE`

@@ -44,8 +44,10 @@ impl Features {
     pub const SETTINGS: Features = Features(1 << 28);
     /// The gossip port answers the probes of `probes.rs`.
     pub const PROBES: Features = Features(1 << 29);
+    /// The master learns which clients Sentinel has sent to it: `Message::Referral`.
+    pub const REFERRALS: Features = Features(1 << 30);
     /// The features of this release: all of the above.
-    pub const SUPPORTED: Features = Features((1 << 30) - 1);
+    pub const SUPPORTED: Features = Features((1 << 31) - 1);
 
     /// Whether all `required` features are in this set.
     pub fn contains(self, required: Features) -> bool {

@@ -15,6 +15,7 @@ use velodrome_ring::NodeId;
 use crate::admin::cluster::cluster_and_self;
 use crate::admin::sections;
 use crate::admin::sections::InfoContext;
+use crate::admin::sentinel::SentinelView;
 use crate::mail::batch::Scope;
 use crate::pubsub::count_names;
 use crate::shard::Shard;
@@ -44,6 +45,9 @@ const SECTIONS: [Section; 17] = [
     ("Shards", true, sections::shards),
 ];
 
+/// With "Server", the only section on the Sentinel port.
+const SENTINEL: Section = ("Sentinel", true, sections::sentinel);
+
 /// INFO: writes the requested sections. `reports` has each shard's keys, subscriptions and errors
 /// (`Shard::info_report`), for `INFO keyspace` also from other nodes; everything else comes from the
 /// published metrics.
@@ -51,6 +55,7 @@ pub(crate) fn info<'a>(
     shard: &Shard,
     requested: &[Vec<u8>],
     (is_cluster_enabled, scope): (bool, Scope),
+    sentinel: Option<&SentinelView<'_>>,
     reports: impl Iterator<Item = &'a str>,
     out: &mut Encoder<'_>,
 ) {
@@ -86,6 +91,7 @@ pub(crate) fn info<'a>(
         key_counts,
         shard,
         is_cluster_enabled,
+        sentinel,
         process: LazyCell::new(Process::read),
         shards: &shards,
         sum: &sum,
@@ -94,7 +100,14 @@ pub(crate) fn info<'a>(
         subscribed: count_names(names.into_iter()),
     };
     let mut text = String::with_capacity(8192);
-    for (name, is_default, write) in SECTIONS {
+    let sections = if sentinel.is_some_and(SentinelView::is_on_sentinel_port) {
+        [&SECTIONS[..1], &[SENTINEL]].concat()
+    } else {
+        // Exporters take a server for a Sentinel if `INFO all` has that section.
+        let is_named = requested.iter().any(|name| name.eq_ignore_ascii_case(b"sentinel"));
+        SECTIONS.into_iter().chain(is_named.then_some(SENTINEL)).collect()
+    };
+    for (name, is_default, write) in sections {
         if is_requested(requested, name, is_default) && (knows_keyspace || name != "Keyspace") {
             if !text.is_empty() {
                 text.push_str("\r\n");
