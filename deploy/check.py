@@ -1,9 +1,9 @@
-"""Checks compose.yaml and the container files, the manifest and the Helm chart, without a Docker daemon or a Kubernetes cluster.
+"""Checks compose.yaml and the container files, the manifest and the Helm chart, without a Docker daemon.
 
-The files must be valid, nodes must accept their settings, a node must run in a container, and a StatefulSet must
-survive a rolling update.
+The files must be valid, nodes must accept their settings, a node must run in a container, a StatefulSet must survive
+a rolling update, and the chart must work in a real Kubernetes API server.
 
-    python deploy/check.py VELODROME        as root; needs kubernetes-validate, helm, docker-compose and crun
+    python deploy/check.py VELODROME        as root; `.ci/run containers` installs what it needs
 """
 
 import json
@@ -15,15 +15,10 @@ import sys
 import tempfile
 
 import yaml
+from helm import test_chart
 
 HERE = pathlib.Path(__file__).parent
 MANIFEST = HERE / "kubernetes" / "velodrome.yaml"
-CHART = HERE / "helm" / "velodrome"
-# Values that turn on every part of the chart.
-ALL_VALUES = (
-    "replicas=5,persistence.enabled=true,persistence.storageClass=fast,zones.enabled=true,serviceMonitor.enabled=true,"
-    "existingSecret=mine,tls.existingSecret=certificate,settings.maxclients=1000000"
-)
 SANDBOX = HERE.parent / "tests" / "lib" / "sandbox"
 # Stands in for the secrets that the operator supplies.
 SECRET = "0123456789abcdef"
@@ -47,16 +42,10 @@ def compose_settings(secrets):
     return [{name: value for name, value in node["environment"].items() if value} for node in nodes]
 
 
-def render_chart(values):
-    subprocess.run(["helm", "lint", "--strict", "--quiet", "--kube-version=1.35.0", "--set", values, CHART], check=True)
-    command = ["helm", "template", "velodrome", CHART, "--kube-version=1.35.0", "--set", values]
-    return subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True).stdout
-
-
-def pod_settings(manifest):
-    """Validates the text of a manifest, and returns the environment of its pods."""
+def pod_settings(documents):
+    """Validates the objects of a manifest, and returns the environment of its pods."""
     # The validator has no schemas of custom resources.
-    documents = [it for it in yaml.safe_load_all(manifest) if it["kind"] != "ServiceMonitor"]
+    documents = [it for it in documents if not it["apiVersion"].startswith("monitoring.coreos.com/")]
     with tempfile.NamedTemporaryFile("w", suffix=".yaml") as file:
         yaml.safe_dump_all(documents, file)
         file.flush()
@@ -70,10 +59,13 @@ def pod_settings(manifest):
 def check(velodrome):
     image = dict(re.findall(r"(VELODROME_\w+)=(\S+)", (HERE / "container" / "Dockerfile").read_text()))
     secrets = {"VELODROME_REQUIREPASS": SECRET, "VELODROME_CLUSTER_SECRET": SECRET}
-    nodes, pod = compose_settings({}), pod_settings(MANIFEST.read_text())
-    chart_pod = pod_settings(render_chart("persistence.enabled=true,zones.enabled=true"))
+    nodes, pod = compose_settings({}), pod_settings(yaml.safe_load_all(MANIFEST.read_text()))
+    for name, test in vars(test_chart).items():
+        if name.startswith("test_"):
+            test()
+    chart_pods = [pod_settings(test_chart.render(values)) for values in ({}, test_chart.ALL_VALUES)]
     assert len(nodes) == 3, nodes
-    for settings in [*nodes, *compose_settings(secrets), pod, chart_pod, pod_settings(render_chart(ALL_VALUES))]:
+    for settings in [*nodes, *compose_settings(secrets), pod, *chart_pods]:
         command = [velodrome, "--check-config"]
         done = subprocess.run(command, env=image | settings, stdout=subprocess.PIPE, text=True, check=True)
         assert done.stdout.count("VELODROME_") == len(image | settings), f"{settings}: {done.stdout}"
@@ -82,7 +74,7 @@ def check(velodrome):
         ("container/start.py", standalone),
         ("container/three.py", [image | settings for settings in nodes]),
         ("kubernetes/rollout.py", image | pod),
-        ("kubernetes/rollout.py", image | chart_pod),
+        ("kubernetes/test_install.py", image),
     ]
     for program, settings in programs:
         subprocess.run([SANDBOX, "python3", HERE / program, velodrome, json.dumps(settings)], check=True)

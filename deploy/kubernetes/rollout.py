@@ -23,10 +23,10 @@ from harness import equal, eventually
 from node import ServerProcess
 from raw_client import RawClient
 
-DOMAIN = "velodrome-nodes.default.svc.cluster.local"
 HOSTS = pathlib.Path("/etc/hosts")
+NETWORK_LOCK = threading.RLock()
 READY_WAIT_MAX_S = 60
-GRACE_S = 60  # terminationGracePeriodSeconds without the pause before SIGTERM
+GRACE_S = 60  # terminationGracePeriodSeconds without preStop
 WRITERS = 4
 KEYS_PER_WRITER = 100
 # How long a client retries a write.
@@ -38,13 +38,23 @@ def sh(command):
     subprocess.run(command, shell=True, check=True)
 
 
+def set_address(name, address):
+    with NETWORK_LOCK:
+        lines = HOSTS.read_text().splitlines()
+        if (entry := f"{address} {name}") not in lines:
+            others = [line for line in lines if name not in line.split()]
+            # In one write and without truncating, because the nodes read the file meanwhile.
+            with HOSTS.open("r+") as file:
+                file.write("\n".join([*others, entry, ""]).ljust(HOSTS.stat().st_size))
+
+
 class Pod:
     """A node, which clients reach at `host` and `port`."""
 
     starts = 1
     port = 6379
 
-    def __init__(self, name, velodrome, settings, domain=f".{DOMAIN}"):
+    def __init__(self, name, velodrome, settings, domain=".velodrome-nodes"):
         self.name, self.domain = name, domain
         self.velodrome = velodrome
         self.settings = settings | {"VELODROME_NODE_ID": name}
@@ -52,16 +62,17 @@ class Pod:
         self.start()
 
     def start(self):
-        Pod.starts += 1
-        network, self.host = f"pod{Pod.starts}", f"10.1.0.{Pod.starts}"
-        sh(f"ip netns add {network} && ip link add {network} type veth peer name eth0 netns {network} &&"
-           f"ip link set {network} master pods up && ip -n {network} link set lo up &&"
-           f"ip -n {network} address add {self.host}/24 dev eth0 && ip -n {network} link set eth0 up")
-        others = [line for line in HOSTS.read_text().splitlines() if self.name not in line]
-        name = self.name + self.domain
-        HOSTS.write_text("\n".join([*others, f"{self.host} {name} {self.name}.velodrome-nodes", ""]))
+        with NETWORK_LOCK:
+            Pod.starts += 1
+            network, self.host = f"pod{Pod.starts}", f"10.1.0.{Pod.starts}"
+            sh(f"ip netns add {network} && ip link add {network} type veth peer name eth0 netns {network} &&"
+               f"ip link set {network} master pods up && ip -n {network} link set lo up &&"
+               f"ip -n {network} address add {self.host}/24 dev eth0 && ip -n {network} link set eth0 up")
+        self.network = network
+        # As in Kubernetes, other pods cannot resolve the bare host name.
+        set_address(self.name + self.domain, self.host)
         volume = f"/volumes/{self.name}"
-        script = f"mkdir -p /data {volume} && mount --bind {volume} /data && hostname {name} && exec {self.velodrome}"
+        script = f"mkdir -p /data {volume} && mount --bind {volume} /data && hostname {self.name} && exec {self.velodrome}"
         self.process = ServerProcess(
             ["sh", "-c", script],
             pathlib.Path(f"/{self.name}.log"),

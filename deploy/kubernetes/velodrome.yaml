@@ -48,19 +48,20 @@ spec:
   replicas: 3
   # No node becomes ready until its peers have started.
   podManagementPolicy: Parallel
+  # Counts pods that are down anyway, where the feature gate MaxUnavailableStatefulSet is on. Elsewhere, preStop waits.
+  updateStrategy:
+    type: RollingUpdate
+    rollingUpdate: {maxUnavailable: 1}
   selector:
     matchLabels: {app: velodrome}
   template:
     metadata:
       labels: {app: velodrome}
     spec:
-      # Nodes advertise their FQDNs, which are stable when pod IPs change. A hostname is limited to 64 characters,
-      # which leaves 18 for the namespace.
-      setHostnameAsFQDN: true
       # Kubernetes would otherwise set variables such as VELODROME_PORT.
       enableServiceLinks: false
-      # On SIGTERM, a node fails over its slots before it exits. The preStop delay counts towards this period.
-      terminationGracePeriodSeconds: 65
+      # On SIGTERM, a node fails over its slots before it exits. preStop, up to 605 s, counts towards this period.
+      terminationGracePeriodSeconds: 665
       securityContext:
         runAsNonRoot: true
         runAsUser: 65532
@@ -76,7 +77,7 @@ spec:
             matchLabels: {app: velodrome}
       containers:
         - name: velodrome
-          image: velodrome:latest
+          image: velodrome:0.1.0
           env:
             - name: VELODROME_NODE_ID
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
@@ -101,10 +102,11 @@ spec:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
             capabilities: {drop: [ALL]}
-          # Keep accepting connections until the pod's removal from the Service has propagated to all hosts.
+          # Keeps the node running while another is down, and then until its removal from the Service has reached all hosts.
           lifecycle:
             preStop:
-              sleep: {seconds: 5}
+              exec:
+                command: [velodrome, cluster, pre-stop]
           # Checks that the node's shards respond, regardless of other nodes.
           livenessProbe:
             httpGet: {path: /health, port: http}

@@ -3,5 +3,5 @@ name: velodrome
 description: A Velodrome cluster with automatic failover, for Redis and memcached clients
 type: application
 version: 0.1.0
-appVersion: "latest"
+appVersion: "0.1.0"
 kubeVersion: ">=1.30.0-0"

@@ -1,10 +1,14 @@
-# See docs/getting-started/containers.md.
+# See docs/getting-started/containers.md. values.schema.json rejects unknown values.
 
 image:
   repository: velodrome
   # Defaults to the chart's appVersion.
   tag: ""
+  pullPolicy: IfNotPresent
   pullSecrets: []
+
+# The name of the StatefulSet and the Service. Defaults to the release's name.
+fullnameOverride: ""
 
 # Nodes: at least three, so that the cluster survives the loss of one.
 replicas: 3
@@ -12,15 +16,30 @@ replicas: 3
 cores: 2
 # Memory of each node. 75 % of it holds data.
 memory: 2Gi
+# Requests and limits that override `cores` and `memory`. A CPU limit throttles the event loops.
+resources: {}
 
-# A Secret with the keys `password` and `cluster-secret`. If empty, the chart creates one with random values and keeps them
-# across upgrades. Tools that render without access to the cluster, such as Argo CD, need an existing one.
+# Any other settings, such as `eviction: noeviction`.
+settings: {}
+
+# A Secret with the keys `password` and `cluster-secret`, and NAME-password for each user. If empty, the chart creates one
+# with random values and keeps them across upgrades. Tools that render without access to the cluster, such as Argo CD, need
+# an existing one.
 existingSecret: ""
+
+# ACL users, which a Job creates or replaces after each install and upgrade. Removing one here does not delete it: add `off`
+# to its permissions, or run ACL DELUSER.
+#   shop:
+#     permissions: "~shop:* +@read +@write -@dangerous"
+#     existingSecret: shop    # optional: take the password from another Secret,
+#     passwordKey: password   # or from another key
+users: {}
 
 persistence:
   # Writes an append-only log. Without it, the volume stores only the cluster's configuration.
   enabled: false
-  size: 1Gi
+  # Defaults to four times the data plus 512Mi, or to 1Gi without persistence. An upgrade keeps the size.
+  size: ""
   storageClass: ""
 
 tls:
@@ -28,6 +47,61 @@ tls:
   existingSecret: ""
   # Whether clients must present a certificate.
   requireClientCertificates: false
+
+service:
+  type: ClusterIP
+  annotations: {}
+  loadBalancerSourceRanges: []
+
+networkPolicy:
+  # Closes the peer port to all but the nodes, and the client ports to all but `from`.
+  enabled: false
+  # The default is every pod of the namespace.
+  from:
+    - podSelector: {}
+  # Who else may reach the HTTP port, such as a Prometheus in another namespace.
+  metricsFrom: []
+
+serviceMonitor:
+  # Needs the Prometheus operator. It scrapes as the user `metrics`, who may only read metrics.
+  enabled: false
+  interval: 15s
+  # The label `job`. Give each release its own if one Prometheus scrapes several.
+  job: velodrome
+  labels: {}
+
+prometheusRule:
+  # The alerts of deploy/prometheus/rules.yml. Needs the Prometheus operator.
+  enabled: false
+  labels: {}
+
+backup:
+  # A CronJob that runs `velodrome cluster backup`.
+  enabled: false
+  schedule: "0 3 * * *"
+  # s3://BUCKET/PREFIX, or /backup with an existingClaim.
+  destination: ""
+  keep: 7
+  # The nodes alert once the last backup is older.
+  maxAge: 26h
+  # A Secret whose keys become variables: AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_ENDPOINT_URL, AWS_REGION.
+  existingSecret: ""
+  # A PersistentVolumeClaim to mount at /backup.
+  existingClaim: ""
+  extraArgs: []
+
+updates:
+  # `helm upgrade` fails, and changes nothing, while a node is down or replicas are missing.
+  restartCheck: true
+  # Before `replicas` shrinks, the surplus nodes migrate their data and leave.
+  leave: true
+  # How long a deleted pod keeps running while the cluster cannot spare it.
+  stopWaitSeconds: 600
+
+# For the pods of all Jobs.
+jobs:
+  resources: {}
+  podAnnotations: {}
 
 zones:
   # Spreads pods, and the replicas of each key, across zones. Needs Kubernetes 1.35, which copies a node's zone to its pods.
@@ -37,17 +111,22 @@ podDisruptionBudget:
   enabled: true
   maxUnavailable: 1
 
-serviceMonitor:
-  # Needs the Prometheus operator.
-  enabled: false
-  interval: 15s
-  labels: {}
-
 # The default profile blocks io_uring, so nodes fall back to epoll.
 seccompProfile: {type: RuntimeDefault}
 
-# Any other settings, such as `eviction: noeviction`.
-settings: {}
+# For all objects.
+commonLabels: {}
+# For the StatefulSet.
+annotations: {}
+podAnnotations: {}
+podLabels: {}
 
+affinity: {}
 nodeSelector: {}
 tolerations: []
+priorityClassName: ""
+serviceAccountName: ""
+
+extraEnv: []
+extraVolumes: []
+extraVolumeMounts: []

@@ -9,7 +9,13 @@ metadata:
     # The volumes outlive the release too.
     helm.sh/resource-policy: keep
 data:
-  {{- range list "password" "cluster-secret" }}
-  {{ . }}: {{ get $old . | default (randAlphaNum 40 | b64enc) | quote }}
+  {{- $keys := list "password" "cluster-secret" }}
+  {{- range include "velodrome.users" . | fromYaml }}
+  {{- if eq .secret (include "velodrome.name" $) }}
+  {{- $keys = append $keys .key }}
+  {{- end }}
+  {{- end }}
+  {{- range uniq $keys }}
+  {{ . | quote }}: {{ get $old . | default (randAlphaNum 40 | b64enc) | quote }}
   {{- end }}
 {{- end }}

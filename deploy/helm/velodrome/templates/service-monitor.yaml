@@ -1,4 +1,13 @@
 {{- if .Values.serviceMonitor.enabled }}
+# The operator reads even the user name from a Secret.
+apiVersion: v1
+kind: Secret
+metadata:
+  name: {{ include "velodrome.name" . }}-metrics
+  labels: {{- include "velodrome.labels" . | nindent 4 }}
+data:
+  username: {{ b64enc "metrics" }}
+---
 apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor
 metadata:
@@ -10,6 +19,12 @@ spec:
   endpoints:
     - port: metrics
       interval: {{ .Values.serviceMonitor.interval }}
-      authorization:
-        credentials: {name: {{ include "velodrome.secret" . }}, key: password}
+      # The operator would name the job after the Service.
+      relabelings:
+        - {action: replace, targetLabel: job, replacement: {{ .Values.serviceMonitor.job | quote }}}
+      {{- with (include "velodrome.users" . | fromYaml).metrics }}
+      basicAuth:
+        username: {name: {{ include "velodrome.name" $ }}-metrics, key: username}
+        password: {name: {{ .secret | quote }}, key: {{ .key | quote }}}
+      {{- end }}
 {{- end }}

@@ -3,7 +3,12 @@ kind: Service
 metadata:
   name: {{ include "velodrome.name" . }}
   labels: {{- include "velodrome.labels" . | nindent 4 }}
+  annotations: {{ toJson .Values.service.annotations }}
 spec:
+  type: {{ .Values.service.type }}
+  {{- with .Values.service.loadBalancerSourceRanges }}
+  loadBalancerSourceRanges: {{ toJson . }}
+  {{- end }}
   selector: {{- include "velodrome.selector" . | nindent 4 }}
   ports:
     - {name: redis, port: 6379, targetPort: redis}

@@ -1,41 +1,30 @@
 {{- $name := include "velodrome.name" . }}
-{{- if lt (int .Values.replicas) 3 }}
-{{- fail "replicas must be at least 3, so that the cluster survives the loss of a node" }}
-{{- end }}
-{{- $host := printf "%s-%d.%s-nodes.%s.svc.cluster.local" $name (int .Values.replicas) $name .Release.Namespace }}
-{{- if gt (len $host) 64 }}
-{{- fail (printf "the host name %s exceeds 64 characters: choose a shorter release name or namespace" $host) }}
-{{- end }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: {{ $name }}
   labels: {{- include "velodrome.labels" . | nindent 4 }}
+  annotations: {{ toJson .Values.annotations }}
 spec:
   serviceName: {{ $name }}-nodes
   replicas: {{ .Values.replicas }}
   # No node becomes ready until its peers have started.
   podManagementPolicy: Parallel
+  # Counts pods that are down anyway, where the feature gate MaxUnavailableStatefulSet is on. Elsewhere, preStop waits.
+  updateStrategy:
+    type: RollingUpdate
+    rollingUpdate: {maxUnavailable: 1}
   selector:
     matchLabels: {{- include "velodrome.selector" . | nindent 6 }}
   template:
     metadata:
-      labels: {{- include "velodrome.labels" . | nindent 8 }}
+      labels: {{- merge (include "velodrome.labels" . | fromYaml) .Values.podLabels | toYaml | nindent 8 }}
+      annotations: {{ toJson .Values.podAnnotations }}
     spec:
-      # Nodes advertise their FQDNs, which are stable when pod IPs change.
-      setHostnameAsFQDN: true
-      # Kubernetes would otherwise set variables such as VELODROME_PORT.
-      enableServiceLinks: false
-      # On SIGTERM, a node fails over its slots before it exits. The preStop delay counts towards this period.
-      terminationGracePeriodSeconds: 65
-      imagePullSecrets: {{ toJson .Values.image.pullSecrets }}
-      nodeSelector: {{ toJson .Values.nodeSelector }}
-      tolerations: {{ toJson .Values.tolerations }}
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 65532
-        fsGroup: 65532
-        seccompProfile: {{ toJson .Values.seccompProfile }}
+      {{- include "velodrome.pod" . | nindent 6 }}
+      # On SIGTERM, a node fails over its slots before it exits. preStop counts towards this period.
+      terminationGracePeriodSeconds: {{ add .Values.updates.stopWaitSeconds 65 }}
+      affinity: {{ toJson .Values.affinity }}
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
@@ -51,7 +40,7 @@ spec:
         {{- end }}
       containers:
         - name: velodrome
-          image: {{ printf "%s:%s" .Values.image.repository (.Values.image.tag | default .Chart.AppVersion | toString) | quote }}
+          {{- include "velodrome.container" . | nindent 10 }}
           env:
             - name: VELODROME_NODE_ID
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
@@ -63,11 +52,12 @@ spec:
             - name: VELODROME_ZONE
               valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
             {{- end }}
-            {{- $settings := mergeOverwrite (include "velodrome.settings" . | fromYaml) (dict "shards" .Values.cores) .Values.settings }}
-            {{- range $setting, $value := $settings }}
+            {{- range $setting, $value := include "velodrome.settings" . | fromYaml }}
             - name: VELODROME_{{ $setting | upper | replace "-" "_" }}
-              {{- /* JSON has no exponent in large whole numbers. */}}
-              value: {{ kindIs "string" $value | ternary $value (toJson $value) | quote }}
+              value: {{ $value | quote }}
+            {{- end }}
+            {{- range .Values.extraEnv }}
+            - {{ toJson . }}
             {{- end }}
           ports:
             - {name: redis, containerPort: 6379}
@@ -79,18 +69,12 @@ spec:
             - {name: cluster, containerPort: 16379}
             - {name: peers, containerPort: 7946}
             - {name: gossip, containerPort: 7946, protocol: UDP}
-          # A CPU limit would throttle the event loops.
-          resources:
-            requests: {cpu: {{ .Values.cores | quote }}, memory: {{ .Values.memory | quote }}}
-            limits: {memory: {{ .Values.memory | quote }}}
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
-          # Keep accepting connections until the pod's removal from the Service has propagated to all hosts.
+          resources: {{ include "velodrome.resources" . }}
+          # Keeps the node running while another is down, and then until its removal from the Service has reached all hosts.
           lifecycle:
             preStop:
-              sleep: {seconds: 5}
+              exec:
+                command: [velodrome, cluster, pre-stop, --timeout, {{ .Values.updates.stopWaitSeconds | quote }}]
           livenessProbe:
             httpGet: {path: /health, port: http}
             periodSeconds: 10
@@ -102,11 +86,21 @@ spec:
             timeoutSeconds: 2
           volumeMounts:
             - {name: data, mountPath: /data}
-      {{- with .Values.tls.existingSecret }}
+            {{- if .Values.tls.existingSecret }}
             - {name: tls, mountPath: /tls, readOnly: true}
+            {{- end }}
+            {{- range .Values.extraVolumeMounts }}
+            - {{ toJson . }}
+            {{- end }}
+      {{- if or .Values.tls.existingSecret .Values.extraVolumes }}
       volumes:
+        {{- with .Values.tls.existingSecret }}
         - name: tls
-          secret: {secretName: {{ . }}, defaultMode: 0440}
+          secret: {secretName: {{ . | quote }}, defaultMode: 0440}
+        {{- end }}
+        {{- range .Values.extraVolumes }}
+        - {{ toJson . }}
+        {{- end }}
       {{- end }}
   volumeClaimTemplates:
     - metadata:
@@ -117,4 +111,4 @@ spec:
         storageClassName: {{ . | quote }}
         {{- end }}
         resources:
-          requests: {storage: {{ .Values.persistence.size | quote }}}
+          requests: {storage: {{ include "velodrome.disk" . | quote }}}

@@ -1,0 +1,176 @@
+"""Installs the Helm chart into a real API server, and changes the release as an operator would. No key may be lost.
+
+    tests/lib/sandbox python3 deploy/kubernetes/test_install.py VELODROME SETTINGS
+
+SETTINGS is the image's environment, as JSON. Needs helm, etcd, kube-apiserver and kube-controller-manager.
+"""
+
+import json
+import pathlib
+import subprocess
+import sys
+import threading
+import urllib.error
+import urllib.request
+
+from kubelet import STATE, ApiServer, Kubelet
+from rollout import equal, eventually, make_network
+
+CHART = pathlib.Path(__file__).parents[1] / "helm" / "velodrome"
+NAME, NAMESPACE = "session-cache", "checkout-prod"
+WAIT_MAX_S = 240
+KEYS = [f"shop:{number}" for number in range(30)]
+VALUES = {
+    "cores": 1,
+    "settings": {"max-memory": "64mb"},
+    "persistence": {"enabled": True},
+    "tls": {"existingSecret": "certificate", "requireClientCertificates": True},
+    "users": {"shop": {"permissions": "~shop:* +@read +@write"}},
+    "service": {"type": "NodePort"},
+    "networkPolicy": {"enabled": True},
+    "serviceMonitor": {"enabled": True},
+    "prometheusRule": {"enabled": True},
+    "backup": {"enabled": True, "destination": "/backup", "existingClaim": "backups"},
+}
+
+
+class Release:
+    def __init__(self, velodrome, image):
+        self.velodrome, self.api = velodrome, ApiServer()
+        labels = {"pod-security.kubernetes.io/enforce": "restricted"}
+        self.api.call("POST", "/api/v1/namespaces", {"metadata": {"name": NAMESPACE, "labels": labels}})
+        for kind in ("ServiceMonitor", "PrometheusRule"):
+            self.define(kind)
+        self.kubelet = Kubelet(self.api, NAMESPACE, NAME, velodrome, image)
+        self.api.call("POST", f"{self.kubelet.path}/secrets", certificate_secret())
+        self.kubelet.start()
+
+    def define(self, kind):
+        """Stands in for a resource of the Prometheus operator."""
+        plural, group = f"{kind.lower()}s", "monitoring.coreos.com"
+        schema = {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}}
+        versions = [{"name": "v1", "served": True, "storage": True, "schema": schema}]
+        spec = {"group": group, "scope": "Namespaced", "names": {"kind": kind, "plural": plural}, "versions": versions}
+        definition = {"metadata": {"name": f"{plural}.{group}"}, "spec": spec}
+        self.api.call("POST", "/apis/apiextensions.k8s.io/v1/customresourcedefinitions", definition)
+        eventually(lambda: self.api.call("GET", f"/apis/{group}/v1/{plural}"), WAIT_MAX_S, f"{kind} is served")
+
+    def helm(self, action, *flags, error=None):
+        print("helm", action, *flags, flush=True)
+        command = ["helm", action, NAME, CHART, "--namespace", NAMESPACE, "--values", "-", *flags]
+        done = subprocess.run(command, input=json.dumps(VALUES), capture_output=True, text=True, check=False)
+        assert done.returncode != 0 and error in done.stderr if error else done.returncode == 0, done.stderr
+
+    def get(self, group, path):
+        return self.api.call("GET", f"/apis/{group}/v1/namespaces/{NAMESPACE}/{path}")
+
+    def wait_for_rollout(self, replicas):
+        def is_done():
+            pods = self.get("apps", f"statefulsets/{NAME}")
+            counts = {pods["status"].get(name) for name in ("replicas", "readyReplicas", "updatedReplicas")}
+            return pods["status"].get("observedGeneration") == pods["metadata"]["generation"] and counts == {replicas}
+
+        eventually(is_done, WAIT_MAX_S, f"{replicas} pods are ready")
+        eventually(lambda: self.cluster("restart-check").returncode == 0, WAIT_MAX_S, "all replicas are in place")
+        nodes = json.loads(self.cluster("status", "--json").stdout)["nodes"]
+        equal([node["name"] for node in nodes], [f"{NAME}-{ordinal}" for ordinal in range(replicas)], "members")
+
+    def wait_for_jobs(self):
+        jobs = lambda: self.get("batch", "jobs")["items"]
+        eventually(lambda: all(job["status"].get("succeeded") for job in jobs()), WAIT_MAX_S, "the Jobs succeed")
+
+    def cluster(self, *args):
+        command = [self.velodrome, "cluster", *args, "--connect", NAME, "--tls"]
+        environment = self.kubelet.nodes[f"{NAME}-1"].settings
+        return subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
+
+    def http(self, credentials, path):
+        request = urllib.request.Request(f"http://{NAME}:8080{path}", headers={"Authorization": f"Bearer {credentials}"})
+        try:
+            with urllib.request.urlopen(request, timeout=30) as response:
+                return response.status
+        except urllib.error.HTTPError as error:
+            return error.code
+
+    def as_shop(self, path):
+        return self.http("shop:" + self.kubelet.secret(NAME, "shop-password"), path)
+
+
+def certificate_secret():
+    """A CA, and a certificate with none of the nodes' names."""
+    new = "openssl req -x509 -nodes -newkey ec -pkeyopt ec_paramgen_curve:P-256"
+    script = (
+        f"{new} -subj /CN=ca -keyout ca.key -out ca.crt && {new} -subj /CN=node -keyout tls.key -out tls.crt "
+        "-CA ca.crt -CAkey ca.key -addext basicConstraints=CA:FALSE -addext subjectAltName=DNS:cache.example"
+    )
+    subprocess.run(script, shell=True, cwd=STATE, check=True, capture_output=True)
+    files = {name: (STATE / name).read_text() for name in ("ca.crt", "tls.crt", "tls.key")}
+    return {"metadata": {"name": "certificate"}, "stringData": files}
+
+
+def users_have_only_their_permissions(release):
+    release.wait_for_jobs()
+    equal({release.as_shop(f"/set?key={key}&value=1") for key in KEYS}, {200})
+    equal(release.as_shop("/set?key=other&value=1"), 403)
+    (endpoint,) = release.get("monitoring.coreos.com", f"servicemonitors/{NAME}")["spec"]["endpoints"]
+    credentials = ":".join(release.kubelet.secret(**endpoint["basicAuth"][it]) for it in ("username", "password"))
+    equal([release.http(credentials, path) for path in ("/metrics", f"/get?key={KEYS[0]}")], [200, 403])
+
+
+def backup_job_writes_a_backup(release):
+    job = release.get("batch", f"cronjobs/{NAME}-backup")["spec"]["jobTemplate"] | {"metadata": {"name": "backup"}}
+    release.api.call("POST", f"/apis/batch/v1/namespaces/{NAMESPACE}/jobs", job)
+    release.wait_for_jobs()
+    subprocess.run([release.velodrome, "data", "verify", "/backup"], check=True)
+
+
+def volumes_keep_their_size(release):
+    release.helm("upgrade", "--set", "memory=4Gi", error="have 7Gi, and a full node needs 13Gi")
+    release.helm("upgrade", "--set", "persistence.size=20Gi", error="--cascade=orphan")
+
+
+def nodes_leave_and_return(release):
+    # The second time, the fourth pod has the volume of a node that has left.
+    for replicas in (4, 3, 4, 3):
+        release.helm("upgrade", "--set", f"replicas={replicas}")
+        release.wait_for_rollout(replicas)
+
+
+def update_stops_no_second_node(release):
+    kubelet, change = release.kubelet, ["--set", "settings.maxclients=5000"]
+    first, last = kubelet.nodes[f"{NAME}-0"], kubelet.nodes[f"{NAME}-2"]
+    kubelet.broken.add(first.name)
+    first.process.kill()
+    eventually(lambda: "is down" in release.cluster("restart-check").stdout, WAIT_MAX_S, "the node is down")
+    release.helm("upgrade", *change, error="restart-check")
+    assert last.is_ready
+    # Without the check, as with `kubectl rollout restart`, the pod is deleted, and its preStop hook waits.
+    release.helm("upgrade", *change, "--no-hooks")
+    eventually(lambda: not last.is_ready, WAIT_MAX_S, "the last pod is deleted")
+    # This outlasts the hook's own pause.
+    equal(release.cluster("pre-stop", "--timeout=7", "--pause=0").returncode, 1)
+    assert last.process.is_running()
+    equal(release.as_shop(f"/set?key={KEYS[0]}&value=2"), 200)
+    kubelet.broken.clear()
+    release.wait_for_rollout(3)
+
+
+def main():
+    failures = []
+    threading.excepthook = lambda failure: (failures.append(failure.exc_value), threading.__excepthook__(failure))
+    make_network()
+    release = Release(sys.argv[1], json.loads(sys.argv[2]))
+    release.helm("install")
+    release.wait_for_rollout(3)
+    users_have_only_their_permissions(release)
+    backup_job_writes_a_backup(release)
+    volumes_keep_their_size(release)
+    nodes_leave_and_return(release)
+    update_stops_no_second_node(release)
+    equal({release.as_shop(f"/get?key={key}") for key in KEYS}, {200})
+    equal(failures, [], "errors of the kubelet")
+    print("the chart installs, scales and updates")
+
+
+if __name__ == "__main__":
+    main()
