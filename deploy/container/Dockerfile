@@ -1,19 +1,25 @@
-# A distroless, non-root image. See docs/getting-started/containers.md.
-FROM rust:1.95-slim-bookworm AS build
+# A non-root image with only the binary and its libraries. See docs/getting-started/containers.md.
+# The full Rust image has git, which reads the commit.
+FROM rust:1.95-bookworm AS build
 WORKDIR /velodrome
 COPY . .
-# glommio's build script calls git, although a released version has nothing to fetch.
-RUN ln -s /bin/true /usr/local/bin/git
 RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/velodrome/target \
     cargo build --profile dist --locked \
     && strip --strip-debug -o /usr/local/bin/velodrome target/dist/velodrome \
-    && mkdir /data
+    && deploy/container/files /usr/local/bin/velodrome /files
 
-FROM gcr.io/distroless/cc-debian12:nonroot
-COPY --from=build /usr/local/bin/velodrome /usr/local/bin/velodrome
-COPY --from=build --chown=nonroot:nonroot /data /data
-ENV VELODROME_BIND=* VELODROME_DATA_DIR=/data
+# deploy/release replaces this stage with the files of a static binary.
+FROM scratch AS files
+COPY --from=build /files/ /
+
+FROM scratch
+COPY --from=files /root/ /
+COPY --from=files --chown=65532:65532 /empty /data
+COPY --from=files --chown=65532:65532 /empty /home/nonroot
+USER 65532:65532
+WORKDIR /home/nonroot
+ENV PATH=/usr/local/bin VELODROME_BIND=* VELODROME_DATA_DIR=/data
 VOLUME /data
 # Redis, memcached, HTTP, Redis Cluster clients, node-to-node traffic, gossip.
 EXPOSE 6379 11211 8080 16379 7946/tcp 7946/udp

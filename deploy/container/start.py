@@ -8,8 +8,6 @@ to allow.
 
 import json
 import pathlib
-import re
-import shutil
 import subprocess
 import sys
 
@@ -23,12 +21,8 @@ USER = 65532
 
 
 def build_rootfs(velodrome):
-    """Copies the binary and its shared libraries, as in the image."""
-    root = BUNDLE / "rootfs"
-    linked = subprocess.run(["ldd", velodrome], capture_output=True, text=True, check=True).stdout
-    for source, target in [(velodrome, "/bin/velodrome"), *((path, path) for path in re.findall(r"/\S+", linked))]:
-        (root / target[1:]).parent.mkdir(parents=True, exist_ok=True)
-        shutil.copy(source, root / target[1:])
+    subprocess.run([pathlib.Path(__file__).parent / "files", velodrome, BUNDLE], check=True)
+    (BUNDLE / "root").rename(BUNDLE / "rootfs")
     subprocess.run(["crun", "spec"], cwd=BUNDLE, check=True)
 
 
@@ -48,14 +42,14 @@ def run_container(settings, profile):
     spec = json.loads(path.read_text())
     spec["process"] |= {
         "args": ["velodrome"], "terminal": False, "user": {"uid": USER, "gid": USER},
-        "env": ["PATH=/bin", *(f"{name}={value}" for name, value in settings.items())],
+        "env": ["PATH=/usr/local/bin", *(f"{name}={value}" for name, value in settings.items())],
     }
     spec["mounts"] = [mount for mount in spec["mounts"] if mount["destination"] not in ("/data", "/sys/fs/cgroup")]
     spec["mounts"].append({"destination": "/data", "type": "tmpfs", "source": "tmpfs", "options": ["mode=777"]})
     spec["linux"]["seccomp"] = profile
     path.write_text(json.dumps(spec))
     container = ServerProcess([*CRUN, "run", "node"], BUNDLE / "log", cwd=BUNDLE)
-    health_check = [*CRUN, "exec", "node", "/bin/velodrome", "ready"]
+    health_check = [*CRUN, "exec", "node", "/usr/local/bin/velodrome", "ready"]
     container.wait_until_ready(lambda: subprocess.run(health_check, capture_output=True).returncode == 0)
     try:
         save_snapshot(settings["VELODROME_REQUIREPASS"])
