@@ -13,7 +13,10 @@ import contextlib
 import json
 import pathlib
 import platform
+import re
+import subprocess
 import tempfile
+import tomllib
 
 import redis
 
@@ -34,6 +37,7 @@ from harness import Skipped, equal, eventually
 from node import Cluster, extract_previous_release
 from raw_client import RawClient
 
+WORKSPACE = pathlib.Path(__file__).parents[3] / "Cargo.toml"
 SHARDS = 4
 # Steps of each workload through each node, for each combination of versions.
 CROSS_SHARD_STEPS = 30
@@ -71,6 +75,7 @@ def upgrade(cluster, previous, velodrome):
     workloads = [kind(keys) for keys in tagged for kind in (Transfers, MovedJobs, PoppedJobs)]
     # Rollback must work until the last node is upgraded.
     replacements = [(0, velodrome), (1, velodrome), (1, previous), (1, velodrome), (2, velodrome)]
+    build, upgraded = build_of(velodrome), set()
     with (
         retrying_writers(cluster),
         Load(cluster, [*workloads, Batches(), UntaggedKeys()], tolerates_failover=True) as load,
@@ -82,6 +87,8 @@ def upgrade(cluster, previous, velodrome):
             cluster[index].process.terminate()
             cluster[index].replace(binary)
             cluster.wait_until_healthy()
+            upgraded = upgraded - {index} if binary == previous else upgraded | {index}
+            check_versions(cluster, upgraded, build)
             check_cross_shard_commands(cluster, f"phase{phase}")
             equal(cluster.status()["primaries"], "spread")
             with RawClient(cluster[0]) as conn:
@@ -89,6 +96,27 @@ def upgrade(cluster, previous, velodrome):
             equal(b"older release" in reply, phase < len(replacements) - 1, reply)
         eventually(lambda: any(it["primaries"] == 512 for it in cluster.status()["nodes"]), 30, "one primary")
         load.wait_for_steps(STEPS_BETWEEN_RESTARTS)
+
+
+def build_of(velodrome):
+    """The version and the commit that `--version` prints."""
+    printed = subprocess.run([velodrome, "--version"], capture_output=True, text=True, check=True).stdout
+    found = re.fullmatch(r"velodrome (\S+) \(([0-9a-f]{8})\)\n", printed)
+    assert found, printed
+    equal(found[1], tomllib.loads(WORKSPACE.read_text())["workspace"]["package"]["version"])
+    return found.groups()
+
+
+def check_versions(cluster, upgraded, build):
+    """Each upgraded node reports its own build and that of the other upgraded ones, and none for the rest."""
+    expected = [build if index in upgraded else (None, None) for index in range(3)]
+    for index in upgraded:
+        with redis.Redis(port=cluster[index].port) as conn:
+            nodes = lambda: json.loads(conn.execute_command("CLUSTER", "STATUS"))["nodes"]
+            eventually(lambda: [(it["version"], it["commit"]) for it in nodes()] == expected, 30, f"builds {expected}")
+        with RawClient(cluster[index]) as conn:
+            fields = "velodrome_version:{}\r\nvelodrome_commit:{}\r\n".format(*build)
+            assert fields.encode() in conn.call("INFO", "server")
 
 
 def check_cross_shard_commands(cluster, name):
