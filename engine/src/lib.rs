@@ -36,10 +36,11 @@ mod maintenance;
 mod memory;
 mod ops;
 mod stats;
+mod tag;
 mod top_keys;
 
 pub use change::{
-    Cause, Change, Effect, Effects, LongValue, Patch, SavedItem, SavedValues, ValueBuilder,
+    Cause, Change, Effect, Effects, LongValue, Patch, SavedItem, SavedValues, SpliceList, Splices, ValueBuilder,
     ValueSlices, Version, export_position, export_slot, shifted,
 };
 pub use compression::{
@@ -57,4 +58,5 @@ pub use limits::{DATABASES_MAX, SLOT_COUNT};
 pub use memory::{HeapMap, HeapPage, HeapUsage, LargeRequest, LargeValue, SegmentUse, prefetch};
 pub use ops::{Condition, Cursor, ExpiryUpdate, Item, Lookups, Stored, ValueRef, Write};
 pub use stats::{Progress, Stats, Work};
+pub use tag::{is_packed_tag, is_string_tag};
 pub use top_keys::{BigKey, HotKey, HotKeys};

@@ -13,6 +13,7 @@ mod patch;
 mod replay;
 mod replica;
 mod restore;
+mod splices;
 mod version;
 
 use core::num::NonZeroU64;
@@ -23,6 +24,7 @@ pub(crate) use loaded::LoadedExpiries;
 pub use long_value::{LongValue, ValueBuilder, ValueSlices};
 pub use replay::{export_position, export_slot};
 pub use restore::{SavedItem, SavedValues};
+pub use splices::{SpliceList, Splices};
 pub(crate) use version::SlotVersions;
 pub use version::Version;
 

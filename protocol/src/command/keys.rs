@@ -18,6 +18,7 @@ pub struct Keys<'a> {
 enum KeyLayout {
     Plain,
     WithValues,
+    WithTwoValues,
     /// `destination numkeys key…`
     DestinationThenCounted,
     /// `source … destination`. The destination has index 0.
@@ -61,6 +62,12 @@ impl<'a> Keys<'a> {
         Self { args, layout: KeyLayout::WithValues }
     }
 
+    /// Each key is followed by this many values: 0, 1 or 2.
+    pub(super) fn with_values_each(args: Args<'a>, values: usize) -> Self {
+        let layouts = [KeyLayout::Plain, KeyLayout::WithValues, KeyLayout::WithTwoValues];
+        Self { args, layout: layouts[values] }
+    }
+
     /// Number of keys.
     #[inline]
     #[must_use]
@@ -68,6 +75,7 @@ impl<'a> Keys<'a> {
         match self.layout {
             KeyLayout::Plain => self.args.len(),
             KeyLayout::WithValues => self.args.len() / 2,
+            KeyLayout::WithTwoValues => self.args.len() / 3,
             KeyLayout::DestinationThenCounted => self.args.len() - 1,
             KeyLayout::DestinationLast => 2,
         }
@@ -89,6 +97,7 @@ impl<'a> Keys<'a> {
         self.args.get(match self.layout {
             KeyLayout::Plain => index,
             KeyLayout::WithValues => index * 2,
+            KeyLayout::WithTwoValues => index * 3,
             KeyLayout::DestinationThenCounted => index + usize::from(index > 0),
             KeyLayout::DestinationLast if index == 0 => self.args.len() - 1,
             KeyLayout::DestinationLast => index - 1,
@@ -103,6 +112,12 @@ impl<'a> Keys<'a> {
     #[must_use]
     pub fn value(&self, index: usize) -> Option<&'a [u8]> {
         (self.layout == KeyLayout::WithValues).then(|| self.args.get(index * 2 + 1))
+    }
+
+    /// Each key followed by its values, for layouts without a destination.
+    pub fn entries(&self) -> impl Iterator<Item = Args<'a>> + use<'a> {
+        let (args, width) = (self.args, self.args.len() / self.len().max(1));
+        (0..self.len()).map(move |index| args.range(index * width..(index + 1) * width))
     }
 
     /// The keys in index order, each with its value if the layout has values.

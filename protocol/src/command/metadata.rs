@@ -31,6 +31,7 @@ pub const CATEGORIES: &[&str] = &[
     "connection",
     "transaction",
     "scripting",
+    "bloom",
     "memcached",
 ];
 

@@ -44,6 +44,7 @@ pub use table::keyspace::{KeyTree, ObjectCommand, Restore, Scan, TimeUnit};
 pub use table::lists::{End, ListCommand};
 pub use table::memcached::MemcachedCommand;
 pub use table::merges::{Aggregate, Merge, MergeReply, SetOperation};
+pub use table::packed::Packed;
 pub use table::pubsub::{PubSubCommand, Topic, channels_of};
 pub use table::scripts::{ScriptCommand, ScriptRef};
 pub use table::sentinel::SentinelCommand;
@@ -183,6 +184,12 @@ pub enum Command<'a> {
     Sort { keys: Keys<'a>, sort: Sort<'a> },
     /// `ZRANGESTORE destination source …`
     RangeStore { keys: Keys<'a>, range: SortedRange<'a> },
+
+    // Packed types.
+    /// A command of a packed type on one key.
+    Packed { key: &'a [u8], command: Packed<'a> },
+    /// The same on several keys, which is that command on each of them.
+    PackedKeys { keys: Keys<'a>, command: Packed<'a> },
 
     // Keys.
     /// `DEL key…` and `UNLINK key…`

@@ -46,29 +46,15 @@ pub(super) const fn encode(name: &[u8]) -> u64 {
     bytes | LOWERCASE_BITS >> unused_bits
 }
 
-/// Confirms that `name` matches a command's name, given that their encodings are equal.
-#[inline(always)]
-pub(super) fn is_same(command_name: &str, name: &[u8]) -> bool {
-    command_name.len() == name.len()
-        && (name.len() <= 8 || command_name.as_bytes().eq_ignore_ascii_case(name))
-}
-
-/// Whether a command name is lower case, as [`encode`] requires. `_` is allowed, although in a
-/// short name the byte 127 then matches it too. `-` is allowed only in names that are compared in
-/// full.
-pub(super) const fn is_lower_case(name: &str) -> bool {
+/// The length of a command's name if its encoding and its length identify it. Otherwise 0, and the
+/// name must be compared in full: [`encode`] would take the byte 14 for a dot.
+pub(super) const fn identifying_len(name: &str) -> usize {
     let bytes = name.as_bytes();
     let mut at = 0;
-    while at < bytes.len() {
-        let is_valid = bytes[at].is_ascii_lowercase()
-            || bytes[at] == b'_'
-            || bytes[at] == b'-' && bytes.len() > 8;
-        if !is_valid {
-            return false;
-        }
+    while at < bytes.len() && bytes[at].is_ascii_lowercase() {
         at += 1;
     }
-    true
+    if at == bytes.len() && at <= 8 { at } else { 0 }
 }
 
 #[cfg(test)]

@@ -66,6 +66,7 @@ impl<'a> Command<'a> {
             | Self::DumpItem { key }
             | Self::Geo { key, .. }
             | Self::PfAdd { key, .. }
+            | Self::Packed { key, .. }
             | Self::Restore { key, .. }
             | Self::SortedSet { key, .. } => Route::Key(key),
             Self::Set(set) => Route::Key(set.key),
@@ -87,6 +88,7 @@ impl<'a> Command<'a> {
             | Self::PfCountOrMerge { keys, .. }
             | Self::GeoSearchStore { keys, .. }
             | Self::Sort { keys, .. }
+            | Self::PackedKeys { keys, .. }
             | Self::RangeStore { keys, .. } => Route::Keys(keys),
             Self::MultiPop { keys, .. } => route_by_keys(keys),
             Self::Merge(merge) => route_by_keys(merge.keys),

@@ -5,7 +5,7 @@ use crate::resp::Args;
 use super::flags::{
     ADMIN, BLOCKING, FAST, Flags, MOVABLE_KEYS, PUBSUB, READONLY, RUNS_SCRIPT, WRITE,
 };
-use super::{Command, CommandError, Decoded};
+use super::{Command, CommandError, Decoded, name};
 
 /// Decodes a request whose name and arity have been checked.
 pub(super) type Decode = for<'a> fn(Args<'a>) -> Decoded<'a>;
@@ -46,6 +46,8 @@ pub struct Spec {
     pub args: &'static [Arg],
     /// The subcommands of a container command.
     pub subcommands: &'static [Spec],
+    /// See [`name::identifying_len`].
+    identifying_len: usize,
     decode: Decode,
 }
 
@@ -73,6 +75,7 @@ impl Spec {
             complexity: "O(1)",
             args: &[],
             subcommands: &[],
+            identifying_len: name::identifying_len(full_name),
             decode,
         }
     }
@@ -163,6 +166,12 @@ impl Spec {
             self.categories = categories;
         }
         self
+    }
+
+    /// Whether it has this name, given that their encodings are equal.
+    #[inline(always)]
+    pub(super) fn is_named(&self, name: &[u8]) -> bool {
+        name.len() == self.identifying_len || self.name.as_bytes().eq_ignore_ascii_case(name)
     }
 
     /// Whether `len` arguments satisfy the arity.

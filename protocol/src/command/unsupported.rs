@@ -28,9 +28,9 @@ const SUBCOMMANDS: &[(&str, &str)] = &[
 ];
 
 /// Commands and ACL categories of the modules that come with Redis 8 and Valkey.
-const MODULES: &[&str] = &["json", "ft", "ts", "bf", "cf", "cms", "topk", "tdigest", "search"];
+const MODULES: &[&str] = &["json", "ft", "ts", "cf", "cms", "topk", "tdigest", "search"];
 const MODULE_CATEGORIES: &[&str] =
-    &["json", "search", "timeseries", "bloom", "cuckoo", "cms", "topk", "tdigest"];
+    &["json", "search", "timeseries", "cuckoo", "cms", "topk", "tdigest"];
 
 /// Whether Redis or Valkey has a command with this lower-case full name, such as `script|debug`.
 #[must_use]

@@ -38,6 +38,7 @@ mod simd;
 mod test_client;
 mod transfer;
 mod tree;
+mod types;
 
 use std::num::NonZeroU64;
 use std::sync::Arc;

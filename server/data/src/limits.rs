@@ -13,6 +13,11 @@ pub(crate) const SORT_LOOKUPS_PER_STEP_MAX: usize = 1024;
 /// Members that a long removal removes in one step. Each may copy a page that the undo log shares.
 pub(crate) const REMOVALS_PER_STEP_MAX: u64 = 64;
 
+/// A command of a packed type is long if it must scan more than this.
+pub(crate) const PACKED_SHORT_BYTES_MAX: usize = 256 << 10;
+/// Bytes that such a command scans between two pauses.
+pub(crate) const PACKED_STEP_BYTES: usize = 64 << 10;
+
 /// Longest value that LCS compares. Redis also accepts longer ones if the other value is short.
 pub const LCS_LEN_BYTES_MAX: usize = 1 << 20;
 

@@ -7,6 +7,7 @@
 
 pub(super) mod acl;
 pub(super) mod bitmaps;
+pub(super) mod bloom;
 pub(super) mod client;
 pub(super) mod client_filter;
 pub(super) mod cluster;
@@ -24,6 +25,7 @@ pub(super) mod keyspace;
 pub(super) mod lists;
 pub(super) mod memcached;
 pub(super) mod merges;
+pub(super) mod packed;
 pub(super) mod pubsub;
 pub(super) mod scripts;
 pub(super) mod sentinel;
@@ -57,6 +59,7 @@ const GROUPS: &[(&str, &[&str], &[Spec])] = &[
     ("stream", &["stream"], stream_producers::SPECS),
     ("hyperloglog", &["hyperloglog"], hyperloglog::SPECS),
     ("geo", &["geo"], geo::SPECS),
+    ("bf", &["bloom"], bloom::SPECS),
     ("generic", &["keyspace"], keyspace::SPECS),
     ("generic", &["keyspace"], sort::SPECS),
     ("transactions", &["transaction"], keyspace::TRANSACTIONS),
@@ -145,7 +148,7 @@ static BUCKETS: [Bucket; BUCKET_COUNT] = {
     let mut row = 0;
     while row < COMMAND_COUNT {
         let encoded = name::encode(TABLE[row].name.as_bytes());
-        assert!(name::is_lower_case(TABLE[row].name) && encoded != EMPTY_NAME);
+        assert!(encoded != EMPTY_NAME);
         let mut bucket = home_bucket(encoded);
         while buckets[bucket].encoded != EMPTY_NAME {
             bucket = (bucket + 1) % BUCKET_COUNT;
@@ -176,7 +179,7 @@ pub fn find(name: &[u8]) -> Option<&'static Spec> {
         if found == EMPTY_NAME {
             return None;
         }
-        if found == encoded && name::is_same(spec.name, name) {
+        if found == encoded && spec.is_named(name) {
             return Some(spec);
         }
         bucket = (bucket + 1) % BUCKET_COUNT;

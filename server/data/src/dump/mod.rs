@@ -9,6 +9,7 @@ mod digest;
 pub mod file;
 mod file_writer;
 mod functions;
+pub(crate) mod module;
 pub(crate) mod read;
 #[cfg(test)]
 mod tests;

@@ -1,0 +1,222 @@
+//! Splices: the changes that one command makes to a packed value.
+//!
+//! The value is first extended with zeros, and then has ranges replaced. The ranges ascend, do not
+//! overlap, and refer to the extended value as it was before any of them.
+//!
+//! ```text
+//! zeros │ for each range: distance from the previous one │ length │ length of the new bytes │ bytes
+//! ```
+//!
+//! Numbers are LEB128 varints.
+
+use core::ops::Range;
+
+/// Room for a few short splices, so that the usual command allocates once.
+const INITIAL_CAPACITY: usize = 128;
+/// Enough for the length of any value, and too few for a sum of lengths to overflow.
+const VARINT_LEN_MAX: usize = 5;
+
+/// A builder of splices.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Splices {
+    totals: Totals,
+    ranges: Vec<u8>,
+}
+
+/// Encoded splices, as an effect has them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SpliceList<'a> {
+    totals: Totals,
+    ranges: &'a [u8],
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Totals {
+    zeros: usize,
+    /// Where the last range ends.
+    end: usize,
+    removed: usize,
+    inserted: usize,
+}
+
+impl Totals {
+    fn add(&mut self, range: &Range<usize>, bytes: &[u8]) {
+        self.end = range.end;
+        self.removed += range.len();
+        self.inserted += bytes.len();
+    }
+}
+
+impl Splices {
+    /// Extends the value with zeros, before any range is replaced. They are neither logged nor
+    /// sent to replicas.
+    pub fn append_zeros(&mut self, len: usize) {
+        self.totals.zeros += len;
+    }
+
+    /// Replaces a range with `bytes`. An empty range inserts them.
+    ///
+    /// # Panics
+    /// If the range begins before the end of the previous one.
+    pub fn push(&mut self, range: Range<usize>, bytes: &[u8]) {
+        assert!(self.totals.end <= range.start && range.start <= range.end, "ranges ascend");
+        if self.ranges.is_empty() {
+            self.ranges.reserve(INITIAL_CAPACITY);
+        }
+        for number in [range.start - self.totals.end, range.len(), bytes.len()] {
+            push_varint(number, &mut self.ranges);
+        }
+        self.ranges.extend_from_slice(bytes);
+        self.totals.add(&range, bytes);
+    }
+
+    /// Whether they change nothing.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.ranges.is_empty() && self.totals.zeros == 0
+    }
+
+    /// The splices so far.
+    #[must_use]
+    pub fn as_list(&self) -> SpliceList<'_> {
+        SpliceList { totals: self.totals, ranges: &self.ranges }
+    }
+}
+
+impl<'a> SpliceList<'a> {
+    /// Decodes splices that span all of `bytes`; `None` if they are malformed.
+    #[must_use]
+    pub fn decode(mut bytes: &'a [u8]) -> Option<Self> {
+        let mut totals = Totals { zeros: take_varint(&mut bytes)?, ..Totals::default() };
+        let ranges = bytes;
+        while !bytes.is_empty() {
+            let (range, inserted) = take_splice(&mut bytes, totals.end)?;
+            totals.add(&range, inserted);
+        }
+        Some(Self { totals, ranges })
+    }
+
+    /// Appends their encoding to `out`.
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        push_varint(self.totals.zeros, out);
+        out.extend_from_slice(self.ranges);
+    }
+
+    /// About the length of their encoding.
+    #[must_use]
+    pub fn encoded_len(&self) -> usize {
+        self.ranges.len()
+    }
+
+    /// Each range, with the bytes that replace it.
+    pub fn iter(&self) -> impl Iterator<Item = (Range<usize>, &'a [u8])> + use<'a> {
+        let (mut rest, mut end) = (self.ranges, 0);
+        core::iter::from_fn(move || take_splice(&mut rest, end).inspect(|it| end = it.0.end))
+    }
+
+    /// The zeros that are appended first.
+    #[must_use]
+    pub fn zeros(&self) -> usize {
+        self.totals.zeros
+    }
+
+    /// By how many bytes a value grows; 0 if it shrinks.
+    #[must_use]
+    pub fn growth(&self) -> usize {
+        (self.totals.zeros + self.totals.inserted).saturating_sub(self.totals.removed)
+    }
+
+    /// The length that a value of `len` bytes has afterwards; `None` if a range lies beyond it.
+    #[must_use]
+    pub fn len_after(&self, len: usize) -> Option<usize> {
+        let Totals { zeros, end, removed, inserted } = self.totals;
+        (end <= len + zeros).then(|| len + zeros - removed + inserted)
+    }
+
+    /// Applies them to a value.
+    ///
+    /// # Panics
+    /// If a range lies beyond it.
+    pub fn apply(&self, value: &mut Vec<u8>) {
+        let old_len = value.len();
+        let len = self.len_after(old_len).expect("the splices are for this value");
+        value.resize(len.max(old_len + self.zeros()), 0);
+        self.write_to(value, old_len);
+        value.truncate(len);
+    }
+
+    /// Applies them to the `old_len` bytes at the start of `buffer`. The rest of it is zero, and has
+    /// room for the zeros and for the result. No byte moves more than once.
+    pub(crate) fn write_to(&self, buffer: &mut [u8], old_len: usize) {
+        let end = old_len + self.zeros();
+        // Bytes that move to the right would overwrite their neighbours, so the last go first.
+        let (mut to_right, mut from, mut to) = (Vec::new(), 0, 0);
+        for (range, bytes) in self.iter().chain([(end..end, &[][..])]) {
+            if to < from {
+                buffer.copy_within(from..range.start, to);
+            } else if to > from {
+                to_right.push((from..range.start, to));
+            }
+            to += range.start - from + bytes.len();
+            from = range.end;
+        }
+        to_right.into_iter().rev().for_each(|(kept, to)| buffer.copy_within(kept, to));
+        for (at, _, bytes) in self.placed() {
+            buffer[at..][..bytes.len()].copy_from_slice(bytes);
+        }
+    }
+
+    /// The splices that turn the result back into `old`, followed by the appended zeros.
+    #[must_use]
+    pub fn inverse(&self, old: &[u8]) -> Splices {
+        let (mut inverse, mut removed) = (Splices::default(), Vec::new());
+        for (at, range, bytes) in self.placed() {
+            removed.clear();
+            removed.extend_from_slice(&old[range.start.min(old.len())..range.end.min(old.len())]);
+            removed.resize(range.len(), 0);
+            inverse.push(at..at + bytes.len(), &removed);
+        }
+        inverse
+    }
+
+    /// Each splice, preceded by the offset of its bytes in the result.
+    fn placed(&self) -> impl Iterator<Item = (usize, Range<usize>, &'a [u8])> + use<'a> {
+        let (mut inserted, mut removed) = (0, 0);
+        self.iter().map(move |(range, bytes)| {
+            let at = range.start - removed + inserted;
+            (inserted, removed) = (inserted + bytes.len(), removed + range.len());
+            (at, range, bytes)
+        })
+    }
+}
+
+/// Takes the splice that follows a range which ends at `end`.
+#[inline]
+fn take_splice<'a>(bytes: &mut &'a [u8], end: usize) -> Option<(Range<usize>, &'a [u8])> {
+    let start = end.checked_add(take_varint(bytes)?)?;
+    let range = start..start.checked_add(take_varint(bytes)?)?;
+    let inserted_len = take_varint(bytes)?;
+    Some((range, bytes.split_off(..inserted_len)?))
+}
+
+#[inline]
+fn push_varint(mut number: usize, out: &mut Vec<u8>) {
+    while number >= 0x80 {
+        out.push(number as u8 | 0x80);
+        number >>= 7;
+    }
+    out.push(number as u8);
+}
+
+#[inline]
+fn take_varint(bytes: &mut &[u8]) -> Option<usize> {
+    let mut number = 0;
+    for at in 0..VARINT_LEN_MAX {
+        let byte = *bytes.split_off_first()?;
+        number |= usize::from(byte & 0x7f) << (7 * at);
+        if byte < 0x80 {
+            return Some(number);
+        }
+    }
+    None
+}

@@ -1,0 +1,110 @@
+//! What a packed type implements, and what its commands get and return.
+
+use std::ops::RangeInclusive;
+
+use velodrome_collections::steps::pause_if_long;
+use velodrome_engine::Splices;
+use velodrome_protocol::resp::{Args, Encoder};
+
+use super::PackedSettings;
+use crate::dump::module::{ModuleReader, ModuleWriter};
+use crate::dump::read::RestoreError;
+use crate::limits::PACKED_STEP_BYTES;
+use crate::{Budget, Failure, WRONG_TYPE};
+
+/// A data type whose value is one byte string. It owns no other memory, and none of its code runs
+/// on a replica or in recovery.
+pub(crate) trait PackedType {
+    /// From 8 to 31, and the same as in its rows of the command table. Only values with an odd tag
+    /// are ever compressed, and only until they are spliced.
+    const TAG: u8;
+    /// The reply to `TYPE`, and the name in RDB files: nine letters, digits, `-` or `_`.
+    const NAME: &'static str;
+    /// The name and the version of the Redis module that clients look for in `MODULE LIST`.
+    const MODULE: (&'static str, i64);
+    /// The versions of its RDB form that [`PackedType::from_rdb`] reads.
+    const RDB_VERSIONS: RangeInclusive<u16>;
+    /// The version that [`PackedType::to_rdb`] writes.
+    const RDB_VERSION: u16;
+    /// The client flags with which `GETITEM`, and so HTTP, returns the bytes as they are. `None` if
+    /// they mean nothing to a client.
+    const CLIENT_FLAGS: Option<u32> = None;
+
+    /// Runs a command: writes one reply, and returns how the value changes. If it fails, or the
+    /// change is refused, the error replaces the reply. It may be run again, or only as a trial.
+    ///
+    /// A read of several keys runs for each key, and must then reply with an array of one element.
+    fn run(
+        request: Request<'_>,
+        out: &mut Encoder<'_>,
+    ) -> impl Future<Output = Result<Outcome, Failure>> + Send;
+
+    /// About how many bytes a command must scan if the value has `value_len`. If they are many, the
+    /// shard serves other clients whenever the command's [`Pace`] pauses.
+    fn work_len(name: &str, args: Args<'_>, value_len: usize) -> usize;
+
+    /// The error of a command whose key has another type. `Ok` runs a read as if the key were missing.
+    fn on_wrong_type(_name: &str) -> Result<(), Failure> {
+        Err(WRONG_TYPE.into())
+    }
+
+    /// The keyspace events of a command that changes its key. None at all stands for the command's
+    /// name, and an empty name for no event. A name with a dot has the class `d`.
+    fn events(_name: &str) -> &'static [&'static str] {
+        &[]
+    }
+
+    /// Reads a value from outside, and validates all of it: commands trust what is stored.
+    fn from_rdb(version: u16, from: &mut ModuleReader<'_>) -> Result<Vec<u8>, RestoreError>;
+
+    /// Writes a value as its Redis module does.
+    fn to_rdb(value: &[u8], to: &mut ModuleWriter<'_>);
+}
+
+/// A command on one key.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Request<'a> {
+    /// The full name of its row in the command table, whose arity has been checked.
+    pub(crate) name: &'static str,
+    /// The arguments after the key.
+    pub(crate) args: Args<'a>,
+    /// The key's value, if it exists.
+    pub(crate) value: Option<&'a [u8]>,
+    /// The longest value that can be stored. A longer outcome is refused, but only once it exists.
+    pub(crate) value_len_max: usize,
+    /// For replies and intermediate results that can be longer than the value.
+    pub(crate) budget: Budget,
+    pub(crate) settings: PackedSettings,
+}
+
+/// What a command does to its key. An existing key keeps its TTL; a new one gets the default TTL.
+#[derive(Debug)]
+pub(crate) enum Outcome {
+    Unchanged,
+    /// Unchanged, and the command has written no reply. That is a bulk string of the whole value
+    /// between these two short texts, which is sent without a copy if it is large.
+    Send(&'static str, &'static str),
+    /// Replaces or creates the value.
+    Store(Vec<u8>),
+    /// Changes parts of the value. A missing one counts as empty.
+    Splice(Splices),
+    Delete,
+}
+
+/// Counts the work of a command, to pause after each step of it.
+#[derive(Debug, Default)]
+pub(crate) struct Pace {
+    step_bytes: usize,
+}
+
+impl Pace {
+    /// Counts bytes that were scanned or written, and pauses if they complete a step.
+    #[inline]
+    pub(crate) async fn advance(&mut self, len: usize) {
+        self.step_bytes += len;
+        if self.step_bytes >= PACKED_STEP_BYTES {
+            self.step_bytes = 0;
+            pause_if_long(usize::MAX).await;
+        }
+    }
+}
