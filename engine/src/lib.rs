@@ -40,8 +40,8 @@ mod tag;
 mod top_keys;
 
 pub use change::{
-    Cause, Change, Effect, Effects, LongValue, Patch, SavedItem, SavedValues, SpliceList, Splices, ValueBuilder,
-    ValueSlices, Version, export_position, export_slot, shifted,
+    Cause, Change, Effect, Effects, LongValue, Patch, SavedItem, SavedValues, SpliceList, Splices,
+    ValueBuilder, ValueSlices, Version, export_position, export_slot, shifted,
 };
 pub use compression::{
     Codec, Compressed, Compression, CompressionJob, CompressionResult, Compressor,

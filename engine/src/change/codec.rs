@@ -11,14 +11,18 @@
 //! All integers are little-endian. `detail` is the type tag of a write, the cause of a removal, or
 //! the other database of a swap. `rest` is the key, except for a write (key length 2 │ key │ value),
 //! an edit (previous version 8 │ key length 2 │ key │ edits) and a patch (previous version 8 │
-//! offset 4 │ key length 2 │ key │ bytes). The encoding is not self-delimiting, so the caller must
-//! frame it.
+//! offset 4 │ key length 2 │ key │ bytes). Splices have the form of an edit. The encoding is not
+//! self-delimiting, so the caller must frame it.
+//!
+//! Splices and writes of packed values share a kind of their own. Release 9101214 would take such a
+//! value for a string, but refuses a file that has this kind.
 
 use core::num::NonZeroU64;
 
-use crate::change::{Cause, Change, Effect, Patch, Version, shifted};
+use crate::change::{Cause, Change, Effect, Patch, SpliceList, Version, shifted};
 use crate::limits::{DATABASES_MAX, SLOT_COUNT};
 use crate::ops::ValueRef;
+use crate::tag::is_packed_tag;
 
 const DB_SHIFT: u32 = SLOT_COUNT.ilog2();
 const KIND_SHIFT: u32 = DB_SHIFT + DATABASES_MAX.ilog2();
@@ -36,6 +40,9 @@ const FLUSHED: u32 = 3;
 const SWAPPED: u32 = 4;
 const EDITED: u32 = 5;
 const PATCHED: u32 = 6;
+const PACKED: u32 = 7;
+/// Added to the tag in the `detail` of splices.
+const IS_SPLICED: u8 = 0x80;
 
 /// The header of an encoded effect.
 struct Header {
@@ -115,7 +122,8 @@ impl<'a> Effect<'a> {
         };
         match change {
             Change::Written { key, value, expires_at_ms, client_flags, tag } => {
-                Header { expires_at_ms, client_flags, ..plain(WRITTEN, tag) }.encode(out);
+                let kind = if is_packed_tag(tag) { PACKED } else { WRITTEN };
+                Header { expires_at_ms, client_flags, ..plain(kind, tag) }.encode(out);
                 push_key(key, out);
                 value.append_to(out);
             }
@@ -132,6 +140,12 @@ impl<'a> Effect<'a> {
                 out.extend_from_slice(&offset.to_le_bytes());
                 push_key(key, out);
                 out.extend_from_slice(patch.bytes);
+            }
+            Change::Spliced { key, before, tag, splices } => {
+                plain(PACKED, tag | IS_SPLICED).encode(out);
+                out.extend_from_slice(&before.unwrap_or_default().0.to_le_bytes());
+                push_key(key, out);
+                splices.encode(out);
             }
             Change::ExpirySet { key, expires_at_ms } => {
                 Header { expires_at_ms, ..plain(EXPIRY_SET, 0) }.encode(out);
@@ -159,12 +173,29 @@ impl<'a> Effect<'a> {
         }
     }
 
+    /// Whether an encoded effect may add much more to the data than its own length.
+    #[inline]
+    #[must_use]
+    pub fn may_amplify(encoded: &[u8]) -> bool {
+        encoded
+            .first_chunk()
+            .is_some_and(|word| u32::from_le_bytes(*word) >> KIND_SHIFT & 7 == PACKED)
+    }
+
     /// Decodes an effect that spans all of `bytes`; `None` if they are malformed.
     pub fn decode(mut bytes: &'a [u8]) -> Option<Self> {
         let header = Header::decode(&mut bytes)?;
         let Header { slot, db, version, expires_at_ms, client_flags, .. } = header;
         let change = match header.kind {
-            WRITTEN => {
+            PACKED if header.detail & IS_SPLICED != 0 => {
+                let before = NonZeroU64::new(u64::from_le_bytes(take(&mut bytes)?));
+                let key_len = u16::from_le_bytes(take(&mut bytes)?);
+                let (key, splices) = bytes.split_at_checked(key_len.into())?;
+                let (before, tag) =
+                    (before.map(|it| Version(it.get())), header.detail ^ IS_SPLICED);
+                Change::Spliced { key, before, tag, splices: SpliceList::decode(splices)? }
+            }
+            WRITTEN | PACKED => {
                 let key_len = u16::from_le_bytes(take(&mut bytes)?);
                 let (key, value) = bytes.split_at_checked(key_len.into())?;
                 let value = ValueRef::Inline(value);

@@ -6,7 +6,7 @@
 
 use core::num::NonZeroU64;
 
-use crate::change::{LongValue, Version};
+use crate::change::{LongValue, SpliceList, Version};
 use crate::key::Key;
 use crate::ops::{Item, ValueRef};
 
@@ -73,6 +73,7 @@ impl<'a> Effect<'a> {
             Change::Written { key, .. }
             | Change::Edited { key, .. }
             | Change::Patched { key, .. }
+            | Change::Spliced { key, .. }
             | Change::ExpirySet { key, .. }
             | Change::Removed { key, .. } => Some(key),
             Change::Flushed | Change::Swapped { .. } => None,
@@ -86,6 +87,7 @@ impl<'a> Effect<'a> {
             Change::Written { key, value, .. } => key.len() + value.len(),
             Change::Edited { edits, .. } => edits.len(),
             Change::Patched { patch, .. } => patch.bytes.len(),
+            Change::Spliced { splices, .. } => splices.growth(),
             Change::ExpirySet { .. }
             | Change::Removed { .. }
             | Change::Flushed
@@ -176,6 +178,18 @@ pub enum Change<'a> {
         before: Version,
         /// What was written.
         patch: Patch<'a>,
+    },
+    /// The key's packed value was spliced. A consumer applies the splices only if its item has the
+    /// version `before`.
+    Spliced {
+        /// The key.
+        key: &'a [u8],
+        /// The item's previous version; `None` if it is new, and the splices apply to no bytes.
+        before: Option<Version>,
+        /// Type tag of the value.
+        tag: u8,
+        /// What changed.
+        splices: SpliceList<'a>,
     },
     /// The key's expiry time was set or removed.
     ExpirySet {

@@ -13,7 +13,8 @@ mod patch;
 mod replay;
 mod replica;
 mod restore;
-mod splices;
+mod splice;
+mod splice_list;
 mod version;
 
 use core::num::NonZeroU64;
@@ -24,7 +25,7 @@ pub(crate) use loaded::LoadedExpiries;
 pub use long_value::{LongValue, ValueBuilder, ValueSlices};
 pub use replay::{export_position, export_slot};
 pub use restore::{SavedItem, SavedValues};
-pub use splices::{SpliceList, Splices};
+pub use splice_list::{SpliceList, Splices};
 pub(crate) use version::SlotVersions;
 pub use version::Version;
 

@@ -44,11 +44,7 @@ impl<E: Effects> Engine<E> {
             None => (0, Meta::default()),
         };
         let (len, meta) = (patch.len_after(old_len), Meta { tag: patch.tag, ..old_meta });
-        self.check(key.bytes.len(), len)?;
-        // As in Redis, even a patch that needs no memory is refused then.
-        if self.is_over_limit() && !self.try_grow_limit(0) {
-            self.reject_if_over_limit(patch.bytes.len() as u64)?;
-        }
+        self.admit_patch(key, len, patch.bytes.len())?;
         let write = PatchWrite { key, patch, old_len, len, meta, source_version };
         let same_tag = found.filter(|_| old_meta.tag == patch.tag);
         if let Some(ValueRef::Large(value)) = same_tag.map(|at| self.item(at).value) {
@@ -67,6 +63,22 @@ impl<E: Effects> Engine<E> {
         Ok(len)
     }
 
+    /// Checks that a value may be changed in place, to `len` bytes of which some are new.
+    #[inline(always)]
+    pub(super) fn admit_patch(
+        &mut self,
+        key: &Key<'_>,
+        len: usize,
+        new_len: usize,
+    ) -> Result<(), EngineError> {
+        self.check(key.bytes.len(), len)?;
+        // As in Redis, even a patch that needs no memory is refused then.
+        if self.is_over_limit() && !self.try_grow_limit(0) {
+            self.reject_if_over_limit(new_len as u64)?;
+        }
+        Ok(())
+    }
+
     /// Patches a string in its own mapping: in place, or in a copy if a reader or another key shares it.
     fn patch_large(
         &mut self,
@@ -75,28 +87,44 @@ impl<E: Effects> Engine<E> {
         now_ms: u64,
     ) -> Result<(), EngineError> {
         let PatchWrite { key, patch, len, meta, source_version, .. } = *write;
-        // A copy replaces the original in the accounts, so it needs no reservation of its own.
-        let needed_len = value.growth_for(len);
-        if needed_len > 0 {
-            self.reserve(RECORD_ALIGN, needed_len as u64, now_ms)?;
-        }
-        // Reserving memory may have moved or evicted the record.
-        let Some(at) = self.find(key) else {
+        let grows = value.growth_for(len) > 0;
+        let Some((at, number)) = self.reserve_large(key, &value, len, now_ms)? else {
             let value = patched_copy(&value, write)?;
             let item = NewItem { key, found: None, value, meta };
             return self.store(item, source_version, now_ms).map(drop);
         };
         drop(value);
-        let record = self.segments.record(at);
-        let number = record.large_number().expect("reserving memory changes no value");
         patch.write_to(self.large.grow_unshared(number, len)?);
-        if needed_len > 0 {
-            let memory = self.large.get(number).memory() as usize;
-            self.big_keys.on_write(key.hash(), record.shape().len() + memory);
+        if grows {
+            self.report_large(key, at, number);
         }
         let version = self.finish_patch(write, at, now_ms);
         self.queue_compression(key.hash(), len, version);
         Ok(())
+    }
+
+    /// Reserves memory for a key's large value to grow to `len` bytes. Returns its record and its
+    /// number; `None` if it was evicted to make room.
+    #[inline(always)]
+    pub(super) fn reserve_large(
+        &mut self,
+        key: &Key<'_>,
+        value: &LargeValue,
+        len: usize,
+        now_ms: u64,
+    ) -> Result<Option<(Address, u32)>, EngineError> {
+        // A copy replaces the original in the accounts, so it needs no reservation of its own.
+        if let needed_len @ 1.. = value.growth_for(len) {
+            self.reserve(RECORD_ALIGN, needed_len as u64, now_ms)?;
+        }
+        let number = |at| self.segments.record(at).large_number();
+        Ok(self.find(key).map(|at| (at, number(at).expect("reserving memory changes no value"))))
+    }
+
+    /// Reports the new size of a large value to the list of big keys.
+    pub(super) fn report_large(&mut self, key: &Key<'_>, at: Address, number: u32) {
+        let memory = self.large.get(number).memory() as usize;
+        self.big_keys.on_write(key.hash(), self.segments.record(at).shape().len() + memory);
     }
 
     /// Patches a plain record that has its new length.
@@ -163,15 +191,31 @@ impl<E: Effects> Engine<E> {
     /// Gives a patched item its new version, and emits the effect.
     fn finish_patch(&mut self, write: &PatchWrite<'_>, at: Address, now_ms: u64) -> Version {
         let PatchWrite { key, patch, old_len, meta, source_version, .. } = *write;
+        // A replica admits a change by its length, so a patch must not hide a long gap.
+        let is_short = old_len >= patch.bytes.len() + PATCHED_VALUE_BYTES_MIN
+            && patch.offset <= old_len + old_len / GROWTH_SHARE;
+        let change =
+            |before| is_short.then_some(Change::Patched { key: key.bytes, before, patch: *patch });
+        self.finish_in_place(key, (at, meta), source_version, change, now_ms)
+    }
+
+    /// Gives an item that was changed in place its new version, and emits the effect: what `partial`
+    /// returns for the previous version, or else the whole value.
+    #[inline(always)]
+    pub(super) fn finish_in_place<'a>(
+        &mut self,
+        key: &Key<'a>,
+        (at, meta): (Address, Meta),
+        source_version: Option<Version>,
+        partial: impl FnOnce(Version) -> Option<Change<'a>>,
+        now_ms: u64,
+    ) -> Version {
         let before = self.segments.record(at).version();
         let version = self.versions.advance(key.slot, source_version);
         self.mark_used(at);
         self.segments.record_mut(at).set_version(version);
-        // A replica admits a change by its length, so a patch must not hide a long gap.
-        let is_short = old_len >= patch.bytes.len() + PATCHED_VALUE_BYTES_MIN
-            && patch.offset <= old_len + old_len / GROWTH_SHARE;
-        let change = if is_short {
-            Change::Patched { key: key.bytes, before, patch: *patch }
+        let change = if let Some(change) = partial(before) {
+            change
         } else {
             let record = self.segments.record(at);
             let value = match record.large_number().map(|number| self.large.get(number)) {

@@ -18,6 +18,7 @@ use crate::key::{Key, KeyHash};
 use crate::limits::{DATABASES_MAX, FRAGMENT_BITS, SCAN_ITEMS_MAX, SLOT_COUNT};
 use crate::memory::{Address, Meta};
 use crate::ops::{Edit, Item, collect};
+use crate::tag::is_string_tag;
 
 /// One past the highest fragment.
 pub(super) const FRAGMENTS: u32 = 1 << FRAGMENT_BITS;
@@ -234,11 +235,15 @@ impl<E: Effects> Engine<E> {
                 let key = hash_key(key);
                 if let Some(at) = self.find(&key)
                     && self.segments.record(at).version() == before
-                    && !Kind::is_collection_tag(self.segments.record(at).meta().tag)
-                    && !Kind::is_collection_tag(patch.tag)
+                    && is_string_tag(self.segments.record(at).meta().tag)
+                    && is_string_tag(patch.tag)
                 {
                     self.overwrite(&key, Some(at), &patch, Some(version), now_ms)?;
                 }
+            }
+            Change::Spliced { key, before, tag, splices } => {
+                let key = hash_key(key);
+                self.replay_splices(&key, (before, version), (tag, splices), now_ms)?;
             }
             Change::ExpirySet { key, expires_at_ms } => {
                 let key = hash_key(key);

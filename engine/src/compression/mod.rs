@@ -285,6 +285,7 @@ impl<E: Effects> Engine<E> {
         let (hash, len) = (item.key.hash(), item.value.bytes().len());
         if len <= self.compression.effective_threshold
             || matches!(item.value, Source::Collection(_))
+            || !crate::tag::may_compress(item.meta.tag)
         {
             return self.put_as_is(item, source_version, now_ms);
         }

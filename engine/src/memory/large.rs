@@ -154,6 +154,18 @@ impl LargeValue {
         Ok(())
     }
 
+    /// Shortens the value to `len` bytes. Its mapping stays.
+    pub(crate) fn truncate(&mut self, len: usize) {
+        self.len = self.len.min(len);
+    }
+
+    /// Unmaps the pages after the value.
+    pub(crate) fn shrink_to_len(&mut self) -> Result<(), EngineError> {
+        self.remap(self.start + self.len)?;
+        self.written = self.written.min(self.mapping.len());
+        Ok(())
+    }
+
     /// Frees about `bytes` from the end. Returns the number of bytes freed, and the remainder if
     /// there is one.
     fn shrink(mut self, bytes: usize) -> (usize, Option<Self>) {
@@ -423,6 +435,14 @@ impl LargeValues {
         value.grow(len)?;
         self.bytes = self.bytes - before + value.mapped_len() as u64;
         Ok(value.bytes_mut())
+    }
+
+    /// Shortens the string that [`LargeValues::grow_unshared`] has just returned.
+    pub(crate) fn truncate(&mut self, number: u32, len: usize) {
+        let Some(OutOfLine::Value(value)) = &mut self.stored[number as usize].value else {
+            unreachable!("only strings are patched")
+        };
+        Arc::get_mut(value).expect("it is not shared").truncate(len);
     }
 
     /// The collection with this number, unless it is shared.

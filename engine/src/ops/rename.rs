@@ -7,6 +7,7 @@ use crate::engine::Engine;
 use crate::error::EngineError;
 use crate::key::Key;
 use crate::memory::OutOfLine;
+use crate::tag::may_compress;
 
 impl<E: Effects> Engine<E> {
     /// Moves the item of `from` to the key `to`, which may be in another database and whose old
@@ -65,7 +66,7 @@ impl<E: Effects> Engine<E> {
         }
         self.remove(from.hash(), at, Cause::Deleted, None);
         self.enforce_limit(now_ms);
-        if !is_compressed {
+        if !is_compressed && may_compress(meta.tag) {
             self.queue_compression(to.hash(), item.value.bytes().len(), version);
         }
         Ok(true)

@@ -76,24 +76,14 @@ mod tests {
     /// Replacing any byte, other than by changing its case, makes the lookup fail.
     #[test]
     fn lookup_depends_on_every_byte_of_the_name() {
-        for len in 1..=12 {
-            let name = &b"incrbyfloats"[..len];
-            for at in 0..len {
-                for byte in 0..=255u8 {
-                    let mut other = name.to_vec();
-                    other[at] = byte;
-                    let same = byte.eq_ignore_ascii_case(&name[at]);
-                    let text = std::str::from_utf8(name).unwrap();
-                    let found = encode(&other) == encode(name) && is_same(text, &other);
-                    assert_eq!(found, same, "{other:?}");
-                }
+        for spec in crate::command::COMMANDS {
+            let name = spec.name.as_bytes();
+            for (at, byte) in (0..name.len()).flat_map(|at| (0..=255).map(move |byte| (at, byte))) {
+                let mut other = name.to_vec();
+                other[at] = byte;
+                let is_found = crate::command::find(&other).is_some_and(|it| it.id == spec.id);
+                assert_eq!(is_found, byte.eq_ignore_ascii_case(&name[at]), "{other:?}");
             }
         }
-    }
-
-    #[test]
-    fn longer_names_are_compared_in_full() {
-        assert!(is_same("pexpiretime", b"PExpireTime"));
-        assert!(!is_same("pexpiretime", b"pexpiretimf") && !is_same("get", b"gett"));
     }
 }

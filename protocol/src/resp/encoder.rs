@@ -198,6 +198,15 @@ impl<'a> Encoder<'a> {
         }
     }
 
+    /// Writes a boolean, which in RESP2 is 0 or 1.
+    #[inline]
+    pub fn boolean(&mut self, is_true: bool) {
+        match self.proto {
+            Proto::Resp3 => self.encoded(if is_true { b"#t\r\n" } else { b"#f\r\n" }),
+            _ => self.integer(is_true.into()),
+        }
+    }
+
     /// Writes a bulk string.
     #[inline]
     pub fn bulk(&mut self, bytes: &[u8]) {

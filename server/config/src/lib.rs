@@ -11,6 +11,7 @@
 
 mod address;
 mod args;
+mod bloom;
 mod choice;
 mod error;
 mod events;
@@ -36,6 +37,7 @@ use std::path::PathBuf;
 use velodrome_engine::{Codec, Compression};
 
 pub use address::{ANY_ORIGIN, Address, parse_bind, parse_peers, show_peers};
+pub use bloom::BloomConfig;
 pub use choice::{
     ClientCertificates, ClusterMode, CompressionChoice, Consistency, DriverChoice, FsyncPolicy,
     LogFormat, LogLevel, OnUncertain, PrimariesChoice, ReadPreference, RecoveryMode,
@@ -144,6 +146,8 @@ pub struct Config {
     pub busy_reply_threshold_ms: u64,
     /// The most entries in a block of approximate stream trimming; 0 means no limit.
     pub stream_node_entries_max: u16,
+    /// The properties of Bloom filters that are created without any.
+    pub bloom: BloomConfig,
     /// Maximum number of keys in the CLIENT TRACKING table; 0 means unlimited.
     pub tracking_keys_max: usize,
     /// Which keyspace notifications are published.
@@ -268,6 +272,7 @@ impl Default for Config {
             latency_threshold_ms: 0,
             busy_reply_threshold_ms: 0,
             stream_node_entries_max: 100,
+            bloom: BloomConfig::default(),
             tracking_keys_max: 1_000_000,
             keyspace_events: EventClasses::default(),
             max_memory: MemoryLimit::Auto,

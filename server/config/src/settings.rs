@@ -25,12 +25,13 @@ use super::thresholds::{parse_fractional_ms, parse_ratio, show_fractional_ms, sh
 const BUSY_POLL_US_MAX: u32 = 10_000;
 
 /// The headings of `--help` in order, each with its settings.
-pub(crate) const HELP_SECTIONS: [(&str, &[Setting]); 9] = [
+pub(crate) const HELP_SECTIONS: [(&str, &[Setting]); 10] = [
     ("Network", &NETWORK),
     ("TLS", &TLS),
     ("HTTP", &HTTP),
     ("Clients and authentication", &CLIENTS),
     ("Memory, eviction and compression", &MEMORY),
+    ("Bloom filters", &super::bloom::SETTINGS),
     ("CPU and I/O", &CPU),
     ("Cluster and replication", &CLUSTER),
     ("Persistence", &PERSISTENCE),

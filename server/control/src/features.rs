@@ -36,8 +36,10 @@ impl Features {
     pub const ANY_SENDER: Features = Features(1 << 25);
     /// The Raft log may contain `Change::Primaries`.
     pub const PRIMARIES: Features = Features(1 << 26);
+    /// Packed values may be stored: effects of their kind, and `OpKind::Trial`.
+    pub const PACKED: Features = Features(1 << 27);
     /// The features of this release: all of the above.
-    pub const SUPPORTED: Features = Features((1 << 27) - 1);
+    pub const SUPPORTED: Features = Features((1 << 28) - 1);
 
     /// Whether all `required` features are in this set.
     pub fn contains(self, required: Features) -> bool {

@@ -61,6 +61,7 @@ impl Access {
                 SetCommand::Add { .. } | SetCommand::Remove { .. } | SetCommand::Pop { .. }
             )),
             Command::SortedSet { command, .. } => write_if(sorted::is_write(command)),
+            Command::Packed { command, .. } => write_if(command.writes),
             Command::Geo { command, .. } => write_if(matches!(command, GeoCommand::Add { .. })),
             Command::Stream { command, .. } => match command {
                 StreamCommand::Ack { .. }

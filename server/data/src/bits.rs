@@ -180,7 +180,7 @@ pub(crate) async fn bit_op(
 ) -> Result<(), Failure> {
     let mut result = BitOpResult::new(op);
     let add = |item: Option<ItemTransfer>| {
-        if item.as_ref().is_some_and(ItemTransfer::is_collection) {
+        if item.as_ref().is_some_and(|item| !item.is_string()) {
             return Err(WRONG_TYPE.into());
         }
         result.add(item.as_ref().map_or(b"", ItemTransfer::value));

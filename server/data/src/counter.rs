@@ -2,8 +2,7 @@
 //!
 //! These commands keep the key's TTL. On an error the value is unchanged.
 
-use velodrome_collections::Kind;
-use velodrome_engine::{Engine, EngineError, ExpiryUpdate, Key, Write};
+use velodrome_engine::{Engine, EngineError, ExpiryUpdate, Key, Write, is_string_tag};
 use velodrome_protocol::resp::Encoder;
 
 use crate::decimal::{self, SumError};
@@ -39,7 +38,7 @@ fn write_increment_error(
 ) {
     engine.touch_for_write(key);
     match engine.peek(key, ctx.now_ms) {
-        Some(item) if Kind::is_collection_tag(item.tag) => collections::wrong_type(out),
+        Some(item) if !is_string_tag(item.tag) => collections::wrong_type(out),
         _ => write_engine_error(engine, error, out),
     }
 }

@@ -6,17 +6,21 @@ use std::sync::Arc;
 
 use velodrome_collections::Kind;
 use velodrome_collections::steps::complete;
-use velodrome_engine::{Engine, Item, Key, ValueRef};
+use velodrome_engine::{Engine, Item, Key, ValueRef, is_packed_tag, is_string_tag};
 use velodrome_protocol::command::{CommandError, Expiry};
 use velodrome_protocol::resp::Encoder;
 
 use crate::collections::{self, CollectionRef};
 use crate::expire::remaining_ms;
 use crate::set::write_version;
+use crate::types::Description;
 use crate::{
     CommandEffects, ExecContext, Failure, ZeroCopyValue, clamp_expiry, engine_failure,
     invalid_expire,
 };
+
+/// Added to the client flags that GETITEM returns for a packed value.
+pub const PACKED_ITEM: i64 = 1 << 32;
 
 /// Looks up a key for a client's read.
 #[inline]
@@ -81,7 +85,7 @@ pub(crate) fn get(
     out: &mut Encoder<'_>,
 ) -> Option<ZeroCopyValue> {
     match read(engine, key, ctx) {
-        Some(item) if Kind::is_collection_tag(item.tag) => {
+        Some(item) if !is_string_tag(item.tag) => {
             collections::wrong_type(out);
             None
         }
@@ -101,7 +105,7 @@ pub fn get_in_place<'e>(
     len_min: usize,
     ctx: &ExecContext,
 ) -> Option<&'e [u8]> {
-    let found = engine.peek(key, ctx.now_ms).filter(|item| !Kind::is_collection_tag(item.tag))?;
+    let found = engine.peek(key, ctx.now_ms).filter(|item| is_string_tag(item.tag))?;
     if !matches!(found.value, ValueRef::Inline(bytes) if bytes.len() >= len_min) {
         return None;
     }
@@ -121,11 +125,19 @@ pub(crate) fn get_item(
         out.null_array();
         return None;
     };
+    let flags = match Description::of_tag(item.tag).and_then(|packed| packed.client_flags) {
+        Some(flags) => PACKED_ITEM | i64::from(flags),
+        None if is_packed_tag(item.tag) => {
+            collections::wrong_type(out);
+            return None;
+        }
+        None => item.client_flags.into(),
+    };
     out.array(4);
     write_version(item.version, out);
     out.integer(remaining_ms(item.expires_at_ms, ctx.now_ms));
     let Some(kind) = Kind::of(item.tag) else {
-        out.integer(item.client_flags.into());
+        out.integer(flags);
         return value(item.value, out);
     };
     if let Ok(found) = CollectionRef::of(Some(item), kind, 0).map(|found| found.at(ctx)) {

@@ -22,6 +22,7 @@ pub fn may_amplify(command: &Command<'_>) -> bool {
         | Command::BitOp { .. }
         | Command::RangeStore { .. }
         | Command::GeoSearchStore { .. } => true,
+        Command::Packed { command, .. } | Command::PackedKeys { command, .. } => command.writes,
         Command::Merge(_) | Command::Sort { .. } => !written_keys(command).is_empty(),
         _ => false,
     }

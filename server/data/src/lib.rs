@@ -27,6 +27,7 @@ mod lcs;
 pub mod limits;
 mod memcached;
 mod multi_key;
+mod murmur;
 mod object;
 mod patch;
 mod queue;
@@ -55,10 +56,10 @@ pub use collections::streams::read::StreamQuery;
 pub use collections::{EXPIRING_HASH_FLAGS, WRONG_TYPE, flags_of, kind_of_flags};
 pub use counts::{Event, MemcachedStats};
 pub use dump::{
-    CORRUPT_PAYLOAD, dump_functions, file, parse_functions, restore_payloads,
-    restore_payloads_from_rdb,
+    CORRUPT_PAYLOAD, dump_functions, file, packed_of_payload, parse_functions,
+    restore_payload_of_packed, restore_payloads, restore_payloads_from_rdb,
 };
-pub use get::get_in_place;
+pub use get::{PACKED_ITEM, get_in_place};
 pub use growth::{growth_bytes_max, is_out_of_memory, lacked_memory, may_amplify};
 pub use keyspace::{Page, on_shard};
 pub use memcached::{ONLY_MEMCACHED, is_placeholder, memcached_expiry_time};
@@ -71,14 +72,19 @@ pub use queue::{Backlog, GroupBacklog, backlog};
 pub use ranking::{combine_big, combine_hot};
 pub use transfer::{ItemTransfer, NO_DATABASE, NO_KEY, hash_key};
 pub use tree::{TreeLevel, combine as combine_tree};
+pub use types::keys::PackedRun;
+pub use types::long::LongPacked;
+pub use types::run::{Earlier, Reversal};
+pub use types::{BloomDefaults, PackedSettings, is_packed_type, modules};
 
 use access::Access;
 use collections::{geo, hashes, integer_or_null, lists, sets, sorted, streams};
 use key_counts::KeyCounts;
 use serde::{Deserialize, Serialize};
-use velodrome_collections::Kind;
 use velodrome_engine::limits::EXPIRES_AT_MS_MAX;
-use velodrome_engine::{Effects, Engine, EngineError, ExpiryUpdate, Key, LargeValue};
+use velodrome_engine::{
+    Effects, Engine, EngineError, ExpiryUpdate, Key, LargeValue, is_string_tag,
+};
 use velodrome_protocol::command::{
     Command, CommandError, Expiry, ExpiryOverflow, MemcachedCommand, MemoryCommand, Route,
 };
@@ -104,6 +110,16 @@ pub trait CommandEffects: Effects {
 
     /// Reports a flush that has found no keys, and so has no effects.
     fn flushed_nothing(&mut self) {}
+
+    /// The settings of packed types.
+    fn packed_settings(&self) -> PackedSettings {
+        PackedSettings::default()
+    }
+
+    /// Where changes of large packed values are recorded while they may have to be undone.
+    fn reversals(&mut self) -> Option<&mut Vec<Reversal>> {
+        None
+    }
 }
 
 /// Runs a command on this shard's data, with any number of keys. `hashed_key` is its key if that is
@@ -187,7 +203,7 @@ fn dispatch(
     out: &mut Encoder<'_>,
 ) -> Result<Option<ZeroCopyValue>, Failure> {
     if needs_string(command)
-        && engine.peek(key, ctx.now_ms).is_some_and(|item| Kind::is_collection_tag(item.tag))
+        && engine.peek(key, ctx.now_ms).is_some_and(|item| !is_string_tag(item.tag))
     {
         // The access counts all the same.
         get::read(engine, key, ctx);
@@ -199,7 +215,7 @@ fn dispatch(
         Command::GetEx { expiry, .. } => return get::get_ex(engine, key, *expiry, ctx, out),
         Command::GetDel { .. } => return Ok(get::get_del(engine, key, ctx, out)),
         Command::MGet { .. } => {
-            let item = get::read(engine, key, ctx).filter(|it| !Kind::is_collection_tag(it.tag));
+            let item = get::read(engine, key, ctx).filter(|it| is_string_tag(it.tag));
             out.array(1);
             return Ok(get::value_or_null(item, out));
         }
@@ -247,6 +263,7 @@ fn dispatch(
         Command::SortedSet { command, .. } => sorted::run(engine, command, key, ctx, out)?,
         Command::Geo { command, .. } => geo::run(engine, command, key, ctx, out)?,
         Command::Stream { command, .. } => streams::run(engine, command, key, ctx, out)?,
+        Command::Packed { command, .. } => return types::run::run(engine, command, key, ctx, out),
         Command::PfAdd { elements, .. } => {
             out.integer(hyperloglog::add(engine, key, *elements, ctx)?.into())
         }

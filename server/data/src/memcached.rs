@@ -7,9 +7,9 @@
 use std::num::NonZeroU64;
 use std::sync::Arc;
 
-use velodrome_collections::Kind;
 use velodrome_engine::{
     Condition, Engine, EngineError, ExpiryUpdate, Item, Key, Stored, ValueRef, Version, Write,
+    is_string_tag,
 };
 use velodrome_protocol::memcached::{
     Arithmetic, Delete, Expiry, Failure, Get, ItemInfo, KeyRequest, Mode, Operation, Store,
@@ -94,9 +94,9 @@ pub fn is_placeholder(tag: u8, value: &[u8]) -> bool {
     tag & STALE != 0 || tag & WIN_SENT != 0 && value.is_empty()
 }
 
-/// Whether memcached clients see an item. Collections are hidden from them.
+/// Whether memcached clients see an item. Only strings are visible to them.
 fn is_visible(tag: u8) -> bool {
-    !Kind::is_collection_tag(tag)
+    is_string_tag(tag)
 }
 
 /// memcached's `get`, `gets`, `gat` and `mg`. Plain hits and misses take the fast path here.

@@ -3,12 +3,13 @@
 //! These commands must not update the key's recency.
 
 use velodrome_collections::Kind;
-use velodrome_engine::{Engine, Item, Key};
+use velodrome_engine::{Engine, Item, Key, is_packed_tag};
 use velodrome_protocol::command::ObjectCommand;
 use velodrome_protocol::resp::{Encoder, parse_i64};
 
 use crate::collections::CollectionRef;
 use crate::set::write_version;
+use crate::types::Description;
 use crate::{CommandEffects, ExecContext};
 
 /// The longest value that Redis stores next to its header ("embstr").
@@ -50,7 +51,7 @@ pub(crate) fn type_of(item: &Item<'_>) -> &'static str {
         Some(Kind::Set) => "set",
         Some(Kind::Sorted) => "zset",
         Some(Kind::Stream) => "stream",
-        None => "string",
+        None => Description::of_tag(item.tag).map_or("string", |packed| packed.name),
     }
 }
 
@@ -87,7 +88,7 @@ fn encoding(item: &Item<'_>) -> &'static str {
     }
     let may_be_integer = tag == 0 && value.len() <= INTEGER_LEN_MAX_BYTES;
     match value.len() {
-        _ if tag == PATCHED => "raw",
+        _ if tag == PATCHED || is_packed_tag(tag) => "raw",
         // Only short values can be integers, so long ones are not decompressed.
         _ if may_be_integer && parse_i64(&value.as_bytes()).is_some() => "int",
         ..=EMBEDDED_LEN_MAX_BYTES => "embstr",

@@ -2,8 +2,9 @@
 //!
 //! A command that returns the old value must return exactly the one that it replaced.
 
-use velodrome_collections::Kind;
-use velodrome_engine::{Condition, Engine, ExpiryUpdate, Item, Key, Stored, Version, Write};
+use velodrome_engine::{
+    Condition, Engine, ExpiryUpdate, Item, Key, Stored, Version, Write, is_string_tag,
+};
 use velodrome_protocol::command::{Expiry, Set, SetCondition, SetReply};
 use velodrome_protocol::resp::Encoder;
 use xxhash_rust::xxh3::xxh3_64;
@@ -96,7 +97,7 @@ fn compare(
         SetCondition::IfVersion(_) => engine.peek(key, ctx.now_ms),
         _ => read(engine, key, ctx),
     };
-    if item.is_some_and(|item| Kind::is_collection_tag(item.tag)) {
+    if item.is_some_and(|item| !is_string_tag(item.tag)) {
         return None;
     }
     let is_met = meets_condition(item, comparison)?;
@@ -113,7 +114,7 @@ fn meets_condition(item: Option<Item<'_>>, condition: SetCondition<'_>) -> Optio
         Always | Xx => true,
         Nx => false,
         IfVersion(version) => item.version == Version(version),
-        _ if Kind::is_collection_tag(item.tag) => return None,
+        _ if !is_string_tag(item.tag) => return None,
         IfEq(value) => item.value.equals(value),
         IfNe(value) => !item.value.equals(value),
         IfDigest(digest) => xxh3_64(&item.value.as_bytes()) == digest,
@@ -151,7 +152,7 @@ fn set_returning_old(
     out: &mut Encoder<'_>,
 ) -> Option<ZeroCopyValue> {
     let item = read(engine, key, ctx);
-    if item.is_some_and(|item| Kind::is_collection_tag(item.tag)) {
+    if item.is_some_and(|item| !is_string_tag(item.tag)) {
         collections::wrong_type(out);
         return None;
     }

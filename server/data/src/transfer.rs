@@ -141,10 +141,14 @@ impl ItemTransfer {
         Self { value, ..empty }
     }
 
-    /// Whether it is a collection rather than a string.
+    /// Whether it is a collection rather than bytes.
     #[must_use]
     pub fn is_collection(&self) -> bool {
         self.kind().is_some()
+    }
+
+    pub(crate) fn is_string(&self) -> bool {
+        velodrome_engine::is_string_tag(self.tag)
     }
 
     pub(crate) fn kind(&self) -> Option<Kind> {

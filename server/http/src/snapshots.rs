@@ -22,9 +22,12 @@ use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 use velodrome_collections::{Kind, Row, flat};
-use velodrome_data::{EXPIRING_HASH_FLAGS, is_placeholder, kind_of_flags, restore_payloads};
+use velodrome_data::{
+    EXPIRING_HASH_FLAGS, PACKED_ITEM, is_placeholder, kind_of_flags, packed_of_payload,
+    restore_payload_of_packed, restore_payloads,
+};
 use velodrome_engine::aof::{self, FRAME_HEADER_LEN, FileHeader};
-use velodrome_engine::{Change, DatabaseMap, Effect, ValueRef, Version};
+use velodrome_engine::{Change, DatabaseMap, Effect, ValueRef, Version, is_packed_tag};
 use velodrome_process::clock::wall_ms;
 use velodrome_protocol::resp::{Value, parse_f64};
 use velodrome_storage::saved::{self, SnapshotReader};
@@ -287,7 +290,11 @@ async fn read_items(
     batch.add_setup(&[b"CLIENT", b"NO-TOUCH", b"ON"]);
     keys.iter().for_each(|key| batch.add(&[b"GETITEM", key]));
     let (now_ms, replies) = (wall_ms(), app.gateway.run(batch).await?);
-    let mut expiry_times = field_expiry_times(app, db, keys, &replies).await?;
+    let (packed, others): (Vec<_>, Vec<_>) =
+        keys.iter().cloned().zip(replies).partition(|(_, reply)| is_packed(reply));
+    let (keys, replies): (Keys, Vec<Reply>) = others.into_iter().unzip();
+    let mut expiry_times = field_expiry_times(app, db, &keys, &replies).await?;
+    read_packed(app, db, packed.into_iter().map(|(key, _)| key).collect(), records).await?;
     for (key, reply) in keys.iter().zip(replies) {
         // Skip keys that expired or were deleted after the scan.
         let Value::Array(fields) = reply.checked()? else { continue };
@@ -308,6 +315,42 @@ async fn read_items(
             client_flags: if kind.is_some() { 0 } else { *flags as u32 },
             tag: kind.map_or(0, Kind::tag),
         };
+        let slot = velodrome_ring::slot(key);
+        aof::push_effect(&Effect { slot, db, version: Version(0), change }, records);
+    }
+    Ok(())
+}
+
+/// Whether GETITEM has found a packed value, which it refuses or returns without its type.
+fn is_packed(reply: &Reply) -> bool {
+    match reply.value() {
+        Value::Error(text) => text.starts_with(b"WRONGTYPE"),
+        item => {
+            matches!(item.items(), [_, _, Value::Integer(flags), _] if flags & PACKED_ITEM != 0)
+        }
+    }
+}
+
+/// Like [`read_items`], for packed values.
+async fn read_packed(
+    app: &AppState,
+    db: u8,
+    keys: Keys,
+    records: &mut Vec<u8>,
+) -> Result<(), Problem> {
+    if keys.is_empty() {
+        return Ok(());
+    }
+    let mut batch = Batch::in_database(db);
+    keys.iter().for_each(|key| batch.add(&[b"DUMPITEM", key]));
+    for (key, reply) in keys.iter().zip(app.gateway.run(batch).await?) {
+        let item = reply.checked()?;
+        let [payload, expiry, _] = item.items() else { continue };
+        // A client has replaced it meanwhile.
+        let Some((tag, value)) = packed_of_payload(bytes_of(payload)) else { continue };
+        let (value, expires_at_ms) =
+            (ValueRef::Inline(&value), expiry.as_count().and_then(NonZeroU64::new));
+        let change = Change::Written { key, value, expires_at_ms, client_flags: 0, tag };
         let slot = velodrome_ring::slot(key);
         aof::push_effect(&Effect { slot, db, version: Version(0), change }, records);
     }
@@ -476,8 +519,13 @@ fn restore(change: &Change<'_>, now_ms: u64, batch: &mut Batch) -> bool {
     }
     let (expires_at, flags) = (expires_at_ms.to_string(), client_flags.to_string());
     let expires = expires_at_ms < u64::MAX;
+    let ttl = if expires { expires_at.as_bytes() } else { b"0" };
+    if is_packed_tag(*tag) {
+        let Some(payload) = restore_payload_of_packed(*tag, value) else { return false };
+        batch.add(&[b"RESTORE", key, ttl, &payload, b"REPLACE", b"ABSTTL"]);
+        return true;
+    }
     if let Some(kind) = Kind::of(*tag) {
-        let ttl = if expires { expires_at.as_bytes() } else { b"0" };
         for (payload, at) in restore_payloads(kind, value).zip(0..) {
             let mode: &[u8] = if at == 0 { b"REPLACE" } else { b"APPEND" };
             batch.add(&[b"RESTORE", key, ttl, &payload, mode, b"ABSTTL"]);

@@ -92,7 +92,20 @@ pub(crate) fn hello(
     out.field("id").integer(session.id() as i64);
     out.field("mode").bulk_str("standalone");
     out.field("role").bulk_str("master");
-    out.field("modules").array(0);
+    write_modules(out.field("modules"));
+}
+
+/// Lists the packed types as the Redis modules that clients look for.
+pub(super) fn write_modules(out: &mut Encoder<'_>) {
+    let modules = velodrome_data::modules();
+    out.array(modules.len());
+    for (name, version) in modules {
+        out.map(4);
+        out.field("name").bulk_str(name);
+        out.field("ver").integer(version);
+        out.field("path").bulk_str("");
+        out.field("args").array(0);
+    }
 }
 
 #[cfg(test)]
@@ -122,7 +135,7 @@ mod tests {
         let reply = closed.send("HELLO 3 AUTH default secret SETNAME me");
         assert!(reply.starts_with(&hello), "{reply}");
         assert!(reply.contains("$5 proto :3 $2 id :7 $4 mode $10 standalone"), "{reply}");
-        assert!(reply.ends_with("$4 role $6 master $7 modules *0"), "{reply}");
+        assert!(reply.contains("$4 role $6 master $7 modules *"), "{reply}");
         assert!(closed.session().is_unrestricted());
         closed.check(&[("CLIENT GETNAME", "$2 me"), ("AUTH wrong", &format!("-{WRONGPASS}"))]);
         assert!(closed.session().is_unrestricted(), "a failed AUTH takes nothing away");

@@ -30,7 +30,7 @@ const SECTIONS: [Section; 17] = [
     ("Turns", true, sections::turns),
     ("Replication", true, sections::replication),
     ("CPU", true, sections::cpu),
-    ("Modules", true, |_, _| {}),
+    ("Modules", true, sections::modules),
     ("Errorstats", true, sections::errorstats),
     ("Commandstats", false, sections::commandstats),
     ("Latencystats", false, sections::latencystats),

@@ -340,6 +340,13 @@ pub(crate) fn cpu(text: &mut String, context: &InfoContext<'_>) {
     field(text, "used_cpu_user_children", "0.000000");
 }
 
+pub(crate) fn modules(text: &mut String, _: &InfoContext<'_>) {
+    for (name, version) in velodrome_data::modules() {
+        let rest = "api=1,filters=0,usedby=[],using=[],options=[]";
+        field(text, "module", format_args!("name={name},ver={version},{rest}"));
+    }
+}
+
 pub(crate) fn errorstats(text: &mut String, context: &InfoContext<'_>) {
     for (code, count) in context.errors {
         field(text, &format!("errorstat_{code}"), format_args!("count={count}"));

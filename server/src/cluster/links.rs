@@ -16,6 +16,7 @@ use std::collections::BTreeSet;
 use velodrome_control::features::Features;
 use velodrome_net::ConnId;
 use velodrome_protocol::resp::Proto;
+use velodrome_ring::NodeId;
 use velodrome_ring::replication::Member;
 use velodrome_transactions::Reply;
 
@@ -45,6 +46,8 @@ pub(crate) struct Links {
     pub(crate) sliced_count: u64,
     /// How many nodes are linked; `None` if one lacks [`Features::ANY_SENDER`].
     peer_count: Option<usize>,
+    /// The members whose latest link lacked [`Features::PACKED`]. One that is down may return as it was.
+    pub(crate) old_members: BTreeSet<NodeId>,
 }
 
 impl Default for Links {
@@ -56,6 +59,7 @@ impl Default for Links {
             lanes_bytes: 0,
             sliced_count: 0,
             peer_count: Some(0),
+            old_members: BTreeSet::new(),
         }
     }
 }

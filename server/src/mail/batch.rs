@@ -171,6 +171,8 @@ pub(crate) enum OpKind {
     RunUncounted,
     /// Like `Fetch`, without counting a keyspace hit or miss.
     FetchToMove,
+    /// Fail if the arguments, a command of a packed type, would. It changes nothing.
+    Trial,
 }
 
 /// The slot locks that release 9101214 requests of one shard; see `Shard::accept_lock`.

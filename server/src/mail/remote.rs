@@ -195,7 +195,7 @@ fn validate_transaction_batch(batch: &mut TransactionBatch, from: u16) -> bool {
         && ops.iter_mut().all(|op| {
             let Some(args) = args.try_get(op.request.args) else { return false };
             let slot = match op.kind {
-                OpKind::Run | OpKind::RunUncounted => {
+                OpKind::Run | OpKind::RunUncounted | OpKind::Trial => {
                     Spec::of(args).ok().and_then(|spec| slot_of(spec, args))
                 }
                 OpKind::Fetch | OpKind::FetchToMove | OpKind::Put(_) | OpKind::Remove => {

@@ -170,6 +170,12 @@ impl Change {
         }
     }
 
+    /// Whether it may add much more to the data than its own length.
+    #[inline]
+    pub(crate) fn may_amplify(&self) -> bool {
+        self.large().is_some() || self.encoded_parts().any(Effect::may_amplify)
+    }
+
     /// Whether it is a single write of a large collection.
     pub(crate) fn is_large_collection(&self) -> bool {
         matches!(self.large(), Some(Large::Write { value: LongValue::Collection(_), .. }))

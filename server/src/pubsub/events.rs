@@ -142,7 +142,9 @@ impl Events {
     fn name(&mut self, effect: &Effect<'_>) {
         let written = self.written.unwrap_or("set");
         // These commands replace a key as a whole, perhaps in another database.
-        if let Change::Written { key, .. } | Change::Edited { key, .. } = effect.change
+        if let Change::Written { key, .. }
+        | Change::Edited { key, .. }
+        | Change::Spliced { key, .. } = effect.change
             && (self.absent.remove(key)
                 || matches!(written, "rename_to" | "move_to" | "copy_to" | "restore"))
         {
@@ -151,11 +153,12 @@ impl Events {
         if let Change::Written { key, .. }
         | Change::Edited { key, .. }
         | Change::Patched { key, .. }
+        | Change::Spliced { key, .. }
         | Change::Removed { key, cause: Cause::Deleted } = effect.change
             && !self.name_override.is_empty()
         {
             self.name_override.iter().for_each(|name| self.add(effect.db, name, key));
-            if let Change::Removed { .. } = effect.change {
+            if matches!(effect.change, Change::Removed { .. }) && class_of(written) != 'd' {
                 self.add(effect.db, "del", key);
             }
             return;
@@ -163,7 +166,8 @@ impl Events {
         let (key, name) = match effect.change {
             Change::Written { key, .. }
             | Change::Edited { key, .. }
-            | Change::Patched { key, .. } => (key, written),
+            | Change::Patched { key, .. }
+            | Change::Spliced { key, .. } => (key, written),
             Change::ExpirySet { key, expires_at_ms: Some(_) } => (key, "expire"),
             Change::ExpirySet { key, expires_at_ms: None } => (key, "persist"),
             Change::Removed { key, cause: Cause::Deleted } => {
@@ -175,6 +179,7 @@ impl Events {
                 match written {
                     "move_to" => (key, "move_from"),
                     "rename_to" => (key, "rename_from"),
+                    _ if class_of(written) == 'd' => (key, written),
                     _ => (key, "del"),
                 }
             }
@@ -213,6 +218,8 @@ fn class_of(name: &str) -> char {
         "rpush" | "rpop" | "sortstore" => 'l',
         "georadiusstore" | "geosearchstore" => 'z',
         "sadd" | "srem" | "spop" | "sunionstore" | "sinterstore" | "sdiffstore" => 's',
+        // Commands of packed types, which Redis has in modules.
+        _ if name.contains('.') => 'd',
         _ if name.starts_with("rename") || name.starts_with("move") => 'g',
         _ if name.starts_with('h') => 'h',
         _ if name.starts_with('l') => 'l',

@@ -174,6 +174,7 @@ fn is_usually_short(command: &Command<'_>) -> bool {
         | Command::Copy { .. }
         | Command::Sort { .. }
         | Command::ReadStreams(_)
+        | Command::PackedKeys { .. }
         | Command::Merge(_) => keys_of(command).nth(KEYS_PER_OP_MAX).is_none(),
         _ => false,
     }

@@ -3,7 +3,7 @@
 //! They are WATCH, keyspace notifications, client tracking, blocked clients, the append-only log
 //! and replication. No command needs to know about them.
 
-use velodrome_data::{Cardinalities, CommandEffects, MemcachedStats};
+use velodrome_data::{Cardinalities, CommandEffects, MemcachedStats, PackedSettings, Reversal};
 use velodrome_engine::{Cause, Change, DatabaseMap, Effect, Effects, FIELDS_EXPIRED};
 use velodrome_ring::cluster::group_of;
 use velodrome_transactions::Mode;
@@ -68,6 +68,7 @@ pub(crate) struct Consumers {
     /// Statistics for memcached requests.
     pub(crate) memcached: MemcachedStats,
     cardinalities: Cardinalities,
+    pub(crate) packed_settings: PackedSettings,
     /// This shard's handle to the node's memory pool.
     pub(crate) memory: PoolHandle,
 }
@@ -145,6 +146,14 @@ impl CommandEffects for Consumers {
 
     fn set_skip_watchers(&mut self, suppressed: bool) {
         self.watch.sleeps = suppressed;
+    }
+
+    fn packed_settings(&self) -> PackedSettings {
+        self.packed_settings
+    }
+
+    fn reversals(&mut self) -> Option<&mut Vec<Reversal>> {
+        self.transactions.active().map(|journal| &mut journal.reversals)
     }
 
     fn flushed_nothing(&mut self) {
@@ -306,6 +315,7 @@ fn ready_key(waiters: &mut Waiters, effect: &Effect<'_>) -> Option<DbKey> {
         Change::Written { key, .. }
         | Change::Edited { key, .. }
         | Change::Patched { key, .. }
+        | Change::Spliced { key, .. }
         | Change::Removed { key, .. } => return waiters.awaited(effect.db, key),
         Change::Flushed => waiters.flush(effect.db),
         Change::Swapped { with } => [effect.db, with].into_iter().for_each(|db| waiters.flush(db)),
@@ -320,6 +330,7 @@ fn notify_watchers(watch: &mut WatchTable, effect: &Effect<'_>) {
         Change::Written { key, .. }
         | Change::Edited { key, .. }
         | Change::Patched { key, .. }
+        | Change::Spliced { key, .. }
         | Change::ExpirySet { key, .. } => {
             if !watch.sleeps {
                 watch.changed(effect.db, effect.slot, key);

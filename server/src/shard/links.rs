@@ -9,7 +9,7 @@ use velodrome_net::{Chunk, ConnId};
 use velodrome_ring::replication::{BYTES_PER_MS_MIN, Member};
 
 use crate::cluster::lane::{BulkLane, CHUNK};
-use crate::cluster::links::{HEADER_LEN, Link, write_frame};
+use crate::cluster::links::{HEADER_LEN, Link, Links, write_frame};
 use crate::cluster::slices::{SliceReceiver, SliceSender};
 use crate::limits::{
     FRAME_BYTES_MAX, LARGE_FRAME_BYTES, LINK_HEARTBEAT_MS, LINK_SILENCE_MS_MAX,
@@ -57,6 +57,11 @@ impl Shard {
             is_full: false,
         });
         self.env.links.count_peers();
+        match features.contains(Features::PACKED) {
+            true => self.env.links.old_members.remove(&peer.node),
+            false => self.env.links.old_members.insert(peer.node),
+        };
+        self.store.configure_packed(&self.env);
         self.store.replica_reconnected(&self.env, peer);
         self.store.request_leases(&mut self.env);
         self.worker.repeat_prefixes(&mut self.env);
@@ -259,6 +264,13 @@ impl Shard {
             }
         }
         alive.into_iter().for_each(|peer| self.store.record_liveness(&self.env, peer));
+        let Links { all, old_members, .. } = &mut self.env.links;
+        if let Some(cluster) = self.env.routes.cluster.as_ref().filter(|_| !old_members.is_empty())
+        {
+            let is_linked = |node| all.iter().any(|link| link.peer.node == node);
+            old_members.retain(|node| cluster.nodes.contains_key(node) || is_linked(*node));
+            self.store.configure_packed(&self.env);
+        }
     }
 
     /// Handles a closed link. Requests sent over it may have been lost, and so may replies that

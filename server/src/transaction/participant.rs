@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use hashbrown::HashMap;
-use velodrome_data::Removal;
+use velodrome_data::{LongPacked, Removal, Reversal};
 use velodrome_engine::{Change as EngineChange, Effect, Lookups};
 use velodrome_protocol::resp::ArgumentBuffer;
 use velodrome_ring::cluster::group_of;
@@ -141,11 +141,12 @@ pub(crate) struct PendingStep {
     pub(crate) commits: bool,
 }
 
-/// A command on thousands of elements of one key.
+/// A command on thousands of elements of one key, or on a long packed value.
 #[derive(Debug)]
 pub(crate) enum LongOperation {
     Read,
     Removal { removal: Removal, began_ns: u64 },
+    Packed { work: Box<LongPacked>, began_ns: u64 },
 }
 
 impl PendingStep {
@@ -194,6 +195,8 @@ pub(crate) struct Journal {
     evicted: HashMap<(u8, Box<[u8]>), usize>,
     pub(crate) events: Vec<Event>,
     pub(crate) ready_keys: Vec<DbKey>,
+    /// What the running operation has for the undo log.
+    pub(crate) reversals: Vec<Reversal>,
     /// Keys that tracking clients have read after its first write. They are registered after the
     /// earlier writes have been committed, which would end their tracking.
     pub(crate) reads: BTreeMap<Box<[u8]>, Vec<(Reader, ReaderLimits)>>,

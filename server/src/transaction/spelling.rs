@@ -44,6 +44,13 @@ impl Spelling {
                         WireOperation::Put(item) => (OpKind::Put(item), named()),
                         WireOperation::Remove => (OpKind::Remove, named()),
                         WireOperation::Command(words) => (OpKind::Run, words),
+                        // An older node rejects the command as unknown.
+                        WireOperation::Trial(words)
+                            if features.is_some_and(|it| !it.contains(Features::PACKED)) =>
+                        {
+                            (OpKind::Run, words)
+                        }
+                        WireOperation::Trial(words) => (OpKind::Trial, words),
                     };
                     request.args = args.push(words.iter().map(Vec::as_slice));
                     kind

@@ -2,17 +2,19 @@
 //!
 //! Saving a key costs the same whatever the size of its item: a record is copied, a large value is
 //! shared copy-on-write. A shared string would be copied whole by its next edit, so for edits in
-//! place only the overwritten ranges are saved. Rolling back is rare, and may copy whole values.
+//! place only the overwritten ranges are saved, and for a packed value the inverse splices. Rolling back is rare, and may copy whole values.
 
 use std::hash::BuildHasher;
 use std::num::NonZeroU64;
 use std::ops::Range;
+use std::sync::Arc;
 
 use hashbrown::{DefaultHashBuilder, HashTable};
 use smallvec::{SmallVec, smallvec};
-use velodrome_data::{CommandEffects, hash_key};
+use velodrome_data::{CommandEffects, Earlier, Reversal, hash_key};
 use velodrome_engine::{
-    DATABASES_MAX, Engine, EngineError, Item, Key, SavedItem, SavedValues, ValueRef, Version,
+    DATABASES_MAX, Engine, EngineError, Item, Key, LargeValue, SavedItem, SavedValues, Splices,
+    ValueRef, Version, is_string_tag,
 };
 use velodrome_protocol::command::{BitAction, BitField, Command, Expiry, MemcachedCommand, Route};
 
@@ -121,6 +123,23 @@ impl Undo {
         }
     }
 
+    /// Notes how a command has changed a large packed value, which [`Undo::save`] could not foresee.
+    pub fn record(&mut self, Reversal { db, key, before }: Reversal) {
+        let Some(index) = self.find(db, &key) else { return };
+        let Before::Edited(at) = self.entries[index].before else { return };
+        let edited = &mut self.edited[at];
+        if edited.result.is_some() || edited.replaced.is_some() {
+            return;
+        }
+        match before {
+            Earlier::Value(value) => edited.replaced = Some(value),
+            Earlier::Splices(inverse) => {
+                edited.saved_len += inverse.as_list().encoded_len() + size_of::<Splices>();
+                edited.inverses.push(inverse);
+            }
+        }
+    }
+
     /// Whether rolling back undoes everything. Flushing or swapping databases cannot be undone.
     #[must_use]
     pub fn is_complete(&self) -> bool {
@@ -205,7 +224,7 @@ impl Undo {
         if edited.saved_len > edited.len {
             // One copy of the value is now cheaper than more ranges, and bounds the log.
             self.save_key(engine, db, key);
-        } else if edited.result.is_none() {
+        } else if edited.result.is_none() && is_string_tag(item.tag) {
             ranges.into_iter().for_each(|range| edited.save(value, range, &mut self.bytes));
         }
     }
@@ -233,7 +252,8 @@ impl Undo {
     }
 }
 
-/// A large string that is edited in place. Edits only overwrite and extend it.
+/// A large string or packed value that is edited in place. Edits of a string only overwrite and
+/// extend it.
 #[derive(Debug)]
 struct EditedString {
     /// The original item's metadata.
@@ -245,7 +265,11 @@ struct EditedString {
     len: usize,
     /// The offset and the old bytes of each overwritten range, oldest first.
     overwritten: Vec<(usize, Range<usize>)>,
-    /// Memory used for `overwritten`.
+    /// What undoes the splices of a packed value, oldest first.
+    inverses: Vec<Splices>,
+    /// The packed value after them, once one of its own commands has replaced or deleted it.
+    replaced: Option<Arc<LargeValue>>,
+    /// Memory used for `overwritten` and `inverses`.
     saved_len: usize,
     /// The key's state after the edits, once a command of another kind may have replaced it.
     result: Option<Option<SavedItem>>,
@@ -262,6 +286,8 @@ impl EditedString {
             tag,
             len,
             overwritten,
+            inverses: Vec::new(),
+            replaced: None,
             saved_len: 0,
             result: None,
         }
@@ -303,14 +329,21 @@ impl EditedString {
             Some(saved) => saved.as_ref().map(|saved| engine.saved_item(saved, &log.values)),
             None => current,
         };
-        let original = edited.and_then(|item| self.original(item.value, &log.bytes));
+        let edited = self.replaced.as_ref().map(ValueRef::Large).or(edited.map(|item| item.value));
+        let original = edited.and_then(|value| self.original(value, &log.bytes));
         let item = original.as_ref().map(|value| self.item(value));
         engine.restore(key, item.as_ref(), now_ms)
     }
 
     /// Reverts the edits. `None` if the string was replaced by a change that cannot be undone.
     fn original(&self, edited: ValueRef<'_>, bytes: &[u8]) -> Option<Vec<u8>> {
-        let mut value = edited.as_bytes().get(..self.len)?.to_vec();
+        let mut value = edited.as_bytes().into_owned();
+        for inverse in self.inverses.iter().rev().map(Splices::as_list) {
+            inverse.len_after(value.len())?;
+            inverse.apply(&mut value);
+        }
+        value.get(..self.len)?;
+        value.truncate(self.len);
         for (offset, old) in self.overwritten.iter().rev() {
             value[*offset..][..old.len()].copy_from_slice(&bytes[old.clone()]);
         }
@@ -325,7 +358,10 @@ fn overwritten_ranges(command: &Command<'_>) -> Option<Ranges> {
         range(offset / 8, (offset % 8 + u64::from(width)).div_ceil(8) as usize)
     };
     match *command {
-        Command::Append { .. } | Command::Persist { .. } => Some(Ranges::new()),
+        // The changes of a packed value follow in `Undo::record`.
+        Command::Append { .. } | Command::Persist { .. } | Command::Packed { .. } => {
+            Some(Ranges::new())
+        }
         Command::Expire { expiry, .. } if is_in_future(expiry) => Some(Ranges::new()),
         Command::SetRange { offset, value, .. } => Some(smallvec![range(offset, value.len())]),
         Command::SetBit { offset, .. } => Some(smallvec![range(offset / 8, 1)]),

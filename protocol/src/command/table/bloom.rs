@@ -16,7 +16,7 @@ const NONSCALING: Arg = Arg::pure_token("NONSCALING").optional();
 const PER_ITEM: &str = "O(k) for each item, with k the number of hash functions of all layers";
 
 pub(super) const SPECS: &[Spec] = &[
-    packed!(TAG, "bf.reserve", -4, ADDS.and(FAST))
+    packed!(TAG, "bf.reserve", -4, ADDS)
         .doc("8.0.0", "Creates an empty Bloom filter")
         .keys(CHANGED)
         .args(&[KEY, Arg::double("error_rate"), Arg::integer("capacity"), EXPANSION, NONSCALING]),

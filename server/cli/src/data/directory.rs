@@ -3,6 +3,7 @@
 use std::cell::Cell;
 use std::fmt::Write;
 use std::io::{self, ErrorKind};
+use std::ops::Range;
 use std::path::Path;
 
 use serde_json::json;
@@ -142,6 +143,14 @@ fn effect_json(effect: &Effect<'_>) -> serde_json::Value {
             "change": "patched", "key": text(key), "type": patch.tag, "before": before.0, "offset": patch.offset,
             "bytes": text(patch.bytes),
         }),
+        Change::Spliced { key, before, tag, splices } => {
+            let splice =
+                |(range, bytes): (Range<usize>, _)| json!([range.start, range.len(), text(bytes)]);
+            json!({
+                "change": "spliced", "key": text(key), "type": tag, "before": before.map(|it| it.0),
+                "zeros": splices.zeros(), "splices": splices.iter().map(splice).collect::<Vec<_>>(),
+            })
+        }
         Change::ExpirySet { key, expires_at_ms } => {
             json!({ "change": "redated", "key": text(key), "deadlineMs": expires_at_ms })
         }

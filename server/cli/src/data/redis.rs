@@ -51,6 +51,7 @@ fn read_command(kind: &str, has_field_expiry: bool) -> Option<&'static [&'static
         "set" => &["SMEMBERS"],
         "zset" => &["ZRANGE", "0", "-1", "WITHSCORES"],
         "stream" => &["DUMP"],
+        _ if velodrome_data::is_packed_type(kind) => &["DUMP"],
         _ => return None,
     })
 }

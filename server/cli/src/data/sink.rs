@@ -80,7 +80,7 @@ impl RecordLoader {
     }
 }
 
-pub(super) const UNSUPPORTED_TYPE: &str = "Velodrome does not support module types and arrays";
+pub(super) const UNSUPPORTED_TYPE: &str = "Velodrome does not support arrays, or this module type";
 
 /// Parses a number that the source has sent as `what`.
 pub(super) fn number<T: std::str::FromStr>(text: &[u8], what: &str) -> Result<T, Failure> {

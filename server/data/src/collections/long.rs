@@ -7,6 +7,7 @@
 //! |---|---|
 //! | a read of one key | [`write_long_reply`], from a copy-on-write snapshot |
 //! | `ZREMRANGEBYSCORE` and the like | [`Removal`] |
+//! | a command of a packed type | [`crate::LongPacked`] |
 //! | `SORT`, set algebra, `ZRANGESTORE`, `GEOSEARCHSTORE` | [`crate::run_on_keys`] |
 
 use std::ops::Range;
@@ -24,12 +25,15 @@ use super::{geo, hashes, lists, merges, resolve_range, sort, sorted, streams, wr
 use crate::access::Access;
 use crate::limits::REMOVALS_PER_STEP_MAX;
 use crate::transfer::hash_key;
-use crate::{CommandEffects, ExecContext, Failure, ItemTransfer};
+use crate::{CommandEffects, ExecContext, Failure, ItemTransfer, types};
 
 /// Whether a command can be long at all.
 #[inline]
 #[must_use]
 pub fn may_be_long(command: &Command<'_>) -> bool {
+    if let Command::Packed { command, .. } = command {
+        return types::long::may_be_long(command);
+    }
     matches!(
         command,
         Command::Hash {
@@ -67,7 +71,22 @@ pub fn is_long(
     db: u8,
     now_ms: u64,
 ) -> bool {
-    may_be_long(command) && has_many_rows(command, &|key| paged_view(engine, (db, key), now_ms))
+    may_be_long(command) && has_long_work(engine, command, db, now_ms)
+}
+
+#[inline(never)]
+fn has_long_work(
+    engine: &Engine<impl CommandEffects>,
+    command: &Command<'_>,
+    db: u8,
+    now_ms: u64,
+) -> bool {
+    match command {
+        Command::Packed { key, command } => {
+            types::long::is_long(engine, command, (db, key), now_ms)
+        }
+        _ => has_many_rows(command, &|key| paged_view(engine, (db, key), now_ms)),
+    }
 }
 
 /// Whether a command is a long read of one key.
@@ -77,9 +96,12 @@ pub fn is_long_read(
     db: u8,
     now_ms: u64,
 ) -> bool {
-    let removes =
-        matches!(command, Command::SortedSet { command: SortedSetCommand::RemoveRange(_), .. });
-    !removes && !merges_or_sorts(command) && is_long(engine, command, db, now_ms)
+    let keeps_lock = matches!(
+        command,
+        Command::SortedSet { command: SortedSetCommand::RemoveRange(_), .. }
+            | Command::Packed { .. }
+    );
+    !keeps_lock && !merges_or_sorts(command) && is_long(engine, command, db, now_ms)
 }
 
 /// Whether a command that may be long is so. `view_of` finds the paged collections.

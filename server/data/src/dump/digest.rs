@@ -16,6 +16,9 @@ pub fn digest(kind: u8, object: &[u8], wall_ms: u64) -> Option<u128> {
     let mut budget = Budget::new(FILE_VALUE_BYTES_MAX);
     let edits = match Object::parse(kind, &mut Reader(object))? {
         Object::String(text) => return Some(string_digest(&text.read(&mut budget).ok()?)),
+        Object::Module(value) => {
+            return value.read(budget).ok().map(|(tag, bytes)| hash(&[&[tag], &bytes]));
+        }
         object => object.edits(0, budget).ok()?,
     };
     let (kind, flat) = (edits.kind(), flat_from_edits(&edits, 0));

@@ -5,6 +5,7 @@ use velodrome_protocol::resp::parse_f64;
 
 use super::CHECKSUM;
 use super::compact::int_le;
+use super::module::ModuleValue;
 use super::read::{Object, Reader};
 use super::write::{push_number, push_string};
 use crate::Budget;
@@ -17,7 +18,6 @@ pub const MAGICS: [&[u8]; 2] = [b"REDIS", b"VALKEY"];
 /// Combined length of the magic string and the version.
 pub const HEADER_LEN: usize = 9;
 
-const MODULE: u8 = 7;
 /// The array of Redis 8.8.
 const ARRAY: u8 = 28;
 const SLOT_INFO: u8 = 0xf4;
@@ -127,17 +127,18 @@ pub fn parse_record(bytes: &[u8]) -> Option<(RdbRecord<'_>, usize)> {
             }
             RdbRecord::Other
         }
-        MODULE_AUX => skip_module(&mut from).map(|()| RdbRecord::Other)?,
+        MODULE_AUX => ModuleValue::parse(&mut from).map(|_| RdbRecord::Other)?,
         EOF => RdbRecord::End,
         kind => {
             let name = read_string(&mut from)?;
             let start = from.0;
-            match kind {
-                MODULE => skip_module(&mut from)?,
-                ARRAY => skip_array(&mut from)?,
-                _ => _ = Object::parse(kind, &mut from)?,
-            }
-            let is_supported = !matches!(kind, MODULE | ARRAY);
+            let is_supported = match kind {
+                ARRAY => skip_array(&mut from).map(|()| false)?,
+                _ => match Object::parse(kind, &mut from)? {
+                    Object::Module(value) => value.packed_type().is_some(),
+                    _ => true,
+                },
+            };
             let object = is_supported.then(|| &start[..start.len() - from.0.len()]);
             RdbRecord::Key { name, expires_at_ms, kind, object }
         }
@@ -193,21 +194,6 @@ pub fn split_payload(payload: &[u8]) -> Option<(u8, &[u8])> {
 
 fn read_string(from: &mut Reader<'_>) -> Option<Vec<u8>> {
     Some(from.string()?.read(&mut Budget::new(STRING_LEN_MAX)).ok()?.into_owned())
-}
-
-/// Skips a module's data.
-fn skip_module(from: &mut Reader<'_>) -> Option<()> {
-    from.number()?;
-    loop {
-        match from.number()? {
-            0 => return Some(()),
-            1 | 2 => drop(from.number()?),
-            3 => drop(from.take(4)?),
-            4 => drop(from.take(8)?),
-            5 => drop(from.string()?),
-            _ => return None,
-        }
-    }
 }
 
 /// Skips an array: its length, an optional insertion index, and each element's index, tag and value.

@@ -17,7 +17,7 @@ pub(crate) mod write;
 
 use crc::{CRC_64_REDIS, Crc, Table};
 use velodrome_collections::{Collection, Edits, Kind, Row, Rows, View, flat};
-use velodrome_engine::{Engine, Item, Key, Write};
+use velodrome_engine::{Engine, Item, Key, Write, is_packed_tag, is_string_tag};
 use velodrome_protocol::command::{Expiry, Restore};
 use velodrome_protocol::resp::Encoder;
 
@@ -25,6 +25,8 @@ use crate::collections::streams::entry_of;
 use crate::collections::{CollectionRef, WrongType, apply_edits, look_up_for_write};
 use crate::get::read;
 use crate::set::item_expiry;
+use crate::types::Description;
+use crate::types::run::check_creation;
 use crate::{Budget, CommandEffects, ExecContext, Failure, engine_failure, invalid_expire};
 use read::RestoreError::Corrupt;
 use read::{LZF_RATIO_MAX, Object, Reader};
@@ -46,6 +48,8 @@ const VERSION_MAX: u16 = 80;
 const CHUNK_BYTES: usize = 8 << 20;
 /// The budget for one value of an RDB file: twice the longest collection.
 const FILE_VALUE_BYTES_MAX: u32 = 2 << 30;
+/// Usually enough for what a payload adds to a packed value.
+const PACKED_ENVELOPE_BYTES: usize = 256;
 static CHECKSUM: Crc<u64, Table<16>> = Crc::<u64, Table<16>>::new(&CRC_64_REDIS);
 
 pub(crate) fn dump(
@@ -68,7 +72,7 @@ pub(crate) fn dump_item(
     out: &mut Encoder<'_>,
 ) {
     let is_placeholder = |item: &Item<'_>| {
-        !Kind::is_collection_tag(item.tag)
+        is_string_tag(item.tag)
             && item.tag != 0
             && crate::is_placeholder(item.tag, &item.value.as_bytes())
     };
@@ -86,12 +90,32 @@ pub(crate) fn dump_item(
 /// `None` for a hash whose fields have all expired.
 fn payload_of(item: Item<'_>, ctx: &ExecContext) -> Option<Vec<u8>> {
     let Some(kind) = Kind::of(item.tag) else {
+        if is_packed_tag(item.tag) {
+            return restore_payload_of_packed(item.tag, &item.value.as_bytes());
+        }
         let mut object = vec![0];
         write::push_string(&item.value.as_bytes(), &mut object);
         return Some(add_footer(object));
     };
     let found = CollectionRef::of(Some(item), kind, 0).ok()?.at(ctx);
     Some(found.view()).filter(|view| !view.is_empty()).map(|view| dump_collection(&view))
+}
+
+/// The RESTORE payload for a packed value; `None` if this release does not know its tag.
+#[must_use]
+pub fn restore_payload_of_packed(tag: u8, value: &[u8]) -> Option<Vec<u8>> {
+    let mut object = Vec::with_capacity(value.len() + PACKED_ENVELOPE_BYTES);
+    object.push(module::MODULE);
+    module::push_packed(Description::of_tag(tag)?, value, &mut object);
+    Some(add_footer(object))
+}
+
+/// The tag and the bytes of the packed value in a DUMP payload, if it has one.
+#[must_use]
+pub fn packed_of_payload(payload: &[u8]) -> Option<(u8, Vec<u8>)> {
+    let (kind, object) = file::split_payload(payload)?;
+    let Object::Module(value) = Object::parse(kind, &mut Reader(object))? else { return None };
+    value.read(Budget::new(FILE_VALUE_BYTES_MAX)).ok()
 }
 
 fn dump_collection(view: &View<'_>) -> Vec<u8> {
@@ -132,7 +156,7 @@ pub fn restore_payloads_from_rdb(kind: u8, object: &[u8]) -> Option<Vec<Vec<u8>>
         Object::parse(kind, &mut Reader(object))
             .is_some_and(|it| it.edits(0, Budget::new(CHUNK_BYTES as u32)).is_ok())
     };
-    if kind == 0
+    if matches!(kind, 0 | module::MODULE)
         || object.len() <= CHUNK_BYTES / LZF_RATIO_MAX
         || object.len() <= CHUNK_BYTES && fits()
     {
@@ -209,6 +233,18 @@ pub(crate) fn restore(
         Object::String(text) => {
             let value = text.read(&mut budget)?;
             let write = Write { expiry: item_expiry, ..Write::plain(&value) };
+            engine.set(key, write, ctx.now_ms).map_err(|error| engine_failure(engine, &error))?;
+        }
+        Object::Module(value) => {
+            check_creation(engine)?;
+            if value.packed_type().is_none() {
+                let (name, version) = (value.name(), value.version());
+                return Err(
+                    format!("ERR the type {name}, version {version}, is not supported").into()
+                );
+            }
+            let (tag, value) = value.read(budget)?;
+            let write = Write { expiry: item_expiry, tag, ..Write::plain(&value) };
             engine.set(key, write, ctx.now_ms).map_err(|error| engine_failure(engine, &error))?;
         }
         object if appends => {

@@ -7,6 +7,7 @@ use velodrome_protocol::resp::{parse_f64, parse_i64};
 
 use self::RestoreError::Corrupt;
 use super::compact::{Element, Encoding, elements, int_le, lzf_decompress, uint_be};
+use super::module::{MODULE, ModuleValue};
 use crate::collections::streams::stored::RdbStream;
 use crate::limits::FIELD_EXPIRY_MS_MAX;
 use crate::{Budget, Failure, OverBudget};
@@ -22,6 +23,8 @@ pub(crate) enum RestoreError {
     /// The encoding is invalid.
     Corrupt,
     TooLarge(OverBudget),
+    /// It is valid, but Velodrome cannot use it. This is the error reply.
+    Unsupported(&'static str),
 }
 
 impl From<OverBudget> for RestoreError {
@@ -35,6 +38,7 @@ impl From<RestoreError> for Failure {
         match error {
             Corrupt => "ERR Bad data format".into(),
             RestoreError::TooLarge(over) => over.into(),
+            RestoreError::Unsupported(text) => text.into(),
         }
     }
 }
@@ -182,6 +186,7 @@ pub(super) enum Object<'a> {
     ExpiringHash(Items<'a, (RawString<'a>, RawString<'a>, u64)>),
     /// The same as a listpack.
     ExpiringHashListpack(RawString<'a>),
+    Module(ModuleValue<'a>),
 }
 
 impl<'a> Object<'a> {
@@ -207,6 +212,7 @@ impl<'a> Object<'a> {
                 from.read_counted(move |from| Some((from.string()?, score(from)?)))
                     .map(Self::Scored)
             }
+            MODULE => ModuleValue::parse(from).map(Self::Module),
             9 => compact(from, Kind::Hash, Encoding::Zipmap),
             10 => compact(from, Kind::List, Encoding::Ziplist),
             11 => compact(from, Kind::Set, Encoding::Intset),
@@ -258,10 +264,10 @@ impl<'a> Object<'a> {
         }
     }
 
-    /// The collection type; `None` for a string.
+    /// The collection type; `None` for any other value.
     pub(super) fn kind(&self) -> Option<Kind> {
         match self {
-            Self::String(_) => None,
+            Self::String(_) | Self::Module(_) => None,
             Self::Elements(kind, _) => Some(*kind),
             Self::Scored(_) => Some(Kind::Sorted),
             Self::Stream(_) => Some(Kind::Stream),
@@ -274,7 +280,7 @@ impl<'a> Object<'a> {
         let edits = Edits::new(self.kind().ok_or(Corrupt)?);
         let mut to = Restorer { edits, edits_budget: budget, strings_budget: budget };
         match self {
-            Self::String(_) => return Err(Corrupt),
+            Self::String(_) | Self::Module(_) => return Err(Corrupt),
             Self::ExpiringHash(fields) => {
                 for (name, value, expires_at_ms) in fields {
                     let (name, value) = (to.string(name)?, to.string(value)?);

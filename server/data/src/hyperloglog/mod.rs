@@ -15,8 +15,7 @@ mod union;
 use std::cmp::Reverse;
 use std::ops::Range;
 
-use velodrome_collections::Kind;
-use velodrome_engine::{Engine, ExpiryUpdate, Key, Write};
+use velodrome_engine::{Engine, ExpiryUpdate, Key, Write, is_string_tag};
 use velodrome_protocol::command::Keys;
 use velodrome_protocol::resp::{Args, Encoder};
 
@@ -67,7 +66,7 @@ impl<'a> Encoded<'a> {
     /// A missing key counts as empty.
     fn of_item(item: Option<&'a ItemTransfer>) -> Result<Self, &'static str> {
         match item {
-            Some(item) if item.is_collection() => Err(WRONG_TYPE),
+            Some(item) if !item.is_string() => Err(WRONG_TYPE),
             Some(item) => Self::of(item.value()),
             None => Ok(Self::Sparse(EMPTY_RUNS)),
         }
@@ -270,7 +269,7 @@ fn count_equal(values: &[u8], value: u8) -> u32 {
 
 /// An element's register index and value.
 fn register_of(element: &[u8]) -> (usize, u8) {
-    let hash = hash(element);
+    let hash = crate::murmur::hash(element, HASH_SEED);
     let zeroes = (hash >> INDEX_BITS | 1 << (64 - INDEX_BITS)).trailing_zeros();
     (hash as usize % REGISTERS, zeroes as u8 + 1)
 }
@@ -378,27 +377,6 @@ fn tau(mut x: f64) -> f64 {
     }
 }
 
-/// MurmurHash64A.
-fn hash(text: &[u8]) -> u64 {
-    const FACTOR: u64 = 0xc6a4_a793_5bd1_e995;
-    let mixed = |word: u64| {
-        let word = word.wrapping_mul(FACTOR);
-        (word ^ word >> 47).wrapping_mul(FACTOR)
-    };
-    let (words, rest) = text.as_chunks::<8>();
-    let start = HASH_SEED ^ (text.len() as u64).wrapping_mul(FACTOR);
-    let mut hash = words
-        .iter()
-        .fold(start, |hash, word| (hash ^ mixed(u64::from_le_bytes(*word))).wrapping_mul(FACTOR));
-    if !rest.is_empty() {
-        let mut word = [0; 8];
-        word[..rest.len()].copy_from_slice(rest);
-        hash = (hash ^ u64::from_le_bytes(word)).wrapping_mul(FACTOR);
-    }
-    hash = (hash ^ hash >> 47).wrapping_mul(FACTOR);
-    hash ^ hash >> 47
-}
-
 /// PFADD. Returns whether the key has changed.
 pub(crate) fn add(
     engine: &mut Engine<impl CommandEffects>,
@@ -411,7 +389,7 @@ pub(crate) fn add(
             let empty = || [header(true), EMPTY_RUNS.into()].concat();
             Some(Update::Whole(add_to_sparse(EMPTY_RUNS, elements)?.unwrap_or_else(empty)))
         }
-        Some(item) if Kind::is_collection_tag(item.tag) => return Err(WrongType.into()),
+        Some(item) if !is_string_tag(item.tag) => return Err(WrongType.into()),
         Some(item) => {
             let bytes = item.value.as_bytes();
             match Encoded::of(&bytes)? {
@@ -441,7 +419,7 @@ pub(crate) fn count(
     ctx: &ExecContext,
 ) -> Result<i64, &'static str> {
     let item = match read(engine, key, ctx) {
-        Some(item) if Kind::is_collection_tag(item.tag) => return Err(WRONG_TYPE),
+        Some(item) if !is_string_tag(item.tag) => return Err(WRONG_TYPE),
         Some(item) => (key.slot, item.version),
         None => return Ok(0),
     };

@@ -3,10 +3,9 @@
 //! The keys of MGET, MSET, DEL and related commands are hashed and prefetched in batches, so that
 //! their cache misses overlap.
 
-use velodrome_collections::Kind;
 use velodrome_collections::steps::complete;
 use velodrome_engine::limits::SEGMENT_LEN_BYTES_MAX;
-use velodrome_engine::{Engine, EngineError, ExpiryUpdate, Key, ValueRef, Write};
+use velodrome_engine::{Engine, EngineError, ExpiryUpdate, Key, ValueRef, Write, is_string_tag};
 use velodrome_protocol::command::{Command, Keys};
 use velodrome_protocol::resp::{Encoder, Proto};
 use velodrome_ring::slot;
@@ -96,7 +95,7 @@ impl<E: Engines> Keyspace for LocalKeyspace<'_, E> {
         }
         out.array(keys.len());
         for_each_key(engines, &keys, db, |engine, key, _| match read(engine, key, ctx) {
-            Some(item) if !Kind::is_collection_tag(item.tag) => write_copied(item.value, out),
+            Some(item) if is_string_tag(item.tag) => write_copied(item.value, out),
             _ => out.null(),
         });
         Ok(())
@@ -129,9 +128,7 @@ pub fn value_lengths(
 ) -> (usize, usize) {
     let (mut decompressed, mut all) = (0, 0);
     for_each_key(engines, keys, db, |engine, key, _| {
-        if let Some(item) =
-            engine.peek(key, now_ms).filter(|item| !Kind::is_collection_tag(item.tag))
-        {
+        if let Some(item) = engine.peek(key, now_ms).filter(|item| is_string_tag(item.tag)) {
             let len = item.value.len();
             all += len;
             decompressed += if matches!(item.value, ValueRef::Compressed(_)) { len } else { 0 };

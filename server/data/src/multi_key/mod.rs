@@ -18,8 +18,8 @@ use std::ops::Range;
 pub use engines::Engines;
 pub use keyspace::{EachKey, Failure, Keyspace};
 pub use local::{PairLimits, has_long_values, on_keys, value_lengths};
-pub(crate) use operation::owned;
 pub use operation::{Action, Operation, Output};
+pub(crate) use operation::{UNEXPECTED_REPLY, owned};
 use velodrome_engine::ExpiryUpdate;
 use velodrome_protocol::command::{Command, Expiry, Keys, Route, SetCondition};
 use velodrome_protocol::resp::Encoder;
@@ -27,7 +27,7 @@ pub use wire::{WireOperation, WireReply};
 
 use crate::collections::{geo, merges, moves, sort, streams};
 use crate::set::item_expiry;
-use crate::{ExecContext, bits, hyperloglog, invalid_expire, lcs, transfer};
+use crate::{ExecContext, bits, hyperloglog, invalid_expire, lcs, transfer, types};
 
 /// Runs a multi-key command and writes its reply or its failure.
 ///
@@ -73,6 +73,9 @@ pub async fn run_on_keys(
         Command::GeoSearchStore { keys, search } => geo::store(keyspace, keys, search, out).await,
         Command::Sort { keys, sort } => sort::run(keyspace, keys, sort, out).await,
         Command::ReadStreams(read) => streams::read::run(keyspace, read, out).await,
+        Command::PackedKeys { keys, command } => {
+            Box::pin(types::keys::run_on_each(keyspace, keys, command, out)).await
+        }
         _ => unreachable!("the route of {command:?} is not many keys"),
     };
     if let Err(failure) = result {
@@ -105,6 +108,7 @@ pub fn has_independent_keys(command: &Command<'_>) -> bool {
             !matches!(condition, SetCondition::Nx | SetCondition::Xx)
         }
         Command::Lcs { .. } => true,
+        Command::PackedKeys { command, .. } => !command.writes,
         Command::ReadStreams(read) => read.group.is_none(),
         _ => is_bulk(command),
     }
@@ -119,6 +123,7 @@ pub fn written_keys(command: &Command<'_>) -> Range<usize> {
         | Command::Touch { .. }
         | Command::Lcs { .. } => 0..0,
         Command::ReadStreams(read) if read.group.is_none() => 0..0,
+        Command::PackedKeys { command, .. } if !command.writes => 0..0,
         Command::BitOp { .. } | Command::RangeStore { .. } | Command::GeoSearchStore { .. } => 0..1,
         Command::Merge(merge) => 0..merge.stores.into(),
         Command::Sort { sort, .. } => 0..sort.stores.into(),

@@ -3,9 +3,9 @@
 use std::borrow::Cow;
 
 use velodrome_collections::{Kind, View};
-use velodrome_engine::{Engine, Key};
+use velodrome_engine::{Engine, Key, is_string_tag};
 use velodrome_protocol::command::{End, StreamId};
-use velodrome_protocol::resp::Proto;
+use velodrome_protocol::resp::{ArgumentBuffer, Proto};
 
 use super::Failure;
 use crate::access::Access;
@@ -13,10 +13,11 @@ use crate::collections::streams::read::StreamQuery;
 use crate::collections::{WRONG_TYPE, WrongType, look_up_for_write, moves};
 use crate::get::read;
 use crate::transfer::hash_key;
+use crate::types::keys::{PackedRun, apply_part};
 use crate::{CommandEffects, ExecContext, ItemTransfer, engine_failure};
 
 /// The failure when an output does not fit its operation, which only another node can cause.
-pub(super) const UNEXPECTED_REPLY: &str = "ERR unexpected reply from another node";
+pub(crate) const UNEXPECTED_REPLY: &str = "ERR unexpected reply from another node";
 
 /// One step of a command, on one key.
 #[derive(Debug)]
@@ -92,6 +93,13 @@ pub enum Action<'a> {
     },
     /// XREAD or XREADGROUP: `Reply` with the key and its entries, or `NoEntries`.
     ReadStream(StreamQuery<'a>),
+    /// A command of a packed type: `Reply`, unless it is a trial.
+    Packed {
+        /// The whole command, with only this key.
+        request: ArgumentBuffer,
+        /// How it runs.
+        mode: PackedRun,
+    },
 }
 
 /// The result of an [`Operation`].
@@ -139,6 +147,7 @@ impl<'a> Operation<'a> {
             | Action::Discard(_) => true,
             // The wire form of the check creates the consumer.
             Action::CheckStream { query, .. } | Action::ReadStream(query) => query.has_group(),
+            Action::Packed { mode, .. } => *mode == PackedRun::Write,
             Action::Fetch
             | Action::FetchToMove
             | Action::Exists
@@ -156,7 +165,11 @@ impl<'a> Operation<'a> {
     pub fn counts_lookups(&self) -> bool {
         matches!(
             self.action,
-            Action::Fetch | Action::Get | Action::GetField(_) | Action::ReadStream(_)
+            Action::Fetch
+                | Action::Get
+                | Action::GetField(_)
+                | Action::ReadStream(_)
+                | Action::Packed { .. }
         )
     }
 
@@ -171,6 +184,11 @@ impl<'a> Operation<'a> {
     fn access(&self) -> Access {
         match &self.action {
             Action::Fetch | Action::Get => Access::Own,
+            Action::Packed { mode, .. } => match mode {
+                PackedRun::Read => Access::Own,
+                PackedRun::Trial => Access::Unrecorded,
+                PackedRun::Write => Access::Write,
+            },
             Action::GetField(_) | Action::ReadStream(_) => Access::Read,
             Action::CheckStream { query, .. } if query.has_group() => Access::Read,
             Action::FetchToMove
@@ -193,10 +211,14 @@ impl<'a> Operation<'a> {
         }
     }
 
-    /// The length of the value that a `Put` stores; 0 for other actions.
+    /// About the length of the value that it stores, if that may be long.
     #[must_use]
     pub fn stored_len(&self) -> usize {
-        if let Action::Put(item) = &self.action { item.value_len() } else { 0 }
+        match &self.action {
+            Action::Put(item) => item.value_len(),
+            Action::Packed { request, mode: PackedRun::Write } => request.len_bytes(),
+            _ => 0,
+        }
     }
 
     /// Applies it to the engine that has its key. If it fails, nothing has changed, so it can be
@@ -261,6 +283,9 @@ impl<'a> Operation<'a> {
                 query.check(engine, key, *is_repeated, ctx)
             }
             Action::ReadStream(query) => query.read(engine, key, ctx, proto),
+            Action::Packed { request, mode } => {
+                apply_part(engine, (request, *mode), key, ctx, proto)
+            }
         }
     }
 }
@@ -290,6 +315,7 @@ impl Action<'_> {
                 Action::CheckStream { query: query.into_owned(), is_repeated }
             }
             Self::ReadStream(query) => Action::ReadStream(query.into_owned()),
+            Self::Packed { request, mode } => Action::Packed { request, mode },
         }
     }
 }
@@ -334,14 +360,14 @@ pub(crate) fn owned(bytes: Cow<'_, [u8]>) -> Cow<'static, [u8]> {
 
 fn string_len(engine: &Engine<impl CommandEffects>, key: &Key<'_>, ctx: &ExecContext) -> Output {
     match engine.peek(key, ctx.now_ms) {
-        Some(item) if Kind::is_collection_tag(item.tag) => Output::WrongType,
+        Some(item) if !is_string_tag(item.tag) => Output::WrongType,
         item => Output::Number(item.map_or(0, |item| item.value.len() as u64)),
     }
 }
 
 fn get(engine: &mut Engine<impl CommandEffects>, key: &Key<'_>, ctx: &ExecContext) -> Output {
     match read(engine, key, ctx) {
-        Some(item) if Kind::is_collection_tag(item.tag) => Output::WrongType,
+        Some(item) if !is_string_tag(item.tag) => Output::WrongType,
         item => Output::Element(item.map(|item| item.value.as_bytes().into_owned())),
     }
 }

@@ -9,7 +9,7 @@ use velodrome_protocol::resp::{Encoded, ReplyParser, Value};
 
 use super::operation::UNEXPECTED_REPLY;
 use super::{Action, Failure, Operation, Output};
-use crate::ItemTransfer;
+use crate::{ItemTransfer, PackedRun};
 
 /// How another node runs an [`Operation`].
 #[derive(Debug)]
@@ -22,6 +22,8 @@ pub enum WireOperation {
     Remove,
     /// It runs the command with these arguments, without blocking.
     Command(Vec<Vec<u8>>),
+    /// It runs this command of a packed type as a trial.
+    Trial(Vec<Vec<u8>>),
 }
 
 /// Decodes the reply to a [`WireOperation`].
@@ -86,6 +88,13 @@ impl Operation<'_> {
             }
             Action::ReadStream(query) => {
                 (WireOperation::Command(query.to_command(key)), Expected::Stream)
+            }
+            Action::Packed { request, mode } => {
+                let words = request.all().iter().map(<[u8]>::to_vec).collect();
+                match mode {
+                    PackedRun::Trial => (WireOperation::Trial(words), Expected::Done),
+                    _ => (WireOperation::Command(words), Expected::Reply),
+                }
             }
         };
         (operation, WireReply(expected))

@@ -19,6 +19,7 @@ mod tests;
 use std::ops::RangeInclusive;
 
 use velodrome_engine::is_packed_tag;
+use velodrome_protocol::command::Packed;
 use velodrome_protocol::resp::{Args, Encoder};
 
 pub use self::bloom::BloomDefaults;
@@ -95,6 +96,16 @@ impl Description {
     pub(crate) fn of_tag(tag: u8) -> Option<&'static Self> {
         TYPES.iter().find(|it| it.tag == tag)
     }
+
+    fn of_command(command: &Packed<'_>) -> &'static Self {
+        Self::of_tag(command.tag).expect("every row has the tag of a type")
+    }
+}
+
+/// Whether a reply to `TYPE` names a packed type.
+#[must_use]
+pub fn is_packed_type(name: &str) -> bool {
+    TYPES.iter().any(|it| it.name == name)
 }
 
 /// The names and versions of the Redis modules whose commands are built in.

@@ -8,6 +8,7 @@
 //! | `quota`, `memory_requests`, `maintenance` | its share of the node's memory |
 //! | `replication`, `leases`, `replica_memory` | its replicas |
 //! | `atomic_commit` | its part in atomic commits across groups |
+//! | `packed` | the settings of packed types |
 //! | `queues` | reports lists and streams |
 //! | `handover` | passes from its owner to a borrower and back |
 //! | `aof`, `snapshot` | its files |
@@ -22,6 +23,7 @@ mod locks;
 pub(crate) mod maintenance;
 mod memory_requests;
 pub(crate) mod operations;
+mod packed;
 mod queues;
 mod quota;
 mod replica_memory;
@@ -72,6 +74,7 @@ pub(crate) struct Store {
 impl Store {
     pub(super) fn new(env: &Env, mut engine: Engine) -> Self {
         engine.effects_mut().events.classes = env.config.keyspace_events;
+        engine.effects_mut().packed_settings = packed::settings(env);
         engine.effects_mut().refresh_listeners();
         let mut store = Self {
             id: env.id,

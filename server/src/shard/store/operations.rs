@@ -146,6 +146,10 @@ impl Store {
         };
         participant.lookups = participant.lookups + lookups;
         self.participants().deactivate(participant);
+        if !participant.journal().reversals.is_empty() {
+            let reversals = std::mem::take(&mut participant.journal_mut().reversals);
+            reversals.into_iter().for_each(|reversal| participant.undo.record(reversal));
+        }
         self.engine.effects_mut().readers.set_writer(None);
         // A replica must not be sent items that may be rolled back.
         for group in participant.journal().changed_groups().skip(groups_before) {

@@ -39,7 +39,10 @@ impl Store {
         let overdraft = (limit_bytes / REPLICA_HEADROOM_SHARE).max(REPLICA_OVERDRAFT_BYTES_MIN);
         let (headroom, bytes) = (self.engine.replica_headroom(), message.bytes());
         // No key is longer than its message.
-        if bytes as i64 <= headroom && self.engine.check(bytes, 0).is_ok() {
+        if bytes as i64 <= headroom
+            && self.engine.check(bytes, 0).is_ok()
+            && !message.changes().any(Change::may_amplify)
+        {
             return true;
         }
         let effects = || message.changes().flat_map(Change::effects);
@@ -59,7 +62,9 @@ impl Store {
         let fits = growth <= overdraft.saturating_add_signed(headroom)
             || headroom >= 0 && growth <= capacity;
         let is_storable = |effect: Effect<'_>| match effect.change {
-            EngineChange::Written { key, .. } => self.engine.check(key.len(), 0).is_ok(),
+            EngineChange::Written { key, .. } | EngineChange::Spliced { key, .. } => {
+                self.engine.check(key.len(), 0).is_ok()
+            }
             _ => true,
         };
         let admits = fits && effects().all(is_storable);

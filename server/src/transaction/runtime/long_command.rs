@@ -2,10 +2,12 @@
 //!
 //! A command on thousands of elements runs as a transaction, so that its shard serves other clients
 //! meanwhile. A read only takes a snapshot here, from which its coordinator writes the reply
-//! without a lock. A removal proceeds in steps under its lock.
+//! without a lock. A removal, and a command of a packed type, proceed in steps under their lock.
 
-use velodrome_data::{self as data, ExecContext, ItemTransfer, Removal};
+use velodrome_data::{self as data, ExecContext, Failure, ItemTransfer, LongPacked, Removal};
+use velodrome_engine::Key;
 use velodrome_protocol::command::{Command, Route};
+use velodrome_protocol::resp::Encoder;
 use velodrome_transactions::Reply;
 
 use crate::mail::batch::Caller;
@@ -33,11 +35,14 @@ impl Shard {
     pub(super) fn long_operation(
         &self,
         participant: &Participant,
-        command: &Command<'_>,
-        (db, now_ms): (u8, u64),
+        (command, caller): (&Command<'_>, Caller),
+        ctx: &ExecContext,
         wire: &impl Wire,
     ) -> Option<LongOperation> {
-        let engine = self.store.engine();
+        let (engine, db, now_ms) = (self.store.engine(), caller.db, ctx.now_ms);
+        if let Some(work) = LongPacked::of(engine, command, (db, caller.proto), ctx) {
+            return Some(LongOperation::Packed { work: Box::new(work), began_ns: wire.now_ns() });
+        }
         if let Some(removal) = Removal::of(engine, command, db, now_ms) {
             return Some(LongOperation::Removal { removal, began_ns: wire.now_ns() });
         }
@@ -58,6 +63,10 @@ impl Shard {
     ) -> Result<OpResult, Stop> {
         let Route::Key(bytes) = command.route() else { unreachable!("it has one key") };
         let key = data::hash_key(self.store.engine(), caller.db, bytes);
+        if let LongOperation::Packed { work, began_ns } = long {
+            let call = (command, &key, caller);
+            return self.run_packed(participant, (work, *began_ns), call, ctx, wire);
+        }
         let Self { store, env, .. } = self;
         let LongOperation::Removal { removal, began_ns } = long else {
             let fetch = |engine: &mut Engine| ItemTransfer::of(engine, &key, ctx);
@@ -81,5 +90,37 @@ impl Shard {
         };
         let bytes = Reply::of(caller.proto, |out| out.integer(count as i64)).bytes;
         Ok(OpResult::Reply { bytes, value: None, took_ns: wire.now_ns() - *began_ns })
+    }
+
+    fn run_packed(
+        &mut self,
+        participant: &mut Participant,
+        (work, began_ns): (&mut LongPacked, u64),
+        (command, key, caller): (&Command<'_>, &Key<'_>, Caller),
+        ctx: &ExecContext,
+        wire: &impl Wire,
+    ) -> Result<OpResult, Stop> {
+        let Self { store, env, .. } = self;
+        while !work.step() {
+            env.budget.check_time(wire.now_ns());
+            if env.budget.slice_expired() {
+                return Err(Stop::Paused);
+            }
+        }
+        let writes = match command {
+            Command::Packed { command, .. } if command.writes => Writes::OneKey,
+            _ => Writes::Nothing,
+        };
+        let mut bytes = Vec::new();
+        let finish = |engine: &mut Engine| {
+            bytes.clear();
+            work.finish(engine, command, key, ctx, &mut Encoder::new(&mut bytes, caller.proto))
+        };
+        let lacks_memory = |result: &Result<_, Failure>| {
+            result.as_ref().is_err_and(|it| data::is_out_of_memory(it.as_bytes()))
+        };
+        let value = store.run_journaled(env, participant, writes, finish, lacks_memory);
+        let value = value.map_err(Stop::Failed)?;
+        Ok(OpResult::Reply { bytes, value, took_ns: wire.now_ns() - began_ns })
     }
 }

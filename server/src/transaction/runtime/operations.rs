@@ -140,7 +140,7 @@ impl Shard {
         {
             return Ok(OpResult::LongValues);
         }
-        let begin = || self.long_operation(participant, command, (caller.db, now_ms), wire);
+        let begin = || self.long_operation(participant, (command, caller), &ctx, wire);
         if let Some(mut long) = step.long.take().or_else(begin) {
             self.admit_data_command(participant, op, call, minds_eviction)?;
             let result = self.run_long(participant, &mut long, (command, caller), &ctx, wire);

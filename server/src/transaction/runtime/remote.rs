@@ -3,7 +3,7 @@
 //! A `Run` is a transaction by itself, for a command that needs no locks across shards. The steps of
 //! a distributed transaction (`distributed.rs`) are spelt in the same way.
 
-use velodrome_data::{Action, Operation, Output};
+use velodrome_data::{Action, Operation, Output, PackedRun};
 use velodrome_protocol::command::{Spec, find, flags};
 use velodrome_protocol::resp::{ArgumentBuffer, Encoder};
 use velodrome_transactions::{LockSet, Mode, Position};
@@ -179,6 +179,12 @@ fn typed(BatchOp { request, kind }: BatchOp, args: &ArgumentBuffer, client_shard
         OpKind::FetchToMove => on_key(Action::FetchToMove),
         OpKind::Put(item) => on_key(Action::Put(item)),
         OpKind::Remove => on_key(Action::Remove),
+        OpKind::Trial => {
+            let key = words.try_get(1).unwrap_or_default().to_vec().into();
+            let action =
+                Action::Packed { request: ArgumentBuffer::of(words), mode: PackedRun::Trial };
+            (Spec::of(words).ok(), Task::Apply(Operation { db: request.caller.db, key, action }))
+        }
         OpKind::CheckPrimary(epochs) => (None, Task::CheckPrimary(epochs)),
     };
     Op { request, spec, client_shard, task, is_timed: true, counts_lookups }

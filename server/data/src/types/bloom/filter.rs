@@ -1,0 +1,170 @@
+//! The layout of a Bloom filter, and which bits an element has.
+//!
+//! ```text
+//! header      layers 4 │ options 4 │ expansion 4 │ zero 4 │ elements 8
+//! each layer  capacity 8 │ error 8 │ bits per element 8 │ bits 8 │ elements 8 │ hashes 4 │ zero 4 │ the bits
+//! ```
+//!
+//! Numbers are little-endian. The sizes of a layer are stored and never computed again, because
+//! logarithms may differ between platforms.
+
+use std::f64::consts::LN_2;
+use std::ops::Range;
+
+use smallvec::SmallVec;
+use velodrome_engine::prefetch;
+
+use crate::murmur;
+
+pub(super) const HEADER_LEN: usize = 24;
+pub(super) const LAYER_HEADER_LEN: usize = 48;
+
+/// Options, with Redis's numbers. It also has sizes that are powers of two, and 32-bit hashes.
+pub(super) const EXACT_SIZES: u32 = 1;
+pub(super) const WIDE_HASHES: u32 = 4;
+pub(super) const NONSCALING: u32 = 8;
+
+/// Each layer has half the error of the previous one and one more hash, and a double cannot be
+/// halved this often.
+pub(super) const LAYERS_MAX: usize = 1100;
+pub(super) const HASHES_MAX: u32 = 1100;
+
+/// ln(2)² as Redis rounds it, which decides the size of some layers.
+const LN_2_SQUARED: f64 = 0.480_453_013_918_201;
+/// Bits whose cache misses overlap.
+const PREFETCHED_BITS: usize = 8;
+
+/// The headers of a filter.
+#[derive(Clone, Debug)]
+pub(super) struct Filter {
+    pub(super) options: u32,
+    pub(super) expansion: u32,
+    pub(super) elements: u64,
+    pub(super) layers: SmallVec<[Layer; 2]>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Layer {
+    /// Where its header begins.
+    pub(super) offset: usize,
+    pub(super) capacity: u64,
+    pub(super) error: f64,
+    pub(super) bits_per_element: f64,
+    /// A multiple of 8.
+    pub(super) bits: u64,
+    pub(super) elements: u64,
+    pub(super) hashes: u32,
+}
+
+/// The two hashes from which all bits of an element derive.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Hashes(u64, u64);
+
+/// One bit of a filter.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Bit {
+    pub(super) offset: usize,
+    pub(super) mask: u8,
+}
+
+impl Filter {
+    pub(super) fn read(value: &[u8]) -> Self {
+        let (mut layers, mut offset) = (SmallVec::new(), HEADER_LEN);
+        for _ in 0..u32_at(value, 0) {
+            let layer = Layer::read(value, offset);
+            offset = layer.bytes().end;
+            layers.push(layer);
+        }
+        let (options, expansion) = (u32_at(value, 4), u32_at(value, 8));
+        Self { options, expansion, elements: u64_at(value, 16), layers }
+    }
+
+    pub(super) fn header(&self) -> [u8; HEADER_LEN] {
+        let counts = self.layers.len() as u64 | u64::from(self.options) << 32;
+        words([counts, self.expansion.into(), self.elements])
+    }
+
+    /// The length of its value.
+    pub(super) fn value_len(&self) -> usize {
+        self.layers.last().map_or(HEADER_LEN, |layer| layer.bytes().end)
+    }
+
+    pub(super) fn is_scaling(&self) -> bool {
+        self.options & NONSCALING == 0
+    }
+
+    pub(super) fn contains(&self, value: &[u8], hashes: Hashes) -> bool {
+        let is_set = |bit: Bit| value[bit.offset] & bit.mask != 0;
+        self.layers.iter().rev().any(|layer| layer.bits_of(hashes, value).all(is_set))
+    }
+}
+
+impl Layer {
+    /// An empty layer. Its length saturates, so that the caller can compare it with a limit.
+    pub(super) fn new(offset: usize, capacity: u64, error: f64) -> Self {
+        let bits_per_element = -error.ln() / LN_2_SQUARED;
+        let bits = ((capacity as f64 * bits_per_element) as u64).clamp(1, 1 << 62);
+        let (bits, hashes) = (bits.next_multiple_of(64), (LN_2 * bits_per_element).ceil() as u32);
+        Self { offset, capacity, error, bits_per_element, bits, elements: 0, hashes }
+    }
+
+    fn read(value: &[u8], offset: usize) -> Self {
+        let header = &value[offset..][..LAYER_HEADER_LEN];
+        Self {
+            offset,
+            capacity: u64_at(header, 0),
+            error: f64::from_bits(u64_at(header, 8)),
+            bits_per_element: f64::from_bits(u64_at(header, 16)),
+            bits: u64_at(header, 24),
+            elements: u64_at(header, 32),
+            hashes: u32_at(header, 40),
+        }
+    }
+
+    pub(super) fn header(&self) -> [u8; LAYER_HEADER_LEN] {
+        let Self { capacity, bits, elements, .. } = *self;
+        let (error, per_element) = (self.error.to_bits(), self.bits_per_element.to_bits());
+        words([capacity, error, per_element, bits, elements, self.hashes.into()])
+    }
+
+    /// Where its bits are.
+    pub(super) fn bytes(&self) -> Range<usize> {
+        let start = self.offset + LAYER_HEADER_LEN;
+        start..start + (self.bits / 8) as usize
+    }
+
+    /// The bits of an element. They are prefetched from `value`, as far as that reaches.
+    pub(super) fn bits_of(&self, hashes: Hashes, value: &[u8]) -> impl Iterator<Item = Bit> {
+        let (Hashes(first, step), start, count) = (hashes, self.bytes().start, self.hashes);
+        let bit = move |index: u32| {
+            let number = first.wrapping_add(step.wrapping_mul(index.into())) % self.bits;
+            let offset = start + (number / 8) as usize;
+            value.get(offset).into_iter().for_each(prefetch);
+            Bit { offset, mask: 1 << (number % 8) }
+        };
+        (0..count).step_by(PREFETCHED_BITS).flat_map(move |from| {
+            let batch = (from..count).take(PREFETCHED_BITS);
+            batch.map(bit).collect::<SmallVec<[Bit; PREFETCHED_BITS]>>()
+        })
+    }
+}
+
+impl Hashes {
+    pub(super) fn of(element: &[u8]) -> Self {
+        let first = murmur::hash(element, murmur::FACTOR);
+        Self(first, murmur::hash(element, first))
+    }
+}
+
+fn words<const COUNT: usize, const LEN: usize>(words: [u64; COUNT]) -> [u8; LEN] {
+    let words = words.map(u64::to_le_bytes);
+    words.as_flattened().try_into().expect("eight bytes for each word")
+}
+
+fn u32_at(bytes: &[u8], at: usize) -> u32 {
+    u32::from_le_bytes(*bytes[at..].first_chunk().expect("a stored filter is valid"))
+}
+
+fn u64_at(bytes: &[u8], at: usize) -> u64 {
+    u64::from_le_bytes(*bytes[at..].first_chunk().expect("a stored filter is valid"))
+}

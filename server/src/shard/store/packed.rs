@@ -1,0 +1,22 @@
+//! The settings of packed types, which their commands find beside the engine.
+
+use velodrome_config::BloomConfig;
+use velodrome_data::{BloomDefaults, PackedSettings};
+
+use crate::shard::env::Env;
+use crate::shard::store::Store;
+
+impl Store {
+    /// Must be called when the configuration or the release of a member has changed.
+    pub(crate) fn configure_packed(&mut self, env: &Env) {
+        self.engine.effects_mut().packed_settings = settings(env);
+    }
+}
+
+pub(super) fn settings(env: &Env) -> PackedSettings {
+    let BloomConfig { error_rate, initial_size, expansion_factor } = env.config.bloom;
+    PackedSettings {
+        has_old_members: !env.links.old_members.is_empty(),
+        bloom: BloomDefaults { error_rate, capacity: initial_size, expansion: expansion_factor },
+    }
+}
