@@ -41,7 +41,7 @@ pub use table::hot_keys::{HotKeySession, HotKeysCommand};
 pub use table::increx::{BoundedIncrement, Increment};
 pub use table::introspection::{CommandCommand, CommandFilter};
 pub use table::keyspace::{KeyTree, ObjectCommand, Restore, Scan, TimeUnit};
-pub use table::lists::{End, ListCommand};
+pub use table::lists::{End, ListCommand, MoveBatch};
 pub use table::memcached::MemcachedCommand;
 pub use table::merges::{Aggregate, Merge, MergeReply, SetOperation};
 pub use table::packed::Packed;
@@ -171,8 +171,8 @@ pub enum Command<'a> {
     /// `PFCOUNT key…` and `PFMERGE key source…`
     PfCountOrMerge { keys: Keys<'a>, stores: bool },
     /// `LMOVE source destination …`, `RPOPLPUSH source destination`, and the blocking `BLMOVE` and
-    /// `BRPOPLPUSH`.
-    ListMove { keys: Keys<'a>, from: End, to: End, block_ms: Option<u64> },
+    /// `BRPOPLPUSH`. With a `batch`, `LMOVEM` and `BLMOVEM`.
+    ListMove { keys: Keys<'a>, from: End, to: End, batch: Option<MoveBatch>, block_ms: Option<u64> },
     /// `SMOVE source destination member`
     SetMove { keys: Keys<'a>, member: &'a [u8] },
     /// `LMPOP` and `ZMPOP numkeys key… end [COUNT count]`, and the blocking pops such as `BLPOP`.

@@ -17,6 +17,8 @@ pub enum WaitCondition {
     EntriesAfter(#[serde(with = "serde_bytes")] Vec<u8>),
     /// Stream entries not yet delivered to this consumer group.
     Undelivered(#[serde(with = "serde_bytes")] Vec<u8>),
+    /// This many elements of a list, more than one. A node without packed types cannot decode it.
+    ListElements(u64),
 }
 
 impl WaitCondition {
@@ -36,6 +38,9 @@ impl WaitCondition {
         let find = |kind| look_up_for_write(engine, key, kind, ctx).ok();
         match self {
             Self::Element(tag) => Kind::of(*tag).and_then(find).map_or(0, |it| it.view().len()),
+            Self::ListElements(count) => {
+                find(Kind::List).and_then(|it| it.view().len().checked_div(*count)).unwrap_or(0)
+            }
             Self::EntriesAfter(id) => {
                 find(Kind::Stream).map_or(0, |it| streams::len_after(it.view(), id))
             }
@@ -64,6 +69,9 @@ pub fn wait_conditions<'a>(command: &Command<'a>) -> Vec<(&'a [u8], WaitConditio
         keys.iter().map(|(key, _)| (key, WaitCondition::Element(kind.tag()))).collect()
     };
     match command {
+        Command::ListMove { keys, batch: Some(batch), .. } if batch.len_min() > 1 => {
+            vec![(keys.key(0), WaitCondition::ListElements(batch.len_min()))]
+        }
         // An element moves from the first of two keys.
         Command::ListMove { keys, .. } => {
             vec![(keys.key(0), WaitCondition::Element(Kind::List.tag()))]

@@ -174,10 +174,9 @@ impl Waiters {
         let Some(queues) = self.keys.get(&BorrowedKey(db, key)) else { return (0, false) };
         let count: usize =
             queues.values().map(|queue| queue.parked.len() + queue.woken.len()).sum();
-        (
-            count as u64,
-            queues.contains_key(&WaitCondition::Element(velodrome_collections::Kind::List.tag())),
-        )
+        let element = WaitCondition::Element(velodrome_collections::Kind::List.tag());
+        let is_for_list = |it| it == &element || matches!(it, &WaitCondition::ListElements(_));
+        (count as u64, queues.keys().any(is_for_list))
     }
 
     /// Records that all keys of a database may have changed.

@@ -6,6 +6,25 @@ use crate::command::tokens::{Tokens, choice, integer, is, timeout_seconds_as_ms}
 use crate::command::{Command, CommandError, Decoded, Keys};
 use crate::resp::Args;
 
+/// The elements that LMOVEM moves.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct MoveBatch {
+    /// The maximum number of elements. It is positive.
+    pub count: u64,
+    /// `EXACTLY`: none is moved if there are fewer.
+    pub is_exact: bool,
+    /// `BULK`: they keep their order, rather than being popped and pushed one by one.
+    pub keeps_order: bool,
+}
+
+impl MoveBatch {
+    /// The length of the shortest list from which anything is moved.
+    #[must_use]
+    pub fn len_min(self) -> u64 {
+        if self.is_exact { self.count } else { 1 }
+    }
+}
+
 /// An end of a list, or of a sorted set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum End {
@@ -48,6 +67,17 @@ const COUNT: Arg = Arg::integer("count").optional().since("6.2.0");
 pub(super) const TIMEOUT: Arg = Arg::double("timeout");
 pub(super) const BLOCKING_POP_KEYS: &[KeySpec] =
     &[KeySpec::all_but_last_arg(1, &["RW", "access", "delete"])];
+const MOVE_BATCH: Arg = Arg::block(
+    "how-many",
+    &[
+        Arg::one_of(
+            "selector",
+            &[Arg::integer("count").after("COUNT"), Arg::integer("exactly").after("EXACTLY")],
+        ),
+        Arg::one_of("ordering", &[Arg::pure_token("OBO"), Arg::pure_token("BULK")]),
+    ],
+)
+.optional();
 const ENDS: &[Arg] = &[Arg::pure_token("LEFT"), Arg::pure_token("RIGHT")];
 
 pub(super) const SPECS: &[Spec] = &[
@@ -148,7 +178,7 @@ pub(super) const SPECS: &[Spec] = &[
         ]),
     Spec::new("rpoplpush", 3, WRITE.and(DENYOOM), |args| {
         let (keys, block_ms) = (Keys::plain(args.slice(1)), None);
-        Ok(Command::ListMove { keys, from: End::Last, to: End::First, block_ms })
+        Ok(Command::ListMove { keys, from: End::Last, to: End::First, batch: None, block_ms })
     })
     .doc("1.2.0", "Moves the tail of one list to the head of another")
     .complexity("O(log N)")
@@ -157,7 +187,8 @@ pub(super) const SPECS: &[Spec] = &[
     .args(&[Arg::key("source", 0), Arg::key("destination", 1)]),
     Spec::new("lmove", 5, WRITE.and(DENYOOM), |args| {
         let (from, to) = (end(args.get(3))?, end(args.get(4))?);
-        Ok(Command::ListMove { keys: Keys::plain(args.range(1..3)), from, to, block_ms: None })
+        let keys = Keys::plain(args.range(1..3));
+        Ok(Command::ListMove { keys, from, to, batch: None, block_ms: None })
     })
     .doc("6.2.0", "Pops an element from one list and pushes it onto another")
     .complexity("O(log N)")
@@ -168,6 +199,17 @@ pub(super) const SPECS: &[Spec] = &[
         Arg::one_of("wherefrom", ENDS),
         Arg::one_of("whereto", ENDS),
     ]),
+    Spec::new("lmovem", -5, WRITE.and(DENYOOM), |args| move_batch(args, false))
+        .doc("8.10.0", "Moves several elements from one list to another")
+        .complexity("O(log N) for each element")
+        .keys(&[KeySpec::one(1, &["RW", "access", "delete"]), KeySpec::one(2, &["RW", "insert"])])
+        .args(&[
+            Arg::key("source", 0),
+            Arg::key("destination", 1),
+            Arg::one_of("wherefrom", ENDS),
+            Arg::one_of("whereto", ENDS),
+            MOVE_BATCH,
+        ]),
     Spec::new("lmpop", -4, WRITE, |args| multi_pop(args, 1, false))
         .doc("7.0.0", "Pops elements from the first non-empty list")
         .complexity("O(N + log M) with N the number of keys and M the elements of the list")
@@ -192,7 +234,8 @@ pub(super) const SPECS: &[Spec] = &[
         .args(&[KEY.multiple(), TIMEOUT]),
     Spec::new("brpoplpush", 4, WRITE.and(DENYOOM).and(BLOCKING), |args| {
         let (keys, block_ms) = (Keys::plain(args.range(1..3)), timeout_seconds_as_ms(args.get(3))?);
-        Ok(Command::ListMove { keys, from: End::Last, to: End::First, block_ms: Some(block_ms) })
+        let (from, to) = (End::Last, End::First);
+        Ok(Command::ListMove { keys, from, to, batch: None, block_ms: Some(block_ms) })
     })
     .doc("2.2.0", "Moves the tail of one list to the head of another, blocking if empty")
     .complexity("O(log N)")
@@ -203,7 +246,7 @@ pub(super) const SPECS: &[Spec] = &[
     Spec::new("blmove", 6, WRITE.and(DENYOOM).and(BLOCKING), |args| {
         let (from, to) = (end(args.get(3))?, end(args.get(4))?);
         let (keys, block_ms) = (Keys::plain(args.range(1..3)), timeout_seconds_as_ms(args.get(5))?);
-        Ok(Command::ListMove { keys, from, to, block_ms: Some(block_ms) })
+        Ok(Command::ListMove { keys, from, to, batch: None, block_ms: Some(block_ms) })
     })
     .doc("6.2.0", "Moves an element between lists, blocking if the source is empty")
     .complexity("O(log N)")
@@ -216,6 +259,19 @@ pub(super) const SPECS: &[Spec] = &[
         Arg::one_of("whereto", ENDS),
         TIMEOUT,
     ]),
+    Spec::new("blmovem", -6, WRITE.and(DENYOOM).and(BLOCKING), |args| move_batch(args, true))
+        .doc("8.10.0", "Moves several elements between lists, blocking if the source has too few")
+        .complexity("O(log N) for each element")
+        .keys(&[KeySpec::one(1, &["RW", "access", "delete"]), KeySpec::one(2, &["RW", "insert"])])
+        .not_routed_by_key()
+        .args(&[
+            Arg::key("source", 0),
+            Arg::key("destination", 1),
+            Arg::one_of("wherefrom", ENDS),
+            Arg::one_of("whereto", ENDS),
+            TIMEOUT,
+            MOVE_BATCH,
+        ]),
     Spec::new("blmpop", -5, WRITE.and(BLOCKING), |args| multi_pop(args, 2, false))
         .doc("7.0.0", "Pops elements from the first non-empty list, blocking if all are empty")
         .complexity("O(N + log M) with N the number of keys and M the elements of the list")
@@ -264,6 +320,28 @@ fn range(args: Args<'_>) -> Result<(i64, i64), CommandError> {
 
 fn end(token: &[u8]) -> Result<End, CommandError> {
     choice(token, &[("LEFT", End::First), ("RIGHT", End::Last)])
+}
+
+/// Decodes LMOVEM and BLMOVEM.
+fn move_batch(args: Args<'_>, blocks: bool) -> Decoded<'_> {
+    const NOT_POSITIVE: &str = "ERR count should be greater than 0";
+    let (from, to) = (end(args.get(3))?, end(args.get(4))?);
+    let block_ms = blocks.then(|| timeout_seconds_as_ms(args.get(5))).transpose()?;
+    let options = args.slice(5 + usize::from(blocks));
+    let batch = match options.len() {
+        0 => MoveBatch { count: 1, is_exact: false, keeps_order: true },
+        3 => MoveBatch {
+            is_exact: choice(options.get(0), &[("COUNT", false), ("EXACTLY", true)])?,
+            count: match non_negative(options.get(1), NOT_POSITIVE)? {
+                0 => return Err(CommandError::Static(NOT_POSITIVE)),
+                count => count,
+            },
+            keeps_order: choice(options.get(2), &[("OBO", false), ("BULK", true)])?,
+        },
+        _ => return Err(CommandError::Syntax),
+    };
+    let keys = Keys::plain(args.range(1..3));
+    Ok(Command::ListMove { keys, from, to, batch: Some(batch), block_ms })
 }
 
 /// Decodes LPOS.

@@ -82,6 +82,7 @@ const AGGREGATE: Arg = Arg::one_of(
 const DESTINATION: Arg = Arg::key("destination", 0);
 const SOURCES: Arg = Arg::key("key", 1).multiple();
 const NUMKEYS: Arg = Arg::integer("numkeys");
+const LIMIT: Arg = Arg::integer("limit").after("LIMIT").optional();
 const READS: &[KeySpec] = &[KeySpec::to_end(1, 1, &["RO", "access"])];
 const STORES: &[KeySpec] =
     &[KeySpec::one(1, &["OW", "update"]), KeySpec::to_end(2, 1, &["RO", "access"])];
@@ -106,11 +107,11 @@ pub(super) const SETS: &[Spec] = &[
     .complexity(LINEAR_COST)
     .keys(&[KeySpec::one(1, &["RW", "update"]), KeySpec::to_end(2, 1, &["RO", "access"])])
     .args(&[DESTINATION, SOURCES]),
-    Spec::new("sintercard", -3, READONLY, |args| count(args, false))
+    Spec::new("sintercard", -3, READONLY, |args| count(args, SetOperation::Inter, false))
         .doc("7.0.0", "Returns the cardinality of the intersection of sets")
         .complexity(LINEAR_COST)
         .keys(COUNTED)
-        .args(&[NUMKEYS, KEY.multiple(), Arg::integer("limit").after("LIMIT").optional()]),
+        .args(&[NUMKEYS, KEY.multiple(), LIMIT]),
     Spec::new("sunion", -2, READONLY, |args| decode_set_merge(args, SetOperation::Union, false))
         .doc("1.0.0", "Returns the union of sets")
         .complexity(LINEAR_COST)
@@ -124,6 +125,19 @@ pub(super) const SETS: &[Spec] = &[
     .complexity(LINEAR_COST)
     .keys(STORES)
     .args(&[DESTINATION, SOURCES]),
+    Spec::new("sunioncard", -3, READONLY, |args| count(args, SetOperation::Union, false))
+        .doc("8.10.0", "Returns the cardinality of the union of sets")
+        .complexity(LINEAR_COST)
+        .keys(COUNTED)
+        .args(&[NUMKEYS, KEY.multiple(), Arg::pure_token("APPROX").optional(), LIMIT]),
+    Spec::new("sdiffcard", -3, READONLY, |args| count(args, SetOperation::Diff, false))
+        .doc(
+            "8.10.0",
+            "Returns the cardinality of the difference between the first set and the others",
+        )
+        .complexity(LINEAR_COST)
+        .keys(COUNTED)
+        .args(&[NUMKEYS, KEY.multiple(), LIMIT]),
     Spec::new("sdiff", -2, READONLY, |args| decode_set_merge(args, SetOperation::Diff, false))
         .doc("1.0.0", "Returns the difference between the first set and the others")
         .complexity(LINEAR_COST)
@@ -154,11 +168,11 @@ pub(super) const SORTED: &[Spec] = &[
     .complexity(SORTED_COST)
     .keys(STORES_COUNTED)
     .args(&[DESTINATION, NUMKEYS, SOURCES, WEIGHTS, AGGREGATE]),
-    Spec::new("zintercard", -3, READONLY, |args| count(args, true))
+    Spec::new("zintercard", -3, READONLY, |args| count(args, SetOperation::Inter, true))
         .doc("7.0.0", "Returns the cardinality of the intersection of sorted sets")
         .complexity(LINEAR_COST)
         .keys(COUNTED)
-        .args(&[NUMKEYS, KEY.multiple(), Arg::integer("limit").after("LIMIT").optional()]),
+        .args(&[NUMKEYS, KEY.multiple(), LIMIT]),
     Spec::new("zunion", -3, READONLY, |args| {
         decode_sorted_merge(args, SetOperation::Union, "zunion")
     })
@@ -207,13 +221,17 @@ fn decode_set_merge(args: Args<'_>, operation: SetOperation, stores: bool) -> De
     Ok(Command::Merge(merge(args, Keys::plain(args.slice(1)), stores, operation)))
 }
 
-/// Decodes SINTERCARD and ZINTERCARD.
-fn count(args: Args<'_>, sorted: bool) -> Decoded<'_> {
+/// Decodes SINTERCARD, SUNIONCARD, SDIFFCARD and ZINTERCARD.
+fn count(args: Args<'_>, operation: SetOperation, sorted: bool) -> Decoded<'_> {
     let keys = counted_keys(args, 1, if sorted { "zintercard" } else { "numkeys" })?;
     let mut tokens = Tokens::new(args, 2 + keys.len());
     let mut limit = || {
         let mut limit = 0;
         while let Some(token) = tokens.next() {
+            // The exact count is within any error.
+            if operation == SetOperation::Union && is(token, "APPROX") {
+                continue;
+            }
             if !is(token, "LIMIT") {
                 return Err(CommandError::Syntax);
             }
@@ -221,7 +239,7 @@ fn count(args: Args<'_>, sorted: bool) -> Decoded<'_> {
         }
         Ok(limit)
     };
-    let merge = Merge { sorted, ..merge(args, keys, false, SetOperation::Inter) };
+    let merge = Merge { sorted, ..merge(args, keys, false, operation) };
     Ok(Command::Merge(match limit() {
         Ok(limit) => Merge { reply: MergeReply::Count(limit), ..merge },
         Err(error) if !sorted => return Err(error),

@@ -228,6 +228,10 @@ pub struct StreamRead<'a> {
     pub streams: Args<'a>,
     /// The maximum number of entries per stream. 0 means no limit.
     pub count: u64,
+    /// `MAXCOUNT`: the maximum number of entries of all streams. 0 means no limit.
+    pub total_count_max: u32,
+    /// `MAXSIZE`: no entry is added to a reply that has this many bytes. 0 means no limit.
+    pub size_max: u32,
     /// The consumer group and the consumer.
     pub group: Option<(&'a [u8], &'a [u8])>,
     /// `NOACK`: do not add the entries to the pending entries list.
@@ -254,6 +258,8 @@ impl<'a> StreamRead<'a> {
     }
 }
 
+const MAXCOUNT: Arg = Arg::integer("maxcount").after("MAXCOUNT").optional().since("8.10.0");
+const MAXSIZE: Arg = Arg::integer("maxsize").after("MAXSIZE").optional().since("8.10.0");
 const COUNT: Arg = Arg::integer("count").after("COUNT").optional();
 const ID: Arg = Arg::string("id");
 const GROUP: Arg = Arg::string("group");
@@ -335,7 +341,13 @@ pub(super) const SPECS: &[Spec] = &[
         .complexity(RANGE_COST)
         .keys(&[KeySpec::streams(1, &["RO", "access"])])
         .not_routed_by_key()
-        .args(&[COUNT, Arg::integer("milliseconds").after("BLOCK").optional(), STREAMS]),
+        .args(&[
+            COUNT,
+            MAXCOUNT,
+            MAXSIZE,
+            Arg::integer("milliseconds").after("BLOCK").optional(),
+            STREAMS,
+        ]),
     Spec::new("xreadgroup", -7, WRITE.and(BLOCKING), |args| {
         if !is(args.get(1), "GROUP") {
             return Err(CommandError::Static("ERR Missing GROUP option for XREADGROUP"));
@@ -349,6 +361,8 @@ pub(super) const SPECS: &[Spec] = &[
     .args(&[
         Arg::block("group-block", &[GROUP, CONSUMER]).after("GROUP"),
         COUNT,
+        MAXCOUNT,
+        MAXSIZE,
         Arg::integer("milliseconds").after("BLOCK").optional(),
         Arg::integer("min-idle-time").after("CLAIM").optional().since("8.4.0"),
         Arg::pure_token("NOACK").optional(),
@@ -534,6 +548,12 @@ fn read_count(tokens: &mut Tokens<'_>) -> Result<u64, CommandError> {
     let count = tokens.integer()?;
     // -1 means unknown.
     if count == -1 { Ok(u64::MAX) } else { u64::try_from(count).map_err(|_| INVALID) }
+}
+
+/// Parses the value of MAXCOUNT or MAXSIZE.
+fn limit(tokens: &mut Tokens<'_>, error: &'static str) -> Result<u64, CommandError> {
+    let limit = u64::try_from(tokens.integer()?).ok().filter(|limit| *limit > 0);
+    limit.ok_or(CommandError::Static(error))
 }
 
 /// Parses a stream ID, or `$` (the stream's last ID) as `None`.
@@ -799,9 +819,16 @@ fn auto_claim(args: Args<'_>) -> Decoded<'_> {
 fn read<'a>(args: Args<'a>, from: usize, group: Option<(&'a [u8], &'a [u8])>) -> Decoded<'a> {
     let (mut count, mut no_ack, mut block_ms, mut returns_last_ids) = (0, false, None, false);
     let (mut claim_idle_ms, mut tokens) = (None, Tokens::new(args, from));
+    let (mut total_count_max, mut size_max) = (0, 0);
     while let Some(token) = tokens.next() {
         match () {
             () if is(token, "COUNT") => count = u64::try_from(tokens.integer()?).unwrap_or(0),
+            () if is(token, "MAXCOUNT") => {
+                total_count_max = limit(&mut tokens, "ERR MAXCOUNT must be a positive integer")?;
+            }
+            () if is(token, "MAXSIZE") => {
+                size_max = limit(&mut tokens, "ERR MAXSIZE must be a positive integer")?;
+            }
             () if is(token, "BLOCK") => {
                 let error = CommandError::Static("ERR timeout is not an integer or out of range");
                 let ms = integer(tokens.value()?).map_err(|_| error)?;
@@ -852,9 +879,15 @@ fn read<'a>(args: Args<'a>, from: usize, group: Option<(&'a [u8], &'a [u8])>) ->
                         id => drop(StreamId::parse(id, 0)?),
                     }
                 }
+                if (1..count).contains(&total_count_max) {
+                    let text = "ERR MAXCOUNT must be greater than or equal to COUNT";
+                    return Err(CommandError::Static(text));
+                }
                 return Ok(Command::ReadStreams(StreamRead {
                     streams: args.slice(first),
                     count,
+                    total_count_max: total_count_max.try_into().unwrap_or(0),
+                    size_max: size_max.try_into().unwrap_or(0),
                     group,
                     no_ack,
                     claim_idle_ms,

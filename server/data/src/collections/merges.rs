@@ -118,7 +118,8 @@ impl<'a> Operands<'a> {
             (SetOperation::Inter, _) => self.intersection(usize::MAX).await,
         };
         match merge.reply {
-            MergeReply::Count(_) => {}
+            MergeReply::Count(0) => {}
+            MergeReply::Count(limit) => rows.truncate(limit as usize),
             _ if merge.sorted => sorted::sort_members(&mut rows).await,
             _ => sort_if_intset(&mut rows, |(name, _)| name),
         }

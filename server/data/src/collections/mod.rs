@@ -4,6 +4,7 @@
 //! these edits. Replicas and the append-only log replay the edits, so random choices are made here.
 //! The command replies first: if it then fails, the error replaces its reply.
 
+pub(crate) mod batches;
 pub(crate) mod fields;
 pub(crate) mod geo;
 pub(crate) mod hashes;

@@ -134,10 +134,13 @@ pub(crate) fn push(
     ctx: &ExecContext,
 ) -> Result<Output, Failure> {
     let len = look_up_for_write(engine, key, Kind::List, ctx)?.view().len();
-    let (position, events) = if end == End::First { (0, &["lpush"]) } else { (len, &["rpush"]) };
     let mut edits = Edits::new(Kind::List);
-    edits.insert(position, element);
-    apply_edits_with_events(engine, key, &edits, events, ctx).map(|()| Output::Done)
+    edits.insert(if end == End::First { 0 } else { len }, element);
+    apply_edits_with_events(engine, key, &edits, push_events(end), ctx).map(|()| Output::Done)
+}
+
+pub(super) fn push_events(end: End) -> &'static [&'static str] {
+    if end == End::First { &["lpush"] } else { &["rpush"] }
 }
 
 /// Applies [`Action::Pop`].
@@ -171,14 +174,18 @@ pub(crate) fn rotate(
     edits.insert(if to == End::First { 0 } else { list.len() }, &element);
     edits.cut(position + u64::from(to == End::First), 1);
     drop(found);
-    let events = match (to, from) {
+    apply_edits_with_events(engine, key, &edits, move_events(from, to), ctx)?;
+    Ok(Output::Element(Some(element)))
+}
+
+/// The events of a move within one list.
+pub(super) fn move_events(from: End, to: End) -> &'static [&'static str] {
+    match (to, from) {
         (End::First, End::First) => &["lpush", "lpop"],
         (End::First, End::Last) => &["lpush", "rpop"],
         (End::Last, End::First) => &["rpush", "lpop"],
         (End::Last, End::Last) => &["rpush", "rpop"],
-    };
-    apply_edits_with_events(engine, key, &edits, events, ctx)?;
-    Ok(Output::Element(Some(element)))
+    }
 }
 
 /// Applies [`Action::MultiPop`].

@@ -25,7 +25,7 @@ use velodrome_protocol::command::{Command, Expiry, Keys, Route, SetCondition};
 use velodrome_protocol::resp::Encoder;
 pub use wire::{WireOperation, WireReply};
 
-use crate::collections::{geo, merges, moves, sort, streams};
+use crate::collections::{batches, geo, merges, moves, sort, streams};
 use crate::set::item_expiry;
 use crate::{ExecContext, bits, hyperloglog, invalid_expire, lcs, transfer, types};
 
@@ -59,6 +59,9 @@ pub async fn run_on_keys(
         Command::BitOp { op, keys } => bits::bit_op(keyspace, *op, keys, out).await,
         Command::Lcs { keys, lcs } => lcs::run(keyspace, keys, lcs, out).await,
         Command::Merge(merge) => merges::run(keyspace, merge, out).await,
+        Command::ListMove { keys, from, to, batch: Some(batch), .. } => {
+            Box::pin(batches::list_move(keyspace, keys, (*from, *to), *batch, out)).await
+        }
         Command::ListMove { keys, from, to, .. } => {
             moves::list_move(keyspace, keys, (*from, *to), out).await
         }

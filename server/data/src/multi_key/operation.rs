@@ -4,13 +4,13 @@ use std::borrow::Cow;
 
 use velodrome_collections::{Kind, View};
 use velodrome_engine::{Engine, Key, is_string_tag};
-use velodrome_protocol::command::{End, StreamId};
+use velodrome_protocol::command::{End, MoveBatch, StreamId};
 use velodrome_protocol::resp::{ArgumentBuffer, Proto};
 
 use super::Failure;
 use crate::access::Access;
 use crate::collections::streams::read::StreamQuery;
-use crate::collections::{WRONG_TYPE, WrongType, look_up_for_write, moves};
+use crate::collections::{WRONG_TYPE, WrongType, batches, look_up_for_write, moves};
 use crate::get::read;
 use crate::transfer::hash_key;
 use crate::types::keys::{PackedRun, apply_part};
@@ -68,6 +68,19 @@ pub enum Action<'a> {
         from: End,
         /// The end at which it is added.
         to: End,
+    },
+    /// Up to this many elements at an end of a list: `Reply` as of LRANGE, or `WrongType`.
+    PeekBatch(End, u64),
+    /// Adds elements at an end of a list, one by one.
+    PushBatch(End, ArgumentBuffer),
+    /// LMOVEM within a list: `Reply`.
+    RotateBatch {
+        /// The end that the elements leave.
+        from: End,
+        /// The end at which they are added.
+        to: End,
+        /// How many, and in which order.
+        batch: MoveBatch,
     },
     /// LMPOP, ZMPOP, BLPOP or a related command on this key, without blocking: `Reply`.
     MultiPop {
@@ -142,6 +155,8 @@ impl<'a> Operation<'a> {
             | Action::Push(..)
             | Action::Pop(_)
             | Action::Rotate { .. }
+            | Action::PushBatch(..)
+            | Action::RotateBatch { .. }
             | Action::MultiPop { .. }
             | Action::Add(_)
             | Action::Discard(_) => true,
@@ -156,6 +171,7 @@ impl<'a> Operation<'a> {
             | Action::Get
             | Action::GetField(_)
             | Action::Peek(_)
+            | Action::PeekBatch(..)
             | Action::Contains(_) => false,
         }
     }
@@ -198,6 +214,9 @@ impl<'a> Operation<'a> {
             | Action::Peek(_)
             | Action::Push(..)
             | Action::Rotate { .. }
+            | Action::PeekBatch(..)
+            | Action::PushBatch(..)
+            | Action::RotateBatch { .. }
             | Action::MultiPop { .. } => Access::Write,
             Action::Remove
             | Action::Delete
@@ -216,6 +235,7 @@ impl<'a> Operation<'a> {
     pub fn stored_len(&self) -> usize {
         match &self.action {
             Action::Put(item) => item.value_len(),
+            Action::PushBatch(_, elements) => elements.len_bytes(),
             Action::Packed { request, mode: PackedRun::Write } => request.len_bytes(),
             _ => 0,
         }
@@ -274,6 +294,13 @@ impl<'a> Operation<'a> {
             Action::Push(end, element) => moves::push(engine, key, *end, element, ctx),
             Action::Pop(end) => moves::pop(engine, key, *end, ctx),
             Action::Rotate { from, to } => moves::rotate(engine, key, (*from, *to), ctx),
+            Action::PeekBatch(end, count) => {
+                Ok(inspect(engine, key, Kind::List, ctx, |list| batches::peek(list, *end, *count)))
+            }
+            Action::PushBatch(end, elements) => batches::push(engine, key, *end, elements, ctx),
+            Action::RotateBatch { from, to, batch } => {
+                batches::rotate(engine, key, (*from, *to, *batch), ctx, proto)
+            }
             Action::MultiPop { sorted, end, count } => {
                 moves::multi_pop(engine, key, (*sorted, *end, *count), ctx, proto)
             }
@@ -307,6 +334,9 @@ impl Action<'_> {
             Self::Push(end, element) => Action::Push(end, owned(element)),
             Self::Pop(end) => Action::Pop(end),
             Self::Rotate { from, to } => Action::Rotate { from, to },
+            Self::PeekBatch(end, count) => Action::PeekBatch(end, count),
+            Self::PushBatch(end, elements) => Action::PushBatch(end, elements),
+            Self::RotateBatch { from, to, batch } => Action::RotateBatch { from, to, batch },
             Self::MultiPop { sorted, end, count } => Action::MultiPop { sorted, end, count },
             Self::Contains(member) => Action::Contains(owned(member)),
             Self::Add(member) => Action::Add(owned(member)),

@@ -102,6 +102,7 @@ impl RemoteKeyspace<'_> {
                 apply(Action::Put(item)).map(|_| reply.extend(b"+OK\r\n"))?
             }
             WireOperation::Remove => apply(Action::Remove).map(|_| reply.extend(b"+OK\r\n"))?,
+            WireOperation::Trial(_) => unreachable!("the script has no packed type"),
             WireOperation::Command(args) => {
                 let mut request = Vec::new();
                 let mut out = Encoder::new(&mut request, Proto::Resp2);
@@ -169,6 +170,7 @@ fn contents(client: &mut TestClient) -> Vec<String> {
 }
 
 const SETUP: &[&str] = &[
+    "RPUSH batch 1 2 3 4 5",
     "SET a ohmytext EX 100",
     "MSET b mynewtext w1 3 w2 2 w3 1",
     "HSET h1 f 7",
@@ -216,6 +218,10 @@ const SCRIPT: &[(&str, &str)] = &[
     ("LCS none l", "-WRONGTYPE"),
     ("SINTER s t", "*1 $1 3"),
     ("SINTERCARD 2 s t", ":1"),
+    ("SUNIONCARD 3 s none t APPROX", ":4"),
+    ("SUNIONCARD 2 s t LIMIT 3", ":3"),
+    ("SDIFFCARD 2 s t", ":2"),
+    ("SDIFFCARD 2 s t LIMIT 1", ":1"),
     ("SUNION s z", "-WRONGTYPE"),
     ("SUNIONSTORE union s t s", ":4"),
     ("SDIFFSTORE union s s", ":0"),
@@ -236,6 +242,16 @@ const SCRIPT: &[(&str, &str)] = &[
     ("LMOVE l l LEFT RIGHT", "$1 1"),
     ("LMOVE l k LEFT RIGHT", "$1 2"),
     ("RPOPLPUSH l k", "$1 1"),
+    ("LMOVEM none a LEFT LEFT", "*-1"),
+    ("LMOVEM batch a LEFT LEFT", "-WRONGTYPE"),
+    ("LMOVEM a batch LEFT LEFT", "-WRONGTYPE"),
+    ("LMOVEM batch to LEFT LEFT EXACTLY 6 OBO", "*-1"),
+    ("LMOVEM batch batch LEFT LEFT EXACTLY 6 OBO", "*-1"),
+    ("LMOVEM batch batch LEFT LEFT COUNT 2 OBO", "*2 $1 2 $1 1"),
+    ("LMOVEM batch batch RIGHT LEFT EXACTLY 2 BULK", "*2 $1 4 $1 5"),
+    ("LMOVEM batch to LEFT LEFT COUNT 2 OBO", "*2 $1 5 $1 4"),
+    ("LMOVEM batch to RIGHT RIGHT COUNT 9 BULK", "*3 $1 2 $1 1 $1 3"),
+    ("LMOVEM to to LEFT RIGHT COUNT 9 OBO", "*5 $1 5 $1 4 $1 2 $1 1 $1 3"),
     ("SMOVE none a 1", ":0"),
     ("SMOVE s a 9", "-WRONGTYPE"),
     ("SMOVE a s 9", "-WRONGTYPE"),
@@ -256,6 +272,9 @@ const SCRIPT: &[(&str, &str)] = &[
     ("SORT none STORE o", ":0"),
     ("SORT h1", "-WRONGTYPE"),
     ("XREAD COUNT 1 STREAMS x none y x 0 0 0 0", "*3 *2 $1 x"),
+    ("XREAD MAXCOUNT 2 STREAMS x y x 0 0 0", "*2 *2 $1 x"),
+    ("XREAD MAXSIZE 1 STREAMS none y x 0 0 0", "*1 *2 $1 y *1"),
+    ("XREAD MAXCOUNT 1 STREAMS x a 0 0", "-WRONGTYPE"),
     ("XREAD STREAMS x y $ $", "*-1"),
     ("XREAD TELLLAST STREAMS x y $ 5", "+$ 1-1 5-0"),
     ("XREAD STREAMS x a 0 0", "-WRONGTYPE"),

@@ -77,6 +77,25 @@ impl Operation<'_> {
                 let [from, to] = [from, to].map(|end| by_end(end, "LEFT", "RIGHT").as_bytes());
                 (command("LMOVE", &[key, from, to]), Expected::MovedElement)
             }
+            Action::PeekBatch(end, count) => {
+                let [start, stop] = match end {
+                    End::First => ["0".to_owned(), (count - 1).to_string()],
+                    End::Last => [format!("-{count}"), "-1".to_owned()],
+                };
+                (command("LRANGE", &[start.as_bytes(), stop.as_bytes()]), Expected::Reply)
+            }
+            Action::PushBatch(end, elements) => {
+                let elements: Vec<_> = elements.all().iter().collect();
+                (command(by_end(end, "LPUSH", "RPUSH"), &elements), Expected::Done)
+            }
+            Action::RotateBatch { from, to, batch } => {
+                let [from, to] = [from, to].map(|end| by_end(end, "LEFT", "RIGHT").as_bytes());
+                let count = batch.count.to_string();
+                let selector: &[u8] = if batch.is_exact { b"EXACTLY" } else { b"COUNT" };
+                let order: &[u8] = if batch.keeps_order { b"BULK" } else { b"OBO" };
+                let rest = [key, from, to, selector, count.as_bytes(), order];
+                (command("LMOVEM", &rest), Expected::Reply)
+            }
             Action::MultiPop { sorted, end, count } => {
                 (multi_pop(key, sorted, end, count), Expected::Reply)
             }

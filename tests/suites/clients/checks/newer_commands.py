@@ -7,7 +7,8 @@ import redis
 
 from clients.checks.migration import redis_8
 from harness import Skipped, check, equal, eventually
-from node import Node
+from node import Cluster, Node
+from raw_client import RawClient, encode, parsed
 
 WAIT_MAX_S = 10
 
@@ -192,3 +193,42 @@ def a_second_pause_waits_for_the_end_of_a_total_one(node):
         equal(client.get("none"), None)
     finally:
         node.client().client_unpause()
+
+
+@check
+def blmovem_waits_until_there_are_enough_elements(node):
+    only_velodrome(node)
+    with Cluster(node.config.velodrome) as cluster:
+        for number, (waiting, pushing) in enumerate([(node, node)] * 2 + [(cluster[0], cluster[1])] * 6):
+            source, push = f"source{number}", raw(pushing)
+            with RawClient(waiting) as conn:
+                conn.send(encode("BLMOVEM", source, f"to{number}", "LEFT", "LEFT", 0, "EXACTLY", 3, "OBO"))
+                eventually(lambda it=waiting: it.client().info()["blocked_clients"], WAIT_MAX_S, "it blocks")
+                equal([push(f"RPUSH {source} {elements}") for elements in ("a", "b", "c d")], [1, 2, 4])
+                equal(parsed(conn.reply()), [b"c", b"b", b"a"])
+            equal(push(f"LRANGE {source} 0 -1") + push(f"LRANGE to{number} 0 -1"), [b"d", b"c", b"b", b"a"])
+
+
+@check(protocols=True)
+def maxcount_and_maxsize_limit_all_streams_together(node, protocol):
+    only_velodrome(node)
+    with RawClient(node, protocol) as conn:
+        for key in "abc":
+            conn.call("XGROUP", "CREATE", key, "g", 0, "MKSTREAM")
+            for number in range(1, 5):
+                conn.call("XADD", key, number, "f", key * 100)
+        for start, ids in (("XREAD", "0 0 0"), ("XREADGROUP GROUP g ann", "> > >")):
+            for options, counts in (
+                ("MAXCOUNT 5", [4, 1, 0]),
+                ("COUNT 2 MAXCOUNT 5", [2, 2, 1]),
+                ("MAXSIZE 1", [1, 0, 0]),
+                ("MAXSIZE 700", [4, 2, 0]),
+                ("MAXSIZE 700 MAXCOUNT 3", [3, 0, 0]),
+            ):
+                reply = conn.call(*f"{start} {options} STREAMS a b c {ids}".split())
+                equal([reply.count(key.encode() * 100) for key in "abc"], counts, options)
+                pending = [parsed(conn.call("XPENDING", key, "g"))[0] for key in "abc"]
+                equal(pending, counts if ">" in ids else [0, 0, 0], options)
+                for key in "abc":
+                    conn.call("XGROUP", "DESTROY", key, "g")
+                    conn.call("XGROUP", "CREATE", key, "g", 0)

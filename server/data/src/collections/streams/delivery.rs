@@ -5,6 +5,7 @@ use velodrome_protocol::command::StreamId;
 use velodrome_protocol::resp::Encoder;
 
 use super::groups::{ConsumerGroup, PendingEntry, incremented, touch_consumer};
+use super::read::size_filter;
 use super::{
     CONSUMER_PENDING, PENDING, Stream, id_of, name, with_id, write_entry, write_id,
     write_id_and_fields,
@@ -17,6 +18,7 @@ pub(super) struct GroupReader<'a> {
     pub(super) group: &'a [u8],
     pub(super) consumer: &'a [u8],
     pub(super) count_max: usize,
+    pub(super) size_max: u32,
     pub(super) no_ack: bool,
     pub(super) claim_idle_ms: Option<u64>,
 }
@@ -35,7 +37,10 @@ impl GroupReader<'_> {
         let rows = name(CONSUMER_PENDING, &[group, consumer]);
         let pending =
             after.next().map(|next| stream.rows_from_id(rows, next)).into_iter().flatten();
-        let ids: Vec<StreamId> = pending.take(self.count_max).map(|row| id_of(row.name)).collect();
+        let mut fits = size_filter(self.size_max);
+        let ids = pending.take(self.count_max).map(|row| id_of(row.name));
+        let ids: Vec<StreamId> =
+            ids.take_while(|id| self.size_max == 0 || fits(stream.entry(*id).as_ref())).collect();
         out.array(ids.len());
         for id in ids {
             match stream.entry(id) {
@@ -68,9 +73,10 @@ impl GroupReader<'_> {
         let Some(mut consumer_group) = ConsumerGroup::of(stream, group) else {
             return (false, edits);
         };
-        let claimed = self.claimable(stream, now_ms);
-        let new: Vec<Row<'_>> =
-            stream.after(consumer_group.last).take(self.count_max - claimed.len()).collect();
+        let (mut claimed, mut fits) = (self.claimable(stream, now_ms), size_filter(self.size_max));
+        claimed.retain(|(row, _)| fits(Some(row)));
+        let new = stream.after(consumer_group.last).take(self.count_max - claimed.len());
+        let new: Vec<Row<'_>> = new.take_while(|row| fits(Some(row))).collect();
         let len = claimed.len() + new.len();
         touch_consumer(stream, (group, consumer), len > 0, ctx, &mut edits);
         if len == 0 {

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use velodrome_collections::{Kind, Row};
 use velodrome_engine::{Engine, Key};
 use velodrome_protocol::command::{StreamId, StreamRead};
-use velodrome_protocol::resp::{Encoder, Proto};
+use velodrome_protocol::resp::{Encoded, Encoder, Proto};
 
 use super::delivery::GroupReader;
 use super::groups::{ConsumerGroup, no_key_or_group};
@@ -15,6 +15,9 @@ use crate::collections::{apply_edits_with_events, look_up_for_read, look_up_for_
 use crate::multi_key::owned;
 use crate::{Action, CommandEffects, ExecContext, Failure, Keyspace, Operation, Output};
 
+/// The length of the shortest ID with a null, as they stand for a deleted entry.
+const DELETED_ENTRY_LEN_MIN: usize = 16;
+
 /// What XREAD or XREADGROUP asks of one stream.
 #[derive(Debug)]
 pub struct StreamQuery<'a> {
@@ -22,6 +25,8 @@ pub struct StreamQuery<'a> {
     pub(super) id: Cow<'a, [u8]>,
     /// The maximum number of entries; 0 means no limit.
     pub(super) count: u64,
+    /// No entry is added once the entries have this many bytes; 0 means no limit.
+    size_max: u32,
     /// The consumer group and the consumer.
     pub(super) group: Option<[Cow<'a, [u8]>; 2]>,
     pub(super) no_ack: bool,
@@ -47,7 +52,10 @@ pub(crate) async fn run(
         }
         Ok(())
     };
-    keyspace.apply(reads, receive).await?;
+    match (read.total_count_max, read.size_max) {
+        (0, 0) => keyspace.apply(reads, receive).await?,
+        _ => Box::pin(read_within_limits(keyspace, read, receive)).await?,
+    }
     match replies.len() {
         0 if read.returns_last_ids => out.simple(&last_ids),
         0 => out.null_array(),
@@ -56,6 +64,61 @@ pub(crate) async fn run(
     }
     replies.iter().for_each(|reply| out.encoded(reply));
     Ok(())
+}
+
+/// Reads one stream after the other, until MAXCOUNT or MAXSIZE is reached.
+async fn read_within_limits(
+    keyspace: &mut impl Keyspace,
+    read: &StreamRead<'_>,
+    mut receive: impl FnMut(Output) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    let limit = |max: u32| if max == 0 { u64::MAX } else { max.into() };
+    let (mut entries_left, mut bytes_left) = (limit(read.total_count_max), limit(read.size_max));
+    for (key, mut query) in queries(read) {
+        if entries_left == 0 || bytes_left == 0 {
+            // A stream of the wrong type fails the command wherever it comes.
+            if read.group.is_none() {
+                keyspace.apply_one(key, Action::ReadStream(query.into_check())).await?;
+            }
+            continue;
+        }
+        if read.total_count_max > 0 && !(1..entries_left).contains(&query.count) {
+            query.count = entries_left;
+        }
+        query.size_max = if read.size_max > 0 { bytes_left as u32 } else { 0 };
+        let output = keyspace.apply_one(key, Action::ReadStream(query)).await?;
+        if let Output::Reply(reply) = &output {
+            let entries = entries_of(reply);
+            entries_left = entries_left.saturating_sub(entries.0 as u64);
+            bytes_left = bytes_left.saturating_sub(entries.1 as u64);
+        }
+        receive(output)?;
+    }
+    Ok(())
+}
+
+/// The number of entries in the reply for one stream, and their bytes.
+fn entries_of(reply: &[u8]) -> (usize, usize) {
+    let pair = reply.strip_prefix(b"*2\r\n").unwrap_or(reply);
+    let header_len = pair.iter().position(|byte| *byte == b'\n').map_or(0, |at| at + 1);
+    let after_key = pair.get(header_len + Encoded(pair).bulk().len() + 2..).unwrap_or_default();
+    let entries = Encoded(after_key).elements();
+    (entries.count, entries.rest.len())
+}
+
+/// A filter that admits entries until they have `size_max` bytes, unless that is 0. `None` stands
+/// for an entry that was deleted.
+pub(super) fn size_filter(size_max: u32) -> impl FnMut(Option<&Row<'_>>) -> bool {
+    let (mut size, mut encoded) = (0, Vec::new());
+    move |entry| {
+        if size_max == 0 || size >= size_max as usize {
+            return size_max == 0;
+        }
+        encoded.clear();
+        entry.inspect(|row| write_entry(row, &mut Encoder::new(&mut encoded, Proto::Resp2)));
+        size += encoded.len().max(DELETED_ENTRY_LEN_MIN);
+        true
+    }
 }
 
 /// Fails before anything is delivered if a stream cannot be read or the budget is exceeded.
@@ -80,7 +143,8 @@ fn queries<'a>(read: &StreamRead<'a>) -> impl Iterator<Item = (&'a [u8], StreamQ
     (0..keys.len()).map(move |at| {
         let query = StreamQuery {
             id: ids.get(at).into(),
-            count: read.count,
+            count: if read.count == 0 { read.total_count_max.into() } else { read.count },
+            size_max: 0,
             group: read.group.map(|(group, consumer)| [group.into(), consumer.into()]),
             no_ack: read.no_ack,
             claim_idle_ms: read.claim_idle_ms,
@@ -96,9 +160,17 @@ impl StreamQuery<'_> {
     }
 
     pub(crate) fn into_owned(self) -> StreamQuery<'static> {
-        let Self { id, count, group, no_ack, claim_idle_ms, returns_last_id } = self;
+        let Self { id, count, size_max, group, no_ack, claim_idle_ms, returns_last_id } = self;
         let group = group.map(|names| names.map(owned));
-        StreamQuery { id: owned(id), count, group, no_ack, claim_idle_ms, returns_last_id }
+        StreamQuery {
+            id: owned(id),
+            count,
+            size_max,
+            group,
+            no_ack,
+            claim_idle_ms,
+            returns_last_id,
+        }
     }
 
     /// A query that fails like this one but delivers nothing: no entry follows the highest ID.
@@ -110,12 +182,14 @@ impl StreamQuery<'_> {
     pub(crate) fn to_command(&self, key: &[u8]) -> Vec<Vec<u8>> {
         let (count, idle_ms) =
             (self.count.to_string(), self.claim_idle_ms.map(|ms| ms.to_string()));
+        let size_max = (self.size_max > 0).then(|| self.size_max.to_string());
         let mut args: Vec<&[u8]> = match &self.group {
             Some([group, consumer]) => vec![b"XREADGROUP", b"GROUP", group, consumer],
             None => vec![b"XREAD"],
         };
         args.extend(self.no_ack.then_some(&b"NOACK"[..]));
         args.extend(idle_ms.iter().flat_map(|ms| [&b"CLAIM"[..], ms.as_bytes()]));
+        args.extend(size_max.iter().flat_map(|size| [&b"MAXSIZE"[..], size.as_bytes()]));
         args.extend(self.returns_last_id.then_some(&b"TELLLAST"[..]));
         args.extend([b"COUNT", count.as_bytes(), b"STREAMS", key, &self.id]);
         args.into_iter().map(<[u8]>::to_vec).collect()
@@ -164,7 +238,9 @@ impl StreamQuery<'_> {
                 b"$" | b"+" => stream.meta.last,
                 id => StreamId::parse(id, 0).unwrap_or_default(),
             };
-            let entries: Vec<Row<'_>> = stream.after(after).take(count_max).collect();
+            let mut fits = size_filter(self.size_max);
+            let entries = stream.after(after).take(count_max);
+            let entries: Vec<Row<'_>> = entries.take_while(|row| fits(Some(row))).collect();
             if entries.is_empty() {
                 return Ok(Output::NoEntries(self.returns_last_id.then_some(after)));
             }
@@ -172,8 +248,8 @@ impl StreamQuery<'_> {
             entries.iter().for_each(|row| write_entry(row, &mut out));
             return Ok(Output::Reply(reply));
         };
-        let Self { no_ack, claim_idle_ms, .. } = *self;
-        let reader = GroupReader { group, consumer, count_max, no_ack, claim_idle_ms };
+        let Self { size_max, no_ack, claim_idle_ms, .. } = *self;
+        let reader = GroupReader { group, consumer, count_max, size_max, no_ack, claim_idle_ms };
         let (has_reply, edits) = match StreamId::parse(&self.id, 0) {
             Ok(after) => (true, reader.history(&stream, after, ctx, &mut out)),
             Err(_) => reader.deliver(&stream, ctx, &mut out),
