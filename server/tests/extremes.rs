@@ -43,7 +43,8 @@ const IDS: &str = "0 0-0 1-1 1-1 2-1 - + $ > > * 1-* (0-0 (1-1 18446744073709551
     18446744073709551615-18446744073709551615 (18446744073709551615-18446744073709551615";
 const BOUNDS: &str = "- + - + [ ( [1 (1 -inf +inf (inf (-inf";
 const PATTERNS: &str = "* # string* hash*->1 *->1 [ \\ *[^ ?*?*?*?*?*x";
-const TYPES: [&str; 7] = ["string", "list", "set", "hash", "sorted-set", "stream", "hyperloglog"];
+const TYPES: &[&str] =
+    &["string", "list", "set", "hash", "sorted-set", "stream", "hyperloglog", "bf"];
 
 type Argv = Vec<Vec<u8>>;
 
@@ -165,6 +166,11 @@ fn fill() -> Vec<u8> {
             format!("SADD set{suffix}{}", each(&|n| format!(" {}", name(n)))),
             format!("HSET hash{suffix}{}", each(&|n| format!(" {n} {value}"))),
             format!("ZADD sorted-set{suffix}{}", each(&|n| format!(" {n} {}", name(n)))),
+            format!(
+                "BF.INSERT bf{suffix} CAPACITY {} ITEMS{}",
+                value.len(),
+                each(&|n| format!(" {n}"))
+            ),
             format!("PFADD hyperloglog{suffix}{}", each(&|n| format!(" {n}"))),
         ]);
         lines.extend((1..=count.min(50)).map(|n| format!("XADD stream{suffix} {n}-1 f {value}")));
@@ -334,6 +340,7 @@ impl<'a> Generator<'a> {
             "pattern" if !is_extreme => self.one_of(PATTERNS),
             "integer" | "unix-time" if is_extreme => self.one_of(INTEGERS),
             "double" if is_extreme => self.number(),
+            "double" if is_named(&["error"]) => self.one_of("0.01 0.5 1e-300"),
             "integer" | "unix-time" | "double" => self.one_of("0 1 1 1 2 10 -1"),
             _ if self.spec.group == "stream" && is_named(&["id", "start", "end", "threshold"]) => {
                 self.one_of(if is_extreme { IDS } else { "0 1-1 1-1 > 60" })

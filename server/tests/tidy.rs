@@ -186,6 +186,26 @@ fn each_duty_of_the_request_path_has_one_place() {
     assert!(violations.is_empty(), "{violations:#?}");
 }
 
+/// Whatever stores, copies or replicates values treats all packed types alike.
+#[test]
+fn only_its_own_code_names_a_packed_type() {
+    let mut files = Vec::new();
+    for directory in ["engine/src", "server/src", "server/cli/src", "server/data/src"] {
+        collect_sources(&workspace().join(directory), &mut files);
+    }
+    // The last two pass settings to a type.
+    let homes = ["/data/src/types/", "/data/src/lib.rs", "/store/packed.rs"];
+    files.retain(|file| !homes.iter().any(|home| file.to_string_lossy().contains(home)));
+    for file in files {
+        let text = fs::read_to_string(&file).expect("the file can be read").to_lowercase();
+        let mut code = text.lines().filter(|line| !line.trim_start().starts_with("//"));
+        let names_a_type = |line: &&str| {
+            ["bloom", "\"bf.", "rejson", "\"json."].iter().any(|it| line.contains(it))
+        };
+        assert_eq!(code.find(names_a_type), None, "{}", file.display());
+    }
+}
+
 /// The compiler keeps other crates from the rules of a user.
 #[test]
 fn permissions_are_checked_in_one_place() {

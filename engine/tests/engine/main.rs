@@ -21,6 +21,7 @@ mod ranking;
 mod replicas;
 mod reuse;
 mod scan;
+mod splices;
 mod support;
 mod transactions;
 mod versions;

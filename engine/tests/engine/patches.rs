@@ -9,18 +9,8 @@ use velodrome_engine::{
 
 use crate::support::{
     EffectRecorder, Model, START_MS, check_bounds, config, content, engine, expected, hasher, key,
-    seed, take,
+    log, seed, take,
 };
-
-/// The encoded effects since the last call.
-fn log(engine: &mut Engine<EffectRecorder>) -> Vec<Vec<u8>> {
-    let encode = |effect: Effect<'_>| {
-        let mut bytes = Vec::new();
-        effect.encode(&mut bytes);
-        bytes
-    };
-    take(engine).iter().map(|effect| encode(effect.borrow())).collect()
-}
 
 #[test]
 fn a_short_patch_neither_logs_nor_copies_the_whole_string() {

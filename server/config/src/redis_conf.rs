@@ -46,7 +46,10 @@ const UNSUPPORTED: &[(&str, &str)] = &[
         "clustering is configured with a peer list: remove this line and set VELODROME_PEERS",
     ),
     ("rename-command", "commands cannot be renamed: restrict them with ACL rules in an aclfile"),
-    ("loadmodule", "Redis modules are not supported: remove this line"),
+    (
+        "loadmodule",
+        "modules cannot be loaded, but `MODULE LIST` shows those that are built in: remove this line",
+    ),
     ("user", "ACL users belong in a separate file: move these lines there and set aclfile"),
     ("min-replicas-to-write", MIN_REPLICAS_HINT),
     ("min-slaves-to-write", MIN_REPLICAS_HINT),

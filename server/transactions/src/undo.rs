@@ -2,7 +2,8 @@
 //!
 //! Saving a key costs the same whatever the size of its item: a record is copied, a large value is
 //! shared copy-on-write. A shared string would be copied whole by its next edit, so for edits in
-//! place only the overwritten ranges are saved, and for a packed value the inverse splices. Rolling back is rare, and may copy whole values.
+//! place only the overwritten ranges are saved, and for a packed value the inverse splices. Rolling
+//! back is rare, and may copy whole values.
 
 use std::hash::BuildHasher;
 use std::num::NonZeroU64;
@@ -398,7 +399,7 @@ mod tests {
     use crate::key_filter::tests::with_args;
 
     #[derive(Default)]
-    struct NoEffects(MemcachedStats);
+    struct NoEffects(MemcachedStats, Vec<Reversal>);
 
     impl Effects for NoEffects {
         fn emit(&mut self, _: &Effect<'_>) {}
@@ -412,6 +413,10 @@ mod tests {
     impl CommandEffects for NoEffects {
         fn counts(&mut self) -> &mut MemcachedStats {
             &mut self.0
+        }
+
+        fn reversals(&mut self) -> Option<&mut Vec<Reversal>> {
+            Some(&mut self.1)
         }
     }
 
@@ -435,6 +440,8 @@ mod tests {
             for request in ["SET short 1 EX 100", "SET expired 1 PX 1", "SADD flat a b"] {
                 shard.run(request);
             }
+            shard.run("BF.RESERVE packed 0.01 2");
+            shard.run("BF.RESERVE large-packed 0.01 200000");
             shard.run(&format!("SET large {}", "0123456789".repeat(20_000)));
             shard.engine.set_compression(Compression { codec: Codec::Lz4, threshold_bytes: 1024 });
             shard.run(&format!("SET compressed {}", "abc".repeat(2000)));
@@ -454,6 +461,7 @@ mod tests {
                     velodrome_data::run(&mut self.engine, &command, None, 0, &ctx, out).is_some();
                 assert!(is_run || matches!(command, Command::SwapDb { .. }), "{request}");
             });
+            self.engine.effects_mut().1.drain(..).for_each(|reversal| self.undo.record(reversal));
         }
 
         fn roll_back(&mut self) {
@@ -479,9 +487,10 @@ mod tests {
 
     fn random_write(rng: &mut SmallRng) -> String {
         let keys = ["short", "expired", "flat", "paged", "large", "large", "compressed", "new"];
+        let keys = [&keys[..], &["packed", "large-packed", "large-packed"]].concat();
         let [key, other] = [(); 2].map(|()| keys.choose(rng).expect("there are keys"));
         let number = *[0, 7, 199_998, 1_599_995].choose(rng).expect("there are numbers");
-        match rng.random_range(0..16) {
+        match rng.random_range(0..20) {
             0 => format!("SET {key} {number}"),
             1 => format!("DEL {key} {other}"),
             2 => format!("APPEND {key} tail"),
@@ -496,6 +505,7 @@ mod tests {
             12 => format!("SADD {key} {number}"),
             13 => format!("SREM {key} a member{number}"),
             14 => format!("SUNIONSTORE {key} {other} flat"),
+            15..19 => format!("BF.MADD {key} {number} {other} {}", rng.random::<u8>()),
             _ => (0..12).fold("MSET".to_owned(), |request, at| format!("{request} k{at} {number}")),
         }
     }
@@ -531,6 +541,17 @@ mod tests {
             assert_eq!(address(&shard), before, "{request}");
         }
         assert_eq!(shard.undo.bytes.len(), "large".len() + 5 + 1 + 2);
+    }
+
+    #[test]
+    fn splices_of_a_large_packed_value_are_undone_without_a_copy_in_advance() {
+        let mut shard = Shard::new();
+        let address = |it: &Shard| it.item("large-packed").map(|it| it.value.as_bytes().as_ptr());
+        let (contents, before) = (shard.contents(), address(&shard));
+        (0..20).for_each(|item| shard.run(&format!("BF.ADD large-packed {item}")));
+        assert_eq!(address(&shard), before);
+        shard.roll_back();
+        assert!(shard.contents() == contents);
     }
 
     #[test]

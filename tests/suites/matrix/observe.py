@@ -36,6 +36,8 @@ READERS: dict[bytes, tuple[str, Words]] = {
     b"zset": ("zrange", (0, -1, "WITHSCORES")),
     b"stream": ("xinfo|stream", ("FULL", "COUNT", 0)),
 }
+# For the types of Redis modules, whose cases have a node as their reference.
+PACKED_READER: tuple[str, Words] = ("dump", ())
 
 # A database and a key; for notifications, a channel and the key that they are about.
 Address: TypeAlias = tuple[int | bytes, bytes]
@@ -134,12 +136,13 @@ def read_contents(connection: Connection, addresses: Iterable[Address], batch: l
         present = [(key, kind) for key, kind in types if kind != b"none"]
         requests: list[Words] = []
         for key, kind in present:
-            command, arguments = READERS[kind]
+            command, arguments = READERS.get(kind, PACKED_READER)
             requests += [("PEXPIRETIME", key), (*command.split("|"), key, *arguments)]
         replies = iter(connection.pipeline(requests))
         for key, kind in present:
             expiry_time = canonical("pexpiretime", next(replies))
-            contents[database, key] = [kind, expiry_time, canonical(READERS[kind][0], next(replies), ordered=ordered)]
+            command, _ = READERS.get(kind, PACKED_READER)
+            contents[database, key] = [kind, expiry_time, canonical(command, next(replies), ordered=ordered)]
         if batch[0].case.reference is not Reference.REDIS_7:
             for key in (key for key, kind in present if kind == b"hash"):
                 _add_field_expiry_times(connection, key, contents[database, key])

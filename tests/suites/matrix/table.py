@@ -56,7 +56,8 @@ class Reference(enum.StrEnum):
     REDIS_8 = "redis8"
     # For what only Valkey has.
     VALKEY = "valkey"
-    # For what no Redis has: a standalone node with one shard.
+    # For what no reference has: a standalone node with one shard. `clients.recordings` compares that with the
+    # modules of Redis.
     SINGLE_SHARD = "single-shard"
 
 
@@ -194,9 +195,12 @@ def _requests(line: str) -> tuple[Request, ...]:
     requests = []
     for text in line.split(" ; "):
         unmarked = text.lstrip("!?~&")
-        words = tuple(word for token in shlex.split(unmarked) for word in _expanded(token))
-        requests.append(Request(words, text.removesuffix(unmarked)))
+        requests.append(Request(words_of(unmarked), text.removesuffix(unmarked)))
     return tuple(requests)
+
+
+def words_of(text: str) -> tuple[bytes, ...]:
+    return tuple(word for token in shlex.split(text) for word in _expanded(token))
 
 
 def _expanded(token: str) -> list[bytes]:

@@ -9,8 +9,8 @@ use std::num::NonZeroU64;
 
 use velodrome_collections::{Collection, Kind};
 use velodrome_engine::{
-    Cause, Change, Config, Cursor, Effect, Effects, Engine, Key, KeyHasher, Patch, ValueRef,
-    Version,
+    Cause, Change, Config, Cursor, Effect, Effects, Engine, Key, KeyHasher, Patch, SpliceList,
+    ValueRef, Version,
 };
 
 /// Wall time at which tests start.
@@ -114,6 +114,15 @@ impl Model {
                 stored.value[offset..][..bytes.len()].copy_from_slice(bytes);
                 (stored.version, stored.tag) = (version, tag);
             }
+            Change::Spliced { key, before, tag, splices } => {
+                let old = self.stored.remove(&(db, key.to_vec()));
+                assert_eq!(old.as_ref().map(|it| (it.version, it.tag)), before.map(|it| (it, tag)));
+                let (value, expires_at_ms, client_flags) = (Vec::new(), None, 0);
+                let new = ModelItem { value, version, expires_at_ms, client_flags, tag };
+                let mut stored = ModelItem { version, ..old.unwrap_or(new) };
+                splices.apply(&mut stored.value);
+                self.stored.insert((db, key.to_vec()), stored);
+            }
             Change::ExpirySet { key, expires_at_ms } => {
                 let stored =
                     self.stored.get_mut(&(db, key.to_vec())).expect("key with a new TTL exists");
@@ -194,6 +203,16 @@ pub fn take(engine: &mut Engine<EffectRecorder>) -> Vec<OwnedEffect> {
     std::mem::take(&mut engine.effects_mut().0)
 }
 
+/// The encoded effects since the last call.
+pub fn log(engine: &mut Engine<EffectRecorder>) -> Vec<Vec<u8>> {
+    let encode = |effect: Effect<'_>| {
+        let mut bytes = Vec::new();
+        effect.encode(&mut bytes);
+        bytes
+    };
+    take(engine).iter().map(|effect| encode(effect.borrow())).collect()
+}
+
 /// An effect that owns its bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OwnedEffect {
@@ -224,6 +243,12 @@ pub enum OwnedChange {
         bytes: Box<[u8]>,
         tag: u8,
     },
+    Spliced {
+        key: Box<[u8]>,
+        before: Option<Version>,
+        tag: u8,
+        splices: Vec<u8>,
+    },
     ExpirySet {
         key: Box<[u8]>,
         expires_at_ms: Option<NonZeroU64>,
@@ -251,6 +276,11 @@ impl From<&Effect<'_>> for OwnedEffect {
             Change::Patched { key, before, patch: Patch { offset, bytes, tag } } => {
                 OwnedChange::Patched { key: key.into(), before, offset, bytes: bytes.into(), tag }
             }
+            Change::Spliced { key, before, tag, splices: list } => {
+                let mut splices = Vec::new();
+                list.encode(&mut splices);
+                OwnedChange::Spliced { key: key.into(), before, tag, splices }
+            }
             Change::ExpirySet { key, expires_at_ms } => {
                 OwnedChange::ExpirySet { key: key.into(), expires_at_ms }
             }
@@ -276,6 +306,10 @@ impl OwnedEffect {
             OwnedChange::Patched { key, before, offset, bytes, tag } => {
                 let patch = Patch { offset: *offset, bytes, tag: *tag };
                 Change::Patched { key, before: *before, patch }
+            }
+            OwnedChange::Spliced { key, before, tag, splices } => {
+                let splices = SpliceList::decode(splices).expect("it was encoded");
+                Change::Spliced { key, before: *before, tag: *tag, splices }
             }
             OwnedChange::ExpirySet { key, expires_at_ms } => {
                 Change::ExpirySet { key, expires_at_ms: *expires_at_ms }

@@ -177,7 +177,12 @@ pub(super) const SPECS: &[Spec] = &[
     Spec::container("acl", "6.0.0", "Manages ACL users and permissions", acl::SUBCOMMANDS),
     Spec::container("config", "2.0.0", "Reads and changes the configuration", CONFIG),
     Spec::container("memory", "4.0.0", "Inspects memory usage", MEMORY),
-    Spec::container("module", "4.0.0", "Lists modules, of which there are none", MODULE),
+    Spec::container(
+        "module",
+        "4.0.0",
+        "Lists the Redis modules whose commands are built in",
+        MODULE,
+    ),
     Spec::container("latency", "2.8.13", "Inspects latency statistics", LATENCY),
     Spec::new("command", -1, LOADING.and(STALE), |_| Ok(Command::Command(CommandCommand::All)))
         .doc("2.8.13", "Returns the metadata of all commands")
@@ -263,7 +268,7 @@ const MEMORY: &[Spec] = &[
 
 const MODULE: &[Spec] = &[
     Spec::new("module|list", 2, ADMIN.and(NOSCRIPT), |_| Ok(Command::Modules))
-        .doc("4.0.0", "Returns an empty list: modules are not supported")
+        .doc("4.0.0", "Returns the Redis modules whose commands are built in")
         .tips(&["nondeterministic_output_order"]),
     Spec::new("module|help", 2, LOADING.and(STALE), |_| Ok(Command::Help { container: "module" }))
         .doc("5.0.0", "Lists the subcommands with their syntax"),

@@ -179,7 +179,7 @@ fn flat_from_edits(edits: &Edits, seed: u64) -> Vec<u8> {
 }
 
 /// Appends the version and checksum to a type byte and value, which gives a RESTORE payload.
-fn add_footer(mut object: Vec<u8>) -> Vec<u8> {
+pub(crate) fn add_footer(mut object: Vec<u8>) -> Vec<u8> {
     let version = match object.first() {
         Some(&write::EXPIRING_HASH) => VERSION_WITH_FIELD_TTLS,
         Some(&(STREAM | file::FUNCTION)) | None => VERSION,

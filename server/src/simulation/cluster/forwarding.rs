@@ -146,7 +146,7 @@ fn command_of_a_newer_release_gets_an_error_and_keeps_the_link_open() {
     let session = sim.shards_of(0).nth(client.shard).and_then(|it| it.worker.session(client.conn));
     let caller = session.expect("the connection is open").caller();
     let (mut batch, mut args) = (MessageBatch::default(), ArgumentBuffer::default());
-    args.push([&b"JSON.SET"[..], b"k"].into_iter());
+    args.push([&b"TS.ADD"[..], b"k"].into_iter());
     let args = batch.args.push_received(args.all());
     batch.push_request(
         client.conn,
