@@ -571,6 +571,7 @@ mod tests {
                 "metrics-redis-names" | "metrics-key-names" | "alert-queue-eviction" => "no",
                 "notify-keyspace-events" => "AKE",
                 "alert-hit-ratio" | "alert-memory" => "0.5",
+                "bf-error-rate" => "0.1",
                 _ => "7",
             };
             let flag = format!("--{}", setting.name);

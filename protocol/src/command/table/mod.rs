@@ -160,7 +160,7 @@ static BUCKETS: [Bucket; BUCKET_COUNT] = {
 };
 
 /// Chosen by search so that the most common commands need a single probe. Affects only speed.
-const MULTIPLIER: u64 = 0x5c92_133c_e896_d5c7;
+const MULTIPLIER: u64 = 0x9d56_19a3_c105_3c3b;
 
 /// The first bucket to probe for an encoded name.
 #[inline]

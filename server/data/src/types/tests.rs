@@ -39,10 +39,10 @@ fn stored(client: &TestClient, key: &str) -> Option<(u8, Vec<u8>)> {
     Some((item.tag, item.value.as_bytes().into_owned()))
 }
 
-/// A request on the key `k` that decodes, if simple arguments make one.
-fn request_on_key(spec: &Spec) -> Option<(String, Option<u8>)> {
-    let rests = ["", " 1", " 1 1", " 1 1 1", " 1 1 1 1", " FIELDS 1 1", " 1 FIELDS 1 1"];
-    rests.iter().find_map(|rest| {
+/// Simple requests on the key `k` that decode, each with the tag of its packed type.
+fn requests_on_key(spec: &Spec) -> impl Iterator<Item = (String, Option<u8>)> {
+    let rests = ["", " 1", " 1 1", " - +", " 1 1 1", " 1 1 1 1", " FIELDS 1 1", " 1 FIELDS 1 1"];
+    rests.into_iter().filter_map(|rest| {
         let (text, mut request) = (format!("{} k{rest}", spec.name), ArgumentBuffer::default());
         request.push(text.split(' ').map(str::as_bytes));
         let command = Command::decode(request.all()).ok()?;
@@ -63,13 +63,17 @@ fn the_commands_of_other_types_neither_read_nor_change_a_value() {
     for (packed, mut client, _) in clients() {
         let (before, mut refused) = (stored(&client, "k"), 0);
         for spec in COMMANDS.iter().filter(|spec| !is_in(TYPELESS, spec.name)) {
-            let Some((request, tag)) = request_on_key(spec) else { continue };
-            if tag.map_or(is_in(groups, spec.group), |tag| tag != packed.tag) {
-                let reply = client.send(&request);
-                assert!(tag.is_some() || reply.starts_with("-WRONGTYPE"), "{request}: {reply}");
-                assert_eq!(stored(&client, "k"), before, "{request}");
-                refused += 1;
+            let mut is_refused = false;
+            for (request, tag) in requests_on_key(spec) {
+                if tag.map_or(is_in(groups, spec.group), |tag| tag != packed.tag) {
+                    // An argument may be rejected first. Some packed commands take the key for missing.
+                    let reply = client.send(&request);
+                    assert!(tag.is_some() || reply.starts_with('-'), "{request}: {reply}");
+                    assert_eq!(stored(&client, "k"), before, "{request}");
+                    is_refused |= reply.starts_with("-WRONGTYPE");
+                }
             }
+            refused += usize::from(is_refused);
         }
         assert!(refused > 80, "{refused}");
         client.check(&[("MGET k", "*1 $-1"), ("TYPE k", &format!("+{}", packed.name))]);
