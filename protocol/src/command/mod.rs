@@ -42,9 +42,10 @@ pub use table::hot_keys::{HotKeySession, HotKeysCommand};
 pub use table::increx::{BoundedIncrement, Increment};
 pub use table::introspection::{CommandCommand, CommandFilter};
 pub use table::keyspace::{KeyTree, ObjectCommand, Restore, Scan, TimeUnit};
-pub use table::lists::{End, ListCommand};
+pub use table::lists::{End, ListCommand, MoveBatch};
 pub use table::memcached::MemcachedCommand;
 pub use table::merges::{Aggregate, Merge, MergeReply, SetOperation};
+pub use table::packed::Packed;
 pub use table::pubsub::{PubSubCommand, Topic, channels_of};
 pub use table::scripts::{ScriptCommand, ScriptRef};
 pub use table::sentinel::SentinelCommand;
@@ -171,8 +172,8 @@ pub enum Command<'a> {
     /// `PFCOUNT key…` and `PFMERGE key source…`
     PfCountOrMerge { keys: Keys<'a>, stores: bool },
     /// `LMOVE source destination …`, `RPOPLPUSH source destination`, and the blocking `BLMOVE` and
-    /// `BRPOPLPUSH`.
-    ListMove { keys: Keys<'a>, from: End, to: End, block_ms: Option<u64> },
+    /// `BRPOPLPUSH`. With a `batch`, `LMOVEM` and `BLMOVEM`.
+    ListMove { keys: Keys<'a>, from: End, to: End, batch: Option<MoveBatch>, block_ms: Option<u64> },
     /// `SMOVE source destination member`
     SetMove { keys: Keys<'a>, member: &'a [u8] },
     /// `LMPOP` and `ZMPOP numkeys key… end [COUNT count]`, and the blocking pops such as `BLPOP`.
@@ -184,6 +185,12 @@ pub enum Command<'a> {
     Sort { keys: Keys<'a>, sort: Sort<'a> },
     /// `ZRANGESTORE destination source …`
     RangeStore { keys: Keys<'a>, range: SortedRange<'a> },
+
+    // Packed types.
+    /// A command of a packed type on one key.
+    Packed { key: &'a [u8], command: Packed<'a> },
+    /// The same on several keys, which is that command on each of them.
+    PackedKeys { keys: Keys<'a>, command: Packed<'a> },
 
     // Keys.
     /// `DEL key…` and `UNLINK key…`

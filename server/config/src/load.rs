@@ -588,6 +588,7 @@ mod tests {
                 "metrics-redis-names" | "metrics-key-names" | "alert-queue-eviction" => "no",
                 "notify-keyspace-events" => "AKE",
                 "alert-hit-ratio" | "alert-memory" => "0.5",
+                "bf-error-rate" => "0.1",
                 _ => "7",
             };
             let needs =

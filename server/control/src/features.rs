@@ -46,8 +46,10 @@ impl Features {
     pub const PROBES: Features = Features(1 << 29);
     /// The master learns which clients Sentinel has sent to it: `Message::Referral`.
     pub const REFERRALS: Features = Features(1 << 30);
+    /// Packed values may be stored: effects of their kind, and `OpKind::Trial`.
+    pub const PACKED: Features = Features(1 << 31);
     /// The features of this release: all of the above.
-    pub const SUPPORTED: Features = Features((1 << 31) - 1);
+    pub const SUPPORTED: Features = Features((1 << 32) - 1);
 
     /// Whether all `required` features are in this set.
     pub fn contains(self, required: Features) -> bool {

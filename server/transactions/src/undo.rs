@@ -2,17 +2,20 @@
 //!
 //! Saving a key costs the same whatever the size of its item: a record is copied, a large value is
 //! shared copy-on-write. A shared string would be copied whole by its next edit, so for edits in
-//! place only the overwritten ranges are saved. Rolling back is rare, and may copy whole values.
+//! place only the overwritten ranges are saved, and for a packed value the inverse splices. Rolling
+//! back is rare, and may copy whole values.
 
 use std::hash::BuildHasher;
 use std::num::NonZeroU64;
 use std::ops::Range;
+use std::sync::Arc;
 
 use hashbrown::{DefaultHashBuilder, HashTable};
 use smallvec::{SmallVec, smallvec};
-use velodrome_data::{CommandEffects, hash_key};
+use velodrome_data::{CommandEffects, Earlier, Reversal, hash_key};
 use velodrome_engine::{
-    DATABASES_MAX, Engine, EngineError, Item, Key, SavedItem, SavedValues, ValueRef, Version,
+    DATABASES_MAX, Engine, EngineError, Item, Key, LargeValue, SavedItem, SavedValues, Splices,
+    ValueRef, Version, is_string_tag,
 };
 use velodrome_protocol::command::{BitAction, BitField, Command, Expiry, MemcachedCommand, Route};
 
@@ -121,6 +124,23 @@ impl Undo {
         }
     }
 
+    /// Notes how a command has changed a large packed value, which [`Undo::save`] could not foresee.
+    pub fn record(&mut self, Reversal { db, key, before }: Reversal) {
+        let Some(index) = self.find(db, &key) else { return };
+        let Before::Edited(at) = self.entries[index].before else { return };
+        let edited = &mut self.edited[at];
+        if edited.result.is_some() || edited.replaced.is_some() {
+            return;
+        }
+        match before {
+            Earlier::Value(value) => edited.replaced = Some(value),
+            Earlier::Splices(inverse) => {
+                edited.saved_len += inverse.as_list().encoded_len() + size_of::<Splices>();
+                edited.inverses.push(inverse);
+            }
+        }
+    }
+
     /// Whether rolling back undoes everything. Flushing or swapping databases cannot be undone.
     #[must_use]
     pub fn is_complete(&self) -> bool {
@@ -205,7 +225,7 @@ impl Undo {
         if edited.saved_len > edited.len {
             // One copy of the value is now cheaper than more ranges, and bounds the log.
             self.save_key(engine, db, key);
-        } else if edited.result.is_none() {
+        } else if edited.result.is_none() && is_string_tag(item.tag) {
             ranges.into_iter().for_each(|range| edited.save(value, range, &mut self.bytes));
         }
     }
@@ -233,7 +253,8 @@ impl Undo {
     }
 }
 
-/// A large string that is edited in place. Edits only overwrite and extend it.
+/// A large string or packed value that is edited in place. Edits of a string only overwrite and
+/// extend it.
 #[derive(Debug)]
 struct EditedString {
     /// The original item's metadata.
@@ -245,7 +266,11 @@ struct EditedString {
     len: usize,
     /// The offset and the old bytes of each overwritten range, oldest first.
     overwritten: Vec<(usize, Range<usize>)>,
-    /// Memory used for `overwritten`.
+    /// What undoes the splices of a packed value, oldest first.
+    inverses: Vec<Splices>,
+    /// The packed value after them, once one of its own commands has replaced or deleted it.
+    replaced: Option<Arc<LargeValue>>,
+    /// Memory used for `overwritten` and `inverses`.
     saved_len: usize,
     /// The key's state after the edits, once a command of another kind may have replaced it.
     result: Option<Option<SavedItem>>,
@@ -262,6 +287,8 @@ impl EditedString {
             tag,
             len,
             overwritten,
+            inverses: Vec::new(),
+            replaced: None,
             saved_len: 0,
             result: None,
         }
@@ -303,14 +330,21 @@ impl EditedString {
             Some(saved) => saved.as_ref().map(|saved| engine.saved_item(saved, &log.values)),
             None => current,
         };
-        let original = edited.and_then(|item| self.original(item.value, &log.bytes));
+        let edited = self.replaced.as_ref().map(ValueRef::Large).or(edited.map(|item| item.value));
+        let original = edited.and_then(|value| self.original(value, &log.bytes));
         let item = original.as_ref().map(|value| self.item(value));
         engine.restore(key, item.as_ref(), now_ms)
     }
 
     /// Reverts the edits. `None` if the string was replaced by a change that cannot be undone.
     fn original(&self, edited: ValueRef<'_>, bytes: &[u8]) -> Option<Vec<u8>> {
-        let mut value = edited.as_bytes().get(..self.len)?.to_vec();
+        let mut value = edited.as_bytes().into_owned();
+        for inverse in self.inverses.iter().rev().map(Splices::as_list) {
+            inverse.len_after(value.len())?;
+            inverse.apply(&mut value);
+        }
+        value.get(..self.len)?;
+        value.truncate(self.len);
         for (offset, old) in self.overwritten.iter().rev() {
             value[*offset..][..old.len()].copy_from_slice(&bytes[old.clone()]);
         }
@@ -325,7 +359,10 @@ fn overwritten_ranges(command: &Command<'_>) -> Option<Ranges> {
         range(offset / 8, (offset % 8 + u64::from(width)).div_ceil(8) as usize)
     };
     match *command {
-        Command::Append { .. } | Command::Persist { .. } => Some(Ranges::new()),
+        // The changes of a packed value follow in `Undo::record`.
+        Command::Append { .. } | Command::Persist { .. } | Command::Packed { .. } => {
+            Some(Ranges::new())
+        }
         Command::Expire { expiry, .. } if is_in_future(expiry) => Some(Ranges::new()),
         Command::SetRange { offset, value, .. } => Some(smallvec![range(offset, value.len())]),
         Command::SetBit { offset, .. } => Some(smallvec![range(offset / 8, 1)]),
@@ -362,7 +399,7 @@ mod tests {
     use crate::key_filter::tests::with_args;
 
     #[derive(Default)]
-    struct NoEffects(MemcachedStats);
+    struct NoEffects(MemcachedStats, Vec<Reversal>);
 
     impl Effects for NoEffects {
         fn emit(&mut self, _: &Effect<'_>) {}
@@ -376,6 +413,10 @@ mod tests {
     impl CommandEffects for NoEffects {
         fn counts(&mut self) -> &mut MemcachedStats {
             &mut self.0
+        }
+
+        fn reversals(&mut self) -> Option<&mut Vec<Reversal>> {
+            Some(&mut self.1)
         }
     }
 
@@ -399,6 +440,8 @@ mod tests {
             for request in ["SET short 1 EX 100", "SET expired 1 PX 1", "SADD flat a b"] {
                 shard.run(request);
             }
+            shard.run("BF.RESERVE packed 0.01 2");
+            shard.run("BF.RESERVE large-packed 0.01 200000");
             shard.run(&format!("SET large {}", "0123456789".repeat(20_000)));
             shard.engine.set_compression(Compression { codec: Codec::Lz4, threshold_bytes: 1024 });
             shard.run(&format!("SET compressed {}", "abc".repeat(2000)));
@@ -418,6 +461,7 @@ mod tests {
                     velodrome_data::run(&mut self.engine, &command, None, 0, &ctx, out).is_some();
                 assert!(is_run || matches!(command, Command::SwapDb { .. }), "{request}");
             });
+            self.engine.effects_mut().1.drain(..).for_each(|reversal| self.undo.record(reversal));
         }
 
         fn roll_back(&mut self) {
@@ -443,9 +487,10 @@ mod tests {
 
     fn random_write(rng: &mut SmallRng) -> String {
         let keys = ["short", "expired", "flat", "paged", "large", "large", "compressed", "new"];
+        let keys = [&keys[..], &["packed", "large-packed", "large-packed"]].concat();
         let [key, other] = [(); 2].map(|()| keys.choose(rng).expect("there are keys"));
         let number = *[0, 7, 199_998, 1_599_995].choose(rng).expect("there are numbers");
-        match rng.random_range(0..16) {
+        match rng.random_range(0..20) {
             0 => format!("SET {key} {number}"),
             1 => format!("DEL {key} {other}"),
             2 => format!("APPEND {key} tail"),
@@ -460,6 +505,7 @@ mod tests {
             12 => format!("SADD {key} {number}"),
             13 => format!("SREM {key} a member{number}"),
             14 => format!("SUNIONSTORE {key} {other} flat"),
+            15..19 => format!("BF.MADD {key} {number} {other} {}", rng.random::<u8>()),
             _ => (0..12).fold("MSET".to_owned(), |request, at| format!("{request} k{at} {number}")),
         }
     }
@@ -495,6 +541,17 @@ mod tests {
             assert_eq!(address(&shard), before, "{request}");
         }
         assert_eq!(shard.undo.bytes.len(), "large".len() + 5 + 1 + 2);
+    }
+
+    #[test]
+    fn splices_of_a_large_packed_value_are_undone_without_a_copy_in_advance() {
+        let mut shard = Shard::new();
+        let address = |it: &Shard| it.item("large-packed").map(|it| it.value.as_bytes().as_ptr());
+        let (contents, before) = (shard.contents(), address(&shard));
+        (0..20).for_each(|item| shard.run(&format!("BF.ADD large-packed {item}")));
+        assert_eq!(address(&shard), before);
+        shard.roll_back();
+        assert!(shard.contents() == contents);
     }
 
     #[test]

@@ -3,20 +3,21 @@
 use std::borrow::Cow;
 
 use velodrome_collections::{Kind, View};
-use velodrome_engine::{Engine, Key};
-use velodrome_protocol::command::{End, StreamId};
-use velodrome_protocol::resp::Proto;
+use velodrome_engine::{Engine, Key, is_string_tag};
+use velodrome_protocol::command::{End, MoveBatch, StreamId};
+use velodrome_protocol::resp::{ArgumentBuffer, Proto};
 
 use super::Failure;
 use crate::access::Access;
 use crate::collections::streams::read::StreamQuery;
-use crate::collections::{WRONG_TYPE, WrongType, look_up_for_write, moves};
+use crate::collections::{WRONG_TYPE, WrongType, batches, look_up_for_write, moves};
 use crate::get::read;
 use crate::transfer::hash_key;
+use crate::types::keys::{PackedRun, apply_part};
 use crate::{CommandEffects, ExecContext, ItemTransfer, engine_failure};
 
 /// The failure when an output does not fit its operation, which only another node can cause.
-pub(super) const UNEXPECTED_REPLY: &str = "ERR unexpected reply from another node";
+pub(crate) const UNEXPECTED_REPLY: &str = "ERR unexpected reply from another node";
 
 /// One step of a command, on one key.
 #[derive(Debug)]
@@ -68,6 +69,19 @@ pub enum Action<'a> {
         /// The end at which it is added.
         to: End,
     },
+    /// Up to this many elements at an end of a list: `Reply` as of LRANGE, or `WrongType`.
+    PeekBatch(End, u64),
+    /// Adds elements at an end of a list, one by one.
+    PushBatch(End, ArgumentBuffer),
+    /// LMOVEM within a list: `Reply`.
+    RotateBatch {
+        /// The end that the elements leave.
+        from: End,
+        /// The end at which they are added.
+        to: End,
+        /// How many, and in which order.
+        batch: MoveBatch,
+    },
     /// LMPOP, ZMPOP, BLPOP or a related command on this key, without blocking: `Reply`.
     MultiPop {
         /// Whether the key is a sorted set rather than a list.
@@ -92,6 +106,13 @@ pub enum Action<'a> {
     },
     /// XREAD or XREADGROUP: `Reply` with the key and its entries, or `NoEntries`.
     ReadStream(StreamQuery<'a>),
+    /// A command of a packed type: `Reply`, unless it is a trial.
+    Packed {
+        /// The whole command, with only this key.
+        request: ArgumentBuffer,
+        /// How it runs.
+        mode: PackedRun,
+    },
 }
 
 /// The result of an [`Operation`].
@@ -134,11 +155,14 @@ impl<'a> Operation<'a> {
             | Action::Push(..)
             | Action::Pop(_)
             | Action::Rotate { .. }
+            | Action::PushBatch(..)
+            | Action::RotateBatch { .. }
             | Action::MultiPop { .. }
             | Action::Add(_)
             | Action::Discard(_) => true,
             // The wire form of the check creates the consumer.
             Action::CheckStream { query, .. } | Action::ReadStream(query) => query.has_group(),
+            Action::Packed { mode, .. } => *mode == PackedRun::Write,
             Action::Fetch
             | Action::FetchToMove
             | Action::Exists
@@ -147,6 +171,7 @@ impl<'a> Operation<'a> {
             | Action::Get
             | Action::GetField(_)
             | Action::Peek(_)
+            | Action::PeekBatch(..)
             | Action::Contains(_) => false,
         }
     }
@@ -156,7 +181,11 @@ impl<'a> Operation<'a> {
     pub fn counts_lookups(&self) -> bool {
         matches!(
             self.action,
-            Action::Fetch | Action::Get | Action::GetField(_) | Action::ReadStream(_)
+            Action::Fetch
+                | Action::Get
+                | Action::GetField(_)
+                | Action::ReadStream(_)
+                | Action::Packed { .. }
         )
     }
 
@@ -171,6 +200,11 @@ impl<'a> Operation<'a> {
     fn access(&self) -> Access {
         match &self.action {
             Action::Fetch | Action::Get => Access::Own,
+            Action::Packed { mode, .. } => match mode {
+                PackedRun::Read => Access::Own,
+                PackedRun::Trial => Access::Unrecorded,
+                PackedRun::Write => Access::Write,
+            },
             Action::GetField(_) | Action::ReadStream(_) => Access::Read,
             Action::CheckStream { query, .. } if query.has_group() => Access::Read,
             Action::FetchToMove
@@ -180,6 +214,9 @@ impl<'a> Operation<'a> {
             | Action::Peek(_)
             | Action::Push(..)
             | Action::Rotate { .. }
+            | Action::PeekBatch(..)
+            | Action::PushBatch(..)
+            | Action::RotateBatch { .. }
             | Action::MultiPop { .. } => Access::Write,
             Action::Remove
             | Action::Delete
@@ -193,10 +230,15 @@ impl<'a> Operation<'a> {
         }
     }
 
-    /// The length of the value that a `Put` stores; 0 for other actions.
+    /// About the length of the value that it stores, if that may be long.
     #[must_use]
     pub fn stored_len(&self) -> usize {
-        if let Action::Put(item) = &self.action { item.value_len() } else { 0 }
+        match &self.action {
+            Action::Put(item) => item.value_len(),
+            Action::PushBatch(_, elements) => elements.len_bytes(),
+            Action::Packed { request, mode: PackedRun::Write } => request.len_bytes(),
+            _ => 0,
+        }
     }
 
     /// Applies it to the engine that has its key. If it fails, nothing has changed, so it can be
@@ -252,6 +294,13 @@ impl<'a> Operation<'a> {
             Action::Push(end, element) => moves::push(engine, key, *end, element, ctx),
             Action::Pop(end) => moves::pop(engine, key, *end, ctx),
             Action::Rotate { from, to } => moves::rotate(engine, key, (*from, *to), ctx),
+            Action::PeekBatch(end, count) => {
+                Ok(inspect(engine, key, Kind::List, ctx, |list| batches::peek(list, *end, *count)))
+            }
+            Action::PushBatch(end, elements) => batches::push(engine, key, *end, elements, ctx),
+            Action::RotateBatch { from, to, batch } => {
+                batches::rotate(engine, key, (*from, *to, *batch), ctx, proto)
+            }
             Action::MultiPop { sorted, end, count } => {
                 moves::multi_pop(engine, key, (*sorted, *end, *count), ctx, proto)
             }
@@ -261,6 +310,9 @@ impl<'a> Operation<'a> {
                 query.check(engine, key, *is_repeated, ctx)
             }
             Action::ReadStream(query) => query.read(engine, key, ctx, proto),
+            Action::Packed { request, mode } => {
+                apply_part(engine, (request, *mode), key, ctx, proto)
+            }
         }
     }
 }
@@ -282,6 +334,9 @@ impl Action<'_> {
             Self::Push(end, element) => Action::Push(end, owned(element)),
             Self::Pop(end) => Action::Pop(end),
             Self::Rotate { from, to } => Action::Rotate { from, to },
+            Self::PeekBatch(end, count) => Action::PeekBatch(end, count),
+            Self::PushBatch(end, elements) => Action::PushBatch(end, elements),
+            Self::RotateBatch { from, to, batch } => Action::RotateBatch { from, to, batch },
             Self::MultiPop { sorted, end, count } => Action::MultiPop { sorted, end, count },
             Self::Contains(member) => Action::Contains(owned(member)),
             Self::Add(member) => Action::Add(owned(member)),
@@ -290,6 +345,7 @@ impl Action<'_> {
                 Action::CheckStream { query: query.into_owned(), is_repeated }
             }
             Self::ReadStream(query) => Action::ReadStream(query.into_owned()),
+            Self::Packed { request, mode } => Action::Packed { request, mode },
         }
     }
 }
@@ -334,14 +390,14 @@ pub(crate) fn owned(bytes: Cow<'_, [u8]>) -> Cow<'static, [u8]> {
 
 fn string_len(engine: &Engine<impl CommandEffects>, key: &Key<'_>, ctx: &ExecContext) -> Output {
     match engine.peek(key, ctx.now_ms) {
-        Some(item) if Kind::is_collection_tag(item.tag) => Output::WrongType,
+        Some(item) if !is_string_tag(item.tag) => Output::WrongType,
         item => Output::Number(item.map_or(0, |item| item.value.len() as u64)),
     }
 }
 
 fn get(engine: &mut Engine<impl CommandEffects>, key: &Key<'_>, ctx: &ExecContext) -> Output {
     match read(engine, key, ctx) {
-        Some(item) if Kind::is_collection_tag(item.tag) => Output::WrongType,
+        Some(item) if !is_string_tag(item.tag) => Output::WrongType,
         item => Output::Element(item.map(|item| item.value.as_bytes().into_owned())),
     }
 }

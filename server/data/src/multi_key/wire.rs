@@ -9,7 +9,7 @@ use velodrome_protocol::resp::{Encoded, ReplyParser, Value};
 
 use super::operation::UNEXPECTED_REPLY;
 use super::{Action, Failure, Operation, Output};
-use crate::ItemTransfer;
+use crate::{ItemTransfer, PackedRun};
 
 /// How another node runs an [`Operation`].
 #[derive(Debug)]
@@ -22,6 +22,8 @@ pub enum WireOperation {
     Remove,
     /// It runs the command with these arguments, without blocking.
     Command(Vec<Vec<u8>>),
+    /// It runs this command of a packed type as a trial.
+    Trial(Vec<Vec<u8>>),
 }
 
 /// Decodes the reply to a [`WireOperation`].
@@ -75,6 +77,25 @@ impl Operation<'_> {
                 let [from, to] = [from, to].map(|end| by_end(end, "LEFT", "RIGHT").as_bytes());
                 (command("LMOVE", &[key, from, to]), Expected::MovedElement)
             }
+            Action::PeekBatch(end, count) => {
+                let [start, stop] = match end {
+                    End::First => ["0".to_owned(), (count - 1).to_string()],
+                    End::Last => [format!("-{count}"), "-1".to_owned()],
+                };
+                (command("LRANGE", &[start.as_bytes(), stop.as_bytes()]), Expected::Reply)
+            }
+            Action::PushBatch(end, elements) => {
+                let elements: Vec<_> = elements.all().iter().collect();
+                (command(by_end(end, "LPUSH", "RPUSH"), &elements), Expected::Done)
+            }
+            Action::RotateBatch { from, to, batch } => {
+                let [from, to] = [from, to].map(|end| by_end(end, "LEFT", "RIGHT").as_bytes());
+                let count = batch.count.to_string();
+                let selector: &[u8] = if batch.is_exact { b"EXACTLY" } else { b"COUNT" };
+                let order: &[u8] = if batch.keeps_order { b"BULK" } else { b"OBO" };
+                let rest = [key, from, to, selector, count.as_bytes(), order];
+                (command("LMOVEM", &rest), Expected::Reply)
+            }
             Action::MultiPop { sorted, end, count } => {
                 (multi_pop(key, sorted, end, count), Expected::Reply)
             }
@@ -86,6 +107,13 @@ impl Operation<'_> {
             }
             Action::ReadStream(query) => {
                 (WireOperation::Command(query.to_command(key)), Expected::Stream)
+            }
+            Action::Packed { request, mode } => {
+                let words = request.all().iter().map(<[u8]>::to_vec).collect();
+                match mode {
+                    PackedRun::Trial => (WireOperation::Trial(words), Expected::Done),
+                    _ => (WireOperation::Command(words), Expected::Reply),
+                }
             }
         };
         (operation, WireReply(expected))
