@@ -1,7 +1,8 @@
 //! Configuration of an engine.
 
 use crate::change::Version;
-use crate::compression::Compression;
+use crate::compression::{Compression, DictionaryMode};
+use crate::databases::DatabaseSet;
 use crate::error::StartError;
 use crate::eviction::Policy;
 use crate::key::KeyHasher;
@@ -23,6 +24,8 @@ pub struct Limits {
     /// Maximum number of values with their own mapping, since the kernel limits mappings per
     /// process (`vm.max_map_count`).
     pub large_values_max: usize,
+    /// Memory for the kept databases of all engines of the node together, in bytes.
+    pub kept_bytes_max: u64,
 }
 
 /// Configuration for [`Engine::new`](crate::Engine::new).
@@ -36,8 +39,12 @@ pub struct Config {
     pub address_space_bytes: u64,
     /// The eviction policy. `Engine::set_policy` changes it.
     pub policy: Policy,
+    /// The databases that are never evicted. `Engine::set_kept_databases` changes them.
+    pub kept_databases: DatabaseSet,
     /// Compression settings. `Engine::set_compression` changes them.
     pub compression: Compression,
+    /// When short values are compressed. `Engine::set_dictionary_mode` changes it.
+    pub dictionary_mode: DictionaryMode,
     /// Clock for timing compression. Used for statistics only.
     pub clock_ns: fn() -> u64,
     /// The first version: `Version::at_start`, or the last one of an earlier run.
@@ -74,6 +81,7 @@ impl Config {
             items_max: None,
             value_len_max: 64 << 20,
             large_values_max: usize::MAX,
+            kept_bytes_max: u64::MAX,
         };
         let segment_len = Self::segment_len_for(memory_bytes_max);
         Self {
@@ -81,7 +89,9 @@ impl Config {
             segment_len,
             address_space_bytes: memory_bytes_max.next_multiple_of(SEGMENT_LEN_BYTES_MAX as u64),
             policy: Policy::default(),
+            kept_databases: DatabaseSet::NONE,
             compression: Compression::default(),
+            dictionary_mode: DictionaryMode::Off,
             clock_ns: || 0,
             start: Version::default(),
             seed: 1,

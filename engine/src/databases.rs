@@ -1,6 +1,51 @@
-//! The mapping between database numbers and stores.
+//! Sets of databases, and the mapping between database numbers and stores.
 
 use crate::limits::DATABASES_MAX;
+
+/// A set of database numbers, or of stores.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct DatabaseSet(u16);
+
+const _: () = assert!(DATABASES_MAX == u16::BITS as usize);
+
+impl DatabaseSet {
+    /// No database.
+    pub const NONE: Self = Self(0);
+    /// Every database.
+    pub const ALL: Self = Self(u16::MAX);
+
+    /// Whether it has no member.
+    #[inline]
+    #[must_use]
+    pub fn is_empty(self) -> bool {
+        self.0 == 0
+    }
+
+    /// Whether `number` is a member.
+    #[inline]
+    #[must_use]
+    pub fn contains(self, number: u8) -> bool {
+        self.0.checked_shr(number.into()).is_some_and(|bits| bits & 1 == 1)
+    }
+
+    /// Its members in ascending order.
+    #[inline]
+    pub fn iter(self) -> impl Iterator<Item = u8> + Clone {
+        let mut rest = self.0;
+        core::iter::from_fn(move || {
+            let number = (rest != 0).then(|| rest.trailing_zeros() as u8)?;
+            rest &= rest - 1;
+            Some(number)
+        })
+    }
+}
+
+impl FromIterator<u8> for DatabaseSet {
+    /// The numbers must be below `DATABASES_MAX`.
+    fn from_iter<I: IntoIterator<Item = u8>>(numbers: I) -> Self {
+        Self(numbers.into_iter().fold(0, |bits, number| bits | (1 << number)))
+    }
+}
 
 /// Which store holds the items of each database. Initially both have the same number.
 ///

@@ -12,13 +12,14 @@ use rand::rngs::SmallRng;
 use crate::change::{Effects, LoadedExpiries, SlotVersions, Version};
 use crate::compression::CompressionState;
 use crate::config::{Config, Limits};
+use crate::databases::DatabaseSet;
 use crate::error::StartError;
 use crate::eviction::{AgeWalk, CompactionDelay, Policy, PolicyState, Pool, Victim};
 use crate::expiry::{DeferredKeys, FieldHints, ReplayUsage, Wheel};
 use crate::hit_ratio::ReuseTracker;
 use crate::index::{Directory, Index};
 use crate::key::{Key, KeyHasher};
-use crate::limits::{ADDRESS_SPACE_BYTES_MAX, SPARE_SEGMENTS};
+use crate::limits::{ADDRESS_SPACE_BYTES_MAX, DATABASES_MAX, SPARE_SEGMENTS};
 use crate::memory::{LargeValue, LargeValues, Segments};
 use crate::ops::Lookups;
 use crate::stats::{Stats, Work};
@@ -31,6 +32,8 @@ pub struct Engine<E: Effects> {
     pub(crate) hasher: KeyHasher,
     pub(crate) slot_of: fn(&[u8]) -> u16,
     pub(crate) limits: Limits,
+    /// How many engines share the node's memory.
+    pub(crate) engines: u64,
     /// The memory limit can never be raised above this.
     pub(crate) address_space_bytes: u64,
     /// The effective limit for writes: the memory limit or, after that was lowered, the usage at
@@ -41,6 +44,8 @@ pub struct Engine<E: Effects> {
     pub(crate) index: Index,
     pub(crate) segments: Segments,
     pub(crate) large: LargeValues,
+    /// By store: the memory of flushed items that are not freed yet, if the flush emptied it.
+    pub(crate) flushed_bytes: [u64; DATABASES_MAX],
     pub(crate) wheel: Wheel,
     pub(crate) field_hints: FieldHints,
     pub(crate) deferred_keys: DeferredKeys,
@@ -53,6 +58,7 @@ pub struct Engine<E: Effects> {
     pub(crate) versions: SlotVersions,
     pub(crate) loaded: LoadedExpiries,
     pub(crate) policy: PolicyState,
+    pub(crate) kept_databases: DatabaseSet,
     pub(crate) pool: Pool,
     pub(crate) victim: Victim,
     pub(crate) compaction_delay: Option<CompactionDelay>,
@@ -63,6 +69,8 @@ pub struct Engine<E: Effects> {
     pub(crate) compression: CompressionState,
     pub(crate) rng: SmallRng,
     pub(crate) counters: Stats,
+    /// Evicted items by database. `counters` lacks their sum.
+    pub(crate) evictions: [u64; DATABASES_MAX],
     /// The reported hits and misses minus those of `get`, on which the hit-ratio curves rely.
     pub(crate) lookups_offset: Lookups,
     /// Scratch buffer in which values are assembled before they are written.
@@ -87,17 +95,19 @@ impl<E: Effects> Engine<E> {
         let mut segments =
             Segments::reserve(config.segment_len, reserved).map_err(reserve_error)?;
         segments.set_per_queue_free_lists(config.policy.walks_queues());
-        Ok(Self {
+        let mut engine = Self {
             effects,
             hasher: config.hasher,
             slot_of: config.slot_of,
             limits: config.limits,
+            engines: config.engines.max(1) as u64,
             address_space_bytes: bytes,
             ceiling: config.limits.memory_bytes_max,
             overdraft: 0,
             index: Index::reserve(bytes).map_err(reserve_error)?,
             segments,
             large: LargeValues::default(),
+            flushed_bytes: [0; DATABASES_MAX],
             wheel: Wheel::new(),
             field_hints: FieldHints::default(),
             deferred_keys: DeferredKeys::default(),
@@ -107,6 +117,7 @@ impl<E: Effects> Engine<E> {
             versions: SlotVersions::new(config.start),
             loaded: LoadedExpiries::default(),
             policy: PolicyState::new(config.policy),
+            kept_databases: config.kept_databases,
             pool: Pool::default(),
             victim: Victim::default(),
             compaction_delay: None,
@@ -117,10 +128,14 @@ impl<E: Effects> Engine<E> {
             compression: CompressionState::new(config.compression, config.clock_ns),
             rng: SmallRng::seed_from_u64(config.seed),
             counters: Stats::default(),
+            evictions: [0; DATABASES_MAX],
             lookups_offset: Lookups::default(),
             scratch: Vec::new(),
             offered: None,
-        })
+        };
+        engine.find_kept_stores(engine.hasher.databases);
+        engine.set_dictionary_mode(config.dictionary_mode);
+        Ok(engine)
     }
 
     /// The receiver of effects.
@@ -307,6 +322,11 @@ impl<E: Effects> Engine<E> {
         self.counters.expired
     }
 
+    /// How many items each database has lost to eviction since the start or the last reset.
+    pub fn evictions(&self) -> [u64; DATABASES_MAX] {
+        self.evictions
+    }
+
     /// Whether some values are large or compressed.
     #[inline]
     pub fn has_long_values(&self) -> bool {
@@ -324,6 +344,7 @@ impl<E: Effects> Engine<E> {
         Stats {
             hits,
             misses,
+            evicted: self.evictions.iter().sum(),
             items: self.index.items(),
             replica_items: self.index.items() - self.index.primary_items(),
             items_with_ttl: self.index.ttl_items(),
@@ -348,6 +369,7 @@ impl<E: Effects> Engine<E> {
     /// Sets the counters to zero. Current totals are not affected.
     pub fn reset_stats(&mut self) {
         self.counters = Stats::default();
+        self.evictions = [0; DATABASES_MAX];
         self.lookups_offset = Lookups::default();
         self.reuse_tracker.reset();
         self.compression.decompression.count.set(0);

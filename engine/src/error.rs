@@ -41,6 +41,12 @@ pub enum EngineError {
         /// The engine's memory limit.
         limit: u64,
     },
+    /// The node's kept databases have reached their limit.
+    #[error("kept databases have reached their limit of {limit} bytes; delete keys or raise it")]
+    KeptDatabasesFull {
+        /// Their limit in bytes.
+        limit: u64,
+    },
     /// The item limit is reached, and no item may be evicted.
     #[error("limit of {items_max} items reached and none is evictable; raise the item limit")]
     TooManyItems {

@@ -43,10 +43,11 @@ pub use change::{
     ValueSlices, Version, export_position, export_slot, shifted,
 };
 pub use compression::{
-    Codec, Compressed, Compression, CompressionJob, CompressionResult, Compressor,
+    Codec, Compressed, Compression, CompressionJob, CompressionResult, Compressor, DictionaryMode,
+    Samples,
 };
 pub use config::{Config, Limits};
-pub use databases::DatabaseMap;
+pub use databases::{DatabaseMap, DatabaseSet};
 pub use engine::Engine;
 pub use error::{EngineError, StartError};
 pub use eviction::{EvictionEstimate, Policy};

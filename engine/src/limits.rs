@@ -70,7 +70,7 @@ pub const REMAINING_SEGMENTS_MIN: u64 = 4;
 pub const FREE_RESIDENT_SEGMENTS_MAX: usize = 2;
 /// Segments that may be in use beyond the limit, because they are not fully charged: two unsealed
 /// ones per queue, the front one of each queue, and those waiting to be released.
-pub const SPARE_SEGMENTS: usize = 20;
+pub const SPARE_SEGMENTS: usize = 29;
 /// Near the limit, a write scans this many times its own length of old records to reclaim memory.
 pub const RECLAIM_PACE: usize = 6;
 /// Segments considered when choosing the next one to evacuate.
@@ -207,5 +207,22 @@ pub const COMPRESSOR_BYTES_MAX: usize = 10 << 20;
 pub const CODEC_MEMORY_SHARE: u64 = 8;
 /// Values that may be queued for the compression worker. Further ones stay uncompressed.
 pub const COMPRESSION_QUEUE_MAX: usize = 256;
-/// Compression jobs in flight per engine.
+/// Values of one engine that the worker may have at a time.
 pub const COMPRESSION_JOBS_MAX: usize = 4;
+/// All jobs of one engine that the worker may have: values, and the training of a dictionary.
+pub const WORKER_JOBS_MAX: usize = COMPRESSION_JOBS_MAX + 1;
+
+/// The shortest value that is compressed with a dictionary.
+pub const DICTIONARY_VALUE_BYTES_MIN: usize = 64;
+/// The longest one.
+pub const DICTIONARY_VALUE_BYTES_MAX: usize = 8 << 10;
+/// A value stays raw unless a dictionary saves at least 1/N of it.
+pub const DICTIONARY_GAIN_SHARE: usize = 4;
+/// The longest dictionary.
+pub const DICTIONARY_BYTES_MAX: usize = 64 << 10;
+/// Dictionaries of one engine.
+pub const DICTIONARIES_MAX: usize = 8;
+/// Memory for compressing with a dictionary, apart from its tables.
+pub const DICTIONARY_CONTEXT_BYTES_MAX: usize = 96 << 10;
+/// A dictionary is trained from about this many bytes of values at most.
+pub const SAMPLE_BYTES_MAX: usize = 1 << 20;

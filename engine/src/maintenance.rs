@@ -74,6 +74,7 @@ impl<E: Effects> Engine<E> {
         (has_large && self.free_large_step() > 0)
             || (self.segments.is_releasing() && self.release_step() > 0)
             || self.compact_index_step()
+            || self.dictionary_step(now_ms)
             // While converging on a lower limit, evict first: defragmentation would move much that
             // is evicted later.
             || (self.is_over_limit() && self.evict_step(now_ms))

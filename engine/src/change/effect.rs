@@ -40,6 +40,11 @@ pub trait Effects {
         0
     }
 
+    /// The memory of the kept databases in the node's other engines.
+    fn kept_bytes_elsewhere(&self) -> u64 {
+        0
+    }
+
     /// Grants the engine about `_wanted_bytes` of spare memory, at most `_bytes_max`. Returns by
     /// how many bytes its limit rises.
     fn take_spare(&mut self, _wanted_bytes: u64, _bytes_max: u64) -> u64 {

@@ -66,6 +66,7 @@ impl<E: Effects> Engine<E> {
     /// has the store of its own number, so that effects from disk reach the store that they name.
     pub fn load_database_map(&mut self, databases: DatabaseMap) {
         self.hasher.databases = databases;
+        self.find_kept_stores(databases);
     }
 
     /// Handles a step of the system clock by `by_ms`, backwards if negative. `maintain` corrects

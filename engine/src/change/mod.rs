@@ -32,7 +32,7 @@ use crate::compression::{Candidate, PREFIX_LEN, Prefix};
 use crate::engine::Engine;
 use crate::expiry::WheelEntry;
 use crate::key::{Key, KeyHash};
-use crate::limits::EXPIRES_AT_MS_MAX;
+use crate::limits::{DATABASES_MAX, EXPIRES_AT_MS_MAX};
 use crate::memory::{
     Address, COMPRESSED_REF_LEN, Header, LARGE_NUMBER_LEN, LargeValue, Meta, OutOfLine,
     ScheduledExpiry, Shape,
@@ -174,12 +174,13 @@ impl<E: Effects> Engine<E> {
         let (value, number) = match &item.value {
             Source::Inline(bytes) => (*bytes, None),
             Source::Large(value) => {
-                let number = self.large.insert(OutOfLine::Value(Arc::clone(value)));
+                let number = self.large.insert(hash.store, OutOfLine::Value(Arc::clone(value)));
                 value_ref = large_ref(number, COMPRESSED.then_some(value));
                 (&value_ref[if COMPRESSED { 0 } else { COMPRESSED_LENS_LEN }..], Some(number))
             }
             Source::Collection(collection) => {
-                let number = self.large.insert(OutOfLine::Collection(Arc::clone(collection)));
+                let number =
+                    self.large.insert(hash.store, OutOfLine::Collection(Arc::clone(collection)));
                 value_ref = large_ref(number, None);
                 (&value_ref[COMPRESSED_LENS_LEN..], Some(number))
             }
@@ -207,7 +208,7 @@ impl<E: Effects> Engine<E> {
     #[inline(never)]
     fn relocate_record(&mut self, hash: KeyHash, found: Option<Address>, len: usize) -> Address {
         let queue = self.queue_for_write(hash, found, len);
-        let at = self.segments.allocate(queue, len);
+        let at = self.segments.allocate(queue, hash.store, len);
         self.counters.written_bytes += len as u64;
         self.big_keys.on_write(hash, len);
         match found {
@@ -261,7 +262,7 @@ impl<E: Effects> Engine<E> {
             self.segments.record_mut(at).set_expiry(version, scheduled_expiry);
         } else {
             let queue = self.queue_for_write(hash, Some(at), longer.len());
-            to = self.segments.allocate(queue, longer.len());
+            to = self.segments.allocate(queue, hash.store, longer.len());
             let tag = self.segments.record(at).meta().tag;
             self.segments.copy_changed(at, to, version, scheduled_expiry, tag);
             self.counters.written_bytes += longer.len() as u64;
@@ -313,7 +314,7 @@ impl<E: Effects> Engine<E> {
             return self.segments.record_mut(at).set_tag(tag);
         }
         let queue = self.queue_for_write(hash, Some(at), longer.len());
-        let to = self.segments.allocate(queue, longer.len());
+        let to = self.segments.allocate(queue, hash.store, longer.len());
         self.segments.copy_changed(at, to, version, scheduled_expiry, tag);
         self.counters.written_bytes += longer.len() as u64;
         self.update_references(hash, at, to);
@@ -356,13 +357,13 @@ impl<E: Effects> Engine<E> {
         let version = self.versions.advance(hash.slot, source_version);
         self.index.count_ttl(hash, record.scheduled_expiry().is_some(), false);
         self.index.remove(hash, at);
+        let db = self.hasher.database(hash.store);
         match cause {
             Cause::Deleted => {}
             Cause::Expired => self.counters.expired += 1,
-            Cause::Evicted => self.counters.evicted += 1,
+            Cause::Evicted => self.evictions[usize::from(db) % DATABASES_MAX] += 1,
         }
         let change = Change::Removed { key: record.key(), cause };
-        let db = self.hasher.database(hash.store);
         self.effects.emit(&Effect { slot: hash.slot, db, version, change });
         if !record.shape().is_plain() {
             self.release_value(at);
@@ -386,16 +387,16 @@ impl<E: Effects> Engine<E> {
     /// Marks a record of a flushed database or slot as dead. The detached index still points to it,
     /// so its space is not reused until that is freed.
     pub(crate) fn discard_flushed(&mut self, at: Address) {
-        if !self.segments.record(at).shape().is_plain() {
-            self.release_value(at);
-        }
+        self.release_flushed(at);
         self.segments.abandon_record(at);
     }
 
     /// Removes all keys of a slot.
     pub(crate) fn flush_slot(&mut self, db: u8, slot: u16, source_version: Option<Version>) {
         let version = self.versions.advance(slot, source_version);
-        self.index.retire_slot(self.hasher.store(db), slot, self.segments.serial());
+        let store = self.hasher.store(db);
+        self.index.retire_slot(store, slot, self.segments.serial());
+        self.end_flush(store);
         self.effects.emit(&Effect { slot, db, version, change: Change::Flushed });
     }
 
@@ -415,12 +416,21 @@ impl<E: Effects> Engine<E> {
         }
         self.index.retire_store(store, self.segments.serial());
         self.big_keys.on_flush(store);
+        self.end_flush(store);
+    }
+
+    fn end_flush(&mut self, store: u8) {
+        self.count_flush(store);
+        if self.index.items() == 0 {
+            self.restart_dictionary();
+        }
     }
 
     /// Swaps the keys of two databases. No item is touched, so each keeps its version.
     pub(crate) fn swap_dbs(&mut self, db: u8, with: u8, source_version: Option<Version>) {
         let version = self.versions.advance(0, source_version);
         self.hasher.databases.swap(db, with);
+        self.find_kept_stores(self.hasher.databases);
         self.effects.emit(&Effect { slot: 0, db, version, change: Change::Swapped { with } });
     }
 }

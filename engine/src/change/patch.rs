@@ -49,6 +49,7 @@ impl<E: Effects> Engine<E> {
         if self.is_over_limit() && !self.try_grow_limit(0) {
             self.reject_if_over_limit(patch.bytes.len() as u64)?;
         }
+        self.check_kept(key.store, (len - old_len) as u64, source_version)?;
         let write = PatchWrite { key, patch, old_len, len, meta, source_version };
         let same_tag = found.filter(|_| old_meta.tag == patch.tag);
         if let Some(ValueRef::Large(value)) = same_tag.map(|at| self.item(at).value) {
@@ -150,10 +151,10 @@ impl<E: Effects> Engine<E> {
     ) -> Result<Option<Address>, EngineError> {
         let record_len = self.segments.record(at).shape().with_value_len(len).len();
         let allocated_len = record_len + (len / GROWTH_SHARE).next_multiple_of(RECORD_ALIGN);
-        self.reserve(allocated_len, 0, now_ms)?;
+        self.without_compressing(at, |engine| engine.reserve(allocated_len, 0, now_ms))?;
         let Some(at) = self.find(key) else { return Ok(None) };
         let queue = self.queue_for_write(key.hash(), Some(at), allocated_len);
-        let to = self.segments.allocate(queue, allocated_len);
+        let to = self.segments.allocate(queue, key.store, allocated_len);
         self.segments.copy_extended(at, (to, allocated_len), len);
         self.counters.written_bytes += allocated_len as u64;
         self.update_references(key.hash(), at, to);

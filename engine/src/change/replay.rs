@@ -11,6 +11,7 @@ use core::ops::Range;
 use velodrome_collections::Kind;
 
 use crate::change::{Cause, Change, Effect, Effects, Version};
+use crate::compression::DictionaryMode;
 use crate::databases::DatabaseMap;
 use crate::engine::Engine;
 use crate::error::EngineError;
@@ -211,6 +212,9 @@ impl<E: Effects> Engine<E> {
     /// # Errors
     /// Those of `set`.
     pub fn apply(&mut self, effect: &Effect<'_>, now_ms: u64) -> Result<(), EngineError> {
+        if self.compression.dictionary.mode == DictionaryMode::NearLimit {
+            self.compress_ahead(effect.added_len(), now_ms);
+        }
         let (db, slot, version) = (effect.db, effect.slot, effect.version);
         let hash_key = |bytes| self.hasher.key(db, (self.slot_of)(bytes), bytes);
         match effect.change {

@@ -8,6 +8,7 @@ use crate::change::replay::split_range;
 use crate::config::Limits;
 use crate::engine::Engine;
 use crate::eviction::Policy;
+use crate::index::Directory;
 use crate::limits::SCAN_ITEMS_MAX;
 use crate::ops::collect;
 
@@ -21,7 +22,7 @@ impl<E: Effects> Engine<E> {
         let evictable = match self.index.items() {
             // The items were flushed and are being freed.
             0 => stored,
-            items => (stored as f64 * self.evictable_items() as f64 / items as f64) as u64,
+            _ => (stored.saturating_sub(self.kept_bytes()) as f64 * self.evictable_share()) as u64,
         };
         let available =
             self.limits.memory_bytes_max + self.effects.spare_bytes() + dead + evictable;
@@ -37,11 +38,25 @@ impl<E: Effects> Engine<E> {
 
     /// Number of items that the policy may evict.
     pub fn evictable_items(&self) -> u64 {
+        let kept = self.policy.kept_stores();
         match self.policy.kind {
             Policy::NoEviction => 0,
-            volatile if volatile.can_reject_writes() => self.index.primary_items_with_ttl(),
-            _ => self.index.primary_items(),
+            volatile if volatile.can_reject_writes() => {
+                self.index.count(kept, Directory::ttl_items)
+            }
+            _ => self.index.count(kept, Directory::len),
         }
+    }
+
+    /// The share of the items outside kept databases that the policy may evict.
+    pub(crate) fn evictable_share(&self) -> f64 {
+        self.evictable_items() as f64 / self.unkept_items().max(1) as f64
+    }
+
+    /// Number of items outside kept databases, including replica slots.
+    pub fn unkept_items(&self) -> u64 {
+        let kept = self.policy.kept_stores().iter().map(|store| self.index.items_in(store));
+        self.index.items() - kept.sum::<u64>()
     }
 
     /// Bytes of the keys and values that `replace_range` would remove, counted up to about
@@ -84,8 +99,13 @@ impl<E: Effects> Engine<E> {
         let (limits, ceiling, overdraft) = (self.limits, self.ceiling, self.overdraft);
         let (used_before, memory_bytes_max) = (self.accounted_bytes(), self.address_space_bytes);
         // At the address space, the limit cannot grow, so no spare memory is borrowed meanwhile.
-        self.limits =
-            Limits { memory_bytes_max, items_max: None, large_values_max: usize::MAX, ..limits };
+        self.limits = Limits {
+            memory_bytes_max,
+            items_max: None,
+            large_values_max: usize::MAX,
+            kept_bytes_max: u64::MAX,
+            ..limits
+        };
         (self.ceiling, self.overdraft) = (memory_bytes_max, 0);
         let result = change(self);
         debug_assert_eq!(self.limits.memory_bytes_max, memory_bytes_max, "the limit has changed");

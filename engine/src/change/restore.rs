@@ -63,13 +63,19 @@ impl SavedValues {
 
 impl<E: Effects> Engine<E> {
     /// Saves the key's item, expired or not. A value within its record is copied to `values`, a
-    /// larger one is shared copy-on-write. Nothing is decompressed.
+    /// larger one is shared copy-on-write. Only a value with a dictionary is decompressed, because
+    /// that may be gone by the time of a rollback.
     pub fn save_item(&self, key: &Key<'_>, values: &mut SavedValues) -> Option<SavedItem> {
-        let record = self.segments.record(self.find(key)?);
+        let at = self.find(key)?;
+        let record = self.segments.record(at);
+        let has_dictionary = record.dictionary().is_some();
         let value = match record.large_number().map(|number| self.large.get(number)) {
             None => {
                 let start = values.inline.len();
-                values.inline.extend_from_slice(record.value());
+                match has_dictionary {
+                    true => self.item(at).value.append_to(&mut values.inline),
+                    false => values.inline.extend_from_slice(record.value()),
+                }
                 SavedValue::Inline(start..values.inline.len())
             }
             Some(large) => {
@@ -83,7 +89,7 @@ impl<E: Effects> Engine<E> {
                 SavedValue::Shared(values.shared.len() - 1)
             }
         };
-        let is_compressed = record.shape().is_compressed();
+        let is_compressed = record.shape().is_compressed() && !has_dictionary;
         Some(SavedItem { value, is_compressed, version: record.version(), meta: record.meta() })
     }
 

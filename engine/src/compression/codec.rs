@@ -9,7 +9,7 @@
 //!  └──────────────────────────┴──────────┘
 //! ```
 //!
-//! The prefix names the codec, so values stay readable after the setting changes. Codec contexts
+//! The prefix names the codec or the dictionary, so values stay readable after the setting changes. Codec contexts
 //! are reused, because creating one takes longer than compressing a short value. `limits.rs` bounds
 //! their memory. A value is compressed in one call, so Zstandard's window is never longer than the
 //! value.
@@ -31,6 +31,8 @@ pub(crate) const PREFIX_LEN: usize = 4;
 const LZ4: u8 = 1;
 pub(super) const ZSTD: u8 = 2;
 pub(super) const DEFLATE: u8 = 3;
+/// The codec's number for dictionary 0. The other dictionaries follow.
+const FIRST_DICTIONARY: u8 = 8;
 
 /// The compression algorithm.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -131,6 +133,10 @@ impl Prefix {
         Self((raw_len as u32) << 8 | u32::from(codec))
     }
 
+    pub(super) fn of_dictionary(number: usize, raw_len: usize) -> Self {
+        Self::new(FIRST_DICTIONARY + number as u8, raw_len)
+    }
+
     pub(crate) fn read(bytes: &[u8]) -> Self {
         Self(u32::from_le_bytes(*bytes.first_chunk().expect("a compressed value has a prefix")))
     }
@@ -146,6 +152,11 @@ impl Prefix {
 
     pub(super) fn codec(self) -> u8 {
         self.0 as u8
+    }
+
+    /// The number of the value's dictionary, if it has one.
+    pub(crate) fn dictionary(self) -> Option<usize> {
+        self.codec().checked_sub(FIRST_DICTIONARY).map(usize::from)
     }
 }
 

@@ -5,10 +5,17 @@
 //! whose result later replaces the raw value. Compression is invisible to clients: value, version,
 //! TTL and access field stay the same, and effects carry the raw value.
 //!
+//! Short values are compressed with a dictionary instead, and only when memory runs short
+//! (`dictionary.rs`).
+//!
 //! Memory for codecs counts against the memory limit before it is allocated.
 
+mod block;
 mod codec;
+mod dictionary;
 mod queue;
+mod samples;
+mod training;
 
 use core::cell::{Cell, RefCell};
 use std::sync::Arc;
@@ -16,9 +23,12 @@ use std::sync::Arc;
 pub use codec::{Codec, Compressor};
 use codec::{DEFLATE, Decompressor, ZSTD};
 pub(crate) use codec::{PREFIX_LEN, Prefix};
+pub use dictionary::DictionaryMode;
+use dictionary::{Decoders, DictionaryState};
 pub(crate) use queue::Candidate;
-use queue::{CompressedValue, CompressionQueue, RawValue};
+use queue::{CompressedValue, CompressionQueue, Job, Output, RawValue, ValueJob};
 pub use queue::{CompressionJob, CompressionResult};
+pub use samples::Samples;
 
 use velodrome_collections::{Kind, sorted_intset};
 
@@ -26,7 +36,9 @@ use crate::change::{Effects, NewItem, Source, Version};
 use crate::engine::Engine;
 use crate::error::EngineError;
 use crate::key::{Key, KeyHash};
-use crate::limits::{CODEC_MEMORY_SHARE, GZIP_DECOMPRESS_BYTES_MAX, ZSTD_DECOMPRESS_BYTES_MAX};
+use crate::limits::{
+    CODEC_MEMORY_SHARE, DICTIONARIES_MAX, GZIP_DECOMPRESS_BYTES_MAX, ZSTD_DECOMPRESS_BYTES_MAX,
+};
 use crate::memory::{Address, Record};
 use crate::ops::ValueRef;
 
@@ -65,6 +77,7 @@ pub(crate) struct CompressionState {
     pub(crate) queue: CompressionQueue,
     pub(crate) totals: CompressionTotals,
     pub(crate) decompression: DecompressionState,
+    pub(crate) dictionary: DictionaryState,
 }
 
 /// The codec contexts in use.
@@ -106,10 +119,18 @@ impl CompressionState {
             decompression: DecompressionState {
                 clock_ns,
                 decompressor: RefCell::default(),
+                dictionaries: Decoders::default(),
                 count: Cell::new(0),
                 took_ns: Cell::new(0),
             },
+            dictionary: DictionaryState::default(),
         }
+    }
+
+    fn update_threshold(&mut self) {
+        let compresses_all = self.dictionary.mode == DictionaryMode::Always;
+        self.effective_threshold =
+            if compresses_all { 0 } else { self.settings.effective_threshold() };
     }
 
     /// Frees the memory used for compressing.
@@ -125,6 +146,7 @@ pub(crate) struct CompressionTotals {
     pub(crate) items: u64,
     pub(crate) raw_bytes: u64,
     pub(crate) stored_bytes: u64,
+    items_by_dictionary: [u64; DICTIONARIES_MAX],
 }
 
 impl CompressionTotals {
@@ -134,6 +156,7 @@ impl CompressionTotals {
         self.items += 1;
         self.raw_bytes += raw_len as u64;
         self.stored_bytes += stored_len as u64;
+        record.dictionary().into_iter().for_each(|number| self.items_by_dictionary[number] += 1);
     }
 
     /// Subtracts a compressed record that is being removed.
@@ -142,6 +165,7 @@ impl CompressionTotals {
         self.items -= 1;
         self.raw_bytes -= raw_len as u64;
         self.stored_bytes -= stored_len as u64;
+        record.dictionary().into_iter().for_each(|number| self.items_by_dictionary[number] -= 1);
     }
 }
 
@@ -150,6 +174,7 @@ impl CompressionTotals {
 pub(crate) struct DecompressionState {
     clock_ns: fn() -> u64,
     decompressor: RefCell<Decompressor>,
+    dictionaries: Decoders,
     pub(crate) count: Cell<u64>,
     pub(crate) took_ns: Cell<u64>,
 }
@@ -175,7 +200,11 @@ impl Compressed<'_> {
     pub fn append_to(&self, out: &mut Vec<u8>) {
         let (decompression, prefix) = (self.decompression, Prefix::read(self.bytes));
         let start_ns = (decompression.clock_ns)();
-        decompression.decompressor.borrow_mut().decompress(prefix, &self.bytes[PREFIX_LEN..], out);
+        let bytes = &self.bytes[PREFIX_LEN..];
+        match prefix.dictionary() {
+            Some(number) => decompression.dictionaries.decode(number, bytes, prefix.raw_len(), out),
+            None => decompression.decompressor.borrow_mut().decompress(prefix, bytes, out),
+        }
         decompression.count.set(decompression.count.get() + 1);
         decompression
             .took_ns
@@ -188,7 +217,6 @@ impl<E: Effects> Engine<E> {
     /// queued for the worker stay uncompressed.
     pub fn set_compression(&mut self, compression: Compression) {
         let state = &mut self.compression;
-        state.effective_threshold = compression.effective_threshold();
         if compression != state.settings {
             state.drop_compressor();
             if state.totals.items == 0 {
@@ -198,6 +226,7 @@ impl<E: Effects> Engine<E> {
             state.queue.clear();
         }
         state.settings = compression;
+        state.update_threshold();
         self.account_contexts();
     }
 
@@ -206,7 +235,7 @@ impl<E: Effects> Engine<E> {
     fn reserve_contexts(&mut self, contexts: Contexts, now_ms: u64) -> bool {
         let codec = self.compression.settings.codec;
         let bytes = contexts.bytes_max(codec);
-        let extra_bytes = bytes.saturating_sub(self.large.codec_bytes());
+        let extra_bytes = bytes.saturating_sub(self.compression.contexts.bytes_max(codec));
         if extra_bytes > 0
             && (bytes > self.codec_budget() || !self.reserve_overhead(extra_bytes, now_ms))
         {
@@ -221,10 +250,12 @@ impl<E: Effects> Engine<E> {
         true
     }
 
-    /// Counts the worst-case memory of the codec contexts in use against the memory limit.
+    /// Counts the worst-case memory of the codec contexts in use, and the dictionaries, against the
+    /// memory limit.
     fn account_contexts(&mut self) {
-        let CompressionState { contexts, settings: compression, .. } = &self.compression;
-        self.large.set_codec_bytes(contexts.bytes_max(compression.codec));
+        let CompressionState { contexts, settings: compression, dictionary, .. } =
+            &self.compression;
+        self.large.set_codec_bytes(contexts.bytes_max(compression.codec) + dictionary.bytes);
     }
 
     /// The memory budget for codecs.
@@ -235,7 +266,7 @@ impl<E: Effects> Engine<E> {
     /// Stops compressing on the shard if the memory limit was lowered so far that codecs take too
     /// much of it.
     pub(crate) fn check_contexts(&mut self) {
-        if self.large.codec_bytes() > self.codec_budget() {
+        if self.large.codec_bytes() - self.compression.dictionary.bytes > self.codec_budget() {
             self.compression.drop_compressor();
             self.account_contexts();
         }
@@ -287,6 +318,12 @@ impl<E: Effects> Engine<E> {
             || matches!(item.value, Source::Collection(_))
         {
             return self.put_as_is(item, source_version, now_ms);
+        }
+        if self.compression.dictionary.mode == DictionaryMode::Always
+            && let Some(compressed) = self.compress_any(item.meta.tag, item.value.bytes(), now_ms)
+        {
+            item.found = self.find(item.key);
+            return self.put_compressed(item, &compressed, source_version, now_ms);
         }
         let mut on_shard = len <= codec.shard_len_max();
         if on_shard && !contexts.compressor {
@@ -354,14 +391,17 @@ impl<E: Effects> Engine<E> {
         self.counters.compression_skips += u64::from(!queued);
     }
 
-    /// Whether any value is queued for the worker.
+    /// Whether any job is waiting for the worker.
     #[inline]
     pub fn has_compression_jobs(&self) -> bool {
-        self.compression.queue.len() > 0
+        self.compression.queue.len() > 0 || self.compression.dictionary.training.has_job()
     }
 
     /// The next job for the worker, if one is queued and fewer than the maximum are in flight.
     pub fn next_compression_job(&mut self, now_ms: u64) -> Option<CompressionJob> {
+        if let Some(job) = self.take_training_job() {
+            return Some(CompressionJob(Job::Training(Box::new(job))));
+        }
         while let Some(candidate) = self.compression.queue.pop() {
             let Some(at) = self.find_raw(candidate, now_ms) else { continue };
             let raw = match self.item(at).value {
@@ -372,17 +412,21 @@ impl<E: Effects> Engine<E> {
             let (id, codec) =
                 (self.compression.queue.begin(candidate), self.compression.settings.codec);
             let inline_len_max = self.inline_len_max();
-            return Some(CompressionJob { id, codec, raw, inline_len_max });
+            return Some(CompressionJob(Job::Value(ValueJob { id, codec, raw, inline_len_max })));
         }
         None
     }
 
-    /// Replaces the raw value with the worker's result, if the item has not changed since. Returns
-    /// whether it did. No effect is emitted, because clients see no difference.
+    /// Takes the worker's result: a dictionary, or a value that replaces the raw one if the item has
+    /// not changed since. Returns whether it is used. Clients see no difference, so there is no effect.
     pub fn finish_compression(&mut self, done: CompressionResult, now_ms: u64) -> bool {
-        let Some(candidate) = self.compression.queue.end(done.id) else { return false };
         self.counters.worker_ns += done.took_ns;
-        let Some(compressed) = done.compressed else {
+        let (id, compressed) = match done.output {
+            Output::Value(id, compressed) => (id, compressed),
+            Output::Training(trained) => return self.finish_training(*trained, now_ms),
+        };
+        let Some(candidate) = self.compression.queue.end(id) else { return false };
+        let Some(compressed) = compressed else {
             self.counters.incompressible += 1;
             return false;
         };

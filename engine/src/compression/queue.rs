@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use crate::change::Version;
 use crate::compression::codec::{Codec, Compressor};
+use crate::compression::samples::{Trained, TrainingJob};
 use crate::key::KeyHash;
 use crate::limits::{COMPRESSION_JOBS_MAX, COMPRESSION_QUEUE_MAX};
 use crate::memory::LargeValue;
@@ -91,9 +92,33 @@ impl CompressionQueue {
     }
 }
 
+/// Work for the worker.
+#[derive(Debug)]
+pub struct CompressionJob(pub(super) Job);
+
+#[derive(Debug)]
+pub(super) enum Job {
+    Value(ValueJob),
+    Training(Box<TrainingJob>),
+}
+
+/// The result of a job.
+#[derive(Debug)]
+pub struct CompressionResult {
+    pub(super) output: Output,
+    pub(super) took_ns: u64,
+}
+
+#[derive(Debug)]
+pub(super) enum Output {
+    /// The job's id, and its value unless compression is not worthwhile.
+    Value(u64, Option<CompressedValue>),
+    Training(Box<Trained>),
+}
+
 /// A value for the worker to compress.
 #[derive(Debug)]
-pub struct CompressionJob {
+pub(super) struct ValueJob {
     pub(crate) id: u64,
     pub(crate) codec: Codec,
     pub(crate) raw: RawValue,
@@ -107,15 +132,6 @@ pub(crate) enum RawValue {
     Pinned(Arc<LargeValue>),
 }
 
-/// The worker's result for one value.
-#[derive(Debug)]
-pub struct CompressionResult {
-    pub(crate) id: u64,
-    /// `None` if compression is not worthwhile.
-    pub(crate) compressed: Option<CompressedValue>,
-    pub(crate) took_ns: u64,
-}
-
 #[derive(Debug)]
 pub(crate) enum CompressedValue {
     Short(Vec<u8>),
@@ -123,18 +139,26 @@ pub(crate) enum CompressedValue {
 }
 
 impl CompressionJob {
-    /// Compresses the value and then releases it. `clock_ns` measures how long it takes.
+    /// Does the work, and then releases its values. `clock_ns` measures how long it takes.
     pub fn run(self, compressor: &mut Compressor, clock_ns: fn() -> u64) -> CompressionResult {
         let start_ns = clock_ns();
+        let output = match self.0 {
+            Job::Value(job) => Output::Value(job.id, job.compress(compressor)),
+            Job::Training(job) => Output::Training(Box::new(job.run())),
+        };
+        CompressionResult { output, took_ns: clock_ns().saturating_sub(start_ns) }
+    }
+}
+
+impl ValueJob {
+    fn compress(&self, compressor: &mut Compressor) -> Option<CompressedValue> {
         let raw = match &self.raw {
             RawValue::Copied(bytes) => &bytes[..],
             RawValue::Pinned(large) => &large[..],
         };
         let mut compressed = Vec::new();
         let is_worthwhile = compressor.compress(self.codec, raw, &mut compressed);
-        let compressed =
-            if is_worthwhile { into_stored(compressed, self.inline_len_max) } else { None };
-        CompressionResult { id: self.id, compressed, took_ns: clock_ns().saturating_sub(start_ns) }
+        if is_worthwhile { into_stored(compressed, self.inline_len_max) } else { None }
     }
 }
 

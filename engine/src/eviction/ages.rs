@@ -8,17 +8,13 @@
 use crate::change::Effects;
 use crate::engine::Engine;
 use crate::limits::{AGE_TICKS_MAX, STEP_ITEMS_MAX};
-use crate::memory::Segment;
+use crate::memory::RecordCursor;
 use crate::stats::Work;
 
 /// Position of the walk over all records.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct AgeWalk {
-    segment: u32,
-    /// Serial of the segment, to notice if it was freed since the last step.
-    serial: u64,
-    /// Offset of the next record in bytes.
-    offset: usize,
+    cursor: RecordCursor,
     /// Whether this walk resets the access fields after a change of policy.
     resets_access: bool,
 }
@@ -40,24 +36,15 @@ impl<E: Effects> Engine<E> {
         let Some(mut walk) = self.age_walk else { return false };
         let mut work = Work::default();
         while work.items < STEP_ITEMS_MAX {
-            if walk.segment as usize >= self.segments.count() {
+            if walk.cursor.position(&self.segments).is_none() {
                 self.age_walk = None;
                 return true;
             }
             // Free segments count too, so that a walk over many of them is bounded.
             work.items += 1;
-            let Segment { serial, .. } = *self.segments.segment(walk.segment);
-            let resumed = walk.offset == 0 || serial == walk.serial;
-            let next = self.segments.records(walk.segment, walk.offset).next();
-            let Some((at, shape)) = next.filter(|_| resumed).map(|it| (it.0, it.1.shape())) else {
-                walk = AgeWalk { segment: walk.segment + 1, serial: 0, offset: 0, ..walk };
-                continue;
-            };
-            // The record may grow into its slack before the next step.
-            (walk.serial, walk.offset) = (serial, walk.offset + self.segments.len_with_slack(at));
-            if shape.is_dead() {
-                // A dead record's access field is part of its free-list link.
-            } else if walk.resets_access {
+            let Some(at) = walk.cursor.advance(&self.segments) else { continue };
+            let shape = self.segments.record(at).shape();
+            if walk.resets_access {
                 self.segments.record_mut(at).set_access(self.policy.reset_value());
             } else if self.policy.lru.age(shape.access()) > AGE_TICKS_MAX {
                 let access = self.policy.lru.access_of_age(AGE_TICKS_MAX);

@@ -42,7 +42,7 @@ impl<E: Effects> Engine<E> {
     pub fn eviction_estimate(&mut self, now_ms: u64) -> Option<EvictionEstimate> {
         let (mut found, mut rng) = (Vec::with_capacity(CUTOFF_SAMPLES), self.rng.clone());
         for _ in 0..CUTOFF_SAMPLES / SAMPLE_RUN {
-            self.index.sample(&mut rng, SAMPLE_RUN, |_, at| {
+            self.index.sample(&mut rng, self.policy.kept_stores(), SAMPLE_RUN, |_, at| {
                 let can_evict = self.policy.can_evict(self.segments.record(at));
                 found.extend(can_evict.then(|| self.estimate_at(at, now_ms)));
             });

@@ -11,7 +11,7 @@ use rand::rngs::SmallRng;
 use crate::change::{Cause, Effects};
 use crate::engine::Engine;
 use crate::error::EngineError;
-use crate::index::Index;
+use crate::index::{Directory, Index};
 use crate::key::KeyHash;
 use crate::limits::{EVICTION_POOL_MAX, EVICTION_SAMPLES, EXACT_ITEMS_MAX, STEP_ITEMS_MAX};
 use crate::memory::{Address, OutOfLine};
@@ -76,7 +76,7 @@ impl<E: Effects> Engine<E> {
 
     /// Whether there are few enough items to compare all of them.
     pub(super) fn is_small_dataset(&self) -> bool {
-        self.index.primary_items() <= EXACT_ITEMS_MAX
+        self.index.count(self.policy.kept_stores(), Directory::len) <= EXACT_ITEMS_MAX
     }
 
     /// Whether segments are too coarse a unit of eviction because most memory is out of line: one
@@ -146,7 +146,7 @@ impl<E: Effects> Engine<E> {
     fn lowest_scored(&mut self) -> Option<Address> {
         let (mut work, mut rng) = (Work::default(), self.rng.clone());
         let (mut lowest_scored, mut ties) = (None, 0);
-        self.index.for_each(|_, at| {
+        self.index.for_each(self.policy.kept_stores(), |_, at| {
             work.items += 1;
             let record = self.segments.record(at);
             if !self.policy.can_evict(record) {
@@ -171,9 +171,10 @@ impl<E: Effects> Engine<E> {
     /// Chooses an item to evict by sampling, like Redis's approximated LRU: refills the eviction
     /// pool and takes its lowest-scored item.
     fn lowest_sampled(&mut self) -> Option<Address> {
+        let kept = self.policy.kept_stores();
         self.sample_into_pool(|index, rng, visit| {
             for _ in 0..2 {
-                index.sample(rng, EVICTION_SAMPLES / 2, &mut *visit);
+                index.sample(rng, kept, EVICTION_SAMPLES / 2, &mut *visit);
             }
         });
         let mut found = self.take_candidate();
@@ -183,7 +184,7 @@ impl<E: Effects> Engine<E> {
             }
             // Items with a TTL may be rare, so look only in slots that have some.
             self.sample_into_pool(|index, rng, visit| {
-                index.sample_with_ttl(rng, STEP_ITEMS_MAX / 2, visit)
+                index.sample_with_ttl(rng, kept, STEP_ITEMS_MAX / 2, visit)
             });
             found = self.take_candidate();
         }

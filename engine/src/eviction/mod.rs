@@ -12,9 +12,11 @@
 //! 5. If nothing evictable is left, the write is rejected.
 //!
 //! An item is *protected* if it must not be evicted: it has no TTL under a `volatile-*` policy, the
-//! policy is `noeviction`, or it is in a replica slot. While there are replica slots, every policy
-//! takes the code paths for protected items, which sample items instead of evacuating whole
-//! segments in order.
+//! policy is `noeviction`, it is in a kept database (`kept.rs`), or it is in a replica slot. While
+//! there are replica slots, every policy takes the code paths for protected items, which sample items
+//! instead of evacuating whole segments in order.
+//!
+//! With a dictionary, values are compressed before any item is evicted (`compress.rs`).
 //!
 //! Items are evicted individually (`items.rs`) under an item limit, or if there are so few that the
 //! lowest-scored one can be found exactly. After `reserve` has succeeded, the operation that it was
@@ -22,8 +24,10 @@
 
 mod ages;
 mod compaction;
+mod compress;
 mod estimate;
 mod items;
+mod kept;
 mod policy;
 mod queues;
 mod victim;
@@ -41,6 +45,7 @@ use crate::change::Effects;
 use crate::engine::Engine;
 use crate::error::EngineError;
 use crate::eviction::victim::SurvivalRule;
+use crate::index::Directory;
 use crate::limits::{RECLAIM_PACE, RESERVE_SHARE, SEGMENT_SHARE, STEP_BYTES_MAX};
 use crate::memory::{
     Address, OutOfLine, Queue, RECORD_ALIGN, RECORD_OVERHEAD_MAX, Record, State, mapping_slack_max,
@@ -147,7 +152,8 @@ impl<E: Effects> Engine<E> {
     /// Whether nothing is left to evict but the collection that the current write is adding to.
     #[inline]
     fn only_growing_collection_left(&self) -> bool {
-        self.policy.growing_collection.is_some() && self.index.primary_items() <= 1
+        self.policy.growing_collection.is_some()
+            && self.index.count(self.policy.kept_stores(), Directory::len) <= 1
     }
 
     /// Estimates the lowest memory limit that avoids evicting a busy collection (a large one
@@ -158,13 +164,8 @@ impl<E: Effects> Engine<E> {
         if busy_bytes == 0 {
             return None;
         }
-        let evictable = match self.policy.kind {
-            Policy::NoEviction => 0,
-            kind if kind.can_evict_all() => self.index.primary_items(),
-            _ => self.index.primary_items_with_ttl(),
-        };
         let others = self.segments.totals().charged_bytes() + self.large.bytes() - busy_bytes;
-        let freed = others as f64 * evictable as f64 / self.index.items().max(1) as f64;
+        let freed = others as f64 * self.evictable_share();
         Some((self.accounted_bytes() + self.reserve_bytes()).saturating_sub(freed as u64))
     }
 
@@ -291,7 +292,8 @@ impl<E: Effects> Engine<E> {
         if value_len <= self.inline_len_max() || value_len > self.limits.value_len_max() {
             return 0;
         }
-        let budget = self.value_budget(self.limits.memory_bytes_max);
+        let budget =
+            self.value_budget(self.limits.memory_bytes_max.saturating_sub(self.kept_bytes()));
         ((pages(value_len) + mapping_slack_max()) as u64).saturating_sub(budget)
     }
 
@@ -325,6 +327,29 @@ impl<E: Effects> Engine<E> {
         }
         self.release_idle(bytes);
         true
+    }
+
+    /// Frees about `bytes` after usage or the reserve has risen by that much, unless they are free.
+    /// Survivors may exceed the limit meanwhile, since the reserve for them is gone.
+    pub(crate) fn make_up_for(&mut self, bytes: u64, now_ms: u64) {
+        let (overdraft, target) = (self.overdraft, self.accounted_bytes().saturating_sub(bytes));
+        self.try_grow_limit(0);
+        self.overdraft += bytes + self.reserve_bytes();
+        self.victim.is_stuck = false;
+        while self.is_below_reserve()
+            && self.accounted_bytes() > target
+            && self.reclaim_step(now_ms)
+        {}
+        self.overdraft = overdraft.max(self.accounted_bytes().saturating_sub(self.ceiling));
+    }
+
+    /// Makes space for a record of `record_len` bytes, if there is free memory. Returns whether it did.
+    fn reserve_without_reclaiming(&mut self, record_len: usize) -> bool {
+        let survivor_reserve = self.evacuation_reserve_bytes();
+        // What is left below the reserve belongs to writes, unless eviction will replace it.
+        (self.can_evict_any() || !self.is_below_reserve())
+            && self.fits(&Reservation { record_len, mapped_len: 0, survivor_reserve })
+            && (self.segments.can_allocate(record_len) || self.segments.open_next(Queue::New))
     }
 
     /// Reclaims memory until usage is within the limit. Even a removal can exceed it: it may shrink
@@ -415,7 +440,8 @@ impl<E: Effects> Engine<E> {
     /// Rejects a value that would not fit even if everything else were evicted, because other
     /// shards have the memory.
     fn reject_if_never_fits(&self, mapped_len: u64) -> Result<(), EngineError> {
-        let budget = self.value_budget(self.limits.memory_bytes_max);
+        let budget =
+            self.value_budget(self.limits.memory_bytes_max.saturating_sub(self.kept_bytes()));
         match mapped_len <= budget + mapping_slack_max() as u64 {
             true => Ok(()),
             false => Err(self.out_of_memory(mapped_len)),
@@ -443,15 +469,12 @@ impl<E: Effects> Engine<E> {
         let too_sparse = totals.charged_bytes() / BEFORE_REJECTION_DEAD_SHARE as u64;
         let reclaimable = totals.dead_bytes().saturating_sub(too_sparse);
         let available = self.limits.memory_bytes_max + self.effects.spare_bytes() + reclaimable;
-        available <= self.accounted_bytes() + self.reserve_bytes()
+        available <= self.accounted_bytes() + self.reserve_bytes() && !self.can_compress()
     }
 
     /// Whether any item may be evicted.
     pub fn can_evict_any(&self) -> bool {
-        let kind = self.policy.kind;
-        self.policy.can_evict_all()
-            || kind.can_evict_all() && self.index.primary_items() > 0
-            || kind != Policy::NoEviction && self.index.primary_items_with_ttl() > 0
+        self.policy.can_evict_all() || self.evictable_items() > 0
     }
 
     /// Whether the item may be evicted: the policy allows it, and it is not in a replica slot.
@@ -584,8 +607,9 @@ impl<E: Effects> Engine<E> {
         self.seal_last()
     }
 
-    /// `reclaim_step` for when some items must not be evicted (`volatile-*`, `noeviction`, replica
-    /// slots). Tries compaction first, then evicting from a whole segment, then evicting one item.
+    /// `reclaim_step` for when some items must not be evicted (`volatile-*`, `noeviction`, kept
+    /// databases, replica slots). Tries compaction first, then evicting from a whole segment, then
+    /// evicting one item.
     fn reclaim_with_protected(&mut self, now_ms: u64) -> bool {
         let (segment_len, totals) = (self.segments.segment_len(), self.segments.totals());
         let dead_max = (2 * segment_len as u64).max(totals.charged_bytes() / PROTECTED_DEAD_SHARE);
@@ -600,9 +624,9 @@ impl<E: Effects> Engine<E> {
                 || self.evict_one(now_ms))
     }
 
-    /// `reclaim_step`, then `reclaim_last_resort`. Returns whether either found anything to do.
+    /// `reclaim_step`, then the last resorts. Returns whether any found something to do.
     fn reclaim_any(&mut self, now_ms: u64) -> bool {
-        self.reclaim_step(now_ms) || self.reclaim_last_resort()
+        self.reclaim_step(now_ms) || self.train_now(now_ms) || self.reclaim_last_resort()
     }
 
     /// The last resort before a write is rejected because all remaining items are protected.
@@ -641,9 +665,7 @@ impl<E: Effects> Engine<E> {
             if self.segments.segment(number).serial > serial || shape.is_dead() {
                 continue;
             }
-            if !shape.is_plain() {
-                self.release_value(at);
-            }
+            self.release_flushed(at);
             self.segments.free_record(at);
         }
         self.counters.longest_step.record_max(work);

@@ -22,9 +22,14 @@ impl<E: Effects> Engine<E> {
         found: Option<Address>,
         len: usize,
     ) -> Queue {
-        if self.policy.has_replica_slots {
-            return self.queue_by_role(hash, len);
+        match self.policy.has_protected_queues {
+            true => self.queue_by_role(hash, found, len),
+            false => self.queue_by_policy(hash, found, len),
         }
+    }
+
+    #[inline(always)]
+    fn queue_by_policy(&mut self, hash: KeyHash, found: Option<Address>, len: usize) -> Queue {
         match self.policy.kind.order() {
             Order::Queues => return self.queue_by_use(hash, found, len),
             Order::Recency => self.segments.stamp(Queue::New, self.policy.lru.now()),
@@ -33,14 +38,22 @@ impl<E: Effects> Engine<E> {
         Queue::New
     }
 
-    /// Chooses the queue for a write on a node with replica slots. Replicated items go to their own
-    /// queue if it has space, because only their primary may evict them.
+    /// Chooses the queue for a write where there are kept databases or replica slots. Their items
+    /// go to their own queues if those have space, because this engine may not evict them.
     #[inline(never)]
-    fn queue_by_role(&mut self, hash: KeyHash, len: usize) -> Queue {
+    fn queue_by_role(&mut self, hash: KeyHash, found: Option<Address>, len: usize) -> Queue {
         let margin = self.index.footprint.growth_max;
-        let is_replica =
-            self.index.is_replica(hash.slot) && self.ensure_space(Queue::Replicas, len, margin);
-        let queue = if is_replica { Queue::Replicas } else { Queue::New };
+        let (queue, margin) = if self.policy.kept_stores().contains(hash.store) {
+            (Queue::Kept, margin + self.survivors_bytes())
+        } else if !self.policy.has_replica_slots {
+            return self.queue_by_policy(hash, found, len);
+        } else if self.index.is_replica(hash.slot) {
+            (Queue::Replicas, margin)
+        } else {
+            (Queue::New, margin)
+        };
+        let has_space = queue != Queue::New && self.ensure_space(queue, len, margin);
+        let queue = if has_space { queue } else { Queue::New };
         if self.policy.kind.order() == Order::Recency {
             self.segments.stamp(queue, self.policy.lru.now());
         }
@@ -73,7 +86,7 @@ impl<E: Effects> Engine<E> {
 
     /// Chooses the queue for a record that is copied out of a segment instead of being evicted.
     /// Under LRU that depends on its age. Falls back to any queue with space; `None` if there is
-    /// none.
+    /// none. A kept record does not, because eviction would meet it again and again.
     pub(super) fn queue_for_survivor(
         &mut self,
         source_queue: Queue,
@@ -81,12 +94,12 @@ impl<E: Effects> Engine<E> {
         len: usize,
     ) -> Option<Queue> {
         let preferred = match self.policy.kind.order() {
-            Order::Recency if self.policy.can_evict_all() => {
+            _ if source_queue.is_reserved() => source_queue,
+            Order::Recency if self.policy.evicts_in_order() => {
                 let segments = self.limits.memory_bytes_max / self.segments.segment_len() as u64;
                 let classes = (segments / SEGMENTS_PER_CLASS).clamp(1, CLASSES_MAX);
                 Queue::ALL[1 + self.policy.lru.class(score, classes) as usize]
             }
-            _ if source_queue == Queue::Replicas => source_queue,
             Order::Queues => source_queue,
             _ => Queue::Survivors,
         };
@@ -94,7 +107,8 @@ impl<E: Effects> Engine<E> {
             return Some(preferred);
         }
         let fits = self.accounted_bytes() + len as u64 <= self.allowed_bytes();
-        let mut others = Queue::ALL.into_iter().rev().filter(|_| fits);
+        let may_take = |queue: &Queue| fits && ![preferred, *queue].contains(&Queue::Kept);
+        let mut others = Queue::ALL.into_iter().rev().filter(may_take);
         others.find(|queue| self.segments.has_space(*queue, len))
     }
 
@@ -113,9 +127,10 @@ impl<E: Effects> Engine<E> {
     #[inline(never)]
     pub(super) fn add_to_ghost(&mut self, hash: KeyHash, len: u64) {
         let (may_grow, items) = (self.has_margin(), self.index.items());
+        let totals = self.segments.totals();
         let (weight, total_weight) = match self.limits.items_max {
             Some(_) => (1, items),
-            None => (len, self.segments.totals().live_bytes),
+            None => (len, totals.live_bytes - totals.live_in(Queue::Kept).0),
         };
         let [key_count, window] = [items, total_weight].map(s3fifo::ghost_share);
         self.policy.ghost.insert(hash, weight, key_count, window, may_grow);
@@ -124,18 +139,22 @@ impl<E: Effects> Engine<E> {
     /// The next eviction candidate under FIFO or S3-FIFO: the oldest live record of the first
     /// non-empty queue in `eviction_rank` order.
     pub(super) fn next_in_queue_order(&mut self, work: &mut Work) -> Option<Address> {
-        let mut queues = Queue::ALL;
-        queues.sort_by_key(|queue| self.eviction_rank(*queue));
-        queues.into_iter().find_map(|queue| {
-            let head = self.segments.oldest_of(queue)?;
+        let (mut heads, mut count) = ([((false, 0), 0); Queue::ALL.len()], 0);
+        for queue in Queue::ALL {
+            if let Some(head) = self.evictable_head(queue) {
+                heads[count] = (self.eviction_rank(queue, head), head);
+                count += 1;
+            }
+        }
+        heads[..count].sort_by_key(|(rank, _)| *rank);
+        heads[..count].iter().find_map(|&(_, head)| {
             let evacuating = self.segments.segment(head).state == State::Evacuating;
             if evacuating { None } else { self.segments.skip_dead(head, work) }
         })
     }
 
-    /// The sort key of a queue: the lowest is evicted from first.
-    fn eviction_rank(&self, queue: Queue) -> (bool, u64) {
-        let Some(head) = self.segments.oldest_of(queue) else { return (true, u64::MAX) };
+    /// The sort key of a queue whose oldest segment is `head`: the lowest is evicted from first.
+    fn eviction_rank(&self, queue: Queue, head: u32) -> (bool, u64) {
         let segment = self.segments.segment(head);
         match self.policy.kind.order() {
             Order::Queues => ((queue == Queue::New) == self.is_main_queue_due(), segment.serial),
@@ -149,9 +168,15 @@ impl<E: Effects> Engine<E> {
         let (bytes, items) = totals.live_in(Queue::New);
         match self.limits.items_max {
             Some(items_max) => {
-                s3fifo::is_main_due(items, self.index.items().saturating_sub(items), items_max)
+                let (unkept, all) = (self.unkept_items(), self.index.items());
+                let capacity = items_max.saturating_sub(all - unkept);
+                s3fifo::is_main_due(items, unkept.saturating_sub(items), capacity)
             }
-            None => s3fifo::is_main_due(bytes, totals.live_bytes - bytes, totals.live_bytes),
+            None => {
+                let kept = self.policy.kept_stores().iter().map(|it| totals.live_bytes_of(it));
+                let capacity = totals.live_bytes - kept.sum::<u64>();
+                s3fifo::is_main_due(bytes, capacity.saturating_sub(bytes), capacity)
+            }
         }
     }
 }

@@ -9,6 +9,7 @@ use rand::Rng;
 
 use crate::change::Effects;
 use crate::engine::Engine;
+use crate::eviction::compress::CompressionPass;
 use crate::eviction::policy::Order;
 use crate::limits::{
     CUTOFF_SAMPLES, DUE_SAMPLES_MAX, VICTIM_CANDIDATES_MAX, VICTIM_SAMPLES_MAX,
@@ -44,6 +45,8 @@ pub(super) enum SurvivalRule {
 pub(crate) struct Victim {
     /// Stays in state `Evacuating` until all of its records are dead or copied.
     pub(super) evacuating: Option<(u32, SurvivalRule)>,
+    /// Set if the latest evacuation compresses values.
+    pub(super) compression: Option<CompressionPass>,
     /// Segment number at which the next search begins.
     hand: usize,
     /// A survivor did not fit, so another attempt now would fail too.
@@ -82,12 +85,21 @@ impl<E: Effects> Engine<E> {
         let can_evict_all = self.policy.can_evict_all();
         match self.policy.kind.order() {
             Order::Recency if can_evict_all => self.choose_lru(),
-            Order::Random if can_evict_all => {
-                let number = candidates[self.rng.random_range(0..candidates.len())];
-                self.evacuate(number, SurvivalRule::EvictUpTo(u64::MAX))
+            Order::Recency if self.policy.evicts_in_order() => {
+                self.choose_lru() || self.choose_sampled(candidates, most_dead)
             }
+            Order::Random if self.policy.evicts_in_order() => self.choose_random(candidates),
             _ => self.choose_sampled(candidates, most_dead),
         }
+    }
+
+    fn choose_random(&mut self, mut candidates: Vec<u32>) -> bool {
+        candidates.retain(|number| !self.has_only_kept_records(*number));
+        if candidates.is_empty() {
+            return false;
+        }
+        let number = candidates[self.rng.random_range(0..candidates.len())];
+        self.evacuate(number, SurvivalRule::EvictUpTo(u64::MAX))
     }
 
     /// Chooses the least recently used segment.
@@ -95,7 +107,7 @@ impl<E: Effects> Engine<E> {
     /// On a recorded trace, the miss ratio is then 0.008 above that of exact LRU; choosing the
     /// segment that frees the most memory makes it 0.017.
     fn choose_lru(&mut self) -> bool {
-        let heads = Queue::ALL.into_iter().filter_map(|queue| self.segments.oldest_of(queue));
+        let heads = Queue::ALL.into_iter().filter_map(|queue| self.evictable_head(queue));
         let is_eligible = |number: &u32| {
             let segment = self.segments.segment(*number);
             // A segment of survivors may take long to fill. It must be evictable while half full,
@@ -112,6 +124,11 @@ impl<E: Effects> Engine<E> {
         let mut work = Work::default();
         let mut estimate = self.estimate(number, DUE_SAMPLES_MAX, &mut work);
         self.counters.longest_step.record_max(work);
+        // Records that became kept here must move once, which frees nothing. A write must not wait
+        // for all of them.
+        if !self.policy.can_evict_all() && estimate.scores.is_empty() && self.rng.random() {
+            return false;
+        }
         self.policy.lru.set_horizon(segment.mean_access_tick());
         let cutoff = estimate.cutoff_for(segment.newest, LRU_RECLAIM_SHARE);
         self.evacuate(number, SurvivalRule::EvictUpTo(cutoff))
@@ -123,11 +140,11 @@ impl<E: Effects> Engine<E> {
         let mut work = Work::default();
         let cutoff = self.cutoff(&mut work);
         // Compare the oldest segments, some others at random, and the one with the most dead bytes.
-        // Segments of the replica queue have little to evict, unless their slots have been
-        // promoted.
+        // Segments of protected queues have little to evict, unless their items have lost their
+        // protection.
         shortlist.sort_unstable_by_key(|number| {
             let segment = self.segments.segment(*number);
-            (segment.queue == Queue::Replicas, segment.serial)
+            (segment.queue.is_protected(), segment.serial)
         });
         let others = shortlist.split_off(shortlist.len().min(VICTIM_SHORTLIST_MAX / 2));
         for _ in 1..VICTIM_SHORTLIST_MAX / 2 {
@@ -138,13 +155,13 @@ impl<E: Effects> Engine<E> {
         let estimates = shortlist.into_iter();
         let estimates =
             estimates.map(|sample| self.estimate(sample, VICTIM_SAMPLES_MAX, &mut work));
-        // With replica slots, a segment that is mostly evictable qualifies regardless of scores.
-        let (can_evict_all, has_replica_slots) =
-            (self.policy.can_evict_all(), self.policy.has_replica_slots);
+        // Beside protected queues, a segment that is mostly evictable qualifies regardless of scores.
+        let (can_evict_all, has_protected_queues) =
+            (self.policy.can_evict_all(), self.policy.has_protected_queues);
         let worthwhile = |sample: &ReclaimEstimate| {
             can_evict_all
                 || sample.reclaimable_bytes(cutoff) * SAMPLED_SHARE >= sample.used
-                || has_replica_slots && sample.reclaimable_bytes(u64::MAX) * 2 >= sample.used
+                || has_protected_queues && sample.reclaimable_bytes(u64::MAX) * 2 >= sample.used
         };
         let best =
             estimates.filter(worthwhile).max_by_key(|estimate| estimate.reclaimable_bytes(cutoff));
@@ -184,6 +201,7 @@ impl<E: Effects> Engine<E> {
     pub(super) fn evacuate(&mut self, number: u32, rule: SurvivalRule) -> bool {
         debug_assert!(!self.victim.is_active(), "only one segment is evacuated at a time");
         self.policy.is_full = true;
+        self.victim.compression = None;
         self.segments.start_evacuation(number);
         (self.victim.evacuating, self.victim.is_stuck) = (Some((number, rule)), false);
         true
@@ -198,7 +216,7 @@ impl<E: Effects> Engine<E> {
     }
 
     /// Whether there is enough free memory to copy a segment's non-evictable items out of it.
-    fn survivors_fit(&self) -> bool {
+    pub(super) fn survivors_fit(&self) -> bool {
         let fits = self.accounted_bytes() + self.survivors_bytes() <= self.allowed_bytes();
         self.policy.can_evict_all() || fits && !self.victim.is_stuck
     }
@@ -213,7 +231,7 @@ impl<E: Effects> Engine<E> {
         // The segment at the head of a scanned queue will soon be free anyway.
         let is_walked = |number: u32| {
             let queue = self.segments.segment(number).queue;
-            self.policy.walks_queues() && self.segments.oldest_of(queue) == Some(number)
+            self.policy.walks_queues() && self.evictable_head(queue) == Some(number)
         };
         let numbers = (hand..count).chain(0..hand.min(count)).map(|number| number as u32);
         let sealed = numbers.filter(|number| {
@@ -238,7 +256,7 @@ impl<E: Effects> Engine<E> {
         let mut scores = Vec::with_capacity(CUTOFF_SAMPLES + SAMPLE_RUN);
         for _ in 0..CUTOFF_SAMPLES / SAMPLE_RUN {
             let (segments, policy) = (&self.segments, &self.policy);
-            self.index.sample(&mut self.rng, SAMPLE_RUN, |_, at| {
+            self.index.sample(&mut self.rng, policy.kept_stores(), SAMPLE_RUN, |_, at| {
                 work.items += 1;
                 let record = segments.record(at);
                 scores.extend(policy.can_evict(record).then(|| policy.score(record)));

@@ -10,7 +10,7 @@ use crate::eviction::policy::Order;
 use crate::eviction::victim::SurvivalRule;
 use crate::key::KeyHash;
 use crate::limits::{PREFETCH_WALK_ITEMS_MIN, STEP_BYTES_MAX, STEP_ITEMS_MAX};
-use crate::memory::{Address, Queue, Segment, Shape};
+use crate::memory::{Address, Queue, Shape};
 use crate::stats::Work;
 
 /// Steps that may pass without an eviction before some other item is evicted instead.
@@ -49,13 +49,26 @@ impl<E: Effects> Engine<E> {
     /// records, from the segment being evacuated or from the head of a FIFO queue. Returns whether
     /// there were any.
     pub(crate) fn walk(&mut self, scan_bytes: usize, now_ms: u64) -> bool {
+        if self.policy.can_evict_all() && !self.has_dictionary() {
+            return self.walk_records::<true>(scan_bytes, now_ms);
+        }
+        let has_records = self.victim.is_active()
+            || self.start_compressing()
+            || self.policy.walks_queues() && !self.victim.is_stuck && self.can_evict_any();
+        has_records && self.walk_records::<false>(scan_bytes, now_ms)
+    }
+
+    /// With `SIMPLE`, no item is protected and none is compressed.
+    #[inline(always)]
+    fn walk_records<const SIMPLE: bool>(&mut self, scan_bytes: usize, now_ms: u64) -> bool {
         let (mut work, mut scanned) = (Work::default(), 0);
         let mut is_retiring = self.large.is_retiring();
         while scanned < scan_bytes && is_within_step_budget(&work) && !is_retiring {
             let Some((at, rule)) = self.next_to_walk(&mut work) else { break };
             let shape = self.segments.record(at).shape();
             scanned += shape.len();
-            if self.evacuate_record(at, shape, rule, &mut work, now_ms) == WalkOutcome::Blocked {
+            let outcome = self.evacuate_record::<SIMPLE>(at, shape, rule, &mut work, now_ms);
+            if outcome == WalkOutcome::Blocked {
                 self.abort_evacuation();
                 break;
             }
@@ -72,8 +85,8 @@ impl<E: Effects> Engine<E> {
             while is_within_step_budget(&work) && outcome != Some(WalkOutcome::Removed) {
                 let Some(at) = self.next_in_queue_order(&mut work) else { break };
                 let shape = self.segments.record(at).shape();
-                outcome =
-                    Some(self.evacuate_record(at, shape, SurvivalRule::ByUses, &mut work, now_ms));
+                let rule = SurvivalRule::ByUses;
+                outcome = Some(self.evacuate_record::<false>(at, shape, rule, &mut work, now_ms));
             }
             self.counters.longest_step.record_max(work);
             if outcome == Some(WalkOutcome::Removed) || is_within_step_budget(&work) {
@@ -105,7 +118,7 @@ impl<E: Effects> Engine<E> {
 
     /// Evicts, copies or discards the live record at the front of its segment.
     #[inline(always)]
-    fn evacuate_record(
+    fn evacuate_record<const SIMPLE: bool>(
         &mut self,
         at: Address,
         shape: Shape,
@@ -114,10 +127,10 @@ impl<E: Effects> Engine<E> {
         now_ms: u64,
     ) -> WalkOutcome {
         let (len, record, hash) = (shape.len(), self.segments.record(at), self.hash_at(at));
-        let is_primary = !(self.policy.has_replica_slots && self.index.is_replica(hash.slot));
+        let is_primary = SIMPLE || !(self.policy.has_replica_slots && self.is_replica(hash.slot));
         let expired = is_primary && record.is_expired(now_ms);
-        let (can_evict, score) =
-            (is_primary && self.policy.is_evictable(record), self.policy.score(record));
+        let can_evict = SIMPLE || is_primary && self.policy.is_evictable(record);
+        let score = self.policy.score(record);
         let (number, offset) = self.segments.locate(at);
         let queue = self.segments.segment(number).queue;
         // The record ends up dead here in every case, because a survivor is accounted at its new
@@ -132,16 +145,28 @@ impl<E: Effects> Engine<E> {
         let access = match rule {
             _ if expired => None,
             SurvivalRule::KeepAll => Some(shape.access()),
-            SurvivalRule::EvictUpTo(cutoff) => {
-                (!can_evict || score > cutoff).then_some(shape.access())
-            }
+            _ if !can_evict => Some(shape.access()),
+            SurvivalRule::EvictUpTo(cutoff) => (score > cutoff).then_some(shape.access()),
             SurvivalRule::ByUses => self.policy.reinserted(shape.access(), queue == Queue::New),
         };
-        if let Some(access) = access
-            && self.copy_out(at, hash, rule, is_primary, (access, score))
-        {
-            work.bytes += len;
-            return WalkOutcome::Copied;
+        if let Some(access) = access {
+            let is_kept = !SIMPLE && self.policy.kept_stores().contains(hash.store);
+            let compresses = !SIMPLE && rule == SurvivalRule::KeepAll && !is_kept;
+            let compressed = if is_primary { Queue::Compressed } else { Queue::CompressedReplicas };
+            if compresses && self.compress_out((hash, at), compressed, score, work) {
+                return WalkOutcome::Copied;
+            }
+            let source_queue = match queue {
+                _ if is_kept => Queue::Kept,
+                _ if queue.is_compressed() => compressed,
+                _ if !is_primary => Queue::Replicas,
+                _ if rule == SurvivalRule::ByUses || queue.is_reserved() => Queue::Survivors,
+                _ => queue,
+            };
+            if self.copy_out((hash, at), source_queue, access, score) {
+                work.bytes += len;
+                return WalkOutcome::Copied;
+            }
         }
         if !expired && !can_evict {
             self.segments.set_front(number, offset);
@@ -166,33 +191,37 @@ impl<E: Effects> Engine<E> {
     #[inline(never)]
     fn copy_out(
         &mut self,
-        at: Address,
-        hash: KeyHash,
-        rule: SurvivalRule,
-        is_primary: bool,
-        (access, score): (u32, u64),
+        (hash, at): (KeyHash, Address),
+        source_queue: Queue,
+        access: u32,
+        score: u64,
     ) -> bool {
         let len = self.segments.record(at).shape().len();
-        let Segment { queue, origin_serial, .. } =
-            *self.segments.segment(self.segments.locate(at).0);
-        let source_queue = match rule {
-            _ if !is_primary => Queue::Replicas,
-            SurvivalRule::ByUses => Queue::Survivors,
-            _ if queue == Queue::Replicas => Queue::Survivors,
-            _ => queue,
-        };
-        let Some(queue) = self.queue_for_survivor(source_queue, score, len) else { return false };
+        let Some(to) = self.append_survivor(at, source_queue, score, len) else { return false };
+        self.segments.copy(at, to, len);
+        self.segments.record_mut(to).set_access(access);
+        self.update_references(hash, at, to);
+        true
+    }
+
+    /// Allocates `len` bytes for the survivor at `at`, in a segment that then reflects its age.
+    #[inline]
+    pub(super) fn append_survivor(
+        &mut self,
+        at: Address,
+        source_queue: Queue,
+        score: u64,
+        len: usize,
+    ) -> Option<Address> {
+        let origin_serial = self.segments.segment(self.segments.locate(at).0).origin_serial;
+        let queue = self.queue_for_survivor(source_queue, score, len)?;
         match self.policy.kind.order() {
             Order::Recency => self.segments.stamp(queue, score),
             Order::Insertion => self.segments.inherit_origin(queue, origin_serial),
             _ => {}
         }
-        let to = self.segments.append(queue, len);
-        self.segments.copy(at, to, len);
-        self.segments.record_mut(to).set_access(access);
-        self.update_references(hash, at, to);
         self.counters.copied_bytes += len as u64;
-        true
+        Some(self.segments.append(queue, self.segments.record(at).shape().store(), len))
     }
 
     /// Spares the collection that the current write is adding to, which must not be evicted to free
@@ -213,7 +242,7 @@ impl<E: Effects> Engine<E> {
         if order == Order::Recency {
             self.segments.stamp(queue, self.policy.lru.now());
         }
-        let to = self.segments.append(queue, len);
+        let to = self.segments.append(queue, hash.store, len);
         self.segments.copy(at, to, len);
         self.update_references(hash, at, to);
         true

@@ -3,7 +3,7 @@
 //! Under LRU, a read hits if the cache can fit everything accessed since the key's last access: its
 //! *reuse distance*. The engine measures that for a sample of the keys, which it keeps tracking
 //! after they are evicted (SHARDS: Waldspurger et al., FAST '15). Deleted and expired keys miss at
-//! any size.
+//! any size. Kept databases hit at any size, and their memory adds to every other key's distance.
 //!
 //! | module | purpose |
 //! |---|---|
@@ -28,6 +28,7 @@ use stack::{Size, Stack};
 
 use crate::change::{Cause, Effects};
 use crate::engine::Engine;
+use crate::index::Directory;
 use crate::key::{Key, KeyHash};
 use crate::memory::Address;
 use crate::stats::Stats;
@@ -137,6 +138,7 @@ impl<E: Effects> Engine<E> {
     pub fn hit_ratio_curves(&mut self) -> HitRatioCurves {
         self.reuse_tracker.count_reads(&self.counters);
         let Stats { live_bytes, index_bytes, large_bytes, items, replica_items, .. } = self.stats();
+        let working_set = self.reuse_tracker.stack.total().plus(self.kept_size());
         let ReuseTracker { reads, stack, by_bytes, by_items, prefixes, .. } = &self.reuse_tracker;
         HitRatioCurves {
             reads: reads.all(),
@@ -146,10 +148,20 @@ impl<E: Effects> Engine<E> {
             bytes: live_bytes + index_bytes + large_bytes,
             items,
             replica_items,
-            working_set_bytes: stack.total().bytes,
-            working_set_items: stack.total().items,
+            working_set_bytes: working_set.bytes,
+            working_set_items: working_set.items,
             prefixes: prefixes.report(stack, &self.biggest_items(0).collect::<Vec<_>>()),
         }
+    }
+
+    /// The items of the kept databases, excluding replica slots.
+    fn kept_size(&self) -> Size {
+        let size_of_store = |store| {
+            let items = self.index.directory(store).map_or(0, Directory::len);
+            let share = items as f64 / self.index.items_in(store).max(1) as f64;
+            Size { items, bytes: (self.store_bytes(store) as f64 * share) as u64 }
+        };
+        self.policy.kept_stores().iter().map(size_of_store).fold(Size::default(), Size::plus)
     }
 
     /// Records a write or other non-read access for the hit-ratio curves, if the key is sampled.
@@ -165,19 +177,21 @@ impl<E: Effects> Engine<E> {
     #[cold]
     #[inline(never)]
     fn track_sampled(&mut self, hash: KeyHash, key: &[u8], is_read: bool, now_ms: u64) {
-        if self.is_replica(hash.slot) {
+        if self.is_replica(hash.slot) || self.policy.kept_stores().contains(hash.store) {
             return;
         }
+        let kept = self.kept_size();
         let bytes = self.find_live_by_hash(hash, now_ms).map(|at| self.bytes_at(at));
         let ReuseTracker { stack, by_bytes, by_items, prefixes, .. } = &mut self.reuse_tracker;
         if is_read {
             let is_hit = bytes.is_some();
-            let distance = stack.distance(hash, is_hit, now_ms).or_else(|| {
-                // The key was inserted untracked, for example from disk. All that is known is that
-                // the current size was enough.
-                let bytes = self.segments.totals().live_bytes + self.large.bytes();
-                is_hit.then(|| Size { items: self.index.primary_items(), bytes })
-            });
+            let distance =
+                stack.distance(hash, is_hit, now_ms).map(|it| it.plus(kept)).or_else(|| {
+                    // The key was inserted untracked, for example from disk. All that is known is that
+                    // the current size was enough.
+                    let bytes = self.segments.totals().live_bytes + self.large.bytes();
+                    is_hit.then(|| Size { items: self.index.primary_items(), bytes })
+                });
             by_bytes.add(distance.map(|it| it.bytes), is_hit, stack.weight());
             by_items.add(distance.map(|it| it.items), is_hit, stack.weight());
         }
@@ -212,6 +226,7 @@ impl<E: Effects> Engine<E> {
             self.reuse_tracker.prefixes.count(key, is_hit, weight as f32);
         }
         self.hot_keys.sample(hash, key, now_ms);
+        self.expand_if_hot(hash, weight, now_ms);
     }
 
     /// Tracks the removal of the item at `at`, even while tracking is paused.

@@ -30,6 +30,7 @@ use rand::rngs::SmallRng;
 use table::Table;
 pub(crate) use tree::{Footprint, Tree};
 
+use crate::databases::DatabaseSet;
 use crate::key::KeyHash;
 use crate::limits::{DATABASES_MAX, STEP_ITEMS_MAX, STEP_TABLES_MAX};
 use crate::memory::{Address, prefetch};
@@ -87,6 +88,21 @@ impl Index {
     /// Number of items in all databases, excluding replica slots.
     pub(crate) fn primary_items(&self) -> u64 {
         self.stores.iter().flatten().map(|directory| directory.len()).sum()
+    }
+
+    /// Number of items in a store, including replica slots.
+    pub(crate) fn items_in(&self, store: u8) -> u64 {
+        self.directory(store).map_or(0, Directory::len_with_replicas)
+    }
+
+    /// The sum of `count` over all stores but the `skipped` ones.
+    pub(crate) fn count(&self, skipped: DatabaseSet, count: impl Fn(&Directory) -> u64) -> u64 {
+        self.directories(skipped).map(|(_, directory)| count(directory)).sum()
+    }
+
+    fn directories(&self, skipped: DatabaseSet) -> impl Iterator<Item = (u8, &Directory)> {
+        let all = (0..).zip(&self.stores).filter_map(|(store, it)| Some((store, it.as_deref()?)));
+        all.filter(move |(store, _)| !skipped.contains(*store))
     }
 
     /// Number of items in all databases.
@@ -254,19 +270,18 @@ impl Index {
     }
 
     /// Visits up to `count` neighbouring items, starting at a random one. Like all sampling, it
-    /// excludes replica slots.
+    /// excludes replica slots and the `skipped` stores.
     ///
     /// Including neighbouring slots keeps the miss ratio of LRU with 1,375 items 0.0007 above that
     /// of exact LRU instead of 0.0098.
     pub(crate) fn sample(
         &self,
         rng: &mut SmallRng,
+        skipped: DatabaseSet,
         count: usize,
         mut visit: impl FnMut(KeyHash, Address),
     ) {
-        if let Some((store, directory, _)) =
-            self.any_store(rng, self.primary_items(), Directory::len)
-        {
+        if let Some((store, directory, _)) = self.any_store(rng, skipped, Directory::len) {
             directory.sample(rng, count, |slot, entry| {
                 visit(hash_of(store, slot, entry), entry.address())
             });
@@ -277,10 +292,11 @@ impl Index {
     pub(crate) fn sample_with_ttl(
         &self,
         rng: &mut SmallRng,
+        skipped: DatabaseSet,
         count: usize,
         visit: &mut dyn FnMut(KeyHash, Address),
     ) {
-        let found = self.any_store(rng, self.primary_items_with_ttl(), Directory::ttl_items);
+        let found = self.any_store(rng, skipped, Directory::ttl_items);
         let Some((store, directory, at)) = found else { return };
         let slot = directory.slot_of_ttl_item(at);
         directory.sample_slot(rng, slot, count, |entry| {
@@ -288,33 +304,32 @@ impl Index {
         });
     }
 
-    /// Picks one of `all` items uniformly at random, where `count` gives the items per database.
+    /// Picks an item uniformly at random, where `count` gives the items per database.
     /// Returns the item's store (physical database), its directory and the item's rank within it.
     fn any_store(
         &self,
         rng: &mut SmallRng,
-        all: u64,
+        skipped: DatabaseSet,
         count: impl Fn(&Directory) -> u64,
     ) -> Option<(u8, &Directory, u64)> {
+        let all = self.count(skipped, &count);
         let mut at = if all == 0 { return None } else { rng.random_range(0..all) };
-        for (store, directory) in self.stores.iter().enumerate() {
-            let Some(directory) = directory else { continue };
+        for (store, directory) in self.directories(skipped) {
             match at.checked_sub(count(directory)) {
                 Some(rest) => at = rest,
-                None => return Some((store as u8, directory, at)),
+                None => return Some((store, directory, at)),
             }
         }
         None
     }
 
-    /// Visits every item of the primary slots. Only for small indexes.
-    pub(crate) fn for_each(&self, mut visit: impl FnMut(KeyHash, Address)) {
-        for (store, directory) in self.stores.iter().enumerate() {
-            let Some(directory) = directory else { continue };
+    /// Visits every item of the primary slots, except in the `skipped` stores. Only for few items.
+    pub(crate) fn for_each(&self, skipped: DatabaseSet, mut visit: impl FnMut(KeyHash, Address)) {
+        for (store, directory) in self.directories(skipped) {
             for slot in directory.slots(0) {
                 let tables = directory.tree(slot).into_iter().flat_map(|tree| tree.leaves(0));
                 let entries = tables.flat_map(|(table, _)| table.iter());
-                entries.for_each(|entry| visit(hash_of(store as u8, slot, entry), entry.address()));
+                entries.for_each(|entry| visit(hash_of(store, slot, entry), entry.address()));
             }
         }
     }

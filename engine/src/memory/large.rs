@@ -15,7 +15,7 @@ use rand::rngs::SmallRng;
 use velodrome_collections::Collection;
 
 use crate::error::EngineError;
-use crate::limits::{DISCARDED_COLLECTIONS_MAX, GROWTH_SHARE, STEP_BYTES_MAX};
+use crate::limits::{DATABASES_MAX, DISCARDED_COLLECTIONS_MAX, GROWTH_SHARE, STEP_BYTES_MAX};
 use crate::memory::busy::{BusyBytes, BusyMark};
 use crate::memory::defragment::Pass;
 use crate::memory::mapping::{Mapping, page_len};
@@ -273,13 +273,25 @@ struct Entry {
     value: Option<OutOfLine>,
     /// Address of the record.
     at: Address,
+    /// The record's store, and how much of `bytes_by_store` is this value's.
+    store: u8,
+    counted_bytes: u64,
     busy: BusyMark,
+}
+
+/// Counts `bytes` for a value of `store`, in place of what was `counted` for it.
+#[inline]
+fn recount(by_store: &mut [u64; DATABASES_MAX], (store, counted): (u8, &mut u64), bytes: u64) {
+    let sum = &mut by_store[usize::from(store) % DATABASES_MAX];
+    *sum = *sum + bytes - core::mem::replace(counted, bytes);
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct LargeValues {
     stored: Vec<Entry>,
     free: BTreeSet<u32>,
+    /// Memory of the stored values.
+    bytes_by_store: [u64; DATABASES_MAX],
     busy: BusyBytes,
     pub(super) defragmentation: Option<Box<Pass>>,
     /// The part of `bytes` used by collections, stored or retired.
@@ -311,6 +323,11 @@ impl LargeValues {
     #[inline]
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes
+    }
+
+    /// Memory of a store's values.
+    pub(crate) fn bytes_of(&self, store: u8) -> u64 {
+        self.bytes_by_store[usize::from(store)]
     }
 
     pub(crate) fn codec_bytes(&self) -> u64 {
@@ -361,8 +378,9 @@ impl LargeValues {
 
     /// Stores a value and returns its number. The caller writes the record and then calls
     /// `set_record_address`.
-    pub(crate) fn insert(&mut self, value: OutOfLine) -> u32 {
-        self.bytes += value.memory();
+    pub(crate) fn insert(&mut self, store: u8, value: OutOfLine) -> u32 {
+        let bytes = value.memory();
+        self.bytes += bytes;
         match &value {
             OutOfLine::Value(value) => _ = value.owners.fetch_add(1, Ordering::Relaxed),
             OutOfLine::Collection(collection) => {
@@ -371,10 +389,13 @@ impl LargeValues {
             }
         }
         let number = self.free.pop_first().unwrap_or_else(|| {
-            self.stored.push(Entry { value: None, at: Address(0), busy: BusyMark::NONE });
+            let (at, busy) = (Address(0), BusyMark::NONE);
+            self.stored.push(Entry { value: None, at, store, counted_bytes: 0, busy });
             (self.stored.len() - 1) as u32
         });
-        self.stored[number as usize].value = Some(value);
+        let entry = &mut self.stored[number as usize];
+        (entry.value, entry.store) = (Some(value), store);
+        recount(&mut self.bytes_by_store, (store, &mut entry.counted_bytes), bytes);
         number
     }
 
@@ -385,7 +406,7 @@ impl LargeValues {
 
     /// Edits a collection, copy-on-write: other handles keep the old contents.
     pub(crate) fn edit(&mut self, number: u32, edits: &[u8], now_ms: u64) -> Option<&Collection> {
-        let Entry { value, busy, .. } = &mut self.stored[number as usize];
+        let Entry { value, busy, store, counted_bytes, .. } = &mut self.stored[number as usize];
         let Some(OutOfLine::Collection(collection)) = value else { return None };
         let collection = Arc::make_mut(collection);
         let before = collection.memory();
@@ -396,6 +417,7 @@ impl LargeValues {
         self.churn_bytes += before.abs_diff(after);
         self.busy.remove(busy, before);
         *busy = self.busy.add(after, now_ms);
+        recount(&mut self.bytes_by_store, (*store, counted_bytes), after);
         Some(collection)
     }
 
@@ -405,9 +427,8 @@ impl LargeValues {
         number: u32,
         len: usize,
     ) -> Result<&mut [u8], EngineError> {
-        let Some(OutOfLine::Value(value)) = &mut self.stored[number as usize].value else {
-            unreachable!("only strings are patched")
-        };
+        let Entry { value, store, counted_bytes, .. } = &mut self.stored[number as usize];
+        let Some(OutOfLine::Value(value)) = value else { unreachable!("only strings are patched") };
         let before = value.mapped_len() as u64;
         if Arc::strong_count(value) > 1 {
             let copy =
@@ -422,6 +443,7 @@ impl LargeValues {
         // The copy has room, so a failure leaves everything as it was.
         value.grow(len)?;
         self.bytes = self.bytes - before + value.mapped_len() as u64;
+        recount(&mut self.bytes_by_store, (*store, counted_bytes), value.mapped_len() as u64);
         Ok(value.bytes_mut())
     }
 
@@ -468,6 +490,7 @@ impl LargeValues {
         let stored = &mut self.stored[number as usize];
         let value = stored.value.take().expect("a value is taken only once");
         self.bytes -= value.memory();
+        recount(&mut self.bytes_by_store, (stored.store, &mut stored.counted_bytes), 0);
         match &value {
             OutOfLine::Value(value) => _ = value.owners.fetch_sub(1, Ordering::Relaxed),
             OutOfLine::Collection(collection) => {
@@ -482,7 +505,9 @@ impl LargeValues {
     /// Removes a value. Its memory is freed incrementally.
     pub(crate) fn retire(&mut self, number: u32) {
         self.free.insert(number);
-        match self.stored[number as usize].value.take() {
+        let entry = &mut self.stored[number as usize];
+        recount(&mut self.bytes_by_store, (entry.store, &mut entry.counted_bytes), 0);
+        match entry.value.take() {
             None => {}
             Some(OutOfLine::Value(value)) if Arc::strong_count(&value) == 1 => {
                 self.retired.push_back(value);
@@ -691,7 +716,7 @@ mod tests {
     #[test]
     fn retired_memory_is_accounted_until_it_is_freed() {
         let mut values = LargeValues::default();
-        let number = values.insert(OutOfLine::Value(Arc::new(copied(1 << 20))));
+        let number = values.insert(0, OutOfLine::Value(Arc::new(copied(1 << 20))));
         assert_eq!(values.bytes(), 1 << 20);
         values.retire(number);
         let mut steps = 0;
@@ -706,7 +731,7 @@ mod tests {
     fn a_pinned_value_is_freed_after_its_last_handle() {
         let mut values = LargeValues::default();
         let pin = Arc::new(copied(200_000));
-        let number = values.insert(OutOfLine::Value(Arc::clone(&pin)));
+        let number = values.insert(0, OutOfLine::Value(Arc::clone(&pin)));
         values.retire(number);
         assert_eq!((values.bytes(), values.free_step()), (0, 0));
         assert_eq!(values.pinned_bytes(), pages(200_000) as u64, "counted as pinned");

@@ -7,7 +7,8 @@ use crate::memory::{Queue, Segment};
 /// One segment, or several consecutive ones of the same queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SegmentUse {
-    /// The segment's queue: `new`, `survivors`, `cooler`, `cold` or `copies` (replica slots).
+    /// The segment's queue: `new`, `survivors`, `cooler`, `cold`, `copies` (replica slots), `kept`
+    /// or `compressed`.
     pub kind: &'static str,
     /// Its length.
     pub bytes: u64,
@@ -45,7 +46,9 @@ fn kind(queue: Queue) -> &'static str {
         Queue::Survivors => "survivors",
         Queue::Cooler => "cooler",
         Queue::Cold => "cold",
-        Queue::Replicas => "copies",
+        Queue::Replicas | Queue::CompressedReplicas => "copies",
+        Queue::Kept => "kept",
+        Queue::Compressed => "compressed",
     }
 }
 

@@ -5,6 +5,8 @@
 //! and their records refer to them.
 
 mod busy;
+mod by_database;
+mod cursor;
 mod defragment;
 mod free_records;
 mod large;
@@ -15,6 +17,7 @@ mod page_sizes;
 mod record;
 mod segments;
 
+pub(crate) use cursor::RecordCursor;
 pub use defragment::{HeapMap, HeapPage, HeapUsage};
 pub use large::{LargeRequest, LargeValue};
 pub(crate) use large::{LargeValues, OutOfLine, is_value_of, mapping_slack_max, pages};

@@ -197,6 +197,11 @@ impl Shape {
         Self(others | (value_len as u64) << VALUE_LEN_SHIFT)
     }
 
+    /// This shape for another inline value, which may be compressed.
+    pub(crate) fn with_inline_value(self, value_len: usize, compressed: bool) -> Self {
+        Self(self.0 & !COMPRESSED).with_value_len(value_len).with_value(false, compressed)
+    }
+
     /// This shape for a value that is large, compressed, or both.
     #[inline]
     pub(crate) fn with_value(self, large: bool, compressed: bool) -> Self {
@@ -432,6 +437,11 @@ impl<'a> Record<'a> {
         (raw_len, u32::from_le_bytes(*len) as usize)
     }
 
+    /// The number of the dictionary with which its value is compressed.
+    pub(crate) fn dictionary(self) -> Option<usize> {
+        self.shape().is_compressed().then(|| Prefix::read(self.value()).dictionary())?
+    }
+
     #[inline]
     pub(crate) fn is_expired(self, now_ms: u64) -> bool {
         self.expires_at_ms().is_some_and(|expires_at_ms| expires_at_ms.get() <= now_ms)
@@ -453,6 +463,18 @@ pub(crate) fn copy_changed(
     let content = from + old.key_offset()..from + old.value_offset() + old.value_len();
     bytes.copy_within(content, to + new.key_offset());
     write_header(&mut bytes[to..], version, new, scheduled_expiry, (client_flags, tag));
+}
+
+/// Copies the record at `from` to `to` with another inline value, for which it gets `shape`.
+pub(super) fn copy_with_value(
+    bytes: &mut [u8],
+    (from, to): (usize, usize),
+    shape: Shape,
+    value: &[u8],
+) {
+    bytes.copy_within(from..from + shape.value_offset(), to);
+    bytes[to + shape.value_offset()..][..shape.value_len()].copy_from_slice(value);
+    RecordMut { bytes: &mut bytes[to..] }.set_shape(shape.0);
 }
 
 /// A record that can be changed in place.
@@ -517,8 +539,12 @@ impl RecordMut<'_> {
         self.bytes[end - LARGE_NUMBER_LEN..end].copy_from_slice(&number.to_le_bytes());
     }
 
-    pub(super) fn set_dead(&mut self) {
-        self.set_shape(self.shape().0 | DEAD);
+    /// Marks the record as dead, and returns its store.
+    #[inline]
+    pub(super) fn set_dead(&mut self) -> u8 {
+        let shape = self.shape();
+        self.set_shape(shape.0 | DEAD);
+        shape.store()
     }
 
     /// Stores a free-list link in a dead record, in place of version and access.

@@ -23,12 +23,14 @@ use std::ops::Range;
 
 use crate::change::Version;
 use crate::limits::{
-    FREE_RESIDENT_SEGMENTS_MAX, SEGMENT_LEN_BYTES_MIN, STEP_BYTES_MAX, STEP_ITEMS_MAX,
+    DATABASES_MAX, FREE_RESIDENT_SEGMENTS_MAX, SEGMENT_LEN_BYTES_MIN, STEP_BYTES_MAX,
+    STEP_ITEMS_MAX,
 };
 use crate::memory::free_records::{FreeRecords, Link};
 use crate::memory::mapping::{LINE_LEN, Mapping, prefetch};
 use crate::memory::record::{
-    HEADER_LEN, Header, RECORD_ALIGN, Record, RecordMut, ScheduledExpiry, copy_changed,
+    HEADER_LEN, Header, RECORD_ALIGN, Record, RecordMut, ScheduledExpiry, Shape, copy_changed,
+    copy_with_value,
 };
 use crate::stats::Work;
 
@@ -74,13 +76,47 @@ pub(crate) enum Queue {
     ///
     /// Eviction moves 1 to 1.5 bytes per byte written; with mixed segments it would move 10 to 16.
     Replicas,
+    /// Items of kept databases, for the same reason.
+    Kept,
+    /// Items that were compressed with a dictionary, or that it does not shorten.
+    Compressed,
+    /// The same for replica slots.
+    CompressedReplicas,
 }
 
-const QUEUES: usize = 5;
+const QUEUES: usize = 8;
 
 impl Queue {
-    pub(crate) const ALL: [Self; QUEUES] =
+    pub(crate) const ALL: [Self; QUEUES] = [
+        Self::New,
+        Self::Survivors,
+        Self::Cooler,
+        Self::Cold,
+        Self::Replicas,
+        Self::Kept,
+        Self::Compressed,
+        Self::CompressedReplicas,
+    ];
+    /// The queues whose records a dictionary may yet compress.
+    pub(crate) const RAW: [Self; 5] =
         [Self::New, Self::Survivors, Self::Cooler, Self::Cold, Self::Replicas];
+
+    /// Whether it is reserved for one kind of record. Its dead records are not reused, because the
+    /// queues share their free lists.
+    #[inline]
+    pub(crate) fn is_reserved(self) -> bool {
+        self as u8 >= Self::Replicas as u8
+    }
+
+    /// Whether its items were protected from eviction when they joined it.
+    pub(crate) fn is_protected(self) -> bool {
+        matches!(self, Self::Replicas | Self::Kept | Self::CompressedReplicas)
+    }
+
+    #[inline]
+    pub(crate) fn is_compressed(self) -> bool {
+        matches!(self, Self::Compressed | Self::CompressedReplicas)
+    }
 }
 
 /// State and counters of one segment.
@@ -142,6 +178,7 @@ pub(crate) struct Totals {
     /// Bytes and number of live records, by queue.
     live_bytes_by_queue: [u64; QUEUES],
     items_by_queue: [u64; QUEUES],
+    live_bytes_by_store: [u64; DATABASES_MAX],
     pub(crate) live_bytes: u64,
     /// Bytes filled, excluding the scanned fronts.
     used_bytes: u64,
@@ -165,17 +202,24 @@ impl Totals {
         (self.live_bytes_by_queue[queue as usize], self.items_by_queue[queue as usize])
     }
 
+    /// Bytes of a store's live records.
+    pub(crate) fn live_bytes_of(&self, store: u8) -> u64 {
+        self.live_bytes_by_store[usize::from(store)]
+    }
+
     #[inline(always)]
-    fn add_record(&mut self, queue: Queue, len: usize) {
+    fn add_record(&mut self, queue: Queue, store: u8, len: usize) {
         self.live_bytes_by_queue[queue as usize] += len as u64;
         self.items_by_queue[queue as usize] += 1;
+        self.live_bytes_by_store[usize::from(store) % DATABASES_MAX] += len as u64;
         self.live_bytes += len as u64;
     }
 
     #[inline(always)]
-    fn remove_record(&mut self, queue: Queue, len: usize) {
+    fn remove_record(&mut self, queue: Queue, store: u8, len: usize) {
         self.live_bytes_by_queue[queue as usize] -= len as u64;
         self.items_by_queue[queue as usize] -= 1;
+        self.live_bytes_by_store[usize::from(store) % DATABASES_MAX] -= len as u64;
         self.live_bytes -= len as u64;
     }
 }
@@ -457,10 +501,10 @@ impl Segments {
         }
     }
 
-    /// Allocates `len` bytes at the end of the queue's open or spare segment, in which they must
-    /// fit.
+    /// Allocates `len` bytes for a record of `store` at the end of the queue's open or spare
+    /// segment, in which they must fit.
     #[inline(always)]
-    pub(crate) fn append(&mut self, queue: Queue, len: usize) -> Address {
+    pub(crate) fn append(&mut self, queue: Queue, store: u8, len: usize) -> Address {
         let spare = self.spare[queue as usize];
         let fits = self.space_in(spare) >= len;
         let number = if fits { spare } else { self.open[queue as usize] };
@@ -469,7 +513,7 @@ impl Segments {
         let offset = segment.used as usize;
         segment.used += len as u32;
         segment.live += len as u32;
-        self.totals.add_record(queue, len);
+        self.totals.add_record(queue, store, len);
         self.totals.used_bytes += len as u64;
         assert!(segment.used as usize <= 1 << self.len_bits, "space was reserved");
         if offset / PREFAULT_LEN != (offset + len) / PREFAULT_LEN {
@@ -512,7 +556,7 @@ impl Segments {
     /// The address of a reusable dead record of this length.
     #[inline(always)]
     pub(crate) fn reusable(&self, queue: Queue, len: usize) -> Option<Address> {
-        if !self.reuses || queue == Queue::Replicas {
+        if !self.reuses || queue.is_reserved() {
             return None;
         }
         let Link { at, serial } = self.free_records.top(queue, len)?;
@@ -524,8 +568,8 @@ impl Segments {
 
     /// Allocates a new record. `can_allocate` must have returned true.
     #[inline(always)]
-    pub(crate) fn allocate(&mut self, queue: Queue, len: usize) -> Address {
-        let Some(at) = self.reusable(queue, len) else { return self.append(queue, len) };
+    pub(crate) fn allocate(&mut self, queue: Queue, store: u8, len: usize) -> Address {
+        let Some(at) = self.reusable(queue, len) else { return self.append(queue, store, len) };
         let dead = self.record(at);
         debug_assert!(dead.shape().is_dead() && dead.shape().len() == len);
         // Dead records are scattered, so without a prefetch the next write would miss the CPU
@@ -537,7 +581,7 @@ impl Segments {
         self.free_records.set_top(queue, len, next);
         let segment = &mut self.segments[byte_offset(at) >> self.len_bits];
         segment.live += len as u32;
-        self.totals.add_record(segment.queue, len);
+        self.totals.add_record(segment.queue, store, len);
         at
     }
 
@@ -564,6 +608,22 @@ impl Segments {
     ) {
         let bytes = self.mapping.bytes_mut();
         copy_changed(bytes, (byte_offset(from), byte_offset(to)), version, scheduled_expiry, tag);
+    }
+
+    /// Copies a record with another inline value, for which it gets `shape`.
+    pub(crate) fn copy_with_value(
+        &mut self,
+        from: Address,
+        to: Address,
+        shape: Shape,
+        value: &[u8],
+    ) {
+        copy_with_value(
+            self.mapping.bytes_mut(),
+            (byte_offset(from), byte_offset(to)),
+            shape,
+            value,
+        );
     }
 
     /// The length of a record together with its slack.
@@ -605,10 +665,11 @@ impl Segments {
     }
 
     fn resize_live(&mut self, at: Address, old_len: usize, len: usize) {
+        let store = self.record(at).shape().store();
         let segment = &mut self.segments[byte_offset(at) >> self.len_bits];
         segment.live = segment.live - old_len as u32 + len as u32;
-        self.totals.remove_record(segment.queue, old_len);
-        self.totals.add_record(segment.queue, len);
+        self.totals.remove_record(segment.queue, store, old_len);
+        self.totals.add_record(segment.queue, store, len);
     }
 
     /// Marks a record as dead and puts it on its free list.
@@ -617,10 +678,10 @@ impl Segments {
         self.mark_dead(at, number, len);
         let Segment { serial, state, queue, front, .. } = *self.segment(number);
         // A link to a record in the front would be invalid and would cut off the stack below it.
-        // Replicated items are removed in roughly insertion order, so their segments drain without
-        // reuse.
+        // Reserved queues lose their items in roughly insertion order, so their segments drain
+        // without reuse.
         if matches!(state, State::Open | State::Sealed)
-            && queue != Queue::Replicas
+            && !queue.is_reserved()
             && self.locate(at).1 >= front as usize
             && let Some(top) = self.free_records.top(queue, len)
         {
@@ -642,10 +703,10 @@ impl Segments {
     pub(crate) fn mark_dead(&mut self, at: Address, number: u32, len: usize) {
         debug_assert!(!self.record(at).shape().is_dead());
         debug_assert_eq!((number, len), (self.locate(at).0, self.record(at).shape().len()));
-        self.record_mut(at).set_dead();
+        let store = self.record_mut(at).set_dead();
         let segment = &mut self.segments[number as usize];
         segment.live -= len as u32;
-        self.totals.remove_record(segment.queue, len);
+        self.totals.remove_record(segment.queue, store, len);
         if segment.live == 0 {
             self.free_if_unused(number);
         }
@@ -786,7 +847,7 @@ mod tests {
         if !segments.has_space(Queue::New, len) {
             assert!(segments.open_next(Queue::New));
         }
-        let at = segments.append(Queue::New, len);
+        let at = segments.append(Queue::New, 0, len);
         segments.write(at, &header, value);
         at
     }
@@ -819,13 +880,13 @@ mod tests {
         [3, 4, 5].into_iter().for_each(|i: usize| segments.free_record(at[i]));
         segments.abandon_record(at[6]);
         let dead = segments.totals().dead_bytes();
-        assert_eq!(segments.allocate(Queue::New, len), Address(30 * 1016), "nothing is reused");
+        assert_eq!(segments.allocate(Queue::New, 0, len), Address(30 * 1016), "nothing is reused");
         segments.set_reuse(true);
-        assert_eq!(segments.allocate(Queue::New, len), at[5]);
-        let shorter = segments.allocate(Queue::New, len - 2);
+        assert_eq!(segments.allocate(Queue::New, 0, len), at[5]);
+        let shorter = segments.allocate(Queue::New, 0, len - 2);
         assert_eq!(shorter, Address(31 * 1016), "another length");
         assert_eq!(
-            (segments.allocate(Queue::New, len), segments.allocate(Queue::New, len)),
+            (segments.allocate(Queue::New, 0, len), segments.allocate(Queue::New, 0, len)),
             (at[4], at[3])
         );
         assert_eq!(segments.totals().dead_bytes(), dead - 3 * len as u64);
@@ -858,7 +919,7 @@ mod tests {
         assert_ne!(segments.segment(first).state, State::Free);
         assert_eq!(segments.reusable(Queue::New, len), None, "the segment has a new serial");
         segments.free_record(at[41]);
-        assert_eq!(segments.allocate(Queue::New, len), at[41]);
+        assert_eq!(segments.allocate(Queue::New, 0, len), at[41]);
     }
 
     #[test]
@@ -870,7 +931,7 @@ mod tests {
         segments.free_record(at[7]);
         segments.set_front(0, len);
         segments.free_record(at[0]);
-        assert_eq!(segments.allocate(Queue::New, len), at[7]);
+        assert_eq!(segments.allocate(Queue::New, 0, len), at[7]);
     }
 
     #[test]

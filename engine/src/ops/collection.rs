@@ -151,6 +151,7 @@ impl<E: Effects> Engine<E> {
     ) -> Result<u64, EngineError> {
         let growth = Collection::growth_max(edit.bytes.len());
         if edit.adds {
+            self.check_kept(key.store, edit.bytes.len() as u64, edit.source_version)?;
             self.reserve_out_of_line(at, growth, now_ms)?;
         }
         // Reserving memory may have moved or evicted the record.

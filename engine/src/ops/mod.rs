@@ -308,7 +308,7 @@ impl<E: Effects> Engine<E> {
         let longer = shape.with_expiry(expires_at_ms);
         let mut found = Some(at);
         if longer != shape || !self.has_margin() {
-            self.reserve_with_overdraft(longer.len(), now_ms)?;
+            self.without_compressing(at, |it| it.reserve_with_overdraft(longer.len(), now_ms))?;
             found = self.find(key);
         }
         if let Some(at) = found {
@@ -326,7 +326,7 @@ impl<E: Effects> Engine<E> {
         let shape = self.segments.record(at).shape();
         let longer = shape.with_tag(tag);
         if longer != shape {
-            self.reserve_with_overdraft(longer.len(), now_ms)?;
+            self.without_compressing(at, |it| it.reserve_with_overdraft(longer.len(), now_ms))?;
         }
         // Reserving memory may have moved or evicted the record.
         if let Some(at) = self.find(key) {

@@ -13,7 +13,8 @@ impl<E: Effects> Engine<E> {
     /// item is replaced. Returns whether `from` existed.
     ///
     /// # Errors
-    /// `KeyTooLong`, `OutOfMemory`. Both keys then have their old items, unless these were evicted.
+    /// `KeyTooLong`, `OutOfMemory`, `KeptDatabasesFull`. Both keys then have their old items, unless
+    /// these were evicted.
     ///
     /// # Panics
     /// If the keys are the same.
@@ -27,6 +28,9 @@ impl<E: Effects> Engine<E> {
         self.check(to.bytes.len(), 0)?;
         self.find_live(to, now_ms);
         let Some(at) = self.find_live(from, now_ms) else { return Ok(false) };
+        if !self.policy.kept_stores().contains(from.store) {
+            self.check_kept(to.store, self.bytes_at(at), None)?;
+        }
         // Mark the item as used, so that its own reservation does not evict it.
         self.mark_used(at);
         let record = self.segments.record(at);

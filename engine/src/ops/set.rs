@@ -225,6 +225,7 @@ impl<E: Effects> Engine<E> {
                 self.reserve_item(now_ms)?;
             }
             let (record_len, mapped_len) = (item.shape(COMPRESSED).len(), item.value.mapped_len());
+            self.check_kept(item.key.store, (record_len + mapped_len) as u64, source_version)?;
             match COMPRESSED {
                 true => self.reserve(record_len, mapped_len as u64, now_ms)?,
                 false => self.reserve_inlined(record_len, mapped_len as u64, now_ms)?,

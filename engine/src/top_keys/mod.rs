@@ -82,7 +82,7 @@ impl<E: Effects> Engine<E> {
     }
 
     /// Size of a record and its mapping, by which big keys are ranked.
-    fn record_bytes_at(&self, at: Address) -> usize {
+    pub(crate) fn record_bytes_at(&self, at: Address) -> usize {
         let record = self.segments.record(at);
         let out_of_line = record.large_number().map_or(0, |number| self.large.get(number).memory());
         record.shape().len() + out_of_line as usize

@@ -9,13 +9,14 @@ use std::num::NonZeroU64;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use velodrome_engine::{
-    Codec, Compression, CompressionJob, Compressor, Condition, Config, Engine, EngineError,
-    ExpiryUpdate, Policy, Stored, Version, Write,
+    Cause, Change, Codec, Compression, CompressionJob, Compressor, Condition, Config, Cursor,
+    DatabaseSet, DictionaryMode, Engine, EngineError, ExpiryUpdate, Limits, Policy, Stored,
+    Version, Write,
 };
 
 use crate::support::{
     self, EffectRecorder, Model, ModelItem, START_MS, check_bounds, config, content, expected, key,
-    seed, take,
+    record, seed, take,
 };
 
 /// The tag of all values: neither 0, which costs no byte, nor that of a collection.
@@ -32,6 +33,10 @@ struct Run {
     dbs: u8,
     rejected: u64,
     changes_policy: bool,
+    /// Whether some databases are kept, and which ones changes.
+    keeps: bool,
+    /// Unless it is `Off`, most values resemble each other, and the mode is switched off and on.
+    dictionary_mode: DictionaryMode,
     /// Whether values are compressed, with changing codecs and thresholds, and some of them by a
     /// worker.
     compresses: bool,
@@ -69,6 +74,8 @@ impl Run {
             dbs: 3,
             rejected: 0,
             changes_policy: false,
+            keeps: false,
+            dictionary_mode: DictionaryMode::Off,
             compresses: false,
             compressor: Compressor::default(),
             jobs: Vec::new(),
@@ -92,6 +99,11 @@ impl Run {
     fn value(&mut self) -> Vec<u8> {
         if self.rng.random_bool(0.2) {
             return self.rng.random_range(-100..100_i64).to_string().into_bytes();
+        }
+        if self.dictionary_mode != DictionaryMode::Off && self.rng.random_bool(0.8) {
+            return (0..self.rng.random_range(1..8))
+                .flat_map(|_| record(&mut self.rng, 0))
+                .collect();
         }
         let max = [8, 40, 300, 3000, self.value_max][self.rng.random_range(0..5)];
         let len = self.rng.random_range(0..=max.min(self.value_max));
@@ -132,6 +144,9 @@ impl Run {
     /// Updates the model from the effects of the last operation.
     fn apply_effect(&mut self) {
         for effect in take(&mut self.engine) {
+            if let Change::Removed { cause: Cause::Evicted, .. } = effect.borrow().change {
+                assert!(!self.engine.kept_databases().contains(effect.db), "{effect:?}");
+            }
             self.model.apply_effect(&effect.borrow(), self.now_ms);
             self.replica.apply(&effect.borrow(), self.now_ms).expect("applies");
         }
@@ -213,11 +228,12 @@ impl Run {
     /// A write may be rejected only for lack of memory. Items may still have been evicted for it.
     fn rejected(&mut self, rejected: EngineError) {
         let short =
-            matches!(rejected, EngineError::OutOfMemory { .. } | EngineError::TooManyItems { .. });
+            matches!(rejected, EngineError::OutOfMemory { .. } | EngineError::TooManyItems { .. })
+                || self.keeps && matches!(rejected, EngineError::KeptDatabasesFull { .. });
         assert!(short, "{rejected}");
         let protects =
             ["noeviction", "volatile"].map(|it| self.engine.policy().name().contains(it));
-        let may = self.value_max > 100_000 || protects != [false, false];
+        let may = self.value_max > 100_000 || protects != [false, false] || self.keeps;
         assert!(may, "{rejected} {:?}", self.engine.stats());
         self.rejected += 1;
         self.apply_effect();
@@ -366,7 +382,8 @@ impl Run {
 
     /// The worker takes some values and returns some results.
     fn run_worker(&mut self) {
-        while self.compresses && self.rng.random_bool(0.7) {
+        let has_worker = self.compresses || self.dictionary_mode != DictionaryMode::Off;
+        while has_worker && self.rng.random_bool(0.7) {
             let Some(job) = self.engine.next_compression_job(self.now_ms) else { break };
             self.jobs.push(job);
         }
@@ -399,7 +416,7 @@ impl Run {
     fn rarely(&mut self) {
         match self.rng.random_range(0..120) {
             0 => self.engine.flush(Some(self.rng.random_range(0..self.dbs))),
-            1 => self.engine.flush(None),
+            1 if self.dictionary_mode != DictionaryMode::NearLimit => self.engine.flush(None),
             4 if self.changes_policy => {
                 let policy = Policy::ALL[self.rng.random_range(0..Policy::ALL.len())];
                 self.engine.set_policy(policy);
@@ -410,6 +427,14 @@ impl Run {
             20..23 => {
                 let [db, with] = [0; 2].map(|_| self.rng.random_range(0..self.dbs));
                 self.engine.swap(db, with);
+            }
+            23..26 if self.keeps => {
+                let kept = (0..self.dbs).filter(|_| self.rng.random_bool(0.4)).collect();
+                self.engine.set_kept_databases(kept, self.now_ms);
+            }
+            26 if !self.engine.policy().can_reject_writes() && !self.keeps => {
+                self.engine.set_dictionary_mode(DictionaryMode::Off);
+                self.engine.set_dictionary_mode(self.dictionary_mode);
             }
             _ => return,
         }
@@ -452,7 +477,17 @@ impl Run {
     fn drain(&mut self) {
         // Drop the jobs that the worker still has.
         self.jobs.clear();
+        self.engine.remove_all_expired(self.now_ms);
+        while self.engine.maintain(self.now_ms, 100).more {}
+        for db in 0..self.dbs {
+            let (mut cursor, mut sum) = (Some(Cursor::default()), 0);
+            while let Some(from) = cursor {
+                cursor = self.engine.scan(db, from, 100, self.now_ms, &mut |_, _, it| sum += it);
+            }
+            assert_eq!(self.engine.database_bytes(db), sum, "the bytes of database {db}");
+        }
         self.engine.flush(None);
+        assert!((0..self.dbs).all(|db| self.engine.database_bytes(db) == 0), "at once");
         while self.engine.maintain(self.now_ms + 2_000_000_000, 100).more {}
         let stats = self.engine.stats();
         assert_eq!((stats.items, stats.live_bytes, stats.large_bytes), (0, 0, 0));
@@ -576,5 +611,36 @@ fn compression_under_every_policy() {
     for policy in Policy::ALL {
         println!("{}", policy.name());
         run_compressed(Run::under(policy, seed(24), 4 << 20, None, 1000, 100_000), 20_000);
+    }
+}
+
+#[test]
+fn kept_databases_under_every_policy() {
+    for (policy, round) in Policy::ALL.into_iter().zip(0..) {
+        println!("{}", policy.name());
+        let (items_max, value_max) = [(None, 1500), (None, 150_000), (Some(900), 500)][round % 3];
+        let mut run = Run::under(policy, seed(25), 2 << 20, items_max, 20_000, value_max);
+        let limits = Limits { kept_bytes_max: 700 << 10, ..*run.engine.limits() };
+        run.engine.set_limits(limits).expect("valid limits");
+        run.engine.set_kept_databases(DatabaseSet::from_iter([1]), START_MS);
+        run.keeps = true;
+        let run = run.run(40_000);
+        assert_eq!(run.model.evicted == 0, policy == Policy::NoEviction);
+    }
+}
+
+#[test]
+fn dictionaries_under_every_policy() {
+    for (policy, round) in Policy::ALL.into_iter().zip(0..) {
+        for mode in [DictionaryMode::NearLimit, DictionaryMode::Always] {
+            println!("{} {mode:?}", policy.name());
+            let mut run = Run::under(policy, seed(26), 2 << 20, None, 20_000, 1500);
+            run.engine.set_dictionary_mode(mode);
+            (run.dictionary_mode, run.keeps) = (mode, round % 4 == 3);
+            let run = run.run(if mode == DictionaryMode::Always { 10_000 } else { 30_000 });
+            let stats = run.engine.stats();
+            assert!(stats.compressions > 500 && stats.decompressions > 500, "{stats:?}");
+            assert_eq!(stats.codec_bytes, 0, "a flush frees the dictionaries");
+        }
     }
 }

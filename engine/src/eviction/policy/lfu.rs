@@ -14,6 +14,8 @@ const COUNTER_MAX: u32 = (1 << COUNTER_BITS) - 1;
 const MINUTES_MASK: u32 = (1 << (ACCESS_BITS - COUNTER_BITS)) - 1;
 /// Start value of a new item, so that it is not evicted before it can be used.
 const COUNTER_START: u32 = 5;
+/// The counter after about a hundred accesses.
+const COUNTER_HOT: u32 = 10;
 /// Like Redis's `lfu-log-factor`: a higher value lets the counter distinguish larger access counts.
 const LOG_FACTOR: u32 = 10;
 const MINUTE_MS: u64 = 60_000;
@@ -47,6 +49,11 @@ impl Lfu {
     pub(crate) fn counter(&self, access: u32) -> u32 {
         let idle = self.minutes.wrapping_sub(access >> COUNTER_BITS) & MINUTES_MASK;
         (access & COUNTER_MAX).saturating_sub(idle)
+    }
+
+    /// Whether the item was used about a hundred times lately.
+    pub(crate) fn is_hot(&self, access: u32) -> bool {
+        self.counter(access) >= COUNTER_HOT
     }
 
     /// Updates the minute clock by which LFU counters decay.

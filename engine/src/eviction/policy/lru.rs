@@ -14,6 +14,8 @@ use crate::memory::ACCESS_BITS;
 const CLOCK_MASK: u64 = (1 << ACCESS_BITS) - 1;
 /// Ticks per turnover (as many accesses as there are items), as a power of two.
 const TURNOVER_TICKS_BITS: u32 = 12;
+/// An item is hot for this many ticks after an access.
+const HOT_TICKS: u32 = 64;
 /// Ticks between two walks over all ages.
 const WALK_TICKS: u64 = 1 << (ACCESS_BITS - 2);
 /// A checkpoint this close to the previous one replaces it.
@@ -83,6 +85,11 @@ impl Lru {
     #[inline]
     pub(crate) fn age(&self, access: u32) -> u32 {
         (self.ticks.wrapping_sub(u64::from(access)) & CLOCK_MASK) as u32
+    }
+
+    /// Whether the item was used in the last 1/64 of a turnover.
+    pub(crate) fn is_hot(&self, access: u32) -> bool {
+        self.age(access) < HOT_TICKS
     }
 
     /// The tick of the last use. Starts half the clock's range above zero, so that it cannot be

@@ -21,6 +21,7 @@ use ghost::Ghost;
 use lfu::Lfu;
 use lru::Lru;
 
+use crate::databases::DatabaseSet;
 use crate::memory::Record;
 
 /// Which items are evicted when a limit is reached.
@@ -166,6 +167,12 @@ pub(crate) struct PolicyState {
     pub(crate) kind: Policy,
     /// Whether there are replica slots, whose items only their primary evicts.
     pub(crate) has_replica_slots: bool,
+    /// The stores of the kept databases.
+    kept_stores: DatabaseSet,
+    /// Up to this serial, segments of `Queue::Kept` may have records that are no longer kept.
+    pub(super) unkept_serial: u64,
+    /// Whether there are replica slots or kept databases, which have queues of their own.
+    pub(super) has_protected_queues: bool,
     /// Whether every item may be evicted.
     can_evict_all: bool,
     /// Whether the access field stores clock ticks, which must be kept from wrapping.
@@ -195,7 +202,7 @@ impl PolicyState {
     /// Changes the policy.
     pub(crate) fn set(&mut self, kind: Policy) {
         self.kind = kind;
-        self.can_evict_all = kind.can_evict_all() && !self.has_replica_slots;
+        self.update_protection();
         self.uses_clock = !matches!(kind.order(), Order::Frequency | Order::Queues);
         self.ticks_on_access = self.uses_clock && !self.is_paused;
         self.is_full = false;
@@ -211,7 +218,28 @@ impl PolicyState {
     /// Sets whether there are replica slots.
     pub(crate) fn set_has_replica_slots(&mut self, has_replica_slots: bool) {
         self.has_replica_slots = has_replica_slots;
-        self.can_evict_all = self.kind.can_evict_all() && !has_replica_slots;
+        self.update_protection();
+    }
+
+    #[inline]
+    pub(crate) fn kept_stores(&self) -> DatabaseSet {
+        self.kept_stores
+    }
+
+    pub(super) fn set_kept_stores(&mut self, stores: DatabaseSet) {
+        self.kept_stores = stores;
+        self.update_protection();
+    }
+
+    fn update_protection(&mut self) {
+        self.has_protected_queues = self.has_replica_slots || !self.kept_stores.is_empty();
+        self.can_evict_all = self.kind.can_evict_all() && !self.has_protected_queues;
+    }
+
+    /// Whether every item outside kept databases may be evicted, so that segments can be evacuated
+    /// in the policy's order.
+    pub(crate) fn evicts_in_order(&self) -> bool {
+        self.kind.can_evict_all() && !self.has_replica_slots
     }
 
     /// Whether every item may be evicted. This selects the reclaim strategy.
@@ -316,7 +344,17 @@ impl PolicyState {
     #[inline]
     pub(super) fn is_evictable(&self, record: Record<'_>) -> bool {
         let allows_eviction = self.kind != Policy::NoEviction;
-        self.kind.can_evict_all() || allows_eviction && record.expires_at_ms().is_some()
+        !self.kept_stores.contains(record.shape().store())
+            && (self.kind.can_evict_all() || allows_eviction && record.expires_at_ms().is_some())
+    }
+
+    /// Whether an item is used so often that it is not worth compressing.
+    pub(super) fn is_hot(&self, access: u32) -> bool {
+        match self.kind.order() {
+            Order::Frequency => self.lfu.is_hot(access),
+            Order::Queues => s3fifo::uses(access) == s3fifo::USES_MAX,
+            _ => self.lru.is_hot(access),
+        }
     }
 
     /// Milliseconds since an item was used, or 0 if the policy does not track that.

@@ -7,6 +7,8 @@ pub mod exact;
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 
+use rand::Rng;
+use rand::rngs::SmallRng;
 use velodrome_collections::{Collection, Kind};
 use velodrome_engine::{
     Cause, Change, Config, Cursor, Effect, Effects, Engine, Key, KeyHasher, Patch, ValueRef,
@@ -53,6 +55,18 @@ pub fn slot_of(key: &[u8]) -> u16 {
 
 pub fn key<'a>(hasher: &KeyHasher, db: u8, bytes: &'a [u8]) -> Key<'a> {
     hasher.key(db, slot_of(bytes), bytes)
+}
+
+/// A JSON object of about 200 bytes. Those of one `schema` have the same fields and similar values.
+pub fn record(rng: &mut SmallRng, schema: u64) -> Vec<u8> {
+    let word = |number: u64| (number + 100 * schema + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 24;
+    let fields: Vec<String> = (0..7)
+        .map(|field| match field % 3 {
+            0 => format!(r#""{:x}":{}"#, word(field), rng.random::<u32>()),
+            _ => format!(r#""{:x}":"{:x}""#, word(field), word(rng.random_range(10..18))),
+        })
+        .collect();
+    format!(r#"{{"type":"{:x}",{}}}"#, word(9), fields.join(",")).into_bytes()
 }
 
 /// The model's state for one key.

@@ -1,0 +1,113 @@
+//! Kept databases: their items are never evicted, and have a memory limit of their own.
+//!
+//! The setting names databases and a record names its store, so `SWAPDB` changes which items are
+//! kept. Kept records have their own queue of segments, which eviction passes over. The policy
+//! therefore works on the other databases as it does without them.
+//!
+//! The limit is the node's. It applies to clients' writes, not to replicated or replayed ones.
+
+use crate::change::{Effects, Version};
+use crate::databases::{DatabaseMap, DatabaseSet};
+use crate::engine::Engine;
+use crate::error::EngineError;
+use crate::eviction::Pool;
+use crate::memory::Queue;
+
+/// The write that reaches the limit may exceed it by 1/N.
+const EXCESS_SHARE: u64 = 64;
+
+impl<E: Effects> Engine<E> {
+    /// The databases whose items are never evicted.
+    #[inline]
+    pub fn kept_databases(&self) -> DatabaseSet {
+        self.kept_databases
+    }
+
+    /// Changes which databases are kept. `Limits::kept_bytes_max` is their limit.
+    pub fn set_kept_databases(&mut self, databases: DatabaseSet, now_ms: u64) {
+        let reserve_bytes = self.reserve_bytes();
+        self.kept_databases = databases;
+        self.find_kept_stores(self.hasher.databases);
+        if let growth @ 1.. = self.reserve_bytes().saturating_sub(reserve_bytes) {
+            self.make_up_for(growth, now_ms);
+        }
+    }
+
+    /// Protects the stores that `map` assigns to the kept databases. A replay passes the map from
+    /// its files, which the engine gets only at the end.
+    pub fn find_kept_stores(&mut self, map: DatabaseMap) {
+        let stores: DatabaseSet = self.kept_databases.iter().map(|db| map.store(db)).collect();
+        if stores == self.policy.kept_stores() {
+            return;
+        }
+        if self.policy.kept_stores().iter().any(|store| !stores.contains(store)) {
+            while self.segments.seal(Queue::Kept).is_some() {}
+            self.policy.unkept_serial = self.segments.serial();
+        }
+        self.policy.set_kept_stores(stores);
+        self.pool = Pool::default();
+    }
+
+    /// Memory of this engine's kept items, including replica slots.
+    #[inline]
+    pub fn kept_bytes(&self) -> u64 {
+        self.policy.kept_stores().iter().map(|store| self.store_bytes(store)).sum()
+    }
+
+    /// How much the node's kept databases may still grow.
+    pub fn kept_headroom(&self) -> u64 {
+        let node_bytes = self.kept_bytes() + self.effects.kept_bytes_elsewhere();
+        self.limits.kept_bytes_max.saturating_sub(node_bytes)
+    }
+
+    /// Rejects a client's write of `bytes` to a kept store if the kept databases are full.
+    #[inline(always)]
+    pub(crate) fn check_kept(
+        &self,
+        store: u8,
+        bytes: u64,
+        source_version: Option<Version>,
+    ) -> Result<(), EngineError> {
+        if self.policy.kept_stores().is_empty()
+            || source_version.is_some()
+            || self.fits_kept_limit(store, bytes)
+        {
+            return Ok(());
+        }
+        Err(EngineError::KeptDatabasesFull { limit: self.limits.kept_bytes_max })
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn fits_kept_limit(&self, store: u8, bytes: u64) -> bool {
+        let excess_max = self.limits.kept_bytes_max / EXCESS_SHARE;
+        let fits = |headroom: u64| headroom > 0 && bytes.saturating_sub(excess_max) <= headroom;
+        !self.policy.kept_stores().contains(store) || fits(self.kept_headroom())
+    }
+
+    /// Estimates the lowest memory limit that has room for the kept items, and for the busy
+    /// collections of other databases. `None` if there are neither.
+    #[inline]
+    pub fn limit_for_kept_databases(&self, now_ms: u64) -> Option<u64> {
+        let kept_bytes = self.kept_bytes();
+        let busy_bytes = self.large.busy_bytes(now_ms).saturating_sub(kept_bytes);
+        (kept_bytes + busy_bytes > 0).then(|| self.limit_for_kept_items() + busy_bytes)
+    }
+
+    /// The same for the kept items alone.
+    pub fn limit_for_kept_items(&self) -> u64 {
+        let all_bytes: u64 = DatabaseSet::ALL.iter().map(|store| self.store_bytes(store)).sum();
+        let freeable = all_bytes - self.kept_bytes() + self.segments.totals().dead_bytes();
+        (self.accounted_bytes() + self.reserve_bytes()).saturating_sub(freeable)
+    }
+
+    /// The oldest segment of a queue, unless all its records are kept.
+    pub(super) fn evictable_head(&self, queue: Queue) -> Option<u32> {
+        self.segments.oldest_of(queue).filter(|number| !self.has_only_kept_records(*number))
+    }
+
+    pub(super) fn has_only_kept_records(&self, number: u32) -> bool {
+        let segment = self.segments.segment(number);
+        segment.queue == Queue::Kept && segment.serial > self.policy.unkept_serial
+    }
+}
